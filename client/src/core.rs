@@ -38,7 +38,7 @@ use uuid::Uuid;
 use flexlog_protocol::api::{
     Answer, AppendRefusal, ColorInfo, Failure, Request, RequestId, RetentionChange, ShardInfo,
 };
-use flexlog_protocol::{Color, Record, ReplicaId, SeqNum, ShardId, Tag, Time, Token};
+use flexlog_protocol::{Color, Guard, Record, ReplicaId, SeqNum, ShardId, Tag, Time, Token};
 
 pub use calls::CallFailure;
 pub use followers::MIN_PART_WINDOW;
@@ -213,7 +213,13 @@ impl<A, C, S: Clone> Core<A, C, S> {
     /// Appends records under one token. The caller has seen to it that there is room ([`Core::has_room`]), that the
     /// records keep the bounds of an append, and that it is known where the shard is: without that nothing is taken, and
     /// the job is dropped.
-    pub fn submit(&mut self, shard: ShardId, job: Job<A>) {
+    pub fn submit(&mut self, shard: ShardId, mut job: Job<A>) {
+        let guard = job.condition.take().map(Guard::One);
+        self.submit_guarded(shard, job, guard);
+    }
+
+    /// As [`Core::submit`], with this guard in place of the job's condition.
+    pub(crate) fn submit_guarded(&mut self, shard: ShardId, job: Job<A>, guard: Option<Guard>) {
         let session = match self.sessions.entry(shard) {
             Entry::Occupied(session) => session.into_mut(),
             Entry::Vacant(free) => {
@@ -224,7 +230,7 @@ impl<A, C, S: Clone> Core<A, C, S> {
                 free.insert(session)
             }
         };
-        session.submit(job);
+        session.submit(job, guard);
         Self::set_going(session, &mut self.paths, self.seed, &mut self.nonces, &mut self.next_id);
     }
 
@@ -289,6 +295,17 @@ impl<A, C, S: Clone> Core<A, C, S> {
         let name = ids.first().copied().unwrap_or_default();
         self.followers.begin(ids, wanted, shards, window, handle, &mut self.paths);
         name
+    }
+
+    /// A subscription that has not been sent yet asks for records with these tags without their payloads.
+    pub(crate) fn omit_payloads(&mut self, subscription: RequestId, tags: &[Tag]) {
+        self.followers.omit_payloads(subscription, tags);
+    }
+
+    /// The nodes that a shard's members are on, and their addresses.
+    pub(crate) fn nodes_of(&self, shard: ShardId) -> impl Iterator<Item = (NodeId, &str)> {
+        let lanes = self.paths.place(shard).into_iter().flat_map(|place| &place.lanes);
+        lanes.filter_map(|lane| Some((lane.node, self.paths.nodes.address(lane.node)?)))
     }
 
     /// The user has taken deliveries of this cost; the node may send as much again.

@@ -6,7 +6,8 @@
 //! are still seen through. [`Client::close`] waits for that, and for the node to take note that the client leaves.
 //!
 //! State layers find more: appends on a [`Condition`], a color seen through one tag ([`Tagged`]), appends to several colors that
-//! count in all or in none ([`Client::append_together`]), and positions that are kept under a name ([`Cursor`]).
+//! count in all or in none ([`Client::append_together`]), and positions that are kept under a name ([`Cursor`]); an ordered
+//! [`Writer`], appends whose outcome can be asked for again ([`Tracked`]), and subscriptions that say when they have caught up ([`Feed`]).
 //!
 //! What is decided is decided in [`core`], which has no socket and no clock; the rest is a thin shell around it that
 //! needs a tokio runtime of either kind, with its I/O and time drivers enabled.
@@ -14,16 +15,20 @@
 //! A record that was read or delivered over TCP is a part of the block that it was read in, up to 64 KiB: whoever keeps
 //! few small records of many for long should copy their payloads.
 
+mod conditional;
 pub mod core;
 mod cursor;
 mod error;
+mod feed;
 mod log;
 mod payload;
 mod shell;
 mod subscription;
 mod tagged;
 mod together;
+mod tracked;
 mod wide;
+mod writer;
 
 pub use flexlog_protocol::api::{BoundChange, ColorInfo, Failure, Retention, RetentionChange, Status};
 #[cfg(feature = "quic")]
@@ -31,11 +36,15 @@ pub use flexlog_protocol::net::quic::{Connector as QuicConnector, Credentials, C
 pub use flexlog_protocol::net::{Connect, ConnectError};
 pub use flexlog_protocol::{ClusterId, Color, Condition, Record, RecordError, SeqNum, Tag};
 
+pub use conditional::Conditional;
 pub use cursor::{Cursor, CursorError, SaveError};
 pub use error::{AppendError, AuxError, ColorError, NoAnswer, ReadError, StatusError, SubscribeError, TrimError};
+pub use feed::{Feed, FeedOptions, Records};
 pub use log::{Log, NextOutcome, Pending, PrevOutcome, ReadOutcome};
 pub use payload::IntoPayload;
 pub use shell::{Builder, Client, ColorOptions, Dialer};
 pub use subscription::{Event, Subscription};
 pub use tagged::Tagged;
 pub use together::TogetherError;
+pub use tracked::Tracked;
+pub use writer::{Writer, WriterError};

@@ -4,14 +4,14 @@ use std::future::Future;
 use std::ops::Range;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::task::{Context, Poll};
 use std::time::SystemTime;
 
 use bytes::Bytes;
-use flexlog_protocol::api::SpentTags;
+use flexlog_protocol::api::{Failure, SpentTags};
 use flexlog_protocol::limits::{MAX_RECORDS_PER_TOKEN, MAX_TOKEN_BYTES};
-use flexlog_protocol::{Color, Condition, Record, RecordError, SeqNum, ShardId, Tag};
+use flexlog_protocol::{Color, Condition, Guard, Record, RecordError, SeqNum, ShardId, Tag, Time};
 
 use crate::core::{AppendFailure, open_cost};
 use crate::error::{AppendError, AuxError, CallError, ReadError, TrimError};
@@ -51,6 +51,8 @@ pub(crate) struct Inner {
     pub shards: Vec<ShardId>,
     /// Whose turn it is to take an append.
     turn: AtomicUsize,
+    /// Its members were seen to know extended guards.
+    is_current: AtomicBool,
 }
 
 /// What a number names.
@@ -115,7 +117,16 @@ pub enum PrevOutcome {
 
 impl Log {
     pub(crate) fn new(handle: Arc<Handle>, color: Color, name: String, shards: Vec<ShardId>) -> Self {
-        Self { inner: Arc::new(Inner { handle, color, name, shards, turn: AtomicUsize::new(0) }) }
+        Self {
+            inner: Arc::new(Inner {
+                handle,
+                color,
+                name,
+                shards,
+                turn: AtomicUsize::new(0),
+                is_current: AtomicBool::new(false),
+            }),
+        }
     }
 
     pub(crate) fn inner(&self) -> &Inner {
@@ -232,7 +243,7 @@ impl Log {
     /// # Errors
     /// As [`Log::submit`], and `Invalid` outside the bounds of an append.
     pub async fn submit_batch(&self, records: Vec<Record>) -> Result<Pending, AppendError> {
-        self.submit_with(records, None).await
+        self.submit_with(records, None, self.inner.handle.append_deadline()).await
     }
 
     /// As [`Log::submit_batch`], for records that count if `condition` holds when they get their numbers. In a color on one
@@ -241,21 +252,48 @@ impl Log {
     /// # Errors
     /// As [`Log::submit_batch`]; [`Pending`] says whether the condition held.
     pub async fn submit_if(&self, records: Vec<Record>, condition: Condition) -> Result<Pending, AppendError> {
-        self.submit_with(records, Some(condition)).await
+        self.submit_with(records, Some(Guard::One(condition)), self.inner.handle.append_deadline()).await
     }
 
-    async fn submit_with(&self, records: Vec<Record>, condition: Option<Condition>) -> Result<Pending, AppendError> {
+    pub(crate) async fn submit_with(
+        &self,
+        records: Vec<Record>,
+        guard: Option<Guard>,
+        deadline: Time,
+    ) -> Result<Pending, AppendError> {
         check_bounds(&records)
-            .and_then(|()| condition.as_ref().map_or(Ok(()), Condition::check))
+            .and_then(|()| guard.iter().flat_map(Guard::conditions).try_for_each(Condition::check))
             .map_err(|source| self.invalid(source))?;
         let inner = &self.inner;
-        let deadline = inner.handle.append_deadline();
         let turn = inner.turn.fetch_add(1, Ordering::Relaxed);
-        match inner.handle.submit(&inner.shards, turn, inner.color, records, condition, deadline).await {
+        match inner.handle.submit(&inner.shards, turn, inner.color, records, guard, deadline).await {
             Some(Ok(waiting)) => Ok(Pending { waiting, inner: Arc::clone(inner) }),
             Some(Err(failure)) => Err(inner.append_error(failure.into())),
             None => Err(AppendError::Stopped { address: inner.handle.address() }),
         }
+    }
+
+    /// Refuses `what` where a member would not understand its guard, and would hold up its shard.
+    pub(crate) async fn require_extended(&self, what: &str) -> Result<(), AppendError> {
+        let inner = &self.inner;
+        let [shard] = inner.shards[..] else {
+            return Err(self.unsupported(format!("{what} in a color on several shards: create it with width 1")));
+        };
+        let deadline = inner.handle.append_deadline();
+        while !inner.is_current.load(Ordering::Relaxed) {
+            match inner.handle.knows_extended(shard).await {
+                Ok(true) => inner.is_current.store(true, Ordering::Relaxed),
+                Err(node) => return Err(self.unsupported(format!("{what}: update the node at {node}"))),
+                // Waits until a member is back, wherever that is.
+                Ok(false) if inner.handle.left(deadline) > 0 && self.tail().await.is_ok() => {}
+                Ok(false) => return Err(inner.append_error(AppendFailure::NotSent.into())),
+            }
+        }
+        Ok(())
+    }
+
+    pub(crate) fn unsupported(&self, what: String) -> AppendError {
+        self.inner.append_error(AppendFailure::NoSession(Failure::Unsupported(what)).into())
     }
 
     pub(crate) fn invalid(&self, source: RecordError) -> AppendError {
@@ -330,6 +368,14 @@ impl Log {
     pub async fn spent_tags(&self) -> Result<SpentTags, ReadError> {
         let spent = self.inner.spent_tags().await;
         spent.map_err(|error| self.read_error(error, "the tags without records".to_owned()))
+    }
+
+    /// How many of its 1,048,576 places for tags the color's shard has taken, for all of its colors together.
+    ///
+    /// # Errors
+    /// [`ReadError`].
+    pub async fn tags_in_use(&self) -> Result<u64, ReadError> {
+        self.inner.tags_in_use().await.map_err(|error| self.read_error(error, "the count of tags".to_owned()))
     }
 
     /// As [`Tagged::forget`](crate::Tagged::forget) for many tags at once.
@@ -420,7 +466,11 @@ impl Log {
     }
 
     pub(crate) fn follow(&self, tag: Option<&Tag>, from: SeqNum) -> Subscription {
-        Subscription::new(Arc::clone(&self.inner), tag.cloned(), from)
+        self.follow_without(tag, from, &[])
+    }
+
+    pub(crate) fn follow_without(&self, tag: Option<&Tag>, from: SeqNum, omitted: &[Tag]) -> Subscription {
+        Subscription::new(Arc::clone(&self.inner), tag.cloned(), from, omitted)
     }
 
     /// The records that are appended from now on: all whose append was acknowledged after this has returned, and perhaps some
@@ -441,7 +491,7 @@ impl Log {
         Ok(self.subscribe(self.since(time).await?))
     }
 
-    fn read_error(&self, error: CallError, what: String) -> ReadError {
+    pub(crate) fn read_error(&self, error: CallError, what: String) -> ReadError {
         ReadError::new(error, self.inner.handle.address(), self.inner.name.clone(), what)
     }
 }
@@ -462,7 +512,7 @@ pub(crate) fn numbers_of(first: SeqNum, count: usize) -> Range<SeqNum> {
 }
 
 impl Inner {
-    fn append_error(&self, Failed { why: failure, trouble, .. }: Failed) -> AppendError {
+    pub(crate) fn append_error(&self, Failed { why: failure, trouble, .. }: Failed) -> AppendError {
         let (color, address) = (self.name.clone(), self.handle.address());
         let source = || self.handle.no_answer(self.handle.settings().append_deadline, trouble);
         match failure {
@@ -483,7 +533,7 @@ impl Inner {
 #[must_use = "the append goes on, but nobody learns what becomes of it"]
 pub struct Pending {
     waiting: Waiting,
-    inner: Arc<Inner>,
+    pub(crate) inner: Arc<Inner>,
 }
 
 impl Future for Pending {

@@ -118,9 +118,9 @@ pub struct Subscription {
 }
 
 impl Subscription {
-    pub(crate) fn new(log: Arc<Inner>, tag: Option<Tag>, from: SeqNum) -> Self {
+    pub(crate) fn new(log: Arc<Inner>, tag: Option<Tag>, from: SeqNum, omitted: &[Tag]) -> Self {
         let inbox = Arc::new(Inbox::default());
-        let id = log.handle.subscribe(&Wanted { color: log.color, tag, from }, &log.shards, &inbox);
+        let id = log.handle.subscribe(&Wanted { color: log.color, tag, from }, omitted, &log.shards, &inbox);
         Self { log, inbox, id, records: VecDeque::new(), upto: None, taken: 0, over: false }
     }
 

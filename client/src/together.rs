@@ -5,7 +5,7 @@ use std::ops::Range;
 use tokio::sync::oneshot;
 
 use flexlog_protocol::api::{AppendRefusal, Failure};
-use flexlog_protocol::{Color, Condition, Note, Record, RecordError, SeqNum, ShardId, Time, Token};
+use flexlog_protocol::{Color, Condition, Guard, Note, Record, RecordError, SeqNum, ShardId, Time, Token};
 
 use crate::core::AppendFailure;
 use crate::core::together::{Step, Together, TogetherFailure};
@@ -223,7 +223,7 @@ async fn append(
     let mut waiting = Vec::with_capacity(parts.len());
     for part in parts {
         let (records, condition) = (part.records.clone(), Some(Condition::Decided(decision)));
-        waiting.push(errand.submit(&[part.shard], 0, part.color, records, condition, deadline).await?);
+        waiting.push(errand.submit(&[part.shard], 0, part.color, records, condition.map(Guard::One), deadline).await?);
     }
     let mut outcomes = Vec::with_capacity(parts.len());
     for waiting in waiting {

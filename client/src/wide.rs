@@ -151,6 +151,16 @@ impl Inner {
         }
     }
 
+    pub(crate) async fn tags_in_use(&self) -> Result<u64, CallError> {
+        let shard = self.shards.first().copied();
+        let Answer::Status { status, .. } =
+            self.ask(self.handle.deadline(), shard, |id| Request::Status { id }).await?
+        else {
+            return Err(CallError::Unexpected);
+        };
+        status.shards.iter().find(|of| Some(of.shard) == shard).map(|of| of.tags).ok_or(CallError::Unexpected)
+    }
+
     /// Only of a color on one shard; of others the shard says so.
     pub(crate) async fn trim_tag(&self, tag: &Tag, upto: SeqNum, forget: bool) -> Result<(), CallError> {
         let Some(shard) = self.shards.first() else { return Err(CallError::Unexpected) };

@@ -12,7 +12,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use flexlog_protocol::api::{
-    self, Answer, AppendRefusal, AppendRequest, ColorInfo, Failure, Hello, Request, RetentionChange, Role, ShardInfo,
+    self, Answer, AppendRefusal, AppendRequest, ColorInfo, Failure, Hello, PayloadFilter, Request, RetentionChange,
+    Role, ShardInfo,
 };
 use flexlog_protocol::limits::{MAX_AUX_BYTES, MAX_COLORS, MAX_CONNECTIONS};
 use flexlog_protocol::media::Background;
@@ -676,7 +677,7 @@ impl Server {
             Request::Aux { id, color, number: SeqNum::MAX, set: None } if engine.has_members() => {
                 Answer::Aux { id, value: engine.spent_tags(color).map(|spent| spent.to_bytes()) }
             }
-            Request::Aux { id, color, number, set } if engine.has_members() => {
+            Request::Aux { id, color, number, set } if engine.has_members() && number != PayloadFilter::NUMBER => {
                 let trimmed = engine.trim_point(color);
                 Answer::Aux { id, value: self.auxiliary.borrow_mut().ask(color, number, set, trimmed) }
             }

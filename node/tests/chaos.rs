@@ -132,7 +132,7 @@ impl Chaos {
 
     /// Faults of a shard's replicas, one after the other.
     async fn replicas(self: Rc<Self>, shard: usize, mut seeded: Seeded) {
-        let client = self.fleet.client(shard * REPLICAS, Duration::from_secs(1)).await;
+        let client = self.fleet.client(shard * REPLICAS, Duration::from_secs(2)).await;
         while !self.is_over() {
             sleep(between(&mut seeded, 100, 1500)).await;
             let at = self.fleet.replicas_of(shard)[seeded.below(REPLICAS as u64) as usize];

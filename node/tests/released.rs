@@ -11,6 +11,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
+use flexlog_client::{Client, Condition, Event, FeedOptions, Tag};
 use support::{BINARY, On, Server, example, folder, free_addresses, run, skipped, text, tool, turn};
 
 const RELEASED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/ae97ad9");
@@ -244,4 +245,35 @@ fn programs_of_now_work_with_the_released_server() {
     client.arg(&server.address);
     let output = run(client, b"");
     assert_eq!(text(&output.stdout).lines().last(), Some("ok"), "{}", text(&output.stderr));
+}
+
+#[test]
+fn what_the_release_does_not_know_is_refused_by_name() {
+    let _turn = turn();
+    tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(extended_guards());
+}
+
+async fn extended_guards() {
+    let Some(folder) = folder(On::Tmpfs) else { return };
+    let Some(flexlog) = program("flexlog", folder.path()) else { return };
+    let (data, tag) = (folder.path().join("data"), Tag::new("a").unwrap());
+    let log = async |server: &Server| Client::connect(&server.address).await.unwrap().color("c").await.unwrap();
+    let server = up(&flexlog, &data);
+    let tagged = log(&server).await.tag(tag.clone());
+    let error = tagged.writer(None).await.unwrap_err().to_string();
+    assert!(error.contains(&format!("ordered writers: update the node at {}", server.address)), "{error}");
+    let number = tagged.append("payload").await.unwrap();
+    let mut feed = tagged.log().feed(FeedOptions::from(number).without_payloads([tag.clone()])).await.unwrap();
+    assert_eq!(feed.next().await.unwrap(), Event::Record { number, record: tagged.record("").unwrap() });
+    server.terminate();
+
+    let server = Server::start(&data);
+    let twice = vec![Condition::Tag { tag, last: Some(number) }; 2];
+    log(&server).await.append_batch_if(vec![tagged.record("new").unwrap()], &twice).await.unwrap();
+    server.terminate();
+    let mut back = Command::new(flexlog);
+    back.args(["up", "--listen", "127.0.0.1:0", "--dir"]).arg(&data);
+    let (_, said) = Server::spawn(back).err().unwrap();
+    assert!(said.contains("version 6") || said.contains("format 6"), "{said}");
+    assert_eq!(Server::start(&data).run(&["read", "c"]), "payload\nnew\n");
 }

@@ -245,6 +245,17 @@ pub struct SpentTags {
     pub tags: Vec<Tag>,
 }
 
+/// Has a subscription leave out the payloads of records that have one of these tags.
+///
+/// It travels as a [`Request::Aux`] about a number that no record has. A node that does not know this sends the payloads.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct PayloadFilter {
+    /// The subscription, which was asked for before.
+    pub subscription: RequestId,
+    /// The first [`PayloadFilter::MAX_TAGS`] of them count.
+    pub tags: Vec<Tag>,
+}
+
 /// Where a color goes that is created. One that is there stays as it is.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Placement {

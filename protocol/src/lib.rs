@@ -11,6 +11,7 @@ pub mod checksum;
 #[cfg(feature = "disk")]
 pub mod disk;
 pub mod entry;
+pub mod guard;
 pub mod ids;
 pub mod limits;
 pub mod media;
@@ -23,6 +24,7 @@ pub mod version;
 pub mod wire;
 
 pub use entry::{Assign, Body, Entry, Note};
+pub use guard::{Extended, Guard};
 pub use ids::{
     ClusterId, Color, Epoch, Incarnation, Lsn, Position, ReplicaId, SeqNum, SessionId, ShardId, StoreId, Time, Token,
     View, ViewNumber,

@@ -11,7 +11,9 @@ pub const MAX_TAGS: usize = 8;
 /// The longest tag, in bytes.
 pub const MAX_TAG_BYTES: usize = 64;
 /// The most tags that a shard keeps the last number of.
-pub const MAX_TAG_TAILS: usize = 1 << 18;
+pub const MAX_TAG_TAILS: usize = 1 << 20;
+/// The most conditions of one append.
+pub const MAX_CONDITIONS: usize = 32;
 /// The most places among records that a shard keeps where appends did not count; neighbours are one place.
 pub const MAX_HOLES: usize = 1 << 20;
 /// The most decisions on appends to several colors that a shard keeps.

@@ -11,9 +11,10 @@ use bytes::Bytes;
 use uuid::Uuid;
 
 use crate::entry::{Entry, Note};
+use crate::guard::Guard;
 use crate::ids::{Color, Epoch, Incarnation, Lsn, Position, ReplicaId, SeqNum, SessionId, ShardId, Token, View};
 use crate::media::LogEnd;
-use crate::record::{Append, Condition, Record};
+use crate::record::{Append, Record};
 
 /// A token that a member has staged: its records are persisted there.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -122,7 +123,8 @@ pub struct ColorEnd {
     pub end: SeqNum,
     /// Whether an `EpochEnd` closed that epoch.
     pub closed: bool,
-    /// Of a wide color: everything below is settled, on whichever shard. Else the least number.
+    /// Of a wide color: everything below is settled, on whichever shard. Of another one: the start of an epoch without
+    /// numbers that readers were told of, or the least number.
     pub stable: SeqNum,
     /// Of a wide color: the numbers at or above `stable` that this shard's log gives to records or holes, ascending and
     /// apart. Else empty: there is one range, up to `end`.
@@ -266,7 +268,7 @@ pub enum PeerMessage {
         covered: SeqNum,
         /// The numbers are those of one append, asked for by its numbers, and this is its condition; of one that was settled
         /// long ago, only the decision that it waits for still.
-        condition: Option<Condition>,
+        condition: Option<Guard>,
     },
     /// The member cannot send what was asked for.
     CannotCopy {

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 
 use crate::checksum::crc32c_append;
+use crate::guard::Guard;
 use crate::ids::{Color, SeqNum, Token};
 use crate::limits;
 
@@ -162,6 +163,13 @@ impl Record {
         self.tags.contains(tag)
     }
 
+    /// Empties the payload if the record has one of these tags.
+    pub fn omit_payload_of(&mut self, tags: &[Tag]) {
+        if tags.iter().any(|tag| self.has_tag(tag)) {
+            (self.payload, self.crc) = (Bytes::new(), Self::checksum(&self.tags, &[]));
+        }
+    }
+
     /// CRC32C of the record's encoded form.
     #[must_use]
     pub fn crc(&self) -> u32 {
@@ -217,7 +225,7 @@ impl Condition {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Marks {
     /// What must hold for it to count.
-    pub condition: Option<Condition>,
+    pub condition: Option<Guard>,
     /// The tags of each record that has any: which record, and the tag, in the order of the records.
     pub tags: Vec<(u32, Tag)>,
 }
@@ -235,7 +243,7 @@ impl Marks {
 pub struct Append {
     token: Token,
     color: Color,
-    condition: Option<Condition>,
+    guard: Option<Guard>,
     records: Vec<Record>,
     digest: u64,
 }
@@ -251,6 +259,19 @@ impl Append {
         condition: Option<Condition>,
         records: Vec<Record>,
     ) -> Result<Self, RecordError> {
+        Self::guarded(token, color, condition.map(Guard::One), records)
+    }
+
+    /// As [`Append::new`], with any guard.
+    ///
+    /// # Errors
+    /// As [`Append::new`].
+    pub fn guarded(
+        token: Token,
+        color: Color,
+        guard: Option<Guard>,
+        records: Vec<Record>,
+    ) -> Result<Self, RecordError> {
         if records.is_empty() || records.len() > limits::MAX_RECORDS_PER_TOKEN {
             return Err(RecordError::RecordCount { records: records.len() });
         }
@@ -258,9 +279,9 @@ impl Append {
         if bytes > limits::MAX_TOKEN_BYTES {
             return Err(RecordError::AppendTooLarge { bytes });
         }
-        condition.as_ref().map_or(Ok(()), Condition::check)?;
-        let digest = digest(color, condition.as_ref(), &records);
-        Ok(Self { token, color, condition, records, digest })
+        guard.iter().flat_map(Guard::conditions).try_for_each(Condition::check)?;
+        let digest = digest(color, guard.as_ref(), &records);
+        Ok(Self { token, color, guard, records, digest })
     }
 
     /// The name of this append.
@@ -277,8 +298,14 @@ impl Append {
 
     /// What must hold for it to count.
     #[must_use]
+    pub fn guard(&self) -> Option<&Guard> {
+        self.guard.as_ref()
+    }
+
+    /// Its guard, where that is one condition.
+    #[must_use]
     pub fn condition(&self) -> Option<&Condition> {
-        self.condition.as_ref()
+        if let Some(Guard::One(condition)) = &self.guard { Some(condition) } else { None }
     }
 
     /// What counts when it is numbered, in memory of its own: it is kept for longer than the records.
@@ -286,8 +313,10 @@ impl Append {
     pub fn marks(&self) -> Marks {
         let tags =
             (0..).zip(&self.records).flat_map(|(at, record)| record.tags().iter().map(move |tag| (at, tag.detached())));
-        let condition = match &self.condition {
-            Some(Condition::Tag { tag, last }) => Some(Condition::Tag { tag: tag.detached(), last: *last }),
+        let condition = match &self.guard {
+            Some(Guard::One(Condition::Tag { tag, last })) => {
+                Some(Guard::One(Condition::Tag { tag: tag.detached(), last: *last }))
+            }
             other => other.clone(),
         };
         Marks { condition, tags: tags.collect() }
@@ -318,7 +347,7 @@ impl Append {
     }
 }
 
-fn digest(color: Color, condition: Option<&Condition>, records: &[Record]) -> u64 {
+fn digest(color: Color, guard: Option<&Guard>, records: &[Record]) -> u64 {
     // The multiplier is that of the 64-bit FNV-1a hash, taken a word at a time: cheap, and this guards against
     // mistakes, not against forgery.
     let mut hash: u64 = 0xcbf2_9ce4_8422_2325;
@@ -327,17 +356,21 @@ fn digest(color: Color, condition: Option<&Condition>, records: &[Record]) -> u6
         hash ^= hash >> 32;
     };
     mix(color.0);
-    match condition {
+    match guard {
         None => {}
-        Some(Condition::Tag { tag, last }) => {
+        Some(Guard::Extended(guard)) => guard.for_each_part(|kind, number, tag| {
+            mix(4 << 32 | u64::from(crc32c_append(kind.into(), tag)));
+            mix(number.to_raw());
+        }),
+        Some(Guard::One(Condition::Tag { tag, last })) => {
             mix(u64::from(crc32c_append(1, tag.as_bytes())));
             mix(last.map_or(u64::MAX, SeqNum::to_raw));
         }
-        Some(Condition::Tail(number)) => {
+        Some(Guard::One(Condition::Tail(number))) => {
             mix(2);
             mix(number.to_raw());
         }
-        Some(Condition::Decided(decision)) => {
+        Some(Guard::One(Condition::Decided(decision))) => {
             mix(3 << 32 | u64::from(decision.shard.0));
             mix(u64::from(decision.session.epoch.0));
             mix(decision.session.lsn.0);
@@ -405,7 +438,7 @@ mod tests {
         let condition = Some(Condition::Tag { tag: tag(), last: None });
         let append = Append::new(token(), Color(1), condition, vec![record]).unwrap();
         let marks = append.marks();
-        assert_eq!(marks, Marks { condition: append.condition().cloned(), tags: vec![(0, tag())] });
+        assert_eq!(marks, Marks { condition: append.guard().cloned(), tags: vec![(0, tag())] });
         drop(append);
         assert!(buffer.is_unique(), "{marks:?} holds it");
     }

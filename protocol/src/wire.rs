@@ -13,6 +13,7 @@
 
 mod answer;
 mod append;
+mod filter;
 mod hello;
 mod link;
 mod node;
@@ -38,7 +39,7 @@ pub use request::{decode_requests, encode_requests};
 /// The versions of the protocol that this crate speaks. A connection has the newest that both sides know: it is in the opening
 /// words that the other side's are decoded to ([`Hello::version`](crate::api::Hello::version)). What only some of them have
 /// is sent where that one has it.
-pub const VERSIONS: Versions = Versions::new(5, 5);
+pub const VERSIONS: Versions = Versions::new(5, 6);
 /// The newest of them.
 pub const VERSION: u32 = VERSIONS.newest;
 /// Bytes of a frame's header.

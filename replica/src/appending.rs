@@ -6,7 +6,7 @@ use flexlog_protocol::api::{Answer, AppendRefusal, AppendRequest, Appended};
 use flexlog_protocol::entry::push_assign;
 use flexlog_protocol::media::Room;
 use flexlog_protocol::peer::PeerMessage;
-use flexlog_protocol::{Append, Assign, Condition, Lsn, ReplicaId, Time, Token, View, limits};
+use flexlog_protocol::{Append, Assign, Guard, Lsn, ReplicaId, Time, Token, View, limits};
 
 use crate::message::{ConnId, Output, Persist};
 use crate::replica::{Pending, Replica};
@@ -29,7 +29,7 @@ impl Replica {
         let mut settled = Vec::new();
         let mut unsettled: Vec<(Lsn, Assign)> = Vec::new();
         let mut stage = Vec::new();
-        let is_conditional = request.appends.iter().any(|append| append.condition().is_some());
+        let is_conditional = request.appends.iter().any(|append| append.guard().is_some());
         let may_be_void = !is_conditional || self.has_room_for_holes();
         let mut refuse = |token: Token, why| {
             out.push(Output::Answer { to: from, answer: Answer::AppendRefused { token, member, why } });
@@ -98,10 +98,7 @@ impl Replica {
                 }
                 Lookup::Known(_) => {}
                 Lookup::Free if self.stopped.is_some() => refuse(token, AppendRefusal::StorageFailed),
-                Lookup::Free
-                    if append.color().is_wide()
-                        && matches!(append.condition(), Some(Condition::Tag { .. } | Condition::Decided(_))) =>
-                {
+                Lookup::Free if append.color().is_wide() && append.guard().is_some_and(Guard::needs_one_shard) => {
                     refuse(token, AppendRefusal::Unsupported);
                 }
                 Lookup::Free => {

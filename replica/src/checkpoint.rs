@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use flexlog_protocol::media::LogEnd;
 use flexlog_protocol::{
-    Color, Condition, Epoch, Lsn, Marks, ReplicaId, SeqNum, SessionId, Tag, Token, View, ViewNumber,
+    Color, Condition, Epoch, Extended, Guard, Lsn, Marks, ReplicaId, SeqNum, SessionId, Tag, Token, View, ViewNumber,
 };
 use prost::Message;
 use rustc_hash::FxHashMap;
@@ -15,7 +15,7 @@ use uuid::Uuid;
 use crate::color::{ColorState, Narrow, Span, Wide};
 use crate::message::RestoreError;
 use crate::replica::Replica;
-use crate::session::{Marked, Session, Slot, SlotState};
+use crate::session::{Latest, Marked, Session, Slot, SlotState};
 use crate::tags::Outcome;
 
 /// The version of this format.
@@ -94,6 +94,9 @@ struct ConditionBytes {
     /// The decision that it waits for, or waited for; then the others are absent.
     #[prost(bytes = "vec", optional, tag = "5")]
     decision: Option<Vec<u8>>,
+    /// What counts in place of tag and number. The tag is empty then, so that the first release reads the outcome.
+    #[prost(bytes = "vec", optional, tag = "6")]
+    extended: Option<Vec<u8>>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -116,6 +119,9 @@ struct SessionBytes {
     base: u64,
     #[prost(message, repeated, tag = "5")]
     answers: Vec<AnswerBytes>,
+    /// Of the append that was numbered last, if any: seq, color, last number.
+    #[prost(uint64, repeated, tag = "6")]
+    latest: Vec<u64>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -247,6 +253,7 @@ fn session_bytes(id: SessionId, session: &Session, commit: Lsn) -> SessionBytes 
         nonce: session.nonce.as_bytes().to_vec(),
         base: session.base(),
         answers: answers.collect(),
+        latest: session.latest(commit).map_or_else(Vec::new, |it| vec![it.seq, it.color.0, it.last.to_raw()]),
     }
 }
 
@@ -255,20 +262,25 @@ fn condition_bytes(marked: &Marked) -> Option<ConditionBytes> {
         Some(Outcome::Void(met)) => (true, met.map(SeqNum::to_raw)),
         _ => (false, None),
     };
-    let (tag, number) = match marked.marks.condition.as_ref()? {
-        Condition::Tag { tag, last } => (Some(tag.as_bytes().clone()), last.map(SeqNum::to_raw)),
-        Condition::Tail(number) => (None, Some(number.to_raw())),
-        Condition::Decided(_) => (None, None),
-    };
-    let decision = match &marked.marks.condition {
-        Some(Condition::Decided(decision)) => Some(decision.to_bytes().to_vec()),
-        _ => None,
-    };
-    Some(ConditionBytes { tag, number, void, met, decision })
+    let bytes = ConditionBytes { void, met, ..ConditionBytes::default() };
+    Some(match marked.marks.condition.as_ref()? {
+        Guard::One(Condition::Tag { tag, last }) => {
+            ConditionBytes { tag: Some(tag.as_bytes().clone()), number: last.map(SeqNum::to_raw), ..bytes }
+        }
+        Guard::One(Condition::Tail(number)) => ConditionBytes { number: Some(number.to_raw()), ..bytes },
+        Guard::One(Condition::Decided(decision)) => {
+            ConditionBytes { decision: Some(decision.to_bytes().to_vec()), ..bytes }
+        }
+        Guard::Extended(guard) => ConditionBytes { tag: Some(Bytes::new()), extended: Some(guard.to_vec()), ..bytes },
+    })
 }
 
-fn condition_of(bytes: ConditionBytes) -> Result<(Condition, Outcome), RestoreError> {
+fn condition_of(bytes: ConditionBytes) -> Result<(Guard, Outcome), RestoreError> {
     let outcome = if bytes.void { Outcome::Void(bytes.met.map(SeqNum::from_raw)) } else { Outcome::Counts };
+    if let Some(guard) = bytes.extended {
+        let guard = Extended::decode(&guard).ok_or(RestoreError("a list of conditions is damaged".into()))?;
+        return Ok((Guard::Extended(guard), outcome));
+    }
     let number = bytes.number.map(SeqNum::from_raw);
     let condition = match (bytes.tag, number) {
         _ if bytes.decision.is_some() => {
@@ -279,7 +291,7 @@ fn condition_of(bytes: ConditionBytes) -> Result<(Condition, Outcome), RestoreEr
         (None, Some(number)) => Condition::Tail(number),
         (None, None) => return Err(RestoreError("a condition is of no kind that there is".into())),
     };
-    Ok((condition, outcome))
+    Ok((Guard::One(condition), outcome))
 }
 
 /// In memory of its own: it stays long after the rest of the state is gone.
@@ -338,6 +350,9 @@ pub(crate) fn decode(upto: Lsn, bytes: &[u8]) -> Result<State, RestoreError> {
         let nonce = Uuid::from_slice(&bytes.nonce).map_err(|error| RestoreError(error.to_string()))?;
         let mut session = Session::new(nonce);
         session.forget_below(bytes.base);
+        if let [seq, color, last] = bytes.latest[..] {
+            session.set_latest(upto, Latest { seq, color: Color(color), last: SeqNum::from_raw(last) }, upto);
+        }
         for answer in bytes.answers {
             let state = SlotState::Assigned(SeqNum::from_raw(answer.first), Lsn(answer.lsn));
             let (color, records, digest) = (Color(answer.color), answer.records, answer.digest);

@@ -14,7 +14,7 @@ use crate::checkpoint;
 use crate::color::{ColorState, OutOfOrder};
 use crate::message::{ConnId, Input, Output, Persist};
 use crate::replica::{Pending, Replica};
-use crate::session::{Session, Slot, SlotState};
+use crate::session::{Latest, Session, Slot, SlotState};
 use crate::tags::{self, Special};
 
 /// Where an entry comes from: the leaf may only assign what is staged here, the store was that far already.
@@ -27,7 +27,11 @@ pub(crate) enum Origin {
 /// What a leaf has to know of a color; `None` where that is nothing.
 fn color_end(color: Color, state: &ColorState) -> Option<ColorEnd> {
     match state {
-        ColorState::Narrow(state) => state.end().map(|(end, closed)| ColorEnd::narrow(color, end, closed)),
+        ColorState::Narrow(state) => {
+            let (end, closed) = state.end().unwrap_or((SeqNum::MIN, false));
+            let stable = if state.stable().epoch() > end.epoch() { state.stable() } else { SeqNum::MIN };
+            (end.max(stable) > SeqNum::MIN).then(|| ColorEnd { stable, ..ColorEnd::narrow(color, end, closed) })
+        }
         // One without numbers was followed: the leaf goes on with that.
         ColorState::Wide(state) => {
             let (end, closed) = state.end().unwrap_or((SeqNum::MIN, false));
@@ -294,7 +298,11 @@ impl Replica {
         let Some(session) = self.sessions.get_mut(&assign.token.session) else {
             return Err(format!("entry {lsn} numbers {}, whose session is not open here", assign.token));
         };
+        let mut latest = session.latest(lsn);
         for (token, first) in assign.each() {
+            let last = first.plus(assign.records.saturating_sub(1)).unwrap_or(first);
+            let before = latest.replace(Latest { seq: token.seq, color: assign.color, last });
+            let behind = before.filter(|it| it.seq + 1 == token.seq && it.color == assign.color).map(|it| it.last);
             let known = session.get(token.seq);
             if !self.pulling.is_empty() {
                 self.pulling.remove(&token);
@@ -315,7 +323,8 @@ impl Replica {
             {
                 session.mark(token.seq, std::mem::take(&mut self.recovered[at].1));
             }
-            let outcome = session.marked(token.seq).map(|it| self.tags.number(lsn, assign.color, first, &it.marks));
+            let outcome =
+                session.marked(token.seq).map(|it| self.tags.number(lsn, assign.color, first, &it.marks, behind));
             let slot = Slot {
                 color: assign.color,
                 records: assign.records,
@@ -331,6 +340,9 @@ impl Replica {
                 self.staged_tokens = self.staged_tokens.saturating_sub(1);
                 self.staged_bytes = self.staged_bytes.saturating_sub(u64::from(slot.bytes));
             }
+        }
+        if let Some(latest) = latest {
+            session.set_latest(lsn, latest, self.log.commit());
         }
         Ok(())
     }

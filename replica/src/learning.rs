@@ -16,7 +16,8 @@ use flexlog_protocol::api::{Answer, Failure};
 use flexlog_protocol::media::LogEnd;
 use flexlog_protocol::peer::{PeerMessage, Staged, ToLeaf};
 use flexlog_protocol::{
-    Append, Body, Color, Condition, Entry, Lsn, Record, ReplicaId, SeqNum, SessionId, Time, Token, limits,
+    Append, Assign, Body, Color, Condition, Entry, Guard, Lsn, Record, ReplicaId, SeqNum, SessionId, Time, Token,
+    limits,
 };
 
 use crate::checkpoint::{self, State};
@@ -39,6 +40,9 @@ pub(crate) const COPY_BYTES: usize = 1 << 20;
 /// Microseconds after which one who was asked for the records of an entry is taken to have lost the question, or the answer
 /// to be lost: the next member is asked.
 const PULL_MICROS: u64 = 200_000;
+
+/// The most appends that are asked for again at once: a member that is slow to answer must not get more to do each time.
+const MAX_PULLED_AGAIN: usize = 1024;
 
 /// Microseconds after which a learner asks again for what its store had no room for: records move on to SSD files meanwhile.
 const ROOM_MICROS: u64 = 100_000;
@@ -94,7 +98,7 @@ pub(crate) struct CopyAsk {
 struct ByNumber {
     records: Vec<(SeqNum, Record)>,
     covered: SeqNum,
-    condition: Option<Condition>,
+    condition: Option<Guard>,
 }
 
 /// A piece of a member's state.
@@ -227,6 +231,7 @@ impl Replica {
             return;
         }
         self.tags.take_back(upto);
+        self.sessions.values_mut().for_each(|session| session.take_back(upto));
         let mut dropped = Vec::new();
         for entry in &entries {
             match &entry.body {
@@ -614,13 +619,17 @@ impl Replica {
 
     /// What whoever gets an append by its numbers must know of its condition: that, or what it waits for still. `Err` where it
     /// is not known any more and makes a difference.
-    fn condition_at(&self, color: Color, first: SeqNum) -> Result<Option<Condition>, ()> {
+    fn condition_at(&self, color: Color, first: SeqNum) -> Result<Option<Guard>, ()> {
         if let Some(condition) = self.tags.condition_at((color, first)) {
             return Ok(Some(condition.clone()));
         }
         // Whether the condition did not hold, or it was decided so, matters to the last numbers of its tags.
         let is_void = self.colors.get(&color).is_some_and(|state| state.is_hole(first));
-        if is_void { Err(()) } else { Ok(self.waiting.decision_of(color, first).map(Condition::Decided)) }
+        if is_void {
+            Err(())
+        } else {
+            Ok(self.waiting.decision_of(color, first).map(Condition::Decided).map(Guard::One))
+        }
     }
 
     /// What a learner asked for was read.
@@ -759,7 +768,8 @@ impl Replica {
         let Some((_, round)) = self.ask_again.filter(|(at, _)| *at <= now) else { return };
         self.ask_again = Some((now.after(PULL_MICROS), round + 1));
         let others = self.others();
-        let lacking: Vec<Token> = self.blocked.iter().flat_map(|entry| self.lacking(entry)).collect();
+        let lacking: Vec<Token> =
+            self.blocked.iter().flat_map(|entry| self.lacking(entry)).take(MAX_PULLED_AGAIN).collect();
         for token in lacking {
             self.pull_from(&others, round, token, out);
         }
@@ -776,25 +786,25 @@ impl Replica {
         }
     }
 
-    /// What an entry that waits numbers and is not here: with its color, its first number and the end of its numbers.
-    fn waited_for(&self) -> Vec<(Token, Color, SeqNum, SeqNum)> {
-        let mut list = Vec::new();
-        for entry in &self.blocked {
-            let (lacking, Body::Assign(runs)) = (self.lacking(entry), &entry.body) else { continue };
-            for run in runs {
-                let lacks = run.each().filter(|(token, _)| lacking.contains(token));
-                list.extend(
-                    lacks.filter_map(|(token, first)| Some((token, run.color, first, first.plus(run.records)?))),
-                );
-            }
-        }
-        list
+    /// An append that a waiting entry numbers and that is not here: with its color, its first number and the end of its numbers.
+    /// `nth` says which of a run it would be.
+    fn waited_for(&self, nth: impl Fn(&Assign) -> Option<u64>) -> Option<(Token, Color, SeqNum, SeqNum)> {
+        let mut runs =
+            self.blocked.iter().flat_map(|entry| if let Body::Assign(runs) = &entry.body { &runs[..] } else { &[] });
+        runs.find_map(|run| {
+            let nth = nth(run).filter(|nth| *nth < run.tokens.into())?;
+            let token = Token { seq: run.token.seq + nth, ..run.token };
+            let first = run.first.plus((nth as u32).checked_mul(run.records)?)?;
+            let lacks = self.sessions.get(&token.session)?.get(token.seq).is_none();
+            lacks.then_some((token, run.color, first, first.plus(run.records)?))
+        })
     }
 
     /// One who was asked for an append does not know it any more, if its client has given it up. What an entry waits for
     /// it may still have under its numbers.
     pub(crate) fn on_not_here(&mut self, from: ReplicaId, token: Token, out: &mut Vec<Output>) {
-        if let Some((_, color, first, upto)) = self.waited_for().into_iter().find(|(waited, ..)| *waited == token) {
+        let nth = |run: &Assign| token.seq.checked_sub(run.token.seq).filter(|_| run.token.session == token.session);
+        if let Some((_, color, first, upto)) = self.waited_for(nth) {
             let message = PeerMessage::CopyRead { copy: BY_NUMBER, color, from: first, upto };
             out.push(Output::ToPeer { to: from, message });
         }
@@ -804,12 +814,14 @@ impl Replica {
     /// asked.
     fn on_read_by_number(&mut self, now: Time, from: ReplicaId, color: Color, found: ByNumber, out: &mut Vec<Output>) {
         let ByNumber { records, covered, condition } = found;
-        let is_it =
-            |waited: &(Token, Color, SeqNum, SeqNum)| waited.1 == color && waited.2 < covered && covered <= waited.3;
-        let Some((token, _, first, upto)) = self.waited_for().into_iter().find(is_it) else { return };
+        let nth = |run: &Assign| {
+            let offset = covered.to_raw().checked_sub(run.first.above().to_raw()).filter(|_| run.color == color)?;
+            offset.checked_div(run.records.into())
+        };
+        let Some((token, _, first, upto)) = self.waited_for(nth) else { return };
         let whole = records.len() as u64 == upto.to_raw() - first.to_raw();
         let records = records.into_iter().map(|(_, record)| record).collect();
-        match Append::new(token, color, condition, records).ok().filter(|_| whole) {
+        match Append::guarded(token, color, condition, records).ok().filter(|_| whole) {
             Some(append) => {
                 self.pulling.insert(token);
                 self.on_peer(now, from, PeerMessage::Pulled(Arc::new(append)), out);
@@ -867,13 +879,13 @@ impl Replica {
     pub(crate) fn on_pull_fetched(
         to: ReplicaId,
         (token, color, count): (Token, Color, u32),
-        condition: Option<Condition>,
+        condition: Option<Guard>,
         records: Vec<(SeqNum, Record)>,
         out: &mut Vec<Output>,
     ) {
         let records: Vec<Record> = records.into_iter().map(|(_, record)| record).collect();
         let append = Some(records).filter(|records| records.len() == count as usize);
-        let append = append.and_then(|records| Append::new(token, color, condition, records).ok());
+        let append = append.and_then(|records| Append::guarded(token, color, condition, records).ok());
         let message = match append {
             Some(append) => PeerMessage::Pulled(Arc::new(append)),
             None => PeerMessage::NotHere { token },

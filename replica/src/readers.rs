@@ -5,8 +5,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use flexlog_protocol::api::{Answer, Failure, RequestId};
-use flexlog_protocol::{Color, Lsn, Note, SeqNum, Tag, Time};
+use flexlog_protocol::api::{Answer, Failure, RequestId, delivered_cost};
+use flexlog_protocol::{Color, Lsn, Note, Record, SeqNum, Tag, Time};
 use rustc_hash::FxHashMap;
 
 use crate::color::{ColorState, Place, before};
@@ -228,6 +228,19 @@ pub(crate) struct Subscription {
     pub(crate) queued: bool,
     /// The subscriber knows that this number waits for a decision.
     pub(crate) waits: Option<SeqNum>,
+    /// Records with one of these tags go without their payloads.
+    pub(crate) omitted: Vec<Tag>,
+}
+
+impl Subscription {
+    /// These records as they are sent; they are taken off its credit.
+    pub(crate) fn send(&mut self, mut records: Vec<(SeqNum, Record)>) -> Vec<(SeqNum, Record)> {
+        for (_, record) in &mut records {
+            record.omit_payload_of(&self.omitted);
+            self.credit -= delivered_cost(record) as i64;
+        }
+        records
+    }
 }
 
 /// All who wait, findable by connection and by color.

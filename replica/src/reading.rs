@@ -1,6 +1,6 @@
 //! Reads, tails, trims and subscriptions: who gets to see what, and when.
 
-use flexlog_protocol::api::{self, Answer, Failure, Request, RequestId};
+use flexlog_protocol::api::{Answer, Failure, PayloadFilter, Request, RequestId};
 use flexlog_protocol::peer::{PeerMessage, ToLeaf};
 use flexlog_protocol::{Color, Record, SeqNum, Tag, Time, limits};
 use uuid::Uuid;
@@ -39,6 +39,12 @@ impl Replica {
     }
 
     pub(crate) fn on_request(&mut self, now: Time, from: ConnId, request: Request, out: &mut Vec<Output>) {
+        if let Some(filter) = PayloadFilter::of(&request) {
+            if let Some(subscription) = self.readers.subscription(from, filter.subscription) {
+                subscription.omitted = filter.tags;
+            }
+            return;
+        }
         let mut fail = |id, why| out.push(Output::Answer { to: from, answer: Answer::Failed { id, why } });
         if self.outside
             && let Some(id) = request.awaited()
@@ -72,7 +78,8 @@ impl Replica {
                 let credit = credit.min(limits::MAX_CREDIT_BYTES) as i64;
                 let (next, told, fetching, queued, waits) = (first, first, false, false, None);
                 self.unsubscribe(from, id);
-                let subscription = Subscription { color, tag, next, told, credit, fetching, queued, waits };
+                let subscription =
+                    Subscription { color, tag, next, told, credit, fetching, queued, waits, omitted: Vec::new() };
                 self.readers.subscribe(from, id, subscription);
                 self.follow(color, out);
                 self.feed(from, id, out);
@@ -493,8 +500,7 @@ impl Replica {
                 // Where nothing but holes follows, the subscription is through to the end of what it asked for.
                 let rest = state.and_then(|state| state.next_record(next)).filter(|n| *n < upto);
                 subscription.next = if rest.is_none() { upto } else { next };
-                let cost: u64 = records.iter().map(|(_, record)| api::delivered_cost(record)).sum();
-                subscription.credit -= cost as i64;
+                let records = subscription.send(records);
                 let upto = subscription.next;
                 out.push(Output::Answer { to: from, answer: Answer::Delivered { id, records, upto } });
             }

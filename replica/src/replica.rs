@@ -7,7 +7,7 @@ use flexlog_protocol::api::{RequestId, SpentTags};
 use flexlog_protocol::media::{Recovered, Room};
 use flexlog_protocol::peer::{Of, Staged, ToLeaf};
 use flexlog_protocol::{
-    Body, Color, Condition, Entry, Incarnation, Lsn, Marks, ReplicaId, SeqNum, SessionId, ShardId, Time, Token, View,
+    Body, Color, Entry, Guard, Incarnation, Lsn, Marks, ReplicaId, SeqNum, SessionId, ShardId, Time, Token, View,
     ViewNumber, limits,
 };
 use rustc_hash::{FxHashMap, FxHashSet};
@@ -73,7 +73,7 @@ pub(crate) enum FetchFor {
         token: Token,
         color: Color,
         records: u32,
-        condition: Option<Condition>,
+        condition: Option<Guard>,
     },
 }
 

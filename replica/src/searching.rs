@@ -4,7 +4,7 @@
 //! numbers are this shard's, or have the tag, it looks up. So an answer follows from what the store found, and from nothing
 //! else having happened to the color meanwhile: what was trimmed, or is about to be, the store may have given up or not.
 
-use flexlog_protocol::api::{self, Answer, RequestId};
+use flexlog_protocol::api::{Answer, RequestId};
 use flexlog_protocol::peer::ToLeaf;
 use flexlog_protocol::{Color, Record, SeqNum};
 
@@ -142,7 +142,7 @@ impl Replica {
             return self.feed(from, id, out);
         }
         subscription.told = upto;
-        subscription.credit -= records.iter().map(|(_, record)| api::delivered_cost(record)).sum::<u64>() as i64;
+        let records = subscription.send(records);
         out.push(Output::Answer { to: from, answer: Answer::Delivered { id, records, upto } });
         self.feed(from, id, out);
     }

@@ -90,6 +90,15 @@ pub(crate) struct Marked {
     pub(crate) outcome: Option<Outcome>,
 }
 
+/// The append of a session that was numbered last, in the order of the log: all members agree on it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Latest {
+    pub(crate) seq: u64,
+    pub(crate) color: Color,
+    /// The number of its last record.
+    pub(crate) last: SeqNum,
+}
+
 /// One session.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Session {
@@ -102,6 +111,8 @@ pub(crate) struct Session {
     /// Of those that have marks.
     marked: BTreeMap<u64, Marked>,
     refused: Refused,
+    /// As of each entry that may be taken back, and of the one before those.
+    latest: VecDeque<(Lsn, Latest)>,
 }
 
 impl Session {
@@ -113,7 +124,25 @@ impl Session {
             behind: BTreeMap::new(),
             marked: BTreeMap::new(),
             refused: Refused::default(),
+            latest: VecDeque::new(),
         }
+    }
+
+    /// Its latest append as of the entry at `lsn`, which is at or above commit.
+    pub(crate) fn latest(&self, lsn: Lsn) -> Option<Latest> {
+        self.latest.iter().rfind(|(at, _)| *at <= lsn).map(|(_, latest)| *latest)
+    }
+
+    pub(crate) fn set_latest(&mut self, lsn: Lsn, latest: Latest, commit: Lsn) {
+        self.latest.push_back((lsn, latest));
+        while self.latest.get(1).is_some_and(|(at, _)| *at <= commit) {
+            self.latest.pop_front();
+        }
+    }
+
+    /// The entries above `upto` are no more.
+    pub(crate) fn take_back(&mut self, upto: Lsn) {
+        self.latest.retain(|(at, _)| *at <= upto);
     }
 
     pub(crate) fn base(&self) -> u64 {

@@ -10,7 +10,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use flexlog_protocol::tag_map::TagMap;
-use flexlog_protocol::{Assign, Color, Condition, Lsn, Marks, Record, SeqNum, Tag, Token, limits};
+use flexlog_protocol::{Assign, Color, Condition, Extended, Guard, Lsn, Marks, Record, SeqNum, Tag, Token, limits};
 use rustc_hash::FxHashMap;
 
 /// What a condition met that did not hold: the tag's last number, or the color's next; `None` where there is none.
@@ -41,7 +41,7 @@ pub(crate) type Place = (Color, SeqNum);
 #[derive(Clone, Debug)]
 struct Judged {
     at: Place,
-    condition: Condition,
+    condition: Guard,
     special: Option<Special>,
 }
 
@@ -70,7 +70,7 @@ pub(crate) struct Tags {
     /// The appends of such entries that have a condition.
     judged: BTreeMap<Lsn, Vec<Judged>>,
     /// Those of committed entries, the newest last.
-    recent: VecDeque<(Place, Condition)>,
+    recent: VecDeque<(Place, Guard)>,
     /// Up to here the records with a tag are gone under it.
     trims: FxHashMap<Color, BTreeMap<Tag, SeqNum>>,
     trim_count: usize,
@@ -118,27 +118,40 @@ impl Tags {
             || marks.tags.iter().all(|(_, tag)| self.last(color, tag).is_some())
     }
 
-    fn put(&mut self, color: Color, tag: &Tag, last: Option<SeqNum>) {
+    /// Returns the tag's last number before.
+    fn put(&mut self, color: Color, tag: &Tag, last: Option<SeqNum>) -> Option<SeqNum> {
         let of_color = self.lasts.entry(color).or_default();
         let before = of_color.len();
-        match (last, of_color.find(tag)) {
-            (Some(last), _) => _ = of_color.insert(tag, last),
-            (None, Some(id)) => _ = of_color.remove(id),
-            (None, None) => {}
-        }
+        let was = match (last, of_color.find(tag)) {
+            (Some(last), Some(id)) => of_color.get_mut(id).map(|there| std::mem::replace(there, last)),
+            (Some(last), None) => {
+                of_color.insert(tag, last);
+                None
+            }
+            (None, id) => id.and_then(|id| of_color.remove(id)),
+        };
         self.count = self.count + of_color.len() - before;
         if of_color.is_empty() {
             self.lasts.remove(&color);
         }
+        was
     }
 
-    /// The entry at `lsn` gives the numbers from `first` on to an append with these marks.
-    pub(crate) fn number(&mut self, lsn: Lsn, color: Color, first: SeqNum, marks: &Marks) -> Outcome {
-        let outcome = self.judge(color, first, marks.condition.as_ref());
+    /// The entry at `lsn` gives the numbers from `first` on to an append with these marks. `behind`: the last number of the
+    /// append before it in its session, if that was numbered right before it.
+    pub(crate) fn number(
+        &mut self,
+        lsn: Lsn,
+        color: Color,
+        first: SeqNum,
+        marks: &Marks,
+        behind: Option<SeqNum>,
+    ) -> Outcome {
+        let outcome = self.judge(color, first, marks.condition.as_ref(), behind);
         if let Some(condition) = marks.condition.clone() {
             let special = match (outcome, &condition) {
                 (Outcome::Void(_), _) => Some(Special::Void),
-                (Outcome::Counts, Condition::Decided(decision)) => Some(Special::Pending(*decision)),
+                (Outcome::Counts, Guard::One(Condition::Decided(decision))) => Some(Special::Pending(*decision)),
                 (Outcome::Counts, _) => None,
             };
             self.judged.entry(lsn).or_default().push(Judged { at: (color, first), condition, special });
@@ -148,27 +161,29 @@ impl Tags {
         }
         for (at, tag) in marks.tags.iter().filter(|_| !color.is_wide()) {
             let Some(number) = first.plus(*at) else { continue };
-            let before = Before { lsn, color, tag: tag.clone(), last: self.last(color, tag) };
-            self.before.push_back(before);
-            self.put(color, tag, Some(number));
+            let last = self.put(color, tag, Some(number));
+            // An entry is taken back as a whole.
+            if self.before.back().is_none_or(|before| (before.lsn, before.color, &before.tag) != (lsn, color, tag)) {
+                self.before.push_back(Before { lsn, color, tag: tag.clone(), last });
+            }
         }
         outcome
     }
 
-    fn judge(&self, color: Color, first: SeqNum, condition: Option<&Condition>) -> Outcome {
-        let met = match condition {
-            None | Some(Condition::Decided(_)) => return Outcome::Counts,
-            Some(Condition::Tag { tag, last }) => {
-                let met = self.last(color, tag);
-                if met == *last {
-                    return Outcome::Counts;
-                }
-                met
-            }
-            Some(Condition::Tail(tail)) if *tail == first => return Outcome::Counts,
-            Some(Condition::Tail(_)) => Some(first),
+    /// Of several conditions the first false one says what was met.
+    fn judge(&self, color: Color, first: SeqNum, guard: Option<&Guard>, behind: Option<SeqNum>) -> Outcome {
+        let met = |condition: &Condition| match condition {
+            Condition::Tag { tag, last } => Some(self.last(color, tag)).filter(|met| met != last),
+            Condition::Tail(tail) => (*tail != first).then_some(Some(first)),
+            Condition::Decided(_) => None,
         };
-        Outcome::Void(met)
+        let met = guard.and_then(|guard| match guard {
+            Guard::Extended(Extended::Chained(tag)) => {
+                Some(self.last(color, tag)).filter(|met| behind.is_none() || *met != behind)
+            }
+            _ => guard.conditions().iter().find_map(met),
+        });
+        met.map_or(Outcome::Counts, Outcome::Void)
     }
 
     /// The entry at `lsn` is committed. Returns what is special about its appends.
@@ -186,7 +201,7 @@ impl Tags {
     }
 
     /// The condition of an append, by where its numbers begin: of one that is not committed, or was not long ago.
-    pub(crate) fn condition_at(&self, at: Place) -> Option<&Condition> {
+    pub(crate) fn condition_at(&self, at: Place) -> Option<&Guard> {
         let open = self.judged.values().flatten().map(|judged| (&judged.at, &judged.condition));
         let recent = self.recent.iter().map(|(at, condition)| (at, condition));
         open.chain(recent).find(|(of, _)| **of == at).map(|(_, condition)| condition)
@@ -323,7 +338,10 @@ mod tests {
     }
 
     fn marks(tags: &[&'static str], condition: Option<Condition>) -> Marks {
-        Marks { condition, tags: (0..).zip(tags).map(|(at, name)| (at, tag(name))).collect() }
+        Marks {
+            condition: condition.map(Guard::One),
+            tags: (0..).zip(tags).map(|(at, name)| (at, tag(name))).collect(),
+        }
     }
 
     fn if_last(name: &'static str, last: Option<SeqNum>) -> Option<Condition> {
@@ -342,7 +360,7 @@ mod tests {
     #[test]
     fn one_of_two_that_name_the_same_last_number_counts() {
         let mut tags = Tags::default();
-        let mut number = |lsn, at, marks| tags.number(Lsn(lsn), COLOR, n(at), &marks);
+        let mut number = |lsn, at, marks| tags.number(Lsn(lsn), COLOR, n(at), &marks, None);
         assert_eq!(number(1, 0, marks(&["a", "b"], if_last("a", None))), Outcome::Counts);
         assert_eq!(number(2, 2, marks(&["a"], if_last("a", None))), Outcome::Void(Some(n(0))));
         assert_eq!(number(2, 3, marks(&["a"], if_last("a", Some(n(0))))), Outcome::Counts);
@@ -353,7 +371,7 @@ mod tests {
         );
         assert_eq!(number(4, 5, marks(&[], if_last("c", Some(n(1))))), Outcome::Void(None));
         assert_eq!((tags.last(COLOR, &tag("a")), tags.last(COLOR, &tag("b"))), (Some(n(4)), Some(n(1))));
-        let condition = if_last("a", None);
+        let condition = if_last("a", None).map(Guard::One);
         assert_eq!(tags.condition_at((COLOR, n(2))), condition.as_ref());
         assert_eq!(tags.last(Color(8), &tag("a")), None, "each color has its own");
         let void = |counter| ((COLOR, n(counter)), Special::Void);
@@ -367,7 +385,7 @@ mod tests {
     #[test]
     fn a_tail_is_the_number_that_is_next() {
         let mut tags = Tags::default();
-        let mut number = |at, condition| tags.number(Lsn(1), COLOR, n(at), &marks(&[], Some(condition)));
+        let mut number = |at, condition| tags.number(Lsn(1), COLOR, n(at), &marks(&[], Some(condition)), None);
         assert_eq!(number(4, Condition::Tail(n(4))), Outcome::Counts);
         assert_eq!(number(5, Condition::Tail(n(4))), Outcome::Void(Some(n(5))));
     }
@@ -375,11 +393,11 @@ mod tests {
     #[test]
     fn what_is_taken_back_was_never_there_and_no_checkpoint_has_it() {
         let mut tags = Tags::default();
-        tags.number(Lsn(1), COLOR, n(0), &marks(&["a"], None));
+        tags.number(Lsn(1), COLOR, n(0), &marks(&["a"], None), None);
         tags.commit(Lsn(1));
-        tags.number(Lsn(2), COLOR, n(1), &marks(&["a", "b"], None));
-        tags.number(Lsn(3), COLOR, n(3), &marks(&["a"], if_last("a", None)));
-        tags.number(Lsn(3), COLOR, n(4), &marks(&["a"], None));
+        tags.number(Lsn(2), COLOR, n(1), &marks(&["a", "b"], None), None);
+        tags.number(Lsn(3), COLOR, n(3), &marks(&["a"], if_last("a", None)), None);
+        tags.number(Lsn(3), COLOR, n(4), &marks(&["a"], None), None);
         assert_eq!(tags.committed(), [(COLOR, tag("a"), n(0))]);
         tags.commit(Lsn(2));
         assert_eq!(tags.committed(), [(COLOR, tag("a"), n(1)), (COLOR, tag("b"), n(2))]);
@@ -400,7 +418,7 @@ mod tests {
     #[test]
     fn colors_on_several_shards_have_no_last_numbers() {
         let (wide, mut tags) = (Color::new(Position(1), true, 7).unwrap(), Tags::default());
-        tags.number(Lsn(1), wide, n(0), &marks(&["a"], None));
+        tags.number(Lsn(1), wide, n(0), &marks(&["a"], None), None);
         assert_eq!((tags.last(wide, &tag("a")), tags.committed()), (None, vec![]));
     }
 
@@ -423,7 +441,7 @@ mod tests {
     #[test]
     fn a_record_is_gone_with_the_last_of_its_tags() {
         let mut tags = Tags::default();
-        tags.number(Lsn(1), COLOR, n(0), &marks(&["a", "b"], None));
+        tags.number(Lsn(1), COLOR, n(0), &marks(&["a", "b"], None), None);
         tags.commit(Lsn(1));
         let record =
             |names: &[&'static str]| Record::with_tags("", names.iter().map(|name| tag(name)).collect()).unwrap();
@@ -442,10 +460,10 @@ mod tests {
     #[test]
     fn a_tag_that_is_forgotten_was_never_used() {
         let mut tags = Tags::default();
-        tags.number(Lsn(1), COLOR, n(0), &marks(&["a", "b"], None));
+        tags.number(Lsn(1), COLOR, n(0), &marks(&["a", "b"], None), None);
         tags.commit(Lsn(1));
         tags.forget(Lsn(2), COLOR, &tag("a"), n(0));
-        assert_eq!(tags.number(Lsn(3), COLOR, n(2), &marks(&["a"], if_last("a", None))), Outcome::Counts);
+        assert_eq!(tags.number(Lsn(3), COLOR, n(2), &marks(&["a"], if_last("a", None)), None), Outcome::Counts);
         assert_eq!(tags.committed(), [(COLOR, tag("a"), n(0)), (COLOR, tag("b"), n(1))], "it may be taken back");
         tags.take_back(Lsn(1));
         assert_eq!((tags.last(COLOR, &tag("a")), tags.count), (Some(n(0)), 2));
@@ -459,7 +477,7 @@ mod tests {
         assert_eq!((tags.trim_points(), tags.trim_count, tags.may_lack_upto(COLOR)), (vec![], 0, None));
 
         // One who has seen less than there is forgets nothing.
-        tags.number(Lsn(3), COLOR, n(7), &marks(&["b"], None));
+        tags.number(Lsn(3), COLOR, n(7), &marks(&["b"], None), None);
         tags.forget(Lsn(4), COLOR, &tag("b"), n(1));
         assert_eq!(tags.last(COLOR, &tag("b")), Some(n(7)));
     }

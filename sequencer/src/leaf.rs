@@ -185,6 +185,8 @@ struct ColorState {
     /// The exclusive end of the last epoch with a number or an end, and whether it has an end. The least number: none.
     end: SeqNum,
     closed: bool,
+    /// Of a color on one shard: the start of the last epoch that members were told of. No owner may count below it.
+    told: SeqNum,
     wide: Option<Box<Wide>>,
     /// The last `EpochEnd` written in this incarnation: the epoch it leads to, and its place.
     ended: Option<(Epoch, Lsn)>,
@@ -502,7 +504,7 @@ impl Leaf {
         self.phase = Phase::Recovering { new_view };
         for ColorEnd { color, end, closed, stable, own } in colors {
             let state = self.color(color);
-            (state.end, state.closed) = (end, closed);
+            (state.end, state.closed, state.told) = (end, closed, stable);
             if let Some(wide) = &mut state.wide {
                 // By the time that anyone asks, all of it is committed.
                 let settled = own.last().map_or(end, Range::end);
@@ -701,8 +703,9 @@ impl Leaf {
     fn report(&mut self, by: Incarnation, out: &mut Vec<Output>) {
         self.reported = true;
         let end = |(color, state): (&Color, &ColorState)| {
-            let (stable, own) = state.wide.as_ref().map_or_else(Default::default, |w| (w.stable, w.own.clone()));
-            let known = state.end > SeqNum::MIN || state.wide.is_some();
+            let told = if state.told.epoch() > state.end.epoch() { state.told } else { SeqNum::MIN };
+            let (stable, own) = state.wide.as_ref().map_or((told, Vec::new()), |w| (w.stable, w.own.clone()));
+            let known = state.end.max(told) > SeqNum::MIN || state.wide.is_some();
             known.then_some(ColorEnd { color: *color, end: state.end, closed: state.closed, stable, own })
         };
         let mut colors: Vec<_> = self.colors.iter().filter_map(end).collect();
@@ -737,6 +740,9 @@ impl Leaf {
                     let after = self.end_epoch(color, ends, tail.epoch());
                     let after = self.fill_upto(color, tail).unwrap_or(after);
                     answers.insert(color, (tail, after));
+                    if tail.counter() == 0 && !color.is_wide() {
+                        self.color(color).told = tail;
+                    }
                 }
                 self.tails.answered(answers);
                 self.to_all(&ToMember::Confirm { round }, out);

@@ -257,8 +257,10 @@ fn colors(reports: &[SealReport], longest: usize, entries: &[Arc<Entry>]) -> Vec
             }
         }
     }
-    // How far a wide color is settled everywhere is told apart from the log, and some member may know more.
-    for told in reports.iter().flat_map(|report| &report.colors).filter(|end| end.color.is_wide()) {
+    // How far a color is settled is told apart from the log, and some member may know more.
+    for told in
+        reports.iter().flat_map(|report| &report.colors).filter(|end| end.color.is_wide() || end.stable > SeqNum::MIN)
+    {
         let known = colors.entry(told.color).or_insert_with(|| ColorEnd::narrow(told.color, SeqNum::MIN, false));
         known.stable = known.stable.max(told.stable);
     }

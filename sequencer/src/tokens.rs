@@ -25,6 +25,8 @@ use crate::members::MemberSet;
 
 /// How many tokens are looked at for who lacks them: one that a member lacks stays, so the oldest tell enough.
 const LOOKED_AT: usize = 256;
+/// Delays after which one of many late tokens is completed again: well within the time that a member has to answer.
+const SELDOM: u32 = 10;
 /// With fewer lines of a session it is not worth the time to look which are still needed.
 const FEW_LINES: usize = 64;
 
@@ -88,6 +90,8 @@ struct Pending {
     differ: MemberSet,
     /// Every member that it needed had it.
     complete: bool,
+    /// How often it was found late.
+    late: u32,
 }
 
 impl Pending {
@@ -250,7 +254,7 @@ impl Tokens {
                             self.late.push_back((now.after(COMPLETION_DELAY_MICROS), token));
                             line.insert(token.seq);
                             let (have, differ) = (MemberSet::default(), MemberSet::default());
-                            free.insert(Pending { color, records, digest, have, differ, complete: false })
+                            free.insert(Pending { color, records, digest, have, differ, complete: false, late: 0 })
                         }
                     };
                     if (known.color, known.records, known.digest) != (color, records, digest) {
@@ -421,13 +425,22 @@ impl Tokens {
         }
     }
 
-    /// The tokens that are late now; each comes again after the same delay.
+    /// The tokens that are late now; each comes again after the same delay. Where many are, they come again only after
+    /// [`SELDOM`] of those: a member that is slow must not get more to do each time.
     pub(crate) fn take_late(&mut self, now: Time) -> Vec<Late> {
-        let mut list = Vec::new();
+        let (mut list, is_few) = (Vec::new(), self.late.len() <= LOOKED_AT);
         while let Some((_, token)) = self.late.front().copied().filter(|(deadline, _)| *deadline <= now) {
             self.late.pop_front();
             if let Some(late) = self.waits(token) {
-                list.push(late);
+                let pending =
+                    self.sessions.get_mut(&token.session).and_then(|session| session.pending.get_mut(&token.seq));
+                let times = pending.map_or(1, |pending| {
+                    pending.late = pending.late.saturating_add(1);
+                    pending.late
+                });
+                if is_few || times == 1 || times.is_multiple_of(SELDOM) {
+                    list.push(late);
+                }
                 self.late.push_back((now.after(COMPLETION_DELAY_MICROS), token));
             }
         }
@@ -604,6 +617,14 @@ mod tests {
         report(&mut t, due, 2, &[staged(2)]);
         report(&mut t, due, 1, &[staged(3)]);
         assert_eq!(t.take_late(due.after(COMPLETION_DELAY_MICROS)), [expected(2, &[2], 3)]);
+    }
+
+    #[test]
+    fn many_that_are_late_come_again_seldom() {
+        let mut t = tokens();
+        report(&mut t, START, 0, &(1..=1000).map(staged).collect::<Vec<_>>());
+        let late: Vec<_> = (1..=11).map(|nth| t.take_late(START.after(nth * COMPLETION_DELAY_MICROS)).len()).collect();
+        assert_eq!(late, [1000, 0, 0, 0, 0, 0, 0, 0, 0, 1000, 0]);
     }
 
     #[test]

@@ -121,6 +121,8 @@ pub struct Sequencer {
     owner: Option<Owner>,
     /// How far owned colors went, by the reports so far.
     ends: FxHashMap<Color, SeqNum>,
+    /// The highest epoch that readers of its colors were told of, by the reports so far.
+    told: Epoch,
     /// Requests for owned colors that came before that.
     held: VecDeque<(usize, u64, Color, u32)>,
     /// Seals of the parent and of positions above it that are on their way down, the latest of each, in the order in
@@ -198,6 +200,7 @@ impl Sequencer {
             parent: Parent { is_root, incarnation: None, nth: 0, sealed: false, ready: false },
             owner: None,
             ends: FxHashMap::default(),
+            told: Epoch(0),
             held: VecDeque::new(),
             passing: Vec::new(),
             requests: Requests::default(),
@@ -502,6 +505,7 @@ impl Sequencer {
             self.wide.iter().filter(|(_, wide)| wide.granted.has(child)).map(|(color, _)| *color).collect();
         for end in colors {
             if end.color.owner() == self.me.position && self.owner.is_none() {
+                self.told = self.told.max(end.stable.epoch());
                 let known = self.ends.entry(end.color).or_default();
                 *known = end.end.max(*known);
                 if end.stable.counter() > 0 {
@@ -535,8 +539,7 @@ impl Sequencer {
     fn begin(&mut self, out: &mut Vec<Output>) {
         let (epoch, own) = (self.me.epoch, self.me.position);
         // Numbers of this epoch were given: the metadata went back, and gives epochs out again.
-        let mut told = self.wide.iter().filter(|(color, _)| color.owner() == own);
-        if self.ends.values().any(|end| end.epoch() >= epoch) || told.any(|(_, wide)| wide.stable.epoch() >= epoch) {
+        if self.ends.values().any(|end| end.epoch() >= epoch) || self.told >= epoch {
             return self.claim_again(out);
         }
         self.owner = Some(Owner::new(epoch, self.limit, self.ends.drain()));

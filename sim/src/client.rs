@@ -7,7 +7,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use flexlog_protocol::api::{Answer, AppendRefusal, AppendRequest, Appended, Failure, Request};
 use flexlog_protocol::limits::TOKEN_WINDOW;
-use flexlog_protocol::{Append, Color, Condition, Record, ReplicaId, SeqNum, SessionId, Tag, Token, ViewNumber};
+use flexlog_protocol::{
+    Append, Color, Condition, Extended, Guard, Record, ReplicaId, SeqNum, SessionId, Tag, Token, ViewNumber,
+};
 use flexlog_replica::ConnId;
 use uuid::Uuid;
 
@@ -538,7 +540,20 @@ fn draw_append(token: Token, color: Color, world: &mut Outside<'_>) -> Option<Ar
     } else {
         None
     };
-    Append::new(token, color, condition, records).ok().map(Arc::new)
+    let guard = condition.and_then(|condition| extend(condition, token, color, world));
+    Append::guarded(token, color, guard, records).ok().map(Arc::new)
+}
+
+/// Now and then a condition on a tag becomes a link of a chain, or one of two.
+fn extend(condition: Condition, token: Token, color: Color, world: &mut Outside<'_>) -> Option<Guard> {
+    match (condition, token.seq % 4) {
+        (Condition::Tag { tag, .. }, 2) => Some(Guard::Extended(Extended::Chained(tag))),
+        (first @ Condition::Tag { .. }, 3) => {
+            let tag = draw_tag(world)?;
+            Guard::all(vec![first, Condition::Tag { last: world.history.model.last(color, &tag), tag }])
+        }
+        (condition, _) => Some(Guard::One(condition)),
+    }
 }
 
 /// What the client believes to be last, which it may be or not.

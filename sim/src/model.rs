@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use flexlog_protocol::{Append, Color, Condition, Record, SeqNum, Tag, Token};
+use flexlog_protocol::{Append, Color, Condition, Extended, Guard, Record, SeqNum, SessionId, ShardId, Tag, Token};
 
 /// What an append came to when it was numbered.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -31,6 +31,8 @@ pub(crate) struct Model {
     /// How often the last number of a tag was forgotten; and how often it had been when an append looked at it.
     forgotten: BTreeMap<(Color, Tag), u32>,
     looked: BTreeMap<Token, u32>,
+    /// The append of each session that was numbered last: its seq, color and last number.
+    latest: BTreeMap<(ShardId, SessionId), (u64, Color, Option<SeqNum>)>,
 }
 
 impl Model {
@@ -39,22 +41,33 @@ impl Model {
         self.lasts.get(&(color, tag.clone())).copied()
     }
 
-    /// An append gets the numbers from `first` on.
-    pub(crate) fn number(&mut self, append: &Append, first: SeqNum) -> Outcome {
-        let color = append.color();
-        let outcome = match append.condition() {
-            None => Outcome::Counts,
-            Some(Condition::Tag { tag, last }) => {
-                let met = self.last(color, tag);
-                let times = self.forgotten.get(&(color, tag.clone())).copied().unwrap_or_default();
+    fn judge(&mut self, append: &Append, condition: &Condition, first: SeqNum) -> Outcome {
+        match condition {
+            Condition::Tag { tag, last } => {
+                let met = self.last(append.color(), tag);
+                let times = self.forgotten.get(&(append.color(), tag.clone())).copied().unwrap_or_default();
                 self.looked.insert(append.token(), times);
                 if met == *last { Outcome::Counts } else { Outcome::Void(met) }
             }
-            Some(Condition::Tail(tail)) if *tail == first => Outcome::Counts,
-            Some(Condition::Tail(_)) => Outcome::Void(Some(first)),
-            Some(Condition::Decided(decision)) => Outcome::Waits(*decision),
+            Condition::Tail(tail) if *tail == first => Outcome::Counts,
+            Condition::Tail(_) => Outcome::Void(Some(first)),
+            Condition::Decided(decision) => Outcome::Waits(*decision),
+        }
+    }
+
+    /// An append gets the numbers from `first` on.
+    pub(crate) fn number(&mut self, append: &Append, first: SeqNum) -> Outcome {
+        let (color, Token { shard, session, seq }) = (append.color(), append.token());
+        let before = self.latest.insert((shard, session), (seq, color, first.plus(append.count() - 1)));
+        let outcome = if let Some(Guard::Extended(Extended::Chained(tag))) = append.guard() {
+            let met = self.last(color, tag);
+            if before == Some((seq - 1, color, met)) { Outcome::Counts } else { Outcome::Void(met) }
+        } else {
+            let conditions = append.guard().into_iter().flat_map(Guard::conditions);
+            let mut outcomes = conditions.map(|condition| self.judge(append, condition, first));
+            outcomes.find(|outcome| *outcome != Outcome::Counts).unwrap_or(Outcome::Counts)
         };
-        if append.condition().is_some() {
+        if append.guard().is_some() {
             self.outcomes.insert(append.token(), outcome);
         }
         if !matches!(outcome, Outcome::Void(_)) && !color.is_wide() {

@@ -10,7 +10,8 @@
 //!   n                   40..42   records, 1 to 4096
 //!   condition_len       42..44   bytes of the condition, 0 for none
 //!   tags_len            44..48   bytes of the tags, 0 for none
-//!   condition                    kind u32 (1 tag, 2 tail, 3 never, 4 decided: the tag is a token), zero u32, number u64 (all ones for none), tag; padded to 8
+//!   condition                    kind u32 (1 tag, 2 tail, 3 decided: the tag is a token, 4 (version 6): it is an `Extended`),
+//!                                zero u32, number u64 (all ones for none), tag; padded to 8
 //!   tags                         of records that have any, each: which record u16, length u8, bytes; together padded to 8
 //!   table                        n times: end u32 (from the first record), crc u32
 //!   records                      each: number of tags u8, for each tag its length u8 and bytes, then the payload
@@ -46,8 +47,8 @@ use bytes::{Buf, Bytes};
 use flexlog_protocol::checksum::crc32c;
 use flexlog_protocol::peer::Staged;
 use flexlog_protocol::{
-    Append, Assign, Body, Color, Condition, Entry, Epoch, Incarnation, Lsn, Marks, Note, Position, Record, ReplicaId,
-    SeqNum, SessionId, ShardId, Tag, Token, View, ViewNumber, limits,
+    Append, Assign, Body, Color, Condition, Entry, Epoch, Extended, Guard, Incarnation, Lsn, Marks, Note, Position,
+    Record, ReplicaId, SeqNum, SessionId, ShardId, Tag, Token, View, ViewNumber, limits,
 };
 use uuid::Uuid;
 
@@ -85,7 +86,7 @@ const MARKED: u32 = 1 << 31;
 /// The most bytes of the tags of an append.
 const MOST_TAGS: u32 = (limits::MAX_RECORDS_PER_TOKEN * limits::MAX_TAGS * (TAG_HEAD + limits::MAX_TAG_BYTES)) as u32;
 
-const _: () = assert!(CONDITION + limits::MAX_TAG_BYTES < 1 << 16);
+const _: () = assert!(CONDITION + Extended::MAX_BYTES < 1 << 16);
 const _: () = assert!(STAGED_META.is_multiple_of(8) && ASSIGN.is_multiple_of(8) && ROW == 8);
 const _: () = assert!(limits::MAX_TAGS < 256 && limits::MAX_TAG_BYTES < 256);
 const _: () = assert!(limits::MAX_RECORDS_PER_TOKEN <= 4096);
@@ -167,11 +168,12 @@ fn tags_len(append: &Append) -> usize {
 
 /// Bytes of an append's condition before padding.
 fn condition_len(append: &Append) -> usize {
-    match append.condition() {
+    match append.guard() {
         None => 0,
-        Some(Condition::Tag { tag, .. }) => CONDITION + tag.as_bytes().len(),
-        Some(Condition::Decided(_)) => CONDITION + size_of::<[u8; 24]>(),
-        Some(Condition::Tail(_)) => CONDITION,
+        Some(Guard::One(Condition::Tag { tag, .. })) => CONDITION + tag.as_bytes().len(),
+        Some(Guard::One(Condition::Decided(_))) => CONDITION + size_of::<[u8; 24]>(),
+        Some(Guard::One(Condition::Tail(_))) => CONDITION,
+        Some(Guard::Extended(guard)) => CONDITION + guard.encoded_len(),
     }
 }
 
@@ -185,19 +187,23 @@ pub(crate) fn put_staged_head(into: &mut Vec<u8>, append: &Append) {
     meta[40..44].copy_from_slice(&(append.count() | (condition_len as u32) << 16).to_le_bytes());
     meta[44..48].copy_from_slice(&(tags_len as u32).to_le_bytes());
     into.extend_from_slice(&meta);
-    if let Some(condition) = append.condition() {
+    if let Some(condition) = append.guard() {
         let decision;
         let (kind, number, tag): (u64, _, &[u8]) = match condition {
-            Condition::Decided(token) => {
+            Guard::One(Condition::Decided(token)) => {
                 decision = token.to_bytes();
                 (3, None, &decision)
             }
-            Condition::Tag { tag, last } => (1, *last, tag.as_bytes()),
-            Condition::Tail(number) => (2, Some(*number), &[]),
+            Guard::One(Condition::Tag { tag, last }) => (1, *last, tag.as_bytes()),
+            Guard::One(Condition::Tail(number)) => (2, Some(*number), &[]),
+            Guard::Extended(_) => (4, None, &[]),
         };
         into.extend_from_slice(&kind.to_le_bytes());
         into.extend_from_slice(&number.map_or(NO_NUMBER, SeqNum::to_raw).to_le_bytes());
         into.extend_from_slice(tag);
+        if let Guard::Extended(guard) = condition {
+            guard.put(into);
+        }
         into.resize(into.len() + padded(condition_len) - condition_len, 0);
     }
     if tags_len > 0 {
@@ -246,7 +252,7 @@ impl StagedMeta {
         let tags_len = cursor.u32()?;
         let sound = (1..=limits::MAX_RECORDS_PER_TOKEN as u32).contains(&records)
             && (condition_len == 0
-                || (CONDITION..=CONDITION + limits::MAX_TAG_BYTES).contains(&usize::from(condition_len)))
+                || (CONDITION..=CONDITION + Extended::MAX_BYTES).contains(&usize::from(condition_len)))
             && tags_len <= MOST_TAGS;
         sound.then_some(Self { staged: Staged { token, color, records, digest }, condition_len, tags_len })
     }
@@ -287,7 +293,7 @@ impl StagedMeta {
         self.table_at() + ROW * self.staged.records as usize
     }
 
-    fn condition(&self, body: &[u8]) -> Option<Option<Condition>> {
+    fn condition(&self, body: &[u8]) -> Option<Option<Guard>> {
         if self.condition_len == 0 {
             return Some(None);
         }
@@ -296,9 +302,10 @@ impl StagedMeta {
         let number = Some(cursor.u64()?).filter(|raw| *raw != NO_NUMBER).map(SeqNum::from_raw);
         let tag = cursor.0;
         Some(Some(match kind {
-            1 => Condition::Tag { tag: Tag::new(Bytes::copy_from_slice(tag)).ok()?, last: number },
-            2 if tag.is_empty() => Condition::Tail(number?),
-            3 => Condition::Decided(Token::from_bytes(tag)?),
+            1 => Guard::One(Condition::Tag { tag: Tag::new(Bytes::copy_from_slice(tag)).ok()?, last: number }),
+            2 if tag.is_empty() => Guard::One(Condition::Tail(number?)),
+            3 => Guard::One(Condition::Decided(Token::from_bytes(tag)?)),
+            4 => Guard::Extended(Extended::decode(tag)?),
             _ => return None,
         }))
     }
@@ -371,7 +378,7 @@ pub(crate) fn decode_append(body: Bytes) -> Option<Append> {
         records.push(decode_record(body.slice(from..end), crc)?);
         from = end;
     }
-    let append = Append::new(meta.staged.token, meta.staged.color, marks.condition.clone(), records).ok()?;
+    let append = Append::guarded(meta.staged.token, meta.staged.color, marks.condition.clone(), records).ok()?;
     let same = append.digest() == meta.staged.digest && append.marks() == marks;
     (from == body.len() && same).then_some(append)
 }

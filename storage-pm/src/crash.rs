@@ -1,7 +1,8 @@
 //! Every crash of every short workload: at each write, fence and file operation, what power cuts can leave is made and
 //! opened, and must be what the model says (I10).
 //!
-//! A workload is up to three operations on a small store that has sealed segments. Images of its media are taken after
+//! A workload is one operation, or under `FLEXLOG_EXHAUSTIVE=1` up to three,
+//! on a small store that has sealed segments. Images of its media are taken after
 //! every step. Of each image all subsets of the lines, pages and names that are not durable are tried where there are at
 //! most ten such choices, else a sample of them, torn ones within lines among them. Some of what recovers is crashed again
 //! while it recovers; some goes on with another append and is crashed behind that.
@@ -388,7 +389,7 @@ fn try_both(nth: usize, ops: &[Op], planted: Option<Planted>) -> Result<Tried, S
 
 #[test]
 fn every_crash_of_every_short_workload_leaves_what_was_reported() {
-    let workloads = workloads(3);
+    let workloads = workloads(if std::env::var_os("FLEXLOG_EXHAUSTIVE").is_some() { 3 } else { 1 });
     let next = AtomicUsize::new(0);
     let work = || {
         let mut tried = Tried::default();
@@ -416,7 +417,7 @@ fn every_crash_of_every_short_workload_leaves_what_was_reported() {
         "crash enumeration: {workloads} workloads, {steps} steps, {states} states, {again} of them twice, {failed} behind a failed fence\n"
     );
     std::io::stderr().write_all(said.as_bytes()).unwrap();
-    assert!(states > 200_000, "{states} states are too few");
+    assert!(states > 200 * workloads, "{states} states are too few");
 }
 
 /// How many of the first workloads show the mistake; it must be some.

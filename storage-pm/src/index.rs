@@ -126,12 +126,12 @@ impl Index {
     }
 
     /// Numbers from `first` on name the `count` records of the entry at `entry`. Trimmed numbers are passed by, and those
-    /// that name a record already: what they name was written first, so it is durable first.
+    /// that name a record already: what they name was written first, so it is durable first. Returns whether all of them do.
     #[inline]
-    pub(crate) fn insert(&mut self, color: Color, first: SeqNum, count: u32, entry: u64) {
+    pub(crate) fn insert(&mut self, color: Color, first: SeqNum, count: u32, entry: u64) -> bool {
         let index = self.color(color);
         let skip = match index.trim {
-            Some(trim) if first <= trim && trim.epoch() != first.epoch() => return,
+            Some(trim) if first <= trim && trim.epoch() != first.epoch() => return false,
             Some(trim) if first <= trim => (trim.counter() - first.counter()).saturating_add(1),
             _ => 0,
         };
@@ -141,6 +141,7 @@ impl Index {
             added += u64::from(index.put(number, Loc::new(entry, i)));
         }
         self.records += added;
+        added == u64::from(count)
     }
 
     /// A number names what is at `loc` from now on, whatever it named before, unless it is trimmed. Returns what it named.

@@ -356,12 +356,33 @@ impl<D: Device> Log<D> {
                 self.next_generation += 1;
                 return Ok(self.next_generation - 1);
             }
-            let fence = match self.under_way {
-                Some((fence, ..)) => fence,
-                None => self.fence()?,
-            };
-            self.wait(fence)?;
+            self.wait_for_a_fence()?;
         }
+    }
+
+    fn wait_for_a_fence(&mut self) -> Result<(), StoreError> {
+        let fence = match self.under_way {
+            Some((fence, ..)) => fence,
+            None => self.fence()?,
+        };
+        self.wait(fence)
+    }
+
+    /// Has both copies of the superblock say this version at least, durably, before anything of it is written.
+    pub(crate) fn require_version(&mut self, version: u32) -> Result<(), StoreError> {
+        if self.superblock.version >= version {
+            return Ok(());
+        }
+        self.check()?;
+        self.superblock.version = version;
+        let both = self.superblock.sequence + 2;
+        while self.renewing.is_some() || self.superblock.sequence < both {
+            if self.renewing.is_none() {
+                self.renew_superblock()?;
+            }
+            self.wait_for_a_fence()?;
+        }
+        Ok(())
     }
 
     fn renew_superblock(&mut self) -> Result<(), StoreError> {

@@ -363,6 +363,7 @@ impl<D: Device> Closed<D> {
         check_room(&what, options.segment_bytes, options.limit_bytes)?;
         let bytes = HEAD_BYTES + options.segment_bytes;
         let superblock = Superblock {
+            version: superblock::VERSIONS.oldest,
             sequence: 0,
             cluster: owner.cluster,
             store: fresh,

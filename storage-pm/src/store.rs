@@ -23,7 +23,9 @@ use bytes::Bytes;
 use flexlog_protocol::media::{
     Background, Device, FenceId, LogStore, ReadError, Reading, Room, StoreError, Tagged, Usage,
 };
-use flexlog_protocol::{Append, Assign, Body, Color, Entry, Incarnation, Lsn, Record, SeqNum, Tag, Time, Token};
+use flexlog_protocol::{
+    Append, Assign, Body, Color, Entry, Extended, Guard, Incarnation, Lsn, Record, SeqNum, Tag, Time, Token,
+};
 use rustc_hash::FxHashMap;
 
 use crate::codec::{
@@ -87,6 +89,9 @@ pub struct Store<D> {
     staged: FxHashMap<Token, StagedAt>,
     /// The tags of those that have any, or a condition: which record, and the tag.
     marked: FxHashMap<Token, Vec<(u32, Tag)>>,
+    /// Appends whose numbers named copied records before an entry gave them: that entry, and the byte of the area where they are.
+    /// The index does not know that, should the entry be taken back.
+    shadowed: FxHashMap<Token, (Lsn, u64)>,
     /// What is gone, as soon as what says so is durable: with the end of the log when it was told.
     going: VecDeque<(Place, Gone)>,
     /// The newest `Fence` in the log.
@@ -147,6 +152,7 @@ impl<D: Device> Store<D> {
             index,
             staged,
             marked,
+            shadowed: FxHashMap::default(),
             going: VecDeque::new(),
             fence,
             taken_back,
@@ -254,7 +260,9 @@ impl<D: Device> Store<D> {
                 debug_assert!(stayed, "{token} was given numbers and is not staged");
                 continue;
             };
-            self.index.insert(assign.color, first, staged.records, staged.entry);
+            if !self.index.insert(assign.color, first, staged.records, staged.entry) {
+                self.shadowed.insert(token, (lsn, staged.entry));
+            }
             if !self.marked.is_empty() {
                 for (at, tag) in self.marked.remove(&token).unwrap_or_default() {
                     first.plus(at).into_iter().for_each(|number| self.index.tag(assign.color, number, &tag));
@@ -574,6 +582,7 @@ impl<D: Device> Store<D> {
         leaving.iter().for_each(|slot| self.forget_gone(*slot));
         self.log.segments.leave(&leaving, self.log.next());
         self.taken_back = taken_back;
+        self.shadowed.retain(|_, (lsn, _)| *lsn > upto);
         self.checkpoint_bytes = bytes.len();
         self.committing.get_or_insert((upto, self.log.next()));
         self.since = Since::default();
@@ -584,10 +593,13 @@ impl<D: Device> Store<D> {
 
 impl<D: Device> LogStore for Store<D> {
     fn stage(&mut self, append: &Append) -> Result<(), StoreError> {
+        if let Some(Guard::Extended(_)) = append.guard() {
+            self.log.require_version(Extended::VERSION)?;
+        }
         let before = self.log.head();
         let entry = self.put_append(Kind::Staged, append)?;
         self.note_staged(append.token(), StagedAt { entry, color: append.color(), records: append.count() });
-        if append.condition().is_some() || append.records().iter().any(|record| !record.tags().is_empty()) {
+        if append.guard().is_some() || append.records().iter().any(|record| !record.tags().is_empty()) {
             self.marked.insert(append.token(), append.marks().tags);
         }
         if before != self.log.head() {

@@ -10,7 +10,7 @@
 //!
 //! ```text
 //!   magic             0..8     "FLEXLOGS"
-//!   version           8..12    5
+//!   version           8..12    5; 6 from the first append with an extended guard on
 //!   zero             12..16
 //!   sequence         16..24    writes of the superblock; even ones go to copy 0
 //!   cluster          24..40
@@ -35,8 +35,8 @@ use uuid::Uuid;
 pub(crate) const BYTES: usize = 128;
 /// Bytes from one copy to the next.
 pub(crate) const STRIDE: u64 = 4096;
-/// The versions of a store that this code reads; it writes the newest.
-pub(crate) const VERSIONS: Versions = Versions::new(5, 5);
+/// The versions of a store that this code reads. A store has the oldest one that can hold what is in it.
+pub(crate) const VERSIONS: Versions = Versions::new(5, 6);
 const MAGIC: [u8; 8] = *b"FLEXLOGS";
 const CRC_AT: usize = BYTES - 4;
 
@@ -45,6 +45,7 @@ const _: () = assert!(BYTES as u64 <= STRIDE && 2 * STRIDE == crate::layout::HEA
 /// What a superblock says.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Superblock {
+    pub(crate) version: u32,
     pub(crate) sequence: u64,
     pub(crate) cluster: ClusterId,
     pub(crate) store: StoreId,
@@ -88,7 +89,7 @@ impl Superblock {
     pub(crate) fn encode(&self) -> [u8; BYTES] {
         let mut bytes = [0; BYTES];
         bytes[..8].copy_from_slice(&MAGIC);
-        bytes[8..12].copy_from_slice(&VERSIONS.newest.to_le_bytes());
+        bytes[8..12].copy_from_slice(&self.version.to_le_bytes());
         bytes[16..24].copy_from_slice(&self.sequence.to_le_bytes());
         bytes[24..40].copy_from_slice(self.cluster.0.as_bytes());
         bytes[40..56].copy_from_slice(self.store.0.as_bytes());
@@ -110,8 +111,8 @@ impl Superblock {
         let u32_at = |at| u32_at(bytes, at);
         let u64_at = |at: usize| u64::from(u32_at(at)) | u64::from(u32_at(at + 4)) << 32;
         let uuid_at = |at: usize| Uuid::from_slice(&bytes[at..at + 16]).ok();
-        version(bytes).filter(|version| VERSIONS.has(*version))?;
         Some(Self {
+            version: version(bytes).filter(|version| VERSIONS.has(*version))?,
             sequence: u64_at(16),
             cluster: ClusterId(uuid_at(24)?),
             store: StoreId(uuid_at(40)?),
@@ -163,6 +164,7 @@ mod tests {
             cluster: ClusterId(Uuid::from_u128(1)),
             store: StoreId(Uuid::from_u128(2)),
             replica: ReplicaId(3),
+            version: 5,
             intent: true,
             opened: 4,
             nonce: Uuid::from_u128(5),
@@ -203,7 +205,7 @@ mod tests {
     #[test]
     fn another_version_is_told_from_a_damaged_one() {
         let (good, mut copy) = (sample(1), sample(2).encode());
-        for found in [4, 6] {
+        for found in [4, 7] {
             copy[8] = found as u8;
             assert_eq!(Superblock::find([&copy, &good.encode()], || false), Found::Superblock(good), "a byte went bad");
             let crc = crc32c(&copy[..CRC_AT]);

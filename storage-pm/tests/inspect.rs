@@ -158,7 +158,10 @@ fn golden_files_of_version_5_are_read_and_written() {
     let conditions: Vec<_> = recovered.marks.iter().filter_map(|(_, marks)| marks.condition.clone()).collect();
     let tag = Tag::new("tag").unwrap();
     let decided = Condition::Decided(common::token(77));
-    assert_eq!(conditions, [Condition::Tag { tag, last: Some(n(8)) }, Condition::Tail(n(9)), decided]);
+    assert_eq!(
+        conditions,
+        [Condition::Tag { tag, last: Some(n(8)) }, Condition::Tail(n(9)), decided].map(flexlog_protocol::Guard::One)
+    );
 }
 
 /// Makes `bytes` those of another version: in every version of every file it stands behind the magic, and the last four bytes
@@ -180,12 +183,12 @@ fn another_version_of_each_file_is_refused_by_name_and_left_as_it_is() {
     };
     // Of the area, one copy is enough.
     for (copy, version, advice) in
-        [(0, 6, "a newer flexlog"), (4096, 6, "a newer flexlog"), (0, 4, "the flexlog that wrote it")]
+        [(0, 7, "a newer flexlog"), (4096, 7, "a newer flexlog"), (0, 4, "the flexlog that wrote it")]
     {
         let mut area = area.clone();
         make_version(&mut area[copy..copy + 128], version);
         let (media, folder) = (media_of(&area), files());
-        let told = format!("format {version}, this program reads 5; use {advice}");
+        let told = format!("format {version}, this program reads 5 to 6; use {advice}");
         let error = open(&media, &folder).unwrap_err();
         assert!(matches!(error, OpenError::Version { .. }), "{error}");
         assert_eq!(error.to_string(), format!("sim has {told}. It was left as it is"));

@@ -481,3 +481,18 @@ fn a_number_that_was_copied_as_two_records_is_told() {
     assert!(report.faults().all(|fault| fault.what.contains("1/1.0 names two records")), "{:?}", report.findings);
     assert_eq!(report.faults().count(), 1);
 }
+
+#[test]
+fn an_append_whose_numbers_were_copied_before_is_staged_again_when_its_entry_is_taken_back() {
+    let media = SimMedia::new(1 << 20);
+    let (mut store, _) = open(&media, options(4096, 12)).unwrap();
+    let own = append(1, 1, &[vec![9; 20], vec![8; 20]]);
+    store.copy(Color(1), n(0), &own.records()[..1]).unwrap();
+    store.stage(&own).unwrap();
+    store.append(&assign(1, 1, 1, 0, 2)).unwrap();
+    store.truncate(Lsn(0), &entries(&[assign(1, 1, 1, 0, 2)])).unwrap();
+    assert_eq!(store.read_staged(token(1)).unwrap().as_ref(), Some(&own));
+    assert_eq!(read_all(&store, 1), numbered(n(0), &own.records()[..1]));
+    store.append(&Entry { epoch: Epoch(2), ..assign(1, 1, 1, 0, 2) }).unwrap();
+    assert_eq!(read_all(&store, 1), numbered(n(0), own.records()));
+}

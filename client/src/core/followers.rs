@@ -11,7 +11,7 @@ use uuid::Uuid;
 
 use flexlog_protocol::api::{Answer, Request, RequestId};
 use flexlog_protocol::limits::MAX_RECORD_BYTES;
-use flexlog_protocol::{Color, ShardId, Time, Token};
+use flexlog_protocol::{Color, ShardId, Tag, Time, Token};
 
 use super::merge::{Merge, Merged};
 use super::nodes::{NodeId, Paths};
@@ -65,6 +65,12 @@ impl<S: Clone> Followers<S> {
         }
         let merge = (ids.len() > 1).then(|| Merge::new(ids.len(), wanted.from));
         self.open.insert(name, Follower { handle, parts: ids, merge, with_user: VecDeque::new() });
+    }
+
+    pub(super) fn omit_payloads(&mut self, name: RequestId, tags: &[Tag]) {
+        for part in self.open.get(&name).into_iter().flat_map(|follower| &follower.parts) {
+            self.parts.omit_payloads(*part, tags);
+        }
     }
 
     pub(super) fn consumed(&mut self, name: RequestId, mut bytes: u64, paths: &mut Paths) {

@@ -85,6 +85,10 @@ impl Nodes {
         self.list.get(node.0 as usize).map_or(Link::Unknown, |node| node.link)
     }
 
+    pub(super) fn address(&self, node: NodeId) -> Option<&str> {
+        self.list.get(node.0 as usize).map(|node| &*node.address)
+    }
+
     pub(super) fn is_up(&self, node: NodeId) -> bool {
         self.link(node) == Link::Up
     }

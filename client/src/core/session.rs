@@ -19,7 +19,7 @@ use uuid::Uuid;
 
 use flexlog_protocol::api::{Answer, AppendRefusal, AppendRequest, Appended, Failure, Request, RequestId};
 use flexlog_protocol::limits::TOKEN_WINDOW;
-use flexlog_protocol::{Append, Assign, Color, ReplicaId, SeqNum, ShardId, Time, Token};
+use flexlog_protocol::{Append, Assign, Color, Guard, ReplicaId, SeqNum, ShardId, Time, Token};
 
 use super::backoff::Backoff;
 use super::nodes::{Lane, NodeId, Paths, Place, To};
@@ -129,10 +129,10 @@ impl<A> ShardSession<A> {
         window && (self.bytes == 0 || self.bytes + bytes <= MAX_OPEN_BYTES)
     }
 
-    pub(super) fn submit(&mut self, job: Job<A>) {
+    pub(super) fn submit(&mut self, job: Job<A>, guard: Option<Guard>) {
         self.bytes += open_cost(&job.records);
         self.places += 1;
-        self.queued.push_back(Placed { place: self.places, job });
+        self.queued.push_back(Placed { place: self.places, job, guard });
     }
 
     /// What has no token any more goes back to its place.
@@ -285,7 +285,7 @@ impl<A> ShardSession<A> {
             }
             Answer::Failed { why, .. } => {
                 self.state = State::None;
-                for Placed { place, job } in self.queued.drain(..) {
+                for Placed { place, job, .. } in self.queued.drain(..) {
                     self.bytes -= open_cost(&job.records);
                     let why = AppendFailure::NoSession(why.clone());
                     if !job.records.is_empty() {
@@ -406,7 +406,7 @@ impl<A> ShardSession<A> {
             let (late, rest) = self.queued.drain(..).partition(|placed| placed.job.deadline <= now);
             self.queued = rest;
             let late: VecDeque<Placed<A>> = late;
-            for Placed { place, job } in late {
+            for Placed { place, job, .. } in late {
                 self.bytes -= open_cost(&job.records);
                 if !job.records.is_empty() {
                     note_stop(&mut self.stops, job.color, place, &AppendFailure::NotSent);
@@ -501,15 +501,15 @@ impl<A> ShardSession<A> {
         }
         let mut waiting = VecDeque::new();
         while window.has_room()
-            && let Some(Placed { place, job }) = self.queued.pop_front()
+            && let Some(Placed { place, job, guard }) = self.queued.pop_front()
         {
             if held.contains(&job.color) {
-                waiting.push_back(Placed { place, job });
+                waiting.push_back(Placed { place, job, guard });
                 continue;
             }
             let token = Token { shard, session: window.session, seq: window.next_seq() };
             let cost = open_cost(&job.records);
-            match Append::new(token, job.color, job.condition, job.records) {
+            match Append::guarded(token, job.color, guard, job.records) {
                 Ok(append) => window.push(Arc::new(append), place, job.deadline, job.waiter),
                 // The caller has checked the bounds; if not, nobody may wait for it for ever.
                 Err(_) => {

@@ -7,7 +7,7 @@
 use rustc_hash::FxHashMap;
 use uuid::Uuid;
 
-use flexlog_protocol::api::{Answer, Failure, Request, RequestId, delivered_cost};
+use flexlog_protocol::api::{Answer, Failure, PayloadFilter, Request, RequestId, delivered_cost};
 use flexlog_protocol::{Color, Record, SeqNum, ShardId, Tag, Time, Token};
 
 use super::backoff::Backoff;
@@ -66,6 +66,8 @@ struct Subscription<S> {
     retry_at: Option<Time>,
     /// The decision that what is next waits for.
     waits: Option<Token>,
+    /// Records with these tags are asked for without their payloads.
+    omitted: Vec<Tag>,
     handle: S,
 }
 
@@ -107,10 +109,28 @@ impl<S: Clone> Subscriptions<S> {
     ) {
         let at = paths.pick(To::Shard(shard));
         let (held, owed, asked, heard, retry_at, waits) = (0, 0, false, Time::default(), None, None);
-        let subscription =
-            Subscription { wanted, shard, at, window, held, owed, asked, heard, retry_at, waits, handle };
+        let subscription = Subscription {
+            wanted,
+            shard,
+            at,
+            window,
+            held,
+            owed,
+            asked,
+            heard,
+            retry_at,
+            waits,
+            omitted: Vec::new(),
+            handle,
+        };
         self.open.insert(id, subscription);
         self.dirty.push(id);
+    }
+
+    pub(super) fn omit_payloads(&mut self, id: RequestId, tags: &[Tag]) {
+        if let Some(subscription) = self.open.get_mut(&id) {
+            subscription.omitted = tags.to_vec();
+        }
     }
 
     pub(super) fn has(&self, id: RequestId) -> bool {
@@ -301,7 +321,14 @@ impl<S: Clone> Subscriptions<S> {
                 subscription.owed = 0;
                 let Wanted { color, tag, from } = subscription.wanted.clone();
                 let credit = subscription.window.saturating_sub(subscription.held);
-                into.push(Request::Subscribe { id, color, tag, from, credit });
+                if subscription.omitted.is_empty() {
+                    into.push(Request::Subscribe { id, color, tag, from, credit });
+                } else {
+                    // Nothing may be sent before the filter is there.
+                    into.push(Request::Subscribe { id, color, tag, from, credit: 0 });
+                    into.push(PayloadFilter { subscription: id, tags: subscription.omitted.clone() }.to_request(color));
+                    into.push(Request::Credit { id, bytes: credit });
+                }
             }
         }
     }

@@ -17,7 +17,9 @@ use rustc_hash::{FxHashMap, FxHashSet};
 
 use flexlog_protocol::api::{AppendRefusal, Appended};
 use flexlog_protocol::limits::TOKEN_WINDOW;
-use flexlog_protocol::{Append, Assign, Color, Condition, Record, ReplicaId, SeqNum, SessionId, Time, ViewNumber};
+use flexlog_protocol::{
+    Append, Assign, Color, Condition, Extended, Guard, Record, ReplicaId, SeqNum, SessionId, Time, ViewNumber,
+};
 
 use super::nodes::Lane;
 use super::{AppendFailure, AppendOutcomes};
@@ -62,6 +64,8 @@ const MAX_VOTES: usize = 4;
 pub(super) struct Placed<A> {
     pub place: u64,
     pub job: Job<A>,
+    /// Counts in place of the job's condition.
+    pub guard: Option<Guard>,
 }
 
 /// An append has failed, and others to its color are behind it.
@@ -506,6 +510,9 @@ impl<A> Window<A> {
             if let Err(why) = &outcome
                 && open.stopped.is_none()
             {
+                // Under the tokens of another session the rest of a chain would close the gap.
+                let is_link = matches!(open.append.guard(), Some(Guard::Extended(Extended::Chained(_))));
+                let why = if is_link && why.of_those_behind().is_none() { &AppendFailure::NotSent } else { why };
                 note_stop(done.stops, open.append.color(), open.place, why);
             }
             done.outcomes.push((open.waiter, outcome));
@@ -517,9 +524,8 @@ impl<A> Window<A> {
         self.open -= 1;
         *done.bytes -= open.append.encoded_len() as u64;
         let (color, records) = (open.append.color(), open.append.records().to_vec());
-        let condition = open.append.condition().cloned();
-        let job = Job { color, records, condition, deadline: open.deadline, waiter: open.waiter };
-        Some(Placed { place: open.place, job })
+        let job = Job { color, records, condition: None, deadline: open.deadline, waiter: open.waiter };
+        Some(Placed { place: open.place, job, guard: open.append.guard().cloned() })
     }
 
     fn advance(&mut self) {

@@ -153,7 +153,7 @@ impl Builder {
         let cluster = first.hello.cluster;
         let seed = uuid::Uuid::new_v4();
         let shared = Arc::new(Shared::new(seed, homes, node, dialer, Hello::client(cluster), self.settings));
-        tokio::spawn(task::run(Arc::clone(&shared), (node, first)));
+        tokio::spawn(task::run(Arc::clone(&shared), Some((node, first))));
         Ok(Client::new(Arc::new(Handle::new(shared))))
     }
 }

@@ -20,7 +20,7 @@ use crate::core::{
 };
 use crate::error::{CallError, NoAnswer};
 use crate::subscription::Inbox;
-use flexlog_protocol::{ClusterId, Color, Condition, Note, Record, SeqNum, ShardId, Token};
+use flexlog_protocol::{ClusterId, Color, Extended, Guard, Note, Record, SeqNum, ShardId, Tag, Token};
 
 pub(crate) type AppendResult = Result<SeqNum, Failed>;
 type CallWaiter = oneshot::Sender<Result<Answer, CallFailure>>;
@@ -329,11 +329,7 @@ impl Shared {
             if links[index].is_none() {
                 let link = Arc::new(Link::default());
                 links[index] = Some(Arc::clone(&link));
-                let connector = match self.homes.get(index) {
-                    Some(home) => Arc::clone(home),
-                    None => self.dialer.dial(address).into(),
-                };
-                start.push(Start { node, link, connector });
+                start.push(Start { node, link, connector: self.connector(node, address) });
             }
         }
         for link in links.iter().zip(unwanted).filter(|(_, unwanted)| *unwanted).filter_map(|(link, _)| link.as_ref()) {
@@ -342,6 +338,10 @@ impl Shared {
         }
         state.armed = state.core.next_deadline().unwrap_or(Time(u64::MAX));
         Some(state.armed)
+    }
+
+    fn connector(&self, node: NodeId, address: &str) -> Arc<dyn Connect> {
+        self.homes.get(node.0 as usize).map_or_else(|| self.dialer.dial(address).into(), Arc::clone)
     }
 
     /// The connection task of `node` has ended.
@@ -470,6 +470,31 @@ impl Handle {
         Self { shared, is_errand: false }
     }
 
+    /// Another client of the same cluster, with connections and sessions of its own.
+    pub(crate) fn fork(&self) -> Self {
+        let Shared { homes, dialer, hello, settings, .. } = &*self.shared;
+        let seed = uuid::Uuid::new_v4();
+        let shared =
+            Arc::new(Shared::new(seed, homes.clone(), NodeId(0), Arc::clone(dialer), hello.clone(), settings.clone()));
+        tokio::spawn(super::task::run(Arc::clone(&shared), None));
+        Self::new(shared)
+    }
+
+    /// Whether the members of a shard know [`Extended`] guards; `false` where none can be reached. An error names one that does not.
+    pub(crate) async fn knows_extended(&self, shard: ShardId) -> Result<bool, String> {
+        let shared = &self.shared;
+        let nodes: Vec<_> =
+            shared.state.lock().core.nodes_of(shard).map(|(node, at)| shared.connector(node, at)).collect();
+        let mut is_known = false;
+        for node in nodes {
+            match tokio::time::timeout(shared.patience(), node.connect(&shared.hello)).await {
+                Ok(Ok(connection)) if connection.hello.version < Extended::VERSION => return Err(connection.peer),
+                answered => is_known |= matches!(answered, Ok(Ok(_))),
+            }
+        }
+        Ok(is_known)
+    }
+
     /// Whether nothing new is taken from here.
     fn is_closed(&self, state: &State) -> bool {
         state.stopped || state.abandoned && !self.is_errand
@@ -554,7 +579,7 @@ impl Handle {
         start: usize,
         color: Color,
         records: Vec<Record>,
-        mut condition: Option<Condition>,
+        mut guard: Option<Guard>,
         deadline: Time,
     ) -> Option<Result<Waiting, AppendFailure>> {
         let shared = &*self.shared;
@@ -576,7 +601,7 @@ impl Handle {
             let records = records.take()?;
             let (user, waiting) = oneshot::channel();
             let waiter = AppendWaiter { user, shard, color };
-            state.core.submit(shard, Job { color, records, condition: condition.take(), deadline, waiter });
+            state.core.submit_guarded(shard, Job { color, records, condition: None, deadline, waiter }, guard.take());
             shared.ring(&mut state, None);
             shared.arm(&mut state, Some(deadline));
             Some(Some(Ok(waiting)))
@@ -686,7 +711,13 @@ impl Handle {
         }
     }
 
-    pub(crate) fn subscribe(&self, wanted: &Wanted, shards: &[ShardId], inbox: &Arc<Inbox>) -> RequestId {
+    pub(crate) fn subscribe(
+        &self,
+        wanted: &Wanted,
+        omitted: &[Tag],
+        shards: &[ShardId],
+        inbox: &Arc<Inbox>,
+    ) -> RequestId {
         let mut state = self.shared.state.lock();
         if self.is_closed(&state) {
             inbox.stop();
@@ -694,6 +725,7 @@ impl Handle {
         }
         let window = self.shared.settings.subscription_window;
         let id = state.core.subscribe(wanted, shards, window, Arc::clone(inbox));
+        state.core.omit_payloads(id, omitted);
         self.shared.ring(&mut state, None);
         id
     }

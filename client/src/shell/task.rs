@@ -17,12 +17,11 @@ use crate::core::NodeId;
 const RECONNECT: (Duration, Duration) = (Duration::from_millis(5), Duration::from_secs(2));
 
 /// Runs until nobody is left who wants anything. `first` is a connection that is there already.
-pub(super) async fn run(shared: Arc<Shared>, first: (NodeId, ClientConnection)) {
+pub(super) async fn run(shared: Arc<Shared>, mut first: Option<(NodeId, ClientConnection)>) {
     // Also when the runtime drops this task.
     let _stop = Stop(Arc::clone(&shared));
     let mut tasks = JoinSet::new();
     let mut start = Vec::new();
-    let mut first = Some(first);
     loop {
         let deadline = shared.plan(&mut start);
         for start in start.drain(..) {

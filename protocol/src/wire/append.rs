@@ -9,6 +9,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use super::scan::{self, Fields};
 use super::{MAX_MEMBERS, MAX_SEQ, WireError};
 use crate::api::AppendRequest;
+use crate::guard::{Extended, Guard};
 use crate::ids::{Color, Epoch, Lsn, ReplicaId, SeqNum, SessionId, ShardId, Token};
 use crate::limits::{MAX_RECORDS_PER_TOKEN, MAX_TAGS, TOKEN_WINDOW};
 use crate::record::{Append, Condition, Record, RecordError, Tag};
@@ -41,25 +42,32 @@ fn put_record(record: &Record, out: &mut BytesMut) {
 const NO_DECISION: WireError = WireError::Malformed("a condition names no decision");
 
 /// What of a condition goes over the wire: its kind, number and tag.
-pub(super) fn condition_parts(condition: &Condition) -> (u64, Option<SeqNum>, Cow<'_, [u8]>) {
+pub(super) fn condition_parts(condition: &Guard) -> (u64, Option<SeqNum>, Cow<'_, [u8]>) {
     match condition {
-        Condition::Tag { tag, last } => (0, *last, Cow::Borrowed(tag.as_bytes())),
-        Condition::Tail(number) => (1, Some(*number), Cow::Borrowed(&[])),
-        Condition::Decided(decision) => (2, None, Cow::Owned(decision.to_bytes().to_vec())),
+        Guard::One(Condition::Tag { tag, last }) => (0, *last, Cow::Borrowed(tag.as_bytes())),
+        Guard::One(Condition::Tail(number)) => (1, Some(*number), Cow::Borrowed(&[])),
+        Guard::One(Condition::Decided(decision)) => (2, None, Cow::Owned(decision.to_bytes().to_vec())),
+        Guard::Extended(guard) => (3, None, Cow::Owned(guard.to_vec())),
     }
 }
 
 /// The condition that has these parts.
-pub(super) fn condition_of(kind: u64, number: Option<SeqNum>, tag: Bytes) -> Result<Condition, WireError> {
+pub(super) fn condition_of(kind: u64, number: Option<SeqNum>, tag: Bytes) -> Result<Guard, WireError> {
     match (kind, number) {
-        (0, last) => Ok(Condition::Tag { tag: Tag::new(tag)?, last }),
-        (1, Some(number)) => Ok(Condition::Tail(number)),
-        (2, _) => Ok(Condition::Decided(Token::from_bytes(&tag).ok_or(NO_DECISION)?)),
+        (0, last) => Ok(Guard::One(Condition::Tag { tag: Tag::new(tag)?, last })),
+        (1, Some(number)) => Ok(Guard::One(Condition::Tail(number))),
+        (2, _) => Ok(Guard::One(Condition::Decided(Token::from_bytes(&tag).ok_or(NO_DECISION)?))),
+        (3, _) => {
+            Extended::decode(&tag).map(Guard::Extended).ok_or(WireError::Malformed("a list of conditions is damaged"))
+        }
         _ => Err(WireError::Malformed("a condition is of no kind that there is")),
     }
 }
 
-fn condition_len(condition: &Condition) -> usize {
+fn condition_len(condition: &Guard) -> usize {
+    if let Guard::Extended(guard) = condition {
+        return scan::field_bytes_len(guard.encoded_len()) + scan::field_varint_len(3);
+    }
     let (kind, number, tag) = condition_parts(condition);
     let tag = if tag.is_empty() { 0 } else { scan::field_bytes_len(tag.len()) };
     tag + if number.is_some() { 9 } else { 0 } + scan::field_varint_len(kind)
@@ -68,7 +76,7 @@ fn condition_len(condition: &Condition) -> usize {
 /// Bytes of a `OneAppend`.
 fn one_len(append: &Append) -> usize {
     let records: usize = append.records().iter().map(|record| scan::field_bytes_len(record_len(record))).sum();
-    let condition = append.condition().map_or(0, |condition| scan::field_bytes_len(condition_len(condition)));
+    let condition = append.guard().map_or(0, |condition| scan::field_bytes_len(condition_len(condition)));
     scan::field_varint_len(append.token().seq) + scan::field_varint_len(append.color().0) + records + condition
 }
 
@@ -80,7 +88,7 @@ fn put_one(append: &Append, out: &mut BytesMut) {
         scan::put_varint(out, record_len(record) as u64);
         put_record(record, out);
     }
-    if let Some(condition) = append.condition() {
+    if let Some(condition) = append.guard() {
         out.put_u8(scan::key_len(4));
         scan::put_varint(out, condition_len(condition) as u64);
         let (kind, number, tag) = condition_parts(condition);
@@ -184,7 +192,7 @@ fn record(frame: &Bytes, message: &[u8]) -> Result<Record, WireError> {
     Ok(Record::checked(scan::share(frame, payload), tags, crc)?)
 }
 
-fn condition(frame: &Bytes, message: &[u8]) -> Result<Condition, WireError> {
+fn condition(frame: &Bytes, message: &[u8]) -> Result<Guard, WireError> {
     let mut fields = Fields::new(message);
     let (mut tag, mut number, mut kind): (&[u8], _, _) = (&[], None, 0);
     while let Some((field, value)) = fields.next()? {
@@ -223,7 +231,7 @@ fn one(frame: &Bytes, message: &[u8], shard: ShardId, session: SessionId) -> Res
     if seq == 0 || seq > MAX_SEQ {
         return Err(WireError::Malformed("an append's seq is from 1 to 2^63 - 1"));
     }
-    Ok(Append::new(Token { shard, session, seq }, Color(color), guard, records)?)
+    Ok(Append::guarded(Token { shard, session, seq }, Color(color), guard, records)?)
 }
 
 fn session(message: &[u8]) -> Result<SessionId, WireError> {

@@ -586,6 +586,14 @@ pub struct SpentTags {
     #[prost(fixed64, tag = "2")]
     pub point: u64,
 }
+/// Set beside the number 2^64 - 2: the subscription gets records that have one of these tags without their payloads.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PayloadFilter {
+    #[prost(uint64, tag = "1")]
+    pub subscription: u64,
+    #[prost(bytes = "bytes", repeated, tag = "2")]
+    pub tags: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Status {
     #[prost(bytes = "bytes", tag = "1")]
@@ -840,6 +848,9 @@ pub enum ConditionKind {
     Tail = 1,
     /// `tag` is a decision: shard, epoch, u32 each; lsn, seq, u64 each; little-endian
     Decided = 2,
+    /// From version 6 on. `tag` is a list of parts that all must hold; each: kind u8 (1 tag, 2 tail, 3 right behind the session's
+    /// previous append, which stands alone), number u64 little-endian (all ones for none), length u8, tag.
+    Extended = 3,
 }
 impl ConditionKind {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -851,6 +862,7 @@ impl ConditionKind {
             Self::Tag => "CONDITION_KIND_TAG",
             Self::Tail => "CONDITION_KIND_TAIL",
             Self::Decided => "CONDITION_KIND_DECIDED",
+            Self::Extended => "CONDITION_KIND_EXTENDED",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -859,6 +871,7 @@ impl ConditionKind {
             "CONDITION_KIND_TAG" => Some(Self::Tag),
             "CONDITION_KIND_TAIL" => Some(Self::Tail),
             "CONDITION_KIND_DECIDED" => Some(Self::Decided),
+            "CONDITION_KIND_EXTENDED" => Some(Self::Extended),
             _ => None,
         }
     }

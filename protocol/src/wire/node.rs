@@ -24,9 +24,10 @@ use super::answer::{session_from, session_to, view_from, view_to};
 use super::scan::Fields;
 use super::{MAX_SEQ, WireError, hello, note, proto, scan};
 use crate::entry::{Body, Entry};
+use crate::guard::Guard;
 use crate::ids::{Color, Epoch, Incarnation, Lsn, Position, ReplicaId, SeqNum, ShardId, Token};
 use crate::peer::{NodeMessage, Of, PeerMessage, SealReport, ToLeaf, ToMember};
-use crate::record::{Append, Condition, Record, Tag};
+use crate::record::{Append, Record, Tag};
 
 const NO_KIND: WireError = WireError::Malformed("a message between nodes is of no kind that version 1 knows");
 
@@ -361,12 +362,12 @@ fn record_from(record: proto::Record) -> Result<Record, WireError> {
     Ok(Record::checked(record.payload, tags, record.crc)?)
 }
 
-pub(super) fn condition_to(condition: &Condition) -> proto::Condition {
+pub(super) fn condition_to(condition: &Guard) -> proto::Condition {
     let (kind, last, tag) = super::append::condition_parts(condition);
     proto::Condition { tag: Bytes::copy_from_slice(&tag), last: last.map(SeqNum::to_raw), kind: kind as i32 }
 }
 
-pub(super) fn condition_from(condition: proto::Condition) -> Result<Condition, WireError> {
+pub(super) fn condition_from(condition: proto::Condition) -> Result<Guard, WireError> {
     let kind = u64::try_from(condition.kind).unwrap_or(u64::MAX);
     super::append::condition_of(kind, condition.last.map(SeqNum::from_raw), condition.tag)
 }
@@ -380,7 +381,7 @@ fn pulled_to(append: &Append) -> proto::Pulled {
             seq: token.seq,
             color: append.color().0,
             records: append.records().iter().map(record_to).collect(),
-            condition: append.condition().map(condition_to),
+            condition: append.guard().map(condition_to),
         }),
     }
 }
@@ -391,7 +392,7 @@ fn pulled_from(pulled: proto::Pulled) -> Result<Append, WireError> {
     };
     let token = flat::token(ShardId(pulled.shard), session_from(session), append.seq)?;
     let records = append.records.into_iter().map(record_from).collect::<Result<_, _>>()?;
-    Ok(Append::new(token, Color(append.color), append.condition.map(condition_from).transpose()?, records)?)
+    Ok(Append::guarded(token, Color(append.color), append.condition.map(condition_from).transpose()?, records)?)
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! Conditions on appends, what is void, and reading by tag.
 
-use flexlog_protocol::Note;
+use flexlog_protocol::api::PayloadFilter;
+use flexlog_protocol::{Extended, Guard, Note};
 
 use super::learning::{OTHER, copy, peer};
 use super::*;
@@ -241,7 +242,7 @@ fn one_who_lacks_the_append_hears_its_condition() {
         }
     };
     let (condition, records) = copied(&mut bench);
-    assert_eq!((condition.as_ref(), records.len()), (whole.condition(), 1));
+    assert_eq!((condition.as_ref(), records.len()), (whole.guard(), 1));
     bench.commit_all();
     assert_eq!(copied(&mut bench), (condition.clone(), records.clone()));
     // Long after, whoever needs it copies what came of everything.
@@ -402,4 +403,41 @@ fn a_subscription_by_tag_is_told_how_far_it_is_only_now_and_then() {
 fn request_of(append: &Append) -> AppendRequest {
     let (session, appends) = (append.token().session, vec![Arc::new(append.clone())]);
     AppendRequest { shard: SHARD, session, low: 1, members: vec![ME], appends }
+}
+
+#[test]
+fn a_chain_survives_a_restart_and_ends_at_a_gap() {
+    for with_checkpoint in [false, true] {
+        let (mut bench, session) = Bench::serving();
+        send(&mut bench, &tagged(session, 1, None, &["a"]));
+        bench.fence();
+        bench.commit(Body::Assign(vec![run(session, 1, 1, n(1, 0))]));
+        let mut bench = after_a_crash(bench, with_checkpoint);
+        for (seq, number, counts) in [(2, n(1, 1), true), (4, n(1, 2), false), (5, n(1, 3), false)] {
+            let guard = Some(Guard::Extended(Extended::Chained(tag("a"))));
+            let records = tagged(session, seq, None, &["a"]).records().to_vec();
+            let append = Append::guarded(token(session, seq), COLOR, guard, records).unwrap();
+            send(&mut bench, &append);
+            bench.fence();
+            bench.commit(Body::Assign(vec![run(session, seq, 1, number)]));
+            let voids = if counts { vec![] } else { vec![(append.token(), Some(n(1, 1)))] };
+            assert_eq!(send(&mut bench, &append), [said(run(session, seq, 1, number), true, voids)]);
+        }
+    }
+}
+
+#[test]
+fn a_subscription_leaves_out_the_payloads_of_some_tags() {
+    let (mut bench, session) = Bench::serving();
+    send(&mut bench, &tagged(session, 1, None, &["a", "large"]));
+    send(&mut bench, &tagged(session, 2, None, &["a"]));
+    bench.fence();
+    bench.commit(Body::Assign(vec![run(session, 1, 2, n(1, 0))]));
+    for (id, only) in [(1, None), (2, Some(tag("a")))] {
+        bench.ask(Request::Subscribe { id, color: COLOR, tag: only, from: SeqNum::MIN, credit: 0 });
+        bench.ask(PayloadFilter { subscription: id, tags: vec![tag("large")] }.to_request(COLOR));
+        let said = bench.ask(Request::Credit { id, bytes: 1000 });
+        let [Output::Answer { answer: Answer::Delivered { records, .. }, .. }] = &said[..] else { panic!("{said:?}") };
+        assert_eq!(records.iter().map(|(_, record)| record.payload().clone()).collect::<Vec<_>>(), ["", "2"]);
+    }
 }

@@ -552,3 +552,17 @@ fn a_session_that_is_closed_before_it_is_told_is_not_waited_for() {
     assert!(is_turned_away(&bench.commit(Body::CloseSession(session))));
     assert_eq!(bench.ask(ask), [asked], "it is asked for anew");
 }
+
+#[test]
+fn of_a_long_backlog_only_the_start_is_asked_for_again() {
+    let (mut bench, session) = Bench::serving();
+    let pulls = |said: &[Output]| {
+        said.iter().filter(|it| matches!(it, Output::ToPeer { message: PeerMessage::Pull { .. }, .. })).count()
+    };
+    assert_eq!(pulls(&bench.write(Body::Assign(vec![conditions::run(session, 1, 4000, n(1, 0))]))), 4000);
+    bench.now = bench.now.after(200_000);
+    assert_eq!(pulls(&bench.step(Input::Tick)), 1024);
+    let said = bench.step(peer(PeerMessage::NotHere { token: conditions::token(session, 4000) }));
+    let message = PeerMessage::CopyRead { copy: 0, color: COLOR, from: n(1, 3999), upto: n(1, 4000) };
+    assert_eq!(said, [Output::ToPeer { to: OTHER, message }]);
+}

@@ -475,3 +475,12 @@ fn a_neighbour_that_was_replaced_is_told_by_whom() {
     assert_eq!(rig.seal(parent(), parent()), [up(claimed(ABOVE, 9), ToParent::Here)]);
     assert_eq!(rig.child_as(child(), ToParent::Here), [nothing(claimed(BELOW, 8))]);
 }
+
+#[test]
+fn an_owner_does_not_count_below_an_epoch_that_readers_of_a_color_without_numbers_were_told_of() {
+    for (told, said) in [(4, Output::Serving), (6, Output::EpochFull)] {
+        let end = ColorEnd { stable: n(told, 0), ..ColorEnd::narrow(color(ME, false), SeqNum::MIN, false) };
+        let mut rig = Rig(Sequencer::new(me(), true, &[LEAF]));
+        assert!(rig.leaf(sealed(me(), &[end])).contains(&said), "{told}");
+    }
+}

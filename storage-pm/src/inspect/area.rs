@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::io;
 
 use flexlog_protocol::media::Device;
-use flexlog_protocol::{Assign, Body, Color, Condition, Entry, Incarnation, Lsn, Marks, Note, SeqNum, Tag, Token};
+use flexlog_protocol::{
+    Assign, Body, Color, Condition, Entry, Extended, Guard, Incarnation, Lsn, Marks, Note, SeqNum, Tag, Token,
+};
 use rustc_hash::{FxHashMap, FxHashSet};
 
 use super::numbers::{Run, RunSet, above};
@@ -635,12 +637,17 @@ fn says(header: &Header, body: &[u8]) -> (Option<Lsn>, String) {
 
 fn marks_say(marks: &Marks) -> String {
     let text = |tag: &Tag| String::from_utf8_lossy(tag.as_bytes()).into_owned();
+    let say = |condition: &Condition| match condition {
+        Condition::Tag { tag, last: Some(last) } => format!(", if the last of tag {:?} is {last}", text(tag)),
+        Condition::Tag { tag, last: None } => format!(", if tag {:?} has none", text(tag)),
+        Condition::Tail(tail) => format!(", if it gets {tail}"),
+        Condition::Decided(decision) => format!(", if {decision} says so"),
+    };
     let condition = match &marks.condition {
-        None => String::new(),
-        Some(Condition::Tag { tag, last: Some(last) }) => format!(", if the last of tag {:?} is {last}", text(tag)),
-        Some(Condition::Tag { tag, last: None }) => format!(", if tag {:?} has none", text(tag)),
-        Some(Condition::Tail(tail)) => format!(", if it gets {tail}"),
-        Some(Condition::Decided(decision)) => format!(", if {decision} says so"),
+        Some(Guard::Extended(Extended::Chained(tag))) => {
+            format!(", if the append before it is the last of tag {:?}", text(tag))
+        }
+        guard => guard.iter().flat_map(Guard::conditions).map(say).collect(),
     };
     let mut tags: Vec<&Tag> = marks.tags.iter().map(|(_, tag)| tag).collect();
     tags.sort_unstable();

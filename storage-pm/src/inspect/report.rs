@@ -79,8 +79,7 @@ pub struct Identity {
 impl From<&Superblock> for Identity {
     fn from(superblock: &Superblock) -> Self {
         let Superblock { cluster, replica, store, opened, intent, nonce, segment_bytes, .. } = *superblock;
-        let Superblock { generation_limit, tiered, .. } = *superblock;
-        let version = crate::superblock::VERSIONS.newest;
+        let Superblock { generation_limit, tiered, version, .. } = *superblock;
         Self { version, cluster, replica, store, opened, intent, nonce, segment_bytes, generation_limit, tiered }
     }
 }

@@ -69,9 +69,10 @@ impl<D: Device> Store<D> {
     fn unassign(&mut self, assign: &Assign) {
         for (token, first) in assign.each() {
             let named = self.index.find(assign.color, first).filter(|loc| loc.index() == 0).map(Loc::entry);
+            let named = self.shadowed.remove(&token).map(|(_, entry)| entry).or(named);
             let Some(entry) = named.filter(|entry| self.is_staged_at(token, *entry)) else {
                 // Only what is settled is written again, so what takes the place of a damaged record stays: the same entry will
-                // give the number once more. So do numbers that were copied, against the rules.
+                // give the number once more. So does what was copied before the store was opened.
                 let repaired = (0..assign.records).filter_map(|i| first.plus(i));
                 let repaired = repaired.filter_map(|number| self.index.find(assign.color, number));
                 debug_assert!(
@@ -96,10 +97,12 @@ impl<D: Device> Store<D> {
         }
     }
 
-    /// Whether this byte of the area is that of a record that was written again.
+    /// Whether this byte of the area is that of a record that was copied, or written again.
     fn is_repaired_at(&self, entry: u64) -> bool {
         let header = self.bytes(entry, ENTRY_HEADER, ENTRY_HEADER).ok();
-        header.and_then(|bytes| Header::peek(&bytes)).is_none_or(|header| header.kind == Kind::Repaired)
+        header
+            .and_then(|bytes| Header::peek(&bytes))
+            .is_none_or(|header| matches!(header.kind, Kind::Repaired | Kind::Copied))
     }
 
     /// Whether the append whose entry is at this byte of the area has a condition, or tags; as far as that can be read.

@@ -1,10 +1,11 @@
 //! What a learner and the member that it copies from say to each other.
 
 use super::{condition_from, condition_to, lsn, proto, record_from, record_to};
+use crate::guard::Guard;
 use crate::ids::{Color, Epoch, Lsn, SeqNum};
 use crate::media::LogEnd;
 use crate::peer::PeerMessage;
-use crate::record::{Condition, Record};
+use crate::record::Record;
 use crate::wire::WireError;
 
 pub(super) fn from_to(copy: u64, behind: Lsn, runs: &[LogEnd]) -> proto::CopyFrom {
@@ -26,7 +27,7 @@ pub(super) fn copied_to(
     color: Color,
     records: &[(SeqNum, Record)],
     covered: SeqNum,
-    condition: Option<&Condition>,
+    condition: Option<&Guard>,
 ) -> proto::Copied {
     proto::Copied {
         copy,

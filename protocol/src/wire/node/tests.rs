@@ -8,6 +8,7 @@ use super::*;
 use crate::entry::Assign;
 use crate::ids::{SessionId, View, ViewNumber};
 use crate::peer::{Between, ColorEnd, FromParent, Range, Staged, ToParent};
+use crate::record::Condition;
 
 fn number() -> impl Strategy<Value = SeqNum> {
     any::<u64>().prop_map(SeqNum::from_raw)
@@ -203,13 +204,7 @@ fn peer() -> impl Strategy<Value = PeerMessage> {
             let numbers = (first..).map(|counter| SeqNum::new(Epoch(4), counter * 2));
             let records: Vec<_> = numbers.zip(append.records().iter().cloned()).collect();
             let covered = SeqNum::new(Epoch(5), 0);
-            PeerMessage::Copied {
-                copy,
-                color: append.color(),
-                records,
-                covered,
-                condition: append.condition().cloned(),
-            }
+            PeerMessage::Copied { copy, color: append.color(), records, covered, condition: append.guard().cloned() }
         }),
         any::<(u64, bool)>().prop_map(|(copy, damaged)| PeerMessage::CannotCopy { copy, why: "gone".into(), damaged }),
     ]

@@ -1,0 +1,90 @@
+//! Batches on several conditions, and the record that made one false.
+
+use std::ops::Range;
+
+use flexlog_protocol::limits::MAX_CONDITIONS;
+use flexlog_protocol::{Condition, Guard, Record, SeqNum};
+
+use crate::error::AppendError;
+use crate::log::{Log, NextOutcome, numbers_of};
+
+/// What [`Log::append_or_read`] came to.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Conditional {
+    /// The records have these numbers; the end is exclusive.
+    Appended(Range<SeqNum>),
+    /// Nothing was appended: another record stands where these were to go.
+    Conflict {
+        /// Which of the conditions it makes false, from 0.
+        condition: usize,
+        /// Its number.
+        number: SeqNum,
+        /// The first record that is not trimmed behind what that condition names.
+        record: Record,
+    },
+}
+
+impl Log {
+    /// As [`Log::append_batch`], if all of these conditions, 32 at most, hold when the records get their numbers.
+    ///
+    /// # Errors
+    /// As [`Log::append_if`]; `ConditionFailed` has what the first false condition met. `NoSession` where there are too many, or
+    /// several and a replica of the first release.
+    pub async fn append_batch_if(
+        &self,
+        records: Vec<Record>,
+        conditions: &[Condition],
+    ) -> Result<Range<SeqNum>, AppendError> {
+        let (count, guard) = (records.len(), self.guard(conditions).await?);
+        let first = self.submit_with(records, guard, self.inner().handle.append_deadline()).await?.await?;
+        Ok(numbers_of(first, count))
+    }
+
+    /// As [`Log::append_batch_if`]; where a condition is false, reads the record that came first.
+    ///
+    /// # Errors
+    /// As [`Log::append_batch_if`]; `ConditionFailed` only where that record is trimmed, or cannot be read now.
+    pub async fn append_or_read(
+        &self,
+        records: Vec<Record>,
+        conditions: &[Condition],
+    ) -> Result<Conditional, AppendError> {
+        let failed = match self.append_batch_if(records, conditions).await {
+            Err(failed @ AppendError::ConditionFailed { .. }) => failed,
+            other => return other.map(Conditional::Appended),
+        };
+        for (nth, condition) in conditions.iter().enumerate() {
+            let (tag, mut from) = match condition {
+                Condition::Tag { tag, last } => (Some(tag), last.map_or(SeqNum::MIN, SeqNum::above)),
+                Condition::Tail(tail) => (None, *tail),
+                Condition::Decided(_) => continue,
+            };
+            loop {
+                match self.next_of(tag, from).await {
+                    Ok(NextOutcome::Record { number, record }) => {
+                        return Ok(Conditional::Conflict { condition: nth, number, record });
+                    }
+                    Ok(NextOutcome::Trimmed { point }) => from = point.above(),
+                    Ok(NextOutcome::NotYet { .. }) => break,
+                    Err(_) => return Err(failed),
+                }
+            }
+        }
+        Err(failed)
+    }
+
+    pub(crate) async fn guard(&self, conditions: &[Condition]) -> Result<Option<Guard>, AppendError> {
+        let guard = Guard::all(conditions.to_vec());
+        if conditions.len() > 1 {
+            if guard.is_none() {
+                let what = format!(
+                    "these {} conditions on one append: give at most {MAX_CONDITIONS}, on tags or the tail",
+                    conditions.len()
+                );
+                return Err(self.unsupported(what));
+            }
+            self.require_extended("several conditions on one append").await?;
+        }
+        Ok(guard)
+    }
+}

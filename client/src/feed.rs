@@ -1,0 +1,147 @@
+//! [`Feed`]: a subscription that says when it has caught up.
+
+use std::time::Duration;
+
+use flexlog_protocol::{Record, SeqNum, Tag};
+
+use crate::error::{CallError, ReadError, SubscribeError};
+use crate::log::{Log, PrevOutcome};
+use crate::subscription::{Event, Subscription};
+use crate::tagged::Tagged;
+
+/// After so long without a record a feed that is catching up looks whether the one that it waits for was trimmed.
+const PATIENCE: Duration = Duration::from_millis(250);
+
+/// What a [`Feed`] brings. Made from the number at which it begins.
+#[derive(Debug, Clone)]
+pub struct FeedOptions {
+    pub(crate) from: SeqNum,
+    pub(crate) tag: Option<Tag>,
+    pub(crate) omitted: Vec<Tag>,
+}
+
+impl From<SeqNum> for FeedOptions {
+    fn from(from: SeqNum) -> Self {
+        Self { from, tag: None, omitted: Vec::new() }
+    }
+}
+
+impl FeedOptions {
+    /// Only records with this tag.
+    #[must_use]
+    pub fn tag(self, tag: Tag) -> Self {
+        Self { tag: Some(tag), ..self }
+    }
+
+    /// Records with one of these tags come with empty payloads. For the first 32 tags the replica leaves them out.
+    #[must_use]
+    pub fn without_payloads(self, tags: impl IntoIterator<Item = Tag>) -> Self {
+        Self { omitted: tags.into_iter().collect(), ..self }
+    }
+}
+
+/// A [`Subscription`] whose first [`Event::Progress`] means: that was all that was acknowledged before the feed began. It comes
+/// also where there was nothing, and however fast new records follow.
+#[derive(Debug)]
+pub struct Feed {
+    log: Log,
+    /// `from` is the first number that has not come.
+    options: FeedOptions,
+    subscription: Subscription,
+    /// Where the records ended when it began, until it has said so.
+    end: Option<SeqNum>,
+}
+
+/// The records of a tag up to its end.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Records {
+    /// In order, all above `trimmed`.
+    pub records: Vec<(SeqNum, Record)>,
+    /// The color's trim point, if some of what was asked for is at or below it.
+    pub trimmed: Option<SeqNum>,
+    /// Where to go on.
+    pub next: SeqNum,
+}
+
+impl Feed {
+    /// The next event; waits for it. Loses nothing when dropped.
+    ///
+    /// # Errors
+    /// [`ReadError`]. After `NoAnswer` it goes on; other errors are its end.
+    pub async fn next(&mut self) -> Result<Event, ReadError> {
+        loop {
+            let next = self.options.from;
+            if self.end.take_if(|end| *end <= next).is_some() {
+                return Ok(Event::Progress { upto: next });
+            }
+            let event = match self.end.and_then(SeqNum::below) {
+                None => self.subscription.next().await,
+                Some(last) => match tokio::time::timeout(PATIENCE, self.subscription.next()).await {
+                    Ok(event) => event,
+                    Err(_) => {
+                        self.end = Some(self.log.end_of(self.options.tag.as_ref(), last).await?);
+                        continue;
+                    }
+                },
+            };
+            let failed = |error| self.log.read_error(error, format!("what follows {next}"));
+            let mut event = match event {
+                Some(Ok(event)) => event,
+                Some(Err(SubscribeError::Failed { why, .. })) => return Err(failed(CallError::Failed(why))),
+                Some(Err(_)) | None => return Err(failed(CallError::Stopped)),
+            };
+            self.options.from = match &mut event {
+                Event::Record { number, record } => {
+                    record.omit_payload_of(&self.options.omitted);
+                    number.above()
+                }
+                Event::Trimmed { point } => point.above(),
+                Event::Progress { upto } => *upto,
+            };
+            if self.end.is_none() || !matches!(event, Event::Progress { .. }) {
+                return Ok(event);
+            }
+        }
+    }
+}
+
+impl Log {
+    /// Begins a [`Feed`].
+    ///
+    /// # Errors
+    /// [`ReadError`]: the end cannot be had.
+    pub async fn feed(&self, options: impl Into<FeedOptions>) -> Result<Feed, ReadError> {
+        let options: FeedOptions = options.into();
+        let subscription = self.follow_without(options.tag.as_ref(), options.from, &options.omitted);
+        let end = Some(self.end_of(options.tag.as_ref(), SeqNum::MAX).await?);
+        Ok(Feed { log: self.clone(), options, subscription, end })
+    }
+
+    /// The number behind the last record, or trim, at or before `upto`.
+    async fn end_of(&self, tag: Option<&Tag>, upto: SeqNum) -> Result<SeqNum, ReadError> {
+        Ok(match self.prev_of(tag, upto).await? {
+            PrevOutcome::Record { number, .. } | PrevOutcome::Trimmed { point: number } => number.above(),
+            PrevOutcome::Nothing => SeqNum::MIN,
+        })
+    }
+}
+
+impl Tagged {
+    /// All records of the sub-stream from `from` on that were acknowledged before this was called. They are in memory together: a
+    /// [`Feed`] brings them one by one. While it runs it is one of a connection's 256 subscriptions.
+    ///
+    /// # Errors
+    /// [`ReadError`].
+    pub async fn read_all(&self, from: SeqNum) -> Result<Records, ReadError> {
+        let mut feed = self.log().feed(FeedOptions::from(from).tag(self.tag().clone())).await?;
+        let (mut records, mut trimmed) = (Vec::new(), None);
+        loop {
+            match feed.next().await? {
+                Event::Record { number, record } => records.push((number, record)),
+                Event::Trimmed { point } => (records, trimmed) = (Vec::new(), Some(point)),
+                Event::Progress { upto } => return Ok(Records { records, trimmed, next: upto }),
+            }
+        }
+    }
+}

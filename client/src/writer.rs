@@ -1,0 +1,165 @@
+//! [`Writer`]: many appends under way, each of which counts only right behind the one before.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use flexlog_protocol::api::{Request, RetentionChange};
+use flexlog_protocol::limits::TOKEN_WINDOW;
+use flexlog_protocol::{Condition, Extended, Guard, Record, SeqNum};
+
+use crate::core::{AppendFailure, To};
+use crate::error::{AppendError, CallError};
+use crate::log::Log;
+use crate::payload::IntoPayload;
+use crate::tagged::Tagged;
+use crate::tracked::Tracked;
+
+/// The only writer of a tag, until another record gets that tag. What counts of its records is always a prefix of them.
+///
+/// It has connections and a session of its own, so its failures are not those of other appends.
+///
+/// ```no_run
+/// # async fn example(journal: flexlog_client::Tagged) -> Result<(), Box<dyn std::error::Error>> {
+/// // Any append to the tag takes it away from the writer before.
+/// let fence = journal.append("taken over").await?;
+/// let mut writer = journal.writer(Some(fence)).await?;
+/// for step in 0..10_000 {
+///     writer.submit(format!("step {step}")).await?;
+/// }
+/// println!("up to {:?}", writer.flush().await?);
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Debug)]
+pub struct Writer {
+    tagged: Tagged,
+    open: VecDeque<Tracked>,
+    counted: u64,
+    last: Option<SeqNum>,
+    stopped: Option<AppendError>,
+}
+
+/// A [`Writer`] has not got further. Where the outcome is [unknown](AppendError::is_outcome_unknown), more records may count, and
+/// [`Writer::flush`] asks again; else none behind these does.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("the first {counted} records of the writer count; of the next one: {source}")]
+#[non_exhaustive]
+pub struct WriterError {
+    /// So many of its records are known to be in the log.
+    pub counted: u64,
+    /// The number of the last of them, or the one that it began behind.
+    pub last: Option<SeqNum>,
+    /// Why the next is not; `ConditionFailed` where the tag was taken over.
+    pub source: AppendError,
+}
+
+impl Tagged {
+    /// A [`Writer`] that goes on behind `last`; `None` for a tag that never had a record.
+    ///
+    /// # Errors
+    /// `NoSession` where the color is on several shards or a replica is of the first release; `NotSent` where none can be reached.
+    pub async fn writer(&self, last: Option<SeqNum>) -> Result<Writer, AppendError> {
+        self.log().require_extended("ordered writers").await?;
+        let of = self.log().inner();
+        let handle = Arc::new(of.handle.fork());
+        let lookup =
+            |id| Request::Lookup { id, name: of.name.clone(), create: None, retention: RetentionChange::default() };
+        handle.call(To::Home, lookup).await.map_err(|error| match error {
+            CallError::Failed(why) => of.append_error(AppendFailure::NoSession(why).into()),
+            _ => of.append_error(AppendFailure::NotSent.into()),
+        })?;
+        let tagged = Log::new(handle, of.color, of.name.clone(), of.shards.clone()).tag(self.tag().clone());
+        Ok(Writer { tagged, open: VecDeque::new(), counted: 0, last, stopped: None })
+    }
+}
+
+impl Writer {
+    /// Submits the next record. With 4096 [outstanding](Writer::outstanding) it first waits for the oldest.
+    ///
+    /// # Errors
+    /// [`WriterError`]; this record was not submitted.
+    pub async fn submit(&mut self, payload: impl IntoPayload) -> Result<(), WriterError> {
+        let record = self.tagged.record(payload);
+        self.push(record).await
+    }
+
+    /// As [`Writer::submit`], for a record with tags; it gets the writer's too.
+    ///
+    /// # Errors
+    /// As [`Writer::submit`].
+    pub async fn submit_record(&mut self, record: Record) -> Result<(), WriterError> {
+        if record.has_tag(self.tagged.tag()) {
+            return self.push(Ok(record)).await;
+        }
+        let tags = record.tags().iter().chain([self.tagged.tag()]).cloned().collect();
+        let record = Record::with_tags(record.into_payload(), tags);
+        self.push(record.map_err(|source| self.tagged.log().invalid(source))).await
+    }
+
+    async fn push(&mut self, record: Result<Record, AppendError>) -> Result<(), WriterError> {
+        if self.open.len() as u64 >= TOKEN_WINDOW {
+            self.next().await?;
+        }
+        if self.stopped.is_none() {
+            let tag = self.tagged.tag().clone();
+            // A number that is known is named: that holds also where the session has expired since.
+            let guard = match self.open.back_mut().map(Tracked::known) {
+                None => Guard::One(Condition::Tag { tag, last: self.last }),
+                Some(Some(Ok(last))) => Guard::One(Condition::Tag { tag, last: Some(last) }),
+                Some(Some(Err(_))) => return self.flush().await.map(|_| ()),
+                Some(None) => Guard::Extended(Extended::Chained(tag)),
+            };
+            match async { self.tagged.log().track(vec![record?], Some(guard)).await }.await {
+                Ok(tracked) => {
+                    self.open.push_back(tracked);
+                    return Ok(());
+                }
+                Err(error) => self.stopped = Some(error),
+            }
+        }
+        self.flush().await.map(|_| ())
+    }
+
+    /// How many records were submitted whose numbers [`Writer::next`] has not given.
+    #[must_use]
+    pub fn outstanding(&self) -> usize {
+        self.open.len()
+    }
+
+    /// The number of the oldest outstanding record, if there is one. Loses nothing when dropped.
+    ///
+    /// # Errors
+    /// [`WriterError`].
+    pub async fn next(&mut self) -> Result<Option<SeqNum>, WriterError> {
+        let Some(oldest) = self.open.front_mut() else {
+            return self.stopped.clone().map_or(Ok(None), |source| Err(self.error(source)));
+        };
+        match oldest.outcome().await {
+            Ok(numbers) => {
+                self.open.pop_front();
+                (self.counted, self.last) = (self.counted + 1, Some(numbers.start));
+                Ok(self.last)
+            }
+            // It stays the oldest, and is asked for again.
+            Err(source) => {
+                if !source.is_outcome_unknown() {
+                    self.stopped = Some(source.clone());
+                }
+                Err(self.error(source))
+            }
+        }
+    }
+
+    /// Waits for all outstanding records. Returns the number of the last.
+    ///
+    /// # Errors
+    /// [`WriterError`].
+    pub async fn flush(&mut self) -> Result<Option<SeqNum>, WriterError> {
+        while self.next().await?.is_some() {}
+        Ok(self.last)
+    }
+
+    fn error(&self, source: AppendError) -> WriterError {
+        WriterError { counted: self.counted, last: self.last, source }
+    }
+}
