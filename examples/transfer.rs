@@ -86,9 +86,8 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         Ok(balances) => Ok(Json(balances)),
         Err(error) => Err((StatusCode::SERVICE_UNAVAILABLE, error.to_string())),
     };
-    let routes = functions.routes().route("/balances", get(balances));
+    let routes = functions.routes().merge(functions.admin_routes()).route("/balances", get(balances));
     let listener = tokio::net::TcpListener::bind(&listen).await?;
     println!("ready {}", listener.local_addr()?);
-    axum::serve(listener, routes).await?;
-    Ok(())
+    Ok(functions.serve_on(listener, routes).await?)
 }

@@ -224,7 +224,7 @@ fn object(args: &ApiArgs, runs: &[Run]) -> serde_json::Value {
 }
 
 fn tables(args: &ApiArgs, runs: &[Run]) {
-    let spread = |s: Spread, digits: usize| format!("{:.digits$} ({:.digits$}–{:.digits$})", s.median, s.min, s.max);
+    let spread = Spread::text;
     let row = |(at, (what, beside, most)): (usize, &(&str, &str, f64))| {
         vec![
             (*what).to_owned(),

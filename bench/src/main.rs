@@ -11,6 +11,7 @@ mod cluster;
 mod cluster_append;
 mod echo;
 mod failover;
+mod functions;
 mod measure;
 mod memory;
 mod ordering;
@@ -24,6 +25,7 @@ mod servers;
 mod storage;
 mod stores;
 mod tiers;
+mod writer;
 
 use std::process::ExitCode;
 
@@ -73,6 +75,13 @@ enum What {
     Failover(failover::FailoverArgs),
     /// How fast a replica that was away comes back while others write, beside how fast they wrote what it lacks.
     Catchup(catchup::CatchupArgs),
+    /// An ordered writer, beside appends without a condition.
+    Writer(writer::WriterArgs),
+    /// Functions that run exactly once, beside Restate, DBOS, and a runtime that logs everything.
+    Functions(functions::FunctionsArgs),
+    /// The worker that `functions` calls.
+    #[command(hide = true)]
+    FunctionsWorker { folder: String },
     /// Memory of the server while a gigabyte is written.
     Memory(memory::MemoryArgs),
     /// The flexlog command, for the server processes that are measured.
@@ -114,6 +123,9 @@ fn main() -> ExitCode {
         What::Recovery(args) => recovery::run(&args),
         What::Tiers(args) => tiers::run(&args),
         What::Open(args) => tiers::open_and_tell(&args),
+        What::Writer(args) => writer::run(&args),
+        What::Functions(args) => functions::run(&args),
+        What::FunctionsWorker { folder } => functions::serve(&folder),
         What::Memory(args) => memory::run(&args),
         What::Replication(args) => replication::run(&args),
         What::Failover(args) => failover::run(&args),

@@ -17,6 +17,11 @@ pub(crate) struct Spread {
 }
 
 impl Spread {
+    /// The median, then the lowest and the highest.
+    pub(crate) fn text(self, digits: usize) -> String {
+        format!("{:.digits$} ({:.digits$}–{:.digits$})", self.median, self.min, self.max)
+    }
+
     /// Of at least one figure.
     pub(crate) fn of(figures: impl IntoIterator<Item = f64>) -> Self {
         let mut figures: Vec<f64> = figures.into_iter().collect();

@@ -48,6 +48,7 @@ const ALL: &[&str] = &[
     "flexlog-replica",
     "flexlog-client",
     "flexlog-node",
+    "flexlog-functions",
     "flexlog-history",
     "flexlog-sim",
 ];

@@ -29,8 +29,14 @@ mod error;
 mod names;
 mod shell;
 
+#[cfg(all(doctest, feature = "local"))]
+#[doc = include_str!("../../docs/FUNCTIONS.md")]
+struct Manual;
+
+pub use crate::core::admin::{CallInfo, Filter, JournalInfo, OperationInfo, Stuck};
+pub use crate::core::calling::CallError;
 pub use crate::core::context::{Call, Ctx, Either, Op, PromiseId, Retry, Run, first};
-pub use crate::core::engine::CallError;
+pub use crate::core::modes::Mode;
 pub use crate::core::record::{Id, NoId};
 pub use crate::core::{Cell, Store, StoreError};
 pub use crate::error::Error;

@@ -17,6 +17,8 @@ use support::{Server, ask};
 use tempfile::TempDir;
 use tokio::sync::mpsc;
 
+#[path = "http/operators.rs"]
+mod operators;
 mod support;
 
 const ADD: Keyed<i64, i64> = Keyed::new("account.add");
@@ -51,7 +53,7 @@ struct Served {
 async fn start(with: impl FnOnce(Worker) -> Worker) -> Served {
     let folder = tempfile::tempdir().unwrap();
     let functions = with(Worker::local(folder.path())).start().await.unwrap();
-    Served { address: serve(functions.routes()).await, functions, _folder: folder }
+    Served { address: serve(functions.routes().merge(functions.admin_routes())).await, functions, _folder: folder }
 }
 
 impl Served {

@@ -20,11 +20,7 @@ fn no_money_is_lost_or_made_whenever_it_is_killed() {
 
 #[test]
 fn nor_is_it_where_the_function_is_in_python() {
-    let is_there = Command::new("python3").args(["-c", "import sys; sys.exit(sys.version_info < (3, 9))"]).status();
-    if !is_there.is_ok_and(|status| status.success()) {
-        let why = "SKIPPED: no Python 3.9 or later: apt-get install python3";
-        assert!(std::env::var("FLEXLOG_REQUIRE_ALL").as_deref() != Ok("1"), "{why}");
-        eprintln!("{why}");
+    if !support::has(&["python3", "-c", "import sys; sys.exit(sys.version_info < (3, 9))"], "python3") {
         return;
     }
     let code = Path::new(env!("CARGO_MANIFEST_DIR")).join("../examples/transfer.py");

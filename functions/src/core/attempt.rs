@@ -2,125 +2,39 @@
 //!
 //! The function is given one answer at a time, then polled until it does not wake itself. What is not logged comes first, by
 //! position; then what the journal has, by number; and only when all of that was given begins what was asked for. So each repeat
-//! sees what the first one saw.
-//!
-//! What waits for long is kept in the store, with all that the function was given, and a pin in the log says so: then the log need
-//! not keep what came before.
+//! sees what the first one saw. The *cursor* is the highest number that was given: reads and writes that are not logged are as
+//! of there.
 
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::collections::{BTreeMap, HashSet, VecDeque};
+use std::convert::Infallible;
 use std::panic::AssertUnwindSafe;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
 use flexlog_protocol::SeqNum;
+use flexlog_protocol::limits::MAX_TOKEN_BYTES;
 use futures::channel::{mpsc, oneshot};
-use futures::future::{BoxFuture, Either, select};
-use futures::stream::{FuturesOrdered, FuturesUnordered};
-use futures::{FutureExt, StreamExt};
-use serde::{Deserialize, Serialize};
+use futures::future::{BoxFuture, ready};
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt, TryStreamExt};
+use parking_lot::Mutex;
 
-use super::context::{Ctx, Effect, Request, Retry};
-use super::engine::{CALLS, Engine};
-use super::index::Call;
-use super::outside::{Cell, Last, Next, NotAppended};
+use super::context::{Ctx, Request};
+use super::effect::{said, try_it};
+use super::engine::Engine;
+use super::journal::{BARRIER, Given, Journal, Step, Stop, TURN};
+use super::modes::{Mode, Modes};
+use super::outside::Cell;
 use super::planted::{self, Bug};
-use super::record::{self, Answer, Asked, Caller, Entry, Event, Id, Init, journal, numbers, object};
+use super::record::{Answer, Asked, Caller, Entry, Event, Id, Init, Waiting, WorkerId, bounded};
 use crate::Error;
 
-/// The position of the turn of a key.
-const TURN: u32 = u32::MAX;
-
-/// Why an attempt ends without a result of its own.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum Stop {
-    /// It has ended already.
-    Ended(Answer),
-    /// Somebody else goes on with it.
-    Taken,
-    /// It is not worth going on: the log that it needs is gone.
-    Stale,
-    /// It cannot go on.
-    Stuck(String),
-}
-
-#[derive(Clone, Serialize, Deserialize)]
-enum Given {
-    Answer(u32, Answer),
-    /// From outside: only the first counts, and only for a promise.
-    Promised(u32, Answer),
-    Cancel,
-    /// A place in the log, from which on it reads.
-    Nothing,
-}
-
-/// Something that the function was given, or is to be.
-#[derive(Clone, Serialize, Deserialize)]
-struct Step {
-    /// The number and the time of what is logged.
-    logged: Option<(u64, u64)>,
-    given: Given,
-}
-
-/// What an invocation's journal says.
-#[derive(Clone, Default, Serialize, Deserialize)]
-struct Journal {
-    /// Its last record.
-    last: u64,
-    /// What has been asked for there.
-    asked: HashMap<u32, Asked>,
-    /// Who was called there.
-    callees: HashMap<u32, Id>,
-    /// What was not given yet, by number.
-    known: BTreeMap<u64, Step>,
-    /// What was given, in order.
-    past: VecDeque<Step>,
-    input: String,
-}
-
-impl Journal {
-    /// Takes in the next record. `is_mine`: the invocation is this worker's as of there; what an earlier one ended with is no news.
-    fn take(&mut self, id: Id, is_mine: bool, number: SeqNum, entry: Entry) -> Result<(), Stop> {
-        let number = number.to_raw();
-        if number <= self.last {
-            return Ok(());
-        }
-        self.last = number;
-        let is_of_this = entry.id == id;
-        let given = match entry.event {
-            Event::Init(Init { caller: Some(caller), .. }) if caller.id == id => {
-                self.asked.insert(caller.position, caller.asked);
-                self.callees.insert(caller.position, entry.id);
-                (!caller.waits).then(|| Given::Answer(caller.position, Ok(format!("\"{}\"", entry.id))))
-            }
-            Event::End { answer, caller: Some((caller, position)) } if caller == id => {
-                Some(Given::Answer(position, answer))
-            }
-            Event::End { answer, .. } if is_of_this => return Err(Stop::Ended(answer)),
-            Event::Step { position, asked, answer } => {
-                self.asked.insert(position, asked);
-                Some(Given::Answer(position, answer))
-            }
-            Event::Write { position, asked, .. } => {
-                self.asked.insert(position, asked);
-                Some(Given::Answer(position, Ok("null".to_owned())))
-            }
-            Event::Answered { position, answer } if is_of_this => Some(Given::Promised(position, answer)),
-            Event::Cancel if is_of_this => Some(Given::Cancel),
-            // What comes is as of there.
-            Event::Retry if is_of_this && !is_mine => Some(Given::Nothing),
-            Event::Take { .. } | Event::Retry if is_of_this && is_mine => return Err(Stop::Taken),
-            Event::Pin(record::Pin { stuck: Some(why), .. }) if is_of_this && is_mine => return Err(Stop::Stuck(why)),
-            _ => None,
-        };
-        if let Some(given) = given {
-            self.known.insert(number, Step { logged: Some((number, entry.at)), given });
-        }
-        Ok(())
-    }
-}
+/// After so many answers in a row that are not logged the next one is: else there would be no place for a pin.
+const MAX_UNLOGGED: usize = 1000;
+/// The most requests of one attempt that are under way at the store.
+const AT_ONCE: usize = 64;
 
 #[derive(Default)]
 struct Woken(AtomicBool);
@@ -140,25 +54,43 @@ enum Wait {
     Call,
 }
 
-type Done = BoxFuture<'static, (u32, Asked, Answer)>;
+/// Something that was asked for, and when.
+struct Operation {
+    request: Request,
+    asked: Asked,
+    at: u64,
+}
+
+type Done = (u32, Asked, Answer);
 
 /// What an attempt hears from its worker.
-pub(crate) enum News {
-    /// Somebody else has written into the journal.
+pub(super) enum News {
+    /// The journal has this record.
     Record(SeqNum, Box<Entry>),
     /// It has its key.
     Turn,
+    /// A switch began with this record, and waits for pins.
+    Switch(SeqNum),
+}
+
+/// What an attempt waits for, and whether the other workers were told.
+pub(super) type Status = Arc<Mutex<(Waiting, bool)>>;
+
+/// What an attempt has of its worker.
+pub(super) struct Line {
+    pub news: mpsc::UnboundedReceiver<News>,
+    pub status: Status,
 }
 
 /// See the module.
-pub(crate) struct Attempt {
+pub(super) struct Attempt {
     engine: Arc<Engine>,
-    id: Id,
-    call: Call,
     journal: Journal,
-    is_mine: bool,
+    line: Line,
+    modes: Arc<Modes>,
     has_turn: bool,
-    news: mpsc::UnboundedReceiver<News>,
+    /// An older one with its key ended behind its anchor.
+    queued: bool,
     /// The highest number that was given, and its time.
     cursor: SeqNum,
     at: u64,
@@ -168,186 +100,159 @@ pub(crate) struct Attempt {
     result: Option<Answer>,
     /// How many positions there are.
     made: u32,
-    free: FuturesOrdered<BoxFuture<'static, Result<(u32, Answer), Stop>>>,
-    /// Asked for, and not begun.
-    later: Vec<(u32, Request)>,
-    waits: BTreeMap<u32, Wait>,
-    /// Somebody cancelled it, and the function was not told.
-    cancelled: bool,
-    effects: FuturesUnordered<Done>,
+    /// Those that had an answer when it began.
+    answered: HashSet<u32>,
+    /// How many steps of the journal's past were given, and how many of the last were not logged.
+    given: usize,
+    unlogged: usize,
+    /// Asked for and not begun: what is not logged, and the rest.
+    free: BTreeMap<u32, Operation>,
+    later: BTreeMap<u32, Operation>,
+    waits: BTreeMap<u32, (Wait, Waiting)>,
+    /// Once it is cancelled: whether the function has yet to hear of that.
+    cancelled: Option<bool>,
+    /// Positions whose callees are to be cancelled.
+    cancels: Vec<u32>,
+    effects: FuturesUnordered<BoxFuture<'static, Done>>,
     /// What is to be appended.
-    outgoing: Vec<Entry>,
-    /// How many steps of the journal's past were given again.
-    again: usize,
-    /// The journal ends with a pin.
-    is_pinned: bool,
-    /// The store has what was given.
-    is_kept: bool,
-    /// What it waits for goes into the store then.
-    pin: BoxFuture<'static, ()>,
+    outgoing: VecDeque<Entry>,
+    /// When it began or was pinned last; `None`: a pin is due.
+    pinned_at: Option<u64>,
+    /// It only checks that the code fits the journal, and changes nothing.
+    is_dry: bool,
+}
+
+fn null() -> Answer {
+    Ok("null".to_owned())
+}
+
+fn misfit(how: std::fmt::Arguments<'_>) -> Stop {
+    Stop::Stuck(format!("its code is another one than when it began: {how}"))
 }
 
 impl Attempt {
-    pub fn new(engine: Arc<Engine>, id: Id, call: Call, has_turn: bool, news: mpsc::UnboundedReceiver<News>) -> Self {
-        let ctx = Ctx::new(id, call.init.key.as_deref(), call.at);
-        let journal = Journal { last: call.number.to_raw(), input: call.init.input.clone(), ..Journal::default() };
+    pub fn new(engine: Arc<Engine>, journal: Journal, line: Line) -> Self {
+        let position = |step: &Step| if let Given::Answer(position, _) = step.given { Some(position) } else { None };
         Self {
-            journal,
-            is_mine: true,
-            has_turn,
-            cursor: call.number,
-            at: call.at,
-            ctx,
-            news,
+            modes: Arc::default(),
+            has_turn: false,
+            queued: false,
+            cursor: SeqNum::MIN,
+            at: journal.head.at,
+            ctx: Ctx::new(journal.id, journal.head.init.key.as_deref(), journal.head.at),
             function: None,
             woken: Arc::default(),
             result: None,
             made: 0,
-            free: FuturesOrdered::new(),
-            later: Vec::new(),
+            answered: journal.body.steps().filter_map(position).collect(),
+            given: 0,
+            unlogged: 0,
+            free: BTreeMap::new(),
+            later: BTreeMap::new(),
             waits: BTreeMap::new(),
-            cancelled: false,
+            cancelled: None,
+            cancels: Vec::new(),
             effects: FuturesUnordered::new(),
-            outgoing: Vec::new(),
-            again: 0,
-            is_pinned: false,
-            is_kept: call.pin.is_some(),
-            pin: engine.host.sleep(engine.pace.pin),
+            outgoing: VecDeque::new(),
+            pinned_at: Some(engine.host.now()),
+            is_dry: false,
             engine,
-            id,
-            call,
+            journal,
+            line,
         }
-    }
-
-    /// Reads what an earlier worker left, and says that the invocation is this one's now.
-    pub async fn take_over(&mut self) -> Result<(), Stop> {
-        self.is_mine = false;
-        // Who ended before it, and when, may be gone with the log.
-        self.call.queued = true;
-        if self.call.pin.is_some() {
-            let kept = self.engine.kept(CALLS, &self.id.to_string(), SeqNum::MAX).await?;
-            let kept = kept.ok_or_else(|| "the store has lost what it had been given".to_owned());
-            let journal = kept.and_then(|json| serde_json::from_str(&json).map_err(|error| error.to_string()));
-            self.journal = journal.map_err(Stop::Stuck)?;
-        }
-        loop {
-            self.read_on().await?;
-            let take = self.entry(Event::Take { owner: self.engine.me });
-            match self.append(vec![take]).await {
-                Ok(number) => {
-                    (self.journal.last, self.is_mine) = (number.to_raw(), true);
-                    return Ok(());
-                }
-                Err(NotAppended::Moved) => {}
-                Err(NotAppended::Refused(why)) => return Err(Stop::Stuck(why)),
-            }
-        }
-    }
-
-    fn entry(&self, event: Event) -> Entry {
-        Entry { at: self.engine.host.now(), id: self.id, event }
-    }
-
-    /// Appends right behind the journal's last record.
-    async fn append(&mut self, entries: Vec<Entry>) -> Result<SeqNum, NotAppended> {
-        let last = Some(SeqNum::from_raw(self.journal.last));
-        let condition = (!planted::is(Bug::NoCondition)).then(|| (journal(self.id), last));
-        // What follows a pin must be in the index.
-        let is_indexed = self.is_pinned && !planted::is(Bug::NotIndexed);
-        let appended = self.engine.append(entries, condition, is_indexed).await;
-        if appended.is_ok() {
-            self.is_pinned = false;
-        }
-        appended
     }
 
     /// Runs the function until its end is in the journal, or something is in the way.
     pub async fn run(mut self) -> Stop {
-        match self.steps().await {
-            Ok(never) => match never {},
-            Err(ended @ Stop::Ended(_)) => {
-                if self.is_kept {
-                    let version = (SeqNum::from_raw(self.journal.last), 0);
-                    let gone = Cell { value: None, version, expires: 0 };
-                    self.engine.keep(CALLS, &self.id.to_string(), gone).await;
-                }
-                ended
+        let Err(stop) = self.steps().await;
+        let Stop::Stuck(why) = stop else { return stop };
+        let why = format!("{why:.1000}");
+        loop {
+            match self.journal.pin(WorkerId::NOBODY, Some(why.clone())).await {
+                Ok(true) => return Stop::Stuck(why),
+                Ok(false) => {}
+                Err(stop) => return stop,
             }
-            Err(Stop::Stuck(why)) => loop {
-                match self.keep(Some(why.clone())).await {
-                    Ok(true) => break Stop::Stuck(why),
-                    // Somebody has written to the journal: perhaps it is not this worker's any more.
-                    Ok(false) => {}
-                    Err(stop) => break stop,
-                }
-            },
-            Err(stop) => stop,
         }
     }
 
-    async fn steps(&mut self) -> Result<std::convert::Infallible, Stop> {
-        let may_have_ended = !self.call.init.is_new && self.journal.asked.is_empty();
-        if may_have_ended && let Some(answer) = self.engine.result(self.id).await {
-            // Its journal was trimmed, so it could begin again.
-            self.result = Some(answer);
-        } else if self.engine.is_circle(self.id) {
-            self.result = Some(Err(Error::Circle));
-        } else {
-            self.turn().await?;
-        }
+    /// Gives the function all that the journal has, without any effect.
+    pub async fn check(mut self) -> Result<(), Stop> {
+        self.is_dry = true;
+        self.learn_modes().await?;
+        self.give_turn()?;
+        self.give_all().await?;
+        self.check_asked()
+    }
+
+    async fn steps(&mut self) -> Result<Infallible, Stop> {
+        self.learn_modes().await?;
+        self.start().await?;
+        self.give_all().await?;
+        self.check_asked()?;
         loop {
-            self.poll()?;
-            self.sort()?;
-            let is_repeated = self.again < self.journal.past.len();
-            if (is_repeated || planted::is(Bug::LoggedFirst))
-                && let Some(step) = self.known()
-            {
-                self.give(step)?;
-            } else if let Some(read) = self.free.next().await {
-                let (position, answer) = read?;
-                let step = Step { logged: None, given: Given::Answer(position, answer) };
-                self.journal.past.push_back(step.clone());
-                self.again += 1;
-                self.give(step)?;
-            } else if let Some(step) = self.known() {
-                self.give(step)?;
+            // No attempt gets further than this without another record.
+            if self.outgoing.is_empty() && self.result.is_none() && self.pin_due() <= self.engine.host.now() {
+                self.pin().await?;
             } else {
-                self.begin();
-                if let Some(answer) = self.result.clone() {
-                    if planted::is(Bug::ForgetsAtTheEnd) {
-                        self.outgoing.clear();
-                    }
-                    let caller = self.call.init.caller.as_ref().filter(|caller| caller.waits);
-                    let caller = caller.map(|caller| (caller.id, caller.position));
-                    self.outgoing.push(self.entry(Event::End { answer, caller }));
-                }
+                self.begin().await?;
                 self.progress().await?;
             }
+            while let Ok(news) = self.line.news.try_recv() {
+                self.hear(news)?;
+            }
+            self.give_all().await?;
         }
     }
 
-    /// Waits until the function has its key. What was written before that is behind its first record, so it reads as of a record
-    /// of its own.
-    async fn turn(&mut self) -> Result<(), Stop> {
+    /// Waits until the function may begin, or finds that it need not.
+    async fn start(&mut self) -> Result<(), Stop> {
+        let (id, head, body) = (self.journal.id, &self.journal.head, &self.journal.body);
+        if self.journal.is_lost {
+            return Err(Stop::Stuck("the store has lost the snapshot of its journal: kill it".to_owned()));
+        }
+        if !body.asked.is_empty() || !body.past.is_empty() {
+            self.has_turn = true;
+            return self.give_turn();
+        }
+        // Its first record counts again once the journal is trimmed: also that of a new id, if its append was repeated for long.
+        let is_recent = self.engine.host.now() < head.at + self.engine.pace.fold.as_millis() as u64;
+        if head.init.caller.is_none() && !(head.init.is_new && is_recent) && !planted::is(Bug::NoResult) {
+            self.result = self.engine.result(id).await;
+        }
+        let place = self
+            .engine
+            .with_whole_index(|index| Some((index.has_turn(id), index.call(id)?.queued, index.is_circle(id))));
+        let is_circle;
+        (self.has_turn, self.queued, is_circle) = place.flatten().ok_or(Stop::Taken)?;
         while !self.has_turn && self.result.is_none() {
-            self.wait().await?;
-            if self.journal.known.values().any(|step| matches!(step.given, Given::Cancel)) {
+            if is_circle {
+                self.result = Some(Err(Error::Circle));
+            } else if self.journal.body.steps().any(|step| matches!(step.given, Given::Cancel)) {
                 self.result = Some(Err(Error::Cancelled));
+            } else if self.pin_due() <= self.engine.host.now() {
+                self.pin().await?;
+            } else {
+                self.wait().await?;
             }
         }
-        if self.result.is_some() || self.call.init.key.is_none() {
-            return Ok(());
+        // What the one before it wrote is behind its anchor, so it reads as of a record of its own.
+        if self.queued && self.result.is_none() && !planted::is(Bug::NoTurn) {
+            while !self.journal.append(&[self.marker(TURN, "turn")]).await? {}
         }
-        let has_begun = !self.journal.asked.is_empty() || !self.journal.past.is_empty();
-        if !has_begun && self.call.queued && !planted::is(Bug::NoTurn) {
-            let asked = Asked { what: "turn".to_owned(), arguments: 0 };
-            let turn = Event::Step { position: TURN, asked, answer: Ok(String::new()) };
-            self.outgoing.push(self.entry(turn));
-            while !self.outgoing.is_empty() {
-                self.send().await?;
-            }
-        }
-        while self.journal.asked.contains_key(&TURN)
+        self.give_turn()
+    }
+
+    fn marker(&self, position: u32, what: &str) -> Entry {
+        self.journal.entry(Event::Step {
+            position,
+            asked: Asked { what: what.to_owned(), arguments: 0 },
+            answer: null(),
+        })
+    }
+
+    fn give_turn(&mut self) -> Result<(), Stop> {
+        while self.journal.body.asked.contains_key(&TURN)
             && let Some(step) = self.known()
         {
             let is_turn = matches!(step.given, Given::Answer(TURN, _));
@@ -359,14 +264,49 @@ impl Attempt {
         Ok(())
     }
 
+    /// Runs the function as far as it gets without another record.
+    async fn give_all(&mut self) -> Result<(), Stop> {
+        loop {
+            self.poll()?;
+            if self.sort()? {
+                continue;
+            }
+            if planted::is(Bug::BeginsEarly) {
+                self.begin().await?;
+                self.take_done();
+            }
+            let body = &self.journal.body;
+            let is_repeated = self.given < body.past.len() || planted::is(Bug::LoggedFirst) && !body.known.is_empty();
+            let may_go_on = self.unlogged < MAX_UNLOGGED || planted::is(Bug::NoBarrier);
+            if let Some(base) = self.journal.base.filter(|_| !is_repeated && may_go_on && !self.free.is_empty()) {
+                self.run_free(self.cursor.max(base)).await?;
+            } else if let Some(step) = self.known() {
+                self.give(step)?;
+            } else {
+                return Ok(());
+            }
+        }
+    }
+
+    /// All that the journal has was given: the function has asked for what is open there, too.
+    fn check_asked(&self) -> Result<(), Stop> {
+        let open = self.journal.body.callees.keys().filter(|position| **position >= self.made).min();
+        open.filter(|_| self.free.is_empty()).map_or(Ok(()), |position| Err(self.not_asked(*position)))
+    }
+
+    fn not_asked(&self, position: u32) -> Stop {
+        let asked = self.journal.body.asked.get(&position).map_or("an answer", |asked| &*asked.what);
+        misfit(format_args!("it does not make its operation {position} any more, which was '{asked}'"))
+    }
+
     /// What comes next of all that the function was given before, and then of what the journal has behind that.
     fn known(&mut self) -> Option<Step> {
-        if self.again == self.journal.past.len() {
-            let (_, step) = self.journal.known.pop_first()?;
-            self.journal.past.push_back(step);
+        let body = &mut self.journal.body;
+        if self.given == body.past.len() {
+            body.past.push(body.known.pop_first()?.1);
         }
-        self.again += 1;
-        self.journal.past.get(self.again - 1).cloned()
+        self.given += 1;
+        body.past.get(self.given - 1).cloned()
     }
 
     fn poll(&mut self) -> Result<(), Stop> {
@@ -375,18 +315,16 @@ impl Attempt {
         }
         let function = match &mut self.function {
             Some(function) => function,
-            none => none.insert(self.engine.start(&self.call.init.function, &self.journal.input, self.ctx.clone())?),
+            none => {
+                none.insert(self.engine.start(&self.journal.head.init, &self.journal.body.input, self.ctx.clone())?)
+            }
         };
         let waker = Waker::from(Arc::clone(&self.woken));
         loop {
             self.woken.0.store(false, Ordering::Release);
-            let polled = std::panic::catch_unwind(AssertUnwindSafe(|| {
-                Pin::new(&mut *function).poll(&mut Context::from_waker(&waker))
-            }));
-            match polled {
+            match std::panic::catch_unwind(AssertUnwindSafe(|| function.poll_unpin(&mut Context::from_waker(&waker)))) {
                 Ok(Poll::Ready(answer)) => {
-                    self.result = Some(answer);
-                    self.function = None;
+                    (self.result, self.function) = (Some(bounded("its result", answer)), None);
                     return Ok(());
                 }
                 Ok(Poll::Pending) if self.woken.0.load(Ordering::Acquire) => {}
@@ -396,344 +334,317 @@ impl Attempt {
         }
     }
 
-    /// Looks at what the function has asked for.
-    fn sort(&mut self) -> Result<(), Stop> {
-        let (made, dropped) = self.ctx.take_made();
+    /// Looks at what the function has asked for. Returns whether some of it was answered on the spot.
+    fn sort(&mut self) -> Result<bool, Stop> {
+        let ((made, dropped), mut is_answered) = (self.ctx.take_made(), false);
         for (position, request) in made {
             self.made = position + 1;
-            let asked = request.asked();
-            let known = self.journal.asked.get(&position);
+            let (asked, known) = (request.asked(), self.journal.body.asked.get(&position));
             if let Some(known) = known.filter(|known| **known != asked) {
-                return Err(Stop::Stuck(format!(
-                    "its code is another one than when it began: its question {position} was '{}', and is '{}' now{}",
-                    known.what,
-                    asked.what,
-                    if known.what == asked.what { " with other arguments" } else { "" }
+                let how = if known.what == asked.what { " with other arguments" } else { "" };
+                return Err(misfit(format_args!(
+                    "its operation {position} was '{}', and is '{}' now{how}",
+                    known.what, asked.what
                 )));
             }
-            let is_known = known.is_some();
-            let is_past = |step: &Step| matches!(step.given, Given::Answer(at, _) if at == position);
+            let is_known = known.is_some() || self.answered.contains(&position);
             let wait = match &request {
-                Request::Sleep(_) => Some(Wait::Sleep),
-                Request::Promise => Some(Wait::Promise),
-                Request::Run { .. } => Some(Wait::Run(None)),
-                Request::Call { waits: true, .. } => Some(Wait::Call),
+                Request::Sleep(duration) => Some((Wait::Sleep, format!("sleep {duration:?}"))),
+                Request::Promise => Some((Wait::Promise, format!("promise {}-{position}", self.journal.id))),
+                Request::Run { .. } => Some((Wait::Run(None), asked.what.clone())),
+                Request::Call { waits: true, .. } => Some((Wait::Call, asked.what.clone())),
                 _ => None,
             };
-            if let Some(wait) = wait {
-                if std::mem::take(&mut self.cancelled) {
+            if let Some((wait, what)) = wait {
+                if self.cancelled == Some(true) {
+                    (self.cancelled, is_answered) = (Some(false), true);
                     self.ctx.give(position, Err(Error::Cancelled), None);
                     continue;
                 }
-                self.waits.insert(position, wait);
+                self.waits.insert(position, (wait, Waiting { what, since: self.at }));
             }
-            match request {
-                Request::Read { .. } | Request::Ask(_) if self.journal.past.iter().skip(self.again).any(is_past) => {}
-                Request::Read { table, key } => {
-                    self.free.push_back(read(Arc::clone(&self.engine), position, table, key, self.cursor).boxed());
-                }
-                Request::Ask(question) => {
-                    self.free.push_back(question.map(move |answer| Ok((position, answer))).boxed())
-                }
-                _ if is_known => {}
-                _ => self.later.push((position, request)),
+            if !is_known {
+                self.enqueue(position, Operation { request, asked, at: self.at });
             }
         }
         for position in dropped {
             if self.waits.remove(&position).is_some() {
-                self.later.retain(|(at, _)| *at != position);
+                self.later.remove(&position);
             }
+        }
+        Ok(is_answered)
+    }
+
+    fn enqueue(&mut self, position: u32, operation: Operation) {
+        let is_logged = match operation.request {
+            Request::Read { table, .. } => self.modes.of(table).logs(Mode::LogReads),
+            Request::Write { table, .. } => self.modes.of(table).logs(Mode::LogWrites),
+            Request::Ask(_) => false,
+            _ => true,
+        };
+        if is_logged { &mut self.later } else { &mut self.free }.insert(position, operation);
+    }
+
+    /// Does what is not logged, as of `cursor`. The answers are the next to be given.
+    async fn run_free(&mut self, cursor: SeqNum) -> Result<(), Stop> {
+        let (engine, mut made, mut answers) = (&*self.engine, Vec::new(), Vec::new());
+        let mut what = "the store";
+        for (position, Operation { request, asked, .. }) in std::mem::take(&mut self.free) {
+            made.push((position, asked));
+            answers.push(match request {
+                Request::Read { table, key } => {
+                    let from = SeqNum::from_raw(self.modes.of(table).from);
+                    async move {
+                        let value = engine.read_at(table, &key, cursor, from).await?;
+                        #[cfg(test)]
+                        super::tests::checker::read(table, &key, cursor, value.as_deref());
+                        Ok(value.map_or_else(null, Ok))
+                    }
+                    .boxed()
+                }
+                Request::Write { table, key, value } if !self.is_dry => {
+                    let cell = Cell { value, version: (cursor, position + 1), expires: 0 };
+                    #[cfg(test)]
+                    super::tests::checker::write(self.journal.id, position, cell.version);
+                    async move { engine.put(table, &key, cell).await }.map(|()| Ok(null())).boxed()
+                }
+                Request::Ask(question) => {
+                    what = "its code's URL";
+                    question.map(Ok).boxed()
+                }
+                _ => ready(Ok(null())).boxed(),
+            });
+        }
+        self.show(what.to_owned(), engine.host.now());
+        let answers = all_of(answers).await?;
+        for ((position, asked), answer) in made.into_iter().zip(answers) {
+            self.journal.body.asked.insert(position, asked);
+            self.journal.body.past.push(Step { logged: None, given: Given::Answer(position, answer) });
         }
         Ok(())
     }
 
     fn give(&mut self, step: Step) -> Result<(), Stop> {
+        self.unlogged += 1;
         let now = step.logged.map(|(number, at)| {
-            (self.cursor, self.at) = (SeqNum::from_raw(number), at);
+            (self.cursor, self.at, self.unlogged) = (SeqNum::from_raw(number), at, 0);
             at
         });
         match step.given {
-            Given::Nothing => {}
-            Given::Answer(TURN, _) => {}
-            Given::Answer(position, _) if position >= self.made => {
-                let asked = self.journal.asked.get(&position).map_or("an answer", |asked| &*asked.what);
-                return Err(Stop::Stuck(format!(
-                    "its code is another one than when it began: it does not ask its question {position} any more, which was '{asked}'"
-                )));
-            }
+            Given::Nothing | Given::Answer(TURN, _) => {}
+            Given::Answer(position, _) if position >= self.made => return Err(self.not_asked(position)),
             Given::Answer(position, answer) => {
-                self.waits.remove(&position);
-                if answer == Err(Error::Cancelled) {
-                    self.cancelled = false;
+                // What follows a failure undoes, and must work.
+                if self.waits.remove(&position).is_some() && answer.is_err() {
+                    self.cancelled = self.cancelled.and(Some(false));
                 }
                 self.ctx.give(position, answer, now);
             }
             Given::Promised(position, answer) => {
-                if matches!(self.waits.get(&position), Some(Wait::Promise)) {
+                if matches!(self.waits.get(&position), Some((Wait::Promise, _))) {
                     self.waits.remove(&position);
                     self.ctx.give(position, answer, now);
                 }
             }
-            Given::Cancel => self.cancel(),
+            Given::Cancel if self.cancelled.is_none() => self.cancel(),
+            Given::Cancel => {}
         }
         Ok(())
     }
 
     /// What the function waits for ends; or else what it waits for next.
     fn cancel(&mut self) {
-        self.cancelled = true;
-        let ends_at_once = self.waits.extract_if(.., |_, wait| matches!(wait, Wait::Sleep | Wait::Promise));
-        for (position, _) in ends_at_once.collect::<Vec<_>>() {
-            self.cancelled = false;
-            self.later.retain(|(at, _)| *at != position);
-            self.ctx.give(position, Err(Error::Cancelled), None);
-        }
-        // An effect ends its try first, and a call as it does. When that was is for the journal to say; so it is of what never began.
-        let (never_begun, later) =
-            std::mem::take(&mut self.later).into_iter().partition(|(at, _)| self.waits.contains_key(at));
-        self.later = later;
-        for (position, request) in never_begun {
-            let step = Event::Step { position, asked: request.asked(), answer: Err(Error::Cancelled) };
-            self.outgoing.push(self.entry(step));
-        }
-        let mut callees = Vec::new();
-        for (position, wait) in &mut self.waits {
-            match wait {
-                Wait::Run(stop) => drop(stop.take()),
-                Wait::Call => callees.extend(self.journal.callees.get(position).copied()),
-                Wait::Sleep | Wait::Promise => {}
+        self.cancelled = Some(true);
+        self.waits.retain(|&position, (wait, _)| {
+            // An effect ends its try first, and a call as it does. When that was is for the journal to say; so it is of what never
+            // began.
+            match (wait, self.later.remove(&position)) {
+                (Wait::Run(_) | Wait::Call, Some(Operation { asked, .. })) => {
+                    self.effects.push(ready((position, asked, Err(Error::Cancelled))).boxed());
+                }
+                (Wait::Run(stop), None) => *stop = None,
+                (Wait::Call, None) if !planted::is(Bug::CancelsAtOnce) => self.cancels.push(position),
+                _ => {
+                    self.cancelled = Some(false);
+                    self.ctx.give(position, Err(Error::Cancelled), None);
+                    return false;
+                }
             }
-        }
-        for id in callees {
-            let (engine, entry) = (Arc::clone(&self.engine), Entry { id, ..self.entry(Event::Cancel) });
-            self.engine.host.spawn(async move { _ = engine.append(vec![entry], None, false).await }.boxed());
-        }
+            true
+        });
     }
 
     /// All that the journal has was given: what was asked for begins.
-    fn begin(&mut self) {
-        for (position, request) in std::mem::take(&mut self.later) {
-            let asked = request.asked();
-            let step = |answer| Event::Step { position, asked: asked.clone(), answer };
+    async fn begin(&mut self) -> Result<(), Stop> {
+        let (engine, id) = (&*Arc::clone(&self.engine), self.journal.id);
+        let callees = &self.journal.body.callees;
+        let called = self.cancels.extract_if(.., |position| callees.contains_key(position));
+        let awaited = called.filter(|position| self.waits.contains_key(position));
+        let mut cancelled: Vec<Id> = awaited.filter_map(|position| callees.get(&position).copied()).collect();
+        let mut reads = Vec::new();
+        for (position, Operation { request, asked, at }) in std::mem::take(&mut self.later) {
             match request {
+                Request::Read { table, key } => {
+                    let step = move |value: Option<String>| Event::Step {
+                        position,
+                        asked,
+                        answer: value.map_or_else(null, Ok),
+                    };
+                    reads.push(async move { engine.read_now(table, &key).await.map(step) }.boxed());
+                }
                 Request::Write { table, key, value } => {
-                    let event = Event::Write { position, asked, table: table.to_owned(), key, value };
-                    self.outgoing.push(self.entry(event));
+                    self.log(Event::Write { position, asked, table: table.to_owned(), key, value })
                 }
                 Request::Call { function, key, input, after, waits } => {
-                    let id = Id(self.engine.host.random());
-                    let caller = Some(Caller { id: self.id, position, waits, asked });
-                    let init = self.engine.init((function, key, input), after, caller, true);
-                    self.outgoing.push(Entry { id, ..self.entry(Event::Init(init)) });
+                    let (caller, id) = (Some(Caller { id, position, waits, asked }), Id(engine.host.random()));
+                    let init = Init { caller, ..engine.init(id, (function, key, input), after) };
+                    self.outgoing.push_back(Entry { id, ..self.journal.entry(Event::Init(init)) });
                 }
-                Request::Cancel(id) => {
-                    self.outgoing.push(Entry { id, ..self.entry(Event::Cancel) });
-                    self.outgoing.push(self.entry(step(Ok("null".to_owned()))));
+                Request::Cancel(other) => {
+                    cancelled.push(other);
+                    self.log(Event::Step { position, asked, answer: null() });
                 }
-                Request::Sync => self.outgoing.push(self.entry(step(Ok("null".to_owned())))),
+                Request::Sync => self.log(Event::Step { position, asked, answer: null() }),
                 Request::Sleep(duration) => {
-                    let due = self.at.saturating_add(u64::try_from(duration.as_millis()).unwrap_or(u64::MAX));
-                    let rest = Duration::from_millis(due.saturating_sub(self.engine.host.now()));
-                    let sleep = self.engine.host.sleep(rest);
-                    self.effects.push(sleep.map(move |()| (position, asked, Ok("null".to_owned()))).boxed());
+                    let rest = duration.saturating_sub(Duration::from_millis(engine.host.now().saturating_sub(at)));
+                    self.effects.push(engine.host.sleep(rest).map(move |()| (position, asked, null())).boxed());
                 }
                 Request::Run { effect, retry, .. } => {
                     let (stop, stopped) = oneshot::channel();
-                    self.waits.insert(position, Wait::Run(Some(stop)));
-                    let once = format!("{}-{position}", self.id);
-                    let done = try_it(Arc::clone(&self.engine), effect, retry, once, stopped);
-                    self.effects.push(done.map(move |answer| (position, asked, answer)).boxed());
+                    self.waits.entry(position).and_modify(|(wait, _)| *wait = Wait::Run(Some(stop)));
+                    let done = try_it(Arc::clone(&self.engine), effect, retry, format!("{id}-{position}"), stopped);
+                    self.effects
+                        .push(done.map(move |answer| (position, asked, bounded("an effect's result", answer))).boxed());
                 }
-                Request::Promise | Request::Read { .. } | Request::Ask(_) => {}
+                Request::Promise | Request::Ask(_) => {}
             }
+        }
+        if !reads.is_empty() {
+            self.show("the store".to_owned(), engine.host.now());
+            all_of(reads).await?.into_iter().for_each(|step| self.log(step));
+        }
+        // Only the first counts, so a repeat may append another.
+        for id in cancelled {
+            let cancel = Entry { id, ..self.journal.entry(Event::Cancel) };
+            engine.append(&[cancel], None, false).await.map_err(|error| Stop::Stuck(error.to_string()))?;
+        }
+        Ok(())
+    }
+
+    fn log(&mut self, event: Event) {
+        self.outgoing.push_back(self.journal.entry(event));
+    }
+
+    /// Effects that are done by now go into the next append.
+    fn take_done(&mut self) {
+        while let Some(Some(done)) = self.effects.next().now_or_never() {
+            self.done(done);
+        }
+    }
+
+    fn done(&mut self, (position, asked, answer): Done) {
+        if self.waits.contains_key(&position) {
+            self.log(Event::Step { position, asked, answer });
         }
     }
 
     /// Appends what there is to append, or waits until something happens.
     async fn progress(&mut self) -> Result<(), Stop> {
-        if !self.outgoing.is_empty() {
-            return self.send().await;
+        self.take_done();
+        if self.result.is_some() && planted::is(Bug::ForgetsAtTheEnd) {
+            self.outgoing.clear();
         }
-        if self.waits.is_empty() {
-            let why =
-                "it waits for something that is none of its context's: what is done outside belongs into `ctx.run`";
-            return Err(Stop::Stuck(why.to_owned()));
-        }
-        self.wait().await
-    }
-
-    /// Waits for an effect, or for somebody else. What has waited for long goes into the store.
-    async fn wait(&mut self) -> Result<(), Stop> {
-        enum Happened {
-            Done((u32, Asked, Answer)),
-            News(Option<News>),
-            Pin,
-        }
-        let (effects, news, pin) = (&mut self.effects, &mut self.news, &mut self.pin);
-        let happened = std::future::poll_fn(|context| {
-            // Without effects there is nothing to wait for here.
-            if let Poll::Ready(Some(done)) = effects.poll_next_unpin(context) {
-                return Poll::Ready(Happened::Done(done));
-            }
-            if let Poll::Ready(news) = news.poll_next_unpin(context) {
-                return Poll::Ready(Happened::News(news));
-            }
-            pin.poll_unpin(context).map(|()| Happened::Pin)
-        });
-        match happened.await {
-            Happened::Done((position, asked, answer)) => {
-                if self.waits.contains_key(&position) {
-                    self.outgoing.push(self.entry(Event::Step { position, asked, answer }));
-                }
-            }
-            Happened::News(Some(News::Record(number, entry))) => self.take(number, *entry)?,
-            Happened::News(Some(News::Turn)) => (self.has_turn, self.call.queued) = (true, true),
-            Happened::News(None) => return Err(Stop::Taken),
-            Happened::Pin => _ = self.keep(None).await?,
-        }
-        Ok(())
-    }
-
-    /// Puts all that the function was given into the store, and says so in the log. Returns whether it did: not where the journal
-    /// went on.
-    async fn keep(&mut self, stuck: Option<String>) -> Result<bool, Stop> {
-        self.pin = self.engine.host.sleep(self.engine.pace.pin_again);
-        let last = self.journal.last;
-        if !self.is_pinned {
-            let json = serde_json::to_string(&self.journal).map_err(|error| Stop::Stuck(error.to_string()))?;
-            let version = (SeqNum::from_raw(last), 0);
-            self.engine.keep(CALLS, &self.id.to_string(), Cell { value: Some(json), version, expires: 0 }).await;
-            self.is_kept = true;
-        }
-        let init = Init { input: String::new(), owner: self.engine.me, ..self.call.init.clone() };
-        let (number, at) = (self.call.number.to_raw(), self.call.at);
-        let pin = self.entry(Event::Pin(record::Pin { number, at, init, stuck }));
-        match self.append(vec![pin]).await {
-            Ok(number) => {
-                (self.journal.last, self.is_pinned) = (number.to_raw(), true);
-                Ok(true)
-            }
-            Err(NotAppended::Moved) => self.read_on().await.map(|()| false),
-            Err(NotAppended::Refused(why)) => Err(Stop::Stuck(why)),
-        }
-    }
-
-    fn take(&mut self, number: SeqNum, entry: Entry) -> Result<(), Stop> {
-        if number.to_raw() > self.journal.last {
-            self.is_pinned = matches!(entry.event, Event::Pin(_));
-        }
-        self.journal.take(self.id, self.is_mine, number, entry)
-    }
-
-    /// Appends what is to be appended, unless somebody else has written to the journal meanwhile: then the function is to hear of
-    /// that first.
-    async fn send(&mut self) -> Result<(), Stop> {
-        match self.append(self.outgoing.clone()).await {
-            Ok(first) => {
-                for (number, entry) in numbers(first).zip(std::mem::take(&mut self.outgoing)) {
-                    self.take(number, entry)?;
-                }
-            }
-            Err(NotAppended::Moved) => {
-                self.read_on().await?;
-                let (asked, waits) = (&self.journal.asked, &self.waits);
-                self.outgoing.retain(|entry| match &entry.event {
-                    // It counted, and the answer was lost.
-                    Event::Write { position, .. } => !asked.contains_key(position),
-                    Event::Step { position, asked: what, .. } => {
-                        !asked.contains_key(position) && (waits.contains_key(position) || !what.is_wait())
-                    }
-                    Event::Init(Init { caller: Some(caller), .. }) => !asked.contains_key(&caller.position),
-                    // It is made anew once the function has heard the news.
-                    Event::End { .. } => false,
-                    _ => true,
-                });
-            }
-            Err(NotAppended::Refused(why)) => return Err(Stop::Stuck(why)),
-        }
-        Ok(())
-    }
-
-    /// Reads the journal to its end.
-    async fn read_on(&mut self) -> Result<(), Stop> {
-        let mut from = SeqNum::from_raw(self.journal.last).above();
-        loop {
-            match self.engine.log.next(&journal(self.id), from).await {
-                Next::Record(number, payload) => {
-                    self.take(number, Entry::of(&payload).map_err(Stop::Stuck)?)?;
-                    from = number.above();
-                }
-                // Of what the store has, the log need have nothing.
-                Next::Trimmed(point) if self.call.pin.is_some_and(|(pin, _)| pin > point) => from = point.above(),
-                Next::Trimmed(_) => return Err(Stop::Stale),
-                Next::End => return Ok(()),
-            }
-        }
-    }
-}
-
-impl Asked {
-    /// Whether the function may let go of it.
-    fn is_wait(&self) -> bool {
-        self.what == "sleep" || self.what.starts_with("run ")
-    }
-}
-
-/// What a panic said.
-fn said(panic: &(dyn std::any::Any + Send)) -> &str {
-    let text = panic.downcast_ref::<String>().map(String::as_str);
-    text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("it did not say why")
-}
-
-/// The last value of a key as of `cursor`. The log is asked first: what it has no more is in the store by then.
-async fn read(
-    engine: Arc<Engine>,
-    position: u32,
-    table: &'static str,
-    key: String,
-    cursor: SeqNum,
-) -> Result<(u32, Answer), Stop> {
-    let cursor = if planted::is(Bug::ReadsNow) { SeqNum::MAX } else { cursor };
-    if planted::is(Bug::StoreFirst)
-        && let Some(value) = engine.kept(table, &key, cursor).await?
-    {
-        return Ok((position, Ok(value)));
-    }
-    let value = match engine.log.last(&object(table, &key), cursor).await {
-        Last::Record(_, payload) => match Entry::of(&payload).map_err(Stop::Stuck)?.event {
-            Event::Write { value, .. } => value,
-            other => return Err(Stop::Stuck(format!("{table}/{key} has no value in the log, but {other:?}"))),
-        },
-        Last::None => engine.kept(table, &key, cursor).await?,
-    };
-    Ok((position, Ok(value.unwrap_or_else(|| "null".to_owned()))))
-}
-
-/// Tries an effect until it succeeds, is out of tries, or is not wanted any more.
-async fn try_it(
-    engine: Arc<Engine>,
-    effect: Effect,
-    retry: Retry,
-    once: String,
-    mut stopped: oneshot::Receiver<()>,
-) -> Answer {
-    let mut pause = retry.first;
-    for nth in 1.. {
-        let tried = AssertUnwindSafe(async { effect(once.clone()).await }).catch_unwind();
-        let why = match select(std::pin::pin!(tried), engine.host.sleep(retry.timeout)).await {
-            Either::Left((Ok(Ok(json)), _)) => return Ok(json),
-            Either::Left((Ok(Err(why)), _)) => why,
-            Either::Left((Err(panic), _)) => format!("it panicked: {}", said(&*panic)),
-            Either::Right(_) => format!("it took longer than {} s", retry.timeout.as_secs_f32()),
+        // Half of what an append takes, and one more: the end fits behind that.
+        let mut bytes = 0;
+        let fits = |entry: &&Entry| {
+            let before = bytes;
+            bytes += 1024 + entry.encoded_len();
+            before < MAX_TOKEN_BYTES / 2
         };
-        if nth >= retry.tries {
-            return Err(Error::Failed(why));
+        let count = self.outgoing.iter().take_while(fits).count();
+        let mut batch: Vec<Entry> = self.outgoing.drain(..count).collect();
+        if !self.free.is_empty() {
+            batch.push(self.marker(BARRIER, "barrier"));
+        } else if self.outgoing.is_empty() {
+            batch.extend(self.result.clone().map(|answer| self.journal.end(answer)));
         }
-        tracing::debug!(once, why, "an effect failed, and is tried again");
-        if let Either::Left(_) = select(&mut stopped, engine.host.sleep(pause)).await {
-            return Err(Error::Cancelled);
+        if batch.is_empty() {
+            let oldest = self.waits.values().next().map(|(_, waiting)| waiting.since).ok_or_else(|| {
+                Stop::Stuck(
+                    "it waits for something that is none of its context's: what is done outside belongs into `ctx.run`"
+                        .to_owned(),
+                )
+            })?;
+            let some: Vec<_> = self.waits.values().take(4).map(|(_, waiting)| &*waiting.what).collect();
+            self.show(format!("{:.300}", some.join(", ")), oldest);
+            return self.wait().await;
         }
-        pause = pause.mul_f32(retry.factor.max(1.0)).min(retry.longest);
+        self.show("the log".to_owned(), self.engine.host.now());
+        if !self.journal.append(&batch).await? {
+            // The function hears first what came in between.
+            batch.drain(..count).rev().for_each(|entry| self.outgoing.push_front(entry));
+        }
+        Ok(())
     }
-    Err(Error::Cancelled)
+
+    fn show(&self, what: String, since: u64) {
+        *self.line.status.lock() = (Waiting { what, since }, false);
+    }
+
+    /// Waits for an effect, for news, or until a pin is due.
+    async fn wait(&mut self) -> Result<(), Stop> {
+        let mut pin =
+            self.engine.host.sleep(Duration::from_millis(self.pin_due().saturating_sub(self.engine.host.now())));
+        std::future::poll_fn(|context| {
+            if let Poll::Ready(Some(done)) = self.effects.poll_next_unpin(context) {
+                self.done(done);
+                return Poll::Ready(Ok(()));
+            }
+            if let Poll::Ready(news) = self.line.news.poll_next_unpin(context) {
+                return Poll::Ready(self.hear(news.ok_or(Stop::Taken)?));
+            }
+            pin.poll_unpin(context).map(Ok)
+        })
+        .await
+    }
+
+    fn hear(&mut self, news: News) -> Result<(), Stop> {
+        match news {
+            News::Record(number, entry) => self.journal.hear(number, *entry)?,
+            News::Turn => (self.has_turn, self.queued) = (true, true),
+            News::Switch(number) if self.journal.anchor < number || !self.journal.is_pinned() => self.pinned_at = None,
+            News::Switch(_) => {}
+        }
+        Ok(())
+    }
+
+    fn pin_due(&self) -> u64 {
+        let pace = if self.journal.is_pinned() { self.engine.pace.pin_again } else { self.engine.pace.pin };
+        self.pinned_at.map_or(0, |at| at + pace.as_millis() as u64)
+    }
+
+    async fn pin(&mut self) -> Result<(), Stop> {
+        self.show("the store".to_owned(), self.engine.host.now());
+        if self.journal.pin(self.engine.me, None).await? {
+            self.learn_modes().await?;
+            for (position, operation) in
+                std::mem::take(&mut self.free).into_iter().chain(std::mem::take(&mut self.later))
+            {
+                self.enqueue(position, operation);
+            }
+        }
+        // Also where the journal went on first: what was asked for must not starve.
+        self.pinned_at = Some(self.engine.host.now());
+        Ok(())
+    }
+
+    async fn learn_modes(&mut self) -> Result<(), Stop> {
+        self.modes = self.engine.modes_at(self.journal.id, self.journal.anchor).await.ok_or(Stop::Taken)?;
+        Ok(())
+    }
+}
+
+/// The answers to requests, in their order.
+fn all_of<'a, T: Send + 'a>(requests: Vec<BoxFuture<'a, Result<T, Stop>>>) -> BoxFuture<'a, Result<Vec<T>, Stop>> {
+    futures::stream::iter(requests).buffered(AT_ONCE).try_collect().boxed()
 }

@@ -1,7 +1,7 @@
 //! What a function sees of the runtime: [`Ctx`], and futures for what it asks for.
 //!
 //! A function is polled by nobody but its [attempt](super::attempt), and is given one answer at a time. So what it asks for, in
-//! which order, follows from its input and the answers alone, and each question has a *position*: the how manieth it is.
+//! which order, follows from its input and the answers alone, and each question has a *position*: its place among them, from 0.
 
 use std::collections::HashMap;
 use std::future::Future;
@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::record::{Answer, Asked, Id, hash};
+use super::record::{Answer, Asked, Id, check_size, hash};
 use crate::{Error, Table, Target};
 
 /// How often, and how long apart, an effect is tried.
@@ -82,6 +82,23 @@ pub(crate) enum Request {
 }
 
 impl Request {
+    /// Whether the log and the store can take it.
+    fn check(self) -> Result<Self, Error> {
+        match &self {
+            Self::Read { table, .. } | Self::Write { table, .. } if table.starts_with("flexlog.") => {
+                Err(Error::Failed(format!("table names that begin with 'flexlog.' are reserved: rename '{table}'")))
+            }
+            Self::Write { table, key, value } => {
+                check_size("a value with its key", 2 * table.len() + key.len() + value.as_ref().map_or(0, String::len))
+            }
+            Self::Call { function, key, input, .. } => {
+                check_size("a call's input", 2 * function.len() + key.as_ref().map_or(0, String::len) + input.len())
+            }
+            _ => Ok(()),
+        }
+        .map(|()| self)
+    }
+
     /// What of it must be the same in a repeat.
     pub fn asked(&self) -> Asked {
         let (what, arguments) = match self {
@@ -175,7 +192,7 @@ impl Ctx {
     }
 
     fn op<T>(&self, request: Result<Request, Error>, read: fn(&str) -> Result<T, Error>) -> Op<T> {
-        let state = match request {
+        let state = match request.and_then(Request::check) {
             Ok(request) => Begun::At(self.ask(request)),
             Err(error) => Begun::Failed(error),
         };

@@ -1,27 +1,35 @@
 //! One worker: it follows the index, runs what is its own, and says that it is there.
 
-use std::collections::{BTreeMap, HashMap, hash_map};
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use flexlog_protocol::limits::{MAX_RECORD_BYTES, MAX_TOKEN_BYTES};
+use flexlog_protocol::limits::MAX_RECORD_BYTES;
 use flexlog_protocol::{SeqNum, Tag};
 use futures::channel::{mpsc, oneshot};
 use futures::future::{BoxFuture, ready};
 use futures::{FutureExt, StreamExt};
 use parking_lot::Mutex;
-use serde::{Deserialize, Serialize};
-use serde_json::Value;
-use serde_json::value::RawValue;
+use tracing::Instrument;
 
-use super::attempt::{Attempt, News, Stop};
+use super::admin::Stuck;
+use super::attempt::{Attempt, Line, News, Status};
+use super::calling::{AFTER, CallError, after, key_misfit};
 use super::collect::Collector;
 use super::context::Ctx;
 use super::index::{Call, Index};
-use super::outside::{Cell, Followed, Host, Log, Next, NotAppended, Store, StoreError};
+use super::journal::{Journal, Stop};
+use super::metrics::Metrics;
+use super::modes::Modes;
+use super::outside::{Followed, Host, Last, Log, NotAppended, Store};
 use super::planted::{self, Bug};
-use super::record::{Answer, Beat, Caller, Entry, Event, Id, Init, WorkerId, index, journal, table};
-use crate::{Error, Target};
+use super::record::{Answer, Beat, Entry, Event, Id, Init, Waiting, WorkerId, index};
+use super::state::{MODES, Outage};
+use crate::Error;
+
+/// The most invocations of which one beat says what they wait for.
+const WAITS_AT_ONCE: usize = 512;
 
 /// How often a worker does what it does by the clock.
 #[derive(Clone, Copy, Debug)]
@@ -50,27 +58,6 @@ impl Default for Pace {
     }
 }
 
-/// What of the log is still needed.
-pub(super) struct Needs {
-    /// All below it can go into the store.
-    pub settled: SeqNum,
-    /// A worker that starts now begins there.
-    pub oldest: SeqNum,
-    /// How many calls began since the last trim.
-    pub calls: u64,
-}
-
-/// Cells that are read from the store at once.
-const PAGE: usize = 1000;
-/// The pause after the store has failed.
-const PAUSE: Duration = Duration::from_millis(200);
-/// Where the store has what calls were given that wait for long.
-pub(crate) const CALLS: &str = "flexlog.calls";
-/// Where it has how calls ended.
-pub(crate) const RESULTS: &str = "flexlog.results";
-/// The function that sleeps, and then calls another.
-const AFTER: &str = "flexlog.after";
-
 type Start = Arc<dyn Fn(Ctx, String) -> BoxFuture<'static, Answer> + Send + Sync>;
 
 /// A function that a worker serves.
@@ -82,55 +69,59 @@ pub(crate) struct Handler {
     pub start: Start,
 }
 
-/// Why a call was not begun.
-#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum CallError {
-    /// No worker that is there serves it.
-    #[error("no worker serves a function '{0}': start one that does, or look for a slip in its name")]
-    NoFunction(String),
-    /// The input is not what the function takes.
-    #[error("this is no input of '{function}': {why}")]
-    Input {
-        /// The function's name.
-        function: String,
-        /// What is wrong.
-        why: String,
-    },
-    /// Its idempotency key was used with another input.
-    #[error(
-        "its idempotency key was used before, for a call with another input or time, {0}: take a new one for a new call"
-    )]
-    Other(Id),
-    /// Nobody has begun it, or it ended long ago.
-    #[error("there is no call {0}: look for a slip in its id; results are kept for a day")]
-    NoCall(Id),
-    /// The log will not take it.
-    #[error("the call cannot be kept: {0}")]
-    Refused(String),
-    /// This worker has stopped.
-    #[error("this worker has stopped: {0}")]
-    Stopped(String),
-    /// The function was run, and failed.
-    #[error(transparent)]
-    Ended(#[from] Error),
+/// What a worker does.
+#[derive(Default)]
+pub(crate) struct Config {
+    /// By name and version.
+    pub handlers: BTreeMap<String, BTreeMap<u32, Handler>>,
+    pub on_stuck: Option<Box<dyn Fn(Stuck) + Send + Sync>>,
+    /// No other worker can be there.
+    pub alone: bool,
+}
+
+/// An attempt, as its worker has it.
+pub(super) struct Running {
+    /// Holds no more than the records of one journal.
+    news: mpsc::UnboundedSender<News>,
+    pub status: Status,
 }
 
 #[derive(Default)]
-struct State {
-    index: Index,
-    /// Which attempt runs a call, and how it is told the news.
-    running: HashMap<Id, (u64, mpsc::UnboundedSender<News>)>,
-    attempts: u64,
-    waiting: HashMap<Id, Vec<oneshot::Sender<Answer>>>,
-    ready: Option<oneshot::Sender<()>>,
-    /// Since the last trim.
-    calls: u64,
+pub(super) struct State {
+    pub index: Index,
+    pub running: BTreeMap<Id, Running>,
+    /// Clients that wait for the end of a call. They ask again when they are dropped.
+    pub waiting: HashMap<Id, Vec<oneshot::Sender<Answer>>>,
+    /// Dropped once the index is whole up to there, or the worker has stopped.
+    watching: BTreeMap<SeqNum, Vec<oneshot::Sender<()>>>,
     /// How often this worker said that it is there.
     beats: u64,
     /// The beat up to which the index lacks what is unfinished: till then nothing begins.
     lacks_upto: Option<u64>,
     /// Why this worker does nothing any more.
     stopped: Option<String>,
+}
+
+impl State {
+    fn tell(&self, id: Id, news: impl FnOnce() -> News) {
+        if let Some(running) = self.running.get(&id) {
+            // One that has just ended needs no more.
+            _ = running.news.unbounded_send(news());
+        }
+    }
+
+    fn tell_of_switch(&self) {
+        if let Some(switch) = self.index.switch() {
+            self.running.keys().for_each(|id| self.tell(*id, || News::Switch(switch)));
+        }
+    }
+
+    fn tell_end(&mut self, id: Id, answer: &Answer) {
+        for waiting in self.waiting.remove(&id).unwrap_or_default() {
+            // The client may be gone.
+            _ = waiting.send(answer.clone());
+        }
+    }
 }
 
 /// See the module.
@@ -140,472 +131,338 @@ pub(crate) struct Engine {
     pub log: Arc<dyn Log>,
     pub store: Arc<dyn Store>,
     pub pace: Pace,
-    pub version: u32,
-    /// No other worker can be there.
-    alone: bool,
-    handlers: HashMap<String, Handler>,
-    state: Mutex<State>,
-}
-
-#[derive(Serialize, Deserialize)]
-struct After {
-    millis: u64,
-    function: String,
-    key: Option<String>,
-    input: Box<RawValue>,
-}
-
-async fn after(ctx: Ctx, input: String) -> Answer {
-    let After { millis, function, key, input } =
-        serde_json::from_str(&input).map_err(|error| Error::Failed(error.to_string()))?;
-    ctx.sleep(Duration::from_millis(millis)).await?;
-    let answer: Box<RawValue> = ctx.call(Target::named(function, key), &input).await?;
-    Ok(answer.get().to_owned())
+    pub(super) config: Config,
+    pub(super) metrics: Metrics,
+    pub(super) state: Mutex<State>,
+    pub(super) outage: Mutex<Option<Outage>>,
+    /// The highest floor that any worker has seen.
+    floor: AtomicU64,
 }
 
 impl Engine {
     pub fn new(
         (host, log, store): (Arc<dyn Host>, Arc<dyn Log>, Arc<dyn Store>),
-        mut handlers: HashMap<String, Handler>,
-        version: u32,
-        alone: bool,
+        config: Config,
         pace: Pace,
-    ) -> Arc<Self> {
-        let start: Start = Arc::new(|ctx, input| after(ctx, input).boxed());
-        handlers.insert(AFTER.to_owned(), Handler { is_keyed: false, check: |_| Ok(()), start });
-        let me = WorkerId(host.random());
-        Arc::new(Self { me, host, log, store, pace, version, alone, handlers, state: Mutex::default() })
+    ) -> Result<Arc<Self>, Error> {
+        let metrics = Metrics::new().map_err(|error| Error::Failed(error.to_string()))?;
+        let (me, state) = (WorkerId(host.random()), Mutex::new(State { lacks_upto: Some(1), ..State::default() }));
+        Ok(Arc::new(Self {
+            me,
+            host,
+            log,
+            store,
+            pace,
+            config,
+            metrics,
+            state,
+            outage: Mutex::default(),
+            floor: AtomicU64::new(0),
+        }))
     }
 
     /// Begins. Returns once the worker knows all that the log had.
     pub async fn go(self: &Arc<Self>) -> Result<(), CallError> {
-        let (ready, is_ready) = oneshot::channel();
-        {
-            let mut state = self.state.lock();
-            (state.ready, state.lacks_upto) = (Some(ready), Some(1));
+        if let Err(why) = self.check_store().await {
+            self.fail(why);
         }
+        self.check_running()?;
         self.host.spawn(Arc::clone(self).follow().boxed());
         self.host.spawn(Arc::clone(self).beat().boxed());
         self.host.spawn(Collector::new(Arc::clone(self)).run().boxed());
-        is_ready.await.map_err(|_| self.why_stopped())
+        self.host.spawn(Arc::clone(self).tend().boxed());
+        self.reach(SeqNum::MIN).await
     }
 
-    fn why_stopped(&self) -> CallError {
-        CallError::Stopped(self.state.lock().stopped.clone().unwrap_or_else(|| "it was told to".to_owned()))
+    /// This worker does nothing more.
+    pub fn stop(&self, why: String) {
+        let mut state = self.state.lock();
+        *state = State { stopped: state.stopped.take().or(Some(why)), lacks_upto: Some(u64::MAX), ..State::default() };
+        drop(state);
+        self.host.stop();
     }
 
-    /// Appends entries; `indexed`: the index needs them though it does not have their kind.
-    pub async fn append(
+    pub(super) fn fail(&self, why: String) {
+        tracing::error!(why, "this worker stops");
+        self.stop(why);
+    }
+
+    pub fn check_running(&self) -> Result<(), CallError> {
+        self.state.lock().stopped.clone().map_or(Ok(()), |why| Err(CallError::Stopped(why)))
+    }
+
+    /// Waits until the index is whole up to this number; with [`SeqNum::MAX`] until the worker has stopped.
+    pub async fn reach(&self, number: SeqNum) -> Result<(), CallError> {
+        let (watcher, reached) = oneshot::channel();
+        {
+            let (mut state, watcher) = (self.state.lock(), watcher);
+            if state.stopped.is_none() && (state.lacks_upto.is_some() || state.index.upto < Some(number)) {
+                state.watching.entry(number).or_default().push(watcher);
+            }
+        }
+        _ = reached.await;
+        self.check_running()
+    }
+
+    /// Waits until the index has all that was acknowledged before.
+    pub(super) async fn catch_up(&self) -> Result<(), CallError> {
+        self.check_running()?;
+        let last = self.log.last(&index(), SeqNum::MAX).await;
+        self.reach(if let Last::Record(last, _) = last { last } else { SeqNum::MIN }).await
+    }
+
+    pub(super) fn with_index<T>(&self, look: impl FnOnce(&Index) -> T) -> T {
+        look(&self.state.lock().index)
+    }
+
+    /// `None` while the index may lack something that is unfinished.
+    pub(super) fn with_whole_index<T>(&self, look: impl FnOnce(&mut Index) -> T) -> Option<T> {
+        let mut state = self.state.lock();
+        state.lacks_upto.is_none().then(|| look(&mut state.index))
+    }
+
+    /// The modes of an invocation as of this anchor. `None`: it has gone on elsewhere.
+    pub(super) async fn modes_at(&self, id: Id, anchor: SeqNum) -> Option<Arc<Modes>> {
+        self.reach(anchor).await.ok()?;
+        self.with_whole_index(|index| (index.call(id)?.anchor() == anchor).then(|| index.modes_at(anchor)))?
+    }
+
+    pub(super) fn floor(&self) -> SeqNum {
+        SeqNum::from_raw(self.floor.load(Ordering::Acquire))
+    }
+
+    pub(super) fn saw_floor(&self, floor: SeqNum) {
+        self.floor.fetch_max(floor.to_raw(), Ordering::AcqRel);
+    }
+
+    /// Appends entries; `indexed`: the index needs the first though it does not have its kind.
+    pub(super) async fn append(
         &self,
-        entries: Vec<Entry>,
+        entries: &[Entry],
         after: Option<(Tag, Option<SeqNum>)>,
         indexed: bool,
     ) -> Result<SeqNum, NotAppended> {
-        let records: Vec<_> = entries.iter().map(|entry| entry.record(indexed)).collect();
-        if let Some(large) = records.iter().find(|record| record.payload.len() > MAX_RECORD_BYTES) {
-            let why =
-                format!("a value of {} bytes is too large: the log takes {MAX_RECORD_BYTES}", large.payload.len());
-            return Err(NotAppended::Refused(why));
+        let records: Vec<_> =
+            entries.iter().enumerate().map(|(nth, entry)| entry.record(indexed && nth == 0)).collect();
+        for record in &records {
+            let bytes = record.payload.len();
+            if bytes > MAX_RECORD_BYTES {
+                return Err(NotAppended::Refused(format!(
+                    "a record of {bytes} bytes is too large: the log takes {MAX_RECORD_BYTES}"
+                )));
+            }
+            self.metrics.log_bytes.inc_by(record.tags.iter().fold(bytes, |sum, tag| sum + tag.as_bytes().len()) as u64);
         }
-        debug_assert!(records.iter().map(|record| record.payload.len()).sum::<usize>() < MAX_TOKEN_BYTES);
         self.log.append(records, after).await
     }
 
+    /// The entries with a tag from a number on, and whether the log begins above that. One that cannot be read stops the worker.
+    pub(super) async fn entries(&self, tag: &Tag, from: SeqNum) -> Result<(Vec<(SeqNum, Entry)>, bool), CallError> {
+        let read = self.log.read(tag, from).await;
+        let entries: Result<_, String> =
+            read.records.iter().map(|(number, payload)| Ok((*number, Entry::of(payload)?))).collect();
+        Ok((entries.inspect_err(|why| self.fail(why.clone())).map_err(CallError::Stopped)?, read.is_trimmed))
+    }
+
     async fn beat(self: Arc<Self>) {
+        let served =
+            self.config.handlers.iter().flat_map(|(name, of)| of.keys().map(|version| (name.clone(), *version)));
+        let serves: Vec<_> = served.collect();
         loop {
-            let mut functions: Vec<_> = self.handlers.keys().cloned().collect();
-            functions.sort_unstable();
-            let nth = {
+            let at = self.host.now();
+            let is_news = |(id, running): (&Id, &Running)| {
+                let (waits, is_told) = &mut *running.status.lock();
+                let lasts = waits.since + self.pace.beat.as_millis() as u64 <= at;
+                (lasts && !std::mem::replace(is_told, true)).then(|| (*id, waits.clone()))
+            };
+            let (nth, waits) = {
                 let mut state = self.state.lock();
                 state.beats += 1;
-                state.beats
+                (state.beats, state.running.iter().filter_map(is_news).take(WAITS_AT_ONCE).collect())
             };
-            let beat = Beat { worker: self.me, nth, alone: self.alone, functions, version: self.version };
-            let entry = Entry { at: self.host.now(), id: Id(self.me.0), event: Event::Beat(beat) };
-            if let Err(error) = self.append(vec![entry], None, false).await {
-                return self.stop(error.to_string());
+            let (worker, alone, floor) = (self.me, self.config.alone, self.floor().to_raw());
+            let beat = Beat { worker, nth, alone, format_1: Default::default(), serves: serves.clone(), floor, waits };
+            if let Err(error) = self.append(&[Entry { at, id: Id(0), event: Event::Beat(beat) }], None, false).await {
+                return self.fail(error.to_string());
             }
             self.host.sleep(self.pace.beat).await;
         }
     }
 
-    /// This worker can do nothing more.
-    fn stop(&self, why: String) {
-        tracing::error!(why, "this worker stops");
-        let mut state = self.state.lock();
-        state.ready = None;
-        state.waiting.clear();
-        state.running.clear();
-        state.stopped.get_or_insert(why);
-    }
-
     async fn follow(self: Arc<Self>) {
         let mut records = self.log.follow(Some(&index()), SeqNum::MIN);
         while let Some(followed) = records.next().await {
-            match followed {
-                Followed::Record(number, payload) => match Entry::of(&payload) {
-                    Ok(entry) => self.hear(number, &entry),
-                    Err(why) => return self.stop(why),
-                },
-                Followed::Trimmed(point) => {
-                    let mut state = self.state.lock();
-                    if state.index.upto.is_some_and(|upto| upto < point) && !planted::is(Bug::PassesGaps) {
-                        // It fell behind what the others need. What is unfinished it meets again, and takes over where it is its own;
-                        // who waits has to ask again.
-                        state.index = Index::default();
-                        state.running.clear();
-                        state.waiting.clear();
-                        state.lacks_upto = Some(state.beats + 1);
-                    }
-                }
+            let heard = match followed {
+                Followed::Record(number, payload) => Entry::of(&payload).map(|entry| self.hear(number, entry)),
+                Followed::Trimmed(point) if !planted::is(Bug::PassesGaps) => self.begin_behind(point).await,
+                Followed::Trimmed(_) => Ok(()),
+            };
+            if let Err(why) = heard {
+                return self.fail(why);
             }
         }
+        self.fail("the log's client was closed".to_owned());
+    }
+
+    /// The index goes on behind a trim. What is unfinished this worker meets again, and takes over where it is its own.
+    async fn begin_behind(&self, point: SeqNum) -> Result<(), String> {
+        self.state.lock().lacks_upto = Some(u64::MAX);
+        self.saw_floor(point.above());
+        let (cell, _) = self.get_any(MODES, "").await;
+        self.check_store().await?;
+        let number = cell.as_ref().map(|cell| cell.version.0);
+        let modes = cell.and_then(|cell| cell.value).map(|json| serde_json::from_str(&json)).transpose();
+        let modes = modes.map_err(|error| format!("{MODES} in the store is damaged ({error}): put a backup back"))?;
+        let mut state = self.state.lock();
+        state.index = Index::behind_trim(number, modes.unwrap_or_default());
+        state.running.clear();
+        state.waiting.clear();
+        state.lacks_upto = Some(state.beats + 1);
+        Ok(())
     }
 
     /// The index has another record.
-    fn hear(self: &Arc<Self>, number: SeqNum, entry: &Entry) {
-        let mut state = self.state.lock();
-        if state.stopped.is_some() {
-            return;
+    fn hear(self: &Arc<Self>, number: SeqNum, entry: Entry) {
+        let (state, id) = (&mut *self.state.lock(), entry.id);
+        if let Some(next) = state.index.take(number, &entry) {
+            state.tell(next, || News::Turn);
         }
-        let has_turn = state.index.take(number, entry);
-        let caller = match &entry.event {
-            Event::End { caller: Some((caller, _)), .. } => Some(*caller),
-            _ => None,
-        };
-        // One that has just ended needs no more, so nobody minds where it cannot be told.
-        for id in [Some(entry.id), caller].into_iter().flatten() {
-            if let Some((_, attempt)) = state.running.get(&id) {
-                _ = attempt.unbounded_send(News::Record(number, Box::new(entry.clone())));
-            }
-        }
-        if let Some((_, attempt)) = has_turn.and_then(|id| state.running.get(&id)) {
-            _ = attempt.unbounded_send(News::Turn);
-        }
-        if let Event::End { answer, .. } = &entry.event {
-            tell(&mut state, entry.id, answer);
-        }
+        let record = || News::Record(number, Box::new(entry.clone()));
+        state.tell(id, record);
         let is_whole = state.lacks_upto.is_none();
         match &entry.event {
-            Event::Init(init) => {
-                state.calls += 1;
-                if init.owner == self.me && is_whole {
-                    self.begin(&mut state, entry.id, false);
+            Event::End { answer, caller, .. } => {
+                caller.iter().for_each(|(caller, _)| state.tell(*caller, record));
+                state.tell_end(id, answer);
+            }
+            Event::Init(init) if init.owner == self.me && is_whole => {
+                self.begin(state, id, Journal::at(self, number, entry))
+            }
+            Event::Retry { .. }
+                if is_whole && state.index.call(id).is_some_and(|call| self.is_orphan(state, id, call)) =>
+            {
+                self.begin(state, id, None)
+            }
+            Event::Mode { .. } => state.tell_of_switch(),
+            Event::Beat(beat) => {
+                self.saw_floor(SeqNum::from_raw(beat.floor));
+                if beat.worker == self.me && state.lacks_upto <= Some(beat.nth) {
+                    state.lacks_upto = None;
+                    self.look(state);
                 }
             }
-            Event::Retry => {
-                let is_mine = |call| state.index.owner(entry.id, call) == Some(self.me);
-                if is_whole && state.index.call(entry.id).is_some_and(is_mine) {
-                    self.begin(&mut state, entry.id, true);
-                }
-            }
-            Event::Beat(beat) if beat.worker == self.me => self.look(&mut state, beat.nth),
             _ => {}
         }
+        while let Some(first) =
+            state.watching.first_entry().filter(|first| state.lacks_upto.is_none() && *first.key() <= number)
+        {
+            first.remove();
+        }
+    }
+
+    /// Whether an invocation is this worker's, and does not run.
+    fn is_orphan(&self, state: &State, id: Id, call: &Call) -> bool {
+        call.stuck.is_none() && !state.running.contains_key(&id) && state.index.owner(id, call) == Some(self.me)
     }
 
     /// Looks for what is this worker's to do.
-    fn look(self: &Arc<Self>, state: &mut State, beat: u64) {
-        if state.lacks_upto.is_some_and(|upto| upto > beat) {
-            return;
+    fn look(self: &Arc<Self>, state: &mut State) {
+        let orphans = state.index.calls().filter(|(id, call)| self.is_orphan(state, **id, call));
+        for id in orphans.map(|(id, call)| (call.number, *id)).collect::<BTreeMap<_, _>>().into_values() {
+            self.begin(state, id, None);
         }
-        state.lacks_upto = None;
-        let is_orphan = |(id, call): &(&Id, &Call)| {
-            let is_mine = state.index.owner(**id, call) == Some(self.me);
-            call.stuck.is_none() && !state.running.contains_key(id) && is_mine
-        };
-        let mut orphans: Vec<_> = state.index.calls().filter(is_orphan).map(|(id, call)| (call.number, *id)).collect();
-        orphans.sort_unstable();
-        for (_, id) in orphans {
-            self.begin(state, id, true);
-        }
-        if let Some(ready) = state.ready.take() {
-            // One that was given up while it started needs no answer.
-            _ = ready.send(());
-        }
+        state.tell_of_switch();
     }
 
-    /// Runs an invocation; `again`: its journal may have more than its beginning.
-    fn begin(self: &Arc<Self>, state: &mut State, id: Id, again: bool) {
-        let Some(call) = state.index.call(id).cloned() else { return };
-        if !self.handlers.contains_key(&call.init.function) {
-            return;
-        }
-        if state.running.contains_key(&id) {
-            return;
-        }
+    /// Runs an invocation; without a journal it is taken over.
+    fn begin(self: &Arc<Self>, state: &mut State, id: Id, journal: Option<Journal>) {
+        let Some(call) = state.index.call(id) else { return };
+        let (engine, function, began) = (Arc::clone(self), call.init.function.clone(), call.at);
         let (tell, news) = mpsc::unbounded();
-        state.attempts += 1;
-        let nth = state.attempts;
-        state.running.insert(id, (nth, tell));
-        let has_turn = state.index.has_turn(id);
-        let engine = Arc::clone(self);
-        let mut attempt = Attempt::new(Arc::clone(self), id, call, has_turn, news);
+        let status = Status::new(Mutex::new((Waiting { what: "its start".to_owned(), since: began }, true)));
+        state.running.insert(id, Running { news: tell, status: Arc::clone(&status) });
+        let span = tracing::info_span!("call", %id, function);
         let task = async move {
-            let taken = if again { attempt.take_over().await } else { Ok(()) };
-            let stop = match taken {
-                Ok(()) => attempt.run().await,
-                Err(stop) => stop,
+            let journal = match journal {
+                Some(journal) => Ok(journal),
+                None => engine.take_over(id, &status).boxed().await,
             };
-            engine.ended(id, nth, &stop);
+            let line = Line { news, status: Arc::clone(&status) };
+            let stop = match journal {
+                Ok(journal) => Attempt::new(Arc::clone(&engine), journal, line).run().await,
+                Err(_) => Stop::Taken,
+            };
+            engine.ended(id, &status, (function, began), stop);
         };
-        self.host.spawn(task.boxed());
+        self.host.spawn(task.instrument(span).boxed());
     }
 
-    fn ended(&self, id: Id, nth: u64, stop: &Stop) {
+    /// Reads what an earlier attempt left, and says that the invocation is this worker's now.
+    async fn take_over(self: &Arc<Self>, id: Id, status: &Status) -> Result<Journal, Stop> {
+        let mut journal = Journal::load(self, id).await.ok_or(Stop::Taken)?;
+        journal.check_unfinished()?;
+        if journal.head.stuck.is_some()
+            || journal.head.init.function != AFTER && self.handler(&journal.head.init).is_none()
+        {
+            return Err(Stop::Taken);
+        }
+        // It may be what kills them. By chance the others that died with it get ahead of it.
+        if journal.takes >= 2 && !planted::is(Bug::NoBackoff) {
+            let what = format!("its next try: {} workers in a row ended while it ran", journal.takes + 1);
+            tracing::warn!(%id, function = journal.head.init.function, "a call waits for {what}");
+            *status.lock() = (Waiting { what, since: self.host.now() }, false);
+            let longest = 25_u64 << journal.takes.min(17);
+            self.host.sleep(Duration::from_millis(self.host.random() as u64 % longest)).await;
+        }
+        while !journal.append(&[journal.entry(Event::Take { owner: self.me })]).await? {}
+        self.metrics.takeovers.inc();
+        tracing::info!("taken over");
+        Ok(journal)
+    }
+
+    fn ended(&self, id: Id, status: &Status, (function, began): (String, u64), stop: Stop) {
         let mut state = self.state.lock();
-        if state.running.get(&id).is_some_and(|(running, _)| *running == nth) {
+        if state.running.get(&id).is_some_and(|running| Arc::ptr_eq(&running.status, status)) {
             state.running.remove(&id);
         }
+        drop(state);
         match stop {
-            Stop::Ended(answer) => tell(&mut state, id, answer),
-            Stop::Stuck(why) => tracing::error!(%id, why, "a call is stuck"),
-            Stop::Taken | Stop::Stale => {}
+            Stop::Ended(answer) => {
+                let outcome = if answer.is_ok() { "done" } else { "failed" };
+                tracing::debug!(outcome, "ended");
+                self.metrics.ended.with_label_values(&[&function, outcome]).inc();
+                self.metrics
+                    .seconds
+                    .with_label_values(&[&function])
+                    .observe(self.host.now().saturating_sub(began) as f64 / 1000.0);
+                self.state.lock().tell_end(id, &answer);
+            }
+            Stop::Stuck(why) => {
+                tracing::error!(%id, function, why, "a call is stuck: see `flexlog-functions show`, then `retry` or `kill`");
+                if let Some(hook) = &self.config.on_stuck {
+                    hook(Stuck { id, function, why });
+                }
+            }
+            Stop::Taken => {}
         }
     }
 
-    /// What of the log is needed, where it is this worker that looks after that.
-    pub(super) fn needs(&self) -> Option<Needs> {
-        let state = self.state.lock();
-        let (settled, oldest) = (state.index.settled()?, state.index.oldest()?);
-        let is_whole = state.stopped.is_none() && state.lacks_upto.is_none();
-        (is_whole && state.index.is_first(self.me)).then_some(Needs { settled, oldest, calls: state.calls })
-    }
-
-    pub(super) fn trimmed(&self) {
-        self.state.lock().calls = 0;
-    }
-
-    pub fn is_circle(&self, id: Id) -> bool {
-        self.state.lock().index.is_circle(id)
+    fn handler(&self, init: &Init) -> Option<&Handler> {
+        self.config.handlers.get(&init.function)?.get(&init.version)
     }
 
     /// The function's future.
-    pub fn start(&self, function: &str, input: &str, ctx: Ctx) -> Result<BoxFuture<'static, Answer>, Stop> {
-        let handler = self.handlers.get(function);
-        let handler = handler.ok_or_else(|| Stop::Stuck(format!("this worker has no function '{function}'")))?;
+    pub(super) fn start(&self, init: &Init, input: &str, ctx: Ctx) -> Result<BoxFuture<'static, Answer>, Stop> {
+        if init.function == AFTER {
+            return Ok(after(ctx, input.to_owned()).boxed());
+        }
+        let lacks =
+            || Stop::Stuck(format!("this worker has no function '{}' in version {}", init.function, init.version));
+        let handler = self.handler(init).ok_or_else(lacks)?;
         if handler.is_keyed != ctx.has_key() {
             // Callers in other programs do not know.
             return Ok(ready(Err(Error::Failed(key_misfit(handler.is_keyed).to_owned()))).boxed());
         }
         Ok((handler.start)(ctx, input.to_owned()))
-    }
-
-    /// A value of the store, as of `cursor`; waits while the store is away.
-    pub async fn kept(&self, table: &str, key: &str, cursor: SeqNum) -> Result<Option<String>, Stop> {
-        loop {
-            match self.store.get(table, key).await {
-                // Written later than the one who asks can know: another one goes on.
-                Ok((_, floor)) if floor > cursor => return Err(Stop::Stale),
-                Ok((cell, _)) => return Ok(cell.and_then(|cell| cell.value)),
-                Err(error) => self.pause(&error).await,
-            }
-        }
-    }
-
-    /// Puts a value of the runtime's own into the store.
-    pub async fn keep(&self, table: &str, key: &str, cell: Cell) {
-        while let Err(error) = self.store.put(table, key, cell.clone()).await {
-            self.pause(&error).await;
-        }
-    }
-
-    pub async fn pause(&self, error: &StoreError) {
-        tracing::warn!(%error, "the store is asked again");
-        self.host.sleep(PAUSE).await;
-    }
-
-    /// The first record of a call.
-    pub fn init(
-        &self,
-        (function, key, input): (String, Option<String>, String),
-        after: Option<Duration>,
-        caller: Option<Caller>,
-        is_new: bool,
-    ) -> Init {
-        let (function, key, input) = match after {
-            None => (function, key, input),
-            Some(after) => {
-                let millis = u64::try_from(after.as_millis()).unwrap_or(u64::MAX);
-                let later = RawValue::from_string(input)
-                    .and_then(|input| serde_json::to_string(&After { millis, function, key, input }));
-                // What came out of JSON goes into it.
-                (AFTER.to_owned(), None, later.unwrap_or_default())
-            }
-        };
-        let other = || self.state.lock().index.server(Id(0), &function, self.version);
-        let owner = if self.handlers.contains_key(&function) { Some(self.me) } else { other() };
-        Init { version: self.version, owner: owner.unwrap_or(self.me), function, key, input, caller, is_new }
-    }
-
-    /// Whether a call can be begun.
-    pub fn check(&self, function: &str, key: Option<&str>, input: &str) -> Result<(), CallError> {
-        let refuse = |why: String| Err(CallError::Input { function: function.to_owned(), why });
-        let Some(handler) = self.handlers.get(function).filter(|_| function != AFTER) else {
-            let other = self.state.lock().index.server(Id(0), function, self.version).filter(|_| function != AFTER);
-            return other.map(|_| ()).ok_or_else(|| CallError::NoFunction(function.to_owned()));
-        };
-        if handler.is_keyed != key.is_some() {
-            return refuse(key_misfit(handler.is_keyed).to_owned());
-        }
-        (handler.check)(input).or_else(refuse)
-    }
-
-    /// Begins a call, unless it was begun before. Its end is waited for by [`Engine::end_of`].
-    pub async fn call(
-        &self,
-        (id, is_new): (Id, bool),
-        function: &str,
-        key: Option<String>,
-        input: String,
-        after: Option<Duration>,
-    ) -> Result<(), CallError> {
-        self.check(function, key.as_deref(), &input)?;
-        let init = self.init((function.to_owned(), key, input), after, None, is_new);
-        let entry = Entry { at: self.host.now(), id, event: Event::Init(init.clone()) };
-        match self.append(vec![entry], Some((journal(id), None)), false).await {
-            Ok(_) => Ok(()),
-            Err(NotAppended::Moved) => self.is_same(id, &init).await,
-            Err(NotAppended::Refused(why)) => Err(CallError::Refused(why)),
-        }
-    }
-
-    /// Refuses a call that has the id of another one.
-    async fn is_same(&self, id: Id, init: &Init) -> Result<(), CallError> {
-        let Next::Record(_, first) = self.log.next(&journal(id), SeqNum::MIN).await else { return Ok(()) };
-        let json = |input: &str| serde_json::from_str::<Value>(input).ok();
-        match Entry::of(&first).map_err(CallError::Refused)?.event {
-            Event::Init(before) if before.function != init.function || json(&before.input) != json(&init.input) => {
-                Err(CallError::Other(id))
-            }
-            _ => Ok(()),
-        }
-    }
-
-    /// How a call ends.
-    pub async fn end_of(&self, id: Id) -> Result<String, CallError> {
-        let _asker = Asker { engine: self, id };
-        let (ended, answer) = oneshot::channel();
-        let goes_on = {
-            let mut state = self.state.lock();
-            if state.stopped.is_none() {
-                state.waiting.entry(id).or_default().push(ended);
-            }
-            state.index.call(id).is_some()
-        };
-        let answer = match if goes_on { None } else { self.ended_with(id).await? } {
-            Some(answer) => answer,
-            None => answer.await.map_err(|_| self.why_stopped())?,
-        };
-        answer.map_err(CallError::Ended)
-    }
-
-    /// How a call ended; `None` while it goes on.
-    pub async fn ended_with(&self, id: Id) -> Result<Option<Answer>, CallError> {
-        // The journal knows it first, and the index longest.
-        let (mut from, mut is_known) = (SeqNum::MIN, self.state.lock().index.call(id).is_some());
-        loop {
-            match self.log.next(&journal(id), from).await {
-                Next::Record(number, payload) => {
-                    let Entry { id: whose, event, .. } = Entry::of(&payload).map_err(CallError::Refused)?;
-                    match event {
-                        Event::End { answer, .. } if whose == id => return Ok(Some(answer)),
-                        Event::Init(_) | Event::Pin(_) if whose == id => is_known = true,
-                        _ => {}
-                    }
-                    from = number.above();
-                }
-                Next::Trimmed(point) => from = point.above(),
-                Next::End => break,
-            }
-        }
-        match self.result(id).await {
-            None if !is_known => Err(CallError::NoCall(id)),
-            ended => Ok(ended),
-        }
-    }
-
-    /// How a call ended, if the store has that.
-    pub async fn result(&self, id: Id) -> Option<Answer> {
-        let json = self.kept(RESULTS, &id.to_string(), SeqNum::MAX).await.ok().flatten()?;
-        serde_json::from_str(&json).ok()
-    }
-
-    /// Why a call does not go on, if it is stuck.
-    pub fn stuck(&self, id: Id) -> Option<String> {
-        self.state.lock().index.call(id)?.stuck.clone()
-    }
-
-    /// The functions that this worker serves, by name, and whether they have keys.
-    pub fn functions(&self) -> BTreeMap<&str, bool> {
-        let functions = self.handlers.iter().filter(|(name, _)| *name != AFTER);
-        functions.map(|(name, handler)| (&**name, handler.is_keyed)).collect()
-    }
-
-    /// All that a table has: JSON by key. What the log has behind the store's floor comes on top.
-    pub async fn all(&self, name: &str) -> Result<BTreeMap<String, String>, CallError> {
-        let refused = |why: String| CallError::Refused(why);
-        let (mut found, mut floor, mut after) = (BTreeMap::new(), None, String::new());
-        loop {
-            let (cells, at) = self.store.list(name, &after, PAGE).await.map_err(|error| refused(error.to_string()))?;
-            floor.get_or_insert(at);
-            let is_last = cells.len() < PAGE;
-            after = cells.last().map_or(after, |(last, _)| last.clone());
-            found.extend(cells.into_iter().map(|(key, cell)| (key, (cell.version.0, cell.value))));
-            if is_last {
-                break;
-            }
-        }
-        let mut from = floor.unwrap_or(SeqNum::MIN);
-        loop {
-            match self.log.next(&table(name), from).await {
-                Next::Record(number, payload) => {
-                    if let Event::Write { table, key, value, .. } = Entry::of(&payload).map_err(refused)?.event
-                        && table == name
-                        && found.get(&key).is_none_or(|(version, _)| *version < number)
-                    {
-                        found.insert(key, (number, value));
-                    }
-                    from = number.above();
-                }
-                Next::Trimmed(point) => from = point.above(),
-                Next::End => break,
-            }
-        }
-        Ok(found.into_iter().filter_map(|(key, (_, value))| Some((key, value?))).collect())
-    }
-
-    /// Writes something into the journal of a call from outside.
-    pub async fn tell(&self, id: Id, event: Event) -> Result<(), CallError> {
-        let entry = Entry { at: self.host.now(), id, event };
-        self.append(vec![entry], None, false).await.map(|_| ()).map_err(|error| CallError::Refused(error.to_string()))
-    }
-}
-
-fn key_misfit(is_keyed: bool) -> &'static str {
-    if is_keyed { "it runs for a key, and none was given" } else { "it has no keys, and one was given" }
-}
-
-/// Somebody who waits for the end of a call. Who goes away, as clients do, leaves nothing behind.
-struct Asker<'e> {
-    engine: &'e Engine,
-    id: Id,
-}
-
-impl Drop for Asker<'_> {
-    fn drop(&mut self) {
-        if let hash_map::Entry::Occupied(mut waiting) = self.engine.state.lock().waiting.entry(self.id) {
-            waiting.get_mut().retain(|one| !one.is_canceled());
-            if waiting.get().is_empty() {
-                waiting.remove();
-            }
-        }
-    }
-}
-
-fn tell(state: &mut State, id: Id, answer: &Answer) {
-    for waiting in state.waiting.remove(&id).unwrap_or_default() {
-        // The one who asked may be gone.
-        _ = waiting.send(answer.clone());
     }
 }

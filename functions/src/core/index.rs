@@ -3,11 +3,14 @@
 //! It follows from the index's records alone, in their order. So all workers agree, each as of the place that it has read up to.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
+use std::sync::Arc;
 
 use flexlog_protocol::SeqNum;
 
+use super::calling::AFTER;
+use super::modes::Modes;
 use super::planted::{self, Bug};
-use super::record::{Beat, Entry, Event, Id, Init, WorkerId, hash};
+use super::record::{Beat, Entry, Event, Id, Init, Waiting, WorkerId, hash};
 
 /// Beats of another worker behind the last of one's own that make one count as gone.
 const GONE_AFTER: u32 = 5;
@@ -19,10 +22,14 @@ pub(crate) struct Call {
     pub number: SeqNum,
     /// When that was.
     pub at: u64,
+    /// With its owner and version of now, and without its input.
     pub init: Init,
-    /// The worker that runs it, as far as is known.
-    pub owner: WorkerId,
-    /// Another one with its key ended since it began, as far as is known.
+    queue: Option<u128>,
+    /// As its owner said last.
+    pub waits: Option<Waiting>,
+    /// The time of its last pin, or of its first record.
+    pub pinned_at: u64,
+    /// An older one with its key ended behind that record.
     pub queued: bool,
     /// Why it does not go on.
     pub stuck: Option<String>,
@@ -30,9 +37,17 @@ pub(crate) struct Call {
     pub pin: Option<(SeqNum, Option<SeqNum>)>,
 }
 
-#[derive(Clone, Debug, Default)]
+impl Call {
+    /// Its last pin, or its first record: its journal is read from there on.
+    pub fn anchor(&self) -> SeqNum {
+        self.pin.map_or(self.number, |(pin, _)| pin)
+    }
+}
+
+/// One that is present.
+#[derive(Clone, Debug)]
 struct Worker {
-    beat: Option<Beat>,
+    serves: Vec<(String, u32)>,
     /// How many beats the others had since its last one.
     others: HashMap<WorkerId, u32>,
 }
@@ -42,22 +57,33 @@ struct Worker {
 pub(crate) struct Index {
     /// The last record that was taken in.
     pub upto: Option<SeqNum>,
-    calls: HashMap<Id, Call>,
+    calls: BTreeMap<Id, Call>,
     /// Who waits for the same key, or has it: the first.
-    turns: HashMap<(String, String), BTreeMap<SeqNum, Id>>,
+    turns: HashMap<u128, BTreeMap<SeqNum, Id>>,
     /// The calls that one waits for.
-    callees: HashMap<Id, Vec<Id>>,
+    callees: HashMap<Id, HashSet<Id>>,
     workers: BTreeMap<WorkerId, Worker>,
+    /// The modes before its first record, and the record that set them.
+    first_modes: (Option<SeqNum>, Arc<Modes>),
+    /// Each change since.
+    changes: Vec<(SeqNum, Arc<Modes>)>,
+    /// No invocation has had older modes than the last since this number.
+    quiet: Option<SeqNum>,
 }
 
-/// Functions whose names are alike up to here take turns.
-fn object(init: &Init) -> Option<(String, String)> {
-    let key = init.key.clone()?;
-    let name = init.function.rsplit_once('.').map_or(&*init.function, |(object, _)| object);
-    Some((name.to_owned(), key))
+impl Worker {
+    fn serves(&self, function: &str, version: u32) -> bool {
+        function == AFTER || self.serves.iter().any(|served| (&*served.0, served.1) == (function, version))
+    }
 }
 
 impl Index {
+    /// One that begins behind a trim, with the modes that the store has. Should those be newer, it meets the record that says what
+    /// was before.
+    pub fn behind_trim(number: Option<SeqNum>, modes: Modes) -> Self {
+        Self { first_modes: (number, Arc::new(modes)), ..Self::default() }
+    }
+
     /// Takes in the next record. Returns whose turn it is now.
     pub fn take(&mut self, number: SeqNum, entry: &Entry) -> Option<Id> {
         self.upto = Some(number);
@@ -72,48 +98,71 @@ impl Index {
                 behind.get_or_insert(number);
             }
         }
-        match &entry.event {
-            Event::Init(init) => {
-                let (at, owner, init) = (entry.at, init.owner, init.clone());
-                self.add(id, Call { number, at, init, owner, queued: false, stuck: None, pin: None });
-            }
-            Event::Pin(pin) => {
-                let (first, owner) = (SeqNum::from_raw(pin.number), pin.init.owner);
-                let (at, init, queued) = (pin.at, pin.init.clone(), false);
-                self.add(id, Call { number: first, at, init, owner, queued, stuck: None, pin: None });
-                if let Some(call) = self.calls.get_mut(&id) {
-                    call.init.input = String::new();
-                    (call.stuck, call.pin) = (pin.stuck.clone(), Some((number, None)));
+        match (&entry.event, self.calls.get_mut(&id)) {
+            (Event::Init(init), _) => _ = self.add(id, number, entry.at, init),
+            (Event::Pin(pin), _) => {
+                let call = self.add(id, SeqNum::from_raw(pin.number), pin.at, &pin.init);
+                if call.stuck.is_none() && pin.stuck.is_some() {
+                    call.waits = Some(Waiting { what: String::new(), since: entry.at });
                 }
+                (call.init.owner, call.stuck, call.queued) = (pin.init.owner, pin.stuck.clone(), false);
+                (call.pin, call.pinned_at) = (Some((number, None)), entry.at);
             }
-            Event::End { .. } => return self.end(id),
-            Event::Take { owner } => {
-                if let Some(call) = self.calls.get_mut(&id) {
-                    call.owner = *owner;
+            (Event::End { queue, .. }, _) => return self.end(id, *queue),
+            (Event::Take { owner }, Some(call)) => call.init.owner = *owner,
+            (Event::Retry { version, .. }, Some(call)) => {
+                (call.init.owner, call.init.version, call.stuck, call.waits) = (WorkerId::NOBODY, *version, None, None);
+            }
+            (Event::Beat(beat), _) => self.beat(beat),
+            (Event::Mode { before, after }, _) => {
+                if self.changes.is_empty() {
+                    self.first_modes.1 = Arc::new(before.clone());
                 }
+                self.changes.push((number, Arc::new(after.clone())));
+                self.quiet = None;
             }
-            Event::Retry => {
-                if let Some(call) = self.calls.get_mut(&id) {
-                    call.stuck = None;
-                }
-            }
-            Event::Beat(beat) => self.beat(beat),
-            Event::Step { .. } | Event::Write { .. } | Event::Answered { .. } | Event::Cancel => {}
+            _ => {}
         }
         None
     }
 
-    fn add(&mut self, id: Id, call: Call) {
-        if self.calls.contains_key(&id) {
-            return;
+    fn add(&mut self, id: Id, number: SeqNum, at: u64, init: &Init) -> &mut Call {
+        self.calls.entry(id).or_insert_with(|| {
+            let queue = init.queue();
+            if let Some(queue) = queue {
+                self.turns.entry(queue).or_default().insert(number, id);
+            }
+            if let Some(caller) = init.caller.as_ref().filter(|caller| caller.waits) {
+                self.callees.entry(caller.id).or_default().insert(id);
+            }
+            let init = Init { input: String::new(), ..init.clone() };
+            Call { number, at, init, queue, waits: None, pinned_at: at, queued: false, stuck: None, pin: None }
+        })
+    }
+
+    /// The modes of now, and the record that set them.
+    pub fn modes(&self) -> (Option<SeqNum>, Arc<Modes>) {
+        self.changes.last().map_or_else(|| self.first_modes.clone(), |(at, modes)| (Some(*at), Arc::clone(modes)))
+    }
+
+    /// The modes as of a record that it has met.
+    pub fn modes_at(&self, number: SeqNum) -> Arc<Modes> {
+        Arc::clone(self.changes.iter().rfind(|(at, _)| *at < number).map_or(&self.first_modes.1, |(_, modes)| modes))
+    }
+
+    /// The record that began the switches under way.
+    pub fn switch(&self) -> Option<SeqNum> {
+        let (number, modes) = self.modes();
+        number.filter(|_| modes.is_switching())
+    }
+
+    /// A number below which all is that was written under the modes before the switch, once no more will be.
+    pub fn quiet_since(&mut self) -> Option<SeqNum> {
+        let switch = self.switch()?;
+        if self.quiet.is_none() && self.calls.values().all(|call| call.anchor() > switch) {
+            self.quiet = self.upto;
         }
-        if let Some(object) = object(&call.init) {
-            self.turns.entry(object).or_default().insert(call.number, id);
-        }
-        if let Some(caller) = call.init.caller.as_ref().filter(|caller| caller.waits) {
-            self.callees.entry(caller.id).or_default().push(id);
-        }
-        self.calls.insert(id, call);
+        self.quiet
     }
 
     /// The number below which nothing is needed of the log but by [`Index::oldest`]: all that is there can go into the store.
@@ -128,14 +177,14 @@ impl Index {
 
     /// The first record that a worker which starts now must find.
     pub fn oldest(&self) -> Option<SeqNum> {
-        let needed = |call: &Call| call.pin.map_or(call.number, |(pin, _)| pin);
         let calls = self.calls.values().filter(|call| call.pin.is_none() || !planted::is(Bug::TrimsPins));
-        calls.map(needed).chain(self.upto).min()
+        let upto = if planted::is(Bug::TrimsToFloor) { Some(SeqNum::MAX) } else { self.upto };
+        calls.map(Call::anchor).chain(upto).min()
     }
 
     /// The one before it that has its key, or waits for it.
-    fn before(&self, call: &Call) -> Option<Id> {
-        let turns = self.turns.get(&object(&call.init)?)?;
+    pub fn before(&self, call: &Call) -> Option<Id> {
+        let turns = self.turns.get(&call.queue?)?;
         turns.range(..call.number).next_back().map(|(_, id)| *id)
     }
 
@@ -150,6 +199,9 @@ impl Index {
         };
         // Another than its callers can wait for one only where it, or one above it, has a key.
         let mut above = std::iter::successors(Some(first), waiter);
+        if planted::is(Bug::OnlyCallers) {
+            return above.any(|id| id == before);
+        }
         if !above.any(|id| self.calls.get(&id).is_some_and(|call| call.init.key.is_some())) {
             return false;
         }
@@ -166,81 +218,83 @@ impl Index {
         false
     }
 
-    fn end(&mut self, id: Id) -> Option<Id> {
-        let call = self.calls.remove(&id)?;
+    fn end(&mut self, id: Id, queue: Option<(u128, u64)>) -> Option<Id> {
+        let call = self.calls.remove(&id);
         self.callees.remove(&id);
-        if let Some(caller) = &call.init.caller
+        if let Some(caller) = call.as_ref().and_then(|call| call.init.caller.as_ref())
             && let Some(callees) = self.callees.get_mut(&caller.id)
         {
-            callees.retain(|callee| *callee != id);
+            callees.remove(&id);
         }
-        let object = object(&call.init)?;
-        let turns = self.turns.get_mut(&object)?;
-        turns.remove(&call.number);
-        let Some((next, next_id)) = turns.first_key_value().map(|(number, id)| (*number, *id)) else {
-            self.turns.remove(&object);
-            return None;
-        };
+        // Its first record may be trimmed.
+        let named = queue.map(|(queue, number)| (queue, SeqNum::from_raw(number)));
+        let (queue, number) = call.and_then(|call| Some((call.queue?, call.number))).or(named)?;
+        let turns = self.turns.get_mut(&queue)?;
+        turns.remove(&number);
+        let next = turns.range(number..).next().map(|(_, id)| *id);
+        if turns.is_empty() {
+            self.turns.remove(&queue);
+        }
+        self.calls.get_mut(&next?)?.queued = true;
         // One that waited, too, may have ended before its turn.
-        if next < call.number {
-            return None;
-        }
-        self.calls.get_mut(&next_id)?.queued = true;
-        Some(next_id)
+        next.filter(|next| self.has_turn(*next))
     }
 
     fn beat(&mut self, beat: &Beat) {
-        if beat.alone {
-            self.workers.clear();
-        }
-        for (id, worker) in &mut self.workers {
-            if *id != beat.worker {
-                *worker.others.entry(beat.worker).or_default() += 1;
+        self.workers.retain(|_, worker| {
+            let beats = worker.others.entry(beat.worker).or_default();
+            *beats += 1;
+            *beats < GONE_AFTER && !beat.alone
+        });
+        self.workers.insert(beat.worker, Worker { serves: beat.serves.clone(), others: HashMap::new() });
+        for (id, waits) in &beat.waits {
+            if let Some(call) = self.calls.get_mut(id).filter(|call| call.stuck.is_none()) {
+                call.waits = Some(waits.clone());
             }
         }
-        self.workers.insert(beat.worker, Worker { beat: Some(beat.clone()), others: HashMap::new() });
     }
 
     pub fn call(&self, id: Id) -> Option<&Call> {
         self.calls.get(&id)
     }
 
-    pub fn calls(&self) -> impl Iterator<Item = (&Id, &Call)> {
+    pub fn calls(&self) -> impl ExactSizeIterator<Item = (&Id, &Call)> {
         self.calls.iter()
     }
 
-    /// Whether it is the turn of an invocation that has a key.
+    pub fn workers(&self) -> usize {
+        self.workers.len()
+    }
+
+    /// Whether an invocation has its key, or needs none.
     pub fn has_turn(&self, id: Id) -> bool {
-        let Some(call) = self.calls.get(&id) else { return false };
-        let turns = object(&call.init).and_then(|object| self.turns.get(&object));
-        turns.is_none_or(|turns| turns.first_key_value().is_some_and(|(_, first)| *first == id))
+        self.calls.get(&id).is_some_and(|call| self.before(call).is_none())
     }
 
     /// Whether a worker is the one that gives back what nobody needs.
     pub fn is_first(&self, worker: WorkerId) -> bool {
-        self.workers.iter().find(|(_, worker)| self.is_present(worker)).is_some_and(|(first, _)| *first == worker)
-    }
-
-    fn is_present(&self, worker: &Worker) -> bool {
-        worker.others.values().all(|beats| *beats < GONE_AFTER)
+        self.workers.keys().next() == Some(&worker)
     }
 
     /// Who is to run an invocation: the one that has it, as long as that is there; else one of those that serve it, the same in
     /// everybody's eyes.
     pub fn owner(&self, id: Id, call: &Call) -> Option<WorkerId> {
-        if self.workers.get(&call.owner).is_some_and(|owner| self.is_present(owner)) {
-            return Some(call.owner);
+        let Init { function, version, owner, .. } = &call.init;
+        if self.workers.get(owner).is_some_and(|owner| owner.serves(function, *version)) {
+            return Some(*owner);
         }
-        self.server(id, &call.init.function, call.init.version)
+        self.server(id, function, *version)
     }
 
     /// One that serves a function.
     pub fn server(&self, id: Id, function: &str, version: u32) -> Option<WorkerId> {
-        let serves = |worker: &&Worker| {
-            let beat = worker.beat.as_ref().filter(|beat| beat.version == version);
-            self.is_present(worker) && beat.is_some_and(|beat| beat.functions.iter().any(|name| name == function))
-        };
-        let present = self.workers.iter().filter(|(_, worker)| serves(worker)).map(|(id, _)| *id);
-        present.max_by_key(|worker| hash(&[&id.to_string(), &worker.0.to_string()]))
+        let servers = self.workers.iter().filter(|(_, worker)| worker.serves(function, version)).map(|(id, _)| *id);
+        servers.max_by_key(|worker| hash(&[&id.to_string(), &worker.0.to_string()]))
+    }
+
+    /// The newest version of a function that some worker serves.
+    pub fn newest(&self, function: &str) -> Option<u32> {
+        let served = self.workers.values().flat_map(|worker| &worker.serves);
+        served.filter(|(name, _)| name == function).map(|(_, version)| *version).max()
     }
 }

@@ -1,16 +1,23 @@
 //! The runtime without a socket, clock, thread or chance: those come in by [`Host`], [`Log`] and [`Store`].
 
-pub(crate) mod attempt;
+pub(crate) mod admin;
+mod attempt;
+pub(crate) mod calling;
 mod collect;
 pub(crate) mod context;
+mod effect;
 pub(crate) mod engine;
-pub(crate) mod index;
+mod index;
+mod journal;
+mod metrics;
+pub(crate) mod modes;
 pub(crate) mod outside;
 mod planted;
 pub(crate) mod record;
 #[cfg(test)]
 mod sim;
+mod state;
 #[cfg(test)]
 mod tests;
 
-pub use outside::{Appended, Cell, Followed, Host, Last, Log, Next, NotAppended, Store, StoreError};
+pub use outside::{Appended, Cell, Followed, Host, Last, Log, NotAppended, Read, Store, StoreError};

@@ -29,15 +29,13 @@ pub enum NotAppended {
     Refused(String),
 }
 
-/// The first record of a tag from some number on.
+/// The records of a tag from some number on.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Next {
-    /// This one.
-    Record(SeqNum, Bytes),
-    /// Records from that number on were trimmed, up to and including this one.
-    Trimmed(SeqNum),
-    /// There is none.
-    End,
+pub struct Read {
+    /// In order.
+    pub records: Vec<(SeqNum, Bytes)>,
+    /// The log begins above that number.
+    pub is_trimmed: bool,
 }
 
 /// The last record of a tag up to some number.
@@ -45,7 +43,9 @@ pub enum Next {
 pub enum Last {
     /// This one.
     Record(SeqNum, Bytes),
-    /// There is none; what there was may be trimmed.
+    /// There is none above this number, up to which the log is trimmed.
+    Trimmed(SeqNum),
+    /// There is none.
     None,
 }
 
@@ -70,8 +70,8 @@ pub trait Log: Send + Sync + 'static {
     async fn append(&self, records: Vec<Appended>, after: Option<(Tag, Option<SeqNum>)>)
     -> Result<SeqNum, NotAppended>;
 
-    /// The first record with this tag at or after `from`, of all that was acknowledged before the call.
-    async fn next(&self, tag: &Tag, from: SeqNum) -> Next;
+    /// The records with this tag at or after `from`, of all that was acknowledged before the call.
+    async fn read(&self, tag: &Tag, from: SeqNum) -> Read;
 
     /// The last record with this tag at or before `upto`, of all that was acknowledged before the call.
     async fn last(&self, tag: &Tag, upto: SeqNum) -> Last;
@@ -79,8 +79,8 @@ pub trait Log: Send + Sync + 'static {
     /// The records from `from` on, or from the first that is there, with this tag or all; and then each as it comes.
     fn follow(&self, tag: Option<&Tag>, from: SeqNum) -> BoxStream<'static, Followed>;
 
-    /// Gives back all up to and including this number, and what is known of tags that have nothing above it.
-    async fn trim(&self, upto: SeqNum);
+    /// Gives back all up to and including this number, and what is known of tags that have nothing above it, but for `keep`.
+    async fn trim(&self, upto: SeqNum, keep: &Tag);
 }
 
 /// A value in the store.
@@ -88,7 +88,7 @@ pub trait Log: Send + Sync + 'static {
 pub struct Cell {
     /// JSON; `None`: it was deleted.
     pub value: Option<String>,
-    /// Where it was written: the record's number, and a count of writes since.
+    /// Where it was written: the record's number, and a count that orders the writes behind it which are not logged.
     pub version: (SeqNum, u32),
     /// When it may go, in milliseconds since 1970; 0 for never.
     pub expires: u64,
@@ -131,6 +131,8 @@ pub trait Host: Send + Sync + 'static {
     fn sleep(&self, duration: Duration) -> BoxFuture<'static, ()>;
     /// Runs a task to its end.
     fn spawn(&self, task: BoxFuture<'static, ()>);
+    /// Ends all tasks, and runs none from now on.
+    fn stop(&self);
     /// Something that nobody else draws.
     fn random(&self) -> u128;
 }

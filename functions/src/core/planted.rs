@@ -23,6 +23,40 @@ pub(crate) enum Bug {
     TrimsPins,
     /// A worker that missed a part of the index goes on as before.
     PassesGaps,
+    /// An end does not name its key.
+    EndWithoutKey,
+    /// A read takes a cell though the floor is above its cursor.
+    NoFloor,
+    /// The call of a worker that is gone is pinned wherever its journal ends.
+    PinsAnywhere,
+    /// A snapshot lacks the calls that are open.
+    ForgetsCalls,
+    /// The log is trimmed up to the floor, however far this worker has read the index.
+    TrimsToFloor,
+    /// Only its owner pins a call again.
+    NoRepin,
+    /// A call whose journal is gone does not look for its result.
+    NoResult,
+    /// Any end that names a position answers it.
+    AnyCallee,
+    /// A cancelled call does not wait for its callee.
+    CancelsAtOnce,
+    /// Effects begin before all answers of the journal were given.
+    BeginsEarly,
+    /// A call is taken over at once, however many workers died with it.
+    NoBackoff,
+    /// A logged read takes a record below the floor.
+    OldRecordsCount,
+    /// A read takes a record from before the last switch.
+    NoFrom,
+    /// A store that lacks what was trimmed is used.
+    AnyStore,
+    /// Operations that are not logged go on without end.
+    NoBarrier,
+    /// Only a call's own callers can close a circle.
+    OnlyCallers,
+    /// A switch does not wait for older calls.
+    SwitchesAtOnce,
 }
 
 #[cfg(test)]

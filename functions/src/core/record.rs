@@ -2,7 +2,7 @@
 //!
 //! An application is one color. Its sub-streams: a *journal* for each invocation, the writes of each object and each table, and the
 //! *index*, which every worker follows. The payload is the format's number, then the entry in postcard; variants are only ever added at
-//! the end of an enum.
+//! the end of an enum, and fields at the end of an entry, where zeros stand for what an older format lacks.
 
 use std::fmt;
 use std::str::FromStr;
@@ -11,11 +11,33 @@ use bytes::Bytes;
 use flexlog_protocol::{SeqNum, Tag};
 use serde::{Deserialize, Serialize};
 
+use super::modes::Modes;
 use super::outside::Appended;
 use crate::Error;
 
 /// The form of entries that this program writes.
-const FORMAT: u8 = 1;
+const FORMAT: u8 = 2;
+/// The most bytes of a value with its key, of an input, or of a result: 1 MiB, less room for the rest of the record.
+pub(crate) const MAX_VALUE_BYTES: usize = flexlog_protocol::limits::MAX_RECORD_BYTES - 4096;
+
+/// Refuses `what` where it has more bytes than a record holds.
+pub(crate) fn check_size(what: &str, bytes: usize) -> Result<(), Error> {
+    if bytes > MAX_VALUE_BYTES {
+        let why = format!(
+            "{what} has {bytes} bytes, the limit is {MAX_VALUE_BYTES}: keep it elsewhere, and pass where it is"
+        );
+        return Err(Error::Failed(why));
+    }
+    Ok(())
+}
+
+/// The answer, or an error where it is too large.
+pub(crate) fn bounded(what: &str, answer: Answer) -> Answer {
+    if let Ok(text) | Err(Error::Failed(text)) = &answer {
+        check_size(what, text.len())?;
+    }
+    answer
+}
 
 /// Names an invocation for good.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -50,6 +72,11 @@ impl FromStr for Id {
 /// A worker: one process from its start to its end.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub(crate) struct WorkerId(pub u128);
+
+impl WorkerId {
+    /// Owns what no worker can go on with before it has taken it.
+    pub const NOBODY: Self = Self(0);
+}
 
 /// How a function, or something that it asked for, ended: JSON, or an error.
 pub(crate) type Answer = Result<String, Error>;
@@ -95,17 +122,26 @@ pub(crate) enum Event {
     /// It wrote.
     Write { position: u32, asked: Asked, table: String, key: String, value: Option<String> },
     /// It ended; in the journal of a caller that waits, too.
-    End { answer: Answer, caller: Option<(Id, u32)> },
+    End {
+        answer: Answer,
+        caller: Option<(Id, u32)>,
+        /// The queue that it stood in, and the number of its first record.
+        queue: Option<(u128, u64)>,
+        /// The store may have a snapshot of it.
+        has_snapshot: bool,
+    },
     /// What came before is in the store: the log need not keep it.
     Pin(Pin),
-    /// It is to be tried again, though it was stuck.
-    Retry,
+    /// It is to be tried again on this version: without its answers from a position on, or with another one there.
+    Retry { version: u32, from: Option<(u32, Option<String>)> },
     /// Somebody outside answers what it waits for at this position.
     Answered { position: u32, answer: Answer },
     /// It is to end early.
     Cancel,
     /// A worker is there.
     Beat(Beat),
+    /// What is logged of the tables changes.
+    Mode { before: Modes, after: Modes },
 }
 
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
@@ -121,6 +157,21 @@ pub(crate) struct Init {
     pub is_new: bool,
 }
 
+impl Init {
+    /// Where it waits for its key: functions whose names are alike up to the last dot take turns.
+    pub fn queue(&self) -> Option<u128> {
+        let object = self.function.rsplit_once('.').map_or(&*self.function, |(object, _)| object);
+        self.key.as_ref().map(|key| hash(&[object, key]))
+    }
+}
+
+/// What an invocation waits for, and since when.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Waiting {
+    pub what: String,
+    pub since: u64,
+}
+
 /// All that the index needs to know of an invocation whose first record may be gone.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub(crate) struct Pin {
@@ -131,31 +182,39 @@ pub(crate) struct Pin {
     pub init: Init,
     /// Why it does not go on.
     pub stuck: Option<String>,
+    /// The snapshot covers the journal up to here at least.
+    pub snapshot: u64,
 }
 
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub(crate) struct Beat {
     pub worker: WorkerId,
-    /// The how manieth it is.
+    /// Counts its beats.
     pub nth: u64,
     /// No other worker can be there: it has the only folder of log and store.
     pub alone: bool,
-    /// What it serves.
-    pub functions: Vec<String>,
-    pub version: u32,
+    /// What a worker of format 1 serves.
+    pub format_1: (Vec<String>, u32),
+    /// The functions that it serves, with their versions.
+    pub serves: Vec<(String, u32)>,
+    /// The highest floor that it has seen.
+    pub floor: u64,
+    /// What those of its invocations wait for of which that is news.
+    pub waits: Vec<(Id, Waiting)>,
 }
 
 impl Entry {
     /// The record, under its tags; in the index if it always is, or `indexed`.
     pub fn record(&self, indexed: bool) -> Appended {
         let mut tags = Vec::with_capacity(3);
-        if !matches!(self.event, Event::Beat(_)) {
+        if !matches!(self.event, Event::Beat(_) | Event::Mode { .. }) {
             tags.push(journal(self.id));
         }
         match &self.event {
             Event::Write { table, key, .. } => tags.extend([object(table, key), self::table(table)]),
             Event::Init(Init { caller, .. }) => tags.extend(caller.as_ref().map(|caller| journal(caller.id))),
             Event::End { caller, .. } => tags.extend(caller.map(|(caller, _)| journal(caller))),
+            Event::Mode { .. } => tags.push(modes()),
             _ => {}
         }
         if indexed || !matches!(self.event, Event::Step { .. } | Event::Write { .. }) {
@@ -166,12 +225,18 @@ impl Entry {
         Appended { tags, payload: payload.unwrap_or_default() }
     }
 
+    /// Bytes of its payload.
+    pub fn encoded_len(&self) -> usize {
+        1 + postcard::serialize_with_flavor(self, postcard::ser_flavors::Size::default()).unwrap_or_default()
+    }
+
     /// What a record says.
     pub fn of(payload: &[u8]) -> Result<Self, String> {
         match payload.split_first() {
             Some((&FORMAT, entry)) => {
                 postcard::from_bytes(entry).map_err(|error| format!("a record of the runtime's is damaged: {error}"))
             }
+            Some((1, entry)) => Self::of(&[&[FORMAT], entry, &[0; 3]].concat()),
             Some((format, _)) => {
                 Err(format!("the log has records of format {format}, and this program knows {FORMAT}: use a newer one"))
             }
@@ -206,6 +271,11 @@ pub(crate) fn index() -> Tag {
     tag(b'i', &[])
 }
 
+/// The tag of changes of what is logged.
+pub(crate) fn modes() -> Tag {
+    tag(b'm', &[])
+}
+
 /// Texts that differ in any way have another hash.
 pub(crate) fn hash(texts: &[&str]) -> u128 {
     let mut hasher = blake3::Hasher::new();
@@ -221,4 +291,18 @@ pub(crate) fn hash(texts: &[&str]) -> u128 {
 /// The numbers of records that were appended together.
 pub(crate) fn numbers(first: SeqNum) -> impl Iterator<Item = SeqNum> {
     (0..).map_while(move |nth| first.plus(nth))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_older_format_is_read_and_a_newer_one_refused() {
+        let end = Event::End { answer: Ok("5".to_owned()), caller: None, queue: None, has_snapshot: false };
+        assert_eq!(Entry::of(&[1, 9, 7, 4, 0, 1, b'5', 0]), Ok(Entry { at: 9, id: Id(7), event: end }));
+        let beat = Entry::of(&[1, 9, 7, 9, 7, 1, 1, 1, 1, b'f', 1]).unwrap().event;
+        assert!(matches!(beat, Event::Beat(Beat { alone: true, floor: 0, .. })), "{beat:?}");
+        assert!(Entry::of(&[3, 0]).unwrap_err().contains("format 3, and this program knows 2: use a newer one"));
+    }
 }

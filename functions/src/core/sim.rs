@@ -1,6 +1,6 @@
 //! Workers under a seeded scheduler, on a plain log and store: any step may be the last of a worker, take long, or lose its answer.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, Wake, Waker};
@@ -14,11 +14,12 @@ use futures::stream::BoxStream;
 use futures::{FutureExt, StreamExt};
 use parking_lot::Mutex;
 
-use super::engine::{Engine, Handler, Pace};
-use super::outside::{Appended, Cell, Followed, Host, Last, Log, Next, NotAppended, Store, StoreError};
+use super::engine::{Config, Engine, Pace};
+use super::outside::{Appended, Cell, Followed, Host, Last, Log, NotAppended, Read, Store, StoreError};
+use super::record::{self, Entry, Event, Id};
 
 /// So that a run of some seconds sees all of it.
-const PACE: Pace = Pace {
+pub(crate) const PACE: Pace = Pace {
     beat: Duration::from_millis(500),
     fold: Duration::from_millis(100),
     keep: Duration::from_millis(300),
@@ -64,7 +65,34 @@ struct Plain {
     floor: SeqNum,
     processes: HashMap<u64, Process>,
     process: u64,
+    /// The one whose task is being polled.
+    current: u64,
+    /// No way is long.
+    is_calm: bool,
+    /// The next request of this kind takes so many microseconds.
+    held: Option<(Way, u64)>,
+    /// The store takes nothing, or says nothing either.
+    is_full: bool,
+    is_away: bool,
+    /// Every cell that was put.
+    puts: Vec<(String, String, Cell)>,
+    /// The last pin or first record of each unfinished call.
+    anchors: BTreeMap<Id, usize>,
+    violation: Option<String>,
 }
+
+/// A kind of request that can be held up.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Way {
+    /// For the last write of a key.
+    Last,
+    /// For the next record of the index, by this process.
+    Index(u64),
+}
+
+/// What a store has.
+#[derive(Default)]
+pub(crate) struct Backup(BTreeMap<(String, String), Cell>, SeqNum);
 
 impl Plain {
     fn draw(&mut self, below: u64) -> u64 {
@@ -75,9 +103,17 @@ impl Plain {
         (z ^ (z >> 31)) % below
     }
 
+    fn put_newer(&mut self, at: (String, String), cell: Cell) -> bool {
+        let is_newer = self.cells.get(&at).is_none_or(|before| before.version < cell.version);
+        if is_newer {
+            self.cells.insert(at, cell);
+        }
+        is_newer
+    }
+
     fn last_of(&self, tag: &Tag) -> Option<SeqNum> {
         let last = self.log.iter().rposition(|record| record.tags.contains(tag));
-        last.filter(|last| *last >= self.trimmed).map(number)
+        last.filter(|last| *last >= self.trimmed || *tag == record::modes()).map(number)
     }
 }
 
@@ -106,6 +142,86 @@ impl World {
         world
     }
 
+    pub fn calm(self) -> Self {
+        self.0.lock().is_calm = true;
+        self
+    }
+
+    pub fn hold(&self, way: Way, micros: u64) {
+        self.0.lock().held = Some((way, micros));
+    }
+
+    async fn held(&self, way: Way) {
+        let held = self.0.lock().held.take_if(|(held, _)| *held == way);
+        self.sleep(held.map_or(0, |(_, micros)| micros)).await;
+    }
+
+    pub fn break_store(&self, is_full: bool, is_away: bool) {
+        let mut plain = self.0.lock();
+        (plain.is_full, plain.is_away) = (is_full, is_away);
+    }
+
+    async fn way_to_store(&self, writes: bool) -> Result<(), StoreError> {
+        self.way().await;
+        let plain = self.0.lock();
+        let why = if plain.is_away { Some("it is away") } else { (plain.is_full && writes).then_some("it is full") };
+        why.map_or(Ok(()), |why| Err(StoreError { store: "the store".to_owned(), why: why.to_owned() }))
+    }
+
+    /// The answer of the store, unless it is lost.
+    async fn back<T>(&self, answer: T) -> Result<T, StoreError> {
+        self.way().await;
+        let is_calm = self.0.lock().is_calm;
+        if !is_calm && self.draw(40) == 0 {
+            Err(StoreError { store: "the store".to_owned(), why: "no answer".to_owned() })
+        } else {
+            Ok(answer)
+        }
+    }
+
+    pub fn backup(&self) -> Backup {
+        let plain = self.0.lock();
+        Backup(plain.cells.clone(), plain.floor)
+    }
+
+    pub fn restore(&self, Backup(cells, floor): Backup) {
+        let mut plain = self.0.lock();
+        (plain.cells, plain.floor) = (cells, floor);
+    }
+
+    /// Removes a table's cells, as when they have expired.
+    pub fn expire(&self, table: &str) {
+        self.0.lock().cells.retain(|(of, _), _| of != table);
+    }
+
+    pub fn current(&self) -> u64 {
+        self.0.lock().current
+    }
+
+    pub fn is_alive(&self, process: u64) -> bool {
+        self.0.lock().processes.contains_key(&process)
+    }
+
+    /// How many records of the log are gone, and how many it has had.
+    pub fn extent(&self) -> (usize, usize) {
+        let plain = self.0.lock();
+        (plain.trimmed, plain.log.len())
+    }
+
+    pub fn puts(&self) -> Vec<(String, String, Cell)> {
+        self.0.lock().puts.clone()
+    }
+
+    pub fn violation(&self) -> Option<String> {
+        self.0.lock().violation.clone()
+    }
+
+    /// Ends all processes: they hold the world, which holds them.
+    pub fn end(&self) {
+        let gone = std::mem::take(&mut self.0.lock().processes);
+        drop(gone);
+    }
+
     pub fn draw(&self, below: u64) -> u64 {
         self.0.lock().draw(below)
     }
@@ -116,7 +232,7 @@ impl World {
     }
 
     /// Starts a worker. Its tasks end with [`World::kill`].
-    pub fn worker(&self, handlers: HashMap<String, Handler>) -> (u64, Arc<Engine>) {
+    pub fn worker(&self, config: Config, pace: Pace) -> (u64, Arc<Engine>) {
         let process = {
             let mut plain = self.0.lock();
             plain.process += 1;
@@ -125,7 +241,7 @@ impl World {
             process
         };
         let machine = Arc::new(Machine { world: self.clone(), process });
-        let engine = Engine::new((machine.clone(), machine.clone(), machine.clone()), handlers, 1, false, PACE);
+        let engine = Engine::new((machine.clone(), machine.clone(), machine.clone()), config, pace).unwrap();
         let starts = Arc::clone(&engine);
         machine.spawn(async move { _ = starts.go().await }.boxed());
         (process, engine)
@@ -182,6 +298,7 @@ impl World {
             // A map's order is chance that no seed knows.
             ready.sort_unstable();
             let (process, nth) = ready[plain.draw(ready.len() as u64) as usize];
+            plain.current = process;
             let Some(of) = plain.processes.get_mut(&process) else { return true };
             (process, nth, of.tasks.swap_remove(nth))
         };
@@ -201,7 +318,7 @@ impl World {
         true
     }
 
-    async fn sleep(&self, micros: u64) {
+    pub async fn sleep(&self, micros: u64) {
         let mut id = None;
         std::future::poll_fn(|context| {
             let mut plain = self.0.lock();
@@ -220,8 +337,8 @@ impl World {
 
     /// On the way to the log or the store, or back: mostly short.
     async fn way(&self) {
-        let long = self.draw(50) == 0;
-        let micros = self.draw(if long { 2_000_000 } else { 1000 });
+        let long = self.draw(100) == 0 && !self.0.lock().is_calm;
+        let micros = 1 + self.draw(if long { 2_000_000 } else { 1000 });
         self.sleep(micros).await;
     }
 
@@ -231,7 +348,15 @@ impl World {
             if after.is_some_and(|(tag, last)| plain.last_of(tag) != *last) {
                 return Err(NotAppended::Moved);
             }
-            plain.log.extend_from_slice(records);
+            for record in records {
+                let (Entry { id, event, .. }, at) = (Entry::of(&record.payload).unwrap(), plain.log.len());
+                match event {
+                    Event::Init(_) | Event::Pin(_) => _ = plain.anchors.insert(id, at),
+                    Event::End { .. } => _ = plain.anchors.remove(&id),
+                    _ => {}
+                }
+                plain.log.push(record.clone());
+            }
             std::mem::take(&mut plain.followers)
         };
         let last = self.0.lock().log.len();
@@ -261,6 +386,10 @@ impl Host for Machine {
         }
     }
 
+    fn stop(&self) {
+        self.world.kill(self.process);
+    }
+
     fn random(&self) -> u128 {
         u128::from(self.world.draw(u64::MAX)) << 64 | u128::from(self.world.draw(u64::MAX))
     }
@@ -284,36 +413,45 @@ impl Log for Machine {
         appended
     }
 
-    async fn next(&self, tag: &Tag, from: SeqNum) -> Next {
+    async fn read(&self, tag: &Tag, from: SeqNum) -> Read {
         self.world.way().await;
         let found = {
             let plain = self.world.0.lock();
-            let mut rest = plain.log.iter().enumerate().skip(place(from));
-            match rest.find(|(_, record)| record.tags.contains(tag)) {
-                _ if place(from) < plain.trimmed => Next::Trimmed(number(plain.trimmed - 1)),
-                Some((at, record)) => Next::Record(number(at), record.payload.clone()),
-                None => Next::End,
-            }
+            let rest = plain.log.iter().enumerate().skip(place(from).max(plain.trimmed));
+            let records = rest
+                .filter(|(_, record)| record.tags.contains(tag))
+                .map(|(at, record)| (number(at), record.payload.clone()));
+            Read { records: records.collect(), is_trimmed: place(from) < plain.trimmed }
         };
         self.world.way().await;
         found
     }
 
     async fn last(&self, tag: &Tag, upto: SeqNum) -> Last {
+        if *tag != record::index() {
+            self.world.held(Way::Last).await;
+        }
         self.world.way().await;
         let found = {
             let plain = self.world.0.lock();
             let upto = plain.log.len().min(place(upto) + 1);
             let at = plain.log[..upto].iter().rposition(|record| record.tags.contains(tag));
-            at.filter(|at| *at >= plain.trimmed).map(|at| (number(at), plain.log[at].payload.clone()))
+            match at.filter(|at| *at >= plain.trimmed) {
+                Some(at) => Last::Record(number(at), plain.log[at].payload.clone()),
+                None => plain.trimmed.checked_sub(1).map_or(Last::None, |point| Last::Trimmed(number(point))),
+            }
         };
         self.world.way().await;
-        found.map_or(Last::None, |(number, payload)| Last::Record(number, payload))
+        found
     }
 
     fn follow(&self, tag: Option<&Tag>, from: SeqNum) -> BoxStream<'static, Followed> {
         let (world, tag) = (self.world.clone(), tag.cloned());
-        futures::stream::unfold((world, tag, place(from)), async |(world, tag, from)| {
+        let process = self.process;
+        futures::stream::unfold((world, tag, place(from)), move |(world, tag, from)| async move {
+            if tag.is_some() {
+                world.held(Way::Index(process)).await;
+            }
             let (followed, next) = std::future::poll_fn(|context| {
                 let mut plain = world.0.lock();
                 if from < plain.trimmed {
@@ -336,11 +474,14 @@ impl Log for Machine {
         .boxed()
     }
 
-    async fn trim(&self, upto: SeqNum) {
+    async fn trim(&self, upto: SeqNum, _: &Tag) {
         self.world.way().await;
         let mut plain = self.world.0.lock();
         if upto >= number(0) {
             plain.trimmed = plain.trimmed.max(place(upto) + 1);
+        }
+        if let Some((id, _)) = plain.anchors.iter().find(|(_, at)| **at < plain.trimmed) {
+            plain.violation = Some(format!("H5: the journal of {id} is trimmed before its end"));
         }
     }
 }
@@ -348,9 +489,12 @@ impl Log for Machine {
 #[async_trait]
 impl Store for Machine {
     async fn get(&self, table: &str, key: &str) -> Result<(Option<Cell>, SeqNum), StoreError> {
-        self.world.way().await;
-        let plain = self.world.0.lock();
-        Ok((plain.cells.get(&(table.to_owned(), key.to_owned())).cloned(), plain.floor))
+        self.world.way_to_store(false).await?;
+        let found = {
+            let plain = self.world.0.lock();
+            (plain.cells.get(&(table.to_owned(), key.to_owned())).cloned(), plain.floor)
+        };
+        self.world.back(found).await
     }
 
     async fn list(&self, table: &str, after: &str, limit: usize) -> Result<(Vec<(String, Cell)>, SeqNum), StoreError> {
@@ -362,51 +506,32 @@ impl Store for Machine {
     }
 
     async fn put(&self, table: &str, key: &str, cell: Cell) -> Result<bool, StoreError> {
-        self.world.way().await;
-        let mut plain = self.world.0.lock();
-        let at = (table.to_owned(), key.to_owned());
-        let is_newer = plain.cells.get(&at).is_none_or(|before| before.version < cell.version);
-        let done = is_newer && cell.version.0 >= plain.floor;
-        if done {
-            plain.cells.insert(at, cell);
-        }
-        Ok(done)
+        self.world.way_to_store(true).await?;
+        let done = {
+            let mut plain = self.world.0.lock();
+            let done =
+                cell.version.0 >= plain.floor && plain.put_newer((table.to_owned(), key.to_owned()), cell.clone());
+            if done && !table.starts_with("flexlog.") {
+                plain.puts.push((table.to_owned(), key.to_owned(), cell));
+            }
+            done
+        };
+        self.world.back(done).await
     }
 
     async fn advance(&self, from: SeqNum, to: SeqNum, cells: Vec<(String, String, Cell)>) -> Result<bool, StoreError> {
-        self.world.way().await;
-        let mut plain = self.world.0.lock();
-        if plain.floor != from {
-            return Ok(false);
-        }
-        plain.floor = to;
-        for (table, key, cell) in cells {
-            let at = (table, key);
-            if plain.cells.get(&at).is_none_or(|before| before.version < cell.version) {
-                plain.cells.insert(at, cell);
+        self.world.way_to_store(true).await?;
+        {
+            let mut plain = self.world.0.lock();
+            if plain.floor != from {
+                return Ok(false);
             }
+            plain.floor = to;
+            for (table, key, cell) in cells {
+                plain.put_newer((table, key), cell);
+            }
+            plain.cells.retain(|_, cell| cell.value.is_some() || cell.version.0 >= to);
         }
-        Ok(true)
-    }
-}
-
-/// What a function saw as its how manieth thing, in each of its attempts.
-type Ways = BTreeMap<(u128, u64), BTreeSet<String>>;
-
-/// What functions saw, whichever attempt of theirs.
-#[derive(Clone, Default)]
-pub(crate) struct Seen(Arc<Mutex<Ways>>);
-
-impl Seen {
-    /// The function `id` has seen `what` as the `nth` thing.
-    pub fn saw(&self, id: u128, nth: u64, what: impl std::fmt::Debug) {
-        self.0.lock().entry((id, nth)).or_default().insert(format!("{what:?}"));
-    }
-
-    /// What was seen in more than one way.
-    pub fn differ(&self) -> Vec<String> {
-        let seen = self.0.lock();
-        let differ = seen.iter().filter(|(_, ways)| ways.len() > 1);
-        differ.map(|((id, nth), ways)| format!("{id:032x} saw as its {nth}: {ways:?}")).collect()
+        self.world.back(true).await
     }
 }

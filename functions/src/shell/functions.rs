@@ -10,10 +10,11 @@ use std::time::Duration;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use crate::core::calling::{CallError, Listener};
 use crate::core::context::PromiseId;
-use crate::core::engine::{CallError, Engine};
+use crate::core::engine::Engine;
 use crate::core::record::{Event, Id, hash};
-use crate::{Error, Table, Target};
+use crate::{CallInfo, Error, Filter, JournalInfo, Mode, Stuck, Table, Target};
 
 /// What must be there as long as the worker runs.
 pub(super) type Held = Box<dyn std::any::Any + Send + Sync>;
@@ -22,7 +23,18 @@ pub(super) type Held = Box<dyn std::any::Any + Send + Sync>;
 #[derive(Clone)]
 pub struct Functions {
     pub(super) engine: Arc<Engine>,
-    _held: Arc<Option<Held>>,
+    _life: Arc<Life>,
+}
+
+struct Life {
+    engine: Arc<Engine>,
+    _held: Option<Held>,
+}
+
+impl Drop for Life {
+    fn drop(&mut self) {
+        self.engine.stop("its last handle was dropped".to_owned());
+    }
 }
 
 /// A call that is to be made: await it for its result.
@@ -53,6 +65,10 @@ impl<O> Start<O> {
     /// # Errors
     /// [`CallError`]; where nothing is known of it the call may have begun, and is safe to make again with the same key.
     pub async fn id(self) -> Result<Id, CallError> {
+        Ok(self.begin().await?.id)
+    }
+
+    pub(super) async fn begin(self) -> Result<Listener, CallError> {
         let Self { engine, function, key, input, once, after, .. } = self;
         let input = input.map_err(|why| CallError::Input { function: function.clone(), why })?;
         let is_new = once.is_none();
@@ -66,8 +82,9 @@ impl<O> Start<O> {
             ])),
             None => Id(engine.host.random()),
         };
-        engine.call((id, is_new), &function, key, input, after).await?;
-        Ok(id)
+        let mut listener = engine.listen(id);
+        listener.began_since = engine.call((id, is_new), &function, key, input, after).await?;
+        Ok(listener)
     }
 }
 
@@ -76,9 +93,7 @@ impl<O: DeserializeOwned + 'static> IntoFuture for Start<O> {
     type IntoFuture = Pin<Box<dyn Future<Output = Self::Output> + Send>>;
     fn into_future(self) -> Self::IntoFuture {
         Box::pin(async {
-            let engine = Arc::clone(&self.engine);
-            let id = self.id().await?;
-            let json = engine.end_of(id).await?;
+            let json = self.begin().await?.end().await?;
             let answer = serde_json::from_str(&json);
             answer.map_err(|error| {
                 Error::Failed(format!("{json:.200} is not the result that is asked for: {error}")).into()
@@ -89,7 +104,7 @@ impl<O: DeserializeOwned + 'static> IntoFuture for Start<O> {
 
 impl Functions {
     pub(super) fn new(engine: Arc<Engine>, held: Option<Held>) -> Self {
-        Self { engine, _held: Arc::new(held) }
+        Self { _life: Arc::new(Life { engine: Arc::clone(&engine), _held: held }), engine }
     }
 
     /// Calls a function.
@@ -120,7 +135,7 @@ impl Functions {
             Ok(Err(error)) => return Err(CallError::Input { function: "answer".to_owned(), why: error.to_string() }),
             Err(error) => Err(error),
         };
-        self.engine.tell(promise.id, Event::Answered { position: promise.position, answer }).await
+        self.engine.tell(promise.id, Event::Answered { position: promise.position, answer }).await.map(|_| ())
     }
 
     /// Has a call end early: what it waits for says that it was cancelled, and it can undo what it did.
@@ -128,7 +143,68 @@ impl Functions {
     /// # Errors
     /// [`CallError`].
     pub async fn cancel(&self, id: Id) -> Result<(), CallError> {
-        self.engine.tell(id, Event::Cancel).await
+        self.engine.tell(id, Event::Cancel).await.map(|_| ())
+    }
+
+    /// Ends a call at once, with an error and without undoing anything. What it has called goes on.
+    ///
+    /// # Errors
+    /// [`CallError`]; `Conflict` where it has ended.
+    pub async fn kill(&self, id: Id) -> Result<(), CallError> {
+        self.engine.kill(id).await
+    }
+
+    /// Repeats a call that is stuck, or has waited for a minute, on this version. With `from`, the operations from that position on
+    /// are done anew, or the one there gets this answer.
+    ///
+    /// # Errors
+    /// [`CallError`]; `Conflict` where it is at work, has ended, or no worker serves that version.
+    pub async fn retry(
+        &self,
+        id: Id,
+        version: u32,
+        from: Option<(u32, Option<serde_json::Value>)>,
+    ) -> Result<(), CallError> {
+        let from = from.map(|(position, answer)| (position, answer.map(|json| json.to_string())));
+        self.engine.retry(id, Some(version), from).await
+    }
+
+    /// The unfinished calls of all workers.
+    ///
+    /// # Errors
+    /// This worker has stopped.
+    pub async fn list(&self, filter: Filter) -> Result<Vec<CallInfo>, CallError> {
+        self.engine.list(&filter).await
+    }
+
+    /// What a call has asked for, and was given.
+    ///
+    /// # Errors
+    /// [`CallError`].
+    pub async fn journal(&self, id: Id) -> Result<JournalInfo, CallError> {
+        self.engine.journal(id).await
+    }
+
+    /// Repeats the unfinished calls on a version that this worker serves, without effects. Returns those that would be stuck.
+    ///
+    /// # Errors
+    /// [`CallError`].
+    pub async fn check(&self, version: u32) -> Result<Vec<Stuck>, CallError> {
+        self.engine.check_version(version).await
+    }
+
+    /// Changes what is logged of a table, while calls go on. Returns once that holds for all that begin.
+    ///
+    /// # Errors
+    /// [`CallError`].
+    pub async fn switch<T>(&self, table: &Table<T>, mode: Mode) -> Result<(), CallError> {
+        self.engine.switch(table.name, mode).await
+    }
+
+    /// This worker's metrics, in Prometheus' text format.
+    #[must_use]
+    pub fn metrics(&self) -> String {
+        self.engine.metrics()
     }
 
     /// All that a table has, as of now.

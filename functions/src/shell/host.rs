@@ -4,15 +4,29 @@ use std::time::{Duration, SystemTime};
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use parking_lot::Mutex;
+use tokio::task::JoinSet;
 
 use crate::core::Host;
 
-pub(super) struct System;
+/// Milliseconds since 1970.
+pub(super) fn now() -> u64 {
+    let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+    u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
+}
+
+/// Has a worker's tasks, until it stops.
+pub(super) struct System(Mutex<Option<JoinSet<()>>>);
+
+impl System {
+    pub fn new() -> Self {
+        Self(Mutex::new(Some(JoinSet::new())))
+    }
+}
 
 impl Host for System {
     fn now(&self) -> u64 {
-        let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-        u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
+        now()
     }
 
     fn sleep(&self, duration: Duration) -> BoxFuture<'static, ()> {
@@ -20,7 +34,15 @@ impl Host for System {
     }
 
     fn spawn(&self, task: BoxFuture<'static, ()>) {
-        tokio::spawn(task);
+        if let Some(tasks) = &mut *self.0.lock() {
+            while tasks.try_join_next().is_some() {}
+            tasks.spawn(task);
+        }
+    }
+
+    fn stop(&self) {
+        let tasks = self.0.lock().take();
+        drop(tasks);
     }
 
     fn random(&self) -> u128 {

@@ -1,6 +1,7 @@
 //! Functions by HTTP: the routes are told at [`Functions::routes`].
 
 use std::collections::HashMap;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use axum::body::Body;
@@ -8,8 +9,10 @@ use axum::extract::rejection::{PathRejection, QueryRejection};
 use axum::extract::{Path, Query, State};
 use axum::http::{HeaderMap, Method, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
-use axum::routing::{get, post};
+use axum::routing::{any, get, post};
+use axum::serve::ListenerExt;
 use axum::{Json, Router};
+use flexlog_protocol::SeqNum;
 use flexlog_protocol::limits::MAX_RECORD_BYTES;
 use flexlog_tree_config::amount;
 use flexlog_tree_config::nearest::{advice, nearest};
@@ -18,23 +21,24 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
 use serde_json::json;
 use serde_json::value::RawValue;
+use tokio::net::TcpListener;
 
 use super::functions::Functions;
 use super::openapi;
-use crate::core::engine::CallError;
+use crate::core::calling::{CallError, Listener};
 use crate::core::record::Id;
 use crate::{Error, PromiseId};
 
 /// What is read of a body that is too large, so that its sender comes to read the answer.
 const MOST_READ: usize = 64 * MAX_RECORD_BYTES;
 /// While a client waits, it is seen this often whether its call is stuck.
-const LOOK: Duration = Duration::from_secs(1);
+const LOOK: Duration = Duration::from_millis(500);
 const IDEMPOTENCY_KEY: &str = "idempotency-key";
 /// What a part of a path may have as it is.
 const PLAIN: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
 /// What went wrong, as it is answered.
-struct Refusal(StatusCode, String);
+pub(super) struct Refusal(StatusCode, String);
 
 impl IntoResponse for Refusal {
     fn into_response(self) -> Response {
@@ -48,9 +52,11 @@ impl From<CallError> for Refusal {
             CallError::NoFunction(_) | CallError::NoCall(_) => StatusCode::NOT_FOUND,
             CallError::Input { .. } => StatusCode::BAD_REQUEST,
             CallError::Refused(_) => StatusCode::PAYLOAD_TOO_LARGE,
-            CallError::Stopped(_) => StatusCode::SERVICE_UNAVAILABLE,
+            CallError::Stopped(_) | CallError::Unavailable(_) => StatusCode::SERVICE_UNAVAILABLE,
             CallError::Ended(Error::Failed(_)) => StatusCode::UNPROCESSABLE_ENTITY,
-            CallError::Other(_) | CallError::Ended(Error::Cancelled | Error::Circle) => StatusCode::CONFLICT,
+            CallError::Other(_) | CallError::Conflict(_) | CallError::Ended(Error::Cancelled | Error::Circle) => {
+                StatusCode::CONFLICT
+            }
         };
         Self(status, error.to_string())
     }
@@ -62,7 +68,7 @@ impl From<PathRejection> for Refusal {
     }
 }
 
-fn bad(why: impl std::fmt::Display) -> Refusal {
+pub(super) fn bad(why: impl std::fmt::Display) -> Refusal {
     Refusal(StatusCode::BAD_REQUEST, why.to_string())
 }
 
@@ -166,8 +172,7 @@ async fn whole<T: Send + 'static>(
 impl Functions {
     /// Refuses a function that is not there, and a key where there is none or should be one, in the words of HTTP.
     fn check_path(&self, function: &str, key: Option<&str>) -> Result<(), Refusal> {
-        let functions = self.engine.functions();
-        match (functions.get(function), key) {
+        match (self.engine.is_keyed(function), key) {
             (Some(true), None) => Err(bad(format!("'{function}' runs for a key: POST /{}/KEY", part(function)))),
             (Some(false), Some(key)) => {
                 Err(bad(format!("'{function}' has no keys, and was given '{key}': POST /{}", part(function))))
@@ -176,25 +181,25 @@ impl Functions {
         }
     }
 
-    async fn call_by_http(
+    pub(super) async fn call_by_http(
         &self,
         path: (String, Option<String>),
         words: Words,
         headers: HeaderMap,
         body: Body,
     ) -> Result<Response, Refusal> {
-        let (id, waits) = whole(self.clone().begin_by_http(path, words, headers, body)).await?;
-        if waits { self.end_by_http(id).await } else { Ok(begun(id)) }
+        let (call, waits) = whole(self.clone().begin_by_http(path, words, headers, body)).await?;
+        if waits { self.end_by_http(call).await } else { Ok(begun(call.id)) }
     }
 
-    /// Begins a call; gives its id, and whether its end is waited for.
+    /// Begins a call; says whether its end is waited for.
     async fn begin_by_http(
         self,
         (function, key): (String, Option<String>),
         words: Words,
         headers: HeaderMap,
         body: Body,
-    ) -> Result<(Id, bool), Refusal> {
+    ) -> Result<(Listener, bool), Refusal> {
         let input = text(body).await?;
         self.check_path(&function, key.as_deref())?;
         let how = How::read(words, &["after", "wait"])?;
@@ -205,7 +210,7 @@ impl Functions {
         if let Some(after) = how.after {
             start = start.after(after);
         }
-        match start.id().await {
+        match start.begin().await {
             Err(CallError::NoFunction(function)) => {
                 let guess = nearest(&function, self.engine.functions().into_keys());
                 let guess = guess.map(|guess| format!(" (did you mean {guess}?)")).unwrap_or_default();
@@ -216,15 +221,24 @@ impl Functions {
         }
     }
 
-    async fn end_by_http(&self, id: Id) -> Result<Response, Refusal> {
-        let mut end = std::pin::pin!(self.engine.end_of(id));
+    async fn end_by_http(&self, call: Listener) -> Result<Response, Refusal> {
+        let id = call.id;
+        let mut end = std::pin::pin!(call.end());
         loop {
-            if let Some(why) = self.engine.stuck(id) {
-                let why = format!("call {id} is stuck, and kept: {why}");
-                return Err(Refusal(StatusCode::INTERNAL_SERVER_ERROR, why));
-            }
             if let Ok(ended) = tokio::time::timeout(LOOK, &mut end).await {
                 return Ok(answer(ended?));
+            }
+            if let Some(why) = self.engine.info(id).and_then(|call| call.stuck) {
+                let why = format!(
+                    "call {id} is stuck, and kept: {why}. See `flexlog-functions show {id}`, then `retry` or `kill`"
+                );
+                return Err(Refusal(StatusCode::INTERNAL_SERVER_ERROR, why));
+            }
+            if let Some(why) = self.engine.store_trouble() {
+                let why = format!(
+                    "call {id} is kept, and goes on once the store works: {why}. GET /calls/{id} has its result then"
+                );
+                return Err(CallError::Unavailable(why).into());
             }
         }
     }
@@ -281,19 +295,23 @@ impl Functions {
             if !How::read(words, &["wait"])?.waits && functions.engine.ended_with(id).await?.is_none() {
                 return Ok(begun(id));
             }
-            functions.end_by_http(id).await
+            functions.end_by_http(functions.engine.listen(id)).await
         };
         let promised = async |State(functions): State<Self>, path: Result<Path<String>, PathRejection>, body| {
             whole(functions.answer_by_http(path?.0.parse().map_err(bad)?, body)).await
         };
         let described = async |State(functions): State<Self>| {
-            Json(openapi::describe(&functions.engine.functions(), functions.engine.version))
+            Json(openapi::describe(&functions.engine.functions(), functions.engine.version()))
         };
         Router::new()
             .route("/{function}", post(plain))
             .route("/{function}/", post(plain))
             .route("/{function}/{key}", post(keyed))
             .route("/calls/{id}", get(ended).post(calls))
+            .route("/_/{*rest}", any(async || {
+                let why = "this is no route for operators, or those are at another address: see `Worker::admin`, or `serve --admin`";
+                Refusal(StatusCode::NOT_FOUND, why.to_owned())
+            }))
             .route("/promises/{id}", post(promised))
             .route("/openapi.json", get(described).post(openapi))
             .method_not_allowed_fallback(async |method: Method, uri: Uri| {
@@ -314,17 +332,33 @@ impl Functions {
     /// Serves these routes until the program is told to end. Calls that are under way go on after the next start.
     ///
     /// # Errors
-    /// The address cannot be listened on.
+    /// The address cannot be listened on, or the worker has stopped.
     pub async fn serve(&self, address: &str, routes: Router) -> Result<(), Error> {
-        let failed = |error: std::io::Error| {
-            Error::Failed(format!("cannot listen on {address}: {error}. Is another program running there?"))
-        };
-        let listener = tokio::net::TcpListener::bind(address).await.map_err(failed)?;
-        tracing::info!(address = %listener.local_addr().map_err(failed)?, "serves");
+        self.serve_on(listen(address).await?.0, routes).await
+    }
+
+    /// As [`Functions::serve`], where there is a listener already.
+    ///
+    /// # Errors
+    /// The worker has stopped.
+    pub async fn serve_on(&self, listener: TcpListener, routes: Router) -> Result<(), Error> {
+        // Without it an answer comes later, no more.
+        let listener = listener.tap_io(|stream| _ = stream.set_nodelay(true));
         // Clients may wait for months, so nothing is waited for here.
         tokio::select! {
-            served = axum::serve(listener, routes).into_future() => served.map_err(failed),
+            served = axum::serve(listener, routes).into_future() => served.map_err(|error| Error::Failed(error.to_string())),
+            stopped = self.engine.reach(SeqNum::MAX) => stopped.map_err(|error| Error::Failed(error.to_string())),
             _ = tokio::signal::ctrl_c() => Ok(()),
         }
     }
+}
+
+pub(super) async fn listen(address: &str) -> Result<(TcpListener, SocketAddr), Error> {
+    let failed = |error: std::io::Error| {
+        Error::Failed(format!("cannot listen on {address}: {error}. Is another program running there?"))
+    };
+    let listener = TcpListener::bind(address).await.map_err(failed)?;
+    let address = listener.local_addr().map_err(failed)?;
+    tracing::info!(%address, "listens");
+    Ok((listener, address))
 }

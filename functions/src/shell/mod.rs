@@ -1,5 +1,6 @@
 //! The runtime's world as it is: the log's client, stores, HTTP, clocks and threads.
 
+mod admin;
 pub(crate) mod functions;
 mod host;
 mod http;

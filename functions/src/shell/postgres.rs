@@ -18,9 +18,9 @@ use tokio_postgres::error::SqlState;
 use tokio_postgres::types::ToSql;
 use tokio_postgres::{NoTls, Row};
 
-use super::host::System;
+use super::host;
 use super::ordered;
-use crate::core::{Cell, Host, Store, StoreError};
+use crate::core::{Cell, Store, StoreError};
 
 const FORMAT: i32 = 1;
 /// Connections of one worker.
@@ -252,7 +252,7 @@ impl Postgres {
             transaction.execute(&put_all, &[&self.application, &names, &keys, &values, &versions, &expires]).await?;
         }
         transaction.execute(FORGET_DELETED, &[&self.application, &to]).await?;
-        transaction.execute(FORGET_EXPIRED, &[&self.application, &to, &time(System.now())]).await?;
+        transaction.execute(FORGET_EXPIRED, &[&self.application, &to, &time(host::now())]).await?;
         transaction.commit().await?;
         Ok(Some(true))
     }

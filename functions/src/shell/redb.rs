@@ -9,8 +9,8 @@ use async_trait::async_trait;
 use flexlog_protocol::{SeqNum, disk};
 use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition};
 
-use super::host::System;
-use crate::core::{Cell, Host, Store, StoreError};
+use super::host;
+use crate::core::{Cell, Store, StoreError};
 
 const FORMAT: u64 = 1;
 
@@ -241,7 +241,7 @@ impl Store for Redb {
     }
 
     async fn advance(&self, from: SeqNum, to: SeqNum, cells: Vec<(String, String, Cell)>) -> Result<bool, StoreError> {
-        let now = System.now();
+        let now = host::now();
         self.on(move |database| {
             let write = database.begin_write()?;
             {

@@ -13,9 +13,9 @@ use redis::aio::MultiplexedConnection;
 use redis::{AsyncConnectionConfig, Client, FromRedisValue, RedisError, Script, ScriptInvocation};
 use tokio::sync::Mutex;
 
-use super::host::System;
+use super::host;
 use super::ordered;
-use crate::core::{Cell, Host, Store, StoreError};
+use crate::core::{Cell, Store, StoreError};
 
 const FORMAT: u32 = 1;
 /// After this time a call has failed: its server may be gone without a word.
@@ -299,7 +299,7 @@ impl Store for Valkey {
 
     async fn advance(&self, from: SeqNum, to: SeqNum, cells: Vec<(String, String, Cell)>) -> Result<bool, StoreError> {
         let mut call = self.call(&SCRIPTS.advance);
-        call.arg(ordered::number(from)).arg(ordered::number(to)).arg(format!("{:020}", System.now()));
+        call.arg(ordered::number(from)).arg(ordered::number(to)).arg(format!("{:020}", host::now()));
         for (table, key, cell) in &cells {
             call.arg(field(table, key)).arg(encode(cell));
         }

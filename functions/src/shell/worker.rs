@@ -1,24 +1,26 @@
 //! [`Worker`]: what is served, and where.
 
-use std::collections::HashMap;
 use std::future::Future;
+use std::net::SocketAddr;
 #[cfg(feature = "local")]
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use flexlog_client::Client;
 use futures::FutureExt;
+use futures::future::OptionFuture;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::functions::Functions;
 use super::host::System;
-use super::log::Color;
+use super::http::listen;
+use super::log::{Color, Delay};
 use crate::core::Store;
 use crate::core::context::Ctx;
-use crate::core::engine::{Engine, Handler, Pace};
+use crate::core::engine::{Config, Engine, Handler, Pace};
 use crate::core::record::Answer;
-use crate::{Error, Named};
+use crate::{Error, Named, Stuck};
 
 enum Place {
     /// Log and store in a folder.
@@ -32,8 +34,10 @@ enum Place {
 #[must_use = "it does nothing until it is started"]
 pub struct Worker {
     place: Place,
-    handlers: HashMap<String, Handler>,
-    version: u32,
+    config: Config,
+    version: Option<u32>,
+    admin: Option<String>,
+    delay: Option<Delay>,
     /// Why it cannot start.
     pub(super) refused: Option<String>,
 }
@@ -45,7 +49,7 @@ pub(super) fn fits<T: DeserializeOwned>(json: &str) -> Result<(), String> {
 
 impl Worker {
     fn at(place: Place) -> Self {
-        Self { place, handlers: HashMap::new(), version: 1, refused: None }
+        Self { place, config: Config::default(), version: None, admin: None, delay: None, refused: None }
     }
 
     /// Has the log and the store in this folder, which is made if need be, and is the only worker there.
@@ -59,9 +63,33 @@ impl Worker {
         Self::at(Place::Cluster { client, application: application.to_owned(), store: Arc::new(store) })
     }
 
-    /// Which version of the application's code this is; 1 unless told otherwise. A call stays with the one that it began with.
-    pub fn version(self, version: u32) -> Self {
-        Self { version, ..self }
+    /// The version of the functions that follow, and of those before if it is the first that is named; 1 unless told otherwise. A
+    /// call begins on the newest version that its worker has, and stays with it.
+    pub fn version(mut self, version: u32) -> Self {
+        if self.version.replace(version).is_none() {
+            for versions in self.config.handlers.values_mut() {
+                *versions = std::mem::take(versions).into_values().map(|handler| (version, handler)).collect();
+            }
+        }
+        self
+    }
+
+    /// Has `hook` told of each call that gets stuck at this worker.
+    pub fn on_stuck(mut self, hook: impl Fn(Stuck) + Send + Sync + 'static) -> Self {
+        self.config.on_stuck = Some(Box::new(hook));
+        self
+    }
+
+    /// Has [`Worker::serve`] serve the [routes for operators](Functions::admin_routes) at this address. Without it they are beside the
+    /// functions where those are on loopback, and nowhere else.
+    pub fn admin(self, address: &str) -> Self {
+        Self { admin: Some(address.to_owned()), ..self }
+    }
+
+    /// For measurements: each append waits for this first.
+    #[doc(hidden)]
+    pub fn delay_appends(self, delay: Delay) -> Self {
+        Self { delay: Some(delay), ..self }
     }
 
     /// Serves a function.
@@ -95,13 +123,15 @@ impl Worker {
         R: Future<Output = Answer> + Send + 'static,
     {
         let (name, is_keyed) = (function.name(), function.is_keyed());
-        if is_keyed && name == "promises" {
-            let why =
-                "a function with keys cannot have the name 'promises', whose path is that of promises: choose another";
-            self.refused.get_or_insert(why.to_owned());
+        if name.starts_with("flexlog.") || is_keyed && matches!(name, "promises" | "_") {
+            self.refused.get_or_insert(format!("the name '{name}' is reserved: give the function another"));
         }
         let start = Arc::new(move |ctx, input| start(ctx, input).boxed());
-        self.handlers.insert(name.to_owned(), Handler { is_keyed, check: fits::<I>, start });
+        let versions = self.config.handlers.entry(name.to_owned()).or_default();
+        if versions.insert(self.version.unwrap_or(1), Handler { is_keyed, check: fits::<I>, start }).is_some() {
+            self.refused
+                .get_or_insert(format!("'{name}' is served twice in one version: put `.version(N)` before each"));
+        }
         self
     }
 
@@ -123,18 +153,37 @@ impl Worker {
             }
         };
         let log = client.color(&application).await.map_err(|error| failed(&error))?;
-        let world = (Arc::new(System) as _, Arc::new(Color(log)) as _, store);
-        let engine = Engine::new(world, self.handlers, self.version, held.is_some(), Pace::default());
-        engine.go().await.map_err(|error| failed(&error))?;
-        Ok(Functions::new(engine, held))
+        let world = (Arc::new(System::new()) as _, Arc::new(Color::new(log, self.delay)) as _, store);
+        let engine = Engine::new(world, Config { alone: held.is_some(), ..self.config }, Pace::default())?;
+        let functions = Functions::new(engine, held);
+        functions.engine.go().await.map_err(|error| failed(&error))?;
+        Ok(functions)
     }
 
     /// Starts it, and serves it by HTTP until the program is told to end.
     ///
     /// # Errors
-    /// As [`Worker::start`]; or the address cannot be listened on.
+    /// As [`Worker::start`] and [`Functions::serve`].
     pub async fn serve(self, address: &str) -> Result<(), Error> {
+        self.serve_and(address, |_| {}).await
+    }
+
+    /// As [`Worker::serve`]; `ready` is told the address once calls are taken there.
+    ///
+    /// # Errors
+    /// As [`Worker::serve`].
+    pub async fn serve_and(mut self, address: &str, ready: impl FnOnce(SocketAddr)) -> Result<(), Error> {
+        let (listener, address) = listen(address).await?;
+        let admin = OptionFuture::from(self.admin.take().as_deref().map(listen)).await.transpose()?;
         let functions = self.start().await?;
-        functions.serve(address, functions.routes()).await
+        let (calls, operators) = (functions.routes(), functions.admin_routes());
+        ready(address);
+        match admin {
+            Some((admin, _)) => {
+                tokio::try_join!(functions.serve_on(listener, calls), functions.serve_on(admin, operators)).map(|_| ())
+            }
+            None if address.ip().is_loopback() => functions.serve_on(listener, calls.merge(operators)).await,
+            None => functions.serve_on(listener, calls).await,
+        }
     }
 }

@@ -2,6 +2,8 @@
 #![allow(clippy::unwrap_used, clippy::print_stdout, reason = "a test that panics has failed")]
 
 mod broken;
+#[cfg(all(feature = "postgres", feature = "local"))]
+mod chaos;
 #[cfg(feature = "postgres")]
 mod postgres;
 mod redb;

@@ -42,7 +42,7 @@ fn serve(folder: &Path, settings: &[&str]) -> Command {
     command
 }
 
-fn server() -> Option<Server> {
+pub fn server() -> Option<Server> {
     if program("initdb").is_none() || program("postgres").is_none() {
         skipped("no PostgreSQL server: apt-get install postgresql");
         return None;
@@ -62,7 +62,7 @@ fn server() -> Option<Server> {
     Some(Server::start(folder, KIND))
 }
 
-fn database(folder: &Path) -> String {
+pub fn database(folder: &Path) -> String {
     format!("host={} user=flexlog password=secret dbname=postgres", folder.display())
 }
 

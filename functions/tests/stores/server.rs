@@ -29,7 +29,7 @@ pub struct Kind {
 pub struct Server {
     pub folder: TempDir,
     kind: Kind,
-    child: Child,
+    pub child: Child,
 }
 
 /// Starts it, and waits until it says that it is ready. What a killed one left may keep the next from starting for a moment.

@@ -1,0 +1,21 @@
+// The function of `bench functions` for Restate. node restate.mjs PORT
+import * as restate from "@restatedev/restate-sdk";
+import { randomBytes } from "node:crypto";
+import http2 from "node:http2";
+
+/**
+ * @param {restate.ObjectContext} ctx
+ * @param {number} count
+ */
+async function steps(ctx, count) {
+  for (let step = 0; step < count; step++) {
+    /** @type {string | null} */
+    const old = await ctx.get(`k${step}`);
+    const next = () => String(Number(old?.slice(0, 12) ?? 0) + 1).padStart(12, "0") + randomBytes(66).toString("base64");
+    ctx.set(`k${step}`, await ctx.run("step", next));
+  }
+  return "done";
+}
+
+const services = [restate.object({ name: "bench", handlers: { steps } })];
+http2.createServer(restate.createEndpointHandler({ services })).listen(Number(process.argv[2]), "127.0.0.1");

@@ -1,0 +1,183 @@
+//! `functions`: calls by HTTP beside the same at Restate and DBOS, in turns; and the ratios of the Halfmoon paper.
+//!
+//! A step reads a value of 100 bytes, makes the next one in an effect whose result is durable before the next step begins, and
+//! writes it. `bench/peers/run` starts the peers, and this with their addresses.
+
+#[path = "../../examples/applications.rs"]
+mod applications;
+mod ratios;
+
+use std::cell::RefCell;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use clap::Args;
+use flexlog_functions::{Ctx, Error, Keyed, Table, Worker};
+use serde::Serialize;
+use serde_json::json;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+
+use crate::Outcome;
+use crate::measure::{Latencies, Output, Spread, table};
+use crate::servers::{self, Process};
+
+/// Arguments of `bench functions`.
+#[derive(Args)]
+pub(crate) struct FunctionsArgs {
+    /// A peer that runs: its name, its address, the path of a call with KEY in it, and the folder that it stores in.
+    #[arg(long, num_args = 4, value_names = ["NAME", "ADDRESS", "PATH", "DIR"])]
+    peer: Vec<String>,
+    /// A folder on a disk to measure in; made if need be.
+    #[arg(long, default_value = "target")]
+    disk: PathBuf,
+    /// Runs, each with everything in turn.
+    #[arg(long, default_value_t = 5)]
+    runs: usize,
+    /// How long calls of one kind are begun in a run, in milliseconds.
+    #[arg(long, default_value_t = 1500)]
+    slice_ms: u64,
+    /// Leave out the paper's ratios.
+    #[arg(long)]
+    no_ratios: bool,
+    #[command(flatten)]
+    output: Output,
+}
+
+const VALUES: Table<String> = Table::new("values");
+const OUTSTANDING: usize = 64;
+
+async fn steps(ctx: Ctx, count: u32) -> Result<String, Error> {
+    for step in 0..count {
+        let key = format!("{}/{step}", ctx.key());
+        let before = ctx.read(&VALUES, &key).await?.and_then(|old| old.get(..12)?.parse().ok()).unwrap_or(0_u64);
+        let next =
+            move |once: String| async move { Ok::<_, Error>(format!("{:012}{:.88}", before + 1, once.repeat(3))) };
+        // Like Restate's `set` it is durable with what follows.
+        drop(ctx.write(&VALUES, &key, &ctx.run("step", next).await?));
+    }
+    Ok("done".to_owned())
+}
+
+pub(crate) fn serve(folder: &str) -> Outcome<()> {
+    rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::KILL))?;
+    let worker = Worker::local(folder).on(Keyed::new("steps"), steps);
+    Ok(tokio::runtime::Runtime::new()?
+        .block_on(worker.serve_and("127.0.0.1:0", |at| servers::ready(&at.to_string())))?)
+}
+
+#[derive(Serialize)]
+struct Row<'a> {
+    name: &'a str,
+    steps: u32,
+    p50_ms: Spread,
+    p99_ms: Spread,
+    calls_per_s: Spread,
+    /// Of calls of 5 steps.
+    bytes_a_call: Option<u64>,
+}
+
+pub(crate) fn run(args: &FunctionsArgs) -> Outcome<()> {
+    std::fs::create_dir_all(&args.disk)?;
+    let folder = tempfile::Builder::new().prefix("flexlog-bench-").tempdir_in(&args.disk)?;
+    let data = folder.path().to_string_lossy();
+    let worker = Process::start(&["functions-worker", &data])?;
+    let mut systems = vec![["FlexLog", &worker.address, "/steps/KEY", &data].map(str::to_owned)];
+    systems.extend_from_slice(args.peer.as_chunks().0);
+    let rows = tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(compare(&systems, args))?;
+    drop(worker);
+    let ratios =
+        if args.no_ratios { Vec::new() } else { tokio::runtime::Runtime::new()?.block_on(ratios::measure())? };
+    args.output.tell(&json!({ "runs": args.runs, "calls": rows, "ratios": ratios }), || {
+        let row = |row: &Row<'_>| {
+            let bytes = row.bytes_a_call.map(|bytes| bytes.to_string()).unwrap_or_default();
+            vec![
+                row.name.to_owned(),
+                row.steps.to_string(),
+                row.p50_ms.text(2),
+                row.p99_ms.text(1),
+                row.calls_per_s.text(0),
+                bytes,
+            ]
+        };
+        table(
+            &["", "steps", "p50 ms", "p99 ms", "calls/s, 64 outstanding", "bytes a call"],
+            &rows.iter().map(row).collect::<Vec<_>>(),
+        );
+        let row = |it: &ratios::Figure| vec![it.what.clone(), format!("{:.2}", it.measured), it.at_most.to_string()];
+        table(&["with the paper's delays", "measured", "aim"], &ratios.iter().map(row).collect::<Vec<_>>());
+    })
+}
+
+async fn compare<'a>(systems: &'a [[String; 4]], args: &FunctionsArgs) -> Outcome<Vec<Row<'a>>> {
+    let (slice, mut bytes, mut rows) = (Duration::from_millis(args.slice_ms), Vec::new(), Vec::new());
+    // This warms them up, too.
+    for [_, address, path, folder] in systems {
+        load(address, path, 5, OUTSTANDING, slice).await?;
+        let before = stored(Path::new(folder))?;
+        let (_, calls, _) = load(address, path, 5, OUTSTANDING, 4 * slice).await?;
+        bytes.push(stored(Path::new(folder))?.saturating_sub(before) / calls.max(1));
+    }
+    for steps in [1, 5, 10] {
+        let mut figures = vec![Vec::new(); systems.len()];
+        for _ in 0..args.runs {
+            for ([_, address, path, _], figures) in systems.iter().zip(&mut figures) {
+                let (alone, ..) = load(address, path, steps, 1, slice).await?;
+                let (_, calls, took) = load(address, path, steps, OUTSTANDING, slice).await?;
+                figures.push([
+                    alone.quantile(0.5) / 1e3,
+                    alone.quantile(0.99) / 1e3,
+                    calls as f64 / took.as_secs_f64(),
+                ]);
+            }
+        }
+        for (([name, ..], figures), bytes) in systems.iter().zip(figures).zip(&bytes) {
+            let [p50_ms, p99_ms, calls_per_s] = [0, 1, 2].map(|at| Spread::of(figures.iter().map(|run| run[at])));
+            rows.push(Row { name, steps, p50_ms, p99_ms, calls_per_s, bytes_a_call: (steps == 5).then_some(*bytes) });
+        }
+    }
+    Ok(rows)
+}
+
+/// Each caller has a connection and a key, and begins calls for `time`. Gives their latencies, their count, and how long all took.
+async fn load(
+    address: &str,
+    path: &str,
+    steps: u32,
+    callers: usize,
+    time: Duration,
+) -> Outcome<(Latencies, u64, Duration)> {
+    let (latencies, start, body) = (RefCell::new(Latencies::new()), Instant::now(), steps.to_string());
+    let caller = async |key: usize| {
+        let (path, length) = (path.replace("KEY", &key.to_string()), body.len());
+        let request = format!(
+            "POST {path} HTTP/1.1\r\nhost: localhost\r\ncontent-type: application/json\r\ncontent-length: {length}\r\n\r\n{body}"
+        );
+        let (mut stream, mut answer, mut calls) = (TcpStream::connect(address).await?, Vec::with_capacity(1024), 0);
+        stream.set_nodelay(true)?;
+        while start.elapsed() < time {
+            let sent = Instant::now();
+            stream.write_all(request.as_bytes()).await?;
+            answer.clear();
+            while !answer.ends_with(b"\"done\"") && !answer.ends_with(b"\r\n0\r\n\r\n") {
+                if stream.read_buf(&mut answer).await? == 0 || !answer.starts_with(b"HTTP/1.1 200") {
+                    return Err(format!("{address}{path} answers {}", String::from_utf8_lossy(&answer)).into());
+                }
+            }
+            latencies.borrow_mut().add(sent.elapsed());
+            calls += 1;
+        }
+        Outcome::Ok(calls)
+    };
+    let calls = futures::future::try_join_all((0..callers).map(&caller)).await?.iter().sum();
+    Ok((latencies.into_inner(), calls, start.elapsed()))
+}
+
+/// Bytes below a path, without blocks of zeros: all of these allocate ahead. What goes meanwhile counts as nothing.
+fn stored(path: &Path) -> Outcome<u64> {
+    if path.is_dir() {
+        return std::fs::read_dir(path)?.map(|entry| stored(&entry?.path())).sum();
+    }
+    let bytes = std::fs::read(path).unwrap_or_default();
+    Ok(bytes.chunks(512).filter(|block| block.iter().any(|byte| *byte != 0)).map(|block| block.len() as u64).sum())
+}

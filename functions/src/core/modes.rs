@@ -1,0 +1,115 @@
+//! What is logged of each table, and how that is switched.
+//!
+//! An invocation has the modes as of its last pin, or its first record. A switch first logs both reads and writes; once no
+//! invocation has older modes, and the floor has passed all that those wrote, it logs only what was asked for. So no table has
+//! reads and writes that are not logged at the same time.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use flexlog_protocol::SeqNum;
+use serde::{Deserialize, Serialize};
+
+use super::calling::CallError;
+use super::collect::Collector;
+use super::engine::Engine;
+use super::outside::{Last, NotAppended};
+use super::planted::{self, Bug};
+use super::record::{self, Entry, Event, Id};
+
+/// Which of a table's operations go through the log. The others cost no append.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Mode {
+    /// A write is one append, and the log can restore the store. The usual one.
+    #[default]
+    LogWrites,
+    /// A write goes to the store alone: for tables that are written far more often than read.
+    LogReads,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct TableMode {
+    pub mode: Mode,
+    /// Both are logged, on the way to `mode`.
+    pub is_switching: bool,
+    /// Records below this number do not count: the store has them, or something newer.
+    pub from: u64,
+}
+
+impl TableMode {
+    pub fn logs(self, what: Mode) -> bool {
+        self.is_switching || self.mode == what
+    }
+}
+
+/// Of the tables that were ever switched.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Modes(pub BTreeMap<String, TableMode>);
+
+impl Modes {
+    pub fn of(&self, table: &str) -> TableMode {
+        self.0.get(table).copied().unwrap_or_default()
+    }
+
+    pub fn is_switching(&self) -> bool {
+        self.0.values().any(|table| table.is_switching)
+    }
+}
+
+impl Engine {
+    /// Returns once the table has this mode. If this worker stops first, another one finishes what has begun.
+    pub async fn switch(self: &Arc<Self>, table: &str, mode: Mode) -> Result<(), CallError> {
+        let (mut collector, mut pause) = (Collector::new(Arc::clone(self)), Duration::from_millis(2));
+        self.catch_up().await?;
+        loop {
+            self.check_running()?;
+            let (number, modes) = self.with_index(|index| index.modes());
+            let now = modes.of(table);
+            if now.is_switching {
+                collector.step().await;
+                self.end_switch().await;
+            } else if now.mode == mode {
+                return Ok(());
+            } else {
+                let mut after = Modes::clone(&modes);
+                after.0.insert(
+                    table.to_owned(),
+                    TableMode { mode, is_switching: !planted::is(Bug::SwitchesAtOnce), ..now },
+                );
+                self.set_modes(number, &modes, after).await?;
+            }
+            self.host.sleep(pause).await;
+            pause = (pause * 9 / 8).min(self.pace.fold);
+        }
+    }
+
+    /// Ends the switches under way, if it is time.
+    pub(super) async fn end_switch(&self) {
+        let floor = self.floor();
+        let Some(((number, modes), quiet)) = self.with_whole_index(|index| (index.modes(), index.quiet_since())) else {
+            return;
+        };
+        if quiet.is_some_and(|quiet| quiet <= floor) {
+            let mut after = Modes::clone(&modes);
+            for table in after.0.values_mut().filter(|table| table.is_switching) {
+                (table.is_switching, table.from) = (false, floor.to_raw());
+            }
+            if let Err(error) = self.set_modes(number, &modes, after).await {
+                tracing::warn!(%error, "a switch could not be ended");
+            }
+        }
+    }
+
+    /// Does nothing where the record `last` is not the last about modes any more.
+    async fn set_modes(&self, last: Option<SeqNum>, before: &Modes, after: Modes) -> Result<(), CallError> {
+        let entry = [Entry { at: self.host.now(), id: Id(0), event: Event::Mode { before: before.clone(), after } }];
+        let mut appended = self.append(&entry, Some((record::modes(), last)), false).await;
+        // The runtime never has this tag forgotten, but `flexlog forget` may.
+        if appended.is_err() && matches!(self.log.last(&record::modes(), SeqNum::MAX).await, Last::Trimmed(_)) {
+            appended = self.append(&entry, Some((record::modes(), None)), false).await;
+        }
+        if let Err(NotAppended::Refused(why)) = appended { Err(CallError::Refused(why)) } else { Ok(()) }
+    }
+}

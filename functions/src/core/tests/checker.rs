@@ -1,0 +1,93 @@
+//! What must hold of every run: each write has one place, its number or its version; played on a map in that order, the reads
+//! that were not logged agree; and all attempts of a call see the same.
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, HashMap, HashSet};
+
+use flexlog_protocol::SeqNum;
+
+use crate::core::journal::BARRIER;
+use crate::core::record::{Entry, Event, Id};
+use crate::core::sim::World;
+
+type Place = (SeqNum, u32);
+
+#[derive(Default)]
+struct Trace {
+    reads: Vec<((String, String), SeqNum, Option<String>)>,
+    writes: Vec<((Id, u32), Place)>,
+    seen: Vec<((Id, String), String)>,
+}
+
+thread_local!(static TRACE: RefCell<Trace> = RefCell::default());
+
+pub fn read(table: &str, key: &str, cursor: SeqNum, value: Option<&str>) {
+    TRACE.with_borrow_mut(|trace| {
+        trace.reads.push(((table.to_owned(), key.to_owned()), cursor, value.map(str::to_owned)))
+    });
+}
+
+pub fn write(id: Id, position: u32, version: Place) {
+    TRACE.with_borrow_mut(|trace| trace.writes.push(((id, position), version)));
+}
+
+/// An attempt saw this at that place of its code.
+pub fn saw(id: Id, place: &str, what: impl std::fmt::Debug) {
+    TRACE.with_borrow_mut(|trace| trace.seen.push(((id, place.to_owned()), format!("{what:?}"))));
+}
+
+/// Checks what happened since the last time. A call that was `repaired` may see and do things twice.
+pub fn check(world: &World, repaired: &[Id]) -> Result<(), String> {
+    let Trace { reads, mut writes, seen } = TRACE.take();
+    world.violation().map_or(Ok(()), Err)?;
+    let mut values: HashMap<_, BTreeMap<Place, _>> = HashMap::new();
+    for (table, key, cell) in world.puts() {
+        values.entry((table, key)).or_default().insert(cell.version, cell.value);
+    }
+    let (mut ends, mut answered) = (Vec::new(), HashSet::new());
+    for (number, payload) in world.log() {
+        let Entry { id, event, .. } = Entry::of(&payload)?;
+        let position = match event {
+            Event::Write { position, table, key, value, .. } => {
+                values.entry((table, key)).or_default().insert((number, 0), value);
+                writes.push(((id, position), (number, 0)));
+                None
+            }
+            Event::Step { position, .. } => (position != BARRIER).then_some((id, position)),
+            Event::Init(init) => init.caller.map(|caller| (caller.id, caller.position)),
+            Event::End { answer, .. } => {
+                ends.push(((id, ()), answer));
+                None
+            }
+            Event::Pin(pin) if pin.stuck.is_some() && !repaired.contains(&id) => {
+                return Err(format!("{id} is stuck: {:?}", pin.stuck));
+            }
+            _ => None,
+        };
+        if position.is_some_and(|at| !repaired.contains(&at.0) && !answered.insert(at)) {
+            return Err(format!("H2: {position:?} is in the log again at {number}"));
+        }
+    }
+    for (key, cursor, value) in reads {
+        let newest = values.get(&key).and_then(|values| values.range(..=(cursor, 0)).next_back()?.1.clone());
+        if newest != value {
+            return Err(format!("H4: {key:?} was read as {value:?} at {cursor}, and was {newest:?}"));
+        }
+    }
+    one_each("H3: seen", seen, repaired).and(one_each("H9: written", writes, repaired)).and(one_each(
+        "H9: ended",
+        ends,
+        repaired,
+    ))
+}
+
+fn one_each<K: Ord + std::fmt::Debug, V: PartialEq + std::fmt::Debug>(
+    what: &str,
+    all: Vec<((Id, K), V)>,
+    repaired: &[Id],
+) -> Result<(), String> {
+    let mut first = BTreeMap::new();
+    let differs =
+        all.iter().find(|(key, value)| !repaired.contains(&key.0) && *first.entry(key).or_insert(value) != value);
+    differs.map_or(Ok(()), |(key, value)| Err(format!("{what}: {key:?} as {:?} and as {value:?}", first[key])))
+}

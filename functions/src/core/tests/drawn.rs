@@ -1,0 +1,71 @@
+//! Drawn calls, while workers are killed and paused at any step, calls are cancelled and sent again, and modes are switched.
+
+use super::rig::Do::{self, Delete, First, Join, Leave, Read, Run, Seq, Sleep, Write};
+use super::rig::{Checked, Rig, call, holds, same, transfer};
+use crate::Mode;
+use crate::core::planted::Bug;
+use crate::core::record::{Event, Id};
+use crate::core::sim::{PACE, World};
+
+const ACCOUNTS: [char; 3] = ['a', 'b', 'c'];
+
+fn draw(world: &World, depth: u32) -> Do {
+    let (key, value) = (['x', 'y'][world.draw(2) as usize], world.draw(1 << 40) as i64);
+    let part = || draw(world, depth - 1);
+    match if depth == 0 { world.draw(9) } else { 8 + world.draw(8) } {
+        0..=2 => Read(key),
+        3 | 4 => Write(key, value),
+        5 => Leave(key, value),
+        6 => Delete(key),
+        7 => Run(world.draw(5)),
+        8 => Sleep(1 << world.draw(11)),
+        9 => First((part(), part()).into()),
+        10 => call(None, part()),
+        11 | 12 => Join(vec![part(), part()]),
+        _ => Seq(vec![part(), part(), part()]),
+    }
+}
+
+fn script(rig: &mut Rig) -> Checked {
+    let world = rig.world.clone();
+    let account = || ACCOUNTS[world.draw(3) as usize];
+    let one = |nth| if nth < 5 { transfer(account(), account(), 1_i64 << nth) } else { draw(&world, 3) };
+    let calls: Vec<_> = (0..10).map(|nth| (Id(100 + nth), one(nth))).collect();
+    rig.wanted = 2;
+    rig.step();
+    let until = 4_000_000 + world.draw(12_000_000);
+    while world.now() < until {
+        let (process, engine) = rig.workers[world.draw(2) as usize].clone();
+        let (id, what) = &calls[world.draw(10) as usize];
+        let id = *id;
+        match world.draw(1000) {
+            0 => world.kill(process),
+            1 => world.pause(process, world.draw(6_000_000)),
+            2 | 3 => world.on(process, async move { _ = engine.tell(id, Event::Cancel).await }),
+            nth @ 4..8 => world.on(process, async move {
+                _ = engine.switch("t", [Mode::LogWrites, Mode::LogReads][nth as usize % 2]).await
+            }),
+            8..30 => {
+                let begin = Rig::begin(engine, id, None, what.clone(), None);
+                world.on(process, async { _ = begin.await });
+            }
+            _ => {}
+        }
+        rig.step();
+    }
+    for (id, what) in calls.clone() {
+        rig.ask(|engine| Rig::begin(engine, id, None, what, None))?;
+    }
+    for (id, _) in calls {
+        rig.end(id).map(drop)?;
+    }
+    let sum = rig.start(None, Seq(ACCOUNTS.map(Read).into()))?;
+    same(rig.end(sum)?.map(|balances| balances.iter().sum()), Ok(0_i64))
+}
+
+#[test]
+fn whatever_dies_the_effect_is_that_of_one_run() {
+    let seeds = if std::env::var_os("FLEXLOG_EXHAUSTIVE").is_some() { 3000 } else { 60 };
+    let rules = [Bug::ReadsNow, Bug::FoldsAll, Bug::TrimsPins, Bug::PassesGaps, Bug::SwitchesAtOnce];
+    holds(|seed| Rig::new(World::new(seed), PACE), seeds, &rules, script);
+}

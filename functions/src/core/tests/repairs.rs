@@ -1,0 +1,105 @@
+//! Calls that are stuck, cancelled or killed; stores that are full, away or emptied.
+
+use super::rig::Do::{Add, Changed, Else, Panic, Promise, Read, Run, Seq, Sleep, Write};
+use super::rig::{Checked, Rig, call, same, scripted, seq, untrimmed};
+use crate::core::record::{Event, Id};
+use crate::core::sim::Backup;
+use crate::{Error, Filter, Mode};
+
+fn is_stuck(rig: &mut Rig, id: Id, why: &str) -> Checked {
+    rig.repaired.push(id);
+    let stuck = rig.ask(async |engine| engine.list(&Filter { stuck: true, ..Filter::default() }).await)?;
+    same(stuck.iter().map(|call| (call.id, call.stuck.as_ref().unwrap().contains(why))).collect(), vec![(id, true)])
+}
+
+#[test]
+fn what_is_stuck_holds_up_nothing_and_goes_on_in_another_version() {
+    scripted(&[], |rig| {
+        let id = rig.start(None, seq([Add('a', 1), Changed((Panic, Read('a')).into())]))?;
+        rig.is_trimmed_in(3000)?;
+        is_stuck(rig, id, "it panicked: as told")?;
+        rig.switch(Mode::LogReads)?;
+        let retry =
+            async move |engine: std::sync::Arc<crate::core::engine::Engine>| engine.retry(id, Some(2), None).await;
+        same(rig.ask(retry).is_err_and(|why| why.contains("no worker serves do in version 2")), true)?;
+        (rig.version, rig.wanted) = (2, 2);
+        rig.pass(1000);
+        rig.ask(retry)?;
+        rig.ends(id, &[1])
+    });
+}
+
+#[test]
+fn code_that_does_not_fit_is_named_before_and_repaired_after() {
+    scripted(&[], |rig| {
+        let id = rig.start(None, seq([Add('a', 1), Changed((Run(1), Read('b')).into()), Promise, Read('a')]))?;
+        let fits = rig.start(None, seq([Run(1), Promise]))?;
+        (rig.version, rig.wanted) = (2, 2);
+        rig.pass(1000);
+        let found = rig.ask_of(rig.workers[1].clone(), async |engine| engine.check_version(2).await)?.unwrap();
+        same((found.iter().map(|stuck| stuck.id).collect(), rig.effects(fits)), (vec![id], 1))?;
+        rig.ask(async move |engine| engine.retry(id, Some(2), None).await)?;
+        rig.pass(1000);
+        is_stuck(rig, id, "its operation 2 was 'run effect', and is 'read t' now")?;
+        rig.ask(async move |engine| engine.retry(id, None, Some((2, Some("7".to_owned())))).await)?;
+        rig.pass(1500);
+        same(rig.client.1.info(id).map(|call| call.waits_for), Some(format!("promise {id}-3")))?;
+        rig.tell(id, Event::Answered { position: 3, answer: Ok("8".to_owned()) })?;
+        rig.ends(id, &[7, 8, 1])
+    });
+}
+
+#[test]
+fn a_cancel_meets_the_next_wait_once() {
+    scripted(&[], |rig| {
+        let id = rig.start(None, seq([Run(100), Else((Promise, seq([Sleep(10), Read('a')])).into())]))?;
+        rig.pass(20);
+        rig.tell(id, Event::Cancel)?;
+        rig.ends(id, &[0])
+    });
+}
+
+#[test]
+fn a_call_that_is_killed_at_work_gives_up_its_key() {
+    scripted(&[], |rig| {
+        let id = rig.start('a', Seq(vec![Write('a', 1); 500]))?;
+        rig.pass(20);
+        rig.ask(async move |engine| engine.kill(id).await)?;
+        same(rig.end(id)?, Err(Error::failed("it was killed")))?;
+        rig.gives(call('a', Read('a')), &[1])
+    });
+}
+
+#[test]
+fn a_store_that_is_full_or_away_is_named_and_loses_nothing() {
+    scripted(&[], |rig| {
+        for (sum, is_away, why) in [(1, false, "the store: it is full"), (2, true, "the store: it is away")] {
+            rig.pass(1000);
+            rig.world.break_store(true, is_away);
+            let id = rig.start(None, seq([Add('a', 1), Sleep(1000), Read('a')]))?;
+            rig.pass(5000);
+            same(rig.workers[0].1.store_trouble().as_deref(), Some(why))?;
+            rig.world.break_store(false, false);
+            rig.ends(id, &[sum])?;
+        }
+        rig.is_trimmed_in(4000)?;
+        same(rig.workers[0].1.store_trouble(), None)
+    });
+}
+
+#[test]
+fn an_emptied_store_is_restored_from_the_log_and_a_lost_snapshot_is_named() {
+    untrimmed(&[], |rig| {
+        let id = rig.start(None, seq([Add('a', 1), Promise]))?;
+        rig.pass(2000);
+        rig.kill_workers();
+        rig.world.restore(Backup::default());
+        rig.pass(5000);
+        same(
+            rig.ask(async |engine| Ok(engine.get_any("t", "a").await.0.and_then(|cell| cell.value)))?.as_deref(),
+            Some("1"),
+        )?;
+        is_stuck(rig, id, "the store has lost")?;
+        rig.ask(async move |engine| engine.kill(id).await)
+    });
+}

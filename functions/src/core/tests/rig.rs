@@ -1,0 +1,332 @@
+//! Workers whose functions do what their input says, and a script that calls them.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+
+use super::checker;
+use crate::core::engine::{Config, Engine, Handler, Pace};
+use crate::core::planted::{Bug, plant};
+use crate::core::record::{Entry, Event, Id};
+use crate::core::sim::{PACE, Way, World};
+use crate::{CallError, Ctx, Either, Error, Mode, Table, Target, first};
+
+const TABLE: Table<i64> = Table::new("t");
+
+/// What a function does. It gives the numbers that it read; times are in milliseconds.
+#[derive(Clone, Serialize, Deserialize)]
+pub enum Do {
+    Read(char),
+    Write(char, i64),
+    /// Without awaiting it.
+    Leave(char, i64),
+    Delete(char),
+    Add(char, i64),
+    Sleep(u64),
+    /// An effect that takes so long.
+    Run(u64),
+    Promise,
+    Call(Option<char>, Box<Do>),
+    Seq(Vec<Do>),
+    Join(Vec<Do>),
+    First(Box<(Do, Do)>),
+    /// The second where the first fails.
+    Else(Box<(Do, Do)>),
+    /// The first in version 1, the second in others.
+    Changed(Box<(Do, Do)>),
+    Panic,
+    /// Its worker is killed, the first so many times.
+    Die(u32),
+    /// Its worker is paused, the first time.
+    Pause(u64),
+    /// The next read of the log takes so long, the first time.
+    Slow(u64),
+}
+
+pub fn seq<const N: usize>(all: [Do; N]) -> Do {
+    Do::Seq(all.into())
+}
+
+pub fn call(key: impl Into<Option<char>>, what: Do) -> Do {
+    Do::Call(key.into(), what.into())
+}
+
+/// Moves money, and gives it back where it does not arrive.
+pub fn transfer(from: char, to: char, amount: i64) -> Do {
+    let add = |account, amount| call(account, Do::Add(account, amount));
+    seq([add(from, -amount), Do::Else((add(to, amount), add(from, amount)).into())])
+}
+
+fn function(key: Option<char>) -> (&'static str, Option<String>) {
+    (if key.is_some() { "keyed.do" } else { "do" }, key.map(String::from))
+}
+
+pub type Ended = Result<Vec<i64>, Error>;
+pub type Checked<T = ()> = Result<T, String>;
+
+#[derive(Clone)]
+struct Code {
+    world: World,
+    version: u32,
+    /// How often each place of each call was come by.
+    visits: Arc<Mutex<BTreeMap<(Id, String), u32>>>,
+}
+
+impl Code {
+    fn visit(&self, id: Id, place: &str) -> u32 {
+        *self.visits.lock().entry((id, place.to_owned())).and_modify(|visits| *visits += 1).or_insert(1)
+    }
+
+    fn run<'a>(&'a self, ctx: &'a Ctx, what: &'a Do, place: String) -> BoxFuture<'a, Ended> {
+        async move {
+            let ended = self.step(ctx, what, &place).await;
+            checker::saw(ctx.id(), &place, (&ended, ctx.now(), ctx.random()));
+            ended
+        }
+        .boxed()
+    }
+
+    async fn step(&self, ctx: &Ctx, what: &Do, place: &str) -> Ended {
+        let part = |nth: usize, what| self.run(ctx, what, format!("{place}/{nth}"));
+        let read = async |key: char| ctx.read(&TABLE, &key.to_string()).await.map(Option::unwrap_or_default);
+        let mut found = Vec::new();
+        match what {
+            Do::Read(key) => found.push(read(*key).await?),
+            Do::Write(key, value) => ctx.write(&TABLE, &key.to_string(), value).await?,
+            Do::Leave(key, value) => drop(ctx.write(&TABLE, &key.to_string(), value)),
+            Do::Delete(key) => ctx.delete(&TABLE, &key.to_string()).await?,
+            Do::Add(key, amount) => ctx.write(&TABLE, &key.to_string(), &(read(*key).await? + amount)).await?,
+            Do::Sleep(millis) => ctx.sleep(Duration::from_millis(*millis)).await?,
+            &Do::Run(millis) => {
+                let (code, id) = (self.clone(), ctx.id());
+                let effect = move |_| {
+                    code.visit(id, "effects");
+                    let world = code.world.clone();
+                    async move { world.sleep(1000 * millis).await }.map(Ok::<_, String>)
+                };
+                ctx.run("effect", effect).await?;
+            }
+            Do::Promise => found.push(ctx.promise().1.await?),
+            Do::Call(key, what) => {
+                let (function, key) = function(*key);
+                found = ctx.call(Target::named(function, key), what).await?;
+            }
+            Do::Seq(all) => {
+                for (nth, what) in all.iter().enumerate() {
+                    found.extend(part(nth, what).await?);
+                }
+            }
+            Do::Join(all) => {
+                let parts: Vec<_> = all.iter().enumerate().map(|(nth, what)| part(nth, what)).collect();
+                found = futures::future::try_join_all(parts).await?.concat();
+            }
+            Do::First(two) => {
+                let (Either::First(ended) | Either::Second(ended)) = first(part(0, &two.0), part(1, &two.1)).await;
+                found = ended?;
+            }
+            Do::Else(two) => match part(0, &two.0).await {
+                Ok(ended) => found = ended,
+                Err(_) => found = part(1, &two.1).await?,
+            },
+            Do::Changed(two) => found = part(0, if self.version == 1 { &two.0 } else { &two.1 }).await?,
+            Do::Panic => std::panic::resume_unwind(Box::new("as told")),
+            Do::Die(times) if self.visit(ctx.id(), place) <= *times => self.world.kill(self.world.current()),
+            Do::Pause(millis) if self.visit(ctx.id(), place) == 1 => {
+                self.world.pause(self.world.current(), 1000 * millis)
+            }
+            Do::Slow(millis) if self.visit(ctx.id(), place) == 1 => self.world.hold(Way::Last, 1000 * millis),
+            Do::Die(_) | Do::Pause(_) | Do::Slow(_) => {}
+        }
+        Ok(found)
+    }
+}
+
+/// A worker's process, and its engine.
+pub type Worker = (u64, Arc<Engine>);
+
+pub struct Rig {
+    pub world: World,
+    /// Serves nothing and is never killed: the script calls through it.
+    pub client: Worker,
+    pub workers: Vec<Worker>,
+    /// So many workers are kept running, in this version.
+    pub wanted: usize,
+    pub version: u32,
+    pub repaired: Vec<Id>,
+    pace: Pace,
+    code: Code,
+    ids: u128,
+}
+
+impl Rig {
+    pub fn new(world: World, pace: Pace) -> Self {
+        let code = Code { world: world.clone(), version: 1, visits: Arc::default() };
+        let client = world.worker(Config::default(), pace);
+        Self { world, client, workers: Vec::new(), wanted: 1, version: 1, repaired: Vec::new(), pace, code, ids: 0 }
+    }
+
+    pub fn step(&mut self) {
+        self.workers.retain(|(process, _)| self.world.is_alive(*process));
+        while self.workers.len() < self.wanted {
+            let handlers = [None, Some('a')].map(|key| {
+                let code = Code { version: self.version, ..self.code.clone() };
+                let start = move |ctx: Ctx, input: String| {
+                    let (code, what) = (code.clone(), serde_json::from_str(&input).unwrap());
+                    async move { Ok(format!("{:?}", code.run(&ctx, &what, String::new()).await?)) }.boxed()
+                };
+                let handler = Handler { is_keyed: key.is_some(), check: |_| Ok(()), start: Arc::new(start) };
+                (function(key).0.to_owned(), [(self.version, handler)].into())
+            });
+            self.workers.push(self.world.worker(Config { handlers: handlers.into(), ..Config::default() }, self.pace));
+        }
+        self.world.step();
+    }
+
+    pub fn pass(&mut self, millis: u64) {
+        let until = self.world.now() + 1000 * millis;
+        while self.world.now() < until {
+            self.step();
+        }
+    }
+
+    pub fn kill_workers(&mut self) {
+        self.workers.drain(..).for_each(|(process, _)| self.world.kill(process));
+    }
+
+    /// Has a worker do something, and waits for that.
+    pub fn ask_of<T: Send + 'static, F: Future<Output = T> + Send + 'static>(
+        &mut self,
+        (process, engine): Worker,
+        ask: impl FnOnce(Arc<Engine>) -> F,
+    ) -> Checked<T> {
+        let ((tell, mut told), until) = (futures::channel::oneshot::channel(), self.world.now() + 300_000_000);
+        self.world.on(process, ask(engine).map(|answer| _ = tell.send(answer)));
+        while self.world.now() < until && self.world.violation().is_none() {
+            if let Some(answer) = told.try_recv().map_err(|_| "the worker has stopped")? {
+                return Ok(answer);
+            }
+            self.step();
+        }
+        Err("no answer in five minutes".to_owned())
+    }
+
+    pub fn ask<T: Send + 'static, F: Future<Output = Result<T, CallError>> + Send + 'static>(
+        &mut self,
+        ask: impl FnOnce(Arc<Engine>) -> F,
+    ) -> Checked<T> {
+        self.ask_of(self.client.clone(), ask)?.map_err(|error| error.to_string())
+    }
+
+    /// Begins a call through a worker, as soon as that knows one that serves it.
+    pub async fn begin(
+        engine: Arc<Engine>,
+        id: Id,
+        key: Option<char>,
+        what: Do,
+        after: Option<Duration>,
+    ) -> Result<bool, CallError> {
+        let ((function, key), input) = (function(key), serde_json::to_string(&what).unwrap());
+        loop {
+            match engine.call((id, false), function, key.clone(), input.clone(), after).await {
+                Err(CallError::NoFunction(_)) => engine.host.sleep(Duration::from_millis(10)).await,
+                begun => return begun,
+            }
+        }
+    }
+
+    pub fn start(&mut self, key: impl Into<Option<char>>, what: Do) -> Checked<Id> {
+        self.ids += 1;
+        let (id, key) = (Id(self.ids), key.into());
+        self.ask(|engine| Self::begin(engine, id, key, what, None)).map(|_| id)
+    }
+
+    pub fn end(&mut self, id: Id) -> Checked<Ended> {
+        match self.ask_of(self.client.clone(), |engine| engine.listen(id).end())? {
+            Ok(json) => Ok(Ok(serde_json::from_str(&json).unwrap())),
+            Err(CallError::Ended(error)) => Ok(Err(error)),
+            Err(error) => Err(error.to_string()),
+        }
+    }
+
+    pub fn ends(&mut self, id: Id, with: &[i64]) -> Checked {
+        same(self.end(id)?, Ok(with.to_vec()))
+    }
+
+    pub fn gives(&mut self, what: Do, numbers: &[i64]) -> Checked {
+        let id = self.start(None, what)?;
+        self.ends(id, numbers)
+    }
+
+    pub fn switch(&mut self, mode: Mode) -> Checked {
+        self.ask(async move |engine| engine.switch("t", mode).await)
+    }
+
+    pub fn tell(&mut self, id: Id, event: Event) -> Checked<bool> {
+        self.ask(async move |engine| engine.tell(id, event).await)
+    }
+
+    pub fn effects(&self, id: Id) -> u32 {
+        self.code.visits.lock().get(&(id, "effects".to_owned())).copied().unwrap_or_default()
+    }
+
+    /// Within that time all that the log has now is trimmed.
+    pub fn is_trimmed_in(&mut self, millis: u64) -> Checked {
+        let (_, end) = self.world.extent();
+        self.pass(millis);
+        same(self.world.extent().0.min(end), end)
+    }
+
+    /// Runs a script, and checks all that happened.
+    pub fn check(mut self, script: fn(&mut Self) -> Checked) -> Checked {
+        let outcome = script(&mut self);
+        self.world.end();
+        let outcome = checker::check(&self.world, &self.repaired).and(outcome);
+        if outcome.is_err() && std::env::var_os("SEED").is_some() {
+            self.world.log().iter().for_each(|(number, payload)| eprintln!("{number} {:?}", Entry::of(payload)));
+        }
+        outcome
+    }
+}
+
+#[track_caller]
+pub fn same<T: PartialEq + std::fmt::Debug>(found: T, expected: T) -> Checked {
+    if found == expected {
+        Ok(())
+    } else {
+        Err(format!("{}: {found:?}, not {expected:?}", std::panic::Location::caller()))
+    }
+}
+
+/// A script holds for so many seeds, or those of `SEEDS` or `SEED`; and without each of these rules it fails for some.
+pub fn holds(rig: impl Fn(u64) -> Rig, seeds: u64, without: &[Bug], script: fn(&mut Rig) -> Checked) {
+    let number = |name| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
+    for seed in number("SEED").map_or(0..number("SEEDS").unwrap_or(seeds), |seed| seed..seed + 1) {
+        assert_eq!(rig(seed).check(script), Ok(()), "SEED={seed}");
+    }
+    for bug in without {
+        plant(Some(*bug));
+        let found = (0..300).find_map(|seed| rig(seed).check(script).err());
+        plant(None);
+        assert!(found.is_some(), "{bug:?} makes no difference");
+    }
+}
+
+/// As [`holds`], where answers are lost, and nothing else goes wrong by itself.
+pub fn scripted(without: &[Bug], script: fn(&mut Rig) -> Checked) {
+    holds(|seed| Rig::new(World::new(seed).calm(), PACE), 10, without, script);
+}
+
+/// As [`scripted`], where nothing is trimmed.
+pub fn untrimmed(without: &[Bug], script: fn(&mut Rig) -> Checked) {
+    holds(
+        |seed| Rig::new(World::new(seed).calm(), Pace { keep: Duration::from_secs(600), ..PACE }),
+        10,
+        without,
+        script,
+    );
+}
