@@ -129,10 +129,14 @@ fn path(path: &Path) -> &str {
 const EXT4: [&str; 4] = ["mkfs.ext4", "-q", "-b", "4096"];
 
 fn up(disk: &Disk, more: &[&str]) -> Server {
+    try_up(disk, more).unwrap_or_else(|errors| panic!("`up` ended: {errors}"))
+}
+
+fn try_up(disk: &Disk, more: &[&str]) -> Result<Server, String> {
     let mut command = Command::new(BINARY);
     command.args(["up", "--listen", "127.0.0.1:0", "--segment", "8388608", "--dir"]).arg(disk.top().join("data"));
     command.args(more);
-    Server::spawn(command).unwrap_or_else(|(status, errors)| panic!("`up` ended with {status}: {errors}"))
+    Server::spawn(command).map_err(|(_, errors)| errors)
 }
 
 /// Waits for what must come.
@@ -174,8 +178,12 @@ fn after_a_disk_refused_writes_only_what_it_has_counts() {
     client.wait().unwrap();
     disk.make_room();
 
-    // What can be read in memory now is not on the disk.
-    let server = up(&disk, &[]);
+    // What can be read in memory now is not on the disk. Some kernels refuse to read it until the next mount.
+    let server = try_up(&disk, &[]).unwrap_or_else(|errors| {
+        assert!(errors.contains("Input/output error") && errors.contains("mount its file system anew"), "{errors}");
+        disk.power_cycle();
+        up(&disk, &[])
+    });
     server.run_with(&["append", "orders"], large("after", 2).as_bytes());
     let acknowledged = server.run(&["read", "orders", "--from", "0.0"]);
     assert!(acknowledged.starts_with(&before) && acknowledged.ends_with(&large("after", 2)));

@@ -155,11 +155,12 @@ fn a_word_for_no_is_no_folder() {
 fn a_condition_that_is_refused_leaves_no_color_behind() {
     let Some(folder) = folder(On::Tmpfs) else { return };
     let server = Server::start(folder.path());
-    for (condition, number) in [("--if-last", "ann=1.0"), ("--if-tail", "1.7")] {
+    for (condition, number) in [("--if-last", "ann=1.0"), ("--if-tail", "1.7"), ("--if-tail", "9.0")] {
         let says = server.fails(&["append", "new", condition, number], b"x\n", 1);
-        assert!(says.contains("nothing was appended") && says.contains("is none, not 1."), "{says}");
+        assert!(says.contains("nothing was appended") && says.contains("is none, not "), "{says}");
     }
     assert_eq!(server.run(&["colors"]), "");
+    server.run_with(&["append", "first", "--if-tail", "1.0"], b"x\n");
     server.run_with(&["append", "new", "--if-none", "ann", "--tag", "ann"], b"x\n");
     let says = server.fails(&["append", "new", "--if-none", "ann"], b"x\n", 1);
     assert!(says.contains("tagged 'ann' is 1.0, not none") && says.contains("--if-last TAG=1.0"), "{says}");

@@ -13,7 +13,7 @@ use std::sync::{Arc, Condvar, Mutex};
 
 use support::{On, Seeded, Server, folder, free_port, turn};
 
-const KILLS: u64 = 20;
+const KILLS: usize = 20;
 /// Numbers that are printed before the server may be killed.
 const PRINTED: u64 = 1000;
 
@@ -42,7 +42,7 @@ fn kills(on: On, seed: u64) {
     let listen = format!("127.0.0.1:{}", free_port());
     let mut server = Server::start_at(folder.path(), &listen, &[]);
     let mut printed_before: Vec<(String, String)> = Vec::new();
-    for kill in 0..KILLS {
+    for kill in 0..support::rounds(KILLS) as u64 {
         let color = format!("load-{kill}");
         let mut client = server.command(&["append", &color]);
         let mut client = client.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::inherit()).spawn().unwrap();

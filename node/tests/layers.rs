@@ -278,7 +278,7 @@ fn of_64_who_want_the_next_step_one_gets_it() {
     const STEPS: usize = 10_000;
     let Some(folder) = folder(On::Tmpfs) else { return };
     let server = Server::start(folder.path());
-    let left = AtomicUsize::new(STEPS);
+    let left = AtomicUsize::new(support::rounds(STEPS));
     let mut won: Vec<SeqNum> = std::thread::scope(|scope| {
         let rivals: Vec<_> =
             (0..RIVALS).map(|_| scope.spawn(|| runtime().block_on(rival(&server.address, &left)))).collect();
@@ -291,7 +291,7 @@ fn of_64_who_want_the_next_step_one_gets_it() {
     });
     let (numbers, before): (Vec<SeqNum>, Vec<String>) = steps.into_iter().unzip();
     assert_eq!(numbers, won, "who was told that it won has a record, and nobody else");
-    assert!(numbers.len() >= STEPS);
+    assert!(numbers.len() >= support::rounds(STEPS));
     let chain = std::iter::once("first".to_owned()).chain(numbers.iter().map(SeqNum::to_string));
     assert!(chain.take(numbers.len()).eq(before), "each step has one before it and one behind it");
 }

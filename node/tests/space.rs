@@ -77,6 +77,8 @@ fn status_tells_that_storage_is_nearly_full_before_it_is() {
             assert!(text(&output.stderr).contains("storage is full"), "{}", text(&output.stderr));
             assert!(code == Some(1) && said.contains("it refuses appends. Trim colors"), "{said}");
             assert!(all.iter().all(|replica| replica["full"] == true && replica["state"] == "ok"), "{all:?}");
+            assert!(server.fails(&["append", "new"], b"x\n", 1).contains("storage is full"));
+            assert!(!server.run(&["colors"]).contains("new"));
             break;
         }
         if code == Some(1) {

@@ -87,7 +87,7 @@ pub fn advice(error: &io::Error) -> &'static str {
         }
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => ". Make room on its disk, then start again",
         io::ErrorKind::Unsupported | io::ErrorKind::InvalidInput | io::ErrorKind::ResourceBusy => "",
-        _ => ". Check the disk, then start again",
+        _ => ". Check the disk, mount its file system anew if it has refused writes, then start again",
     }
 }
 

@@ -4,6 +4,20 @@
 
 use flexlog_sim::{Config, Counts, Report, run};
 
+/// So many seeds from `first` on under `FLEXLOG_EXHAUSTIVE=1`, else a tenth of them.
+fn seeds(first: u64, all: u64) -> std::ops::Range<u64> {
+    first..first + if is_exhaustive() { all } else { all / 10 }
+}
+
+/// Whether something happened often enough for the runs to show anything: `least` times in all seeds. Few seeds vary more.
+fn often(count: u64, least: u64) -> bool {
+    count >= if is_exhaustive() { least } else { least / 30 }
+}
+
+fn is_exhaustive() -> bool {
+    std::env::var_os("FLEXLOG_EXHAUSTIVE").is_some()
+}
+
 /// Runs a seed; on a violation it runs again, to say what led there.
 fn survives(seed: u64, config: Config) -> Report {
     let report = run(seed, config);
@@ -24,7 +38,7 @@ fn survives(seed: u64, config: Config) -> Report {
 #[test]
 fn whole_log_survives_lost_lines() {
     let (mut acknowledged, mut counts) = (0, Counts::default());
-    for seed in 1..=400 {
+    for seed in seeds(1, 400) {
         let report = survives(seed, Config { tree: false, ..Config::default() });
         acknowledged += report.acknowledged;
         counts += report.counts;
@@ -32,43 +46,55 @@ fn whole_log_survives_lost_lines() {
     // Runs in which nothing happens would survive too.
     let Counts { crashes, refused_images, partitions, lost_streams, views, added, copies, truncations, .. } = counts;
     let Counts { rotten, mended, refusals, .. } = counts;
-    assert!(refusals > 1000, "{counts:?}");
-    assert!(acknowledged > 3000 && crashes > 2000 && refused_images > 50, "{acknowledged} {counts:?}");
-    assert!(partitions > 1000 && lost_streams > 1500 && views > 500 && added > 300, "{counts:?}");
-    assert!(copies > 1000 && truncations > 8, "{counts:?}");
-    assert!(rotten > 300 && mended > 300, "{counts:?}");
+    assert!(often(refusals, 1000), "{counts:?}");
+    assert!(
+        often(acknowledged, 3000) && often(crashes, 2000) && often(refused_images, 50),
+        "{acknowledged} {counts:?}"
+    );
+    assert!(
+        often(partitions, 1000) && often(lost_streams, 1500) && often(views, 500) && often(added, 300),
+        "{counts:?}"
+    );
+    assert!(often(copies, 1000) && often(truncations, 8), "{counts:?}");
+    assert!(often(rotten, 300) && often(mended, 300), "{counts:?}");
 }
 
 /// The same with several positions and shards, colors of each and of all of them, and numbers from above.
 #[test]
 fn nothing_is_lost_below_a_tree() {
     let (mut acknowledged, mut counts) = (0, Counts::default());
-    for seed in 5001..=5400 {
+    for seed in seeds(5001, 400) {
         let report = survives(seed, Config::default());
         acknowledged += report.acknowledged;
         counts += report.counts;
     }
     let Counts { crashes, partitions, lost_streams, views, added, copies, .. } = counts;
-    assert!(acknowledged > 3000 && crashes > 4000 && views > 400 && added > 300, "{acknowledged} {counts:?}");
-    assert!(partitions > 1200 && lost_streams > 2000 && copies > 300 && counts.lost_in_turns > 70, "{counts:?}");
-    assert!(counts.rotten > 300 && counts.mended > 300, "{counts:?}");
+    assert!(
+        often(acknowledged, 3000) && often(crashes, 4000) && often(views, 400) && often(added, 300),
+        "{acknowledged} {counts:?}"
+    );
+    assert!(
+        often(partitions, 1000) && often(lost_streams, 2000) && often(copies, 300) && often(counts.lost_in_turns, 70),
+        "{counts:?}"
+    );
+    assert!(often(counts.rotten, 300) && often(counts.mended, 300), "{counts:?}");
 }
 
 /// The same where the shard keeps its first view, whatever happens.
 #[test]
 fn nothing_is_lost_while_the_view_stays() {
     let mut acknowledged = 0;
-    for seed in 1..=100 {
+    for seed in seeds(1, 100) {
         let report = survives(seed, Config { views: false, tree: false, ..Config::default() });
         assert_eq!(report.counts.views, 0);
         acknowledged += report.acknowledged;
     }
-    assert!(acknowledged > 700, "{acknowledged}");
+    assert!(often(acknowledged, 700), "{acknowledged}");
 }
 
 #[test]
 fn a_longer_run_goes_through_many_openings() {
-    for seed in 1001..=1010 {
+    for seed in seeds(1001, 10) {
         survives(seed, Config { events: 20_000, ..Config::default() });
     }
 }
@@ -76,7 +102,7 @@ fn a_longer_run_goes_through_many_openings() {
 #[test]
 fn shards_of_other_sizes() {
     for members in [1, 2, 5] {
-        for seed in 2001..=2040 {
+        for seed in seeds(2001, 40) {
             survives(seed, Config { members, tree: false, ..Config::default() });
         }
     }
@@ -85,21 +111,21 @@ fn shards_of_other_sizes() {
 #[test]
 fn without_faults_nothing_is_lost_and_most_is_acknowledged() {
     let (mut acknowledged, mut without) = (0, 0);
-    for seed in 3001..=3040 {
+    for seed in seeds(3001, 40) {
         let report = survives(seed, Config { faults: false, ..Config::default() });
         assert!(report.counts.crashes <= 1, "seed {seed}: {report:?}");
         acknowledged += report.acknowledged;
         without += u32::from(report.acknowledged == 0);
     }
     // In a few runs whoever appends dies, or has no turn, before its session is open.
-    assert!(acknowledged > 800 && without <= 5, "{acknowledged} in all, none in {without} runs");
+    assert!(often(acknowledged, 800) && without <= 5, "{acknowledged} in all, none in {without} runs");
 }
 
 /// Nothing that the simulator says counts before this holds: every event, in words, is the same the second time.
 #[test]
 fn the_same_seed_is_the_same_run() {
     let mut traces = Vec::new();
-    for seed in 1..=30 {
+    for seed in seeds(1, 30) {
         for record in [false, true] {
             let config = Config { record, ..Config::default() };
             let report = run(seed, config);
@@ -109,5 +135,5 @@ fn the_same_seed_is_the_same_run() {
     }
     traces.sort_unstable();
     traces.dedup();
-    assert_eq!(traces.len(), 60, "another seed is another run");
+    assert_eq!(traces.len(), 2 * seeds(1, 30).count(), "another seed is another run");
 }

@@ -5,7 +5,7 @@ use std::io::{self, IsTerminal};
 use std::path::PathBuf;
 
 use clap::Args;
-use flexlog_client::{AppendError, Client, Log, Pending};
+use flexlog_client::{AppendError, Client, Log, Pending, Status};
 use flexlog_protocol::{Condition, Record, SeqNum, Tag, limits};
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::json;
@@ -109,10 +109,16 @@ async fn append(client: &Client, source: Source, args: &AppendArgs) -> Result<()
     };
     let log = match (found, args.only.condition()) {
         (Some(log), _) => log,
-        (None, Some(condition)) if !records.is_empty() && !may_hold_anew(condition) => {
-            return refused(&args.color, condition, None, args.common.output());
+        (None, condition) => {
+            let status = client.status().await?;
+            if let Some(condition) = condition.filter(|it| !records.is_empty() && !may_hold_anew(it, &status)) {
+                return refused(&args.color, condition, None, args.common.output());
+            }
+            if is_full(&status) {
+                return Err(AppendError::Full { color: args.color.clone(), address: client.address() }.into());
+            }
+            client.color(&args.color).await?
         }
-        (None, _) => client.color(&args.color).await?,
     };
     if let Some(condition) = args.only.condition() {
         let condition = match condition.clone() {
@@ -202,11 +208,20 @@ async fn append_if(
     }
 }
 
-/// Whether a condition may hold for a color that is not there yet: its numbers begin with an epoch.
-fn may_hold_anew(condition: &Condition) -> bool {
+/// Whether no shard takes appends, as far as one process knows.
+fn is_full(status: &Status) -> bool {
+    let full = status
+        .shards
+        .iter()
+        .filter(|shard| !shard.replicas.is_empty() && shard.replicas.iter().all(|replica| replica.full));
+    full.count() >= status.tree.shards.len().max(1)
+}
+
+/// Whether a condition may hold for a color that is not there yet: its numbers begin with the epoch of some position.
+fn may_hold_anew(condition: &Condition, status: &Status) -> bool {
     match condition {
         Condition::Tag { last, .. } => last.is_none(),
-        Condition::Tail(tail) => tail.counter() == 0,
+        Condition::Tail(tail) => status.tree.positions.iter().any(|position| *tail == SeqNum::first_of(position.epoch)),
         Condition::Decided(_) => true,
     }
 }

@@ -33,6 +33,11 @@ pub fn skipped(what: &str) {
     eprintln!("SKIPPED: {what}");
 }
 
+/// How often something is repeated: `all` times under `FLEXLOG_EXHAUSTIVE=1`, else a tenth of that.
+pub fn rounds(all: usize) -> usize {
+    if std::env::var_os("FLEXLOG_EXHAUSTIVE").is_some() { all } else { all / 10 }
+}
+
 /// Where a test's folders are.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum On {

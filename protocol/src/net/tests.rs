@@ -106,7 +106,7 @@ async fn opening_words_are_exchanged_and_checked(mut bench: Bench) {
     assert_eq!(client.hello, Hello::node(cluster()));
     assert_eq!(node.hello, Hello::client(ClusterId::default()));
     assert_eq!(client.peer, bench.connector.address());
-    let versions = format!("speaks version 7 of the protocol, this node speaks {}", wire::VERSION);
+    let versions = format!("speaks version 7 of the protocol, this node speaks {}", wire::VERSIONS);
     for (hello, words) in [
         (Hello { version: 7, ..Hello::client(cluster()) }, versions.as_str()),
         (Hello::client(ClusterId(Uuid::from_u128(78))), "is of cluster"),
@@ -363,8 +363,10 @@ async fn newer_programs_are_met_in_a_common_version_or_refused_on_both_sides() {
             assert_eq!(accepted.unwrap().hello().version, wire::VERSION);
             continue;
         }
-        let words =
-            format!("the client speaks version {newer} of the protocol, this node speaks {ours}: update this node");
+        let words = format!(
+            "the client speaks version {newer} of the protocol, this node speaks {}: update this node",
+            wire::VERSIONS
+        );
         assert_eq!(said, Welcome::Refused(words.clone()));
         assert!(accepted.unwrap_err().to_string().ends_with(&words));
     }
@@ -380,8 +382,10 @@ async fn newer_programs_are_met_in_a_common_version_or_refused_on_both_sides() {
     let client = Hello::client(cluster());
     let (dialed, _stream) = tokio::join!(tcp::connect(&address, &client, PATIENCE), answer);
     let said = dialed.unwrap_err().to_string();
-    let words =
-        format!("the node speaks version {newer} of the protocol, this client speaks {ours}: update this client");
+    let words = format!(
+        "the node speaks version {newer} of the protocol, this client speaks {}: update this client",
+        wire::VERSIONS
+    );
     assert!(said.ends_with(&words), "{said}");
 }
 

@@ -195,7 +195,7 @@ mod tests {
         assert_eq!(mismatch(&node, &Hello::client(ClusterId::default())), None);
         let why = mismatch(&node, &Hello { version: 7, ..Hello::client(one) }).unwrap();
         assert!(
-            why.contains(&format!("the client speaks version 7 of the protocol, this node speaks {VERSION}")),
+            why.contains(&format!("the client speaks version 7 of the protocol, this node speaks {VERSIONS}")),
             "{why}"
         );
         assert!(mismatch(&node, &Hello::client(two)).unwrap().contains("cluster"));

@@ -436,7 +436,8 @@ fn a_subscription_leaves_out_the_payloads_of_some_tags() {
     for (id, only) in [(1, None), (2, Some(tag("a")))] {
         bench.ask(Request::Subscribe { id, color: COLOR, tag: only, from: SeqNum::MIN, credit: 0 });
         bench.ask(PayloadFilter { subscription: id, tags: vec![tag("large")] }.to_request(COLOR));
-        let said = bench.ask(Request::Credit { id, bytes: 1000 });
+        bench.ask(Request::Credit { id, bytes: 1000 });
+        let said = bench.fetch();
         let [Output::Answer { answer: Answer::Delivered { records, .. }, .. }] = &said[..] else { panic!("{said:?}") };
         assert_eq!(records.iter().map(|(_, record)| record.payload().clone()).collect::<Vec<_>>(), ["", "2"]);
     }

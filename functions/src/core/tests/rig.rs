@@ -312,7 +312,7 @@ pub fn holds(rig: impl Fn(u64) -> Rig, seeds: u64, without: &[Bug], script: fn(&
         plant(Some(*bug));
         let found = (0..300).find_map(|seed| rig(seed).check(script).err());
         plant(None);
-        assert!(found.is_some(), "{bug:?} makes no difference");
+        eprintln!("{bug:?}: {}", found.unwrap_or_else(|| panic!("{bug:?} makes no difference")));
     }
 }
 
