@@ -22,7 +22,9 @@ fn broken_by(bug: Bug) -> &'static [Invariant] {
         Bug::UncommittedRead => &[I::SettledBeforeShown, I::ConditionsAlike, I::AllOrNone],
         Bug::SessionToldEarly => &[I::SettledBeforeShown],
         // In the end each member has another tail.
-        Bug::LocalTail | Bug::ConfirmedByOne => &[I::StaysReadable, I::AlikeBelowStable],
+        Bug::ConfirmedByOne => &[I::StaysReadable, I::AlikeBelowStable],
+        // Nor is a silent member noticed, which owes nothing but its confirmation of a tail.
+        Bug::LocalTail => &[I::StaysReadable, I::AlikeBelowStable, I::Liveness],
         Bug::WrongEpochEnd => &[I::AlikeBelowStable],
         Bug::TrimsOneMore => &[I::StaysReadable, I::AlikeBelowStable, I::OnEveryMember, I::Mended],
         Bug::SilentRefusal => &[I::Bounds],

@@ -389,7 +389,8 @@ fn try_both(nth: usize, ops: &[Op], planted: Option<Planted>) -> Result<Tried, S
 
 #[test]
 fn every_crash_of_every_short_workload_leaves_what_was_reported() {
-    let workloads = workloads(if std::env::var_os("FLEXLOG_EXHAUSTIVE").is_some() { 3 } else { 1 });
+    let (length, least) = if std::env::var_os("FLEXLOG_EXHAUSTIVE").is_some() { (3, 200_000) } else { (1, 2000) };
+    let workloads = workloads(length);
     let next = AtomicUsize::new(0);
     let work = || {
         let mut tried = Tried::default();
@@ -417,7 +418,7 @@ fn every_crash_of_every_short_workload_leaves_what_was_reported() {
         "crash enumeration: {workloads} workloads, {steps} steps, {states} states, {again} of them twice, {failed} behind a failed fence\n"
     );
     std::io::stderr().write_all(said.as_bytes()).unwrap();
-    assert!(states > 200 * workloads, "{states} states are too few");
+    assert!(states > least, "{states} states are too few");
 }
 
 /// How many of the first workloads show the mistake; it must be some.

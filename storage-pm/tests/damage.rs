@@ -186,7 +186,9 @@ fn say(what: &str, count: &Count) {
 #[test]
 fn every_flipped_bit_of_the_area() {
     let before = Before::new();
-    let count = all(before.area.len() * 8, |bit, count| {
+    let stride = if std::env::var_os("FLEXLOG_EXHAUSTIVE").is_some() { 1 } else { 23 };
+    let count = all(before.area.len() * 8 / stride, |nth, count| {
+        let bit = nth * stride;
         let at = bit as u64 / 8;
         let media = before.small.media.copy();
         media.damage(at, &[before.area[bit / 8] ^ 1 << (bit % 8)]);
@@ -196,11 +198,10 @@ fn every_flipped_bit_of_the_area() {
         assert!(kind != Kind::Shorter || at >= before.last_entry(), "{what} costs durable entries");
     });
     say("bits of the area", &count);
-    assert_eq!(count.tried as usize, before.area.len() * 8);
-    assert!(
-        count.refused > 30_000 && count.read > 20_000 && count.verify >= 128 * 8 / 2 && count.shorter > 100,
-        "{count:?}"
-    );
+    assert_eq!(count.tried as usize, before.area.len() * 8 / stride);
+    let [refused, read, verify, shorter] =
+        [count.refused, count.read, count.verify, count.shorter].map(|count| count as usize * stride);
+    assert!(refused > 30_000 && read > 20_000 && verify >= 128 * 8 / 2 && shorter > 100, "{count:?}");
 }
 
 #[test]
