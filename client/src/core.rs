@@ -162,12 +162,12 @@ impl<A, C, S: Clone> Core<A, C, S> {
     /// A client that has done nothing yet, of the cluster that the nodes at these addresses, at least one, belong to.
     /// `seed` must be drawn at random: sessions are named by it.
     #[must_use]
-    pub fn new(seed: Uuid, homes: &[String]) -> Self {
+    pub fn new(seed: Uuid, seed_nodes: &[String]) -> Self {
         Self {
             seed,
             nonces: 0,
             next_id: 1,
-            paths: Paths::new(seed, homes),
+            paths: Paths::new(seed, seed_nodes),
             sessions: FxHashMap::default(),
             calls: Calls::new(seed),
             settling: Vec::new(),

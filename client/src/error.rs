@@ -133,6 +133,23 @@ fn met(last: Option<SeqNum>) -> String {
 }
 
 impl AppendError {
+    /// Whether nothing was appended, and the same append may go well later without a change to it or to the cluster.
+    ///
+    /// ```
+    /// use flexlog_client::{AppendError, AppendRefusal};
+    ///
+    /// let refused = |why| AppendError::Refused { color: "orders".into(), address: "127.0.0.1:7480".into(), why };
+    /// assert!(refused(AppendRefusal::Busy).is_retryable() && !refused(AppendRefusal::Full).is_retryable());
+    /// ```
+    #[must_use]
+    pub fn is_retryable(&self) -> bool {
+        match self {
+            Self::NotSent { .. } | Self::NoSession { why: Failure::NotReady(_) | Failure::TooManySessions, .. } => true,
+            Self::Refused { why, .. } => why.is_retryable() && *why != AppendRefusal::Full,
+            _ => false,
+        }
+    }
+
     /// Whether the records may be in the log, or may still get there.
     ///
     /// If not, nothing was appended, and appending them again cannot double them.

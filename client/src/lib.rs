@@ -30,11 +30,15 @@ mod tracked;
 mod wide;
 mod writer;
 
-pub use flexlog_protocol::api::{BoundChange, ColorInfo, Failure, Retention, RetentionChange, Status};
+pub use flexlog_protocol::api::{
+    AppendRefusal, BoundChange, ColorInfo, Failure, Hello, Retention, RetentionChange, ShardInfo, SpentTags, Status,
+};
 #[cfg(feature = "quic")]
 pub use flexlog_protocol::net::quic::{Connector as QuicConnector, Credentials, CredentialsError};
-pub use flexlog_protocol::net::{Connect, ConnectError};
-pub use flexlog_protocol::{ClusterId, Color, Condition, Record, RecordError, SeqNum, Tag};
+pub use flexlog_protocol::net::{ClientConnection, Connect, ConnectError};
+pub use flexlog_protocol::{
+    ClusterId, Color, Condition, Epoch, Record, RecordError, ReplicaId, SeqNum, ShardId, Tag, Token, View,
+};
 
 pub use conditional::Conditional;
 pub use cursor::{Cursor, CursorError, SaveError};

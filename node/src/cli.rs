@@ -1,6 +1,6 @@
 //! The `flexlog` command: what it understands, how it says what went wrong, and how it ends.
 //!
-//! Exit codes: 0 done, 1 the log said no (the message says what, and what to do), 2 wrong usage; `verify` has its own.
+//! Exit codes: 0 done, 1 the request was refused (the message says what, and what to do), 2 wrong usage; `verify` has its own.
 
 mod amount;
 mod append;
@@ -41,7 +41,7 @@ use flexlog_protocol::limits::DEFAULT_PORT;
 use self::output::Output;
 use crate::files;
 
-/// Why a command did not do what it was asked, for people.
+/// Why a command did not do what it was asked, human-readable.
 #[derive(Debug)]
 pub(crate) enum Stop {
     /// The message says what is wrong and what to do.

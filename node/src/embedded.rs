@@ -29,13 +29,13 @@ use tokio::task::{LocalSet, spawn_local};
 use uuid::Uuid;
 
 use crate::engine::{Engine, Led, Member, Place};
+use crate::holder::PositionHolder;
 use crate::made::{self, Made, some_replica};
 pub use crate::retention::file::ReadError as AgesError;
 use crate::retention::keeper::Keeper;
-use crate::seat::Seat;
 use crate::server::{Parts, SAMPLE_EVERY, Server};
-use crate::standby::Part;
-use crate::stores::{Damaged, Homes, OpenedMembers, Storing, is_cleaned, open_members};
+use crate::standby::CandidateConfig;
+use crate::stores::{Damaged, LocalReplicas, OpenedMembers, StorageOptions, is_cleaned, open_members};
 use crate::transport::{Listener, Transport};
 
 /// The replicas of a new cluster unless told otherwise.
@@ -373,8 +373,8 @@ async fn open(options: &Options, made: &RefCell<Made>) -> Result<Parts, StartErr
     let fenced = Arc::new(Notify::new());
     let here = replicas(directory, &*metadata, known, &cluster, &shard).await?;
     let in_view = here.iter().filter(|(replica, _)| shard.view.members.contains(replica)).count();
-    let homes = Homes { cluster: cluster.id, shard: SHARD, members: count, here };
-    let storing = Storing {
+    let homes = LocalReplicas { cluster: cluster.id, shard: SHARD, members: count, here };
+    let storing = StorageOptions {
         area_limit: options.area_limit,
         segment_bytes: options.segment_bytes,
         device: options.device,
@@ -400,7 +400,7 @@ async fn open(options: &Options, made: &RefCell<Made>) -> Result<Parts, StartErr
     let bounds = operations::retentions(&*metadata).await?;
     let bounds = bounds.into_iter().map(|record| (record.color, record.retention)).collect();
     let keeper = Keeper::open(&directory.join("retention.json"), cluster.id, bounds, &mut engine)?;
-    let part = Part {
+    let part = CandidateConfig {
         uuid: Uuid::new_v4(),
         address: String::new(),
         is_first: true,
@@ -418,7 +418,7 @@ async fn open(options: &Options, made: &RefCell<Made>) -> Result<Parts, StartErr
         cluster: cluster.id,
         name: "root".to_owned(),
         directory: directory.display().to_string(),
-        seat: Some(Seat::new(shard.leaf, part, None)),
+        seat: Some(PositionHolder::new(shard.leaf, part, None)),
         replica: None,
         standbys: BTreeMap::new(),
         from: None,

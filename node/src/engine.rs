@@ -21,10 +21,10 @@ use std::sync::Arc;
 
 use flexlog_protocol::api::{Answer, AppendRequest, Failure, ReplicaStatus, Request, SpentTags};
 use flexlog_protocol::media::{Background, Room};
-use flexlog_protocol::peer::{NodeMessage, Of, PeerMessage, ToLeaf, ToMember};
+use flexlog_protocol::peer::{LeaderEnvelope, NodeMessage, PeerMessage, ToLeaf, ToMember};
 use flexlog_protocol::{Append, Color, Incarnation, Position, ReplicaId, SeqNum, ShardId, Time, View};
 use flexlog_replica::ConnId;
-use flexlog_sequencer::{Leaf, StopReason, ViewOutcome, tree};
+use flexlog_sequencer::{ShardLeader, StopReason, ViewOutcome, tree};
 use rustc_hash::FxHashMap;
 
 use crate::links::Peer;
@@ -34,16 +34,16 @@ mod answers;
 mod appends;
 mod health;
 mod members;
+mod position;
 mod room;
 mod scrub;
-mod station;
 
 use answers::Answers;
 pub(crate) use answers::{FULL_BYTES, cost};
 use members::Wanted;
 pub use members::{Member, ReadDone, SlowRead, StoreAt};
-pub(crate) use station::{Claimed, Led, Place};
-use station::{Station, with_advice};
+pub(crate) use position::{Claimed, Led, Place};
+use position::{PositionCores, with_advice};
 
 /// Searches by tag in one call of [`Engine::run`].
 const MAX_SEARCHES: usize = 64;
@@ -94,9 +94,9 @@ pub enum Event {
 /// The cores of one process.
 pub struct Engine {
     members: Vec<Member>,
-    /// Replicas of this process whose stores did not open, for people.
+    /// Replicas of this process whose stores did not open, human-readable.
     unopened: Vec<ReplicaStatus>,
-    station: Option<Station>,
+    station: Option<PositionCores>,
     queue: VecDeque<Message>,
     /// What is for other processes, in order for each.
     remote: Vec<(Peer, Vec<NodeMessage>)>,
@@ -144,7 +144,7 @@ impl Engine {
         let mut engine = Self {
             members,
             unopened: Vec::new(),
-            station: place.map(Station::new),
+            station: place.map(PositionCores::new),
             queue: VecDeque::new(),
             remote: Vec::new(),
             answers: Answers::default(),
@@ -252,7 +252,7 @@ impl Engine {
 
     /// What became of an [`Event::ChangeView`]. [`Engine::run`] comes next.
     pub(crate) fn view_decided(&mut self, by: Incarnation, shard: ShardId, outcome: ViewOutcome) {
-        if self.station.as_ref().and_then(Station::incarnation) == Some(by) {
+        if self.station.as_ref().and_then(PositionCores::incarnation) == Some(by) {
             self.queue.push_back(Message::Leaf(shard, flexlog_sequencer::Input::View(outcome)));
             // A member that was dropped may be within reach all along: no link says so again. Whoever was given up has its pause.
             if outcome == ViewOutcome::Applied {
@@ -274,7 +274,7 @@ impl Engine {
     }
 
     /// Has every leaf do something, and passes on what it says.
-    fn each_leaf(&mut self, what: impl Fn(&mut Leaf, &mut Vec<flexlog_sequencer::Output>)) {
+    fn each_leaf(&mut self, what: impl Fn(&mut ShardLeader, &mut Vec<flexlog_sequencer::Output>)) {
         let mut at = 0;
         while let Some((shard, leaf)) = self.station.as_mut().and_then(|station| station.leaf_at(at)) {
             what(leaf, &mut self.leaf_out);
@@ -320,7 +320,7 @@ impl Engine {
     /// The process of a peer is another one than before, or lost what was said to it: what it is to know must be said
     /// anew.
     pub fn replaced(&mut self, peer: Peer) {
-        let led = |station: &Station, replica| station.shard_of(replica);
+        let led = |station: &PositionCores, replica| station.shard_of(replica);
         match (peer, &self.station) {
             (Peer::Replica(replica), Some(station)) if led(station, replica).is_some() => {
                 if let Some(shard) = led(station, replica) {
@@ -429,7 +429,7 @@ impl Engine {
         for at in 0..self.members.len() {
             self.queue.push_back(Message::Member(at, flexlog_replica::Input::Tick));
         }
-        let shards: Vec<ShardId> = self.station.iter().flat_map(Station::shards).collect();
+        let shards: Vec<ShardId> = self.station.iter().flat_map(PositionCores::shards).collect();
         self.queue.extend(shards.into_iter().map(|shard| Message::Leaf(shard, flexlog_sequencer::Input::Tick)));
     }
 
@@ -439,7 +439,7 @@ impl Engine {
         let members = self.members.iter().filter_map(|member| member.replica.next_deadline());
         let stores = self.members.iter().filter(|member| !member.working && member.failed.is_none());
         let stores = stores.filter_map(|member| member.store.background_at());
-        let leaves = self.station.as_ref().and_then(Station::next_deadline);
+        let leaves = self.station.as_ref().and_then(PositionCores::next_deadline);
         let scrubs = self.members.iter().filter_map(Member::scrub_at);
         let copies = self.members.iter().filter_map(Member::copy_at);
         members.chain(stores).chain(scrubs).chain(copies).chain(leaves).chain(self.flush_due).min()
@@ -459,9 +459,9 @@ impl Engine {
             if !self.answers.is_empty() {
                 return true;
             }
-            self.each_leaf(Leaf::flush);
+            self.each_leaf(ShardLeader::flush);
             if self.may_flush_tree(now)
-                && let Some(sequencer) = self.station.as_mut().and_then(Station::sequencer)
+                && let Some(sequencer) = self.station.as_mut().and_then(PositionCores::sequencer)
             {
                 self.flush_due = None;
                 sequencer.flush(&mut self.tree_out);
@@ -533,7 +533,7 @@ impl Engine {
                 }
             }
             Message::Tree(input) => {
-                if let Some(sequencer) = self.station.as_mut().and_then(Station::sequencer) {
+                if let Some(sequencer) = self.station.as_mut().and_then(PositionCores::sequencer) {
                     sequencer.handle(input, &mut self.tree_out);
                     if self.linger_micros > 0 {
                         self.flush_due.get_or_insert(now.after(self.linger_micros));
@@ -578,7 +578,7 @@ impl Engine {
                 }
                 Output::Serving => {}
                 Output::ChangeView { from, to } => {
-                    if let Some(by) = self.station.as_ref().and_then(Station::incarnation) {
+                    if let Some(by) = self.station.as_ref().and_then(PositionCores::incarnation) {
                         self.events.push(Event::ChangeView { by, shard, from, to });
                     }
                 }
@@ -589,20 +589,20 @@ impl Engine {
         }
         self.leaf_out = outputs;
         let leaf = self.station.as_mut().and_then(|station| station.leaf(shard));
-        for why in leaf.map(Leaf::take_unfit).unwrap_or_default() {
+        for why in leaf.map(ShardLeader::take_unfit).unwrap_or_default() {
             tracing::warn!(%shard, "{why}. The shard goes on without it until it has copied what it lacks");
         }
         self.look_whether_serving();
     }
 
     fn look_whether_serving(&mut self) {
-        if !self.serving && self.station.as_ref().is_some_and(Station::serves) {
+        if !self.serving && self.station.as_ref().is_some_and(PositionCores::serves) {
             self.serving = true;
             self.events.push(Event::Serving);
         }
     }
 
-    fn send_to_member(&mut self, shard: ShardId, to: ReplicaId, message: Of<ToMember>) {
+    fn send_to_member(&mut self, shard: ShardId, to: ReplicaId, message: LeaderEnvelope<ToMember>) {
         if has_entries(&message) {
             self.pass(Mark::Assigned);
         }
@@ -612,7 +612,7 @@ impl Engine {
         }
     }
 
-    fn send_to_leaf(&mut self, shard: ShardId, from: ReplicaId, message: Of<ToLeaf>) {
+    fn send_to_leaf(&mut self, shard: ShardId, from: ReplicaId, message: LeaderEnvelope<ToLeaf>) {
         match message.message {
             ToLeaf::Persisted(_) => self.pass(Mark::Staged),
             ToLeaf::Acked(_) => self.pass(Mark::Acked),
@@ -655,16 +655,16 @@ impl Engine {
                 }
                 Output::Trim { color, upto } => {
                     self.members[at].store.trim(color, upto);
-                    self.members[at].cramped = false;
+                    self.members[at].checkpoint_blocked = false;
                 }
                 Output::TrimTag { color, tag, upto } => {
                     self.members[at].store.trim_tag(color, &tag, upto);
-                    self.members[at].cramped = false;
+                    self.members[at].checkpoint_blocked = false;
                 }
                 Output::Void { color, first, count } => self.members[at].store.void(color, first, count),
                 Output::DropStaged(tokens) => {
                     self.members[at].store.drop_staged(&tokens);
-                    self.members[at].cramped = false;
+                    self.members[at].checkpoint_blocked = false;
                 }
                 Output::ToLeaf(message) => {
                     let shard = self.members[at].replica.shard();
@@ -797,6 +797,6 @@ fn tell(remote: &mut Vec<(Peer, Vec<NodeMessage>)>, to: Peer, message: NodeMessa
     }
 }
 
-fn has_entries(message: &Of<ToMember>) -> bool {
+fn has_entries(message: &LeaderEnvelope<ToMember>) -> bool {
     matches!(&message.message, ToMember::Entries { entries, .. } if !entries.is_empty())
 }

@@ -14,8 +14,8 @@ use flexlog_tree_config::record::{PositionRecord, ReplicaRecord, ShardRecord};
 use flexlog_tree_config::{ColorRecord, Event, Key, Kind, Metadata, ReadError, Revision, Value};
 use tokio::time::timeout;
 
+use crate::holder::PositionHolder;
 use crate::links::{Links, NoAddress, Peer};
-use crate::seat::Seat;
 use crate::server::Server;
 use crate::standby::Input;
 
@@ -206,10 +206,10 @@ impl Server {
             let replicas: Vec<ReplicaId> = tree.replicas_of(shard).map(|record| record.replica).collect();
             (tree.shard(shard).map(|record| record.leaf), replicas)
         };
-        if leaf.is_none() || leaf != self.seat.as_ref().map(Seat::position) {
+        if leaf.is_none() || leaf != self.seat.as_ref().map(PositionHolder::position) {
             return;
         }
-        if self.seat.as_ref().is_some_and(Seat::is_held) {
+        if self.seat.as_ref().is_some_and(PositionHolder::is_held) {
             replicas.iter().for_each(|replica| links.reach(Peer::Replica(*replica)));
         }
         self.engine.borrow_mut().set_replicas(shard, replicas);

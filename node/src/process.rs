@@ -29,13 +29,13 @@ use uuid::Uuid;
 use crate::embedded::{SsdPlace, StartError, not_listening};
 use crate::engine::{Engine, Led, Place};
 use crate::follow;
+use crate::holder::{Heartbeat, PositionHolder};
 use crate::links::{Dial, Links, Peer};
 use crate::made::{self, Made};
 use crate::retention::keeper::Keeper;
-use crate::seat::{Heart, Seat};
 use crate::server::{Parts, SAMPLE_EVERY, Server};
-use crate::standby::Part;
-use crate::stores::{Homes, Storing, open_members};
+use crate::standby::CandidateConfig;
+use crate::stores::{LocalReplicas, StorageOptions, open_members};
 use crate::trace::Trace;
 use crate::transport::Transport;
 
@@ -286,14 +286,14 @@ async fn start(options: &Options, made: &RefCell<Made>) -> Result<(Rc<Server>, O
         What::Sequencer(name) | What::Standby { of: name, .. } => {
             let place = place(&tree, name, topology, *numbers_per_epoch)?;
             let found = topology.sequencer(name);
-            let part = Part {
+            let part = CandidateConfig {
                 uuid: Uuid::new_v4(),
                 address: own.address.clone(),
                 is_first: matches!(what, What::Sequencer(_)),
                 is_alone: found.is_none_or(|sequencer| sequencer.standbys.is_empty()),
                 detect_micros: topology.detect_ms * 1000,
             };
-            let seat = Seat::new(place.position, part, Some(Heart::new(transport.clone(), cluster.id)));
+            let seat = PositionHolder::new(place.position, part, Some(Heartbeat::new(transport.clone(), cluster.id)));
             let linger = found.map_or(0, |sequencer| sequencer.linger_micros);
             (Engine::new(Vec::new(), Some(place)).with_linger(linger), Some(seat))
         }
@@ -552,7 +552,7 @@ async fn open(
     let shard = tree.replica(id).and_then(|record| tree.shard(record.shard)).ok_or_else(lacks)?;
     let wanted = &topology.storage;
     let defaults = flexlog_storage_pm::Options::default();
-    let storing = Storing {
+    let storing = StorageOptions {
         area_limit: wanted.area_limit.unwrap_or(limits::AREA_LIMIT_BYTES),
         segment_bytes: wanted.segment.unwrap_or(limits::SEGMENT_BYTES),
         device: wanted.device.map(|device| match device {
@@ -567,7 +567,7 @@ async fn open(
         rebuild_metadata,
     };
     let members = shard.view.members.len();
-    let homes = Homes { cluster, shard: shard.shard, members, here: vec![(id, own.folder.clone())] };
+    let homes = LocalReplicas { cluster, shard: shard.shard, members, here: vec![(id, own.folder.clone())] };
     let mut opened = open_members(&storing, metadata, homes, fenced).await?;
     opened.damaged.pop().map_or(Ok(opened.members), |damaged| Err(damaged.error))
 }

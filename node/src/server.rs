@@ -31,9 +31,9 @@ use tokio::time::MissedTickBehavior;
 use crate::auxiliary::Auxiliary;
 use crate::engine::{Engine, Event, OWN, SlowRead, StoreAt};
 use crate::files;
+use crate::holder::PositionHolder;
 use crate::links::{self, Links};
 use crate::retention::keeper::Keeper;
-use crate::seat::Seat;
 use crate::standby;
 use crate::transport::{Incoming, Listener, Transport, watch};
 
@@ -50,7 +50,7 @@ use outbox::{Came, Outbox};
 const HANDSHAKE_TIME: Duration = Duration::from_secs(5);
 /// How long the same reason against a connection is not written down again, and how many are told apart.
 const SAY_AGAIN: Duration = Duration::from_secs(60);
-const MOST_SAID: usize = 64;
+const MAX_SAID: usize = 64;
 /// Threads that read SSD files.
 const SLOW_READERS: usize = 4;
 /// Room for messages to another process that is kept for the next ones.
@@ -83,7 +83,7 @@ pub(crate) struct Server {
     name: String,
     directory: String,
     /// The position that it holds or stands by for.
-    pub(crate) seat: Option<Seat>,
+    pub(crate) seat: Option<PositionHolder>,
     /// The replica of its own and its shard, in a cluster of several processes.
     pub(crate) replica: Option<(ReplicaId, ShardId)>,
     /// The metadata as it is followed.
@@ -135,7 +135,7 @@ pub(crate) struct Parts {
     pub(crate) cluster: ClusterId,
     pub(crate) name: String,
     pub(crate) directory: String,
-    pub(crate) seat: Option<Seat>,
+    pub(crate) seat: Option<PositionHolder>,
     pub(crate) replica: Option<(ReplicaId, ShardId)>,
     pub(crate) tree: Tree,
     pub(crate) standbys: BTreeMap<String, Vec<String>>,
@@ -502,7 +502,7 @@ impl Server {
         let same: String = said.chars().filter(|char| !char.is_ascii_digit()).collect();
         let mut before = self.said.borrow_mut();
         before.retain(|_, since| since.elapsed() < SAY_AGAIN);
-        let is_news = before.len() < MOST_SAID && !before.contains_key(&same);
+        let is_news = before.len() < MAX_SAID && !before.contains_key(&same);
         if is_news {
             before.insert(same, Instant::now());
         }
@@ -618,7 +618,7 @@ impl Server {
                         outbox.came.set(Came::Heartbeats);
                     }
                     // Where a shard waits for metadata that is out of reach from here, a standby may have it.
-                    let holder = self.seat.as_ref().is_some_and(Seat::is_held)
+                    let holder = self.seat.as_ref().is_some_and(PositionHolder::is_held)
                         && self.stuck.get() == 0
                         && self.stopped.get() != Stopped::GivesWay;
                     self.answer(outbox, Answer::Pong { id, holder });

@@ -75,7 +75,7 @@ pub(crate) enum Output {
 
 /// How a process takes part in a position.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Part {
+pub(crate) struct CandidateConfig {
     /// Drawn by the process.
     pub(crate) uuid: Uuid,
     /// Where it listens; no other process that may hold the position listens there.
@@ -91,7 +91,7 @@ pub(crate) struct Part {
 /// The state of one process.
 #[derive(Debug)]
 pub(crate) struct Standby {
-    me: Part,
+    me: CandidateConfig,
     /// What the next draw comes from.
     seed: u64,
     phase: Phase,
@@ -148,7 +148,7 @@ enum Claim {
 
 impl Standby {
     /// A process that knows nothing yet. `seed` is drawn for it.
-    pub(crate) fn new(me: Part, seed: u64) -> Self {
+    pub(crate) fn new(me: CandidateConfig, seed: u64) -> Self {
         Self { me, seed, phase: Phase::Starting }
     }
 

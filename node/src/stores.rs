@@ -25,7 +25,7 @@ use crate::made;
 
 /// How replicas keep their records.
 #[derive(Clone, Debug)]
-pub(crate) struct Storing {
+pub(crate) struct StorageOptions {
     pub(crate) area_limit: u64,
     pub(crate) segment_bytes: u64,
     pub(crate) device: Option<DeviceKind>,
@@ -38,7 +38,7 @@ pub(crate) struct Storing {
 }
 
 /// The replicas of this process, all of one shard.
-pub(crate) struct Homes {
+pub(crate) struct LocalReplicas {
     pub(crate) cluster: ClusterId,
     pub(crate) shard: ShardId,
     /// How many members the shard has, here and elsewhere.
@@ -94,9 +94,9 @@ pub(crate) fn is_cleaned(folder: &Path) -> bool {
 /// [`StartError`], but for what is wrong with one store alone. Where the metadata is refused, no opening counts: the stores go
 /// with the newest metadata as before.
 pub(crate) async fn open_members(
-    options: &Storing,
+    options: &StorageOptions,
     metadata: &dyn Metadata,
-    homes: Homes,
+    homes: LocalReplicas,
     fenced: &Arc<Notify>,
 ) -> Result<OpenedMembers, StartError> {
     if options.segment_bytes < MIN_SEGMENT_BYTES {
@@ -258,7 +258,7 @@ async fn rebuild(metadata: &dyn Metadata, shard: ShardId, logs: &[Log<'_>]) -> R
 
 /// Opens a store up to where the metadata knows that it is about to be opened.
 async fn begin_opening(
-    options: &Storing,
+    options: &StorageOptions,
     metadata: &dyn Metadata,
     owner: Owner,
     path: &Path,

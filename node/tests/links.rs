@@ -10,7 +10,7 @@ use flexlog_node::links::{Dial, Event, LinkConnection, Links, Peer};
 use flexlog_protocol::api::Hello;
 use flexlog_protocol::net::link::LinkFrame;
 use flexlog_protocol::net::{ConnectError, Connection, FrameReader, FrameWriter, NetError, Receiver, Sender};
-use flexlog_protocol::peer::{NodeMessage, Of, ToLeaf, ToMember};
+use flexlog_protocol::peer::{LeaderEnvelope, NodeMessage, ToLeaf, ToMember};
 use flexlog_protocol::wire::Message as _;
 use flexlog_protocol::{ClusterId, Epoch, Incarnation, Position, ReplicaId, SeqNum, ShardId};
 use tokio::io::copy_bidirectional;
@@ -140,19 +140,19 @@ fn leaf() -> Incarnation {
 }
 
 fn confirm(round: u64) -> NodeMessage {
-    let message = Of { leaf: leaf(), message: ToMember::Confirm { round } };
+    let message = LeaderEnvelope { leaf: leaf(), message: ToMember::Confirm { round } };
     NodeMessage::ToMember { shard: ShardId(0), to: ReplicaId(1), message }
 }
 
 fn confirmed(round: u64) -> NodeMessage {
-    let message = Of { leaf: leaf(), message: ToLeaf::Confirmed { round } };
+    let message = LeaderEnvelope { leaf: leaf(), message: ToLeaf::Confirmed { round } };
     NodeMessage::ToLeaf { shard: ShardId(0), from: ReplicaId(1), message }
 }
 
 fn round(message: &NodeMessage) -> u64 {
     match message {
-        NodeMessage::ToMember { message: Of { message: ToMember::Confirm { round }, .. }, .. }
-        | NodeMessage::ToLeaf { message: Of { message: ToLeaf::Confirmed { round }, .. }, .. } => *round,
+        NodeMessage::ToMember { message: LeaderEnvelope { message: ToMember::Confirm { round }, .. }, .. }
+        | NodeMessage::ToLeaf { message: LeaderEnvelope { message: ToLeaf::Confirmed { round }, .. }, .. } => *round,
         message => panic!("{message:?}"),
     }
 }
@@ -271,8 +271,10 @@ fn a_large_message_crosses_a_connection_that_is_cut() {
         let leaf = links(LEAF, &[(REPLICA, &address)]);
         let list: Vec<_> =
             (0..1_000_000).map(|i| (flexlog_protocol::Color(u64::MAX - i), SeqNum::from_raw(i))).collect();
-        let message_of =
-            Of { leaf: self::leaf(), message: ToMember::Stable { upto: list, commit: flexlog_protocol::Lsn(0) } };
+        let message_of = LeaderEnvelope {
+            leaf: self::leaf(),
+            message: ToMember::Stable { upto: list, commit: flexlog_protocol::Lsn(0) },
+        };
         let large = NodeMessage::ToMember { shard: ShardId(0), to: ReplicaId(1), message: message_of };
         leaf.send(REPLICA, std::slice::from_ref(&large)).unwrap();
         leaf.send(REPLICA, &[confirm(1)]).unwrap();
@@ -326,8 +328,10 @@ fn too_much_that_waits_is_told_and_the_link_goes_on() {
         assert_eq!(leaf.send(LEAF, &[confirm(0)]).unwrap_err().to_string(), "no address of position 0 is known");
         let nonce = Uuid::nil();
         let list = vec![(flexlog_protocol::Color(u64::MAX), SeqNum::MAX); 100_000];
-        let message_of =
-            Of { leaf: self::leaf(), message: ToMember::Stable { upto: list, commit: flexlog_protocol::Lsn(0) } };
+        let message_of = LeaderEnvelope {
+            leaf: self::leaf(),
+            message: ToMember::Stable { upto: list, commit: flexlog_protocol::Lsn(0) },
+        };
         let big = NodeMessage::ToMember { shard: ShardId(0), to: ReplicaId(1), message: message_of };
         let mut sent = 0;
         leaf.send(REPLICA, &[confirm(0)]).unwrap();
@@ -356,7 +360,7 @@ fn too_much_that_waits_is_told_and_the_link_goes_on() {
         leaf.send(REPLICA, &[confirm(5)]).unwrap();
         leaf.locate(REPLICA, address);
         assert_eq!(round(&wait(&replica, message).await), 5);
-        let refused = Of { leaf: self::leaf(), message: ToMember::SessionRefused { nonce } };
+        let refused = LeaderEnvelope { leaf: self::leaf(), message: ToMember::SessionRefused { nonce } };
         let refused = NodeMessage::ToMember { shard: ShardId(0), to: ReplicaId(1), message: refused };
         leaf.send(REPLICA, std::slice::from_ref(&refused)).unwrap();
         assert_eq!(wait(&replica, message).await, refused);

@@ -437,7 +437,7 @@ pub enum Answer {
     },
     /// The node closes the connection, and this is why.
     Closing {
-        /// For people.
+        /// Human-readable.
         reason: String,
     },
 }
@@ -693,6 +693,6 @@ pub enum Role {
 pub enum Welcome {
     /// The node's own opening words.
     Accepted(Hello),
-    /// For people.
+    /// Human-readable.
     Refused(String),
 }

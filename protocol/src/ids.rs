@@ -1,6 +1,6 @@
 //! The names of things, one type each, so that no two of them can be mixed up.
 //!
-//! All arithmetic on numbers of the log lives in this file: the off-by-one risk has one home.
+//! Steps from one number of the log to another are methods here, which know where epochs end.
 
 use std::fmt;
 use std::str::FromStr;

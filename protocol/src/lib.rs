@@ -3,7 +3,7 @@
 //! What the other crates share and nothing else: names ([`ids`]), records ([`record`]), shard-log entries ([`entry`]),
 //! what servers say to each other ([`peer`]), what clients and nodes say to each other ([`api`]) and how that looks on
 //! the wire ([`wire`]), the storage traits ([`media`]), which versions of a format a program knows ([`version`]),
-//! and every bound of the system ([`limits`]). There is no behaviour here beyond encoding and checking; the protocol
+//! and the shared bounds ([`limits`]). Transports are behind the feature `net`, durable files behind `disk`. The protocol
 //! cores do not import one another, only this.
 
 pub mod api;

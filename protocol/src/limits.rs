@@ -1,4 +1,4 @@
-//! Every bound of the system in one place (I12). The documents list these under the same names.
+//! The bounds that clients and nodes share (I12). Those of one module alone stand there.
 
 /// The largest payload of a record, in bytes: 1 MiB.
 pub const MAX_RECORD_BYTES: usize = 1 << 20;

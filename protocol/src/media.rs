@@ -23,7 +23,7 @@ pub struct FenceId(pub u64);
 /// Between two fences any subset of what was written may reach the media, in any order, torn at 8-byte grain. All
 /// offsets are in bytes from the start of the device.
 pub trait Device: Send + Sync {
-    /// What it is and what it promises, for people: `mmap on tmpfs (does not outlive the machine)`.
+    /// What it is and what it promises, human-readable: `mmap on tmpfs (does not outlive the machine)`.
     fn describe(&self) -> String;
 
     /// Bytes that can be used now. All of them can be read and written without a signal.
@@ -433,7 +433,7 @@ pub trait LogStore {
     }
 
     /// Whether appends had better wait a moment, see [`LogStore::room`].
-    fn pressed(&self) -> bool {
+    fn is_short_of_space(&self) -> bool {
         self.room() == Room::Soon
     }
 

@@ -140,7 +140,7 @@ pub struct Connection<Out, In> {
     pub receiver: Box<dyn Receiver<In>>,
     /// The opening words of the other side.
     pub hello: Hello,
-    /// The other side's address, for people.
+    /// The other side's address, human-readable.
     pub peer: String,
 }
 
@@ -164,7 +164,7 @@ pub trait Connect: Send + Sync + 'static {
     /// [`ConnectError`]; all but `Refused` may go well later.
     async fn connect(&self, hello: &Hello) -> Result<ClientConnection, ConnectError>;
 
-    /// Where it connects to, for people.
+    /// Where it connects to, human-readable.
     fn address(&self) -> String;
 }
 

@@ -201,7 +201,7 @@ pub enum ToMember {
 
 /// A message of one leaf incarnation, to or from a member.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Of<M> {
+pub struct LeaderEnvelope<M> {
     /// The leaf incarnation that sends, or that is meant.
     pub leaf: Incarnation,
     /// What is said.
@@ -312,7 +312,7 @@ pub enum Child {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ToParent {
     /// This incarnation of the child is new, or what it has said may be lost: seal it.
-    Here,
+    RequestSeal,
     /// The answer to [`FromParent::Seal`]: what the child and all below it know, grants included that arrived before.
     /// After this only the sealing parent's grants, tails and stables count.
     Sealed {
@@ -383,10 +383,10 @@ pub enum FromParent {
 /// A message of one incarnation of a position to one of its neighbour's: what either says to another than is there
 /// changes nothing (I9).
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Between<M> {
+pub struct PositionEnvelope<M> {
     /// Who speaks.
     pub from: Incarnation,
-    /// Who is meant. `None`: whoever holds the position; only for [`ToParent::Here`] and [`FromParent::Seal`].
+    /// Who is meant. `None`: whoever holds the position; only for [`ToParent::RequestSeal`] and [`FromParent::Seal`].
     pub to: Option<Incarnation>,
     /// What is said.
     pub message: M,
@@ -402,7 +402,7 @@ pub enum NodeMessage {
         /// The member.
         to: ReplicaId,
         /// What is said.
-        message: Of<ToMember>,
+        message: LeaderEnvelope<ToMember>,
     },
     /// From a member to the leaf of its shard.
     ToLeaf {
@@ -411,7 +411,7 @@ pub enum NodeMessage {
         /// The member.
         from: ReplicaId,
         /// What is said.
-        message: Of<ToLeaf>,
+        message: LeaderEnvelope<ToLeaf>,
     },
     /// From a member to another of its shard.
     Peer {
@@ -429,13 +429,13 @@ pub enum NodeMessage {
         /// The position above.
         to: Position,
         /// What is said.
-        message: Between<ToParent>,
+        message: PositionEnvelope<ToParent>,
     },
     /// From a position to one below it.
     Down {
         /// The position below.
         to: Position,
         /// What is said.
-        message: Between<FromParent>,
+        message: PositionEnvelope<FromParent>,
     },
 }

@@ -26,7 +26,7 @@ pub(crate) const PENDING_MICROS: u64 = 1_000_000;
 /// How long one who has something noted waits for that, in microseconds: 10 s.
 const NOTE_MICROS: u64 = 10_000_000;
 /// Notes that clients wait for at one member.
-const MOST_WAITING: usize = 4096;
+const MAX_WAITING: usize = 4096;
 
 /// Records that wait for a decision.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -254,7 +254,7 @@ impl Replica {
         until: Time,
         out: &mut Vec<Output>,
     ) {
-        if self.noting.0.values().map(Vec::len).sum::<usize>() >= MOST_WAITING {
+        if self.noting.0.values().map(Vec::len).sum::<usize>() >= MAX_WAITING {
             let why = Failure::TooMany("notes that wait".into());
             return out.push(Output::Answer { to: from, answer: Answer::Failed { id, why } });
         }

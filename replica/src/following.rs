@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use flexlog_protocol::api::{Answer, AppendRefusal, Appended, Failure};
 use flexlog_protocol::entry::push_assign;
-use flexlog_protocol::peer::{ColorEnd, Of, PeerMessage, SealReport, Staged, ToLeaf, ToMember};
+use flexlog_protocol::peer::{ColorEnd, LeaderEnvelope, PeerMessage, SealReport, Staged, ToLeaf, ToMember};
 use flexlog_protocol::{
     Assign, Body, Color, Entry, Epoch, Incarnation, Lsn, Note, Position, SeqNum, SessionId, Time, Token,
 };
@@ -41,7 +41,7 @@ fn color_end(color: Color, state: &ColorState) -> Option<ColorEnd> {
 }
 
 impl Replica {
-    pub(crate) fn on_leaf(&mut self, now: Time, of: Of<ToMember>, out: &mut Vec<Output>) {
+    pub(crate) fn on_leaf(&mut self, now: Time, of: LeaderEnvelope<ToMember>, out: &mut Vec<Output>) {
         if matches!(of.message, ToMember::Seal) {
             return self.on_seal(of.leaf, out);
         }
@@ -56,11 +56,13 @@ impl Replica {
             // It copied from a member that follows a newer leaf, which has written since: this one gets nothing committed.
             ToMember::Entries { .. } if of.leaf.epoch < self.log.last().0 => {}
             ToMember::Entries { entries, commit } => {
-                if !self.in_step && entries.first().is_some_and(|first| first.lsn > self.log.last().1.next()) {
+                if !self.synced_since_report
+                    && entries.first().is_some_and(|first| first.lsn > self.log.last().1.next())
+                {
                     // It crossed with the report of a process that came after another one: the leaf answers that, too.
                     return;
                 }
-                self.in_step |= !entries.is_empty();
+                self.synced_since_report |= !entries.is_empty();
                 self.is_heeded = true;
                 for entry in &entries {
                     if self.stopped.is_some() {
@@ -153,7 +155,7 @@ impl Replica {
             colors: Vec::new(),
             sessions: Vec::new(),
         };
-        out.push(Output::ToLeaf(Of { leaf, message: ToLeaf::Sealed(Box::new(report)) }));
+        out.push(Output::ToLeaf(LeaderEnvelope { leaf, message: ToLeaf::Sealed(Box::new(report)) }));
     }
 
     /// Whoever leads from there now may have sealed this member already, and what it was answered be lost.
@@ -177,10 +179,10 @@ impl Replica {
             self.drop_passed(self.followed != Some(leaf), out);
             self.followed = Some(leaf);
         }
-        self.in_step = false;
+        self.synced_since_report = false;
         // What was settled under an earlier leaf is in the log, and it may be for this one to tell that it is committed.
         self.commit_told = self.log.last().1;
-        self.stables.clear();
+        self.pending_stable.clear();
         let commit = self.log.commit();
         let mut staged = Vec::new();
         let mut sessions = Vec::new();
@@ -392,7 +394,7 @@ impl Replica {
     fn on_stable(&mut self, list: Vec<(Color, SeqNum)>, commit: Lsn, out: &mut Vec<Output>) {
         self.commit_told = self.commit_told.max(commit);
         for (color, upto) in list.into_iter().filter(|(color, _)| color.is_wide()) {
-            let stable = self.stables.entry(color).or_insert(upto);
+            let stable = self.pending_stable.entry(color).or_insert(upto);
             *stable = upto.max(*stable);
         }
         self.settle(out);
@@ -403,7 +405,7 @@ impl Replica {
         if self.log.commit() < self.commit_told {
             return;
         }
-        for (color, upto) in std::mem::take(&mut self.stables) {
+        for (color, upto) in std::mem::take(&mut self.pending_stable) {
             self.asked.remove(&color);
             if let ColorState::Wide(state) = self.color_mut(color)
                 && state.settle(upto)
@@ -463,12 +465,12 @@ impl Replica {
                 self.touch(*color, touched);
             }
             Body::NewView(view) => {
-                let outside = self.outside;
-                if self.view_before.replace(view.number).is_some_and(|before| before != view.number) || outside {
+                let not_in_view = self.not_in_view;
+                if self.view_before.replace(view.number).is_some_and(|before| before != view.number) || not_in_view {
                     self.tell_settled(view, out);
                 }
                 // What was copied meanwhile came without a word to those who wait for it.
-                if outside && !self.outside {
+                if not_in_view && !self.not_in_view {
                     touched.extend(self.readers.colors());
                 }
             }
@@ -509,7 +511,7 @@ impl Replica {
             self.nonces.remove(&session.nonce);
         }
         self.pulling.retain(|token| token.session != id);
-        self.gave.retain(|token| token.session != id);
+        self.pulled_by_peers.retain(|token| token.session != id);
         let client = self.connections.remove(&id);
         let mut dropped = Vec::new();
         for (seq, slot) in session.slots() {

@@ -25,8 +25,8 @@ use crate::color::ColorState;
 use crate::deciding::{Decisions, Waiting};
 use crate::following::Origin;
 use crate::log::ShardLog;
-use crate::mending::is_mend;
 use crate::message::{Damage, FetchId, Output, Persist};
+use crate::repair::is_repair;
 use crate::replica::{FetchFor, Pending, Replica};
 use crate::session::{Session, Slot, SlotState};
 use crate::tags::Tags;
@@ -118,7 +118,7 @@ impl Replica {
         if self.stopped.is_some() || from == self.id {
             return;
         }
-        self.outside = true;
+        self.not_in_view = true;
         self.blocked.clear();
         self.turn_away(out);
         let commit = self.log.commit();
@@ -142,13 +142,13 @@ impl Replica {
 
     /// Others serve its readers.
     pub(crate) fn leave(&mut self, out: &mut Vec<Output>) {
-        self.outside = true;
+        self.not_in_view = true;
         self.turn_away(out);
     }
 
     /// It serves nobody from now on: what is known here may be of another history, and who waits may ask another member.
     pub(crate) fn turn_away(&mut self, out: &mut Vec<Output>) {
-        self.drop_mends(out);
+        self.drop_repairs(out);
         let me = self.id;
         let why = || Failure::NotReady(format!("replica {me} catches up with its shard"));
         for name in self.readers.all() {
@@ -366,12 +366,12 @@ impl Replica {
         self.pulling.clear();
         // Of those that are numbered by now it tells as a member of the next view.
         let sessions = &self.sessions;
-        self.gave.retain(|token| {
+        self.pulled_by_peers.retain(|token| {
             let slot = sessions.get(&token.session).and_then(|session| session.get(token.seq));
             slot.is_some_and(|slot| !matches!(slot.state, SlotState::Assigned(..)))
         });
         self.holes = limits::MAX_HOLES;
-        self.stables.clear();
+        self.pending_stable.clear();
         self.asked.clear();
         self.commit_told = self.log.commit();
         trims
@@ -484,8 +484,8 @@ impl Replica {
         if of != upto {
             return;
         }
-        self.teacher = self.learning.take().map(|learning| learning.from);
-        self.in_step = false;
+        self.donor = self.learning.take().map(|learning| learning.from);
+        self.synced_since_report = false;
         self.to_leaf(ToLeaf::Learned { upto }, out);
         self.answer_copies(out);
     }
@@ -556,7 +556,7 @@ impl Replica {
                 self.answer_copies(out);
             }
             PeerMessage::CopyRead { copy, color, from: first, upto } => {
-                if is_mend(copy) && !self.can_mend(color, first, upto) {
+                if is_repair(copy) && !self.can_repair(color, first, upto) {
                     self.follow(color, out);
                     let why = format!("replica {} does not know what is settled of {color}/{first}", self.id);
                     let message = PeerMessage::CannotCopy { copy, why, damaged: false };
@@ -573,15 +573,15 @@ impl Replica {
             PeerMessage::Copied { copy: BY_NUMBER, color, records, covered, condition } => {
                 self.on_read_by_number(now, from, color, ByNumber { records, covered, condition }, out);
             }
-            PeerMessage::Copied { copy, records, .. } if is_mend(copy) => {
-                self.on_mended(now, from, copy, records, out);
+            PeerMessage::Copied { copy, records, .. } if is_repair(copy) => {
+                self.on_repaired(now, from, copy, records, out);
             }
             PeerMessage::Copied { copy, color, records, covered, .. } => {
                 self.on_copied(from, copy, color, records, covered, out);
             }
             // The leaf will see that nothing comes of it.
-            PeerMessage::CannotCopy { copy, damaged, .. } if is_mend(copy) => {
-                self.on_not_mended(now, from, copy, damaged, out);
+            PeerMessage::CannotCopy { copy, damaged, .. } if is_repair(copy) => {
+                self.on_not_repaired(now, from, copy, damaged, out);
             }
             PeerMessage::CannotCopy { copy, .. } => {
                 if self.copy_of(from, copy).is_some() {
@@ -642,7 +642,7 @@ impl Replica {
         records: Vec<(SeqNum, Record)>,
         out: &mut Vec<Output>,
     ) {
-        let message = if is_mend(copy) && !self.can_mend(color, from, upto) {
+        let message = if is_repair(copy) && !self.can_repair(color, from, upto) {
             let why = format!("{color}/{from} was trimmed meanwhile");
             PeerMessage::CannotCopy { copy, why, damaged: false }
         } else {
@@ -748,7 +748,7 @@ impl Replica {
         });
         let view = later.or(self.log.view_at(self.log.last().1));
         let others = view.iter().flat_map(|view| &view.members).copied().filter(|id| *id != self.id);
-        let (mut first, rest): (Vec<_>, Vec<_>) = others.partition(|id| self.teacher == Some(*id));
+        let (mut first, rest): (Vec<_>, Vec<_>) = others.partition(|id| self.donor == Some(*id));
         first.extend(rest);
         first
     }
@@ -827,7 +827,7 @@ impl Replica {
                 self.on_peer(now, from, PeerMessage::Pulled(Arc::new(append)), out);
             }
             // They were trimmed meanwhile: the state of now is to be copied instead.
-            None if self.outside && self.teacher.is_none_or(|teacher| teacher == from) => {
+            None if self.not_in_view && self.donor.is_none_or(|donor| donor == from) => {
                 self.blocked.clear();
                 if let Some(leaf) = self.leaf {
                     self.report(leaf, out);
@@ -856,12 +856,12 @@ impl Replica {
         let slot = self.sessions.get(&token.session).and_then(|session| session.get(token.seq));
         match slot {
             Some(Slot { state: SlotState::Staged, .. }) => {
-                self.gave.insert(token);
+                self.pulled_by_peers.insert(token);
                 out.push(Output::FetchStaged { token, to: from });
             }
             Some(Slot { state: SlotState::Assigned(first, lsn), color, records, .. }) => {
                 if lsn > self.log.commit() {
-                    self.gave.insert(token);
+                    self.pulled_by_peers.insert(token);
                 }
                 // It may be forgotten before the records are read.
                 let marked = self.sessions.get(&token.session).and_then(|session| session.marked(token.seq));

@@ -7,7 +7,7 @@
 //!
 //! The parts, all private: `replica` (the state, and which part handles what), `appending`, `following` (the leaf and its
 //! log), `learning` (how a replica catches up, and members help it), `reading`, `searching` (what only the store can
-//! tell), and `mending` (what is damaged here is had from another member); and what they rest on: `session` (what a retry
+//! tell), and `repair` (what is damaged here is had from another member); and what they rest on: `session` (what a retry
 //! is answered, and what is taken in which order), `color` (what a number is), `tags` (what counts, and the last numbers of tags), `deciding` (what counts
 //! together), `readers` (who waits for what), `log` (the member's copy of the shard log) and `checkpoint` (the state as
 //! bytes).
@@ -19,13 +19,13 @@ mod deciding;
 mod following;
 mod learning;
 mod log;
-mod mending;
 mod message;
 #[cfg(test)]
 mod planted;
 mod readers;
 mod reading;
 mod refusing;
+mod repair;
 mod replica;
 mod searching;
 mod session;

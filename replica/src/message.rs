@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use flexlog_protocol::api::{Answer, AppendRequest, Request};
 use flexlog_protocol::media::{ReadError, Room};
-use flexlog_protocol::peer::{Of, PeerMessage, ToLeaf, ToMember};
+use flexlog_protocol::peer::{LeaderEnvelope, PeerMessage, ToLeaf, ToMember};
 use flexlog_protocol::{
     Append, Color, Entry, Epoch, Incarnation, Lsn, Position, Record, ReplicaId, SeqNum, Tag, Token, ViewNumber,
 };
@@ -63,7 +63,7 @@ pub enum Input {
     /// It has taken what there was.
     Taken(ConnId),
     /// The leaf speaks.
-    Leaf(Of<ToMember>),
+    Leaf(LeaderEnvelope<ToMember>),
     /// The process at this position is another one than before, or does not have all that was said to it.
     LeafReplaced(Position),
     /// Another member speaks.
@@ -227,7 +227,7 @@ pub enum Output {
     /// Forget these staged appends.
     DropStaged(Vec<Token>),
     /// To the leaf.
-    ToLeaf(Of<ToLeaf>),
+    ToLeaf(LeaderEnvelope<ToLeaf>),
     /// To another member.
     ToPeer {
         /// The member.

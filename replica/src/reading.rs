@@ -6,9 +6,9 @@ use flexlog_protocol::{Color, Record, SeqNum, Tag, Time, limits};
 use uuid::Uuid;
 
 use crate::color::{ColorState, Place, before};
-use crate::mending::is_mend;
 use crate::message::{ConnId, Damage, FetchId, Output};
 use crate::readers::{Ask, Question, Subscription, Told, Verdict};
+use crate::repair::is_repair;
 use crate::replica::{FetchFor, Replica};
 use crate::turns::Turn;
 
@@ -46,7 +46,7 @@ impl Replica {
             return;
         }
         let mut fail = |id, why| out.push(Output::Answer { to: from, answer: Answer::Failed { id, why } });
-        if self.outside
+        if self.not_in_view
             && let Some(id) = request.awaited()
         {
             return fail(id, Failure::NotReady(format!("replica {} catches up with its shard", self.id)));
@@ -374,7 +374,7 @@ impl Replica {
         let Some(purpose) = self.forget_fetch(fetch.0) else { return self.on_came_fetched(fetch, result, out) };
         let client = purpose.client();
         match result {
-            Err(damage) if self.is_mended_since(fetch.0, &damage) => self.read_again(now, purpose, damage, out),
+            Err(damage) if self.is_repaired_since(fetch.0, &damage) => self.read_again(now, purpose, damage, out),
             result => self.fetched(now, purpose, result, out),
         }
         if let Some(client) = client {
@@ -454,16 +454,16 @@ impl Replica {
                     subscription.fetching = false;
                 }
             }
-            FetchFor::Copy { to, copy, .. } if is_mend(copy) => {
+            FetchFor::Copy { to, copy, .. } if is_repair(copy) => {
                 // It is not mended for that: members whose copies are all damaged would ask each other without end.
                 let message = PeerMessage::CannotCopy { copy, why: damage.why, damaged: true };
                 out.push(Output::ToPeer { to, message });
             }
             FetchFor::Pull { to, token, .. } => {
                 out.push(Output::ToPeer { to, message: PeerMessage::NotHere { token } });
-                self.mend(now, damage, None, out);
+                self.repair(now, damage, None, out);
             }
-            purpose => self.mend(now, damage, Some(purpose), out),
+            purpose => self.repair(now, damage, Some(purpose), out),
         }
     }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use flexlog_protocol::api::{RequestId, SpentTags};
 use flexlog_protocol::media::{Recovered, Room};
-use flexlog_protocol::peer::{Of, Staged, ToLeaf};
+use flexlog_protocol::peer::{LeaderEnvelope, Staged, ToLeaf};
 use flexlog_protocol::{
     Body, Color, Entry, Guard, Incarnation, Lsn, Marks, ReplicaId, SeqNum, SessionId, ShardId, Time, Token, View,
     ViewNumber, limits,
@@ -19,9 +19,9 @@ use crate::deciding::{Decisions, Noting, Waiting};
 use crate::following::Origin;
 use crate::learning::{CopyAsk, Learning};
 use crate::log::ShardLog;
-use crate::mending::{Kept, Mend};
 use crate::message::{ConnId, FetchId, Input, Output, Persist, RestoreError, Summary};
 use crate::readers::{Ask, Readers};
+use crate::repair::{Kept, Repair};
 use crate::session::{Refused, Session, Slot, SlotState};
 use crate::tags::Tags;
 use crate::turns::Turns;
@@ -122,17 +122,17 @@ pub struct Replica {
     /// Where the log ended when it was sealed, or how far the leaf followed now has told it to be committed since.
     pub(crate) commit_told: Lsn,
     /// How far it said wide colors to be settled, as long as not all is committed here that it told before.
-    pub(crate) stables: BTreeMap<Color, SeqNum>,
+    pub(crate) pending_stable: BTreeMap<Color, SeqNum>,
     pub(crate) readers: Readers,
     fetches: FxHashMap<u64, FetchFor>,
     pub(crate) turns: Turns,
     pub(crate) next_fetch: u64,
     /// What is damaged here, until another member has sent it.
-    pub(crate) mends: Vec<Mend>,
+    pub(crate) repairs: Vec<Repair>,
     /// What cannot be mended yet.
     pub(crate) kept: Kept,
     /// What was written again last, each with the newest fetch of then.
-    pub(crate) mended: VecDeque<(Color, SeqNum, u64)>,
+    pub(crate) repaired: VecDeque<(Color, SeqNum, u64)>,
     /// Writes that are not durable yet, oldest first; the first of them is number `durable + 1`.
     pub(crate) pending: VecDeque<Pending>,
     pub(crate) durable: u64,
@@ -147,11 +147,11 @@ pub struct Replica {
     pub(crate) turned_away: FxHashMap<SessionId, Refused>,
     pub(crate) stopped: Option<String>,
     /// It is no member as far as it knows, and serves nobody.
-    pub(crate) outside: bool,
+    pub(crate) not_in_view: bool,
     /// The member that it has copied from last.
-    pub(crate) teacher: Option<ReplicaId>,
+    pub(crate) donor: Option<ReplicaId>,
     /// Since it has reported last, it was sent what follows on that: before, what comes may be for an earlier report.
-    pub(crate) in_step: bool,
+    pub(crate) synced_since_report: bool,
     /// Since it was started it was sent entries, or how far they are committed: a leaf has taken its report as it was.
     pub(crate) is_heeded: bool,
     /// The number of the view that was in force before the next `NewView`.
@@ -165,7 +165,7 @@ pub struct Replica {
     /// When their records are asked for again, and how often they were.
     pub(crate) ask_again: Option<(Time, usize)>,
     /// Appends that another member got from here and that are not committed yet.
-    pub(crate) gave: FxHashSet<Token>,
+    pub(crate) pulled_by_peers: FxHashSet<Token>,
 }
 
 impl Replica {
@@ -200,14 +200,14 @@ impl Replica {
             recovered: recovered.marks,
             asked: FxHashSet::default(),
             commit_told: Lsn(0),
-            stables: BTreeMap::new(),
+            pending_stable: BTreeMap::new(),
             readers: Readers::default(),
             fetches: FxHashMap::default(),
             turns: Turns::default(),
             next_fetch: 0,
-            mends: Vec::new(),
+            repairs: Vec::new(),
             kept: Kept::default(),
-            mended: VecDeque::new(),
+            repaired: VecDeque::new(),
             pending: VecDeque::new(),
             durable: 0,
             pulling: FxHashSet::default(),
@@ -217,9 +217,9 @@ impl Replica {
             room: Room::default(),
             turned_away: FxHashMap::default(),
             stopped: None,
-            outside: false,
-            teacher: None,
-            in_step: false,
+            not_in_view: false,
+            donor: None,
+            synced_since_report: false,
             is_heeded: false,
             view_before,
             learning: None,
@@ -227,7 +227,7 @@ impl Replica {
             copy_asks: Vec::new(),
             blocked: VecDeque::new(),
             ask_again: None,
-            gave: FxHashSet::default(),
+            pulled_by_peers: FxHashSet::default(),
         };
         let mut out = Vec::new();
         for (color, state) in &replica.colors {
@@ -245,7 +245,7 @@ impl Replica {
         out.extend(trims.into_iter().map(|(color, upto)| Output::Trim { color, upto }));
         // One that went down while it learned is as much outside as before.
         let view = replica.log.view_at(replica.log.last().1);
-        replica.outside = view.is_some_and(|view| !view.members.contains(&id));
+        replica.not_in_view = view.is_some_and(|view| !view.members.contains(&id));
         let mut orphans = Vec::new();
         for staged in recovered.staged {
             let Staged { token, color, records, digest } = staged;
@@ -295,7 +295,7 @@ impl Replica {
         let again = self.ask_again.map(|(at, _)| at);
         let noted = self.waiting.next_deadline().into_iter().chain(self.noting.next_deadline());
         let again = again.into_iter().chain(self.copies_at());
-        self.readers.next_deadline().into_iter().chain(again).chain(self.mends_at()).chain(noted).min()
+        self.readers.next_deadline().into_iter().chain(again).chain(self.repairs_at()).chain(noted).min()
     }
 
     /// The member in numbers.
@@ -370,7 +370,7 @@ impl Replica {
     /// Whether it serves nobody, because it is in no view as far as it knows.
     #[must_use]
     pub fn is_outside(&self) -> bool {
-        self.outside || self.log.view().is_none()
+        self.not_in_view || self.log.view().is_none()
     }
 
     /// Whether it copies what it lacks from a member.
@@ -416,7 +416,7 @@ impl Replica {
             Input::StageRefused(token) => self.on_stage_refused(token, out),
             Input::PeerReplaced(peer) => {
                 self.on_peer_replaced(peer, out);
-                self.tick_mends(now, Some(peer), out);
+                self.tick_repairs(now, Some(peer), out);
             }
             Input::CopyRefused => self.on_copy_refused(now),
             Input::CheckpointRefused => self.on_checkpoint_refused(out),
@@ -425,10 +425,10 @@ impl Replica {
             Input::LeftOut => self.leave(out),
             Input::Fetched { fetch, result } => self.on_fetched(now, fetch, result, out),
             // Others may have lost the record since it was mended here.
-            Input::Damaged { damage, since } if self.is_mended_since(since.0, &damage) => {}
+            Input::Damaged { damage, since } if self.is_repaired_since(since.0, &damage) => {}
             Input::Damaged { damage, .. } => self.found_damaged(now, damage, out),
             Input::Tick => {
-                self.tick_mends(now, None, out);
+                self.tick_repairs(now, None, out);
                 while let Some(name) = self.readers.expired(now) {
                     if let Some(ask) = self.readers.finish(name) {
                         let answer = ask.give_up(self.stable(ask.color));
@@ -513,7 +513,7 @@ impl Replica {
 
     pub(crate) fn to_leaf(&self, message: ToLeaf, out: &mut Vec<Output>) -> bool {
         if let Some(leaf) = self.leaf {
-            out.push(Output::ToLeaf(Of { leaf, message }));
+            out.push(Output::ToLeaf(LeaderEnvelope { leaf, message }));
         }
         self.leaf.is_some()
     }

@@ -20,7 +20,7 @@ const STRETCH: u64 = 4096;
 /// Bytes of records that are looked at together where those before were all gone or void.
 const PASSED_BYTES: usize = 64 << 10;
 /// Colors that it is remembered of that the leaf was asked; what goes beyond is asked again.
-const MOST_ASKED: usize = 4096;
+const MAX_ASKED: usize = 4096;
 
 impl Replica {
     /// Has the leaf follow a wide color, so that it tells how far it is settled, unless it has told that already.
@@ -28,7 +28,7 @@ impl Replica {
         if !color.is_wide() || self.stable(color) > SeqNum::MIN || self.asked.contains(&color) {
             return;
         }
-        if self.to_leaf(ToLeaf::TailAsk { ask: NOBODY, color }, out) && self.asked.len() < MOST_ASKED {
+        if self.to_leaf(ToLeaf::TailAsk { ask: NOBODY, color }, out) && self.asked.len() < MAX_ASKED {
             self.asked.insert(color);
         }
     }

@@ -18,7 +18,7 @@ use uuid::Uuid;
 use crate::tags::Outcome;
 
 /// The most refusals that are remembered: an honest client has no more open than half of it.
-const MOST_REFUSED: usize = 2 * TOKEN_WINDOW as usize;
+const MAX_REFUSED: usize = 2 * TOKEN_WINDOW as usize;
 
 /// Appends of a session that were refused for a while, and are not here since: the client sends them again.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -39,10 +39,10 @@ impl Refused {
 
     /// An append was refused for a while.
     pub(crate) fn add(&mut self, base: u64, color: Color, seq: u64, why: AppendRefusal) {
-        if self.0.len() >= MOST_REFUSED {
+        if self.0.len() >= MAX_REFUSED {
             self.0.retain(|(_, seq), _| *seq >= base);
         }
-        if self.0.len() < MOST_REFUSED {
+        if self.0.len() < MAX_REFUSED {
             self.0.insert((color, seq), why);
         }
     }

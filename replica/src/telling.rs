@@ -12,13 +12,13 @@ use crate::session::SlotState;
 impl Replica {
     /// These numbers are committed: clients hear so where not every member that they ask may tell them.
     pub(crate) fn tell_given(&mut self, runs: &[Assign], out: &mut Vec<Output>) {
-        if self.gave.is_empty() {
+        if self.pulled_by_peers.is_empty() {
             return;
         }
         let Some(view) = self.log.view().cloned() else { return };
         for run in runs {
             for (token, first) in run.each() {
-                if self.gave.remove(&token)
+                if self.pulled_by_peers.remove(&token)
                     && let Some(to) = self.connections.get(&token.session)
                 {
                     let runs = vec![Assign::one(token, run.color, first, run.records)];
@@ -34,8 +34,8 @@ impl Replica {
     pub(crate) fn tell_settled(&mut self, view: &View, out: &mut Vec<Output>) {
         // What it learns by copying is of the past.
         if self.learning.is_none() {
-            let (was, is) = (self.outside, !view.members.contains(&self.id));
-            self.outside = is;
+            let (was, is) = (self.not_in_view, !view.members.contains(&self.id));
+            self.not_in_view = is;
             match (was, is) {
                 (true, false) => self.report_staged(out),
                 (false, true) => self.turn_away(out),

@@ -12,7 +12,7 @@ use crate::message::ConnId;
 use crate::readers::Ask;
 
 /// Reads of the store that are under way for one client.
-pub(crate) const MOST_READS: usize = 8;
+pub(crate) const MAX_READS: usize = 8;
 
 /// What waits to be read.
 #[derive(Debug)]
@@ -37,7 +37,7 @@ pub(crate) struct Turns {
 
 impl Client {
     fn may_read(&self) -> bool {
-        !self.is_full && self.reading < MOST_READS
+        !self.is_full && self.reading < MAX_READS
     }
 }
 

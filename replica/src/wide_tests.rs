@@ -8,7 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use flexlog_protocol::api::{Answer, AppendRequest, Request, RequestId};
 use flexlog_protocol::media::Recovered;
-use flexlog_protocol::peer::{Of, SealReport, Staged, ToLeaf, ToMember};
+use flexlog_protocol::peer::{LeaderEnvelope, SealReport, Staged, ToLeaf, ToMember};
 use flexlog_protocol::{
     Append, Assign, Body, Color, Entry, Epoch, Incarnation, Lsn, Position, Record, ReplicaId, SeqNum, SessionId,
     ShardId, Time, Token, View, ViewNumber,
@@ -207,7 +207,7 @@ impl World {
                     shard.records.retain(|n, _| *n > upto);
                     continue;
                 }
-                Output::ToLeaf(Of { message, .. }) => {
+                Output::ToLeaf(LeaderEnvelope { message, .. }) => {
                     match message {
                         ToLeaf::TailAsk { ask, .. } => shard.tails.push(ask),
                         ToLeaf::Trim { upto, .. } => shard.trims.push(upto),
@@ -233,7 +233,7 @@ impl World {
 
     fn leaf(&mut self, at: usize, message: ToMember) {
         let leaf = leaf(self.shards[at].epoch);
-        self.tell(at, Input::Leaf(Of { leaf, message }));
+        self.tell(at, Input::Leaf(LeaderEnvelope { leaf, message }));
     }
 
     /// Makes what a member wrote durable.

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use flexlog_protocol::api::{Answer, AppendRefusal, AppendRequest, Appended, Failure, Request};
 use flexlog_protocol::limits::{MAX_STAGED_BYTES, TOKEN_WINDOW};
 use flexlog_protocol::media::Recovered;
-use flexlog_protocol::peer::{Of, PeerMessage, SealReport, Staged, ToLeaf, ToMember};
+use flexlog_protocol::peer::{LeaderEnvelope, PeerMessage, SealReport, Staged, ToLeaf, ToMember};
 use flexlog_protocol::{
     Append, Assign, Body, Color, Condition, Entry, Epoch, Incarnation, Lsn, Position, Record, ReplicaId, SeqNum,
     SessionId, ShardId, Tag, Time, Token, View, ViewNumber,
@@ -25,10 +25,10 @@ mod deciding;
 mod gone;
 #[path = "member/learning.rs"]
 mod learning;
-#[path = "member/mending.rs"]
-mod mending;
 #[path = "member/order.rs"]
 mod order;
+#[path = "member/repair.rs"]
+mod repair;
 #[path = "member/turns.rs"]
 mod turns;
 
@@ -253,7 +253,7 @@ impl Bench {
 
     fn leaf(&mut self, message: ToMember) -> Vec<Output> {
         let leaf = leaf(self.epoch);
-        self.step(Input::Leaf(Of { leaf, message }))
+        self.step(Input::Leaf(LeaderEnvelope { leaf, message }))
     }
 
     fn seal(&mut self, epoch: u32) -> SealReport {
@@ -261,7 +261,7 @@ impl Bench {
         assert_eq!(self.leaf(ToMember::Seal), []);
         let outputs = self.fence();
         let report = outputs.into_iter().find_map(|output| match output {
-            Output::ToLeaf(Of { message: ToLeaf::Sealed(report), .. }) => Some(*report),
+            Output::ToLeaf(LeaderEnvelope { message: ToLeaf::Sealed(report), .. }) => Some(*report),
             _ => None,
         });
         report.expect("a sealed member reports")
@@ -324,7 +324,7 @@ impl Bench {
     /// The leaf's answer to the only tail question in `outputs`.
     fn tail(&mut self, outputs: &[Output], tail: SeqNum) -> Vec<Output> {
         let ask = outputs.iter().find_map(|output| match output {
-            Output::ToLeaf(Of { message: ToLeaf::TailAsk { ask, .. }, .. }) => Some(*ask),
+            Output::ToLeaf(LeaderEnvelope { message: ToLeaf::TailAsk { ask, .. }, .. }) => Some(*ask),
             _ => None,
         });
         let ask = ask.unwrap_or_else(|| panic!("no tail question in {outputs:?}"));
@@ -380,7 +380,7 @@ fn answer(answer: Answer) -> Output {
 }
 
 fn to_leaf(epoch: u32, message: ToLeaf) -> Output {
-    Output::ToLeaf(Of { leaf: leaf(epoch), message })
+    Output::ToLeaf(LeaderEnvelope { leaf: leaf(epoch), message })
 }
 
 fn appended(session: SessionId, seq: u64, first: SeqNum, settled: bool) -> Output {
@@ -513,7 +513,7 @@ fn an_old_leaf_changes_nothing() {
     assert_eq!(bench.leaf(ToMember::Confirm { round: 1 }), []);
     // It is told that there is a newer one.
     match bench.leaf(ToMember::Seal).as_slice() {
-        [Output::ToLeaf(Of { leaf, message: ToLeaf::Sealed(report) })] => {
+        [Output::ToLeaf(LeaderEnvelope { leaf, message: ToLeaf::Sealed(report) })] => {
             assert_eq!((leaf.epoch, report.last.0), (Epoch(1), Epoch(2)));
         }
         other => panic!("{other:?}"),
@@ -740,7 +740,7 @@ fn a_client_that_is_gone_is_forgotten() {
 fn questions_are_asked_again_of_a_new_leaf() {
     let (mut bench, _) = Bench::serving();
     let asked = bench.read(n(1, 0));
-    assert!(matches!(asked[..], [Output::ToLeaf(Of { message: ToLeaf::TailAsk { .. }, .. })]));
+    assert!(matches!(asked[..], [Output::ToLeaf(LeaderEnvelope { message: ToLeaf::TailAsk { .. }, .. })]));
     bench.epoch = 2;
     bench.leaf(ToMember::Seal);
     let outputs = bench.fence();
@@ -795,7 +795,7 @@ fn how_far_the_log_is_committed_is_written_before_anything_is_given_up() {
     let mut outputs = Vec::new();
     let (leaf, commit) = (leaf(1), Lsn(bench.lsn));
     let message = ToMember::Entries { entries: vec![], commit };
-    bench.replica.handle(bench.now, Input::Leaf(Of { leaf, message }), &mut outputs);
+    bench.replica.handle(bench.now, Input::Leaf(LeaderEnvelope { leaf, message }), &mut outputs);
     assert_eq!(outputs, [Output::Persist(Persist::Commit(commit)), trimmed.clone()]);
 
     bench.committed = commit;

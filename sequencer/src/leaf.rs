@@ -2,7 +2,7 @@
 //!
 //! It relies on the members of its view: each seals to it before anything else, reports a token only before it has
 //! acknowledged its number, persists entries in order, and acknowledges only what is durable together with its records; and on numbered streams to them and to its
-//! parent that repeat and lose nothing while the incarnation lives. It promises that a number is asked for only when
+//! parent that are ordered and exactly-once while the incarnation lives. It promises that a number is asked for only when
 //! every member has the record (I2), that each number goes to one token and each token gets one number (I1), that
 //! nothing is told to be committed before every member has it (I3), and that messages of another incarnation change
 //! nothing (I9). The clock only decides when to ask again and which sessions are idle (I11).
@@ -11,8 +11,8 @@
 //! completed on all of them and a `NewView` entry behind it must commit; what members say is taken in, but nothing is
 //! numbered. *Serving*. It may also stop, with a reason, and then does nothing any more.
 //!
-//! **Natural batching.** [`Leaf::handle`] takes one input and sends only what cannot be batched. Numbers to ask for,
-//! entries, commit, settlements and tail rounds collect until [`Leaf::flush`], which the shell calls whenever it has no
+//! **Natural batching.** [`ShardLeader::handle`] takes one input and sends only what cannot be batched. Numbers to ask for,
+//! entries, commit, settlements and tail rounds collect until [`ShardLeader::flush`], which the shell calls whenever it has no
 //! more input at hand: under load batches grow by themselves, without a timer, and an idle system waits for nothing.
 //!
 //! What is held is bounded by what members may have under way: staged tokens and waiting clients there, [`MAX_SESSIONS`]
@@ -23,7 +23,9 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use flexlog_protocol::limits::MAX_SESSIONS;
-use flexlog_protocol::peer::{ColorEnd, FromParent, Of, Range, SealReport, Staged, ToLeaf, ToMember, ToParent};
+use flexlog_protocol::peer::{
+    ColorEnd, FromParent, LeaderEnvelope, Range, SealReport, Staged, ToLeaf, ToMember, ToParent,
+};
 use flexlog_protocol::{
     Assign, Body, Color, Entry, Epoch, Incarnation, Lsn, Note, ReplicaId, SeqNum, SessionId, ShardId, Time, Token, View,
 };
@@ -50,7 +52,7 @@ pub use views::ViewOutcome;
 use views::Views;
 
 /// Notes that wait for their entry; what goes beyond is dropped, and asked for again.
-const MOST_NOTES: usize = 4096;
+const MAX_NOTES: usize = 4096;
 
 /// What a leaf is given.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -60,7 +62,7 @@ pub enum Input {
         /// Who sent it.
         from: ReplicaId,
         /// What it says.
-        message: Of<ToLeaf>,
+        message: LeaderEnvelope<ToLeaf>,
     },
     /// A message from the position that this incarnation is the leaf of.
     Parent(FromParent),
@@ -72,7 +74,7 @@ pub enum Input {
     Lost(ReplicaId),
     /// What became of the last [`Output::ChangeView`].
     View(ViewOutcome),
-    /// [`Leaf::next_deadline`] has come.
+    /// [`ShardLeader::next_deadline`] has come.
     Tick,
 }
 
@@ -84,7 +86,7 @@ pub enum Output {
         /// The member.
         to: ReplicaId,
         /// What to say.
-        message: Of<ToMember>,
+        message: LeaderEnvelope<ToMember>,
     },
     /// Send this to the parent.
     Parent(ToParent),
@@ -106,7 +108,7 @@ pub enum Output {
     Stopped(StopReason),
 }
 
-/// A leaf's state, for people.
+/// A leaf's state, human-readable.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Status {
     /// The incarnation's epoch.
@@ -127,10 +129,10 @@ pub struct Status {
     pub learner: Option<ReplicaId>,
 }
 
-/// One shard's leaf, in one incarnation: it makes numbers facts by leading the shard's log. [`Leaf::start`] once, then
-/// [`Leaf::handle`] each input, and [`Leaf::flush`] whenever no more input is at hand.
+/// One shard's leaf, in one incarnation: it makes numbers facts by leading the shard's log. [`ShardLeader::start`] once, then
+/// [`ShardLeader::handle`] each input, and [`ShardLeader::flush`] whenever no more input is at hand.
 #[derive(Debug)]
-pub struct Leaf {
+pub struct ShardLeader {
     me: Incarnation,
     views: Views,
     now: Time,
@@ -146,14 +148,14 @@ pub struct Leaf {
     notes: BTreeSet<Note>,
     tails: Tails,
     /// Seals that are answered once the leaf serves.
-    asked: Vec<Incarnation>,
+    pending_seals: Vec<Incarnation>,
     /// Whether one was answered: what is said before would not count.
     reported: bool,
     /// Wide colors whose stable the members are to be told.
     stable: BTreeMap<Color, SeqNum>,
     batches: u64,
     /// Whether it was said that the position is to be claimed again.
-    is_over: bool,
+    reclaim_requested: bool,
     /// What is wrong with members' logs, and nobody was told yet.
     unfit: Vec<StopReason>,
     ignored: u64,
@@ -166,7 +168,7 @@ enum Phase {
     Sealing {
         reports: Vec<Option<SealReport>>,
         early: Vec<(usize, ToLeaf)>,
-        teacher: Option<usize>,
+        donor: Option<usize>,
     },
     /// Over when the entry at `new_view` has committed.
     Recovering {
@@ -189,7 +191,7 @@ struct ColorState {
     told: SeqNum,
     wide: Option<Box<Wide>>,
     /// The last `EpochEnd` written in this incarnation: the epoch it leads to, and its place.
-    ended: Option<(Epoch, Lsn)>,
+    end_entry: Option<(Epoch, Lsn)>,
     /// The highest trim written in this incarnation.
     trimmed: Option<SeqNum>,
 }
@@ -223,14 +225,14 @@ struct Order {
     tokens: Vec<(Token, u32)>,
 }
 
-impl Leaf {
-    /// The leaf of `shard` as incarnation `me`, under the view that the metadata has. [`Leaf::start`] comes next.
+impl ShardLeader {
+    /// The leaf of `shard` as incarnation `me`, under the view that the metadata has. [`ShardLeader::start`] comes next.
     #[must_use]
     pub fn new(me: Incarnation, shard: ShardId, view: View) -> Self {
         let members = view.members.len();
         Self {
             me,
-            phase: Phase::Sealing { reports: vec![None; members], early: Vec::new(), teacher: None },
+            phase: Phase::Sealing { reports: vec![None; members], early: Vec::new(), donor: None },
             now: Time::default(),
             log: ShardLog::new(me.epoch, Lsn(0), vec![Lsn(0); members], MemberSet::first(members), Vec::new()),
             tokens: Tokens::new(shard, MemberSet::first(members)),
@@ -240,11 +242,11 @@ impl Leaf {
             trims: BTreeMap::new(),
             notes: BTreeSet::new(),
             tails: Tails::default(),
-            asked: Vec::new(),
+            pending_seals: Vec::new(),
             reported: false,
             stable: BTreeMap::new(),
             batches: 0,
-            is_over: false,
+            reclaim_requested: false,
             unfit: Vec::new(),
             ignored: 0,
         }
@@ -274,7 +276,7 @@ impl Leaf {
         self.views.watch(now);
     }
 
-    /// Takes one input. Adds to `out` what cannot wait for [`Leaf::flush`].
+    /// Takes one input. Adds to `out` what cannot wait for [`ShardLeader::flush`].
     pub fn handle(&mut self, now: Time, input: Input, out: &mut Vec<Output>) {
         self.now = now;
         if self.views.is_frozen() && may_write(&input) {
@@ -341,7 +343,7 @@ impl Leaf {
     /// Whether some member or learner may owe something.
     fn is_waiting(&self) -> bool {
         self.log.last() > self.log.commit()
-            || self.tokens.is_late()
+            || self.tokens.has_incomplete()
             || self.tails.to_confirm().is_some()
             || self.views.awaits()
     }
@@ -351,9 +353,9 @@ impl Leaf {
     pub fn next_deadline(&self) -> Option<Time> {
         match self.phase {
             Phase::Stopped => None,
-            Phase::Sealing { .. } => self.views.look_at(),
+            Phase::Sealing { .. } => self.views.next_check(),
             Phase::Recovering { .. } | Phase::Serving => {
-                self.tokens.next_deadline().into_iter().chain(self.views.look_at()).min()
+                self.tokens.next_deadline().into_iter().chain(self.views.next_check()).min()
             }
         }
     }
@@ -405,7 +407,7 @@ impl Leaf {
             match message {
                 ToLeaf::Sealed(report) if reports[member].is_none() => {
                     reports[member] = Some(*report);
-                    self.views.joined_up(member);
+                    self.views.mark_resynced(member);
                     self.views.reported(member);
                     self.recover_if_sealed(now, out);
                 }
@@ -550,7 +552,7 @@ impl Leaf {
         {
             self.phase = Phase::Serving;
             out.push(Output::Serving);
-            for by in std::mem::take(&mut self.asked) {
+            for by in std::mem::take(&mut self.pending_seals) {
                 self.report(by, out);
             }
         }
@@ -608,7 +610,7 @@ impl Leaf {
         if let Note::Decide { decision, .. } = &note {
             self.tokens.is_used(now, decision.session);
         }
-        if self.notes.len() < MOST_NOTES {
+        if self.notes.len() < MAX_NOTES {
             self.notes.insert(note);
         }
     }
@@ -622,8 +624,8 @@ impl Leaf {
     }
 
     fn tick(&mut self, now: Time, out: &mut Vec<Output>) {
-        if self.views.looks(now) {
-            self.look(now, out);
+        if self.views.take_due_check(now) {
+            self.check_progress(now, out);
         }
         if matches!(self.phase, Phase::Sealing { .. }) {
             return;
@@ -694,8 +696,8 @@ impl Leaf {
             Phase::Stopped => self.ignored += 1,
             // A newer one of the same place is the one that still wants to know.
             Phase::Sealing { .. } | Phase::Recovering { .. } => {
-                self.asked.retain(|other| other.position != by.position);
-                self.asked.push(by);
+                self.pending_seals.retain(|other| other.position != by.position);
+                self.pending_seals.push(by);
             }
         }
     }
@@ -725,9 +727,10 @@ impl Leaf {
         match message {
             FromParent::Grant { batch, color, first, count, ends } => {
                 let orders = self.colors.get_mut(&color).map(|state| &mut state.orders);
-                let asked = |order: &Order| order.batch == batch && order.count == count && first.plus(count).is_some();
+                let pending_seals =
+                    |order: &Order| order.batch == batch && order.count == count && first.plus(count).is_some();
                 match orders {
-                    Some(orders) if orders.front().is_some_and(asked) => {
+                    Some(orders) if orders.front().is_some_and(pending_seals) => {
                         let tokens = orders.pop_front().map_or(Vec::new(), |order| order.tokens);
                         self.granted(color, first, ends, tokens);
                     }
@@ -827,13 +830,13 @@ impl Leaf {
     fn end_epoch(&mut self, color: Color, ends: Option<SeqNum>, next: Epoch) -> Lsn {
         let state = self.colors.get(&color);
         let goes_on = state.is_some_and(|state| state.end.epoch() >= next);
-        let written = state.and_then(|state| state.ended);
+        let written = state.and_then(|state| state.end_entry);
         match (ends, written) {
             (Some(end), written) if !goes_on && written.is_none_or(|(epoch, _)| epoch < next) => {
                 self.lost_below(color, end);
                 let lsn = self.log.append(Body::EpochEnd { color, end, next });
                 let state = self.color(color);
-                state.ended = Some((next, lsn));
+                state.end_entry = Some((next, lsn));
                 (state.end, state.closed) = (end, true);
                 lsn
             }
@@ -844,7 +847,7 @@ impl Leaf {
     // ---- sending ----
 
     fn to(&self, to: ReplicaId, message: ToMember, out: &mut Vec<Output>) {
-        out.push(Output::Member { to, message: Of { leaf: self.me, message } });
+        out.push(Output::Member { to, message: LeaderEnvelope { leaf: self.me, message } });
     }
 
     fn to_place(&self, place: usize, message: ToMember, out: &mut Vec<Output>) {

@@ -352,7 +352,7 @@ impl Tokens {
     }
 
     /// Whether some token waits for a member's report.
-    pub(crate) fn is_late(&self) -> bool {
+    pub(crate) fn has_incomplete(&self) -> bool {
         !self.late.is_empty()
     }
 

@@ -1,7 +1,7 @@
 //! One position of the ordering tree, in one incarnation: it counts for the colors that it owns, and merges what its
 //! children ask of the positions above.
 //!
-//! It relies on numbered streams to its neighbours that repeat and lose nothing while both incarnations live, and on its
+//! It relies on numbered streams to its neighbours that are ordered and exactly-once while both incarnations live, and on its
 //! shell to say when a neighbour's process was replaced. It promises contiguous numbers of one epoch for every request,
 //! each once (I1); that nothing is numbered before everything below has reported to this incarnation; that only the
 //! parent sealed to last counts, and only the child that reported last (I9); and that what a color's stable passes is
@@ -25,7 +25,7 @@ mod requests;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use flexlog_protocol::peer::{Between, Child, ColorEnd, FromParent, Range, ToParent};
+use flexlog_protocol::peer::{Child, ColorEnd, FromParent, PositionEnvelope, Range, ToParent};
 use flexlog_protocol::{Color, Epoch, Incarnation, Position, SeqNum, ShardId};
 use rustc_hash::FxHashMap;
 use uuid::Uuid;
@@ -46,7 +46,7 @@ pub enum Input {
         /// The place it comes from.
         from: Position,
         /// What it says.
-        message: Between<ToParent>,
+        message: PositionEnvelope<ToParent>,
     },
     /// A message from the leaf of a shard of this position, of this incarnation.
     Shard {
@@ -56,7 +56,7 @@ pub enum Input {
         message: ToParent,
     },
     /// A message from the position above, of whichever incarnations it names.
-    Parent(Between<FromParent>),
+    Parent(PositionEnvelope<FromParent>),
     /// The process at a position below is another one than before, or does not have all that was said to it.
     ChildReplaced(Position),
     /// The process at the position above is another one than before, or does not have all that was said to it.
@@ -71,7 +71,7 @@ pub enum Output {
         /// The place.
         to: Position,
         /// What to say.
-        message: Between<FromParent>,
+        message: PositionEnvelope<FromParent>,
     },
     /// Tell the leaf of a shard of this position.
     Shard {
@@ -81,7 +81,7 @@ pub enum Output {
         message: FromParent,
     },
     /// Send this to the position above.
-    Parent(Between<ToParent>),
+    Parent(PositionEnvelope<ToParent>),
     /// Everything below has reported: the position counts from here on.
     Serving,
     /// Claim the position again, if this incarnation still holds it, and start it in the fresh epoch: a color has used up this
@@ -89,7 +89,7 @@ pub enum Output {
     EpochFull,
 }
 
-/// A position's state, for people.
+/// A position's state, human-readable.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Status {
     /// The incarnation's epoch.
@@ -242,7 +242,7 @@ impl Sequencer {
 
     fn say_here(&self, out: &mut Vec<Output>) {
         if !self.parent.is_root {
-            out.push(Output::Parent(Between { from: self.me, to: None, message: ToParent::Here }));
+            out.push(Output::Parent(PositionEnvelope { from: self.me, to: None, message: ToParent::RequestSeal }));
         }
     }
 
@@ -253,41 +253,43 @@ impl Sequencer {
                 Some(child) => self.child_says(*child, self.me, message, out),
                 None => self.ignored += 1,
             },
-            Input::Child { message: Between { to: Some(to), message: ToParent::Here, .. }, .. }
+            Input::Child { message: PositionEnvelope { to: Some(to), message: ToParent::RequestSeal, .. }, .. }
                 if self.is_outgrown_by(to) =>
             {
                 self.claim_again(out);
             }
-            Input::Parent(Between { to: Some(to), message: FromParent::Stable(colors), .. })
+            Input::Parent(PositionEnvelope { to: Some(to), message: FromParent::Stable(colors), .. })
                 if colors.is_empty() && self.is_outgrown_by(to) =>
             {
                 self.claim_again(out);
             }
-            Input::Child { message: Between { from: speaker, .. }, .. }
-            | Input::Parent(Between { from: speaker, .. })
+            Input::Child { message: PositionEnvelope { from: speaker, .. }, .. }
+            | Input::Parent(PositionEnvelope { from: speaker, .. })
                 if self.is_replaced(speaker) =>
             {
                 let epoch = self.least.get(&speaker.position).copied().unwrap_or_default();
                 let newer = Incarnation { epoch, uuid: Uuid::nil(), ..speaker };
                 match input {
-                    Input::Child { message: Between { to: None, message: ToParent::Here, .. }, .. } => {
+                    Input::Child {
+                        message: PositionEnvelope { to: None, message: ToParent::RequestSeal, .. }, ..
+                    } => {
                         self.turn_child_away(newer, out);
                     }
-                    Input::Parent(Between { message: FromParent::Seal { by, .. }, .. }) if by == speaker => {
+                    Input::Parent(PositionEnvelope { message: FromParent::Seal { by, .. }, .. }) if by == speaker => {
                         self.turn_parent_away(newer, out);
                     }
                     _ => self.ignored += 1,
                 }
             }
-            Input::Child { from, message: Between { from: speaker, to, message } } => {
+            Input::Child { from, message: PositionEnvelope { from: speaker, to, message } } => {
                 let child = self.places.get(&Child::Position(from)).copied();
                 match (child, to) {
-                    (Some(child), None) if message == ToParent::Here => self.child_is_new(child, speaker, out),
+                    (Some(child), None) if message == ToParent::RequestSeal => self.child_is_new(child, speaker, out),
                     (Some(child), Some(to)) if to == self.me => self.child_says(child, speaker, message, out),
                     _ => self.ignored += 1,
                 }
             }
-            Input::Parent(Between { from, to, message }) => match (message, to) {
+            Input::Parent(PositionEnvelope { from, to, message }) => match (message, to) {
                 (FromParent::Seal { by, nth }, _) => self.sealed_by(from, by, nth, out),
                 (message, Some(to)) if to == self.me && self.parent.incarnation == Some(from) => {
                     self.parent_says(message, out);
@@ -325,7 +327,7 @@ impl Sequencer {
     /// As [`Sequencer::turn_parent_away`], for a position below.
     fn turn_child_away(&mut self, newer: Incarnation, out: &mut Vec<Output>) {
         self.ignored += 1;
-        let message = Between { from: self.me, to: Some(newer), message: FromParent::Stable(Vec::new()) };
+        let message = PositionEnvelope { from: self.me, to: Some(newer), message: FromParent::Stable(Vec::new()) };
         out.push(Output::Child { to: newer.position, message });
     }
 
@@ -333,7 +335,7 @@ impl Sequencer {
     /// epoch that was given out before: then it claims a later one.
     fn turn_parent_away(&mut self, newer: Incarnation, out: &mut Vec<Output>) {
         self.ignored += 1;
-        out.push(Output::Parent(Between { from: self.me, to: Some(newer), message: ToParent::Here }));
+        out.push(Output::Parent(PositionEnvelope { from: self.me, to: Some(newer), message: ToParent::RequestSeal }));
     }
 
     /// Sends what has collected. To be called whenever no more input is at hand.
@@ -379,7 +381,7 @@ impl Sequencer {
         let nth = if by == self.me { self.children[child].seals } else { 0 };
         let message = FromParent::Seal { by, nth };
         out.push(match self.children[child].who {
-            Child::Position(to) => Output::Child { to, message: Between { from: self.me, to: None, message } },
+            Child::Position(to) => Output::Child { to, message: PositionEnvelope { from: self.me, to: None, message } },
             Child::Shard(to) => Output::Shard { to, message },
         });
     }
@@ -604,7 +606,7 @@ impl Sequencer {
         }
         let own = self.me.position;
         match message {
-            ToParent::Here | ToParent::Sealed { .. } => self.ignored += 1,
+            ToParent::RequestSeal | ToParent::Sealed { .. } => self.ignored += 1,
             ToParent::Order { batch, color, count } => {
                 self.follow(child, color);
                 if color.owner() == own {
@@ -785,7 +787,7 @@ impl Sequencer {
         let Neighbour { who, incarnation, .. } = &self.children[child];
         out.push(match who {
             Child::Position(to) => {
-                let message = Between { from: self.me, to: *incarnation, message };
+                let message = PositionEnvelope { from: self.me, to: *incarnation, message };
                 Output::Child { to: *to, message }
             }
             Child::Shard(to) => Output::Shard { to: *to, message },
@@ -793,7 +795,7 @@ impl Sequencer {
     }
 
     fn to_parent(&self, message: ToParent, out: &mut Vec<Output>) {
-        out.push(Output::Parent(Between { from: self.me, to: self.parent.incarnation, message }));
+        out.push(Output::Parent(PositionEnvelope { from: self.me, to: self.parent.incarnation, message }));
     }
 }
 

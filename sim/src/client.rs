@@ -183,7 +183,7 @@ impl Client {
         matches!(self.session, Session::Open(_))
     }
 
-    /// For people.
+    /// Human-readable.
     pub(crate) fn state(&self) -> String {
         format!("{:?}, open: {:?}", self.session, self.open.keys().collect::<Vec<_>>())
     }

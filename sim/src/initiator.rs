@@ -89,7 +89,7 @@ impl Initiator {
         self.multi.is_some()
     }
 
-    /// For people.
+    /// Human-readable.
     pub(crate) fn state(&self) -> String {
         format!("{:?}, notes: {:?}", self.multi, self.notes)
     }

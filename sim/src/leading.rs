@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use flexlog_protocol::peer::{Of, ToLeaf, ToMember, ToParent};
+use flexlog_protocol::peer::{LeaderEnvelope, ToLeaf, ToMember, ToParent};
 use flexlog_protocol::{Body, Entry, Epoch, Lsn, ReplicaId};
 use flexlog_sequencer::{StopReason, ViewOutcome};
 
@@ -17,7 +17,12 @@ use crate::shape::shard_id;
 use crate::world::World;
 
 impl World {
-    pub(crate) fn deliver_to_leaf(&mut self, at: usize, leaf: Epoch, mut of: Of<ToLeaf>) -> Result<(), Violation> {
+    pub(crate) fn deliver_to_leaf(
+        &mut self,
+        at: usize,
+        leaf: Epoch,
+        mut of: LeaderEnvelope<ToLeaf>,
+    ) -> Result<(), Violation> {
         let (from, shard) = (replica_id(at), self.history.home(at));
         let place = self.shape.shards[shard].place;
         // In one process every message goes to the leaf that is there now; it must see that it is not meant.

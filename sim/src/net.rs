@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use flexlog_protocol::api::{Answer, AppendRequest, Request};
-use flexlog_protocol::peer::{Between, FromParent, Of, PeerMessage, ToLeaf, ToMember, ToParent};
+use flexlog_protocol::peer::{FromParent, LeaderEnvelope, PeerMessage, PositionEnvelope, ToLeaf, ToMember, ToParent};
 use flexlog_protocol::{Color, Epoch, Incarnation, SeqNum, Tag, View};
 use flexlog_replica::{ConnId, FetchId, Input};
 use flexlog_sequencer::ViewOutcome;
@@ -92,12 +92,12 @@ pub(crate) enum Fetch {
 /// A message.
 #[derive(Clone, Debug)]
 pub(crate) enum Packet {
-    ToMember(Of<ToMember>),
-    ToLeaf(Of<ToLeaf>),
+    ToMember(LeaderEnvelope<ToMember>),
+    ToLeaf(LeaderEnvelope<ToLeaf>),
     ToCounter(ToParent),
     FromCounter(FromParent),
-    Up(Between<ToParent>),
-    Down(Between<FromParent>),
+    Up(PositionEnvelope<ToParent>),
+    Down(PositionEnvelope<FromParent>),
     Peer(PeerMessage),
     Request(Request),
     Append(Arc<AppendRequest>),

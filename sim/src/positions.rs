@@ -7,9 +7,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use flexlog_protocol::peer::{Between, Child, FromParent, Range, ToParent};
+use flexlog_protocol::peer::{Child, FromParent, PositionEnvelope, Range, ToParent};
 use flexlog_protocol::{Color, Epoch, Incarnation, Lsn, SeqNum, Token, View};
-use flexlog_sequencer::{Leaf, Sequencer as Counter, tree};
+use flexlog_sequencer::{Sequencer as Counter, ShardLeader, tree};
 
 use crate::bug::Bug;
 use crate::invariants::{Violation, i01_one_number_one_record as i01, i09_old_incarnations as i09};
@@ -21,7 +21,7 @@ use crate::world::World;
 /// A leaf, and what is noted about it.
 pub(crate) struct Led {
     pub(crate) shard: usize,
-    pub(crate) leaf: Leaf,
+    pub(crate) leaf: ShardLeader,
     /// Numbers asked for and not given out, by color.
     pub(crate) outstanding: BTreeMap<Color, u64>,
     /// The tokens that it gave numbers to, and how far its entries were looked at.
@@ -138,7 +138,7 @@ impl World {
             let view = self.metadata.views[shard].clone();
             let few = self.is_bug(Bug::NeededLogsLeftOut);
             let min_view = if few { 1 } else { self.shape.shards[shard].min_view };
-            let mut leaf = Leaf::new(incarnation, shard_id(shard), view).with_views(min_view, timeout);
+            let mut leaf = ShardLeader::new(incarnation, shard_id(shard), view).with_views(min_view, timeout);
             let mut out = Vec::new();
             leaf.start(self.now, &mut out);
             started.push((shard, out));
@@ -267,18 +267,22 @@ impl World {
 
     // ---- what sequencers take and say ----
 
-    pub(crate) fn deliver_up(&mut self, to: Epoch, message: Between<ToParent>) -> Result<(), Violation> {
+    pub(crate) fn deliver_up(&mut self, to: Epoch, message: PositionEnvelope<ToParent>) -> Result<(), Violation> {
         let Some(at) = self.sequencer(to) else { return Ok(()) };
         let from = message.from.position;
         let me = self.sequencers[at].incarnation;
         // Whoever knows a newer one says so.
-        let is_turned_away = message.message == ToParent::Here;
+        let is_turned_away = message.message == ToParent::RequestSeal;
         let counts = is_turned_away || message.to.is_none_or(|meant| meant == me);
         let input = tree::Input::Child { from, message };
         if counts { self.tree_input(at, input) } else { self.not_meant(at, input) }
     }
 
-    pub(crate) fn deliver_down(&mut self, to: Epoch, mut message: Between<FromParent>) -> Result<(), Violation> {
+    pub(crate) fn deliver_down(
+        &mut self,
+        to: Epoch,
+        mut message: PositionEnvelope<FromParent>,
+    ) -> Result<(), Violation> {
         let Some(at) = self.sequencer(to) else { return Ok(()) };
         self.change_ends(at, &mut message.message);
         let process = &self.sequencers[at];
@@ -296,7 +300,7 @@ impl World {
         }
         if meant && self.is_bug(Bug::OldParentsGrants) {
             for old in self.sequencers[at].old_grants.clone() {
-                let message = Between { message: old, ..message.clone() };
+                let message = PositionEnvelope { message: old, ..message.clone() };
                 self.tree_input(at, tree::Input::Parent(message))?;
             }
         }
@@ -331,7 +335,7 @@ impl World {
     }
 
     fn tree_input(&mut self, at: usize, mut input: tree::Input) -> Result<(), Violation> {
-        if let tree::Input::Child { message: Between { message: ToParent::Sealed { colors, .. }, .. }, .. }
+        if let tree::Input::Child { message: PositionEnvelope { message: ToParent::Sealed { colors, .. }, .. }, .. }
         | tree::Input::Shard { message: ToParent::Sealed { colors, .. }, .. } = &mut input
             && self.is_bug(Bug::BelievesOlderMetadata)
         {

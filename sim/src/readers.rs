@@ -20,7 +20,7 @@ use crate::shape::Shape;
 /// Longer than any run.
 const FOR_EVER: u64 = 1 << 50;
 /// Questions and subscriptions that a reader has open.
-const MOST_OPEN: usize = 6;
+const MAX_OPEN: usize = 6;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Question {
@@ -85,7 +85,7 @@ impl Reader {
         self.asked.len() + self.notes.open()
     }
 
-    /// For people.
+    /// Human-readable.
     pub(crate) fn state(&self) -> String {
         format!("{:?}, notes: {:?}", self.asked, self.notes)
     }
@@ -140,7 +140,7 @@ impl Reader {
             self.notes.ask(conn, world);
             return Wish::Nothing;
         }
-        if self.asked.len() + self.subscriptions.len() >= MOST_OPEN {
+        if self.asked.len() + self.subscriptions.len() >= MAX_OPEN {
             return Wish::Nothing;
         }
         let (color, member) = world.color_and_replica();

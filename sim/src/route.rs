@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use flexlog_protocol::api::{Answer, AppendRefusal, AppendRequest, Request};
 use flexlog_protocol::media::LogStore;
-use flexlog_protocol::peer::{FromParent, Of, PeerMessage, SealReport, Staged, ToLeaf, ToMember};
+use flexlog_protocol::peer::{FromParent, LeaderEnvelope, PeerMessage, SealReport, Staged, ToLeaf, ToMember};
 use flexlog_protocol::{Body, Note, Record, ReplicaId, SeqNum};
 use flexlog_replica::{Damage, Input, Output};
 
@@ -157,7 +157,7 @@ impl World {
             if refused[..nth].iter().any(|first| first.color() == append.color()) {
                 let (token, from) = (append.token(), replica_id(at));
                 let message = ToMember::Complete { token, from };
-                self.handle(at, Input::Leaf(Of { leaf, message }));
+                self.handle(at, Input::Leaf(LeaderEnvelope { leaf, message }));
                 let message = PeerMessage::Pulled(Arc::clone(append));
                 outputs.extend(self.handle(at, Input::Peer { from, message }).into_iter().flatten());
             }
@@ -230,13 +230,13 @@ impl World {
             let (token, color, records, digest) = (*token, append.color(), append.count(), append.digest());
             let message = ToLeaf::Persisted(vec![Staged { token, color, records, digest }]);
             let stream = Stream::ToLeaf { member: at, leaf: leaf.epoch };
-            self.push(stream, Packet::ToLeaf(Of { leaf, message }));
+            self.push(stream, Packet::ToLeaf(LeaderEnvelope { leaf, message }));
         }
     }
 
     // ---- members ----
 
-    fn deliver_to_member(&mut self, at: usize, mut of: Of<ToMember>) -> Result<(), Violation> {
+    fn deliver_to_member(&mut self, at: usize, mut of: LeaderEnvelope<ToMember>) -> Result<(), Violation> {
         let Some(member) = self.machines[at].up_mut() else { return Ok(()) };
         let leaf = of.leaf;
         let heeded = if matches!(of.message, ToMember::Seal) {
@@ -261,7 +261,7 @@ impl World {
                 && let Some(last) = entries.last()
                 && self.is_bug(Bug::AcksOnArrival)
             {
-                let acked = Of { leaf, message: ToLeaf::Acked(last.lsn) };
+                let acked = LeaderEnvelope { leaf, message: ToLeaf::Acked(last.lsn) };
                 self.push(Stream::ToLeaf { member: at, leaf: leaf.epoch }, Packet::ToLeaf(acked));
             }
             if let ToMember::Learn { from, .. } = &of.message
@@ -275,7 +275,7 @@ impl World {
         let Some(mut outputs) = self.handle(at, Input::Leaf(of)) else { return Ok(()) };
         let after = self.member(at).map(|member| member.replica.summary());
         // But it may say that it follows a newer one.
-        if let [Output::ToLeaf(of @ Of { leaf: to, message: ToLeaf::Sealed(report) })] = outputs.as_slice()
+        if let [Output::ToLeaf(of @ LeaderEnvelope { leaf: to, message: ToLeaf::Sealed(report) })] = outputs.as_slice()
             && *to == leaf
             && report.last.0 >= leaf.epoch
         {
@@ -416,7 +416,7 @@ impl World {
         self.push(Stream::Peer { from, to: member_of(to) }, Packet::Peer(message));
     }
 
-    fn member_says(&mut self, at: usize, of: Of<ToLeaf>) -> Result<(), Violation> {
+    fn member_says(&mut self, at: usize, of: LeaderEnvelope<ToLeaf>) -> Result<(), Violation> {
         // It may say to a leaf that it follows a newer one.
         let says_so = |report: &SealReport| {
             let sealing = self.machines[at].up().and_then(|member| member.sealing);

@@ -84,7 +84,7 @@ const TAG_HEAD: usize = 3;
 const MARKED: u32 = 1 << 31;
 
 /// The most bytes of the tags of an append.
-const MOST_TAGS: u32 = (limits::MAX_RECORDS_PER_TOKEN * limits::MAX_TAGS * (TAG_HEAD + limits::MAX_TAG_BYTES)) as u32;
+const MAX_TAGS: u32 = (limits::MAX_RECORDS_PER_TOKEN * limits::MAX_TAGS * (TAG_HEAD + limits::MAX_TAG_BYTES)) as u32;
 
 const _: () = assert!(CONDITION + Extended::MAX_BYTES < 1 << 16);
 const _: () = assert!(STAGED_META.is_multiple_of(8) && ASSIGN.is_multiple_of(8) && ROW == 8);
@@ -253,7 +253,7 @@ impl StagedMeta {
         let sound = (1..=limits::MAX_RECORDS_PER_TOKEN as u32).contains(&records)
             && (condition_len == 0
                 || (CONDITION..=CONDITION + Extended::MAX_BYTES).contains(&usize::from(condition_len)))
-            && tags_len <= MOST_TAGS;
+            && tags_len <= MAX_TAGS;
         sound.then_some(Self { staged: Staged { token, color, records, digest }, condition_len, tags_len })
     }
 

@@ -28,7 +28,7 @@ const STEPS: u32 = 64;
 pub(crate) struct Log<D> {
     pub(crate) device: D,
     pub(crate) segments: Segments,
-    /// For people: the area's path.
+    /// Human-readable: the area's path.
     pub(crate) what: String,
     superblock: Superblock,
     seed: u32,

@@ -1,4 +1,4 @@
-//! Opening a store, in the steps that keep its identity (DESIGN §7): each step is a type, and only the last gives a store.
+//! Opening a store, in the steps that keep its identity: each step is a type, and only the last gives a store.
 //!
 //! ```text
 //! Closed --intend(nonce)--> Intended --advance()--> Advanced --finish()--> Store

@@ -30,7 +30,7 @@ use crate::layout::{ENTRY_HEADER, HEAD_BYTES, Header, Kind, Place, entry_crc};
 use crate::superblock::Superblock;
 
 /// The most threads that scan an area, and how large one is that is worth more than one.
-const MOST_THREADS: usize = 4;
+const MAX_THREADS: usize = 4;
 const PARALLEL_BYTES: u64 = 8 << 20;
 
 /// Bytes of segments that are kept from finding the log until its entries are read.
@@ -257,7 +257,7 @@ impl<'a, D: Device> Reader<'a, D> {
     fn threads(&self, segments: usize) -> usize {
         // Asking how many there may be takes longer than scanning a small area.
         let is_small = segments as u64 * self.segment_bytes < PARALLEL_BYTES;
-        let threads = || std::thread::available_parallelism().map_or(1, usize::from).min(MOST_THREADS);
+        let threads = || std::thread::available_parallelism().map_or(1, usize::from).min(MAX_THREADS);
         if is_small { 1 } else { threads().min(segments) }
     }
 

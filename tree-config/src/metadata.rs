@@ -170,7 +170,7 @@ impl CommitError {
 /// All methods are linearizable: one that starts after another has returned sees what that one saw or did.
 #[async_trait]
 pub trait Metadata: Send + Sync {
-    /// What it is, for people: `the metadata in ./flexlog-data/metadata`.
+    /// What it is, human-readable: `the metadata in ./flexlog-data/metadata`.
     fn describe(&self) -> String;
 
     /// What is under `key`; `None` where there is nothing.

@@ -7,7 +7,7 @@ use clap::Args;
 use flexlog_node::links::{Dial, Event, Links, Peer};
 use flexlog_protocol::api::{Hello, Role};
 use flexlog_protocol::net::tcp;
-use flexlog_protocol::peer::{Between, FromParent, NodeMessage, ToParent};
+use flexlog_protocol::peer::{FromParent, NodeMessage, PositionEnvelope, ToParent};
 use flexlog_protocol::{ClusterId, Color, Epoch, Incarnation, Position, wire};
 use tokio::net::TcpListener;
 use tokio::task::spawn_local;
@@ -58,7 +58,7 @@ pub(super) fn request_bytes() -> usize {
     let me = Incarnation { position: Position(1), epoch: Epoch(1), uuid: Uuid::from_u128(u128::MAX) };
     let message = ToParent::Order { batch: 100_000, color: Color(1), count: 1 };
     let mut content = bytes::BytesMut::new();
-    let message = NodeMessage::Up { to: Position(0), message: Between { from: me, to: Some(me), message } };
+    let message = NodeMessage::Up { to: Position(0), message: PositionEnvelope { from: me, to: Some(me), message } };
     wire::encode_node_messages(&[message], &mut content);
     let parcel = wire::Parcel { seq: 100_000, more: false, content: content.freeze() };
     let mut frame = bytes::BytesMut::new();
@@ -89,7 +89,7 @@ impl Child {
         let me = Incarnation { position: own, epoch: Epoch(1), uuid: Uuid::new_v4() };
         let mut child =
             Self { links, me, parent, above: None, serial: args.serial, color: Color(1), batch: Vec::new() };
-        child.say(None, ToParent::Here)?;
+        child.say(None, ToParent::RequestSeal)?;
         let mut none = Vec::new();
         timeout(PATIENCE, async {
             while child.above.is_none() {
@@ -104,21 +104,23 @@ impl Child {
     }
 
     fn say(&self, to: Option<Incarnation>, message: ToParent) -> Outcome<()> {
-        let message = NodeMessage::Up { to: self.parent, message: Between { from: self.me, to, message } };
+        let message = NodeMessage::Up { to: self.parent, message: PositionEnvelope { from: self.me, to, message } };
         Ok(self.links.send(Peer::Position(self.parent), &[message])?)
     }
 
     fn hear(&mut self, granted: &mut Vec<u64>) -> Outcome<()> {
         while let Some(event) = self.links.next() {
             match event {
-                Event::Message(NodeMessage::Down { message: Between { from, message, .. }, .. }) => match message {
-                    FromParent::Grant { batch, .. } => granted.push(batch),
-                    FromParent::Seal { by, nth } => {
-                        self.above = Some(from);
-                        self.say(Some(from), ToParent::Sealed { by, nth, colors: Vec::new() })?;
+                Event::Message(NodeMessage::Down { message: PositionEnvelope { from, message, .. }, .. }) => {
+                    match message {
+                        FromParent::Grant { batch, .. } => granted.push(batch),
+                        FromParent::Seal { by, nth } => {
+                            self.above = Some(from);
+                            self.say(Some(from), ToParent::Sealed { by, nth, colors: Vec::new() })?;
+                        }
+                        _ => {}
                     }
-                    _ => {}
-                },
+                }
                 Event::Restarted(peer) | Event::Overflowed(peer) if self.above.is_some() => {
                     return Err(format!("{peer} lost what was said: is it still running?").into());
                 }
@@ -138,7 +140,7 @@ impl Target for Child {
 
     fn ask(&mut self, id: u64) -> Outcome<()> {
         let message = ToParent::Order { batch: id, color: self.color, count: 1 };
-        let message = Between { from: self.me, to: self.above, message };
+        let message = PositionEnvelope { from: self.me, to: self.above, message };
         self.batch.push(NodeMessage::Up { to: self.parent, message });
         Ok(())
     }

@@ -207,7 +207,7 @@ impl Place {
 #[derive(Debug)]
 pub(super) struct Paths {
     pub nodes: Nodes,
-    homes: Route,
+    seed_nodes: Route,
     places: FxHashMap<ShardId, Place>,
     /// Whether some place may be stale.
     stale: bool,
@@ -217,10 +217,10 @@ pub(super) struct Paths {
 }
 
 impl Paths {
-    /// `homes` are the addresses that the user gave, at least one.
-    pub(super) fn new(seed: Uuid, homes: &[String]) -> Self {
+    /// `seed_nodes` are the addresses that the user gave, at least one.
+    pub(super) fn new(seed: Uuid, seed_nodes: &[String]) -> Self {
         let mut nodes = Nodes { list: Vec::new(), by_address: FxHashMap::default(), changed: true };
-        let mut ids: Vec<_> = homes.iter().map(|home| nodes.id_of(home)).collect();
+        let mut ids: Vec<_> = seed_nodes.iter().map(|home| nodes.id_of(home)).collect();
         ids.sort_unstable();
         ids.dedup();
         if let Some(first) = nodes.list.first_mut() {
@@ -228,7 +228,7 @@ impl Paths {
         }
         Self {
             nodes,
-            homes: Route::new(ids, 0),
+            seed_nodes: Route::new(ids, 0),
             places: FxHashMap::default(),
             stale: false,
             // The top bits of a random uuid: its version is elsewhere.
@@ -295,7 +295,7 @@ impl Paths {
                 self.places.get_mut(&shard).map_or(NodeId::HOME, |place| place.route.pick(&self.nodes))
             }
             _ => {
-                let home = self.homes.pick(&self.nodes);
+                let home = self.seed_nodes.pick(&self.nodes);
                 let any = || (0..self.nodes.list.len() as u32).map(NodeId).find(|node| self.nodes.is_up(*node));
                 if self.nodes.is_away(home) { any().unwrap_or(home) } else { home }
             }
@@ -303,12 +303,12 @@ impl Paths {
         self.nodes.wake(node);
         if self.nodes.is_away(node) {
             // Whoever is back first is to answer.
-            let Self { nodes, homes, places, .. } = self;
+            let Self { nodes, seed_nodes, places, .. } = self;
             let route = match to {
                 To::Shard(shard) => places.get(&shard).map(|place| &place.route),
                 To::Home => None,
             };
-            route.unwrap_or(homes).nodes.iter().for_each(|node| nodes.wake(*node));
+            route.unwrap_or(seed_nodes).nodes.iter().for_each(|node| nodes.wake(*node));
         }
         node
     }
@@ -316,7 +316,7 @@ impl Paths {
     /// `node` did not do what it was asked.
     pub(super) fn move_on(&mut self, to: To, node: NodeId) {
         match to {
-            To::Home => self.homes.move_on(node),
+            To::Home => self.seed_nodes.move_on(node),
             To::Shard(shard) => {
                 if let Some(place) = self.places.get_mut(&shard) {
                     place.route.move_on(node);
@@ -332,7 +332,7 @@ impl Paths {
     /// The connection is gone, or could not be made.
     pub(super) fn away(&mut self, node: NodeId) {
         // One that was let go is not away: whoever asks for it makes an attempt of its own.
-        let is_home = self.homes.nodes.contains(&node);
+        let is_home = self.seed_nodes.nodes.contains(&node);
         let wanted = is_home || self.nodes.list.get(node.0 as usize).is_some_and(|node| node.wanted);
         self.nodes.set(node, if wanted { Link::Away } else { Link::Unknown });
         // Its members may have moved, and others be there when it is back.
@@ -397,7 +397,7 @@ impl Paths {
     /// `needs` says of each node whether something needs it now.
     pub(super) fn sweep(&mut self, now: Time, needs: impl Fn(NodeId) -> bool) {
         self.sweep = now.after(IDLE_MICROS / 4);
-        let home = self.homes.pick(&self.nodes);
+        let home = self.seed_nodes.pick(&self.nodes);
         for (id, node) in self.nodes.list.iter_mut().enumerate() {
             let id = NodeId(id as u32);
             if id == home || id == NodeId::HOME || needs(id) {
@@ -431,9 +431,9 @@ mod tests {
         }
     }
 
-    fn paths(homes: &[&str]) -> Paths {
-        let homes: Vec<_> = homes.iter().map(|home| (*home).to_owned()).collect();
-        Paths::new(Uuid::nil(), &homes)
+    fn paths(seed_nodes: &[&str]) -> Paths {
+        let seed_nodes: Vec<_> = seed_nodes.iter().map(|home| (*home).to_owned()).collect();
+        Paths::new(Uuid::nil(), &seed_nodes)
     }
 
     #[test]

@@ -15,7 +15,7 @@ const ANSWER_MICROS: u64 = 3_000_000;
 /// Bytes a second that a line carries at least.
 const SLOWEST_LINE: u64 = 128 << 10;
 /// What is on its way gives a node at most so much more time, in microseconds.
-const MOST_MICROS: u64 = 30_000_000;
+const MAX_MICROS: u64 = 30_000_000;
 
 /// How long a node may say nothing at all while something waits for it, in microseconds.
 pub const SILENCE_MICROS: u64 = PING_MICROS + ANSWER_MICROS;
@@ -92,7 +92,7 @@ impl Silence {
         self.look_at = None;
         for (node, bytes) in waited_for {
             let words = self.words(node);
-            let more = (bytes.saturating_mul(1_000_000) / SLOWEST_LINE).min(MOST_MICROS);
+            let more = (bytes.saturating_mul(1_000_000) / SLOWEST_LINE).min(MAX_MICROS);
             let mut next = match words.pinged {
                 Some(at) => at.after(ANSWER_MICROS + more),
                 None => words.last.get_or_insert(now).after(PING_MICROS),

@@ -134,8 +134,8 @@ impl Builder {
                 seen.push(address);
             }
         }
-        let homes = seen.iter().map(|address| Arc::from(dialer.dial(address))).collect();
-        self.connect_to(homes, dialer).await
+        let seed_nodes = seen.iter().map(|address| Arc::from(dialer.dial(address))).collect();
+        self.connect_to(seed_nodes, dialer).await
     }
 
     /// Connects by whatever `connector` connects by, for example to a cluster in this process. Other nodes that it leads
@@ -148,20 +148,24 @@ impl Builder {
         self.connect_to(vec![Arc::new(connector)], dialer).await
     }
 
-    async fn connect_to(self, homes: Vec<Arc<dyn Connect>>, dialer: Arc<dyn Dialer>) -> Result<Client, ConnectError> {
-        let (node, first) = first_of(&homes, &Hello::client(self.cluster)).await?;
+    async fn connect_to(
+        self,
+        seed_nodes: Vec<Arc<dyn Connect>>,
+        dialer: Arc<dyn Dialer>,
+    ) -> Result<Client, ConnectError> {
+        let (node, first) = first_of(&seed_nodes, &Hello::client(self.cluster)).await?;
         let cluster = first.hello.cluster;
         let seed = uuid::Uuid::new_v4();
-        let shared = Arc::new(Shared::new(seed, homes, node, dialer, Hello::client(cluster), self.settings));
+        let shared = Arc::new(Shared::new(seed, seed_nodes, node, dialer, Hello::client(cluster), self.settings));
         tokio::spawn(task::run(Arc::clone(&shared), Some((node, first))));
         Ok(Client::new(Arc::new(Handle::new(shared))))
     }
 }
 
-/// A connection to the first of `homes` that answers.
-async fn first_of(homes: &[Arc<dyn Connect>], hello: &Hello) -> Result<(NodeId, ClientConnection), ConnectError> {
+/// A connection to the first of `seed_nodes` that answers.
+async fn first_of(seed_nodes: &[Arc<dyn Connect>], hello: &Hello) -> Result<(NodeId, ClientConnection), ConnectError> {
     let mut last = None;
-    for (index, home) in homes.iter().enumerate() {
+    for (index, home) in seed_nodes.iter().enumerate() {
         match home.connect(hello).await {
             Ok(connection) => return Ok((NodeId(index as u32), connection)),
             Err(error) => last = Some(error),
@@ -172,7 +176,7 @@ async fn first_of(homes: &[Arc<dyn Connect>], hello: &Hello) -> Result<(NodeId, 
 }
 
 /// Questions of [`Client::tails`] that are under way at once.
-const MOST_TAILS: usize = 1024;
+const MAX_TAILS: usize = 1024;
 
 /// TCP, the usual way to nodes.
 #[derive(Debug)]
@@ -324,7 +328,7 @@ impl Client {
         let (mut asked, mut tails) = (VecDeque::new(), Vec::with_capacity(logs.len()));
         let mut next = logs.iter();
         while tails.len() < logs.len() {
-            while asked.len() < MOST_TAILS
+            while asked.len() < MAX_TAILS
                 && let Some(log) = next.next()
             {
                 asked.push_back((log, log.ask_tail()?));

@@ -51,7 +51,7 @@ pub(crate) struct Settings {
 #[derive(Debug, Default)]
 pub(super) struct Link {
     /// Rung when there may be something to send, and with everything below.
-    pub bell: Notify,
+    pub notifier: Notify,
     /// Nothing needs the connection any more.
     dismissed: AtomicBool,
     /// The node may have been silent for too long.
@@ -131,7 +131,7 @@ pub(super) struct Shared {
     /// Rung when appends are finished, and when the manager is.
     room: Notify,
     /// To the nodes that the user gave.
-    homes: Vec<Arc<dyn Connect>>,
+    seed_nodes: Vec<Arc<dyn Connect>>,
     /// To all others.
     dialer: Arc<dyn Dialer>,
     /// What is said on every connection after the first: names the cluster that the first one led to.
@@ -152,13 +152,13 @@ impl Shared {
     /// reached.
     pub(super) fn new(
         seed: uuid::Uuid,
-        homes: Vec<Arc<dyn Connect>>,
+        seed_nodes: Vec<Arc<dyn Connect>>,
         answered: NodeId,
         dialer: Arc<dyn Dialer>,
         hello: Hello,
         settings: Settings,
     ) -> Self {
-        let addresses: Vec<_> = homes.iter().map(|home| home.address()).collect();
+        let addresses: Vec<_> = seed_nodes.iter().map(|home| home.address()).collect();
         let mut core = Core::new(seed, &addresses);
         (0..answered.0).map(NodeId).for_each(|node| core.unreachable(node));
         let state = State {
@@ -177,7 +177,7 @@ impl Shared {
             state: Mutex::new(state),
             manager: Notify::new(),
             room: Notify::new(),
-            homes,
+            seed_nodes,
             dialer,
             address,
             hello,
@@ -205,7 +205,7 @@ impl Shared {
         state.core.take_woken(&mut woken);
         for node in woken.drain(..).filter(|node| Some(*node) != busy) {
             if let Some(link) = state.link(node) {
-                link.bell.notify_one();
+                link.notifier.notify_one();
             }
         }
         state.woken = woken;
@@ -241,7 +241,7 @@ impl Shared {
     }
 
     fn ring_all(&self, state: &State) {
-        state.links.iter().flatten().for_each(|link| link.bell.notify_one());
+        state.links.iter().flatten().for_each(|link| link.notifier.notify_one());
         self.manager.notify_one();
     }
 
@@ -334,14 +334,14 @@ impl Shared {
         }
         for link in links.iter().zip(unwanted).filter(|(_, unwanted)| *unwanted).filter_map(|(link, _)| link.as_ref()) {
             link.dismissed.store(true, Ordering::Relaxed);
-            link.bell.notify_one();
+            link.notifier.notify_one();
         }
         state.armed = state.core.next_deadline().unwrap_or(Time(u64::MAX));
         Some(state.armed)
     }
 
     fn connector(&self, node: NodeId, address: &str) -> Arc<dyn Connect> {
-        self.homes.get(node.0 as usize).map_or_else(|| self.dialer.dial(address).into(), Arc::clone)
+        self.seed_nodes.get(node.0 as usize).map_or_else(|| self.dialer.dial(address).into(), Arc::clone)
     }
 
     /// The connection task of `node` has ended.
@@ -361,7 +361,7 @@ impl Shared {
             for node in state.core.take_silent() {
                 if let Some(link) = state.link(node) {
                     link.suspected.store(true, Ordering::Relaxed);
-                    link.bell.notify_one();
+                    link.notifier.notify_one();
                 }
             }
         });
@@ -472,10 +472,16 @@ impl Handle {
 
     /// Another client of the same cluster, with connections and sessions of its own.
     pub(crate) fn fork(&self) -> Self {
-        let Shared { homes, dialer, hello, settings, .. } = &*self.shared;
+        let Shared { seed_nodes, dialer, hello, settings, .. } = &*self.shared;
         let seed = uuid::Uuid::new_v4();
-        let shared =
-            Arc::new(Shared::new(seed, homes.clone(), NodeId(0), Arc::clone(dialer), hello.clone(), settings.clone()));
+        let shared = Arc::new(Shared::new(
+            seed,
+            seed_nodes.clone(),
+            NodeId(0),
+            Arc::clone(dialer),
+            hello.clone(),
+            settings.clone(),
+        ));
         tokio::spawn(super::task::run(Arc::clone(&shared), None));
         Self::new(shared)
     }

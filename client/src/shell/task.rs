@@ -81,7 +81,7 @@ async fn keep(shared: Arc<Shared>, start: Start, mut first: Option<ClientConnect
 
 async fn dismissed(shared: &Shared, start: &Start) {
     while !shared.is_dismissed(start.node) {
-        start.link.bell.notified().await;
+        start.link.notifier.notified().await;
     }
 }
 
@@ -129,7 +129,7 @@ async fn serve(shared: &Shared, start: &Start, connection: ClientConnection) -> 
                     Ok(false) => return Some(format!("{peer} closed the connection")),
                     Err(error) => return Some(error.to_string()),
                 },
-                () = link.bell.notified() => if let Some(why) = silence(&mut heard, &*receiver) { return Some(why) },
+                () = link.notifier.notified() => if let Some(why) = silence(&mut heard, &*receiver) { return Some(why) },
             }
             if !inbox.is_empty()
                 && let Some(last_words) = shared.take_in(node, &peer, &mut inbox)
@@ -158,7 +158,7 @@ async fn serve(shared: &Shared, start: &Start, connection: ClientConnection) -> 
                     Err(error) => return Some(error.to_string()),
                 },
                 // What there is to send is looked for behind this anyway.
-                () = link.bell.notified() => if let Some(why) = silence(&mut heard, &*receiver) { return Some(why) },
+                () = link.notifier.notified() => if let Some(why) = silence(&mut heard, &*receiver) { return Some(why) },
             }
         }
     }

@@ -30,7 +30,7 @@ use crate::core::record::Id;
 use crate::{Error, PromiseId};
 
 /// What is read of a body that is too large, so that its sender comes to read the answer.
-const MOST_READ: usize = 64 * MAX_RECORD_BYTES;
+const MAX_READ: usize = 64 * MAX_RECORD_BYTES;
 /// While a client waits, it is seen this often whether its call is stuck.
 const LOOK: Duration = Duration::from_millis(500);
 const IDEMPOTENCY_KEY: &str = "idempotency-key";
@@ -135,7 +135,7 @@ async fn text(body: Body) -> Result<String, Refusal> {
     while let Some(part) = parts.next().await {
         let part = part.map_err(|error| bad(format!("the body broke off: {error}")))?;
         length += part.len();
-        if length > MOST_READ {
+        if length > MAX_READ {
             break;
         }
         if length <= MAX_RECORD_BYTES {

@@ -35,13 +35,13 @@ use crate::{Error, Named, Table, Target};
 type Json = Box<RawValue>;
 
 /// The most that is read of an answer.
-const MOST_BYTES: usize = 16 * MAX_RECORD_BYTES;
+const MAX_BYTES: usize = 16 * MAX_RECORD_BYTES;
 /// How long a function may think about its next operations.
 const PATIENCE: Duration = Duration::from_secs(60);
 /// The longest pause before a URL that did not answer is asked again.
 const LONGEST_PAUSE: Duration = Duration::from_secs(10);
 /// How many tables there can be: their names are kept for good.
-const MOST_TABLES: usize = 10_000;
+const MAX_TABLES: usize = 10_000;
 
 impl Worker {
     /// Serves a function whose code is behind a URL, in any language: it is asked there, and nowhere else.
@@ -213,7 +213,7 @@ fn table<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Table<Json>, D::E
     let name = String::deserialize(deserializer)?;
     let mut names = NAMES.lock();
     let known = names.get(&*name).copied();
-    if known.is_none() && names.len() >= MOST_TABLES {
+    if known.is_none() && names.len() >= MAX_TABLES {
         return Err(D::Error::custom(format!(
             "'{name}' is one table too many: what there are many of belongs into keys"
         )));
@@ -343,7 +343,7 @@ impl Code {
         let request = request.body(Full::from(body)).map_err(|error| error.to_string())?;
         let answer = self.client.request(request).await.map_err(|error| causes(&error))?;
         let status = answer.status();
-        let body = Limited::new(answer.into_body(), MOST_BYTES).collect().await.map_err(|error| causes(&*error))?;
+        let body = Limited::new(answer.into_body(), MAX_BYTES).collect().await.map_err(|error| causes(&*error))?;
         let body = String::from_utf8_lossy(&body.to_bytes()).into_owned();
         match status {
             StatusCode::OK => Ok(body),

@@ -27,7 +27,7 @@ const CA_KEY: &str = "ca.key";
 /// Certificates are valid from a little before they are made: the clocks of machines differ.
 const BEFORE: Duration = Duration::hours(1);
 /// A hundred years.
-const MOST_DAYS: u64 = 36_524;
+const MAX_DAYS: u64 = 36_524;
 
 /// Commands of `flexlog cert`.
 #[derive(Subcommand)]
@@ -50,7 +50,7 @@ pub(crate) struct InitArgs {
     #[arg(long, value_name = "CLUSTER", default_value = "FlexLog")]
     name: String,
     /// How many days the CA is valid: ten years unless told otherwise.
-    #[arg(long, value_name = "N", default_value_t = 3652, value_parser = amount::within::<i64>(1, MOST_DAYS))]
+    #[arg(long, value_name = "N", default_value_t = 3652, value_parser = amount::within::<i64>(1, MAX_DAYS))]
     days: i64,
 }
 
@@ -68,7 +68,7 @@ pub(crate) struct IssueArgs {
     #[arg(long = "host", value_name = "ADDRESS")]
     hosts: Vec<String>,
     /// How long the certificates are valid; never longer than the CA is.
-    #[arg(long, value_name = "N", default_value_t = 365, value_parser = amount::within::<i64>(1, MOST_DAYS))]
+    #[arg(long, value_name = "N", default_value_t = 365, value_parser = amount::within::<i64>(1, MAX_DAYS))]
     days: i64,
     /// Replace certificates that are there.
     #[arg(long)]

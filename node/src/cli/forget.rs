@@ -15,7 +15,7 @@ use super::{Common, Stop, tags};
 
 /// How long to wait for a replica to hear of what was forgotten, and how often.
 const ASK_AGAIN: Duration = Duration::from_millis(20);
-const MOST_LATE: u32 = 250;
+const MAX_LATE: u32 = 250;
 
 /// Arguments of `flexlog forget`.
 #[derive(Args)]
@@ -76,7 +76,7 @@ pub(super) async fn spent(log: &Log) -> Result<usize, Stop> {
         if forgotten.len() > before {
             late = 0;
             log.forget_tags(tags, point).await?;
-        } else if late < MOST_LATE {
+        } else if late < MAX_LATE {
             late += 1;
             tokio::time::sleep(ASK_AGAIN).await;
         } else {

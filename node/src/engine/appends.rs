@@ -23,7 +23,7 @@ impl Engine {
         if self.room() == Room::None {
             for member in &mut self.members {
                 // A checkpoint that had no room has some too.
-                member.cramped &= !member.store.look_for_room();
+                member.checkpoint_blocked &= !member.store.look_for_room();
             }
         }
         // Those that wait go first, so that a session's appends arrive in their order.

@@ -6,7 +6,7 @@ use flexlog_protocol::{ReplicaId, ShardId};
 
 use super::Engine;
 use super::members::Member;
-use super::station::Station;
+use super::position::PositionCores;
 
 impl Engine {
     /// A shard that is about to be led does not wait for this replica.
@@ -36,7 +36,7 @@ impl Engine {
     #[must_use]
     pub fn trouble(&self) -> Option<String> {
         let whole = self.members.iter().filter(|member| member.failed.is_none());
-        let least = |station: &Station| station.shards().map(|shard| station.min_view(shard)).max();
+        let least = |station: &PositionCores| station.shards().map(|shard| station.min_view(shard)).max();
         let is_enough = self.station.as_ref().and_then(least).is_some_and(|least| whole.count() >= least);
         self.stopped.clone().or_else(|| self.failed().filter(|_| !is_enough))
     }
@@ -52,16 +52,16 @@ impl Engine {
         self.members.iter().filter(|member| self.is_in_view(member)).find_map(failed)
     }
 
-    /// How the position is that this process holds or is about to, for people; without its name.
+    /// How the position is that this process holds or is about to, human-readable; without its name.
     #[must_use]
     pub fn position(&self) -> Option<PositionStatus> {
-        self.station.as_ref().map(Station::status)
+        self.station.as_ref().map(PositionCores::status)
     }
 
-    /// The shards that this process has members or the leaf of, for people.
+    /// The shards that this process has members or the leaf of, human-readable.
     #[must_use]
     pub fn shards(&self) -> Vec<ShardStatus> {
-        let led = self.station.iter().flat_map(Station::shards);
+        let led = self.station.iter().flat_map(PositionCores::shards);
         let held = self.members.iter().map(|member| member.replica.shard());
         let mut shards: Vec<ShardId> = led.chain(held).collect();
         shards.sort_unstable();

@@ -8,9 +8,9 @@ use flexlog_protocol::peer::PeerMessage;
 use flexlog_protocol::{Append, Body, Color, Record, ReplicaId, SeqNum, Tag, Time, limits};
 use flexlog_replica::{Damage, FetchId, Input, Output, Persist, Refusing, Replica};
 
+use super::position::PositionCores;
 use super::room::Told;
 use super::scrub::Scrub;
-use super::station::Station;
 use super::{Engine, MAX_SEARCHES, Message, OWN};
 
 /// How long what a member copies waits for room in its store.
@@ -60,7 +60,7 @@ pub struct Member {
     pub(super) id: ReplicaId,
     pub(super) replica: Replica,
     pub(super) store: Box<dyn LogStore>,
-    /// For people.
+    /// Human-readable.
     pub(super) path: String,
     pub(super) opened: u64,
     /// Writes that the store was given.
@@ -72,7 +72,7 @@ pub struct Member {
     /// The fence under way, and how many writes it covers.
     pub(super) fence: Option<(FenceId, u64)>,
     /// The last checkpoint had no room: the next is tried once more was given up.
-    pub(super) cramped: bool,
+    pub(super) checkpoint_blocked: bool,
     /// Records that it copies from another replica, until its store has room, or this time has come.
     copied: Option<(Time, Input)>,
     /// The last of them had no room at all.
@@ -104,7 +104,7 @@ impl Member {
             refusing: Refusing::default(),
             covered: 0,
             fence: None,
-            cramped: false,
+            checkpoint_blocked: false,
             copied: None,
             copy_refused: false,
             told: Told::default(),
@@ -146,7 +146,7 @@ impl Member {
         }
         match self.store.room() {
             // Without another checkpoint nothing is given back.
-            Room::Soon if self.cramped && !self.working => Room::None,
+            Room::Soon if self.checkpoint_blocked && !self.working => Room::None,
             room => room,
         }
     }
@@ -156,7 +156,7 @@ impl Member {
     /// was written.
     pub(super) fn hold_copy(&mut self, now: Time, input: Input) -> Option<Input> {
         let is_copy = matches!(&input, Input::Peer { message: PeerMessage::Copied { .. }, .. });
-        if !is_copy || !self.replica.is_learning() || self.failed.is_some() || !self.store.pressed() {
+        if !is_copy || !self.replica.is_learning() || self.failed.is_some() || !self.store.is_short_of_space() {
             return Some(input);
         }
         self.copied = Some((now.after(HOLD_MICROS), input));
@@ -170,7 +170,7 @@ impl Member {
 }
 
 impl Engine {
-    /// How a replica is, for people.
+    /// How a replica is, human-readable.
     pub(super) fn replica(&self, at: usize) -> ReplicaStatus {
         let member = &self.members[at];
         let usage = member.store.usage();
@@ -232,14 +232,14 @@ impl Engine {
     pub fn work_done(&mut self, store: StoreAt) {
         self.members[store.0].working = false;
         // What moved may have made room for a checkpoint.
-        self.members[store.0].cramped = false;
+        self.members[store.0].checkpoint_blocked = false;
     }
 
     /// Hands on what was held for want of room.
     pub(super) fn copy_on(&mut self, now: Time) {
         for at in 0..self.members.len() {
             let member = &mut self.members[at];
-            let has_room = !member.store.pressed();
+            let has_room = !member.store.is_short_of_space();
             if let Some((_, input)) = member.copied.take_if(|(until, _)| has_room || *until <= now) {
                 member.replica.handle(now, input, &mut self.member_out);
                 self.route_member(at);
@@ -366,7 +366,7 @@ impl Engine {
             // Every member stages the same, so what one stages is counted.
             (Ok(()), Persist::Stage(append)) if at == 0 => self.count(append),
             // Where there is room for this there may be for a checkpoint.
-            (Ok(()), Persist::Copy { .. }) => (member.copy_refused, member.cramped) = (false, false),
+            (Ok(()), Persist::Copy { .. }) => (member.copy_refused, member.checkpoint_blocked) = (false, false),
             (Ok(()), _) => {}
             (Err(StoreError::Full { .. }), Persist::Stage(append)) => {
                 // What there is may be less than what the store knew before it tried.
@@ -386,7 +386,7 @@ impl Engine {
             // The space kept back for checkpoints is gone: the next one may find more, once more was trimmed.
             (Err(error @ StoreError::Full { .. }), Persist::Checkpoint { .. }) => {
                 tracing::warn!(replica = %member.id, %error, "no room for a checkpoint");
-                member.cramped = true;
+                member.checkpoint_blocked = true;
                 self.queue.push_back(Message::Member(at, Input::CheckpointRefused));
             }
             (Err(error), _) => self.fail(at, &error.to_string()),
@@ -457,7 +457,7 @@ impl Engine {
     pub(super) fn is_stuck(&self) -> bool {
         let failed = self.members.iter().filter(|member| member.failed.is_some());
         let failed: Vec<ReplicaId> = failed.map(|member| member.id).collect();
-        let spares = |station: &Station| {
+        let spares = |station: &PositionCores| {
             self.members.iter().all(|member| station.can_do_without(member.replica.shard(), &failed))
         };
         !failed.is_empty() && !self.station.as_ref().is_some_and(spares)
@@ -493,7 +493,7 @@ impl Engine {
     pub(super) fn want_checkpoints(&mut self) {
         for (at, member) in self.members.iter_mut().enumerate() {
             // The next one waits until this one is durable: only then does the store know whether it wants another.
-            let idle = member.fence.is_none() && !member.cramped && member.failed.is_none();
+            let idle = member.fence.is_none() && !member.checkpoint_blocked && member.failed.is_none();
             // Before it is led nothing new is known to be committed. One that learns, or waits for records, gives back what it has
             // moved on to SSD files.
             let replica = &member.replica;

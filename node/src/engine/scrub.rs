@@ -46,7 +46,7 @@ impl Member {
     /// while it has as much to mend as it can.
     pub(super) fn scrub_at(&self) -> Option<Time> {
         let is_idle = self.scrub.rate > 0 && !self.scrub.reading && self.failed.is_none();
-        (is_idle && self.replica.is_led() && !self.replica.has_much_to_mend()).then_some(self.scrub.due)
+        (is_idle && self.replica.is_led() && !self.replica.has_much_to_repair()).then_some(self.scrub.due)
     }
 
     /// The next place that is to be read, if this pass has any.

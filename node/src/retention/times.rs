@@ -6,7 +6,7 @@
 //!
 //! It is pure: times and numbers are told to it. Times are those of the wall clock. Where that is set, [`Times::set`] corrects the
 //! points of this process. Of earlier ones, those that were taken with a clock that was ahead count as of the start of this process, and
-//! those that were taken with one that was behind as no older than the points before them. It holds at most [`MOST_POINTS`] points with [`MOST_NUMBERS`] numbers in all,
+//! those that were taken with one that was behind as no older than the points before them. It holds at most [`MAX_POINTS`] points with [`MAX_NUMBERS`] numbers in all,
 //! 2 MiB. Where there are more, two that follow each other become one, those first that are closest for their age: so
 //! what is known is a tenth of the age apart, or somewhat more where the colors are many thousands. That errs to one side:
 //! the number that is given may be lower than it could be, and never higher.
@@ -16,9 +16,9 @@ use std::mem;
 use flexlog_protocol::{Color, SeqNum};
 
 /// The most points.
-const MOST_POINTS: usize = 256;
+const MAX_POINTS: usize = 256;
 /// The most numbers of all points, 16 bytes each.
-const MOST_NUMBERS: usize = 1 << 17;
+const MAX_NUMBERS: usize = 1 << 17;
 
 /// How far some colors had come.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -44,7 +44,7 @@ pub(crate) struct Times {
 
 impl Default for Times {
     fn default() -> Self {
-        Self { points: Vec::new(), own: 0, began: 0, numbers: 0, most_points: MOST_POINTS, most_numbers: MOST_NUMBERS }
+        Self { points: Vec::new(), own: 0, began: 0, numbers: 0, most_points: MAX_POINTS, most_numbers: MAX_NUMBERS }
     }
 }
 
@@ -211,7 +211,7 @@ mod tests {
         let mut times = Times::default();
         let month = 30 * 24 * 360;
         (0..=month).for_each(|at| times.observe(u64::from(at) * 10, vec![(RED, n(at))]));
-        assert!(times.points.len() <= MOST_POINTS);
+        assert!(times.points.len() <= MAX_POINTS);
         let now = u64::from(month) * 10;
         for age in [1, 60, 600, 3600, 86_400, 7 * 86_400, 20 * 86_400] {
             let found = before(&times, RED, now - age).unwrap();

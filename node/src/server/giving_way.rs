@@ -9,7 +9,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use super::Server;
-use crate::seat::Seat;
+use crate::holder::PositionHolder;
 use crate::standby::Input;
 
 /// How long it keeps the position, and how long it then waits for others. Each try costs the members a write.
@@ -53,7 +53,7 @@ impl Server {
         }
         self.stopped.set(Stopped::GivesWay);
         tokio::time::sleep(PATIENCE).await;
-        if self.stopped.get() == Stopped::GivesWay && self.seat.as_ref().is_some_and(Seat::is_held) {
+        if self.stopped.get() == Stopped::GivesWay && self.seat.as_ref().is_some_and(PositionHolder::is_held) {
             self.stand(Input::Again);
         }
     }

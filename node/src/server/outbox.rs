@@ -16,7 +16,7 @@ use crate::engine::{FULL_BYTES, cost};
 use crate::outlet::Outlet;
 
 /// Questions of one client that wait for the metadata at once.
-const MOST_ASKED: usize = 64;
+const MAX_ASKED: usize = 64;
 
 /// How often a client hears that the node is there while nothing more is read from it.
 const SIGN_EVERY: Duration = Duration::from_secs(1);
@@ -54,7 +54,7 @@ impl Default for Outbox {
             outlet: Outlet::default(),
             emptied: Notify::new(),
             came: Cell::default(),
-            asking: Arc::new(Semaphore::new(MOST_ASKED)),
+            asking: Arc::new(Semaphore::new(MAX_ASKED)),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! How the node is, for people, and the tree as it knows it.
+//! How the node is, human-readable, and the tree as it knows it.
 
 use std::time::Duration;
 
@@ -9,8 +9,8 @@ use tokio::time::timeout;
 
 use super::Server;
 use super::outbox::Came;
+use crate::holder::PositionHolder;
 use crate::links::Links;
-use crate::seat::Seat;
 
 /// How long a status waits for the metadata: it must come while that is away, too.
 const STATUS_PATIENCE: Duration = Duration::from_secs(1);
@@ -34,7 +34,7 @@ impl Server {
         let position = engine.position().map(|status| {
             let tree = self.tree.borrow();
             let name = tree.position(status.position).map(|record| record.name.clone()).unwrap_or_default();
-            PositionStatus { name, standby: self.seat.as_ref().is_some_and(Seat::stands_by), ..status }
+            PositionStatus { name, standby: self.seat.as_ref().is_some_and(PositionHolder::stands_by), ..status }
         });
         Status {
             process: self.name.clone(),

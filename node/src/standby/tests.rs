@@ -6,8 +6,8 @@ const DETECT: u64 = 600;
 const BEAT: u64 = DETECT / BEATS;
 const ME: Uuid = Uuid::from_u128(7);
 
-fn part() -> Part {
-    Part { uuid: ME, address: "me:1".into(), is_first: false, is_alone: false, detect_micros: DETECT }
+fn part() -> CandidateConfig {
+    CandidateConfig { uuid: ME, address: "me:1".into(), is_first: false, is_alone: false, detect_micros: DETECT }
 }
 
 fn holder(epoch: u32) -> Holder {
@@ -44,7 +44,7 @@ fn silence(standby: &mut Standby) -> (Time, Vec<Output>) {
 
 #[test]
 fn who_is_first_claims_what_nobody_holds_and_a_standby_waits_for_it() {
-    let mut first = Standby::new(Part { is_first: true, ..part() }, 1);
+    let mut first = Standby::new(CandidateConfig { is_first: true, ..part() }, 1);
     assert_eq!(first.next_deadline(), None);
     assert_eq!(first.handle(Time(5), Input::Told(None)), [Output::Claim(None)]);
     assert_eq!(first.handle(Time(6), Input::Claimed(Epoch(1))), [Output::Lead(Epoch(1))]);
@@ -62,13 +62,13 @@ fn who_is_first_claims_what_nobody_holds_and_a_standby_waits_for_it() {
 fn what_an_earlier_process_of_this_address_held_is_claimed_at_once() {
     let before = Holder { address: "me:1".into(), ..holder(3) };
     for is_first in [true, false] {
-        let mut standby = Standby::new(Part { is_first, ..part() }, 1);
+        let mut standby = Standby::new(CandidateConfig { is_first, ..part() }, 1);
         let out = standby.handle(Time(0), Input::Told(Some(before.clone())));
         assert_eq!(out, [Output::Claim(Some(Epoch(3)))]);
     }
-    let mut alone = Standby::new(Part { is_alone: true, is_first: true, ..part() }, 1);
+    let mut alone = Standby::new(CandidateConfig { is_alone: true, is_first: true, ..part() }, 1);
     assert_eq!(alone.handle(Time(0), Input::Told(Some(holder(3)))), [Output::Claim(Some(Epoch(3)))]);
-    let mut first = Standby::new(Part { is_first: true, ..part() }, 1);
+    let mut first = Standby::new(CandidateConfig { is_first: true, ..part() }, 1);
     assert_eq!(first.handle(Time(0), Input::Told(Some(holder(3)))), [beat(3)]);
 }
 
@@ -155,7 +155,7 @@ fn one_that_did_not_run_itself_takes_nobody_for_dead() {
 
 #[test]
 fn who_hears_of_another_holder_stops_leading() {
-    let mut standby = Standby::new(Part { is_first: true, ..part() }, 1);
+    let mut standby = Standby::new(CandidateConfig { is_first: true, ..part() }, 1);
     standby.handle(Time(0), Input::Told(None));
     standby.handle(Time(0), Input::Claimed(Epoch(2)));
     assert_eq!(standby.handle(Time(1), Input::Told(Some(holder(1)))), [], "from before its claim");
@@ -185,7 +185,7 @@ fn without_the_metadata_it_goes_on_trying() {
 
 #[test]
 fn a_holder_claims_again_when_asked_one_claim_at_a_time() {
-    let mut standby = Standby::new(Part { is_alone: true, ..part() }, 1);
+    let mut standby = Standby::new(CandidateConfig { is_alone: true, ..part() }, 1);
     assert_eq!(standby.handle(Time(0), Input::Again), [], "it holds nothing yet");
     standby.handle(Time(0), Input::Told(None));
     assert_eq!(standby.handle(Time(0), Input::Again), []);
@@ -240,7 +240,7 @@ struct Group {
 impl Group {
     fn new() -> Self {
         let process = |n: usize| {
-            let part = Part {
+            let part = CandidateConfig {
                 uuid: Uuid::from_u128(n as u128),
                 address: format!("p{n}:1"),
                 is_first: n == 0,

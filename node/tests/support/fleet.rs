@@ -26,7 +26,7 @@ const PORT: u16 = 7400;
 const SEQUENCERS: [(&str, Option<&str>); 4] =
     [("root", None), ("inner", Some("root")), ("leaf-1", Some("inner")), ("leaf-2", Some("inner"))];
 /// So many replicas may be replaced, that there are certificates for.
-const MOST_REPLICAS: u32 = 60;
+const MAX_REPLICAS: u32 = 60;
 /// One attempt to connect: a node that is cut off is asked again soon.
 const CONNECT: Duration = Duration::from_secs(2);
 /// How many lines of each process are shown.
@@ -276,7 +276,7 @@ impl Fleet {
     pub async fn replace(&self, at: usize) {
         let _turn = self.replacing.lock().await;
         let (old, new) = (self.places.borrow()[at].replica.unwrap(), self.next_replica.get());
-        assert!(new <= MOST_REPLICAS, "no more certificates");
+        assert!(new <= MAX_REPLICAS, "no more certificates");
         self.next_replica.set(new + 1);
         fs::remove_dir_all(self.data(at)).unwrap();
         {
@@ -432,7 +432,7 @@ fn start_etcd(net: Option<&Net>, data: &Path) -> Option<Etcd> {
 /// Makes all that are needed; gives the client's.
 fn certificates(folder: &Path, sequencers: &[String], net: Option<&Net>) -> Credentials {
     flexlog(&["cert", "init", "--dir", "certs"], folder);
-    let replicas: Vec<String> = (1..=MOST_REPLICAS).map(|id| format!("replica-{id}")).collect();
+    let replicas: Vec<String> = (1..=MAX_REPLICAS).map(|id| format!("replica-{id}")).collect();
     let mut words = vec!["cert", "issue", "--dir", "certs", "client"];
     words.extend(sequencers.iter().map(String::as_str));
     words.extend(replicas.iter().map(String::as_str));

@@ -1,4 +1,4 @@
-//! How a process and its cluster are, for people: what [`super::Answer::Status`] carries.
+//! How a process and its cluster are, human-readable: what [`super::Answer::Status`] carries.
 
 use crate::ids::{ClusterId, Epoch, Lsn, Position, ReplicaId, ShardId, View};
 use crate::peer::{Child, Peer};

@@ -38,7 +38,7 @@ impl Accepted {
         &self.hello
     }
 
-    /// Its address, for people.
+    /// Its address, human-readable.
     #[must_use]
     pub fn peer(&self) -> &str {
         match &self.halves {

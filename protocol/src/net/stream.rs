@@ -14,7 +14,7 @@ use crate::wire::{self, MAX_HANDSHAKE_BYTES, Message};
 
 /// Whose stream it is, and what its errors mean.
 pub(super) trait Carrier: Clone + Send + Sync + 'static {
-    /// The other side's address, for people.
+    /// The other side's address, human-readable.
     fn peer(&self) -> &str;
 
     /// An error of the stream in the words of connections.

@@ -129,7 +129,7 @@ fn to_proto(answer: &Answer) -> proto::Answer {
 fn from_proto(answer: proto::Answer) -> Result<Answer, WireError> {
     let id = answer.id;
     Ok(match answer.kind {
-        None => return Err(WireError::Malformed("an answer is of no kind that version 2 knows")),
+        None => return Err(WireError::Malformed("an answer is of no kind that this program knows")),
         Some(Kind::Appended(appended)) => Answer::Appended(appended_from(appended)?),
         Some(Kind::AppendRefused(refused)) => Answer::AppendRefused {
             why: refusal_from(refused.why())?,
@@ -283,7 +283,7 @@ fn refusal_to(why: AppendRefusal) -> proto::Refusal {
 fn refusal_from(why: proto::Refusal) -> Result<AppendRefusal, WireError> {
     Ok(match why {
         proto::Refusal::Unspecified => {
-            return Err(WireError::Malformed("an append was refused for no reason that version 2 knows"));
+            return Err(WireError::Malformed("an append was refused for no reason that this program knows"));
         }
         proto::Refusal::Full => AppendRefusal::Full,
         proto::Refusal::Busy => AppendRefusal::Busy,
@@ -377,7 +377,7 @@ fn failure_to(why: &Failure) -> proto::Failure {
 fn failure_from(failure: proto::Failure) -> Result<Failure, WireError> {
     use proto::failure::Kind;
     Ok(match failure.kind {
-        None => return Err(WireError::Malformed("a request failed for no reason that version 2 knows")),
+        None => return Err(WireError::Malformed("a request failed for no reason that this program knows")),
         Some(Kind::NoSuchColor(name)) => Failure::NoSuchColor(name),
         Some(Kind::BadName(bad)) => Failure::BadName { name: bad.name, why: bad.why },
         Some(Kind::TooManyColors(limit)) => Failure::TooManyColors(limit),

@@ -114,7 +114,7 @@ fn from_proto(frame: proto::LinkFrame) -> Result<LinkFrame, WireError> {
             Ok(place)
         }
     };
-    Ok(match frame.kind.ok_or(WireError::Malformed("a frame of a link is of no kind that version 1 knows"))? {
+    Ok(match frame.kind.ok_or(WireError::Malformed("a frame of a link is of no kind that this program knows"))? {
         Kind::Open(open) => {
             if open.to.len() > MAX_PEER_NAME_BYTES {
                 return Err(WireError::Malformed("the name of the one who is addressed is too long"));

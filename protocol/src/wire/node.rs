@@ -26,10 +26,10 @@ use super::{MAX_SEQ, WireError, hello, note, proto, scan};
 use crate::entry::{Body, Entry};
 use crate::guard::Guard;
 use crate::ids::{Color, Epoch, Incarnation, Lsn, Position, ReplicaId, SeqNum, ShardId, Token};
-use crate::peer::{NodeMessage, Of, PeerMessage, SealReport, ToLeaf, ToMember};
+use crate::peer::{LeaderEnvelope, NodeMessage, PeerMessage, SealReport, ToLeaf, ToMember};
 use crate::record::{Append, Record, Tag};
 
-const NO_KIND: WireError = WireError::Malformed("a message between nodes is of no kind that version 1 knows");
+const NO_KIND: WireError = WireError::Malformed("a message between nodes is of no kind that this program knows");
 
 /// Puts the first of some messages at the end of a stream's bytes, and those behind it that are of the same run. Returns
 /// how many these are: 0 only where there is none.
@@ -146,7 +146,7 @@ fn entry_to(entry: &Entry) -> proto::Entry {
 
 fn entry_from(entry: proto::Entry) -> Result<Entry, WireError> {
     use proto::entry::Body as B;
-    let body = match entry.body.ok_or(WireError::Malformed("an entry is of no kind that version 1 knows"))? {
+    let body = match entry.body.ok_or(WireError::Malformed("an entry is of no kind that this program knows"))? {
         B::Assign(list) => Body::Assign(flat::assigns_from(&list.numbers)?),
         B::Hole(hole) => {
             let range = flat::range(SeqNum::from_raw(hole.first), hole.count)?;
@@ -188,7 +188,7 @@ fn entries_from(raw: Vec<proto::Entry>) -> Result<Vec<Arc<Entry>>, WireError> {
     Ok(entries)
 }
 
-fn member_to(shard: ShardId, to: ReplicaId, message: &Of<ToMember>) -> proto::LeafToMember {
+fn member_to(shard: ShardId, to: ReplicaId, message: &LeaderEnvelope<ToMember>) -> proto::LeafToMember {
     use proto::leaf_to_member::Kind;
     let kind = match &message.message {
         ToMember::Seal => Kind::Seal(proto::Nothing {}),
@@ -231,11 +231,11 @@ fn member_from(message: proto::LeafToMember) -> Result<NodeMessage, WireError> {
         Kind::Stable(list) => ToMember::Stable { upto: flat::stables_from(&list.numbers)?, commit: Lsn(list.commit) },
         Kind::Learn(learn) => ToMember::Learn { from: ReplicaId(learn.from), behind: lsn(learn.behind)? },
     };
-    let message_of = Of { leaf: incarnation_from(message.leaf)?, message: said };
+    let message_of = LeaderEnvelope { leaf: incarnation_from(message.leaf)?, message: said };
     Ok(NodeMessage::ToMember { shard: ShardId(message.shard), to: ReplicaId(message.to), message: message_of })
 }
 
-fn leaf_to(shard: ShardId, from: ReplicaId, message: &Of<ToLeaf>) -> proto::MemberToLeaf {
+fn leaf_to(shard: ShardId, from: ReplicaId, message: &LeaderEnvelope<ToLeaf>) -> proto::MemberToLeaf {
     use proto::member_to_leaf::Kind;
     let kind = match &message.message {
         ToLeaf::Sealed(report) => Kind::Sealed(report_to(report)),
@@ -268,7 +268,7 @@ fn leaf_from(message: proto::MemberToLeaf) -> Result<NodeMessage, WireError> {
         Kind::Learning(proto::Nothing {}) => ToLeaf::Learning,
         Kind::Learned(upto) => ToLeaf::Learned { upto: lsn(upto)? },
     };
-    let message_of = Of { leaf: incarnation_from(message.leaf)?, message: said };
+    let message_of = LeaderEnvelope { leaf: incarnation_from(message.leaf)?, message: said };
     Ok(NodeMessage::ToLeaf { shard: ShardId(message.shard), from: ReplicaId(message.from), message: message_of })
 }
 

@@ -161,7 +161,7 @@ fn from_proto(request: proto::Request) -> Result<Request, WireError> {
     let id = request.id;
     let tag = |bytes: Option<Bytes>| bytes.map(Tag::new).transpose();
     Ok(match request.kind {
-        None => return Err(WireError::Malformed("a request is of no kind that version 2 knows")),
+        None => return Err(WireError::Malformed("a request is of no kind that this program knows")),
         Some(Kind::Append(_)) => return Err(WireError::Malformed("a request is of two kinds")),
         Some(Kind::Lookup(lookup)) => {
             let change = lookup.retention.unwrap_or_default();

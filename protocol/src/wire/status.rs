@@ -169,7 +169,7 @@ fn link_to(link: &LinkStatus) -> proto::LinkStatus {
 fn link_from(link: proto::LinkStatus) -> Result<LinkStatus, WireError> {
     use proto::link_status::Peer as Kind;
     let peer = match link.peer {
-        None => return Err(WireError::Malformed("a link leads to nobody that version 2 knows")),
+        None => return Err(WireError::Malformed("a link leads to nobody that this program knows")),
         Some(Kind::Position(position)) => Peer::Position(Position(position)),
         Some(Kind::Replica(replica)) => Peer::Replica(ReplicaId(replica)),
     };

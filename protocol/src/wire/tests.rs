@@ -537,7 +537,7 @@ fn hostile_requests_are_refused_in_words() {
     // Two bytes a message: 8 MiB of them would become hundreds of megabytes.
     let many = vec![proto::Request { id: 1, kind: None }; MAX_MESSAGES_PER_FRAME + 1];
     let error = decode_requests(proto::Requests { requests: many }.encode_to_vec().into()).unwrap_err();
-    assert_eq!(error, WireError::Malformed("a request is of no kind that version 2 knows"));
+    assert_eq!(error, WireError::Malformed("a request is of no kind that this program knows"));
     let kind = Some(Kind::Status(proto::StatusAsk {}));
     let many = vec![proto::Request { id: 1, kind }; MAX_MESSAGES_PER_FRAME + 1];
     let error = decode_requests(proto::Requests { requests: many }.encode_to_vec().into()).unwrap_err();

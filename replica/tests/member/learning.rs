@@ -286,11 +286,15 @@ fn a_report_that_is_asked_for_again_counts_only_what_is_durable() {
     let durable = Lsn(bench.lsn);
     bench.write(assign(session, 1, n(1, 0)));
     let told = bench.leaf(ToMember::Seal);
-    let [Output::ToLeaf(Of { message: ToLeaf::Sealed(report), .. })] = &told[..] else { panic!("{told:?}") };
+    let [Output::ToLeaf(LeaderEnvelope { message: ToLeaf::Sealed(report), .. })] = &told[..] else {
+        panic!("{told:?}")
+    };
     assert_eq!((report.last, &report.entries[..]), ((Epoch(1), durable), &[][..]));
     assert!(bench.fence().contains(&to_leaf(1, ToLeaf::Acked(durable.next()))));
     let told = bench.leaf(ToMember::Seal);
-    let [Output::ToLeaf(Of { message: ToLeaf::Sealed(report), .. })] = &told[..] else { panic!("{told:?}") };
+    let [Output::ToLeaf(LeaderEnvelope { message: ToLeaf::Sealed(report), .. })] = &told[..] else {
+        panic!("{told:?}")
+    };
     assert_eq!((report.last, report.entries.len()), ((Epoch(1), durable.next()), 1));
 }
 
@@ -421,7 +425,7 @@ fn what_is_taken_back_before_it_is_durable_is_not_acknowledged() {
     learner.write(Body::CloseSession(session));
     copy(&mut learner, &mut member, said);
     let told = [learner.fence(), learner.fence()].concat();
-    let acked = |output: &Output| matches!(output, Output::ToLeaf(Of { message: ToLeaf::Acked(_), .. }));
+    let acked = |output: &Output| matches!(output, Output::ToLeaf(LeaderEnvelope { message: ToLeaf::Acked(_), .. }));
     assert!(!told.iter().any(acked), "{told:?}");
 }
 
@@ -534,7 +538,9 @@ fn what_is_taken_back_is_reported_once_it_is_durable() {
     let said = learner.leaf(ToMember::Learn { from: OTHER, behind: Lsn(member.lsn) });
     copy(&mut learner, &mut member, said);
     let told = learner.leaf(ToMember::Seal);
-    let [Output::ToLeaf(Of { message: ToLeaf::Sealed(report), .. })] = &told[..] else { panic!("{told:?}") };
+    let [Output::ToLeaf(LeaderEnvelope { message: ToLeaf::Sealed(report), .. })] = &told[..] else {
+        panic!("{told:?}")
+    };
     assert_eq!(report.staged, []);
     let mine = staged_of(&make(session, 1, &["mine"]));
     assert!(learner.fence().contains(&to_leaf(1, ToLeaf::Persisted(vec![mine]))));

@@ -6,19 +6,19 @@ use flexlog_protocol::peer::{SealReport, ToMember};
 use flexlog_protocol::{Body, Lsn, ReplicaId, SeqNum, Time, View};
 
 use super::views::{Owing, Step, ViewOutcome};
-use super::{Leaf, Output, Phase};
+use super::{Output, Phase, ShardLeader};
 use crate::members::MemberSet;
 use crate::recovery::StopReason;
 
-impl Leaf {
+impl ShardLeader {
     /// What was said to a replica is lost: one that is led must report again, and one that is taken in begins anew.
     pub(super) fn lost_touch(&mut self, now: Time, replica: ReplicaId, out: &mut Vec<Output>) {
         let learns = self.views.absent(now, replica);
         let Some(place) = self.views.place_of(replica) else { return };
-        if let Phase::Sealing { reports, early, teacher } = &mut self.phase {
+        if let Phase::Sealing { reports, early, donor } = &mut self.phase {
             reports[place] = None;
             early.retain(|(from, _)| *from != place);
-            if *teacher == Some(place) && !self.views.changes() {
+            if *donor == Some(place) && !self.views.changes() {
                 self.views.give_up(now);
             }
         }
@@ -51,7 +51,7 @@ impl Leaf {
             return self.lacks_entries(place, last, out);
         }
         let was_cut = self.views.is_cut(place);
-        self.views.joined_up(place);
+        self.views.mark_resynced(place);
         self.log.has(place, last);
         let committed = self.log.need(self.views.in_force());
         self.committed(committed, out);
@@ -88,7 +88,7 @@ impl Leaf {
         members.sort_by_key(|member| (self.views.is_cut(*member), Reverse(self.log.acked_by(*member)), *member));
         let Some(source) = self.views.whose_turn(&members) else { return };
         // What was lost when it was a member is not awaited: it is sent what follows on its copy.
-        self.views.joined_up(place);
+        self.views.mark_resynced(place);
         // What it had staged as a member it may have dropped since.
         self.tokens.forget_member(place);
         self.tails.forget(self.views.id(place));
@@ -146,7 +146,7 @@ impl Leaf {
     }
 
     /// Looks who makes progress.
-    pub(super) fn look(&mut self, now: Time, out: &mut Vec<Output>) {
+    pub(super) fn check_progress(&mut self, now: Time, out: &mut Vec<Output>) {
         let owing = match &self.phase {
             Phase::Stopped => return,
             Phase::Sealing { .. } => Owing { store: self.silent(), ..Owing::default() },
@@ -170,7 +170,7 @@ impl Leaf {
         if keeps && let Some(to) = self.views.drop(gone) {
             self.ask(to, out);
         } else if self.needs_the_gone(keeps) && self.views.may_do_without(now, stalled) {
-            self.is_over = true;
+            self.reclaim_requested = true;
             out.push(Output::ClaimAgain);
         }
         if self.views.learner_is_late(now) {
@@ -202,7 +202,7 @@ impl Leaf {
             Phase::Serving => !keeps,
             Phase::Sealing { .. } | Phase::Stopped => false,
         };
-        needs && !self.is_over && !self.views.changes()
+        needs && !self.reclaim_requested && !self.views.changes()
     }
 
     /// Whether these members have, together, all records that a number was asked for, or that have one and are not

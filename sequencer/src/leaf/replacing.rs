@@ -12,11 +12,11 @@ use flexlog_protocol::peer::{SealReport, ToLeaf, ToMember};
 use flexlog_protocol::{Lsn, Time};
 
 use super::views::Step;
-use super::{Leaf, Output, Phase};
+use super::{Output, Phase, ShardLeader};
 use crate::members::MemberSet;
 use crate::recovery::{StopReason, gap};
 
-impl Leaf {
+impl ShardLeader {
     /// Members that are silent for too long cannot be dropped: begins with a replica that is within reach.
     pub(super) fn replace(&mut self, now: Time, out: &mut Vec<Output>) {
         if self.longest_sealed().is_none() {
@@ -78,7 +78,7 @@ impl Leaf {
 
     fn teach_newcomer(&mut self, now: Time, place: usize, report: SealReport, out: &mut Vec<Output>) {
         let source = self.longest_sealed();
-        let Phase::Sealing { reports, teacher, .. } = &mut self.phase else { return };
+        let Phase::Sealing { reports, donor, .. } = &mut self.phase else { return };
         let longest = source.and_then(|source| Some(reports[source].as_ref()?.last));
         let has_all = gap(&report).is_none() && longest.is_none_or(|longest| longest <= report.last);
         if has_all && self.views.may_be_member(place) {
@@ -95,7 +95,7 @@ impl Leaf {
             self.views.give_up(now);
             return self.is_unfit(StopReason::Lost { member: self.views.id(source), last, commit });
         }
-        *teacher = Some(source);
+        *donor = Some(source);
         if let Some(learner) = &mut self.views.learner {
             learner.step = Step::Copying;
         }
@@ -105,8 +105,8 @@ impl Leaf {
 
     /// What its teacher has, as long as that one is there.
     fn lesson(&self) -> Option<&SealReport> {
-        let Phase::Sealing { reports, teacher, .. } = &self.phase else { return None };
-        reports[(*teacher)?].as_ref()
+        let Phase::Sealing { reports, donor, .. } = &self.phase else { return None };
+        reports[(*donor)?].as_ref()
     }
 
     /// The newcomer has copied what is committed at `upto`. It gets the rest of what its teacher has.

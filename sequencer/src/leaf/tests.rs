@@ -61,7 +61,7 @@ fn report(entries: &[Arc<Entry>], staged: &[Staged]) -> SealReport {
 }
 
 fn to(member: ReplicaId, message: ToMember) -> Output {
-    Output::Member { to: member, message: Of { leaf: me(), message } }
+    Output::Member { to: member, message: LeaderEnvelope { leaf: me(), message } }
 }
 
 fn to_all(message: &ToMember) -> Vec<Output> {
@@ -88,13 +88,13 @@ fn lost(counter: u32, count: u32) -> Body {
 }
 
 struct Rig {
-    leaf: Leaf,
+    leaf: ShardLeader,
     now: Time,
 }
 
 impl Rig {
     fn sealing() -> Self {
-        let mut leaf = Leaf::new(me(), ShardId(4), view());
+        let mut leaf = ShardLeader::new(me(), ShardId(4), view());
         let mut out = Vec::new();
         leaf.start(START, &mut out);
         assert_eq!(out, to_all(&ToMember::Seal));
@@ -126,7 +126,7 @@ impl Rig {
     }
 
     fn say(&mut self, from: ReplicaId, message: ToLeaf) -> Vec<Output> {
-        self.input(Input::Member { from, message: Of { leaf: me(), message } })
+        self.input(Input::Member { from, message: LeaderEnvelope { leaf: me(), message } })
     }
 
     fn all_have(&mut self, list: &[Staged]) {
@@ -206,7 +206,7 @@ fn a_leaf_that_cannot_lead_stops_and_says_why() {
         let members: Vec<_> = (0..members).map(ReplicaId).collect();
         let reason = StopReason::ViewSize(members.len());
         let mut out = Vec::new();
-        Leaf::new(me(), ShardId(4), View { number: ViewNumber(1), members }).start(START, &mut out);
+        ShardLeader::new(me(), ShardId(4), View { number: ViewNumber(1), members }).start(START, &mut out);
         assert_eq!(out, [Output::Stopped(reason)]);
     }
 }
@@ -217,7 +217,10 @@ fn other_incarnations_and_strangers_change_nothing() {
     let message = ToLeaf::Persisted(vec![staged(RED, 1, 1)]);
     for leaf in [Incarnation { epoch: Epoch(2), ..me() }, Incarnation { uuid: Uuid::from_u128(4), ..me() }] {
         for from in [A, B, C] {
-            assert_eq!(rig.input(Input::Member { from, message: Of { leaf, message: message.clone() } }), []);
+            assert_eq!(
+                rig.input(Input::Member { from, message: LeaderEnvelope { leaf, message: message.clone() } }),
+                []
+            );
         }
     }
     assert_eq!(rig.say(ReplicaId(99), message), []);

@@ -9,11 +9,11 @@
 use flexlog_protocol::peer::SealReport;
 use flexlog_protocol::{Lsn, ReplicaId, Time};
 
-use super::{Leaf, Output, Phase};
+use super::{Output, Phase, ShardLeader};
 use crate::members::{MAX_MEMBERS, MemberSet};
 use crate::recovery::StopReason;
 
-impl Leaf {
+impl ShardLeader {
     /// All members have reported, and some of them, by their place in the view, do not fit: their reports do not count.
     pub(super) fn leave_out(
         &mut self,
@@ -90,9 +90,9 @@ impl Leaf {
         self.log.has(place, Lsn::default());
         match self.views.drop(MemberSet::one(place)) {
             Some(to) => self.ask(to, out),
-            None if self.is_over => {}
+            None if self.reclaim_requested => {}
             None => {
-                self.is_over = true;
+                self.reclaim_requested = true;
                 out.push(Output::ClaimAgain);
             }
         }

@@ -47,7 +47,7 @@ fn report(last: u64) -> SealReport {
 }
 
 fn to(member: ReplicaId, message: ToMember) -> Output {
-    Output::Member { to: member, message: Of { leaf: me(), message } }
+    Output::Member { to: member, message: LeaderEnvelope { leaf: me(), message } }
 }
 
 fn entries(members: &[ReplicaId], first: u64, bodies: Vec<Body>, commit: u64) -> Vec<Output> {
@@ -61,13 +61,13 @@ fn change(from: View, next: View) -> Output {
 }
 
 struct Rig {
-    leaf: Leaf,
+    leaf: ShardLeader,
     now: Time,
 }
 
 impl Rig {
     fn sealing(members: &[ReplicaId], min_view: u32) -> Self {
-        let leaf = Leaf::new(me(), ShardId(4), view(1, members));
+        let leaf = ShardLeader::new(me(), ShardId(4), view(1, members));
         let mut leaf = leaf.with_views(min_view, REPLICA_TIMEOUT_MICROS);
         let mut out = Vec::new();
         leaf.start(START, &mut out);
@@ -94,7 +94,7 @@ impl Rig {
     }
 
     fn say(&mut self, from: ReplicaId, message: ToLeaf) -> Vec<Output> {
-        self.input(Input::Member { from, message: Of { leaf: me(), message } })
+        self.input(Input::Member { from, message: LeaderEnvelope { leaf: me(), message } })
     }
 
     fn flush(&mut self) -> Vec<Output> {
@@ -114,7 +114,7 @@ impl Rig {
         }
         self.now = until;
         all.retain(|output| {
-            !matches!(output, Output::Member { message: Of { message: ToMember::Complete { .. }, .. }, .. })
+            !matches!(output, Output::Member { message: LeaderEnvelope { message: ToMember::Complete { .. }, .. }, .. })
         });
         all
     }

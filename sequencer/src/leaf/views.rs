@@ -116,7 +116,7 @@ pub(super) struct Views {
     given_up: usize,
     /// What waits for the learner to catch up: it may write entries.
     held: VecDeque<Input>,
-    look_at: Option<Time>,
+    next_check: Option<Time>,
     /// The members that made no progress when that was looked at last.
     silent: MemberSet,
 }
@@ -139,7 +139,7 @@ impl Views {
             pauses: BTreeMap::new(),
             given_up: 0,
             held: VecDeque::new(),
-            look_at: None,
+            next_check: None,
             silent: MemberSet::default(),
         }
     }
@@ -221,7 +221,7 @@ impl Views {
     }
 
     /// The member has reported, and is sent entries again.
-    pub(super) fn joined_up(&mut self, place: usize) {
+    pub(super) fn mark_resynced(&mut self, place: usize) {
         self.cut = self.cut.without(MemberSet::one(place));
     }
 
@@ -303,7 +303,7 @@ impl Views {
     pub(super) fn decided(&mut self, now: Time, applied: bool) -> bool {
         let Some(next) = self.doubt.take() else { return false };
         if !applied {
-            self.let_go();
+            self.resume_writes();
             return false;
         }
         for id in &self.view.members {
@@ -338,7 +338,7 @@ impl Views {
             pause.until = pause.until.min(now.after(ADD_PAUSE_MICROS));
         }
         if !self.view.members.contains(&id) && self.timeout != u64::MAX {
-            self.look_at = Some(now);
+            self.next_check = Some(now);
         }
     }
 
@@ -348,7 +348,7 @@ impl Views {
         let registered = &self.registered;
         self.present.retain(|id| registered.contains(id));
         if self.timeout != u64::MAX {
-            self.look_at = Some(now);
+            self.next_check = Some(now);
         }
     }
 
@@ -418,7 +418,7 @@ impl Views {
     }
 
     /// The learner goes on following, and entries are written again.
-    fn let_go(&mut self) {
+    fn resume_writes(&mut self) {
         if let Some(learner) = &mut self.learner
             && matches!(learner.step, Step::CatchingUp(_))
         {
@@ -470,19 +470,19 @@ impl Views {
 
     /// Something is under way: it is to be looked who makes progress.
     pub(super) fn watch(&mut self, now: Time) {
-        if self.timeout != u64::MAX && self.look_at.is_none() {
-            self.look_at = Some(now.after(self.timeout / LOOKS_PER_TIMEOUT));
+        if self.timeout != u64::MAX && self.next_check.is_none() {
+            self.next_check = Some(now.after(self.timeout / LOOKS_PER_TIMEOUT));
         }
     }
 
-    pub(super) fn look_at(&self) -> Option<Time> {
-        self.look_at
+    pub(super) fn next_check(&self) -> Option<Time> {
+        self.next_check
     }
 
     /// Whether it is time to look.
-    pub(super) fn looks(&mut self, now: Time) -> bool {
-        let Some(at) = self.look_at.filter(|at| *at <= now) else { return false };
-        self.look_at = None;
+    pub(super) fn take_due_check(&mut self, now: Time) -> bool {
+        let Some(at) = self.next_check.filter(|at| *at <= now) else { return false };
+        self.next_check = None;
         // Whoever did not run itself for a while has not heard anybody, and takes nobody for dead.
         if at.after(self.timeout / 2) < now {
             self.paces.iter_mut().for_each(|pace| (pace.progress, pace.answered) = (now, now));

@@ -58,7 +58,7 @@ fn wide_end(color: Color, own: &[Range]) -> ColorEnd {
 }
 
 fn down(message: FromParent) -> Output {
-    Output::Child { to: BELOW, message: Between { from: me(), to: Some(child()), message } }
+    Output::Child { to: BELOW, message: PositionEnvelope { from: me(), to: Some(child()), message } }
 }
 
 fn seal_down(by: Incarnation) -> Output {
@@ -67,7 +67,7 @@ fn seal_down(by: Incarnation) -> Output {
 
 fn seal_down_again(by: Incarnation, nth: u32) -> Output {
     let message = FromParent::Seal { by, nth };
-    Output::Child { to: BELOW, message: Between { from: me(), to: None, message } }
+    Output::Child { to: BELOW, message: PositionEnvelope { from: me(), to: None, message } }
 }
 
 fn to_leaf(message: FromParent) -> Output {
@@ -75,7 +75,7 @@ fn to_leaf(message: FromParent) -> Output {
 }
 
 fn up(to: Incarnation, message: ToParent) -> Output {
-    Output::Parent(Between { from: me(), to: Some(to), message })
+    Output::Parent(PositionEnvelope { from: me(), to: Some(to), message })
 }
 
 struct Rig(Sequencer);
@@ -85,7 +85,7 @@ impl Rig {
         let mut sequencer = Sequencer::new(me(), false, &[CHILD, LEAF]).with_limit(128);
         let mut out = Vec::new();
         sequencer.start(&mut out);
-        let here = Output::Parent(Between { from: me(), to: None, message: ToParent::Here });
+        let here = Output::Parent(PositionEnvelope { from: me(), to: None, message: ToParent::RequestSeal });
         assert_eq!(out, [seal_down(me()), to_leaf(FromParent::Seal { by: me(), nth: 0 }), here]);
         Self(sequencer)
     }
@@ -126,12 +126,12 @@ impl Rig {
     }
 
     fn child_as(&mut self, from: Incarnation, message: ToParent) -> Vec<Output> {
-        let to = (message != ToParent::Here).then_some(me());
-        self.input(Input::Child { from: BELOW, message: Between { from, to, message } })
+        let to = (message != ToParent::RequestSeal).then_some(me());
+        self.input(Input::Child { from: BELOW, message: PositionEnvelope { from, to, message } })
     }
 
     fn parent_as(&mut self, from: Incarnation, message: FromParent) -> Vec<Output> {
-        self.input(Input::Parent(Between { from, to: Some(me()), message }))
+        self.input(Input::Parent(PositionEnvelope { from, to: Some(me()), message }))
     }
 
     fn seal(&mut self, from: Incarnation, by: Incarnation) -> Vec<Output> {
@@ -139,7 +139,7 @@ impl Rig {
     }
 
     fn seal_again(&mut self, from: Incarnation, by: Incarnation, nth: u32) -> Vec<Output> {
-        self.input(Input::Parent(Between { from, to: None, message: FromParent::Seal { by, nth } }))
+        self.input(Input::Parent(PositionEnvelope { from, to: None, message: FromParent::Seal { by, nth } }))
     }
 
     fn flush(&mut self) -> Vec<Output> {
@@ -210,7 +210,7 @@ fn a_new_parent_is_told_what_all_below_know_and_asked_again() {
     let new = someone(ABOVE, 6);
     assert_eq!(rig.seal(new, new), [seal_down(new), to_leaf(FromParent::Seal { by: new, nth: 0 })]);
     rig.ignores(|rig| rig.seal(new, new));
-    assert_eq!(rig.seal(parent(), parent()), [up(new, ToParent::Here)], "it is told who has replaced it");
+    assert_eq!(rig.seal(parent(), parent()), [up(new, ToParent::RequestSeal)], "it is told who has replaced it");
     rig.ignores(|rig| rig.parent_as(parent(), grant(1, above, n(4, 0), 3)));
     rig.leaf(order(10, above, 1));
     assert_eq!(rig.flush(), [], "nothing before the report");
@@ -245,14 +245,18 @@ fn a_new_child_is_sealed_anew_with_all_seals_in_their_order() {
     rig.seal(parent(), root);
     let seals = |nth| [seal_down_again(me(), nth), seal_down(parent()), seal_down(root)];
     let new = someone(BELOW, 9);
-    assert_eq!(rig.child_as(new, ToParent::Here), seals(1));
+    assert_eq!(rig.child_as(new, ToParent::RequestSeal), seals(1));
     assert_eq!(rig.input(Input::ChildReplaced(BELOW)), seals(2));
     rig.ignores(|rig| rig.child_as(new, sealed_again(me(), 1, &[])));
     rig.ignores(|rig| rig.child_as(new, order(1, color(ME, false), 1)));
     assert_eq!(rig.child_as(new, sealed_again(me(), 2, &[])), []);
     rig.ignores(|rig| rig.child(order(1, color(ME, false), 1)));
-    let message = Between { from: me(), to: Some(new), message: FromParent::Stable(vec![]) };
-    assert_eq!(rig.child(ToParent::Here), [Output::Child { to: BELOW, message }], "it is told who has replaced it");
+    let message = PositionEnvelope { from: me(), to: Some(new), message: FromParent::Stable(vec![]) };
+    assert_eq!(
+        rig.child(ToParent::RequestSeal),
+        [Output::Child { to: BELOW, message }],
+        "it is told who has replaced it"
+    );
 }
 
 #[test]
@@ -261,7 +265,7 @@ fn when_what_was_said_may_be_lost_the_parent_asks_again() {
     let mut rig = Rig::attached();
     rig.leaf(order(8, above, 3));
     rig.flush();
-    let here = Output::Parent(Between { from: me(), to: None, message: ToParent::Here });
+    let here = Output::Parent(PositionEnvelope { from: me(), to: None, message: ToParent::RequestSeal });
     assert_eq!(rig.input(Input::ParentReplaced), [here]);
     rig.leaf(order(9, above, 1));
     assert_eq!(rig.flush(), [], "it would not count");
@@ -275,7 +279,7 @@ fn when_what_was_said_may_be_lost_the_parent_asks_again() {
     assert_eq!(again(&mut rig, 1), told(1), "by the same one");
     rig.ignores(|rig| rig.seal_again(parent(), parent(), 1));
     assert_eq!(again(&mut rig, 2), told(2), "of a loss this one has not heard");
-    assert_eq!(rig.child(ToParent::Here), [seal_down_again(me(), 1)], "as this one does");
+    assert_eq!(rig.child(ToParent::RequestSeal), [seal_down_again(me(), 1)], "as this one does");
     rig.ignores(|rig| rig.child(order(1, above, 1)));
     assert_eq!(rig.child(sealed_again(me(), 1, &[])), []);
 }
@@ -290,12 +294,12 @@ fn a_report_of_a_child_that_was_replaced_counts_for_nothing_of_the_new_ones() {
     assert_eq!(rig.child(sealed_again(me(), 1, &[])), []);
     rig.child(order(1, above, 2));
     rig.flush();
-    rig.child_as(new, ToParent::Here);
+    rig.child_as(new, ToParent::RequestSeal);
     rig.child_as(new, sealed_again(me(), 2, &[]));
     assert_eq!(rig.parent_as(parent(), grant(1, above, n(4, 0), 2)), [], "the new one asked for nothing");
 
     let mut rig = Rig::attached();
-    rig.child_as(new, ToParent::Here);
+    rig.child_as(new, ToParent::RequestSeal);
     rig.ignores(|rig| rig.child(sealed_again(me(), 1, &[])));
 }
 
@@ -345,7 +349,7 @@ fn an_owner_tells_stable_to_those_that_follow() {
     rig.input(Input::ChildReplaced(BELOW));
     let (new, kept) = (someone(BELOW, 9), Range { first: n(5, 5), count: 1 });
     rig.child_as(new, sealed_again(me(), 1, &[wide_end(own, &[kept])]));
-    let message = Between { from: me(), to: Some(new), message: stable(n(5, 5)) };
+    let message = PositionEnvelope { from: me(), to: Some(new), message: stable(n(5, 5)) };
     let told = [Output::Child { to: BELOW, message }, to_leaf(stable(n(5, 5)))];
     assert_eq!(rig.flush(), told, "what it does not have is lost, what it has is waited for");
 }
@@ -413,14 +417,14 @@ fn a_neighbour_that_was_replaced_before_this_one_began_changes_nothing() {
     out.clear();
     let (old_parent, old_child) = (someone(ABOVE, 3), someone(BELOW, 2));
     let seal = FromParent::Seal { by: old_parent, nth: 0 };
-    sequencer.handle(Input::Parent(Between { from: old_parent, to: None, message: seal }), &mut out);
-    let report = Between { from: old_child, to: Some(me()), message: sealed(me(), &[]) };
+    sequencer.handle(Input::Parent(PositionEnvelope { from: old_parent, to: None, message: seal }), &mut out);
+    let report = PositionEnvelope { from: old_child, to: Some(me()), message: sealed(me(), &[]) };
     sequencer.handle(Input::Child { from: BELOW, message: report.clone() }, &mut out);
-    let here = Between { from: old_child, to: None, message: ToParent::Here };
+    let here = PositionEnvelope { from: old_child, to: None, message: ToParent::RequestSeal };
     sequencer.handle(Input::Child { from: BELOW, message: here }, &mut out);
     // But that they are told so.
     assert_eq!((out.len(), sequencer.serves(), sequencer.status().ignored), (2, false, 3));
-    sequencer.handle(Input::Child { from: BELOW, message: Between { from: child(), ..report } }, &mut out);
+    sequencer.handle(Input::Child { from: BELOW, message: PositionEnvelope { from: child(), ..report } }, &mut out);
     assert!(sequencer.serves());
 }
 
@@ -442,9 +446,12 @@ fn a_position_that_is_not_above_what_came_before_claims_again() {
     // A neighbour that knows a newer one says so, once is enough. It may know no more than the epoch.
     let newer = Incarnation { uuid: Uuid::from_u128(77), ..me() };
     let by_epoch = |epoch| Incarnation { uuid: Uuid::nil(), ..someone(ME, epoch) };
-    let here =
-        |to| Input::Child { from: BELOW, message: Between { from: child(), to: Some(to), message: ToParent::Here } };
-    let nothing = |to| Input::Parent(Between { from: parent(), to: Some(to), message: FromParent::Stable(vec![]) });
+    let here = |to| Input::Child {
+        from: BELOW,
+        message: PositionEnvelope { from: child(), to: Some(to), message: ToParent::RequestSeal },
+    };
+    let nothing =
+        |to| Input::Parent(PositionEnvelope { from: parent(), to: Some(to), message: FromParent::Stable(vec![]) });
     for told in [here(newer), nothing(newer), here(by_epoch(6)), nothing(by_epoch(6))] {
         let mut rig = Rig::serving();
         assert_eq!(rig.input(told.clone()), [Output::EpochFull]);
@@ -460,20 +467,20 @@ fn a_position_that_is_not_above_what_came_before_claims_again() {
 fn a_neighbour_that_was_replaced_is_told_by_whom() {
     let mut rig = Rig::attached();
     for claimed_again in [someone(ABOVE, 3), Incarnation { uuid: Uuid::from_u128(77), ..parent() }] {
-        assert_eq!(rig.seal(claimed_again, claimed_again), [up(parent(), ToParent::Here)]);
+        assert_eq!(rig.seal(claimed_again, claimed_again), [up(parent(), ToParent::RequestSeal)]);
     }
     let nothing = |to| {
-        let message = Between { from: me(), to: Some(to), message: FromParent::Stable(vec![]) };
+        let message = PositionEnvelope { from: me(), to: Some(to), message: FromParent::Stable(vec![]) };
         Output::Child { to: BELOW, message }
     };
-    assert_eq!(rig.child_as(someone(BELOW, 2), ToParent::Here), [nothing(child())]);
+    assert_eq!(rig.child_as(someone(BELOW, 2), ToParent::RequestSeal), [nothing(child())]);
 
     let mut out = Vec::new();
     let mut rig = Rig(Sequencer::new(me(), false, &[CHILD]).with_neighbours([(ABOVE, Epoch(9)), (BELOW, Epoch(8))]));
     rig.0.start(&mut out);
     let claimed = |position, epoch| Incarnation { uuid: Uuid::nil(), ..someone(position, epoch) };
-    assert_eq!(rig.seal(parent(), parent()), [up(claimed(ABOVE, 9), ToParent::Here)]);
-    assert_eq!(rig.child_as(child(), ToParent::Here), [nothing(claimed(BELOW, 8))]);
+    assert_eq!(rig.seal(parent(), parent()), [up(claimed(ABOVE, 9), ToParent::RequestSeal)]);
+    assert_eq!(rig.child_as(child(), ToParent::RequestSeal), [nothing(claimed(BELOW, 8))]);
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use flexlog_protocol::peer::{ColorEnd, Of, Range, SealReport, Staged, ToLeaf};
+use flexlog_protocol::peer::{ColorEnd, LeaderEnvelope, Range, SealReport, Staged, ToLeaf};
 use flexlog_protocol::{Body, Color, Entry, Epoch, Incarnation, Lsn, SeqNum, SessionId, Token};
 use uuid::Uuid;
 
@@ -69,8 +69,8 @@ impl Member {
     }
 
     /// A message to the leaf that it follows.
-    pub fn say(&self, message: ToLeaf) -> Option<Of<ToLeaf>> {
-        Some(Of { leaf: self.sealed?, message })
+    pub fn say(&self, message: ToLeaf) -> Option<LeaderEnvelope<ToLeaf>> {
+        Some(LeaderEnvelope { leaf: self.sealed?, message })
     }
 
     pub fn seal(&mut self, leaf: Incarnation) -> ToLeaf {

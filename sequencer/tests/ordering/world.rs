@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use flexlog_protocol::limits::{COMPLETION_DELAY_MICROS, SESSION_IDLE_MICROS};
-use flexlog_protocol::peer::{Child, FromParent, Of, Staged, ToLeaf, ToMember, ToParent};
+use flexlog_protocol::peer::{Child, FromParent, LeaderEnvelope, Staged, ToLeaf, ToMember, ToParent};
 use flexlog_protocol::{
     Body, Color, Epoch, Incarnation, Lsn, Position, ReplicaId, SeqNum, ShardId, Time, Token, View, ViewNumber,
 };
-use flexlog_sequencer::{Input, Leaf, Output, Sequencer, tree};
+use flexlog_sequencer::{Input, Output, Sequencer, ShardLeader, tree};
 use uuid::Uuid;
 
 use crate::checker::Checker;
@@ -35,13 +35,13 @@ pub struct World {
     plant: Plant,
     now: Time,
     me: Incarnation,
-    leaf: Leaf,
+    leaf: ShardLeader,
     counter: Sequencer,
     members: Vec<Member>,
-    up: Vec<VecDeque<Of<ToLeaf>>>,
-    down: Vec<VecDeque<Of<ToMember>>>,
+    up: Vec<VecDeque<LeaderEnvelope<ToLeaf>>>,
+    down: Vec<VecDeque<LeaderEnvelope<ToMember>>>,
     /// What leaves that are gone had sent.
-    stale: Vec<VecDeque<Of<ToMember>>>,
+    stale: Vec<VecDeque<LeaderEnvelope<ToMember>>>,
     to_counter: VecDeque<ToParent>,
     from_counter: VecDeque<FromParent>,
     checker: Checker,
@@ -63,9 +63,9 @@ fn incarnation(epoch: u32) -> Incarnation {
     Incarnation { position: Position(0), epoch: Epoch(epoch), uuid: Uuid::from_u128(epoch.into()) }
 }
 
-fn new_leaf(me: Incarnation) -> Leaf {
+fn new_leaf(me: Incarnation) -> ShardLeader {
     let members = (0..MEMBERS as u32).map(ReplicaId).collect();
-    Leaf::new(me, SHARD, View { number: ViewNumber(1), members })
+    ShardLeader::new(me, SHARD, View { number: ViewNumber(1), members })
 }
 
 fn new_counter(me: Incarnation) -> Sequencer {
@@ -106,7 +106,10 @@ impl World {
         let mut out = Vec::new();
         world.start_counter();
         world.leaf.start(world.now, &mut out);
-        world.down.iter_mut().for_each(|down| down.push_back(Of { leaf: world.me, message: ToMember::Seal }));
+        world
+            .down
+            .iter_mut()
+            .for_each(|down| down.push_back(LeaderEnvelope { leaf: world.me, message: ToMember::Seal }));
         world
     }
 
@@ -328,8 +331,8 @@ impl World {
         if self.leaf.next_deadline().is_some_and(|at| at <= self.now) { self.input(Input::Tick) } else { Ok(()) }
     }
 
-    fn member_takes(&mut self, place: usize, message: Of<ToMember>) -> Result<(), String> {
-        let Of { leaf, message } = message;
+    fn member_takes(&mut self, place: usize, message: LeaderEnvelope<ToMember>) -> Result<(), String> {
+        let LeaderEnvelope { leaf, message } = message;
         let sealed = self.members[place].sealed;
         if let ToMember::Seal = message {
             if sealed.is_none_or(|sealed| sealed.epoch < leaf.epoch) {

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use flexlog_protocol::peer::{Child, FromParent, ToParent};
 use flexlog_protocol::{Epoch, Incarnation, Position, ReplicaId, ShardId, View, ViewNumber};
-use flexlog_sequencer::{Leaf, Sequencer};
+use flexlog_sequencer::{Sequencer, ShardLeader};
 use uuid::Uuid;
 
 use crate::shape::Shape;
@@ -14,7 +14,7 @@ pub struct Process {
     pub position: usize,
     pub me: Incarnation,
     pub sequencer: Sequencer,
-    pub leaves: BTreeMap<usize, Leaf>,
+    pub leaves: BTreeMap<usize, ShardLeader>,
     pub to_leaf: BTreeMap<usize, VecDeque<FromParent>>,
     pub to_tree: BTreeMap<usize, VecDeque<ToParent>>,
     /// The processes that it takes for its neighbours, by their position.
@@ -36,7 +36,7 @@ impl Process {
         let shards = place.shards.iter().map(|shard| Child::Shard(ShardId(*shard as u32)));
         let children: Vec<Child> = positions.chain(shards).collect();
         let view = View { number: ViewNumber(1), members: (0..members as u32).map(ReplicaId).collect() };
-        let leaf = |shard: &usize| (*shard, Leaf::new(me, ShardId(*shard as u32), view.clone()));
+        let leaf = |shard: &usize| (*shard, ShardLeader::new(me, ShardId(*shard as u32), view.clone()));
         Self {
             position,
             me,

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use flexlog_protocol::limits::COMPLETION_DELAY_MICROS;
-use flexlog_protocol::peer::{Between, FromParent, Of, Range, Staged, ToLeaf, ToMember, ToParent};
+use flexlog_protocol::peer::{FromParent, LeaderEnvelope, PositionEnvelope, Range, Staged, ToLeaf, ToMember, ToParent};
 use flexlog_protocol::{Color, Position, ReplicaId, SeqNum, SessionId, ShardId, Time};
 use flexlog_sequencer::{Input, Output, tree};
 
@@ -71,10 +71,10 @@ enum End {
 }
 
 enum Message {
-    Up(Between<ToParent>),
-    Down(Between<FromParent>),
-    ToMember(Of<ToMember>),
-    ToLeaf(Of<ToLeaf>),
+    Up(PositionEnvelope<ToParent>),
+    Down(PositionEnvelope<FromParent>),
+    ToMember(LeaderEnvelope<ToMember>),
+    ToLeaf(LeaderEnvelope<ToLeaf>),
 }
 
 struct Shard {
@@ -101,7 +101,7 @@ pub struct World {
     reached: Reached,
     names: u64,
     /// Grants for incarnations that were gone, for a plant.
-    old: BTreeMap<Position, Vec<Between<FromParent>>>,
+    old: BTreeMap<Position, Vec<PositionEnvelope<FromParent>>>,
 }
 
 impl World {
@@ -379,7 +379,7 @@ impl World {
 
     /// Keeps grants that are not for this incarnation or not of its parent's, and tries whether it takes them if they
     /// look as if they were.
-    fn forge(&mut self, at: usize, message: &Between<FromParent>) -> Result<(), String> {
+    fn forge(&mut self, at: usize, message: &PositionEnvelope<FromParent>) -> Result<(), String> {
         let Process { me, position, sequencer, .. } = &self.processes[at];
         let (me, epoch, above) = (*me, sequencer.status().parent, self.shape.places[*position].parent);
         let parent = epoch.zip(above).map(|(epoch, above)| incarnation(above, epoch.0));
@@ -394,7 +394,7 @@ impl World {
         }
         let forge_from = parent.filter(|_| self.plant == Plant::OldParentsGrants);
         for old in kept.clone() {
-            let forged = Between { from: forge_from.unwrap_or(old.from), to: Some(me), message: old.message };
+            let forged = PositionEnvelope { from: forge_from.unwrap_or(old.from), to: Some(me), message: old.message };
             self.tree_input(at, tree::Input::Parent(forged))?;
         }
         Ok(())
@@ -491,7 +491,7 @@ impl World {
     // ---- cores ----
 
     fn tree_input(&mut self, at: usize, input: tree::Input) -> Result<(), String> {
-        let granted = matches!(&input, tree::Input::Parent(Between { message: FromParent::Grant { .. }, .. }));
+        let granted = matches!(&input, tree::Input::Parent(PositionEnvelope { message: FromParent::Grant { .. }, .. }));
         let mut out = Vec::new();
         self.processes[at].sequencer.handle(input, &mut out);
         if granted && out.len() > 1 {
@@ -588,8 +588,9 @@ impl World {
 
 /// The last two messages change places, if both grant numbers.
 fn swap_grants(stream: &mut VecDeque<Message>) {
-    let is_grant =
-        |message: &Message| matches!(message, Message::Down(Between { message: FromParent::Grant { .. }, .. }));
+    let is_grant = |message: &Message| {
+        matches!(message, Message::Down(PositionEnvelope { message: FromParent::Grant { .. }, .. }))
+    };
     let last = stream.len() - 1;
     if is_grant(&stream[last]) && is_grant(&stream[last - 1]) {
         stream.swap(last, last - 1);

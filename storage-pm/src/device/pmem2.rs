@@ -247,7 +247,7 @@ impl Drop for Map {
 pub struct Pmem2Device {
     path: PathBuf,
     file: File,
-    /// What it is, for people.
+    /// What it is, human-readable.
     medium: String,
     /// A devdax device does not grow.
     fixed: bool,
@@ -335,7 +335,7 @@ fn allocate(file: &File, from: u64, to: u64, what: &str) -> io::Result<()> {
     })
 }
 
-/// What the area is on and what that promises, for people.
+/// What the area is on and what that promises, human-readable.
 fn medium(file: &File, is_device: bool, granularity: Granularity) -> io::Result<String> {
     let granularity = match granularity {
         Granularity::Byte => "byte",

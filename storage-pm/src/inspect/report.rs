@@ -10,7 +10,7 @@ use crate::layout::Place;
 use crate::superblock::Superblock;
 
 /// More findings are counted and not kept.
-const MOST_FINDINGS: usize = 1000;
+const MAX_FINDINGS: usize = 1000;
 
 /// The kinds of entries, in the order of [`SegmentReport::entries`].
 pub const KINDS: [&str; 9] =
@@ -283,7 +283,7 @@ impl Report {
     }
 
     fn find(&mut self, finding: Finding) {
-        if self.findings.len() < MOST_FINDINGS {
+        if self.findings.len() < MAX_FINDINGS {
             self.findings.push(finding);
         } else {
             self.more_findings += 1;

@@ -12,7 +12,7 @@ use crate::segments::{Span, Spans};
 use crate::tiers::{Batch, Ended, Moved, Outcome, Source, Tiers};
 
 /// The most segments that move into one SSD file.
-const MOST_MOVED: usize = 4;
+const MAX_MOVED: usize = 4;
 
 impl<D: Device> Store<D> {
     /// Whether so much of the area is in use that records are to move to SSD files.
@@ -35,7 +35,7 @@ impl<D: Device> Store<D> {
     /// Picks records to move and starts that.
     pub(super) fn start_move(&mut self) -> Result<Option<Background>, StoreError> {
         let head = self.log.head();
-        let most = (self.log.max_segments() / 8).clamp(1, MOST_MOVED);
+        let most = (self.log.max_segments() / 8).clamp(1, MAX_MOVED);
         let (mut records, mut held, mut sources) = (Vec::new(), Vec::new(), Vec::new());
         for slot in self.log.segments.movable(head, self.log.durable(), self.committed) {
             let spans = std::mem::take(&mut self.log.segments.get_mut(slot).own);

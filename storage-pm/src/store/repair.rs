@@ -17,7 +17,7 @@ use crate::layout::Kind;
 use crate::segments::Span;
 
 /// The most damaged records that are named after an opening.
-const MOST_NAMED: usize = 1024;
+const MAX_NAMED: usize = 1024;
 
 impl<D: Device> Store<D> {
     /// Numbers in the area whose records were found to be damaged when the store was opened, as far as they still are: some of
@@ -29,7 +29,7 @@ impl<D: Device> Store<D> {
         let in_spoiled = self.index.all().filter(|(_, _, loc)| self.spoiled.binary_search(&loc.entry()).is_ok());
         in_spoiled
             .filter_map(|(color, number, loc)| self.read_at(color, number, loc, None).err())
-            .take(MOST_NAMED)
+            .take(MAX_NAMED)
             .collect()
     }
 

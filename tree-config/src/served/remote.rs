@@ -31,7 +31,7 @@ pub trait Dial: Send + Sync + 'static {
     /// [`ConnectError`]; all but `Refused` may go well later.
     async fn dial(&self) -> Result<AskingConnection, ConnectError>;
 
-    /// Where it connects to, for people.
+    /// Where it connects to, human-readable.
     fn address(&self) -> String;
 }
 

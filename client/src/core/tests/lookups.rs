@@ -12,8 +12,8 @@ const NODES: [&str; 3] = ["home", "b", "c"];
 /// A client that was given all nodes, each of which has a member.
 fn known_by_address() -> (Bench, [NodeId; 3]) {
     let mut bench = Bench::new();
-    let homes = NODES.map(str::to_owned);
-    bench.core = Core::new(Uuid::from_u128(1), &homes);
+    let seed_nodes = NODES.map(str::to_owned);
+    bench.core = Core::new(Uuid::from_u128(1), &seed_nodes);
     let nodes = [HOME, NodeId(1), NodeId(2)];
     nodes.iter().for_each(|node| bench.core.connected(*node));
     bench.core.learn(HOME, &color_info(&NODES));

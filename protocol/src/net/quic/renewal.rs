@@ -102,7 +102,7 @@ impl Credentials {
         }
     }
 
-    /// What is to be done about the certificates before they stop connections, for people: files that are not taken, and what
+    /// What is to be done about the certificates before they stop connections, human-readable: files that are not taken, and what
     /// [expires soon](Credentials::due).
     #[must_use]
     pub fn warnings(&self) -> Vec<String> {
@@ -114,7 +114,7 @@ impl Credentials {
             .collect()
     }
 
-    /// The certificates that expire soon and what to do, for people.
+    /// The certificates that expire soon and what to do, human-readable.
     #[must_use]
     pub fn due(&self) -> Vec<String> {
         let (current, now) = (self.current(), Moment::now());

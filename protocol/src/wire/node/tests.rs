@@ -7,7 +7,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::entry::Assign;
 use crate::ids::{SessionId, View, ViewNumber};
-use crate::peer::{Between, ColorEnd, FromParent, Range, Staged, ToParent};
+use crate::peer::{ColorEnd, FromParent, PositionEnvelope, Range, Staged, ToParent};
 use crate::record::Condition;
 
 fn number() -> impl Strategy<Value = SeqNum> {
@@ -212,7 +212,7 @@ fn peer() -> impl Strategy<Value = PeerMessage> {
 
 fn up() -> impl Strategy<Value = ToParent> {
     prop_oneof![
-        Just(ToParent::Here),
+        Just(ToParent::RequestSeal),
         (incarnation(), any::<u32>(), vec(color_end(), 0..4)).prop_map(|(by, nth, colors)| ToParent::Sealed {
             by,
             nth,
@@ -247,10 +247,12 @@ fn run() -> impl Strategy<Value = Vec<NodeMessage>> {
     let down = vec(prop_oneof![20 => grant, 1 => down()], 0..40);
     (any::<u32>(), incarnation(), incarnation(), up, down).prop_map(|(to, from, addressed, up, down)| {
         let (to, addressed) = (Position(to), Some(addressed));
-        let up =
-            up.into_iter().map(|message| NodeMessage::Up { to, message: Between { from, to: addressed, message } });
-        let down =
-            down.into_iter().map(|message| NodeMessage::Down { to, message: Between { from, to: addressed, message } });
+        let up = up
+            .into_iter()
+            .map(|message| NodeMessage::Up { to, message: PositionEnvelope { from, to: addressed, message } });
+        let down = down
+            .into_iter()
+            .map(|message| NodeMessage::Down { to, message: PositionEnvelope { from, to: addressed, message } });
         up.chain(down).collect()
     })
 }
@@ -259,10 +261,11 @@ fn message() -> impl Strategy<Value = NodeMessage> {
     let (id, member) = (any::<u32>(), any::<u32>().prop_map(ReplicaId));
     let shard = || any::<u32>().prop_map(ShardId);
     prop_oneof![
-        (shard(), member.clone(), incarnation(), to_member())
-            .prop_map(|(shard, to, leaf, message)| NodeMessage::ToMember { shard, to, message: Of { leaf, message } }),
+        (shard(), member.clone(), incarnation(), to_member()).prop_map(|(shard, to, leaf, message)| {
+            NodeMessage::ToMember { shard, to, message: LeaderEnvelope { leaf, message } }
+        }),
         (shard(), member.clone(), incarnation(), to_leaf()).prop_map(|(shard, from, leaf, message)| {
-            NodeMessage::ToLeaf { shard, from, message: Of { leaf, message } }
+            NodeMessage::ToLeaf { shard, from, message: LeaderEnvelope { leaf, message } }
         }),
         (shard(), member.clone(), member, peer()).prop_map(|(shard, from, to, message)| NodeMessage::Peer {
             shard,
@@ -272,15 +275,15 @@ fn message() -> impl Strategy<Value = NodeMessage> {
         }),
         (id, incarnation(), option::of(incarnation()), incarnation(), up()).prop_map(
             |(to, from, addressed, or, said)| {
-                let addressed = if said == ToParent::Here { addressed } else { addressed.or(Some(or)) };
-                NodeMessage::Up { to: Position(to), message: Between { from, to: addressed, message: said } }
+                let addressed = if said == ToParent::RequestSeal { addressed } else { addressed.or(Some(or)) };
+                NodeMessage::Up { to: Position(to), message: PositionEnvelope { from, to: addressed, message: said } }
             }
         ),
         (id, incarnation(), option::of(incarnation()), incarnation(), down()).prop_map(
             |(to, from, addressed, or, said)| {
                 let addressed =
                     if matches!(said, FromParent::Seal { .. }) { addressed } else { addressed.or(Some(or)) };
-                NodeMessage::Down { to: Position(to), message: Between { from, to: addressed, message: said } }
+                NodeMessage::Down { to: Position(to), message: PositionEnvelope { from, to: addressed, message: said } }
             }
         ),
     ]
@@ -327,7 +330,7 @@ proptest! {
         }
         for message in decoded(&bytes.into()).unwrap_or_default() {
             match message {
-                NodeMessage::ToMember { message: Of { message: ToMember::Entries { entries, .. }, .. }, .. } => {
+                NodeMessage::ToMember { message: LeaderEnvelope { message: ToMember::Entries { entries, .. }, .. }, .. } => {
                     prop_assert!(entries.windows(2).all(|pair| pair[0].lsn.next() == pair[1].lsn));
                     for entry in &entries {
                         if let Body::Assign(list) = &entry.body {
@@ -335,7 +338,7 @@ proptest! {
                         }
                     }
                 }
-                NodeMessage::Down { message: Between { message: FromParent::Grant { first, count, .. }, .. }, .. } => {
+                NodeMessage::Down { message: PositionEnvelope { message: FromParent::Grant { first, count, .. }, .. }, .. } => {
                     prop_assert!(count > 0 && first.plus(count).is_some());
                 }
                 _ => {}
@@ -415,19 +418,19 @@ fn a_token() -> Token {
 }
 
 fn to_a_member(message: ToMember) -> NodeMessage {
-    NodeMessage::ToMember { shard: ShardId(0), to: ReplicaId(1), message: Of { leaf: leaf(), message } }
+    NodeMessage::ToMember { shard: ShardId(0), to: ReplicaId(1), message: LeaderEnvelope { leaf: leaf(), message } }
 }
 
 fn to_a_leaf(message: ToLeaf) -> NodeMessage {
-    NodeMessage::ToLeaf { shard: ShardId(0), from: ReplicaId(1), message: Of { leaf: leaf(), message } }
+    NodeMessage::ToLeaf { shard: ShardId(0), from: ReplicaId(1), message: LeaderEnvelope { leaf: leaf(), message } }
 }
 
 fn up_from_here(message: ToParent) -> NodeMessage {
-    NodeMessage::Up { to: Position(0), message: Between { from: leaf(), to: Some(leaf()), message } }
+    NodeMessage::Up { to: Position(0), message: PositionEnvelope { from: leaf(), to: Some(leaf()), message } }
 }
 
 fn down_from_here(message: FromParent) -> NodeMessage {
-    NodeMessage::Down { to: Position(1), message: Between { from: leaf(), to: Some(leaf()), message } }
+    NodeMessage::Down { to: Position(1), message: PositionEnvelope { from: leaf(), to: Some(leaf()), message } }
 }
 
 /// What a process of another version, or with a damaged memory, could say.
@@ -465,7 +468,8 @@ fn values_out_of_their_bounds_are_refused_in_words() {
         let end = SeqNum::new(Epoch(4), 9);
         entries(vec![(1, Body::EpochEnd { color: Color(1), end, next: Epoch(next) })])
     };
-    let nobody = |message| NodeMessage::Up { to: Position(0), message: Between { from: leaf(), to: None, message } };
+    let nobody =
+        |message| NodeMessage::Up { to: Position(0), message: PositionEnvelope { from: leaf(), to: None, message } };
     let order = |count| ToParent::Order { batch: 1, color: Color(1), count };
 
     for good in [
@@ -476,7 +480,7 @@ fn values_out_of_their_bounds_are_refused_in_words() {
         grant(0, u32::MAX),
         ends(vec![(1, 2), (3, 1)]),
         end(5),
-        nobody(ToParent::Here),
+        nobody(ToParent::RequestSeal),
         up_from_here(order(1)),
     ] {
         assert_eq!(decoded(&encoded(std::slice::from_ref(&good))), Ok(vec![good]));

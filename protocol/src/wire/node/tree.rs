@@ -5,10 +5,10 @@
 use super::flat::{self, Reader};
 use super::{incarnation_from, incarnation_to};
 use crate::ids::{Color, Position, SeqNum};
-use crate::peer::{Between, FromParent, NodeMessage, ToParent};
+use crate::peer::{FromParent, NodeMessage, PositionEnvelope, ToParent};
 use crate::wire::{WireError, proto};
 
-const NO_KIND: WireError = WireError::Malformed("a message between positions is of no kind that version 1 knows");
+const NO_KIND: WireError = WireError::Malformed("a message between positions is of no kind that this program knows");
 const NOBODY: WireError = WireError::Malformed("a message between positions does not say which incarnation is meant");
 
 /// The most messages of one run.
@@ -16,18 +16,22 @@ const MAX_RUN: usize = 4096;
 const LONG_RUN: WireError = WireError::Malformed("a run of messages between positions has more than 4096");
 
 /// The first message, and how many of `messages` it stands for: these begin with it.
-pub(super) fn up_to(to: Position, message: &Between<ToParent>, messages: &[NodeMessage]) -> (proto::ToParent, usize) {
+pub(super) fn up_to(
+    to: Position,
+    message: &PositionEnvelope<ToParent>,
+    messages: &[NodeMessage],
+) -> (proto::ToParent, usize) {
     use proto::to_parent::Kind;
     let mut run = 1;
     let kind = match &message.message {
-        ToParent::Here => Kind::Here(proto::Nothing {}),
+        ToParent::RequestSeal => Kind::Here(proto::Nothing {}),
         ToParent::Sealed { by, nth, colors } => {
             Kind::Sealed(proto::SealedBelow { by: Some(incarnation_to(*by)), nth: *nth, colors: flat::ends_to(colors) })
         }
         ToParent::Order { .. } => {
             let mut orders = Vec::new();
             let asked = messages.iter().take(MAX_RUN).take_while(|other| match other {
-                NodeMessage::Up { to: other_to, message: Between { from, to: addressed, message: said } }
+                NodeMessage::Up { to: other_to, message: PositionEnvelope { from, to: addressed, message: said } }
                     if *other_to == to && *from == message.from && *addressed == message.to =>
                 {
                     let ToParent::Order { batch, color, count } = said else { return false };
@@ -58,9 +62,9 @@ pub(super) fn up_from(message: proto::ToParent, into: &mut Vec<NodeMessage>) -> 
     let from = incarnation_from(message.from)?;
     let addressed = message.addressed.map(|to| incarnation_from(Some(to))).transpose()?;
     let to = Position(message.to);
-    let up = |said| NodeMessage::Up { to, message: Between { from, to: addressed, message: said } };
+    let up = |said| NodeMessage::Up { to, message: PositionEnvelope { from, to: addressed, message: said } };
     let said = match message.kind.ok_or(NO_KIND)? {
-        Kind::Here(proto::Nothing {}) => ToParent::Here,
+        Kind::Here(proto::Nothing {}) => ToParent::RequestSeal,
         Kind::Sealed(sealed) => ToParent::Sealed {
             by: incarnation_from(sealed.by)?,
             nth: sealed.nth,
@@ -81,7 +85,7 @@ pub(super) fn up_from(message: proto::ToParent, into: &mut Vec<NodeMessage>) -> 
         }
         Kind::Settle(list) => ToParent::Settle(flat::stables_from(&list.numbers)?),
     };
-    if addressed.is_none() && said != ToParent::Here {
+    if addressed.is_none() && said != ToParent::RequestSeal {
         return Err(NOBODY);
     }
     into.push(up(said));
@@ -108,7 +112,7 @@ fn run(
 /// The first message, and how many of `messages` it stands for: these begin with it.
 pub(super) fn down_to(
     to: Position,
-    message: &Between<FromParent>,
+    message: &PositionEnvelope<FromParent>,
     messages: &[NodeMessage],
 ) -> (proto::FromParent, usize) {
     use proto::from_parent::Kind;
@@ -118,9 +122,10 @@ pub(super) fn down_to(
         FromParent::Grant { .. } => {
             let mut grants = Vec::new();
             let granted = messages.iter().take(MAX_RUN).take_while(|other| match other {
-                NodeMessage::Down { to: other_to, message: Between { from, to: addressed, message: said } }
-                    if *other_to == to && *from == message.from && *addressed == message.to =>
-                {
+                NodeMessage::Down {
+                    to: other_to,
+                    message: PositionEnvelope { from, to: addressed, message: said },
+                } if *other_to == to && *from == message.from && *addressed == message.to => {
                     let FromParent::Grant { batch, color, first, count, ends } = said else { return false };
                     grants.extend([*batch, color.0, first.to_raw(), u64::from(*count), u64::from(ends.is_some())]);
                     grants.extend(ends.map(SeqNum::to_raw));
@@ -153,7 +158,7 @@ pub(super) fn down_from(message: proto::FromParent, into: &mut Vec<NodeMessage>)
     let from = incarnation_from(message.from)?;
     let addressed = message.addressed.map(|to| incarnation_from(Some(to))).transpose()?;
     let to = Position(message.to);
-    let down = |said| NodeMessage::Down { to, message: Between { from, to: addressed, message: said } };
+    let down = |said| NodeMessage::Down { to, message: PositionEnvelope { from, to: addressed, message: said } };
     let said = match message.kind.ok_or(NO_KIND)? {
         Kind::Seal(seal) => FromParent::Seal { by: incarnation_from(seal.by)?, nth: seal.nth },
         Kind::Grants(list) => {

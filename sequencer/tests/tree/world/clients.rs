@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use flexlog_protocol::peer::{Of, Range, Staged, ToLeaf, ToMember};
+use flexlog_protocol::peer::{LeaderEnvelope, Range, Staged, ToLeaf, ToMember};
 use flexlog_protocol::{Body, Color, Entry, Incarnation, Lsn, SeqNum, ShardId, Token};
 use uuid::Uuid;
 
@@ -84,8 +84,13 @@ impl World {
 
     // ---- members ----
 
-    pub(super) fn member_takes(&mut self, at: usize, place: usize, message: Of<ToMember>) -> Result<(), String> {
-        let Of { leaf, message } = message;
+    pub(super) fn member_takes(
+        &mut self,
+        at: usize,
+        place: usize,
+        message: LeaderEnvelope<ToMember>,
+    ) -> Result<(), String> {
+        let LeaderEnvelope { leaf, message } = message;
         let sealed = self.shards[at].members[place].sealed;
         if let ToMember::Seal = message {
             if sealed.is_none_or(|sealed| sealed.epoch < leaf.epoch) {

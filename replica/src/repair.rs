@@ -22,7 +22,7 @@ use crate::reading::{DELIVERY_BYTES, DELIVERY_RECORDS};
 use crate::replica::{FetchFor, Replica};
 
 /// Marks the name of a copy that is to mend something.
-const MENDS: u64 = 1 << 63;
+const REPAIRS: u64 = 1 << 63;
 /// How long a member may take to answer, in microseconds: 1 s.
 const REPLY_MICROS: u64 = 1_000_000;
 /// After that time those who did not answer are asked again, in microseconds: 1 s.
@@ -35,17 +35,17 @@ const ROUNDS: u32 = 3;
 const FIRST_PAUSE_MICROS: u64 = 1_000_000;
 const LAST_PAUSE_MICROS: u64 = 32_000_000;
 /// The most that are mended at once, and the most who wait for them.
-const MOST_MENDS: usize = 1024;
-const MOST_WAITING: usize = 4096;
+const MAX_REPAIRS: usize = 1024;
+const MAX_WAITING: usize = 4096;
 
 /// Whether a copy of this name is to mend something.
-pub(crate) fn is_mend(copy: u64) -> bool {
-    copy & MENDS != 0
+pub(crate) fn is_repair(copy: u64) -> bool {
+    copy & REPAIRS != 0
 }
 
 /// Numbers of which some are damaged here.
 #[derive(Debug)]
-pub(crate) struct Mend {
+pub(crate) struct Repair {
     name: u64,
     damage: Damage,
     /// Who was asked last and did not answer yet.
@@ -86,15 +86,15 @@ enum Told {
 
 impl Replica {
     /// When something is to be done about what is being mended.
-    pub(crate) fn mends_at(&self) -> Option<Time> {
-        let each = |mend: &Mend| mend.waiting.iter().map(|(until, _)| *until).chain([mend.at]).min();
-        self.mends.iter().filter_map(each).chain(self.kept.at).min()
+    pub(crate) fn repairs_at(&self) -> Option<Time> {
+        let each = |repair: &Repair| repair.waiting.iter().map(|(until, _)| *until).chain([repair.at]).min();
+        self.repairs.iter().filter_map(each).chain(self.kept.at).min()
     }
 
     /// Whether so much is to be mended that no more should be looked for now.
     #[must_use]
-    pub fn has_much_to_mend(&self) -> bool {
-        self.kept.list.len() + self.mends.len() >= MOST_MENDS / 2
+    pub fn has_much_to_repair(&self) -> bool {
+        self.kept.list.len() + self.repairs.len() >= MAX_REPAIRS / 2
     }
 
     /// How much is damaged of which [`Output::Damaged`] was not said yet.
@@ -107,18 +107,18 @@ impl Replica {
     pub(crate) fn found_damaged(&mut self, now: Time, damage: Damage, out: &mut Vec<Output>) {
         let known = self.kept.list.iter().position(|(known, _)| Kept::is(known, &damage));
         let told = known.map_or(Told::No, |at| self.kept.list.swap_remove(at).1);
-        self.mend_or_keep(now, damage, told, out);
+        self.repair_or_keep(now, damage, told, out);
     }
 
-    fn mend_or_keep(&mut self, now: Time, mut damage: Damage, mut told: Told, out: &mut Vec<Output>) {
+    fn repair_or_keep(&mut self, now: Time, mut damage: Damage, mut told: Told, out: &mut Vec<Output>) {
         let (color, end, mut begun) = (damage.color, damage.end, false);
-        while self.knows_settled(&damage) && self.mends.len() < MOST_MENDS {
+        while self.knows_settled(&damage) && self.repairs.len() < MAX_REPAIRS {
             let first = match self.colors.get(&color) {
                 // Each record is asked for by itself.
                 Some(ColorState::Narrow(state)) => state.next_record(damage.number),
                 _ => {
                     let rest = Damage { number: self.stable(color), ..damage.clone() };
-                    self.begin_mend(now, damage, None, told, out);
+                    self.begin_repair(now, damage, None, told, out);
                     if rest.number < end && end < SeqNum::MAX {
                         self.keep(now, rest, Told::Yes);
                     }
@@ -132,7 +132,7 @@ impl Replica {
                     None => return,
                 }
             }
-            self.begin_mend(now, damage.clone(), None, told, out);
+            self.begin_repair(now, damage.clone(), None, told, out);
             (damage.number, told, begun) = (damage.number.above(), Told::No, true);
             if damage.number >= end {
                 return;
@@ -143,8 +143,8 @@ impl Replica {
             self.follow(color, out);
         }
         // What was given a number since is not what was damaged.
-        let is_over = begun && self.mends.len() < MOST_MENDS;
-        if !is_over && self.kept.list.len() < MOST_MENDS {
+        let is_over = begun && self.repairs.len() < MAX_REPAIRS;
+        if !is_over && self.kept.list.len() < MAX_REPAIRS {
             self.keep(now, damage, told);
         }
     }
@@ -153,7 +153,7 @@ impl Replica {
     /// was settled before.
     fn knows_settled(&self, damage: &Damage) -> bool {
         let is_trimmed = self.trim_point(damage.color).is_some_and(|point| point >= damage.number.max(damage.end));
-        let is_member = self.is_led() && !self.outside && self.learning.is_none();
+        let is_member = self.is_led() && !self.not_in_view && self.learning.is_none();
         is_trimmed || is_member && self.stable(damage.color) > damage.number
     }
 
@@ -172,7 +172,7 @@ impl Replica {
         }
         let pause = (self.kept.pause * 2).clamp(FIRST_PAUSE_MICROS, LAST_PAUSE_MICROS);
         for (damage, told) in std::mem::take(&mut self.kept.list) {
-            self.mend_or_keep(now, damage, told, out);
+            self.repair_or_keep(now, damage, told, out);
         }
         if self.kept.at.is_some() {
             (self.kept.at, self.kept.pause) = (Some(now.after(pause)), pause);
@@ -180,15 +180,15 @@ impl Replica {
     }
 
     /// Has records mended, and then goes on with what they were read for.
-    pub(crate) fn mend(&mut self, now: Time, damage: Damage, waits: Option<FetchFor>, out: &mut Vec<Output>) {
+    pub(crate) fn repair(&mut self, now: Time, damage: Damage, waits: Option<FetchFor>, out: &mut Vec<Output>) {
         // It stays kept: the reader may be gone before it is mended.
         let begins = self.knows_settled(&damage);
         let known = self.kept.list.iter_mut().find(|(known, _)| begins && Kept::is(known, &damage));
         let told = known.map_or(Told::No, |(_, told)| std::mem::replace(told, Told::Yes));
-        self.begin_mend(now, damage, waits, told, out);
+        self.begin_repair(now, damage, waits, told, out);
     }
 
-    fn begin_mend(&mut self, now: Time, damage: Damage, waits: Option<FetchFor>, told: Told, out: &mut Vec<Output>) {
+    fn begin_repair(&mut self, now: Time, damage: Damage, waits: Option<FetchFor>, told: Told, out: &mut Vec<Output>) {
         let Damage { color, number, end, .. } = damage;
         if self.colors.get(&color).and_then(ColorState::trim_point).is_some_and(|point| point >= number) {
             // It was trimmed since it was read.
@@ -213,77 +213,78 @@ impl Replica {
             // What is damaged is of no record.
             return self.read_on(waits, (number, end), out);
         }
-        if self.outside || self.learning.is_some() {
+        if self.not_in_view || self.learning.is_some() {
             let why = format!("replica {} catches up with its shard", self.id);
             return self.unreadable(waits, Failure::NotReady(why), out);
         }
-        let same = |mend: &Mend| (mend.damage.color, mend.damage.number, mend.damage.end) == (color, first, upto);
-        let waiting: usize = self.mends.iter().map(|mend| mend.waiting.len()).sum();
-        let known = self.mends.iter().position(same);
-        if waits.is_some() && waiting >= MOST_WAITING || known.is_none() && self.mends.len() >= MOST_MENDS {
+        let same =
+            |repair: &Repair| (repair.damage.color, repair.damage.number, repair.damage.end) == (color, first, upto);
+        let waiting: usize = self.repairs.iter().map(|repair| repair.waiting.len()).sum();
+        let known = self.repairs.iter().position(same);
+        if waits.is_some() && waiting >= MAX_WAITING || known.is_none() && self.repairs.len() >= MAX_REPAIRS {
             let why = format!("replica {} has too many damaged records to mend at once", self.id);
             return self.unreadable(waits, Failure::NotReady(why), out);
         }
         let is_kept = waits.is_none();
         let waits = waits.map(|purpose| (now.after(WAIT_MICROS), purpose));
         if let Some(nth) = known {
-            self.mends[nth].is_kept |= is_kept;
-            return self.mends[nth].waiting.extend(waits);
+            self.repairs[nth].is_kept |= is_kept;
+            return self.repairs[nth].waiting.extend(waits);
         }
         self.next_copy += 1;
-        let name = MENDS | self.next_copy;
+        let name = REPAIRS | self.next_copy;
         let damage = Damage { number: first, end: upto, ..damage };
         if told == Told::No {
             out.push(Output::Damaged(damage.clone()));
         }
         let (bad, missed, waiting) = (Vec::new(), Vec::new(), waits.into_iter().collect());
-        self.mends.push(Mend { name, damage, asked: None, bad, missed, rounds: 0, is_kept, at: now, waiting });
+        self.repairs.push(Repair { name, damage, asked: None, bad, missed, rounds: 0, is_kept, at: now, waiting });
         self.ask_for(now, name, out);
     }
 
     /// Asks the next member.
     fn ask_for(&mut self, now: Time, name: u64, out: &mut Vec<Output>) {
-        let Some(nth) = self.mends.iter().position(|mend| mend.name == name) else { return };
-        let Damage { color, number, end, .. } = self.mends[nth].damage;
+        let Some(nth) = self.repairs.iter().position(|repair| repair.name == name) else { return };
+        let Damage { color, number, end, .. } = self.repairs[nth].damage;
         if self.colors.get(&color).and_then(ColorState::trim_point).is_some_and(|point| point >= number) {
-            let mend = self.mends.remove(nth);
-            return mend.waiting.into_iter().for_each(|(_, purpose)| self.look_again(purpose, out));
+            let repair = self.repairs.remove(nth);
+            return repair.waiting.into_iter().for_each(|(_, purpose)| self.look_again(purpose, out));
         }
         let others: Vec<ReplicaId> =
             self.log.view().iter().flat_map(|view| &view.members).copied().filter(|id| *id != self.id).collect();
-        let mend = &mut self.mends[nth];
-        if let Some(to) = others.iter().find(|id| !mend.bad.contains(id) && !mend.missed.contains(id)) {
-            mend.asked = Some(*to);
-            mend.at = now.after(REPLY_MICROS);
+        let repair = &mut self.repairs[nth];
+        if let Some(to) = others.iter().find(|id| !repair.bad.contains(id) && !repair.missed.contains(id)) {
+            repair.asked = Some(*to);
+            repair.at = now.after(REPLY_MICROS);
             let message = PeerMessage::CopyRead { copy: name, color, from: number, upto: end };
             return out.push(Output::ToPeer { to: *to, message });
         }
-        mend.asked = None;
-        if mend.missed.is_empty() {
-            let mend = self.mends.remove(nth);
+        repair.asked = None;
+        if repair.missed.is_empty() {
+            let repair = self.repairs.remove(nth);
             let why = format!(
                 "{}; and no other member of shard {} has the record {color}/{number} whole",
-                mend.damage.why, self.shard
+                repair.damage.why, self.shard
             );
-            out.push(Output::Lost(Damage { why: why.clone(), ..mend.damage }));
-            for (_, purpose) in mend.waiting {
+            out.push(Output::Lost(Damage { why: why.clone(), ..repair.damage }));
+            for (_, purpose) in repair.waiting {
                 self.unreadable(Some(purpose), Failure::Unreadable(why.clone()), out);
             }
             return;
         }
-        mend.missed.clear();
-        mend.rounds += 1;
-        mend.at = now.after(AGAIN_MICROS);
-        if mend.waiting.is_empty() && mend.rounds >= ROUNDS {
-            let mend = self.mends.remove(nth);
-            if mend.is_kept {
-                self.keep(now, mend.damage, Told::Yes);
+        repair.missed.clear();
+        repair.rounds += 1;
+        repair.at = now.after(AGAIN_MICROS);
+        if repair.waiting.is_empty() && repair.rounds >= ROUNDS {
+            let repair = self.repairs.remove(nth);
+            if repair.is_kept {
+                self.keep(now, repair.damage, Told::Yes);
             }
         }
     }
 
     /// A member has sent what there is of damaged numbers.
-    pub(crate) fn on_mended(
+    pub(crate) fn on_repaired(
         &mut self,
         now: Time,
         from: ReplicaId,
@@ -291,8 +292,8 @@ impl Replica {
         records: Vec<(SeqNum, Record)>,
         out: &mut Vec<Output>,
     ) {
-        let Some(nth) = self.mends.iter().position(|mend| mend.name == name) else { return };
-        let Damage { color, number, end, .. } = self.mends[nth].damage;
+        let Some(nth) = self.repairs.iter().position(|repair| repair.name == name) else { return };
+        let Damage { color, number, end, .. } = self.repairs[nth].damage;
         let fits = records.iter().all(|(found, _)| (number..end).contains(found));
         // Of a color on one shard it was one record that was asked for. One that is gone under its tags others may have given
         // up; they may know that before it is committed here.
@@ -300,24 +301,24 @@ impl Replica {
         let there = if color.is_wide() { fits } else { fits && records.len() == 1 || is_gone };
         if !there {
             let is_coming = records.is_empty() && Some(number) <= self.log.open_tag_trim(color);
-            return self.on_not_mended(now, from, name, !is_coming, out);
+            return self.on_not_repaired(now, from, name, !is_coming, out);
         }
         if is_gone {
             out.push(Output::Void { color, first: number, count: 1 });
         }
-        let mend = self.mends.remove(nth);
+        let repair = self.repairs.remove(nth);
         self.kept.list.retain(|(kept, _)| (kept.color, kept.number) != (color, number) || kept.end > end);
         let trim = self.colors.get(&color).and_then(ColorState::trim_point);
         for (number, record) in records.iter().filter(|(number, _)| trim.is_none_or(|point| point < *number)) {
             if self.stopped.is_none() {
                 self.persist(Persist::Repair { color, number: *number, record: record.clone() }, out);
-                self.mended.push_back((color, *number, self.next_fetch));
+                self.repaired.push_back((color, *number, self.next_fetch));
             }
         }
         // Who begins to read from here on sees it.
         self.next_fetch += 1;
-        self.mended.drain(..self.mended.len().saturating_sub(MOST_MENDS));
-        for (_, purpose) in mend.waiting {
+        self.repaired.drain(..self.repaired.len().saturating_sub(MAX_REPAIRS));
+        for (_, purpose) in repair.waiting {
             // Not read again by tag: whether that finds what was written again is the store's affair.
             let tag = self.tag_of(&purpose);
             let has_it = |record: &Record| tag.as_ref().is_none_or(|tag| record.has_tag(tag));
@@ -331,11 +332,11 @@ impl Replica {
     }
 
     /// Whether a fetch found damage that was mended after it began.
-    pub(crate) fn is_mended_since(&self, fetch: u64, damage: &Damage) -> bool {
+    pub(crate) fn is_repaired_since(&self, fetch: u64, damage: &Damage) -> bool {
         let same = |color: Color, number: SeqNum| {
             color == damage.color && (number == damage.number || (damage.number..damage.end).contains(&number))
         };
-        self.mended.iter().any(|(color, number, newest)| same(*color, *number) && fetch <= *newest)
+        self.repaired.iter().any(|(color, number, newest)| same(*color, *number) && fetch <= *newest)
     }
 
     /// What a fetch found is not so any more. The others may have lost the record meanwhile, and are not asked.
@@ -350,27 +351,27 @@ impl Replica {
     }
 
     /// A member has none that is whole (`bad`), or cannot say.
-    pub(crate) fn on_not_mended(&mut self, now: Time, from: ReplicaId, name: u64, bad: bool, out: &mut Vec<Output>) {
-        let Some(mend) = self.mends.iter_mut().find(|mend| mend.name == name) else { return };
-        if bad && !mend.bad.contains(&from) {
-            mend.bad.push(from);
+    pub(crate) fn on_not_repaired(&mut self, now: Time, from: ReplicaId, name: u64, bad: bool, out: &mut Vec<Output>) {
+        let Some(repair) = self.repairs.iter_mut().find(|repair| repair.name == name) else { return };
+        if bad && !repair.bad.contains(&from) {
+            repair.bad.push(from);
         }
-        if mend.asked == Some(from) {
-            mend.asked = None;
+        if repair.asked == Some(from) {
+            repair.asked = None;
             if !bad {
-                mend.missed.push(from);
+                repair.missed.push(from);
             }
             self.ask_for(now, name, out);
         }
     }
 
     /// Time has passed, or what was said to `lost` is lost.
-    pub(crate) fn tick_mends(&mut self, now: Time, lost: Option<ReplicaId>, out: &mut Vec<Output>) {
+    pub(crate) fn tick_repairs(&mut self, now: Time, lost: Option<ReplicaId>, out: &mut Vec<Output>) {
         let mut late = Vec::new();
-        for mend in &mut self.mends {
-            let (gone, stay) = std::mem::take(&mut mend.waiting).into_iter().partition(|(until, _)| *until <= now);
-            mend.waiting = stay;
-            let Damage { color, number, .. } = mend.damage;
+        for repair in &mut self.repairs {
+            let (gone, stay) = std::mem::take(&mut repair.waiting).into_iter().partition(|(until, _)| *until <= now);
+            repair.waiting = stay;
+            let Damage { color, number, .. } = repair.damage;
             let gone: Vec<(Time, FetchFor)> = gone;
             late.extend(gone.into_iter().map(|(_, purpose)| (color, number, purpose)));
         }
@@ -381,11 +382,11 @@ impl Replica {
             );
             self.unreadable(Some(purpose), Failure::NotReady(why), out);
         }
-        let due = |mend: &&mut Mend| mend.at <= now || lost.is_some() && mend.asked == lost;
+        let due = |repair: &&mut Repair| repair.at <= now || lost.is_some() && repair.asked == lost;
         let mut names = Vec::new();
-        for mend in self.mends.iter_mut().filter(due) {
-            mend.missed.extend(mend.asked.take());
-            names.push(mend.name);
+        for repair in self.repairs.iter_mut().filter(due) {
+            repair.missed.extend(repair.asked.take());
+            names.push(repair.name);
         }
         for name in names {
             self.ask_for(now, name, out);
@@ -394,14 +395,14 @@ impl Replica {
     }
 
     /// It serves nobody from now on.
-    pub(crate) fn drop_mends(&mut self, out: &mut Vec<Output>) {
+    pub(crate) fn drop_repairs(&mut self, out: &mut Vec<Output>) {
         let why = format!("replica {} catches up with its shard", self.id);
-        for mend in std::mem::take(&mut self.mends) {
-            if mend.is_kept {
-                self.kept.at.get_or_insert(mend.at);
-                self.kept.list.push((mend.damage, Told::Yes));
+        for repair in std::mem::take(&mut self.repairs) {
+            if repair.is_kept {
+                self.kept.at.get_or_insert(repair.at);
+                self.kept.list.push((repair.damage, Told::Yes));
             }
-            for (_, purpose) in mend.waiting {
+            for (_, purpose) in repair.waiting {
                 self.unreadable(Some(purpose), Failure::NotReady(why.clone()), out);
             }
         }
@@ -486,8 +487,11 @@ impl Replica {
 
     /// Whether this member can say what there is of these numbers: they are settled here, and none is trimmed, or about to
     /// be.
-    pub(crate) fn can_mend(&self, color: Color, from: SeqNum, upto: SeqNum) -> bool {
+    pub(crate) fn can_repair(&self, color: Color, from: SeqNum, upto: SeqNum) -> bool {
         let trim = self.colors.get(&color).and_then(ColorState::trim_point).max(self.log.open_trim(color));
-        !self.outside && self.learning.is_none() && upto <= self.stable(color) && trim.is_none_or(|point| point < from)
+        !self.not_in_view
+            && self.learning.is_none()
+            && upto <= self.stable(color)
+            && trim.is_none_or(|point| point < from)
     }
 }

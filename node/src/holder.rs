@@ -20,7 +20,7 @@ use tokio::time::timeout;
 use crate::engine::Claimed;
 use crate::links::Peer;
 use crate::server::{Server, State};
-use crate::standby::{Input, Output, Part, Standby};
+use crate::standby::{CandidateConfig, Input, Output, Standby};
 use crate::transport::Transport;
 
 /// How long to wait before the metadata is asked again at the start.
@@ -29,11 +29,11 @@ const ASK_AGAIN: Duration = Duration::from_millis(200);
 const MISSED: u32 = 3;
 
 /// A position that this process may hold.
-pub(crate) struct Seat {
+pub(crate) struct PositionHolder {
     position: Position,
-    part: Part,
+    part: CandidateConfig,
     standby: RefCell<Standby>,
-    heart: Option<Heart>,
+    heart: Option<Heartbeat>,
     /// The deadline may be another one.
     rearm: Notify,
     /// People were told that the metadata is away.
@@ -41,7 +41,7 @@ pub(crate) struct Seat {
 }
 
 /// How holders are asked whether they are there.
-pub(crate) struct Heart {
+pub(crate) struct Heartbeat {
     transport: Transport,
     cluster: ClusterId,
     beating: RefCell<Option<Beating>>,
@@ -60,15 +60,15 @@ impl Drop for Beating {
     }
 }
 
-impl Heart {
+impl Heartbeat {
     pub(crate) fn new(transport: Transport, cluster: ClusterId) -> Self {
         Self { transport, cluster, beating: RefCell::default() }
     }
 }
 
-impl Seat {
+impl PositionHolder {
     /// `heart` is `None` where no other process may hold the position, which shares this process with all others.
-    pub(crate) fn new(position: Position, part: Part, heart: Option<Heart>) -> Self {
+    pub(crate) fn new(position: Position, part: CandidateConfig, heart: Option<Heartbeat>) -> Self {
         // Drawn with the uuid; its last bytes are all chance.
         let seed = part.uuid.as_u64_pair().1;
         let standby = RefCell::new(Standby::new(part.clone(), seed));
@@ -169,7 +169,7 @@ impl Server {
 
     async fn claim(self: Rc<Self>, from: Option<Epoch>) {
         let Some(seat) = &self.seat else { return };
-        let Part { uuid, address, .. } = &seat.part;
+        let CandidateConfig { uuid, address, .. } = &seat.part;
         let input = match operations::take_over(&*self.metadata, seat.position, from, *uuid, address).await {
             Ok(claimed) => {
                 seat.said.set(false);
@@ -212,7 +212,7 @@ impl Server {
 
     /// The metadata did not do what was asked. It is asked again; but where that cannot help, a process that has not
     /// served yet does not start.
-    fn no_metadata(&self, seat: &Seat, error: &OperationError) {
+    fn no_metadata(&self, seat: &PositionHolder, error: &OperationError) {
         let may_come_back = matches!(
             error,
             OperationError::Read(ReadError::Unavailable { .. })
@@ -237,7 +237,7 @@ impl Server {
         }
     }
 
-    fn beat(self: &Rc<Self>, seat: &Seat, epoch: Epoch, address: String) {
+    fn beat(self: &Rc<Self>, seat: &PositionHolder, epoch: Epoch, address: String) {
         let Some(heart) = &seat.heart else { return };
         let mut beating = heart.beating.borrow_mut();
         if beating.as_ref().is_none_or(|beating| beating.epoch != epoch) {
@@ -252,7 +252,7 @@ impl Server {
 
     /// Sends a heartbeat whenever one is due, over one connection as long as that is good.
     async fn keep_beating(self: Rc<Self>, epoch: Epoch, address: String, due: Rc<Notify>) {
-        let Some(Seat { heart: Some(heart), part, .. }) = &self.seat else { return };
+        let Some(PositionHolder { heart: Some(heart), part, .. }) = &self.seat else { return };
         let patience = Duration::from_micros(part.detect_micros);
         let hello = Hello { version: wire::VERSION, cluster: heart.cluster, role: Role::Client };
         loop {
@@ -295,7 +295,7 @@ impl Server {
     }
 }
 
-impl Seat {
+impl PositionHolder {
     /// No more heartbeats until one is due.
     fn still(&self) {
         if let Some(heart) = &self.heart {

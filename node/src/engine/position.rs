@@ -3,7 +3,7 @@
 use flexlog_protocol::api::PositionStatus;
 use flexlog_protocol::peer::Child;
 use flexlog_protocol::{Epoch, Incarnation, Position, ReplicaId, ShardId, Time, View};
-use flexlog_sequencer::{Leaf, Sequencer, Status, StopReason, tree};
+use flexlog_sequencer::{Sequencer, ShardLeader, Status, StopReason, tree};
 use flexlog_tree_config::operations::Tree;
 use flexlog_tree_config::record::{PositionRecord, ShardRecord};
 
@@ -67,7 +67,7 @@ impl Led {
     }
 }
 
-pub(super) struct Station {
+pub(super) struct PositionCores {
     place: Place,
     held: Option<Held>,
     /// Numbers that incarnations before granted.
@@ -78,10 +78,10 @@ pub(super) struct Station {
 struct Held {
     me: Incarnation,
     sequencer: Sequencer,
-    leaves: Vec<(ShardId, Leaf)>,
+    leaves: Vec<(ShardId, ShardLeader)>,
 }
 
-impl Station {
+impl PositionCores {
     pub(super) fn new(place: Place) -> Self {
         Self { place, held: None, granted: 0 }
     }
@@ -98,7 +98,7 @@ impl Station {
             .with_neighbours(claimed.neighbours);
         sequencer.start(out);
         let leaf = |led: &Led| {
-            let leaf = Leaf::new(me, led.shard, led.view.clone());
+            let leaf = ShardLeader::new(me, led.shard, led.view.clone());
             (led.shard, leaf.with_views(led.min_view, *replica_timeout))
         };
         let leaves = shards.iter().map(leaf).collect();
@@ -170,11 +170,11 @@ impl Station {
         self.held.as_mut().map(|held| &mut held.sequencer)
     }
 
-    pub(super) fn leaf(&mut self, shard: ShardId) -> Option<&mut Leaf> {
+    pub(super) fn leaf(&mut self, shard: ShardId) -> Option<&mut ShardLeader> {
         self.held.as_mut()?.leaves.iter_mut().find(|(other, _)| *other == shard).map(|(_, leaf)| leaf)
     }
 
-    pub(super) fn leaf_at(&mut self, at: usize) -> Option<(ShardId, &mut Leaf)> {
+    pub(super) fn leaf_at(&mut self, at: usize) -> Option<(ShardId, &mut ShardLeader)> {
         self.held.as_mut()?.leaves.get_mut(at).map(|(shard, leaf)| (*shard, leaf))
     }
 
@@ -182,7 +182,7 @@ impl Station {
         self.held.as_ref()?.leaves.iter().find(|(other, _)| *other == shard).map(|(_, leaf)| leaf.status())
     }
 
-    /// For people. The name is the caller's to know.
+    /// Human-readable. The name is the caller's to know.
     pub(super) fn status(&self) -> PositionStatus {
         let position = self.place.position;
         let Some(held) = &self.held else {

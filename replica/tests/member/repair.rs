@@ -445,8 +445,9 @@ fn damage_of_a_wide_color_waits_until_it_is_known_how_far_that_is_settled() {
     let mut bench = wide();
     // The leaf has not said yet how far it is settled: it is asked, and nothing is written.
     let outputs = bench.step(found(&bench, blurred()));
-    let follows =
-        |output: &Output| matches!(output, Output::ToLeaf(Of { message: ToLeaf::TailAsk { color: WIDE, .. }, .. }));
+    let follows = |output: &Output| {
+        matches!(output, Output::ToLeaf(LeaderEnvelope { message: ToLeaf::TailAsk { color: WIDE, .. }, .. }))
+    };
     let peers = |output: &Output| matches!(output, Output::ToPeer { .. });
     assert!(!outputs.iter().any(peers), "{outputs:?}");
     assert!(outputs.iter().all(follows), "{outputs:?}");
