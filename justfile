@@ -14,7 +14,11 @@ docs:
     RUSTDOCFLAGS="-D warnings" cargo doc --workspace --no-deps
 
 test:
-    cargo test
+    FLEXLOG_EXHAUSTIVE=1 cargo test
+
+# The Python and the JavaScript.
+scripts:
+    ci/scripts
 
 # The same two for the device that needs libpmem2: apt-get install libpmem2-dev pkg-config
 lint-pmem2:
@@ -42,7 +46,7 @@ docs-stores:
     RUSTDOCFLAGS="-D warnings" cargo doc -p flexlog-functions --no-default-features --features postgres,valkey --no-deps
 
 test-stores:
-    cargo test -p flexlog-functions --no-default-features --features postgres,valkey --test stores
+    cargo test -p flexlog-functions --features postgres,valkey --test stores
 
 # The simulator, and the protocol's models in full.
 simulate seeds="30000":
