@@ -387,7 +387,7 @@ impl Attempt {
 
     /// Does what is not logged, as of `cursor`. The answers are the next to be given.
     async fn run_free(&mut self, cursor: SeqNum) -> Result<(), Stop> {
-        let (engine, mut made, mut answers) = (&*self.engine, Vec::new(), Vec::new());
+        let (engine, mut made, mut answers) = (&*Arc::clone(&self.engine), Vec::new(), Vec::new());
         let mut what = "the store";
         for (position, Operation { request, asked, .. }) in std::mem::take(&mut self.free) {
             made.push((position, asked));
@@ -410,13 +410,21 @@ impl Attempt {
                 }
                 Request::Ask(question) => {
                     what = "its code's URL";
-                    question.map(Ok).boxed()
+                    question.map(|answer| answer.map(Ok).map_err(|error| Stop::Stuck(error.to_string()))).boxed()
                 }
                 _ => ready(Ok(null())).boxed(),
             });
         }
         self.show(what.to_owned(), engine.host.now());
-        let answers = all_of(answers).await?;
+        let mut answers = all_of(answers);
+        // It may be killed or taken over meanwhile.
+        let answers = std::future::poll_fn(|context| {
+            while let Poll::Ready(Some(news)) = self.line.news.poll_next_unpin(context) {
+                self.hear(news)?;
+            }
+            answers.poll_unpin(context)
+        })
+        .await?;
         for ((position, asked), answer) in made.into_iter().zip(answers) {
             self.journal.body.asked.insert(position, asked);
             self.journal.body.past.push(Step { logged: None, given: Given::Answer(position, answer) });

@@ -64,7 +64,7 @@ impl std::str::FromStr for PromiseId {
 }
 
 /// A question whose answer follows from what the function has been given, as that of code elsewhere. It is not logged, but asked
-/// again in a repeat.
+/// again in a repeat. Where it fails, the function is stuck.
 pub(crate) type Question = BoxFuture<'static, Answer>;
 pub(crate) type Effect = Arc<dyn Fn(String) -> BoxFuture<'static, Result<String, String>> + Send + Sync>;
 

@@ -40,6 +40,8 @@ const MAX_BYTES: usize = 16 * MAX_RECORD_BYTES;
 const PATIENCE: Duration = Duration::from_secs(60);
 /// The longest pause before a URL that did not answer is asked again.
 const LONGEST_PAUSE: Duration = Duration::from_secs(10);
+/// For how long it is asked again: meanwhile the log is not trimmed.
+const GIVE_UP: Duration = Duration::from_secs(600);
 /// How many tables there can be: their names are kept for good.
 const MAX_TABLES: usize = 10_000;
 
@@ -77,8 +79,8 @@ impl Worker {
     /// answers `{"done": VALUE}`, or `{"fail": "why"}` to be asked again, up to `"tries": 3` times if it said so. `once` is the same each
     /// time. A try may take 10 minutes, or what `"timeout": "1h"` says.
     ///
-    /// A URL that does not answer, or not so, is asked again, with a warning. An answer that contradicts an earlier one ends in a call
-    /// that is stuck.
+    /// A URL that does not answer, or not so, is asked again, with a warning. After ten minutes of that the call is stuck; so it
+    /// is after an answer that contradicts an earlier one.
     ///
     /// ```no_run
     /// # use flexlog_functions::{Fun, Worker};
@@ -310,13 +312,16 @@ impl Code {
 
     /// Asks how the function goes on, until it says so.
     async fn ask(self: Arc<Self>, given: Given) -> Answer {
-        let mut pause = Retry::default().first;
+        let (mut pause, began) = (Retry::default().first, tokio::time::Instant::now());
         loop {
             let asked = tokio::time::timeout(PATIENCE, self.post(&given)).await;
             let late =
                 |_| format!("it took longer than {} s: what takes long belongs into a 'run'", PATIENCE.as_secs());
             let why = match asked.map_err(late).flatten().and_then(|reply| self.check(&reply).map(|()| reply)) {
                 Ok(reply) => return Ok(reply),
+                Err(why) if began.elapsed() > GIVE_UP => {
+                    return Err(Error::Failed(format!("{} has not answered for ten minutes: {why}", self.url)));
+                }
                 Err(why) => why,
             };
             tracing::warn!(url = %self.url, call = given.id, why, "a function's code does not answer, and is asked again");

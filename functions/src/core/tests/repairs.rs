@@ -1,6 +1,6 @@
 //! Calls that are stuck, cancelled or killed; stores that are full, away or emptied.
 
-use super::rig::Do::{Add, Changed, Else, Panic, Promise, Read, Run, Seq, Sleep, Write};
+use super::rig::Do::{Add, Changed, Else, Panic, Promise, Read, Run, Seq, Sleep, Unanswered, Write};
 use super::rig::{Checked, Rig, call, same, scripted, seq, untrimmed};
 use crate::core::record::{Event, Id};
 use crate::core::sim::Backup;
@@ -101,5 +101,17 @@ fn an_emptied_store_is_restored_from_the_log_and_a_lost_snapshot_is_named() {
         )?;
         is_stuck(rig, id, "the store has lost")?;
         rig.ask(async move |engine| engine.kill(id).await)
+    });
+}
+
+#[test]
+fn code_that_does_not_answer_holds_up_neither_the_trim_nor_a_kill() {
+    scripted(&[], |rig| {
+        let (given_up, killed) = (rig.start(None, Unanswered(1000))?, rig.start(None, Unanswered(600_000))?);
+        rig.pass(100);
+        rig.ask(async move |engine| engine.kill(killed).await)?;
+        rig.is_trimmed_in(4000)?;
+        is_stuck(rig, given_up, "silence")?;
+        same(rig.workers[0].1.state.lock().running.len(), 0)
     });
 }

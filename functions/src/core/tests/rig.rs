@@ -40,6 +40,8 @@ pub enum Do {
     /// The first in version 1, the second in others.
     Changed(Box<(Do, Do)>),
     Panic,
+    /// Asks code elsewhere, which is given up after so long.
+    Unanswered(u64),
     /// Its worker is killed, the first so many times.
     Die(u32),
     /// Its worker is paused, the first time.
@@ -134,6 +136,13 @@ impl Code {
                 Err(_) => found = part(1, &two.1).await?,
             },
             Do::Changed(two) => found = part(0, if self.version == 1 { &two.0 } else { &two.1 }).await?,
+            &Do::Unanswered(millis) => {
+                let world = self.world.clone();
+                ctx.ask_elsewhere(
+                    async move { world.sleep(1000 * millis).await }.map(|()| Err(Error::failed("silence"))).boxed(),
+                )
+                .await?;
+            }
             Do::Panic => std::panic::resume_unwind(Box::new("as told")),
             Do::Die(times) if self.visit(ctx.id(), place) <= *times => self.world.kill(self.world.current()),
             Do::Pause(millis) if self.visit(ctx.id(), place) == 1 => {
