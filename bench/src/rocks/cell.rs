@@ -156,7 +156,7 @@ pub(super) fn measure(
     gather: Duration,
     recycled_logs: usize,
 ) -> Outcome<(Row, String)> {
-    let database = Database::open(&folder.join("rocksdb"), recycled_logs)?;
+    let database = Database::open(&folder.join("rocksdb"), cell.medium, recycled_logs)?;
     let mut peers = drawing((0..cell.threads).map(|nth| PeerClient::new(&database, nth, cell)))?;
     let shares = cell.medium == Medium::Disk && cell.threads > 1;
     let own = |nth: usize| OwnStore::new(&folder.join(format!("store-{nth}")), nth, cell);

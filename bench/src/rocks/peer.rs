@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use rocksdb::{BlockBasedOptions, Cache, DB, DBCompressionType, Options, ReadOptions, WriteOptions};
 
-use super::cell::{Cell, Client};
+use super::cell::{Cell, Client, Medium};
 use super::ours::HELD_BYTES;
 use crate::Outcome;
 use crate::stores::{payload, pool};
@@ -20,7 +20,7 @@ pub(super) struct Database {
 }
 
 impl Database {
-    pub(super) fn open(path: &Path, recycled_logs: usize) -> Outcome<Self> {
+    pub(super) fn open(path: &Path, medium: Medium, recycled_logs: usize) -> Outcome<Self> {
         let mut options = Options::default();
         options.create_if_missing(true);
         options.set_write_buffer_size(MEMTABLE);
@@ -30,12 +30,26 @@ impl Database {
         tables.set_block_cache(&Cache::new_lru_cache(HELD_BYTES as usize));
         options.set_block_based_table_factory(&tables);
         let database = Self { db: DB::open(&options, path)?, path: path.to_owned() };
-        if database.said("Fast CRC32 supported:")?.starts_with("Not") {
+        // Beside a sync of a disk a checksum in software is a hundredth.
+        if medium != Medium::Disk && database.said("Fast CRC32 supported:")?.starts_with("Not") {
             let what = "RocksDB was built without the processor's CRC32C, which makes it slower than it is: \
                         remove it from the target folder and build it with CXXFLAGS=-march=native";
             return Err(what.into());
         }
+        if recycled_logs > 0 {
+            database.fill_logs()?;
+        }
         Ok(database)
+    }
+
+    /// A log file is written over only once it was filled and flushed, which a short run never gets to.
+    fn fill_logs(&self) -> Outcome<()> {
+        for _ in 0..3 {
+            (0..(MEMTABLE >> 16) * 7 / 8).try_for_each(|_| self.db.put("filler", payload(pool(), 0, 1 << 16)))?;
+            self.db.flush_wal(true)?;
+            self.db.flush()?;
+        }
+        self.said("reusing log").map(drop)
     }
 
     /// Which RocksDB it is.
