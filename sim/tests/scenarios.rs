@@ -5,8 +5,11 @@
 use flexlog_sim::{Bug, Config, Invariant, Scenario, run};
 
 /// Seeds of each scenario, and seeds within which it finds a planted mistake.
-const SEEDS: u64 = 10;
 const BUG_SEEDS: u64 = 400;
+
+fn seeds() -> u64 {
+    if std::env::var_os("FLEXLOG_EXHAUSTIVE").is_some() { 10 } else { 1 }
+}
 
 fn played(name: &str, bug: Option<Bug>) -> Config {
     let scenario = Scenario::named(name);
@@ -17,7 +20,7 @@ fn played(name: &str, bug: Option<Bug>) -> Config {
 #[test]
 fn every_scenario_comes_to_its_end() {
     for scenario in Scenario::all() {
-        for seed in 1..=SEEDS {
+        for seed in 1..=seeds() {
             let report = run(seed, played(scenario.name, None));
             let again =
                 format!("again: cargo run --release -p flexlog-sim -- --scenario {} --from {seed}", scenario.name);

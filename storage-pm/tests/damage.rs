@@ -183,10 +183,15 @@ fn say(what: &str, count: &Count) {
     let _ = writeln!(std::io::stderr(), "{what}: {count:?}");
 }
 
+/// Every bit is flipped under `FLEXLOG_EXHAUSTIVE=1`, else one in so many.
+fn stride() -> usize {
+    if std::env::var_os("FLEXLOG_EXHAUSTIVE").is_some() { 1 } else { 23 }
+}
+
 #[test]
 fn every_flipped_bit_of_the_area() {
     let before = Before::new();
-    let stride = if std::env::var_os("FLEXLOG_EXHAUSTIVE").is_some() { 1 } else { 23 };
+    let stride = stride();
     let count = all(before.area.len() * 8 / stride, |nth, count| {
         let bit = nth * stride;
         let at = bit as u64 / 8;
@@ -236,7 +241,8 @@ fn every_flipped_bit_and_truncation_of_the_files() {
     let before = Before::new();
     for name in [FILE, "manifest"] {
         let bytes = before.small.folder.contents(name).unwrap();
-        let mut sum = all(bytes.len() * 8, |bit, count| {
+        let mut sum = all(bytes.len() * 8 / stride(), |nth, count| {
+            let bit = nth * stride();
             let folder = before.small.folder.copy();
             assert!(folder.damage(name, bit / 8, &[bytes[bit / 8] ^ 1 << (bit % 8)]));
             let what = format!("bit {} of byte {} of {name}", bit % 8, bit / 8);
@@ -251,6 +257,6 @@ fn every_flipped_bit_and_truncation_of_the_files() {
             assert_eq!(kind, Kind::Refused);
         });
         say(name, &sum);
-        assert_eq!(sum.tried as usize, bytes.len() * 9);
+        assert_eq!(sum.tried as usize, bytes.len() * 8 / stride() + bytes.len());
     }
 }

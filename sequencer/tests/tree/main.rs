@@ -33,8 +33,12 @@ fn run((seed, steps): &Script, plant: Plant) -> Result<Reached, String> {
     Ok(world.reached())
 }
 
+fn cases() -> u32 {
+    if std::env::var_os("FLEXLOG_EXHAUSTIVE").is_some() { 512 } else { 48 }
+}
+
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 512, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: cases(), failure_persistence: None, ..ProptestConfig::default() })]
     #[test]
     fn the_rules_hold_in_any_tree_under_any_interleaving(script in scripts()) {
         if let Err(violation) = run(&script, Plant::Nothing) {
