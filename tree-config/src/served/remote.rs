@@ -255,7 +255,10 @@ impl Metadata for Remote {
     }
 
     async fn dispute(&self) {
-        if let Ok((link, watch)) = self.shared.watch(NEVER_REACHED).await {
+        // Once, on the connection in use. A process that hears it ends, and the next one at its address may have the newest copy.
+        let Some(link) = self.shared.line.try_lock().ok().and_then(|line| line.link.clone()) else { return };
+        let watch = link.fresh_id();
+        if link.call(watch, Question::Watch { after: NEVER_REACHED }, self.shared.deadline()).await.is_ok() {
             link.tell(Question::Leave { watch });
         }
     }

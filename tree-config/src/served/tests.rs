@@ -635,3 +635,23 @@ fn serving_is_send() {
         is_send(server.serve(serving));
     });
 }
+
+#[tokio::test]
+async fn a_dispute_is_for_the_process_that_answered_and_not_for_its_successor() {
+    let folder = tempfile::tempdir().unwrap();
+    let server = Server::new(Arc::new(Embedded::open(folder.path()).unwrap()));
+    let (dialled, mut incoming) = mpsc::channel(1);
+    let remote = Remote::new(Local(dialled), Duration::from_secs(30));
+    let asking = async {
+        remote.get(&Key::Cluster).await.unwrap();
+        remote.dispute().await;
+    };
+    tokio::select! {
+        () = asking => assert!(server.disputes().borrow().is_some()),
+        ended = async { server.serve(incoming.recv().await.unwrap()).await } => panic!("{ended:?}"),
+    }
+    tokio::select! {
+        () = remote.dispute() => {}
+        _ = incoming.recv() => panic!("it dialled the successor"),
+    }
+}
