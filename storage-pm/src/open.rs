@@ -538,8 +538,11 @@ impl<D: Device> Advanced<D> {
         }
         let kept = std::mem::take(&mut found.kept);
         let mut replayed = Replayed::of(&reader, &found, kept, &moved_from(tier.as_ref())).map_err(named)?;
+        found.spoiled.append(&mut replayed.spoiled);
+        found.spoiled.sort_unstable();
+        replayed.find_left_behind(tier.as_ref(), &found.spoiled);
         found.spoiled.extend(replayed.find_absent(tier.as_ref()));
-        for at in found.spoiled.iter().chain(&replayed.spoiled) {
+        for at in &found.spoiled {
             // What has no number yet can be told by nobody else, nor had from anybody under it.
             if replayed.staged.values().any(|(_, staged, _)| staged.entry == *at) {
                 return Err(named(Problem::Corrupt(*at)));

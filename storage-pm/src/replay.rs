@@ -2,7 +2,7 @@
 
 use flexlog_protocol::media::Device;
 use flexlog_protocol::peer::Staged;
-use flexlog_protocol::{Assign, Body, Color, Entry, Incarnation, Lsn, Marks, SeqNum, Token};
+use flexlog_protocol::{Assign, Body, Color, Entry, Incarnation, Lsn, Marks, SeqNum, Tag, Token};
 use rustc_hash::{FxHashMap, FxHashSet};
 
 use crate::codec::{self, StagedMeta};
@@ -51,6 +51,8 @@ pub(crate) struct Replayed {
     pub(crate) spoiled: Vec<u64>,
     /// What got its numbers, and is not in the area.
     absent: Vec<Absent>,
+    /// What is in segments that moved to SSD files.
+    departed: Vec<Departed>,
     /// How far the log says that colors are trimmed; the index hears of that from the replica.
     trimmed: FxHashMap<Color, SeqNum>,
 }
@@ -62,6 +64,15 @@ struct Absent {
     color: Color,
     first: SeqNum,
     records: u32,
+}
+
+/// An append in the segment `slot`, which moved to SSD files; the entry that numbers it is in the segment `by`.
+struct Departed {
+    slot: usize,
+    by: usize,
+    append: StagedAt,
+    first: SeqNum,
+    tags: Vec<(u32, Tag)>,
 }
 
 impl Replayed {
@@ -92,6 +103,7 @@ impl Replayed {
             again: FxHashSet::default(),
             spoiled: Vec::new(),
             absent: Vec::new(),
+            departed: Vec::new(),
             trimmed: FxHashMap::default(),
         };
         for (color, upto) in checkpoint.into_iter().flat_map(|checkpoint| &checkpoint.trims) {
@@ -144,28 +156,62 @@ impl Replayed {
     pub(crate) fn find_absent(&mut self, tier: Option<&Tier>) -> Vec<u64> {
         let mut lacking = Vec::new();
         for Absent { by, at, color, first, records } in std::mem::take(&mut self.absent) {
-            let mut moved = Vec::new();
-            let (last, count) = (first.plus(records - 1).unwrap_or(first), records as usize);
-            if let Some(Err(error)) =
-                tier.map(|tier| tier.read(color, first, last.above(), count, usize::MAX, &mut moved))
-            {
-                // Who reads them is told that file's damage.
-                tracing::warn!(%error, %color, %first, "records cannot be read");
-                continue;
-            }
-            for number in (0..records).filter_map(|nth| first.plus(nth)) {
-                let point = self.index.trim_point(color).max(self.trimmed.get(&color).copied());
-                let is_trimmed = point.is_some_and(|point| point >= number);
-                let is_moved = moved.binary_search_by_key(&number, |(number, _)| *number).is_ok();
-                if !is_trimmed && !is_moved && self.index.find(color, number).is_none() {
-                    self.index.insert(color, number, 1, at);
-                    self.segments.get_mut(by).own.add(color, Span { low: number, high: number });
-                    lacking.push(at);
-                }
+            for (_, number) in self.missing(tier, color, first, records) {
+                self.index.insert(color, number, 1, at);
+                self.segments.get_mut(by).own.add(color, Span { low: number, high: number });
+                lacking.push(at);
             }
         }
         lacking.dedup();
         lacking
+    }
+
+    /// A segment moves without the damaged records that were repaired. Where the repair is lost with the end of the log, their
+    /// numbers name the damaged bytes again, so that they are fetched once more. `spoiled` is sorted.
+    pub(crate) fn find_left_behind(&mut self, tier: Option<&Tier>, spoiled: &[u64]) {
+        for Departed { slot, by, append, first, tags } in std::mem::take(&mut self.departed) {
+            let StagedAt { entry, color, records } = append;
+            if spoiled.binary_search(&entry).is_err() {
+                continue;
+            }
+            for (nth, number) in self.missing(tier, color, first, records) {
+                self.index.replace(color, number, Loc::new(entry, nth));
+                tags.iter().filter(|(of, _)| *of == nth).for_each(|(_, tag)| self.index.tag(color, number, tag));
+                let span = Span { low: number, high: number };
+                self.segments.get_mut(slot).own.add(color, span);
+                if by != slot {
+                    self.segments.get_mut(by).given.add(color, span);
+                }
+            }
+        }
+    }
+
+    /// Which of so many records from `first` on are neither trimmed, nor in the index, nor in SSD files.
+    fn missing(&self, tier: Option<&Tier>, color: Color, first: SeqNum, records: u32) -> Vec<(u32, SeqNum)> {
+        let mut moved = Vec::new();
+        let (last, count) = (first.plus(records - 1).unwrap_or(first), records as usize);
+        if let Some(Err(error)) = tier.map(|tier| tier.read(color, first, last.above(), count, usize::MAX, &mut moved))
+        {
+            // Who reads them is told that file's damage.
+            tracing::warn!(%error, %color, %first, "records cannot be read");
+            return Vec::new();
+        }
+        let trimmed = self.index.trim_point(color).max(self.trimmed.get(&color).copied());
+        let is_missing = |number: SeqNum| {
+            trimmed.is_none_or(|point| point < number)
+                && moved.binary_search_by_key(&number, |(number, _)| *number).is_err()
+                && self.index.find(color, number).is_none()
+        };
+        (0..records).filter_map(|nth| Some((nth, first.plus(nth).filter(|number| is_missing(*number))?))).collect()
+    }
+
+    /// Records that came with their numbers are in a segment that moved.
+    fn depart(&mut self, slot: usize, at: u64, body: &[u8]) -> Option<()> {
+        let (meta, first) = codec::decode_copied(body)?;
+        let append = StagedAt { entry: at, color: meta.staged.color, records: meta.staged.records };
+        let tags = if meta.is_marked() { meta.marks(body)?.tags } else { Vec::new() };
+        self.departed.push(Departed { slot, by: slot, append, first, tags });
+        Some(())
     }
 
     fn stage(&mut self, place: Place, at: u64, body: &[u8]) -> Option<()> {
@@ -185,7 +231,9 @@ impl Replayed {
     fn copied(&mut self, slot: usize, place: Place, at: u64, body: &[u8], moved: &FxHashMap<u32, Lsn>) -> Option<()> {
         let (meta, first) = codec::decode_copied(body)?;
         // Settled before they came here: where their segment moved, they did.
-        if !moved.contains_key(&place.generation) {
+        if moved.contains_key(&place.generation) {
+            self.depart(slot, at, body)?;
+        } else {
             let waits = StagedAt { entry: at, color: meta.staged.color, records: meta.staged.records };
             self.index.insert(waits.color, first, waits.records, at);
             self.segments.get_mut(slot).own.add(waits.color, Span { low: first, high: waits.last(first) });
@@ -219,9 +267,10 @@ impl Replayed {
             if meta.is_marked() {
                 self.tag(color, number, &meta.marks(body)?);
             }
-        } else if let Some(before) = before {
+        } else {
             // What took its place is in an SSD file.
-            self.index.forget(color, number, before);
+            before.into_iter().for_each(|before| self.index.forget(color, number, before));
+            self.depart(slot, at, body)?;
         }
         Some(())
     }
@@ -273,6 +322,8 @@ impl Replayed {
                     // Moved or not, its marks are to be told as long as no checkpoint covers the entry.
                     self.segments.get_mut(slot).numbered = entry.lsn;
                     if moved.get(&place.generation).is_some_and(|upto| entry.lsn <= *upto) {
+                        let tags = marks.as_ref().map(|marks| marks.tags.clone()).unwrap_or_default();
+                        self.departed.push(Departed { slot, by, append: staged, first, tags });
                         self.numbered.extend(marks.filter(|_| is_above).map(|marks| (token, marks)));
                         continue;
                     }

@@ -415,3 +415,24 @@ fn what_was_written_again_stays_when_its_entry_is_taken_back_and_comes_again() {
     world.mend();
     world.check();
 }
+
+#[test]
+fn a_record_whose_repair_is_lost_after_its_neighbours_moved_is_damaged_again() {
+    let mut world = filled();
+    hit(&world, 3);
+    let short = world.media.copy();
+    world.mend();
+    world.work();
+    let files: Vec<u8> = world.files().iter().flat_map(|name| world.folder.contents(name).unwrap()).collect();
+    let is_moved = |counter: u8| files.windows(700).any(|window| window == [counter + 1; 700]);
+    assert!(is_moved(2) && !is_moved(3));
+
+    world.media = short;
+    world.store = open_tiered(&world.media, &world.folder, small()).unwrap().0;
+    let damaged = world.store.damaged();
+    assert!(matches!(damaged[..], [ReadError::Damaged { number, .. }] if number == n(3)), "{damaged:?}");
+    world.mend();
+    world.work();
+    world.restart();
+    world.check();
+}
