@@ -815,13 +815,11 @@ impl Server {
 
     fn info(&self, record: ColorRecord) -> ColorInfo {
         let tree = self.tree.borrow();
-        let address = |member: &ReplicaId| {
-            // In a cluster of one process every member is on this node.
-            tree.replica(*member).and_then(|record| record.addresses.first()).cloned().unwrap_or_default()
-        };
         let shard = |shard: ShardId| {
             let view = tree.shard(shard)?.view.clone();
-            Some(ShardInfo { shard, addresses: view.members.iter().map(address).collect(), view })
+            let replicas = || tree.replicas_of(shard).map(|record| (record.replica, &record.addresses[..]));
+            let addresses = view.members.iter().map(|member| member_address(*member, replicas())).collect();
+            Some(ShardInfo { shard, view, addresses })
         };
         let shards = record.shards.into_iter().filter_map(shard).collect();
         let owner = tree.position(record.owner).map(|owner| owner.name.clone()).unwrap_or_default();
@@ -830,9 +828,32 @@ impl Server {
     }
 }
 
+/// Where clients find a member, among the replicas of its shard. Empty means this node, as in a cluster of one process.
+///
+/// A replaced member stays in the view for a while, without a record. The newest replica stands in for it: this node may be of
+/// another shard, and would answer reads as if the records did not exist.
+fn member_address<'a>(member: ReplicaId, replicas: impl Iterator<Item = (ReplicaId, &'a [String])>) -> String {
+    let found = replicas.max_by_key(|(replica, _)| (*replica == member, *replica));
+    found.and_then(|(_, addresses)| addresses.first()).cloned().unwrap_or_default()
+}
+
 fn metadata_failure(error: OperationError) -> Failure {
     match error {
         OperationError::TooManyColors(_) => Failure::TooManyColors(MAX_COLORS as u64),
         error => Failure::Metadata(error.to_string()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{ReplicaId, member_address};
+
+    #[test]
+    fn a_replaced_member_is_looked_for_in_its_own_shard() {
+        let (old, new) = (["old:1".to_owned()], ["new:1".to_owned()]);
+        let replicas = || [(ReplicaId(1), &old[..]), (ReplicaId(8), &new[..])].into_iter();
+        assert_eq!(member_address(ReplicaId(1), replicas()), "old:1");
+        assert_eq!(member_address(ReplicaId(2), replicas()), "new:1");
+        assert_eq!(member_address(ReplicaId(1), [(ReplicaId(1), &[][..])].into_iter()), "");
     }
 }
