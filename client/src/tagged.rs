@@ -117,7 +117,7 @@ impl Tagged {
     /// As [`Tagged::trim`], and forgets that the tag was ever used, unless it has a record above `upto`: the next
     /// [`Tagged::append_after`] counts if it names no last number.
     ///
-    /// A shard remembers the last number of each tag, for conditions, and of 1,048,576 tags at the most. Whoever uses a tag for each
+    /// A shard remembers the last number of each tag, for conditions, and of 1,048,576 tags at the most. A client that uses a tag for each
     /// call or each order has them forgotten when these are over; room comes back once the color is trimmed up to there, too.
     ///
     /// # Errors

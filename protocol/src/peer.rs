@@ -386,7 +386,7 @@ pub enum FromParent {
 pub struct PositionEnvelope<M> {
     /// Who speaks.
     pub from: Incarnation,
-    /// Who is meant. `None`: whoever holds the position; only for [`ToParent::RequestSeal`] and [`FromParent::Seal`].
+    /// Who is meant. `None`: the holder of the position; only for [`ToParent::RequestSeal`] and [`FromParent::Seal`].
     pub to: Option<Incarnation>,
     /// What is said.
     pub message: M,
