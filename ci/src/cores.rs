@@ -8,6 +8,7 @@ use crate::tree::SourceFile;
 const CORES: &[(&str, &[&str])] = &[
     ("sequencer/src", &[]),
     ("replica/src", &[]),
+    ("engine/src", &[]),
     ("client/src/core", &[]),
     ("protocol/src", &["protocol/src/disk", "protocol/src/net"]),
     (

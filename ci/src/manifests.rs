@@ -3,6 +3,7 @@
 //! ```text
 //! protocol     <- all others
 //! tree-config  <- sequencer, replica, client
+//! sequencer, replica <- engine
 //! all of these <- node, sim, bench
 //! ```
 //!
@@ -46,6 +47,7 @@ const ALL: &[&str] = &[
     "flexlog-storage-pm",
     "flexlog-sequencer",
     "flexlog-replica",
+    "flexlog-engine",
     "flexlog-client",
     "flexlog-node",
     "flexlog-functions",
@@ -60,6 +62,7 @@ const RULES: &[Rule] = &[
     Rule { member: "storage-pm", package: "flexlog-storage-pm", may_use: &[PROTOCOL], runtime: Runtime::Never },
     Rule { member: "sequencer", package: "flexlog-sequencer", may_use: &[PROTOCOL, TREE_CONFIG], runtime: Runtime::Never },
     Rule { member: "replica", package: "flexlog-replica", may_use: &[PROTOCOL, TREE_CONFIG], runtime: Runtime::Never },
+    Rule { member: "engine", package: "flexlog-engine", may_use: &[PROTOCOL, TREE_CONFIG, "flexlog-sequencer", "flexlog-replica"], runtime: Runtime::Never },
     Rule { member: "client", package: "flexlog-client", may_use: &[PROTOCOL, TREE_CONFIG], runtime: Runtime::Yes },
     Rule { member: "node", package: "flexlog-node", may_use: ALL, runtime: Runtime::Yes },
     Rule { member: "functions", package: "flexlog-functions", may_use: &[PROTOCOL, TREE_CONFIG, "flexlog-client", "flexlog-node"], runtime: Runtime::Yes },
@@ -73,9 +76,9 @@ const RULES: &[Rule] = &[
 /// Crates whose protocol code takes the passage of time, chance and the network as input only: the features of protocol
 /// that bring the network in are not theirs to turn on; tree-config's feature `served`, a backend beside its pure part,
 /// passes the wish on.
-const WITHOUT_NET: &[&str] = &["protocol", "tree-config", "storage-pm", "sequencer", "replica", "sim"];
+const WITHOUT_NET: &[&str] = &["protocol", "tree-config", "storage-pm", "sequencer", "replica", "engine", "sim"];
 /// Of those, the ones that have no business with chance either.
-const WITHOUT_CHANCE: &[&str] = &["sequencer", "replica"];
+const WITHOUT_CHANCE: &[&str] = &["sequencer", "replica", "engine"];
 /// The features of protocol that bring the network in.
 const NETWORK: &[&str] = &["net", "quic"];
 /// What runs futures or owns sockets; and everything whose name begins so.

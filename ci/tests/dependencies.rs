@@ -57,12 +57,13 @@ fn files_hold_only_what_they_may() {
 
 // From here on: the checks themselves.
 
-const MEMBERS: [&str; 12] = [
+const MEMBERS: [&str; 13] = [
     "protocol",
     "tree-config",
     "storage-pm",
     "sequencer",
     "replica",
+    "engine",
     "client",
     "node",
     "history",
@@ -126,6 +127,8 @@ fn planted_dependencies_are_caught() {
         ("replica", "[build-dependencies]\nflexlog-sequencer.workspace = true"),
         ("replica", "[target.'cfg(unix)'.dependencies]\nflexlog-client.workspace = true"),
         ("replica", "[dependencies]\nother = { package = \"flexlog-storage-pm\", path = \"../storage-pm\" }"),
+        ("engine", "[dependencies]\nflexlog-storage-pm.workspace = true"),
+        ("engine", "[dependencies]\ntokio = \"1\""),
         ("client", "[dependencies]\nflexlog-replica.workspace = true"),
         ("client", "[dependencies]\nrocksdb = \"1\""),
         ("node", "[dependencies]\nstore.workspace = true"),

@@ -14,6 +14,8 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
+use flexlog_engine::standby::CandidateConfig;
+use flexlog_engine::{PositionConfig, ShardConfig};
 use flexlog_protocol::api::{Hello, ReplicaStatus, Role};
 use flexlog_protocol::net::in_process::{self, Connector};
 use flexlog_protocol::{ClusterId, ReplicaId, SeqNum, ShardId, limits, wire};
@@ -28,13 +30,12 @@ use tokio::sync::Notify;
 use tokio::task::{LocalSet, spawn_local};
 use uuid::Uuid;
 
-use crate::engine::{Engine, Led, Member, Place};
+use crate::engine::{Engine, Member};
 use crate::holder::PositionHolder;
 use crate::made::{self, Made, some_replica};
 pub use crate::retention::file::ReadError as AgesError;
 use crate::retention::keeper::Keeper;
 use crate::server::{Parts, SAMPLE_EVERY, Server};
-use crate::standby::CandidateConfig;
 use crate::stores::{Damaged, LocalReplicas, OpenedMembers, StorageOptions, is_cleaned, open_members};
 use crate::transport::{Listener, Transport};
 
@@ -387,11 +388,11 @@ async fn open(options: &Options, made: &RefCell<Made>) -> Result<Parts, StartErr
     let OpenedMembers { members, damaged } = open_members(&storing, &*metadata, homes, &fenced).await?;
     let unopened = without(directory, &shard, &members, damaged)?;
     let tree = operations::tree(&*metadata).await?;
-    let place = Place {
+    let place = PositionConfig {
         position: shard.leaf,
         parent: None,
         children: Vec::new(),
-        shards: Led::by(&tree, shard.leaf),
+        shards: ShardConfig::by(&tree, shard.leaf),
         // One process has them all: none is lost alone, but for one whose folder is gone. Then the view is to change.
         replica_timeout: if in_view == count { u64::MAX } else { limits::REPLICA_TIMEOUT_MICROS },
         numbers_per_epoch: options.numbers_per_epoch,

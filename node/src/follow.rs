@@ -8,6 +8,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
+use flexlog_engine::standby::Input;
 use flexlog_protocol::{ReplicaId, ShardId};
 use flexlog_tree_config::operations::{self, OperationError, Tree};
 use flexlog_tree_config::record::{PositionRecord, ReplicaRecord, ShardRecord};
@@ -17,7 +18,6 @@ use tokio::time::timeout;
 use crate::holder::PositionHolder;
 use crate::links::{Links, NoAddress, Peer};
 use crate::server::Server;
-use crate::standby::Input;
 
 /// How long to wait before a watch that ended is begun again.
 const FOLLOW_AGAIN: Duration = Duration::from_millis(200);

@@ -8,6 +8,8 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
 
+use flexlog_engine::Claimed;
+use flexlog_engine::standby::{CandidateConfig, Input, Output, Standby};
 use flexlog_protocol::api::{Answer, Hello, Request, Role};
 use flexlog_protocol::net::Connection;
 use flexlog_protocol::{ClusterId, Epoch, Incarnation, Position, wire};
@@ -17,10 +19,8 @@ use tokio::sync::Notify;
 use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::timeout;
 
-use crate::engine::Claimed;
 use crate::links::Peer;
 use crate::server::{Server, State};
-use crate::standby::{CandidateConfig, Input, Output, Standby};
 use crate::transport::Transport;
 
 /// How long to wait before the metadata is asked again at the start.

@@ -13,7 +13,6 @@ mod outlet;
 pub mod process;
 mod retention;
 mod server;
-mod standby;
 mod stores;
 mod trace;
 mod transport;

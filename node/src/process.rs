@@ -13,6 +13,8 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
+use flexlog_engine::standby::CandidateConfig;
+use flexlog_engine::{PositionConfig, ShardConfig};
 use flexlog_protocol::api::{Hello, Role};
 use flexlog_protocol::net::ConnectError;
 use flexlog_protocol::{ClusterId, ReplicaId, SeqNum, limits, wire};
@@ -27,14 +29,13 @@ use tokio::task::{LocalSet, spawn_local};
 use uuid::Uuid;
 
 use crate::embedded::{SsdPlace, StartError, not_listening};
-use crate::engine::{Engine, Led, Place};
+use crate::engine::Engine;
 use crate::follow;
 use crate::holder::{Heartbeat, PositionHolder};
 use crate::links::{Dial, Links, Peer};
 use crate::made::{self, Made};
 use crate::retention::keeper::Keeper;
 use crate::server::{Parts, SAMPLE_EVERY, Server};
-use crate::standby::CandidateConfig;
 use crate::stores::{LocalReplicas, StorageOptions, open_members};
 use crate::trace::Trace;
 use crate::transport::Transport;
@@ -313,7 +314,7 @@ async fn start(options: &Options, made: &RefCell<Made>) -> Result<(Rc<Server>, O
             (Engine::new(opened?, None), None)
         }
     };
-    engine.trace(Trace::wanted(&own.name));
+    engine.set_tracer(Trace::wanted(&own.name));
     let replica = match what {
         What::Replica(id) => tree.replica(*id).map(|record| (*id, record.shard)),
         What::Sequencer(_) | What::Standby { .. } => None,
@@ -524,16 +525,16 @@ async fn when_it_answers<T>(mut act: impl AsyncFnMut() -> Result<T, StartError>)
 }
 
 /// What a sequencer holds.
-fn place(tree: &Tree, name: &str, topology: &Topology, numbers_per_epoch: u32) -> Result<Place, StartError> {
+fn place(tree: &Tree, name: &str, topology: &Topology, numbers_per_epoch: u32) -> Result<PositionConfig, StartError> {
     let record = tree.position_named(name);
     // The file was found to agree with the metadata.
     let record = record.ok_or_else(|| StartError::Topology(format!("the metadata has no sequencer '{name}'")))?;
     let below = tree.positions.iter().filter(|other| other.parent == Some(record.position));
-    Ok(Place {
+    Ok(PositionConfig {
         position: record.position,
         parent: record.parent,
         children: below.map(|other| other.position).collect(),
-        shards: Led::by(tree, record.position),
+        shards: ShardConfig::by(tree, record.position),
         replica_timeout: topology.replica_timeout_ms * 1000,
         numbers_per_epoch,
     })

@@ -11,6 +11,8 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use flexlog_engine::OWN;
+use flexlog_engine::standby;
 use flexlog_protocol::api::{
     self, Answer, AppendRefusal, AppendRequest, ColorInfo, Failure, Hello, PayloadFilter, Request, RetentionChange,
     Role, ShardInfo,
@@ -29,12 +31,11 @@ use tokio::task::{JoinHandle, spawn_blocking, spawn_local};
 use tokio::time::MissedTickBehavior;
 
 use crate::auxiliary::Auxiliary;
-use crate::engine::{Engine, Event, OWN, SlowRead, StoreAt};
+use crate::engine::{Engine, Event, SlowRead, StoreAt};
 use crate::files;
 use crate::holder::PositionHolder;
 use crate::links::{self, Links};
 use crate::retention::keeper::Keeper;
-use crate::standby;
 use crate::transport::{Incoming, Listener, Transport, watch};
 
 mod giving_way;
@@ -299,7 +300,7 @@ impl Server {
         {
             tracing::error!(%error, "the task that keeps colors to their retentions ended");
         }
-        self.engine.borrow_mut().write_trace();
+        self.engine.borrow_mut().set_tracer(None);
         let last = self.keeper.borrow_mut().take_last(&mut self.engine.borrow_mut());
         self.write_kept(last).await;
     }

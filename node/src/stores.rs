@@ -183,11 +183,16 @@ pub(crate) async fn open_members(
         operations::finish_open(metadata, replica, id, opened.saturating_sub(1), nonce).await?;
         let core = core.opened(opened);
         let damage = store.damaged().into_iter().map(Damage::from).collect();
-        let member =
-            Member::new(replica, core, Box::new(store), path.display().to_string(), opened).with_damage(damage);
-        members.push(member.with_scrub(u64::from(options.scrub_mib_s) << 20));
+        let member = Member::new(replica, core, store, path.display().to_string(), opened).with_damage(damage);
+        members.push(member.with_free_bytes(free_bytes).with_scrub(u64::from(options.scrub_mib_s) << 20));
     }
     Ok(OpenedMembers { members, damaged })
+}
+
+/// Bytes that the file system of a folder can still give; `None` where it does not say.
+fn free_bytes(folder: &str) -> Option<u64> {
+    let found = rustix::fs::statvfs(folder).ok().filter(|found| found.f_blocks > 0)?;
+    Some(found.f_bavail * found.f_frsize)
 }
 
 /// The folder of a replica, and what its log says.

@@ -9,45 +9,14 @@ use std::fmt::Write as _;
 use std::path::PathBuf;
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use flexlog_engine::{Mark, Tracer};
+
 /// Names the folder.
 pub(crate) const VARIABLE: &str = "FLEXLOG_TRACE_APPENDS";
 /// The most moments that are kept.
 const MAX_MARKS: usize = 1 << 20;
 
-/// What happened.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Mark {
-    /// A member got an append from a client.
-    Received,
-    /// A member told its leaf that records are persisted.
-    Staged,
-    /// A leaf was told so.
-    Heard,
-    /// A leaf told a member of entries.
-    Assigned,
-    /// A member was told of entries.
-    Told,
-    /// A member told its leaf that entries are persisted.
-    Acked,
-    /// A member answered a client.
-    Answered,
-}
-
-impl Mark {
-    fn name(self) -> &'static str {
-        match self {
-            Self::Received => "received",
-            Self::Staged => "staged",
-            Self::Heard => "heard",
-            Self::Assigned => "assigned",
-            Self::Told => "told",
-            Self::Acked => "acked",
-            Self::Answered => "answered",
-        }
-    }
-}
-
-/// The moments so far.
+/// The moments so far. They are written when it is dropped.
 #[derive(Debug)]
 pub(crate) struct Trace {
     file: PathBuf,
@@ -56,20 +25,22 @@ pub(crate) struct Trace {
 
 impl Trace {
     /// Of the process of this name, if somebody wants it.
-    pub(crate) fn wanted(name: &str) -> Option<Box<Self>> {
+    pub(crate) fn wanted(name: &str) -> Option<Tracer> {
         let folder = std::env::var_os(VARIABLE)?;
-        Some(Box::new(Self { file: PathBuf::from(folder).join(name), marks: Vec::new() }))
+        let mut trace = Self { file: PathBuf::from(folder).join(name), marks: Vec::new() };
+        Some(Box::new(move |mark| trace.mark(mark)))
     }
 
-    pub(crate) fn mark(&mut self, mark: Mark) {
+    fn mark(&mut self, mark: Mark) {
         if self.marks.len() < MAX_MARKS {
             let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
             self.marks.push((mark, now.as_nanos() as u64));
         }
     }
+}
 
-    /// Writes them down.
-    pub(crate) fn write(&self) {
+impl Drop for Trace {
+    fn drop(&mut self) {
         let mut text = String::new();
         for (mark, at) in &self.marks {
             // Writing to a String does not fail.
@@ -92,7 +63,7 @@ mod tests {
         let mut trace = Trace { file: file.clone(), marks: Vec::new() };
         trace.mark(Mark::Received);
         trace.mark(Mark::Answered);
-        trace.write();
+        drop(trace);
         let text = std::fs::read_to_string(file).unwrap();
         let lines: Vec<(&str, u64)> = text
             .lines()

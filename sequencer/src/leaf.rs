@@ -108,13 +108,37 @@ pub enum Output {
     Stopped(StopReason),
 }
 
+/// How far a shard leader has come.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum LeaderPhase {
+    /// It waits for its members' reports.
+    Sealing,
+    /// It has chosen the log, and its first entry is not committed yet.
+    Recovering,
+    /// It numbers appends.
+    Serving,
+    /// It does nothing any more.
+    Stopped,
+}
+
+impl std::fmt::Display for LeaderPhase {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(match self {
+            Self::Sealing => "sealing",
+            Self::Recovering => "recovering",
+            Self::Serving => "serving",
+            Self::Stopped => "stopped",
+        })
+    }
+}
+
 /// A leaf's state, human-readable.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Status {
     /// The incarnation's epoch.
     pub epoch: Epoch,
-    /// `sealing`, `recovering`, `serving` or `stopped`.
-    pub phase: &'static str,
+    /// How far it has come.
+    pub phase: LeaderPhase,
     /// The last entry written.
     pub last: Lsn,
     /// The last entry that every member has.
@@ -366,10 +390,10 @@ impl ShardLeader {
         Status {
             epoch: self.me.epoch,
             phase: match self.phase {
-                Phase::Sealing { .. } => "sealing",
-                Phase::Recovering { .. } => "recovering",
-                Phase::Serving => "serving",
-                Phase::Stopped => "stopped",
+                Phase::Sealing { .. } => LeaderPhase::Sealing,
+                Phase::Recovering { .. } => LeaderPhase::Recovering,
+                Phase::Serving => LeaderPhase::Serving,
+                Phase::Stopped => LeaderPhase::Stopped,
             },
             last: self.log.last(),
             commit: self.log.commit(),

@@ -1,6 +1,7 @@
 //! The end of a run: no more faults, everything that is under way comes to rest, and then everything is looked at.
 
 use flexlog_protocol::{Color, SeqNum, Token};
+use flexlog_sequencer::LeaderPhase;
 
 use crate::client::Client;
 use crate::initiator::Initiator;
@@ -213,7 +214,7 @@ impl World {
             };
             let (status, view) = (led.leaf.status(), led.leaf.view());
             let there = of.replicas.clone().filter(|at| !away.contains(at)).map(replica_id);
-            let all = status.phase == "serving" && there.eq(view.members.iter().copied());
+            let all = status.phase == LeaderPhase::Serving && there.eq(view.members.iter().copied());
             (!all).then(|| format!("shard {shard}: {status:?}, view {view:?}"))
         })
     }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use flexlog_protocol::peer::{LeaderEnvelope, ToLeaf, ToMember, ToParent};
 use flexlog_protocol::{Body, Entry, Epoch, Lsn, ReplicaId};
-use flexlog_sequencer::{StopReason, ViewOutcome};
+use flexlog_sequencer::{LeaderPhase, StopReason, ViewOutcome};
 
 use crate::bug::Bug;
 use crate::invariants::{
@@ -82,7 +82,7 @@ impl World {
             ToLeaf::Persisted(_) if self.is_bug(Bug::AskedAfterOne) => led.in_force(),
             ToLeaf::Confirmed { .. } if self.is_bug(Bug::ConfirmedByOne) => led.in_force(),
             ToLeaf::Acked(_) if self.is_bug(Bug::CommittedByOne) => led.in_force(),
-            ToLeaf::Acked(_) if self.is_bug(Bug::NumbersBeforeNewView) && status.phase == "recovering" => {
+            ToLeaf::Acked(_) if self.is_bug(Bug::NumbersBeforeNewView) && status.phase == LeaderPhase::Recovering => {
                 led.in_force()
             }
             ToLeaf::Acked(_) if self.is_bug(Bug::JoinsEarly) => {

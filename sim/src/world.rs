@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use flexlog_protocol::media::LogStore;
 use flexlog_protocol::{Color, Epoch, SeqNum, Time, View, ViewNumber};
 use flexlog_replica::ConnId;
+use flexlog_sequencer::LeaderPhase;
 use flexlog_storage_pm::Options;
 use flexlog_storage_pm::ssd::SimFolder;
 use flexlog_tree_config::StoreState;
@@ -323,7 +324,7 @@ impl World {
         let serving = |shard: usize| {
             let leader = self.leader(self.shape.shards[shard].place);
             let led = leader.and_then(|at| self.sequencers[at].led(shard));
-            led.is_some_and(|led| led.leaf.status().phase == "serving")
+            led.is_some_and(|led| led.leaf.status().phase == LeaderPhase::Serving)
         };
         let away = self.net.away_until > event;
         for (at, machine) in self.machines.iter().enumerate() {

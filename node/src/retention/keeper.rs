@@ -12,6 +12,7 @@ use std::collections::hash_map;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use flexlog_engine::OWN;
 use flexlog_protocol::api::{Answer, Request, Retention};
 use flexlog_protocol::{ClusterId, Color, SeqNum};
 use rustc_hash::{FxHashMap, FxHashSet};
@@ -20,7 +21,7 @@ use super::clock::{Clock, Noted, Reading, Start};
 use super::file::{self, Kept, ReadError};
 use super::times::Times;
 use super::{Planner, Sample};
-use crate::engine::{Engine, OWN};
+use crate::engine::Engine;
 
 /// The most requests under way at once.
 const MAX_ASKED: usize = 1024;

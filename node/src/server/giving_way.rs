@@ -8,9 +8,10 @@
 use std::rc::Rc;
 use std::time::Duration;
 
+use flexlog_engine::standby::Input;
+
 use super::Server;
 use crate::holder::PositionHolder;
-use crate::standby::Input;
 
 /// How long it keeps the position, and how long it then waits for others. Each try costs the members a write.
 const PATIENCE: Duration = Duration::from_secs(5);

@@ -8,11 +8,11 @@ use std::mem;
 use std::sync::Arc;
 use std::time::Duration;
 
+use flexlog_engine::{FULL_BYTES, cost};
 use flexlog_protocol::api::Answer;
 use flexlog_protocol::net::{NetError, Sender};
 use tokio::sync::{Notify, Semaphore};
 
-use crate::engine::{FULL_BYTES, cost};
 use crate::outlet::Outlet;
 
 /// Questions of one client that wait for the metadata at once.

@@ -163,12 +163,12 @@ fn recovery_completes_the_longest_log_before_anything_is_numbered() {
     assert_eq!(rig.say(A, sealed(report(&log[..1], &[staged(RED, 2, 1), staged(RED, 3, 1)]))), []);
     assert_eq!(rig.say(A, ToLeaf::Persisted(vec![staged(RED, 4, 1)])), [], "sealed members go on");
     assert_eq!(rig.say(B, sealed(report(&log, &[staged(RED, 3, 1)]))), []);
-    assert_eq!((rig.flush(), rig.leaf.status().phase), (vec![], "sealing"));
+    assert_eq!((rig.flush(), rig.leaf.status().phase), (vec![], LeaderPhase::Sealing));
 
     let lacks = |member, from: usize| to(member, ToMember::Entries { entries: log[from..].to_vec(), commit: Lsn(10) });
     assert_eq!(rig.say(C, sealed(report(&[], &[staged(RED, 3, 1)]))), [lacks(A, 1), lacks(C, 0)]);
     assert_eq!(rig.flush(), entries(13, vec![Body::NewView(view())], 10));
-    assert_eq!(rig.leaf.status().phase, "recovering");
+    assert_eq!(rig.leaf.status().phase, LeaderPhase::Recovering);
     assert_eq!(rig.leaf.status().pending, 2);
 
     // Complete tokens wait, and so do tails.
@@ -200,7 +200,7 @@ fn a_leaf_that_cannot_lead_stops_and_says_why() {
     let reason = StopReason::OldView { log: ViewNumber(9) };
     assert_eq!(rig.say(C, ToLeaf::Sealed(Box::new(ahead))), [Output::Stopped(reason)]);
     assert_eq!((rig.ack_all(11), rig.flush(), rig.leaf.next_deadline()), (vec![], vec![], None));
-    assert_eq!(rig.leaf.status().phase, "stopped");
+    assert_eq!(rig.leaf.status().phase, LeaderPhase::Stopped);
 
     for members in [0, MAX_MEMBERS as u32 + 1] {
         let members: Vec<_> = (0..members).map(ReplicaId).collect();

@@ -648,7 +648,7 @@ fn a_silent_member_that_is_back_in_time_keeps_its_place() {
     rig.say(D, sealed(report(3)));
     rig.say(D, ToLeaf::Learned { upto: Lsn(10) });
     rig.say(B, sealed(SealReport { view: None, ..report(10) }));
-    assert_eq!(rig.leaf.status().phase, "recovering");
+    assert_eq!(rig.leaf.status().phase, LeaderPhase::Recovering);
     assert_eq!(rig.leaf.status().learner, None);
     assert_eq!(rig.say(D, ToLeaf::Acked(Lsn(11))), []);
 }
@@ -729,7 +729,7 @@ fn a_member_whose_log_lost_its_end_is_left_out_and_taken_in_again() {
     assert_eq!(rig.input(Input::View(ViewOutcome::Applied)), []);
     assert_eq!(rig.flush(), entries(&[B, C], 13, vec![Body::NewView(view(2, &[B, C]))], 12));
     [B, C].iter().for_each(|member| _ = rig.say(*member, ToLeaf::Acked(Lsn(13))));
-    assert_eq!(rig.leaf.status().phase, "serving");
+    assert_eq!(rig.leaf.status().phase, LeaderPhase::Serving);
     rig.flush();
     assert_eq!(rig.wait(ADD_PAUSE_MICROS * 2), [to(A, ToMember::Seal)]);
 }
@@ -765,5 +765,5 @@ fn a_member_that_copies_first_and_is_started_again_begins_anew() {
     // By now it has everything: its entries came to be durable after all.
     assert_eq!(rig.input(Input::Lost(A)), [to(A, ToMember::Seal)]);
     rig.say(A, whole());
-    assert_eq!(rig.leaf.status().phase, "recovering");
+    assert_eq!(rig.leaf.status().phase, LeaderPhase::Recovering);
 }

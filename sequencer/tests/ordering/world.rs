@@ -7,7 +7,7 @@ use flexlog_protocol::peer::{Child, FromParent, LeaderEnvelope, Staged, ToLeaf, 
 use flexlog_protocol::{
     Body, Color, Epoch, Incarnation, Lsn, Position, ReplicaId, SeqNum, ShardId, Time, Token, View, ViewNumber,
 };
-use flexlog_sequencer::{Input, Output, Sequencer, ShardLeader, tree};
+use flexlog_sequencer::{Input, LeaderPhase, Output, Sequencer, ShardLeader, tree};
 use uuid::Uuid;
 
 use crate::checker::Checker;
@@ -161,7 +161,7 @@ impl World {
     fn undone(&self) -> Option<String> {
         let status = self.leaf.status();
         let disputes = self.members.iter().map(|member| member.staged.len()).max().unwrap_or_default();
-        if status.phase != "serving" || status.commit != status.last || status.pending > disputes {
+        if status.phase != LeaderPhase::Serving || status.commit != status.last || status.pending > disputes {
             return Some(format!("nothing is under way, but the leaf is at {status:?}"));
         }
         for member in &self.members {

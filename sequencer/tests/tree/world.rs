@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use flexlog_protocol::limits::COMPLETION_DELAY_MICROS;
 use flexlog_protocol::peer::{FromParent, LeaderEnvelope, PositionEnvelope, Range, Staged, ToLeaf, ToMember, ToParent};
 use flexlog_protocol::{Color, Position, ReplicaId, SeqNum, SessionId, ShardId, Time};
-use flexlog_sequencer::{Input, Output, tree};
+use flexlog_sequencer::{Input, LeaderPhase, Output, tree};
 
 use crate::checker::Checker;
 use crate::member::Member;
@@ -207,7 +207,7 @@ impl World {
             }
             for leaf in process.leaves.values() {
                 let status = leaf.status();
-                if status.phase != "serving" || status.commit != status.last || status.pending > 0 {
+                if status.phase != LeaderPhase::Serving || status.commit != status.last || status.pending > 0 {
                     return still(format!(
                         "a leaf of position {} is at {status:?}, of {}",
                         process.position,

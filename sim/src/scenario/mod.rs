@@ -17,6 +17,7 @@ use std::fmt;
 
 use flexlog_protocol::peer::{FromParent, ToLeaf, ToMember, ToParent};
 use flexlog_protocol::{Body, Color, Entry, Epoch};
+use flexlog_sequencer::LeaderPhase;
 use flexlog_storage_pm::device::Fences;
 
 use crate::bug::Bug;
@@ -320,7 +321,7 @@ impl World {
     /// Whether the newest leaf of a shard gives out numbers.
     fn serves(&self, shard: usize) -> bool {
         let led = self.process(self.shape.shards[shard].place).and_then(|process| process.led(shard));
-        led.is_some_and(|led| led.leaf.status().phase == "serving")
+        led.is_some_and(|led| led.leaf.status().phase == LeaderPhase::Serving)
     }
 
     /// Whether the newest process of a position counts: all below have reported to it.

@@ -2,6 +2,7 @@
 
 use flexlog_protocol::peer::{PeerMessage, ToLeaf, ToMember};
 use flexlog_protocol::{Assign, Body, Color, Entry, Epoch, Lsn, Token};
+use flexlog_sequencer::LeaderPhase;
 use flexlog_storage_pm::ssd::SimFolder;
 
 use super::{Cluster, Done, Play, Scenario, assigns, brings};
@@ -292,7 +293,7 @@ fn no_number_before_the_new_view(play: &mut Play<'_>) -> Done {
     play.hold_time();
     play.until("a new leaf's first entry is on its way", |w| {
         let led = w.process(0).and_then(|process| process.led(0));
-        led.is_some_and(|led| led.leaf.status().phase == "recovering")
+        led.is_some_and(|led| led.leaf.status().phase == LeaderPhase::Recovering)
     })?;
     let epoch = play.epoch(0);
     play.stays(400, "it numbers nothing", |w| {
@@ -378,7 +379,7 @@ fn member_lost_while_the_log_is_completed(play: &mut Play<'_>) -> Done {
     play.hold_to_member(|member, message| member == 1 && brings(message, |_| true));
     play.until("a new leaf completes the log", |w| {
         let led = w.process(0).and_then(|process| process.led(0));
-        led.is_some_and(|led| led.leaf.status().phase == "recovering")
+        led.is_some_and(|led| led.leaf.status().phase == LeaderPhase::Recovering)
     })?;
     play.dies(1)?;
     play.returns(2);

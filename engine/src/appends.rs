@@ -6,11 +6,11 @@ use std::mem;
 use std::sync::Arc;
 
 use flexlog_protocol::api::{Answer, AppendRefusal, AppendRequest};
-use flexlog_protocol::media::Room;
+use flexlog_protocol::media::{LogStore, Room};
 use flexlog_protocol::{Append, ReplicaId};
 use flexlog_replica::{ConnId, Input};
 
-use super::{Engine, Message};
+use crate::{Engine, Member, Message};
 
 /// The most bytes of appends that wait for room in a store; more are passed on, and may be refused for now.
 const MAX_HELD_BYTES: usize = 64 << 20;
@@ -18,8 +18,8 @@ const MAX_HELD_BYTES: usize = 64 << 20;
 const APPEND_OVERHEAD: usize = 256;
 const RECORD_OVERHEAD: usize = 16;
 
-impl Engine {
-    pub(super) fn append(&mut self, from: ConnId, request: &Arc<AppendRequest>) {
+impl<S: LogStore> Engine<S> {
+    pub(crate) fn append(&mut self, from: ConnId, request: &Arc<AppendRequest>) {
         if self.room() == Room::None {
             for member in &mut self.members {
                 // A checkpoint that had no room has some too.
@@ -41,7 +41,7 @@ impl Engine {
 
     /// What room there is for appends: an append needs some at every member.
     fn room(&self) -> Room {
-        self.members.iter().map(super::Member::room).min().unwrap_or_default()
+        self.members.iter().map(Member::room).min().unwrap_or_default()
     }
 
     /// Whether every member's store has room for so many bytes besides those that were passed on. What only some of them took
@@ -53,7 +53,7 @@ impl Engine {
     }
 
     /// Members are to refuse alike what there is no room for: what only some of them take would wait there for the others.
-    pub(super) fn tell_room(&mut self, room: Room) {
+    pub(crate) fn tell_room(&mut self, room: Room) {
         if mem::replace(&mut self.told_room, room) != room {
             if room == Room::None {
                 self.members.iter_mut().for_each(|member| member.told.is_due());
@@ -64,7 +64,7 @@ impl Engine {
     }
 
     /// Passes on appends that wait, if they need not any more.
-    pub(super) fn release_held(&mut self) {
+    pub(crate) fn release_held(&mut self) {
         if !self.held.is_empty() && self.room() != Room::Soon {
             self.release();
         }
@@ -142,27 +142,4 @@ fn bytes_of(request: &AppendRequest) -> usize {
 /// No less than what a store writes for an append.
 fn stored_bytes(append: &Append) -> usize {
     append.encoded_len() + APPEND_OVERHEAD + append.records().len() * RECORD_OVERHEAD
-}
-
-#[cfg(test)]
-mod tests {
-    use flexlog_protocol::api::Request;
-    use flexlog_protocol::{Color, Record, SessionId, ShardId, Token};
-
-    use super::*;
-
-    #[test]
-    fn an_append_for_a_member_who_is_not_here_is_refused_for_now() {
-        let (shard, session) = (ShardId(1), SessionId::default());
-        let token = Token { shard, session, seq: 1 };
-        let record = Record::new("x").unwrap();
-        let appends = vec![Arc::new(Append::new(token, Color(2), None, vec![record]).unwrap())];
-        let members = vec![ReplicaId(4)];
-        let mut engine = Engine::new(Vec::new(), None);
-        engine
-            .request(ConnId(7), Request::Append(Arc::new(AppendRequest { shard, session, low: 1, members, appends })));
-        let answers: Vec<_> = engine.take_answers().collect();
-        let refused = Answer::AppendRefused { token, member: ReplicaId(4), why: AppendRefusal::NotReady };
-        assert_eq!(answers, [(ConnId(7), vec![refused])]);
-    }
 }

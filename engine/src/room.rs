@@ -1,11 +1,9 @@
 //! What people are told before a store has no room, and when it has none.
 
-use std::path::Path;
-
 use flexlog_protocol::Time;
-use flexlog_protocol::media::{Room, Usage};
+use flexlog_protocol::media::{LogStore, Room, Usage};
 
-use super::Engine;
+use crate::Engine;
 
 /// How often it is looked whether people are to be told, and after which time they are told the same again, in microseconds.
 const LOOK_MICROS: u64 = 1_000_000;
@@ -13,32 +11,32 @@ const SAY_AGAIN_MICROS: u64 = 600_000_000;
 
 /// What a replica is short of.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct Shortage {
+pub(crate) struct Shortage {
     /// It refuses appends.
-    pub(super) full: bool,
+    pub(crate) full: bool,
     /// What is the matter, and what to do.
-    pub(super) says: String,
+    pub(crate) says: String,
 }
 
 /// When people were told last that a member is short of room, and whether it was full.
 #[derive(Clone, Copy, Default, Debug)]
-pub(super) struct Told {
+pub(crate) struct Told {
     looked: Time,
     said: Option<(Time, bool)>,
 }
 
 impl Told {
     /// Appends are refused from now on: that is said at once.
-    pub(super) fn is_due(&mut self) {
+    pub(crate) fn is_due(&mut self) {
         self.looked = Time::default();
     }
 }
 
 /// What a store can still take.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Left {
+pub(crate) struct Left {
     /// Bytes of appends.
-    pub(super) bytes: u64,
+    pub(crate) bytes: u64,
     /// The same of an empty one.
     of: u64,
     /// The area may grow by more than its file system has.
@@ -47,7 +45,7 @@ pub(super) struct Left {
 
 impl Left {
     /// `free`: bytes that the area's file system has. So many stores share that, and the file system of the SSD files.
-    pub(super) fn new(usage: &Usage, free: Option<u64>, stores: u64) -> Self {
+    pub(crate) fn new(usage: &Usage, free: Option<u64>, stores: u64) -> Self {
         let grows = free.map_or(u64::MAX, |free| free / stores + usage.area_bytes.saturating_sub(usage.used_bytes));
         let (mut bytes, mut of) = (usage.free_bytes.min(grows), usage.limit_bytes);
         if let Some((free, all)) = usage.ssd_room.filter(|_| usage.ssd_refusal.is_none()) {
@@ -65,7 +63,7 @@ impl Left {
 }
 
 /// What is to be said of a store that is full, or nearly.
-pub(super) fn shortage(usage: &Usage, left: Left) -> Option<Shortage> {
+pub(crate) fn shortage(usage: &Usage, left: Left) -> Option<Shortage> {
     const MORE: &str = "Trim colors (`flexlog trim COLOR N`), or start it with a larger area (`--area-limit`, or `area_limit` \
                         in the cluster's file)";
     let full = usage.room == Room::None;
@@ -85,23 +83,17 @@ pub(super) fn shortage(usage: &Usage, left: Left) -> Option<Shortage> {
     Some(Shortage { full, says })
 }
 
-/// Bytes that the file system of a folder can still give; `None` where it does not say.
-fn free_at(folder: &Path) -> Option<u64> {
-    let found = rustix::fs::statvfs(folder).ok().filter(|found| found.f_blocks > 0)?;
-    Some(found.f_bavail * found.f_frsize)
-}
-
-impl Engine {
+impl<S: LogStore> Engine<S> {
     /// What the members' stores can still take, and what each is short of. Asks their file systems.
-    pub(super) fn shortage(&self, at: usize) -> (Left, Option<Shortage>) {
+    pub(crate) fn shortage(&self, at: usize) -> (Left, Option<Shortage>) {
         let member = &self.members[at];
         let usage = member.store.usage();
-        let left = Left::new(&usage, free_at(Path::new(&member.path)), self.members.len() as u64);
+        let left = Left::new(&usage, (member.free_bytes)(&member.path), self.members.len() as u64);
         (left, shortage(&usage, left))
     }
 
     /// Tells people, now and then, when a store is full or nearly.
-    pub(super) fn watch_room(&mut self, now: Time) {
+    pub(crate) fn watch_room(&mut self, now: Time) {
         for at in 0..self.members.len() {
             let told = self.members[at].told;
             if now < told.looked.after(LOOK_MICROS) || self.members[at].failed.is_some() {

@@ -4,12 +4,12 @@
 //! is in the area on this thread, what is in SSD files on those of other slow reads. What cannot be read goes to the
 //! member, which has it from another one. When all was read, a store is left alone for a while.
 
-use flexlog_protocol::media::{Late, ReadError, Reading};
+use flexlog_protocol::media::{Late, LogStore, ReadError, Reading};
 use flexlog_protocol::{Color, Record, SeqNum, Time};
 use flexlog_replica::{Damage, FetchId, Input};
 
-use super::members::{Member, SlowRead, Wanted};
-use super::{Engine, Message};
+use crate::members::{Member, SlowRead, Wanted};
+use crate::{Engine, Message};
 
 /// Bytes that are read at a time.
 const PIECE_BYTES: usize = 128 << 10;
@@ -22,9 +22,9 @@ const PASS_MICROS: u64 = 600_000_000;
 
 /// How far a store was read.
 #[derive(Debug, Default)]
-pub(super) struct Scrub {
+pub(crate) struct Scrub {
     /// Bytes a second; 0 for none.
-    pub(super) rate: u64,
+    pub(crate) rate: u64,
     /// Colors that are yet to be read, and where the one that is read now is.
     left: Vec<Color>,
     at: Option<(Color, SeqNum)>,
@@ -36,15 +36,15 @@ pub(super) struct Scrub {
     began: Option<Time>,
     due: Time,
     /// Payload that was read, passes that were ended, and the end of the last.
-    pub(super) bytes: u64,
-    pub(super) passes: u64,
-    pub(super) ended: Option<Time>,
+    pub(crate) bytes: u64,
+    pub(crate) passes: u64,
+    pub(crate) ended: Option<Time>,
 }
 
-impl Member {
+impl<S: LogStore> Member<S> {
     /// When the store is to be read on. Not before the replica is led: until then it does not know all of its colors. And not
     /// while it has as much to mend as it can.
-    pub(super) fn scrub_at(&self) -> Option<Time> {
+    pub(crate) fn scrub_at(&self) -> Option<Time> {
         let is_idle = self.scrub.rate > 0 && !self.scrub.reading && self.failed.is_none();
         (is_idle && self.replica.is_led() && !self.replica.has_much_to_repair()).then_some(self.scrub.due)
     }
@@ -83,9 +83,9 @@ fn after(number: SeqNum) -> Option<SeqNum> {
     number.to_raw().checked_add(1).map(SeqNum::from_raw)
 }
 
-impl Engine {
+impl<S: LogStore> Engine<S> {
     /// Reads on where it is time.
-    pub(super) fn scrub(&mut self, now: Time) {
+    pub(crate) fn scrub(&mut self, now: Time) {
         for at in 0..self.members.len() {
             let mut budget = PIECE_BYTES as u64;
             while budget > 0 && self.members[at].scrub_at().is_some_and(|due| due <= now || budget < PIECE_BYTES as u64)
@@ -123,7 +123,7 @@ impl Engine {
     }
 
     /// A read of a scrub that was done elsewhere has ended.
-    pub(super) fn scrub_read(&mut self, at: usize, color: Color, late: Late) {
+    pub(crate) fn scrub_read(&mut self, at: usize, color: Color, late: Late) {
         let now = self.now;
         self.members[at].scrub.reading = false;
         match late.error {

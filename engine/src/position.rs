@@ -3,60 +3,63 @@
 use flexlog_protocol::api::PositionStatus;
 use flexlog_protocol::peer::Child;
 use flexlog_protocol::{Epoch, Incarnation, Position, ReplicaId, ShardId, Time, View};
-use flexlog_sequencer::{Sequencer, ShardLeader, Status, StopReason, tree};
+use flexlog_sequencer::{LeaderPhase, Sequencer, ShardLeader, StopReason, tree};
 use flexlog_tree_config::operations::Tree;
 use flexlog_tree_config::record::{PositionRecord, ShardRecord};
 
 /// What is fixed of a position while its process lives.
 #[derive(Clone, Debug)]
-pub(crate) struct Place {
-    pub(crate) position: Position,
+pub struct PositionConfig {
+    /// Which one it is.
+    pub position: Position,
     /// `None` at the root.
-    pub(crate) parent: Option<Position>,
+    pub parent: Option<Position>,
     /// The positions right below.
-    pub(crate) children: Vec<Position>,
+    pub children: Vec<Position>,
     /// Its shards, as metadata has them.
-    pub(crate) shards: Vec<Led>,
+    pub shards: Vec<ShardConfig>,
     /// How long a member that owes an answer may make no progress, in microseconds.
-    pub(crate) replica_timeout: u64,
+    pub replica_timeout: u64,
     /// As in [`Sequencer::with_limit`].
-    pub(crate) numbers_per_epoch: u32,
+    pub numbers_per_epoch: u32,
 }
 
 /// A shard that a position leads.
 #[derive(Clone, Debug)]
-pub(crate) struct Led {
-    pub(crate) shard: ShardId,
+pub struct ShardConfig {
+    /// Which one it is.
+    pub shard: ShardId,
     /// The view decided last.
-    pub(crate) view: View,
+    pub view: View,
     /// The fewest members that it may have.
-    pub(crate) min_view: u32,
+    pub min_view: u32,
     /// Every replica that holds the shard or is to hold it.
-    pub(crate) replicas: Vec<ReplicaId>,
+    pub replicas: Vec<ReplicaId>,
 }
 
 /// What the metadata had once a position was claimed: nobody else changes the first any more.
 #[derive(Clone, Debug)]
-pub(crate) struct Claimed {
-    pub(crate) shards: Vec<Led>,
+pub struct Claimed {
+    /// The position's shards.
+    pub shards: Vec<ShardConfig>,
     /// The epochs of those who hold the positions right above and below.
-    pub(crate) neighbours: Vec<(Position, Epoch)>,
+    pub neighbours: Vec<(Position, Epoch)>,
 }
 
 impl Claimed {
     /// Of a position in this tree, which was read after the claim.
-    pub(crate) fn by(tree: &Tree, position: Position) -> Self {
+    pub fn by(tree: &Tree, position: Position) -> Self {
         let parent = tree.position(position).and_then(|record| record.parent);
         let near = |other: &&PositionRecord| Some(other.position) == parent || other.parent == Some(position);
         let epoch = |other: &PositionRecord| Some((other.position, other.holder.as_ref()?.epoch));
         let neighbours = tree.positions.iter().filter(near).filter_map(epoch).collect();
-        Self { shards: Led::by(tree, position), neighbours }
+        Self { shards: ShardConfig::by(tree, position), neighbours }
     }
 }
 
-impl Led {
+impl ShardConfig {
     /// The shards that `position` leads.
-    pub(crate) fn by(tree: &Tree, position: Position) -> Vec<Self> {
+    pub fn by(tree: &Tree, position: Position) -> Vec<Self> {
         let led = |record: &ShardRecord| Self {
             shard: record.shard,
             view: record.view.clone(),
@@ -67,8 +70,8 @@ impl Led {
     }
 }
 
-pub(super) struct PositionCores {
-    place: Place,
+pub(crate) struct PositionCores {
+    config: PositionConfig,
     held: Option<Held>,
     /// Numbers that incarnations before granted.
     granted: u64,
@@ -82,22 +85,22 @@ struct Held {
 }
 
 impl PositionCores {
-    pub(super) fn new(place: Place) -> Self {
-        Self { place, held: None, granted: 0 }
+    pub(crate) fn new(config: PositionConfig) -> Self {
+        Self { config, held: None, granted: 0 }
     }
 
     /// Starts the sequencer of a new incarnation, in place of all cores before; its leaves are to be started next.
-    pub(super) fn lead(&mut self, me: Incarnation, claimed: Claimed, out: &mut Vec<tree::Output>) {
-        self.place.shards = claimed.shards;
+    pub(crate) fn lead(&mut self, me: Incarnation, claimed: Claimed, out: &mut Vec<tree::Output>) {
+        self.config.shards = claimed.shards;
         self.granted += self.held.as_ref().map_or(0, |held| held.sequencer.status().granted);
-        let Place { parent, children, shards, numbers_per_epoch, replica_timeout, .. } = &self.place;
+        let PositionConfig { parent, children, shards, numbers_per_epoch, replica_timeout, .. } = &self.config;
         let below = children.iter().copied().map(Child::Position);
         let below: Vec<Child> = below.chain(shards.iter().map(|led| Child::Shard(led.shard))).collect();
         let mut sequencer = Sequencer::new(me, parent.is_none(), &below)
             .with_limit(*numbers_per_epoch)
             .with_neighbours(claimed.neighbours);
         sequencer.start(out);
-        let leaf = |led: &Led| {
+        let leaf = |led: &ShardConfig| {
             let leaf = ShardLeader::new(me, led.shard, led.view.clone());
             (led.shard, leaf.with_views(led.min_view, *replica_timeout))
         };
@@ -106,85 +109,85 @@ impl PositionCores {
     }
 
     /// Drops the cores of the incarnation that held it.
-    pub(super) fn depose(&mut self) {
+    pub(crate) fn depose(&mut self) {
         if let Some(held) = self.held.take() {
             self.granted += held.sequencer.status().granted;
         }
     }
 
     /// Members are given no longer than this from now on.
-    pub(super) fn drop_after(&mut self, timeout_micros: u64) {
-        self.place.replica_timeout = self.place.replica_timeout.min(timeout_micros);
+    pub(crate) fn drop_after(&mut self, timeout_micros: u64) {
+        self.config.replica_timeout = self.config.replica_timeout.min(timeout_micros);
         self.held.iter_mut().flat_map(|held| &mut held.leaves).for_each(|(_, leaf)| leaf.drop_after(timeout_micros));
     }
 
     /// Whether a shard can do without these members of its view.
-    pub(super) fn can_do_without(&self, shard: ShardId, members: &[ReplicaId]) -> bool {
-        let min_view = self.place.shards.iter().find(|led| led.shard == shard).map_or(u32::MAX, |led| led.min_view);
+    pub(crate) fn can_do_without(&self, shard: ShardId, members: &[ReplicaId]) -> bool {
+        let min_view = self.config.shards.iter().find(|led| led.shard == shard).map_or(u32::MAX, |led| led.min_view);
         let left = |view: &View| view.members.iter().filter(|member| !members.contains(member)).count();
         self.view(shard).is_some_and(|view| left(view) >= min_view as usize)
     }
 
-    pub(super) fn position(&self) -> Position {
-        self.place.position
+    pub(crate) fn position(&self) -> Position {
+        self.config.position
     }
 
-    pub(super) fn parent(&self) -> Option<Position> {
-        self.place.parent
+    pub(crate) fn parent(&self) -> Option<Position> {
+        self.config.parent
     }
 
-    pub(super) fn shards(&self) -> impl Iterator<Item = ShardId> + use<'_> {
-        self.place.shards.iter().map(|led| led.shard)
+    pub(crate) fn shards(&self) -> impl Iterator<Item = ShardId> + use<'_> {
+        self.config.shards.iter().map(|led| led.shard)
     }
 
     /// The view in which a shard is led.
-    pub(super) fn view(&self, shard: ShardId) -> Option<&View> {
+    pub(crate) fn view(&self, shard: ShardId) -> Option<&View> {
         let led = self.held.iter().flat_map(|held| &held.leaves).find(|(other, _)| *other == shard);
-        let known = || self.place.shards.iter().find(|led| led.shard == shard).map(|led| &led.view);
+        let known = || self.config.shards.iter().find(|led| led.shard == shard).map(|led| &led.view);
         led.map(|(_, leaf)| leaf.view()).or_else(known)
     }
 
     /// The fewest members that the view of a shard may have.
-    pub(super) fn min_view(&self, shard: ShardId) -> usize {
-        self.place.shards.iter().find(|led| led.shard == shard).map_or(1, |led| led.min_view as usize)
+    pub(crate) fn min_view(&self, shard: ShardId) -> usize {
+        self.config.shards.iter().find(|led| led.shard == shard).map_or(1, |led| led.min_view as usize)
     }
 
     /// The shard of its own that a replica holds.
-    pub(super) fn shard_of(&self, replica: ReplicaId) -> Option<ShardId> {
-        self.place.shards.iter().find(|led| led.replicas.contains(&replica)).map(|led| led.shard)
+    pub(crate) fn shard_of(&self, replica: ReplicaId) -> Option<ShardId> {
+        self.config.shards.iter().find(|led| led.replicas.contains(&replica)).map(|led| led.shard)
     }
 
     /// The shard has these replicas.
-    pub(super) fn set_replicas(&mut self, shard: ShardId, replicas: Vec<ReplicaId>) {
-        if let Some(led) = self.place.shards.iter_mut().find(|led| led.shard == shard) {
+    pub(crate) fn set_replicas(&mut self, shard: ShardId, replicas: Vec<ReplicaId>) {
+        if let Some(led) = self.config.shards.iter_mut().find(|led| led.shard == shard) {
             led.replicas = replicas;
         }
     }
 
     /// The incarnation that holds it.
-    pub(super) fn incarnation(&self) -> Option<Incarnation> {
+    pub(crate) fn incarnation(&self) -> Option<Incarnation> {
         self.held.as_ref().map(|held| held.me)
     }
 
-    pub(super) fn sequencer(&mut self) -> Option<&mut Sequencer> {
+    pub(crate) fn sequencer(&mut self) -> Option<&mut Sequencer> {
         self.held.as_mut().map(|held| &mut held.sequencer)
     }
 
-    pub(super) fn leaf(&mut self, shard: ShardId) -> Option<&mut ShardLeader> {
+    pub(crate) fn leaf(&mut self, shard: ShardId) -> Option<&mut ShardLeader> {
         self.held.as_mut()?.leaves.iter_mut().find(|(other, _)| *other == shard).map(|(_, leaf)| leaf)
     }
 
-    pub(super) fn leaf_at(&mut self, at: usize) -> Option<(ShardId, &mut ShardLeader)> {
+    pub(crate) fn leaf_at(&mut self, at: usize) -> Option<(ShardId, &mut ShardLeader)> {
         self.held.as_mut()?.leaves.get_mut(at).map(|(shard, leaf)| (*shard, leaf))
     }
 
-    pub(super) fn leaf_status(&self, shard: ShardId) -> Option<Status> {
-        self.held.as_ref()?.leaves.iter().find(|(other, _)| *other == shard).map(|(_, leaf)| leaf.status())
+    pub(crate) fn cores(&self) -> Option<(&Sequencer, &[(ShardId, ShardLeader)])> {
+        self.held.as_ref().map(|held| (&held.sequencer, &held.leaves[..]))
     }
 
     /// Human-readable. The name is the caller's to know.
-    pub(super) fn status(&self) -> PositionStatus {
-        let position = self.place.position;
+    pub(crate) fn status(&self) -> PositionStatus {
+        let position = self.config.position;
         let Some(held) = &self.held else {
             return PositionStatus { position, granted: self.granted, ..PositionStatus::default() };
         };
@@ -205,19 +208,19 @@ impl PositionCores {
     }
 
     /// Whether all below has reported, and every shard is led.
-    pub(super) fn serves(&self) -> bool {
+    pub(crate) fn serves(&self) -> bool {
         self.held.as_ref().is_some_and(|held| {
-            held.sequencer.serves() && held.leaves.iter().all(|(_, leaf)| leaf.status().phase == "serving")
+            held.sequencer.serves() && held.leaves.iter().all(|(_, leaf)| leaf.status().phase == LeaderPhase::Serving)
         })
     }
 
-    pub(super) fn next_deadline(&self) -> Option<Time> {
+    pub(crate) fn next_deadline(&self) -> Option<Time> {
         self.held.iter().flat_map(|held| &held.leaves).filter_map(|(_, leaf)| leaf.next_deadline()).min()
     }
 }
 
 /// Why a shard cannot be led, and what helps.
-pub(super) fn with_advice(reason: StopReason) -> String {
+pub(crate) fn with_advice(reason: StopReason) -> String {
     match reason {
         // The shard does without a member with such a log where another one has all that is committed.
         StopReason::Lost { .. } | StopReason::Gap { .. } | StopReason::Diverged { .. } => format!(

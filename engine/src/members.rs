@@ -8,39 +8,39 @@ use flexlog_protocol::peer::PeerMessage;
 use flexlog_protocol::{Append, Body, Color, Record, ReplicaId, SeqNum, Tag, Time, limits};
 use flexlog_replica::{Damage, FetchId, Input, Output, Persist, Refusing, Replica};
 
-use super::position::PositionCores;
-use super::room::Told;
-use super::scrub::Scrub;
-use super::{Engine, MAX_SEARCHES, Message, OWN};
+use crate::position::PositionCores;
+use crate::room::Told;
+use crate::scrub::Scrub;
+use crate::{Engine, MAX_SEARCHES, Message, OWN};
 
 /// How long what a member copies waits for room in its store.
 const HOLD_MICROS: u64 = 100_000;
 
 /// What a member wants from its store.
 #[derive(Clone, Debug)]
-pub(super) struct Wanted {
+pub(crate) struct Wanted {
     /// `None`: it is the engine's own, see `scrub`.
-    pub(super) fetch: Option<FetchId>,
-    pub(super) color: Color,
-    pub(super) tag: Option<Tag>,
-    pub(super) from: SeqNum,
-    pub(super) upto: SeqNum,
-    pub(super) max_records: usize,
-    pub(super) max_bytes: usize,
+    pub(crate) fetch: Option<FetchId>,
+    pub(crate) color: Color,
+    pub(crate) tag: Option<Tag>,
+    pub(crate) from: SeqNum,
+    pub(crate) upto: SeqNum,
+    pub(crate) max_records: usize,
+    pub(crate) max_bytes: usize,
 }
 
 /// A read that may wait for a disk.
 pub struct SlowRead {
-    pub(super) at: usize,
-    pub(super) wanted: Wanted,
-    pub(super) read: LaterRead,
+    pub(crate) at: usize,
+    pub(crate) wanted: Wanted,
+    pub(crate) read: LaterRead,
 }
 
 /// What a [`SlowRead`] came to.
 pub struct ReadDone {
-    pub(super) at: usize,
-    pub(super) wanted: Wanted,
-    pub(super) late: Late,
+    pub(crate) at: usize,
+    pub(crate) wanted: Wanted,
+    pub(crate) late: Late,
 }
 
 impl SlowRead {
@@ -53,52 +53,55 @@ impl SlowRead {
 
 /// Names the store that background work is for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct StoreAt(pub(super) usize);
+pub struct StoreAt(pub(crate) usize);
 
 /// A member and its store.
-pub struct Member {
-    pub(super) id: ReplicaId,
-    pub(super) replica: Replica,
-    pub(super) store: Box<dyn LogStore>,
+pub struct Member<S> {
+    pub(crate) id: ReplicaId,
+    pub(crate) replica: Replica,
+    pub(crate) store: S,
     /// Human-readable.
-    pub(super) path: String,
-    pub(super) opened: u64,
+    pub(crate) path: String,
+    /// Bytes that the file system at a path can still give.
+    pub(crate) free_bytes: fn(&str) -> Option<u64>,
+    pub(crate) opened: u64,
     /// Writes that the store was given.
-    pub(super) written: u64,
+    pub(crate) written: u64,
     /// Appends that it had no room for, until the member has heard.
-    pub(super) refusing: Refusing,
+    pub(crate) refusing: Refusing,
     /// Writes that a fence was started for.
-    pub(super) covered: u64,
+    pub(crate) covered: u64,
     /// The fence under way, and how many writes it covers.
-    pub(super) fence: Option<(FenceId, u64)>,
+    pub(crate) fence: Option<(FenceId, u64)>,
     /// The last checkpoint had no room: the next is tried once more was given up.
-    pub(super) checkpoint_blocked: bool,
+    pub(crate) checkpoint_blocked: bool,
     /// Records that it copies from another replica, until its store has room, or this time has come.
     copied: Option<(Time, Input)>,
     /// The last of them had no room at all.
     copy_refused: bool,
     /// What people were told of the room that it has.
-    pub(super) told: Told,
+    pub(crate) told: Told,
     /// Work of its store is under way elsewhere.
-    pub(super) working: bool,
-    pub(super) failed: Option<String>,
-    pub(super) scrub: Scrub,
+    pub(crate) working: bool,
+    pub(crate) failed: Option<String>,
+    pub(crate) scrub: Scrub,
     /// What was found to be damaged when the store was opened, until the replica is told.
-    pub(super) damage: Vec<Damage>,
+    pub(crate) damage: Vec<Damage>,
     /// Records that were found damaged, written again, and lost, since the start.
-    pub(super) damaged: u64,
-    pub(super) repaired: u64,
-    pub(super) lost: u64,
+    pub(crate) damaged: u64,
+    pub(crate) repaired: u64,
+    pub(crate) lost: u64,
 }
 
-impl Member {
+impl<S: LogStore> Member<S> {
     /// A member over an opened store, which lies at `path` and was opened `opened` times.
-    pub fn new(id: ReplicaId, replica: Replica, store: Box<dyn LogStore>, path: String, opened: u64) -> Self {
+    pub fn new(id: ReplicaId, replica: Replica, store: S, path: String, opened: u64) -> Self {
         Self {
             id,
             replica,
             store,
             path,
+            free_bytes: |_| None,
             opened,
             written: 0,
             refusing: Refusing::default(),
@@ -119,8 +122,35 @@ impl Member {
     }
 
     /// Which replica it is.
-    pub(crate) fn id(&self) -> ReplicaId {
+    pub fn id(&self) -> ReplicaId {
         self.id
+    }
+
+    /// Its core.
+    pub fn replica(&self) -> &Replica {
+        &self.replica
+    }
+
+    /// Its store.
+    pub fn store(&self) -> &S {
+        &self.store
+    }
+
+    /// The same, for what is not of [`LogStore`]: the engine counts on making all writes and fences itself.
+    pub fn store_mut(&mut self) -> &mut S {
+        &mut self.store
+    }
+
+    /// Why it takes nothing any more, if that is so.
+    pub fn failure(&self) -> Option<&str> {
+        self.failed.as_deref()
+    }
+
+    /// The same, with a way to ask how many bytes the file system at its path can still give.
+    #[must_use]
+    pub fn with_free_bytes(mut self, free_bytes: fn(&str) -> Option<u64>) -> Self {
+        self.free_bytes = free_bytes;
+        self
     }
 
     /// The same, whose store had these damaged records when it was opened.
@@ -138,9 +168,9 @@ impl Member {
     }
 }
 
-impl Member {
+impl<S: LogStore> Member<S> {
     /// What room its store has for appends, if it takes part in them.
-    pub(super) fn room(&self) -> Room {
+    pub(crate) fn room(&self) -> Room {
         if self.failed.is_some() || self.replica.is_outside() {
             return Room::Enough;
         }
@@ -154,7 +184,7 @@ impl Member {
     /// Keeps what it copies while its store is about to have room for that, but for no longer than a moment: a store that has
     /// none refuses it, and the replica asks again. There is one such message at a time: the next is asked for when this one
     /// was written.
-    pub(super) fn hold_copy(&mut self, now: Time, input: Input) -> Option<Input> {
+    pub(crate) fn hold_copy(&mut self, now: Time, input: Input) -> Option<Input> {
         let is_copy = matches!(&input, Input::Peer { message: PeerMessage::Copied { .. }, .. });
         if !is_copy || !self.replica.is_learning() || self.failed.is_some() || !self.store.is_short_of_space() {
             return Some(input);
@@ -164,14 +194,14 @@ impl Member {
     }
 
     /// When what it copies is handed on at the latest.
-    pub(super) fn copy_at(&self) -> Option<Time> {
+    pub(crate) fn copy_at(&self) -> Option<Time> {
         self.copied.as_ref().map(|(until, _)| *until)
     }
 }
 
-impl Engine {
+impl<S: LogStore> Engine<S> {
     /// How a replica is, human-readable.
-    pub(super) fn replica(&self, at: usize) -> ReplicaStatus {
+    pub(crate) fn replica(&self, at: usize) -> ReplicaStatus {
         let member = &self.members[at];
         let usage = member.store.usage();
         let (left, shortage) = self.shortage(at);
@@ -202,7 +232,7 @@ impl Engine {
     }
 
     /// Tells the replicas what was found to be damaged when their stores were opened.
-    pub(super) fn tell_damage(&mut self) {
+    pub(crate) fn tell_damage(&mut self) {
         for (at, member) in self.members.iter_mut().enumerate() {
             let since = member.replica.newest_fetch();
             let told = |damage| Message::Member(at, Input::Damaged { damage, since });
@@ -236,7 +266,7 @@ impl Engine {
     }
 
     /// Hands on what was held for want of room.
-    pub(super) fn copy_on(&mut self, now: Time) {
+    pub(crate) fn copy_on(&mut self, now: Time) {
         for at in 0..self.members.len() {
             let member = &mut self.members[at];
             let has_room = !member.store.is_short_of_space();
@@ -247,7 +277,7 @@ impl Engine {
         }
     }
 
-    pub(super) fn want_work(&mut self, now: Time) {
+    pub(crate) fn want_work(&mut self, now: Time) {
         for at in 0..self.members.len() {
             let member = &mut self.members[at];
             if member.working || member.failed.is_some() {
@@ -265,7 +295,7 @@ impl Engine {
     }
 
     /// Does some of the searches by tag that wait. Each may bring others: what a member must not show is passed by.
-    pub(super) fn search_on(&mut self) {
+    pub(crate) fn search_on(&mut self) {
         self.searched = 0;
         for _ in 0..self.searches.len().min(MAX_SEARCHES) {
             let Some((at, search)) = self.searches.pop_front() else { break };
@@ -280,7 +310,7 @@ impl Engine {
         !self.searches.is_empty()
     }
 
-    pub(super) fn fetch(&mut self, at: usize, wanted: Wanted) {
+    pub(crate) fn fetch(&mut self, at: usize, wanted: Wanted) {
         let Wanted { color, mut from, upto, max_records, max_bytes, .. } = wanted;
         let store = &self.members[at].store;
         let mut records = Vec::new();
@@ -311,7 +341,7 @@ impl Engine {
         self.searches.push_back((at, Output::Fetch { fetch, color, tag, from, upto, max_records, max_bytes }));
     }
 
-    pub(super) fn fetch_prev(&mut self, at: usize, fetch: FetchId, color: Color, tag: Option<Tag>, upto: SeqNum) {
+    pub(crate) fn fetch_prev(&mut self, at: usize, fetch: FetchId, color: Color, tag: Option<Tag>, upto: SeqNum) {
         let store = &self.members[at].store;
         let mut records = Vec::new();
         let read = match &tag {
@@ -337,7 +367,7 @@ impl Engine {
         self.queue.push_back(Message::Member(at, Input::Fetched { fetch, result }));
     }
 
-    pub(super) fn write(&mut self, at: usize, what: Persist) {
+    pub(crate) fn write(&mut self, at: usize, what: Persist) {
         if at == self.reader_of(OWN) {
             self.look_who_moves(&what);
         }
@@ -414,7 +444,7 @@ impl Engine {
         }
     }
 
-    pub(super) fn fail(&mut self, at: usize, why: &str) {
+    pub(crate) fn fail(&mut self, at: usize, why: &str) {
         let member = &mut self.members[at];
         if member.failed.is_some() {
             return;
@@ -424,8 +454,8 @@ impl Engine {
         self.queue.push_back(Message::Member(at, Input::StoreFailed(why.to_owned())));
         let replica = member.id;
         // In one process members wait for each other for as long as it takes, but not for one that is lost.
-        if let Some(station) = &mut self.station {
-            station.drop_after(limits::REPLICA_TIMEOUT_MICROS);
+        if let Some(cores) = &mut self.cores {
+            cores.drop_after(limits::REPLICA_TIMEOUT_MICROS);
         }
         if !self.serving {
             self.do_without(replica);
@@ -436,7 +466,7 @@ impl Engine {
     }
 
     /// One fence for everything that a store was given since the last; none while one is under way.
-    pub(super) fn start_fences(&mut self) {
+    pub(crate) fn start_fences(&mut self) {
         for at in 0..self.members.len() {
             let member = &mut self.members[at];
             if member.fence.is_some() || member.written == member.covered || member.failed.is_some() {
@@ -454,13 +484,13 @@ impl Engine {
     }
 
     /// Whether stores failed that the shard cannot do without.
-    pub(super) fn is_stuck(&self) -> bool {
+    pub(crate) fn is_stuck(&self) -> bool {
         let failed = self.members.iter().filter(|member| member.failed.is_some());
         let failed: Vec<ReplicaId> = failed.map(|member| member.id).collect();
-        let spares = |station: &PositionCores| {
-            self.members.iter().all(|member| station.can_do_without(member.replica.shard(), &failed))
+        let spares = |cores: &PositionCores| {
+            self.members.iter().all(|member| cores.can_do_without(member.replica.shard(), &failed))
         };
-        !failed.is_empty() && !self.station.as_ref().is_some_and(spares)
+        !failed.is_empty() && !self.cores.as_ref().is_some_and(spares)
     }
 
     /// Looks whether what the stores are on is still there. To be called now and then; [`Engine::run`] comes next.
@@ -474,7 +504,7 @@ impl Engine {
         }
     }
 
-    pub(super) fn look_at_fence(&mut self, at: usize) {
+    pub(crate) fn look_at_fence(&mut self, at: usize) {
         let member = &mut self.members[at];
         let Some((id, upto)) = member.fence else { return };
         match member.store.fenced() {
@@ -490,7 +520,7 @@ impl Engine {
         }
     }
 
-    pub(super) fn want_checkpoints(&mut self) {
+    pub(crate) fn want_checkpoints(&mut self) {
         for (at, member) in self.members.iter_mut().enumerate() {
             // The next one waits until this one is durable: only then does the store know whether it wants another.
             let idle = member.fence.is_none() && !member.checkpoint_blocked && member.failed.is_none();

@@ -32,7 +32,7 @@ const CLAIM_AGAIN_MICROS: u64 = 500_000;
 
 /// What the process is told.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum Input {
+pub enum Input {
     /// This is the holder, as the metadata had it not long ago.
     Told(Option<Holder>),
     /// The answer to [`Output::Read`].
@@ -53,7 +53,7 @@ pub(crate) enum Input {
 
 /// What is to be done.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum Output {
+pub enum Output {
     /// Send a heartbeat to the holder of this epoch.
     Beat {
         /// Its epoch.
@@ -75,22 +75,22 @@ pub(crate) enum Output {
 
 /// How a process takes part in a position.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct CandidateConfig {
+pub struct CandidateConfig {
     /// Drawn by the process.
-    pub(crate) uuid: Uuid,
+    pub uuid: Uuid,
     /// Where it listens; no other process that may hold the position listens there.
-    pub(crate) address: String,
+    pub address: String,
     /// Whether it is the first one and not a standby: then it claims a position that nobody holds at once.
-    pub(crate) is_first: bool,
+    pub is_first: bool,
     /// Whether no other process may hold the position: then it claims it at once, whoever held it.
-    pub(crate) is_alone: bool,
+    pub is_alone: bool,
     /// How long a holder may be silent, in microseconds.
-    pub(crate) detect_micros: u64,
+    pub detect_micros: u64,
 }
 
 /// The state of one process.
 #[derive(Debug)]
-pub(crate) struct Standby {
+pub struct Standby {
     me: CandidateConfig,
     /// What the next draw comes from.
     seed: u64,
@@ -148,12 +148,12 @@ enum Claim {
 
 impl Standby {
     /// A process that knows nothing yet. `seed` is drawn for it.
-    pub(crate) fn new(me: CandidateConfig, seed: u64) -> Self {
+    pub fn new(me: CandidateConfig, seed: u64) -> Self {
         Self { me, seed, phase: Phase::Starting }
     }
 
     /// The epoch in which this process holds the position, if it does as far as it knows.
-    pub(crate) fn holds(&self) -> Option<Epoch> {
+    pub fn holds(&self) -> Option<Epoch> {
         match &self.phase {
             Phase::Holding { epoch, .. } => Some(*epoch),
             Phase::Starting | Phase::Waiting(_) => None,
@@ -161,12 +161,12 @@ impl Standby {
     }
 
     /// Whether it waits for a holder that has answered.
-    pub(crate) fn stands_by(&self) -> bool {
+    pub fn stands_by(&self) -> bool {
         matches!(&self.phase, Phase::Waiting(waiting) if waiting.stands_by)
     }
 
     /// When to give [`Input::Tick`], if nothing else comes before.
-    pub(crate) fn next_deadline(&self) -> Option<Time> {
+    pub fn next_deadline(&self) -> Option<Time> {
         match &self.phase {
             Phase::Starting => None,
             Phase::Waiting(Waiting { step: Step::BackingOff { until }, beat_at, .. }) => Some(*until.min(beat_at)),
@@ -177,7 +177,7 @@ impl Standby {
     }
 
     /// Takes one input, and says what is to be done, in this order.
-    pub(crate) fn handle(&mut self, now: Time, input: Input) -> Vec<Output> {
+    pub fn handle(&mut self, now: Time, input: Input) -> Vec<Output> {
         let mut out = Vec::new();
         match input {
             Input::Told(holder) => self.told(now, holder, &mut out),

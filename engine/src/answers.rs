@@ -3,14 +3,15 @@
 
 use flexlog_protocol::api::{Answer, Appended, delivered_cost};
 use flexlog_protocol::limits::MAX_OUTBOUND_BYTES;
+use flexlog_protocol::media::LogStore;
 use flexlog_replica::{ConnId, Input};
 use rustc_hash::{FxHashMap, FxHashSet};
 
-use super::{Engine, Message};
-use crate::trace::Mark;
+use crate::Mark;
+use crate::{Engine, Message};
 
 /// A client that has more to take is full. As much again may be said to it by then.
-pub(crate) const FULL_BYTES: usize = MAX_OUTBOUND_BYTES / 2;
+pub const FULL_BYTES: usize = MAX_OUTBOUND_BYTES / 2;
 
 /// What is to be handed over to one client.
 #[derive(Default)]
@@ -20,23 +21,23 @@ struct Waiting {
 }
 
 #[derive(Default)]
-pub(super) struct Answers {
+pub(crate) struct Answers {
     waiting: FxHashMap<ConnId, Waiting>,
     full: FxHashSet<ConnId>,
 }
 
 impl Answers {
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.waiting.is_empty()
     }
 }
 
-impl Engine {
+impl<S: LogStore> Engine<S> {
     /// Puts an answer to those that wait for the same connection. Members that say the same of the same appends say it
     /// in one message.
-    pub(super) fn answer(&mut self, to: ConnId, answer: Answer) {
+    pub(crate) fn answer(&mut self, to: ConnId, answer: Answer) {
         if matches!(answer, Answer::Appended(_)) {
-            self.pass(Mark::Answered);
+            self.trace(Mark::Answered);
         }
         let waiting = self.answers.waiting.entry(to).or_default();
         if let Answer::Appended(new) = &answer {
@@ -63,7 +64,7 @@ impl Engine {
     }
 
     /// What to say to clients, by connection. The server hands it over, and calls [`Engine::set_full`] for each of them.
-    pub fn take_answers(&mut self) -> impl Iterator<Item = (ConnId, Vec<Answer>)> + use<'_> {
+    pub fn take_answers(&mut self) -> impl Iterator<Item = (ConnId, Vec<Answer>)> + use<'_, S> {
         self.answers.waiting.drain().map(|(to, waiting)| (to, waiting.answers))
     }
 
@@ -82,7 +83,7 @@ impl Engine {
 }
 
 /// What an answer takes until it is sent, in bytes, about.
-pub(crate) fn cost(answer: &Answer) -> usize {
+pub fn cost(answer: &Answer) -> usize {
     let payload = match answer {
         Answer::Delivered { records, .. } => records.iter().map(|(_, record)| delivered_cost(record) as usize).sum(),
         Answer::Record { record, .. } => record.payload().len(),

@@ -2,33 +2,35 @@
 //! led at all, and what people are told.
 
 use flexlog_protocol::api::{PositionStatus, ShardStatus};
+use flexlog_protocol::media::LogStore;
 use flexlog_protocol::{ReplicaId, ShardId};
+use flexlog_sequencer::ShardLeader;
 
-use super::Engine;
-use super::members::Member;
-use super::position::PositionCores;
+use crate::Engine;
+use crate::members::Member;
+use crate::position::PositionCores;
 
-impl Engine {
+impl<S: LogStore> Engine<S> {
     /// A shard that is about to be led does not wait for this replica.
-    pub(super) fn do_without(&mut self, replica: ReplicaId) {
-        let Some(station) = &mut self.station else { return };
-        let Some(shard) = station.shard_of(replica) else { return };
-        if let Some(leaf) = station.leaf(shard) {
+    pub(crate) fn do_without(&mut self, replica: ReplicaId) {
+        let Some(cores) = &mut self.cores else { return };
+        let Some(shard) = cores.shard_of(replica) else { return };
+        if let Some(leaf) = cores.leaf(shard) {
             leaf.do_without(self.now, replica, &mut self.leaf_out);
             self.route_leaf(shard);
         }
     }
 
     /// Shards that begin to be led do not wait for replicas whose stores did not open, or have failed.
-    pub(super) fn do_without_failed(&mut self) {
+    pub(crate) fn do_without_failed(&mut self) {
         let failed = self.members.iter().filter(|member| member.failed.is_some()).map(|member| member.id);
         let gone: Vec<ReplicaId> = self.unopened.iter().map(|status| status.replica).chain(failed).collect();
         gone.into_iter().for_each(|replica| self.do_without(replica));
     }
 
     /// Whether the shard's view has the member. A replica alone does not know better.
-    pub(super) fn is_in_view(&self, member: &Member) -> bool {
-        let view = self.station.as_ref().and_then(|station| station.view(member.replica.shard()));
+    pub(crate) fn is_in_view(&self, member: &Member<S>) -> bool {
+        let view = self.cores.as_ref().and_then(|cores| cores.view(member.replica.shard()));
         view.is_none_or(|view| view.members.contains(&member.id))
     }
 
@@ -36,32 +38,32 @@ impl Engine {
     #[must_use]
     pub fn trouble(&self) -> Option<String> {
         let whole = self.members.iter().filter(|member| member.failed.is_none());
-        let least = |station: &PositionCores| station.shards().map(|shard| station.min_view(shard)).max();
-        let is_enough = self.station.as_ref().and_then(least).is_some_and(|least| whole.count() >= least);
+        let least = |cores: &PositionCores| cores.shards().map(|shard| cores.min_view(shard)).max();
+        let is_enough = self.cores.as_ref().and_then(least).is_some_and(|least| whole.count() >= least);
         self.stopped.clone().or_else(|| self.failed().filter(|_| !is_enough))
     }
 
     /// Why a shard of this process's position cannot be led, if that is so.
-    pub(crate) fn stopped(&self) -> Option<&str> {
+    pub fn stopped(&self) -> Option<&str> {
         self.stopped.as_deref()
     }
 
     /// Which store of a member of the view failed and why, if one did.
-    pub(super) fn failed(&self) -> Option<String> {
-        let failed = |member: &Member| Some(format!("replica {}: {}", member.id, member.failed.as_ref()?));
+    pub(crate) fn failed(&self) -> Option<String> {
+        let failed = |member: &Member<S>| Some(format!("replica {}: {}", member.id, member.failed.as_ref()?));
         self.members.iter().filter(|member| self.is_in_view(member)).find_map(failed)
     }
 
     /// How the position is that this process holds or is about to, human-readable; without its name.
     #[must_use]
     pub fn position(&self) -> Option<PositionStatus> {
-        self.station.as_ref().map(PositionCores::status)
+        self.cores.as_ref().map(PositionCores::status)
     }
 
     /// The shards that this process has members or the leaf of, human-readable.
     #[must_use]
     pub fn shards(&self) -> Vec<ShardStatus> {
-        let led = self.station.iter().flat_map(PositionCores::shards);
+        let led = self.cores.iter().flat_map(PositionCores::shards);
         let held = self.members.iter().map(|member| member.replica.shard());
         let mut shards: Vec<ShardId> = led.chain(held).collect();
         shards.sort_unstable();
@@ -70,18 +72,18 @@ impl Engine {
     }
 
     fn shard(&self, shard: ShardId) -> ShardStatus {
-        let station = self.station.as_ref();
-        let leaf = station.and_then(|station| station.leaf_status(shard));
+        let cores = self.cores.as_ref();
+        let leaf = self.leader(shard).map(ShardLeader::status);
         let members = || self.members.iter().filter(|member| member.replica.shard() == shard);
         let followed = members().next().map(|member| (member.replica.is_led(), member.replica.summary()));
         let state = match (&self.stopped, &leaf, &followed) {
             (Some(why), Some(_), _) => format!("stopped: {why}"),
-            (None, Some(leaf), _) => leaf.phase.to_owned(),
+            (None, Some(leaf), _) => leaf.phase.to_string(),
             (_, None, Some((true, _))) => "following".to_owned(),
             (_, None, _) => "without a leaf".to_owned(),
         };
         let summary = followed.map(|(_, summary)| summary).unwrap_or_default();
-        let view = station.and_then(|station| station.view(shard)).map_or(summary.view, |view| view.number);
+        let view = cores.and_then(|cores| cores.view(shard)).map_or(summary.view, |view| view.number);
         let is_its = |at: &usize| self.members[*at].replica.shard() == shard;
         let replicas = (0..self.members.len()).filter(is_its).map(|at| self.replica(at));
         ShardStatus {
