@@ -1,5 +1,7 @@
 //! Everything round-trips, agrees with the generated code, and nothing that comes in can break a bound.
 
+mod golden;
+
 use std::num::NonZeroU64;
 use std::sync::Arc;
 

@@ -1,0 +1,414 @@
+//! The bytes of every kind of message, so that they stay: old and new processes share a cluster during an update.
+//!
+//! The files in `golden/` have one line for each message below, in hexadecimal. A line never changes; a new kind of
+//! message adds one. Fields of a message have different values, so that two of them cannot change places unseen.
+
+use std::fmt::Debug;
+use std::num::NonZeroU64;
+use std::sync::Arc;
+
+use bytes::{Bytes, BytesMut};
+use uuid::Uuid;
+
+use crate::api::*;
+use crate::peer::*;
+use crate::wire::{LinkFrame, Message, Parcel, decode_node_messages, encode_node_messages, split_frame};
+use crate::*;
+
+const COLOR: Color = Color(1 << 40 | 11);
+const NONCE: Uuid = Uuid::from_u128(0x0001_0203_0405_0607_0809_0a0b_0c0d_0e0f);
+const SESSION: SessionId = SessionId { epoch: Epoch(12), lsn: Lsn(13) };
+const SHARD: ShardId = ShardId(14);
+const TOKEN: Token = Token { shard: SHARD, session: SESSION, seq: 300 };
+const LOW: SeqNum = SeqNum::new(Epoch(15), 16);
+const HIGH: SeqNum = SeqNum::new(Epoch(17), 18);
+const ASSIGN: Assign = Assign { token: TOKEN, tokens: 2, records: 3, color: COLOR, first: LOW };
+const STAGED: Staged = Staged { token: TOKEN, color: COLOR, records: 3, digest: u64::MAX };
+
+fn incarnation(n: u32) -> Incarnation {
+    Incarnation { position: Position(n), epoch: Epoch(n + 1), uuid: Uuid::from_u64_pair(u64::from(n) + 2, 7) }
+}
+
+fn tag() -> Tag {
+    Tag::new("tag").unwrap()
+}
+
+fn record() -> Record {
+    Record::with_tags("payload", vec![tag(), Tag::new("").unwrap()]).unwrap()
+}
+
+fn view() -> View {
+    View { number: ViewNumber(19), members: vec![ReplicaId(1), ReplicaId(200)] }
+}
+
+fn notes() -> [Note; 4] {
+    [
+        Note::Decide { decision: TOKEN, commit: true },
+        Note::Resolve { color: COLOR, decision: TOKEN, commit: true },
+        Note::Forget { decision: TOKEN },
+        Note::TrimTag { color: COLOR, tag: tag(), upto: LOW, forget: true },
+    ]
+}
+
+/// One for each kind of guard.
+fn appends() -> Vec<Arc<Append>> {
+    let guards = [
+        None,
+        Some(Guard::One(Condition::Tag { tag: tag(), last: None })),
+        Some(Guard::One(Condition::Tag { tag: tag(), last: Some(SeqNum::MIN) })),
+        Some(Guard::One(Condition::Tail(LOW))),
+        Some(Guard::One(Condition::Decided(TOKEN))),
+        Guard::all(vec![Condition::Tail(LOW), Condition::Tag { tag: tag(), last: Some(HIGH) }]),
+        Some(Guard::Extended(Extended::Chained(tag()))),
+    ];
+    let append = |(n, guard)| Arc::new(Append::guarded(TOKEN.plus(n), COLOR, guard, vec![record()]).unwrap());
+    (0..).zip(guards).map(append).collect()
+}
+
+/// One for each kind of body.
+fn entries() -> Vec<Arc<Entry>> {
+    let bodies = [
+        Body::Assign(vec![ASSIGN, Assign { first: HIGH, ..ASSIGN }]),
+        Body::Hole { color: COLOR, first: LOW, count: 4 },
+        Body::EpochEnd { color: COLOR, end: LOW, next: Epoch(20) },
+        Body::NewView(view()),
+        Body::OpenSession { nonce: NONCE },
+        Body::CloseSession(SESSION),
+        Body::Trim { color: COLOR, upto: LOW },
+    ];
+    let entry = |(lsn, body)| Arc::new(Entry { lsn: Lsn(lsn), epoch: Epoch(21), body });
+    (100..).zip(bodies.into_iter().chain(notes().map(Body::Note))).map(entry).collect()
+}
+
+fn color_ends() -> Vec<ColorEnd> {
+    let own = vec![Range { first: LOW, count: 2 }, Range { first: HIGH, count: 3 }];
+    vec![ColorEnd { color: COLOR, end: HIGH, closed: true, stable: LOW, own }, ColorEnd::narrow(Color(2), LOW, false)]
+}
+
+fn stables() -> Vec<(Color, SeqNum)> {
+    vec![(COLOR, LOW), (Color(2), HIGH)]
+}
+
+fn to_members() -> Vec<ToMember> {
+    vec![
+        ToMember::Seal,
+        ToMember::Entries { entries: entries(), commit: Lsn(99) },
+        ToMember::Entries { entries: vec![], commit: Lsn(0) },
+        ToMember::Complete { token: TOKEN, from: ReplicaId(4) },
+        ToMember::Confirm { round: 5 },
+        ToMember::Confirm { round: 0 },
+        ToMember::Tail { ask: 6, tail: LOW, after: Lsn(7) },
+        ToMember::Conflict { token: TOKEN },
+        ToMember::Learn { from: ReplicaId(4), behind: Lsn(8) },
+        ToMember::SessionRefused { nonce: NONCE },
+        ToMember::Stable { upto: stables(), commit: Lsn(9) },
+    ]
+}
+
+fn to_leaders() -> Vec<ToLeaf> {
+    let report = SealReport {
+        last: (Epoch(4), Lsn(5)),
+        commit: Lsn(6),
+        view: Some(view()),
+        entries: entries(),
+        staged: vec![STAGED],
+        colors: color_ends(),
+        sessions: vec![SESSION, SessionId::default()],
+    };
+    let early = SealReport { view: None, entries: vec![], staged: vec![], colors: vec![], ..report.clone() };
+    vec![
+        ToLeaf::Sealed(Box::new(report)),
+        ToLeaf::Sealed(Box::new(early)),
+        ToLeaf::Persisted(vec![STAGED, Staged { digest: 0, ..STAGED }]),
+        ToLeaf::Acked(Lsn(7)),
+        ToLeaf::OpenSession { nonce: NONCE },
+        ToLeaf::CloseSession { session: SESSION },
+        ToLeaf::Trim { color: COLOR, upto: LOW },
+        ToLeaf::Note(Note::Forget { decision: TOKEN }),
+        ToLeaf::TailAsk { ask: 8, color: COLOR },
+        ToLeaf::Confirmed { round: 9 },
+        ToLeaf::Learning,
+        ToLeaf::Learned { upto: Lsn(10) },
+    ]
+}
+
+fn between_members() -> Vec<PeerMessage> {
+    let records = vec![(SeqNum::MIN, Record::new("").unwrap()), (LOW, record())];
+    let condition = Some(Guard::One(Condition::Tail(LOW)));
+    let mut messages = vec![
+        PeerMessage::Pull { token: TOKEN },
+        PeerMessage::NotHere { token: TOKEN },
+        PeerMessage::CopyFrom { copy: 4, behind: Lsn(5), runs: vec![(Epoch(6), Lsn(7)), (Epoch(8), Lsn(9))] },
+        PeerMessage::CopyState { copy: 4, same: Lsn(5), upto: Lsn(6), piece: "piece".into(), whole: true },
+        PeerMessage::CopyRead { copy: 4, color: COLOR, from: LOW, upto: HIGH },
+        PeerMessage::Copied { copy: 4, color: COLOR, records, covered: HIGH, condition },
+        PeerMessage::Copied { copy: 4, color: COLOR, records: vec![], covered: HIGH, condition: None },
+        PeerMessage::CannotCopy { copy: 4, why: "why".into(), damaged: true },
+    ];
+    messages.extend(appends().into_iter().map(PeerMessage::Pulled));
+    messages
+}
+
+/// Runs of messages between nodes; most have one message.
+fn node_runs() -> Vec<Vec<NodeMessage>> {
+    let (shard, leaf, from, to) = (ShardId(1), incarnation(30), ReplicaId(2), ReplicaId(3));
+    let to_member = |message| NodeMessage::ToMember { shard, to, message: LeaderEnvelope { leaf, message } };
+    let to_leader = |message| NodeMessage::ToLeaf { shard, from, message: LeaderEnvelope { leaf, message } };
+    let peer = |message| NodeMessage::Peer { shard, from, to, message };
+    let up = |to, message| NodeMessage::Up { to: Position(1), message: PositionEnvelope { from: leaf, to, message } };
+    let down =
+        |to, message| NodeMessage::Down { to: Position(2), message: PositionEnvelope { from: leaf, to, message } };
+    let (to, by) = (Some(incarnation(40)), incarnation(50));
+    let order = |batch| up(to, ToParent::Order { batch, color: COLOR, count: 3 });
+    let grant = |batch, ends| down(to, FromParent::Grant { batch, color: COLOR, first: HIGH, count: 3, ends });
+
+    let mut messages: Vec<_> = to_members().into_iter().map(to_member).collect();
+    messages.extend(to_leaders().into_iter().map(to_leader));
+    messages.extend(between_members().into_iter().map(peer));
+    messages.extend([
+        up(None, ToParent::RequestSeal),
+        up(to, ToParent::Sealed { by, nth: 4, colors: color_ends() }),
+        up(to, ToParent::Tails { round: 5, colors: vec![COLOR, Color(2)] }),
+        up(to, ToParent::Settle(stables())),
+        down(None, FromParent::Seal { by, nth: 4 }),
+        down(to, FromParent::Tails { round: 5, tails: vec![(COLOR, HIGH, Some(LOW)), (Color(2), LOW, None)] }),
+        down(to, FromParent::Stable(stables())),
+    ]);
+    let runs = [vec![order(6), order(7)], vec![grant(6, None), grant(7, Some(LOW)), grant(8, None)]];
+    messages.into_iter().map(|message| vec![message]).chain(runs).collect()
+}
+
+fn link_frames() -> Vec<LinkFrame> {
+    let open = |first| LinkFrame::Open { process: NONCE, stream: Uuid::nil(), to: "replica 3".into(), first };
+    vec![
+        open(None),
+        open(Some(0)),
+        LinkFrame::Welcome { process: NONCE, next: None },
+        LinkFrame::Welcome { process: NONCE, next: Some(4) },
+        LinkFrame::Data(Parcel { seq: 5, more: true, content: "content".into() }),
+        LinkFrame::Ack { upto: 6 },
+        LinkFrame::Refused { reason: "reason".into() },
+    ]
+}
+
+fn requests() -> Vec<Request> {
+    let (id, color, wait_micros) = (1, COLOR, 2);
+    let lookup = |create, max_age_secs, max_bytes| {
+        let retention = RetentionChange { max_age_secs, max_bytes };
+        Request::Lookup { id, name: "name".into(), create, retention }
+    };
+    let placement = Placement { owner: Some("owner".into()), width: 3 };
+    let append = AppendRequest { shard: SHARD, session: SESSION, low: 4, members: view().members, appends: appends() };
+    let mut requests = vec![
+        lookup(None, BoundChange::Keep, BoundChange::Keep),
+        lookup(Some(Placement::default()), BoundChange::Keep, BoundChange::Remove),
+        lookup(Some(placement), BoundChange::Set(NonZeroU64::MAX), BoundChange::Keep),
+        Request::Colors { id, after: Some("after".into()) },
+        Request::Status { id },
+        Request::Ping { id },
+        Request::OpenSession { id, shard: SHARD, nonce: NONCE },
+        Request::CloseSession { shard: SHARD, session: SESSION },
+        Request::Append(Arc::new(append)),
+        Request::Read { id, color, number: LOW, wait_micros },
+        Request::ReadNext { id, color, tag: Some(tag()), from: LOW, wait_micros },
+        Request::ReadPrev { id, color, tag: Some(tag()), upto: LOW, wait_micros },
+        Request::Tail { id, color },
+        Request::Trim { id, color, upto: LOW },
+        Request::Aux { id, color, number: LOW, set: Some(Bytes::new()) },
+        Request::Since { id, color, unix_secs: 5 },
+        Request::Subscribe { id, color, tag: Some(tag()), from: LOW, credit: 6 },
+        Request::Subscribe { id, color, tag: None, from: SeqNum::MIN, credit: 0 },
+        Request::Credit { id, bytes: 7 },
+        Request::Unsubscribe { id },
+        PayloadFilter { subscription: 8, tags: vec![tag()] }.to_request(color),
+    ];
+    requests.extend(notes().map(|note| Request::Note { id, shard: ShardId(9), note }));
+    requests
+}
+
+fn status() -> Status {
+    let replica = ReplicaStatus {
+        replica: ReplicaId(1),
+        state: "state".into(),
+        path: "path".into(),
+        device: "device".into(),
+        used_bytes: 2,
+        limit_bytes: 3,
+        records: 4,
+        staged: 5,
+        index_bytes: 6,
+        opened: 7,
+        ssd_files: 8,
+        ssd_bytes: 9,
+        ssd_records: 10,
+        damaged: 11,
+        repaired: 12,
+        lost: 13,
+        scrubbed_bytes: 14,
+        scrub_passes: 15,
+        scrub_ended_secs: 16,
+        left_bytes: 17,
+        full: true,
+        shortage: "shortage".into(),
+    };
+    let shard = ShardStatus {
+        shard: SHARD,
+        epoch: Epoch(1),
+        view: 2,
+        state: "state".into(),
+        last: Lsn(3),
+        commit: Lsn(4),
+        sessions: 5,
+        tags: 6,
+        replicas: vec![replica],
+    };
+    let position = PositionStatus {
+        position: Position(1),
+        name: "name".into(),
+        epoch: Epoch(2),
+        serving: true,
+        awaited: vec![Child::Position(Position(3)), Child::Shard(SHARD)],
+        parent_epoch: Some(Epoch(4)),
+        colors: 5,
+        granted: 6,
+        under_way: 7,
+        ignored: 8,
+        standby: false,
+    };
+    let link = |peer, down| LinkStatus { peer, address: "address".into(), down, queued_bytes: 9 };
+    let info = PositionInfo {
+        position: Position(1),
+        name: "name".into(),
+        parent: Some(Position(0)),
+        address: "address".into(),
+        epoch: Epoch(2),
+        holder: "holder".into(),
+        standbys: vec!["standby".into()],
+    };
+    let replicas = vec![ReplicaInfo { replica: ReplicaId(3), address: "address".into() }];
+    let place = ShardPlace { shard: SHARD, leaf: Position(1), view: view(), min_view: 2, replicas };
+    Status {
+        cluster: ClusterId(NONCE),
+        version: "version".into(),
+        directory: "directory".into(),
+        uptime_micros: 1,
+        connections: 2,
+        colors: 3,
+        appends: 4,
+        shards: vec![shard],
+        process: "process".into(),
+        position: Some(position),
+        links: vec![link(Peer::Position(Position(0)), None), link(Peer::Replica(ReplicaId(2)), Some("down".into()))],
+        tree: TreeInfo { stale: Some("stale".into()), positions: vec![info], shards: vec![place] },
+        warnings: vec!["warning".into()],
+    }
+}
+
+fn answers() -> Vec<Answer> {
+    use AppendRefusal::*;
+    let id = 1;
+    let shards = vec![ShardInfo { shard: SHARD, view: view(), addresses: vec![String::new(), "address".into()] }];
+    let retention = Retention { max_age_secs: NonZeroU64::new(2), max_bytes: NonZeroU64::new(3) };
+    let info = ColorInfo { color: COLOR, name: "name".into(), shards, owner: "owner".into(), retention };
+    let voids = vec![(TOKEN, None), (TOKEN.plus(1), Some(LOW))];
+    let appended = Appended { members: vec![ReplicaId(4)], view: view(), settled: true, runs: vec![ASSIGN], voids };
+    let spent = SpentTags { point: LOW, tags: vec![tag()] };
+    let mut answers = vec![
+        Answer::Appended(appended),
+        Answer::Color { id, info: info.clone() },
+        Answer::Colors { id, colors: vec![ColorInfo { retention: Retention::default(), ..info }] },
+        Answer::Status { id, status: Box::new(status()) },
+        Answer::Status { id, status: Box::default() },
+        Answer::Pong { id, holder: true },
+        Answer::SessionOpened { id, session: SESSION },
+        Answer::Record { id, number: LOW, record: record() },
+        Answer::Hole { id },
+        Answer::Trimmed { id, point: LOW },
+        Answer::NotYet { id, tail: LOW },
+        Answer::NothingBefore { id },
+        Answer::Elsewhere { id },
+        Answer::Tail { id, tail: LOW },
+        Answer::TrimDone { id, point: LOW },
+        Answer::Noted { id, commit: true },
+        Answer::Aux { id, value: Some(spent.to_bytes()) },
+        Answer::Since { id, number: LOW },
+        Answer::Pending { id, number: LOW, decision: TOKEN },
+        Answer::Delivered { id, records: vec![(LOW, record())], upto: HIGH },
+        Answer::Closing { reason: "reason".into() },
+    ];
+    let refusals = [Full, Busy, SessionExpired, TooOld, WindowFull, Conflict, Unsupported, StorageFailed, NotReady];
+    let refusals = refusals.into_iter().chain([NoSuchColor, TagsFull, HolesFull]);
+    answers.extend(refusals.map(|why| Answer::AppendRefused { token: TOKEN, member: ReplicaId(4), why }));
+    let failures = [
+        Failure::NoSuchColor("a".into()),
+        Failure::BadName { name: "name".into(), why: "why".into() },
+        Failure::Placement("b".into()),
+        Failure::TooManyColors(5),
+        Failure::TooManySessions,
+        Failure::TrimBeyondTail { upto: HIGH, tail: LOW },
+        Failure::TooMany("c".into()),
+        Failure::NoSuchShard(SHARD),
+        Failure::Unsupported("d".into()),
+        Failure::Unreadable("e".into()),
+        Failure::StorageFailed("f".into()),
+        Failure::Metadata("g".into()),
+        Failure::NotReady("h".into()),
+    ];
+    answers.extend(failures.map(|why| Answer::Failed { id, why }));
+    answers
+}
+
+/// Each value is written as its line of `golden`, and read back from it.
+fn check<T: PartialEq + Debug>(
+    golden: &str,
+    values: &[T],
+    encode: impl Fn(&T, &mut BytesMut),
+    decode: impl Fn(BytesMut) -> T,
+) {
+    let mut lines = Vec::new();
+    for value in values {
+        let mut bytes = BytesMut::new();
+        encode(value, &mut bytes);
+        lines.push(format!("{bytes:x}"));
+        assert_eq!(decode(bytes), *value);
+    }
+    for ((line, golden), value) in lines.iter().zip(golden.lines()).zip(values) {
+        assert_eq!(line, golden, "{value:?}");
+    }
+    assert_eq!(golden.lines().count(), lines.len(), "the lines are:\n{}\n", lines.join("\n"));
+}
+
+fn check_frames<M: Message + PartialEq + Debug>(golden: &str, messages: &[M]) {
+    let encode = |message: &M, out: &mut BytesMut| M::encode(std::slice::from_ref(message), out).unwrap();
+    check(golden, messages, encode, |mut bytes| {
+        let mut messages = Vec::new();
+        M::decode(split_frame(&mut bytes, limits::MAX_FRAME_BYTES).unwrap().unwrap(), &mut messages).unwrap();
+        assert_eq!((messages.len(), bytes.len()), (1, 0));
+        messages.remove(0)
+    });
+}
+
+#[test]
+fn messages_between_nodes_keep_their_bytes() {
+    let encode = |run: &Vec<NodeMessage>, out: &mut BytesMut| assert_eq!(encode_node_messages(run, out), run.len());
+    check(include_str!("golden/nodes.hex"), &node_runs(), encode, |bytes| {
+        let mut run = Vec::new();
+        decode_node_messages(&bytes.freeze(), &mut run).unwrap();
+        run
+    });
+}
+
+#[test]
+fn frames_of_links_keep_their_bytes() {
+    check_frames(include_str!("golden/links.hex"), &link_frames());
+}
+
+#[test]
+fn requests_keep_their_bytes() {
+    check_frames(include_str!("golden/requests.hex"), &requests());
+}
+
+#[test]
+fn answers_keep_their_bytes() {
+    check_frames(include_str!("golden/answers.hex"), &answers());
+}
