@@ -11,6 +11,9 @@
 //! part of the frame it came in. Whoever keeps a small payload for long keeps the block that it was read in, up to 64
 //! KiB; copy it if that matters.
 
+#[macro_use]
+mod convert;
+
 mod answer;
 mod append;
 mod filter;
@@ -22,6 +25,7 @@ mod request;
 mod scan;
 mod spent;
 mod status;
+mod values;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
@@ -166,6 +170,43 @@ pub fn announced(buffer: &[u8]) -> Option<usize> {
     buffer.first_chunk::<HEADER_BYTES>().map(|header| u32::from_le_bytes(*header) as usize)
 }
 
+/// [`Message::encode`] for a protocol whose frames are a `repeated` field 1 of the messages that `to_proto` makes.
+///
+/// # Errors
+/// `MessageTooLarge`, and those of `to_proto`; `out` is then as it was.
+pub fn encode_frames<M, P: prost::Message>(
+    batch: &[M],
+    out: &mut BytesMut,
+    to_proto: impl Fn(&M) -> Result<P, WireError>,
+) -> Result<(), WireError> {
+    let mut frames = Frames::new(out);
+    for message in batch {
+        let message = to_proto(message).inspect_err(|_| frames.discard())?;
+        frames.put(&message)?;
+    }
+    frames.close();
+    Ok(())
+}
+
+/// Calls `each` with the bytes of every message of a frame, its `repeated` field 1, and refuses more than `limit` of them.
+#[inline]
+fn for_each_message(
+    frame: &[u8],
+    limit: usize,
+    mut each: impl FnMut(&[u8]) -> Result<(), WireError>,
+) -> Result<(), WireError> {
+    let mut fields = scan::Fields::new(frame);
+    let mut count = 0;
+    while let Some((field, value)) = fields.next()? {
+        if field == 1 {
+            count += 1;
+            convert::ensure(count <= limit, "a frame has too many messages")?;
+            each(value.bytes()?)?;
+        }
+    }
+    Ok(())
+}
+
 /// Puts messages, each a `repeated` field 1, into frames at the end of a buffer.
 struct Frames<'a> {
     out: &'a mut BytesMut,
@@ -181,12 +222,15 @@ impl<'a> Frames<'a> {
         Self { out, before, open: None }
     }
 
+    fn put(&mut self, message: &impl prost::Message) -> Result<(), WireError> {
+        self.message(message.encoded_len(), |out| message.encode_raw(out))
+    }
+
     /// A message whose encoding, `len` bytes, `write` puts at the end of the buffer.
     fn message(&mut self, len: usize, write: impl FnOnce(&mut BytesMut)) -> Result<(), WireError> {
         let with_key = 1 + scan::varint_len(len as u64) + len;
         if with_key > MAX_FRAME_BYTES {
-            self.out.truncate(self.before);
-            self.open = None;
+            self.discard();
             return Err(WireError::MessageTooLarge { bytes: len });
         }
         if let Some((start, count)) = self.open {
@@ -208,6 +252,12 @@ impl<'a> Frames<'a> {
         write(self.out);
         debug_assert_eq!(self.out.len() - body, len, "a message has the length that it announced");
         Ok(())
+    }
+
+    /// Takes back all that was written.
+    fn discard(&mut self) {
+        self.out.truncate(self.before);
+        self.open = None;
     }
 
     /// Ends the open frame, if there is one.

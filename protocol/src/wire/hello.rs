@@ -5,24 +5,12 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message as _;
-use uuid::Uuid;
 
+use super::convert::Wire;
 use super::{VERSION, VERSIONS, WireError, proto};
 use crate::api::{Hello, Role, Welcome};
 use crate::ids::ClusterId;
 use crate::version::Versions;
-
-pub(super) fn uuid(bytes: &[u8]) -> Result<Uuid, WireError> {
-    Uuid::from_slice(bytes).map_err(|_| WireError::Malformed("a UUID has 16 bytes"))
-}
-
-pub(super) fn cluster_bytes(cluster: ClusterId) -> Bytes {
-    if cluster.0.is_nil() { Bytes::new() } else { Bytes::copy_from_slice(cluster.0.as_bytes()) }
-}
-
-pub(super) fn cluster(bytes: &[u8]) -> Result<ClusterId, WireError> {
-    if bytes.is_empty() { Ok(ClusterId::default()) } else { uuid(bytes).map(ClusterId) }
-}
 
 /// What a side speaks whose newest version is `newest`, in a program that knows these.
 fn spoken(known: Versions, newest: u32) -> Versions {
@@ -37,7 +25,7 @@ fn to_proto(hello: &Hello, spoken: Versions) -> proto::Hello {
     };
     // Left out where it says nothing: then these are the words of the first release.
     let newest = if spoken.newest == spoken.oldest { 0 } else { spoken.newest };
-    proto::Hello { version: spoken.oldest, newest, cluster: cluster_bytes(hello.cluster), role: role.into() }
+    proto::Hello { version: spoken.oldest, newest, cluster: hello.cluster.to_wire(), role: role.into() }
 }
 
 /// The other side's words. Their version is the newest that both know; if there is none, the one that is closest.
@@ -50,7 +38,8 @@ fn from_proto(hello: &proto::Hello, known: Versions) -> Result<Hello, WireError>
     };
     let theirs = Versions::new(hello.version, hello.newest.max(hello.version));
     let closest = if theirs.oldest > known.newest { theirs.oldest } else { theirs.newest };
-    Ok(Hello { version: known.common(theirs).unwrap_or(closest), cluster: cluster(&hello.cluster)?, role })
+    let cluster = ClusterId::from_wire(hello.cluster.clone())?;
+    Ok(Hello { version: known.common(theirs).unwrap_or(closest), cluster, role })
 }
 
 fn frame(message: &impl prost::Message, out: &mut BytesMut) {
@@ -154,6 +143,8 @@ impl Hello {
 
 #[cfg(test)]
 mod tests {
+    use uuid::Uuid;
+
     use super::*;
 
     fn body(out: &BytesMut) -> Bytes {

@@ -1,16 +1,15 @@
-//! The frames that a stream between two processes is carried in; what they mean is with the machines of
-//! `net::link`.
+//! The frames that carry a stream between two processes; `net::link` has the state machines that use them.
 
 use bytes::{Bytes, BytesMut};
 use prost::Message as _;
 use uuid::Uuid;
 
-use super::scan::{self, Fields};
-use super::{Frames, MAX_MESSAGES_PER_FRAME, Message, WireError, hello, proto};
+use super::convert::{Wire, ensure};
+use super::{MAX_MESSAGES_PER_FRAME, Message, WireError, encode_frames, for_each_message, proto, scan};
 
-/// The longest name of one who is addressed on a link, in bytes.
+/// The longest name of a link's addressee, in bytes.
 pub const MAX_PEER_NAME_BYTES: usize = 256;
-/// The largest number of a piece of a stream. Nobody gets there; sums with it do not overflow.
+/// The largest seq of a parcel. No stream gets there; sums with it do not overflow.
 const MAX_PIECES: u64 = super::MAX_SEQ;
 
 /// A numbered piece of a stream.
@@ -18,117 +17,81 @@ const MAX_PIECES: u64 = super::MAX_SEQ;
 pub struct Parcel {
     /// Its place in the stream, from 0 up.
     pub seq: u64,
-    /// What it holds goes on in the next one. Otherwise a message ends with it.
+    /// Its content goes on in the next one. Otherwise a message ends with it.
     pub more: bool,
     /// Encoded messages, or a part of one.
     pub content: Bytes,
 }
 
-/// What two processes say to each other on a connection. Messages go one way, from the one that dialed.
+/// A frame on a connection between two processes. Messages go one way: from the sender, which dialed, to the receiver.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum LinkFrame {
-    /// The first word of the one that dialed, and again after it learned that the stream is lost.
+    /// The sender's first frame; sent again after it learned that the stream is lost.
     Open {
-        /// The process that speaks; drawn at its start.
+        /// The sending process; drawn at its start.
         process: Uuid,
         /// Drawn when the numbering began.
         stream: Uuid,
-        /// Who is addressed, for both sides to see that they mean the same.
+        /// The addressee, for both sides to see that they mean the same.
         to: String,
-        /// The first parcel that is not known to be received; `None` while nobody has welcomed the stream.
+        /// The first parcel that is not known to be received; `None` until the stream is welcomed.
         first: Option<u64>,
     },
-    /// The answer.
+    /// The receiver's answer.
     Welcome {
-        /// The process that speaks.
+        /// The receiving process.
         process: Uuid,
         /// Every parcel below is received. `None`: the stream had begun and is not known here.
         next: Option<u64>,
     },
     /// A piece of the stream.
     Data(Parcel),
-    /// Every parcel below is received. The other way.
+    /// From the receiver: every parcel below is received.
     Ack {
         /// Exclusive.
         upto: u64,
     },
-    /// The last word of the one that was dialed.
+    /// The receiver's last frame.
     Refused {
-        /// In words.
+        /// Human-readable.
         reason: String,
     },
 }
 
 impl Message for LinkFrame {
     fn encode(batch: &[Self], out: &mut BytesMut) -> Result<(), WireError> {
-        let mut frames = Frames::new(out);
-        for frame in batch {
-            let frame = to_proto(frame);
-            frames.message(frame.encoded_len(), |out| frame.encode_raw(out))?;
-        }
-        frames.close();
-        Ok(())
+        encode_frames(batch, out, |frame| Ok(proto::LinkFrame { kind: frame.to_wire() }))
     }
 
     fn decode(frame: Bytes, into: &mut Vec<Self>) -> Result<(), WireError> {
-        let mut fields = Fields::new(&frame);
-        let mut count = 0;
-        while let Some((field, value)) = fields.next()? {
-            if field == 1 {
-                count += 1;
-                if count > MAX_MESSAGES_PER_FRAME {
-                    return Err(WireError::Malformed("a frame has too many messages"));
-                }
-                into.push(from_proto(proto::LinkFrame::decode(scan::share(&frame, value.bytes()?))?)?);
-            }
-        }
-        Ok(())
+        for_each_message(&frame, MAX_MESSAGES_PER_FRAME, |message| {
+            into.push(Self::from_wire(proto::LinkFrame::decode(scan::share(&frame, message))?.kind)?);
+            Ok(())
+        })
     }
 }
 
-fn to_proto(frame: &LinkFrame) -> proto::LinkFrame {
-    use proto::link_frame::Kind;
-    let uuid = |uuid: &Uuid| Bytes::copy_from_slice(uuid.as_bytes());
-    let kind = match frame {
-        LinkFrame::Open { process, stream, to, first } => {
-            Kind::Open(proto::LinkOpen { process: uuid(process), stream: uuid(stream), to: to.clone(), first: *first })
-        }
-        LinkFrame::Welcome { process, next } => {
-            Kind::Welcome(proto::LinkWelcome { process: uuid(process), next: *next })
-        }
-        LinkFrame::Data(Parcel { seq, more, content }) => {
-            Kind::Data(proto::LinkData { seq: *seq, more: *more, content: content.clone() })
-        }
-        LinkFrame::Ack { upto } => Kind::Ack(*upto),
-        LinkFrame::Refused { reason } => Kind::Refused(reason.clone()),
-    };
-    proto::LinkFrame { kind: Some(kind) }
+wire! {
+    LinkFrame as proto::link_frame::Kind,
+    required: "a frame of a link is of no kind that this program knows", check: check_frame;
+    Self::Open { process, stream, to, first } <=> Proto::Open(proto::LinkOpen { process, stream, to, first });
+    Self::Welcome { process, next } <=> Proto::Welcome(proto::LinkWelcome { process, next });
+    Self::Data(Parcel { seq, more, content }) <=> Proto::Data(proto::LinkData { seq, more, content });
+    Self::Ack { upto } <=> Proto::Ack(upto);
+    Self::Refused { reason } <=> Proto::Refused(reason);
 }
 
-fn from_proto(frame: proto::LinkFrame) -> Result<LinkFrame, WireError> {
-    use proto::link_frame::Kind;
-    let place = |place: u64| {
-        if place > MAX_PIECES {
-            Err(WireError::Malformed("a place in a stream is at most 2^63 - 1"))
-        } else {
-            Ok(place)
+fn check_frame(frame: &LinkFrame) -> Result<(), WireError> {
+    let seq = match frame {
+        LinkFrame::Open { to, first, .. } => {
+            ensure(to.len() <= MAX_PEER_NAME_BYTES, "the name of the addressee is too long")?;
+            *first
         }
+        LinkFrame::Welcome { next, .. } => *next,
+        LinkFrame::Data(Parcel { seq, .. }) | LinkFrame::Ack { upto: seq } => Some(*seq),
+        LinkFrame::Refused { .. } => None,
     };
-    Ok(match frame.kind.ok_or(WireError::Malformed("a frame of a link is of no kind that this program knows"))? {
-        Kind::Open(open) => {
-            if open.to.len() > MAX_PEER_NAME_BYTES {
-                return Err(WireError::Malformed("the name of the one who is addressed is too long"));
-            }
-            let (process, stream) = (hello::uuid(&open.process)?, hello::uuid(&open.stream)?);
-            LinkFrame::Open { process, stream, to: open.to, first: open.first.map(place).transpose()? }
-        }
-        Kind::Welcome(welcome) => {
-            LinkFrame::Welcome { process: hello::uuid(&welcome.process)?, next: welcome.next.map(place).transpose()? }
-        }
-        Kind::Data(data) => LinkFrame::Data(Parcel { seq: place(data.seq)?, more: data.more, content: data.content }),
-        Kind::Ack(upto) => LinkFrame::Ack { upto: place(upto)? },
-        Kind::Refused(reason) => LinkFrame::Refused { reason },
-    })
+    ensure(seq.is_none_or(|seq| seq <= MAX_PIECES), "a place in a stream is at most 2^63 - 1")
 }
 
 #[cfg(test)]

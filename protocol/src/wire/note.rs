@@ -1,65 +1,53 @@
-//! What a shard is to note, and decisions by name.
+//! Notes, and the decisions that they name, on the wire.
 
-use super::answer::{session_from, session_to};
+use super::convert::{Wire, ensure};
 use super::{MAX_SEQ, WireError, proto};
 use crate::entry::Note;
-use crate::ids::{Color, SeqNum, ShardId, Token};
-use crate::record::Tag;
+use crate::ids::Token;
 
-const NO_KIND: WireError = WireError::Malformed("a note is of no kind that there is");
+wire! {
+    Token as proto::Decision, required: "a record waits for no decision", check: check_decision;
+    Self { shard, session, seq } <=> Proto { shard, session, seq, commit, color }, with commit = false, with color = 0;
+}
 
-pub(super) fn decision_to(decision: Token) -> proto::Decision {
-    proto::Decision {
-        shard: decision.shard.0,
-        session: Some(session_to(decision.session)),
-        seq: decision.seq,
-        ..proto::Decision::default()
+wire! {
+    Note as proto::note::Kind, required: "a note is of no kind that there is", check: check_note;
+    Self::Decide { decision: Token { shard, session, seq }, commit }
+        <=> Proto::Decide(proto::Decision { shard, session, seq, commit, color }), with color = 0;
+    Self::Resolve { color, decision: Token { shard, session, seq }, commit }
+        <=> Proto::Resolve(proto::Decision { shard, session, seq, commit, color });
+    Self::Forget { decision } <=> Proto::Forget(decision);
+    Self::TrimTag { color, tag, upto, forget } <=> Proto::TrimTag(proto::TagTrim { color, tag, upto, forget });
+}
+
+impl Wire<proto::Note> for Note {
+    fn to_wire(&self) -> proto::Note {
+        proto::Note { kind: self.to_wire() }
+    }
+
+    fn from_wire(wire: proto::Note) -> Result<Self, WireError> {
+        Wire::from_wire(wire.kind)
     }
 }
 
-pub(super) fn decision_from(decision: &proto::Decision) -> Result<Token, WireError> {
-    let session = decision.session.ok_or(WireError::Malformed("a decision names no session"))?;
-    if decision.seq > MAX_SEQ {
-        return Err(WireError::Malformed("a decision's seq is at most 2^63 - 1"));
+required!(Note as proto::Note, "a shard is to note nothing");
+
+fn check_decision(decision: &Token) -> Result<(), WireError> {
+    ensure(decision.seq <= MAX_SEQ, "a decision's seq is at most 2^63 - 1")
+}
+
+fn check_note(note: &Note) -> Result<(), WireError> {
+    match note {
+        Note::Decide { decision, .. } | Note::Resolve { decision, .. } => check_decision(decision),
+        Note::Forget { .. } | Note::TrimTag { .. } => Ok(()),
     }
-    Ok(Token { shard: ShardId(decision.shard), session: session_from(session), seq: decision.seq })
-}
-
-pub(super) fn to_proto(note: &Note) -> proto::Note {
-    use proto::note::Kind;
-    let kind = match note {
-        Note::Decide { decision, commit } => {
-            Kind::Decide(proto::Decision { commit: *commit, ..decision_to(*decision) })
-        }
-        Note::Resolve { color, decision, commit } => {
-            Kind::Resolve(proto::Decision { color: color.0, commit: *commit, ..decision_to(*decision) })
-        }
-        Note::Forget { decision } => Kind::Forget(decision_to(*decision)),
-        Note::TrimTag { color, tag, upto, forget } => {
-            let (tag, upto) = (tag.as_bytes().clone(), upto.to_raw());
-            Kind::TrimTag(proto::TagTrim { color: color.0, tag, upto, forget: *forget })
-        }
-    };
-    proto::Note { kind: Some(kind) }
-}
-
-pub(super) fn from_proto(note: proto::Note) -> Result<Note, WireError> {
-    use proto::note::Kind;
-    Ok(match note.kind.ok_or(NO_KIND)? {
-        Kind::Decide(it) => Note::Decide { decision: decision_from(&it)?, commit: it.commit },
-        Kind::Resolve(it) => Note::Resolve { color: Color(it.color), decision: decision_from(&it)?, commit: it.commit },
-        Kind::Forget(it) => Note::Forget { decision: decision_from(&it)? },
-        Kind::TrimTag(it) => {
-            let (tag, upto) = (Tag::new(it.tag)?, SeqNum::from_raw(it.upto));
-            Note::TrimTag { color: Color(it.color), tag, upto, forget: it.forget }
-        }
-    })
 }
 
 #[cfg(test)]
 pub(super) mod tests {
     use super::*;
-    use crate::ids::{Epoch, Lsn, SessionId};
+    use crate::ids::{Color, Epoch, Lsn, SeqNum, SessionId, ShardId};
+    use crate::record::Tag;
     use proptest::prelude::*;
 
     pub(in crate::wire) fn decision() -> impl Strategy<Value = Token> {

@@ -3,17 +3,17 @@
 use bytes::Bytes;
 use prost::Message as _;
 
+use super::convert::Wire;
 use super::{WireError, proto};
 use crate::api::SpentTags;
-use crate::ids::SeqNum;
-use crate::record::Tag;
+
+wire! { SpentTags { point, tags } }
 
 impl SpentTags {
     /// As the value beside a number.
     #[must_use]
     pub fn to_bytes(&self) -> Bytes {
-        let tags = self.tags.iter().map(|tag| tag.as_bytes().clone()).collect();
-        proto::SpentTags { point: self.point.to_raw(), tags }.encode_to_vec().into()
+        self.to_wire().encode_to_vec().into()
     }
 
     /// Reads what [`SpentTags::to_bytes`] gave.
@@ -21,15 +21,14 @@ impl SpentTags {
     /// # Errors
     /// It is something else.
     pub fn from_bytes(bytes: Bytes) -> Result<Self, WireError> {
-        let proto::SpentTags { point, tags } = proto::SpentTags::decode(bytes)?;
-        let tags = tags.into_iter().map(Tag::new).collect::<Result<_, _>>()?;
-        Ok(Self { point: SeqNum::from_raw(point), tags })
+        Self::from_wire(proto::SpentTags::decode(bytes)?)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::{SeqNum, Tag};
 
     #[test]
     fn what_was_written_is_read() {

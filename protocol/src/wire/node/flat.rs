@@ -4,183 +4,211 @@
 use crate::entry::Assign;
 use crate::ids::{Color, Epoch, Lsn, SeqNum, SessionId, ShardId, Token};
 use crate::limits::MAX_RECORDS_PER_TOKEN;
+use crate::media::LogEnd;
 use crate::peer::{ColorEnd, Range, Staged};
-use crate::wire::{MAX_SEQ, WireError};
+use crate::wire::WireError;
+use crate::wire::convert::{MAX_ITEMS, TOO_MANY, Wire, ensure};
+use crate::wire::values::{check_assign, check_token};
 
-/// The most items of one list. Nothing that processes report gets near it.
-pub(super) const MAX_ITEMS: usize = 1 << 22;
+const ENDS_EARLY: &str = "a list of numbers ends inside an item";
 
-const ENDS_EARLY: WireError = WireError::Malformed("a list of numbers ends inside an item");
-pub(super) const TOO_MANY: WireError = WireError::Malformed("a message lists more items than it may");
+/// A value that travels as some numbers of a list.
+pub(super) trait Flat: Sized {
+    /// The fewest numbers that it takes.
+    const LEN: usize;
 
-/// Numbers of a list that are still to be read.
-pub(super) struct Reader<'a> {
-    rest: &'a [u64],
+    /// Puts it at the end of `numbers`.
+    fn put(&self, numbers: &mut Vec<u64>);
+
+    /// Takes it from the front of `numbers`, and checks its bounds.
+    fn take(numbers: &mut &[u64]) -> Result<Self, WireError>;
 }
 
-impl<'a> Reader<'a> {
-    pub(super) fn new(numbers: &'a [u64]) -> Self {
-        Self { rest: numbers }
-    }
+/// Implements [`Flat`] for types that are one number, through their [`Wire`].
+macro_rules! one_number {
+    ($($type:ty as $proto:ty),+) => {$(
+        impl Flat for $type {
+            const LEN: usize = 1;
 
-    pub(super) fn is_empty(&self) -> bool {
-        self.rest.is_empty()
-    }
+            #[inline]
+            fn put(&self, numbers: &mut Vec<u64>) {
+                numbers.push(Wire::<$proto>::to_wire(self).into());
+            }
 
-    pub(super) fn u64(&mut self) -> Result<u64, WireError> {
-        let (first, rest) = self.rest.split_first().ok_or(ENDS_EARLY)?;
-        self.rest = rest;
-        Ok(*first)
-    }
-
-    pub(super) fn u32(&mut self) -> Result<u32, WireError> {
-        u32::try_from(self.u64()?).map_err(|_| WireError::Malformed("a number does not fit into 32 bits"))
-    }
-
-    pub(super) fn bool(&mut self) -> Result<bool, WireError> {
-        match self.u64()? {
-            0 => Ok(false),
-            1 => Ok(true),
-            _ => Err(WireError::Malformed("a flag is neither 0 nor 1")),
+            #[inline]
+            fn take(numbers: &mut &[u64]) -> Result<Self, WireError> {
+                let number = *numbers.split_off_first().ok_or(WireError::Malformed(ENDS_EARLY))?;
+                let number = <$proto>::try_from(number);
+                Self::from_wire(number.map_err(|_| WireError::Malformed("a number does not fit into 32 bits"))?)
+            }
         }
-    }
-
-    pub(super) fn color(&mut self) -> Result<Color, WireError> {
-        self.u64().map(Color)
-    }
-
-    pub(super) fn number(&mut self) -> Result<SeqNum, WireError> {
-        self.u64().map(SeqNum::from_raw)
-    }
-
-    fn session(&mut self) -> Result<SessionId, WireError> {
-        Ok(SessionId { epoch: Epoch(self.u32()?), lsn: Lsn(self.u64()?) })
-    }
-
-    fn token(&mut self) -> Result<Token, WireError> {
-        let (shard, session) = (ShardId(self.u32()?), self.session()?);
-        token(shard, session, self.u64()?)
-    }
-
-    pub(super) fn range(&mut self) -> Result<Range, WireError> {
-        range(self.number()?, self.u32()?)
-    }
+    )+};
 }
 
-/// All items of a list whose items have at least `least` numbers.
-pub(super) fn read<T>(
-    numbers: &[u64],
-    least: usize,
-    item: impl Fn(&mut Reader<'_>) -> Result<T, WireError>,
-) -> Result<Vec<T>, WireError> {
-    if numbers.len() / least > MAX_ITEMS {
-        return Err(TOO_MANY);
-    }
-    let mut reader = Reader::new(numbers);
-    let mut items = Vec::with_capacity(numbers.len() / least);
-    while !reader.is_empty() {
-        items.push(item(&mut reader)?);
+/// Implements [`Flat`] from layouts: a value's shape, as a pattern and an expression, and its parts in the order of the wire.
+macro_rules! layouts {
+    ($($type:ty: $($name:ident)? $({ $($named:tt)* })? $(( $($tuple:tt)* ))?
+        = [$($part:ident: $part_type:ty),+] $(, check: $check:expr)?;)+
+    ) => {$(
+        impl Flat for $type {
+            const LEN: usize = 0 $(+ <$part_type>::LEN)+;
+
+            #[inline]
+            fn put(&self, numbers: &mut Vec<u64>) {
+                let $($name)? $({ $($named)* })? $(( $($tuple)* ))? = self;
+                $(<$part_type as Flat>::put($part, numbers);)+
+            }
+
+            #[inline]
+            fn take(numbers: &mut &[u64]) -> Result<Self, WireError> {
+                $(let $part = <$part_type as Flat>::take(numbers)?;)+
+                let value = $($name)? $({ $($named)* })? $(( $($tuple)* ))?;
+                $($check(&value)?;)?
+                Ok(value)
+            }
+        }
+    )+};
+}
+
+/// Lets lists of these items stand for a `repeated uint64`.
+macro_rules! lists {
+    ($($item:ty),+) => {$(
+        impl Wire<Vec<u64>> for Vec<$item> {
+            fn to_wire(&self) -> Vec<u64> {
+                let mut numbers = Vec::with_capacity(self.len() * <$item>::LEN);
+                self.iter().for_each(|item| item.put(&mut numbers));
+                numbers
+            }
+
+            fn from_wire(numbers: Vec<u64>) -> Result<Self, WireError> {
+                take_all(&numbers)
+            }
+        }
+    )+};
+}
+
+/// An order, as an item of a run.
+pub(super) struct Order {
+    pub(super) batch: u64,
+    pub(super) color: Color,
+    pub(super) count: u32,
+}
+
+/// A grant, as an item of a run.
+pub(super) struct Grant {
+    pub(super) batch: u64,
+    pub(super) color: Color,
+    pub(super) range: Range,
+    pub(super) ends: Option<SeqNum>,
+}
+
+/// A color, its tail, and the end of its earlier epoch.
+type Tail = (Color, SeqNum, Option<SeqNum>);
+
+one_number!(u64 as u64, Color as u64, Lsn as u64, SeqNum as u64, u32 as u32, Epoch as u32, ShardId as u32);
+
+layouts! {
+    SessionId: Self { epoch, lsn: Lsn(lsn) } = [epoch: Epoch, lsn: u64];
+    Token: Self { shard, session, seq } = [shard: ShardId, session: SessionId, seq: u64], check: check_token;
+    Range: Self { first, count } = [first: SeqNum, count: u32], check: check_range;
+    Assign: Self { token, tokens, records, color, first }
+        = [token: Token, tokens: u32, records: u32, color: Color, first: SeqNum], check: check_assign;
+    Staged: Self { token, color, records, digest }
+        = [token: Token, color: Color, records: u32, digest: u64], check: check_staged;
+    ColorEnd: Self { color, end, closed, stable, own }
+        = [color: Color, end: SeqNum, closed: bool, stable: SeqNum, own: Vec<Range>], check: check_color_end;
+    (Color, SeqNum): (color, number) = [color: Color, number: SeqNum];
+    LogEnd: (epoch, lsn) = [epoch: Epoch, lsn: Lsn];
+    Order: Self { batch, color, count } = [batch: u64, color: Color, count: u32], check: check_order;
+    Grant: Self { batch, color, range, ends } = [batch: u64, color: Color, range: Range, ends: Option<SeqNum>];
+}
+
+lists!(Assign, Staged, ColorEnd, SessionId, (Color, SeqNum), LogEnd, Tail);
+
+pub(super) fn check_range(range: &Range) -> Result<(), WireError> {
+    let fits = range.count > 0 && range.first.plus(range.count).is_some();
+    ensure(fits, "a range of numbers is empty or does not fit into its epoch")
+}
+
+fn check_staged(staged: &Staged) -> Result<(), WireError> {
+    let fits = (1..=MAX_RECORDS_PER_TOKEN).contains(&(staged.records as usize));
+    ensure(fits, "a staged token has no records, or more than an append may have")
+}
+
+fn check_color_end(end: &ColorEnd) -> Result<(), WireError> {
+    let are_apart = end.own.is_sorted_by(|a, b| a.end() <= b.first);
+    ensure(are_apart, "the ranges of a color are not in ascending order and apart")
+}
+
+fn check_order(order: &Order) -> Result<(), WireError> {
+    ensure(order.count > 0, "a request for numbers asks for none")
+}
+
+fn take_all<T: Flat>(mut numbers: &[u64]) -> Result<Vec<T>, WireError> {
+    let count = numbers.len() / T::LEN;
+    ensure(count <= MAX_ITEMS, TOO_MANY)?;
+    let mut items = Vec::with_capacity(count);
+    while !numbers.is_empty() {
+        items.push(T::take(&mut numbers)?);
     }
     Ok(items)
 }
 
-/// A token whose seq is one.
-pub(super) fn token(shard: ShardId, session: SessionId, seq: u64) -> Result<Token, WireError> {
-    if seq == 0 || seq > MAX_SEQ {
-        return Err(WireError::Malformed("a token's seq is from 1 to 2^63 - 1"));
+impl Flat for bool {
+    const LEN: usize = 1;
+
+    fn put(&self, numbers: &mut Vec<u64>) {
+        numbers.push(u64::from(*self));
     }
-    Ok(Token { shard, session, seq })
-}
 
-/// A range that has numbers, all of one epoch.
-pub(super) fn range(first: SeqNum, count: u32) -> Result<Range, WireError> {
-    if count == 0 || first.plus(count).is_none() {
-        return Err(WireError::Malformed("a range of numbers is empty or does not fit into its epoch"));
+    fn take(numbers: &mut &[u64]) -> Result<Self, WireError> {
+        let flag = u64::take(numbers)?;
+        ensure(flag <= 1, "a flag is neither 0 nor 1").map(|()| flag == 1)
     }
-    Ok(Range { first, count })
 }
 
-fn token_to(token: Token) -> [u64; 4] {
-    [u64::from(token.shard.0), u64::from(token.session.epoch.0), token.session.lsn.0, token.seq]
-}
+/// A flag, and the number only where there is one.
+impl Flat for Option<SeqNum> {
+    const LEN: usize = 1;
 
-pub(super) fn assigns_to(list: &[Assign]) -> Vec<u64> {
-    let mut numbers = Vec::with_capacity(list.len() * 8);
-    for assign in list {
-        let Assign { token, tokens, records, color, first } = *assign;
-        numbers.extend(token_to(token));
-        numbers.extend([u64::from(tokens), u64::from(records), color.0, first.to_raw()]);
+    fn put(&self, numbers: &mut Vec<u64>) {
+        self.is_some().put(numbers);
+        numbers.extend(self.map(SeqNum::to_raw));
     }
-    numbers
-}
 
-pub(super) fn assigns_from(numbers: &[u64]) -> Result<Vec<Assign>, WireError> {
-    read(numbers, 8, |item| {
-        let (token, tokens, records) = (item.token()?, item.u32()?, item.u32()?);
-        let assign = Assign { token, tokens, records, color: item.color()?, first: item.number()? };
-        if assign.is_sound() {
-            Ok(assign)
-        } else {
-            Err(WireError::Malformed("an assignment's counts do not fit into an epoch"))
-        }
-    })
-}
-
-pub(super) fn staged_to(list: &[Staged]) -> Vec<u64> {
-    let mut numbers = Vec::with_capacity(list.len() * 7);
-    for Staged { token, color, records, digest } in list {
-        numbers.extend(token_to(*token));
-        numbers.extend([color.0, u64::from(*records), *digest]);
+    fn take(numbers: &mut &[u64]) -> Result<Self, WireError> {
+        bool::take(numbers)?.then(|| SeqNum::take(numbers)).transpose()
     }
-    numbers
 }
 
-pub(super) fn staged_from(numbers: &[u64]) -> Result<Vec<Staged>, WireError> {
-    read(numbers, 7, |item| {
-        let (token, color, records, digest) = (item.token()?, item.color()?, item.u32()?, item.u64()?);
-        if records == 0 || records as usize > MAX_RECORDS_PER_TOKEN {
-            return Err(WireError::Malformed("a staged token has no records, or more than an append may have"));
-        }
-        Ok(Staged { token, color, records, digest })
-    })
-}
+/// How many, then the ranges.
+impl Flat for Vec<Range> {
+    const LEN: usize = 1;
 
-pub(super) fn ends_to(list: &[ColorEnd]) -> Vec<u64> {
-    let mut numbers = Vec::with_capacity(list.len() * 5);
-    for ColorEnd { color, end, closed, stable, own } in list {
-        numbers.extend([color.0, end.to_raw(), u64::from(*closed), stable.to_raw(), own.len() as u64]);
-        numbers.extend(own.iter().flat_map(|range| [range.first.to_raw(), u64::from(range.count)]));
+    fn put(&self, numbers: &mut Vec<u64>) {
+        numbers.push(self.len() as u64);
+        self.iter().for_each(|range| range.put(numbers));
     }
-    numbers
+
+    fn take(numbers: &mut &[u64]) -> Result<Self, WireError> {
+        let count = u64::take(numbers)?;
+        ensure(count <= (numbers.len() / Range::LEN) as u64, ENDS_EARLY)?;
+        (0..count).map(|_| Range::take(numbers)).collect()
+    }
 }
 
-pub(super) fn ends_from(numbers: &[u64]) -> Result<Vec<ColorEnd>, WireError> {
-    read(numbers, 5, |item| {
-        let (color, end, closed, stable) = (item.color()?, item.number()?, item.bool()?, item.number()?);
-        let count = item.u64()?;
-        if count > (item.rest.len() / 2) as u64 {
-            return Err(ENDS_EARLY);
-        }
-        let own = (0..count).map(|_| item.range()).collect::<Result<Vec<_>, _>>()?;
-        if !own.windows(2).all(|pair| pair[0].end() <= pair[1].first) {
-            return Err(WireError::Malformed("the ranges of a color are not in ascending order and apart"));
-        }
-        Ok(ColorEnd { color, end, closed, stable, own })
-    })
-}
+/// Unlike in a grant, the end follows its flag even where there is none, as 0.
+impl Flat for Tail {
+    const LEN: usize = 4;
 
-pub(super) fn sessions_to(list: &[SessionId]) -> Vec<u64> {
-    list.iter().flat_map(|session| [u64::from(session.epoch.0), session.lsn.0]).collect()
-}
+    fn put(&self, numbers: &mut Vec<u64>) {
+        let (color, tail, ends) = *self;
+        numbers.extend([color.0, tail.to_raw(), u64::from(ends.is_some()), ends.map_or(0, SeqNum::to_raw)]);
+    }
 
-pub(super) fn sessions_from(numbers: &[u64]) -> Result<Vec<SessionId>, WireError> {
-    read(numbers, 2, |item| item.session())
-}
-
-pub(super) fn stables_to(list: &[(Color, SeqNum)]) -> Vec<u64> {
-    list.iter().flat_map(|(color, number)| [color.0, number.to_raw()]).collect()
-}
-
-pub(super) fn stables_from(numbers: &[u64]) -> Result<Vec<(Color, SeqNum)>, WireError> {
-    read(numbers, 2, |item| Ok((item.color()?, item.number()?)))
+    fn take(numbers: &mut &[u64]) -> Result<Self, WireError> {
+        let (color, tail) = (Color::take(numbers)?, SeqNum::take(numbers)?);
+        let (has_ended, end) = (bool::take(numbers)?, SeqNum::take(numbers)?);
+        Ok((color, tail, has_ended.then_some(end)))
+    }
 }

@@ -3,12 +3,15 @@
 use proptest::collection::vec;
 use proptest::option;
 use proptest::prelude::*;
+use uuid::Uuid;
 
 use super::*;
 use crate::entry::Assign;
-use crate::ids::{SessionId, View, ViewNumber};
-use crate::peer::{ColorEnd, FromParent, PositionEnvelope, Range, Staged, ToParent};
-use crate::record::Condition;
+use crate::ids::{Color, Epoch, Position, ReplicaId, ShardId, View, ViewNumber};
+use crate::peer::{ColorEnd, Range, Staged};
+use crate::record::{Condition, Tag};
+use crate::wire::convert::MAX_ITEMS;
+use crate::wire::{MAX_SEQ, note};
 
 fn number() -> impl Strategy<Value = SeqNum> {
     any::<u64>().prop_map(SeqNum::from_raw)
@@ -358,7 +361,7 @@ fn published(message: &NodeMessage) -> proto::NodeMessage {
 
 /// A stream as the published protocol reads it, runs taken apart.
 fn as_published(bytes: Bytes) -> Vec<proto::NodeMessage> {
-    use proto::{from_parent, node_message::Kind, to_parent};
+    use proto::{from_parent, to_parent};
     let mut apart = Vec::new();
     for message in proto::NodeMessages::decode(bytes).unwrap().messages {
         match message.kind.unwrap() {
@@ -404,9 +407,10 @@ fn a_run_names_its_incarnations_once_and_is_bounded() {
     }
     let long: Vec<u64> = (0..4097).flat_map(|batch| [batch, 1, 1]).collect();
     let kind = Some(proto::to_parent::Kind::Orders(proto::Numbers { numbers: long }));
-    let (from, addressed) = (Some(incarnation_to(leaf())), Some(incarnation_to(leaf())));
-    let long = proto::ToParent { to: 0, from, addressed, kind };
-    assert!(tree::up_from(long, &mut Vec::new()).unwrap_err().to_string().contains("4096"));
+    let (from, addressed) = (leaf().to_wire(), leaf().to_wire());
+    let kind = Some(Kind::Up(proto::ToParent { to: 0, from, addressed, kind }));
+    let long = proto::NodeMessages { messages: vec![proto::NodeMessage { kind }] };
+    assert!(decoded(&long.encode_to_vec().into()).unwrap_err().to_string().contains("4096"));
 }
 
 fn leaf() -> Incarnation {
@@ -531,12 +535,13 @@ fn records_that_were_asked_for_are_checked() {
 
 #[test]
 fn lists_that_end_inside_an_item_are_refused() {
-    assert!(flat::assigns_from(&[1; 7]).is_err());
-    assert!(flat::staged_from(&[1; 8]).is_err());
+    assert!(Vec::<Assign>::from_wire(vec![1_u64; 7]).is_err());
+    assert!(Vec::<Staged>::from_wire(vec![1_u64; 8]).is_err());
     // More own ranges than there are numbers for, however large the count.
-    assert!(flat::ends_from(&[1, 2, 0, 4, u64::MAX]).is_err());
-    assert!(flat::ends_from(&[1, 2, 2, 4, 0]).unwrap_err().to_string().contains("flag"));
-    assert!(flat::stables_from(&vec![0; 2 * flat::MAX_ITEMS + 2]).unwrap_err().to_string().contains("more items"));
+    assert!(Vec::<ColorEnd>::from_wire(vec![1, 2, 0, 4, u64::MAX]).is_err());
+    assert!(Vec::<ColorEnd>::from_wire(vec![1_u64, 2, 2, 4, 0]).unwrap_err().to_string().contains("flag"));
+    let stables = Vec::<(Color, SeqNum)>::from_wire(vec![0_u64; 2 * MAX_ITEMS + 2]);
+    assert!(stables.unwrap_err().to_string().contains("more items"));
 }
 
 /// What one append costs on its way.

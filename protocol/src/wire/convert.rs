@@ -1,0 +1,190 @@
+//! Conversion between the vocabulary and the generated protobuf types, described once for both directions.
+//!
+//! The `proto` files say what the bytes are. A `wire!` table says which value is which message, and the compiler holds it
+//! against both types: a variant or a field that either side has and the table lacks does not compile.
+
+use std::sync::Arc;
+
+use super::WireError;
+
+/// The most items of one list. Nothing that is sent gets near it.
+pub(super) const MAX_ITEMS: usize = 1 << 22;
+pub(super) const TOO_MANY: &str = "a message lists more items than it may";
+
+/// A value that travels as a `P`.
+pub(super) trait Wire<P>: Sized {
+    /// Shares payloads, and copies none.
+    fn to_wire(&self) -> P;
+
+    /// MUST give back what [`Wire::to_wire`] was given, and refuse a value that breaks a bound.
+    fn from_wire(wire: P) -> Result<Self, WireError>;
+}
+
+/// Refuses a message as malformed unless `holds`.
+#[inline]
+pub(super) fn ensure(holds: bool, otherwise: &'static str) -> Result<(), WireError> {
+    if holds { Ok(()) } else { Err(WireError::Malformed(otherwise)) }
+}
+
+/// Implements [`Wire`] from a table.
+///
+/// ```text
+/// wire! {
+///     Body as proto::entry::Body, check: check_body;
+///     Self::Trim { color, upto } <=> Proto::Trim(proto::Trim { color, upto });
+/// }
+/// ```
+///
+/// Each side of a row is a pattern in one direction and an expression in the other; `Proto` is the type behind `as`. Every
+/// name on the left is converted by the [`Wire`] between its two types. A struct whose message has the same name and fields
+/// needs them once: `wire! { View { number, members } }`.
+///
+/// | option, in this order | of the | meaning |
+/// |---|---|---|
+/// | `required: "why"` | table | protobuf lets a field of this type be absent; we refuse that |
+/// | `check: f` | table | the bounds of a value that was read |
+/// | `write: pattern => message` | table | a variant that is written without a row |
+/// | `refuse: pattern => "why"` | table | a message that is no value |
+/// | `with name = value` | row | a field that is always written so, and ignored when read |
+/// | `split name into (a, b)` | row | a value that travels as two fields |
+macro_rules! wire {
+    ($name:ident { $($field:ident),+ $(,)? } $($options:tt)*) => {
+        wire! { $name as proto::$name $($options)*; Self { $($field),+ } <=> Proto { $($field),+ }; }
+    };
+    (
+        $type:ty as $proto:ty
+        $(, required: $missing:expr)? $(, check: $check:expr)?
+        $(, write: $written:pat => $as:expr)? $(, refuse: $refused:pat => $why:expr)?;
+        $(
+            $($left:ident)::* $({ $($left_named:tt)* })? $(( $($left_tuple:tt)* ))?
+            <=> $($right:ident)::* $({ $($right_named:tt)* })? $(( $($right_tuple:tt)* ))?
+            $(, with $constant:ident = $value:expr)* $(, split $whole:ident into $parts:tt)?;
+        )+
+    ) => {
+        const _: () = {
+            #[allow(dead_code, reason = "a tuple has no name")]
+            type Proto = $proto;
+
+            impl Wire<$proto> for $type {
+                #[inline]
+                fn to_wire(&self) -> $proto {
+                    match self {
+                        $($($left)::* $({ $($left_named)* })? $(( $($left_tuple)* ))? => {
+                            convert_names!(to_wire: $($($left_named)*)? $($($left_tuple)*)?);
+                            $(let $constant = $value;)*
+                            $(let $parts = $whole;)?
+                            $($right)::* $({ $($right_named)* })? $(( $($right_tuple)* ))?
+                        })+
+                        $($written => $as,)?
+                    }
+                }
+
+                #[inline]
+                fn from_wire(wire: $proto) -> Result<Self, WireError> {
+                    let value = match wire {
+                        $($($right)::* $({ $($right_named)* })? $(( $($right_tuple)* ))? => {
+                            $(let _ = $constant;)*
+                            $(let $whole = $parts;)?
+                            convert_names!(from_wire: $($($left_named)*)? $($($left_tuple)*)?);
+                            $($left)::* $({ $($left_named)* })? $(( $($left_tuple)* ))?
+                        })+
+                        $($refused => return Err(WireError::Malformed($why)),)?
+                    };
+                    $($check(&value)?;)?
+                    Ok(value)
+                }
+            }
+        };
+        $(required!($type as $proto, $missing);)?
+    };
+}
+
+/// Shadows each name that a pattern binds with its conversion. Such a name stands before a comma or a closing bracket.
+macro_rules! convert_names {
+    ($way:ident:) => {};
+    (to_wire: $name:ident $(, $($rest:tt)*)?) => {
+        let $name = Wire::to_wire($name);
+        convert_names!(to_wire: $($($rest)*)?);
+    };
+    (from_wire: $name:ident $(, $($rest:tt)*)?) => {
+        let $name = Wire::from_wire($name)?;
+        convert_names!(from_wire: $($($rest)*)?);
+    };
+    ($way:ident: { $($inner:tt)* } $($rest:tt)*) => { convert_names!($way: $($inner)* $($rest)*); };
+    ($way:ident: ( $($inner:tt)* ) $($rest:tt)*) => { convert_names!($way: $($inner)* $($rest)*); };
+    ($way:ident: $other:tt $($rest:tt)*) => { convert_names!($way: $($rest)*); };
+}
+
+/// Lets a value stand for a field that protobuf allows to be absent; it is always written.
+macro_rules! required {
+    ($type:ty as $proto:ty, $missing:expr) => {
+        impl Wire<Option<$proto>> for $type {
+            #[inline]
+            fn to_wire(&self) -> Option<$proto> {
+                Some(Wire::to_wire(self))
+            }
+
+            #[inline]
+            fn from_wire(wire: Option<$proto>) -> Result<Self, WireError> {
+                Wire::from_wire(wire.ok_or(WireError::Malformed($missing))?)
+            }
+        }
+    };
+}
+
+/// Lets a value stand for a field whose absence means the default; it is written where `$is_written`.
+macro_rules! defaulted {
+    ($type:ty as $proto:ty, $is_written:expr) => {
+        impl Wire<Option<$proto>> for $type {
+            fn to_wire(&self) -> Option<$proto> {
+                $is_written(self).then(|| Wire::to_wire(self))
+            }
+
+            fn from_wire(wire: Option<$proto>) -> Result<Self, WireError> {
+                Wire::from_wire(wire.unwrap_or_default())
+            }
+        }
+    };
+}
+
+impl<T: Wire<P>, P> Wire<Option<P>> for Option<T> {
+    fn to_wire(&self) -> Option<P> {
+        self.as_ref().map(T::to_wire)
+    }
+
+    fn from_wire(wire: Option<P>) -> Result<Self, WireError> {
+        wire.map(T::from_wire).transpose()
+    }
+}
+
+impl<T: Wire<P>, P> Wire<Vec<P>> for Vec<T> {
+    fn to_wire(&self) -> Vec<P> {
+        self.iter().map(T::to_wire).collect()
+    }
+
+    fn from_wire(wire: Vec<P>) -> Result<Self, WireError> {
+        ensure(wire.len() <= MAX_ITEMS, TOO_MANY)?;
+        // `collect` keeps the list's memory where the items fit into it.
+        wire.into_iter().map(T::from_wire).collect()
+    }
+}
+
+impl<T: Wire<P>, P> Wire<P> for Arc<T> {
+    fn to_wire(&self) -> P {
+        T::to_wire(self)
+    }
+
+    fn from_wire(wire: P) -> Result<Self, WireError> {
+        T::from_wire(wire).map(Self::new)
+    }
+}
+
+impl<T: Wire<P>, P> Wire<P> for Box<T> {
+    fn to_wire(&self) -> P {
+        T::to_wire(self)
+    }
+
+    fn from_wire(wire: P) -> Result<Self, WireError> {
+        T::from_wire(wire).map(Self::new)
+    }
+}
