@@ -224,8 +224,19 @@ mod tests {
         Key::ColorName(ColorName::new("a \"b\"\u{e9}").unwrap())
     }
 
+    /// One line of printable characters for each message.
+    fn printed<M: Message>(messages: &[M]) -> String {
+        let line = |message| {
+            let mut out = BytesMut::new();
+            M::encode(std::slice::from_ref(message), &mut out).unwrap();
+            format!("{}\n", out.escape_ascii())
+        };
+        messages.iter().map(line).collect()
+    }
+
+    /// Old and new processes share a cluster during an update, so a line of `golden.txt` never changes.
     #[test]
-    fn what_is_said_is_what_is_heard() {
+    fn messages_round_trip_and_keep_their_bytes() {
         let root = PositionRecord {
             position: Position(0),
             parent: None,
@@ -254,7 +265,7 @@ mod tests {
             (0..).zip(questions).map(|(id, question)| MetadataRequest { id: id * 1000, question }).collect();
         let mut out = BytesMut::new();
         Message::encode(&requests, &mut out).unwrap();
-        assert_eq!(decoded::<MetadataRequest>(out), (requests, 1));
+        assert_eq!(decoded::<MetadataRequest>(out), (requests.clone(), 1));
 
         let found = Versioned { version: Revision(5), value: root.clone().into() };
         let page = Page { entries: vec![(Key::Position(Position(0)), found.clone())], revision: Revision(9) };
@@ -268,6 +279,8 @@ mod tests {
             Reply::Page(page),
             Reply::Committed(Revision(3)),
             Reply::NotCommitted(Failure::Conflict { key: key() }),
+            Reply::NotCommitted(Failure::Refused { what: what.clone(), why: why.clone() }),
+            Reply::NotCommitted(Failure::Unavailable { what: what.clone(), why: why.clone() }),
             Reply::NotCommitted(Failure::Unknown { what: what.clone(), why: why.clone() }),
             Reply::Watching,
             Reply::Changes(changes),
@@ -279,7 +292,10 @@ mod tests {
         let answers: Vec<_> = (0..).zip(replies).map(|(id, reply)| MetadataAnswer { id, reply }).collect();
         let mut out = BytesMut::new();
         Message::encode(&answers, &mut out).unwrap();
-        assert_eq!(decoded::<MetadataAnswer>(out), (answers, 1));
+        assert_eq!(decoded::<MetadataAnswer>(out), (answers.clone(), 1));
+
+        let now = printed(&requests) + &printed(&answers);
+        assert!(now == include_str!("golden.txt"), "the lines are:\n{now}");
     }
 
     #[test]
