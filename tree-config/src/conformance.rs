@@ -97,7 +97,7 @@ async fn value(store: &dyn Metadata, text: &str) -> Option<u64> {
 }
 
 async fn version(store: &dyn Metadata, text: &str) -> Option<Revision> {
-    Some(store.get(&key(text)).await.unwrap()?.version)
+    version_of(store, &key(text)).await
 }
 
 /// A put moves a key's version to the revision of its transaction, and no version ever comes again.
@@ -323,14 +323,7 @@ fn on(shards: &[u32]) -> Placement {
 }
 
 fn position(position: u32, parent: Option<u32>) -> PositionRecord {
-    PositionRecord {
-        position: Position(position),
-        parent: parent.map(Position),
-        name: format!("p{position}"),
-        address: String::new(),
-        holder: None,
-        more: Default::default(),
-    }
+    PositionRecord::new(Position(position), parent.map(Position), &format!("p{position}"), "")
 }
 
 /// A cluster is created once, with all that it starts with.

@@ -195,14 +195,7 @@ mod tests {
 
     #[test]
     fn a_fact_belongs_under_its_own_key_only() {
-        let root = PositionRecord {
-            position: Position(0),
-            parent: None,
-            name: "a".into(),
-            address: String::new(),
-            holder: None,
-            more: Default::default(),
-        };
+        let root = PositionRecord::new(Position(0), None, "a", "");
         let value = Value::from(root.clone());
         assert!(value.belongs_under(&Key::Position(Position(0))));
         assert!(!value.belongs_under(&Key::Position(Position(1))));

@@ -107,20 +107,18 @@ pub enum ReadError {
 impl ReadError {
     /// The same of a transaction that was not sent, since something had to be read first.
     pub(crate) fn of_commit(self) -> CommitError {
-        let why = match &self {
-            Self::Unavailable { why, .. } => why.clone(),
-            Self::TooManyWatchers { .. } => self.to_string(),
-        };
         match self {
-            Self::Unavailable { what, .. } | Self::TooManyWatchers { what, .. } => {
-                CommitError::Unavailable { what, why }
+            Self::Unavailable { what, why } => CommitError::Unavailable { what, why },
+            Self::TooManyWatchers { ref what, .. } => {
+                CommitError::Unavailable { what: what.clone(), why: self.to_string() }
             }
         }
     }
 }
 
 /// A transaction was not done, or may not have been.
-#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, thiserror::Error)]
+#[serde(rename_all = "kebab-case")]
 pub enum CommitError {
     /// A condition did not hold. Nothing was changed; read again and decide anew.
     #[error("{key} was changed by another")]
@@ -128,7 +126,8 @@ pub enum CommitError {
         /// The first condition that did not hold, in the order of the transaction.
         key: Key,
     },
-    /// No store takes such a transaction. Nothing was changed.
+    /// No store takes such a transaction. Nothing was changed. Has no serialized form: each process checks for itself.
+    #[serde(skip)]
     #[error(transparent)]
     Invalid(#[from] TransactionError),
     /// The store could not take it, and goes on. Nothing was changed; the same may go well later.

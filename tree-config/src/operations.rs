@@ -29,9 +29,7 @@ use crate::identity::{self, IdentityRefusal, Opening, Step};
 use crate::key::{Key, Kind, Value};
 use crate::metadata::{CommitError, MAX_PAGE, Metadata, ReadError, Revision};
 use crate::name::ColorName;
-use crate::record::{
-    ClusterRecord, ColorRecord, Holder, MAX_WIDTH, PositionRecord, ReplicaRecord, Retention, ShardRecord,
-};
+use crate::record::{ClusterRecord, ColorRecord, Holder, MAX_WIDTH, PositionRecord, ReplicaRecord, ShardRecord};
 use crate::transaction::{MAX_OPERATIONS, Transaction};
 
 /// An operation on the metadata was not done.
@@ -115,49 +113,66 @@ pub enum OperationError {
     },
 }
 
-/// The fact under `key`, if there is one, with its version.
-async fn find<T>(store: &(impl Metadata + ?Sized), key: &Key) -> Result<Option<(Revision, T)>, OperationError>
-where
-    T: TryFrom<Value>,
-{
-    match store.get(key).await? {
-        None => Ok(None),
-        Some(found) => match T::try_from(found.value) {
-            Ok(record) => Ok(Some((found.version, record))),
-            Err(_) => Err(OperationError::Misplaced(key.clone())),
-        },
+/// A type of record that a [`Value`] holds.
+trait Stored: TryFrom<Value> + Into<Value> + Clone + PartialEq {
+    /// The record that was found under `key`.
+    fn found(key: &Key, value: Value) -> Result<Self, OperationError> {
+        Self::try_from(value).map_err(|_| OperationError::Misplaced(key.clone()))
     }
 }
 
-/// The fact under `key`, which must be there.
-async fn read<T>(store: &(impl Metadata + ?Sized), key: &Key) -> Result<(Revision, T), OperationError>
-where
-    T: TryFrom<Value>,
-{
+impl<T: TryFrom<Value> + Into<Value> + Clone + PartialEq> Stored for T {}
+
+/// The record under `key`, if there is one, with its version.
+async fn find<T: Stored>(store: &(impl Metadata + ?Sized), key: &Key) -> Result<Option<(Revision, T)>, OperationError> {
+    store.get(key).await?.map(|found| Ok((found.version, T::found(key, found.value)?))).transpose()
+}
+
+/// The record under `key`, which must be there.
+async fn read<T: Stored>(store: &(impl Metadata + ?Sized), key: &Key) -> Result<(Revision, T), OperationError> {
     find(store, key).await?.ok_or_else(|| OperationError::Missing(key.clone()))
 }
 
-/// Commits; `None` after a conflict.
-async fn try_commit(
-    store: &(impl Metadata + ?Sized),
-    transaction: Transaction,
-) -> Result<Option<Revision>, OperationError> {
+/// Commits; `false` after a conflict.
+async fn try_commit(store: &(impl Metadata + ?Sized), transaction: Transaction) -> Result<bool, OperationError> {
     match store.commit(transaction).await {
-        Ok(revision) => Ok(Some(revision)),
-        Err(CommitError::Conflict { .. }) => Ok(None),
+        Ok(_) => Ok(true),
+        Err(CommitError::Conflict { .. }) => Ok(false),
         Err(error) => Err(error.into()),
     }
 }
 
-/// Every fact of a kind, in order of their keys. Read page by page, so not all of one moment.
-async fn list_all(store: &(impl Metadata + ?Sized), kind: Kind) -> Result<Vec<(Key, Value)>, OperationError> {
-    let mut all: Vec<(Key, Value)> = Vec::new();
+/// Read-modify-write of one record, repeated after a conflict. Returns the record as it is then. A change that changes nothing
+/// writes nothing.
+async fn update<T: Stored>(
+    store: &(impl Metadata + ?Sized),
+    key: Key,
+    change: impl Fn(T) -> Result<T, OperationError>,
+) -> Result<T, OperationError> {
     loop {
-        let page = store.list(kind, all.last().map(|(key, _)| key), MAX_PAGE).await?;
-        if page.entries.is_empty() {
-            return Ok(all);
+        let (version, before) = read::<T>(store, &key).await?;
+        let after = change(before.clone())?;
+        let transaction = Transaction::new().when(key.clone(), version).put(key.clone(), after.clone());
+        if after == before || try_commit(store, transaction).await? {
+            return Ok(after);
         }
-        all.extend(page.entries.into_iter().map(|(key, found)| (key, found.value)));
+    }
+}
+
+/// The records of a kind that are `wanted`, in order of their keys. Read page by page, so not all of one moment.
+async fn list<T: Stored>(
+    store: &(impl Metadata + ?Sized),
+    kind: Kind,
+    wanted: fn(&T) -> bool,
+) -> Result<Vec<T>, OperationError> {
+    let (mut records, mut after) = (Vec::new(), None);
+    loop {
+        let page = store.list(kind, after.as_ref(), MAX_PAGE).await?;
+        let Some((last, _)) = page.entries.last() else { return Ok(records) };
+        after = Some(last.clone());
+        for (key, found) in page.entries {
+            records.extend(Some(T::found(&key, found.value)?).filter(wanted));
+        }
     }
 }
 
@@ -255,7 +270,7 @@ async fn try_claim(
         .when(key.clone(), version)
         .put(Key::Cluster, ClusterRecord { next_epoch, ..cluster })
         .put(key, PositionRecord { holder: Some(holder), ..place });
-    Ok(try_commit(store, transaction).await?.map(|_| epoch))
+    Ok(try_commit(store, transaction).await?.then_some(epoch))
 }
 
 /// The position.
@@ -311,7 +326,7 @@ pub async fn colors_by_name(
     let page = store.list(Kind::ColorName, after.as_ref(), limit).await?;
     let mut colors = Vec::with_capacity(page.entries.len());
     for (key, found) in page.entries {
-        let color = Color::try_from(found.value).map_err(|_| OperationError::Misplaced(key))?;
+        let color = Color::found(&key, found.value)?;
         colors.push(read(store, &Key::Color(color)).await?.1);
     }
     Ok(colors)
@@ -438,19 +453,11 @@ async fn create_some(
             let color = Color::new(placement.owner, placement.shards.len() > 1, (tenure << COUNT_BITS) + serial);
             let color = color.ok_or(OperationError::Owner(placement.owner))?;
             cluster.next_color = Color(serial + 1);
-            let record = ColorRecord {
-                color,
-                name: name.clone(),
-                owner: placement.owner,
-                width: u32::try_from(placement.shards.len()).unwrap_or(u32::MAX),
-                shards: placement.shards.clone(),
-                retention: Retention::default(),
-                more: Default::default(),
-            };
-            let key = Key::ColorName(name.clone());
+            let record = ColorRecord::new(color, name.clone(), placement.shards.clone());
+            let key = Key::ColorName(name);
             transaction = transaction.when_absent(key.clone()).put(key, color).put(Key::Color(color), record);
         }
-        if try_commit(store, transaction.put(Key::Cluster, cluster)).await?.is_some() {
+        if try_commit(store, transaction.put(Key::Cluster, cluster)).await? {
             return Ok(());
         }
     }
@@ -468,18 +475,8 @@ pub async fn set_retention(
     color: Color,
     change: RetentionChange,
 ) -> Result<ColorRecord, OperationError> {
-    let key = Key::Color(color);
-    loop {
-        let (version, before): (_, ColorRecord) = read(store, &key).await?;
-        let after = ColorRecord { retention: change.apply(before.retention), ..before.clone() };
-        if after == before {
-            return Ok(after);
-        }
-        let transaction = Transaction::new().when(key.clone(), version).put(key.clone(), after.clone());
-        if try_commit(store, transaction).await?.is_some() {
-            return Ok(after);
-        }
-    }
+    let changed = move |record: ColorRecord| Ok(ColorRecord { retention: change.apply(record.retention), ..record });
+    update(store, Key::Color(color), changed).await
 }
 
 /// The colors whose records are not kept until they are trimmed.
@@ -487,19 +484,7 @@ pub async fn set_retention(
 /// # Errors
 /// Those of reading.
 pub async fn retentions(store: &(impl Metadata + ?Sized)) -> Result<Vec<ColorRecord>, OperationError> {
-    let mut bounded = Vec::new();
-    let mut after = None;
-    loop {
-        let page = store.list(Kind::Color, after.as_ref(), MAX_PAGE).await?;
-        let Some((last, _)) = page.entries.last() else { return Ok(bounded) };
-        after = Some(last.clone());
-        for (key, found) in page.entries {
-            let record = ColorRecord::try_from(found.value).map_err(|_| OperationError::Misplaced(key))?;
-            if !record.retention.is_unlimited() {
-                bounded.push(record);
-            }
-        }
-    }
+    list(store, Kind::Color, |record: &ColorRecord| !record.retention.is_unlimited()).await
 }
 
 /// Step 2 of opening a replica's store (see [`crate::identity`]): the store has made `intent(n, nonce)` durable.
@@ -541,19 +526,11 @@ async fn open_step(
     store: &(impl Metadata + ?Sized),
     replica: ReplicaId,
     seen: Opening,
-    judge: fn(ReplicaId, &crate::StoreState, Opening) -> Result<Step, IdentityRefusal>,
+    next_step: fn(ReplicaId, &crate::StoreState, Opening) -> Result<Step, IdentityRefusal>,
 ) -> Result<(), OperationError> {
-    let key = Key::Replica(replica);
-    loop {
-        let (version, record): (_, ReplicaRecord) = read(store, &key).await?;
-        let state = match judge(replica, &record.store, seen)? {
-            Step::Done => return Ok(()),
-            Step::Write(state) => state,
-        };
-        let transaction =
-            Transaction::new().when(key.clone(), version).put(key.clone(), ReplicaRecord { store: state, ..record });
-        if try_commit(store, transaction).await?.is_some() {
-            return Ok(());
-        }
-    }
+    let advanced = move |record: ReplicaRecord| match next_step(replica, &record.store, seen)? {
+        Step::Done => Ok(record),
+        Step::Write(store) => Ok(ReplicaRecord { store, ..record }),
+    };
+    update(store, Key::Replica(replica), advanced).await.map(drop)
 }

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 pub use flexlog_protocol::api::Retention;
 use flexlog_protocol::limits::MAX_COLORS;
+pub use flexlog_protocol::limits::MAX_VIEW_MEMBERS;
 use flexlog_protocol::{
     ClusterId, Color, Epoch, Position, ReplicaId, ShardId, StoreId, UnknownVersion, Versions, View, ViewNumber,
 };
@@ -26,8 +27,6 @@ pub const FORMAT_VERSION: u32 = FORMATS.newest;
 pub const MAX_ADDRESS_BYTES: usize = 255;
 /// The most addresses of a replica.
 pub const MAX_ADDRESSES: usize = 8;
-/// The most members of a view.
-pub const MAX_VIEW_MEMBERS: usize = 15;
 /// The longest name of a position, in bytes.
 pub const MAX_POSITION_NAME_BYTES: usize = 64;
 /// The widest a color can be, in shards.
@@ -251,10 +250,6 @@ pub fn is_word(text: &str) -> bool {
     fits && text.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-' || b == b'_')
 }
 
-fn ascends<T: PartialOrd>(items: &[T]) -> bool {
-    items.windows(2).all(|pair| pair[0] < pair[1])
-}
-
 impl ClusterRecord {
     /// A cluster that handed out nothing yet.
     #[must_use]
@@ -294,6 +289,11 @@ impl ClusterRecord {
 }
 
 impl PositionRecord {
+    /// A position that was never claimed.
+    pub(crate) fn new(position: Position, parent: Option<Position>, name: &str, address: &str) -> Self {
+        Self { position, parent, name: name.to_owned(), address: address.to_owned(), holder: None, more: More::new() }
+    }
+
     /// Checks the rules of this record.
     ///
     /// # Errors
@@ -320,6 +320,11 @@ impl PositionRecord {
 }
 
 impl ShardRecord {
+    /// A shard in its first view.
+    pub(crate) fn new(shard: ShardId, leaf: Position, members: Vec<ReplicaId>, min_view: u32) -> Self {
+        Self { shard, leaf, view: Self::first_view(members), min_view, more: More::new() }
+    }
+
     /// Checks the rules of this record: views count from 1, their members ascend and are at least `min_view`.
     ///
     /// # Errors
@@ -328,7 +333,7 @@ impl ShardRecord {
         from_one("the view number", self.view.number.0.into())?;
         from_one("min_view", self.min_view.into())?;
         let members = &self.view.members;
-        if !ascends(members) {
+        if !members.is_sorted_by(|a, b| a < b) {
             return Err(RecordError::ViewOrder(self.shard));
         }
         if members.len() < self.min_view as usize || members.len() > MAX_VIEW_MEMBERS {
@@ -349,6 +354,11 @@ impl ShardRecord {
 }
 
 impl ReplicaRecord {
+    /// A replica whose store was never opened.
+    pub(crate) fn new(replica: ReplicaId, shard: ShardId, addresses: Vec<String>) -> Self {
+        Self { replica, shard, addresses, store: StoreState::Fresh, more: More::new() }
+    }
+
     /// Checks the rules of this record.
     ///
     /// # Errors
@@ -372,6 +382,12 @@ impl ReplicaRecord {
 }
 
 impl ColorRecord {
+    /// A color whose records are kept until they are trimmed.
+    pub(crate) fn new(color: Color, name: ColorName, shards: Vec<ShardId>) -> Self {
+        let width = u32::try_from(shards.len()).unwrap_or(u32::MAX);
+        Self { color, name, owner: color.owner(), width, shards, retention: Retention::default(), more: More::new() }
+    }
+
     /// Checks the rules of this record; its name was checked when it was made.
     ///
     /// # Errors
@@ -379,7 +395,7 @@ impl ColorRecord {
     pub fn check(&self) -> Result<(), RecordError> {
         from_one("the color id", self.color.0)?;
         let fits = (1..=MAX_WIDTH).contains(&self.width) && self.shards.len() == self.width as usize;
-        if !fits || !ascends(&self.shards) {
+        if !fits || !self.shards.is_sorted_by(|a, b| a < b) {
             return Err(RecordError::Width { color: self.color, width: self.width, shards: self.shards.len() });
         }
         Ok(())
@@ -424,14 +440,7 @@ mod tests {
 
     #[test]
     fn the_root_alone_has_no_parent() {
-        let at = |position, parent: Option<u32>| PositionRecord {
-            position: Position(position),
-            parent: parent.map(Position),
-            name: "a".into(),
-            address: String::new(),
-            holder: None,
-            more: Default::default(),
-        };
+        let at = |position, parent: Option<u32>| PositionRecord::new(Position(position), parent.map(Position), "a", "");
         assert_eq!(at(0, None).check(), Ok(()));
         assert_eq!(at(3, Some(0)).check(), Ok(()));
         assert_eq!(at(3, None).check(), Err(RecordError::Root(Position(3))));
@@ -451,14 +460,7 @@ mod tests {
 
     #[test]
     fn positions_have_words_for_names() {
-        let named = |name: &str, address: &str| PositionRecord {
-            position: Position(0),
-            parent: None,
-            name: name.into(),
-            address: address.into(),
-            holder: None,
-            more: Default::default(),
-        };
+        let named = |name: &str, address: &str| PositionRecord::new(Position(0), None, name, address);
         for name in ["a", "left-1", "Left_1", &"a".repeat(64)] {
             assert_eq!(named(name, "a:1").check(), Ok(()), "{name}");
         }

@@ -66,7 +66,7 @@ use flexlog_protocol::{Position, ReplicaId, ShardId, limits};
 
 pub use self::parse::is_segment;
 use crate::operations::Layout;
-use crate::record::{PositionRecord, ReplicaRecord, ShardRecord, StoreState};
+use crate::record::{PositionRecord, ReplicaRecord, ShardRecord};
 #[cfg(feature = "etcd")]
 pub(crate) use parse::MAX_PREFIX_BYTES;
 
@@ -74,12 +74,12 @@ pub(crate) use parse::MAX_PREFIX_BYTES;
 pub const MAX_LINGER_MICROS: u64 = 10_000;
 /// How long a sequencer may be silent before a standby takes over, in milliseconds, unless the file says otherwise.
 pub const DEFAULT_DETECT_MS: u64 = 300;
-/// How long a replica may make no progress where the file does not say, and may be made to, in milliseconds.
-pub const DEFAULT_REPLICA_TIMEOUT_MS: u64 = limits::REPLICA_TIMEOUT_MICROS / 1000;
-/// As above: from, to.
-pub const REPLICA_TIMEOUT_MS: (u64, u64) = (100, 60_000);
 /// The least and the most that this may be.
 pub const DETECT_MS: (u64, u64) = (50, 60_000);
+/// How long a replica may make no progress, in milliseconds, unless the file says otherwise.
+pub const DEFAULT_REPLICA_TIMEOUT_MS: u64 = limits::REPLICA_TIMEOUT_MICROS / 1000;
+/// The least and the most that this may be.
+pub const REPLICA_TIMEOUT_MS: (u64, u64) = (100, 60_000);
 /// The most standbys of a sequencer.
 pub const MAX_STANDBYS: usize = 9;
 /// The folder of a cluster that names none.
@@ -287,8 +287,8 @@ impl Topology {
     /// The replica of this id, and its shard.
     #[must_use]
     pub fn replica(&self, id: ReplicaId) -> Option<(&Shard, &Replica)> {
-        let all = self.shards.iter().flat_map(|shard| shard.replicas.iter().map(move |replica| (shard, replica)));
-        all.into_iter().find(|(_, replica)| replica.id == id)
+        let mut all = self.shards.iter().flat_map(|shard| shard.replicas.iter().map(move |replica| (shard, replica)));
+        all.find(|(_, replica)| replica.id == id)
     }
 
     /// The sequencer without a parent.
@@ -369,29 +369,15 @@ impl Topology {
             in_order.clone().zip(0..).map(|(sequencer, id)| (sequencer.name.as_str(), Position(id))).collect();
         // Every name was looked up when the file was read.
         let id = |name: &str| ids.get(name).copied().unwrap_or(Position(0));
-        let position = |sequencer: &Sequencer| PositionRecord {
-            position: id(&sequencer.name),
-            parent: sequencer.parent.as_deref().map(id),
-            name: sequencer.name.clone(),
-            address: sequencer.address.clone(),
-            holder: None,
-            more: Default::default(),
+        let position = |Sequencer { name, parent, address, .. }: &Sequencer| {
+            PositionRecord::new(id(name), parent.as_deref().map(id), name, address)
         };
-        let shard = |shard: &Shard| ShardRecord {
-            shard: shard.id,
-            leaf: id(&shard.leaf),
-            view: ShardRecord::first_view(shard.replicas.iter().map(|replica| replica.id).collect()),
-            min_view: shard.min_view,
-            more: Default::default(),
+        let shard = |shard: &Shard| {
+            let members = shard.replicas.iter().map(|replica| replica.id).collect();
+            ShardRecord::new(shard.id, id(&shard.leaf), members, shard.min_view)
         };
         let replicas = self.shards.iter().flat_map(|shard| {
-            shard.replicas.iter().map(|replica| ReplicaRecord {
-                replica: replica.id,
-                shard: shard.id,
-                addresses: vec![replica.address.clone()],
-                store: StoreState::Fresh,
-                more: Default::default(),
-            })
+            shard.replicas.iter().map(|replica| ReplicaRecord::new(replica.id, shard.id, vec![replica.address.clone()]))
         });
         Layout {
             positions: in_order.map(position).collect(),

@@ -156,14 +156,7 @@ mod tests {
 
     #[test]
     fn records_keep_their_rules_and_their_place() {
-        let root = PositionRecord {
-            position: Position(0),
-            parent: None,
-            name: "a".into(),
-            address: String::new(),
-            holder: None,
-            more: Default::default(),
-        };
+        let root = PositionRecord::new(Position(0), None, "a", "");
         let key = Key::Position(Position(1));
         let misplaced = Transaction::new().put(key.clone(), root.clone());
         assert_eq!(misplaced.check(), Err(TransactionError::Misplaced(key.clone())));

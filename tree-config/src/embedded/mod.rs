@@ -200,15 +200,9 @@ impl Watcher {
         // Revisions in the history are contiguous and end at the newest.
         let behind = newest.0.checked_sub(self.seen.0).and_then(|n| usize::try_from(n).ok());
         let place = behind.and_then(|behind| inner.history.len().checked_sub(behind));
-        let event = match place.and_then(|place| inner.history.get(place)) {
-            Some(changes) => Event::Changes(Arc::clone(changes)),
-            None => Event::Lagged { revision: newest },
-        };
-        self.seen = match &event {
-            Event::Changes(changes) => changes.revision,
-            Event::Lagged { revision } => *revision,
-        };
-        Ok(Some(event))
+        let changes = place.and_then(|place| inner.history.get(place)).cloned();
+        self.seen = changes.as_ref().map_or(newest, |changes| changes.revision);
+        Ok(Some(changes.map_or(Event::Lagged { revision: newest }, Event::Changes)))
     }
 }
 

@@ -10,8 +10,7 @@ use crate::transaction::Transaction;
 
 #[derive(Debug)]
 struct Entry {
-    version: Revision,
-    value: Value,
+    fact: Versioned,
     /// What it takes of a snapshot.
     bytes: u64,
 }
@@ -44,15 +43,15 @@ impl State {
     }
 
     pub(super) fn entries(&self) -> impl Iterator<Item = (&Key, Revision, &Value)> {
-        self.entries.iter().map(|(key, entry)| (key, entry.version, &entry.value))
+        self.entries.iter().map(|(key, entry)| (key, entry.fact.version, &entry.fact.value))
     }
 
     pub(super) fn version(&self, key: &Key) -> Option<Revision> {
-        self.entries.get(key).map(|entry| entry.version)
+        self.entries.get(key).map(|entry| entry.fact.version)
     }
 
     pub(super) fn get(&self, key: &Key) -> Option<Versioned> {
-        self.entries.get(key).map(|entry| Versioned { version: entry.version, value: entry.value.clone() })
+        self.entries.get(key).map(|entry| entry.fact.clone())
     }
 
     pub(super) fn list(&self, kind: Kind, after: Option<&Key>, limit: usize) -> Page {
@@ -66,7 +65,7 @@ impl State {
             .range((from, Bound::Unbounded))
             .take_while(|(key, _)| key.kind() == kind)
             .take(limit)
-            .map(|(key, entry)| (key.clone(), Versioned { version: entry.version, value: entry.value.clone() }))
+            .map(|(key, entry)| (key.clone(), entry.fact.clone()))
             .collect();
         Page { entries, revision: self.revision }
     }
@@ -75,7 +74,7 @@ impl State {
     pub(super) fn restore(&mut self, key: Key, version: Revision, value: Value) {
         let bytes = entry_bytes(&key, version, &value);
         self.live_bytes += bytes;
-        if let Some(old) = self.entries.insert(key, Entry { version, value, bytes }) {
+        if let Some(old) = self.entries.insert(key, Entry { fact: Versioned { version, value }, bytes }) {
             self.live_bytes -= old.bytes;
         }
     }

@@ -4,12 +4,11 @@ use std::fmt::Display;
 
 use flexlog_protocol::{ClusterId, Position};
 
-use super::{OperationError, Tree, cluster, create_cluster, read, tree, try_commit};
-use crate::key::{Key, Value};
+use super::{OperationError, Tree, cluster, create_cluster, tree, update};
+use crate::key::Key;
 use crate::metadata::{CommitError, Metadata};
 use crate::record::{ClusterRecord, PositionRecord, ReplicaRecord};
 use crate::topology::Topology;
-use crate::transaction::Transaction;
 
 /// Creates the cluster that the topology describes where there is none, with the id `id`. Where there is one, checks that
 /// it is the one of the topology, and writes down the addresses that are others now.
@@ -55,40 +54,19 @@ async fn move_addresses(
     topology: &Topology,
 ) -> Result<(), OperationError> {
     for record in &tree.positions {
-        let Some(wanted) = topology.sequencer(&record.name).filter(|wanted| wanted.address != record.address) else {
-            continue;
-        };
-        update(store, &Key::Position(record.position), |record| PositionRecord {
-            address: wanted.address.clone(),
-            ..record
-        })
-        .await?;
+        if let Some(wanted) = topology.sequencer(&record.name).filter(|wanted| wanted.address != record.address) {
+            let moved = |record| Ok(PositionRecord { address: wanted.address.clone(), ..record });
+            update(store, Key::Position(record.position), moved).await?;
+        }
     }
     for record in &tree.replicas {
         let Some((_, wanted)) = topology.replica(record.replica) else { continue };
         if record.addresses != [wanted.address.as_str()] {
-            update(store, &Key::Replica(record.replica), |record| ReplicaRecord {
-                addresses: vec![wanted.address.clone()],
-                ..record
-            })
-            .await?;
+            let moved = |record| Ok(ReplicaRecord { addresses: vec![wanted.address.clone()], ..record });
+            update(store, Key::Replica(record.replica), moved).await?;
         }
     }
     Ok(())
-}
-
-/// Changes one record, whatever others change in it meanwhile.
-async fn update<T>(store: &(impl Metadata + ?Sized), key: &Key, change: impl Fn(T) -> T) -> Result<(), OperationError>
-where
-    T: TryFrom<Value> + Into<Value>,
-{
-    loop {
-        let (version, record) = read::<T>(store, key).await?;
-        let transaction = Transaction::new().when(key.clone(), version).put(key.clone(), change(record));
-        if try_commit(store, transaction).await?.is_some() {
-            return Ok(());
-        }
-    }
 }
 
 /// What the file and the metadata do not agree on, with what to do about each. Addresses may differ.

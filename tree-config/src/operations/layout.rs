@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use flexlog_protocol::{ClusterId, Position, ReplicaId, ShardId};
 
-use super::{OperationError, list_all};
-use crate::key::{Key, Kind, Value};
+use super::{OperationError, Tree, tree};
+use crate::key::{Key, Value};
 use crate::metadata::{CommitError, Metadata};
 use crate::record::{ClusterRecord, PositionRecord, ReplicaRecord, ShardRecord};
 use crate::transaction::{MAX_OPERATIONS, Transaction};
@@ -27,31 +27,19 @@ impl Layout {
     pub fn single(replicas: u32, min_view: u32) -> Self {
         let (root, shard) = (Position(0), ShardId(1));
         let members: Vec<ReplicaId> = (1..=replicas).map(ReplicaId).collect();
-        let replica = |&replica: &ReplicaId| ReplicaRecord {
-            replica,
-            shard,
-            addresses: Vec::new(),
-            store: crate::StoreState::Fresh,
-            more: Default::default(),
-        };
         Self {
-            replicas: members.iter().map(replica).collect(),
-            shards: vec![ShardRecord {
-                shard,
-                leaf: root,
-                view: ShardRecord::first_view(members),
-                min_view,
-                more: Default::default(),
-            }],
-            positions: vec![PositionRecord {
-                position: root,
-                parent: None,
-                name: "root".into(),
-                address: String::new(),
-                holder: None,
-                more: Default::default(),
-            }],
+            positions: vec![PositionRecord::new(root, None, "root", "")],
+            replicas: members.iter().map(|replica| ReplicaRecord::new(*replica, shard, Vec::new())).collect(),
+            shards: vec![ShardRecord::new(shard, root, members, min_view)],
         }
+    }
+
+    /// All records, each under its key.
+    fn records(&self) -> Vec<(Key, Value)> {
+        let positions = self.positions.iter().map(|r| (Key::Position(r.position), r.clone().into()));
+        let shards = self.shards.iter().map(|r| (Key::Shard(r.shard), r.clone().into()));
+        let replicas = self.replicas.iter().map(|r| (Key::Replica(r.replica), r.clone().into()));
+        positions.chain(shards).chain(replicas).collect()
     }
 
     /// Checks that the records fit together: parents lead to the root, leaves are there, and members are replicas of
@@ -114,16 +102,13 @@ pub async fn create_cluster(
         .map(ReplicaId)
         .ok_or_else(|| OperationError::Layout(format!("replica {highest}: its number is the last there is")))?;
     let cluster = ClusterRecord { next_replica, ..ClusterRecord::new(id) };
-    let mut records: Vec<(Key, Value)> = Vec::new();
-    records.extend(layout.positions.iter().map(|r| (Key::Position(r.position), r.clone().into())));
-    records.extend(layout.shards.iter().map(|r| (Key::Shard(r.shard), r.clone().into())));
-    records.extend(layout.replicas.iter().map(|r| (Key::Replica(r.replica), r.clone().into())));
+    let records = layout.records();
 
     // Mostly all of it goes into one transaction. Every creation writes the root first, so where there is no root there
     // is nothing that another one left.
     if records.len() < MAX_OPERATIONS {
-        let begin = Transaction::new().when_absent(Key::Cluster).when_absent(ROOT);
-        let all = records.iter().fold(begin, |all, (key, value)| all.put(key.clone(), value.clone()));
+        let all =
+            Transaction { puts: records.clone(), ..Transaction::new().when_absent(Key::Cluster).when_absent(ROOT) };
         match store.commit(all.put(Key::Cluster, cluster.clone())).await {
             Err(CommitError::Conflict { key: ROOT }) => {}
             Err(error) => return Err(error.into()),
@@ -143,17 +128,13 @@ async fn create_in_parts(
     records: Vec<(Key, Value)>,
 ) -> Result<ClusterRecord, OperationError> {
     let (roots, others): (Vec<_>, Vec<_>) = records.into_iter().partition(|(key, _)| *key == ROOT);
-    let begin = Transaction::new().when_absent(Key::Cluster);
-    let first = roots.iter().fold(begin, |all, (key, value)| all.put(key.clone(), value.clone()));
-    let root = store.commit(first).await?;
+    let root = store.commit(Transaction { puts: roots, ..Transaction::new().when_absent(Key::Cluster) }).await?;
     let ours = || Transaction::new().when_absent(Key::Cluster).when(ROOT, root);
     // What a creation left that did not get to its end.
-    let mut changes: Vec<(Key, Option<Value>)> = Vec::new();
-    for kind in [Kind::Position, Kind::Shard, Kind::Replica] {
-        let found = list_all(store, kind).await?.into_iter().map(|(key, _)| key);
-        let stray = found.filter(|key| *key != ROOT && !others.iter().any(|(ours, _)| ours == key));
-        changes.extend(stray.map(|key| (key, None)));
-    }
+    let Tree { positions, shards, replicas } = tree(store).await?;
+    let mut left = Layout { positions, shards, replicas }.records();
+    left.retain(|(key, _)| *key != ROOT && !others.iter().any(|(ours, _)| ours == key));
+    let mut changes: Vec<(Key, Option<Value>)> = left.into_iter().map(|(key, _)| (key, None)).collect();
     changes.extend(others.iter().map(|(key, value)| (key.clone(), Some(value.clone()))));
     let parts = changes.chunks(MAX_OPERATIONS).map(|part| {
         part.iter().fold(ours(), |all, (key, value)| match value {
@@ -183,14 +164,7 @@ mod tests {
 
     #[test]
     fn layouts_that_do_not_fit_are_refused() {
-        let at = |p, parent: Option<u32>| PositionRecord {
-            position: Position(p),
-            parent: parent.map(Position),
-            name: format!("p{p}"),
-            address: String::new(),
-            holder: None,
-            more: Default::default(),
-        };
+        let at = |p, parent: Option<u32>| PositionRecord::new(Position(p), parent.map(Position), &format!("p{p}"), "");
         let with = |change: &dyn Fn(&mut Layout)| {
             let mut layout = Layout::single(3, 2);
             change(&mut layout);

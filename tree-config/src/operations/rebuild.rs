@@ -5,11 +5,11 @@
 use flexlog_protocol::limits::MAX_COLORS;
 use flexlog_protocol::{Color, ReplicaId, ShardId, StoreId, View};
 
-use super::{OperationError, find, read, try_commit};
+use super::{OperationError, find, read, try_commit, update};
 use crate::key::Key;
 use crate::metadata::Metadata;
 use crate::name::ColorName;
-use crate::record::{ClusterRecord, ColorRecord, ReplicaRecord, Retention, ShardRecord, StoreState};
+use crate::record::{ClusterRecord, ColorRecord, ReplicaRecord, ShardRecord, StoreState};
 use crate::transaction::Transaction;
 
 /// Takes the store of a replica for its own though it was opened more often, `opened` times, than the metadata knows.
@@ -22,23 +22,17 @@ pub async fn trust_store(
     id: StoreId,
     opened: u64,
 ) -> Result<(), OperationError> {
-    let key = Key::Replica(replica);
-    loop {
-        let (version, record): (_, ReplicaRecord) = read(store, &key).await?;
+    let trusted = move |record: ReplicaRecord| {
         let known = match record.store {
             StoreState::Fresh => 0,
             StoreState::Opened { store, n } | StoreState::Opening { store, n, .. } if store == id => n,
             // It is another one, whatever was forgotten.
-            StoreState::Opened { .. } | StoreState::Opening { .. } => return Ok(()),
+            StoreState::Opened { .. } | StoreState::Opening { .. } => return Ok(record),
         };
-        if known >= opened {
-            return Ok(());
-        }
-        let record = ReplicaRecord { store: StoreState::Opened { store: id, n: opened }, ..record };
-        if try_commit(store, Transaction::new().when(key.clone(), version).put(key.clone(), record)).await?.is_some() {
-            return Ok(());
-        }
-    }
+        let store = if known < opened { StoreState::Opened { store: id, n: opened } } else { record.store };
+        Ok(ReplicaRecord { store, ..record })
+    };
+    update(store, Key::Replica(replica), trusted).await.map(drop)
 }
 
 /// Takes the view that a shard's log has, where it is a later one.
@@ -46,17 +40,10 @@ pub async fn trust_store(
 /// # Errors
 /// Those of reading and committing.
 pub async fn trust_view(store: &(impl Metadata + ?Sized), shard: ShardId, view: &View) -> Result<(), OperationError> {
-    let key = Key::Shard(shard);
-    loop {
-        let (version, record): (_, ShardRecord) = read(store, &key).await?;
-        if record.view.number >= view.number {
-            return Ok(());
-        }
-        let record = ShardRecord { view: view.clone(), ..record };
-        if try_commit(store, Transaction::new().when(key.clone(), version).put(key.clone(), record)).await?.is_some() {
-            return Ok(());
-        }
-    }
+    let trusted = |record: ShardRecord| {
+        Ok(if record.view.number < view.number { ShardRecord { view: view.clone(), ..record } } else { record })
+    };
+    update(store, Key::Shard(shard), trusted).await.map(drop)
 }
 
 /// Gives a color that a shard has records of, and that nobody knows the name of any more, the name `lost-` and its id.
@@ -86,22 +73,13 @@ pub async fn name_lost_color(
                     .map_err(|error| OperationError::Layout(error.to_string()))?;
                 let named = Key::ColorName(name.clone());
                 transaction = transaction.when_absent(key.clone()).when_absent(named.clone()).put(named, color);
-                let (owner, shards) = (color.owner(), vec![shard]);
-                ColorRecord {
-                    color,
-                    name,
-                    owner,
-                    width: 1,
-                    shards,
-                    retention: Retention::default(),
-                    more: Default::default(),
-                }
+                ColorRecord::new(color, name, vec![shard])
             }
         };
         // What is counted from now on was not counted before.
         let counted = Color((color.serial() - 1) % MAX_COLORS as u64 + 2);
         let cluster = ClusterRecord { next_color: cluster.next_color.max(counted), ..cluster };
-        if try_commit(store, transaction.put(key.clone(), record).put(Key::Cluster, cluster)).await?.is_some() {
+        if try_commit(store, transaction.put(key.clone(), record).put(Key::Cluster, cluster)).await? {
             return Ok(());
         }
     }

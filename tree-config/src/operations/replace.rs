@@ -5,7 +5,7 @@ use flexlog_protocol::ReplicaId;
 use super::{OperationError, read, tree, try_commit};
 use crate::key::Key;
 use crate::metadata::Metadata;
-use crate::record::{ClusterRecord, ReplicaRecord, ShardRecord, StoreState};
+use crate::record::{ClusterRecord, ReplicaRecord, ShardRecord};
 use crate::transaction::Transaction;
 
 /// Puts the replica `new`, at these addresses and with a store that nobody opened yet, in the place of `old`: the shard's
@@ -45,13 +45,7 @@ pub async fn replace_replica(
         if !shard.view.members.iter().any(|member| *member != old && known.replica(*member).is_some()) {
             return Err(OperationError::LastCopy { replica: old, shard: gone.shard });
         }
-        let record = ReplicaRecord {
-            replica: new,
-            shard: gone.shard,
-            addresses: addresses.clone(),
-            store: StoreState::Fresh,
-            more: Default::default(),
-        };
+        let record = ReplicaRecord::new(new, gone.shard, addresses.clone());
         let next_replica = ReplicaId(new.0.saturating_add(1));
         let transaction = Transaction::new()
             .when(Key::Cluster, cluster_version)
@@ -61,7 +55,7 @@ pub async fn replace_replica(
             .put(Key::Cluster, ClusterRecord { next_replica, ..facts })
             .put(new_key.clone(), record.clone())
             .delete(old_key.clone());
-        if try_commit(store, transaction).await?.is_some() {
+        if try_commit(store, transaction).await? {
             return Ok(record);
         }
     }

@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 
 use flexlog_protocol::{Color, Position, ReplicaId, ShardId};
 
-use super::{OperationError, list_all};
+use super::{OperationError, list};
 use crate::key::{Key, Kind, Value};
 use crate::metadata::Metadata;
 use crate::record::{MAX_WIDTH, PositionRecord, ReplicaRecord, ShardRecord};
@@ -157,18 +157,10 @@ fn mix(n: u64) -> u64 {
 /// Those of reading.
 pub async fn tree(store: &(impl Metadata + ?Sized)) -> Result<Tree, OperationError> {
     Ok(Tree {
-        positions: all(store, Kind::Position).await?,
-        shards: all(store, Kind::Shard).await?,
-        replicas: all(store, Kind::Replica).await?,
+        positions: list(store, Kind::Position, |_| true).await?,
+        shards: list(store, Kind::Shard, |_| true).await?,
+        replicas: list(store, Kind::Replica, |_| true).await?,
     })
-}
-
-async fn all<T>(store: &(impl Metadata + ?Sized), kind: Kind) -> Result<Vec<T>, OperationError>
-where
-    T: TryFrom<Value>,
-{
-    let found = list_all(store, kind).await?.into_iter();
-    found.map(|(key, value)| T::try_from(value).map_err(|_| OperationError::Misplaced(key))).collect()
 }
 
 /// As [`Tree::place`], of the tree as it is in the store. Who places many colors reads the tree once instead.
@@ -192,22 +184,11 @@ mod tests {
 
     /// root(0) over left(1) and right(2); left leads shards 1 to 4, right 5 to 8, the root 9.
     fn example() -> Tree {
-        let at = |position: u32, parent: Option<u32>, name: &str| PositionRecord {
-            position: Position(position),
-            parent: parent.map(Position),
-            name: name.into(),
-            address: String::new(),
-            holder: None,
-            more: Default::default(),
+        let at = |position, parent: Option<u32>, name| {
+            PositionRecord::new(Position(position), parent.map(Position), name, "")
         };
-        let led = |shard: u32, leaf: u32| ShardRecord {
-            shard: ShardId(shard),
-            leaf: Position(leaf),
-            view: ShardRecord::first_view(vec![ReplicaId(shard)]),
-            min_view: 1,
-            more: Default::default(),
-        };
-        let leaf_of = |shard| [1, 2, 0][(shard as usize - 1) / 4];
+        let led = |shard, leaf| ShardRecord::new(ShardId(shard), Position(leaf), vec![ReplicaId(shard)], 1);
+        let leaf_of = |shard: u32| [1, 2, 0][(shard as usize - 1) / 4];
         Tree {
             positions: vec![at(0, None, "root"), at(1, Some(0), "left"), at(2, Some(0), "right")],
             shards: (1..=9).map(|shard| led(shard, leaf_of(shard))).collect(),
@@ -238,13 +219,7 @@ mod tests {
         assert!(tree.take(&viewed(7).into()) && !tree.take(&viewed(6).into()));
         assert_eq!(tree.shard(ShardId(3)), Some(&viewed(7)));
         for replica in [2, 1].map(ReplicaId) {
-            let record = ReplicaRecord {
-                replica,
-                shard: ShardId(1),
-                addresses: Vec::new(),
-                store: crate::record::StoreState::Fresh,
-                more: Default::default(),
-            };
+            let record = ReplicaRecord::new(replica, ShardId(1), Vec::new());
             assert!(tree.take(&record.clone().into()));
             assert_eq!(tree.replica(replica), Some(&record));
         }

@@ -49,7 +49,7 @@ pub async fn change_view(
             .when(place_key.clone(), place_version)
             .when(shard_key.clone(), shard_version)
             .put(shard_key.clone(), ShardRecord { view: to.clone(), ..record });
-        if try_commit(store, transaction).await?.is_some() {
+        if try_commit(store, transaction).await? {
             return Ok(ViewChange::Applied);
         }
     }

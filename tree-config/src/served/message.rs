@@ -1,8 +1,7 @@
 //! What is said over a connection, and how it looks on the wire: `proto/flexlog/metadata/v1/metadata.proto`.
 
-use bytes::{BufMut, Bytes, BytesMut};
-use flexlog_protocol::limits::MAX_FRAME_BYTES;
-use flexlog_protocol::wire::{HEADER_BYTES, Message, TARGET_FRAME_BYTES, WireError};
+use bytes::{Bytes, BytesMut};
+use flexlog_protocol::wire::{Message, WireError, encode_frames};
 use prost::Message as _;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -74,49 +73,12 @@ pub(super) enum Reply {
     Found(Option<Versioned>),
     Page(Page),
     Committed(Revision),
-    NotCommitted(Failure),
+    NotCommitted(CommitError),
     Watching,
     Changes(Changes),
     Lagged { revision: Revision },
     NotRead(ReadError),
     Pong,
-}
-
-/// A [`CommitError`] as it travels.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub(super) enum Failure {
-    Conflict { key: Key },
-    Refused { what: String, why: String },
-    Unavailable { what: String, why: String },
-    Unknown { what: String, why: String },
-}
-
-impl Failure {
-    /// `what` is the store, for the one error that does not name it.
-    pub(super) fn new(error: CommitError, what: String) -> Self {
-        match error {
-            CommitError::Conflict { key } => Self::Conflict { key },
-            // The other side has checked it by the same rules: it is of another version.
-            CommitError::Invalid(rule) => {
-                Self::Refused { what, why: format!("{rule}. Do both processes run the same version of the program?") }
-            }
-            CommitError::Refused { what, why } => Self::Refused { what, why },
-            CommitError::Unavailable { what, why } => Self::Unavailable { what, why },
-            CommitError::Unknown { what, why } => Self::Unknown { what, why },
-        }
-    }
-}
-
-impl From<Failure> for CommitError {
-    fn from(failure: Failure) -> Self {
-        match failure {
-            Failure::Conflict { key } => Self::Conflict { key },
-            Failure::Refused { what, why } => Self::Refused { what, why },
-            Failure::Unavailable { what, why } => Self::Unavailable { what, why },
-            Failure::Unknown { what, why } => Self::Unknown { what, why },
-        }
-    }
 }
 
 fn to_json(value: &impl Serialize) -> Result<Bytes, WireError> {
@@ -129,8 +91,8 @@ fn from_json<T: DeserializeOwned>(json: &[u8]) -> Result<T, WireError> {
 
 impl Message for MetadataRequest {
     fn encode(batch: &[Self], out: &mut BytesMut) -> Result<(), WireError> {
-        frames(batch, out, |request| {
-            Ok(proto::Request { id: request.id, question: to_json(&request.question)? }.encode_to_vec())
+        encode_frames(batch, out, |request| {
+            Ok(proto::Request { id: request.id, question: to_json(&request.question)? })
         })
     }
 
@@ -144,7 +106,7 @@ impl Message for MetadataRequest {
 
 impl Message for MetadataAnswer {
     fn encode(batch: &[Self], out: &mut BytesMut) -> Result<(), WireError> {
-        frames(batch, out, |answer| Ok(proto::Answer { id: answer.id, reply: to_json(&answer.reply)? }.encode_to_vec()))
+        encode_frames(batch, out, |answer| Ok(proto::Answer { id: answer.id, reply: to_json(&answer.reply)? }))
     }
 
     fn decode(frame: Bytes, into: &mut Vec<Self>) -> Result<(), WireError> {
@@ -155,55 +117,10 @@ impl Message for MetadataAnswer {
     }
 }
 
-/// Puts messages, each a `repeated` field 1, into frames at the end of `out`; on an error `out` is as it was.
-fn frames<M>(
-    batch: &[M],
-    out: &mut BytesMut,
-    encode: impl Fn(&M) -> Result<Vec<u8>, WireError>,
-) -> Result<(), WireError> {
-    let before = out.len();
-    let done = (|| {
-        // Where the open frame begins.
-        let mut open = None;
-        for message in batch {
-            let body = encode(message)?;
-            let with_key = 1 + prost::length_delimiter_len(body.len()) + body.len();
-            if with_key > MAX_FRAME_BYTES {
-                return Err(WireError::MessageTooLarge { bytes: body.len() });
-            }
-            if let Some(start) = open.filter(|start| out.len() - start - HEADER_BYTES + with_key > TARGET_FRAME_BYTES) {
-                close(out, start);
-                open = None;
-            }
-            if open.is_none() {
-                open = Some(out.len());
-                out.put_u32_le(0);
-            }
-            // Field 1, length-delimited.
-            out.put_u8(1 << 3 | 2);
-            let length = prost::encode_length_delimiter(body.len(), out);
-            length.map_err(|e| WireError::NotProtobuf(e.to_string()))?;
-            out.put_slice(&body);
-        }
-        if let Some(start) = open {
-            close(out, start);
-        }
-        Ok(())
-    })();
-    if done.is_err() {
-        out.truncate(before);
-    }
-    done
-}
-
-fn close(out: &mut BytesMut, start: usize) {
-    let bytes = (out.len() - start - HEADER_BYTES) as u32;
-    out[start..start + HEADER_BYTES].copy_from_slice(&bytes.to_le_bytes());
-}
-
 #[cfg(test)]
 mod tests {
-    use flexlog_protocol::wire::split_frame;
+    use flexlog_protocol::limits::MAX_FRAME_BYTES;
+    use flexlog_protocol::wire::{TARGET_FRAME_BYTES, split_frame};
     use flexlog_protocol::{Color, Position};
 
     use super::*;
@@ -237,14 +154,7 @@ mod tests {
     /// Old and new processes share a cluster during an update, so a line of `golden.txt` never changes.
     #[test]
     fn messages_round_trip_and_keep_their_bytes() {
-        let root = PositionRecord {
-            position: Position(0),
-            parent: None,
-            name: "root".into(),
-            address: String::new(),
-            holder: None,
-            more: Default::default(),
-        };
+        let root = PositionRecord::new(Position(0), None, "root", "");
         let transaction = Transaction::new()
             .when(key(), Revision(u64::MAX))
             .when_absent(Key::Cluster)
@@ -278,10 +188,10 @@ mod tests {
             Reply::Found(Some(found)),
             Reply::Page(page),
             Reply::Committed(Revision(3)),
-            Reply::NotCommitted(Failure::Conflict { key: key() }),
-            Reply::NotCommitted(Failure::Refused { what: what.clone(), why: why.clone() }),
-            Reply::NotCommitted(Failure::Unavailable { what: what.clone(), why: why.clone() }),
-            Reply::NotCommitted(Failure::Unknown { what: what.clone(), why: why.clone() }),
+            Reply::NotCommitted(CommitError::Conflict { key: key() }),
+            Reply::NotCommitted(CommitError::Refused { what: what.clone(), why: why.clone() }),
+            Reply::NotCommitted(CommitError::Unavailable { what: what.clone(), why: why.clone() }),
+            Reply::NotCommitted(CommitError::Unknown { what: what.clone(), why: why.clone() }),
             Reply::Watching,
             Reply::Changes(changes),
             Reply::Lagged { revision: Revision(1) },
@@ -302,7 +212,7 @@ mod tests {
     fn frames_are_closed_in_time_and_never_too_long() {
         let long = |bytes| MetadataAnswer {
             id: 1,
-            reply: Reply::NotCommitted(Failure::Refused { what: "x".repeat(bytes), why: String::new() }),
+            reply: Reply::NotCommitted(CommitError::Refused { what: "x".repeat(bytes), why: String::new() }),
         };
         let batch: Vec<_> = (0..10).map(|_| long(TARGET_FRAME_BYTES / 4)).collect();
         let mut out = BytesMut::from(&b""[..]);

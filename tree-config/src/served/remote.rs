@@ -236,7 +236,7 @@ impl Metadata for Remote {
             let link = shared.link(deadline).await.map_err(|failed| shared.unreachable(failed).of_commit())?;
             match link.call(link.fresh_id(), Question::Commit(transaction.clone()), deadline).await {
                 Ok(Reply::Committed(revision)) => return Ok(revision),
-                Ok(Reply::NotCommitted(failure)) => return Err(failure.into()),
+                Ok(Reply::NotCommitted(error)) => return Err(error),
                 Ok(reply) => return Err(unknown(shared.unexpected(&link, &reply).to_string())),
                 Err(Lost::NotSent(why)) if Instant::now() >= deadline => return Err(unavailable(&why)),
                 Err(Lost::NotSent(_)) => {}
@@ -288,36 +288,24 @@ struct RemoteWatch {
 impl Watch for RemoteWatch {
     async fn next(&mut self) -> Result<Event, ReadError> {
         loop {
-            let (link, id) = match &self.at {
-                Some((link, id)) => (Arc::clone(link), *id),
-                None => {
-                    let (link, id) = self.shared.watch(self.seen).await?;
-                    self.asked = None;
-                    self.at = Some((Arc::clone(&link), id));
-                    (link, id)
-                }
+            let (link, watch) = match &self.at {
+                Some(at) => at,
+                None => &*self.at.insert(self.shared.watch(self.seen).await?),
             };
             if self.asked.is_none() {
-                match link.ask(link.fresh_id(), Question::Next { watch: id }).await {
-                    Ok(asked) => self.asked = Some(asked),
-                    Err(_) => {
-                        self.at = None;
-                        continue;
-                    }
-                }
+                self.asked = link.ask(link.fresh_id(), Question::Next { watch: *watch }).await.ok();
             }
-            let Some(asked) = &mut self.asked else { continue };
-            let answered = link.answer(asked).await;
+            let reply = match &mut self.asked {
+                Some(asked) => link.answer(asked).await.ok(),
+                None => None,
+            };
             self.asked = None;
-            let (event, seen) = match answered {
-                Ok(Reply::Changes(changes)) => {
-                    let seen = changes.revision;
-                    (Event::Changes(Arc::new(changes)), seen)
-                }
-                Ok(Reply::Lagged { revision }) => (Event::Lagged { revision }, revision),
-                Ok(Reply::NotRead(error)) => return Err(error),
-                Ok(reply) => return Err(self.shared.unexpected(&link, &reply)),
-                Err(_) => {
+            let (seen, event) = match reply {
+                Some(Reply::Changes(changes)) => (changes.revision, Event::Changes(Arc::new(changes))),
+                Some(Reply::Lagged { revision }) => (revision, Event::Lagged { revision }),
+                Some(Reply::NotRead(error)) => return Err(error),
+                Some(reply) => return Err(self.shared.unexpected(link, &reply)),
+                None => {
                     self.at = None;
                     continue;
                 }

@@ -9,10 +9,10 @@ use tokio::sync::{RwLock, Semaphore, mpsc, watch};
 use tokio::task::{AbortHandle, JoinSet};
 use uuid::Uuid;
 
-use super::message::{Failure, MetadataAnswer, MetadataRequest, Question, Reply};
+use super::message::{MetadataAnswer, MetadataRequest, Question, Reply};
 use super::{MAX_IN_FLIGHT, MAX_WATCHES, NEVER_REACHED, PAGE_BYTES, ServingConnection};
 use crate::key::{Key, Kind};
-use crate::metadata::{Event, MAX_PAGE, Metadata, Page, ReadError, Watch};
+use crate::metadata::{CommitError, Event, MAX_PAGE, Metadata, Page, ReadError, Watch};
 
 /// Why a connection was not served to its end.
 #[derive(Debug, thiserror::Error)]
@@ -185,7 +185,12 @@ impl Conversation<'_> {
                 tokio::spawn(async move {
                     let reply = match metadata.commit(transaction).await {
                         Ok(revision) => Reply::Committed(revision),
-                        Err(error) => Reply::NotCommitted(Failure::new(error, metadata.describe())),
+                        // The client has checked it by the same rules, so it is of another version.
+                        Err(CommitError::Invalid(rule)) => Reply::NotCommitted(CommitError::Refused {
+                            what: metadata.describe(),
+                            why: format!("{rule}. Do both processes run the same version of the program?"),
+                        }),
+                        Err(error) => Reply::NotCommitted(error),
                     };
                     drop((current, metadata));
                     let _ = answers.send(MetadataAnswer { id, reply }).await;
