@@ -1,4 +1,4 @@
-//! What clients and nodes say to each other.
+//! Messages between clients and nodes.
 //!
 //! A client numbers its requests per connection (`id`); every answer but those to appends names the request. Appends
 //! are named by their tokens, so a retry over another connection is the same append.
@@ -295,7 +295,7 @@ pub enum Answer {
     AppendRefused {
         /// The append.
         token: Token,
-        /// Who says so.
+        /// The member that refuses.
         member: ReplicaId,
         /// Why.
         why: AppendRefusal,
@@ -449,7 +449,7 @@ pub struct Appended {
     pub members: Vec<ReplicaId>,
     /// The view in force at the entries that assigned these numbers.
     pub view: View,
-    /// Whether the numbers are settled: then one member's word is enough.
+    /// Whether the numbers are settled: then one member's answer is enough.
     pub settled: bool,
     /// The numbers. The color of a run that answers a retry is as in the retry.
     pub runs: Vec<Assign>,
@@ -597,7 +597,7 @@ pub struct Retention {
 }
 
 impl Retention {
-    /// Whether records are kept until somebody trims them.
+    /// Whether records are kept until they are trimmed.
     #[must_use]
     pub fn is_unlimited(&self) -> bool {
         self.max_age_secs.is_none() && self.max_bytes.is_none()
@@ -665,7 +665,7 @@ pub struct ShardInfo {
     pub addresses: Vec<String>,
 }
 
-/// The opening words of a connection, from both sides.
+/// The first message of the handshake, from either side.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Hello {
     /// The newest version of the protocol that the side speaks, [`crate::wire::VERSION`]. From the other side of a connection: the
@@ -673,7 +673,7 @@ pub struct Hello {
     pub version: u32,
     /// The cluster; zero from a client that does not know it yet.
     pub cluster: ClusterId,
-    /// Who speaks.
+    /// The sender's role.
     pub role: Role,
 }
 
@@ -688,10 +688,10 @@ pub enum Role {
     Metadata,
 }
 
-/// The answer to the opening words: go on, or why not.
+/// The node's answer to a [`Hello`]: go on, or why not.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Welcome {
-    /// The node's own opening words.
+    /// The node's own hello.
     Accepted(Hello),
     /// Human-readable.
     Refused(String),

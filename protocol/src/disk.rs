@@ -1,4 +1,4 @@
-//! Files and folders that are to outlive the process and the machine: what all who keep some have in common.
+//! Files and folders that are to outlive the process and the machine: what the crates that keep some have in common.
 #![allow(unsafe_code)]
 
 use std::fs::{self, File};
@@ -22,7 +22,7 @@ pub fn is_in_memory(file: &File) -> io::Result<bool> {
 }
 
 /// Has reads of `file` give what its disk has, and nothing else. To be called before the first read of what an earlier
-/// process wrote, and before what could not be written is written again; nobody writes to the file meanwhile.
+/// process wrote, and before what could not be written is written again; the file is not written meanwhile.
 ///
 /// A sync alone does not do that. After one that failed, the kernel keeps the new bytes in its page cache and takes them
 /// for written: readers see them, later syncs say that all went well, and the disk has the old ones. To write the same
@@ -42,7 +42,7 @@ pub fn drop_caches(file: &File) -> io::Result<()> {
     if cached.iter().any(|page| page & 1 == 1) { compare(file, &cached) } else { Ok(()) }
 }
 
-/// Compares pages that stayed in the cache with the disk: somebody may read them just now, or have them mapped.
+/// Compares pages that stayed in the cache with the disk: another process may read them just now, or have them mapped.
 fn compare(file: &File, cached: &[u8]) -> io::Result<()> {
     let past_the_cache = i32::try_from(OFlags::DIRECT.bits()).unwrap_or_default();
     let path = format!("/proc/self/fd/{}", file.as_raw_fd());

@@ -47,7 +47,7 @@ pub enum Body {
         /// Drawn by the client.
         nonce: Uuid,
     },
-    /// A session ends; what it staged and nobody numbered is dropped.
+    /// A session ends; what it staged and is not numbered is dropped.
     CloseSession(SessionId),
     /// Everything of `color` at or below `upto` may be forgotten.
     Trim {
@@ -82,7 +82,7 @@ pub enum Note {
         /// As it was noted at the decision's shard.
         commit: bool,
     },
-    /// Nobody will ask for this decision any more: all colors have noted it.
+    /// This decision is not asked for any more: all colors have noted it.
     Forget {
         /// The decision.
         decision: Token,
@@ -134,7 +134,7 @@ impl Assign {
 
     /// The exclusive end of its numbers.
     ///
-    /// Saturates where the epoch has no such number; whoever decodes an `Assign` refuses that with [`Assign::is_sound`].
+    /// Saturates where the epoch has no such number; decoders refuse that with [`Assign::is_sound`].
     #[must_use]
     pub fn end(&self) -> SeqNum {
         self.first.plus(self.count()).unwrap_or(SeqNum::new(self.first.epoch(), u32::MAX))

@@ -1,6 +1,7 @@
 //! The names of things, one type each, so that no two of them can be mixed up.
 //!
-//! Steps from one number of the log to another are methods here, which know where epochs end.
+//! [`SeqNum`] has the common steps from one number of the log to another. Code that computes on a number's counter or raw
+//! form instead must itself mind where epochs end.
 
 use std::fmt;
 use std::str::FromStr;
@@ -76,7 +77,7 @@ impl Color {
     pub const MAX_OWNER: Position = Position((1 << (63 - Self::SERIAL_BITS)) - 1);
 
     /// The id of a color: what is fixed at its creation and everyone on the way of its numbers must know is in the id
-    /// itself, so that nobody has to look it up.
+    /// itself, so that it needs no look-up.
     ///
     /// `owner` counts for it, `wide` says that it is on several shards, and `serial` tells it from all others of the
     /// cluster; it is not 0. `None` where the owner or the serial is out of range.

@@ -1,10 +1,10 @@
 //! The vocabulary of FlexLog.
 //!
-//! What the other crates share and nothing else: names ([`ids`]), records ([`record`]), shard-log entries ([`entry`]),
-//! what servers say to each other ([`peer`]), what clients and nodes say to each other ([`api`]) and how that looks on
-//! the wire ([`wire`]), the storage traits ([`media`]), which versions of a format a program knows ([`version`]),
-//! and the shared bounds ([`limits`]). Transports are behind the feature `net`, durable files behind `disk`. The protocol
-//! cores do not import one another, only this.
+//! What the other crates share: names ([`ids`]), records ([`record`]) and their conditions ([`guard`]), shard-log entries
+//! ([`entry`]), messages between servers ([`peer`]) and between clients and nodes ([`api`]), their encoding ([`wire`]), the
+//! storage traits ([`media`]), format versions ([`version`]), bounds ([`limits`]), and two utilities ([`checksum`],
+//! [`tag_map`]). None of this does I/O. Two features do: `net` has the transports and the links that resend over them,
+//! `disk` durable files. The protocol cores do not import one another, only this.
 
 pub mod api;
 pub mod checksum;

@@ -1,4 +1,7 @@
-//! The bounds that clients and nodes share (I12). Those of one module alone stand there.
+//! The bounds (I12) and defaults of clients, nodes and stores.
+//!
+//! They are not all here: a bound that one module enforces on its own is defined there, as those of the encoding are in
+//! [`crate::wire`].
 
 /// The largest payload of a record, in bytes: 1 MiB.
 pub const MAX_RECORD_BYTES: usize = 1 << 20;

@@ -2,7 +2,7 @@
 //!
 //! A [`Connection`] is a [`Sender`] of one kind of message and a [`Receiver`] of the other, so a task can read while
 //! it, or another one, writes. There are three transports: `quic` between machines (behind the feature of that name),
-//! [`tcp`], and [`in_process`], which hands the messages over as they are. All begin with the same opening words
+//! [`tcp`], and [`in_process`], which hands the messages over as they are. All begin with the same handshake
 //! ([`Hello`], [`Welcome`](crate::api::Welcome)) and the same checks, and all pass the same conformance tests. They rely
 //! on a tokio runtime with its I/O and time drivers enabled.
 //!
@@ -64,7 +64,7 @@ pub enum NetError {
 /// Why there is no connection.
 #[derive(Debug, thiserror::Error)]
 pub enum ConnectError {
-    /// Nobody answers at the address.
+    /// Nothing listens at the address.
     #[error("cannot reach a node at {address}: {source}. Is it running (`flexlog up`), and is the address right?")]
     Unreachable {
         /// As given.
@@ -80,15 +80,15 @@ pub enum ConnectError {
         /// The time it had.
         after: Duration,
     },
-    /// One side does not want to talk to the other.
+    /// One side refuses the other.
     #[error("{address}: no connection, {reason}")]
     Refused {
         /// The other side's address.
         address: String,
-        /// In words.
+        /// Human-readable.
         reason: String,
     },
-    /// The connection broke before the opening words were done.
+    /// The connection broke before the handshake was done.
     #[error("no handshake: {0}")]
     Broken(#[from] NetError),
 }
@@ -132,13 +132,13 @@ pub trait Receiver<M>: Send {
     }
 }
 
-/// A connection whose opening words are done.
+/// A connection whose handshake is done.
 pub struct Connection<Out, In> {
     /// Messages to the other side.
     pub sender: Box<dyn Sender<Out>>,
     /// Messages from the other side.
     pub receiver: Box<dyn Receiver<In>>,
-    /// The opening words of the other side.
+    /// The hello of the other side.
     pub hello: Hello,
     /// The other side's address, human-readable.
     pub peer: String,
@@ -150,15 +150,15 @@ impl<Out, In> std::fmt::Debug for Connection<Out, In> {
     }
 }
 
-/// A connection as its client has it.
+/// A connection from the client's side.
 pub type ClientConnection = Connection<Request, Answer>;
-/// A connection as its node has it.
+/// A connection from the node's side.
 pub type NodeConnection = Connection<Answer, Request>;
 
 /// Makes connections to one node, as often as asked.
 #[async_trait]
 pub trait Connect: Send + Sync + 'static {
-    /// A new connection, its opening words done.
+    /// A new connection, its handshake done.
     ///
     /// # Errors
     /// [`ConnectError`]; all but `Refused` may go well later.
@@ -168,7 +168,7 @@ pub trait Connect: Send + Sync + 'static {
     fn address(&self) -> String;
 }
 
-/// Ends a connection from the node's side, in words: sends [`Answer::Closing`], then waits up to [`CLOSING_TIME`] for
+/// Ends a connection from the node's side, with a reason: sends [`Answer::Closing`], then waits up to [`CLOSING_TIME`] for
 /// the client to leave. Without that wait a TCP stack may throw away what the client has not read yet.
 pub async fn close(sender: &mut dyn Sender<Answer>, receiver: &mut dyn Receiver<Request>, reason: String) {
     let goodbye = async {

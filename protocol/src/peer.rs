@@ -1,4 +1,4 @@
-//! What the servers say to each other: members and their leaf, a leaf and the owner of a color, members among
+//! Messages between servers: members and their leaf, a leaf and the owner of a color, members among
 //! themselves.
 //!
 //! Every message between a member and a leaf names the leaf's incarnation; one that names an older one than the
@@ -107,7 +107,7 @@ pub struct Range {
 }
 
 impl Range {
-    /// Its exclusive end. Saturates where the epoch has no such number; whoever decodes a range refuses that.
+    /// Its exclusive end. Saturates where the epoch has no such number; decoders refuse that.
     #[must_use]
     pub fn end(&self) -> SeqNum {
         self.first.plus(self.count).unwrap_or(SeqNum::new(self.first.epoch(), u32::MAX))
@@ -169,7 +169,7 @@ pub enum ToMember {
         ask: u64,
         /// The next number of the color, exclusive.
         tail: SeqNum,
-        /// The answer holds for one who has seen the log committed up to here: what ends the color's earlier epochs.
+        /// The answer holds for a member that has seen the log committed up to here: what ends the color's earlier epochs.
         after: Lsn,
     },
     /// The member's records under this token differ from another member's: the client reused a token.
@@ -204,7 +204,7 @@ pub enum ToMember {
 pub struct LeaderEnvelope<M> {
     /// The leaf incarnation that sends, or that is meant.
     pub leaf: Incarnation,
-    /// What is said.
+    /// The message.
     pub message: M,
 }
 
@@ -281,7 +281,7 @@ pub enum PeerMessage {
     },
 }
 
-/// One that messages are sent to.
+/// The destination of a message.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Peer {
     /// A replica.
@@ -349,7 +349,7 @@ pub enum ToParent {
 pub enum FromParent {
     /// Report, behind everything that you have handed on so far.
     Seal {
-        /// Who asks: the parent itself, or one above it whose question it hands on.
+        /// The sealer: the parent itself, or an ancestor whose seal it hands on.
         by: Incarnation,
         /// How often this parent has asked this child for itself before: the answer to an earlier time is none, and what
         /// was said between the two counts no more. 0 where it hands on, and for a shard.
@@ -376,7 +376,7 @@ pub enum FromParent {
         tails: Vec<(Color, SeqNum, Option<SeqNum>)>,
     },
     /// Everything of these wide colors below the number given is settled on all their shards, or was lost on the way and
-    /// is nobody's. Cumulative.
+    /// belongs to no record. Cumulative.
     Stable(Vec<(Color, SeqNum)>),
 }
 
@@ -384,11 +384,11 @@ pub enum FromParent {
 /// changes nothing (I9).
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PositionEnvelope<M> {
-    /// Who speaks.
+    /// The sender.
     pub from: Incarnation,
-    /// Who is meant. `None`: the holder of the position; only for [`ToParent::RequestSeal`] and [`FromParent::Seal`].
+    /// The addressee. `None`: the holder of the position; only for [`ToParent::RequestSeal`] and [`FromParent::Seal`].
     pub to: Option<Incarnation>,
-    /// What is said.
+    /// The message.
     pub message: M,
 }
 
@@ -401,7 +401,7 @@ pub enum NodeMessage {
         shard: ShardId,
         /// The member.
         to: ReplicaId,
-        /// What is said.
+        /// The message.
         message: LeaderEnvelope<ToMember>,
     },
     /// From a member to the leaf of its shard.
@@ -410,32 +410,32 @@ pub enum NodeMessage {
         shard: ShardId,
         /// The member.
         from: ReplicaId,
-        /// What is said.
+        /// The message.
         message: LeaderEnvelope<ToLeaf>,
     },
     /// From a member to another of its shard.
     Peer {
         /// The shard.
         shard: ShardId,
-        /// Who speaks.
+        /// The sender.
         from: ReplicaId,
-        /// Who is meant.
+        /// The addressee.
         to: ReplicaId,
-        /// What is said.
+        /// The message.
         message: PeerMessage,
     },
     /// From a position to the one above it.
     Up {
         /// The position above.
         to: Position,
-        /// What is said.
+        /// The message.
         message: PositionEnvelope<ToParent>,
     },
     /// From a position to one below it.
     Down {
         /// The position below.
         to: Position,
-        /// What is said.
+        /// The message.
         message: PositionEnvelope<FromParent>,
     },
 }

@@ -86,7 +86,7 @@ pub enum RecordError {
 
 /// What a client appends: a payload and the tags it can be found under.
 ///
-/// The checksum is made once, by whoever makes the record, and stays with it over the wire, on the media and back to
+/// The checksum is made once, by the record's producer, and stays with it over the wire, on the media and back to
 /// the reader, so damage anywhere on that way shows.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Record {
@@ -200,7 +200,7 @@ pub enum Condition {
         /// Its last number as the client knows it; `None` for a tag never used.
         last: Option<SeqNum>,
     },
-    /// The append's first number is this: nobody has appended since the client has read the color's tail.
+    /// The append's first number is this: nothing was appended since the client has read the color's tail.
     Tail(SeqNum),
     /// It is not known yet: the append is one of several, in other colors, that count together, and waits for this decision.
     /// Its numbers name its records once it is noted that they count. Colors on one shard only.

@@ -1,14 +1,15 @@
 //! How messages look on the wire.
 //!
-//! The published form is `proto/flexlog/v1/client.proto`, and `node.proto` beside it for what processes of a cluster say
-//! to each other: a frame is a little-endian u32 with the length of what
-//! follows, then one `Hello`, `Welcome`, `Requests` or `Answers`. This module turns the types of [`crate::api`] into
-//! frames and back. It relies on nothing but the vocabulary, does no input or output, and promises two things: what it
-//! encodes decodes to the same value, and what it decodes keeps every bound of [`crate::limits`], with the checksum of
-//! every record verified. Anything else is a [`WireError`] that says what is wrong.
+//! The published form is `proto/flexlog/v1/client.proto`, and `node.proto` beside it for what processes of a cluster
+//! say to each other: a frame is a little-endian u32 with the length of what follows, then one `Hello`, `Welcome`,
+//! `Requests` or `Answers`. This module turns the types of [`crate::api`] and [`crate::peer`] into frames and back, by
+//! one table for both directions of each (`convert`); only appends are written by hand. It relies on nothing but the
+//! vocabulary, does no input or output, and promises two things: what it encodes decodes to the same value, and what it
+//! decodes keeps the bounds on its own size and shape, with the checksum of every record verified. Anything else is a
+//! [`WireError`] that says what is wrong.
 //!
 //! Payload bytes are copied once on the way out, into the frame, and not at all on the way in: a decoded payload is a
-//! part of the frame it came in. Whoever keeps a small payload for long keeps the block that it was read in, up to 64
+//! part of the frame it came in. A small payload that is kept for long keeps the block that it was read in, up to 64
 //! KiB; copy it if that matters.
 
 #[macro_use]
@@ -40,9 +41,9 @@ pub use link::{LinkFrame, MAX_PEER_NAME_BYTES, Parcel};
 pub use node::{decode_node_messages, encode_node_messages};
 pub use request::{decode_requests, encode_requests};
 
-/// The versions of the protocol that this crate speaks. A connection has the newest that both sides know: it is in the opening
-/// words that the other side's are decoded to ([`Hello::version`](crate::api::Hello::version)). What only some of them have
-/// is sent where that one has it.
+/// The versions of the protocol that this crate speaks. A connection has the newest that both sides know: it is in the
+/// peer's decoded hello ([`Hello::version`](crate::api::Hello::version)). What only some of them have is sent where
+/// that one has it.
 pub const VERSIONS: Versions = Versions::new(5, 6);
 /// The newest of them.
 pub const VERSION: u32 = VERSIONS.newest;
@@ -54,10 +55,12 @@ pub const TARGET_FRAME_BYTES: usize = 256 << 10;
 pub const MAX_MESSAGES_PER_FRAME: usize = 16_384;
 /// The longest frame before the handshake is done.
 pub const MAX_HANDSHAKE_BYTES: usize = 4096;
-/// The largest seq and low mark of a session. Nobody gets there; sums with it do not overflow.
+/// The largest seq and low mark of a session. No session gets there; sums with it do not overflow.
 pub const MAX_SEQ: u64 = u64::MAX >> 1;
-/// The most members of a view.
+/// The most members of a view that is decoded. It only bounds memory: a cluster's views are held to
+/// [`MAX_VIEW_MEMBERS`](crate::limits::MAX_VIEW_MEMBERS) where they are made.
 pub const MAX_MEMBERS: usize = 64;
+const _: () = assert!(crate::limits::MAX_VIEW_MEMBERS <= MAX_MEMBERS);
 
 /// What the generated code of the published protocol is called here. `cargo test -p flexlog-ci --test generated` writes
 /// it, and fails when it was not what `proto` says.

@@ -1,4 +1,4 @@
-//! Sizes and spans of time as people write them: `64MiB`, `1.5 GB`, `90s`, `10 min`, `6 months`.
+//! Human-readable sizes and durations: `64MiB`, `1.5 GB`, `90s`, `10 min`, `6 months`.
 //!
 //! This is the one place that reads them, for the command line and the topology file alike. What can be read in two ways is
 //! refused with both readings: `6M` is six months to one and six minutes to another.
@@ -43,7 +43,7 @@ const SPANS: [(&[&str], u64); 7] = [
 ];
 
 /// Memory below this many bytes is of no use, so a number below it that has no unit was not meant in bytes.
-const LEAST_MEMORY: u64 = 64 << 10;
+const MIN_MEMORY_BYTES: u64 = 64 << 10;
 
 /// Digits and one of `units` right behind them, in either case; `None` for anything else, for 0, and above a u64.
 #[must_use]
@@ -83,7 +83,7 @@ pub fn bytes(text: &str) -> Result<u64, String> {
 /// As those of [`bytes()`].
 pub fn memory(text: &str) -> Result<u64, String> {
     let bytes = if is_none(text) { 0 } else { bytes(text)? };
-    if (1..LEAST_MEMORY).contains(&bytes) && text.trim().ends_with(|c: char| c.is_ascii_digit()) {
+    if (1..MIN_MEMORY_BYTES).contains(&bytes) && text.trim().ends_with(|c: char| c.is_ascii_digit()) {
         return Err(format!("{bytes} without a unit is {bytes} bytes: write {bytes}MiB, or {bytes}B if that is meant"));
     }
     Ok(bytes)
@@ -138,7 +138,7 @@ fn singular(unit: &str) -> &str {
     unit.strip_suffix('s').filter(|one| one.len() > 1).unwrap_or(unit)
 }
 
-/// A whole number as people write it: `1000`, `1_000`, `1 000` or `1,000`.
+/// A whole number, with or without separators: `1000`, `1_000`, `1 000` or `1,000`.
 ///
 /// # Errors
 /// What is wrong with it.

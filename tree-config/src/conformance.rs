@@ -350,7 +350,7 @@ pub async fn clusters(fixture: &mut dyn Fixture) {
     assert_eq!(operations::replica(store, ReplicaId(2)).await.as_ref(), Ok(&layout.replicas[1]));
 }
 
-/// Claims are given epochs that grow, each once, whoever claims what and when.
+/// Claims are given epochs that grow, each once, in any interleaving of claims.
 pub async fn claims(fixture: &mut dyn Fixture) {
     let store = fixture.store();
     cluster(store).await;
@@ -406,7 +406,7 @@ pub async fn claims(fixture: &mut dyn Fixture) {
     assert_eq!(refused, Err(OperationError::EpochsExhausted(Position(1))));
 }
 
-/// A name names one color for all who ask, however many create it at once.
+/// A name names one color for all callers, however many create it at once.
 pub async fn colors(fixture: &mut dyn Fixture) {
     let store = fixture.store();
     cluster(store).await;

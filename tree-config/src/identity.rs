@@ -1,6 +1,6 @@
 //! Whether a folder is the store that the cluster knows as a replica's.
 //!
-//! A replica's word counts for records that others rely on, so a store that lost some of its past must never come back
+//! A replica acknowledges records that others rely on, so a store that lost some of its past must never come back
 //! under its old name. Each opening counts up, on both sides, in steps that survive a crash between any two of them:
 //!
 //! 1. the store makes `intent(n, nonce)` durable, `n` the times it was opened, the nonce fresh;

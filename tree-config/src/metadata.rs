@@ -204,13 +204,13 @@ pub trait Metadata: Send + Sync {
     /// been sent, now and after a crash.
     async fn commit(&self, transaction: Transaction) -> Result<Revision, CommitError>;
 
-    /// Tells of every transaction behind `after`, in order, none left out without a word.
+    /// Tells of every transaction behind `after`, in order, none left out silently.
     ///
     /// # Errors
     /// Any [`ReadError`].
     async fn watch(&self, after: Revision) -> Result<Box<dyn Watch>, ReadError>;
 
-    /// Tells whoever keeps the store that it knows less than it did, where somebody can be told. Its next answers may be none.
+    /// Tells the store's server, where there is one, that the store knows less than it did. It may stop answering then.
     async fn dispute(&self) {}
 }
 

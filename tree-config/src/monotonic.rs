@@ -1,10 +1,11 @@
-//! A store that is held to what it has said.
+//! A store that is checked for going back in time.
 //!
-//! Metadata can become another one behind its address: the process that keeps it is started in another folder or with an
-//! earlier copy, an etcd is restored from a backup or emptied. Whoever ran on would be told that colors which have records
-//! do not exist, and would make others. [`Monotonic`] remembers of what it is told the facts that only ever grow: which cluster
-//! it is, how many colors and replicas were numbered, and the view of each shard. Once the store says less, nothing is asked of
-//! it any more but whether it is back. Epochs are left out: whoever claims too low a one claims again, and nothing is lost by it.
+//! Metadata can become another one behind its address: the process that keeps it is started in another folder or with
+//! an earlier copy, an etcd is restored from a backup or emptied. A process that ran on would be told that colors which
+//! have records do not exist, and would make others. [`Monotonic`] remembers of what it is told the facts that only
+//! ever grow: which cluster it is, how many colors and replicas were numbered, and the view of each shard. Once the
+//! store says less, nothing is asked of it any more but whether it is back. Epochs are left out: a holder whose epoch
+//! is too low claims again, and nothing is lost by it.
 //!
 //! It relies on the store being linearizable: an answer is held against what was known when the question was asked.
 
@@ -45,7 +46,7 @@ impl Monotonic {
     }
 }
 
-/// What `found` lacks of what was known, in words.
+/// What `found` lacks of what was known, human-readable.
 fn lacks(known: &Value, found: &Value) -> Option<String> {
     match (known, found) {
         (Value::Cluster(known), Value::Cluster(found)) if known.id != found.id => {

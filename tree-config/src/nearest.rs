@@ -1,4 +1,4 @@
-//! What a word was meant to be that nobody knows.
+//! Suggestions for a misspelled word.
 
 /// What to do about a word that is none of `known`.
 #[must_use]
@@ -9,7 +9,7 @@ pub fn advice(word: &str, known: &[&str]) -> String {
     }
 }
 
-/// The one of `known` that somebody who wrote `word` may have meant.
+/// The one of `known` that `word` may be a misspelling of.
 #[must_use]
 pub fn nearest<'k>(word: &str, known: impl Iterator<Item = &'k str>) -> Option<&'k str> {
     let letters = |text: &str| text.to_lowercase().chars().collect::<Vec<_>>();

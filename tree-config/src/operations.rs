@@ -1,7 +1,7 @@
 //! What a cluster does with its metadata, over any [`Metadata`].
 //!
 //! Each operation reads, decides, and commits on the condition that what it read still holds; on a conflict it reads
-//! again, so somebody else made progress each time. None holds anything between calls. Where a commit is in doubt
+//! again, so another caller made progress each time. None holds anything between calls. Where a commit is in doubt
 //! ([`CommitError::Unknown`]) the operation says so and may be called again: each says what that does.
 
 mod adopt;
@@ -92,7 +92,7 @@ pub enum OperationError {
     /// The number of a new replica is in use, or was.
     #[error("the number {0} is or was another replica's: numbers are not used twice, choose a higher one")]
     Taken(ReplicaId),
-    /// A replica was to be replaced that nobody could be copied in place of.
+    /// A replica was to be replaced whose records no other replica has.
     #[error(
         "replica {replica} is the only one of shard {shard} that has its records: none could take its place. Start it, and \
          wait until others are in the view (`flexlog status`)"
@@ -200,7 +200,7 @@ pub async fn shard(store: &(impl Metadata + ?Sized), shard: ShardId) -> Result<S
     Ok(read(store, &Key::Shard(shard)).await?.1)
 }
 
-/// Claims a position for a process, whoever held it: takes a fresh epoch and names the holder, in one transaction.
+/// Claims a position for a process, from any holder: takes a fresh epoch and names the holder, in one transaction.
 ///
 /// Epochs of one position strictly grow, and no two claims of a cluster are given the same one. Called again after a
 /// commit in doubt it claims again, with a higher epoch.
@@ -223,8 +223,8 @@ pub async fn claim(
     }
 }
 
-/// As [`claim`], but only from the holder of the epoch `from`, or where `from` is `None` from nobody: `None` where another
-/// one holds it meanwhile.
+/// As [`claim`], but only from the holder of the epoch `from`, or without `from` if it was never claimed: `None` where
+/// another one holds it meanwhile.
 ///
 /// May be called again after a commit in doubt, with the same `uuid` and the same `from`, and does not claim twice then. So
 /// a process that claims more than once may draw its uuid once: epochs tell its claims apart.

@@ -1,7 +1,7 @@
 //! The facts themselves, one type a kind, and the rules that each keeps on its own.
 //!
-//! A record that breaks its rules is refused before it reaches a store ([`crate::Transaction::check`]), so whoever
-//! reads one may rely on them. Rules between records are kept by the [`crate::operations`] that write them.
+//! A record that breaks its rules is refused before it reaches a store ([`crate::Transaction::check`]), so
+//! readers may rely on them. Rules between records are kept by the [`crate::operations`] that write them.
 
 use std::collections::BTreeMap;
 
@@ -36,7 +36,7 @@ pub const MAX_WIDTH: u32 = 64;
 /// program writes it again. What stands in a field, such as a [`Holder`], gets no new fields: it is replaced as a whole.
 pub type More = BTreeMap<String, serde_json::Value>;
 
-/// The cluster as a whole: who it is, and what it hands out next.
+/// The cluster as a whole: its id, and what it hands out next.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ClusterRecord {
     /// The cluster.
@@ -61,11 +61,11 @@ pub struct PositionRecord {
     pub position: Position,
     /// The place above it; `None` at the root alone.
     pub parent: Option<Position>,
-    /// What people call it, unique in the cluster: a word, as [`is_word`] says.
+    /// Its name, unique in the cluster: a word, as [`is_word`] says.
     pub name: String,
     /// Where its process is to listen, `host:port`. Empty where everything shares one process.
     pub address: String,
-    /// Who claimed it last; `None` before the first claim.
+    /// Its last holder; `None` before the first claim.
     pub holder: Option<Holder>,
     /// What this program does not know.
     #[serde(flatten)]

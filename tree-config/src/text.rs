@@ -46,7 +46,7 @@ impl<R: Read> Text<R> {
         loop {
             let read = self.inner.read(&mut first[len..])?;
             len += read;
-            // Only where a mark may have begun is more waited for: who types is not kept waiting.
+            // Only where a mark may have begun is more waited for: interactive input is not held up.
             let marks = [MARK, b"\xff\xfe\0\0", b"\xfe\xff", b"\0\0\xfe\xff"];
             if read == 0 || !marks.iter().any(|mark| len < mark.len() && mark.starts_with(&first[..len])) {
                 break;

@@ -1,12 +1,12 @@
 //! The topology file: one TOML file that describes a whole cluster, and that every process of it starts from.
 //!
 //! This module is pure but for [`Topology::load`]. It takes a file apart and promises that what it gives fits together:
-//! one root, no circles, a shard below every sequencer, no name, id or address twice. Whoever breaks a rule is told the
-//! line and what to write instead, about all of a file at once. What of it is already in the metadata of a running
+//! one root, no cycles, a shard below every sequencer, no name, id or address twice. Every broken rule of a file is
+//! reported at once, with its line and what to write instead. What of it is already in the metadata of a running
 //! cluster is judged elsewhere ([`crate::operations::adopt`]); things have names here, and ids of positions there.
 //!
 //! ```toml
-//! cluster = "demo"               # for people; optional
+//! cluster = "demo"               # a name to show; optional
 //! transport = "tcp"              # or "quic": see [certificates]
 //! data = "flexlog-cluster"       # the folder below which processes keep what they keep
 //!
@@ -90,7 +90,7 @@ pub const DEFAULT_DATA: &str = "flexlog-cluster";
 pub struct Topology {
     /// The file, as it was named.
     pub file: PathBuf,
-    /// What people call the cluster.
+    /// The cluster's name.
     pub cluster: Option<String>,
     /// How processes talk to one another.
     pub transport: Transport,

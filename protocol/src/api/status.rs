@@ -26,11 +26,11 @@ pub struct Status {
     pub process: String,
     /// The position that it holds or is about to.
     pub position: Option<PositionStatus>,
-    /// Its links to other processes that it has said anything to.
+    /// Its links to other processes that it has sent anything to.
     pub links: Vec<LinkStatus>,
     /// What the cluster is made of.
     pub tree: TreeInfo,
-    /// What is to be done before it stops anything, in words: certificates that expire soon.
+    /// Human-readable warnings of what will soon stop something: certificates that expire soon.
     pub warnings: Vec<String>,
 }
 
@@ -68,7 +68,7 @@ pub struct LinkStatus {
     pub peer: Peer,
     /// Where it is.
     pub address: String,
-    /// `None` when there is a connection; else why not, in words.
+    /// `None` when there is a connection; else why not, human-readable.
     pub down: Option<String>,
     /// Bytes that the other end has not acknowledged.
     pub queued_bytes: u64,

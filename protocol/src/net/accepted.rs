@@ -9,7 +9,7 @@ use super::tcp::TcpHalves;
 use super::{Connection, Hello};
 use crate::wire::Message;
 
-/// A connection whose opening words are done, from the side that accepted it. The other side's role says which messages
+/// A connection whose handshake is done, from the side that accepted it. The other side's role says which messages
 /// belong on it; what goes with which role is for the caller to know.
 pub struct Accepted {
     hello: Hello,
@@ -32,7 +32,7 @@ impl Accepted {
         Self { hello, halves: Kind::Quic(halves, certificate_name) }
     }
 
-    /// The opening words of the side that dialed.
+    /// The hello of the side that dialed.
     #[must_use]
     pub fn hello(&self) -> &Hello {
         &self.hello
@@ -48,8 +48,8 @@ impl Accepted {
         }
     }
 
-    /// The name that the cluster's CA gave to it: the common name of its certificate. `None` by TCP, where nobody
-    /// proves who he is.
+    /// The name that the cluster's CA gave to it: the common name of its certificate. `None` by TCP, which does not
+    /// authenticate.
     #[must_use]
     pub fn certificate_name(&self) -> Option<&str> {
         match &self.halves {

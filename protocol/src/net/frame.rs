@@ -135,7 +135,7 @@ impl<W: AsyncWrite + Unpin> FrameWriter<W> {
         Self { stream, buffer: BytesMut::with_capacity(4096) }
     }
 
-    /// What is to be written next; for the opening words.
+    /// What is to be written next; for the handshake.
     pub fn buffer(&mut self) -> &mut BytesMut {
         &mut self.buffer
     }

@@ -15,7 +15,7 @@ pub const MESSAGES: usize = 1024;
 /// Connections that may wait to be accepted.
 pub const BACKLOG: usize = 64;
 
-/// A place to connect to in this process: `name` is for people, `hello` are the node's opening words.
+/// A place to connect to in this process: `name` is human-readable, `hello` is the node's.
 #[must_use]
 pub fn listen(name: impl Into<String>, hello: Hello) -> (Connector, Listener) {
     let (incoming, accepted) = mpsc::channel(BACKLOG);

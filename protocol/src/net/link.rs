@@ -247,7 +247,7 @@ impl Outgoing {
         }
     }
 
-    /// The other side has every parcel below `upto`. Returns whether that is news.
+    /// The other side has every parcel below `upto`. Returns whether that acknowledges more than before.
     ///
     /// # Errors
     /// `NeverSent`.
@@ -276,7 +276,7 @@ impl Outgoing {
     }
 
     /// Puts what is to be written next at the end of `into`: everything that has come since the last call, up to about
-    /// 1 MiB. Nothing while the other side has not said its welcome.
+    /// 1 MiB. Nothing while the other side has not sent its welcome.
     pub fn take(&mut self, into: &mut Vec<LinkFrame>) {
         if self.phase != Phase::Welcomed {
             return;

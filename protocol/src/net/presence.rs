@@ -3,7 +3,7 @@
 //! One that vanished closes nothing. While nothing is under way the system asks for it ([`watch`] has it do so). While
 //! something is, the system repeats that for a quarter of an hour, and `TCP_USER_TIMEOUT` is no way out: it also ends
 //! connections to machines that answer, but whose process does not read. So [`Watched`] looks itself whether anything was
-//! answered, as long as somebody waits to read or to write.
+//! answered, as long as a task waits to read or to write.
 
 use std::io;
 use std::mem;
@@ -24,7 +24,7 @@ const TIMES: u32 = 3;
 /// A machine that has answered nothing for so long is gone.
 const SILENCE: Duration = Duration::from_secs(10);
 /// How often it is looked at what was answered.
-const LOOK_EVERY: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Has the system ask for the other machine while nothing is under way.
 pub(super) fn watch(socket: impl AsFd) -> io::Result<()> {
@@ -61,7 +61,7 @@ impl Signs {
         let mut info: libc::tcp_info = unsafe { mem::zeroed() };
         let mut len = size_of::<libc::tcp_info>() as libc::socklen_t;
         // SAFETY: the descriptor is open as long as it is borrowed, and the system writes at most `len` bytes to `info`,
-        // which has as many and is borrowed by nobody else.
+        // which has as many and is not borrowed elsewhere.
         let done = unsafe {
             let into = (&raw mut info).cast();
             libc::getsockopt(socket.as_raw_fd(), libc::IPPROTO_TCP, libc::TCP_INFO, into, &raw mut len)
@@ -93,9 +93,9 @@ impl<H: AsRef<TcpStream>> Watched<H> {
     /// Ready when the machine is gone.
     fn poll_gone(&mut self, cx: &mut Context<'_>) -> Poll<io::Error> {
         loop {
-            let look = self.look.get_or_insert_with(|| Box::pin(sleep(LOOK_EVERY)));
+            let look = self.look.get_or_insert_with(|| Box::pin(sleep(POLL_INTERVAL)));
             ready!(look.as_mut().poll(cx));
-            look.as_mut().reset(Instant::now() + LOOK_EVERY);
+            look.as_mut().reset(Instant::now() + POLL_INTERVAL);
             if Signs::of(self.half.as_ref().as_fd()).is_ok_and(Signs::is_gone) {
                 let why = format!("the machine has answered nothing for {} s", SILENCE.as_secs());
                 return Poll::Ready(io::Error::new(io::ErrorKind::TimedOut, why));

@@ -1,11 +1,10 @@
 //! Connections over QUIC, for nodes and clients on different machines: TLS 1.3, and both sides show a certificate of
 //! the cluster's own CA.
 //!
-//! A connection carries one stream in both directions, with the same frames and the same opening words as TCP. Whoever
-//! has no good certificate is refused, and told why: so is the side that looked at it ([`ConnectError`] on both sides).
-//! A port that listens by QUIC listens by TCP too, to tell those who come that way; a side that dials by QUIC and is
-//! not answered asks by TCP whether there is anybody. There is no 0-RTT and no
-//! resumption.
+//! A connection carries one stream in both directions, with the same frames and the same handshake as TCP. A peer without
+//! a valid certificate is refused, and both sides learn why ([`ConnectError`]). A port that listens by QUIC listens by TCP
+//! too, to tell TCP clients so; a side that dials by QUIC and is not answered probes the port by TCP. There is no 0-RTT and
+//! no resumption.
 
 pub mod certificate;
 pub mod credentials;
@@ -39,9 +38,9 @@ use super::{
 use crate::api::Hello;
 use crate::wire::{self, Message};
 
-/// The protocol, as TLS names it. The same for all of its versions: which one is spoken is agreed on in the opening words.
+/// The protocol, as TLS names it. The same for all of its versions: which one is spoken is agreed on in the handshake.
 const ALPN: &[u8] = b"flexlog/1";
-/// Bytes that may be on their way in each direction, and that each side keeps for one that does not read: 4 MiB.
+/// Bytes that may be on their way in each direction, and that each side keeps for a peer that does not read: 4 MiB.
 const WINDOW_BYTES: u32 = 4 << 20;
 /// A side that has nothing to say says so this often.
 const KEEP_ALIVE: Duration = Duration::from_secs(3);
@@ -49,7 +48,7 @@ const KEEP_ALIVE: Duration = Duration::from_secs(3);
 const IDLE: Duration = Duration::from_secs(10);
 /// Connections that may wait to be accepted.
 const BACKLOG: usize = 1024;
-/// Free ports that are tried before one is taken that somebody else has by TCP.
+/// Free ports that are tried before one is taken that another process has by TCP.
 const OFFERS: usize = 16;
 /// Addresses that a name is tried at, and the head start of each before the next.
 const ADDRESSES: (usize, Duration) = (4, Duration::from_millis(100));
@@ -78,7 +77,7 @@ pub struct Connector {
 }
 
 impl Connector {
-    /// Connects to `address`, `host:port`, whose host the node's certificate must name; connection and opening words
+    /// Connects to `address`, `host:port`, whose host the node's certificate must name; connection and handshake
     /// together may take `patience`.
     pub fn new(address: impl Into<String>, credentials: Credentials, patience: Duration) -> Self {
         Self { address: address.into(), credentials, patience }
@@ -127,7 +126,7 @@ pub async fn connect_as<Out: Message, In: Message>(
     }
 }
 
-/// Why nobody answers by QUIC, as far as `spare` is enough to find out.
+/// Why there is no answer by QUIC, as far as `spare` is enough to find out.
 async fn silence(address: &str, patience: Duration, spare: Duration) -> ConnectError {
     match timeout(spare, TcpStream::connect(address)).await {
         Ok(Ok(_)) => ConnectError::Refused {
@@ -179,7 +178,7 @@ async fn dial(address: &str, credentials: &Credentials) -> Result<(quinn::Connec
     while let Some(ended) = attempts.join_next().await {
         match ended {
             Ok(Ok(connected)) => return Ok(connected),
-            // Somebody is there, and will not do: the others may be silent for long.
+            // A peer is there, and is refused: the others may be silent for long.
             Ok(Err(error @ ConnectError::Refused { .. })) => return Err(error),
             Ok(Err(error)) => first = first.or(Some(error)),
             // Attempts do not panic, and are not aborted while this waits for them.
@@ -201,11 +200,11 @@ pub struct Listener {
     endpoint: Endpoint,
     credentials: Credentials,
     local: SocketAddr,
-    /// For those who come by TCP; `None` where somebody else has that port.
+    /// For clients that come by TCP; `None` where another process has that port.
     signpost: Option<TcpListener>,
 }
 
-/// Somebody who has come to a [`Listener`], about whom nothing is known yet. [`accept`] finds out.
+/// A connection to a [`Listener`] before its handshake, which [`accept`] does.
 #[derive(Debug)]
 pub struct Incoming(Kind);
 
@@ -244,7 +243,7 @@ impl Listener {
         self.local
     }
 
-    /// The next who comes. Nothing is lost when this is dropped.
+    /// The next incoming connection. Nothing is lost when this is dropped.
     ///
     /// # Errors
     /// The port is lost, or the system is out of something for the moment: wait a little before the next call.
@@ -265,8 +264,7 @@ impl Listener {
     }
 }
 
-/// Who has come: checks the certificate, hears the opening words and answers them, all within `patience`. Who is not
-/// welcome is told why.
+/// Checks the peer's certificate and does the handshake, both within `patience`. A peer that is refused is told why.
 ///
 /// # Errors
 /// [`ConnectError`]. All of them are about this connection alone.
@@ -274,7 +272,7 @@ pub async fn accept(incoming: Incoming, hello: &Hello, patience: Duration) -> Re
     accept_if(incoming, hello, patience, |_| None).await
 }
 
-/// As [`accept`], and whom `judge` gives a reason against is not welcome either.
+/// As [`accept`], and also refuses a peer for which `judge` gives a reason.
 ///
 /// # Errors
 /// As those of [`accept`].

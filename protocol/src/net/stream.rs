@@ -1,4 +1,4 @@
-//! What transports over a stream of bytes share: the opening words and the two halves of a connection. What is a
+//! What transports over a stream of bytes share: the handshake and the two halves of a connection. What is a
 //! stream's own is how it fails, and [`Carrier`] says that.
 
 use std::marker::PhantomData;
@@ -17,7 +17,7 @@ pub(super) trait Carrier: Clone + Send + Sync + 'static {
     /// The other side's address, human-readable.
     fn peer(&self) -> &str;
 
-    /// An error of the stream in the words of connections.
+    /// An error of the stream as an error of the connection.
     fn blame(&self, error: FrameError) -> NetError;
 }
 
@@ -42,7 +42,7 @@ where
         &self.carrier
     }
 
-    /// The opening words of the dialing side; gives those of the other.
+    /// The dialing side's handshake; returns the peer's hello.
     pub(super) async fn dial(&mut self, hello: &Hello) -> Result<Hello, ConnectError> {
         wire::encode_hello(hello, self.writer.buffer());
         self.flush().await?;
@@ -60,8 +60,8 @@ where
         }
     }
 
-    /// The opening words of the accepting side; gives those of the other, which `judge` has nothing against. Who is
-    /// not welcome is told why.
+    /// The accepting side's handshake; returns the peer's hello. A peer that does not match, or for which `judge` gives a
+    /// reason, is refused and told why.
     pub(super) async fn welcome(
         &mut self,
         hello: &Hello,
@@ -84,7 +84,7 @@ where
                     Err(ConnectError::Refused { address: self.carrier.peer().to_owned(), reason })
                 }
             },
-            // It may be one of us all the same, one that knows how to read this.
+            // It may be a FlexLog process all the same, which can read the refusal.
             Err(NetError::Wire { source, peer }) => {
                 self.refuse(source.to_string()).await?;
                 Err(NetError::Wire { source, peer }.into())
@@ -116,7 +116,7 @@ where
         frame.ok_or_else(|| NetError::Closed { peer: self.carrier.peer().to_owned() })
     }
 
-    /// The opening words are done; the other side's were `hello`.
+    /// The handshake is done; `hello` is the peer's.
     pub(super) fn connection<Out: Message, In: Message>(mut self, hello: Hello) -> Connection<Out, In> {
         self.reader.lift_limit();
         let peer = self.carrier.peer().to_owned();

@@ -24,7 +24,7 @@ pub struct Connector {
 }
 
 impl Connector {
-    /// Connects to `address`, `host:port`; connection and opening words together may take `patience`.
+    /// Connects to `address`, `host:port`; connection and handshake together may take `patience`.
     pub fn new(address: impl Into<String>, patience: Duration) -> Self {
         Self { address: address.into(), patience }
     }
@@ -72,8 +72,7 @@ pub async fn connect_as<Out: Message, In: Message>(
         .unwrap_or_else(|_| Err(ConnectError::TimedOut { address: address.to_owned(), after: patience }))
 }
 
-/// What dialed an accepted socket: hears its opening words and answers them within `patience`. Who is not welcome is
-/// told why.
+/// Does the handshake on an accepted socket within `patience`. A peer that is refused is told why.
 ///
 /// # Errors
 /// [`ConnectError`]. All of them are about this connection alone.
@@ -81,7 +80,7 @@ pub async fn accept(stream: TcpStream, hello: &Hello, patience: Duration) -> Res
     accept_if(stream, hello, patience, |_| None).await
 }
 
-/// As [`accept`], and whom `judge` gives a reason against is not welcome either.
+/// As [`accept`], and also refuses a peer for which `judge` gives a reason.
 ///
 /// # Errors
 /// As those of [`accept`].

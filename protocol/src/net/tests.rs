@@ -245,7 +245,7 @@ conformance!(
     a_node_closes_in_words,
 );
 
-/// A raw socket to a node that has accepted it, the opening words done.
+/// A raw socket to a node that has accepted it, the handshake done.
 async fn raw(bench: &mut Bench) -> (TcpStream, NodeConnection) {
     let mut stream = TcpStream::connect(bench.connector.address()).await.unwrap();
     let mut out = bytes::BytesMut::new();
@@ -342,7 +342,7 @@ async fn newer_programs_are_met_in_a_common_version_or_refused_on_both_sides() {
     let address = listener.local_addr().unwrap().to_string();
     let (ours, newer) = (wire::VERSION as u8, wire::VERSION as u8 + 1);
     for (oldest, common) in [(ours, true), (newer, false)] {
-        // A client's opening words: its oldest version, its role, its newest version.
+        // A client's hello: its oldest version, its role, its newest version.
         let hello = [6, 0, 0, 0, 8, oldest, 24, 1, 32, newer + 1];
         let dial = async {
             let mut stream = TcpStream::connect(&address).await.unwrap();

@@ -60,7 +60,7 @@ pub(super) fn condition_of(kind: u64, number: Option<SeqNum>, tag: Bytes) -> Res
         (3, _) => {
             Extended::decode(&tag).map(Guard::Extended).ok_or(WireError::Malformed("a list of conditions is damaged"))
         }
-        _ => Err(WireError::Malformed("a condition is of no kind that there is")),
+        _ => Err(WireError::Malformed("a condition is of no kind that this program knows")),
     }
 }
 

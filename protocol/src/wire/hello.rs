@@ -1,4 +1,4 @@
-//! The opening words of a connection on the wire, and whether two sides can talk.
+//! The handshake on the wire, and whether two sides can talk.
 //!
 //! The dialing side says from which version of the protocol on it speaks, up to which. The other one answers with the newest
 //! that both know. A program of the first release knows one version, and passes by what newer ones say of others.
@@ -23,12 +23,12 @@ fn to_proto(hello: &Hello, spoken: Versions) -> proto::Hello {
         Role::Node => proto::Role::Node,
         Role::Metadata => proto::Role::Metadata,
     };
-    // Left out where it says nothing: then these are the words of the first release.
+    // Left out where it says nothing: then this is the hello of the first release.
     let newest = if spoken.newest == spoken.oldest { 0 } else { spoken.newest };
     proto::Hello { version: spoken.oldest, newest, cluster: hello.cluster.to_wire(), role: role.into() }
 }
 
-/// The other side's words. Their version is the newest that both know; if there is none, the one that is closest.
+/// The peer's hello. Its version is the newest that both know; if there is none, the one that is closest.
 fn from_proto(hello: &proto::Hello, known: Versions) -> Result<Hello, WireError> {
     let role = match hello.role() {
         proto::Role::Client => Role::Client,
@@ -47,12 +47,12 @@ fn frame(message: &impl prost::Message, out: &mut BytesMut) {
     out.put_slice(&message.encode_to_vec());
 }
 
-/// Puts a frame with the client's opening words at the end of `out`.
+/// Puts a frame with the client's hello at the end of `out`.
 pub fn encode_hello(hello: &Hello, out: &mut BytesMut) {
     frame(&to_proto(hello, spoken(VERSIONS, hello.version)), out);
 }
 
-/// The opening words in a frame, its header taken off.
+/// The hello in a frame, its header taken off.
 ///
 /// # Errors
 /// `NotProtobuf` and `Malformed`.
@@ -60,8 +60,8 @@ pub fn decode_hello(frame: Bytes) -> Result<Hello, WireError> {
     from_proto(&proto::Hello::decode(frame)?, VERSIONS)
 }
 
-/// Puts a frame with the node's answer to the opening words at the end of `out`. Its version is the one that is spoken from
-/// here on: that of the words which are answered.
+/// Puts a frame with the node's answer to a hello at the end of `out`. Its version is the one that is spoken from
+/// here on: that of the hello which is answered.
 pub fn encode_welcome(welcome: &Welcome, out: &mut BytesMut) {
     let kind = match welcome {
         Welcome::Accepted(hello) => {
@@ -84,7 +84,7 @@ pub fn decode_welcome(frame: Bytes) -> Result<Welcome, WireError> {
     }
 }
 
-/// Why the side that says `mine` cannot talk to the one that said `theirs`, in words; `None` if it can.
+/// Why the side that says `mine` cannot talk to the one that said `theirs`, human-readable; `None` if it can.
 #[must_use]
 pub fn mismatch(mine: &Hello, theirs: &Hello) -> Option<String> {
     mismatch_among(VERSIONS, mine, theirs)
@@ -114,7 +114,7 @@ fn mismatch_among(known: Versions, mine: &Hello, theirs: &Hello) -> Option<Strin
     None
 }
 
-/// Why the side that said `theirs` is not served where only clients are, in words; `None` if it is a client.
+/// Why the side that said `theirs` is not served where only clients are, human-readable; `None` if it is a client.
 #[must_use]
 pub fn not_a_client(theirs: &Hello) -> Option<String> {
     let served = theirs.role == Role::Client;
@@ -122,19 +122,19 @@ pub fn not_a_client(theirs: &Hello) -> Option<String> {
 }
 
 impl Hello {
-    /// The opening words of a client; [`ClusterId::default`] where it does not know the cluster.
+    /// The hello of a client; [`ClusterId::default`] where it does not know the cluster.
     #[must_use]
     pub fn client(cluster: ClusterId) -> Self {
         Self { version: VERSION, cluster, role: Role::Client }
     }
 
-    /// The opening words of a node.
+    /// The hello of a node.
     #[must_use]
     pub fn node(cluster: ClusterId) -> Self {
         Self { version: VERSION, cluster, role: Role::Node }
     }
 
-    /// The opening words of a node that wants the metadata which another one keeps.
+    /// The hello of a node that wants the metadata which another one keeps.
     #[must_use]
     pub fn metadata(cluster: ClusterId) -> Self {
         Self { version: VERSION, cluster, role: Role::Metadata }
@@ -234,7 +234,7 @@ mod tests {
         assert_eq!(says(first, second), older);
     }
 
-    /// The first release takes these words for those of its own version: it passes by the field that it does not know.
+    /// The first release takes this hello for one of its own version: it passes by the field that it does not know.
     #[test]
     fn a_program_of_the_first_release_is_spoken_to_in_its_own_words() {
         let client = Hello::client(ClusterId::default());

@@ -10,7 +10,7 @@ use super::{MAX_MESSAGES_PER_FRAME, Message, WireError, encode_frames, for_each_
 /// The longest name of a link's addressee, in bytes.
 pub const MAX_PEER_NAME_BYTES: usize = 256;
 /// The largest seq of a parcel. No stream gets there; sums with it do not overflow.
-const MAX_PIECES: u64 = super::MAX_SEQ;
+const MAX_PARCEL_SEQ: u64 = super::MAX_SEQ;
 
 /// A numbered piece of a stream.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -91,7 +91,7 @@ fn check_frame(frame: &LinkFrame) -> Result<(), WireError> {
         LinkFrame::Data(Parcel { seq, .. }) | LinkFrame::Ack { upto: seq } => Some(*seq),
         LinkFrame::Refused { .. } => None,
     };
-    ensure(seq.is_none_or(|seq| seq <= MAX_PIECES), "a place in a stream is at most 2^63 - 1")
+    ensure(seq.is_none_or(|seq| seq <= MAX_PARCEL_SEQ), "a place in a stream is at most 2^63 - 1")
 }
 
 #[cfg(test)]
@@ -105,7 +105,7 @@ mod tests {
 
     fn frame() -> impl Strategy<Value = LinkFrame> {
         let uuid = || any::<u128>().prop_map(Uuid::from_u128);
-        let place = || 0..=MAX_PIECES;
+        let place = || 0..=MAX_PARCEL_SEQ;
         prop_oneof![
             (uuid(), uuid(), "[a-z0-9 ]{0,40}", proptest::option::of(place()))
                 .prop_map(|(process, stream, to, first)| LinkFrame::Open { process, stream, to, first }),
@@ -149,7 +149,7 @@ mod tests {
     #[test]
     fn long_names_and_places_beyond_the_last_are_refused() {
         let open = LinkFrame::Open { process: Uuid::nil(), stream: Uuid::nil(), to: "x".repeat(257), first: None };
-        for frame in [open, LinkFrame::Ack { upto: MAX_PIECES + 1 }] {
+        for frame in [open, LinkFrame::Ack { upto: MAX_PARCEL_SEQ + 1 }] {
             let mut out = BytesMut::new();
             LinkFrame::encode(&[frame], &mut out).unwrap();
             let frame = split_frame(&mut out, MAX_FRAME_BYTES).unwrap().unwrap();

@@ -11,7 +11,7 @@ wire! {
 }
 
 wire! {
-    Note as proto::note::Kind, required: "a note is of no kind that there is", check: check_note;
+    Note as proto::note::Kind, required: "a note is of no kind that this program knows", check: check_note;
     Self::Decide { decision: Token { shard, session, seq }, commit }
         <=> Proto::Decide(proto::Decision { shard, session, seq, commit, color }), with color = 0;
     Self::Resolve { color, decision: Token { shard, session, seq }, commit }

@@ -72,7 +72,7 @@ pub async fn large_trees(fixture: &mut dyn Fixture) {
     assert_eq!(operations::create_color(store, &name("x"), &elsewhere).await, Err(not_below));
 }
 
-/// A cluster is created from its file by whoever is first; afterwards the file may move addresses and nothing else.
+/// A cluster is created from its file by the first process; afterwards the file may move addresses and nothing else.
 pub async fn adoption(fixture: &mut dyn Fixture) {
     let store = fixture.store();
     let text = wide(2);

@@ -1,4 +1,4 @@
-//! The folder: who may use it, and which of its files is the journal.
+//! The folder: its lock, and which of its files is the journal.
 //!
 //! | file | what it is |
 //! |---|---|

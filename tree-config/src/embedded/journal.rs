@@ -237,7 +237,7 @@ fn apply(state: &mut State, line: Line<Key, Value>) -> Result<(), String> {
     Ok(())
 }
 
-/// The journal in force, for the one who appends to it.
+/// The journal in force, open for appending.
 #[derive(Debug)]
 pub(super) struct Journal {
     file: File,

@@ -2,7 +2,7 @@
 //!
 //! Everything is in memory as well, so reads never touch the disk. A thread of the store's own writes: it takes what
 //! waits, up to a bound, writes one line a transaction, makes all of them durable with one `fdatasync`, and only then
-//! shows and answers them. A failed `fdatasync` is final: what the disk holds is not known from then on, so the store
+//! publishes and answers them. A failed `fdatasync` is final: what the disk holds is not known from then on, so the store
 //! stops answering, reads included, until it is opened again.
 //!
 //! The folder belongs to one process at a time (an exclusive lock on the file `lock`) and must be on a local disk.
@@ -62,7 +62,7 @@ struct Shared {
     /// Written by the store's thread alone.
     inner: RwLock<Inner>,
     /// Told after each change of `inner` that a watcher could wait for.
-    news: watch::Sender<()>,
+    wake: watch::Sender<()>,
 }
 
 #[derive(Debug)]
@@ -100,7 +100,7 @@ impl Shared {
     /// Stops answering, for good. The first reason stays.
     fn stop(&self, why: &str) {
         self.write().stopped.get_or_insert_with(|| why.to_owned());
-        self.news.send_replace(());
+        self.wake.send_replace(());
     }
 }
 
@@ -118,7 +118,7 @@ impl Embedded {
         let shared = Arc::new(Shared {
             path: folder.path().to_owned(),
             inner: RwLock::new(Inner { state, history: VecDeque::new(), stopped: None }),
-            news: watch::Sender::new(()),
+            wake: watch::Sender::new(()),
         });
         let (jobs, waiting) = mpsc::channel(MAX_WAITING);
         let worker = Worker::new(folder, journal, Arc::clone(&shared));
@@ -130,7 +130,7 @@ impl Embedded {
     }
 
     /// How many bytes of transactions were dropped when this was opened, because a crash had left them half written.
-    /// Nobody was told that they were done.
+    /// They were never acknowledged.
     #[must_use]
     pub fn dropped_bytes(&self) -> u64 {
         self.dropped_bytes
@@ -174,24 +174,24 @@ impl Metadata for Embedded {
 
     async fn watch(&self, after: Revision) -> Result<Box<dyn Watch>, ReadError> {
         drop(self.shared.readable()?);
-        if self.shared.news.receiver_count() >= MAX_WATCHERS {
+        if self.shared.wake.receiver_count() >= MAX_WATCHERS {
             return Err(ReadError::TooManyWatchers { what: self.shared.what(), limit: MAX_WATCHERS });
         }
-        Ok(Box::new(Watcher { shared: Arc::clone(&self.shared), news: self.shared.news.subscribe(), seen: after }))
+        Ok(Box::new(Watcher { shared: Arc::clone(&self.shared), wake: self.shared.wake.subscribe(), seen: after }))
     }
 }
 
 /// A place in the history. It holds nothing of the history itself, so a slow one costs nothing.
 struct Watcher {
     shared: Arc<Shared>,
-    news: watch::Receiver<()>,
+    wake: watch::Receiver<()>,
     /// The revision told last.
     seen: Revision,
 }
 
 impl Watcher {
     /// The next event, if it is there.
-    fn look(&mut self) -> Result<Option<Event>, ReadError> {
+    fn poll_event(&mut self) -> Result<Option<Event>, ReadError> {
         let inner = self.shared.readable()?;
         let newest = inner.state.revision();
         if self.seen == newest {
@@ -210,13 +210,13 @@ impl Watcher {
 impl Watch for Watcher {
     async fn next(&mut self) -> Result<Event, ReadError> {
         loop {
-            // Marked before looking, so that what comes after the look wakes this again.
-            self.news.mark_unchanged();
-            if let Some(event) = self.look()? {
+            // Marked before polling, so that what comes after the poll wakes this again.
+            self.wake.mark_unchanged();
+            if let Some(event) = self.poll_event()? {
                 return Ok(event);
             }
             // The sender lives in what this holds; it cannot be gone.
-            let _ = self.news.changed().await;
+            let _ = self.wake.changed().await;
         }
     }
 }

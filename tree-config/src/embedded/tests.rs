@@ -334,7 +334,7 @@ fn by_hand(folder: &Path) -> (Worker, Arc<Shared>) {
     let shared = Arc::new(Shared {
         path: folder.path().to_owned(),
         inner: RwLock::new(Inner { state, history: VecDeque::new(), stopped: None }),
-        news: watch::Sender::new(()),
+        wake: watch::Sender::new(()),
     });
     (Worker::new(folder, journal, Arc::clone(&shared)), shared)
 }
@@ -426,7 +426,7 @@ fn after_a_failed_fdatasync_nothing_is_said_until_it_is_opened_again() {
     let folder = tempfile::tempdir().unwrap();
     let (mut worker, shared) = by_hand(folder.path());
     commit(&mut worker, vec![set("a", 1)]).remove(0).unwrap();
-    let mut watcher = Watcher { shared: Arc::clone(&shared), news: shared.news.subscribe(), seen: Revision(1) };
+    let mut watcher = Watcher { shared: Arc::clone(&shared), wake: shared.wake.subscribe(), seen: Revision(1) };
     worker.journal.fault = Some(Fault::Sync);
     let answers = commit(&mut worker, vec![set("a", 2), set("b", 2).when(key("b"), Revision(1))]);
     assert!(matches!(answers[0], Err(CommitError::Unknown { .. })), "{answers:?}");

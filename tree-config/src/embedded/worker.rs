@@ -1,4 +1,4 @@
-//! The store's thread: takes what waits, writes it, makes it durable once for all, then shows and answers it.
+//! The store's thread: takes what waits, writes it, makes it durable once for all, then publishes and answers it.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -21,7 +21,7 @@ type Answer = Result<Revision, CommitError>;
 type Accepted = (Transaction, oneshot::Sender<Answer>);
 type Refused = (oneshot::Sender<Answer>, CommitError);
 
-/// A transaction that somebody waits for.
+/// A transaction that a caller waits for.
 pub(super) struct Job {
     pub(super) transaction: Transaction,
     pub(super) answer: oneshot::Sender<Answer>,
@@ -54,7 +54,7 @@ impl Worker {
         }
     }
 
-    /// Writes, makes durable, shows and answers these transactions, each as if it came alone and in this order.
+    /// Writes, makes durable, publishes and answers these transactions, each as if it came alone and in this order.
     pub(super) fn commit(&mut self, batch: Vec<Job>) {
         if let Some(why) = self.shared.read().stopped.clone() {
             for job in batch {
@@ -62,10 +62,10 @@ impl Worker {
             }
             return;
         }
-        let (lines, accepted, refused) = self.judge(batch);
+        let (lines, accepted, refused) = self.validate(batch);
         let outcome = if lines.is_empty() { Ok(()) } else { self.journal.append(&lines) };
         match outcome {
-            Ok(()) => self.show(accepted),
+            Ok(()) => self.publish(accepted),
             Err(AppendError::Undone(error)) => {
                 let why = format!("{error}. Make room on its disk, or repair it, and try again");
                 for (_, answer) in accepted {
@@ -80,14 +80,14 @@ impl Worker {
                 }
             }
         }
-        // After the others were shown: whoever reads after such an answer sees what it ran into.
+        // After the others were published: a caller that reads after such an answer sees what it ran into.
         for (answer, error) in refused {
             let _ = answer.send(Err(error));
         }
     }
 
     /// Looks at the conditions, each as if what was accepted before it had been done, and writes the accepted down.
-    fn judge(&self, batch: Vec<Job>) -> (Vec<u8>, Vec<Accepted>, Vec<Refused>) {
+    fn validate(&self, batch: Vec<Job>) -> (Vec<u8>, Vec<Accepted>, Vec<Refused>) {
         let (mut lines, mut accepted, mut refused) = (Vec::new(), Vec::new(), Vec::new());
         let inner = self.shared.read();
         let mut revision = inner.state.revision();
@@ -114,7 +114,7 @@ impl Worker {
     }
 
     /// Makes the changes visible, all of them durable, then answers.
-    fn show(&self, accepted: Vec<Accepted>) {
+    fn publish(&self, accepted: Vec<Accepted>) {
         let mut answers = Vec::with_capacity(accepted.len());
         let mut inner = self.shared.write();
         for (transaction, answer) in accepted {
@@ -126,9 +126,9 @@ impl Worker {
             inner.history.push_back(Arc::new(changes));
         }
         drop(inner);
-        self.shared.news.send_replace(());
+        self.shared.wake.send_replace(());
         for (answer, revision) in answers {
-            // Nobody waits any more where the caller was dropped.
+            // Fails where the caller was dropped.
             let _ = answer.send(Ok(revision));
         }
     }

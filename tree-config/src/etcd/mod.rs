@@ -217,7 +217,7 @@ impl Shared {
             return Ok(None);
         }
         let doubts = self.doubts.load(Ordering::SeqCst);
-        // Written only where it is what it was: somebody else's format is not ours to overwrite.
+        // Written only where it is what it was: another program's format is not ours to overwrite.
         let gate = self.keys.gate();
         let txn = Txn::new()
             .when([Compare::value(gate.clone(), CompareOp::Equal, Self::format())])

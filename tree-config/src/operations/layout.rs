@@ -120,8 +120,8 @@ pub async fn create_cluster(
 
 const ROOT: Key = Key::Position(Position(0));
 
-/// Writes the root, which stops whoever else is creating the cluster, then all else, and the cluster record last: before
-/// that there is no cluster. Everything is written on the condition that nobody wrote the root again.
+/// Writes the root, which stops any other process that is creating the cluster, then all else, and the cluster record
+/// last: before that there is no cluster. Everything is written on the condition that the root was not written again.
 async fn create_in_parts(
     store: &(impl Metadata + ?Sized),
     cluster: ClusterRecord,

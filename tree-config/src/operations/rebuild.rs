@@ -46,7 +46,7 @@ pub async fn trust_view(store: &(impl Metadata + ?Sized), shard: ShardId, view: 
     update(store, Key::Shard(shard), trusted).await.map(drop)
 }
 
-/// Gives a color that a shard has records of, and that nobody knows the name of any more, the name `lost-` and its id.
+/// Gives a color that a shard has records of, and whose name is lost, the name `lost-` and its id.
 ///
 /// # Errors
 /// Those of reading and committing.

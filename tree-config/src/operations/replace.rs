@@ -8,13 +8,13 @@ use crate::metadata::Metadata;
 use crate::record::{ClusterRecord, ReplicaRecord, ShardRecord};
 use crate::transaction::Transaction;
 
-/// Puts the replica `new`, at these addresses and with a store that nobody opened yet, in the place of `old`: the shard's
+/// Puts the replica `new`, at these addresses and with a store that was never opened, in the place of `old`: the shard's
 /// leaf takes it into the view, and puts `old` out of it. A replica that was replaced never comes back; neither does its number.
 ///
 /// Done already, this changes nothing; so it may be called again after a commit in doubt.
 ///
 /// # Errors
-/// [`OperationError::Missing`] without `old`, [`OperationError::LastCopy`] where nobody else of the view is left that the new
+/// [`OperationError::Missing`] without `old`, [`OperationError::LastCopy`] where no other member is left that the new
 /// one could copy from, [`OperationError::Taken`] where `new` is another shard's replica or was one
 /// before; those of reading and committing.
 pub async fn replace_replica(
@@ -39,7 +39,7 @@ pub async fn replace_replica(
         if new < facts.next_replica {
             return Err(OperationError::Taken(new));
         }
-        // Whoever is replaced is not to be found any more: somebody else must have its records.
+        // The old replica is not to be found any more: another member must have its records.
         let shard_key = Key::Shard(gone.shard);
         let (shard_version, shard): (_, ShardRecord) = read(store, &shard_key).await?;
         if !shard.view.members.iter().any(|member| *member != old && known.replica(*member).is_some()) {

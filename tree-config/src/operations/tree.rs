@@ -1,4 +1,4 @@
-//! The whole tree at once: who is above whom, and where wide colors go.
+//! The whole tree at once: parents and children, and where wide colors go.
 
 use std::cmp::Reverse;
 
@@ -90,7 +90,7 @@ impl Tree {
     /// The positions from one up to the root, itself first.
     pub fn path(&self, position: Position) -> impl Iterator<Item = &PositionRecord> {
         let above = |record: &&PositionRecord| record.parent.and_then(|parent| self.position(parent));
-        // Records that lead around in a circle are refused at creation; should there be some, this ends all the same.
+        // Records that lead around in a cycle are refused at creation; should there be some, this ends all the same.
         std::iter::successors(self.position(position), above).take(self.positions.len())
     }
 
@@ -163,7 +163,7 @@ pub async fn tree(store: &(impl Metadata + ?Sized)) -> Result<Tree, OperationErr
     })
 }
 
-/// As [`Tree::place`], of the tree as it is in the store. Who places many colors reads the tree once instead.
+/// As [`Tree::place`], of the tree as it is in the store. To place many colors, read the tree once instead.
 ///
 /// # Errors
 /// Those of [`Tree::place`] and of reading.

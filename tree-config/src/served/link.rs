@@ -1,4 +1,4 @@
-//! One connection to the process that keeps the metadata, from its first words to its break.
+//! One connection to the process that keeps the metadata, from its first request to its break.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -35,7 +35,7 @@ impl Lost {
     }
 }
 
-/// The asking half. The connection ends when the last one is dropped.
+/// The client's half. The connection ends when the last one is dropped.
 #[derive(Debug)]
 pub(super) struct Link {
     outbox: mpsc::Sender<MetadataRequest>,
@@ -52,7 +52,7 @@ struct Shared {
 
 #[derive(Debug)]
 enum State {
-    /// Who waits for an answer.
+    /// The callers that wait for an answer, by request.
     Open(HashMap<u64, oneshot::Sender<Reply>>),
     /// Why.
     Closed(String),
@@ -64,7 +64,7 @@ impl Shared {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Lets all who wait know that nothing comes any more. The first reason stays.
+    /// Lets all callers know that nothing comes any more. The first reason stays.
     fn close(&self, why: String) {
         let mut state = self.state();
         if matches!(*state, State::Open(_)) {
@@ -74,12 +74,12 @@ impl Shared {
         self.end.notify_one();
     }
 
-    fn settle(&self, answer: MetadataAnswer) {
+    fn complete(&self, answer: MetadataAnswer) {
         if let State::Open(waiting) = &mut *self.state()
-            && let Some(who) = waiting.remove(&answer.id)
+            && let Some(caller) = waiting.remove(&answer.id)
         {
-            // Nobody waits any more where the caller was dropped.
-            let _ = who.send(answer.reply);
+            // Fails where the caller was dropped.
+            let _ = caller.send(answer.reply);
         }
     }
 
@@ -96,10 +96,10 @@ impl Shared {
 }
 
 impl Link {
-    /// Says the first words over a new connection, and waits for their answer: from then on no commit of an earlier
+    /// Sends the first request over a new connection, and waits for its answer: from then on no commit of an earlier
     /// connection of the same `client` is made any more.
     ///
-    /// A connection over which nothing comes for twice `silence`, although somebody waits, is taken for broken.
+    /// A connection over which nothing comes for twice `silence`, although a caller waits, is taken for broken.
     pub(super) async fn begin(
         mut connection: AskingConnection,
         client: Uuid,
@@ -108,8 +108,8 @@ impl Link {
     ) -> Result<Self, NetError> {
         let first = MetadataRequest { id: PING, question: Question::Begin { client, dial } };
         connection.sender.send(&mut vec![first]).await?;
-        let mut come = Vec::new();
-        if !connection.receiver.recv(&mut come).await? {
+        let mut answers = Vec::new();
+        if !connection.receiver.recv(&mut answers).await? {
             return Err(NetError::Closed { peer: connection.peer });
         }
         // Nothing else was asked, so nothing else can have been answered.
@@ -123,7 +123,7 @@ impl Link {
         matches!(*self.shared.state(), State::Open(_))
     }
 
-    /// Ends the connection. Nobody is answered by it from here.
+    /// Ends the connection. No request is answered by it from here.
     pub(super) fn close(&self, why: &str) {
         self.shared.close(why.to_owned());
     }
@@ -135,13 +135,13 @@ impl Link {
 
     /// Sends a request. Dropping the future before it is done sends nothing.
     pub(super) async fn ask(&self, id: u64, question: Question) -> Result<oneshot::Receiver<Reply>, Lost> {
-        let place = self.outbox.reserve().await.map_err(|_| Lost::NotSent(self.shared.why()))?;
-        let (who, answer) = oneshot::channel();
+        let permit = self.outbox.reserve().await.map_err(|_| Lost::NotSent(self.shared.why()))?;
+        let (caller, answer) = oneshot::channel();
         match &mut *self.shared.state() {
             State::Closed(why) => return Err(Lost::NotSent(why.clone())),
-            State::Open(waiting) => waiting.insert(id, who),
+            State::Open(waiting) => waiting.insert(id, caller),
         };
-        place.send(MetadataRequest { id, question });
+        permit.send(MetadataRequest { id, question });
         Ok(answer)
     }
 
@@ -165,13 +165,13 @@ impl Link {
     }
 
     /// Sends what needs no answer, if the connection is there at all.
-    pub(super) fn tell(&self, question: Question) {
+    pub(super) fn notify(&self, question: Question) {
         // There is room, by the bounds on what waits; where there is none the other side has stopped reading.
         let _ = self.outbox.try_send(MetadataRequest { id: self.fresh_id(), question });
     }
 }
 
-/// Closes however the task ends: nobody must wait for what never comes.
+/// Closes however the task ends: no caller must wait for what never comes.
 struct Closing(Arc<Shared>);
 
 impl Drop for Closing {
@@ -200,13 +200,13 @@ async fn run(
         "nobody uses it any more".to_owned()
     };
     let read = async {
-        let mut come = Vec::new();
+        let mut answers = Vec::new();
         let mut pinged = false;
         loop {
-            match timeout(silence, receiver.recv(&mut come)).await {
+            match timeout(silence, receiver.recv(&mut answers)).await {
                 Ok(Ok(true)) => {
                     pinged = false;
-                    come.drain(..).for_each(|answer| shared.settle(answer));
+                    answers.drain(..).for_each(|answer| shared.complete(answer));
                 }
                 Ok(Ok(false)) => return format!("the connection to {peer} was closed"),
                 Ok(Err(error)) => return error.to_string(),

@@ -1,4 +1,4 @@
-//! What is said over a connection, and how it looks on the wire: `proto/flexlog/metadata/v1/metadata.proto`.
+//! The messages of a connection, and their encoding: `proto/flexlog/metadata/v1/metadata.proto`.
 
 use bytes::{Bytes, BytesMut};
 use flexlog_protocol::wire::{Message, WireError, encode_frames};
@@ -37,7 +37,7 @@ pub struct MetadataAnswer {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(super) enum Question {
-    /// The first words of a connection: whose it is, and its place among those of the same.
+    /// The first request of a connection: names the client, and counts its connections.
     Begin {
         client: Uuid,
         dial: u64,

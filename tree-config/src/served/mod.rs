@@ -2,7 +2,7 @@
 //!
 //! The process with the store has a [`Server`] over it and lets it [`Server::serve`] each connection; every other
 //! process has a [`Remote`], which is a [`Metadata`](crate::Metadata) too. They speak over the project's own framed
-//! connections ([`flexlog_protocol::net`]), whatever carries those: who connects is the caller's business ([`Dial`]).
+//! connections ([`flexlog_protocol::net`]), whatever carries those: connecting is the caller's business ([`Dial`]).
 //! Both need a tokio runtime with its time driver.
 //!
 //! A [`Remote`] dials again after a break. What it promises is what the trait asks for: a commit whose answer was lost
@@ -27,16 +27,16 @@ use flexlog_protocol::net::Connection;
 
 use crate::metadata::Revision;
 
-/// A connection as the one who asks has it.
+/// A connection from the client's side.
 pub type AskingConnection = Connection<MetadataRequest, MetadataAnswer>;
-/// A connection as the one who keeps the metadata has it.
+/// A connection from the server's side.
 pub type ServingConnection = Connection<MetadataAnswer, MetadataRequest>;
 
 /// The most requests of one connection that are under way at once; more wait.
 pub const MAX_IN_FLIGHT: usize = 64;
 /// The most watches of one connection.
 pub const MAX_WATCHES: usize = 64;
-/// Whoever watches behind this place says that the store knows less than it did: it is how [`Metadata::dispute`] travels.
+/// A watch behind this revision says that the store knows less than it did: it is how [`Metadata::dispute`] travels.
 ///
 /// [`Metadata::dispute`]: crate::Metadata::dispute
 const NEVER_REACHED: Revision = Revision(u64::MAX);

@@ -1,4 +1,4 @@
-//! The side that asks.
+//! The client of served metadata.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,13 +19,13 @@ use crate::transaction::Transaction;
 /// How long a [`Remote`] tries to get an answer unless it is told otherwise.
 pub const PATIENCE: Duration = Duration::from_secs(5);
 /// How long it waits after a dial that failed: this long at first, twice as long each time, never longer than the other.
-const FIRST_PAUSE: Duration = Duration::from_millis(20);
-const LONGEST_PAUSE: Duration = Duration::from_millis(500);
+const MIN_BACKOFF: Duration = Duration::from_millis(20);
+const MAX_BACKOFF: Duration = Duration::from_millis(500);
 
 /// Connects to the process that keeps the metadata, as often as asked.
 #[async_trait]
 pub trait Dial: Send + Sync + 'static {
-    /// A new connection, its opening words done. The caller drops this when it takes too long.
+    /// A new connection, its handshake done. The caller drops this when it takes too long.
     ///
     /// # Errors
     /// [`ConnectError`]; all but `Refused` may go well later.
@@ -45,14 +45,14 @@ struct Shared {
     /// Names this `Remote` to the server.
     client: Uuid,
     patience: Duration,
-    line: Mutex<Line>,
+    dialed: Mutex<Dialed>,
     /// One for each request that may be under way.
-    places: Semaphore,
+    permits: Semaphore,
 }
 
 /// The connection in use, and how often one was made.
 #[derive(Default)]
-struct Line {
+struct Dialed {
     dials: u64,
     link: Option<Arc<Link>>,
 }
@@ -74,8 +74,8 @@ impl Remote {
                 dial: Box::new(dial),
                 client: Uuid::new_v4(),
                 patience,
-                line: Mutex::default(),
-                places: Semaphore::new(MAX_IN_FLIGHT),
+                dialed: Mutex::default(),
+                permits: Semaphore::new(MAX_IN_FLIGHT),
             }),
         }
     }
@@ -90,7 +90,7 @@ impl Shared {
         Instant::now() + self.patience
     }
 
-    /// Why in words, with the next step.
+    /// The reason, with the next step.
     fn advice(&self, why: &str) -> String {
         format!(
             "{why} (tried for {} ms). See that this process runs (`flexlog sequencer` with the name of the root), and is not \
@@ -103,12 +103,12 @@ impl Shared {
         ReadError::Unavailable { what: self.what(), why: self.advice(why) }
     }
 
-    /// As [`Shared::unavailable`], where there is no connection. Whoever does not want to talk says what to do itself.
+    /// As [`Shared::unavailable`], where there is no connection. A refusal brings its own advice.
     fn unreachable(&self, NoLink { why, is_final }: NoLink) -> ReadError {
         if is_final { ReadError::Unavailable { what: self.what(), why } } else { self.unavailable(&why) }
     }
 
-    /// What the other side says that does not answer what was asked.
+    /// The error for a reply that does not answer its request.
     fn unexpected(&self, link: &Link, reply: &Reply) -> ReadError {
         link.close("it answered something else than was asked");
         let why = format!("it answered something else than was asked ({reply:?}): is it of the same version?");
@@ -117,7 +117,7 @@ impl Shared {
 
     /// The connection in use, or a new one.
     async fn link(&self, deadline: Instant) -> Result<Arc<Link>, NoLink> {
-        let mut pause = FIRST_PAUSE;
+        let mut backoff = MIN_BACKOFF;
         let mut last = NoLink { why: "it did not answer in time".to_owned(), is_final: false };
         loop {
             match timeout_at(deadline, self.link_once()).await {
@@ -126,39 +126,39 @@ impl Shared {
                 Ok(Err(failed)) => last = failed,
                 Err(_) => return Err(last),
             }
-            if Instant::now() + pause >= deadline {
+            if Instant::now() + backoff >= deadline {
                 return Err(last);
             }
-            sleep(pause).await;
-            pause = (2 * pause).min(LONGEST_PAUSE);
+            sleep(backoff).await;
+            backoff = (2 * backoff).min(MAX_BACKOFF);
         }
     }
 
     async fn link_once(&self) -> Result<Arc<Link>, NoLink> {
-        // Held while it dials: one connection for all who wait.
-        let mut line = self.line.lock().await;
-        if let Some(link) = line.link.as_ref().filter(|link| link.is_open()) {
+        // Held while it dials: one connection for all callers.
+        let mut dialed = self.dialed.lock().await;
+        if let Some(link) = dialed.link.as_ref().filter(|link| link.is_open()) {
             return Ok(Arc::clone(link));
         }
-        line.link = None;
-        line.dials += 1;
+        dialed.link = None;
+        dialed.dials += 1;
         let connection = self.dial.dial().await.map_err(|error| NoLink {
-            // Who it is, and what to do, is said beside it.
+            // The address and the advice are added later.
             why: match &error {
                 ConnectError::Unreachable { source, .. } => source.to_string(),
                 error => error.to_string(),
             },
             is_final: matches!(error, ConnectError::Refused { .. }),
         })?;
-        let link = Link::begin(connection, self.client, line.dials, self.patience).await;
+        let link = Link::begin(connection, self.client, dialed.dials, self.patience).await;
         let link = Arc::new(link.map_err(|error| NoLink { why: error.to_string(), is_final: false })?);
-        line.link = Some(Arc::clone(&link));
+        dialed.link = Some(Arc::clone(&link));
         Ok(link)
     }
 
-    async fn place(&self, deadline: Instant) -> Result<SemaphorePermit<'_>, String> {
-        match timeout_at(deadline, self.places.acquire()).await {
-            Ok(Ok(place)) => Ok(place),
+    async fn permit(&self, deadline: Instant) -> Result<SemaphorePermit<'_>, String> {
+        match timeout_at(deadline, self.permits.acquire()).await {
+            Ok(Ok(permit)) => Ok(permit),
             // It is never closed.
             Ok(Err(_)) | Err(_) => Err(format!("{MAX_IN_FLIGHT} requests are under way, and none was answered")),
         }
@@ -167,7 +167,7 @@ impl Shared {
     /// Asks until there is an answer: for what may be asked twice.
     async fn read(&self, question: Question) -> Result<(Arc<Link>, Reply), ReadError> {
         let deadline = self.deadline();
-        let _place = self.place(deadline).await.map_err(|why| self.unavailable(&why))?;
+        let _permit = self.permit(deadline).await.map_err(|why| self.unavailable(&why))?;
         loop {
             let link = self.link(deadline).await.map_err(|failed| self.unreachable(failed))?;
             match link.call(link.fresh_id(), question.clone(), deadline).await {
@@ -192,7 +192,7 @@ impl Shared {
                 Ok(reply) => return Err(self.unexpected(&link, &reply)),
                 Err(lost) if Instant::now() >= deadline => {
                     // It may have been started all the same.
-                    link.tell(Question::Leave { watch: id });
+                    link.notify(Question::Leave { watch: id });
                     return Err(self.unavailable(&lost.why()));
                 }
                 Err(_) => {}
@@ -231,7 +231,7 @@ impl Metadata for Remote {
             why: format!("{why}. Read what it was to change once {} answers again", shared.dial.address()),
         };
         let deadline = shared.deadline();
-        let _place = shared.place(deadline).await.map_err(|why| unavailable(&why))?;
+        let _permit = shared.permit(deadline).await.map_err(|why| unavailable(&why))?;
         loop {
             let link = shared.link(deadline).await.map_err(|failed| shared.unreachable(failed).of_commit())?;
             match link.call(link.fresh_id(), Question::Commit(transaction.clone()), deadline).await {
@@ -256,10 +256,10 @@ impl Metadata for Remote {
 
     async fn dispute(&self) {
         // Once, on the connection in use. A process that hears it ends, and the next one at its address may have the newest copy.
-        let Some(link) = self.shared.line.try_lock().ok().and_then(|line| line.link.clone()) else { return };
+        let Some(link) = self.shared.dialed.try_lock().ok().and_then(|dialed| dialed.link.clone()) else { return };
         let watch = link.fresh_id();
         if link.call(watch, Question::Watch { after: NEVER_REACHED }, self.shared.deadline()).await.is_ok() {
-            link.tell(Question::Leave { watch });
+            link.notify(Question::Leave { watch });
         }
     }
 }
@@ -319,7 +319,7 @@ impl Watch for RemoteWatch {
 impl Drop for RemoteWatch {
     fn drop(&mut self) {
         if let Some((link, id)) = &self.at {
-            link.tell(Question::Leave { watch: *id });
+            link.notify(Question::Leave { watch: *id });
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The side that keeps the metadata.
+//! The server of metadata.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
@@ -46,13 +46,13 @@ pub struct Dispute {
 }
 
 /// The dial of a client's newest connection. A commit holds it for reading, so that it does not change meanwhile.
-type Line = Arc<RwLock<u64>>;
+type DialFence = Arc<RwLock<u64>>;
 
 /// Serves a store to other processes.
 pub struct Server {
     metadata: Arc<dyn Metadata>,
     /// Of the clients that have a connection, or a commit under way.
-    lines: Mutex<BTreeMap<Uuid, Weak<RwLock<u64>>>>,
+    fences: Mutex<BTreeMap<Uuid, Weak<RwLock<u64>>>>,
     dispute: watch::Sender<Option<Dispute>>,
 }
 
@@ -60,7 +60,7 @@ impl Server {
     /// Serves `metadata`. One server for all connections: it tells an old connection of a process from its new one.
     #[must_use]
     pub fn new(metadata: Arc<dyn Metadata>) -> Self {
-        Self { metadata, lines: Mutex::default(), dispute: watch::Sender::new(None) }
+        Self { metadata, fences: Mutex::default(), dispute: watch::Sender::new(None) }
     }
 
     /// The last process that said that it knew more than the store does.
@@ -85,51 +85,51 @@ impl Server {
             }
             sender.finish().await
         };
-        let conversation = Conversation {
+        let served = ServedConnection {
             server: self,
             peer,
             is_ours: hello.cluster != ClusterId::default(),
-            line: None,
+            fence: None,
             answers,
-            places: Arc::new(Semaphore::new(MAX_IN_FLIGHT)),
+            permits: Arc::new(Semaphore::new(MAX_IN_FLIGHT)),
             tasks: JoinSet::new(),
             watches: HashMap::new(),
         };
         tokio::select! {
-            heard = conversation.run(&mut *receiver) => heard,
+            heard = served.run(&mut *receiver) => heard,
             written = write => Ok(written?),
         }
     }
 
-    fn line(&self, client: Uuid) -> Line {
-        let mut lines = self.lines.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(line) = lines.get(&client).and_then(Weak::upgrade) {
-            return line;
+    fn fence(&self, client: Uuid) -> DialFence {
+        let mut fences = self.fences.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(fence) = fences.get(&client).and_then(Weak::upgrade) {
+            return fence;
         }
-        lines.retain(|_, line| line.strong_count() > 0);
-        let line = Line::default();
-        lines.insert(client, Arc::downgrade(&line));
-        line
+        fences.retain(|_, fence| fence.strong_count() > 0);
+        let fence = DialFence::default();
+        fences.insert(client, Arc::downgrade(&fence));
+        fence
     }
 }
 
 /// What is known of one connection.
-struct Conversation<'a> {
+struct ServedConnection<'a> {
     server: &'a Server,
     peer: String,
     /// Whether it named the cluster.
     is_ours: bool,
-    /// Whose it is, and which of its connections; `None` before it said so.
-    line: Option<(Line, u64)>,
+    /// Its client, and which of that client's connections it is; `None` before it said so.
+    fence: Option<(DialFence, u64)>,
     answers: mpsc::Sender<MetadataAnswer>,
     /// One for each request that may be under way.
-    places: Arc<Semaphore>,
-    /// Reads and watches. They end with the conversation.
+    permits: Arc<Semaphore>,
+    /// Reads and watches. They end with the connection.
     tasks: JoinSet<()>,
     watches: HashMap<u64, Watching>,
 }
 
-/// A watch, and where to tell it that somebody waits for its next event.
+/// A watch, and where to tell it that the client waits for its next event.
 struct Watching {
     wanted: mpsc::Sender<u64>,
     task: AbortHandle,
@@ -141,42 +141,42 @@ impl Drop for Watching {
     }
 }
 
-impl Conversation<'_> {
+impl ServedConnection<'_> {
     async fn run(mut self, receiver: &mut dyn Receiver<MetadataRequest>) -> Result<(), ServeError> {
         let mut batch = Vec::new();
         while receiver.recv(&mut batch).await? {
             for MetadataRequest { id, question } in batch.drain(..) {
-                self.take(id, question).await?;
+                self.handle(id, question).await?;
             }
             while self.tasks.try_join_next().is_some() {}
         }
         Ok(())
     }
 
-    fn wrong<T>(&self, what: &'static str) -> Result<T, ServeError> {
+    fn violation<T>(&self, what: &'static str) -> Result<T, ServeError> {
         Err(ServeError::Protocol { peer: self.peer.clone(), what })
     }
 
     async fn answer(&self, id: u64, reply: Reply) {
-        // Whoever writes them has ended where this fails, and so does the conversation.
+        // Fails only where the writer has ended, and the connection with it.
         let _ = self.answers.send(MetadataAnswer { id, reply }).await;
     }
 
-    async fn take(&mut self, id: u64, question: Question) -> Result<(), ServeError> {
-        let Some((line, dial)) = &self.line else {
+    async fn handle(&mut self, id: u64, question: Question) -> Result<(), ServeError> {
+        let Some((fence, dial)) = &self.fence else {
             return match question {
                 Question::Begin { client, dial } => self.begin(id, client, dial).await,
-                _ => self.wrong("asks before it has said who it is"),
+                _ => self.violation("asks before it has said who it is"),
             };
         };
         match question {
-            Question::Begin { .. } => return self.wrong("says twice who it is"),
+            Question::Begin { .. } => return self.violation("says twice who it is"),
             Question::Ping => self.answer(id, Reply::Pong).await,
             Question::Commit(transaction) => {
-                let (line, dial) = (Arc::clone(line), *dial);
+                let (fence, dial) = (Arc::clone(fence), *dial);
                 let metadata = Arc::clone(&self.server.metadata);
-                let Some(place) = self.place().await else { return Ok(()) };
-                let current = line.read_owned().await;
+                let Some(permit) = self.permit().await else { return Ok(()) };
+                let current = fence.read_owned().await;
                 if *current != dial {
                     return Err(ServeError::Replaced { peer: self.peer.clone() });
                 }
@@ -194,17 +194,17 @@ impl Conversation<'_> {
                     };
                     drop((current, metadata));
                     let _ = answers.send(MetadataAnswer { id, reply }).await;
-                    drop(place);
+                    drop(permit);
                 });
             }
             Question::Get(_) | Question::List { .. } => {
-                let Some(place) = self.place().await else { return Ok(()) };
+                let Some(permit) = self.permit().await else { return Ok(()) };
                 let (metadata, answers) = (Arc::clone(&self.server.metadata), self.answers.clone());
                 self.tasks.spawn(async move {
                     let reply = read(&*metadata, question).await.unwrap_or_else(Reply::NotRead);
                     drop(metadata);
                     let _ = answers.send(MetadataAnswer { id, reply }).await;
-                    drop(place);
+                    drop(permit);
                 });
             }
             Question::Watch { after } => {
@@ -213,7 +213,7 @@ impl Conversation<'_> {
                     self.server.dispute.send_replace(Some(dispute));
                 }
                 if self.watches.contains_key(&id) {
-                    return self.wrong("starts two watches of one name");
+                    return self.violation("starts two watches of one name");
                 }
                 let reply = if self.watches.len() >= MAX_WATCHES {
                     let what = format!("a connection to {}", self.server.metadata.describe());
@@ -222,7 +222,7 @@ impl Conversation<'_> {
                     match self.server.metadata.watch(after).await {
                         Ok(watch) => {
                             let (wanted, wants) = mpsc::channel(1);
-                            let task = self.tasks.spawn(tell(watch, wants, self.answers.clone()));
+                            let task = self.tasks.spawn(send_events(watch, wants, self.answers.clone()));
                             self.watches.insert(id, Watching { wanted, task });
                             Reply::Watching
                         }
@@ -232,11 +232,11 @@ impl Conversation<'_> {
                 self.answer(id, reply).await;
             }
             Question::Next { watch } => match self.watches.get(&watch) {
-                None => return self.wrong("wants the next event of a watch that is not there"),
+                None => return self.violation("wants the next event of a watch that is not there"),
                 Some(watching) => match watching.wanted.try_send(id) {
                     Ok(()) => {}
                     Err(mpsc::error::TrySendError::Full(_)) => {
-                        return self.wrong("wants an event while it waits for others of the same watch");
+                        return self.violation("wants an event while it waits for others of the same watch");
                     }
                     Err(mpsc::error::TrySendError::Closed(_)) => {
                         let what = self.server.metadata.describe();
@@ -251,24 +251,24 @@ impl Conversation<'_> {
     }
 
     async fn begin(&mut self, id: u64, client: Uuid, dial: u64) -> Result<(), ServeError> {
-        let line = self.server.line(client);
+        let fence = self.server.fence(client);
         {
             // Waits for the commits that are under way, and turns away those that are not yet.
-            let mut current = line.write().await;
+            let mut current = fence.write().await;
             if dial <= *current {
                 return Err(ServeError::Replaced { peer: self.peer.clone() });
             }
             *current = dial;
         }
-        self.line = Some((line, dial));
+        self.fence = Some((fence, dial));
         self.answer(id, Reply::Begun).await;
         Ok(())
     }
 
-    /// A place among the requests under way; waits for one.
-    async fn place(&self) -> Option<tokio::sync::OwnedSemaphorePermit> {
-        // Fails only once it is closed, which nobody does.
-        Arc::clone(&self.places).acquire_owned().await.ok()
+    /// A permit for one request under way; waits for one.
+    async fn permit(&self) -> Option<tokio::sync::OwnedSemaphorePermit> {
+        // Fails only once it is closed, and it never is.
+        Arc::clone(&self.permits).acquire_owned().await.ok()
     }
 }
 
@@ -294,8 +294,8 @@ async fn page(metadata: &dyn Metadata, kind: Kind, after: Option<&Key>, limit: u
     Ok(page)
 }
 
-/// Tells of the next event whenever somebody wants it.
-async fn tell(mut watch: Box<dyn Watch>, mut wants: mpsc::Receiver<u64>, answers: mpsc::Sender<MetadataAnswer>) {
+/// Sends the next event whenever the client asks for it.
+async fn send_events(mut watch: Box<dyn Watch>, mut wants: mpsc::Receiver<u64>, answers: mpsc::Sender<MetadataAnswer>) {
     while let Some(id) = wants.recv().await {
         let event = watch.next().await;
         let over = event.is_err();

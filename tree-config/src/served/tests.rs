@@ -27,7 +27,7 @@ use crate::{
 use async_trait::async_trait;
 use std::sync::Arc;
 
-/// Frames over any stream, without opening words.
+/// Frames over any stream, without a handshake.
 struct Out<W>(FrameWriter<W>);
 struct In<R>(FrameReader<R>);
 

@@ -1,9 +1,9 @@
-//! The rules between the parts of a topology: nothing twice, one root, no circles, a shard below every sequencer.
+//! The rules between the parts of a topology: nothing twice, one root, no cycles, a shard below every sequencer.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::parse::ParsedShard;
-use super::reader::{Notes, Section};
+use super::reader::{Report, Section};
 use super::{MetadataPlace, Sequencer};
 use crate::nearest::nearest;
 use crate::record::MAX_VIEW_MEMBERS;
@@ -12,37 +12,37 @@ pub(super) fn check(
     sequencers: &[(Section<'_>, Sequencer)],
     shards: &[ParsedShard<'_>],
     metadata: &MetadataPlace,
-    notes: &mut Notes,
+    report: &mut Report,
 ) {
-    twice(sequencers, shards, notes);
+    duplicates(sequencers, shards, report);
     if *metadata == MetadataPlace::Embedded {
-        keepers(sequencers, notes);
+        root_standbys(sequencers, report);
     }
     let by_name: BTreeMap<&str, usize> =
         sequencers.iter().enumerate().rev().map(|(i, (_, sequencer))| (sequencer.name.as_str(), i)).collect();
     let names = Names { sequencers, by_name };
     if sequencers.is_empty() {
-        notes
+        report
             .add(1, "there is no sequencer: write [[sequencer]] with name = \"root\" and address = \"127.0.0.1:7400\"");
         for ParsedShard { section, shard, .. } in shards {
-            views(section, shard.replicas.len(), shard.min_view, notes);
+            replica_count(section, shard.replicas.len(), shard.min_view, report);
         }
         return;
     }
-    let parents = parents(&names, notes);
-    let has_circle = circles(sequencers, &parents, notes);
-    roots(sequencers, has_circle, notes);
+    let parents = parents(&names, report);
+    let has_cycle = cycles(sequencers, &parents, report);
+    roots(sequencers, has_cycle, report);
 
     let mut leaves = Vec::new();
     for ParsedShard { section, shard, .. } in shards {
-        leaves.extend(names.look_up(section, "leaf", &shard.leaf, notes));
-        views(section, shard.replicas.len(), shard.min_view, notes);
+        leaves.extend(names.look_up(section, "leaf", &shard.leaf, report));
+        replica_count(section, shard.replicas.len(), shard.min_view, report);
     }
     if shards.is_empty() {
         let line = sequencers.last().map_or(1, |(section, _)| section.line);
-        notes.add(line, "there is no shard: write [[shard]] with id = 1, leaf = \"NAME\" and a [[shard.replica]]");
+        report.add(line, "there is no shard: write [[shard]] with id = 1, leaf = \"NAME\" and a [[shard.replica]]");
     } else {
-        barren(&names, &parents, &leaves, notes);
+        without_shards(&names, &parents, &leaves, report);
     }
 }
 
@@ -55,8 +55,8 @@ struct Names<'d> {
 impl Names<'_> {
     /// The sequencer that a key names, or is likely to mean: then what else is wrong is not due to that slip. `None`
     /// where there is nothing to go by.
-    fn look_up(&self, section: &Section<'_>, key: &str, name: &str, notes: &mut Notes) -> Option<usize> {
-        if name.is_empty() && (!section.has(key) || notes.problems.iter().any(|p| p.line == section.line_of(key))) {
+    fn look_up(&self, section: &Section<'_>, key: &str, name: &str, report: &mut Report) -> Option<usize> {
+        if name.is_empty() && (!section.has(key) || report.problems.iter().any(|p| p.line == section.line_of(key))) {
             return None;
         }
         if let Some(found) = self.by_name.get(name) {
@@ -71,17 +71,17 @@ impl Names<'_> {
             }
             None => "write the name of one, or add a [[sequencer]] of this name".to_owned(),
         };
-        notes.add(section.line_of(key), format!("{key} = '{name}': there is no such sequencer: {advice}"));
+        report.add(section.line_of(key), format!("{key} = '{name}': there is no such sequencer: {advice}"));
         self.by_name.get(guess?).copied()
     }
 }
 
-/// Notes what may be there once and was there before.
-fn once<K: Ord>(seen: &mut BTreeMap<K, (String, usize)>, key: K, what: String, line: usize, notes: &mut Notes) {
+/// Reports what may be there once and was there before.
+fn unique<K: Ord>(seen: &mut BTreeMap<K, (String, usize)>, key: K, what: String, line: usize, report: &mut Report) {
     match seen.get(&key) {
         Some((other, first)) => {
             let message = format!("{what} is that of {other} in line {first} too: write another one");
-            notes.add(line, message);
+            report.add(line, message);
         }
         None => {
             let owner = what.split_once(" of ").map_or(what.clone(), |(_, owner)| owner.to_owned());
@@ -90,45 +90,45 @@ fn once<K: Ord>(seen: &mut BTreeMap<K, (String, usize)>, key: K, what: String, l
     }
 }
 
-fn twice(sequencers: &[(Section<'_>, Sequencer)], shards: &[ParsedShard<'_>], notes: &mut Notes) {
+fn duplicates(sequencers: &[(Section<'_>, Sequencer)], shards: &[ParsedShard<'_>], report: &mut Report) {
     let mut names = BTreeMap::new();
     let mut addresses = BTreeMap::new();
     // Hosts are the same in either case.
-    let mut address = |section: &Section<'_>, key: &str, text: &str, of: String, notes: &mut Notes| {
+    let mut address = |section: &Section<'_>, key: &str, text: &str, of: String, report: &mut Report| {
         if !text.is_empty() {
             let what = format!("address '{text}' of {of}");
-            once(&mut addresses, text.to_lowercase(), what, section.line_of(key), notes);
+            unique(&mut addresses, text.to_lowercase(), what, section.line_of(key), report);
         }
     };
     for (section, sequencer) in sequencers {
         let name = &sequencer.name;
         if !name.is_empty() {
             let what = format!("the name '{name}' of a sequencer");
-            once(&mut names, name.as_str(), what, section.line_of("name"), notes);
+            unique(&mut names, name.as_str(), what, section.line_of("name"), report);
         }
-        address(section, "address", &sequencer.address, format!("sequencer '{name}'"), notes);
+        address(section, "address", &sequencer.address, format!("sequencer '{name}'"), report);
         for (number, standby) in (1..).zip(&sequencer.standbys) {
-            address(section, "standbys", standby, format!("standby {number} of '{name}'"), notes);
+            address(section, "standbys", standby, format!("standby {number} of '{name}'"), report);
         }
     }
     let (mut shard_ids, mut replica_ids) = (BTreeMap::new(), BTreeMap::new());
     for ParsedShard { section, shard, replicas } in shards {
         if shard.id.0 != 0 {
-            once(&mut shard_ids, shard.id, format!("the id {} of a shard", shard.id), section.line_of("id"), notes);
+            unique(&mut shard_ids, shard.id, format!("the id {} of a shard", shard.id), section.line_of("id"), report);
         }
         for (section, replica) in replicas.iter().zip(&shard.replicas) {
             let id = replica.id;
             if id.0 != 0 {
                 let what = format!("the id {id} of a replica");
-                once(&mut replica_ids, id, what, section.line_of("id"), notes);
+                unique(&mut replica_ids, id, what, section.line_of("id"), report);
             }
-            address(section, "address", &replica.address, format!("replica {id}"), notes);
+            address(section, "address", &replica.address, format!("replica {id}"), report);
         }
     }
 }
 
-/// Notes standbys of the root, whose process keeps the metadata: they could not claim anything without it.
-fn keepers(sequencers: &[(Section<'_>, Sequencer)], notes: &mut Notes) {
+/// Reports standbys of the root, whose process keeps the metadata: they could not claim anything without it.
+fn root_standbys(sequencers: &[(Section<'_>, Sequencer)], report: &mut Report) {
     let roots = sequencers.iter().filter(|(_, sequencer)| sequencer.parent.is_none());
     for (section, root) in roots.filter(|(_, root)| !root.standbys.is_empty()) {
         let message = format!(
@@ -136,21 +136,21 @@ fn keepers(sequencers: &[(Section<'_>, Sequencer)], notes: &mut Notes) {
              \"etcd\" in [metadata], or leave standbys out",
             root.name
         );
-        notes.add(section.line_of("standbys"), message);
+        report.add(section.line_of("standbys"), message);
     }
 }
 
 /// The parent of each sequencer, where it has one that is known.
-fn parents(names: &Names<'_>, notes: &mut Notes) -> Vec<Option<usize>> {
+fn parents(names: &Names<'_>, report: &mut Report) -> Vec<Option<usize>> {
     let parent = |(section, sequencer): &(Section<'_>, Sequencer)| {
         let parent = sequencer.parent.as_deref()?;
-        names.look_up(section, "parent", parent, notes)
+        names.look_up(section, "parent", parent, report)
     };
     names.sequencers.iter().map(parent).collect()
 }
 
-/// Notes each circle once; says whether there is one.
-fn circles(sequencers: &[(Section<'_>, Sequencer)], parents: &[Option<usize>], notes: &mut Notes) -> bool {
+/// Reports each cycle once; says whether there is one.
+fn cycles(sequencers: &[(Section<'_>, Sequencer)], parents: &[Option<usize>], report: &mut Report) -> bool {
     let mut done = vec![false; sequencers.len()];
     let mut found = false;
     for start in 0..sequencers.len() {
@@ -161,32 +161,32 @@ fn circles(sequencers: &[(Section<'_>, Sequencer)], parents: &[Option<usize>], n
             path.push(i);
             at = parents[i];
         }
-        // The way up ended where it had been before: what lies between is a circle.
+        // The way up ended where it had been before: what lies between is a cycle.
         let Some(from) = at.and_then(|i| path.iter().position(|seen| *seen == i)) else { continue };
         found = true;
-        let circle = &path[from..];
-        let Some(first) = circle.iter().min() else { continue };
-        let mut names: Vec<&str> = circle.iter().map(|i| sequencers[*i].1.name.as_str()).collect();
+        let cycle = &path[from..];
+        let Some(first) = cycle.iter().min() else { continue };
+        let mut names: Vec<&str> = cycle.iter().map(|i| sequencers[*i].1.name.as_str()).collect();
         names.extend(names.first().copied());
         let line = sequencers[*first].0.line_of("parent");
         let names = names.join("' is below '");
-        notes.add(line, format!("'{names}', a circle: give one of them a parent that leads up to the root"));
+        report.add(line, format!("'{names}', a circle: give one of them a parent that leads up to the root"));
     }
     found
 }
 
-fn roots(sequencers: &[(Section<'_>, Sequencer)], has_circle: bool, notes: &mut Notes) {
+fn roots(sequencers: &[(Section<'_>, Sequencer)], has_cycle: bool, report: &mut Report) {
     let mut roots = sequencers.iter().filter(|(_, sequencer)| sequencer.parent.is_none());
     match roots.next() {
-        // A circle says as much, and where.
-        None if has_circle => {}
+        // A cycle says as much, and where.
+        None if has_cycle => {}
         None => {
             let line = sequencers.first().map_or(1, |(section, _)| section.line_of("parent"));
-            notes.add(line, "no sequencer is the root: leave parent out in one");
+            report.add(line, "no sequencer is the root: leave parent out in one");
         }
         Some((first, root)) => {
             for (section, other) in roots {
-                notes.add(
+                report.add(
                     section.line,
                     format!(
                         "sequencer '{}' has no parent, and the root is '{}' in line {}: write parent = \"{}\"",
@@ -198,45 +198,45 @@ fn roots(sequencers: &[(Section<'_>, Sequencer)], has_circle: bool, notes: &mut 
     }
 }
 
-fn views(section: &Section<'_>, replicas: usize, min_view: u32, notes: &mut Notes) {
+fn replica_count(section: &Section<'_>, replicas: usize, min_view: u32, report: &mut Report) {
     if replicas == 0 {
-        // One that is written wrongly was noted.
+        // One that is written wrongly was reported.
         if !section.has("replica") || section.line_of("replica") == section.line {
             let message = "the shard has no replica: write [[shard.replica]] below it, with id = 1 and address = \"127.0.0.1:7411\"";
-            notes.add(section.line, message);
+            report.add(section.line, message);
         }
         return;
     }
     if replicas > MAX_VIEW_MEMBERS {
         let message =
             format!("the shard has {replicas} replicas, and may have {MAX_VIEW_MEMBERS}: move some to another shard");
-        notes.add(section.line, message);
+        report.add(section.line, message);
     }
     if min_view as usize > replicas {
         let message = format!(
             "min_view is {min_view}, and the shard has {replicas} replicas: write min_view = {}",
             replicas.min(2)
         );
-        notes.add(section.line_of("min_view"), message);
+        report.add(section.line_of("min_view"), message);
     }
 }
 
-/// Notes sequencers below which there is no shard, the highest of each branch.
-fn barren(names: &Names<'_>, parents: &[Option<usize>], leaves: &[usize], notes: &mut Notes) {
-    let mut bears = BTreeSet::new();
+/// Reports sequencers below which there is no shard, the highest of each branch.
+fn without_shards(names: &Names<'_>, parents: &[Option<usize>], leaves: &[usize], report: &mut Report) {
+    let mut has_shards = BTreeSet::new();
     for leaf in leaves {
         let mut at = Some(*leaf);
-        while let Some(i) = at.filter(|i| bears.insert(*i)) {
+        while let Some(i) = at.filter(|i| has_shards.insert(*i)) {
             at = parents[i];
         }
     }
     for (i, (section, sequencer)) in names.sequencers.iter().enumerate() {
-        // One whose name another has is not the one that shards name; that was noted.
+        // One whose name another has is not the one that shards name; that was reported.
         let is_meant = names.by_name.get(sequencer.name.as_str()) == Some(&i);
-        let is_highest = parents[i].is_none_or(|parent| bears.contains(&parent));
-        if !bears.contains(&i) && is_highest && is_meant && !sequencer.name.is_empty() {
+        let is_highest = parents[i].is_none_or(|parent| has_shards.contains(&parent));
+        if !has_shards.contains(&i) && is_highest && is_meant && !sequencer.name.is_empty() {
             let name = &sequencer.name;
-            notes.add(
+            report.add(
                 section.line,
                 format!(
                     "no shard is below sequencer '{name}', so it could do nothing: add a [[shard]] with leaf = \"{name}\", or \

@@ -1,7 +1,7 @@
 //! From the text of a topology file to its parts, each judged alone; [`super::check`] judges them together.
 //!
-//! A part that cannot be read is noted and left empty (a name), 0 (an id) or out, so that all other rules can be checked
-//! all the same. Nobody is given a topology with such a part.
+//! A part that cannot be read is reported and left empty (a name), 0 (an id) or out, so that all other rules can be checked
+//! all the same. A topology with such a part is never returned.
 
 use core::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
@@ -10,7 +10,7 @@ use flexlog_protocol::{ReplicaId, ShardId, limits};
 use toml::de::DeTable;
 
 use super::check::check;
-use super::reader::{Notes, Section};
+use super::reader::{Report, Section};
 use super::{
     DEFAULT_DATA, DEFAULT_DETECT_MS, DEFAULT_REPLICA_TIMEOUT_MS, DETECT_MS, Device, MAX_LINGER_MICROS, MAX_STANDBYS,
     MetadataPlace, Problems, REPLICA_TIMEOUT_MS, Replica, Sequencer, Shard, Storage, Topology, Transport,
@@ -54,51 +54,51 @@ pub(super) struct ParsedShard<'d> {
 }
 
 pub(super) fn parse(file: &Path, text: &str) -> Result<Topology, Problems> {
-    let mut notes = Notes::new(text);
+    let mut report = Report::new(text);
     let (document, errors) = DeTable::parse_recoverable(text);
     for error in &errors {
-        let line = error.span().map_or(1, |span| notes.line_of(&span));
+        let line = error.span().map_or(1, |span| report.line_of(&span));
         let hint = misspelled(text.lines().nth(line - 1).unwrap_or_default());
-        notes.add(line, format!("this is no TOML: {}{hint}", error.message()));
+        report.add(line, format!("this is no TOML: {}{hint}", error.message()));
     }
     // What else is said of a file that is torn would be about what is not in it.
     if !errors.is_empty() {
-        return Err(problems(file, notes));
+        return Err(problems(file, report));
     }
-    let all = Section::open("the file", 1, document.get_ref(), FILE_KEYS, &mut notes);
+    let all = Section::open("the file", 1, document.get_ref(), FILE_KEYS, &mut report);
     let folder = file.parent().unwrap_or(Path::new(""));
 
-    let cluster = all.text("cluster", "\"demo\"", &mut notes).map(str::to_owned);
+    let cluster = all.text("cluster", "\"demo\"", &mut report).map(str::to_owned);
     if let Some(name) = cluster.as_deref().filter(|name| !is_word(name)) {
-        notes.add(all.line_of("cluster"), no_word("cluster", name));
+        report.add(all.line_of("cluster"), no_word("cluster", name));
     }
-    let data = path(&all, "data", DEFAULT_DATA, &mut notes).unwrap_or_else(|| DEFAULT_DATA.into());
-    let metadata = metadata(&all, cluster.as_deref().unwrap_or("default"), &mut notes);
-    let storage = storage(&all, &mut notes);
-    let failover = all.table("failover", "[failover]", FAILOVER_KEYS, &mut notes);
+    let data = path(&all, "data", DEFAULT_DATA, &mut report).unwrap_or_else(|| DEFAULT_DATA.into());
+    let metadata = metadata(&all, cluster.as_deref().unwrap_or("default"), &mut report);
+    let storage = storage(&all, &mut report);
+    let failover = all.table("failover", "[failover]", FAILOVER_KEYS, &mut report);
     let mut wait =
-        |key, bounds, example| failover.as_ref().and_then(|section| section.number(key, bounds, example, &mut notes));
+        |key, bounds, example| failover.as_ref().and_then(|section| section.number(key, bounds, example, &mut report));
     let detect_ms = wait("detect_ms", DETECT_MS, "300");
     let replica_timeout_ms = wait("replica_timeout_ms", REPLICA_TIMEOUT_MS, "1000");
-    let transport = transport(&all, folder, &mut notes);
+    let transport = transport(&all, folder, &mut report);
 
     let sequencers: Vec<(Section<'_>, Sequencer)> = all
-        .tables("sequencer", "[[sequencer]]", SEQUENCER_KEYS, &mut notes)
+        .tables("sequencer", "[[sequencer]]", SEQUENCER_KEYS, &mut report)
         .into_iter()
         .map(|section| {
-            let sequencer = sequencer(&section, &mut notes);
+            let sequencer = sequencer(&section, &mut report);
             (section, sequencer)
         })
         .collect();
     let shards: Vec<ParsedShard<'_>> = all
-        .tables("shard", "[[shard]]", SHARD_KEYS, &mut notes)
+        .tables("shard", "[[shard]]", SHARD_KEYS, &mut report)
         .into_iter()
-        .map(|section| shard(section, &mut notes))
+        .map(|section| shard(section, &mut report))
         .collect();
-    check(&sequencers, &shards, &metadata, &mut notes);
+    check(&sequencers, &shards, &metadata, &mut report);
 
-    if !notes.problems.is_empty() {
-        return Err(problems(file, notes));
+    if !report.problems.is_empty() {
+        return Err(problems(file, report));
     }
     Ok(Topology {
         file: file.to_owned(),
@@ -114,8 +114,8 @@ pub(super) fn parse(file: &Path, text: &str) -> Result<Topology, Problems> {
     })
 }
 
-fn problems(file: &Path, notes: Notes) -> Problems {
-    let mut problems = notes.problems;
+fn problems(file: &Path, report: Report) -> Problems {
+    let mut problems = report.problems;
     problems.sort();
     problems.dedup();
     Problems { file: file.to_owned(), problems }
@@ -144,45 +144,45 @@ fn no_word(key: &str, name: &str) -> String {
 }
 
 /// One of a few words, in either case.
-fn choice<T: Copy>(section: &Section<'_>, key: &str, words: &[(&str, T)], notes: &mut Notes) -> Option<T> {
+fn choice<T: Copy>(section: &Section<'_>, key: &str, words: &[(&str, T)], report: &mut Report) -> Option<T> {
     let all = words.iter().map(|(word, _)| format!("{key} = \"{word}\"")).collect::<Vec<_>>().join(" or ");
-    let text = section.text(key, &format!("\"{}\"", words.first()?.0), notes)?;
+    let text = section.text(key, &format!("\"{}\"", words.first()?.0), report)?;
     let found = words.iter().find(|(word, _)| word.eq_ignore_ascii_case(text.trim())).map(|(_, meant)| *meant);
     if found.is_none() {
         let guess = nearest(text, words.iter().map(|(word, _)| *word));
         let guess = guess.map(|guess| format!(" (did you mean {guess}?)")).unwrap_or_default();
-        notes.add(section.line_of(key), format!("{key} = '{text}' is not known{guess}: write {all}"));
+        report.add(section.line_of(key), format!("{key} = '{text}' is not known{guess}: write {all}"));
     }
     found
 }
 
 /// A folder, not the empty text.
-fn path(section: &Section<'_>, key: &str, example: &str, notes: &mut Notes) -> Option<PathBuf> {
+fn path(section: &Section<'_>, key: &str, example: &str, report: &mut Report) -> Option<PathBuf> {
     let example = format!("\"{example}\"");
-    let text = section.text(key, &example, notes)?;
+    let text = section.text(key, &example, report)?;
     if text.is_empty() {
-        notes.add(section.line_of(key), format!("{key} is empty: write the name of a folder, {key} = {example}"));
+        report.add(section.line_of(key), format!("{key} is empty: write the name of a folder, {key} = {example}"));
     }
     Some(text.into())
 }
 
-fn transport(all: &Section<'_>, folder: &Path, notes: &mut Notes) -> Transport {
+fn transport(all: &Section<'_>, folder: &Path, report: &mut Report) -> Transport {
     #[derive(Clone, Copy)]
     enum Word {
         Tcp,
         Quic,
     }
-    let word = choice(all, "transport", &[("tcp", Word::Tcp), ("quic", Word::Quic)], notes);
-    let section = all.table("certificates", "[certificates]", &["directory"], notes);
+    let word = choice(all, "transport", &[("tcp", Word::Tcp), ("quic", Word::Quic)], report);
+    let section = all.table("certificates", "[certificates]", &["directory"], report);
     if let Some(section) = &section {
-        section.must_have("directory", "\"certs\"", notes);
+        section.must_have("directory", "\"certs\"", report);
     }
-    let directory = section.and_then(|section| path(&section, "directory", "certs", notes));
+    let directory = section.and_then(|section| path(&section, "directory", "certs", report));
     match word {
         None | Some(Word::Tcp) => Transport::Tcp,
         Some(Word::Quic) => {
             if !all.has("certificates") {
-                notes.add(
+                report.add(
                     all.line_of("transport"),
                     "transport = \"quic\" needs certificates: write [certificates] with directory = \"certs\", a folder with \
                      ca.pem, and NAME.pem and NAME.key of each process",
@@ -193,20 +193,20 @@ fn transport(all: &Section<'_>, folder: &Path, notes: &mut Notes) -> Transport {
     }
 }
 
-fn metadata(all: &Section<'_>, cluster: &str, notes: &mut Notes) -> MetadataPlace {
-    let Some(section) = all.table("metadata", "[metadata]", METADATA_KEYS, notes) else {
+fn metadata(all: &Section<'_>, cluster: &str, report: &mut Report) -> MetadataPlace {
+    let Some(section) = all.table("metadata", "[metadata]", METADATA_KEYS, report) else {
         return MetadataPlace::Embedded;
     };
-    let is_etcd = choice(&section, "backend", &[("embedded", false), ("etcd", true)], notes);
-    let endpoints = section.texts("endpoints", "[\"http://127.0.0.1:2379\"]", notes);
-    let prefix = section.text("prefix", "\"flexlog/demo\"", notes).map(str::to_owned);
+    let is_etcd = choice(&section, "backend", &[("embedded", false), ("etcd", true)], report);
+    let endpoints = section.texts("endpoints", "[\"http://127.0.0.1:2379\"]", report);
+    let prefix = section.text("prefix", "\"flexlog/demo\"", report).map(str::to_owned);
     match is_etcd {
         Some(true) => {}
         Some(false) | None => {
-            // A backend that is not known was noted; its other keys may be right.
+            // A backend that is not known was reported; its other keys may be right.
             for key in ["endpoints", "prefix"].into_iter().filter(|key| section.has(key)) {
                 if is_etcd.is_some() || !section.has("backend") {
-                    notes.add(
+                    report.add(
                         section.line_of(key),
                         format!("{key} is for etcd alone: write backend = \"etcd\", or leave {key} out"),
                     );
@@ -217,9 +217,9 @@ fn metadata(all: &Section<'_>, cluster: &str, notes: &mut Notes) -> MetadataPlac
     }
     let example = "endpoints = [\"http://127.0.0.1:2379\"]";
     if !section.has("endpoints") {
-        notes.add(section.line_of("backend"), format!("backend = \"etcd\" needs its servers: write {example}"));
-    } else if endpoints.is_empty() && !notes.problems.iter().any(|p| p.line == section.line_of("endpoints")) {
-        notes.add(section.line_of("endpoints"), format!("endpoints names no server: write {example}"));
+        report.add(section.line_of("backend"), format!("backend = \"etcd\" needs its servers: write {example}"));
+    } else if endpoints.is_empty() && !report.problems.iter().any(|p| p.line == section.line_of("endpoints")) {
+        report.add(section.line_of("endpoints"), format!("endpoints names no server: write {example}"));
     }
     for endpoint in &endpoints {
         let server = match (endpoint.strip_prefix("http://"), endpoint.starts_with("https://")) {
@@ -229,12 +229,12 @@ fn metadata(all: &Section<'_>, cluster: &str, notes: &mut Notes) -> MetadataPlac
         };
         if let Err(why) = server.and_then(address) {
             let message = format!("endpoint '{endpoint}' is no address of etcd, {why}: write {example}");
-            notes.add(section.line_of("endpoints"), message);
+            report.add(section.line_of("endpoints"), message);
         }
     }
     let prefix = prefix.unwrap_or_else(|| format!("flexlog/{cluster}"));
     if !prefix.split('/').all(is_word) || prefix.len() > MAX_PREFIX_BYTES {
-        notes.add(
+        report.add(
             section.line_of("prefix"),
             format!(
                 "prefix = '{prefix}' cannot begin a key: write words with / between them, at most {MAX_PREFIX_BYTES} bytes, \
@@ -245,106 +245,106 @@ fn metadata(all: &Section<'_>, cluster: &str, notes: &mut Notes) -> MetadataPlac
     MetadataPlace::Etcd { endpoints, prefix }
 }
 
-fn storage(all: &Section<'_>, notes: &mut Notes) -> Storage {
-    let Some(section) = all.table("storage", "[storage]", STORAGE_KEYS, notes) else {
+fn storage(all: &Section<'_>, report: &mut Report) -> Storage {
+    let Some(section) = all.table("storage", "[storage]", STORAGE_KEYS, report) else {
         return Storage::default();
     };
     let devices = [("mmap", Device::Mmap), ("file", Device::File), ("pmem2", Device::Pmem2)];
-    let segment = section.size("segment", "\"16MiB\"", notes, bytes);
+    let segment = section.size("segment", "\"16MiB\"", report, bytes);
     if segment.is_some_and(|bytes| !is_segment(bytes)) {
         let line = section.line_of("segment");
-        notes.add(line, "segment must be a multiple of 4KiB from 8MiB to 1GiB: write segment = \"16MiB\"");
+        report.add(line, "segment must be a multiple of 4KiB from 8MiB to 1GiB: write segment = \"16MiB\"");
     }
-    let area_limit = section.size("area_limit", "\"1GiB\"", notes, bytes);
+    let area_limit = section.size("area_limit", "\"1GiB\"", report, bytes);
     let least = limits::AREA_HEAD_BYTES + limits::MIN_AREA_SEGMENTS * segment.unwrap_or(limits::SEGMENT_BYTES);
     if area_limit.is_some_and(|bytes| !(least..=MAX_AREA_BYTES).contains(&bytes)) {
         let (count, mib) = (limits::MIN_AREA_SEGMENTS, least.div_ceil(1 << 20));
         let message = format!(
             "area_limit must be from {mib}MiB, which have room for {count} segments, to 8TiB: write area_limit = \"1GiB\""
         );
-        notes.add(section.line_of("area_limit"), message);
+        report.add(section.line_of("area_limit"), message);
     }
     Storage {
         area_limit,
         segment,
-        device: choice(&section, "device", &devices, notes),
-        high_mark: section.number("high_mark", (1, 99), "75", notes).and_then(|percent| percent.try_into().ok()),
-        cache: section.size("cache", "\"64MiB\"", notes, memory),
-        aux: section.size("aux", "\"8MiB\"", notes, memory),
-        ssd: section.flag("ssd", notes),
-        scrub_mib_s: section.number("scrub_mib_s", (0, 100_000), "8", notes).and_then(|rate| rate.try_into().ok()),
+        device: choice(&section, "device", &devices, report),
+        high_mark: section.number("high_mark", (1, 99), "75", report).and_then(|percent| percent.try_into().ok()),
+        cache: section.size("cache", "\"64MiB\"", report, memory),
+        aux: section.size("aux", "\"8MiB\"", report, memory),
+        ssd: section.flag("ssd", report),
+        scrub_mib_s: section.number("scrub_mib_s", (0, 100_000), "8", report).and_then(|rate| rate.try_into().ok()),
     }
 }
 
-fn sequencer(section: &Section<'_>, notes: &mut Notes) -> Sequencer {
-    section.must_have("name", "\"root\"", notes);
-    let name = section.text("name", "\"root\"", notes);
+fn sequencer(section: &Section<'_>, report: &mut Report) -> Sequencer {
+    section.must_have("name", "\"root\"", report);
+    let name = section.text("name", "\"root\"", report);
     if let Some(name) = name {
         if !is_word(name) {
-            notes.add(section.line_of("name"), no_word("name", name));
+            report.add(section.line_of("name"), no_word("name", name));
         } else if name.strip_prefix("replica-").is_some_and(|id| id.bytes().all(|b| b.is_ascii_digit())) {
             let message = format!("name = '{name}' is what the folder of a replica is called: write another name");
-            notes.add(section.line_of("name"), message);
+            report.add(section.line_of("name"), message);
         } else if name.rsplit_once("-standby-").is_some_and(|(_, number)| number.bytes().all(|b| b.is_ascii_digit())) {
             let message = format!("name = '{name}' is what the folder of a standby is called: write another name");
-            notes.add(section.line_of("name"), message);
+            report.add(section.line_of("name"), message);
         }
     }
     // One that cannot be read is a parent all the same: its child is not the root.
-    let parent = section.text("parent", "\"root\"", notes).or_else(|| section.has("parent").then_some(""));
+    let parent = section.text("parent", "\"root\"", report).or_else(|| section.has("parent").then_some(""));
     Sequencer {
         line: section.line,
         name: name.unwrap_or_default().to_owned(),
         parent: parent.map(str::to_owned),
-        address: listen_address(section, notes),
-        standbys: standbys(section, name.unwrap_or_default(), notes),
-        linger_micros: section.number("linger_micros", (0, MAX_LINGER_MICROS), "50", notes).unwrap_or(0),
+        address: listen_address(section, report),
+        standbys: standbys(section, name.unwrap_or_default(), report),
+        linger_micros: section.number("linger_micros", (0, MAX_LINGER_MICROS), "50", report).unwrap_or(0),
     }
 }
 
 /// Where the standbys of a sequencer listen.
-fn standbys(section: &Section<'_>, name: &str, notes: &mut Notes) -> Vec<String> {
+fn standbys(section: &Section<'_>, name: &str, report: &mut Report) -> Vec<String> {
     let example = format!("[{ADDRESS_EXAMPLE}]");
-    let standbys = section.texts("standbys", &example, notes);
+    let standbys = section.texts("standbys", &example, report);
     let line = section.line_of("standbys");
     for text in &standbys {
         if let Err(why) = address(text) {
-            notes.add(line, format!("standbys: '{text}' is no address, {why}: write standbys = {example}"));
+            report.add(line, format!("standbys: '{text}' is no address, {why}: write standbys = {example}"));
         }
     }
     if standbys.len() > MAX_STANDBYS {
         let message = format!("standbys names {}, and there may be {MAX_STANDBYS}: leave some out", standbys.len());
-        notes.add(line, message);
+        report.add(line, message);
     }
     let longest = MAX_POSITION_NAME_BYTES - Topology::standby_name("", MAX_STANDBYS).len();
     if !standbys.is_empty() && is_word(name) && name.len() > longest {
         let message =
             format!("name = '{name}' is too long for one with standbys: write at most {longest} letters and digits");
-        notes.add(section.line_of("name"), message);
+        report.add(section.line_of("name"), message);
     }
     standbys
 }
 
-fn shard<'d>(section: Section<'d>, notes: &mut Notes) -> ParsedShard<'d> {
-    section.must_have("id", "1", notes);
-    section.must_have("leaf", "\"left\"", notes);
-    let replicas = section.tables("replica", "[[shard.replica]]", REPLICA_KEYS, notes);
+fn shard<'d>(section: Section<'d>, report: &mut Report) -> ParsedShard<'d> {
+    section.must_have("id", "1", report);
+    section.must_have("leaf", "\"left\"", report);
+    let replicas = section.tables("replica", "[[shard.replica]]", REPLICA_KEYS, report);
     let most = u64::from(u32::MAX);
     let members: Vec<Replica> = replicas
         .iter()
         .map(|of| {
-            of.must_have("id", "1", notes);
-            let id = of.number("id", (1, LAST_REPLICA), "1", notes);
-            let address = listen_address(of, notes);
+            of.must_have("id", "1", report);
+            let id = of.number("id", (1, LAST_REPLICA), "1", report);
+            let address = listen_address(of, report);
             Replica { line: of.line, id: ReplicaId(id_of(id)), address }
         })
         .collect();
     let shard = Shard {
         line: section.line,
-        id: ShardId(id_of(section.number("id", (1, most), "1", notes))),
-        leaf: section.text("leaf", "\"left\"", notes).unwrap_or_default().to_owned(),
-        // More than its replicas is noted where they are counted.
-        min_view: match section.number("min_view", (1, most), "2", notes) {
+        id: ShardId(id_of(section.number("id", (1, most), "1", report))),
+        leaf: section.text("leaf", "\"left\"", report).unwrap_or_default().to_owned(),
+        // More than its replicas is reported where they are counted.
+        min_view: match section.number("min_view", (1, most), "2", report) {
             None => members.len().min(2) as u32,
             given => id_of(given),
         },
@@ -358,14 +358,14 @@ fn id_of(number: Option<u64>) -> u32 {
 }
 
 /// Where a process listens.
-fn listen_address(section: &Section<'_>, notes: &mut Notes) -> String {
-    section.must_have("address", ADDRESS_EXAMPLE, notes);
-    let Some(text) = section.text("address", ADDRESS_EXAMPLE, notes) else { return String::new() };
+fn listen_address(section: &Section<'_>, report: &mut Report) -> String {
+    section.must_have("address", ADDRESS_EXAMPLE, report);
+    let Some(text) = section.text("address", ADDRESS_EXAMPLE, report) else { return String::new() };
     match address(text) {
         Ok(()) => text.to_owned(),
         Err(why) => {
             let line = section.line_of("address");
-            notes.add(line, format!("address = '{text}' is no address, {why}: write address = {ADDRESS_EXAMPLE}"));
+            report.add(line, format!("address = '{text}' is no address, {why}: write address = {ADDRESS_EXAMPLE}"));
             String::new()
         }
     }

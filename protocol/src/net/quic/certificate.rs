@@ -1,4 +1,4 @@
-//! What a certificate says, for people and for checks. Nothing here says whether it may be believed: that is for the
+//! What a certificate says, for messages and for checks. Nothing here says whether it is trusted: that is for the
 //! verifiers, and for them alone.
 
 use std::fmt;
@@ -47,7 +47,7 @@ pub enum CertificateFault {
 pub struct Certificate {
     /// The common name of its subject.
     pub name: String,
-    /// The common name of who signed it.
+    /// The common name of its issuer.
     pub issuer: String,
     /// The host names and addresses that it is good for.
     pub hosts: Vec<String>,

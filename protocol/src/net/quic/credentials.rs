@@ -1,5 +1,5 @@
-//! Who a side is, and whom it believes: three PEM files of one folder, checked together before they are used. They are read
-//! again when they change, see `super::renewal`.
+//! A side's identity, and the CAs that it trusts: three PEM files of one folder, checked together before they are used. They
+//! are read again when they change, see `super::renewal`.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -76,7 +76,7 @@ pub enum CredentialsError {
         /// What to do.
         next: String,
     },
-    /// A key is not that of the certificate, or of a kind that nobody here knows.
+    /// A key is not that of the certificate, or of an unsupported kind.
     #[error("{} is not the key of {}: {reason}. {next}", key.display(), certificate.display())]
     Key {
         /// The file with the key.
@@ -282,7 +282,7 @@ impl Credentials {
         Self::new(material).map_err(tls)
     }
 
-    /// Takes `material` as it is; whoever looks at it will say what is wrong with it.
+    /// Takes `material` as it is; the peer's verifier will say what is wrong with it.
     pub(super) fn new(material: Material) -> Result<Self, Error> {
         let Material { cas, chain, own, key } = material;
         let trust = Trust::new(&cas)?;
@@ -291,7 +291,7 @@ impl Credentials {
             Arc::new(SingleCertAndKey::from(CertifiedKey::new(chain, provider.key_provider.load_private_key(key)?)));
 
         let client = ClientConfig::builder_with_provider(Arc::clone(&provider)).with_protocol_versions(&[&TLS13])?;
-        // The verifier is the ordinary one, and says in words what it has against a certificate.
+        // The verifier is the ordinary one, and gives a readable reason against a certificate.
         let client = client.dangerous().with_custom_certificate_verifier(trust.of_servers()?);
         let mut client = client.with_client_cert_resolver(Arc::clone(&key) as _);
         client.alpn_protocols = vec![ALPN.to_vec()];

@@ -1,4 +1,4 @@
-//! Whether the other side's certificate is good, decided by webpki; and when it is not, why, in words for both sides.
+//! Whether the other side's certificate is good, decided by webpki; and when it is not, a reason that both sides can show.
 //!
 //! TLS tells a side that was refused only the number of an alert, and QUIC carries a reason beside it. The reasons of a
 //! FlexLog node go there whole, after a mark by which the other side knows them. In TLS 1.3 the dialing side is done
@@ -41,7 +41,7 @@ impl fmt::Display for Trust {
 }
 
 impl Trust {
-    /// Believes those who have a certificate of one of `cas`.
+    /// Trusts certificates that one of `cas` has signed.
     pub(super) fn new(cas: &[(CertificateDer<'static>, Certificate)]) -> Result<Self, Error> {
         let mut roots = RootCertStore::empty();
         for (der, _) in cas {
@@ -63,7 +63,7 @@ impl Trust {
         Ok(Arc::new(ClientVerifier { inner, trust: self.clone() }))
     }
 
-    /// Why `der` is not good, in words that do for the side that shows it and for the one that looks.
+    /// Why `der` is not good, worded for the presenting and the verifying side alike.
     pub(super) fn explain(&self, der: &[u8], error: &CertificateError) -> String {
         let shown = match Certificate::parse(der) {
             Ok(shown) => shown,
@@ -264,7 +264,7 @@ const ACCESS_DENIED: u8 = 49;
 const CERTIFICATE_REQUIRED: u8 = 116;
 const NO_APPLICATION_PROTOCOL: u8 = 120;
 
-/// Why two sides do not trust each other, for the one that shows the certificate `own` and believes `trust`; `None` if
+/// Why two sides do not trust each other, for the side that presents `own` and verifies by `trust`; `None` if
 /// `error` is about something else.
 pub(super) fn refusal(error: &ConnectionError, own: &Certificate, trust: &Trust) -> Option<String> {
     match error {
