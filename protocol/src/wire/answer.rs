@@ -99,6 +99,7 @@ wire! {
     Self::Closing { reason } <=> (id, Kind::Closing(reason)), with id = 0;
 }
 
+#[inline]
 fn check_answer(answer: &Answer) -> Result<(), WireError> {
     let Answer::Delivered { records, upto, .. } = answer else { return Ok(()) };
     ensure(ascend_below(records, *upto), "delivered records are not in ascending order below their end")
@@ -111,6 +112,7 @@ wire! {
 
 wire! { Appended { members, view, settled, runs, voids }, check: check_appended }
 
+#[inline]
 fn check_appended(Appended { members, voids, .. }: &Appended) -> Result<(), WireError> {
     ensure(members.len() <= MAX_MEMBERS, "a message names more replicas than a view may have")?;
     ensure(voids.is_sorted_by(|a, b| a.0 < b.0), "the void appends of an answer are not in ascending order")

@@ -148,20 +148,24 @@ macro_rules! defaulted {
 }
 
 impl<T: Wire<P>, P> Wire<Option<P>> for Option<T> {
+    #[inline]
     fn to_wire(&self) -> Option<P> {
         self.as_ref().map(T::to_wire)
     }
 
+    #[inline]
     fn from_wire(wire: Option<P>) -> Result<Self, WireError> {
         wire.map(T::from_wire).transpose()
     }
 }
 
 impl<T: Wire<P>, P> Wire<Vec<P>> for Vec<T> {
+    #[inline]
     fn to_wire(&self) -> Vec<P> {
         self.iter().map(T::to_wire).collect()
     }
 
+    #[inline]
     fn from_wire(wire: Vec<P>) -> Result<Self, WireError> {
         ensure(wire.len() <= MAX_ITEMS, TOO_MANY)?;
         // `collect` keeps the list's memory where the items fit into it.
@@ -170,20 +174,24 @@ impl<T: Wire<P>, P> Wire<Vec<P>> for Vec<T> {
 }
 
 impl<T: Wire<P>, P> Wire<P> for Arc<T> {
+    #[inline]
     fn to_wire(&self) -> P {
         T::to_wire(self)
     }
 
+    #[inline]
     fn from_wire(wire: P) -> Result<Self, WireError> {
         T::from_wire(wire).map(Self::new)
     }
 }
 
 impl<T: Wire<P>, P> Wire<P> for Box<T> {
+    #[inline]
     fn to_wire(&self) -> P {
         T::to_wire(self)
     }
 
+    #[inline]
     fn from_wire(wire: P) -> Result<Self, WireError> {
         T::from_wire(wire).map(Self::new)
     }

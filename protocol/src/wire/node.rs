@@ -31,7 +31,6 @@ use crate::peer::{
 use crate::record::{Append, Record};
 
 const NO_KIND: &str = "a message between nodes is of no kind that this program knows";
-const NO_ADDRESSEE: &str = "a message between positions does not say which incarnation is meant";
 const COPIED_OUT_OF_ORDER: &str = "copied records do not ascend, or are not as many as their numbers";
 
 /// Puts the first of some messages at the end of a stream's bytes, and those behind it that are of the same run. Returns
@@ -56,12 +55,28 @@ pub fn encode_node_messages(messages: &[NodeMessage], out: &mut BytesMut) -> usi
 pub fn decode_node_messages(bytes: &Bytes, into: &mut Vec<NodeMessage>) -> Result<(), WireError> {
     for_each_message(bytes, usize::MAX, |message| {
         let message = proto::NodeMessage::decode(scan::share(bytes, message))?;
-        run::expand(message.kind.ok_or(WireError::Malformed(NO_KIND))?, into)
+        check_addressee(&message)?;
+        run::expand(message, into)
     })
 }
 
+/// Only a seal, and the request for one, may go to a position's holder without naming it. Checked once for a whole run.
+#[inline]
+fn check_addressee(message: &proto::NodeMessage) -> Result<(), WireError> {
+    let is_addressed = match &message.kind {
+        Some(Kind::Up(proto::ToParent { addressed: None, kind: Some(kind), .. })) => {
+            matches!(kind, proto::to_parent::Kind::Here(_))
+        }
+        Some(Kind::Down(proto::FromParent { addressed: None, kind: Some(kind), .. })) => {
+            matches!(kind, proto::from_parent::Kind::Seal(_))
+        }
+        _ => true,
+    };
+    ensure(is_addressed, "a message between positions does not say which incarnation is meant")
+}
+
 wire! {
-    NodeMessage as Kind, check: check_addressee;
+    NodeMessage as Kind;
     Self::ToMember { shard, to, message: LeaderEnvelope { leaf, message } }
         <=> Proto::ToMember(proto::LeafToMember { shard, to, leaf, kind: message });
     Self::ToLeaf { shard, from, message: LeaderEnvelope { leaf, message } }
@@ -71,16 +86,6 @@ wire! {
         <=> Proto::Up(proto::ToParent { to, from, addressed, kind: message });
     Self::Down { to, message: PositionEnvelope { from, to: addressed, message } }
         <=> Proto::Down(proto::FromParent { to, from, addressed, kind: message });
-}
-
-/// Only a seal, and the request for one, may go to a position's holder without naming it.
-fn check_addressee(message: &NodeMessage) -> Result<(), WireError> {
-    let is_addressed = match message {
-        NodeMessage::Up { message, .. } => message.to.is_some() || matches!(message.message, ToParent::RequestSeal),
-        NodeMessage::Down { message, .. } => message.to.is_some() || matches!(message.message, FromParent::Seal { .. }),
-        NodeMessage::ToMember { .. } | NodeMessage::ToLeaf { .. } | NodeMessage::Peer { .. } => true,
-    };
-    ensure(is_addressed, NO_ADDRESSEE)
 }
 
 wire! {
@@ -110,6 +115,7 @@ wire! {
     Self::Learn { from, behind } <=> Proto::Learn(proto::Learn { from, behind });
 }
 
+#[inline]
 fn check_to_member(message: &ToMember) -> Result<(), WireError> {
     if let ToMember::Entries { entries, .. } = message { check_entries(entries) } else { Ok(()) }
 }
@@ -137,6 +143,7 @@ wire! {
 
 wire! { Entry { lsn, epoch, body } }
 
+#[inline]
 fn check_entries(entries: &[Arc<Entry>]) -> Result<(), WireError> {
     let is_log = entries.first().is_none_or(|first| first.lsn > Lsn(0))
         && entries.is_sorted_by(|before, entry| before.lsn.next() == entry.lsn);
@@ -155,6 +162,7 @@ wire! {
     Self::Note(note) <=> Proto::Note(note);
 }
 
+#[inline]
 fn check_body(body: &Body) -> Result<(), WireError> {
     match *body {
         Body::Hole { first, count, .. } => flat::check_range(&Range { first, count }),

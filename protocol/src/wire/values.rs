@@ -70,16 +70,19 @@ wire! {
 
 wire! { View { number, members }, required: "a view is missing", check: check_view }
 
+#[inline]
 fn check_view(view: &View) -> Result<(), WireError> {
     ensure(view.members.len() <= MAX_MEMBERS, "a view has more members than it may have")?;
     ensure(view.members.is_sorted_by(|a, b| a < b), "the members of a view are not in ascending order")
 }
 
 /// The bound on the token of an append.
+#[inline]
 pub(super) fn check_token(token: &Token) -> Result<(), WireError> {
     ensure((1..=MAX_SEQ).contains(&token.seq), "a token's seq is from 1 to 2^63 - 1")
 }
 
+#[inline]
 pub(super) fn check_assign(assign: &Assign) -> Result<(), WireError> {
     ensure(assign.is_sound(), "an assignment's counts do not fit into an epoch")
 }

@@ -1,6 +1,6 @@
 //! Runs: consecutive orders, or grants, between the same two incarnations travel as one message that names these once.
 
-use super::NO_ADDRESSEE;
+use super::NO_KIND;
 use super::flat::{Flat, Grant, Order};
 use crate::ids::{Incarnation, Position};
 use crate::peer::{FromParent, NodeMessage, PositionEnvelope, Range, ToParent};
@@ -53,36 +53,26 @@ fn pack<T: Flat>(
 }
 
 /// Puts the messages that `wire` stands for at the end of `into`: those of a run, or one.
-pub(super) fn expand(wire: Kind, into: &mut Vec<NodeMessage>) -> Result<(), WireError> {
-    match wire {
-        Kind::Up(proto::ToParent { to, from, addressed, kind: Some(Orders(run)) }) => {
-            let (from, addressed) = incarnations(from, addressed)?;
+#[inline]
+pub(super) fn expand(wire: proto::NodeMessage, into: &mut Vec<NodeMessage>) -> Result<(), WireError> {
+    match wire.kind {
+        Some(Kind::Up(proto::ToParent { to, from, addressed, kind: Some(Orders(run)) })) => {
+            let (from, addressed) = (Wire::from_wire(from)?, Wire::from_wire(addressed)?);
             unpack(&run.numbers, into, |Order { batch, color, count }| {
                 let message = ToParent::Order { batch, color, count };
                 NodeMessage::Up { to: Position(to), message: PositionEnvelope { from, to: addressed, message } }
             })
         }
-        Kind::Down(proto::FromParent { to, from, addressed, kind: Some(Grants(run)) }) => {
-            let (from, addressed) = incarnations(from, addressed)?;
+        Some(Kind::Down(proto::FromParent { to, from, addressed, kind: Some(Grants(run)) })) => {
+            let (from, addressed) = (Wire::from_wire(from)?, Wire::from_wire(addressed)?);
             unpack(&run.numbers, into, |Grant { batch, color, range: Range { first, count }, ends }| {
                 let message = FromParent::Grant { batch, color, first, count, ends };
                 NodeMessage::Down { to: Position(to), message: PositionEnvelope { from, to: addressed, message } }
             })
         }
-        one => {
-            into.push(Wire::from_wire(one)?);
-            Ok(())
-        }
+        Some(one) => NodeMessage::from_wire(one).map(|message| into.push(message)),
+        None => Err(WireError::Malformed(NO_KIND)),
     }
-}
-
-/// The sender of a run, and its addressee, which it must name.
-fn incarnations(
-    from: Option<proto::Incarnation>,
-    addressed: Option<proto::Incarnation>,
-) -> Result<(Incarnation, Option<Incarnation>), WireError> {
-    ensure(addressed.is_some(), NO_ADDRESSEE)?;
-    Ok((Wire::from_wire(from)?, Wire::from_wire(addressed)?))
 }
 
 fn unpack<T: Flat>(
