@@ -2,8 +2,8 @@
 //!
 //! `cargo run --example counter -- visits 5` adds 5 and prints what that came to; without a number it prints the value.
 //!
-//! Whoever has counted leaves the sum beside the last record, so that the next one need not go back to the first. Nothing
-//! depends on that: where it is lost, more records are read.
+//! A process that has counted leaves the sum beside the last record, so that the next one need not go back to the
+//! first. Nothing depends on that: where it is lost, more records are read.
 
 #![allow(clippy::print_stdout, reason = "this is where the program speaks to people")]
 

@@ -2,8 +2,8 @@
 //!
 //! `cargo run --example map -- ages put ann 41`, `get ann`, `delete ann`, `list`.
 //!
-//! One key is looked up in the log, by its tag. Who needs all of them follows the log and keeps what it says: so `list` does, up
-//! to the tail, and a server would go on from there.
+//! One key is looked up in the log, by its tag. A reader that needs all keys follows the log and keeps the values:
+//! `list` does so up to the tail, and a server would go on from there.
 
 #![allow(clippy::print_stdout, reason = "this is where the program speaks to people")]
 

@@ -2,8 +2,8 @@
 //!
 //! `cargo run --example queue -- put mails "to ann" "to bob"` adds jobs; `-- work mails` does those that are there.
 //!
-//! A job is a record with the tag `job`. What becomes of it are records with its number as tag: whoever wants it appends one
-//! on condition that nobody has since he looked. Of all who try, one wins.
+//! A job is a record with the tag `job`. Its progress is in records with its number as tag: a worker takes it by
+//! appending one, on condition that no other worker has since it looked. Of all workers that try, one wins.
 
 #![allow(clippy::print_stdout, reason = "this is where the program speaks to people")]
 
@@ -48,7 +48,7 @@ async fn work(log: &Log) -> Result<(), Box<dyn Error>> {
         };
         if let Some(taken) = take(log, number).await? {
             println!("{}", String::from_utf8_lossy(job.payload()));
-            // Counts only if nobody took us for gone meanwhile.
+            // Counts only if no other worker took us for gone meanwhile.
             log.tag(Tag::new(number.to_string())?).append_after(Some(taken), "done").await?;
         }
         from = number.above();

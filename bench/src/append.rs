@@ -1,5 +1,4 @@
-//! `append`: the way of a record from a client over a real socket into a three-replica cluster in another process, and
-//! back as a number.
+//! `append`: the latency of an append over a real socket to a three-replica cluster in another process.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -67,7 +66,7 @@ const OVERHEAD: usize = 128;
 pub(crate) enum Placement {
     /// The client on one processor, the server on another: as between two machines, each wakes the other's.
     TwoCores,
-    /// Both on the same processor: nobody is woken from idle.
+    /// Both on the same processor: no core is woken from idle.
     OneCore,
     /// Wherever the scheduler likes, which changes from run to run.
     Anywhere,

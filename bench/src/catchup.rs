@@ -1,7 +1,6 @@
-//! `catchup`: how fast a replica that was away comes back while others write. A replica is killed, records are appended that
-//! it will lack, and it is started again while a client goes on appending. The time from its start until it is in the view
-//! again stands beside the time that the same records took to be appended in the same run: a replica that copies slower than
-//! others write would never arrive.
+//! `catchup`: how fast a returning replica catches up under load. A replica is killed, misses some records, and is
+//! restarted while a client goes on appending. The time from its start until it is in the view again is compared with
+//! the time that appending those records took: a replica that copies slower than clients write would never catch up.
 
 use std::cell::Cell;
 use std::path::PathBuf;
@@ -94,7 +93,7 @@ async fn once(bed: &mut Bed, nth: usize, size: usize, row: &mut Row) -> Outcome<
     let options = ColorOptions { owner: Some("leaf".to_owned()), ..ColorOptions::default() };
     client.create_color("catchup", options).await?;
     let log = client.existing_color("catchup").await?;
-    // What an earlier run wrote is nobody's to copy.
+    // Trimmed, so that the replica does not copy an earlier run's records.
     let last = log.append_record(record.clone()).await?;
     log.trim(last).await?;
 

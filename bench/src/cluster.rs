@@ -32,7 +32,7 @@ pub(crate) struct Place {
     pub(crate) name: String,
     pub(crate) parent: Option<String>,
     pub(crate) replicas: usize,
-    /// Somebody else stands in for it: its process and its replicas are not started.
+    /// A stand-in takes its place: its process and its replicas are not started.
     pub(crate) stand_in: bool,
 }
 
@@ -74,7 +74,7 @@ pub(crate) struct Cluster {
     _folder: TempDir,
 }
 
-/// Addresses on this machine that nobody uses now.
+/// Unused addresses on this machine.
 pub(crate) fn free_addresses(count: usize) -> Outcome<Vec<String>> {
     let listeners: Vec<TcpListener> =
         (0..count).map(|_| TcpListener::bind("127.0.0.1:0")).collect::<std::io::Result<_>>()?;

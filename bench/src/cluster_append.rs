@@ -1,10 +1,10 @@
-//! `append --cluster`: the way of a record into a cluster of processes, one sequencer and three replicas, and where its
-//! time goes.
+//! `append --cluster`: the latency of an append to a cluster of processes, one sequencer and three replicas, and where
+//! the time goes.
 //!
-//! A record goes from the client to every replica, from each of them to the sequencer once it is persisted, back with its
-//! number, and from every replica to the client once the number is persisted too: four ways, which is what two round trips
-//! of an echo are. As long as all of them share two processors, what three replicas do at once is done in turn: two
-//! rounds of three echoes at once, whose servers are where the replicas are, stand beside it too. A second cluster, which notes when appends pass its processes, is asked for the steps.
+//! A record makes four hops: from the client to every replica, to the sequencer once it is persisted, back with its
+//! number, and to the client once the number is persisted too. That is two round trips of an echo. On two processors
+//! the three replicas run in turn, so a second baseline is two rounds of three concurrent echoes, placed as the
+//! replicas are. The steps come from a second cluster, which traces appends.
 
 use std::path::Path;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -55,11 +55,11 @@ pub(crate) async fn connect(cluster: &Cluster) -> Outcome<Log> {
     Ok(builder.connect(cluster.replicas.join(",")).await?.color("bench").await?)
 }
 
-/// Where everybody runs.
+/// Which processors the processes run on.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Placement {
-    /// Client and sequencer on one processor, replicas on another: each message wakes somebody elsewhere, as between
-    /// machines. The echo likewise.
+    /// Client and sequencer on one processor, replicas on another: each message wakes a process on the other one, as
+    /// between machines. The echo likewise.
     TwoCores,
     /// Wherever the scheduler likes.
     Anywhere,

@@ -1,8 +1,8 @@
-//! `failover`: for how long appends wait when somebody is killed. A root, an inner position and a leaf with a standby each for
-//! the lower two, and a shard of three replicas, all processes. One client appends all the time, one record at a time, to a
-//! color that the position in question counts for; then its process is killed with SIGKILL. The gap is the time from the
-//! last acknowledgement before the kill to the first one after it. Afterwards the process is started again, and it is
-//! waited for everybody to be back. With `--etcd` the root is killed too, which has a standby then.
+//! `failover`: how long appends wait when a process is killed. The cluster is a root, an inner position and a leaf,
+//! with a standby for each of the lower two, and a shard of three replicas. One client appends one record at a time to
+//! a color that the position in question owns; then its process is killed with SIGKILL. The gap is the time from the
+//! last acknowledgement before the kill to the first one after it. Afterwards the process is restarted, and the run
+//! waits for the whole cluster to be back. With `--etcd` the root has a standby and is killed too.
 
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
@@ -50,10 +50,10 @@ pub(crate) struct FailoverArgs {
 
 /// Appends before a kill, and after the first that is acknowledged again.
 const AROUND: usize = 50;
-/// How long to wait for everybody to be back.
+/// How long to wait for all processes to be back.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// Who is killed.
+/// The process that is killed.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Victim {
     Leaf,
@@ -174,7 +174,7 @@ impl Bed {
         for (words, starting) in starting {
             processes.push((words, starting.ready()?));
         }
-        // Once somebody holds the positions, so that these are standbys.
+        // Once the positions have holders, so that these are standbys.
         let mut standbys = vec!["sequencer inner --standby 1", "sequencer leaf --standby 1"];
         standbys.extend(with_etcd.then_some("sequencer root --standby 1"));
         for line in standbys {
@@ -202,7 +202,7 @@ impl Bed {
 struct Row {
     victim: Victim,
     gaps: Vec<f64>,
-    /// From its start until everybody was back.
+    /// From its start until all processes were back.
     returns: Vec<f64>,
 }
 
@@ -210,7 +210,7 @@ pub(crate) fn run(args: &FailoverArgs) -> Outcome<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let mut bed = Bed::new(&args.tmpfs, (args.detect_ms, args.replica_timeout_ms), args.etcd)?;
     let mut rows = Vec::new();
-    // With the metadata in the root's process nobody stands by for that.
+    // With the metadata in its process the root has no standby.
     let root = args.etcd.then_some(Victim::Root);
     let victims = [Victim::Leaf, Victim::Inner].into_iter().chain(root).chain([Victim::Replica]);
     for victim in victims {

@@ -1,4 +1,4 @@
-//! Medians, and tables for people.
+//! Medians, and human-readable tables.
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};

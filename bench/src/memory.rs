@@ -1,4 +1,4 @@
-//! `memory`: what the server keeps in memory of its own while a gigabyte of records is written.
+//! `memory`: the server's anonymous memory while a gigabyte of records is written.
 
 use clap::Args;
 use flexlog_client::{Client, Record};

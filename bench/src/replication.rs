@@ -1,7 +1,7 @@
-//! `replication`: what more replicas cost. For each number of replicas a cluster of processes with one sequencer; all of
-//! them take turns, so that the machine's moods hit them alike. Client and sequencer are on one processor, the replicas on
-//! another, and so are the servers of the baseline: as many echoes at once as there are replicas, twice, because a record
-//! goes to all replicas and comes back twice.
+//! `replication`: what more replicas cost. There is a cluster of processes with one sequencer for each number of
+//! replicas; the clusters take turns, so that the machine's noise hits them alike. Client and sequencer are on one
+//! processor, the replicas on another, and so are the servers of the baseline: two rounds of as many concurrent echoes
+//! as there are replicas, because a record goes to all replicas and comes back twice.
 
 use std::collections::VecDeque;
 use std::path::PathBuf;

@@ -46,7 +46,7 @@ pub(crate) fn bind_process(process: u32, cpus: &[usize]) -> Outcome<()> {
 /// Says that a server serves.
 pub(crate) fn ready(address: &str) {
     let mut out = std::io::stdout().lock();
-    // Whoever started it reads this, or has gone.
+    // The parent process reads this, or has gone.
     let _ = writeln!(out, "ready {address}").and_then(|()| out.flush());
 }
 
@@ -80,7 +80,7 @@ impl Starting {
         if let Some(stdout) = child.stdout.take() {
             std::thread::spawn(move || {
                 for line in BufReader::new(stdout).lines().map_while(Result::ok) {
-                    // What nobody listens to any more is read all the same, so that the process can go on.
+                    // Output that is not needed any more is still read, so that the process does not block.
                     let _ = say.send(line);
                 }
             });

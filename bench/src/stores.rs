@@ -69,7 +69,7 @@ pub(crate) fn memory_folder(asked: Option<&Path>) -> Outcome<PathBuf> {
     }
 }
 
-/// A store that nobody else knows of, in the steps that opening it takes.
+/// A store that no metadata knows of, in the steps that opening it takes.
 pub(crate) fn closed(folder: &Path, options: Options) -> Outcome<Closed<AnyDevice>> {
     let owner = Owner { cluster: ClusterId(Uuid::from_u128(1)), replica: ReplicaId(1) };
     Ok(Closed::open_folder(folder, None, owner, StoreId(Uuid::from_u128(2)), options)?)

@@ -1,4 +1,4 @@
-//! What every [`Store`] must do, as checks that run against any of them: for those who write their own.
+//! What every [`Store`] must do, as checks that run against any implementation, your own included.
 //!
 //! ```no_run
 //! use std::path::PathBuf;
@@ -376,7 +376,7 @@ async fn put_against_advance(place: &impl Place) {
     }
 }
 
-/// Who reads while the floor moves sees the old floor and the old cells, or the new floor and the new cells.
+/// While the floor moves, a reader sees the old floor and the old cells, or the new floor and the new cells.
 async fn advance_is_one_step(place: &impl Place) {
     let (one, other) = (place.open().await, place.open().await);
     for round in 1..=10u64 {

@@ -1,4 +1,4 @@
-//! How a function can end other than well.
+//! The errors that a function can end with.
 
 use serde::{Deserialize, Serialize};
 

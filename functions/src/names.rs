@@ -1,4 +1,4 @@
-//! What users name: functions, tables, and who is to be called.
+//! What users name: functions, tables, and the targets of calls.
 
 use std::borrow::Cow;
 use std::marker::PhantomData;

@@ -1,4 +1,4 @@
-//! The example `transfer` as a program that is killed again and again while many people use it.
+//! The example `transfer` as a program that is killed again and again while many clients use it.
 
 #![cfg(feature = "local")]
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test that panics has failed")]
@@ -28,13 +28,13 @@ fn nor_is_it_where_the_function_is_in_python() {
     many_transfers(&["--transfer", &python.address]);
 }
 
-/// Many people move money while the server is killed again and again.
+/// Many clients move money while the server is killed again and again.
 fn many_transfers(more: &[&str]) {
     const ACCOUNTS: [&str; 4] = ["ann", "bob", "cas", "dee"];
     let folder = tempfile::tempdir().unwrap();
     let mut server = Server::start(folder.path(), more);
     let address = Mutex::new(server.address.clone());
-    // Asks until there is an answer, as somebody does who wants to know.
+    // Retries until there is an answer, as a real client would.
     let call = |function: &str, once: &str, body: &str| loop {
         let now = address.lock().unwrap().clone();
         if let Some(answer) =

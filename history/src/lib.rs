@@ -1,18 +1,18 @@
 //! Whether what clients of one color saw can be the history of one log: the checker for runs of the simulator and of real
 //! processes.
 //!
-//! A [`History`] holds what clients did and were told, each with the times of its call and its return, and knows nothing
-//! of who served it. [`History::check`] finds a violation if there is no order of all of it that (a) a single log would
-//! give, (b) has everything that returned before something else was called before that. This is linearizability (Herlihy
-//! and Wing, TOPLAS 1990). For most objects it is costly to decide; a log's numbers give the order away, so that one pass
-//! over calls and returns in the order of time is enough: O(n log n).
+//! A [`History`] holds the operations of clients and their results, each with the times of its call and its return, and
+//! knows nothing of the servers. [`History::check`] finds a violation if there is no order of all operations that (a) a
+//! single log would give, and (b) puts each operation before all that were called after it returned. This is
+//! linearizability (Herlihy and Wing, TOPLAS 1990). For most objects it is costly to decide; a log's numbers give the
+//! order away, so that one pass over calls and returns in the order of time is enough: O(n log n).
 //!
-//! **Why one pass is enough.** Every operation has a place in the order of numbers, or a range of places. With `2n + 1` as
-//! the place of the record with number `n`: an append is at its records; a tail `t` is right before `2t + 1`; whoever was
-//! told that `n` is not there yet was before `n`'s place; whoever was shown `n`, or told that it is a hole, is behind it,
-//! and so is whoever was given all records below `n + 1`. An order exists if and only if nothing that returned before
-//! another one was called must be behind the places where that one can be: then each at the highest lower bound of all
-//! that came before it is such an order. What was shown is compared with what was appended besides.
+//! **Why one pass is enough.** Every operation has a place in the order of numbers, or a range of places. With `2n + 1`
+//! as the place of the record with number `n`: an append is at its records; a tail `t` is right before `2t + 1`; a read
+//! that found `n` not there yet is before `n`'s place; a read that returned `n`, or found it a hole, is after it, and
+//! so is one that returned all records below `n + 1`. An order exists if and only if no operation must be after all
+//! places open to another that was called after it returned: then placing each at the highest lower bound of all that
+//! came before it gives such an order. The records that were read are also compared with those that were appended.
 //!
 //! It relies on one clock for all times, which no two events share (ticks of a counter, or a monotonic clock with ties
 //! broken so that calls come before returns), and on records that all differ. Trims are outside: leave out answers that say *trimmed*, or give
@@ -208,7 +208,7 @@ impl<V: Clone + Ord + Debug> History<V> {
         let mut firsts: Vec<Option<Number>> = vec![None; self.events.len()];
         for (number, record) in self.seen() {
             if let Some((at, nth)) = unanswered.get(record) {
-                // Where it was seen first; if it is somewhere else too, nobody appended what is there.
+                // Where it was seen first; if it is somewhere else too, no client appended what is there.
                 firsts[*at] = firsts[*at].or(number.checked_sub(*nth as Number));
             }
         }

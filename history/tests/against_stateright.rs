@@ -1,4 +1,4 @@
-//! The checker's word on small histories is that of stateright's linearizability tester, which tries every order.
+//! On small histories the checker agrees with stateright's linearizability tester, which tries every order.
 
 #![allow(clippy::unwrap_used, reason = "helpers of tests are tests")]
 

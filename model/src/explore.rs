@@ -1,4 +1,4 @@
-//! Looks at every state of a model, and says what was found.
+//! Visits every state of a model, and reports what was found.
 //!
 //! **Relies on** models whose states are finite in number. **Promises** that a report without a failure means that every
 //! state within the bounds was looked at. States are told apart by 64-bit fingerprints: two of them may have the same one,

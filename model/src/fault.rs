@@ -30,7 +30,7 @@ pub enum Fault {
     DoubtTakenForNo,
     /// A tail stands when one member has confirmed.
     TailByOneMember,
-    /// A change of view is applied whoever leads the shard by then.
+    /// A change of view is applied even if another leaf leads the shard by then.
     StaleViewAccepted,
     /// A new incarnation counts in the epoch of the one before.
     EpochReused,

@@ -3,12 +3,12 @@
 //!
 //! **Relies on** nothing but itself. **Promises** that every order of these steps within the bounds is looked at.
 //!
-//! The leaf owns the one color, so a complete token is numbered at once; how numbers come down a tree is the other
-//! model's matter. A record is its token. What a stream carries is what its sender has done so far: a leaf's log grows at
-//! its end only, so "entries on their way" is the part of it that a member has not taken yet, for as long as anybody
-//! follows that leaf, whether it lives or not. A process that is dead is one that takes no step any more: every state is
-//! also one in which any process just died. Reports, acknowledgements and confirmations count when they are sent; where
-//! they would be late, the leaf's own next step is.
+//! The leaf owns the one color, so a complete token is numbered at once; the tree model covers how numbers come down a
+//! tree. A record is its token. A stream carries what its sender has done so far: a leaf's log only grows at its end,
+//! so the entries in flight are the part of it that a member has not taken yet, as long as any member follows that
+//! leaf, dead or alive. A dead process is one that takes no more steps: every state is also one in which any process
+//! just died. Reports, acknowledgements and confirmations count when they are sent; a delay of them is modelled as a
+//! delay of the leaf's next step.
 
 mod properties;
 mod state;
@@ -73,7 +73,7 @@ pub enum Action {
         /// The member.
         member: u8,
     },
-    /// A member crashes and comes back with what is durable, following nobody.
+    /// A member crashes and comes back with what is durable, following no leaf.
     Restart {
         /// The member.
         member: u8,
@@ -133,7 +133,7 @@ pub enum Action {
         /// The leaf.
         leaf: u8,
     },
-    /// Somebody asks a leaf for the tail, which knows less than was acknowledged already.
+    /// A client asks for the tail at a leaf that knows less than was acknowledged already.
     Ask {
         /// The leaf.
         leaf: u8,
@@ -250,7 +250,7 @@ impl Shard {
             if matches!(leaf.cas, Cas::Applied | Cas::Refused) || (leaf.cas == Cas::Sent && self.gives_up_doubt(leaf)) {
                 actions.push(Action::Known { leaf: name });
             }
-            // A leaf that does not lead any more can be refused only, and then stops: that shows nobody anything.
+            // A leaf that does not lead any more can be refused only, and then stops: that cannot be observed.
             let leads = name == state.meta.epoch || self.has(Fault::StaleViewAccepted);
             let idle = leaf.wanted.is_empty() && leaf.adding.is_none() && leaf.cas == Cas::None;
             if idle && leads && state.changes < changes && !leaf.view.members.and(leaf.reported).is_empty() {
@@ -285,7 +285,7 @@ impl Shard {
                         actions.push(Action::GiveUp { leaf: name });
                     }
                     match leaf.round {
-                        // Any other answer is good, whoever confirms it.
+                        // Any other answer is good, whichever members confirm it.
                         None if state.asks < asks && self.is_behind(state, place) => {
                             actions.push(Action::Ask { leaf: name })
                         }

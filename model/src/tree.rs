@@ -102,7 +102,7 @@ pub enum Action {
         /// How many entries were found.
         entries: u8,
     },
-    /// Somebody asks at a leaf for the tail.
+    /// A client asks at a leaf for the tail.
     Ask {
         /// The leaf.
         leaf: Name,
@@ -129,7 +129,7 @@ impl Tree {
         self.fault == Some(fault)
     }
 
-    /// Who is above a place.
+    /// The parent of a place.
     fn above(&self, place: u8) -> u8 {
         if place == INNER || !self.bounds.inner { ROOT } else { INNER }
     }
@@ -153,7 +153,7 @@ impl Model for Tree {
     type State = State;
     type Action = Action;
 
-    /// The first processes hold their positions, and everybody has sealed to the one above.
+    /// The first processes hold their positions, and each has sealed to the one above.
     fn init_states(&self) -> Vec<State> {
         let mut state = State::default();
         let mut position = Position { serves: true, ..Position::default() };

@@ -1,4 +1,4 @@
-//! Words that both models use.
+//! Types that both models use.
 
 use std::fmt;
 

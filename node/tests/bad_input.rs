@@ -1,4 +1,4 @@
-//! Whatever a user can get wrong: a clear message, the right exit code, and a server that serves on.
+//! Every mistake that a user can make gets a clear message and the right exit code, and the server keeps serving.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::print_stderr, reason = "a test that panics has failed")]
 

@@ -1,4 +1,4 @@
-//! `flexlog cert`: a CA, certificates, and what is said when they are not good.
+//! `flexlog cert`: a CA, certificates, and the messages for invalid ones.
 
 #![cfg(feature = "quic")]
 #![allow(clippy::unwrap_used, clippy::print_stderr, reason = "tests")]

@@ -1,7 +1,8 @@
-//! Chaos on real processes: while clients write, tail and ask, processes of every kind are killed with `kill -9` and started
-//! again, stopped and let go on, cut off from all others, and replicas lose their stores, the ends of their logs, their disks and their space. Of a
-//! shard's replicas at most one is unavailable at a time, which is what three of them promise to bear, or all are killed and
-//! come back; of sequencers any number is. Afterwards the cluster must be whole again by itself, and every history must be one that a log can have.
+//! Chaos on real processes. While clients append, subscribe and read, processes of every kind are killed with `kill -9`
+//! and restarted, paused and resumed, and cut off from all others; replicas lose their stores, the ends of their logs,
+//! their disks and their space. Either at most one replica of a shard is unavailable at a time, which three replicas
+//! must tolerate, or all are killed and come back. Any number of sequencers may be down. Afterwards the cluster must
+//! recover by itself, and every history must be linearizable.
 //!
 //! `FLEXLOG_CHAOS_SECONDS` says for how long each test makes trouble, `FLEXLOG_CHAOS_SEED` what it is; the seed is printed.
 //! The order of faults follows from it, their moments do not: these are real processes. `FLEXLOG_CHAOS_KEEP` names a folder
@@ -242,7 +243,7 @@ impl Chaos {
         self.fleet.run(at);
     }
 
-    /// Stopped until those who followed colors there have gone on elsewhere.
+    /// Stopped until its subscribers have moved to other nodes.
     async fn frozen(&self, at: usize) {
         self.tell("stopped until readers go on", at, "");
         self.fleet.signal(at, Signal::STOP);
@@ -328,7 +329,7 @@ impl Chaos {
         None
     }
 
-    /// Everybody runs and answers, and all replicas are in their views.
+    /// All processes run and answer, and all replicas are in their views.
     async fn heal(&self) {
         let begun = Instant::now();
         loop {

@@ -249,7 +249,7 @@ fn a_tree_serves_and_starts_again(quic: bool) {
     }
     for (color, _, _, width) in COLORS {
         let sent = lines(color, 50);
-        // Whoever is asked knows where a color is.
+        // Every process knows where a color is.
         let given = numbers(&plan.run("root", &["append", color], &sent));
         assert_eq!(given.len(), 50, "{color}");
         let read = plan.run("replica-2", &["read", color, "--from", "0.0"], "");

@@ -1,4 +1,4 @@
-//! Several colors and several clients: order, trim, and those who follow.
+//! Several colors and several clients: order, trim, and subscribers.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::print_stderr, reason = "a test that panics has failed")]
 

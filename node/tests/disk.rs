@@ -74,7 +74,7 @@ impl Disk {
         system("mount", &[&self.device, path(&self.top())]).map(drop)
     }
 
-    /// What a power cut leaves: what is in memory is gone. Nobody may use it.
+    /// What a power cut leaves: what is in memory is gone. It must not be in use.
     fn power_cycle(&self) {
         system("umount", &[path(&self.top())]).unwrap();
         // The block device has a cache of its own.
@@ -168,7 +168,7 @@ fn refuse(disk: &Disk, server: &Server) -> Child {
 fn after_a_disk_refused_writes_only_what_it_has_counts() {
     let _turn = turn();
     let Some(disk) = Disk::make(&EXT4, 250) else { return };
-    // With one alone nobody mends what is lost.
+    // A single replica has no peer to repair it.
     let server = up(&disk, &["--replicas", "1"]);
     let before = large("before", 5);
     server.run_with(&["append", "orders"], before.as_bytes());

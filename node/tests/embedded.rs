@@ -1,4 +1,4 @@
-//! The embedded cluster, spoken to in the protocol's own words over an in-process connection.
+//! The embedded cluster, driven by raw protocol messages over an in-process connection.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::print_stderr, reason = "a test that panics has failed")]
 

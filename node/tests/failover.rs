@@ -1,7 +1,7 @@
-//! Standbys of real processes: whoever holds a position is killed with `kill -9`, or stopped and let go on, while
-//! writers append all the time. Appends go on at the standby in a higher epoch, and every color's history is in order with
-//! nothing lost that was acknowledged. The metadata is kept by the root's process for leaves and inner positions, and in
-//! etcd for the root.
+//! Standbys of real processes: the holder of a position is killed with `kill -9`, or paused and resumed, while writers
+//! append all the time. Appends go on at the standby in a higher epoch, and every color's history is in order and has
+//! all that was acknowledged. The metadata is kept by the root's process for leaves and inner positions, and in etcd
+//! for the root.
 
 #![cfg(feature = "quic")]
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::print_stderr, reason = "tests")]
@@ -44,7 +44,7 @@ const WRITERS: usize = 2;
 /// Between two appends of a writer: two cores run all processes.
 const PACE: Duration = Duration::from_millis(10);
 
-/// How the processes of a cluster reach one another, where its metadata is, and who has a standby.
+/// How the processes of a cluster reach one another, where its metadata is, and which positions have a standby.
 struct Plan<'a> {
     is_quic: bool,
     /// Where etcd is; else the root's process keeps the metadata.
@@ -131,7 +131,7 @@ impl Cluster {
         assert!(line.starts_with("ready"), "the cluster did not start: {line}");
         let expected = format!("4 sequencers, {} standby", plan.with_standby.len());
         assert!(line.contains(&expected), "{line}");
-        // What follows is for people; it must be taken for the cluster not to wait.
+        // The rest is human-readable output; it must be drained, or the cluster blocks.
         std::thread::spawn(move || std::io::copy(&mut lines, &mut std::io::sink()));
         cluster
     }
@@ -211,7 +211,7 @@ impl Cluster {
 
 impl Drop for Cluster {
     fn drop(&mut self) {
-        // After a test that failed: whoever started the others has to end them.
+        // After a test that failed: the process that started the others has to end them.
         if let Ok(None) = self.child.try_wait() {
             let pid = rustix::process::Pid::from_child(&self.child);
             let _ = rustix::process::kill_process(pid, Signal::TERM);
@@ -358,7 +358,7 @@ fn histories_pass<F: Future<Output = ()>>(plan: &Plan<'_>, faults: impl FnOnce(R
 async fn kill(cluster: &Cluster, writing: &Writing, position: &str, of: &str) {
     let color = color(of);
     let (name, pid) = cluster.holder(position);
-    // Nobody took in acknowledgements while it was asked.
+    // No acknowledgements were collected during that query.
     writing.grow(5).await;
     rustix::process::kill_process(pid, Signal::KILL).unwrap();
     let (killed, before) = (Instant::now(), writing.last(color));

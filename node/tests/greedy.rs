@@ -1,5 +1,5 @@
-//! A client that asks for much and takes nothing: it costs the node its bound, others are served, and once it reads on it
-//! has everything.
+//! A client that requests much and reads nothing: it costs the node a bounded amount, other clients are served, and it
+//! gets everything once it reads on.
 
 #![allow(clippy::unwrap_used, clippy::print_stderr, reason = "tests")]
 

@@ -1,4 +1,4 @@
-//! What people type and bring: values and files give the same as their clean form, or a message that names the cause.
+//! Untidy input: values and files give the same result as their clean form, or a message that names the cause.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::print_stderr, reason = "a test that panics has failed")]
 

@@ -29,7 +29,7 @@ fn json(output: &Output) -> Value {
     serde_json::from_slice(&output.stdout).unwrap_or_else(|error| panic!("{error} in {}", text(&output.stdout)))
 }
 
-/// Every file and folder with what may change when somebody touches it.
+/// Every file and folder, with the attributes that change when it is touched.
 fn state(dir: &Path, into: &mut BTreeMap<PathBuf, (u64, i64, i64, Vec<u8>)>) {
     for entry in fs::read_dir(dir).unwrap() {
         let path = entry.unwrap().path();

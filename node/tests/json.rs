@@ -23,7 +23,7 @@ fn examples(page: &str) -> Vec<(&str, Vec<Value>)> {
 
 fn example(text: &str) -> (&str, Vec<Value>) {
     let (command, output) = text.split_once('\n').unwrap();
-    // What follows `  # ` is for people.
+    // What follows `  # ` is a comment.
     let json: String = output.lines().map(|line| line.split("  # ").next().unwrap()).collect();
     let objects =
         Deserializer::from_str(&json).into_iter().map(|object| object.unwrap_or_else(|e| panic!("{command}: {e}")));

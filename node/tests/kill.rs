@@ -136,7 +136,7 @@ fn a_stop_by_signal_is_a_clean_one() {
     server.run_with(&["append", "orders"], b"one\ntwo\n");
     let (status, errors) = server.terminate();
     assert!(status.success(), "{status} {errors}");
-    // People, unlike system users, are told what becomes of their files there.
+    // Login users, unlike system users, are told what becomes of their files there.
     let others: Vec<&str> = errors.lines().filter(|line| !line.contains("/dev/shm")).collect();
     assert!(others.is_empty(), "{errors}");
     let server = Server::start(folder.path());

@@ -1,5 +1,5 @@
-//! What state layers rest on, through the real program: random calls beside a plain model of what a color with tags is, with
-//! `kill -9` in between; and many who want the same next step.
+//! The API for state layers, through the real program: random calls against a plain model of a color with tags, with
+//! `kill -9` in between; and many clients that compete for the same next step.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::print_stderr, reason = "a test that panics has failed")]
 

@@ -87,7 +87,7 @@ fn links(here: Peer, addresses: &[(Peer, &str)]) -> Rc<Links> {
     Rc::new(Links::new(Uuid::new_v4(), [here], addresses, dial()))
 }
 
-/// Hands what a listener accepts to whoever `target` holds.
+/// Hands what a listener accepts to the links in `target`.
 async fn listen(target: Rc<RefCell<Option<Rc<Links>>>>) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
@@ -247,7 +247,7 @@ fn messages_are_taken_by_the_task_that_read_them_where_that_is_asked_for() {
             tell.notify_one();
         });
         let leaf = links(LEAF, &[(REPLICA, &address)]);
-        // Nobody waits for them otherwise.
+        // Nothing waits for them otherwise.
         for first in [0, 3] {
             leaf.send(REPLICA, &[confirm(first), confirm(first + 1), confirm(first + 2)]).unwrap();
             let all = async {
@@ -322,7 +322,7 @@ fn who_sends_is_told_that_the_receiver_is_another_process() {
 #[test]
 fn too_much_that_waits_is_told_and_the_link_goes_on() {
     run(async {
-        // Nobody listens at this address any more.
+        // Nothing listens at this address any more.
         let gone = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap().to_string();
         let leaf = links(LEAF, &[(REPLICA, &gone)]);
         assert_eq!(leaf.send(LEAF, &[confirm(0)]).unwrap_err().to_string(), "no address of position 0 is known");
@@ -378,7 +378,7 @@ fn one_who_is_forgotten_is_not_dialed_any_more() {
         assert_eq!(round(&wait(&replica, message).await), 0);
         leaf.forget(REPLICA);
         assert_eq!(leaf.status(), []);
-        // The connection ends, and what is said goes nowhere: not to the address, which nobody else is told of.
+        // The connection ends, and what is said goes nowhere: not to the address, which no other process is told of.
         wait(&leaf, |event| matches!(event, Event::Down { peer: REPLICA, .. }).then_some(())).await;
         leaf.reach(REPLICA);
         leaf.send(REPLICA, &[confirm(1)]).unwrap();
@@ -395,7 +395,7 @@ fn one_who_is_forgotten_is_not_dialed_any_more() {
 fn one_who_is_away_and_forgotten_is_not_tried_again() {
     run(async {
         let other = Peer::Replica(ReplicaId(2));
-        // Nobody listens at these addresses.
+        // Nothing listens at these addresses.
         let listeners =
             [TcpListener::bind("127.0.0.1:0").await.unwrap(), TcpListener::bind("127.0.0.1:0").await.unwrap()];
         let [here, there] = listeners.map(|listener| listener.local_addr().unwrap().to_string());

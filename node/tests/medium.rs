@@ -1,5 +1,5 @@
-//! Media that fail and fill under a running `flexlog up`: every failure is said by name, what was acknowledged stays
-//! readable, a full medium is `Full` and no more than that, and the process never ends by it.
+//! Media that fail and fill under a running `flexlog up`: every failure is reported by name, acknowledged records stay
+//! readable, a full medium only gives `Full`, and the process never exits.
 //!
 //! Failures come from the system calls: strace is attached to the server for as long as they are to last, and changes the
 //! calls that are about one path. A small tmpfs is mounted where only the server sees it.
@@ -133,10 +133,10 @@ fn is_final(command: impl Fn() -> Command, paths: &[PathBuf], inject: &str, why:
 
     let Some(fault) = Fault::start(&server, paths, inject) else { return };
     assert_eq!(feeder.feed("lost"), None, "an append that cannot be made durable is not acknowledged");
-    // Whether it is on the medium nobody knows.
+    // Whether it is on the medium is unknown.
     let said = feeder.ended();
     contains(&said, &["orders"]);
-    // Whoever comes now is told at once.
+    // A new client is told at once.
     contains(&server.fails(&["append", "orders"], b"more\n", 1), why);
     contains(&server.run(&["status"]), why);
     let found = server.run(&["read", "orders", "--from", "0.0"]);

@@ -1,5 +1,5 @@
-//! Metadata that is not the one that belongs to the records: lost, damaged, an earlier copy, another cluster's. No record may
-//! show under another name then, whoever was started again; and what the refusal advises must work.
+//! Metadata that does not match the records: lost, damaged, an earlier copy, another cluster's. No record may show
+//! under another name then, whichever processes were restarted; and the advice in the refusal must work.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::print_stderr, reason = "tests")]
 

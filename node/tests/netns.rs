@@ -134,7 +134,7 @@ fn processes_with_addresses_of_their_own_are_one_cluster() {
     assert!(status.contains("leaf-2") && status.contains("replica 4"), "{status}");
 }
 
-/// Nobody closes a connection to a machine that is gone: its silence is all that the other end has.
+/// A machine that is gone closes no connection: its silence is all that the other end has.
 #[test]
 fn machines_that_vanish_are_missed_at_both_ends() {
     let _turn = turn();
@@ -183,7 +183,7 @@ fn machines_that_vanish_are_missed_at_both_ends() {
     };
     drop(near);
     net.link("far", "down");
-    // What it does not take is under way for long, and those who are sent nothing are missed too.
+    // What it does not take is under way for long, and clients that are sent nothing are missed too.
     append("three");
     let begun = Instant::now();
     while connections() > 0 {

@@ -131,7 +131,7 @@ impl Cluster {
             let _ = child.kill();
             panic!("the cluster did not start: {line}{}", said.join().unwrap());
         }
-        // What follows is for people; it must be taken for the cluster not to wait.
+        // The rest is human-readable output; it must be drained, or the cluster blocks.
         std::thread::spawn(move || std::io::copy(&mut lines, &mut std::io::sink()));
         std::thread::spawn(move || said.join().map(|text| eprint!("{text}")));
         Self { child, addresses, credentials }
@@ -155,7 +155,7 @@ impl Cluster {
 
 impl Drop for Cluster {
     fn drop(&mut self) {
-        // After a test that failed: whoever started the others has to end them.
+        // After a test that failed: the process that started the others has to end them.
         if let Ok(None) = self.child.try_wait() {
             let pid = rustix::process::Pid::from_child(&self.child);
             let _ = rustix::process::kill_process(pid, rustix::process::Signal::TERM);

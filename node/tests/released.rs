@@ -198,7 +198,7 @@ fn a_cluster_is_updated_process_by_process_and_goes_back() {
     }
 }
 
-/// What people do with the command, by one program; another one reads what came of it.
+/// What users do with the command, by one program; another one reads what came of it.
 fn work(writer: &Path, reader: &Path, address: &str) {
     let numbers = ask(writer, address, &["append", "lines", "--tag", "new"], "one\ntwo\nthree\n");
     let [one, two, _] = numbers.lines().collect::<Vec<_>>().try_into().unwrap();

@@ -1,4 +1,4 @@
-//! Colors that forget by themselves: by bytes, by age, after a restart, and not any more once they are told to keep all.
+//! Retention: by bytes, by age, after a restart, and no more once the bounds are removed.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::print_stderr, reason = "a test that panics has failed")]
 

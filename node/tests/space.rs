@@ -1,5 +1,5 @@
-//! Storage that fills: appends wait while records can move to SSD files, people are told before there is no room, and a shard
-//! that holds more than an area gets its redundancy back.
+//! Storage that fills: appends wait while records can move to SSD files, the operator is warned before there is no
+//! room, and a shard that holds more than an area gets its redundancy back.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::print_stderr, reason = "a test that panics has failed")]
 

@@ -1,5 +1,5 @@
-//! Sub-streams, conditions and times from the command line: what has a tag is read by it, of several who go on from the same
-//! record one gets through, and whoever comes late is told what it met.
+//! Sub-streams, conditions and times from the command line: records are read by tag, one of several clients that go on
+//! from the same record succeeds, and the others are told the number that they met.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::print_stderr, reason = "a test that panics has failed")]
 

@@ -55,7 +55,7 @@ impl Cluster {
         let root = free.remove(0);
         let addresses: BTreeMap<u32, String> = (1..).zip(free).collect();
         write(&file, &root, &addresses);
-        // Whoever is ready first waits for nobody: a replica for the metadata, a sequencer for its replicas.
+        // They start concurrently, since each needs the other: a replica the metadata, a sequencer its replicas.
         let others = file.clone();
         let sequencer = std::thread::spawn(move || start(&others, &["sequencer", "root"]));
         let replicas = addresses.keys().map(|id| (*id, start(&file, &["replica", &id.to_string()]))).collect();

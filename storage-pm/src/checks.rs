@@ -1,4 +1,4 @@
-//! Which [`Options`](crate::Options) are possible.
+//! Validation of [`Options`](crate::Options).
 
 use flexlog_protocol::limits;
 

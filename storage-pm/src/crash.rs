@@ -1,11 +1,10 @@
-//! Every crash of every short workload: at each write, fence and file operation, what power cuts can leave is made and
-//! opened, and must be what the model says (I10).
+//! The crash enumeration: at each write, fence and file operation of every short workload, the states that a power cut
+//! can leave are built and opened, and must match the model (I10).
 //!
-//! A workload is one operation, or under `FLEXLOG_EXHAUSTIVE=1` up to three,
-//! on a small store that has sealed segments. Images of its media are taken after
-//! every step. Of each image all subsets of the lines, pages and names that are not durable are tried where there are at
-//! most ten such choices, else a sample of them, torn ones within lines among them. Some of what recovers is crashed again
-//! while it recovers; some goes on with another append and is crashed behind that.
+//! A workload is one operation, or under `FLEXLOG_EXHAUSTIVE=1` up to three, on a small store that has sealed segments.
+//! Images of its media are taken after every step. For each image all subsets of the lines, pages and names that are
+//! not durable are tried if there are at most ten, else a sample that includes torn lines. Some images are crashed
+//! again during recovery; some go on with another append and are crashed after that.
 
 use std::io::Write as _;
 use std::sync::atomic::{AtomicUsize, Ordering};

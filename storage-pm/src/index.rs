@@ -120,7 +120,7 @@ impl Index {
         &mut self.colors[place]
     }
 
-    /// What there is of a color, for those who ask more than one thing of it.
+    /// The index of one color, for callers that make several lookups in it.
     pub(crate) fn get(&self, color: Color) -> Option<&ColorIndex> {
         self.places.get(&color).map(|place| &self.colors[*place])
     }

@@ -1,10 +1,10 @@
-//! Looking into a replica's folder without touching it: what is in it, and whether all of it is as it was written.
+//! Read-only inspection and verification of a replica's folder.
 //!
-//! [`inspect`] works on any folder, one that another process writes and one that is damaged too: it opens files for reading
-//! only, makes and removes nothing, and goes on behind damage as far as it can. [`verify`] reads every byte that means
-//! something, and so needs a folder that nobody writes. Both rely on what recovery relies on (`recover`): what
-//! they call damaged is what it would refuse, and what it would not look at. What they promise is that nothing changed,
-//! and that damage is told with its file and its byte.
+//! [`inspect`] works on any folder, even one that is damaged or that another process writes: it opens files for reading
+//! only, creates and removes nothing, and goes on past damage as far as it can. [`verify`] reads every meaningful byte,
+//! and so needs a folder that no process writes. Both rely on the rules of recovery (`recover`): they call damaged what
+//! it would refuse, and also damage that it would not look at. They promise to change nothing, and to report damage
+//! with its file and offset.
 
 mod area;
 mod numbers;
@@ -83,7 +83,7 @@ pub enum Depth {
 /// See [`InspectError`]; never `InUse`. Damage is no error, it is in the report.
 pub fn inspect(folder: &Path, ssd: Option<&Path>) -> Result<Report, InspectError> {
     let area = Area::open(folder)?;
-    // Not held: whoever wants to start a replica here may.
+    // Not held: a replica may be started here meanwhile.
     let in_use = Quiet::of(folder)?.is_none();
     let ssd = SsdFolder::of(folder, ssd);
     if !in_use {
@@ -130,7 +130,7 @@ pub fn verify(folder: &Path, ssd: Option<&Path>) -> Result<Report, InspectError>
     Ok(examine(&area, &area.name, ssd.as_folder(), Depth::Everything))
 }
 
-/// Calls `each` with every entry of the log of a replica's folder, in the order of the log, until it says no.
+/// Calls `each` with every entry of the log of a replica's folder, in the order of the log, until it returns `false`.
 ///
 /// # Errors
 /// Those of [`inspect`], and of reading.
@@ -139,7 +139,7 @@ pub fn entries(folder: &Path, report: &Report, each: &mut dyn FnMut(&EntryLine) 
     list_entries(&area, report, each).map_err(|source| InspectError::Io { path: folder.join(AREA), source })
 }
 
-/// The same of an area on `device`, called `what` towards people, which nobody writes.
+/// The same of an area on `device`, called `what` in messages, which no process writes.
 #[must_use]
 pub fn examine<D: Device>(device: &D, what: &str, ssd: Option<&dyn Folder>, depth: Depth) -> Report {
     examine_with(device, what, ssd, depth, false)
@@ -182,7 +182,7 @@ impl Quiet {
         let io = |source| InspectError::Io { path: path.clone(), source };
         let file = match OpenOptions::new().read(true).open(&path) {
             Ok(file) => file,
-            // Whoever used it would have made the file.
+            // A process that used it would have made the file.
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Some(Self { _lock: None })),
             Err(error) => return Err(io(error)),
         };

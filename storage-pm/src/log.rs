@@ -1,4 +1,4 @@
-//! The writing end of the log: puts entries behind one another, takes up segments, and knows what is fenced.
+//! The writing end of the log: appends entries, starts new segments, and tracks what is fenced.
 //!
 //! It keeps to three rules that recovery relies on. An entry's `fenced` names only what a done fence covered. A
 //! segment's generation is below a limit that was durable before. The first entry of a segment names the segment before
@@ -150,7 +150,7 @@ impl<D: Device> Log<D> {
         self.next
     }
 
-    /// Where the last entry ended that somebody asked for: for one that only begins a segment nobody starts a fence.
+    /// The end of the last entry that a caller asked for: no fence is started for one that only begins a segment.
     pub(crate) fn end(&self) -> Place {
         if self.next.offset as usize == FIRST_ENTRY { self.before } else { self.next }
     }
@@ -217,7 +217,7 @@ impl<D: Device> Log<D> {
 
     #[cold]
     pub(crate) fn fail(&mut self, error: &io::Error) -> StoreError {
-        // The first error is the one that people need.
+        // The first error is the one that the operator needs.
         self.failed.get_or_insert_with(|| (error.kind(), error.to_string()));
         self.failure()
     }
@@ -317,7 +317,7 @@ impl<D: Device> Log<D> {
         match self.device.grow(len) {
             Ok(()) if len == whole => self.segments.grow(segments),
             Ok(()) => {}
-            // What is wrong is told to the one who needs the segment.
+            // The error is reported to the write that needs the segment.
             Err(error) => self.medium_full |= is_full(&error),
         }
     }
@@ -348,7 +348,7 @@ impl<D: Device> Log<D> {
                         io::Error::other("the area's segments were used 2^32 times; move the replica to a new one");
                     return Err(self.fail(&used_up));
                 };
-                // Rides on the next fence. Nobody waits for it unless half of the step is used up before that.
+                // Rides on the next fence. No write waits for it unless half of the step is used up before that.
                 self.superblock.generation_limit = limit;
                 self.renew_superblock()?;
             }

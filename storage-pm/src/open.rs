@@ -310,7 +310,7 @@ impl Closed<AnyDevice> {
 }
 
 impl<D: Device> Closed<D> {
-    /// Opens the store on `device`, called `what` towards people; formats it as `fresh` if there is none.
+    /// Opens the store on `device`, called `what` in messages; formats it as `fresh` if there is none.
     ///
     /// # Errors
     /// See [`OpenError`].
@@ -543,7 +543,7 @@ impl<D: Device> Advanced<D> {
         replayed.find_left_behind(tier.as_ref(), &found.spoiled);
         found.spoiled.extend(replayed.find_absent(tier.as_ref()));
         for at in &found.spoiled {
-            // What has no number yet can be told by nobody else, nor had from anybody under it.
+            // A staged record cannot be repaired: it has no number by which to ask another member for it.
             if replayed.staged.values().any(|(_, staged, _)| staged.entry == *at) {
                 return Err(named(Problem::Corrupt(*at)));
             }
@@ -584,7 +584,7 @@ impl<D: Device> Advanced<D> {
         store.allocate()?;
         // Each opening may have taken a segment: without a checkpoint now and then, openings alone would fill the area.
         store.opened(since_checkpoint);
-        // What was read may be in a cache only, where the machine outlived the process: nobody hears of it before it is
+        // What was read may be in a cache only, where the machine outlived the process: it is not reported before it is
         // durable.
         let now = store.fence()?;
         store.wait(now)?;

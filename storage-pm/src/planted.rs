@@ -1,4 +1,4 @@
-//! Mistakes planted for the tests of the crash enumeration: a checker that misses one of them checks nothing.
+//! Bugs planted to test the crash enumeration, which must find each of them.
 
 use std::cell::Cell;
 

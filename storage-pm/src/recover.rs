@@ -1,14 +1,13 @@
 //! Finding the log in an area: which segments belong to it, and where it ends.
 //!
-//! Segments are scanned for entries that are good: length, generation, and checksums hold. The log is the chain that
-//! the first entries of the segments form, read back from the newest. An entry that is not good ends the log there,
-//! unless some good entry, wherever it stands, says that the place was durable: then bytes were lost, and that is
-//! [`Problem::Corrupt`]; but where only records of an entry are damaged, it is known what the entry is, and so they are
-//! left to be repaired: reading says that they are damaged. What stands behind the end is no part of the log, now or ever: the next segment's first entry
-//! says so.
+//! Segments are scanned for valid entries: length, generation and checksums hold. The log is the chain that the first
+//! entries of the segments form, read back from the newest. An invalid entry ends the log, unless some valid entry
+//! anywhere says that its place was durable: then bytes were lost, and that is [`Problem::Corrupt`]. If only the
+//! records of an entry are damaged, the entry is known, so they are left to be repaired, and reads report them as
+//! damaged. Bytes after the end never become part of the log: the next segment's first entry says where it ended.
 //!
-//! The newest checkpoint in the log that is whole says which segments before its own still belong to it. That, and the
-//! `Truncate`s in the log, say which shard-log entries are no more: everyone who reads the log passes them by.
+//! The newest complete checkpoint in the log says which segments before its own still belong to it. That, and the
+//! `Truncate`s in the log, say which shard-log entries are cancelled: every reader of the log skips them.
 //!
 //! Opening a store reads each segment of the log once, and no other but for its first entry. Where the log ends is known
 //! from the segments behind the checkpoint, and those that were written since the last fence: what an entry says of fences is
@@ -134,8 +133,8 @@ pub(crate) type Kept = BTreeMap<usize, MmapMut>;
 pub(crate) enum Bytes<'a> {
     /// Those of the device.
     Mapped(&'a [u8]),
-    /// Read from it, into memory that goes back to the system when it is given up: there is much of it, and nobody needs as much
-    /// again.
+    /// Read from it, into memory that goes back to the system when it is given up: there is much of it, and nothing
+    /// needs as much again.
     Read(MmapMut),
 }
 
@@ -665,7 +664,7 @@ impl<D: Device> Search<'_, D> {
             None => match missing {
                 Some(missing) => {
                     let fenced = self.scanned.facts.fenced;
-                    // Where damage hides the checkpoint, the damage is what people should look at.
+                    // Where damage hides the checkpoint, the damage is what must be reported.
                     let bad = chain.iter().find_map(|end| self.bad_before(*end)).filter(|bad| *bad < fenced);
                     return Ok(Attempt::Bad(bad.filter(|_| missing < fenced).unwrap_or(missing)));
                 }

@@ -1,4 +1,5 @@
-//! What the entries of the log say, read again when a store opens: what is staged, what has numbers and where, and what is damaged.
+//! Replay of the log's entries when a store opens: which records are staged, which are numbered and where, and which
+//! are damaged.
 
 use flexlog_protocol::media::Device;
 use flexlog_protocol::peer::Staged;
@@ -192,7 +193,7 @@ impl Replayed {
         let (last, count) = (first.plus(records - 1).unwrap_or(first), records as usize);
         if let Some(Err(error)) = tier.map(|tier| tier.read(color, first, last.above(), count, usize::MAX, &mut moved))
         {
-            // Who reads them is told that file's damage.
+            // A reader of them is told that file's damage.
             tracing::warn!(%error, %color, %first, "records cannot be read");
             return Vec::new();
         }

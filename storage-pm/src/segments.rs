@@ -1,11 +1,11 @@
 //! The segments of an area: which are in use, what keeps each of them so, and which can be given back.
 //!
 //! A segment is *held* by records that have a number in the index (not trimmed, not moved to an SSD file), by the
-//! `Assign`s of such numbers, by staged records, and by a damaged record elsewhere that one in it stands in for; and by shard-log entries until a checkpoint elsewhere covers them.
-//! Appends that got their numbers above the checkpoint hold theirs, too: recovery is to tell their conditions and tags.
-//! Entries that were taken back hold nothing, as long as checkpoints say that they were.
-//! What is held by nothing is free once the checkpoint that leaves it out is durable. Order plays no part: an old color
-//! does not keep the segments after its own.
+//! `Assign`s of such numbers, by staged records, by a repaired record whose damaged original still exists elsewhere,
+//! and by shard-log entries until a checkpoint elsewhere covers them. Appends that were numbered above the checkpoint
+//! hold their segments too: recovery must report their conditions and tags. Entries that were rolled back hold nothing,
+//! as long as checkpoints record that. A segment that nothing holds is free once the checkpoint that omits it is
+//! durable. Order plays no part: an old color does not keep the segments after its own.
 
 use flexlog_protocol::{Color, Lsn, SeqNum};
 use rustc_hash::FxHashMap;
@@ -114,7 +114,7 @@ impl Segments {
 
     /// The area has so many now.
     pub(crate) fn grow(&mut self, count: usize) {
-        // Used before those that were free already: their pages are nobody's yet.
+        // Used before those that were free already, whose pages are not allocated yet.
         for slot in self.list.len()..count {
             self.list.push(Segment::default());
             self.free.insert(0, slot);

@@ -106,11 +106,11 @@ pub struct Store<D> {
     wanted_later: bool,
     /// Bytes of the last checkpoint: the next one will be about as long.
     checkpoint_bytes: usize,
-    /// Everything up to here is committed and durable; as far as anybody said.
+    /// Everything up to here is committed and durable, as far as the store was told.
     committed: Lsn,
     /// What was said last, and where the log ended then, until that is durable.
     committing: Option<(Lsn, Place)>,
-    /// Whether anybody says what is committed, other than with checkpoints.
+    /// Whether the store is told what is committed, other than with checkpoints.
     told: bool,
     tiers: Option<Tiers>,
     /// Percent of the area above which records move to SSD files.
@@ -186,7 +186,7 @@ impl<D: Device> Store<D> {
         self.log.device.on_fenced(wake);
     }
 
-    /// Waits until `fence` is done. For those who have nothing else to do.
+    /// Waits until `fence` is done. For callers that have nothing else to do.
     ///
     /// # Errors
     /// `Failed`, final.
@@ -563,7 +563,7 @@ impl<D: Device> Store<D> {
         live.retain(|end| end.generation < name.generation && !gone.contains(&end.generation));
         let mut staged: Vec<Place> = self.staged.values().map(|staged| self.log.place_of(staged.entry)).collect();
         staged.sort_unstable();
-        // Of segments that leave, nobody needs to know.
+        // Truncations that concern only segments that leave need not be kept.
         let mut taken_back = self.taken_back.clone();
         taken_back.retain(|taken| self.log.segments.any_taken_back(taken.place, &leaving));
         let truncates = taken_back.clone();

@@ -45,7 +45,7 @@ impl Numbers {
         match self {
             Self::One(only) => usize::from(*only < number),
             Self::Many(numbers) => match numbers.back() {
-                // Most who ask want the newest.
+                // Most callers want the newest.
                 Some(last) if *last < number => numbers.len(),
                 _ => numbers.partition_point(|other| *other < number),
             },

@@ -204,7 +204,8 @@ impl Tiers {
     /// Whether records may move now. Not while a trim is not durable: what it took out of the index does not move, and must
     /// not be taken for moved when a crash takes the trim back.
     pub(crate) fn may_move(&mut self, now: Time) -> bool {
-        // Once the pause is over there is none, whether or not anything is to move: nobody is to be called for it again.
+        // Once the pause is over there is none, whether or not anything is to move: no wake-up is to be set for it
+        // again.
         self.pause_until.take_if(|until| *until <= now);
         self.trimming.is_empty() && self.pause_until.is_none()
     }
@@ -239,7 +240,7 @@ impl Tiers {
         let (tell, done): (SyncSender<Outcome>, _) = sync_channel(1);
         self.running = Some(Running { work, done });
         Box::new(move || {
-            // Nobody listens any more where the store is gone.
+            // Where the store is gone there is no receiver any more.
             let _ = tell.send(run());
         })
     }
@@ -442,7 +443,7 @@ fn read_segments(
 }
 
 /// Whether a record is gone and no file needs it. One that was copied without a tag is not left out, void or not: nothing but
-/// its entry could tell whoever looks at the files that it may be missing.
+/// its entry could tell `verify` that it may be missing.
 fn is_left_out(segments: &Segments, segment_bytes: u64, moved: &Moved) -> bool {
     moved.loc.is_gone() && meta_of(segments, segment_bytes, moved).is_none_or(|(meta, _)| meta.is_marked())
 }

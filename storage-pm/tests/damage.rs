@@ -37,7 +37,7 @@ struct Count {
     read: u64,
     /// Only `verify` said so.
     verify: u64,
-    /// Nobody said so, and it means nothing.
+    /// It was not reported, and it means nothing.
     nothing: u64,
 }
 
@@ -89,8 +89,8 @@ impl Before {
         self.meaning.iter().any(|range| range.contains(&at))
     }
 
-    /// What the store says of a damaged copy of itself; `names`: how a refusal may name the file, `must`: somebody has to
-    /// notice.
+    /// What the store says of a damaged copy of itself; `names`: how a refusal may name the file, `must`: the damage
+    /// has to be noticed.
     fn check(
         &self,
         media: &SimMedia,
@@ -139,7 +139,7 @@ impl Before {
             count.shorter += 1;
             return Kind::Shorter;
         }
-        // Nobody noticed so far.
+        // Not noticed so far.
         if look(media, folder).findings.is_empty() {
             assert!(!must, "{what} is not noticed");
             count.nothing += 1;

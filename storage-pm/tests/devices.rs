@@ -30,7 +30,7 @@ fn is_child() -> bool {
 
 /// Runs these tests, and no others, in a process of their own, in which they are to pass.
 fn passes_in_child(tests: &[&str], variables: &[(&str, &str)]) {
-    // A write beyond a limit is then an error to whoever made it, and not the end of the process.
+    // A write beyond a limit then returns an error, and does not end the process.
     let mut child = Command::new("sh");
     child.args(["-c", "trap '' XFSZ; exec \"$0\" --exact \"$@\""]).arg(std::env::current_exe().unwrap()).args(tests);
     child.env_remove(FORCE_GRANULARITY).env_remove("FLEXLOG_FLUSH").env(CHILD, "1").envs(variables.iter().copied());

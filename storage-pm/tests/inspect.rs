@@ -1,4 +1,4 @@
-//! What a look into a store says, and the bytes of the formats.
+//! What an inspection of a store reports, and the bytes of the formats.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::print_stderr, reason = "tests")]
 
 mod common;

@@ -415,7 +415,7 @@ impl Worker {
                 self.trim();
             }
             let often = if class == Class::Checkpoint { 1 } else { 60 };
-            // What nobody wanted must not take the space that is kept for what is.
+            // A checkpoint that the store did not ask for must not take the space kept for one that it does.
             let usage = self.store.usage();
             let room = usage.used_bytes + 6 * SEGMENT <= SEGMENTS * SEGMENT;
             if self.store.checkpoint_wanted() || room && self.below(often) == 0 {

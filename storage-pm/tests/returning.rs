@@ -232,7 +232,7 @@ fn what_is_taken_back_is_staged_again_on_every_device() {
         let (mut store, recovered) = reopen();
         assert_eq!((lsns(&recovered), tokens(&recovered)), (vec![(1, 1), (2, 1)], vec![2, 3, 4, 5]), "{name}");
         check(&*store);
-        // On in a higher epoch: other numbers, another order, and one number that was somebody else's.
+        // On in a higher epoch: other numbers, another order, and one number that another record had.
         store.append(&later(3, 2, one(4, n(1), 1))).unwrap();
         store.append(&later(4, 2, one(2, at(2, 0), 2))).unwrap();
         // And that, once more.

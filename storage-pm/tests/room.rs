@@ -149,7 +149,7 @@ fn there_is_none_while_the_ssd_refuses() {
     member.fill();
     let usage = member.store.usage();
     assert!(usage.ssd_records > 0 && usage.ssd_refusal.as_ref().is_some_and(|why| why.contains("no space left")));
-    // It is tried again, and nobody waits for that.
+    // It is tried again, and no append waits for that.
     member.now = member.store.background_at().unwrap();
     let work = member.store.background(member.now, Lsn(member.lsn)).unwrap().unwrap();
     assert_eq!(member.store.room(), Room::None);

@@ -58,7 +58,7 @@ fn conforms(folder: &dyn Folder) -> bool {
     }
     file.read_at(7, &mut []).unwrap();
 
-    // A rename replaces, and those who have the old file open keep it.
+    // A rename replaces, and open handles keep the old file.
     write(folder, "b", b"other");
     folder.rename("b", "a").unwrap();
     folder.sync().unwrap();
@@ -66,7 +66,7 @@ fn conforms(folder: &dyn Folder) -> bool {
     file.read_at(4, &mut part).unwrap();
     assert_eq!(&part, b"two");
 
-    // A removed file is gone by name, not for those who have it open.
+    // A removed file is gone by name, but not for open handles.
     let file = folder.open("a").unwrap();
     folder.remove("a").unwrap();
     folder.sync().unwrap();

@@ -553,13 +553,13 @@ fn a_folder_that_cannot_be_written_is_named() {
     std::fs::write(&path, "x").unwrap();
     let error = Closed::<AnyDevice>::open_folder(&path, None, OWNER, STORE, options(65536, 8)).unwrap_err();
     assert!(error.to_string().contains(&path.display().to_string()), "{error}");
-    // Nobody can make folders there, not even root.
+    // No user can make folders there, not even root.
     let path = std::path::Path::new("/proc/flexlog");
     let error = Closed::<AnyDevice>::open_folder(path, None, OWNER, STORE, options(65536, 8)).unwrap_err();
     assert!(error.to_string().contains("/proc/flexlog"), "{error}");
 }
 
-/// A full SSD is tried again after a while; where nothing is to move then, nobody is woken for it for ever.
+/// A full SSD is tried again after a while; where nothing is to move then, the wake-ups for it do not go on for ever.
 #[test]
 fn a_full_ssd_is_tried_again_and_calls_for_nobody_when_nothing_is_to_move() {
     let (media, folder) = (SimMedia::new(1 << 20), SimFolder::new());

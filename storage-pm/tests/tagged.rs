@@ -290,7 +290,7 @@ fn damage_in_a_file_costs_only_what_has_the_tag() {
     assert_eq!(read(), (vec![0, 10, 20, 30], true));
 }
 
-/// Reading by tag says what it could not read, and who reads on gets the rest.
+/// Reading by tag says what it could not read, and the next read gets the rest.
 #[test]
 fn a_damaged_record_in_the_area_is_told_under_its_tags_alone() {
     let media = flexlog_storage_pm::device::SimMedia::new(1 << 20);

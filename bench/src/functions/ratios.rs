@@ -1,5 +1,5 @@
-//! With the delays that the paper measured for its log and its store: the time of operations and applications, as a part of that in
-//! a runtime that logs both reads and writes; and how long a switch takes.
+//! With the delays that the Halfmoon paper measured for its log and its store: the time of operations and applications,
+//! as a fraction of that in a runtime that logs both reads and writes; and how long a switch of modes takes.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};

@@ -1,5 +1,5 @@
-//! A stand-in for a position of the tree that asks the one above it for numbers, one request for each, over the links
-//! that processes of a cluster have. It has no shard: it says that nothing is below it.
+//! A stand-in for a child position: it asks its parent for numbers, one request for each, over the links of a real
+//! cluster. It has no shard, and reports that nothing is below it.
 
 use std::time::Duration;
 
@@ -41,7 +41,7 @@ pub(super) struct Child {
     links: std::rc::Rc<Links>,
     me: Incarnation,
     parent: Position,
-    /// Who holds the position above, once it has asked to seal.
+    /// The parent's holder, once it has asked to seal.
     above: Option<Incarnation>,
     serial: u64,
     color: Color,
@@ -80,7 +80,7 @@ impl Child {
         let accepting = std::rc::Rc::clone(&links);
         spawn_local(async move {
             while let Ok((stream, _)) = listener.accept().await {
-                // Whoever does not get in tries again.
+                // A peer whose handshake fails tries again.
                 if let Ok(accepted) = tcp::accept_if(stream, &hello(), Duration::from_secs(5), |_| None).await {
                     accepting.incoming(accepted.into_connection());
                 }

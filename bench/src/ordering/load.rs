@@ -1,5 +1,5 @@
-//! What asks for numbers: a process of its own for each load, which is told how many requests to keep outstanding and for
-//! how long, and tells what came of it. The same loop drives all systems that are compared.
+//! The load generator: a process for each load, which is told how many requests to keep outstanding and for how long,
+//! and reports the results. The same loop drives all systems that are compared.
 
 use std::collections::VecDeque;
 use std::io::{BufRead, Write};
@@ -73,7 +73,7 @@ pub(super) trait Target {
     async fn answered(&mut self, into: &mut Vec<u64>) -> Outcome<()>;
 }
 
-/// Serves until whoever started it leaves.
+/// Serves until the parent process leaves.
 pub(crate) fn serve(args: LoadArgs) -> Outcome<()> {
     if let Of::Echo { kind, size } = args.of {
         return echo(kind, size);
@@ -105,7 +105,7 @@ fn tell(slice: Slice) -> Outcome<()> {
 
 fn echo(kind: Kind, size: usize) -> Outcome<()> {
     let mut echo = Echo::start(kind, size)?;
-    // For whoever puts both ends in their places.
+    // For the parent process, which pins both ends to processors.
     ready(&echo.server.id().to_string());
     for line in std::io::stdin().lock().lines() {
         let ask: Ask = serde_json::from_str(&line?)?;

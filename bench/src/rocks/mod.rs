@@ -6,9 +6,10 @@
 //! still held. Keys only go up, and no two slices write the same.
 //!
 //! On memory every thread has a store of its own, as every shard has; RocksDB's threads share one database. On a disk
-//! all threads share one store, where all that waits shares a fence; stores for each thread stand beside it. With
-//! `--gather-us`, those that the last fence let go have a moment to come back before the next starts, as with a database's
-//! commit delay. RocksDB is as it comes: who waits first syncs for all that came while the sync before was under way.
+//! all threads share one store, and all waiting appends share a fence; a store for each thread is measured too. With
+//! `--gather-us`, the threads that the last fence released have a moment to come back before the next starts, as with a
+//! database's commit delay. RocksDB keeps its defaults: the first waiting thread syncs for all that arrived during the
+//! previous sync.
 //!
 //! The two take turns, a slice each, in a fresh store and database for each row.
 

@@ -167,13 +167,13 @@ struct Shared {
     covered: u64,
     durable: u64,
     fence: FenceId,
-    /// Somebody is about to start the next fence.
+    /// A thread is about to start the next fence.
     gathering: bool,
 }
 
-/// A store on a disk that all threads share. Whoever waits and finds that no fence is under way starts one for all that was
-/// put. Before that it can let those come back who were let go by the last one, for a short while: otherwise part of the threads
-/// waits for the fence of the others.
+/// A store on a disk that all threads share. A waiting thread that finds no fence under way starts one for all that was
+/// put. It can first wait briefly for the threads that the last fence released: otherwise some of the threads wait for
+/// the fence of the others.
 pub(super) struct SharedStore {
     shared: Mutex<Shared>,
     bell: Arc<Bell>,
@@ -244,7 +244,7 @@ impl Client for SharedClient<'_> {
             if shared.durable >= mine {
                 return Ok(());
             }
-            // Who put a record and was not covered by the last fence is here or about to be: the bell woke it.
+            // A thread whose record the last fence did not cover is here or about to be: the bell woke it.
             if shared.durable == shared.covered && !shared.gathering {
                 shared = self.store.gather(shared);
                 shared.covered = shared.put;

@@ -1,4 +1,4 @@
-//! What operators ask of calls: which there are, what they were given, and repairs.
+//! Administration of calls: listing them, showing their journals, and repairs.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,9 +1,9 @@
-//! One worker runs one invocation, from its start or from where its journal ends.
+//! An attempt: one worker runs one invocation, from its start or from where its journal ends.
 //!
-//! The function is given one answer at a time, then polled until it does not wake itself. What is not logged comes first, by
-//! position; then what the journal has, by number; and only when all of that was given begins what was asked for. So each repeat
-//! sees what the first one saw. The *cursor* is the highest number that was given: reads and writes that are not logged are as
-//! of there.
+//! The function is given one answer at a time, then polled until it does not wake itself. Unlogged answers come first,
+//! by position; then the journal's, by number; and new operations start only when all of those were given. So each
+//! replay sees what the first run saw. The *cursor* is the highest number that was given: unlogged reads and writes
+//! take place as of the cursor.
 
 use std::collections::{BTreeMap, HashSet, VecDeque};
 use std::convert::Infallible;

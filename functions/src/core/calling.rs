@@ -1,4 +1,4 @@
-//! How calls begin, and how their ends are waited for.
+//! Starting calls, and waiting for their results.
 
 use std::collections::{BTreeMap, hash_map};
 use std::sync::Arc;
@@ -42,7 +42,7 @@ pub enum CallError {
         "its idempotency key was used before, for a call with another input or time, {0}: take a new one for a new call"
     )]
     Other(Id),
-    /// Nobody has begun it, or it ended long ago.
+    /// It has not begun, or it ended long ago.
     #[error("there is no call {0}: look for a slip in its id; results are kept for a day")]
     NoCall(Id),
     /// The log will not take it.

@@ -1,4 +1,5 @@
-//! What left the log: values and results move into the store, and the log gives back what nobody needs.
+//! Garbage collection: values and results move into the store, and the log is trimmed of records that are not needed
+//! any more.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::pin::Pin;
@@ -163,7 +164,7 @@ fn keep(entry: Entry, mut put: impl FnMut(&str, String, Option<String>, u64)) {
         Event::Write { table, key, value, .. } => put(&table, key, value, 0),
         Event::Mode { after, .. } => put(MODES, String::new(), serde_json::to_string(&after).ok(), 0),
         Event::End { answer, caller, has_snapshot, .. } => {
-            // Nobody asks for the result of a call that another one waited for.
+            // No client asks for the result of a call that another one waited for.
             if caller.is_none() {
                 put(RESULTS, entry.id.to_string(), serde_json::to_string(&answer).ok(), entry.at + RESULT_MILLIS);
             }

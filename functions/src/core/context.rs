@@ -1,7 +1,8 @@
 //! What a function sees of the runtime: [`Ctx`], and futures for what it asks for.
 //!
-//! A function is polled by nobody but its [attempt](super::attempt), and is given one answer at a time. So what it asks for, in
-//! which order, follows from its input and the answers alone, and each question has a *position*: its place among them, from 0.
+//! A function is polled only by its [attempt](super::attempt), and is given one answer at a time. So its operations and
+//! their order follow from its input and the answers alone, and each operation has a *position*: its index among them,
+//! from 0.
 
 use std::collections::HashMap;
 use std::future::Future;
@@ -41,7 +42,7 @@ impl Default for Retry {
     }
 }
 
-/// Names what a function waits for until somebody outside answers it.
+/// Names a promise: a value that a function waits for until it is answered from outside.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct PromiseId {
     pub(crate) id: Id,
@@ -124,7 +125,7 @@ impl Request {
 #[derive(Default)]
 struct State {
     next: u32,
-    /// What was asked for since somebody looked.
+    /// The requests that were made since the last poll.
     made: Vec<(u32, Request)>,
     answers: HashMap<u32, Answer>,
     waiting: HashMap<u32, Waker>,
@@ -257,7 +258,7 @@ impl Ctx {
         self.op(Ok(Request::Sleep(duration)), nothing)
     }
 
-    /// Something that somebody outside will answer, see [`Functions::answer`](crate::Functions::answer).
+    /// A value that will be supplied from outside, see [`Functions::answer`](crate::Functions::answer).
     pub fn promise<T: DeserializeOwned>(&self) -> (PromiseId, Op<T>) {
         let position = self.ask(Request::Promise);
         (PromiseId { id: self.id, position }, Op { ctx: self.clone(), state: Begun::At(position), read: from_json })

@@ -1,4 +1,4 @@
-//! One worker: it follows the index, runs what is its own, and says that it is there.
+//! One worker: it follows the index, runs the invocations that it owns, and sends heartbeats.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! What every worker knows of all others: which invocations there are, whose turn it is, and who is there.
+//! The state that all workers share: the invocations, the queue of each key, and the live workers.
 //!
 //! It follows from the index's records alone, in their order. So all workers agree, each as of the place that it has read up to.
 
@@ -58,7 +58,7 @@ pub(crate) struct Index {
     /// The last record that was taken in.
     pub upto: Option<SeqNum>,
     calls: BTreeMap<Id, Call>,
-    /// Who waits for the same key, or has it: the first.
+    /// The invocations that wait for each key; the first one holds it.
     turns: HashMap<u128, BTreeMap<SeqNum, Id>>,
     /// The calls that one waits for.
     callees: HashMap<Id, HashSet<Id>>,
@@ -271,13 +271,13 @@ impl Index {
         self.calls.get(&id).is_some_and(|call| self.before(call).is_none())
     }
 
-    /// Whether a worker is the one that gives back what nobody needs.
+    /// Whether a worker is the one that collects garbage.
     pub fn is_first(&self, worker: WorkerId) -> bool {
         self.workers.keys().next() == Some(&worker)
     }
 
-    /// Who is to run an invocation: the one that has it, as long as that is there; else one of those that serve it, the same in
-    /// everybody's eyes.
+    /// The worker that is to run an invocation: its current one, as long as that is alive; else one that serves the
+    /// function. All workers choose the same.
     pub fn owner(&self, id: Id, call: &Call) -> Option<WorkerId> {
         let Init { function, version, owner, .. } = &call.init;
         if self.workers.get(owner).is_some_and(|owner| owner.serves(function, *version)) {

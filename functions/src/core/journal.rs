@@ -56,7 +56,7 @@ pub(super) struct Snapshot {
     pub last: u64,
     /// What has been asked for at each position.
     pub asked: HashMap<u32, Asked>,
-    /// Who was called there.
+    /// The callee at each position.
     pub callees: HashMap<u32, Id>,
     /// What was not given yet, by number.
     pub known: BTreeMap<u64, Step>,

@@ -1,4 +1,4 @@
-//! The runtime without a socket, clock, thread or chance: those come in by [`Host`], [`Log`] and [`Store`].
+//! The runtime without sockets, clocks, threads or randomness: those come in by [`Host`], [`Log`] and [`Store`].
 
 pub(crate) mod admin;
 mod attempt;

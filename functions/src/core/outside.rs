@@ -133,6 +133,6 @@ pub trait Host: Send + Sync + 'static {
     fn spawn(&self, task: BoxFuture<'static, ()>);
     /// Ends all tasks, and runs none from now on.
     fn stop(&self);
-    /// Something that nobody else draws.
+    /// A random value that no other worker draws.
     fn random(&self) -> u128;
 }

@@ -1,4 +1,4 @@
-//! Mistakes planted for the simulator: one that misses any of them shows nothing.
+//! Bugs planted to test the simulator, which must find each of them.
 
 /// A rule that is left out.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -86,7 +86,7 @@ pub(crate) type Answer = Result<String, Error>;
 pub(crate) struct Entry {
     /// The writer's time, in milliseconds since 1970.
     pub at: u64,
-    /// Whose journal it is in; of a [`Event::Beat`] nobody's.
+    /// The invocation whose journal it is in; unused in a [`Event::Beat`].
     pub id: Id,
     /// What happened.
     pub event: Event,
@@ -101,7 +101,7 @@ pub(crate) struct Asked {
     pub arguments: u32,
 }
 
-/// Who called a function.
+/// The caller of a function.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Caller {
     pub id: Id,
@@ -134,7 +134,7 @@ pub(crate) enum Event {
     Pin(Pin),
     /// It is to be tried again on this version: without its answers from a position on, or with another one there.
     Retry { version: u32, from: Option<(u32, Option<String>)> },
-    /// Somebody outside answers what it waits for at this position.
+    /// An answer from outside to the operation at this position.
     Answered { position: u32, answer: Answer },
     /// It is to end early.
     Cancel,
@@ -153,7 +153,7 @@ pub(crate) struct Init {
     pub input: String,
     pub owner: WorkerId,
     pub caller: Option<Caller>,
-    /// Nobody can have begun it before: its id was drawn for it.
+    /// It cannot have begun before: its id was drawn for it.
     pub is_new: bool,
 }
 

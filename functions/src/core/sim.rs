@@ -255,7 +255,7 @@ impl World {
     /// Its memory is gone, wherever it was.
     pub fn kill(&self, process: u64) {
         let gone = self.0.lock().processes.remove(&process);
-        // Dropped where nobody has the lock.
+        // Dropped outside of the lock.
         drop(gone);
     }
 

@@ -1,5 +1,5 @@
-//! Shared state: a key's value is in the log, or below the floor in the store. The log is asked first: what it has no more is in
-//! the store by then.
+//! Shared state: a key's value is in the log, or below the floor in the store. The log is read first: what it no longer
+//! has is in the store by then.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

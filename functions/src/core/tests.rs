@@ -1,4 +1,4 @@
-//! The runtime under the seeded scheduler: drawn runs, and the executions that break naive versions.
+//! The runtime under the seeded scheduler: random runs, and the executions that break naive versions.
 
 pub(super) mod checker;
 mod drawn;

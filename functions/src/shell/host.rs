@@ -1,4 +1,4 @@
-//! The system's clock, chance and tokio's tasks.
+//! The system's clock and randomness, and tokio's tasks.
 
 use std::time::{Duration, SystemTime};
 

@@ -1,4 +1,4 @@
-//! Functions by HTTP: the routes are told at [`Functions::routes`].
+//! Functions by HTTP: the routes are documented at [`Functions::routes`].
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -72,7 +72,7 @@ pub(super) fn bad(why: impl std::fmt::Display) -> Refusal {
     Refusal(StatusCode::BAD_REQUEST, why.to_string())
 }
 
-/// How somebody outside ends something: a promise, or an effect.
+/// The outcome of a promise or an effect, as it is sent from outside.
 #[derive(Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(super) enum Ended {

@@ -1,4 +1,4 @@
-//! The runtime's world as it is: the log's client, stores, HTTP, clocks and threads.
+//! The runtime's real environment: the log's client, stores, HTTP, clocks and threads.
 
 mod admin;
 pub(crate) mod functions;

@@ -64,7 +64,7 @@ impl Redb {
         }
     }
 
-    /// Works on the file where that keeps nobody else waiting.
+    /// Works on the file without blocking other tasks.
     async fn on<T: Send + 'static>(
         &self,
         work: impl FnOnce(&Database) -> Result<T, Failed> + Send + 'static,

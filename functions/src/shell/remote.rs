@@ -1,6 +1,6 @@
 //! Functions in other languages, behind a URL.
 //!
-//! What is posted, and what comes back, is told at [`Worker::on_http`].
+//! Requests and responses are documented at [`Worker::on_http`].
 
 use std::collections::BTreeSet;
 use std::future::poll_fn;

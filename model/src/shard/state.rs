@@ -12,7 +12,7 @@ pub(crate) const REPLICAS: usize = 3;
 pub(crate) const MAX_LEAVES: usize = 3;
 pub(crate) const MAX_TOKENS: usize = 3;
 
-/// A view: its number in the metadata, and who is in it.
+/// A view: its number in the metadata, and its members.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Default, Debug)]
 pub(crate) struct View {
     pub(crate) number: u8,
@@ -95,7 +95,7 @@ pub(crate) struct Member {
     /// The durable fence, and the newest leaf whose seal was accepted: between the two the fence waits in the queue.
     pub(crate) fence: u8,
     pub(crate) sealing: u8,
-    /// The leaf that it takes entries from; 0: nobody.
+    /// The leaf that it takes entries from; 0: none.
     pub(crate) follows: u8,
 }
 
@@ -133,7 +133,7 @@ pub(crate) struct Leaf {
     pub(crate) phase: Phase,
     pub(crate) view: View,
     pub(crate) log: Log,
-    /// How much of the log each member has acknowledged; who has reported.
+    /// How much of the log each member has acknowledged; which members have reported.
     pub(crate) acked: [u8; REPLICAS],
     pub(crate) reported: Set,
     pub(crate) commit: u8,
@@ -146,25 +146,25 @@ pub(crate) struct Leaf {
     pub(crate) forgotten: u8,
     /// The learner that everything waits for.
     pub(crate) adding: Option<u8>,
-    /// A tail question whose answer would be too low, and who has confirmed it.
+    /// A tail question whose answer would be too low, and the members that have confirmed it.
     pub(crate) round: Option<Set>,
 }
 
 impl Leaf {
-    /// Who must have something before it counts: the members of every view that may be in force.
+    /// The replicas that must have something before it counts: the members of every view that may be in force.
     pub(crate) fn in_force(&self) -> Set {
         self.view.members.or(self.wanted)
     }
 }
 
-/// The metadata: who leads the shard, and its view.
+/// The metadata: the shard's leader, and its view.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub(crate) struct Meta {
     pub(crate) epoch: u8,
     pub(crate) view: View,
 }
 
-/// What happened so far, for the properties alone: nobody in the model acts on it.
+/// What happened so far, for the properties alone: no process in the model acts on it.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Default, Debug)]
 pub(crate) struct History {
     /// The longest log that any leaf has committed.
@@ -239,7 +239,7 @@ impl State {
         self.meta.view.members.iter().filter(|member| !self.short.has(*member))
     }
 
-    /// The highest number that anybody was told.
+    /// The highest number that any client was told.
     pub(crate) fn highest_acked(&self) -> Number {
         self.history.acked.iter().copied().max().unwrap_or_default()
     }

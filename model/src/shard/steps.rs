@@ -52,8 +52,7 @@ impl Shard {
         }
     }
 
-    /// A leaf that was replaced, that nobody follows and nobody can come to follow, does nothing that anybody sees: all
-    /// such states are one.
+    /// A replaced leaf that no member follows, or can come to follow, does nothing observable: all such states are one.
     pub(super) fn retire(&self, state: &mut State) {
         for place in 0..state.leaves.len() - 1 {
             let (leaf, name) = (&state.leaves[place], place as u8 + 1);
@@ -66,7 +65,7 @@ impl Shard {
                 };
                 of.follows == name || of.sealing == name && of.fence < name || may_join
             });
-            // Who loses the end of its log forgets whom it has sealed to.
+            // A member that loses the end of its log forgets which leaf it has sealed to.
             let may_forget = self.has(Fault::FenceForgotten) || state.cuts < self.bounds.cuts;
             if !reachable && leaf.cas == Cas::None && !may_forget {
                 state.leaves[place] = Leaf { phase: Phase::Stopped, ..Leaf::default() };
@@ -111,7 +110,7 @@ impl Shard {
     }
 
     /// Whether something that a member has accepted waits to become durable, and can: an assignment counts only with its
-    /// record, which is pulled from whoever has it.
+    /// record, which is pulled from a member that has it.
     pub(super) fn can_persist(&self, state: &State, member: usize) -> bool {
         let of = &state.members[member];
         match of.log.get(usize::from(of.durable)).map(|entry| entry.body) {

@@ -118,7 +118,7 @@ fn goes_up(log: &[Entry]) -> bool {
     numbers(log).zip(numbers(log).skip(1)).all(|((_, before), (_, after))| before < after)
 }
 
-/// A hole: an entry where there are such, else a number below another of its epoch that nobody can have any more.
+/// A hole: an entry where there are such, else a number below another of its epoch that no shard can have any more.
 fn lost(model: &Tree, s: &State) -> bool {
     if !model.bounds.wide {
         return s.settled[0].iter().any(|entry| matches!(entry, Entry::Hole(_)));

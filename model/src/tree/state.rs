@@ -103,7 +103,7 @@ pub(crate) fn number_of(log: &[Entry], token: usize) -> Option<Number> {
 /// What a child says.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub(crate) enum Up {
-    /// How far the color's numbers went, to whoever it is sealed to, or to the root whose seal came down.
+    /// How far the color's numbers went: for the parent that it is sealed to, or the root whose seal came down.
     Sealed {
         by: Node,
         end: Number,
@@ -206,14 +206,14 @@ pub(crate) struct Position {
     pub(crate) children: [Child; SHARDS],
     /// The holders of the neighbouring places when this one was claimed: what is older does not count.
     pub(crate) known: [u8; 4],
-    /// It was replaced, and nobody will hear of it again.
+    /// It was replaced, and no process will hear of it again.
     pub(crate) gone: bool,
     pub(crate) serves: bool,
     /// The root's: the next counter of its epoch, and where the epoch before ended.
     pub(crate) counter: u8,
     pub(crate) end: Number,
-    /// An inner position's: whom it has sealed to, whether that was answered, its requests, the child that asks for the
-    /// tail.
+    /// An inner position's: the parent that it has sealed to, whether that was answered, its requests, the child that
+    /// asks for the tail.
     pub(crate) parent: Option<u8>,
     pub(crate) ready: bool,
     pub(crate) parts: List<Part, 5>,

@@ -118,7 +118,7 @@ impl Tree {
         if child.place == INNER { 0 } else { child.shard() }
     }
 
-    /// Drops what nobody will take any more, and processes that were replaced and that nobody will hear of again, so that
+    /// Drops messages that no process will take any more, and replaced processes that none will hear of again, so that
     /// states which differ in that alone are one.
     pub(super) fn retire(&self, state: &mut State) {
         let keeps_old = self.has(Fault::OldGrantCounts);
@@ -142,7 +142,7 @@ impl Tree {
         for place in [ROOT, INNER, LEAF, LEAF + 1] {
             for tenure in 0..state.tenures(place).saturating_sub(1) {
                 let node = Node { place, tenure };
-                // Those who sealed to it hear it; and so does its own parent, unless that knows its successor.
+                // The children that sealed to it hear it; and so does its own parent, unless that knows its successor.
                 let heard_below = links.iter().any(|link| {
                     link.parent == node && (self.parent_of(state, link.child) == Some(node) || !link.down.is_empty())
                 });
@@ -240,7 +240,7 @@ impl Tree {
         }
     }
 
-    /// A child reports: what its predecessor asked for is nobody's.
+    /// A child reports: what its predecessor asked for goes to no child.
     fn reported(&self, state: &mut State, parent: Node, child: Node, end: Number) {
         let index = self.index(child);
         let of = state.position(parent);

@@ -41,7 +41,7 @@ pub struct Plan {
     pub in_etcd: bool,
 }
 
-/// A process's place: who runs there is killed and started again, and as a replica replaced.
+/// A slot for a process, which is killed and restarted in it and, if it is a replica, replaced.
 struct Place {
     /// Of its namespace.
     name: String,
@@ -334,7 +334,7 @@ impl Fleet {
         all
     }
 
-    /// `flexlog status --json`, of those who answer.
+    /// `flexlog status --json`, of the processes that answer.
     pub async fn status(&self) -> Result<Value, String> {
         let mut command = Command::new(BINARY);
         command.args(["status", "--json", "--interval", "0", "--cluster", &self.addresses(0)]);

@@ -137,7 +137,7 @@ pub struct Etcd {
 }
 
 impl Etcd {
-    /// Starts one; whoever needs it waits until it answers. `None` where there is none on this machine.
+    /// Starts one; its clients wait until it answers. `None` where there is none on this machine.
     pub fn start(data: &Path) -> Option<Self> {
         let [client, peer] = [0, 1].map(|at| format!("http://{}", free_addresses(2)[at]));
         Self::start_as(Command::new("etcd"), &client, &peer, data)

@@ -71,7 +71,7 @@ impl Load {
         }
     }
 
-    /// Waits until who follows a color has all that is acknowledged now.
+    /// Waits until the subscribers of each color have all that is acknowledged now.
     pub async fn until_read(&self, patience: Duration) {
         let begun = Instant::now();
         let wanted: Vec<_> = self.colors.iter().map(|(name, history)| (name, history.borrow().highest)).collect();

@@ -60,7 +60,7 @@ pub fn folder(on: On) -> Option<TempDir> {
     }
 }
 
-/// What a replica's log loses while nobody has its folder open.
+/// What a replica's log loses while no process has its folder open.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Lost {
     /// So many of its last entries, staged records among them.
@@ -137,7 +137,7 @@ impl Server {
             let status = child.wait().unwrap();
             return Err((status, errors.join().unwrap()));
         };
-        // What follows is for people; it must be taken for the server not to wait.
+        // The rest is human-readable output; it must be drained, or the server blocks.
         std::thread::spawn(move || std::io::copy(&mut lines, &mut std::io::sink()));
         Ok(Self { child, address, errors: Some(errors) })
     }
@@ -232,8 +232,8 @@ pub fn run(mut command: Command, input: &[u8]) -> Output {
     output
 }
 
-/// A port of loopback that nobody has, by TCP and UDP, and that nobody is given who does not ask for one by its number: the system
-/// hands out those from 32768 on, also between this look and the server's start.
+/// A loopback port that is free for TCP and UDP, and below the ephemeral range: the system hands out ports from 32768
+/// on, also between this check and the server's start.
 pub fn free_port() -> u16 {
     const FIRST: u32 = 10_000;
     const COUNT: u32 = 22_000;
@@ -298,7 +298,7 @@ pub fn tool(name: &str) -> Option<PathBuf> {
     std::env::split_paths(&std::env::var_os("PATH")?).map(|folder| folder.join(name)).find(|path| path.is_file())
 }
 
-/// Where cargo puts examples; it builds them for `cargo test`, and here for those who asked for this test alone.
+/// Where cargo puts examples; it builds them for `cargo test`, and this does for a run of one test alone.
 pub fn example(name: &str) -> PathBuf {
     let path = PathBuf::from(BINARY).with_file_name("examples").join(name);
     if !path.exists() {

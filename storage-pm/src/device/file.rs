@@ -1,12 +1,12 @@
 //! The `file` device: an area on any disk.
 //!
-//! `write` only copies into a queue; `fence` hands the queue to the device's one worker, which writes it out in the order
-//! of the writes, neighbours as one, and ends with one fdatasync. The caller never waits for the disk. Reads look at what
-//! is queued and at what the worker has in hand before they believe the file.
+//! `write` only copies into a queue; `fence` hands the queue to the device's one worker, which writes it out in order,
+//! merges adjacent writes, and ends with one fdatasync. The caller never waits for the disk. Reads check the queue and
+//! the worker's current batch before the file.
 //!
-//! An error of the worker is final: after a failed fdatasync nobody knows what the disk holds. But for one: where the disk has
-//! no room for what is written, allocated or not, the worker waits, and writes all of it again once there is some. File systems
-//! that write elsewhere each time (btrfs, also with `nocow` once there is a snapshot) and thin volumes are like that.
+//! An error of the worker is final: after a failed fdatasync the disk's content is unknown. The exception is a disk
+//! without room for a write, allocated or not: the worker waits, and writes the whole batch again once there is room.
+//! That happens on copy-on-write file systems (btrfs, also with `nocow` once there is a snapshot) and thin volumes.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -102,7 +102,7 @@ struct Desk {
 #[derive(Default)]
 struct Shared {
     desk: Mutex<Desk>,
-    /// A job or the end is there, for the worker; or a job is done, for who waits.
+    /// Signals a job or the end to the worker, and a finished job to waiting threads.
     changed: Condvar,
     done: AtomicU64,
     failed: AtomicBool,
@@ -113,7 +113,7 @@ struct Shared {
 
 impl Shared {
     fn desk(&self) -> MutexGuard<'_, Desk> {
-        // Nobody panics with the desk in hand.
+        // No thread panics while it holds the desk.
         self.desk.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -365,8 +365,8 @@ fn allocate_ahead(file: &File, shared: &Shared, path: &Path, limit: u64, ahead: 
     }
 }
 
-/// Writes a batch; waits for room where there is none, as long as somebody is told of fences. Nobody is while the store is
-/// opened: a start is not to wait.
+/// Writes a batch; waits for room where there is none, as long as fences have a listener. They have none while the
+/// store is being opened: a start is not to wait.
 fn write_when_possible(file: &File, batch: &Batch, shared: &Shared, path: &Path) -> io::Result<()> {
     let mut result = write_out(file, batch);
     loop {

@@ -1,8 +1,8 @@
-//! Mappings whose memory can go: a file that is made shorter while it is mapped, memory that has a bad block. Code that touches
-//! such a page is sent SIGBUS, which would end the process with all of its replicas.
+//! A SIGBUS handler for mappings whose memory can vanish: a file that is truncated while it is mapped, or a bad memory
+//! block. Touching such a page would otherwise end the process with all of its replicas.
 //!
-//! Instead the page is replaced by one of zeros and the access goes on. Zeros are no good record and no good entry, so what
-//! is read there is damage like any other; what is written there is lost, so the store asks after it wrote ([`Guard::lost`]).
+//! The page is replaced by one of zeros and the access goes on. Zeros are neither a valid record nor a valid entry, so
+//! a read sees ordinary damage. A write there is lost, so the store checks after it wrote ([`Guard::lost`]).
 #![allow(unsafe_code)]
 
 use std::ffi::{c_int, c_void};
@@ -147,8 +147,9 @@ extern "C" fn on_bus(signal: c_int, info: *mut libc::siginfo_t, _context: *mut c
     // Those from other processes have no address.
     let replaced = code > 0 && each_watched().any(|watched| watched.replace(at));
     if !replaced {
-        // SAFETY: an action that was in force, or all zeros, which is the default. Who touched the memory touches it again
-        // when this returns, and is dealt with as before; what another process sent is sent again, to end this one.
+        // SAFETY: an action that was in force, or all zeros, which is the default. The faulting thread touches the
+        // memory again when this returns, and is dealt with as before; what another process sent is sent again, to end
+        // this one.
         unsafe {
             let before = BEFORE.get().copied().filter(|_| code > 0).unwrap_or_else(|| std::mem::zeroed());
             libc::sigaction(signal, &before, null_mut());
@@ -179,7 +180,7 @@ impl Watched {
             }
             let prot = libc::PROT_READ | libc::PROT_WRITE;
             let flags = libc::MAP_PRIVATE | libc::MAP_ANONYMOUS | libc::MAP_FIXED;
-            // SAFETY: the range is within a mapping that is there, as somebody touches it, and whose owner expects this.
+            // SAFETY: the range is within a mapping that exists, as a thread touches it, and whose owner expects this.
             let mapped = unsafe { libc::mmap(from as *mut c_void, to - from, prot, flags, -1, 0) };
             if mapped != libc::MAP_FAILED {
                 return true;

@@ -162,7 +162,7 @@ impl MmapDevice {
         Err(io::Error::new(io::ErrorKind::UnexpectedEof, what))
     }
 
-    /// What is refused after a failure: nobody knows what the medium holds.
+    /// What is refused after a failure: the medium's content is unknown.
     #[cold]
     fn refused(&self) -> io::Error {
         let (kind, what) = self.failed.clone().unwrap_or((io::ErrorKind::Other, "the device failed".to_owned()));
@@ -385,7 +385,7 @@ impl Device for MmapDevice {
 
     fn read(&self, at: u64, into: &mut [u8]) -> io::Result<()> {
         self.check(at, into.len())?;
-        // SAFETY: the range was checked, and nobody writes to it while `self` is borrowed.
+        // SAFETY: the range was checked, and nothing writes to it while `self` is borrowed.
         into.copy_from_slice(unsafe { std::slice::from_raw_parts(self.map.as_ptr().add(at as usize), into.len()) });
         Ok(())
     }
@@ -411,7 +411,7 @@ impl Device for MmapDevice {
     }
 
     fn reader(&self) -> io::Result<Arc<dyn AreaReader>> {
-        // The file and the mapping are the same pages, and reading the file needs no promise about who writes where.
+        // The file and the mapping are the same pages, and reading the file needs no promise about concurrent writes.
         Ok(Arc::new(super::FileReader(Arc::new(self.file.try_clone()?))))
     }
 }

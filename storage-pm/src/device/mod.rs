@@ -1,8 +1,8 @@
 //! The byte devices: [`mmap`] on tmpfs, [`mod@file`] on any disk, `pmem2` on persistent memory (in builds with that
 //! feature), and [`sim`], which can lose what was not fenced.
 //!
-//! Each promises what [`flexlog_protocol::media::Device`] asks, and passes the one suite in `tests/devices.rs`. Which of
-//! them a folder calls for is [`device_for`]'s to say.
+//! Each promises what [`flexlog_protocol::media::Device`] asks, and passes the one suite in `tests/devices.rs`.
+//! [`device_for`] chooses the device for a folder.
 
 use std::fs::{self, File};
 use std::io;

@@ -1,8 +1,8 @@
 //! Copying bytes into mapped memory and getting them out of the caches: all the instructions that Rust cannot express.
 //!
-//! [`Persist::stream`] and [`Persist::write_back`] leave whole lines either streamed (non-temporal) or copied and written back; what it did is durable
-//! once [`Persist::fence`] returns, on memory that is. The instruction to write back with is chosen once, at run time:
-//! the best that the processor has, or the one that `FLEXLOG_FLUSH` names.
+//! [`Persist::stream`] and [`Persist::write_back`] leave whole cache lines either streamed (non-temporal) or copied and
+//! written back; on persistent memory they are durable once [`Persist::fence`] returns. The write-back instruction is
+//! chosen once, at run time: the best that the processor has, or the one that `FLEXLOG_FLUSH` names.
 #![allow(unsafe_code)]
 
 use std::io;
@@ -13,7 +13,7 @@ use std::arch::x86_64::{__cpuid, __cpuid_count, __m128i, _mm_loadu_si128, _mm_sf
 /// Bytes of a cache line.
 pub(super) const LINE: usize = 64;
 
-/// Has the lines of `bytes` on their way to the processor's caches, all at once, before anybody waits for the first.
+/// Prefetches all cache lines of `bytes` at once, before the caller waits for the first.
 #[inline]
 pub(crate) fn prefetch(bytes: &[u8]) {
     #[cfg(target_arch = "x86_64")]

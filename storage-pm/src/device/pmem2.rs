@@ -5,8 +5,8 @@
 //! the caches outlive the power too. Where it would take an msync the area is refused: libpmem2 ends the process when
 //! one fails.
 //!
-//! A file is allocated before it is mapped, so a full medium is an error and not a signal. Growing maps it anew; nobody
-//! holds a slice of the old mapping then, as growing takes `&mut self`. A devdax device is as long as it is.
+//! A file is allocated before it is mapped, so a full medium is an error and not a signal. Growing maps it anew; no
+//! slice of the old mapping exists then, as growing takes `&mut self`. A devdax device has a fixed size.
 #![allow(unsafe_code)]
 
 use std::ffi::{CStr, c_int};
@@ -84,7 +84,7 @@ impl Config {
 
 impl Drop for Config {
     fn drop(&mut self) {
-        // SAFETY: the config is one that the library made, and nobody else has it.
+        // SAFETY: the config is one that the library made, and is not shared.
         unsafe { sys::pmem2_config_delete(&mut self.0) };
     }
 }
@@ -110,7 +110,7 @@ impl Source {
 
 impl Drop for Source {
     fn drop(&mut self) {
-        // SAFETY: the source is one that the library made, and nobody else has it.
+        // SAFETY: the source is one that the library made, and is not shared.
         unsafe { sys::pmem2_source_delete(&mut self.0) };
     }
 }
@@ -128,7 +128,7 @@ struct Map {
 }
 
 // SAFETY: the mapping belongs to the process and not to a thread, and libpmem2's functions may be called from any.
-// Through a shared one bytes can only be read; writing is unsafe, and its caller answers for who else reads.
+// Through a shared one bytes can only be read; writing is unsafe, and its caller answers for other readers.
 unsafe impl Send for Map {}
 // SAFETY: as above.
 unsafe impl Sync for Map {}
@@ -167,7 +167,7 @@ impl Map {
         };
         mapped.unwrap_or_else(|| {
             let mut map = map.as_ptr();
-            // SAFETY: the map is the library's, and nobody has it.
+            // SAFETY: the map is the library's, and is not in use.
             unsafe { sys::pmem2_map_delete(&mut map) };
             Err(lacks("all of its bytes, its functions or the granularity that was asked for"))
         })
@@ -176,7 +176,7 @@ impl Map {
     /// Copies `parts`, one after the other, to `at`; durable once [`Map::drain`] returned.
     ///
     /// # Safety
-    /// The range is within the mapping, and nobody reads or writes it meanwhile.
+    /// The range is within the mapping, and nothing reads or writes it meanwhile.
     unsafe fn copy(&self, at: usize, parts: &[&[u8]]) {
         // What was copied and has to be written back.
         let (mut from, mut to) = (at, at);
@@ -185,7 +185,7 @@ impl Map {
             let head = to.next_multiple_of(LINE) - to;
             let streamed = part.len().saturating_sub(head) / LINE * LINE;
             let (head, rest) = if streamed > COPIED_UPTO { part.split_at(head) } else { (*part, &[][..]) };
-            // SAFETY: the caller's promise. `part` cannot overlap the mapping, where nobody else has a slice.
+            // SAFETY: the caller's promise. `part` cannot overlap the mapping, of which there is no other slice.
             unsafe {
                 self.copy_plainly(&mut to, head);
                 if !rest.is_empty() {
@@ -226,7 +226,7 @@ impl Map {
     }
 
     /// # Safety
-    /// The range is within the mapping, and nobody writes to it while the slice is there.
+    /// The range is within the mapping, and nothing writes to it while the slice is there.
     unsafe fn bytes(&self, at: usize, len: usize) -> &[u8] {
         // SAFETY: the caller's promise.
         unsafe { std::slice::from_raw_parts(self.at.as_ptr().add(at), len) }
@@ -341,7 +341,7 @@ fn medium(file: &File, is_device: bool, granularity: Granularity) -> io::Result<
         Granularity::Byte => "byte",
         Granularity::CacheLine => "cache line",
     };
-    // Whoever sets this says what libpmem2 cannot find, and may be wrong.
+    // This variable overrides what libpmem2 detects, and may be wrong.
     let forced = std::env::var_os("PMEM2_FORCE_GRANULARITY").is_some();
     let (on, promise) = match (is_device, fs_kind(file)?) {
         (true, _) => ("a devdax device", OUTLIVES),
@@ -458,8 +458,8 @@ impl AreaReader for MapReader {
         if at.checked_add(into.len() as u64).is_none_or(|end| end > self.len) {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
-        // SAFETY: the range was checked, the mapping lives as long as `self`, and the caller promises that nobody writes
-        // to these bytes meanwhile.
+        // SAFETY: the range was checked, the mapping lives as long as `self`, and the caller promises that nothing
+        // writes to these bytes meanwhile.
         into.copy_from_slice(unsafe { self.map.bytes(at as usize, into.len()) });
         Ok(())
     }

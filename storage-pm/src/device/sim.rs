@@ -91,7 +91,7 @@ impl State {
         self.done = upto;
     }
 
-    /// A fence failed: of what it was to cover any page may be there, and nobody will write the others.
+    /// A fence failed: of what it was to cover any page may be there, and the others will never be written.
     fn lose(&mut self) {
         let mut draw = SplitMix(self.started ^ self.write_count << 16);
         let odds = draw.draw() % 3;

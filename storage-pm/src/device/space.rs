@@ -1,4 +1,4 @@
-//! Space for areas: what a device may write to is to be there before it is written.
+//! Allocation of space for areas: a range is allocated before a device writes to it.
 
 use std::fs::File;
 use std::io;

@@ -534,7 +534,7 @@ impl Log {
     }
 }
 
-/// Calls `each` with the entries of the log that `report` is about, until it says no.
+/// Calls `each` with the entries of the log that `report` is about, until it returns `false`.
 ///
 /// # Errors
 /// Those of the medium.

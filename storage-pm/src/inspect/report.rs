@@ -1,4 +1,4 @@
-//! What a look into a folder comes to.
+//! The report of an inspection.
 
 use std::fmt;
 
@@ -16,7 +16,7 @@ const MAX_FINDINGS: usize = 1000;
 pub const KINDS: [&str; 9] =
     ["staged", "entry", "fence", "checkpoint", "continue", "copied", "truncate", "repaired", "committed"];
 
-/// Something that people should know.
+/// Something that the operator should know.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Finding {
     /// The full path of the file.
@@ -228,7 +228,7 @@ pub struct Report {
     pub colors: Vec<ColorReport>,
     /// The SSD files, if it has any.
     pub ssd: Option<SsdReport>,
-    /// What people should know.
+    /// What the operator should know.
     pub findings: Vec<Finding>,
     /// Findings beyond those.
     pub more_findings: u64,

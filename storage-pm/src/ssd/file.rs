@@ -1,8 +1,8 @@
 //! One SSD file, for reading: opened by what the manifest says of it, read a block at a time, every byte checked.
 //!
-//! Opening reads the header and the footer. The indexes are read when they are asked for, and kept by the caller, so that
-//! memory is bounded by the caller's cache and not by the number of files. Blocks whose records are all trimmed are
-//! punched out of the file: they take no space any more, and nobody asks for them.
+//! Opening reads the header and the footer. The indexes are read on demand, and kept by the caller, so that memory is
+//! bounded by the caller's cache and not by the number of files. Blocks whose records are all trimmed are punched out
+//! of the file: they take no space any more, and are never read.
 
 use std::io;
 use std::ops::Range;

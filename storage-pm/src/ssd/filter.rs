@@ -1,7 +1,7 @@
 //! A Bloom filter over the colors of a file: whether the file may hold a color, in at most [`MAX_BYTES`] of memory.
 //!
-//! About 10 bits a color and two hash functions, both from one 64-bit mix: some 3 % of the colors that a file does not
-//! hold are taken for held. Above 52,000 colors in a file the filter grows no further, and more are.
+//! About 10 bits a color and two hash functions, both from one 64-bit mix, give some 3 % false positives. Above 52,000
+//! colors in a file the filter grows no further, and that rate rises.
 
 use flexlog_protocol::Color;
 
@@ -38,7 +38,7 @@ impl Filter {
         filter
     }
 
-    /// Reads one. `None`: nobody writes such a filter.
+    /// Reads one. `None`: no writer makes such a filter.
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
         let sound = !bytes.is_empty() && bytes.len() <= MAX_BYTES && bytes.len().is_multiple_of(8);
         sound.then(|| Self { words: bytes.chunks_exact(8).map(|word| u64_at(word, 0)).collect() })

@@ -43,7 +43,7 @@ pub trait Folder: Send + Sync + Debug {
     /// Those of the file system; both names are then as they were.
     fn rename(&self, from: &str, to: &str) -> io::Result<()>;
 
-    /// Removes a file. Those who have it open can still read it.
+    /// Removes a file. Open handles can still read it.
     ///
     /// # Errors
     /// `NotFound`, and those of the file system.

@@ -1,8 +1,8 @@
 //! Reading records out of blocks, in order, over one file or several.
 //!
-//! A block is taken apart record by record. Every record's header and bytes have checksums of their own, so what is good
-//! is given out, and what is not costs only itself; the block's checksum is for those who look at it as a whole
-//! ([`SsdFile::verify`]). Where it cannot be told which number a damaged place had, every number that it may have had is told to be damaged.
+//! A block is parsed record by record. Every record's header and bytes have checksums of their own, so damage costs
+//! only the damaged record; the block's checksum is for checks of the whole block ([`SsdFile::verify`]). If the number
+//! of a damaged record is unknown, every number that it may have had is reported as damaged.
 
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};

@@ -117,7 +117,7 @@ impl State {
         self.ops.push(NameOp { name: name.to_owned(), file, needs_last });
     }
 
-    /// Forgets the files that nobody can come to any more.
+    /// Forgets the files that cannot be reached any more.
     fn collect(&mut self) {
         let mut named: BTreeSet<u64> = self.seen.values().chain(self.kept.values()).copied().collect();
         named.extend(self.ops.iter().filter_map(|op| op.file));
@@ -244,7 +244,7 @@ impl SimFolder {
     #[must_use]
     pub fn snapshot(&self) -> Self {
         let mut state = State { step: None, ..self.0.lock().clone() };
-        // Whoever has a file of the other one open has none of this one's.
+        // An open handle of the original keeps no file of the snapshot alive.
         state.inodes.values_mut().for_each(|inode| inode.handle = Arc::new(()));
         Self(Arc::new(Mutex::new(state)))
     }

@@ -242,7 +242,7 @@ impl Tier {
         self.0.tags.get_or_insert_with(&file.meta().id, || file.tag_parts())
     }
 
-    /// The same for those who look at all files: the cache stays as it is.
+    /// The same for callers that visit all files: the cache stays as it is.
     fn index_once(&self, file: &SsdFile) -> Result<Arc<FileIndex>, SsdError> {
         self.0.indexes.peek(&file.meta().id).map_or_else(|| file.index(), Ok)
     }

@@ -21,7 +21,7 @@ use super::manifest::FileMeta;
 /// Bytes that are handed to the file system at once.
 const BUFFER: usize = 256 << 10;
 
-/// A file that is being written. Dropped before [`Writer::finish`] it leaves a file that nobody takes for one.
+/// A file that is being written. Dropped before [`Writer::finish`] it leaves only a temporary file.
 pub struct Writer {
     folder: Arc<dyn Folder>,
     file: Box<dyn Writing>,

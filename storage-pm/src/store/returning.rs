@@ -1,8 +1,8 @@
-//! What only the store of a member that comes back is asked for: copies of records that settled elsewhere, and entries that
-//! are taken back because they never settled.
+//! What only a returning member asks of its store: copies of records that settled elsewhere, and the rollback of
+//! entries that never settled.
 //!
-//! Nothing on the media is erased for it. A `Truncate` says which entries are no more, here in memory their work is undone,
-//! and recovery passes them by ([`crate::recover`]).
+//! Nothing on the media is erased for it. A `Truncate` says which entries are cancelled, their effects in memory are
+//! undone here, and recovery skips them ([`crate::recover`]).
 
 use std::sync::Arc;
 

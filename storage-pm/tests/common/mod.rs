@@ -522,7 +522,7 @@ impl World {
         self.did(result, Write::Repaired(Color(color), number))
     }
 
-    /// Some records that nobody can take back, their numbers in a row.
+    /// Some records that cannot be rolled back, their numbers in a row.
     fn settled(&mut self, color: u64, count: u64) -> Vec<(SeqNum, Record)> {
         let committed = self.committed;
         let settled = |write: &&Write| !matches!(write, Write::Entry(entry) if entry.lsn > committed);

@@ -116,7 +116,7 @@ impl Builder {
         }
     }
 
-    /// A record is damaged and written again; then its old bytes are as they were, and nobody reads them any more.
+    /// A record is damaged and written again; then its old bytes are as they were, and are never read again.
     fn repair(&mut self, media: &SimMedia, color: u64, number: SeqNum) {
         let record = self.written.records[&(Color(color), number)].clone();
         let (bytes, payload) = (media.bytes(), record.payload());

@@ -1,4 +1,5 @@
-//! Drawn calls, while workers are killed and paused at any step, calls are cancelled and sent again, and modes are switched.
+//! Random calls, while workers are killed and paused at any step, calls are cancelled and resent, and modes are
+//! switched.
 
 use super::rig::Do::{self, Delete, First, Join, Leave, Read, Run, Seq, Sleep, Write};
 use super::rig::{Checked, Rig, call, holds, same, transfer};
