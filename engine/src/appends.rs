@@ -58,8 +58,7 @@ impl<S: LogStore> Engine<S> {
             if room == Room::None {
                 self.members.iter_mut().for_each(|member| member.told.is_due());
             }
-            let tell = |at| Message::Member(at, Input::Room(room));
-            self.queue.extend((0..self.members.len()).map(tell));
+            self.tell_members(|| Input::Room(room));
         }
     }
 

@@ -1,5 +1,5 @@
 //! How the replicas of this process are: which of them a shard that begins to be led does without, what keeps it from being
-//! led at all, and what people are told.
+//! led at all, and what the operator is told.
 
 use flexlog_protocol::api::{PositionStatus, ShardStatus};
 use flexlog_protocol::media::LogStore;
@@ -15,9 +15,9 @@ impl<S: LogStore> Engine<S> {
     pub(crate) fn do_without(&mut self, replica: ReplicaId) {
         let Some(cores) = &mut self.cores else { return };
         let Some(shard) = cores.shard_of(replica) else { return };
-        if let Some(leaf) = cores.leaf(shard) {
-            leaf.do_without(self.now, replica, &mut self.leaf_out);
-            self.route_leaf(shard);
+        if let Some(leader) = cores.leader_mut(shard) {
+            leader.do_without(self.now, replica, &mut self.leader_out);
+            self.route_leader(shard);
         }
     }
 
@@ -60,7 +60,7 @@ impl<S: LogStore> Engine<S> {
         self.cores.as_ref().map(PositionCores::status)
     }
 
-    /// The shards that this process has members or the leaf of, human-readable.
+    /// The shards that this process has members or the leader of, human-readable.
     #[must_use]
     pub fn shards(&self) -> Vec<ShardStatus> {
         let led = self.cores.iter().flat_map(PositionCores::shards);
@@ -73,12 +73,12 @@ impl<S: LogStore> Engine<S> {
 
     fn shard(&self, shard: ShardId) -> ShardStatus {
         let cores = self.cores.as_ref();
-        let leaf = self.leader(shard).map(ShardLeader::status);
+        let leader = self.leader(shard).map(ShardLeader::status);
         let members = || self.members.iter().filter(|member| member.replica.shard() == shard);
         let followed = members().next().map(|member| (member.replica.is_led(), member.replica.summary()));
-        let state = match (&self.stopped, &leaf, &followed) {
+        let state = match (&self.stopped, &leader, &followed) {
             (Some(why), Some(_), _) => format!("stopped: {why}"),
-            (None, Some(leaf), _) => leaf.phase.to_string(),
+            (None, Some(leader), _) => leader.phase.to_string(),
             (_, None, Some((true, _))) => "following".to_owned(),
             (_, None, _) => "without a leaf".to_owned(),
         };
@@ -88,12 +88,12 @@ impl<S: LogStore> Engine<S> {
         let replicas = (0..self.members.len()).filter(is_its).map(|at| self.replica(at));
         ShardStatus {
             shard,
-            epoch: leaf.as_ref().map_or(summary.epoch, |leaf| leaf.epoch),
+            epoch: leader.as_ref().map_or(summary.epoch, |leader| leader.epoch),
             view: view.0,
             state,
-            last: leaf.as_ref().map_or(summary.last, |leaf| leaf.last),
-            commit: leaf.as_ref().map_or(summary.commit, |leaf| leaf.commit),
-            sessions: leaf.as_ref().map_or(summary.sessions, |leaf| leaf.sessions as u64),
+            last: leader.as_ref().map_or(summary.last, |leader| leader.last),
+            commit: leader.as_ref().map_or(summary.commit, |leader| leader.commit),
+            sessions: leader.as_ref().map_or(summary.sessions, |leader| leader.sessions as u64),
             tags: summary.tags,
             replicas: replicas.chain(self.unopened.iter().cloned()).collect(),
         }

@@ -3,10 +3,12 @@
 use std::mem;
 
 use flexlog_protocol::api::ReplicaStatus;
-use flexlog_protocol::media::{FenceId, Late, LaterRead, LogStore, ReadError, Reading, Room, StoreError, Tagged};
+use flexlog_protocol::media::{
+    FenceId, Late, LaterRead, LogStore, ReadError, Reading, Recovered, Room, StoreError, Tagged,
+};
 use flexlog_protocol::peer::PeerMessage;
-use flexlog_protocol::{Append, Body, Color, Record, ReplicaId, SeqNum, Tag, Time, limits};
-use flexlog_replica::{Damage, FetchId, Input, Output, Persist, Refusing, Replica};
+use flexlog_protocol::{Append, Body, Color, Record, ReplicaId, SeqNum, ShardId, Tag, Time, limits};
+use flexlog_replica::{Damage, FetchId, Input, Output, Persist, Refusing, Replica, RestoreError};
 
 use crate::position::PositionCores;
 use crate::room::Told;
@@ -55,6 +57,29 @@ impl SlowRead {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct StoreAt(pub(crate) usize);
 
+/// A replica as its store has recovered it. The store is told again what the log has trimmed, voided and dropped.
+///
+/// # Errors
+/// What was recovered is no state of a replica.
+pub fn restore(
+    id: ReplicaId,
+    shard: ShardId,
+    store: &mut impl LogStore,
+    recovered: Recovered,
+) -> Result<Replica, RestoreError> {
+    let (replica, outputs) = Replica::restore(id, shard, recovered)?;
+    for output in outputs {
+        match output {
+            Output::Trim { color, upto } => store.trim(color, upto),
+            Output::TrimTag { color, tag, upto } => store.trim_tag(color, &tag, upto),
+            Output::Void { color, first, count } => store.void(color, first, count),
+            Output::DropStaged(tokens) => store.drop_staged(&tokens),
+            other => tracing::error!(?other, "a replica wants more than its store when it starts"),
+        }
+    }
+    Ok(replica)
+}
+
 /// A member and its store.
 pub struct Member<S> {
     pub(crate) id: ReplicaId,
@@ -79,7 +104,7 @@ pub struct Member<S> {
     copied: Option<(Time, Input)>,
     /// The last of them had no room at all.
     copy_refused: bool,
-    /// What people were told of the room that it has.
+    /// What the operator was told of the room that it has.
     pub(crate) told: Told,
     /// Work of its store is under way elsewhere.
     pub(crate) working: bool,
@@ -146,6 +171,11 @@ impl<S: LogStore> Member<S> {
         self.failed.as_deref()
     }
 
+    /// Damaged records that no replica had whole, since the start.
+    pub fn lost(&self) -> u64 {
+        self.lost
+    }
+
     /// The same, with a way to ask how many bytes the file system at its path can still give.
     #[must_use]
     pub fn with_free_bytes(mut self, free_bytes: fn(&str) -> Option<u64>) -> Self {
@@ -163,12 +193,10 @@ impl<S: LogStore> Member<S> {
     /// The same, whose store is read through at so many bytes a second to find what is damaged; 0 for not at all.
     #[must_use]
     pub fn with_scrub(mut self, bytes_per_second: u64) -> Self {
-        self.scrub.rate = bytes_per_second;
+        self.start_scrub(bytes_per_second);
         self
     }
-}
 
-impl<S: LogStore> Member<S> {
     /// What room its store has for appends, if it takes part in them.
     pub(crate) fn room(&self) -> Room {
         if self.failed.is_some() || self.replica.is_outside() {
@@ -295,7 +323,7 @@ impl<S: LogStore> Engine<S> {
     }
 
     /// Does some of the searches by tag that wait. Each may bring others: what a member must not show is passed by.
-    pub(crate) fn search_on(&mut self) {
+    pub fn search_on(&mut self) {
         self.searched = 0;
         for _ in 0..self.searches.len().min(MAX_SEARCHES) {
             let Some((at, search)) = self.searches.pop_front() else { break };
@@ -369,7 +397,7 @@ impl<S: LogStore> Engine<S> {
 
     pub(crate) fn write(&mut self, at: usize, what: Persist) {
         if at == self.reader_of(OWN) {
-            self.look_who_moves(&what);
+            self.note_numbered(&what);
         }
         let member = &mut self.members[at];
         member.written += 1;
@@ -394,7 +422,7 @@ impl<S: LogStore> Engine<S> {
         };
         match (result, &what) {
             // Every member stages the same, so what one stages is counted.
-            (Ok(()), Persist::Stage(append)) if at == 0 => self.count(append),
+            (Ok(()), Persist::Stage(append)) if at == 0 => self.growth.count(append),
             // Where there is room for this there may be for a checkpoint.
             (Ok(()), Persist::Copy { .. }) => (member.copy_refused, member.checkpoint_blocked) = (false, false),
             (Ok(()), _) => {}
@@ -430,15 +458,15 @@ impl<S: LogStore> Engine<S> {
     }
 
     /// Notes which colors are given numbers by this.
-    fn look_who_moves(&mut self, what: &Persist) {
+    fn note_numbered(&mut self, what: &Persist) {
         match what {
             Persist::Entry(entry) => {
                 if let Body::Assign(runs) = &entry.body {
-                    runs.iter().for_each(|run| self.has_moved(run.color, run.end()));
+                    runs.iter().for_each(|run| self.growth.has_moved(run.color, run.end()));
                 }
             }
             Persist::Copy { color, first, records } => {
-                self.has_moved(*color, first.plus(records.len() as u32).unwrap_or(*first));
+                self.growth.has_moved(*color, first.plus(records.len() as u32).unwrap_or(*first));
             }
             _ => {}
         }
@@ -504,7 +532,7 @@ impl<S: LogStore> Engine<S> {
         }
     }
 
-    pub(crate) fn look_at_fence(&mut self, at: usize) {
+    pub(crate) fn poll_fence(&mut self, at: usize) {
         let member = &mut self.members[at];
         let Some((id, upto)) = member.fence else { return };
         match member.store.fenced() {

@@ -1,4 +1,4 @@
-//! A position of the tree as one process holds it: its sequencer, and the leaves of its shards, all of one incarnation.
+//! A position of the tree as one process holds it: its sequencer, and the leaders of its shards, all of one incarnation.
 
 use flexlog_protocol::api::PositionStatus;
 use flexlog_protocol::peer::Child;
@@ -81,7 +81,7 @@ pub(crate) struct PositionCores {
 struct Held {
     me: Incarnation,
     sequencer: Sequencer,
-    leaves: Vec<(ShardId, ShardLeader)>,
+    leaders: Vec<(ShardId, ShardLeader)>,
 }
 
 impl PositionCores {
@@ -89,7 +89,7 @@ impl PositionCores {
         Self { config, held: None, granted: 0 }
     }
 
-    /// Starts the sequencer of a new incarnation, in place of all cores before; its leaves are to be started next.
+    /// Starts the sequencer of a new incarnation, in place of all cores before; its leaders are to be started next.
     pub(crate) fn lead(&mut self, me: Incarnation, claimed: Claimed, out: &mut Vec<tree::Output>) {
         self.config.shards = claimed.shards;
         self.granted += self.held.as_ref().map_or(0, |held| held.sequencer.status().granted);
@@ -100,12 +100,12 @@ impl PositionCores {
             .with_limit(*numbers_per_epoch)
             .with_neighbours(claimed.neighbours);
         sequencer.start(out);
-        let leaf = |led: &ShardConfig| {
-            let leaf = ShardLeader::new(me, led.shard, led.view.clone());
-            (led.shard, leaf.with_views(led.min_view, *replica_timeout))
+        let leader = |led: &ShardConfig| {
+            let leader = ShardLeader::new(me, led.shard, led.view.clone());
+            (led.shard, leader.with_views(led.min_view, *replica_timeout))
         };
-        let leaves = shards.iter().map(leaf).collect();
-        self.held = Some(Held { me, sequencer, leaves });
+        let leaders = shards.iter().map(leader).collect();
+        self.held = Some(Held { me, sequencer, leaders });
     }
 
     /// Drops the cores of the incarnation that held it.
@@ -118,7 +118,10 @@ impl PositionCores {
     /// Members are given no longer than this from now on.
     pub(crate) fn drop_after(&mut self, timeout_micros: u64) {
         self.config.replica_timeout = self.config.replica_timeout.min(timeout_micros);
-        self.held.iter_mut().flat_map(|held| &mut held.leaves).for_each(|(_, leaf)| leaf.drop_after(timeout_micros));
+        self.held
+            .iter_mut()
+            .flat_map(|held| &mut held.leaders)
+            .for_each(|(_, leader)| leader.drop_after(timeout_micros));
     }
 
     /// Whether a shard can do without these members of its view.
@@ -142,9 +145,9 @@ impl PositionCores {
 
     /// The view in which a shard is led.
     pub(crate) fn view(&self, shard: ShardId) -> Option<&View> {
-        let led = self.held.iter().flat_map(|held| &held.leaves).find(|(other, _)| *other == shard);
+        let led = self.held.iter().flat_map(|held| &held.leaders).find(|(other, _)| *other == shard);
         let known = || self.config.shards.iter().find(|led| led.shard == shard).map(|led| &led.view);
-        led.map(|(_, leaf)| leaf.view()).or_else(known)
+        led.map(|(_, leader)| leader.view()).or_else(known)
     }
 
     /// The fewest members that the view of a shard may have.
@@ -173,16 +176,16 @@ impl PositionCores {
         self.held.as_mut().map(|held| &mut held.sequencer)
     }
 
-    pub(crate) fn leaf(&mut self, shard: ShardId) -> Option<&mut ShardLeader> {
-        self.held.as_mut()?.leaves.iter_mut().find(|(other, _)| *other == shard).map(|(_, leaf)| leaf)
+    pub(crate) fn leader_mut(&mut self, shard: ShardId) -> Option<&mut ShardLeader> {
+        self.held.as_mut()?.leaders.iter_mut().find(|(other, _)| *other == shard).map(|(_, leader)| leader)
     }
 
-    pub(crate) fn leaf_at(&mut self, at: usize) -> Option<(ShardId, &mut ShardLeader)> {
-        self.held.as_mut()?.leaves.get_mut(at).map(|(shard, leaf)| (*shard, leaf))
+    pub(crate) fn leader_at(&mut self, at: usize) -> Option<(ShardId, &mut ShardLeader)> {
+        self.held.as_mut()?.leaders.get_mut(at).map(|(shard, leader)| (*shard, leader))
     }
 
-    pub(crate) fn cores(&self) -> Option<(&Sequencer, &[(ShardId, ShardLeader)])> {
-        self.held.as_ref().map(|held| (&held.sequencer, &held.leaves[..]))
+    pub(crate) fn held(&self) -> Option<(&Sequencer, &[(ShardId, ShardLeader)])> {
+        self.held.as_ref().map(|held| (&held.sequencer, &held.leaders[..]))
     }
 
     /// Human-readable. The name is the caller's to know.
@@ -210,12 +213,13 @@ impl PositionCores {
     /// Whether all below has reported, and every shard is led.
     pub(crate) fn serves(&self) -> bool {
         self.held.as_ref().is_some_and(|held| {
-            held.sequencer.serves() && held.leaves.iter().all(|(_, leaf)| leaf.status().phase == LeaderPhase::Serving)
+            held.sequencer.serves()
+                && held.leaders.iter().all(|(_, leader)| leader.status().phase == LeaderPhase::Serving)
         })
     }
 
     pub(crate) fn next_deadline(&self) -> Option<Time> {
-        self.held.iter().flat_map(|held| &held.leaves).filter_map(|(_, leaf)| leaf.next_deadline()).min()
+        self.held.iter().flat_map(|held| &held.leaders).filter_map(|(_, leader)| leader.next_deadline()).min()
     }
 }
 

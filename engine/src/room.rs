@@ -1,11 +1,11 @@
-//! What people are told before a store has no room, and when it has none.
+//! What the operator is told before a store has no room, and when it has none.
 
 use flexlog_protocol::Time;
 use flexlog_protocol::media::{LogStore, Room, Usage};
 
 use crate::Engine;
 
-/// How often it is looked whether people are to be told, and after which time they are told the same again, in microseconds.
+/// How often it is looked whether the operator is to be told, and after which time they are told the same again, in microseconds.
 const LOOK_MICROS: u64 = 1_000_000;
 const SAY_AGAIN_MICROS: u64 = 600_000_000;
 
@@ -18,7 +18,7 @@ pub(crate) struct Shortage {
     pub(crate) says: String,
 }
 
-/// When people were told last that a member is short of room, and whether it was full.
+/// When the operator was told last that a member is short of room, and whether it was full.
 #[derive(Clone, Copy, Default, Debug)]
 pub(crate) struct Told {
     looked: Time,
@@ -92,7 +92,7 @@ impl<S: LogStore> Engine<S> {
         (left, shortage(&usage, left))
     }
 
-    /// Tells people, now and then, when a store is full or nearly.
+    /// Tells the operator, now and then, when a store is full or nearly.
     pub(crate) fn watch_room(&mut self, now: Time) {
         for at in 0..self.members.len() {
             let told = self.members[at].told;

@@ -24,7 +24,7 @@ const PASS_MICROS: u64 = 600_000_000;
 #[derive(Debug, Default)]
 pub(crate) struct Scrub {
     /// Bytes a second; 0 for none.
-    pub(crate) rate: u64,
+    rate: u64,
     /// Colors that are yet to be read, and where the one that is read now is.
     left: Vec<Color>,
     at: Option<(Color, SeqNum)>,
@@ -42,6 +42,11 @@ pub(crate) struct Scrub {
 }
 
 impl<S: LogStore> Member<S> {
+    /// Has the store read through at so many bytes a second, with the next pass due at once.
+    pub fn start_scrub(&mut self, bytes_per_second: u64) {
+        (self.scrub.rate, self.scrub.due) = (bytes_per_second, Time::default());
+    }
+
     /// When the store is to be read on. Not before the replica is led: until then it does not know all of its colors. And not
     /// while it has as much to mend as it can.
     pub(crate) fn scrub_at(&self) -> Option<Time> {

@@ -10,15 +10,15 @@ pub type Tracer = Box<dyn FnMut(Mark)>;
 pub enum Mark {
     /// A member got an append from a client.
     Received,
-    /// A member told its leaf that records are persisted.
+    /// A member told its leader that records are persisted.
     Staged,
-    /// A leaf was told so.
+    /// A leader was told so.
     Heard,
-    /// A leaf told a member of entries.
+    /// A leader told a member of entries.
     Assigned,
     /// A member was told of entries.
     Told,
-    /// A member told its leaf that entries are persisted.
+    /// A member told its leader that entries are persisted.
     Acked,
     /// A member answered a client.
     Answered,

@@ -1,4 +1,4 @@
-//! Faults in the router, planted to see that the invariants find them. Production code has none of this.
+//! Mistakes of cores, engine, links and clients, planted to see that the invariants find them. Production code has none of this.
 
 /// One of them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -95,6 +95,12 @@ pub enum Bug {
     BelievesOlderMetadata,
     /// A member takes an append that stands behind one of its session and color that it refused.
     TakesBehindRefused,
+    /// The engine counts writes to a fence that were made while it was under way.
+    FenceCoversLaterWrites,
+    /// The engine does not tell a member that its store had no room for an append.
+    FullStoreNotTold,
+    /// The engine does not tell a leaf of the replicas that are within reach.
+    ReachNotTold,
 }
 
 impl Bug {
@@ -118,7 +124,7 @@ impl Bug {
     }
 
     /// All of them.
-    pub const ALL: [Self; 46] = [
+    pub const ALL: [Self; 49] = [
         Self::DurableBeforeFence,
         Self::EntriesDurableWhenFenceStarts,
         Self::SealWithoutFence,
@@ -165,5 +171,8 @@ impl Bug {
         Self::PassesWhatWaits,
         Self::BelievesOlderMetadata,
         Self::TakesBehindRefused,
+        Self::FenceCoversLaterWrites,
+        Self::FullStoreNotTold,
+        Self::ReachNotTold,
     ];
 }

@@ -412,7 +412,7 @@ impl Client {
     ) {
         let (low, members) = (self.low(), vec![replica_id(member)]);
         let request = AppendRequest { shard: shard_id(self.shard), session, low, members, appends };
-        world.net.push(Stream::Request { conn, member }, Packet::Append(Arc::new(request)));
+        world.net.push(Stream::Request { conn, member }, Packet::Request(Request::Append(Arc::new(request))));
     }
 
     /// A token beyond the window must be refused. It is so far up that no member takes it, whatever it hears meanwhile: what is

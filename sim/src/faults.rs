@@ -328,7 +328,7 @@ impl World {
             self.machines[at].power_cut(seed);
             self.history.ledgers[at].process_ended();
         }
-        self.broken_stores = self.machines.iter().any(|m| m.up().is_some_and(|member| member.failed.is_some()));
+        self.broken_stores = self.machines.iter().any(|m| m.up().is_some_and(|member| member.has_failed()));
         self.lose_process(at);
         self.disconnect_readers();
         Ok(())

@@ -128,8 +128,9 @@ impl World {
             let waiting = self.readers.iter().any(|reader| reader.open() > 0);
             let open = self.clients.iter().any(Client::waits);
             let leading = (0..self.sequencers.len()).filter(|at| !self.is_replaced(*at));
-            let mut leaves = leading.flat_map(|at| &self.sequencers[at].leaves);
-            let pending = leaves.any(|led| led.leaf.status().pending > 0);
+            let mut leaves = leading.flat_map(|at| self.sequencers[at].statuses());
+            let pending = leaves.any(|status| status.pending > 0);
+            drop(leaves);
             let undecided = self.initiators.iter().any(Initiator::waits) || !self.history.open_decisions().is_empty();
             if !waiting && !open && !pending && !undecided {
                 return Ok(());
@@ -209,10 +210,10 @@ impl World {
     /// What keeps a shard from having all its replicas but these in its view, if anything does.
     pub(crate) fn unjoined(&self, away: &[usize]) -> Option<String> {
         self.shape.shards.iter().enumerate().find_map(|(shard, of)| {
-            let Some(led) = self.leader(of.place).and_then(|at| self.sequencers[at].led(shard)) else {
+            let Some(leaf) = self.leaf(shard) else {
                 return Some(format!("shard {shard} has no leaf"));
             };
-            let (status, view) = (led.leaf.status(), led.leaf.view());
+            let (status, view) = (leaf.status(), leaf.view());
             let there = of.replicas.clone().filter(|at| !away.contains(at)).map(replica_id);
             let all = status.phase == LeaderPhase::Serving && there.eq(view.members.iter().copied());
             (!all).then(|| format!("shard {shard}: {status:?}, view {view:?}"))
@@ -331,6 +332,6 @@ impl World {
 
 fn usage(member: &crate::machine::Member) -> (u64, u64, u64) {
     use flexlog_protocol::media::LogStore;
-    let usage = member.store.usage();
+    let usage = member.store().usage();
     (usage.segments, usage.staged_tokens, usage.records)
 }

@@ -1,15 +1,15 @@
-//! What leaves are told and what they want, carried out as the node's engine does it, with a look at everything on its way.
+//! What leaves are told and what they say, with a look at everything on its way.
 
 use std::sync::Arc;
 
-use flexlog_protocol::peer::{LeaderEnvelope, ToLeaf, ToMember, ToParent};
-use flexlog_protocol::{Body, Entry, Epoch, Lsn, ReplicaId};
-use flexlog_sequencer::{LeaderPhase, StopReason, ViewOutcome};
+use flexlog_engine::Message;
+use flexlog_protocol::peer::{LeaderEnvelope, NodeMessage, ToLeaf, ToMember, ToParent};
+use flexlog_protocol::{Body, Entry, Epoch, Incarnation, Lsn, ReplicaId, View};
+use flexlog_sequencer::{Input, LeaderPhase, ShardLeader, ViewOutcome};
 
 use crate::bug::Bug;
 use crate::invariants::{
     Violation, i01_one_number_one_record as i01, i02_on_every_member as i02, i06_alike_below_stable as i06,
-    i09_old_incarnations as i09,
 };
 use crate::machine::{member_of, replica_id};
 use crate::net::{Packet, Stream};
@@ -26,18 +26,10 @@ impl World {
         let (from, shard) = (replica_id(at), self.history.home(at));
         let place = self.shape.shards[shard].place;
         // In one process every message goes to the leaf that is there now; it must see that it is not meant.
-        for other in &mut self.sequencers {
-            if other.incarnation.epoch == leaf || other.place != place {
-                continue;
+        for other in 0..self.sequencers.len() {
+            if self.sequencers[other].incarnation.epoch != leaf && self.sequencers[other].place == place {
+                self.not_meant(other, Message::Leader(shard_id(shard), Input::Member { from, message: of.clone() }))?;
             }
-            let Some(led) = other.led_mut(shard) else { continue };
-            let mut outputs = Vec::new();
-            let before = led.leaf.status();
-            let input = flexlog_sequencer::Input::Member { from, message: of.clone() };
-            led.leaf.handle(self.now, input, &mut outputs);
-            let mut after = led.leaf.status();
-            after.ignored = before.ignored;
-            i09::unchanged("a leaf", &before, &after, &outputs)?;
         }
         let Some(sequencer) = self.sequencer(leaf) else { return Ok(()) };
         if self.is_bug(Bug::NeededLogsLeftOut)
@@ -49,13 +41,10 @@ impl World {
         }
         let replicas = self.shape.shards[shard].replicas.clone();
         if at == replicas.start + 1 && self.is_bug(Bug::ForgedReport) && matches!(of.message, ToLeaf::Persisted(_)) {
-            let from = replica_id(replicas.start + 2);
-            let input = flexlog_sequencer::Input::Member { from, message: of.clone() };
-            self.leaf_input(sequencer, shard, input)?;
+            self.leaf_hears(sequencer, shard, replica_id(replicas.start + 2), of.clone())?;
         }
         for from in self.forged(sequencer, shard, from, &of.message) {
-            let input = flexlog_sequencer::Input::Member { from, message: of.clone() };
-            self.leaf_input(sequencer, shard, input)?;
+            self.leaf_hears(sequencer, shard, from, of.clone())?;
         }
         if self.is_bug(Bug::ReportsCutShort)
             && let ToLeaf::Sealed(report) = &mut of.message
@@ -71,19 +60,19 @@ impl World {
         {
             report.last.0 = report.last.0.min(Epoch(leaf.0 - 1));
         }
-        self.leaf_input(sequencer, shard, flexlog_sequencer::Input::Member { from, message: of })
+        self.leaf_hears(sequencer, shard, from, of)
     }
 
     /// Planted faults: as whose messages a leaf hears what a member says, besides.
     fn forged(&self, at: usize, shard: usize, from: ReplicaId, message: &ToLeaf) -> Vec<ReplicaId> {
-        let Some(led) = self.sequencers[at].led(shard) else { return Vec::new() };
-        let status = led.leaf.status();
+        let process = &self.sequencers[at];
+        let Some(status) = process.leaf(shard).map(ShardLeader::status) else { return Vec::new() };
         let members = match message {
-            ToLeaf::Persisted(_) if self.is_bug(Bug::AskedAfterOne) => led.in_force(),
-            ToLeaf::Confirmed { .. } if self.is_bug(Bug::ConfirmedByOne) => led.in_force(),
-            ToLeaf::Acked(_) if self.is_bug(Bug::CommittedByOne) => led.in_force(),
+            ToLeaf::Persisted(_) if self.is_bug(Bug::AskedAfterOne) => process.in_force(shard),
+            ToLeaf::Confirmed { .. } if self.is_bug(Bug::ConfirmedByOne) => process.in_force(shard),
+            ToLeaf::Acked(_) if self.is_bug(Bug::CommittedByOne) => process.in_force(shard),
             ToLeaf::Acked(_) if self.is_bug(Bug::NumbersBeforeNewView) && status.phase == LeaderPhase::Recovering => {
-                led.in_force()
+                process.in_force(shard)
             }
             ToLeaf::Acked(_) if self.is_bug(Bug::JoinsEarly) => {
                 return status.learner.into_iter().filter(|learner| *learner != from).collect();
@@ -93,119 +82,74 @@ impl World {
         members.into_iter().map(replica_id).filter(|member| *member != from).collect()
     }
 
-    pub(crate) fn leaf_input(
+    fn leaf_hears(
         &mut self,
         at: usize,
         shard: usize,
-        input: flexlog_sequencer::Input,
+        from: ReplicaId,
+        message: LeaderEnvelope<ToLeaf>,
     ) -> Result<(), Violation> {
-        let mut outputs = Vec::new();
-        if let Some(led) = self.sequencers[at].led_mut(shard) {
-            led.leaf.handle(self.now, input, &mut outputs);
-        }
-        self.route_leaf(at, shard, outputs)
+        self.at_position(at, |engine| engine.remote(NodeMessage::ToLeaf { shard: shard_id(shard), from, message }))
     }
 
-    /// The leaves of a process for which it is time.
-    pub(crate) fn tick_leaves(&mut self, at: usize) -> Result<(), Violation> {
-        let now = self.now;
-        let leaves = self.sequencers[at].leaves.iter();
-        let due = leaves.filter(|led| led.leaf.next_deadline().is_some_and(|at| at <= now)).map(|led| led.shard);
-        let due: Vec<usize> = due.collect();
-        due.into_iter().try_for_each(|shard| self.leaf_input(at, shard, flexlog_sequencer::Input::Tick))
-    }
-
-    pub(crate) fn flush(&mut self, at: usize) -> Result<(), Violation> {
-        self.check_bounds()?;
-        for shard in self.shape.places[self.sequencers[at].place].shards.clone() {
-            let mut outputs = Vec::new();
-            if let Some(led) = self.sequencers[at].led_mut(shard) {
-                led.leaf.flush(&mut outputs);
-            }
-            self.route_leaf(at, shard, outputs)?;
-        }
-        if self.shape.is_tree() { self.flush_counter(at) } else { Ok(()) }
-    }
-
-    pub(crate) fn route_leaf(
+    /// A leaf says something to a member.
+    pub(crate) fn leaf_says(
         &mut self,
         at: usize,
         shard: usize,
-        outputs: Vec<flexlog_sequencer::Output>,
+        to: ReplicaId,
+        message: LeaderEnvelope<ToMember>,
     ) -> Result<(), Violation> {
-        use flexlog_sequencer::Output;
-        self.chooser.note(outputs.len() as u64);
-        let incarnation = self.sequencers[at].incarnation;
-        let leaf = incarnation.epoch;
-        for output in outputs {
-            match output {
-                Output::Member { to, message } => {
-                    if let ToMember::Entries { entries, commit } = &message.message {
-                        self.leaf_writes(at, shard, entries)?;
-                        i02::commits(&self.history, shard, *commit)?;
-                    }
-                    if let ToMember::Stable { upto: colors, .. } = &message.message {
-                        colors.iter().for_each(|(color, upto)| i06::told_stable(&mut self.history, *color, *upto));
-                    }
-                    let member = member_of(to);
-                    let lost = self.is_bug(Bug::LosesStream)
-                        && member + 1 == self.machines.len()
-                        && matches!(message.message, ToMember::Entries { .. })
-                        && self.chooser.one_in(20);
-                    if !lost {
-                        self.push(Stream::ToMember { leaf, member }, Packet::ToMember(message));
-                    }
-                }
-                Output::Parent(message) => {
-                    if let ToParent::Order { color, count, .. } = &message
-                        && !self.is_deposed(at, shard)
-                        && let Some(led) = self.sequencers[at].led_mut(shard)
-                    {
-                        let members = led.in_force();
-                        let since = led.since(&members);
-                        let outstanding = led.outstanding.entry(*color).or_default();
-                        *outstanding += u64::from(*count);
-                        let numbers = (*count, *outstanding);
-                        let log = (shard_id(shard), *color);
-                        i02::asks(&self.history, (&members, &since), log, numbers, &led.numbered)?;
-                    }
-                    self.push(Stream::ToCounter { leaf, shard }, Packet::ToCounter(message));
-                }
-                Output::Serving => {}
-                // Metadata is known to be away before it is asked. Scripts say themselves what it does.
-                Output::ChangeView { from, to }
-                    if self.held.is_empty()
-                        && from.members.iter().all(|member| to.members.contains(member))
-                        && self.chooser.one_in(16) =>
-                {
-                    self.push(Stream::FromMetadata { leaf, shard }, Packet::View(ViewOutcome::Away));
-                }
-                Output::ChangeView { from, to } => {
-                    if let Some(led) = self.sequencers[at].led_mut(shard) {
-                        led.doubt = Some(to.clone());
-                    }
-                    let wanted = Packet::ChangeView { by: incarnation, from, to };
-                    self.push(Stream::ToMetadata { leaf, shard }, wanted);
-                }
-                Output::ClaimAgain => {
-                    let place = self.sequencers[at].place;
-                    self.counts.anew += 1;
-                    self.seats[place].needs_claim |= !self.is_replaced(at);
-                }
-                Output::Stopped(StopReason::Deposed) => self.sequencers[at].over = true,
-                // One that is replaced may find anything.
-                Output::Stopped(_) if self.metadata.holders[self.sequencers[at].place] != Some(incarnation) => {
-                    self.sequencers[at].over = true
-                }
-                Output::Stopped(reason) => {
-                    self.stopped(&format!("the leaf of epoch {leaf} and shard {shard}"), &reason.to_string())?
+        let (leaf, member) = (self.sequencers[at].incarnation.epoch, member_of(to));
+        match &message.message {
+            ToMember::Entries { entries, commit } => {
+                self.leaf_writes(at, shard, entries)?;
+                i02::commits(&self.history, shard, *commit)?;
+                if self.is_bug(Bug::LosesStream) && member + 1 == self.machines.len() && self.chooser.one_in(20) {
+                    return Ok(());
                 }
             }
+            ToMember::Stable { upto: colors, .. } => {
+                colors.iter().for_each(|(color, upto)| i06::told_stable(&mut self.history, *color, *upto));
+            }
+            _ => {}
         }
+        self.push(Stream::ToMember { leaf, member }, Packet::ToMember(message));
         Ok(())
     }
 
-    /// Metadata is asked to change the view. Whoever asks does so again until it has an answer.
+    /// A leaf says something to its sequencer.
+    pub(crate) fn leaf_asks(&mut self, at: usize, shard: usize, message: ToParent) -> Result<(), Violation> {
+        let (leaf, members) = (self.sequencers[at].incarnation.epoch, self.sequencers[at].in_force(shard));
+        if let ToParent::Order { color, count, .. } = &message
+            && !self.is_deposed(at, shard)
+            && let Some(led) = self.sequencers[at].led_mut(shard)
+        {
+            let since = led.since(&members);
+            let outstanding = led.outstanding.entry(*color).or_default();
+            *outstanding += u64::from(*count);
+            let (log, numbers) = ((shard_id(shard), *color), (*count, *outstanding));
+            i02::asks(&self.history, (&members, &since), log, numbers, &led.numbered)?;
+        }
+        self.push(Stream::ToCounter { leaf, shard }, Packet::ToCounter(message));
+        Ok(())
+    }
+
+    /// A leaf wants another view.
+    pub(crate) fn wants_view(&mut self, at: usize, by: Incarnation, shard: usize, from: View, to: View) {
+        let leaf = by.epoch;
+        // Metadata is known to be away before it is asked. Scripts say themselves what it does.
+        let only_adds = from.members.iter().all(|member| to.members.contains(member));
+        if self.held.is_empty() && only_adds && self.chooser.one_in(16) {
+            return self.push(Stream::FromMetadata { leaf, shard }, Packet::View(ViewOutcome::Away));
+        }
+        if let Some(led) = self.sequencers[at].led_mut(shard) {
+            led.doubt = Some(to.clone());
+        }
+        self.push(Stream::ToMetadata { leaf, shard }, Packet::ChangeView { by, from, to });
+    }
+
+    /// Metadata is asked to change the view. The process that asks does so again until it has an answer.
     pub(crate) fn change_view(&mut self, stream: Stream, packet: Packet) -> Result<(), Violation> {
         let (Stream::ToMetadata { leaf, shard }, Packet::ChangeView { by, from, to }) = (stream, packet.clone()) else {
             return Ok(());
@@ -233,18 +177,15 @@ impl World {
 
     pub(crate) fn view_decided(&mut self, leaf: Epoch, shard: usize, outcome: ViewOutcome) -> Result<(), Violation> {
         let Some(at) = self.sequencer(leaf) else { return Ok(()) };
-        let Some(led) = self.sequencers[at].led_mut(shard) else { return Ok(()) };
+        let process = &mut self.sequencers[at];
+        let (by, before) = (process.incarnation, process.leaf(shard).map(|leaf| leaf.view().members.clone()));
+        let (Some(led), Some(before)) = (process.led_mut(shard), before) else { return Ok(()) };
         if let Some(to) = led.doubt.take()
             && outcome == ViewOutcome::Applied
         {
-            let before = &led.leaf.view().members;
-            let joined = to.members.iter().filter(|id| !before.contains(id)).map(|id| member_of(*id));
-            let joined: Vec<usize> = joined.collect();
-            led.joined.extend(joined);
+            led.joined.extend(to.members.iter().filter(|id| !before.contains(id)).map(|id| member_of(*id)));
         }
-        self.leaf_input(at, shard, flexlog_sequencer::Input::View(outcome))?;
-        // A member that was dropped may be within reach all along.
-        self.tell_reached(at)
+        self.at_position(at, |engine| engine.view_decided(by, shard_id(shard), outcome))
     }
 
     /// Whether some member refuses what this leaf says: then it gets nothing committed, whatever it does.
@@ -258,8 +199,8 @@ impl World {
     fn leaf_writes(&mut self, at: usize, shard: usize, entries: &[Arc<Entry>]) -> Result<(), Violation> {
         let deposed = self.is_deposed(at, shard);
         let epoch = self.sequencers[at].incarnation.epoch;
+        let members = self.sequencers[at].in_force(shard);
         let Some(led) = self.sequencers[at].led_mut(shard) else { return Ok(()) };
-        let members = led.in_force();
         // Who came later gets the records of what was asked for before by itself.
         let since = led.since(&members);
         for entry in entries {

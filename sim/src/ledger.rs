@@ -88,8 +88,6 @@ pub(crate) struct Ledger {
     pub(crate) dropped: BTreeSet<Token>,
     /// Dropped, and then something else was staged under the token.
     replaced: BTreeMap<Token, Written>,
-    /// Refused by the store, and the member has not heard of that.
-    pub(crate) refused: BTreeSet<Token>,
     /// Numbers whose records were copied from another replica, and whether that is durable.
     pub(crate) copied: BTreeMap<(Color, SeqNum), bool>,
     /// Up to here the log was copied: its records need not have been staged here.
@@ -215,7 +213,6 @@ impl Ledger {
 
     /// The process is gone; what is pending may be there or not.
     pub(crate) fn process_ended(&mut self) {
-        self.refused.clear();
         self.settled = 0;
     }
 
@@ -357,9 +354,7 @@ impl Ledger {
 
     /// Whether the member has heard of it in a way that it remembers.
     pub(crate) fn knows(&self, token: Token) -> bool {
-        self.refused.contains(&token)
-            || self.assigned.contains_key(&token)
-            || (self.staged.contains_key(&token) && !self.dropped.contains(&token))
+        self.assigned.contains_key(&token) || (self.staged.contains_key(&token) && !self.dropped.contains(&token))
     }
 }
 

@@ -1,6 +1,6 @@
 //! The whole cluster under a seeded scheduler, on devices that lose what was not fenced.
 //!
-//! [`run`] runs one seed: the cores that production runs, over simulated media, with every message, fence, tick and crash
+//! [`run`] runs one seed: the engine and the cores that production runs, over simulated media, with every message, fence, tick and crash
 //! an event of its own in an order drawn from the seed; then without faults, until everything is at rest. On the way and
 //! at the end the invariants are checked, each in a file of its own. The same seed is the same run, to the last event:
 //! [`Report::trace`] says so.
@@ -13,6 +13,7 @@
 
 mod bug;
 mod client;
+mod delivery;
 mod faults;
 mod finale;
 mod forged;
@@ -23,20 +24,22 @@ mod leading;
 mod ledger;
 mod links;
 mod machine;
+mod members;
 mod metadata;
 mod model;
 mod net;
 mod noting;
+mod planted;
 mod positions;
 mod readers;
 mod rot;
-mod route;
 mod scenario;
 mod schedule;
+mod sequencing;
 mod shape;
 mod short;
 mod shrink;
-mod stores;
+mod store;
 mod turns;
 mod world;
 
@@ -141,7 +144,7 @@ pub struct Counts {
     pub added: u64,
     /// Shards that lost two replicas in turns after everything else, and went on.
     pub lost_in_turns: u64,
-    /// How often a leaf had its position claimed again because it could not do without a member that was gone.
+    /// How often a position was to be claimed again: its epoch was used up, or a leaf could not do without a member.
     pub anew: u64,
     /// Writes of copied records.
     pub copies: u64,

@@ -1,10 +1,10 @@
 //! Links between processes, as the node's are: numbered streams that keep their order and lose nothing while both ends
-//! live and remember; else whoever sends is told that something was lost, and nothing that it sends before it knows
+//! live and remember; else the sender is told that something was lost, and nothing that it sends before it knows
 //! arrives. And partitions, which delay streams, or lose them.
 
 use flexlog_protocol::Epoch;
-use flexlog_replica::{ConnId, Input};
-use flexlog_sequencer::Input as LeafInput;
+use flexlog_protocol::peer::Peer;
+use flexlog_replica::ConnId;
 
 use crate::bug::Bug;
 use crate::invariants::Violation;
@@ -14,7 +14,7 @@ use crate::shape::position_of;
 use crate::world::{Action, Owner, World};
 
 impl World {
-    /// Whether whoever takes from a stream does so now.
+    /// Whether the receiver of a stream takes from it now.
     pub(crate) fn takes(&self, stream: Stream) -> bool {
         if let Some(process) = stream.process().and_then(|epoch| self.sequencer(epoch)) {
             return self.sequencers[process].still_until <= self.history.event;
@@ -66,12 +66,12 @@ impl World {
         match stream {
             Stream::ToMember { leaf, member } => {
                 let Some(at) = self.sequencer(leaf).filter(|_| !self.is_bug(Bug::LossNotTold)) else { return Ok(()) };
-                self.leaf_input(at, self.history.home(member), LeafInput::Lost(replica_id(member)))?;
+                self.at_position(at, |engine| engine.replaced(Peer::Replica(replica_id(member))))?;
                 self.reached(leaf, member)
             }
             Stream::ToLeaf { member, .. } => self.leaf_replaced(member),
             Stream::Up { from, to } | Stream::Down { from, to } => self.link_lost(from, to),
-            Stream::Peer { from, to } => self.member_input(from, Input::PeerReplaced(replica_id(to))),
+            Stream::Peer { from, to } => self.at_member(from, |engine| engine.replaced(Peer::Replica(replica_id(to)))),
             _ => Ok(()),
         }
     }
@@ -79,14 +79,14 @@ impl World {
     /// A replica is told that another process leads its shard, or that what it said is lost.
     pub(crate) fn leaf_replaced(&mut self, member: usize) -> Result<(), Violation> {
         let place = self.shape.shards[self.history.home(member)].place;
-        self.member_input(member, Input::LeafReplaced(position_of(place)))
+        self.at_member(member, |engine| engine.replaced(Peer::Position(position_of(place))))
     }
 
     /// A leaf has a connection to a replica.
     pub(crate) fn reached(&mut self, leaf: Epoch, member: usize) -> Result<(), Violation> {
         self.reach.remove(&(leaf, member));
         match self.sequencer(leaf) {
-            Some(at) => self.leaf_input(at, self.history.home(member), LeafInput::Present(replica_id(member))),
+            Some(at) => self.at_position(at, |engine| engine.reached(Peer::Replica(replica_id(member)))),
             None => Ok(()),
         }
     }
@@ -135,10 +135,8 @@ impl World {
     pub(crate) fn lose_process(&mut self, at: usize) {
         self.replaced.remove(&at);
         self.clients.iter_mut().for_each(|client| client.lost(at));
-        self.net.drop_streams(|stream| match stream {
-            Stream::Request { member, .. } | Stream::Store { member } | Stream::Fetch { member } => member == at,
-            _ => false,
-        });
+        self.net.drop_streams(|stream| matches!(stream, Stream::Request { member, .. } if member == at));
+        self.sequencers.iter_mut().for_each(|process| process.engine.unreached(Peer::Replica(replica_id(at))));
         let streams: Vec<Stream> = self.net.streams().chain(self.net.lost()).collect();
         for stream in streams {
             match stream {

@@ -3,20 +3,22 @@
 //! The order of the steps is that of the embedded cluster, with the metadata between them; a crash may come after each, and
 //! inside each where the medium is told to fail.
 
-use std::fmt;
 use std::sync::Arc;
 
-use flexlog_protocol::media::{Background, FenceId, Recovered};
+use flexlog_engine::{SlowRead, StoreAt};
+use flexlog_protocol::media::{Background, Recovered};
 use flexlog_protocol::{ClusterId, Incarnation, ReplicaId, ShardId, StoreId};
-use flexlog_replica::{Output, Refusing, Replica};
+use flexlog_replica::{Damage, Replica};
 use flexlog_storage_pm::device::{Fences, SimDevice, SimMedia};
 use flexlog_storage_pm::ssd::SimFolder;
 use flexlog_storage_pm::{Advanced, Closed, Intended, Mark, Options, Owner, Store};
 use flexlog_tree_config::identity::{self, Opening};
 use uuid::Uuid;
 
+use crate::bug::Bug;
 use crate::metadata::Metadata;
-use crate::rot::Scrub;
+use crate::rot::Found;
+use crate::store::{Engine, Observed};
 
 const CLUSTER: ClusterId = ClusterId(Uuid::from_u128(0x5f10));
 /// Events of a medium after which nothing is broken any more.
@@ -31,39 +33,48 @@ pub(crate) fn member_of(id: ReplicaId) -> usize {
     id.0 as usize - 1
 }
 
-/// Work of a store that another thread has not done yet.
-pub(crate) struct Job(pub(crate) Background);
-
-impl fmt::Debug for Job {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Job")
-    }
-}
-
-/// A member that runs.
-#[derive(Debug)]
+/// The process of a replica that runs.
 pub(crate) struct Member {
-    pub(crate) replica: Replica,
-    pub(crate) store: Store<SimDevice>,
-    /// Writes that the store was given, and those that a fence was started for.
-    pub(crate) written: u64,
-    pub(crate) covered: u64,
-    /// Appends that it had no room for, until the member has heard.
-    pub(crate) refusing: Refusing,
-    /// The fence under way, and how many writes it covers.
-    pub(crate) fence: Option<(FenceId, u64)>,
-    pub(crate) checkpointing: bool,
-    /// Work of the store under way elsewhere, and whether the store may have more since it was asked last.
-    pub(crate) job: Option<Job>,
-    pub(crate) may_have_work: bool,
-    pub(crate) failed: Option<String>,
+    pub(crate) engine: Engine,
+    /// Something happened since the engine was idle last.
+    pub(crate) is_stirred: bool,
+    /// What other threads have not done yet.
+    pub(crate) job: Option<(StoreAt, Background)>,
+    pub(crate) reads: Vec<SlowRead>,
     /// The newest incarnation that it was asked to seal to, and whether it has.
     pub(crate) sealing: Option<Incarnation>,
     pub(crate) follows: Option<Incarnation>,
     /// It was told to learn, and has a copy up to here: it serves nobody before a view that it is in has committed behind
     /// that.
     pub(crate) outside: Option<u64>,
-    pub(crate) scrub: Scrub,
+    pub(crate) damage: Found,
+}
+
+impl Member {
+    pub(crate) fn replica(&self) -> &Replica {
+        self.engine.members()[0].replica()
+    }
+
+    pub(crate) fn observed(&self) -> &Observed {
+        self.engine.members()[0].store()
+    }
+
+    pub(crate) fn observed_mut(&mut self) -> &mut Observed {
+        self.engine.members_mut()[0].store_mut()
+    }
+
+    pub(crate) fn store(&self) -> &Store<SimDevice> {
+        &self.observed().store
+    }
+
+    pub(crate) fn has_failed(&self) -> bool {
+        self.engine.members()[0].failure().is_some()
+    }
+
+    /// How many writes the fence covers that is under way.
+    pub(crate) fn fence(&self) -> Option<u64> {
+        self.observed().fence.map(|_| self.observed().covered)
+    }
 }
 
 /// How far the opening of a store is.
@@ -78,7 +89,6 @@ pub(crate) enum Stage {
     Counted(Advanced<SimDevice>),
 }
 
-#[derive(Debug)]
 pub(crate) enum Process {
     Closed,
     Opening(Stage),
@@ -104,7 +114,6 @@ pub(crate) enum Opened {
 pub(crate) type Media = (SimMedia, Option<SimFolder>);
 
 /// See the module.
-#[derive(Debug)]
 pub(crate) struct Machine {
     pub(crate) member: usize,
     shard: ShardId,
@@ -181,7 +190,7 @@ impl Machine {
     /// The process is killed, the machine goes on: what the store gave to its medium is there. Returns how many writes a
     /// fence covers that was under way.
     pub(crate) fn kill(&mut self) -> Option<u64> {
-        let covered = self.up().filter(|member| member.failed.is_none()).and_then(|member| member.fence);
+        let covered = self.up().filter(|member| !member.has_failed()).and_then(Member::fence);
         self.process = Process::Closed;
         // A fence that was under way goes on without the one who asked for it; what it does not cover is where it was.
         self.media.finish_fence();
@@ -189,7 +198,7 @@ impl Machine {
             self.ssd = self.ssd.as_ref().map(SimFolder::copy);
             self.replace(self.media.copy());
         }
-        covered.map(|(_, upto)| upto)
+        covered
     }
 
     fn replace(&mut self, media: SimMedia) {
@@ -299,37 +308,30 @@ impl Machine {
         Ok(Opened::NotYet)
     }
 
-    /// Starts the member over its opened store.
-    pub(crate) fn start(&mut self, mut store: Store<SimDevice>, recovered: Recovered) -> Result<Vec<Output>, String> {
-        use flexlog_protocol::media::LogStore;
-        let sealing = recovered.fence;
-        let (replica, outputs) =
-            Replica::restore(replica_id(self.member), self.shard, recovered).map_err(|error| error.to_string())?;
-        for output in &outputs {
-            match output {
-                Output::Trim { color, upto } => store.trim(*color, *upto),
-                Output::TrimTag { color, tag, upto } => store.trim_tag(*color, tag, *upto),
-                Output::Void { color, first, count } => store.void(*color, *first, *count),
-                Output::DropStaged(tokens) => store.drop_staged(tokens),
-                other => return Err(format!("a replica wants more than its store when it starts: {other:?}")),
-            }
-        }
+    /// Starts the engine over the opened store.
+    pub(crate) fn start(
+        &mut self,
+        store: Store<SimDevice>,
+        recovered: Recovered,
+        bug: Option<Bug>,
+    ) -> Result<(), String> {
+        let (id, sealing) = (replica_id(self.member), recovered.fence);
+        let mut store = Observed::new(store, bug);
+        let replica =
+            flexlog_engine::restore(id, self.shard, &mut store, recovered).map_err(|error| error.to_string())?;
+        let replica = replica.opened(self.opened).with_staged_limit(self.staged_limit);
+        let damage = store.store.damaged().into_iter().map(Damage::from).collect();
+        let member = flexlog_engine::Member::new(id, replica, store, format!("store {}", self.member), self.opened);
         self.process = Process::Up(Box::new(Member {
-            replica: replica.opened(self.opened).with_staged_limit(self.staged_limit),
-            store,
-            written: 0,
-            covered: 0,
-            refusing: Refusing::default(),
-            fence: None,
-            checkpointing: false,
+            engine: Engine::new(vec![member.with_damage(damage)], None),
+            is_stirred: true,
             job: None,
-            may_have_work: true,
-            failed: None,
+            reads: Vec::new(),
             sealing,
             follows: None,
             outside: None,
-            scrub: Scrub::default(),
+            damage: Found::default(),
         }));
-        Ok(outputs)
+        Ok(())
     }
 }

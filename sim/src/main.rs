@@ -173,7 +173,7 @@ fn series(arguments: &Arguments, out: &mut impl Write) -> io::Result<u64> {
         out,
         "{done} seeds ({:.1}/s), {failed} failed; {events} events ({:.0}/s), {faults} faults: {crashes} crashes, \
          {partitions} partitions, {lost_streams} lost streams, {refused_images} older images refused; {appends} appends \
-         acknowledged, {views} view changes, {added} replicas taken in, {lost_in_turns} shards that lost two, {anew} leaves given up for a lost member, {copies} copies, \
+         acknowledged, {views} view changes, {added} replicas taken in, {lost_in_turns} shards that lost two, {anew} claims asked for, {copies} copies, \
          {truncations} truncations, {moves} moves to SSD files, {rotten} records rotten, {mended} written again; {seconds:.1} s",
         f64::from(u32::try_from(done).unwrap_or(u32::MAX)) / seconds,
         events as f64 / seconds,

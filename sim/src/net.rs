@@ -6,12 +6,11 @@
 //! links of a node have it.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::Arc;
 
-use flexlog_protocol::api::{Answer, AppendRequest, Request};
+use flexlog_protocol::api::{Answer, Request};
 use flexlog_protocol::peer::{FromParent, LeaderEnvelope, PeerMessage, PositionEnvelope, ToLeaf, ToMember, ToParent};
-use flexlog_protocol::{Color, Epoch, Incarnation, SeqNum, Tag, View};
-use flexlog_replica::{ConnId, FetchId, Input};
+use flexlog_protocol::{Epoch, Incarnation, View};
+use flexlog_replica::ConnId;
 use flexlog_sequencer::ViewOutcome;
 
 /// From whom to whom. Replicas are named by their index, processes of positions by the epoch that they claimed, and their
@@ -64,29 +63,6 @@ pub(crate) enum Stream {
         member: usize,
         conn: ConnId,
     },
-    /// From a store to its own member.
-    Store {
-        member: usize,
-    },
-    /// What a member wants to read.
-    Fetch {
-        member: usize,
-    },
-}
-
-/// What a member wants to read, or what that found.
-#[derive(Clone, Debug)]
-pub(crate) enum Fetch {
-    Found(Input),
-    Wanted {
-        fetch: FetchId,
-        color: Color,
-        tag: Option<Tag>,
-        from: SeqNum,
-        upto: SeqNum,
-        max_records: usize,
-        max_bytes: usize,
-    },
 }
 
 /// A message.
@@ -100,13 +76,10 @@ pub(crate) enum Packet {
     Down(PositionEnvelope<FromParent>),
     Peer(PeerMessage),
     Request(Request),
-    Append(Arc<AppendRequest>),
     Disconnected,
     /// The client has taken what it was sent.
     Taken,
     Answer(Answer),
-    Store(Input),
-    Fetch(Fetch),
     /// A view is to be changed.
     ChangeView {
         by: Incarnation,
@@ -165,11 +138,9 @@ impl Stream {
     /// The replica that takes from it.
     pub(crate) fn receiver(self) -> Option<usize> {
         match self {
-            Self::ToMember { member, .. }
-            | Self::Peer { to: member, .. }
-            | Self::Request { member, .. }
-            | Self::Store { member }
-            | Self::Fetch { member } => Some(member),
+            Self::ToMember { member, .. } | Self::Peer { to: member, .. } | Self::Request { member, .. } => {
+                Some(member)
+            }
             _ => None,
         }
     }
@@ -299,6 +270,8 @@ impl Net {
 
 #[cfg(test)]
 mod tests {
+    use flexlog_protocol::Color;
+
     use super::*;
 
     #[test]

@@ -1,5 +1,4 @@
-//! Positions of the tree: the processes that hold them or believe so, how they are claimed and die, and what their
-//! sequencers say to each other.
+//! Positions of the tree: the processes that hold them or believe so, and how they are claimed and die.
 //!
 //! Every claim is a process of its own, with a fresh epoch. One that was replaced goes on until it hears of that, and so
 //! do its neighbours: each process sends to the one that it takes for the holder of the position next to it, and is told
@@ -7,21 +6,23 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use flexlog_protocol::peer::{Child, FromParent, PositionEnvelope, Range, ToParent};
+use flexlog_engine::{Claimed, PositionConfig, ShardConfig};
+use flexlog_protocol::peer::{FromParent, Peer};
 use flexlog_protocol::{Color, Epoch, Incarnation, Lsn, SeqNum, Token, View};
-use flexlog_sequencer::{Sequencer as Counter, ShardLeader, tree};
+use flexlog_sequencer::{ShardLeader, Status};
 
 use crate::bug::Bug;
-use crate::invariants::{Violation, i01_one_number_one_record as i01, i09_old_incarnations as i09};
-use crate::machine::member_of;
-use crate::net::{Packet, Stream};
-use crate::shape::{place_of, position_of, shard_id, shard_of};
+use crate::invariants::Violation;
+use crate::machine::{member_of, replica_id};
+use crate::net::Stream;
+use crate::shape::{position_of, shard_id};
+use crate::store::Engine;
 use crate::world::World;
 
-/// A leaf, and what is noted about it.
+/// What is noted about a leaf.
+#[derive(Default)]
 pub(crate) struct Led {
     pub(crate) shard: usize,
-    pub(crate) leaf: ShardLeader,
     /// Numbers asked for and not given out, by color.
     pub(crate) outstanding: BTreeMap<Color, u64>,
     /// The tokens that it gave numbers to, and how far its entries were looked at.
@@ -34,15 +35,6 @@ pub(crate) struct Led {
 }
 
 impl Led {
-    /// The replicas in the views in force.
-    pub(crate) fn in_force(&self) -> Vec<usize> {
-        let mut members: Vec<usize> = self.leaf.view().members.iter().map(|id| member_of(*id)).collect();
-        members.extend(self.doubt.iter().flat_map(|view| &view.members).map(|id| member_of(*id)));
-        members.sort_unstable();
-        members.dedup();
-        members
-    }
-
     /// Those of `members` that were there before it led.
     pub(crate) fn since(&self, members: &[usize]) -> Vec<usize> {
         members.iter().copied().filter(|member| !self.joined.contains(member)).collect()
@@ -53,7 +45,7 @@ impl Led {
 pub(crate) struct Sequencer {
     pub(crate) place: usize,
     pub(crate) incarnation: Incarnation,
-    pub(crate) counter: Option<Counter>,
+    pub(crate) engine: Engine,
     pub(crate) leaves: Vec<Led>,
     /// Whom it takes for the holders of the positions next to its own, by place.
     pub(crate) links: BTreeMap<usize, Epoch>,
@@ -67,6 +59,23 @@ pub(crate) struct Sequencer {
 
 impl Sequencer {
     /// Its leaf of a shard.
+    pub(crate) fn leaf(&self, shard: usize) -> Option<&ShardLeader> {
+        self.engine.leader(shard_id(shard))
+    }
+
+    /// How its leaves are.
+    pub(crate) fn statuses(&self) -> impl Iterator<Item = Status> {
+        self.leaves.iter().filter_map(|led| self.leaf(led.shard)).map(ShardLeader::status)
+    }
+
+    /// The replicas in the views in force of a shard.
+    pub(crate) fn in_force(&self, shard: usize) -> Vec<usize> {
+        let views = self.leaf(shard).map(ShardLeader::view).into_iter();
+        let views = views.chain(self.led(shard).and_then(|led| led.doubt.as_ref()));
+        let members: BTreeSet<usize> = views.flat_map(|view| &view.members).map(|id| member_of(*id)).collect();
+        members.into_iter().collect()
+    }
+
     pub(crate) fn led(&self, shard: usize) -> Option<&Led> {
         self.leaves.iter().find(|led| led.shard == shard)
     }
@@ -103,8 +112,12 @@ impl World {
 
     /// Whether some leaf of a process waits for the time that it is.
     pub(crate) fn is_due(&self, at: usize) -> bool {
-        let due = |led: &Led| led.leaf.next_deadline().is_some_and(|at| at <= self.now);
-        self.sequencers.get(at).is_some_and(|process| process.leaves.iter().any(due))
+        self.sequencers.get(at).and_then(|process| process.engine.next_deadline()).is_some_and(|due| due <= self.now)
+    }
+
+    /// The leaf of a shard in the newest process of its position.
+    pub(crate) fn leaf(&self, shard: usize) -> Option<&ShardLeader> {
+        self.sequencers[self.leader(self.shape.shards[shard].place)?].leaf(shard)
     }
 
     /// A process claims the position: from now on metadata does what that one wants and no other.
@@ -116,42 +129,30 @@ impl World {
         self.seats[place] = Seat { needs_claim: false, claimed: Some(incarnation) };
     }
 
-    /// Whoever claimed the position starts with what metadata has.
+    /// The process that claimed the position starts with what metadata has.
     pub(crate) fn lead(&mut self, place: usize) -> Result<(), Violation> {
         let Some(incarnation) = self.seats[place].claimed.take() else { return Ok(()) };
         let of = self.shape.places[place].clone();
-        let positions = of.children.iter().map(|child| Child::Position(position_of(*child)));
-        let children: Vec<Child> =
-            positions.chain(of.shards.iter().map(|shard| Child::Shard(shard_id(*shard)))).collect();
         let near: Vec<usize> = self.shape.next_to(place).collect();
         let holders = near.iter().filter_map(|other| self.metadata.holders[*other]);
-        let holders: Vec<_> = holders.map(|holder| (holder.position, holder.epoch)).collect();
-        let limit = self.epoch_limit();
-        let mut counter =
-            Counter::new(incarnation, of.parent.is_none(), &children).with_limit(limit).with_neighbours(holders);
-        let mut counter_out = Vec::new();
-        counter.start(&mut counter_out);
-        let timeout = self.kind.replica_timeout;
-        let mut started = Vec::new();
-        let mut leaves = Vec::new();
-        for shard in of.shards {
-            let view = self.metadata.views[shard].clone();
-            let few = self.is_bug(Bug::NeededLogsLeftOut);
-            let min_view = if few { 1 } else { self.shape.shards[shard].min_view };
-            let mut leaf = ShardLeader::new(incarnation, shard_id(shard), view).with_views(min_view, timeout);
-            let mut out = Vec::new();
-            leaf.start(self.now, &mut out);
-            started.push((shard, out));
-            leaves.push(Led {
-                shard,
-                leaf,
-                outstanding: BTreeMap::new(),
-                numbered: BTreeSet::new(),
-                seen: Lsn(0),
-                doubt: None,
-                joined: BTreeSet::new(),
-            });
-        }
+        let shard = |shard: &usize| ShardConfig {
+            shard: shard_id(*shard),
+            view: self.metadata.views[*shard].clone(),
+            min_view: if self.is_bug(Bug::NeededLogsLeftOut) { 1 } else { self.shape.shards[*shard].min_view },
+            replicas: self.shape.shards[*shard].replicas.clone().map(replica_id).collect(),
+        };
+        let claimed = Claimed {
+            shards: of.shards.iter().map(shard).collect(),
+            neighbours: holders.map(|holder| (holder.position, holder.epoch)).collect(),
+        };
+        let config = PositionConfig {
+            position: position_of(place),
+            parent: of.parent.map(position_of),
+            children: of.children.iter().copied().map(position_of).collect(),
+            shards: claimed.shards.clone(),
+            replica_timeout: self.kind.replica_timeout,
+            numbers_per_epoch: self.epoch_limit(),
+        };
         let links = near.iter().filter_map(|other| {
             let holder = &self.sequencers[self.leader(*other)?];
             Some((*other, holder.incarnation.epoch))
@@ -159,8 +160,8 @@ impl World {
         let process = Sequencer {
             place,
             incarnation,
-            counter: Some(counter),
-            leaves,
+            engine: Engine::new(Vec::new(), Some(config)),
+            leaves: of.shards.iter().map(|shard| Led { shard: *shard, ..Led::default() }).collect(),
             links: links.collect(),
             still_until: 0,
             over: false,
@@ -178,10 +179,8 @@ impl World {
         let at = self.sequencers.len() - 1;
         let up = self.shape.replicas_of(place).into_iter().filter(|at| self.machines[*at].up().is_some());
         self.replaced.extend(up);
-        self.route_counter(at, counter_out)?;
-        for (shard, out) in started {
-            self.route_leaf(at, shard, out)?;
-        }
+        let now = self.now;
+        self.at_position(at, |engine| engine.lead(now, incarnation, claimed))?;
         self.tell_reached(at)
     }
 
@@ -235,9 +234,7 @@ impl World {
     }
 
     fn neighbour_replaced(&mut self, at: usize, place: usize) -> Result<(), Violation> {
-        let is_parent = self.shape.places[self.sequencers[at].place].parent == Some(place);
-        let replaced = tree::Input::ChildReplaced(position_of(place));
-        self.tree_input(at, if is_parent { tree::Input::ParentReplaced } else { replaced })
+        self.at_position(at, |engine| engine.replaced(Peer::Position(position_of(place))))
     }
 
     /// The stream from one process to one of a position next to its own.
@@ -263,161 +260,5 @@ impl World {
             return Ok(());
         }
         self.neighbour_replaced(sender, place)
-    }
-
-    // ---- what sequencers take and say ----
-
-    pub(crate) fn deliver_up(&mut self, to: Epoch, message: PositionEnvelope<ToParent>) -> Result<(), Violation> {
-        let Some(at) = self.sequencer(to) else { return Ok(()) };
-        let from = message.from.position;
-        let me = self.sequencers[at].incarnation;
-        // Whoever knows a newer one says so.
-        let is_turned_away = message.message == ToParent::RequestSeal;
-        let counts = is_turned_away || message.to.is_none_or(|meant| meant == me);
-        let input = tree::Input::Child { from, message };
-        if counts { self.tree_input(at, input) } else { self.not_meant(at, input) }
-    }
-
-    pub(crate) fn deliver_down(
-        &mut self,
-        to: Epoch,
-        mut message: PositionEnvelope<FromParent>,
-    ) -> Result<(), Violation> {
-        let Some(at) = self.sequencer(to) else { return Ok(()) };
-        self.change_ends(at, &mut message.message);
-        let process = &self.sequencers[at];
-        let parent = process.counter.as_ref().and_then(|counter| counter.status().parent);
-        // Whoever knows a newer one says so.
-        let is_turned_away = message.message == FromParent::Stable(Vec::new());
-        let is_seal = matches!(message.message, FromParent::Seal { .. }) || is_turned_away;
-        let meant = message.to == Some(process.incarnation) && parent == Some(message.from.epoch);
-        let input = tree::Input::Parent(message.clone());
-        if !is_seal && !meant {
-            if self.is_bug(Bug::OldParentsGrants) && matches!(message.message, FromParent::Grant { .. }) {
-                self.sequencers[at].old_grants.push(message.message);
-            }
-            return self.not_meant(at, input);
-        }
-        if meant && self.is_bug(Bug::OldParentsGrants) {
-            for old in self.sequencers[at].old_grants.clone() {
-                let message = PositionEnvelope { message: old, ..message.clone() };
-                self.tree_input(at, tree::Input::Parent(message))?;
-            }
-        }
-        self.tree_input(at, input)
-    }
-
-    /// A planted fault: the end of a wide color's epoch differs from child to child.
-    pub(crate) fn change_ends(&self, at: usize, message: &mut FromParent) {
-        if let FromParent::Grant { color, ends: Some(end), .. } = message
-            && color.is_wide()
-            && at.is_multiple_of(2)
-            && self.is_bug(Bug::EpochEndsDiffer)
-        {
-            *end = SeqNum::new(end.epoch(), end.counter() + 1);
-        }
-    }
-
-    /// What is for another incarnation changes nothing (I9).
-    fn not_meant(&mut self, at: usize, input: tree::Input) -> Result<(), Violation> {
-        let mut outputs = Vec::new();
-        let Some(counter) = &mut self.sequencers[at].counter else { return Ok(()) };
-        let before = counter.status();
-        counter.handle(input, &mut outputs);
-        let mut after = counter.status();
-        after.ignored = before.ignored;
-        i09::unchanged("a sequencer", &before, &after, &outputs)
-    }
-
-    pub(crate) fn deliver_to_counter(&mut self, leaf: Epoch, shard: usize, message: ToParent) -> Result<(), Violation> {
-        let Some(at) = self.sequencer(leaf) else { return Ok(()) };
-        self.tree_input(at, tree::Input::Shard { from: shard_id(shard), message })
-    }
-
-    fn tree_input(&mut self, at: usize, mut input: tree::Input) -> Result<(), Violation> {
-        if let tree::Input::Child { message: PositionEnvelope { message: ToParent::Sealed { colors, .. }, .. }, .. }
-        | tree::Input::Shard { message: ToParent::Sealed { colors, .. }, .. } = &mut input
-            && self.is_bug(Bug::BelievesOlderMetadata)
-        {
-            let epoch = self.sequencers[at].incarnation.epoch;
-            colors.retain(|end| end.end.epoch() < epoch);
-        }
-        let is_report = |message: &ToParent| matches!(message, ToParent::Sealed { .. });
-        let reports = match &input {
-            tree::Input::Child { message, .. } => is_report(&message.message),
-            tree::Input::Shard { message, .. } => is_report(message),
-            _ => false,
-        };
-        let limit = if reports { Some(self.epoch_limit()) } else { None };
-        // Elsewhere than in a lone leaf what goes up may wait for more.
-        let flush = !self.shape.is_tree() || self.chooser.one_in(2);
-        let mut outputs = Vec::new();
-        if let Some(mut counter) = self.sequencers[at].counter.take() {
-            if let Some(limit) = limit.filter(|_| !counter.serves()) {
-                counter = counter.with_limit(limit);
-            }
-            counter.handle(input, &mut outputs);
-            if flush {
-                counter.flush(&mut outputs);
-            }
-            self.sequencers[at].counter = Some(counter);
-        }
-        self.route_counter(at, outputs)
-    }
-
-    /// Has a sequencer send what has collected.
-    pub(crate) fn flush_counter(&mut self, at: usize) -> Result<(), Violation> {
-        let mut outputs = Vec::new();
-        if let Some(counter) = self.sequencers.get_mut(at).and_then(|process| process.counter.as_mut()) {
-            counter.flush(&mut outputs);
-        }
-        self.route_counter(at, outputs)
-    }
-
-    fn route_counter(&mut self, at: usize, outputs: Vec<tree::Output>) -> Result<(), Violation> {
-        for output in outputs {
-            let (place, from) = (self.sequencers[at].place, self.sequencers[at].incarnation.epoch);
-            match output {
-                tree::Output::Shard { to, mut message } => {
-                    self.owner_says(place, &message)?;
-                    let shard = shard_of(to);
-                    if let FromParent::Grant { color, first, count, .. } = &message {
-                        i01::is_given(&mut self.history, *color, Range { first: *first, count: *count })?;
-                        if self.is_bug(Bug::SettledWhenGranted) && color.is_wide() {
-                            let end = Range { first: *first, count: *count }.end();
-                            let settled = ToParent::Settle(vec![(*color, end)]);
-                            self.push(Stream::ToCounter { leaf: from, shard }, Packet::ToCounter(settled));
-                        }
-                    }
-                    self.change_ends(shard, &mut message);
-                    self.push(Stream::FromCounter { leaf: from, shard }, Packet::FromCounter(message));
-                }
-                tree::Output::Child { to, message } => {
-                    self.owner_says(place, &message.message)?;
-                    if let Some(to) = self.sequencers[at].links.get(&place_of(to)).copied() {
-                        self.push(Stream::Down { from, to }, Packet::Down(message));
-                    }
-                }
-                tree::Output::Parent(message) => {
-                    let above = self.shape.places[place].parent;
-                    if let Some(to) = above.and_then(|above| self.sequencers[at].links.get(&above).copied()) {
-                        self.push(Stream::Up { from, to }, Packet::Up(message));
-                    }
-                }
-                // An old process's epoch is nobody's concern.
-                tree::Output::EpochFull => self.seats[place].needs_claim |= !self.is_replaced(at),
-                tree::Output::Serving => {}
-            }
-        }
-        Ok(())
-    }
-
-    fn owner_says(&mut self, place: usize, message: &FromParent) -> Result<(), Violation> {
-        match message {
-            FromParent::Grant { color, first, count, .. } if place_of(color.owner()) == place => {
-                i01::grants(&mut self.history, *color, Range { first: *first, count: *count })
-            }
-            _ => Ok(()),
-        }
     }
 }

@@ -8,15 +8,13 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use flexlog_protocol::media::{Late, LaterRead, LogStore, ReadError, Reading};
+use flexlog_protocol::media::LogStore;
 use flexlog_protocol::{Color, Record, SeqNum, Token};
-use flexlog_replica::{Damage, FetchId, Input};
+use flexlog_replica::Damage;
 use flexlog_storage_pm::ssd::Folder;
 
-use crate::bug::Bug;
-use crate::invariants::{Violation, i05_stays_readable as i05, mended};
+use crate::invariants::{Violation, mended};
 use crate::ledger::Write;
-use crate::net::{Packet, Stream};
 use crate::world::{Action, World};
 
 /// What is shorter may look like another record's.
@@ -118,25 +116,20 @@ impl Rot {
     }
 }
 
-/// How far a member's store was read through.
-#[derive(Default)]
-pub(crate) struct Scrub {
-    /// At which event the member was told of damage, and at which it wrote that again: as long as it has not, it is told once.
+/// What a member was told to be damaged. It is told of a record once until it has written that again, so that it must not forget.
+#[derive(Debug, Default)]
+pub(crate) struct Found {
+    /// At which events it was told, and wrote a record again.
     told: BTreeMap<(Color, SeqNum), u64>,
     mended: BTreeMap<(Color, SeqNum), u64>,
-    /// When the read under way began.
-    began: u64,
-    left: Vec<Color>,
-    at: Option<(Color, SeqNum)>,
-    /// What a disk is asked for.
-    reading: Option<(Color, FetchId, LaterRead)>,
-    under_way: bool,
-    passes: u64,
+    /// At which event its store was opened, or a scrub read from it last.
+    pub(crate) read: u64,
 }
 
-impl std::fmt::Debug for Scrub {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Scrub({:?}, {} passes)", self.at, self.passes)
+impl Found {
+    /// It is told of everything again: a repair had no room.
+    pub(crate) fn forget(&mut self) {
+        self.told.clear();
     }
 }
 
@@ -233,131 +226,59 @@ impl World {
         let is_whole = |color: Color, number: SeqNum| {
             let mut found = Vec::new();
             let upto = after(number).unwrap_or(SeqNum::MAX);
-            member.store.read_through(color, number, upto, 1, 1, &mut found).is_ok() && !found.is_empty()
+            member.store().read_through(color, number, upto, 1, 1, &mut found).is_ok() && !found.is_empty()
         };
         let rotten = &mut self.history.ledgers[at].rot.rotten;
         rotten.retain(|(color, number)| !is_whole(*color, *number));
     }
 
-    /// A member was started: it is told what its store found to be damaged, as the engine does it.
-    pub(crate) fn tell_damage(&mut self, at: usize) {
-        let Some(member) = self.machines[at].up() else { return };
-        let since = member.replica.newest_fetch();
-        for damage in member.store.damaged().into_iter().map(Damage::from) {
-            self.found_damaged(at, damage, since);
-        }
-    }
-
-    fn found_damaged(&mut self, at: usize, damage: Damage, since: FetchId) {
-        let (event, key) = (self.history.event, (damage.color, damage.number));
-        let forgets = self.is_bug(Bug::EarlyDamageForgotten);
-        let Some(member) = self.machines[at].up_mut() else { return };
-        let mended = member.scrub.mended.get(&key).copied().unwrap_or_default();
-        if member.scrub.told.get(&key).is_some_and(|told| *told > mended) {
-            return;
+    /// Whether a member is to be told of this damage.
+    pub(crate) fn is_news(&mut self, at: usize, damage: &Damage) -> bool {
+        let Some(member) = self.machines[at].up_mut() else { return false };
+        let (found, key) = (&mut member.damage, (damage.color, damage.number));
+        let mended = found.mended.get(&key).copied().unwrap_or_default();
+        if found.told.get(&key).is_some_and(|told| *told > mended) {
+            return false;
         }
         // What was read before that the member passes by.
-        if member.scrub.began > mended {
-            member.scrub.told.insert(key, event);
+        if found.read > mended {
+            found.told.insert(key, self.history.event);
         }
-        if !forgets || member.replica.is_led() {
-            self.push(Stream::Store { member: at }, Packet::Store(Input::Damaged { damage, since }));
-        }
+        true
     }
 
-    /// A member writes a record again.
-    pub(crate) fn is_mended(&mut self, at: usize, color: Color, number: SeqNum) {
-        let event = self.history.event;
+    /// A member writes a record again, unless it is whole after all.
+    pub(crate) fn is_mended(&mut self, at: usize, color: Color, number: SeqNum, written: bool) {
+        self.counts.mended += u64::from(written);
         if let Some(member) = self.machines[at].up_mut() {
-            member.scrub.mended.insert((color, number), event);
+            member.damage.mended.insert((color, number), self.history.event);
         }
     }
 
     /// What members may do to find what is damaged.
     pub(crate) fn scrub_options(&self, options: &mut Vec<(Action, u64)>) {
-        if self.kind.scrubs == 0 || self.is_bug(Bug::RotNotLookedFor) {
+        if self.kind.scrubs == 0 {
             return;
         }
         let event = self.history.event;
         let idle = |at: &usize| {
             let machine = &self.machines[*at];
-            machine.still_until <= event && machine.up().is_some_and(|member| member.failed.is_none())
+            machine.still_until <= event && machine.up().is_some_and(|member| !member.has_failed())
         };
         options.extend((0..self.machines.len()).filter(idle).map(|at| (Action::Scrub(at), self.kind.scrubs)));
     }
 
-    /// Reads a piece of a member's store, as the node's engine does it.
+    /// A member's engine begins to read through its store, or goes on with that.
     pub(crate) fn scrub(&mut self, at: usize) -> Result<(), Violation> {
-        let max_records = self.chooser.pick(&[1, 4, 64]);
-        let later = self.chooser.one_in(2);
-        let event = self.history.event;
-        let Some(member) = self.machines[at].up_mut().filter(|member| member.failed.is_none()) else { return Ok(()) };
-        let scrub = &mut member.scrub;
-        if scrub.reading.is_none() {
-            scrub.began = event;
-        }
-        let mut records = Vec::new();
-        let since = member.replica.newest_fetch();
-        let (color, since, result) = if let Some((color, since, read)) = scrub.reading.take() {
-            (color, since, ended(read(), &mut records))
-        } else {
-            if !scrub.under_way {
-                scrub.under_way = true;
-                scrub.left = member.replica.colors().collect();
-                scrub.left.sort_unstable();
-            }
-            scrub.at = scrub.at.or_else(|| scrub.left.pop().map(|color| (color, SeqNum::MIN)));
-            let Some((color, from)) = scrub.at else {
-                scrub.under_way = false;
-                scrub.passes += 1;
-                return Ok(());
-            };
-            let result = match member.store.scrub(color, from, max_records, usize::MAX, &mut records) {
-                // A disk may read later than it was asked to.
-                Ok(Reading::Later(read)) if later => {
-                    scrub.reading = Some((color, since, read));
-                    return Ok(());
-                }
-                Ok(Reading::Later(read)) => ended(read(), &mut records),
-                Ok(Reading::Done) => Ok(records.last().and_then(|(last, _)| after(*last))),
-                Err(error) => Err(error),
-            };
-            (color, since, result)
-        };
-        let mut damage = None;
-        let next = match result {
-            Ok(next) => next,
-            Err(error) => {
-                let found = Damage::from(error);
-                let next = after(found.number).map(|next| next.max(found.end));
-                damage = Some(found);
-                next
-            }
-        };
-        scrub.at = next.filter(|next| *next < SeqNum::MAX).map(|next| (color, next));
-        if let Some(damage) = damage {
-            self.found_damaged(at, damage, since);
-        }
-        for (number, record) in &records {
-            if self.history.name(color, *number).is_some() {
-                i05::same_bytes(&self.history, color, *number, record)?;
-            }
-        }
-        Ok(())
+        self.at_member(at, |engine| engine.members_mut()[0].start_scrub(u64::MAX))
     }
 
     /// With faults at an end, everything that is damaged is found, and written again.
     pub(crate) fn mend_everything(&mut self) -> Result<(), Violation> {
         for round in 0..ROUNDS {
-            if !self.is_bug(Bug::RotNotLookedFor) {
-                for at in 0..self.machines.len() {
-                    let passes = |world: &Self| world.member(at).map_or(0, |member| member.scrub.passes);
-                    let before = passes(self);
-                    // What is left of a pass, and then a whole one.
-                    while self.member(at).is_some_and(|member| member.failed.is_none()) && passes(self) < before + 2 {
-                        self.act(Action::Scrub(at))?;
-                    }
-                }
+            // What is left of a pass, and then a whole one.
+            for _ in 0..2 {
+                (0..self.machines.len()).try_for_each(|at| self.act(Action::Scrub(at)))?;
                 self.rest()?;
             }
             if self.damaged()?.is_empty() {
@@ -380,25 +301,12 @@ impl World {
         for at in 0..self.machines.len() {
             if let Some(member) = self.member(at) {
                 let colors = &self.shape.shards[self.history.home(at)].colors;
-                let damaged = mended::reads_back(&self.history, at, colors, &member.store)?;
+                let damaged = mended::reads_back(&self.history, at, colors, member.store())?;
                 all.extend(damaged.into_iter().map(|(color, number)| (at, color, number)));
             }
         }
         Ok(all)
     }
-
-    /// What the planted faults make of a read.
-    pub(crate) fn rot_shown(&self, error: ReadError) -> Result<Vec<(SeqNum, Record)>, Damage> {
-        let damage = Damage::from(error);
-        let rotten = Record::new("as it is").ok().filter(|_| self.is_bug(Bug::RottenBytesShown));
-        rotten.map(|record| vec![(damage.number, record)]).ok_or(damage)
-    }
-}
-
-/// What a disk was asked for: where the next read begins, if anywhere.
-fn ended(late: Late, records: &mut Vec<(SeqNum, Record)>) -> Result<Option<SeqNum>, ReadError> {
-    records.extend(late.records);
-    late.error.map_or(Ok(Some(late.covered)), Err)
 }
 
 /// A record's bytes that only its own checksum covers: its tags, where it has some, and its payload.

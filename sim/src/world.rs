@@ -1,17 +1,13 @@
 //! The cluster: machines, members, leaves with their counters, metadata; its clients and readers; and the scheduler that
 //! lets one thing happen at a time.
 //!
-//! The cores are those that production runs, and are put together as the node's engine does it: each output is carried out
-//! where the engine would, each message is what the engine would have queued. What the engine does in one go (a queue
-//! emptied in order, a flush, a fence, a look at what is done) are events of their own here, in any order that the streams
-//! allow.
+//! Each process is the engine that a node runs. What a node does in one go (it empties the engine's queue, flushes, starts a
+//! fence, looks at what is done) are events of their own here, in any order that the streams allow.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use flexlog_protocol::media::LogStore;
 use flexlog_protocol::{Color, Epoch, SeqNum, Time, View, ViewNumber};
 use flexlog_replica::ConnId;
-use flexlog_sequencer::LeaderPhase;
 use flexlog_storage_pm::Options;
 use flexlog_storage_pm::ssd::SimFolder;
 use flexlog_tree_config::StoreState;
@@ -29,6 +25,7 @@ use crate::positions::{Seat, Sequencer};
 use crate::readers::Reader;
 use crate::schedule::Chooser;
 use crate::shape::{Shape, Shard, shard_id};
+use crate::store::Engine;
 use crate::{Config, Counts, Happened, Report};
 
 /// Bytes of an area before its segments, at most.
@@ -43,9 +40,13 @@ pub(crate) enum Action {
     Flush(usize),
     TickLeaf(usize),
     TickMember(usize),
-    StartFence(usize),
+    /// A replica's engine handles what it has queued.
+    Step(usize),
+    /// It has nothing queued: it starts a fence, and looks after its store.
+    Idle(usize),
     FinishFence(usize),
-    Checkpoint(usize),
+    /// A disk answers a read.
+    Read(usize),
     Work(usize),
     Open(usize),
     Claim(usize),
@@ -321,45 +322,15 @@ impl World {
         let takes = |stream: &Stream| self.takes(*stream);
         options.extend(self.net.ready(event).filter(takes).map(|stream| (Action::Deliver(stream), 6)));
         self.link_options(options);
-        let serving = |shard: usize| {
-            let leader = self.leader(self.shape.shards[shard].place);
-            let led = leader.and_then(|at| self.sequencers[at].led(shard));
-            led.is_some_and(|led| led.leaf.status().phase == LeaderPhase::Serving)
-        };
         let away = self.net.away_until > event;
         for (at, machine) in self.machines.iter().enumerate() {
             if machine.still_until > event {
                 continue;
             }
-            let Some(member) = machine.up() else {
-                if machine.down_until <= event && !away {
-                    options.push((Action::Open(at), 6));
-                }
-                continue;
-            };
-            if member.replica.next_deadline().is_some_and(|at| at <= self.now) {
-                options.push((Action::TickMember(at), 4));
+            if machine.up().is_none() && machine.down_until <= event && !away {
+                options.push((Action::Open(at), 6));
             }
-            if member.failed.is_some() {
-                options.push((Action::Restart(at), 1));
-                continue;
-            }
-            match member.fence {
-                Some(_) => options.push((Action::FinishFence(at), 4)),
-                None if member.written > member.covered => options.push((Action::StartFence(at), 5)),
-                None if (member.replica.is_led() || member.replica.is_learning())
-                    && !member.checkpointing
-                    && member.store.checkpoint_wanted()
-                    && serving(self.history.home(at)) =>
-                {
-                    options.push((Action::Checkpoint(at), 4));
-                }
-                None => {}
-            }
-            let due = member.store.background_at().is_some_and(|at| at <= self.now);
-            if member.job.is_some() || member.may_have_work || due {
-                options.push((Action::Work(at), 2));
-            }
+            self.member_options(at, options);
         }
         if !away {
             for (place, seat) in self.seats.iter().enumerate() {
@@ -379,12 +350,13 @@ impl World {
         self.record(|| format!("{event:6} {action:?}"));
         match action {
             Action::Deliver(stream) => self.deliver(stream)?,
-            Action::Flush(at) => self.flush(at)?,
-            Action::TickLeaf(at) => self.tick_leaves(at)?,
-            Action::TickMember(at) => self.member_input(at, flexlog_replica::Input::Tick)?,
-            Action::StartFence(at) => self.start_fence(at)?,
+            Action::Flush(at) => self.check_bounds().and_then(|()| self.flush(at))?,
+            Action::TickLeaf(at) => self.at_position(at, Engine::tick)?,
+            Action::TickMember(at) => self.at_member(at, Engine::tick)?,
+            Action::Step(at) => self.run_member(at)?,
+            Action::Idle(at) => self.idle(at)?,
             Action::FinishFence(at) => self.finish_fence(at)?,
-            Action::Checkpoint(at) => self.want_checkpoint(at),
+            Action::Read(at) => self.read(at)?,
             Action::Work(at) => self.work(at)?,
             Action::Open(at) => self.open_step(at)?,
             Action::Claim(place) => self.claim(place),
@@ -516,20 +488,14 @@ impl World {
                 let (store, recovered) = *opened;
                 self.machines[at].lost.clear();
                 i10_recovery::recovered(&mut self.history, at, &recovered, &store)?;
-                let outputs =
-                    self.machines[at].start(store, recovered).map_err(|why| i10_recovery::opening(at, &why))?;
-                for output in outputs {
-                    if let flexlog_replica::Output::DropStaged(tokens) = output {
-                        self.history.ledgers[at].dropped.extend(tokens);
-                    }
-                }
-                if let Some(member) = self.machines[at].up() {
-                    i10_recovery::reads_back(&self.history, at, &member.store)?;
+                let started = self.machines[at].start(store, recovered, self.config.bug);
+                started.map_err(|why| i10_recovery::opening(at, &why))?;
+                self.note_calls(at)?;
+                if let Some(member) = self.machines[at].up_mut() {
+                    member.damage.read = self.history.event;
+                    i10_recovery::reads_back(&self.history, at, member.store())?;
                 }
                 self.opened_with_rot(at);
-                if !self.is_bug(Bug::RotNotLookedFor) {
-                    self.tell_damage(at);
-                }
                 self.comes_up(at);
                 Ok(())
             }
@@ -560,11 +526,10 @@ impl World {
         i12_bounds::queues(self.net.longest)?;
         for (at, machine) in self.machines.iter().enumerate() {
             if let Some(member) = machine.up() {
-                i12_bounds::member(at, &member.replica.summary())?;
+                i12_bounds::member(at, &member.replica().summary())?;
             }
         }
-        let mut leaves = self.sequencers.iter().flat_map(|process| &process.leaves);
-        leaves.try_for_each(|led| i12_bounds::leaf(&led.leaf.status()))
+        self.sequencers.iter().flat_map(Sequencer::statuses).try_for_each(|status| i12_bounds::leaf(&status))
     }
 
     pub(crate) fn member(&self, at: usize) -> Option<&Member> {
@@ -573,7 +538,7 @@ impl World {
 
     /// How far `color` is settled at a member.
     pub(crate) fn stable(&self, at: usize, color: Color) -> SeqNum {
-        self.member(at).map_or(SeqNum::MIN, |member| member.replica.stable(color))
+        self.member(at).map_or(SeqNum::MIN, |member| member.replica().stable(color))
     }
 
     /// A core stopped: only a broken medium explains that.

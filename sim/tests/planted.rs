@@ -12,7 +12,9 @@ fn broken_by(bug: Bug) -> &'static [Invariant] {
     use Invariant as I;
     match bug {
         // A seal that is reported before it is durable is a promise that a crash takes back.
-        Bug::DurableBeforeFence | Bug::EntriesDurableWhenFenceStarts => &[I::OnEveryMember, I::OldIncarnations],
+        Bug::DurableBeforeFence | Bug::EntriesDurableWhenFenceStarts | Bug::FenceCoversLaterWrites => {
+            &[I::OnEveryMember, I::OldIncarnations]
+        }
         Bug::SealWithoutFence | Bug::OldLeafSpeaksAsNew => &[I::OldIncarnations],
         Bug::LyingFences | Bug::OlderImage => &[I::Recovery],
         // A member that is gone seems to have reported: nobody takes its place.
@@ -27,6 +29,9 @@ fn broken_by(bug: Bug) -> &'static [Invariant] {
         Bug::LocalTail => &[I::StaysReadable, I::AlikeBelowStable, I::Liveness],
         Bug::WrongEpochEnd => &[I::AlikeBelowStable],
         Bug::TrimsOneMore => &[I::StaysReadable, I::AlikeBelowStable, I::OnEveryMember, I::Mended],
+        // The member takes for staged what its store does not have.
+        Bug::FullStoreNotTold => &[I::OnEveryMember, I::Bounds],
+        Bug::ReachNotTold => &[I::Liveness],
         Bug::SilentRefusal => &[I::Bounds],
         // The member sees the gap in its log, and stops.
         Bug::LosesStream => &[I::Liveness],

@@ -11,15 +11,8 @@ use crate::history::History;
 const I9: Invariant = Invariant::OldIncarnations;
 
 /// Someone took a message of an incarnation that it does not follow, or that is not meant.
-pub(crate) fn unchanged<S: PartialEq + Debug, O: Debug>(
-    who: &str,
-    before: &S,
-    after: &S,
-    outputs: &[O],
-) -> Result<(), Violation> {
-    check(outputs.is_empty() && before == after, I9, || {
-        format!("{who} took a message of another incarnation: {before:?} became {after:?}, it wants {outputs:?}")
-    })
+pub(crate) fn unchanged<S: PartialEq + Debug>(who: &str, before: &S, after: &S) -> Result<(), Violation> {
+    check(before == after, I9, || format!("{who} took a message of another incarnation: {before:?} became {after:?}"))
 }
 
 /// A member has sealed: its medium says so, and what it reports is on it.

@@ -1,14 +1,16 @@
 //! I12: memory, staged bytes, queues and sessions are bounded; at the bound the sender is told to wait; nothing is dropped
 //! in silence.
 
+use flexlog_engine::Message;
+use flexlog_protocol::Token;
 use flexlog_protocol::api::{Answer, AppendRequest};
 use flexlog_protocol::limits::{MAX_SESSIONS, MAX_STAGED_TOKENS};
-use flexlog_protocol::{Append, Token};
-use flexlog_replica::{Output, Persist, Summary};
+use flexlog_replica::{ConnId, Input, Summary};
 use flexlog_sequencer::{MAX_UNCOMMITTED_ENTRIES, Status};
 
 use super::{Invariant, Violation, check};
 use crate::history::History;
+use crate::store::Engine;
 
 const I12: Invariant = Invariant::Bounds;
 /// What a leaf may write beyond its bound: ends of epochs, holes, and closed sessions.
@@ -21,26 +23,23 @@ pub(crate) fn told(
     history: &History,
     member: usize,
     request: &AppendRequest,
-    outputs: &[Output],
+    answers: &[(ConnId, Answer)],
+    engine: &Engine,
 ) -> Result<(), Violation> {
-    for append in &request.appends {
-        let heard = history.ledgers[member].knows(append.token())
-            || outputs.iter().any(|output| speaks_of(output, append.token()) || stages(output, append));
-        check(heard, I12, || format!("member {member} dropped {} and told nobody", append.token()))?;
+    for token in request.appends.iter().map(|append| append.token()) {
+        let has_no_room = |message| matches!(message, &Message::Member(_, Input::StageRefused(of)) if of == token);
+        let heard = history.ledgers[member].knows(token)
+            || engine.queued().iter().any(has_no_room)
+            || answers.iter().any(|(_, answer)| speaks_of(answer, token));
+        check(heard, I12, || format!("member {member} dropped {token} and told nobody"))?;
     }
     Ok(())
 }
 
-fn stages(output: &Output, append: &Append) -> bool {
-    matches!(output, Output::Persist(Persist::Stage(staged)) if staged.token() == append.token())
-}
-
-fn speaks_of(output: &Output, token: Token) -> bool {
-    match output {
-        Output::Answer { answer: Answer::AppendRefused { token: of, .. }, .. } => *of == token,
-        Output::Answer { answer: Answer::Appended(appended), .. } => {
-            appended.runs.iter().any(|run| run.each().any(|(of, _)| of == token))
-        }
+fn speaks_of(answer: &Answer, token: Token) -> bool {
+    match answer {
+        Answer::AppendRefused { token: of, .. } => *of == token,
+        Answer::Appended(appended) => appended.runs.iter().any(|run| run.each().any(|(of, _)| of == token)),
         _ => false,
     }
 }

@@ -296,6 +296,13 @@ impl Play<'_> {
         self.hold(|_, action| matches!(action, Action::Retire(_)));
     }
 
+    /// A member's store wants a checkpoint, or none, until it has written one.
+    fn wants_checkpoint(&mut self, member: usize, wants: bool) {
+        if let Some(member) = self.world.machines[member].up_mut() {
+            (member.observed_mut().wants_checkpoint, member.is_stirred) = (Some(wants), true);
+        }
+    }
+
     /// Somebody asks for a tail. Returns who.
     fn asks_for_tail(&mut self, member: usize, color: Color) -> usize {
         let at = self.world.auditor();
@@ -320,18 +327,17 @@ impl World {
 
     /// Whether the newest leaf of a shard gives out numbers.
     fn serves(&self, shard: usize) -> bool {
-        let led = self.process(self.shape.shards[shard].place).and_then(|process| process.led(shard));
-        led.is_some_and(|led| led.leaf.status().phase == LeaderPhase::Serving)
+        self.leaf(shard).is_some_and(|leaf| leaf.status().phase == LeaderPhase::Serving)
     }
 
     /// Whether the newest process of a position counts: all below have reported to it.
     fn counts_at(&self, place: usize) -> bool {
-        self.process(place).and_then(|process| process.counter.as_ref()).is_some_and(|counter| counter.serves())
+        self.process(place).and_then(|process| process.engine.sequencer()).is_some_and(|counter| counter.serves())
     }
 
     /// Whom a position's newest process has sealed to.
     fn parent_of(&self, place: usize) -> Option<Epoch> {
-        self.process(place)?.counter.as_ref()?.status().parent
+        self.process(place)?.engine.sequencer()?.status().parent
     }
 
     /// Appends that a shard acknowledged to their clients.

@@ -143,9 +143,11 @@ fn assignment_on_one_member(play: &mut Play<'_>, checkpoint: bool) -> Done {
     let (place, epoch) = last(&play.world.history.ledgers[0].log);
     if checkpoint {
         let before = play.world.history.ledgers[0].checkpoints.len();
-        play.world.want_checkpoint(0);
+        play.wants_checkpoint(0, true);
         play.until("member 0 has written a checkpoint", |w| w.history.ledgers[0].checkpoints.len() > before)?;
-        play.until("it is durable", |w| w.member(0).is_some_and(|m| m.fence.is_none() && m.written == m.covered))?;
+        play.until("it is durable", |w| {
+            w.member(0).is_some_and(|m| m.fence().is_none() && m.observed().written == m.observed().covered)
+        })?;
     }
     the_others_go_on_without_0(play)?;
     play.until("it is in the view, with another entry in that place", |w| {
@@ -292,8 +294,7 @@ fn no_number_before_the_new_view(play: &mut Play<'_>) -> Done {
     });
     play.hold_time();
     play.until("a new leaf's first entry is on its way", |w| {
-        let led = w.process(0).and_then(|process| process.led(0));
-        led.is_some_and(|led| led.leaf.status().phase == LeaderPhase::Recovering)
+        w.leaf(0).is_some_and(|leaf| leaf.status().phase == LeaderPhase::Recovering)
     })?;
     let epoch = play.epoch(0);
     play.stays(400, "it numbers nothing", |w| {
@@ -355,7 +356,7 @@ fn trimmed_before_all_went_down(play: &mut Play<'_>) -> Done {
     }
     play.all_serve()?;
     play.until("records of member 0 are in SSD files", |w| ssd_records(w) > 0)?;
-    play.hold(|_, action| matches!(action, Action::Checkpoint(_)));
+    (0..2).for_each(|member| play.wants_checkpoint(member, false));
     play.only_retries();
     let before = ssd_records(play.world);
     play.world.trim_everything();
@@ -370,7 +371,7 @@ fn trimmed_before_all_went_down(play: &mut Play<'_>) -> Done {
 
 fn ssd_records(w: &World) -> u64 {
     use flexlog_protocol::media::LogStore;
-    w.member(0).map_or(0, |member| member.store.usage().ssd_records)
+    w.member(0).map_or(0, |member| member.store().usage().ssd_records)
 }
 
 fn member_lost_while_the_log_is_completed(play: &mut Play<'_>) -> Done {
@@ -378,8 +379,7 @@ fn member_lost_while_the_log_is_completed(play: &mut Play<'_>) -> Done {
     play.position_dies(0);
     play.hold_to_member(|member, message| member == 1 && brings(message, |_| true));
     play.until("a new leaf completes the log", |w| {
-        let led = w.process(0).and_then(|process| process.led(0));
-        led.is_some_and(|led| led.leaf.status().phase == LeaderPhase::Recovering)
+        w.leaf(0).is_some_and(|leaf| leaf.status().phase == LeaderPhase::Recovering)
     })?;
     play.dies(1)?;
     play.returns(2);
@@ -402,7 +402,7 @@ fn the_others_go_on_without_0(play: &mut Play<'_>) -> Done {
 /// Whether a fence is under way at member 0 and an assignment is among what it covers.
 fn fence_covers_an_assignment(w: &World) -> bool {
     let ledger = &w.history.ledgers[0];
-    let Some((_, upto)) = w.member(0).and_then(|member| member.fence) else { return false };
+    let Some(upto) = w.member(0).and_then(|member| member.fence()) else { return false };
     ledger.covers(upto).any(assigns)
 }
 
@@ -420,8 +420,7 @@ fn last(log: &[std::sync::Arc<Entry>]) -> (usize, Epoch) {
 }
 
 fn learner(w: &World) -> Option<usize> {
-    let led = w.process(0).and_then(|process| process.led(0))?;
-    led.leaf.status().learner.map(crate::machine::member_of)
+    w.leaf(0)?.status().learner.map(crate::machine::member_of)
 }
 
 /// Whether a stream has an assignment in it.

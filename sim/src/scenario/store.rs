@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use flexlog_protocol::api::AppendRequest;
+use flexlog_protocol::api::{AppendRequest, Request};
 use flexlog_protocol::limits::SESSION_IDLE_MICROS;
 use flexlog_protocol::peer::ToLeaf;
 use flexlog_protocol::{Append, Token};
@@ -123,7 +123,7 @@ fn comes_again(play: &mut Play<'_>, append: &Arc<Append>, to: &[usize]) -> Done 
         let (session, low) = (token.session, token.seq);
         let (members, appends) = (vec![replica_id(member)], vec![Arc::clone(append)]);
         let request = AppendRequest { shard: token.shard, session, low, members, appends };
-        world.net.push(Stream::Request { conn, member }, Packet::Append(Arc::new(request)));
+        world.net.push(Stream::Request { conn, member }, Packet::Request(Request::Append(Arc::new(request))));
     }
     play.until("the token has come again", |w| {
         to.iter().all(|member| w.net.packets(Stream::Request { conn, member: *member }).next().is_none())
@@ -134,17 +134,17 @@ fn comes_again(play: &mut Play<'_>, append: &Arc<Append>, to: &[usize]) -> Done 
 /// Whether a member keeps records for a token that has no number there.
 fn is_staged(member: &crate::machine::Member, token: Token) -> bool {
     use flexlog_protocol::media::LogStore;
-    matches!(member.store.read_staged(token), Ok(Some(_)))
+    matches!(member.store().read_staged(token), Ok(Some(_)))
 }
 
 fn torn_entry_and_a_whole_one_behind(play: &mut Play<'_>) -> Done {
     play.all_serve()?;
     for _ in 0..3 {
-        play.hold(|_, action| matches!(action, Action::StartFence(0) | Action::FinishFence(0)));
+        play.hold(|_, action| matches!(action, Action::Idle(0) | Action::FinishFence(0)));
         play.hold_time();
         play.until("writes are there that no fence covers", |w| {
             let lines = w.machines[0].media.lines().len();
-            w.member(0).is_some_and(|member| member.written >= member.covered + 3) && lines >= 6
+            w.member(0).is_some_and(|member| member.observed().written >= member.observed().covered + 3) && lines >= 6
         })?;
         // One of the first lines is lost, all that comes behind is there.
         let lost = play.world.chooser.below(3);

@@ -127,7 +127,7 @@ fn child_replaced_while_its_request_is_away(play: &mut Play<'_>) -> Done {
         let inner = play.world.leader(INNER);
         play.hold(move |w, action| matches!(action, Action::Flush(at) if Some(at) == inner && (0..2).any(|shard| asks(w, shard))));
         play.until("the inner position has both requests", |w| !(0..2).any(|shard| asks(w, shard)))?;
-        play.world.flush_counter(inner.unwrap_or_default())?;
+        play.world.flush(inner.unwrap_or_default())?;
         if is_merged(play.world, color) {
             break;
         }

@@ -1,0 +1,187 @@
+//! Carries out what the cores want: a message goes into the queue, or to those for another process; a write or a read to
+//! the member's store.
+
+use std::mem;
+use std::sync::Arc;
+
+use flexlog_protocol::media::LogStore;
+use flexlog_protocol::peer::{LeaderEnvelope, NodeMessage, Peer, PeerMessage, ToLeaf, ToMember};
+use flexlog_protocol::{ReplicaId, ShardId};
+use flexlog_sequencer::{ShardLeader, StopReason, tree};
+
+use crate::members::Wanted;
+use crate::position::{PositionCores, with_advice};
+use crate::{Engine, Event, MAX_SEARCHES, Mark, Message};
+
+impl<S: LogStore> Engine<S> {
+    pub(crate) fn route_sequencer(&mut self) {
+        use tree::Output;
+        let Some(cores) = &self.cores else { return };
+        for output in self.sequencer_out.drain(..) {
+            match output {
+                Output::Child { to, message } => {
+                    tell(&mut self.remote, Peer::Position(to), NodeMessage::Down { to, message });
+                }
+                Output::Shard { to, message } => {
+                    self.queue.push_back(Message::Leader(to, flexlog_sequencer::Input::Parent(message)));
+                }
+                Output::Parent(message) => {
+                    if let Some(to) = cores.parent() {
+                        tell(&mut self.remote, Peer::Position(to), NodeMessage::Up { to, message });
+                    }
+                }
+                Output::Serving => {}
+                Output::EpochFull => self.events.push(Event::ClaimAgain),
+            }
+        }
+        self.check_serving();
+    }
+
+    pub(crate) fn route_leader(&mut self, shard: ShardId) {
+        use flexlog_sequencer::Output;
+        let mut outputs = mem::take(&mut self.leader_out);
+        for output in outputs.drain(..) {
+            match output {
+                Output::Member { to, message } => self.send_to_member(shard, to, message),
+                Output::Parent(message) => {
+                    self.queue.push_back(Message::Sequencer(tree::Input::Shard { from: shard, message }));
+                }
+                Output::Serving => {}
+                Output::ChangeView { from, to } => {
+                    if let Some(by) = self.cores.as_ref().and_then(PositionCores::incarnation) {
+                        self.events.push(Event::ChangeView { by, shard, from, to });
+                    }
+                }
+                Output::ClaimAgain => self.events.push(Event::ClaimAgain),
+                Output::Stopped(StopReason::Deposed) => self.events.push(Event::Deposed),
+                Output::Stopped(reason) => self.stopped = Some(format!("shard {shard}: {}", with_advice(reason))),
+            }
+        }
+        self.leader_out = outputs;
+        let leader = self.cores.as_mut().and_then(|cores| cores.leader_mut(shard));
+        for why in leader.map(ShardLeader::take_unfit).unwrap_or_default() {
+            tracing::warn!(%shard, "{why}. The shard goes on without it until it has copied what it lacks");
+        }
+        self.check_serving();
+    }
+
+    fn check_serving(&mut self) {
+        if !self.serving && self.cores.as_ref().is_some_and(PositionCores::serves) {
+            self.serving = true;
+            self.events.push(Event::Serving);
+        }
+    }
+
+    fn send_to_member(&mut self, shard: ShardId, to: ReplicaId, message: LeaderEnvelope<ToMember>) {
+        if has_entries(&message) {
+            self.trace(Mark::Assigned);
+        }
+        match self.members.iter().position(|member| member.id == to) {
+            Some(at) => self.queue.push_back(Message::Member(at, flexlog_replica::Input::Leaf(message))),
+            None => tell(&mut self.remote, Peer::Replica(to), NodeMessage::ToMember { shard, to, message }),
+        }
+    }
+
+    fn send_to_leader(&mut self, shard: ShardId, from: ReplicaId, message: LeaderEnvelope<ToLeaf>) {
+        match message.message {
+            ToLeaf::Persisted(_) => self.trace(Mark::Staged),
+            ToLeaf::Acked(_) => self.trace(Mark::Acked),
+            _ => {}
+        }
+        let position = message.leaf.position;
+        if self.holds(position) {
+            self.queue.push_back(Message::Leader(shard, flexlog_sequencer::Input::Member { from, message }));
+        } else {
+            tell(&mut self.remote, Peer::Position(position), NodeMessage::ToLeaf { shard, from, message });
+        }
+    }
+
+    pub(crate) fn route_member(&mut self, at: usize) {
+        use flexlog_replica::Output;
+        let from = self.members[at].id;
+        let mut outputs = mem::take(&mut self.member_out);
+        for output in outputs.drain(..) {
+            match output {
+                Output::Persist(what) => self.write(at, what),
+                Output::Fetch { tag: Some(_), .. } | Output::FetchPrev { tag: Some(_), .. }
+                    if self.searched >= MAX_SEARCHES =>
+                {
+                    self.searches.push_back((at, output));
+                }
+                Output::Fetch { fetch, color, tag, from, upto, max_records, max_bytes } => {
+                    self.fetch(at, Wanted { fetch: Some(fetch), color, tag, from, upto, max_records, max_bytes });
+                }
+                Output::FetchPrev { fetch, color, tag, upto } => self.fetch_prev(at, fetch, color, tag, upto),
+                Output::FetchStaged { token, to } => {
+                    let message = match self.members[at].store.read_staged(token) {
+                        Ok(Some(append)) => PeerMessage::Pulled(Arc::new(append)),
+                        Ok(None) => PeerMessage::NotHere { token },
+                        Err(error) => {
+                            tracing::error!(%error, %token, "a staged record cannot be read");
+                            PeerMessage::NotHere { token }
+                        }
+                    };
+                    self.send_to_peer(from, to, message);
+                }
+                Output::Trim { color, upto } => {
+                    self.members[at].store.trim(color, upto);
+                    self.members[at].checkpoint_blocked = false;
+                }
+                Output::TrimTag { color, tag, upto } => {
+                    self.members[at].store.trim_tag(color, &tag, upto);
+                    self.members[at].checkpoint_blocked = false;
+                }
+                Output::Void { color, first, count } => self.members[at].store.void(color, first, count),
+                Output::DropStaged(tokens) => {
+                    self.members[at].store.drop_staged(&tokens);
+                    self.members[at].checkpoint_blocked = false;
+                }
+                Output::ToLeaf(message) => {
+                    let shard = self.members[at].replica.shard();
+                    self.send_to_leader(shard, from, message);
+                }
+                Output::ToPeer { to, message } => self.send_to_peer(from, to, message),
+                Output::Answer { to, answer } => self.answer(to, answer),
+                Output::Damaged(damage) => {
+                    self.members[at].damaged += 1;
+                    tracing::warn!(replica = %from, why = damage.why, "asks another replica for a damaged record");
+                }
+                Output::Lost(damage) => {
+                    self.members[at].lost += 1;
+                    tracing::error!(replica = %from, why = damage.why, "no replica has this record whole");
+                }
+                Output::Stopped(why) => {
+                    tracing::error!(replica = %from, why, "a replica stopped");
+                    self.members[at].failed.get_or_insert(why);
+                }
+            }
+        }
+        self.member_out = outputs;
+    }
+
+    pub(crate) fn send_to_peer(&mut self, from: ReplicaId, to: ReplicaId, message: PeerMessage) {
+        match self.members.iter().position(|member| member.id == to) {
+            Some(at) => {
+                let input = flexlog_replica::Input::Peer { from, message };
+                self.queue.push_back(Message::Member(at, input));
+            }
+            None => {
+                // Only members speak to members, and those of a process are all of one shard.
+                let Some(shard) = self.members.first().map(|member| member.replica.shard()) else { return };
+                tell(&mut self.remote, Peer::Replica(to), NodeMessage::Peer { shard, from, to, message });
+            }
+        }
+    }
+}
+
+/// Puts a message to those that are for the same process.
+fn tell(remote: &mut Vec<(Peer, Vec<NodeMessage>)>, to: Peer, message: NodeMessage) {
+    match remote.iter_mut().find(|(peer, _)| *peer == to) {
+        Some((_, messages)) => messages.push(message),
+        None => remote.push((to, vec![message])),
+    }
+}
+
+pub(crate) fn has_entries(message: &LeaderEnvelope<ToMember>) -> bool {
+    matches!(&message.message, ToMember::Entries { entries, .. } if !entries.is_empty())
+}

@@ -1,0 +1,358 @@
+//! The process of a replica: its engine is run a message at a time, and all that goes in and comes out is looked at.
+
+use std::mem;
+
+use flexlog_engine::Message;
+use flexlog_protocol::Body;
+use flexlog_protocol::api::{Answer, AppendRefusal};
+use flexlog_protocol::media::LogStore;
+use flexlog_protocol::peer::{LeaderEnvelope, NodeMessage, SealReport, ToLeaf, ToMember};
+use flexlog_replica::{ConnId, Input};
+
+use crate::bug::Bug;
+use crate::invariants::{
+    Violation, i02_on_every_member as i02, i03_settled_before_shown as i03, i05_stays_readable as i05,
+    i09_old_incarnations as i09, i12_bounds, outside,
+};
+use crate::ledger::Write;
+use crate::machine::{member_of, replica_id};
+use crate::net::{Packet, Stream};
+use crate::store::{Call, Engine};
+use crate::world::{Action, World};
+
+/// What an engine has for others.
+#[derive(Debug, Default, PartialEq)]
+struct Said {
+    messages: Vec<NodeMessage>,
+    answers: Vec<(ConnId, Answer)>,
+}
+
+impl World {
+    /// What a replica's process may do next.
+    pub(crate) fn member_options(&self, at: usize, options: &mut Vec<(Action, u64)>) {
+        let Some(member) = self.member(at) else { return };
+        let engine = &member.engine;
+        let may = [
+            (Action::Step(at), 8, !engine.queued().is_empty()),
+            (Action::Idle(at), 6, engine.queued().is_empty() && (member.is_stirred || engine.is_searching())),
+            (Action::TickMember(at), 4, engine.next_deadline().is_some_and(|due| due <= self.now)),
+            (Action::FinishFence(at), 4, member.observed().fence.is_some()),
+            (Action::Read(at), 4, !member.reads.is_empty()),
+            (Action::Work(at), 2, member.job.is_some()),
+            (Action::Restart(at), 1, member.has_failed()),
+        ];
+        options.extend(may.into_iter().filter(|(.., may)| *may).map(|(action, weight, _)| (action, weight)));
+    }
+
+    /// Tells a replica's engine something. As in a node, more may arrive before it runs.
+    pub(crate) fn at_member(&mut self, at: usize, tell: impl FnOnce(&mut Engine)) -> Result<(), Violation> {
+        let Some(member) = self.machines[at].up_mut() else { return Ok(()) };
+        tell(&mut member.engine);
+        member.is_stirred = true;
+        let said = self.collect(at)?;
+        self.pass_on(at, said)?;
+        if self.chooser.one_in(8) { Ok(()) } else { self.run_member(at) }
+    }
+
+    /// The engine handles all messages that it has queued.
+    pub(crate) fn run_member(&mut self, at: usize) -> Result<(), Violation> {
+        while !self.power_fails
+            && let Some(member) = self.machines[at].up_mut()
+            && let Some(Message::Member(_, input)) = member.engine.next_message()
+        {
+            member.is_stirred = true;
+            match self.told_wrongly(at, input) {
+                Some(Input::Leaf(message)) => self.hears_leaf(at, message)?,
+                Some(Input::Damaged { damage, .. }) if !self.is_news(at, &damage) => {}
+                Some(input) => self.hears(at, input)?,
+                None => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// The engine has nothing queued: it starts a fence, and looks after its store.
+    pub(crate) fn idle(&mut self, at: usize) -> Result<(), Violation> {
+        let Some(member) = self.machines[at].up_mut() else { return Ok(()) };
+        member.is_stirred = false;
+        member.engine.search_on();
+        if member.engine.queued().is_empty() {
+            member.engine.idle(self.now);
+        }
+        let said = self.collect(at)?;
+        self.pass_on(at, said)?;
+        self.run_member(at)
+    }
+
+    pub(crate) fn finish_fence(&mut self, at: usize) -> Result<(), Violation> {
+        self.machines[at].media.finish_fence();
+        self.at_member(at, Engine::fenced)
+    }
+
+    /// A disk answers one of the reads that it was asked for.
+    pub(crate) fn read(&mut self, at: usize) -> Result<(), Violation> {
+        let Some(member) = self.machines[at].up_mut() else { return Ok(()) };
+        let done = member.reads.swap_remove(self.chooser.below(member.reads.len() as u64) as usize).run();
+        self.at_member(at, |engine| engine.read_done(done))
+    }
+
+    /// Another thread does what it has for a store.
+    pub(crate) fn work(&mut self, at: usize) -> Result<(), Violation> {
+        let Some(member) = self.machines[at].up_mut() else { return Ok(()) };
+        let Some((store, work)) = member.job.take() else { return Ok(()) };
+        let before = member.store().usage().ssd_records;
+        work();
+        self.counts.moves += u64::from(member.store().usage().ssd_records > before);
+        self.at_member(at, |engine| engine.work_done(store))
+    }
+
+    fn step_member(&mut self, at: usize, input: Input) -> Result<Said, Violation> {
+        if let Some(member) = self.machines[at].up_mut() {
+            member.engine.step(self.now, Message::Member(0, input));
+        }
+        self.collect(at)
+    }
+
+    fn hears(&mut self, at: usize, input: Input) -> Result<(), Violation> {
+        let request = if let Input::Append { request, .. } = &input { Some(request.clone()) } else { None };
+        let mut said = self.step_member(at, input)?;
+        if let Some(request) = request {
+            if self.is_bug(Bug::SilentRefusal) {
+                said.answers.retain(|(_, answer)| !matches!(answer, Answer::AppendRefused { .. }));
+            }
+            // One that is outside knows nothing of sessions.
+            if let Some(member) = self.member(at).filter(|member| !member.has_failed() && member.outside.is_none()) {
+                i12_bounds::told(&self.history, at, &request, &said.answers, &member.engine)?;
+            }
+            if self.is_bug(Bug::TakesBehindRefused) {
+                self.takes_behind_refused(at, &request, &said.answers);
+                let more = self.collect(at)?;
+                said.answers.extend(more.answers);
+            }
+        }
+        self.pass_on(at, said)
+    }
+
+    fn hears_leaf(&mut self, at: usize, mut of: LeaderEnvelope<ToMember>) -> Result<(), Violation> {
+        let Some(member) = self.machines[at].up_mut() else { return Ok(()) };
+        let leaf = of.leaf;
+        let heeded = if matches!(of.message, ToMember::Seal) {
+            let news = member.sealing.is_none_or(|newest| newest.epoch < leaf.epoch);
+            // One that has stopped promises nothing any more.
+            if news && member.replica().summary().stopped.is_none() {
+                member.sealing = Some(leaf);
+                member.follows = None;
+            }
+            news || member.sealing == Some(leaf)
+        } else {
+            member.follows == Some(leaf)
+        };
+        if let Some(follows) = member.follows
+            && self.config.bug == Some(Bug::OldLeafSpeaksAsNew)
+        {
+            of.leaf = follows;
+        }
+        if !heeded {
+            return self.passes_over(at, leaf, of);
+        }
+        if matches!(&of.message, ToMember::Learn { from, .. } if *from != replica_id(at)) {
+            member.outside = Some(u64::MAX);
+        }
+        if let ToMember::Entries { entries, .. } = &of.message
+            && let Some(last) = entries.last()
+            && self.is_bug(Bug::AcksOnArrival)
+        {
+            let acked = LeaderEnvelope { leaf, message: ToLeaf::Acked(last.lsn) };
+            self.push(Stream::ToLeaf { member: at, leaf: leaf.epoch }, Packet::ToLeaf(acked));
+        }
+        self.hears(at, Input::Leaf(of))
+    }
+
+    /// What a leaf says that a member does not follow changes nothing (I9); but it may be told that there is a newer one.
+    fn passes_over(
+        &mut self,
+        at: usize,
+        leaf: flexlog_protocol::Incarnation,
+        of: LeaderEnvelope<ToMember>,
+    ) -> Result<(), Violation> {
+        let state = |world: &Self| {
+            let member = world.member(at)?;
+            Some((member.replica().summary(), member.observed().written, member.engine.queued().len()))
+        };
+        let before = state(self);
+        let mut said = self.step_member(at, Input::Leaf(of))?;
+        if let [NodeMessage::ToLeaf { message, .. }] = said.messages.as_slice()
+            && message.leaf == leaf
+            && matches!(&message.message, ToLeaf::Sealed(report) if report.last.0 >= leaf.epoch)
+        {
+            self.push(Stream::ToLeaf { member: at, leaf: leaf.epoch }, Packet::ToLeaf(message.clone()));
+            said.messages.clear();
+        }
+        i09::unchanged(&format!("member {at}"), &(before, Said::default()), &(state(self), said))
+    }
+
+    /// Takes all that the engine has for others, and tells the ledger what happened to the store.
+    fn collect(&mut self, at: usize) -> Result<Said, Violation> {
+        self.note_calls(at)?;
+        let Some(member) = self.machines[at].up_mut() else { return Ok(Said::default()) };
+        let engine = &mut member.engine;
+        let messages: Vec<_> = engine.remote_messages().flat_map(|(_, messages)| mem::take(messages)).collect();
+        let answers = engine.take_answers().flat_map(|(to, answers)| answers.into_iter().map(move |one| (to, one)));
+        let said = Said { messages, answers: answers.collect() };
+        member.reads.extend(engine.take_reads());
+        if let Some(job) = engine.take_work().pop() {
+            member.job = Some(job);
+        }
+        self.chooser.note((said.messages.len() + said.answers.len()) as u64);
+        let inner = &engine.members()[0];
+        // Of each record a member of each view has one that is whole.
+        if inner.lost() > 0 {
+            return Err(i05::unreadable(&format!("member {at} finds no replica that has a damaged record whole")));
+        }
+        if let Some(why) = inner.failure().map(str::to_owned).filter(|_| !self.power_fails) {
+            self.stopped(&format!("member {at}"), &why)?;
+        }
+        Ok(said)
+    }
+
+    pub(crate) fn note_calls(&mut self, at: usize) -> Result<(), Violation> {
+        let Some(member) = self.machines[at].up_mut() else { return Ok(()) };
+        if member.observed().scrubbed.take() {
+            member.damage.read = self.history.event;
+        }
+        let written = member.observed().written;
+        let mut too_early = None;
+        for call in mem::take(&mut member.observed_mut().calls) {
+            match call {
+                Call::Write(write) => {
+                    match write {
+                        Write::Copy(_) => self.counts.copies += 1,
+                        Write::Truncate(_) => self.counts.truncations += 1,
+                        Write::Repair { color, number, written } => self.is_mended(at, color, number, written),
+                        _ => {}
+                    }
+                    self.history.writes(at, write)?;
+                    too_early = too_early.or(Some(written).filter(|_| self.is_bug(Bug::DurableBeforeFence)));
+                }
+                Call::FenceStarted(upto) if self.is_bug(Bug::EntriesDurableWhenFenceStarts) => too_early = Some(upto),
+                Call::FenceStarted(_) => {}
+                Call::Durable(upto) => self.history.durable_upto(at, upto)?,
+                Call::RepairRefused => {
+                    self.history.ledgers[at].rot.was_full = true;
+                    self.machines[at].up_mut().into_iter().for_each(|member| member.damage.forget());
+                }
+                Call::Trim(color, upto) => _ = self.history.ledgers[at].trims.insert(color, upto),
+                Call::DropStaged(tokens) => self.history.ledgers[at].dropped.extend(tokens),
+                Call::Failed(why) => self.store_failed(at, &why)?,
+            }
+        }
+        if let (Some(upto), Some(member)) = (too_early, self.machines[at].up_mut()) {
+            member.engine.step(self.now, Message::Member(0, Input::Durable { upto }));
+        }
+        Ok(())
+    }
+
+    fn store_failed(&mut self, at: usize, why: &str) -> Result<(), Violation> {
+        if !self.machines[at].armed {
+            return self.stopped(&format!("the store of member {at}"), why);
+        }
+        if self.chooser.one_in(4) {
+            // Only the medium is broken.
+            (self.broken_stores, self.ever_broken) = (true, true);
+        } else {
+            self.power_fails = true;
+        }
+        Ok(())
+    }
+
+    /// Looks at what a member says, and puts it on its way.
+    fn pass_on(&mut self, at: usize, said: Said) -> Result<(), Violation> {
+        for message in said.messages {
+            match message {
+                NodeMessage::ToLeaf { message, .. } => self.member_says(at, message)?,
+                NodeMessage::Peer { to, message, .. } => {
+                    self.push(Stream::Peer { from: at, to: member_of(to) }, Packet::Peer(message));
+                }
+                NodeMessage::ToMember { .. } | NodeMessage::Up { .. } | NodeMessage::Down { .. } => {}
+            }
+        }
+        for (conn, mut answer) in said.answers {
+            self.check_answer(at, &answer)?;
+            if let Answer::Appended(appended) = &mut answer
+                && self.is_bug(Bug::VoidToldAsCounting)
+                && at == 0
+            {
+                appended.voids.clear();
+            }
+            if self.conns.contains_key(&conn) {
+                self.push(Stream::Answer { member: at, conn }, Packet::Answer(answer));
+            }
+        }
+        Ok(())
+    }
+
+    /// One that is outside serves nobody, and no member denies a session that is open.
+    fn check_answer(&mut self, at: usize, answer: &Answer) -> Result<(), Violation> {
+        let Some(member) = self.machines[at].up() else { return Ok(()) };
+        let (copied, upto) = (member.outside, member.replica().commit().0);
+        let log = &self.history.ledgers[at].log;
+        let views = log.iter().rev().skip_while(|entry| entry.lsn.0 > upto).filter_map(|entry| match &entry.body {
+            Body::NewView(view) => Some((entry.lsn.0, view)),
+            _ => None,
+        });
+        let is_in =
+            |copied: u64| views.take(1).any(|(lsn, view)| lsn > copied && view.members.contains(&replica_id(at)));
+        let is_outside = copied.is_some_and(|copied| !is_in(copied));
+        outside::answers(at, is_outside, answer)?;
+        if let Answer::Appended(appended) = answer
+            && !appended.settled
+        {
+            for (token, first) in appended.runs.iter().flat_map(flexlog_protocol::Assign::each) {
+                i03::member_tells(&self.history, at, token, first)?;
+            }
+        }
+        if let Answer::AppendRefused { token, why: AppendRefusal::SessionExpired, .. } = answer
+            && self.history.of(at).view.contains(&at)
+            && crate::shape::shard_of(token.shard) == self.history.home(at)
+        {
+            let closed = self.history.of(at).sessions.get(&token.session).is_none_or(|session| session.closed);
+            return outside::denies(at, *token, closed);
+        }
+        Ok(())
+    }
+
+    fn member_says(&mut self, at: usize, of: LeaderEnvelope<ToLeaf>) -> Result<(), Violation> {
+        // It may say to a leaf that it follows a newer one.
+        let says_so = |report: &SealReport| {
+            let sealing = self.machines[at].up().and_then(|member| member.sealing);
+            sealing != Some(of.leaf) && report.last.0 >= of.leaf.epoch
+        };
+        match &of.message {
+            ToLeaf::Sealed(report) if says_so(report) => {}
+            ToLeaf::Sealed(report) => {
+                i09::seals(&self.history, at, of.leaf, report)?;
+                if let Some(member) = self.machines[at].up_mut() {
+                    // What was copied before another leaf sealed it is its log now, if it copies no more.
+                    let last = report.last.1.0;
+                    member.outside = member.outside.map(|copied| if last > 0 { copied.min(last) } else { copied });
+                    member.follows = Some(of.leaf);
+                }
+            }
+            ToLeaf::Persisted(list) => i02::reports_staged(&self.history, at, list)?,
+            ToLeaf::Acked(lsn) => i02::acknowledges(&self.history, at, *lsn)?,
+            ToLeaf::Learned { upto } => {
+                i02::has_all(&self.history, at, *upto)?;
+                self.machines[at].up_mut().into_iter().for_each(|member| member.outside = Some(upto.0));
+            }
+            ToLeaf::OpenSession { .. }
+            | ToLeaf::CloseSession { .. }
+            | ToLeaf::Trim { .. }
+            | ToLeaf::Note(_)
+            | ToLeaf::TailAsk { .. }
+            | ToLeaf::Confirmed { .. }
+            | ToLeaf::Learning => {}
+        }
+        self.push(Stream::ToLeaf { member: at, leaf: of.leaf.epoch }, Packet::ToLeaf(of));
+        Ok(())
+    }
+}

@@ -1,0 +1,109 @@
+//! Planted mistakes that say something in a member's place.
+
+use std::sync::Arc;
+
+use flexlog_engine::Message;
+use flexlog_protocol::api::{Answer, AppendRequest, Request};
+use flexlog_protocol::media::LogStore;
+use flexlog_protocol::peer::{LeaderEnvelope, PeerMessage, Staged, ToLeaf, ToMember};
+use flexlog_protocol::{Body, Note, Record};
+use flexlog_replica::{ConnId, Input};
+
+use crate::bug::Bug;
+use crate::machine::replica_id;
+use crate::net::{Packet, Stream};
+use crate::world::World;
+
+impl World {
+    /// What a member is told in the place of this, if anything.
+    pub(crate) fn told_wrongly(&self, at: usize, input: Input) -> Option<Input> {
+        let Some(bug) = self.config.bug else { return Some(input) };
+        let member = self.member(at)?;
+        match (bug, input) {
+            (Bug::RottenBytesShown, Input::Fetched { fetch, result: Err(damage) }) => {
+                Some(Input::Fetched { fetch, result: Ok(vec![(damage.number, Record::new("as it is").ok()?)]) })
+            }
+            (Bug::FenceCoversLaterWrites, Input::Durable { upto }) => {
+                Some(Input::Durable { upto: upto + member.observed().written - member.observed().covered })
+            }
+            (Bug::RotNotLookedFor, Input::Damaged { .. }) | (Bug::FullStoreNotTold, Input::StageRefused(_)) => None,
+            (Bug::EarlyDamageForgotten, Input::Damaged { .. }) if !member.replica().is_led() => None,
+            (_, input) => Some(input),
+        }
+    }
+
+    /// Has a member take what it refused behind another append of the same color, as if it had asked for it.
+    pub(crate) fn takes_behind_refused(&mut self, at: usize, request: &AppendRequest, answers: &[(ConnId, Answer)]) {
+        let refused = |(_, answer): &(ConnId, Answer)| match answer {
+            Answer::AppendRefused { token, why, .. } if why.is_retryable() => Some(*token),
+            _ => None,
+        };
+        let refused: Vec<_> = answers.iter().filter_map(refused).collect();
+        let refused: Vec<_> = request.appends.iter().filter(|append| refused.contains(&append.token())).collect();
+        let Some(member) = self.machines[at].up_mut() else { return };
+        let Some(leaf) = member.follows else { return };
+        for (nth, append) in refused.iter().enumerate() {
+            if refused[..nth].iter().any(|first| first.color() == append.color()) {
+                let (token, from) = (append.token(), replica_id(at));
+                let complete = Input::Leaf(LeaderEnvelope { leaf, message: ToMember::Complete { token, from } });
+                let pulled = Input::Peer { from, message: PeerMessage::Pulled(Arc::clone(append)) };
+                member.engine.step(self.now, Message::Member(0, complete));
+                // It has asked itself.
+                member.engine.step(self.now, Message::Member(0, pulled));
+            }
+        }
+    }
+
+    /// What the planted faults answer in a member's place.
+    pub(crate) fn answered_wrongly(&self, at: usize, request: &Request) -> Option<Answer> {
+        match *request {
+            Request::Read { id, color, number, .. } if self.is_bug(Bug::UncommittedRead) => {
+                let mut found = Vec::new();
+                let upto = number.plus(1)?;
+                self.member(at)?.store().read_through(color, number, upto, 1, 1, &mut found).ok()?;
+                let (number, record) = found.pop()?;
+                Some(Answer::Record { id, number, record })
+            }
+            Request::OpenSession { id, nonce, .. } if self.is_bug(Bug::SessionToldEarly) => {
+                let mut log = self.history.ledgers[at].log.iter();
+                let entry = log.rfind(|entry| matches!(entry.body, Body::OpenSession { nonce: of } if of == nonce))?;
+                let session = flexlog_protocol::SessionId { epoch: entry.epoch, lsn: entry.lsn };
+                Some(Answer::SessionOpened { id, session })
+            }
+            Request::ReadNext { id, color, tag: Some(ref tag), from, .. } if self.is_bug(Bug::VoidShownByTag) => {
+                let (store, stable, mut found) = (self.member(at)?.store(), self.stable(at, color), Vec::new());
+                store.read_tagged_through(color, tag, from, stable, 1, 1, &mut found).ok()?;
+                let (number, record) = found.into_iter().next()?;
+                Some(Answer::Record { id, number, record })
+            }
+            Request::ReadNext { id, color, tag: None, from, .. } if self.is_bug(Bug::PassesWhatWaits) => {
+                let (truth, stable) = (self.history.colors.get(&color)?, self.stable(at, color));
+                let number = truth.records.range(from..).next().map(|(number, _)| *number).filter(|n| *n < stable)?;
+                let record = self.history.record(color, number)?.clone();
+                (!truth.is_trimmed(self.history.home(at), from)).then_some(Answer::Record { id, number, record })
+            }
+            Request::Note { id, note: Note::Decide { commit, .. }, .. } if self.is_bug(Bug::DecidedAsWished) => {
+                Some(Answer::Noted { id, commit })
+            }
+            Request::Tail { id, color } if self.is_bug(Bug::LocalTail) => {
+                Some(Answer::Tail { id, tail: self.stable(at, color) })
+            }
+            _ => None,
+        }
+    }
+
+    /// A planted fault: every member reports what it has numbered last once more.
+    pub(crate) fn report_again(&mut self) {
+        let Some(leaf) = self.leader(self.shape.shards[0].place).map(|at| self.sequencers[at].incarnation) else {
+            return;
+        };
+        for at in self.shape.shards[0].replicas.clone() {
+            let Some((token, written)) = self.history.ledgers[at].staged.iter().next_back() else { continue };
+            let append = &written.append;
+            let (token, color, records, digest) = (*token, append.color(), append.count(), append.digest());
+            let message = ToLeaf::Persisted(vec![Staged { token, color, records, digest }]);
+            let stream = Stream::ToLeaf { member: at, leaf: leaf.epoch };
+            self.push(stream, Packet::ToLeaf(LeaderEnvelope { leaf, message }));
+        }
+    }
+}

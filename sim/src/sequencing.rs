@@ -1,0 +1,230 @@
+//! The process of a position: its engine is run a message at a time, and all that goes in and comes out is looked at. What
+//! its leaves and its sequencer say to each other takes its time here, in a stream each way.
+
+use std::mem;
+
+use flexlog_engine::{Event, Message};
+use flexlog_protocol::peer::{FromParent, NodeMessage, PositionEnvelope, Range, ToParent};
+use flexlog_protocol::{Epoch, SeqNum};
+use flexlog_sequencer::{Input, Sequencer, tree};
+
+use crate::bug::Bug;
+use crate::invariants::{Violation, i01_one_number_one_record as i01, i09_old_incarnations as i09};
+use crate::net::{Packet, Stream};
+use crate::shape::{place_of, shard_id, shard_of};
+use crate::store::Engine;
+use crate::world::World;
+
+impl World {
+    /// Tells a position's engine something, and has it handle what follows from that.
+    pub(crate) fn at_position(&mut self, at: usize, tell: impl FnOnce(&mut Engine)) -> Result<(), Violation> {
+        tell(&mut self.sequencers[at].engine);
+        loop {
+            let engine = &mut self.sequencers[at].engine;
+            let said: Vec<_> = engine.remote_messages().flat_map(|(_, messages)| mem::take(messages)).collect();
+            self.chooser.note(said.len() as u64);
+            said.into_iter().try_for_each(|message| self.position_says(at, message))?;
+            match self.sequencers[at].engine.next_message() {
+                Some(Message::Sequencer(tree::Input::Shard { from, message })) => {
+                    self.leaf_asks(at, shard_of(from), message)?;
+                }
+                Some(Message::Leader(shard, Input::Parent(message))) => {
+                    self.sequencer_answers(at, shard_of(shard), message)?;
+                }
+                Some(Message::Leader(_, Input::Present(_))) if self.is_bug(Bug::ReachNotTold) => {}
+                Some(message) => self.sequencers[at].engine.step(self.now, message),
+                None => break,
+            }
+        }
+        for event in self.sequencers[at].engine.take_events() {
+            let place = self.sequencers[at].place;
+            match event {
+                Event::Serving => {}
+                Event::ChangeView { by, shard, from, to } => self.wants_view(at, by, shard_of(shard), from, to),
+                // An old process's wish is nobody's concern.
+                Event::ClaimAgain => {
+                    self.counts.anew += 1;
+                    self.seats[place].needs_claim |= !self.is_replaced(at);
+                }
+                Event::Deposed => self.sequencers[at].over = true,
+            }
+        }
+        let process = &mut self.sequencers[at];
+        match process.engine.stopped().map(str::to_owned) {
+            // One that is replaced may find anything.
+            Some(_) if self.metadata.holders[process.place] != Some(process.incarnation) => process.over = true,
+            Some(why) => {
+                let who = format!("a leaf of epoch {}", process.incarnation.epoch);
+                self.stopped(&who, &why)?;
+            }
+            None => {}
+        }
+        Ok(())
+    }
+
+    /// Has one core of a position handle a message.
+    pub(crate) fn step_position(&mut self, at: usize, message: Message) -> Result<(), Violation> {
+        let now = self.now;
+        self.at_position(at, |engine| engine.step(now, message))
+    }
+
+    /// Has leaves and sequencer send what has collected.
+    pub(crate) fn flush(&mut self, at: usize) -> Result<(), Violation> {
+        let now = self.now;
+        self.at_position(at, |engine| engine.idle(now))
+    }
+
+    /// What is for another incarnation changes nothing (I9).
+    pub(crate) fn not_meant(&mut self, at: usize, message: Message) -> Result<(), Violation> {
+        let state = |process: &mut crate::positions::Sequencer| {
+            let sequencer =
+                process.engine.sequencer().map(|sequencer| tree::Status { ignored: 0, ..sequencer.status() });
+            let leaves = process.statuses().map(|status| flexlog_sequencer::Status { ignored: 0, ..status });
+            let leaves: Vec<_> = leaves.collect();
+            let engine = &mut process.engine;
+            (sequencer, leaves, engine.queued().len(), engine.remote_messages().count(), engine.take_events())
+        };
+        let process = &mut self.sequencers[at];
+        let before = state(process);
+        process.engine.step(self.now, message);
+        i09::unchanged("a position", &before, &state(process))
+    }
+
+    pub(crate) fn deliver_up(&mut self, to: Epoch, mut message: PositionEnvelope<ToParent>) -> Result<(), Violation> {
+        let Some(at) = self.sequencer(to) else { return Ok(()) };
+        let me = self.sequencers[at].incarnation;
+        // A child that knows a newer one says so.
+        let is_turned_away = message.message == ToParent::RequestSeal;
+        if !is_turned_away && message.to.is_some_and(|meant| meant != me) {
+            return self.not_meant(at, Message::Sequencer(tree::Input::Child { from: message.from.position, message }));
+        }
+        self.hide_later_epochs(to, &mut message.message);
+        self.at_sequencer(at, |engine| engine.remote(NodeMessage::Up { to: me.position, message }))
+    }
+
+    pub(crate) fn deliver_down(
+        &mut self,
+        to: Epoch,
+        mut message: PositionEnvelope<FromParent>,
+    ) -> Result<(), Violation> {
+        let Some(at) = self.sequencer(to) else { return Ok(()) };
+        self.change_ends(at, &mut message.message);
+        let process = &self.sequencers[at];
+        let parent = process.engine.sequencer().map(Sequencer::status).and_then(|status| status.parent);
+        // A parent that knows a newer one says so.
+        let is_turned_away = message.message == FromParent::Stable(Vec::new());
+        let is_seal = matches!(message.message, FromParent::Seal { .. }) || is_turned_away;
+        let meant = message.to == Some(process.incarnation) && parent == Some(message.from.epoch);
+        let to = process.incarnation.position;
+        if !is_seal && !meant {
+            if self.is_bug(Bug::OldParentsGrants) && matches!(message.message, FromParent::Grant { .. }) {
+                self.sequencers[at].old_grants.push(message.message.clone());
+            }
+            return self.not_meant(at, Message::Sequencer(tree::Input::Parent(message)));
+        }
+        for old in if meant { self.sequencers[at].old_grants.clone() } else { Vec::new() } {
+            let message = PositionEnvelope { message: old, ..message.clone() };
+            self.at_sequencer(at, |engine| engine.remote(NodeMessage::Down { to, message }))?;
+        }
+        self.at_sequencer(at, |engine| engine.remote(NodeMessage::Down { to, message }))
+    }
+
+    pub(crate) fn deliver_to_counter(
+        &mut self,
+        leaf: Epoch,
+        shard: usize,
+        mut message: ToParent,
+    ) -> Result<(), Violation> {
+        let Some(at) = self.sequencer(leaf) else { return Ok(()) };
+        self.hide_later_epochs(leaf, &mut message);
+        let (now, input) = (self.now, tree::Input::Shard { from: shard_id(shard), message });
+        self.at_sequencer(at, |engine| engine.step(now, Message::Sequencer(input)))
+    }
+
+    pub(crate) fn deliver_from_counter(
+        &mut self,
+        leaf: Epoch,
+        shard: usize,
+        mut message: FromParent,
+    ) -> Result<(), Violation> {
+        let Some(at) = self.sequencer(leaf) else { return Ok(()) };
+        if let FromParent::Grant { ends: Some(end), .. } = &mut message
+            && self.is_bug(Bug::WrongEpochEnd)
+        {
+            *end = SeqNum::new(end.epoch(), end.counter().saturating_sub(1));
+        }
+        self.step_position(at, Message::Leader(shard_id(shard), Input::Parent(message)))
+    }
+
+    /// What a sequencer is told may wait for more, or go on at once.
+    fn at_sequencer(&mut self, at: usize, tell: impl FnOnce(&mut Engine)) -> Result<(), Violation> {
+        self.at_position(at, tell)?;
+        if self.chooser.one_in(2) { self.flush(at) } else { Ok(()) }
+    }
+
+    /// A planted fault: a sequencer is not told of epochs that are later than its own.
+    fn hide_later_epochs(&self, epoch: Epoch, message: &mut ToParent) {
+        if let ToParent::Sealed { colors, .. } = message
+            && self.is_bug(Bug::BelievesOlderMetadata)
+        {
+            colors.retain(|end| end.end.epoch() < epoch);
+        }
+    }
+
+    /// A planted fault: the end of a wide color's epoch differs from child to child.
+    fn change_ends(&self, at: usize, message: &mut FromParent) {
+        if let FromParent::Grant { color, ends: Some(end), .. } = message
+            && color.is_wide()
+            && at.is_multiple_of(2)
+            && self.is_bug(Bug::EpochEndsDiffer)
+        {
+            *end = SeqNum::new(end.epoch(), end.counter() + 1);
+        }
+    }
+
+    /// Looks at what is for another process, and puts it on its way to the one that is taken for the holder.
+    fn position_says(&mut self, at: usize, message: NodeMessage) -> Result<(), Violation> {
+        let process = &self.sequencers[at];
+        let (place, from) = (process.place, process.incarnation.epoch);
+        let link = |to| process.links.get(&place_of(to)).copied();
+        let (stream, packet) = match message {
+            NodeMessage::ToMember { shard, to, message } => return self.leaf_says(at, shard_of(shard), to, message),
+            NodeMessage::Up { to, message } => (link(to).map(|to| Stream::Up { from, to }), Packet::Up(message)),
+            NodeMessage::Down { to, message } => {
+                let stream = link(to).map(|to| Stream::Down { from, to });
+                self.owner_says(place, &message.message)?;
+                (stream, Packet::Down(message))
+            }
+            NodeMessage::ToLeaf { .. } | NodeMessage::Peer { .. } => return Ok(()),
+        };
+        if let Some(stream) = stream {
+            self.push(stream, packet);
+        }
+        Ok(())
+    }
+
+    fn sequencer_answers(&mut self, at: usize, shard: usize, mut message: FromParent) -> Result<(), Violation> {
+        let (place, leaf) = (self.sequencers[at].place, self.sequencers[at].incarnation.epoch);
+        self.owner_says(place, &message)?;
+        if let FromParent::Grant { color, first, count, .. } = message {
+            let range = Range { first, count };
+            i01::is_given(&mut self.history, color, range)?;
+            if self.is_bug(Bug::SettledWhenGranted) && color.is_wide() {
+                let settled = ToParent::Settle(vec![(color, range.end())]);
+                self.push(Stream::ToCounter { leaf, shard }, Packet::ToCounter(settled));
+            }
+        }
+        self.change_ends(shard, &mut message);
+        self.push(Stream::FromCounter { leaf, shard }, Packet::FromCounter(message));
+        Ok(())
+    }
+
+    fn owner_says(&mut self, place: usize, message: &FromParent) -> Result<(), Violation> {
+        match message {
+            FromParent::Grant { color, first, count, .. } if place_of(color.owner()) == place => {
+                i01::grants(&mut self.history, *color, Range { first: *first, count: *count })
+            }
+            _ => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,263 @@
+//! A replica's store as its engine has it here: the real one over simulated media, with a note of every write and fence for
+//! the ledger, and with the mistakes that are planted between engine and store.
+
+use std::cell::Cell;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use flexlog_protocol::media::{Background, FenceId, LogStore, ReadError, Reading, Room, StoreError, Tagged, Usage};
+use flexlog_protocol::{Append, Color, Entry, Incarnation, Lsn, Record, SeqNum, Tag, Time, Token};
+use flexlog_storage_pm::Store;
+use flexlog_storage_pm::device::SimDevice;
+
+use crate::bug::Bug;
+use crate::forged;
+use crate::ledger::Write;
+
+/// Bytes of records that are copied at once: segments are far smaller here than what a node lets one copy have.
+const COPIED_BYTES: usize = 2048;
+
+type Records = Vec<(SeqNum, Record)>;
+
+/// Something that happened to a store.
+#[derive(Debug)]
+pub(crate) enum Call {
+    Write(Write),
+    /// A repair had no room.
+    RepairRefused,
+    /// A fence was started over so many writes.
+    FenceStarted(u64),
+    /// So many writes are durable.
+    Durable(u64),
+    Trim(Color, SeqNum),
+    DropStaged(Vec<Token>),
+    Failed(String),
+}
+
+/// See the module.
+#[derive(Debug)]
+pub(crate) struct Observed {
+    pub(crate) store: Store<SimDevice>,
+    bug: Option<Bug>,
+    /// What happened since these were taken last.
+    pub(crate) calls: Vec<Call>,
+    /// Writes that it was given, and those that a fence was started for.
+    pub(crate) written: u64,
+    pub(crate) covered: u64,
+    /// The fence under way.
+    pub(crate) fence: Option<FenceId>,
+    /// A script's word on whether a checkpoint is wanted, until one is written.
+    pub(crate) wants_checkpoint: Option<bool>,
+    /// A scrub has read since this was taken last.
+    pub(crate) scrubbed: Cell<bool>,
+}
+
+impl Observed {
+    pub(crate) fn new(store: Store<SimDevice>, bug: Option<Bug>) -> Self {
+        let (calls, scrubbed) = (Vec::new(), Cell::new(false));
+        Self { store, bug, calls, written: 0, covered: 0, fence: None, wants_checkpoint: None, scrubbed }
+    }
+
+    /// Makes a write, unless `lost_by` is planted. Where the medium failed a part of it may be there.
+    fn write(
+        &mut self,
+        write: Write,
+        lost_by: Option<Bug>,
+        make: impl FnOnce(&mut Store<SimDevice>) -> Result<(), StoreError>,
+    ) -> Result<(), StoreError> {
+        let is_lost = lost_by.is_some() && lost_by == self.bug;
+        let result = if is_lost { Ok(()) } else { make(&mut self.store) };
+        let is_full = matches!(result, Err(StoreError::Full { .. }));
+        let may_be_full =
+            matches!(write, Write::Stage(_) | Write::Copy(_) | Write::Checkpoint(..) | Write::Repair { .. });
+        self.written += 1;
+        self.calls.push(Call::Write(if is_lost || is_full { Write::Nothing } else { write }));
+        if is_full && may_be_full { result } else { self.noted(result) }
+    }
+
+    fn noted<T>(&mut self, result: Result<T, StoreError>) -> Result<T, StoreError> {
+        result.inspect_err(|error| self.calls.push(Call::Failed(error.to_string())))
+    }
+}
+
+impl LogStore for Observed {
+    fn stage(&mut self, append: &Append) -> Result<(), StoreError> {
+        self.write(Write::Stage(Arc::new(append.clone())), None, |store| store.stage(append))
+    }
+
+    fn append(&mut self, entry: &Entry) -> Result<(), StoreError> {
+        self.write(Write::Entry(Arc::new(entry.clone())), None, |store| store.append(entry))
+    }
+
+    fn seal(&mut self, incarnation: Incarnation) -> Result<(), StoreError> {
+        self.write(Write::Fence(incarnation), Some(Bug::SealWithoutFence), |store| store.seal(incarnation))
+    }
+
+    fn copy(&mut self, color: Color, first: SeqNum, records: &[Record]) -> Result<(), StoreError> {
+        let number = |at: usize| SeqNum::new(first.epoch(), first.counter() + at as u32);
+        let numbers = (0..records.len()).map(|at| (color, number(at))).collect();
+        self.write(Write::Copy(numbers), Some(Bug::LosesCopies), |store| {
+            let (mut from, mut bytes) = (0, 0);
+            for (at, record) in records.iter().enumerate() {
+                bytes += record.payload().len();
+                if records.get(at + 1).is_none_or(|next| bytes + next.payload().len() > COPIED_BYTES) {
+                    store.copy(color, number(from), &records[from..=at])?;
+                    (from, bytes) = (at + 1, 0);
+                }
+            }
+            Ok(())
+        })
+    }
+
+    fn repair(&mut self, color: Color, number: SeqNum, record: &Record) -> Result<bool, StoreError> {
+        let is_lost = self.bug == Some(Bug::LosesRepairs);
+        let result = if is_lost { Ok(false) } else { self.store.repair(color, number, record) };
+        let written = matches!(result, Ok(true));
+        if matches!(result, Err(StoreError::Full { .. })) {
+            self.calls.push(Call::RepairRefused);
+        }
+        let write = Write::Repair { color, number, written };
+        self.write(write, Some(Bug::LosesRepairs), |_| result.map(drop)).map(|()| written)
+    }
+
+    fn truncate(&mut self, upto: Lsn, entries: &[Arc<Entry>]) -> Result<(), StoreError> {
+        self.write(Write::Truncate(upto), Some(Bug::NotTruncated), |store| store.truncate(upto, entries))
+    }
+
+    fn checkpoint(&mut self, upto: Lsn, state: &[u8]) -> Result<(), StoreError> {
+        let mut state = Bytes::copy_from_slice(state);
+        if self.bug == Some(Bug::CheckpointLosesLasts) {
+            state = forged::without_lasts(&state);
+        }
+        self.wants_checkpoint = None;
+        self.write(Write::Checkpoint(upto, state.clone()), None, |store| store.checkpoint(upto, &state))
+    }
+
+    fn commit(&mut self, upto: Lsn) -> Result<(), StoreError> {
+        self.write(Write::Commit(upto), Some(Bug::CommitForgotten), |store| store.commit(upto))
+    }
+
+    fn checkpoint_wanted(&self) -> bool {
+        self.wants_checkpoint.unwrap_or_else(|| self.store.checkpoint_wanted())
+    }
+
+    fn trim(&mut self, color: Color, upto: SeqNum) {
+        let upto = if self.bug == Some(Bug::TrimsOneMore) { upto.plus(1).unwrap_or(upto) } else { upto };
+        self.calls.push(Call::Trim(color, upto));
+        self.store.trim(color, upto);
+    }
+
+    fn trim_tag(&mut self, color: Color, tag: &Tag, upto: SeqNum) {
+        self.store.trim_tag(color, tag, upto);
+    }
+
+    fn void(&mut self, color: Color, first: SeqNum, count: u32) {
+        self.store.void(color, first, count);
+    }
+
+    fn drop_staged(&mut self, tokens: &[Token]) {
+        self.calls.push(Call::DropStaged(tokens.to_vec()));
+        self.store.drop_staged(tokens);
+    }
+
+    fn fence(&mut self) -> Result<FenceId, StoreError> {
+        let result = self.store.fence();
+        let id = self.noted(result)?;
+        (self.fence, self.covered) = (Some(id), self.written);
+        self.calls.push(Call::FenceStarted(self.covered));
+        Ok(id)
+    }
+
+    fn fenced(&mut self) -> Result<FenceId, StoreError> {
+        let result = self.store.fenced();
+        let done = self.noted(result).inspect_err(|_| self.fence = None)?;
+        if self.fence.take_if(|id| *id <= done).is_some() {
+            self.calls.push(Call::Durable(self.covered));
+        }
+        Ok(done)
+    }
+
+    fn background(&mut self, now: Time, commit: Lsn) -> Result<Option<Background>, StoreError> {
+        let result = self.store.background(now, commit);
+        self.noted(result)
+    }
+
+    fn background_at(&self) -> Option<Time> {
+        self.store.background_at()
+    }
+
+    fn room(&self) -> Room {
+        self.store.room()
+    }
+
+    fn look_for_room(&mut self) -> bool {
+        self.store.look_for_room()
+    }
+
+    fn sure_bytes(&self) -> u64 {
+        self.store.sure_bytes()
+    }
+
+    fn read(
+        &self,
+        color: Color,
+        from: SeqNum,
+        upto: SeqNum,
+        max_records: usize,
+        max_bytes: usize,
+        into: &mut Records,
+    ) -> Result<Reading, ReadError> {
+        self.store.read(color, from, upto, max_records, max_bytes, into)
+    }
+
+    fn scrub(
+        &self,
+        color: Color,
+        from: SeqNum,
+        max_records: usize,
+        max_bytes: usize,
+        into: &mut Records,
+    ) -> Result<Reading, ReadError> {
+        self.scrubbed.set(true);
+        self.store.scrub(color, from, max_records, max_bytes, into)
+    }
+
+    fn prev(&self, color: Color, upto: SeqNum, into: &mut Records) -> Result<Reading, ReadError> {
+        self.store.prev(color, upto, into)
+    }
+
+    fn read_tagged(
+        &self,
+        color: Color,
+        tag: &Tag,
+        from: SeqNum,
+        upto: SeqNum,
+        max_records: usize,
+        max_bytes: usize,
+        into: &mut Records,
+    ) -> Result<Tagged, ReadError> {
+        self.store.read_tagged(color, tag, from, upto, max_records, max_bytes, into)
+    }
+
+    fn prev_tagged(
+        &self,
+        color: Color,
+        tag: &Tag,
+        from: SeqNum,
+        upto: SeqNum,
+        into: &mut Records,
+    ) -> Result<Reading, ReadError> {
+        self.store.prev_tagged(color, tag, from, upto, into)
+    }
+
+    fn read_staged(&self, token: Token) -> Result<Option<Append>, ReadError> {
+        self.store.read_staged(token)
+    }
+
+    fn usage(&self) -> Usage {
+        self.store.usage()
+    }
+}
+
+/// The engine of a process.
+pub(crate) type Engine = flexlog_engine::Engine<Observed>;
