@@ -73,6 +73,10 @@ impl<S: LogStore> Engine<S> {
         let full = &mut self.answers.full;
         let is_news = if is_full { full.insert(client) } else { !full.is_empty() && full.remove(&client) };
         if is_news {
+            // What was said before and is not handled yet would come after this.
+            self.queue.retain(
+                |message| !matches!(message, Message::Member(_, Input::Full(of) | Input::Taken(of)) if *of == client),
+            );
             for at in 0..self.members.len() {
                 let input = if is_full { Input::Full(client) } else { Input::Taken(client) };
                 // Before anything that would have more read.

@@ -101,6 +101,14 @@ pub enum Bug {
     FullStoreNotTold,
     /// The engine does not tell a leaf of the replicas that are within reach.
     ReachNotTold,
+    /// The client takes one member's answer for that of the whole view.
+    OneAnswerIsEnough,
+    /// The client's core is not told that a connection is gone, only that there is another.
+    LostConnectionNotTold,
+    /// The client appends again, under another token, what it does not know the outcome of.
+    RepeatsWhatIsUnknown,
+    /// The client never learns of another view than the first.
+    LooksUpOnce,
 }
 
 impl Bug {
@@ -123,8 +131,14 @@ impl Bug {
         matches!(bug, Some(Self::DecidedAsWished | Self::PassesWhatWaits))
     }
 
+    /// Whether it shows only where the client's own core runs.
+    pub(crate) fn is_of_the_client(bug: Option<Self>) -> bool {
+        use Bug::{LooksUpOnce, LostConnectionNotTold, OneAnswerIsEnough, RepeatsWhatIsUnknown};
+        matches!(bug, Some(LooksUpOnce | LostConnectionNotTold | OneAnswerIsEnough | RepeatsWhatIsUnknown))
+    }
+
     /// All of them.
-    pub const ALL: [Self; 49] = [
+    pub const ALL: [Self; 53] = [
         Self::DurableBeforeFence,
         Self::EntriesDurableWhenFenceStarts,
         Self::SealWithoutFence,
@@ -174,5 +188,9 @@ impl Bug {
         Self::FenceCoversLaterWrites,
         Self::FullStoreNotTold,
         Self::ReachNotTold,
+        Self::OneAnswerIsEnough,
+        Self::LostConnectionNotTold,
+        Self::RepeatsWhatIsUnknown,
+        Self::LooksUpOnce,
     ];
 }

@@ -1,5 +1,5 @@
-//! Model clients: they open sessions, append, retry under the same tokens, give up, lose their connections, and die in the
-//! middle of sending. A few break the rules and send different records under one token.
+//! Unruly clients, which do what the protocol allows and the client's own core does not: they send to some members only, repeat
+//! at will, give up, and die in the middle of sending. A few break the rules and send different records under one token.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -557,7 +557,7 @@ fn extend(condition: Condition, token: Token, color: Color, world: &mut Outside<
 }
 
 /// What the client believes to be last, which it may be or not.
-fn draw_condition(color: Color, records: &mut [Record], world: &mut Outside<'_>) -> Option<Condition> {
+pub(crate) fn draw_condition(color: Color, records: &mut [Record], world: &mut Outside<'_>) -> Option<Condition> {
     let end = world.history.color(color).end.unwrap_or_default();
     if color.is_wide() || world.chooser.one_in(4) {
         let back = if world.chooser.one_in(4) { 1 } else { 0 };
@@ -585,7 +585,7 @@ pub(crate) fn nth_tag(nth: u64) -> Option<Tag> {
     Tag::new(vec![b'a' + nth as u8; 1 + nth as usize]).ok()
 }
 
-fn draw_records(world: &mut Outside<'_>) -> Option<Vec<Record>> {
+pub(crate) fn draw_records(world: &mut Outside<'_>) -> Option<Vec<Record>> {
     let count = world.chooser.pick(&[1, 1, 1, 1, 2, 3, 5]);
     let mut records = Vec::new();
     for _ in 0..count {

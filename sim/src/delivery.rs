@@ -1,7 +1,7 @@
 //! Takes packets out of their streams to the process, the metadata or the client that they are for.
 
 use flexlog_protocol::Record;
-use flexlog_protocol::api::{Answer, Request};
+use flexlog_protocol::api::{Answer, Failure, Request};
 use flexlog_protocol::peer::{NodeMessage, PeerMessage};
 use flexlog_replica::ConnId;
 
@@ -82,7 +82,7 @@ impl World {
             }
             return Ok(());
         }
-        if let Some(answer) = self.answered_wrongly(member, &request) {
+        if let Some(answer) = self.answered_by_node(&request).or_else(|| self.answered_wrongly(member, &request)) {
             self.push(Stream::Answer { member, conn }, Packet::Answer(answer));
             return Ok(());
         }
@@ -99,7 +99,16 @@ impl World {
         })
     }
 
-    fn deliver_answer(&mut self, conn: ConnId, answer: Answer) -> Result<(), Violation> {
+    fn deliver_answer(&mut self, conn: ConnId, mut answer: Answer) -> Result<(), Violation> {
+        if let Some(Owner::Application(at)) = self.conns.get(&conn) {
+            return self.application_hears(*at, conn, answer);
+        }
+        // The others ask another member then, as they do where one is not ready.
+        if let Answer::Failed { why: why @ Failure::StorageFailed(_), .. } = &mut answer
+            && self.ever_broken
+        {
+            *why = Failure::NotReady(why.to_string());
+        }
         match self.conns.get(&conn) {
             Some(Owner::Client(at)) => {
                 let before = self.history.acknowledged;
@@ -112,7 +121,7 @@ impl World {
             }
             Some(Owner::Reader(at)) => self.readers[*at].answer(answer, &mut self.history),
             Some(Owner::Initiator(at)) => self.initiators[*at].answer(&answer, &mut self.history),
-            None => Ok(()),
+            Some(Owner::Application(_)) | None => Ok(()),
         }
     }
 }

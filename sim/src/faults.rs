@@ -69,6 +69,8 @@ pub(crate) struct Kind {
     pub(crate) conditions: u64,
     /// Clients that append to several colors at once.
     pub(crate) initiators: u64,
+    /// Users of the client's own core.
+    pub(crate) applications: u64,
     /// How often stores are read through, beside the other things that happen: 0 for never before the end.
     pub(crate) scrubs: u64,
 }
@@ -137,6 +139,7 @@ impl Kind {
             payload: chooser.pick(&[64, 200, 600]),
             conditions: if Bug::is_of_conditions(config.bug) { 3 } else { chooser.pick(&[0, 3, 6]) },
             initiators: if Bug::is_of_decisions(config.bug) { 2 } else { chooser.pick(&[0, 0, 1, 2]) },
+            applications: if Bug::is_of_the_client(config.bug) { 2 } else { chooser.pick(&[0, 1, 1, 2]) },
             // So many in a run, however long it is: a longer run is to go further in between.
             fault_every: chooser.pick(&[25, 60, 150, 400]) * (config.events / 3000).max(1),
             scrubs: if rots(&faults) { apart.pick(&[0, 0, 1, 2]) } else { 0 },

@@ -47,6 +47,8 @@ impl World {
         self.machines.iter_mut().for_each(|machine| machine.disarm());
         self.resolve()?;
         self.join()?;
+        self.finish_applications()?;
+        self.resolve()?;
         self.look(rots)?;
         if faults && self.config.views && self.chooser.one_in(3) {
             self.lose_in_turns()?;
@@ -60,6 +62,7 @@ impl World {
             self.join()?;
             self.look(rots)?;
         }
+        self.judge_applications()?;
         self.history.judge()
     }
 

@@ -11,6 +11,7 @@
 //! The shard's view changes: members that are away or slow are dropped by their leaf, replicas that are within reach are
 //! taken in. Processes are cut off from each other, and streams between them lost, as the node's links would have it.
 
+mod application;
 mod bug;
 mod client;
 mod delivery;
@@ -160,6 +161,8 @@ pub struct Counts {
     pub refused_cuts: u64,
     /// Appends that members refused for a while.
     pub refusals: u64,
+    /// Appends of which the client's own core told the outcome.
+    pub outcomes: u64,
 }
 
 impl std::ops::AddAssign for Counts {
@@ -181,6 +184,7 @@ impl std::ops::AddAssign for Counts {
         self.rotten += other.rotten;
         self.mended += other.mended;
         self.refusals += other.refusals;
+        self.outcomes += other.outcomes;
     }
 }
 

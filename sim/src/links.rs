@@ -134,6 +134,10 @@ impl World {
     /// A replica's process is gone: what was sent to it is lost, of what it sent some may still arrive.
     pub(crate) fn lose_process(&mut self, at: usize) {
         self.replaced.remove(&at);
+        // Else its machine is silent, until it is back.
+        if self.chooser.one_in(2) {
+            self.reset_connections(at);
+        }
         self.clients.iter_mut().for_each(|client| client.lost(at));
         self.net.drop_streams(|stream| matches!(stream, Stream::Request { member, .. } if member == at));
         self.sequencers.iter_mut().for_each(|process| process.engine.unreached(Peer::Replica(replica_id(at))));

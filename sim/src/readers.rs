@@ -318,7 +318,7 @@ fn strip_id(answer: &Answer) -> String {
     }
 }
 
-fn shown(
+pub(crate) fn shown(
     history: &mut History,
     color: Color,
     tag: Option<&Tag>,

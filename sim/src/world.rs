@@ -12,6 +12,7 @@ use flexlog_storage_pm::Options;
 use flexlog_storage_pm::ssd::SimFolder;
 use flexlog_tree_config::StoreState;
 
+use crate::application::Application;
 use crate::bug::Bug;
 use crate::client::{Client, Outside, Wish};
 use crate::faults::{Fault, Kind};
@@ -69,6 +70,7 @@ pub(crate) enum Action {
     Client(usize),
     Reader(usize),
     Initiator(usize),
+    Application(usize),
     Fault(Fault),
 }
 
@@ -78,6 +80,7 @@ pub(crate) enum Owner {
     Client(usize),
     Reader(usize),
     Initiator(usize),
+    Application(usize),
 }
 
 /// Whether something must not happen now.
@@ -99,6 +102,7 @@ pub(crate) struct World {
     pub(crate) clients: Vec<Client>,
     pub(crate) readers: Vec<Reader>,
     pub(crate) initiators: Vec<Initiator>,
+    pub(crate) applications: Vec<Application>,
     pub(crate) conns: BTreeMap<ConnId, Owner>,
     next_conn: u64,
     /// By place.
@@ -205,6 +209,7 @@ impl World {
             clients,
             readers,
             initiators,
+            applications: Vec::new(),
             conns: BTreeMap::new(),
             next_conn: 0,
             seats: vec![Seat { needs_claim: true, claimed: None }; shape.places.len()],
@@ -226,6 +231,7 @@ impl World {
 
     /// Runs to the end, faults first, then without.
     pub(crate) fn run(&mut self) -> Result<(), Violation> {
+        (0..self.kind.applications).for_each(|_| self.add_application());
         match self.config.scenario {
             Some(scenario) => scenario.play(self)?,
             None => {
@@ -293,6 +299,7 @@ impl World {
         options.push((Action::PassTime, 3));
         let acts = |at: &usize| self.clients[*at].alive && !self.clients[*at].is_led;
         options.extend((0..self.clients.len()).filter(acts).map(|at| (Action::Client(at), 3)));
+        options.extend((0..self.applications.len()).map(|at| (Action::Application(at), 4)));
         options.extend((0..self.initiators.len()).map(|at| (Action::Initiator(at), 4)));
         options
             .extend((0..self.readers.len()).filter(|at| !self.readers[*at].auditor).map(|at| (Action::Reader(at), 3)));
@@ -378,6 +385,7 @@ impl World {
             Action::Client(at) => self.client_acts(at, false),
             Action::Reader(at) => self.reader_acts(at),
             Action::Initiator(at) => self.initiator_acts(at),
+            Action::Application(at) => self.application_acts(at)?,
             Action::Fault(fault) => self.fault(fault)?,
         }
         if std::mem::take(&mut self.power_fails) {
@@ -465,6 +473,10 @@ impl World {
             Some(Owner::Client(at)) => self.clients[at].disconnected(),
             Some(Owner::Reader(at)) => self.readers[at].disconnected(),
             Some(Owner::Initiator(at)) => self.initiators[at].conn = None,
+            Some(Owner::Application(at)) => {
+                let told = !self.is_bug(Bug::LostConnectionNotTold);
+                self.applications[at].disconnected(conn, told);
+            }
             None => {}
         }
     }
@@ -496,6 +508,7 @@ impl World {
                     i10_recovery::reads_back(&self.history, at, member.store())?;
                 }
                 self.opened_with_rot(at);
+                self.reset_connections(at);
                 self.comes_up(at);
                 Ok(())
             }

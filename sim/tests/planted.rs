@@ -31,7 +31,10 @@ fn broken_by(bug: Bug) -> &'static [Invariant] {
         Bug::TrimsOneMore => &[I::StaysReadable, I::AlikeBelowStable, I::OnEveryMember, I::Mended],
         // The member takes for staged what its store does not have.
         Bug::FullStoreNotTold => &[I::OnEveryMember, I::Bounds],
-        Bug::ReachNotTold => &[I::Liveness],
+        Bug::ReachNotTold | Bug::LooksUpOnce => &[I::Liveness],
+        Bug::OneAnswerIsEnough | Bug::RepeatsWhatIsUnknown => &[I::ClientTellsTheTruth],
+        // What was lost with the connection is overtaken, or never sent again.
+        Bug::LostConnectionNotTold => &[I::ClientTellsTheTruth, I::InTheirOrder, I::Liveness],
         Bug::SilentRefusal => &[I::Bounds],
         // The member sees the gap in its log, and stops.
         Bug::LosesStream => &[I::Liveness],

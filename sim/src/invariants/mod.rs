@@ -19,6 +19,7 @@ pub(crate) mod i12_bounds;
 pub(crate) mod i13_in_their_order;
 pub(crate) mod liveness;
 pub(crate) mod mended;
+pub(crate) mod outcomes;
 pub(crate) mod outside;
 
 use std::fmt;
@@ -52,6 +53,8 @@ pub enum Invariant {
     InTheirOrder,
     /// What clients of a color saw is the history of one log.
     History,
+    /// What the client's core tells an application is so.
+    ClientTellsTheTruth,
     /// A replica that is outside the view serves nobody.
     OutsideServesNobody,
     /// With faults at an end, nothing that rotted stays damaged, and each store has every settled record.
@@ -77,6 +80,7 @@ impl fmt::Display for Invariant {
             Self::Recovery => "I10 (recovery)",
             Self::Bounds => "I12 (bounds)",
             Self::InTheirOrder => "I13 (in their order)",
+            Self::ClientTellsTheTruth => "the client tells the truth",
             Self::History => "history",
             Self::OutsideServesNobody => "outside serves nobody",
             Self::Mended => "mended",

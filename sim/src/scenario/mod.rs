@@ -98,7 +98,7 @@ impl Scenario {
         (kind.fixed, kind.outside, kind.min_view) = (false, cluster.outside, cluster.min_view);
         (kind.numbers_per_epoch, kind.colors) = (flexlog_protocol::SeqNum::MAX_COUNT, 1);
         kind.replica_timeout = 400_000;
-        (kind.conditions, kind.initiators) = (3, cluster.initiators);
+        (kind.conditions, kind.initiators, kind.applications) = (3, cluster.initiators, 0);
         if config.bug == Some(Bug::LyingFences) {
             kind.fences = Fences::Lying;
         } else if cluster.slow {

@@ -1,0 +1,323 @@
+//! Applications: users of the client's own core, with a connection to each replica that it wants. They append, each with a
+//! timeout of its own, and follow a color. What the core tells them is held against what is settled.
+
+use std::collections::BTreeMap;
+
+use flexlog_client::core::{AppendFailure, Core, Delivery, Job, NodeId, Outcomes, SILENCE_MICROS, Wanted, open_cost};
+use flexlog_protocol::api::{Answer, ColorInfo, Failure, Request, RequestId, ShardInfo, delivered_cost};
+use flexlog_protocol::{Color, Condition, Record, SeqNum, Time, Token};
+use flexlog_replica::ConnId;
+
+use crate::bug::Bug;
+use crate::client::{draw_condition, draw_records};
+use crate::history::History;
+use crate::invariants::{Violation, liveness, outcomes};
+use crate::machine::member_of;
+use crate::net::{Packet, Stream};
+use crate::readers;
+use crate::shape::shard_id;
+use crate::world::{Owner, World};
+
+/// How long an append may take, in microseconds. The last is longer than the end of a run waits.
+const TIMEOUTS: [u64; 3] = [30_000, 500_000, 200_000_000];
+/// The most appends that an application has under way.
+const MAX_OPEN: usize = 6;
+/// How many seconds an application may need, once the faults are over.
+const ROUNDS: usize = 120;
+/// Bytes that a subscription may be sent ahead.
+const WINDOW: u64 = 1500;
+
+/// An append that an application wants, under whatever tokens the core sends it.
+#[derive(Debug)]
+pub(crate) struct Submitted {
+    pub(crate) color: Color,
+    pub(crate) shard: usize,
+    /// The first begins with what tells it from all others.
+    records: Vec<Record>,
+    condition: Option<Condition>,
+    pub(crate) tokens: Vec<Token>,
+    pub(crate) outcome: Option<Result<SeqNum, AppendFailure>>,
+}
+
+struct Connection {
+    conn: ConnId,
+    member: usize,
+    /// When something came over it last.
+    heard: Time,
+}
+
+/// See the module.
+pub(crate) struct Application {
+    core: Core<usize, (), ()>,
+    connections: BTreeMap<NodeId, Connection>,
+    /// One for all of its appends, as with a client.
+    timeout: u64,
+    submitted: Vec<Submitted>,
+    /// Its subscription, the color, and the first number that has not come.
+    follows: Option<(RequestId, Color, SeqNum)>,
+}
+
+impl Application {
+    fn open(&self) -> impl Iterator<Item = &Submitted> {
+        self.submitted.iter().filter(|one| one.outcome.is_none())
+    }
+
+    /// A connection is gone. `told`: the core hears of that.
+    pub(crate) fn disconnected(&mut self, conn: ConnId, told: bool) {
+        let node = self.connections.iter().find(|(_, connection)| connection.conn == conn).map(|(node, _)| *node);
+        if let Some(node) = node {
+            self.connections.remove(&node);
+            if told {
+                self.core.disconnected(node);
+            }
+        }
+    }
+
+    fn submit(&mut self, nth: usize, deadline: Time) {
+        let Submitted { color, shard, records, condition, .. } = &self.submitted[nth];
+        let job = Job { color: *color, records: records.clone(), condition: condition.clone(), deadline, waiter: nth };
+        self.core.submit(shard_id(*shard), job);
+    }
+
+    fn sends(&mut self, request: &Request, history: &mut History) {
+        let Request::Append(request) = request else { return };
+        for append in &request.appends {
+            history.sends(append);
+            let of = self.submitted.iter_mut().rfind(|one| one.records[0] == append.records()[0]);
+            if let Some(one) = of.filter(|one| !one.tokens.contains(&append.token())) {
+                // The one before is of a session that is over.
+                one.tokens.iter().for_each(|token| history.gives_up(*token));
+                one.tokens.push(append.token());
+            }
+        }
+    }
+
+    fn takes(&mut self, delivery: Delivery, history: &mut History) -> Result<(), Violation> {
+        let Some((id, color, next)) = &mut self.follows else { return Ok(()) };
+        match delivery {
+            Delivery::Records { records, upto } => {
+                for (number, record) in &records {
+                    readers::shown(history, *color, None, *number, record)?;
+                }
+                let numbers: Vec<SeqNum> = records.iter().map(|(number, _)| *number).collect();
+                outcomes::followed(history, *color, *next..upto, &numbers)?;
+                *next = upto.max(*next);
+                self.core.consumed(*id, records.iter().map(|(_, record)| delivered_cost(record)).sum());
+            }
+            Delivery::Trimmed(point) => *next = point.above().max(*next),
+            Delivery::Failed(_) => self.follows = None,
+        }
+        Ok(())
+    }
+}
+
+impl World {
+    /// One more application, which has looked up all colors.
+    pub(crate) fn add_application(&mut self) {
+        let seeds: Vec<String> = (0..self.machines.len()).map(|member| member.to_string()).collect();
+        let mut core = Core::new(self.chooser.uuid(), &seeds);
+        self.shape.colors.iter().for_each(|(color, _)| core.learn(NodeId::HOME, &self.color_info(*color)));
+        self.applications.push(Application {
+            core,
+            connections: BTreeMap::new(),
+            timeout: self.chooser.pick(&TIMEOUTS),
+            submitted: Vec::new(),
+            follows: None,
+        });
+    }
+
+    /// Where a color is. A replica's address is its index.
+    fn color_info(&self, color: Color) -> ColorInfo {
+        let shard = |shard: &usize| {
+            let view = self.metadata.views[*shard].clone();
+            let addresses = view.members.iter().map(|id| member_of(*id).to_string()).collect();
+            ShardInfo { shard: shard_id(*shard), view, addresses }
+        };
+        let shards = self.shape.colors.iter().filter(|(of, _)| *of == color).flat_map(|(_, shards)| shards);
+        let shards = shards.map(shard).collect();
+        ColorInfo { color, name: color.0.to_string(), shards, owner: String::new(), retention: Default::default() }
+    }
+
+    /// What a node answers without its engine.
+    pub(crate) fn answered_by_node(&self, request: &Request) -> Option<Answer> {
+        match *request {
+            Request::Ping { id } => Some(Answer::Pong { id, holder: false }),
+            Request::Lookup { id, .. } if self.net.away_until > self.history.event || self.is_bug(Bug::LooksUpOnce) => {
+                Some(Answer::Failed { id, why: Failure::Metadata("it is away".to_owned()) })
+            }
+            Request::Lookup { id, ref name, .. } => {
+                Some(Answer::Color { id, info: self.color_info(Color(name.parse().ok()?)) })
+            }
+            _ => None,
+        }
+    }
+
+    /// An application does one thing of its choice.
+    pub(crate) fn application_acts(&mut self, at: usize) -> Result<(), Violation> {
+        let (color, member) = self.outside().color_and_replica();
+        if self.applications[at].follows.is_none() && self.chooser.one_in(8) {
+            let shards: Vec<_> = self.color_info(color).shards.iter().map(|info| info.shard).collect();
+            let application = &mut self.applications[at];
+            let id = application.core.subscribe(&Wanted::all(color, SeqNum::MIN), &shards, WINDOW, ());
+            application.follows = Some((id, color, SeqNum::MIN));
+        } else if self.applications[at].open().count() < MAX_OPEN && self.chooser.one_in(2) {
+            self.application_appends(at, color, self.history.home(member), self.applications[at].timeout);
+        }
+        self.application_waits(at)
+    }
+
+    fn application_appends(&mut self, at: usize, color: Color, shard: usize, micros: u64) {
+        let nth = self.applications[at].submitted.len();
+        let (Ok(first), Some(more)) = (Record::new(format!("{at}:{nth}")), draw_records(&mut self.outside())) else {
+            return;
+        };
+        let mut records: Vec<Record> = [first].into_iter().chain(more.into_iter().skip(1)).collect();
+        let has_condition = self.kind.conditions > 0 && self.chooser.one_in(self.kind.conditions);
+        let condition = if has_condition { draw_condition(color, &mut records, &mut self.outside()) } else { None };
+        let application = &mut self.applications[at];
+        if application.core.has_room(shard_id(shard), open_cost(&records)) {
+            application.submitted.push(Submitted {
+                color,
+                shard,
+                records,
+                condition,
+                tokens: Vec::new(),
+                outcome: None,
+            });
+            application.submit(nth, self.now.after(micros));
+        }
+    }
+
+    /// Does for a core what the client's shell does: tells it the time, drops silent connections, and makes those that it wants.
+    fn application_waits(&mut self, at: usize) -> Result<(), Violation> {
+        let (now, application) = (self.now, &mut self.applications[at]);
+        if application.core.next_deadline().is_some_and(|due| due <= now) {
+            application.core.tick(now);
+        }
+        let silent = application.core.take_silent();
+        let wanted = application.core.wanted_nodes().filter_map(|(node, address)| Some((node, address.parse().ok()?)));
+        let wanted: BTreeMap<NodeId, usize> = wanted.collect();
+        let is_over = |(node, connection): &(&NodeId, &Connection)| {
+            !wanted.contains_key(node) || silent.contains(node) && connection.heard.after(SILENCE_MICROS) <= now
+        };
+        let over: Vec<ConnId> = application.connections.iter().filter(is_over).map(|(_, over)| over.conn).collect();
+        over.into_iter().for_each(|conn| self.disconnect(conn));
+        for (node, member) in wanted {
+            if self.applications[at].connections.contains_key(&node) {
+                continue;
+            }
+            if self.member(member).is_some() {
+                let conn = self.connect(Owner::Application(at));
+                self.applications[at].connections.insert(node, Connection { conn, member, heard: now });
+                self.applications[at].core.connected(node);
+            } else {
+                self.applications[at].core.unreachable(node);
+            }
+        }
+        self.application_goes_on(at)
+    }
+
+    pub(crate) fn application_hears(&mut self, at: usize, conn: ConnId, mut answer: Answer) -> Result<(), Violation> {
+        if let Answer::Appended(appended) = &mut answer {
+            appended.settled |= self.is_bug(Bug::OneAnswerIsEnough);
+        }
+        let application = &mut self.applications[at];
+        if let Some((node, connection)) = application.connections.iter_mut().find(|(_, of)| of.conn == conn) {
+            connection.heard = self.now;
+            application.core.answer(self.now, *node, answer);
+        }
+        self.application_goes_on(at)
+    }
+
+    /// Sends what the core has to send, and looks at what it has finished.
+    pub(crate) fn application_goes_on(&mut self, at: usize) -> Result<(), Violation> {
+        let (application, history) = (&mut self.applications[at], &mut self.history);
+        let (mut woken, mut requests, mut done) = (Vec::new(), Vec::new(), Outcomes::default());
+        application.core.take_woken(&mut woken);
+        for node in woken {
+            let Some(&Connection { conn, member, .. }) = application.connections.get(&node) else { continue };
+            application.core.take_requests(self.now, node, &mut requests);
+            for request in requests.drain(..) {
+                application.sends(&request, history);
+                self.net.push(Stream::Request { conn, member }, Packet::Request(request));
+            }
+        }
+        application.core.take_stopped(&mut Vec::new());
+        application.core.take_outcomes(&mut done);
+        for (nth, outcome) in done.appends {
+            let is_unknown = outcome.as_ref().is_err_and(AppendFailure::is_outcome_unknown);
+            if outcome.is_err() {
+                application.submitted[nth].tokens.iter().for_each(|token| history.gives_up(*token));
+            }
+            if is_unknown && self.config.bug == Some(Bug::RepeatsWhatIsUnknown) {
+                application.submit(nth, self.now.after(TIMEOUTS[2]));
+                continue;
+            }
+            self.counts.outcomes += 1;
+            application.submitted[nth].outcome = Some(outcome);
+            outcomes::told(history, &application.submitted[nth])?;
+        }
+        done.deliveries.into_iter().try_for_each(|((), delivery)| application.takes(delivery, history))
+    }
+
+    /// Applications lose their connections to a replica.
+    pub(crate) fn reset_connections(&mut self, member: usize) {
+        let all = self.applications.iter().flat_map(|application| application.connections.values());
+        let conns: Vec<ConnId> = all.filter(|of| of.member == member).map(|of| of.conn).collect();
+        conns.into_iter().for_each(|conn| self.disconnect(conn));
+    }
+
+    /// With the faults over, each application gets an append into every color, and reads on to the end of the one that it follows.
+    pub(crate) fn finish_applications(&mut self) -> Result<(), Violation> {
+        if self.applications.is_empty() {
+            return Ok(());
+        }
+        self.until_applications_are_done()?;
+        let before: Vec<usize> = self.applications.iter().map(|application| application.submitted.len()).collect();
+        for at in 0..self.applications.len() {
+            for (color, shards) in self.shape.colors.clone() {
+                shards.into_iter().for_each(|shard| self.application_appends(at, color, shard, TIMEOUTS[2]));
+            }
+        }
+        self.until_applications_are_done()?;
+        for (application, before) in self.applications.iter().zip(before) {
+            application.submitted[before..].iter().try_for_each(outcomes::is_served)?;
+        }
+        (0..self.machines.len()).for_each(|member| self.reset_connections(member));
+        Ok(())
+    }
+
+    fn until_applications_are_done(&mut self) -> Result<(), Violation> {
+        let mut waits = None;
+        for round in 0..ROUNDS {
+            for _ in 0..2 {
+                (0..self.applications.len()).try_for_each(|at| self.application_waits(at))?;
+                self.rest()?;
+            }
+            waits = self.applications.iter().find_map(|application| self.waits_for(application));
+            if waits.is_none() {
+                return Ok(());
+            }
+            if round % 10 == 9 {
+                // A store without room.
+                self.trim_everything();
+            }
+            self.pass(if round < 5 { 60_000 } else { 1_000_000 })?;
+        }
+        Err(liveness::stuck(format!("an application waits for ever: {}", waits.unwrap_or_default())))
+    }
+
+    fn waits_for(&self, application: &Application) -> Option<String> {
+        let is_behind = |(_, color, next): &(RequestId, Color, SeqNum)| {
+            let last = self.history.colors.get(color).and_then(|truth| truth.records.keys().next_back());
+            last.is_some_and(|last| last >= next)
+        };
+        let open = application.open().next().map(|one| format!("{one:?}"));
+        open.or_else(|| application.follows.filter(is_behind).map(|follows| format!("its subscription {follows:?}")))
+    }
+
+    /// At the very end: all that applications were told is still so.
+    pub(crate) fn judge_applications(&self) -> Result<(), Violation> {
+        self.applications.iter().try_for_each(|application| outcomes::hold(&self.history, &application.submitted))
+    }
+}

@@ -1,0 +1,84 @@
+//! What the client's core tells an application is so: an append that is done has that number, one that failed for sure never
+//! counts, none counts twice, they keep their order, and a subscription leaves nothing out.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use flexlog_client::core::AppendFailure;
+use flexlog_protocol::api::AppendRefusal;
+use flexlog_protocol::{Color, SeqNum, Token};
+
+use super::{Invariant, Violation, check, liveness};
+use crate::application::Submitted;
+use crate::history::History;
+use crate::model::Outcome;
+
+const TRUE: Invariant = Invariant::ClientTellsTheTruth;
+
+/// The tokens under which an append is settled and counts, with their numbers.
+fn counting(history: &History, one: &Submitted) -> Vec<(Token, SeqNum)> {
+    let settled = one.tokens.iter().filter_map(|token| Some((*token, *history.tokens.get(token)?)));
+    settled.filter(|(token, _)| history.model.outcome(*token) == Outcome::Counts).collect()
+}
+
+fn is_so(history: &History, one: &Submitted) -> Result<(), Violation> {
+    let counting = counting(history, one);
+    let right = match &one.outcome {
+        Some(Ok(first)) => matches!(counting[..], [(_, number)] if number == *first),
+        Some(Err(failure)) if !failure.is_outcome_unknown() => counting.is_empty(),
+        _ => counting.len() <= 1,
+    };
+    check(right, TRUE, || format!("an application is told {one:?}, and what counts of it is {counting:?}"))
+}
+
+/// An application is told what became of an append.
+pub(crate) fn told(history: &mut History, one: &Submitted) -> Result<(), Violation> {
+    is_so(history, one)?;
+    if let (Some(Ok(_)), [(token, first)]) = (&one.outcome, &counting(history, one)[..]) {
+        let count = history.appends.get(token).map_or(0, |append| append.count());
+        history.acknowledges(*token, one.color, *first, count);
+        history.acknowledged += 1;
+    }
+    Ok(())
+}
+
+/// All that an application was told is still so, and what it appended to a color at one shard is in its order.
+pub(crate) fn hold(history: &History, all: &[Submitted]) -> Result<(), Violation> {
+    let mut last = BTreeMap::new();
+    for one in all {
+        is_so(history, one)?;
+        if let Some(Ok(first)) = one.outcome {
+            let before = last.insert((one.color, one.shard), first);
+            check(before < Some(first), Invariant::InTheirOrder, || {
+                format!("{one:?} was submitted behind {before:?}")
+            })?;
+        }
+    }
+    Ok(())
+}
+
+/// An append that began after the last fault is done, unless its condition does not hold or there is no room.
+pub(crate) fn is_served(one: &Submitted) -> Result<(), Violation> {
+    use AppendFailure::{ConditionFailed, Full, RefusedLater};
+    match one.outcome {
+        Some(Ok(_) | Err(ConditionFailed(_) | Full | RefusedLater(AppendRefusal::Full))) => Ok(()),
+        _ => Err(liveness::stuck(format!("without any fault an application is told {one:?}"))),
+    }
+}
+
+/// A subscription brings these numbers as all that there is in a range.
+pub(crate) fn followed(
+    history: &History,
+    color: Color,
+    range: Range<SeqNum>,
+    numbers: &[SeqNum],
+) -> Result<(), Violation> {
+    let in_order = numbers.is_sorted_by(|a, b| a < b) && numbers.iter().all(|number| range.contains(number));
+    let Some(truth) = history.colors.get(&color) else { return Ok(()) };
+    let is_due = |number: &&SeqNum| truth.home(**number).is_some_and(|shard| !history.may_lack(shard, color, **number));
+    let there = truth.records.range(range.start..).map(|(number, _)| number).take_while(|number| **number < range.end);
+    let lacks = there.filter(is_due).find(|number| !numbers.contains(number));
+    check(in_order && lacks.is_none(), TRUE, || {
+        format!("a subscription to color {color} brings {numbers:?} for {range:?}, and lacks {lacks:?}")
+    })
+}
