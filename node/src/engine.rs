@@ -9,3 +9,29 @@ pub type Engine = flexlog_engine::Engine<Store<AnyDevice>>;
 
 /// A member and its store.
 pub type Member = flexlog_engine::Member<Store<AnyDevice>>;
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use flexlog_protocol::api::{Answer, AppendRefusal, AppendRequest, Request};
+    use flexlog_protocol::{Append, Color, Record, ReplicaId, SessionId, ShardId, Token};
+    use flexlog_replica::ConnId;
+
+    use super::Engine;
+
+    #[test]
+    fn an_append_for_a_member_who_is_not_here_is_refused_for_now() {
+        let (shard, session) = (ShardId(1), SessionId::default());
+        let token = Token { shard, session, seq: 1 };
+        let record = Record::new("x").unwrap();
+        let appends = vec![Arc::new(Append::new(token, Color(2), None, vec![record]).unwrap())];
+        let members = vec![ReplicaId(4)];
+        let mut engine = Engine::new(Vec::new(), None);
+        engine
+            .request(ConnId(7), Request::Append(Arc::new(AppendRequest { shard, session, low: 1, members, appends })));
+        let answers: Vec<_> = engine.take_answers().collect();
+        let refused = Answer::AppendRefused { token, member: ReplicaId(4), why: AppendRefusal::NotReady };
+        assert_eq!(answers, [(ConnId(7), vec![refused])]);
+    }
+}

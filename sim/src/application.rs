@@ -87,6 +87,7 @@ impl Application {
             if let Some(one) = of.filter(|one| !one.tokens.contains(&append.token())) {
                 // The one before is of a session that is over.
                 one.tokens.iter().for_each(|token| history.gives_up(*token));
+                history.sent.entry(append.token()).and_modify(|sent| sent.is_resent = !one.tokens.is_empty());
                 one.tokens.push(append.token());
             }
         }
@@ -142,7 +143,7 @@ impl World {
     pub(crate) fn answered_by_node(&self, request: &Request) -> Option<Answer> {
         match *request {
             Request::Ping { id } => Some(Answer::Pong { id, holder: false }),
-            Request::Lookup { id, .. } if self.net.away_until > self.history.event || self.is_bug(Bug::LooksUpOnce) => {
+            Request::Lookup { id, .. } if self.net.away_until > self.history.event => {
                 Some(Answer::Failed { id, why: Failure::Metadata("it is away".to_owned()) })
             }
             Request::Lookup { id, ref name, .. } => {

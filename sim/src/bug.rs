@@ -97,8 +97,8 @@ pub enum Bug {
     TakesBehindRefused,
     /// The engine counts writes to a fence that were made while it was under way.
     FenceCoversLaterWrites,
-    /// The engine does not tell a member that its store had no room for an append.
-    FullStoreNotTold,
+    /// The engine passes appends on while earlier ones wait.
+    AppendsOvertake,
     /// The engine does not tell a leaf of the replicas that are within reach.
     ReachNotTold,
     /// The client takes one member's answer for that of the whole view.
@@ -107,8 +107,6 @@ pub enum Bug {
     LostConnectionNotTold,
     /// The client appends again, under another token, what it does not know the outcome of.
     RepeatsWhatIsUnknown,
-    /// The client never learns of another view than the first.
-    LooksUpOnce,
 }
 
 impl Bug {
@@ -133,12 +131,12 @@ impl Bug {
 
     /// Whether it shows only where the client's own core runs.
     pub(crate) fn is_of_the_client(bug: Option<Self>) -> bool {
-        use Bug::{LooksUpOnce, LostConnectionNotTold, OneAnswerIsEnough, RepeatsWhatIsUnknown};
-        matches!(bug, Some(LooksUpOnce | LostConnectionNotTold | OneAnswerIsEnough | RepeatsWhatIsUnknown))
+        use Bug::{LostConnectionNotTold, OneAnswerIsEnough, RepeatsWhatIsUnknown};
+        matches!(bug, Some(LostConnectionNotTold | OneAnswerIsEnough | RepeatsWhatIsUnknown))
     }
 
     /// All of them.
-    pub const ALL: [Self; 53] = [
+    pub const ALL: [Self; 52] = [
         Self::DurableBeforeFence,
         Self::EntriesDurableWhenFenceStarts,
         Self::SealWithoutFence,
@@ -186,11 +184,10 @@ impl Bug {
         Self::BelievesOlderMetadata,
         Self::TakesBehindRefused,
         Self::FenceCoversLaterWrites,
-        Self::FullStoreNotTold,
+        Self::AppendsOvertake,
         Self::ReachNotTold,
         Self::OneAnswerIsEnough,
         Self::LostConnectionNotTold,
         Self::RepeatsWhatIsUnknown,
-        Self::LooksUpOnce,
     ];
 }

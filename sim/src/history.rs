@@ -31,6 +31,8 @@ pub(crate) struct Sent {
     pub(crate) is_acknowledged: bool,
     /// Its client does not wait for it any more.
     pub(crate) is_given_up: bool,
+    /// Its records were sent before, under a token of a session that is over.
+    pub(crate) is_resent: bool,
 }
 
 /// What is settled of one color.
@@ -256,6 +258,7 @@ impl History {
             event: self.event,
             is_acknowledged: false,
             is_given_up: false,
+            is_resent: false,
         });
         if sent.variants.iter().all(|variant| variant.digest() != append.digest()) {
             sent.variants.push(Arc::clone(append));

@@ -356,3 +356,22 @@ impl World {
         Ok(())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Config;
+
+    #[test]
+    fn a_member_hears_last_what_is_true_of_a_client() {
+        let mut world = World::new(1, Config { faults: false, ..Config::default() });
+        while world.member(0).is_none() {
+            assert_eq!(world.act(Action::Open(0)), Ok(()));
+        }
+        let Some(member) = world.machines[0].up_mut() else { unreachable!("it was opened") };
+        member.engine.set_full(ConnId(7), true);
+        member.engine.set_full(ConnId(7), false);
+        let last = member.engine.queued().back();
+        assert!(matches!(last, Some(Message::Member(0, Input::Taken(ConnId(7))))), "{last:?}");
+    }
+}

@@ -26,7 +26,7 @@ impl World {
             (Bug::FenceCoversLaterWrites, Input::Durable { upto }) => {
                 Some(Input::Durable { upto: upto + member.observed().written - member.observed().covered })
             }
-            (Bug::RotNotLookedFor, Input::Damaged { .. }) | (Bug::FullStoreNotTold, Input::StageRefused(_)) => None,
+            (Bug::RotNotLookedFor, Input::Damaged { .. }) => None,
             (Bug::EarlyDamageForgotten, Input::Damaged { .. }) if !member.replica().is_led() => None,
             (_, input) => Some(input),
         }

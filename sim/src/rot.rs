@@ -177,7 +177,9 @@ impl World {
                 let numbered = ledger.has_numbered(*token, key) && ledger.rot.is_known(*token, key);
                 let others = replicas.clone().filter(|other| *other != at);
                 let rotten = others.filter(|other| self.history.ledgers[*other].rot.rotten.contains(&key)).count();
-                if long && here && numbered && rotten < most {
+                // Its bytes may lie there a second time, without a number.
+                let once = self.history.sent.get(token).is_none_or(|sent| !sent.is_resent);
+                if long && once && here && numbered && rotten < most {
                     may.push(key);
                 }
             }

@@ -29,9 +29,7 @@ fn broken_by(bug: Bug) -> &'static [Invariant] {
         Bug::LocalTail => &[I::StaysReadable, I::AlikeBelowStable, I::Liveness],
         Bug::WrongEpochEnd => &[I::AlikeBelowStable],
         Bug::TrimsOneMore => &[I::StaysReadable, I::AlikeBelowStable, I::OnEveryMember, I::Mended],
-        // The member takes for staged what its store does not have.
-        Bug::FullStoreNotTold => &[I::OnEveryMember, I::Bounds],
-        Bug::ReachNotTold | Bug::LooksUpOnce => &[I::Liveness],
+        Bug::ReachNotTold => &[I::Liveness],
         Bug::OneAnswerIsEnough | Bug::RepeatsWhatIsUnknown => &[I::ClientTellsTheTruth],
         // What was lost with the connection is overtaken, or never sent again.
         Bug::LostConnectionNotTold => &[I::ClientTellsTheTruth, I::InTheirOrder, I::Liveness],
@@ -65,12 +63,12 @@ fn broken_by(bug: Bug) -> &'static [Invariant] {
         Bug::VoidToldAsCounting | Bug::VoidShownByTag => &[I::ConditionsAlike, I::AllOrNone],
         // And what it takes for void its store gives up. A trim of a tag without a last number it takes for nothing.
         Bug::CheckpointLosesLasts | Bug::LearnerLosesLasts | Bug::LastsNotTakenBack => {
-            &[I::ConditionsAlike, I::Mended, I::AlikeBelowStable]
+            &[I::ConditionsAlike, I::Mended, I::AlikeBelowStable, I::StaysReadable]
         }
         // It gives numbers again, or members pass by what it says.
         Bug::BelievesOlderMetadata => &[I::OneNumberOneRecord, I::OldIncarnations, I::AlikeBelowStable, I::Liveness],
         Bug::DecidedAsWished | Bug::PassesWhatWaits => &[I::AllOrNone],
-        Bug::TakesBehindRefused => &[I::InTheirOrder],
+        Bug::TakesBehindRefused | Bug::AppendsOvertake => &[I::InTheirOrder],
         // What was committed is written over, or the members pass by what the new leaf writes in its place, or see
         // what is missing in their log, and stop.
         Bug::ReportsCutShort => &[I::OnEveryMember, I::OneNumberOneRecord, I::OldIncarnations, I::Liveness],

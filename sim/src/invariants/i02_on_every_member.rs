@@ -27,7 +27,9 @@ fn had(history: &History, member: usize, token: Token) -> bool {
 /// A member says that it has these persisted.
 pub(crate) fn reports_staged(history: &History, member: usize, list: &[Staged]) -> Result<(), Violation> {
     for staged in list {
-        let written = history.ledgers[member].staged.get(&staged.token);
+        // A learner may take a state that numbers it in the same step.
+        let ledger = &history.ledgers[member];
+        let written = ledger.staged.get(&staged.token).or(ledger.over.get(&staged.token));
         let right = written.is_some_and(|written| {
             written.durable
                 && written.append.digest() == staged.digest
