@@ -4,7 +4,7 @@
 //! answered; what became of its claims; and when its deadline has come. It promises that a process claims a position only
 //! in place of the holder that it knows, and only when that one has not answered for as long as it may be silent, or
 //! there is none, or it ran at this process's own address; that it leads from each claim that was made, and stops leading
-//! as soon as it hears of another holder. Nothing that is safe depends on any of this: whoever claims takes a fresh epoch,
+//! as soon as it hears of another holder. Nothing that is safe depends on any of this: each claim takes a fresh epoch,
 //! and all others refuse what older ones say (I9, I11).
 //!
 //! Silence is counted in heartbeats and not in time: a process that did not run itself for a while has not asked, so it
@@ -82,7 +82,7 @@ pub struct CandidateConfig {
     pub address: String,
     /// Whether it is the first one and not a standby: then it claims a position that nobody holds at once.
     pub is_first: bool,
-    /// Whether no other process may hold the position: then it claims it at once, whoever held it.
+    /// Whether no other process may hold the position: then it claims it at once, from any holder.
     pub is_alone: bool,
     /// How long a holder may be silent, in microseconds.
     pub detect_micros: u64,

@@ -43,7 +43,7 @@ pub enum Bug {
     NotTruncated,
     /// The leaf hears members' acknowledgements as the learner's, too: it joins before it has everything.
     JoinsEarly,
-    /// Metadata changes the view whoever asks, and whatever it was.
+    /// Metadata changes the view for any process, and from any view.
     ViewWithoutCondition,
     /// A leaf is not told that what it sent to a member is lost.
     LossNotTold,
@@ -87,7 +87,7 @@ pub enum Bug {
     NeededLogsLeftOut,
     /// Damage that is found before a member is led is forgotten.
     EarlyDamageForgotten,
-    /// Whoever has something decided is told what it wants.
+    /// A client that has something decided is told what it wants.
     DecidedAsWished,
     /// A reader is told of the next record behind what waits for a decision.
     PassesWhatWaits,

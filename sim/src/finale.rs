@@ -66,7 +66,7 @@ impl World {
         self.history.judge()
     }
 
-    /// Looks at everything, and has mended what rotted, by whoever comes to it first: readers, or the scrub.
+    /// Looks at everything, and has mended what rotted, by readers or by the scrub, whichever comes first.
     fn look(&mut self, rots: bool) -> Result<(), Violation> {
         (0..if rots { 4 } else { 0 }).for_each(|_| self.bits_rot());
         if rots && self.chooser.one_in(2) {
@@ -95,7 +95,7 @@ impl World {
                 options.extend(flushes);
                 let due = (0..self.sequencers.len()).filter(|at| self.is_due(*at));
                 options.extend(due.map(|at| (Action::TickLeaf(at), 2)));
-                // Whoever was replaced learns it from metadata in the end. Until then it may be busy with a replica that
+                // A process that was replaced learns it from metadata in the end. Until then it may be busy with a replica that
                 // follows it still, for longer than anything here takes.
                 if self.history.event > latest - PATIENCE / 2 {
                     let replaced = (0..self.sequencers.len()).filter(|at| self.is_replaced(*at));
@@ -154,7 +154,7 @@ impl World {
         self.unresolved()
     }
 
-    /// Whoever appends to several colors comes to an end with it, and what others have left is ended in their place.
+    /// Each atomic append comes to an end, and what others have left is ended in their place.
     fn end_decisions(&mut self) {
         for at in 0..self.initiators.len() {
             (self.initiators[at].ends, self.initiators[at].is_steady) = (true, true);
@@ -181,7 +181,7 @@ impl World {
         }
     }
 
-    /// Lets time pass. Whoever waits for it notices before anything else happens, as with a clock that does not jump.
+    /// Lets time pass. A leaf that waits for it notices before anything else happens, as with a clock that does not jump.
     pub(crate) fn pass(&mut self, micros: u64) -> Result<(), Violation> {
         self.now = self.now.after(micros);
         for at in 0..self.sequencers.len() {

@@ -1,7 +1,7 @@
 //! What happened in a run, as someone sees it who sees everything: what was sent, what is committed, what was shown.
 //!
 //! The truth of a shard log is what is durable on every member of the view that metadata has: an entry is committed from
-//! the moment on that this holds, whether or not anyone knows yet. Whoever leads next begins with that view and takes the
+//! the moment on that this holds, whether or not anyone knows yet. The next leader begins with that view and takes the
 //! longest log in it. The invariants compare what the cores say with that.
 
 use std::collections::{BTreeMap, BTreeSet};

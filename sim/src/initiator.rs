@@ -1,6 +1,6 @@
 //! Model clients that append to several colors at once, as the design says: the parts, each on condition of one decision;
 //! then the decision, once all of them are acknowledged; then every color notes it; then it is forgotten. Between any two
-//! steps one may stop for long, or for good, and leave the rest to whoever meets it.
+//! steps one may stop for long, or for good, and leave the rest to the reader that meets it.
 
 use flexlog_protocol::api::Answer;
 use flexlog_protocol::{Color, Condition, Note, Token};

@@ -29,7 +29,7 @@ struct Wanted {
 pub(crate) struct Notes {
     wanted: Vec<Wanted>,
     last_id: RequestId,
-    /// Whoever ends a decision in the place of its client: the colors that are to know of it.
+    /// Decisions that are ended in the place of their clients: the colors that are to know of it.
     colors: BTreeMap<Token, Vec<(Color, usize)>>,
 }
 

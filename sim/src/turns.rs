@@ -15,7 +15,7 @@ impl World {
         let mut turns = Vec::new();
         for shard in self.shape.shards.clone() {
             let count = shard.replicas.len() as u64;
-            // What was trimmed is not mended, but whoever takes the log over asks for it: with the others lost nobody has it whole.
+            // What was trimmed is not mended, but a learner asks for it: with the others lost nobody has it whole.
             let whole = shard.replicas.clone().all(|at| self.history.ledgers[at].rot.is_none());
             if whole && count >= 3 && count > u64::from(shard.min_view) {
                 let first = self.chooser.below(count);
@@ -79,7 +79,7 @@ impl World {
             if last.is_none() {
                 break;
             }
-            // Whoever owes nothing is not missed: a tail needs a word of every member.
+            // A member that owes nothing is not missed: a tail needs a word of every member.
             let mut readers = std::mem::take(&mut self.readers);
             for shard in self.shape.shards.clone() {
                 let up = shard.replicas.clone().find(|member| self.machines[*member].up().is_some());

@@ -117,7 +117,7 @@ fn without_faults_nothing_is_lost_and_most_is_acknowledged() {
         acknowledged += report.acknowledged;
         without += u32::from(report.acknowledged == 0);
     }
-    // In a few runs whoever appends dies, or has no turn, before its session is open.
+    // In a few runs the only client dies, or has no turn, before its session is open.
     assert!(often(acknowledged, 800) && without <= 5, "{acknowledged} in all, none in {without} runs");
 }
 

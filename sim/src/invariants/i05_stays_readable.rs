@@ -16,7 +16,7 @@ pub(crate) fn same_bytes(history: &History, color: Color, number: SeqNum, record
     })
 }
 
-/// Whoever asked at `event` was told by a shard that it has no record, with `tag` if any, from `from` up to but not including
+/// A reader that asked at `event` was told by a shard that it has no record, with `tag` if any, from `from` up to but not including
 /// `upto`.
 pub(crate) fn none_shown(
     history: &History,

@@ -1,6 +1,6 @@
 //! I8: a multi-color append is visible in all its colors or in none, to any reader at any time.
 //!
-//! Whoever was shown a part of it, was told that it counts, or read past the place of one, has seen what was decided: nobody
+//! A client that was shown a part of it, was told that it counts, or read past the place of one, has seen what was decided: nobody
 //! may ever see the contrary, in whichever color. What waits for its decision nobody is shown, and nobody passes it by.
 
 use flexlog_protocol::{Color, SeqNum, Tag, Token};
@@ -32,7 +32,7 @@ pub(crate) fn shows(history: &mut History, color: Color, number: SeqNum) -> Resu
     seen(history, decision, true, || format!("its part {color}/{number} is shown"))
 }
 
-/// Whoever asked a shard at `event` for the records from `from` up to but not including `upto`, with `tag` if any, was told
+/// A reader that asked a shard at `event` for the records from `from` up to but not including `upto`, with `tag` if any, was told
 /// that there are no others than `numbers`.
 pub(crate) fn passes(
     history: &mut History,

@@ -148,7 +148,7 @@ impl Play<'_> {
                 return Err(self.fails(what, "was not reached"));
             }
             if n % BREATH == 0 && !self.world.is_held(Action::PassTime) {
-                // Whoever is busy all the time takes nobody in, and what was given up is tried again after seconds.
+                // A leaf that is busy all the time takes nobody in, and what was given up is tried again after seconds.
                 for _ in 0..8 {
                     self.world.rest()?;
                     self.world.pass(1_000_000)?;

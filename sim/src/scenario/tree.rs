@@ -96,7 +96,7 @@ fn leaf_follows_the_old_inner_position(play: &mut Play<'_>) -> Done {
         move |_, action| matches!(action, Action::Deliver(Stream::Down { from, to }) if to == leaf && from != old),
     );
     play.hold(move |_, action| matches!(action, Action::Relink(of, _) if of == leaf || of == old || of == old_root));
-    // Whoever hears of another one below takes nothing from the old one any more.
+    // A position that hears of another one below takes nothing from the old one any more.
     play.hold(
         move |_, action| matches!(action, Action::Deliver(Stream::Up { from, to }) if to == old_root && from != old),
     );
