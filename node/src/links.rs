@@ -28,7 +28,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 use uuid::Uuid;
 
-use crate::outlet::Outlet;
+use crate::writer::Writer;
 
 pub use flexlog_protocol::api::LinkStatus;
 pub use flexlog_protocol::peer::Peer;
@@ -120,7 +120,7 @@ struct Link {
     /// `None` when there is a connection.
     down: RefCell<Option<String>>,
     /// Where frames go out while there is a connection.
-    outlet: Outlet<LinkFrame>,
+    writer: Writer<LinkFrame>,
     /// The connection is to be made anew; or not, if the peer is forgotten.
     cut: Notify,
     forgotten: Cell<bool>,
@@ -253,7 +253,7 @@ impl Links {
             }
             rest = &rest[run..];
         }
-        link.outlet.write_now(|batch| link.outgoing.borrow_mut().take(batch));
+        link.writer.write_now(|batch| link.outgoing.borrow_mut().take(batch));
         Ok(())
     }
 
@@ -273,7 +273,7 @@ impl Links {
             outgoing: RefCell::new(Outgoing::new(Uuid::new_v4())),
             lost: Cell::new(false),
             down: RefCell::new(Some("not connected yet".into())),
-            outlet: Outlet::default(),
+            writer: Writer::default(),
             cut: Notify::new(),
             forgotten: Cell::new(false),
         });
@@ -346,7 +346,7 @@ impl Shared {
                 why = self.connection(&link, address, &acks) => why,
                 () = link.cut.notified() => "it is made anew".to_owned(),
             };
-            link.outlet.take();
+            link.writer.take();
             link.outgoing.borrow_mut().disconnected();
             let was_up = link.down.replace(Some(why.clone())).is_none();
             if was_up || !failed {
@@ -383,10 +383,10 @@ impl Shared {
         }
         link.down.replace(None);
         self.inbox.push(Event::Up(link.peer), 0);
-        link.outlet.open(sender);
+        link.writer.open(sender);
         select! {
             biased;
-            error = link.outlet.write(|batch| link.outgoing.borrow_mut().take(batch)) => error.to_string(),
+            error = link.writer.write(|batch| link.outgoing.borrow_mut().take(batch)) => error.to_string(),
             why = hear(link, &mut *receiver, acks) => why,
             why = stall(link, acks) => why,
         }

@@ -12,12 +12,12 @@
 //! - time never goes back here: it is the highest that was told. Which time that is, is the matter of [`clock`].
 //!
 //! What a trim says is an entry of the shard log, so members agree on what is gone whatever this decides (I5, I6, I11).
-//! [`keeper`] plugs it into a node, and [`file`] has it outlive the process. Both do so for [`times`] too, which knows of all
+//! [`enforcer`] plugs it into a node, and [`file`] has it outlive the process. Both do so for [`times`] too, which knows of all
 //! colors how far they had come when.
 
 mod clock;
+pub(crate) mod enforcer;
 pub(crate) mod file;
-pub(crate) mod keeper;
 mod times;
 
 use std::collections::{BTreeMap, VecDeque};

@@ -6,11 +6,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::thread;
 
+use flexlog_protocol::api::ReplicaStatus;
 use flexlog_protocol::disk;
 use flexlog_protocol::media::{LogStore, Recovered, StoreIdentity};
 use flexlog_protocol::{ClusterId, Color, ReplicaId, ShardId, StoreId, View};
 use flexlog_replica::{Damage, Output, Replica};
-use flexlog_storage_pm::device::{AnyDevice, DeviceKind};
+use flexlog_storage_pm::device::AnyDevice;
 use flexlog_storage_pm::ssd::{DirFolder, Refusal, SsdError};
 use flexlog_storage_pm::{Closed, Intended, Mark, OpenError, Owner, Store};
 use flexlog_tree_config::metadata::MAX_PAGE;
@@ -19,23 +20,10 @@ use flexlog_tree_config::{IdentityRefusal, Kind, Metadata, Value};
 use tokio::sync::Notify;
 use uuid::Uuid;
 
-use crate::embedded::{MIN_SEGMENT_BYTES, SsdPlace, StartError};
 use crate::engine::Member;
-use crate::made;
-
-/// How replicas keep their records.
-#[derive(Clone, Debug)]
-pub(crate) struct StorageOptions {
-    pub(crate) area_limit: u64,
-    pub(crate) segment_bytes: u64,
-    pub(crate) device: Option<DeviceKind>,
-    pub(crate) ssd: SsdPlace,
-    pub(crate) high_mark: u8,
-    pub(crate) cache_bytes: u64,
-    pub(crate) scrub_mib_s: u32,
-    /// Make up for what the metadata lacks, in place of refusing it.
-    pub(crate) rebuild_metadata: bool,
-}
+use crate::error::StartError;
+use crate::options::{MIN_SEGMENT_BYTES, Options, SsdPlace};
+use crate::rollback::check_folder;
 
 /// The replicas of this process, all of one shard.
 pub(crate) struct LocalReplicas {
@@ -47,11 +35,14 @@ pub(crate) struct LocalReplicas {
     pub(crate) here: Vec<(ReplicaId, PathBuf)>,
 }
 
-/// What became of the replicas of this process.
-pub(crate) struct OpenedMembers {
+/// The opened stores of a process.
+#[derive(Default)]
+pub(crate) struct Stores {
     pub(crate) members: Vec<Member>,
     /// Those whose stores are damaged, or cannot be read: others may do without them.
     pub(crate) damaged: Vec<Damaged>,
+    /// Notified, from any thread, when a memory fence of a store may be done.
+    pub(crate) fenced: Arc<Notify>,
 }
 
 /// A replica whose store did not open.
@@ -61,7 +52,19 @@ pub(crate) struct Damaged {
     pub(crate) error: StartError,
 }
 
-/// Whether it is this one store that is not as it must be, and nothing that somebody wants or mixed up.
+impl Damaged {
+    pub(crate) fn status(&self) -> ReplicaStatus {
+        let (path, state) = (self.path.display().to_string(), format!("left out: {}", self.error));
+        ReplicaStatus { replica: self.replica, path, state, ..ReplicaStatus::default() }
+    }
+}
+
+/// A replica's own folder in one that has those of several.
+pub(crate) fn replica_folder(parent: &Path, replica: ReplicaId) -> PathBuf {
+    parent.join(format!("replica-{replica}"))
+}
+
+/// Whether this one store is damaged, as opposed to a wrong option or a mix-up of folders.
 fn is_damage(error: &StartError) -> bool {
     use OpenError::{Corrupt, Io, NotAStore, Short, Ssd, Store};
     match error {
@@ -88,29 +91,28 @@ pub(crate) fn is_cleaned(folder: &Path) -> bool {
     there.is_some_and(|path| path.starts_with("/dev/shm"))
 }
 
-/// Opens and recovers the stores of the replicas that are here. `fenced` is told when a fence of one may be done.
+/// Opens and recovers the stores of the replicas that are here.
 ///
 /// # Errors
 /// [`StartError`], but for what is wrong with one store alone. Where the metadata is refused, no opening counts: the stores go
 /// with the newest metadata as before.
-pub(crate) async fn open_members(
-    options: &StorageOptions,
+pub(crate) async fn open(
+    options: &Options,
     metadata: &dyn Metadata,
-    homes: LocalReplicas,
-    fenced: &Arc<Notify>,
-) -> Result<OpenedMembers, StartError> {
+    local: LocalReplicas,
+) -> Result<Stores, StartError> {
     if options.segment_bytes < MIN_SEGMENT_BYTES {
         return Err(StartError::Segment(options.segment_bytes));
     }
-    if let Some((_, folder)) = homes.here.iter().find(|(_, folder)| is_cleaned(folder)) {
+    if let Some((_, folder)) = local.here.iter().find(|(_, folder)| is_cleaned(folder)) {
         tracing::warn!(
             "{} is in /dev/shm: systemd removes a user's files there at the last logout (RemoveIPC= in logind.conf; not those of \
              system users), and all is gone when the machine restarts. Choose a folder on a disk for records that are to stay",
             folder.display()
         );
     }
-    let (mut intended, mut damaged) = (Vec::new(), Vec::new());
-    let mut sort_out = |replica, path, error| {
+    let (mut intended, mut damaged, fenced) = (Vec::new(), Vec::new(), Arc::default());
+    let mut set_aside = |replica, path, error| {
         if !is_damage(&error) {
             return Err(error);
         }
@@ -118,8 +120,8 @@ pub(crate) async fn open_members(
         Ok(())
     };
     // All of them are known to the metadata before any counts an opening.
-    for (replica, path) in homes.here {
-        let owner = Owner { cluster: homes.cluster, replica };
+    for (replica, path) in local.here {
+        let owner = Owner { cluster: local.cluster, replica };
         match begin_opening(options, metadata, owner, &path).await {
             Ok(store) => intended.push((replica, path, store)),
             Err(StartError::Operation(OperationError::Refused(IdentityRefusal::MetadataBehind {
@@ -131,48 +133,39 @@ pub(crate) async fn open_members(
                 let lacks = format!("it has seen {opened} openings of a store that was opened {found_opened} times");
                 return Err(StartError::MetadataBehind { path, metadata: metadata.describe(), lacks });
             }
-            Err(error) => sort_out(replica, path, error)?,
+            Err(error) => set_aside(replica, path, error)?,
         }
     }
-    let mut counted = Vec::new();
+    let mut advanced = Vec::new();
     for (replica, path, store) in intended {
         match store.advance() {
-            Ok(store) => counted.push((replica, path, store)),
-            Err(error) => sort_out(replica, path, error.into())?,
+            Ok(store) => advanced.push(((replica, path, (store.identity(), store.nonce())), store)),
+            Err(error) => set_aside(replica, path, error.into())?,
         }
     }
     // Reading the logs takes the time, so all are read at once.
     let recovered: Vec<_> = thread::scope(|scope| {
-        let threads: Vec<_> = counted
-            .into_iter()
-            .map(|(replica, path, store)| {
-                let opening = (store.identity(), store.nonce());
-                (replica, path, opening, scope.spawn(move || store.finish()))
-            })
-            .collect();
-        let join = |(replica, path, opening, thread): (_, _, _, thread::ScopedJoinHandle<'_, _>)| {
-            (replica, path, opening, thread.join())
-        };
-        threads.into_iter().map(join).collect()
+        let threads: Vec<_> = advanced.into_iter().map(|(of, store)| (of, scope.spawn(|| store.finish()))).collect();
+        threads.into_iter().map(|(of, thread)| (of, thread.join())).collect()
     });
-    let staged_limit = options.area_limit / (2 * homes.members.max(1) as u64);
+    let staged_limit = options.area_limit / (2 * local.members.max(1) as u64);
     let mut opened = Vec::new();
-    for (replica, path, opening, result) in recovered {
+    for ((replica, path, opening), result) in recovered {
         let panicked = |_| StartError::Thread(format!("the recovery of replica {replica} failed"));
         let member = result.map_err(panicked)?.map_err(StartError::from).and_then(|(mut store, recovered)| {
-            let core = member(replica, homes.shard, &path, &mut store, recovered, fenced)?;
+            let core = member(replica, local.shard, &path, &mut store, recovered, &fenced)?;
             Ok((core.with_staged_limit(staged_limit), store))
         });
         match member {
             Ok((core, store)) => opened.push((replica, path, opening, core, store)),
-            Err(error) => sort_out(replica, path, error)?,
+            Err(error) => set_aside(replica, path, error)?,
         }
     }
     let logs: Vec<Log<'_>> = opened.iter().map(|(_, path, _, core, _)| (path.as_path(), core)).collect();
     if options.rebuild_metadata {
-        rebuild(metadata, homes.shard, &logs).await?;
+        rebuild(metadata, local.shard, &logs).await?;
     }
-    if let Some((path, lacks)) = lacking(metadata, homes.shard, &logs).await? {
+    if let Some((path, lacks)) = lacking(metadata, local.shard, &logs).await? {
         let (path, what) = (path.to_owned(), metadata.describe());
         opened.into_iter().try_for_each(|(.., store)| store.retract()).map_err(OpenError::from)?;
         metadata.dispute().await;
@@ -186,7 +179,7 @@ pub(crate) async fn open_members(
         let member = Member::new(replica, core, store, path.display().to_string(), opened).with_damage(damage);
         members.push(member.with_free_bytes(free_bytes).with_scrub(u64::from(options.scrub_mib_s) << 20));
     }
-    Ok(OpenedMembers { members, damaged })
+    Ok(Stores { members, damaged, fenced })
 }
 
 /// Bytes that the file system of a folder can still give; `None` where it does not say.
@@ -263,7 +256,7 @@ async fn rebuild(metadata: &dyn Metadata, shard: ShardId, logs: &[Log<'_>]) -> R
 
 /// Opens a store up to where the metadata knows that it is about to be opened.
 async fn begin_opening(
-    options: &StorageOptions,
+    options: &Options,
     metadata: &dyn Metadata,
     owner: Owner,
     path: &Path,
@@ -279,11 +272,11 @@ async fn begin_opening(
     let mut closed = Closed::open_folder(path, options.device, owner, fresh, store_options)?;
     let ssd = match &options.ssd {
         SsdPlace::Beside => Some(path.join("ssd")),
-        SsdPlace::In(folder) => Some(folder.join(format!("replica-{}", owner.replica))),
+        SsdPlace::In(folder) => Some(replica_folder(folder, owner.replica)),
         SsdPlace::Nowhere => None,
     };
     if let Some(ssd) = ssd {
-        made::check_folder(&ssd)?;
+        check_folder(&ssd)?;
         disk::make_folder(&ssd).map_err(|source| StartError::Folder { path: ssd.clone(), source })?;
         closed = closed.with_ssd(Arc::new(DirFolder::new(ssd)));
     }
@@ -291,11 +284,9 @@ async fn begin_opening(
     if options.rebuild_metadata {
         operations::trust_store(metadata, owner.replica, id, opened).await?;
     }
-    if let Mark::Opened { n, nonce: Some(nonce) } = closed.mark() {
-        // The metadata may not have heard of the end of the last opening; where it has, this changes nothing.
-        if let Some(before) = n.checked_sub(1) {
-            operations::finish_open(metadata, owner.replica, id, before, nonce).await?;
-        }
+    // The metadata may not have heard of the end of the last opening; where it has, this changes nothing.
+    if let Mark::Opened { n: n @ 1.., nonce: Some(nonce) } = closed.mark() {
+        operations::finish_open(metadata, owner.replica, id, n - 1, nonce).await?;
     }
     let intended = closed.intend(Uuid::new_v4())?;
     let (n, nonce) = (intended.identity().opened, intended.nonce());

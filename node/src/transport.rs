@@ -13,15 +13,15 @@ use tokio::net::{TcpListener, TcpStream};
 #[cfg(feature = "quic")]
 use flexlog_protocol::net::quic::{self, Credentials};
 
-use crate::embedded::StartError;
+use crate::error::StartError;
 
-/// How long a connection to another process may take, opening words included.
-const PATIENCE: Duration = Duration::from_secs(5);
+/// How long a connection to another process may take, the handshake included.
+const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How often certificates are looked at while nobody connects.
+/// How often certificates are checked between connections.
 const WATCH_EVERY: Duration = Duration::from_secs(5);
-/// How often the same is said of them.
-const SAY_AGAIN: Duration = Duration::from_secs(86_400);
+/// How often the same warning about them is logged.
+const WARN_EVERY: Duration = Duration::from_secs(86_400);
 
 /// How connections are made.
 #[derive(Clone, Debug)]
@@ -39,9 +39,9 @@ impl Transport {
         hello: &Hello,
     ) -> Result<Connection<Out, In>, ConnectError> {
         match self {
-            Self::Tcp => tcp::connect_as(address, hello, PATIENCE).await,
+            Self::Tcp => tcp::connect_as(address, hello, DIAL_TIMEOUT).await,
             #[cfg(feature = "quic")]
-            Self::Quic(credentials) => quic::connect_as(address, credentials, hello, PATIENCE).await,
+            Self::Quic(credentials) => quic::connect_as(address, credentials, hello, DIAL_TIMEOUT).await,
         }
     }
 
@@ -64,26 +64,25 @@ impl Transport {
             }
         }
     }
-}
 
-/// Logs which certificates expire soon, for as long as they do; and has renewed ones looked at, so that what is wrong with them
-/// is logged before somebody connects.
-pub(crate) async fn watch(transport: Transport) {
-    let mut said: BTreeMap<String, Instant> = BTreeMap::new();
-    loop {
-        let warnings = match &transport {
-            Transport::Tcp => return,
-            #[cfg(feature = "quic")]
-            Transport::Quic(credentials) => credentials.due(),
-        };
-        said.retain(|warning, since| warnings.contains(warning) && since.elapsed() < SAY_AGAIN);
-        for warning in warnings {
-            said.entry(warning).or_insert_with_key(|warning| {
-                tracing::warn!("{warning}");
-                Instant::now()
-            });
+    /// Logs which certificates expire soon, and checks renewed ones, so that their faults are logged before a peer connects.
+    pub(crate) async fn watch_certificates(self) {
+        let mut logged: BTreeMap<String, Instant> = BTreeMap::new();
+        loop {
+            let warnings = match &self {
+                Self::Tcp => return,
+                #[cfg(feature = "quic")]
+                Self::Quic(credentials) => credentials.due(),
+            };
+            logged.retain(|warning, since| warnings.contains(warning) && since.elapsed() < WARN_EVERY);
+            for warning in warnings {
+                logged.entry(warning).or_insert_with_key(|warning| {
+                    tracing::warn!("{warning}");
+                    Instant::now()
+                });
+            }
+            tokio::time::sleep(WATCH_EVERY).await;
         }
-        tokio::time::sleep(WATCH_EVERY).await;
     }
 }
 
@@ -94,7 +93,7 @@ pub(crate) enum Listener {
     Quic(quic::Listener),
 }
 
-/// Somebody at the door.
+/// A connection before its handshake.
 pub(crate) enum Incoming {
     Tcp(TcpStream),
     #[cfg(feature = "quic")]
@@ -110,7 +109,7 @@ impl Listener {
         }
     }
 
-    /// The next who comes. Nothing is lost when this is dropped.
+    /// The next connection. Nothing is lost when this is dropped.
     pub(crate) async fn accept(&self) -> std::io::Result<Incoming> {
         match self {
             Self::Tcp(listener) => Ok(Incoming::Tcp(listener.accept().await?.0)),
@@ -121,17 +120,17 @@ impl Listener {
 }
 
 impl Incoming {
-    /// Hears who it is within `patience`; whom `judge` gives a reason against is told that and sent away.
-    pub(crate) async fn welcome(
+    /// Exchanges hellos within `timeout`. Where `refusal` gives a reason, the peer is told that and disconnected.
+    pub(crate) async fn handshake(
         self,
         hello: &Hello,
-        patience: Duration,
-        judge: impl Fn(&Hello) -> Option<String>,
+        timeout: Duration,
+        refusal: impl Fn(&Hello) -> Option<String>,
     ) -> Result<Accepted, ConnectError> {
         match self {
-            Self::Tcp(stream) => tcp::accept_if(stream, hello, patience, judge).await,
+            Self::Tcp(stream) => tcp::accept_if(stream, hello, timeout, refusal).await,
             #[cfg(feature = "quic")]
-            Self::Quic(incoming) => quic::accept_if(incoming, hello, patience, judge).await,
+            Self::Quic(incoming) => quic::accept_if(incoming, hello, timeout, refusal).await,
         }
     }
 }

@@ -1,7 +1,7 @@
 //! `flexlog cert`: the certificates by which machines of a cluster know one another. A folder holds the cluster's CA and
 //! what it has issued; each machine gets `ca.pem` and its own two files, and `ca.key` stays where it was made.
 
-mod placing;
+mod staging;
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -18,7 +18,7 @@ use rcgen::{
 use serde_json::json;
 use time::{Duration, OffsetDateTime};
 
-use self::placing::{Placing, cannot};
+use self::staging::{Placing, cannot};
 use super::output::Output;
 use super::{Stop, absolute, amount};
 

@@ -12,7 +12,8 @@ use serde_json::{Value, json};
 
 use super::Stop;
 use super::output::Output;
-use crate::made;
+use crate::process::built_without;
+use crate::rollback::check_folder;
 
 /// Arguments of `flexlog config`.
 #[derive(Subcommand)]
@@ -69,12 +70,8 @@ pub(crate) fn run(command: &ConfigCommand) -> Result<(), Stop> {
 
 /// What the processes of the file would refuse at their start, as far as it can be known here.
 fn check_start(topology: &Topology) -> Result<(), Stop> {
-    let file = topology.file.display();
-    let lacks = |what: &str, feature: &str| {
-        let message = format!("{file} {what}, and this program was built without: build it with the feature {feature}");
-        Err(Stop::Failed(message))
-    };
-    made::check_folder(&topology.data)?;
+    let lacks = |needs, feature| Err(built_without(topology, needs, feature).into());
+    check_folder(&topology.data)?;
     if let (Transport::Quic { .. }, false) = (&topology.transport, cfg!(feature = "quic")) {
         return lacks("wants connections by QUIC", "quic");
     }

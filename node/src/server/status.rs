@@ -1,4 +1,4 @@
-//! How the node is, human-readable, and the tree as it knows it.
+//! The status of the process, and the tree as it knows it.
 
 use std::time::Duration;
 
@@ -8,12 +8,10 @@ use flexlog_tree_config::record::{PositionRecord, ReplicaRecord, ShardRecord};
 use tokio::time::timeout;
 
 use super::Server;
-use super::outbox::Came;
-use crate::holder::PositionHolder;
-use crate::links::Links;
+use super::position::PositionHolder;
 
 /// How long a status waits for the metadata: it must come while that is away, too.
-const STATUS_PATIENCE: Duration = Duration::from_secs(1);
+const METADATA_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Server {
     pub(super) async fn status(&self) -> Status {
@@ -21,40 +19,46 @@ impl Server {
             let cluster = operations::cluster(&*self.metadata).await?;
             Ok::<_, OperationError>((cluster, operations::tree(&*self.metadata).await?))
         };
+        let answer = match timeout(METADATA_TIMEOUT, asked).await {
+            Ok(answer) => answer.map_err(|error| error.to_string()),
+            Err(_) => Err(format!("the metadata did not answer within {} s", METADATA_TIMEOUT.as_secs())),
+        };
         // Where the metadata does not answer, the rest is worth knowing all the same.
-        let (cluster, tree) = match timeout(STATUS_PATIENCE, asked).await {
-            Ok(Ok((cluster, tree))) => (cluster, self.tree_info(&tree, None)),
-            Ok(Err(error)) => (None, self.tree_info(&self.tree.borrow(), Some(error.to_string()))),
-            Err(_) => {
-                let why = format!("the metadata did not answer within {} s", STATUS_PATIENCE.as_secs());
-                (None, self.tree_info(&self.tree.borrow(), Some(why)))
-            }
+        let (cluster, tree) = match answer {
+            Ok((cluster, tree)) => (cluster, self.tree_info(&tree, None)),
+            Err(why) => (None, self.tree_info(&self.catalog.tree(), Some(why))),
         };
         let engine = self.engine.borrow();
         let position = engine.position().map(|status| {
-            let tree = self.tree.borrow();
+            let tree = self.catalog.tree();
             let name = tree.position(status.position).map(|record| record.name.clone()).unwrap_or_default();
-            PositionStatus { name, standby: self.seat.as_ref().is_some_and(PositionHolder::stands_by), ..status }
+            PositionStatus { name, standby: self.holder.as_ref().is_some_and(PositionHolder::stands_by), ..status }
         });
         Status {
             process: self.name.clone(),
             position,
-            links: self.links.as_ref().map(Links::status).unwrap_or_default(),
+            links: self.peers.as_ref().map(|peers| peers.links.status()).unwrap_or_default(),
             tree,
             cluster: self.cluster,
             version: env!("CARGO_PKG_VERSION").to_owned(),
             directory: self.directory.clone(),
-            uptime_micros: self.now().0,
-            connections: self.outboxes.borrow().values().filter(|outbox| outbox.came.get() != Came::Heartbeats).count()
-                as u64,
+            uptime_micros: self.driver.now().0,
+            connections: self.connections.count() as u64,
             colors: cluster.map_or(0, |cluster| cluster.colors()),
             appends: engine.appends(),
             shards: engine.shards(),
-            warnings: self.transport.warnings(),
+            warnings: self.peers.as_ref().map(|peers| peers.transport.warnings()).unwrap_or_default(),
         }
     }
 
+    /// What the devices of the replicas are and promise. One that did not open has none.
+    pub(crate) fn devices(&self) -> Vec<String> {
+        let replicas = self.engine.borrow().shards().into_iter().flat_map(|shard| shard.replicas);
+        replicas.map(|replica| replica.device).filter(|device| !device.is_empty()).collect()
+    }
+
     fn tree_info(&self, tree: &Tree, stale: Option<String>) -> TreeInfo {
+        let standbys = |name: &str| self.peers.as_ref()?.standbys.get(name).cloned();
         let position = |record: &PositionRecord| PositionInfo {
             position: record.position,
             name: record.name.clone(),
@@ -62,7 +66,7 @@ impl Server {
             address: record.address.clone(),
             epoch: record.holder.as_ref().map(|holder| holder.epoch).unwrap_or_default(),
             holder: record.holder.as_ref().map(|holder| holder.address.clone()).unwrap_or_default(),
-            standbys: self.standbys.get(&record.name).cloned().unwrap_or_default(),
+            standbys: standbys(&record.name).unwrap_or_default(),
         };
         let replica = |record: &ReplicaRecord| ReplicaInfo {
             replica: record.replica,

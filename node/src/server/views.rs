@@ -1,4 +1,4 @@
-//! Changes of views: what the leaf of a shard asks for, told to the metadata.
+//! View changes: what the leader of a shard asks for, written to the metadata.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -10,56 +10,50 @@ use flexlog_tree_config::record::ShardRecord;
 use flexlog_tree_config::{CommitError, Value};
 use tokio::time::timeout;
 
-use super::Server;
-use crate::follow;
+use super::{Server, revision};
 
 /// How long to wait before a change of a shard's view is tried, or asked for, again.
-const CHANGE_AGAIN: Duration = Duration::from_millis(100);
+const RETRY_AFTER: Duration = Duration::from_millis(100);
 /// How long the metadata may take to show that it is there before a replica is taken in.
-const JOIN_PATIENCE: Duration = Duration::from_millis(500);
-
-/// Whether the metadata may have taken what was asked of it all the same.
-fn is_in_doubt(error: &OperationError) -> bool {
-    matches!(error, OperationError::Commit(CommitError::Unknown { .. }))
-}
+const JOIN_TIMEOUT: Duration = Duration::from_millis(500);
 
 impl Server {
     /// Changes a shard's view in metadata; tries until it is known what became of it.
     pub(super) async fn change_view(self: Rc<Self>, by: Incarnation, shard: ShardId, from: View, to: View) {
+        let Some(holder) = &self.holder else { return };
         let adds_only = from.members.iter().all(|member| to.members.contains(member));
         // The shard stands still from when a learner has caught up until this is decided.
-        if adds_only && !matches!(timeout(JOIN_PATIENCE, follow::revision(&*self.metadata)).await, Ok(Ok(_))) {
+        if adds_only && !matches!(timeout(JOIN_TIMEOUT, revision(&*self.metadata)).await, Ok(Ok(_))) {
             tracing::info!(%shard, "the metadata does not answer: a replica is taken in later");
-            self.engine.borrow_mut().view_decided(by, shard, ViewOutcome::Away);
-            return self.run();
+            return self.step(|engine| engine.view_decided(by, shard, ViewOutcome::Away));
         }
-        let mut said = false;
+        let is_in_doubt = |error: &OperationError| matches!(error, OperationError::Commit(CommitError::Unknown { .. }));
+        let (stuck, mut is_stuck) = (&holder.stuck_changes, false);
         let outcome = loop {
             match operations::change_view(&*self.metadata, by, shard, &from, &to).await {
                 Ok(ViewChange::Applied) => break ViewOutcome::Applied,
                 Ok(ViewChange::Refused) => break ViewOutcome::Refused,
                 Ok(ViewChange::Deposed) => break ViewOutcome::Deposed,
-                Err(error) if adds_only && !said && !is_in_doubt(&error) => {
+                Err(error) if adds_only && !is_stuck && !is_in_doubt(&error) => {
                     tracing::warn!(%shard, %error, "a replica cannot be taken in now: it is later");
                     break ViewOutcome::Away;
                 }
-                Err(error) if !said => {
-                    said = true;
-                    self.stuck.set(self.stuck.get() + 1);
+                Err(error) if !is_stuck => {
+                    is_stuck = true;
+                    stuck.set(stuck.get() + 1);
                     tracing::warn!(%shard, %error, "the view cannot be changed now: trying until it is known");
                 }
                 Err(_) => {}
             }
-            tokio::time::sleep(CHANGE_AGAIN).await;
+            tokio::time::sleep(RETRY_AFTER).await;
         };
-        self.stuck.set(self.stuck.get() - u32::from(said));
-        let known = self.tree.borrow().shard(shard).cloned();
+        stuck.set(stuck.get() - u32::from(is_stuck));
+        let known = self.catalog.tree().shard(shard).cloned();
         // A cluster of one process does not follow its metadata: what it changes itself is all.
-        if let Some(known) = known.filter(|_| outcome == ViewOutcome::Applied && self.links.is_none()) {
-            self.tree.borrow_mut().take(&Value::from(ShardRecord { view: to.clone(), ..known }));
+        if let Some(known) = known.filter(|_| outcome == ViewOutcome::Applied && self.peers.is_none()) {
+            self.catalog.update_tree(|tree| tree.take(&Value::from(ShardRecord { view: to.clone(), ..known })));
         }
         tracing::info!(%shard, view = %to.number, members = ?to.members, ?outcome, "change of view");
-        self.engine.borrow_mut().view_decided(by, shard, outcome);
-        self.run();
+        self.step(|engine| engine.view_decided(by, shard, outcome));
     }
 }

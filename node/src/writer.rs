@@ -2,7 +2,7 @@
 //! the other side does not take yet is left to a task.
 //!
 //! It relies on a [`Sender`] that has taken its whole batch when it first waits, and on each connection's task to call
-//! [`Outlet::open`], run [`Outlet::write`] and [`Outlet::take`] the sender at the end. What is to be written is drawn from
+//! [`Writer::open`], run [`Writer::write`] and [`Writer::take`] the sender at the end. What is to be written is drawn from
 //! a closure when it can be written, so that whatever collected meanwhile goes with one write. It promises that all of it
 //! goes out in order, or that the task hears why not.
 
@@ -17,7 +17,7 @@ use tokio::sync::Notify;
 type Slot<M> = Cell<Option<Box<dyn Sender<M>>>>;
 
 /// The way out to one peer.
-pub(crate) struct Outlet<M> {
+pub(crate) struct Writer<M> {
     sender: Slot<M>,
     /// The task has to go on.
     left: Cell<bool>,
@@ -25,7 +25,7 @@ pub(crate) struct Outlet<M> {
     wake: Notify,
 }
 
-impl<M> Default for Outlet<M> {
+impl<M> Default for Writer<M> {
     fn default() -> Self {
         Self { sender: Cell::default(), left: Cell::new(false), failed: Cell::default(), wake: Notify::new() }
     }
@@ -43,7 +43,7 @@ impl<M> Drop for Used<'_, M> {
     }
 }
 
-impl<M> Outlet<M> {
+impl<M> Writer<M> {
     /// Writes what `next` puts into its batch, until it puts in nothing or the other side does not take more. Where the
     /// task writes already, or there is no connection, it is left to that.
     pub(crate) fn write_now(&self, mut next: impl FnMut(&mut Vec<M>)) {
@@ -68,7 +68,7 @@ impl<M> Outlet<M> {
         }
     }
 
-    /// There is a connection, by this `sender`. Its task runs [`Outlet::write`].
+    /// There is a connection, by this `sender`. Its task runs [`Writer::write`].
     pub(crate) fn open(&self, sender: Box<dyn Sender<M>>) {
         self.sender.set(Some(sender));
         self.failed.take();
@@ -76,7 +76,7 @@ impl<M> Outlet<M> {
         self.left.set(true);
     }
 
-    /// Writes what `next` gives, at first and whenever [`Outlet::write_now`] leaves something, until the connection
+    /// Writes what `next` gives, at first and whenever [`Writer::write_now`] leaves something, until the connection
     /// fails.
     pub(crate) async fn write(&self, mut next: impl FnMut(&mut Vec<M>)) -> NetError {
         let mut batch = Vec::new();
@@ -173,19 +173,19 @@ mod tests {
 
     #[test]
     fn what_the_other_side_takes_goes_out_at_once_and_the_rest_in_order_by_the_task() {
-        let (outlet, far, queue) = (Outlet::default(), Near::default(), RefCell::new(vec![1]));
+        let (writer, far, queue) = (Writer::default(), Near::default(), RefCell::new(vec![1]));
         let next = |batch: &mut Vec<u32>| batch.append(&mut queue.borrow_mut());
         let say = |what| {
             queue.borrow_mut().push(what);
-            outlet.write_now(next);
+            writer.write_now(next);
         };
         say(2);
         assert_eq!(*queue.borrow(), [1, 2], "there is no connection");
         far.set(true, false);
-        outlet.open(Box::new(far.clone()));
+        writer.open(Box::new(far.clone()));
         say(3);
         assert_eq!(far.came(), Vec::<u32>::new(), "the task begins");
-        let mut task = pin!(outlet.write(next));
+        let mut task = pin!(writer.write(next));
         assert!(look(&mut task).is_pending());
         assert_eq!(far.came(), [1, 2, 3]);
         say(4);
@@ -207,27 +207,27 @@ mod tests {
 
     #[test]
     fn the_task_hears_why_nothing_goes_out_and_the_sender_comes_back() {
-        let (outlet, far) = (Outlet::default(), Near::default());
+        let (writer, far) = (Writer::default(), Near::default());
         far.set(true, false);
-        outlet.open(Box::new(far.clone()));
+        writer.open(Box::new(far.clone()));
         {
-            let mut task = pin!(outlet.write(|_| {}));
+            let mut task = pin!(writer.write(|_| {}));
             assert!(look(&mut task).is_pending());
             far.set(true, true);
-            outlet.write_now(|batch| batch.push(1));
+            writer.write_now(|batch| batch.push(1));
             assert!(matches!(look(&mut task), Poll::Ready(NetError::Closed { .. })));
         }
-        assert!(outlet.take().is_some());
-        assert!(outlet.take().is_none());
+        assert!(writer.take().is_some());
+        assert!(writer.take().is_none());
 
         // A task that is dropped while it waits for the other side.
         far.set(false, false);
-        outlet.open(Box::new(far));
+        writer.open(Box::new(far));
         {
-            let mut task = pin!(outlet.write(|batch| batch.push(1)));
+            let mut task = pin!(writer.write(|batch| batch.push(1)));
             assert!(look(&mut task).is_pending());
-            assert!(outlet.take().is_none(), "it is being used");
+            assert!(writer.take().is_none(), "it is being used");
         }
-        assert!(outlet.take().is_some());
+        assert!(writer.take().is_some());
     }
 }

@@ -7,7 +7,7 @@ use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt 
 use std::path::{Path, PathBuf};
 
 use super::super::Stop;
-use crate::made;
+use crate::rollback::check_folder;
 
 /// What a file was: its bytes and its mode.
 type Before = (Vec<u8>, u32);
@@ -23,7 +23,7 @@ pub(super) struct Placing {
 
 impl Placing {
     pub(super) fn new(folder: &Path) -> Result<Self, Stop> {
-        made::check_folder(folder)?;
+        check_folder(folder)?;
         let stage = folder.join(format!(".new-{}", std::process::id()));
         // One that a crash left is of no use to anybody.
         let _ = fs::remove_dir_all(&stage);

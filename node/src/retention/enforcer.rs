@@ -1,9 +1,9 @@
 //! Keeps a node's colors to their retentions: tells the [`Planner`] what the engine knows, and has the engine trim what
 //! is due, as a client would. And takes down how far all colors have come, for whoever asks since when what was appended.
 //!
-//! It relies on being called once in a while ([`Keeper::look_around`], [`Keeper::sample`]), when a color reached its mark
-//! ([`Keeper::look_at_marked`]), and with every answer to the node's own requests. It promises at most
-//! [`MAX_ASKED`] requests under way, one of each color, and at most [`LOOKS_AT_ONCE`] colors looked at in one call.
+//! It relies on being called once in a while ([`Enforcer::check_all`], [`Enforcer::sample`]), when a color reached its mark
+//! ([`Enforcer::check_marked`]), and with every answer to the node's own requests. It promises at most
+//! [`MAX_ASKED`] requests under way, one of each color, and at most [`MAX_CHECKS`] colors looked at in one call.
 //!
 //! Records age by the time that passes, see [`super::clock`]; since when what was appended goes by the wall clock, which is what
 //! people ask by.
@@ -26,12 +26,12 @@ use crate::engine::Engine;
 /// The most requests under way at once.
 const MAX_ASKED: usize = 1024;
 /// The most colors that are looked at in one call.
-const LOOKS_AT_ONCE: usize = 8192;
+const MAX_CHECKS: usize = 8192;
 /// How long it may take until how far colors have come is written, in seconds: each time costs a disk some work.
 const UNWRITTEN_SECS: u64 = 60;
 
 /// The retentions of a node's colors.
-pub(crate) struct Keeper {
+pub(crate) struct Enforcer {
     planner: Planner,
     path: PathBuf,
     cluster: ClusterId,
@@ -52,7 +52,7 @@ pub(crate) struct Keeper {
     unwritten: Option<u64>,
 }
 
-impl Keeper {
+impl Enforcer {
     /// Takes up the colors with bounds and what the file at `path` says of them, and has `engine` count their bytes.
     ///
     /// # Errors
@@ -79,7 +79,7 @@ impl Keeper {
             planner.restore(kept.time + shift, color, samples);
         }
         let times = Times::restore(kept.points, seen.wall);
-        let mut keeper = Self {
+        let mut enforcer = Self {
             planner,
             path: path.to_owned(),
             cluster,
@@ -93,8 +93,8 @@ impl Keeper {
             changed: false,
             unwritten: None,
         };
-        colors.into_iter().for_each(|color| keeper.count(engine, color));
-        Ok(keeper)
+        colors.into_iter().for_each(|color| enforcer.count(engine, color));
+        Ok(enforcer)
     }
 
     /// The time by which records age.
@@ -119,7 +119,7 @@ impl Keeper {
         self.changed = true;
         if self.planner.set(color, bounds) {
             self.count(engine, color);
-            self.look(engine, color);
+            self.check(engine, color);
         } else {
             engine.stop_counting(color);
             self.ends.remove(&color);
@@ -151,18 +151,18 @@ impl Keeper {
     }
 
     /// Looks at the colors with bounds, at some of them where they are many.
-    pub(crate) fn look_around(&mut self, engine: &mut Engine) {
-        let colors: Vec<Color> = self.planner.colors(self.turn).take(LOOKS_AT_ONCE).collect();
-        self.turn = colors.last().copied().filter(|_| colors.len() == LOOKS_AT_ONCE);
-        colors.into_iter().for_each(|color| self.look(engine, color));
+    pub(crate) fn check_all(&mut self, engine: &mut Engine) {
+        let colors: Vec<Color> = self.planner.colors(self.turn).take(MAX_CHECKS).collect();
+        self.turn = colors.last().copied().filter(|_| colors.len() == MAX_CHECKS);
+        colors.into_iter().for_each(|color| self.check(engine, color));
     }
 
     /// Looks at the colors to which much was appended.
-    pub(crate) fn look_at_marked(&mut self, engine: &mut Engine) {
-        engine.take_marked().into_iter().for_each(|color| self.look(engine, color));
+    pub(crate) fn check_marked(&mut self, engine: &mut Engine) {
+        engine.take_marked().into_iter().for_each(|color| self.check(engine, color));
     }
 
-    fn look(&mut self, engine: &mut Engine, color: Color) {
+    fn check(&mut self, engine: &mut Engine, color: Color) {
         let Some(bytes) = engine.bytes(color) else { return };
         let now = self.now();
         let stable = engine.stable(color);
@@ -191,8 +191,8 @@ impl Keeper {
         if self.moved.len() == 0 {
             self.moved = engine.take_moved().into_iter();
         }
-        let mut next = Vec::with_capacity(self.moved.len().min(LOOKS_AT_ONCE));
-        let some: Vec<(Color, SeqNum)> = self.moved.by_ref().take(LOOKS_AT_ONCE).collect();
+        let mut next = Vec::with_capacity(self.moved.len().min(MAX_CHECKS));
+        let some: Vec<(Color, SeqNum)> = self.moved.by_ref().take(MAX_CHECKS).collect();
         for (color, end) in some {
             let stable = engine.stable(color);
             if stable < end {
@@ -275,7 +275,7 @@ impl Keeper {
     }
 
     /// What is to be written, if it is not what was written last.
-    pub(crate) fn take_changed(&mut self) -> Option<Unwritten> {
+    pub(crate) fn take_changed(&mut self) -> Option<PendingWrite> {
         let now = self.now();
         let late = self.unwritten.is_some_and(|first| now - first >= UNWRITTEN_SECS);
         if !std::mem::take(&mut self.changed) && !late {
@@ -285,31 +285,31 @@ impl Keeper {
         let (colors, points) = (self.planner.samples().collect(), self.times.points().to_vec());
         let kept = Kept { time: now, colors, points };
         let noted = self.clock.note(Reading::now());
-        Some(Unwritten { path: self.path.clone(), cluster: self.cluster, kept, noted })
+        Some(PendingWrite { path: self.path.clone(), cluster: self.cluster, kept, noted })
     }
 
     /// What was taken could not be written.
-    pub(crate) fn not_written(&mut self, error: &io::Error) {
+    pub(crate) fn write_failed(&mut self, error: &io::Error) {
         self.changed = true;
         let path = self.path.display();
         tracing::warn!(%error, "cannot write {path}: if the node stops before it can, records live longer than they should");
     }
 
     /// What is to be written when the node stops: as of now.
-    pub(crate) fn take_last(&mut self, engine: &mut Engine) -> Option<Unwritten> {
+    pub(crate) fn take_last(&mut self, engine: &mut Engine) -> Option<PendingWrite> {
         while self.sample(engine) {}
         if self.is_idle() && !self.changed && self.unwritten.is_none() {
             return None;
         }
         self.turn = None;
-        self.look_around(engine);
+        self.check_all(engine);
         self.changed = true;
         self.take_changed()
     }
 }
 
 /// The content of the file, on its way there.
-pub(crate) struct Unwritten {
+pub(crate) struct PendingWrite {
     path: PathBuf,
     cluster: ClusterId,
     kept: Kept,
@@ -321,7 +321,7 @@ fn noted_beside(path: &Path) -> PathBuf {
     path.with_extension("clock")
 }
 
-impl Unwritten {
+impl PendingWrite {
     /// Writes it. Waits for the disk.
     ///
     /// # Errors

@@ -1,0 +1,164 @@
+//! The catalog: this process's copy of the tree, and colors as the metadata has them.
+
+use std::cell::{Ref, RefCell};
+use std::sync::Arc;
+
+use flexlog_protocol::api::{self, AppendRefusal, ColorInfo, Failure, ShardInfo};
+use flexlog_protocol::limits::MAX_COLORS;
+use flexlog_protocol::{Color, Position, ReplicaId, ShardId};
+use flexlog_tree_config::operations::{self, OperationError, Placement, Tree};
+use flexlog_tree_config::{ColorName, ColorRecord, Metadata};
+use rustc_hash::FxHashSet;
+
+/// Colors in one page of the list.
+const COLORS_PER_PAGE: usize = 1000;
+
+/// Why requests about a color are refused.
+pub(super) enum NotServed {
+    NoSuchColor,
+    /// The metadata did not say.
+    Unknown(OperationError),
+}
+
+impl NotServed {
+    /// As the answer to a request.
+    pub(super) fn failure(&self, color: Color) -> Failure {
+        match self {
+            Self::NoSuchColor => Failure::NoSuchColor(format!("with id {color}")),
+            Self::Unknown(error) => Failure::NotReady(format!("it is not known whether there is the color: {error}")),
+        }
+    }
+
+    /// As the answer to an append.
+    pub(super) fn refusal(&self) -> AppendRefusal {
+        if matches!(self, Self::NoSuchColor) { AppendRefusal::NoSuchColor } else { AppendRefusal::NotReady }
+    }
+}
+
+/// See the module.
+pub(super) struct Catalog {
+    metadata: Arc<dyn Metadata>,
+    tree: RefCell<Tree>,
+    /// Colors that are known to be served here.
+    served: RefCell<FxHashSet<Color>>,
+}
+
+impl Catalog {
+    pub(super) fn new(metadata: Arc<dyn Metadata>, tree: Tree) -> Self {
+        Self { metadata, tree: RefCell::new(tree), served: RefCell::default() }
+    }
+
+    /// Not to be held while the engine runs or a task waits.
+    pub(super) fn tree(&self) -> Ref<'_, Tree> {
+        self.tree.borrow()
+    }
+
+    pub(super) fn update_tree<T>(&self, change: impl FnOnce(&mut Tree) -> T) -> T {
+        change(&mut self.tree.borrow_mut())
+    }
+
+    /// Whether a color was found to be served here.
+    pub(super) fn knows(&self, color: Color) -> bool {
+        self.served.borrow().contains(&color)
+    }
+
+    /// Asks the metadata whether a color is served here.
+    pub(super) async fn check(&self, color: Color) -> Result<(), NotServed> {
+        let found = operations::color(&*self.metadata, color).await.map_err(|error| {
+            tracing::warn!(%color, %error, "it is not known whether there is such a color");
+            NotServed::Unknown(error)
+        })?;
+        self.served.borrow_mut().insert(found.ok_or(NotServed::NoSuchColor)?.color);
+        Ok(())
+    }
+
+    /// Finds a color by its name, or creates it if `create` says where.
+    pub(super) async fn lookup(&self, name: &str, create: Option<api::Placement>) -> Result<ColorRecord, Failure> {
+        let color_name = color_name(name)?;
+        let record = match operations::find_color(&*self.metadata, &color_name).await.map_err(metadata_failure)? {
+            Some(record) => record,
+            None => {
+                let asked = create.ok_or_else(|| Failure::NoSuchColor(format!("named '{name}'")))?;
+                let placement = place(&self.tree(), &color_name, &asked)?;
+                operations::create_color(&*self.metadata, &color_name, &placement).await.map_err(metadata_failure)?
+            }
+        };
+        self.served.borrow_mut().insert(record.color);
+        Ok(record)
+    }
+
+    /// The next colors in the order of their names.
+    pub(super) async fn page(&self, after: Option<&str>) -> Result<Vec<ColorInfo>, Failure> {
+        let after = after.map(color_name).transpose()?;
+        let page = operations::colors_by_name(&*self.metadata, after.as_ref(), COLORS_PER_PAGE).await;
+        Ok(page.map_err(metadata_failure)?.into_iter().map(|record| self.info(record)).collect())
+    }
+
+    /// A color as clients see it.
+    pub(super) fn info(&self, record: ColorRecord) -> ColorInfo {
+        let tree = self.tree();
+        let shard = |shard: ShardId| {
+            let view = tree.shard(shard)?.view.clone();
+            let replicas = || tree.replicas_of(shard).map(|record| (record.replica, &record.addresses[..]));
+            let addresses = view.members.iter().map(|member| member_address(*member, replicas())).collect();
+            Some(ShardInfo { shard, view, addresses })
+        };
+        let shards = record.shards.into_iter().filter_map(shard).collect();
+        let owner = tree.position(record.owner).map(|owner| owner.name.clone()).unwrap_or_default();
+        ColorInfo { color: record.color, name: record.name.to_string(), shards, owner, retention: record.retention }
+    }
+}
+
+fn color_name(name: &str) -> Result<ColorName, Failure> {
+    ColorName::new(name).map_err(|error| Failure::BadName { name: name.to_owned(), why: error.to_string() })
+}
+
+/// Where a new color goes. By default a shard is drawn for it and the shard's leaf owns it, so that its requests go no further
+/// up; the root owns a wide one.
+fn place(tree: &Tree, name: &ColorName, asked: &api::Placement) -> Result<Placement, Failure> {
+    let width = asked.width.max(1);
+    let top = match &asked.owner {
+        None => Position(0),
+        Some(owner) => tree.position_named(owner).map(|record| record.position).ok_or_else(|| {
+            let known: Vec<&str> = tree.positions.iter().map(|record| record.name.as_str()).collect();
+            Failure::Placement(format!("there is no position '{owner}': there are {}", known.join(", ")))
+        })?,
+    };
+    // Any number that differs from color to color will do.
+    let fnv = |hash: u64, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
+    let draw = Color(name.as_str().bytes().fold(0xcbf2_9ce4_8422_2325, fnv));
+    let shards = tree.place(top, width, draw).map_err(|error| Failure::Placement(error.to_string()))?;
+    let leaf = || shards.first().and_then(|shard| tree.shard(*shard)).map(|shard| shard.leaf);
+    let owner = if asked.owner.is_none() && width == 1 { leaf().unwrap_or(top) } else { top };
+    Ok(Placement { owner, shards })
+}
+
+/// Where clients find a member, among the replicas of its shard. Empty means this node, as in a cluster of one process.
+///
+/// A replaced member stays in the view for a while, without a record. The newest replica stands in for it: this node may be of
+/// another shard.
+fn member_address<'a>(member: ReplicaId, replicas: impl Iterator<Item = (ReplicaId, &'a [String])>) -> String {
+    let found = replicas.max_by_key(|(replica, _)| (*replica == member, *replica));
+    found.and_then(|(_, addresses)| addresses.first()).cloned().unwrap_or_default()
+}
+
+pub(super) fn metadata_failure(error: OperationError) -> Failure {
+    match error {
+        OperationError::TooManyColors(_) => Failure::TooManyColors(MAX_COLORS as u64),
+        error => Failure::Metadata(error.to_string()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_replaced_member_is_looked_for_in_its_own_shard() {
+        let (old, new) = (["old:1".to_owned()], ["new:1".to_owned()]);
+        let replicas = || [(ReplicaId(1), &old[..]), (ReplicaId(8), &new[..])].into_iter();
+        assert_eq!(member_address(ReplicaId(1), replicas()), "old:1");
+        assert_eq!(member_address(ReplicaId(2), replicas()), "new:1");
+        assert_eq!(member_address(ReplicaId(1), [(ReplicaId(1), &[][..])].into_iter()), "");
+    }
+}

@@ -1,0 +1,177 @@
+//! Connections: accepting them, and one task for each client that reads its requests and writes its backlog.
+//!
+//! A client that does not take its answers is not read from, and nothing is read for it, while half of
+//! [`MAX_OUTBOUND_BYTES`](flexlog_protocol::limits::MAX_OUTBOUND_BYTES) wait, so it slows itself alone.
+
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+use flexlog_engine::OWN;
+use flexlog_protocol::api::{Answer, Hello, Role};
+use flexlog_protocol::limits::MAX_CONNECTIONS;
+use flexlog_protocol::net::{self, NodeConnection, in_process};
+use flexlog_replica::ConnId;
+use rustc_hash::FxHashMap;
+use tokio::task::spawn_local;
+
+use super::Server;
+use super::outbox::Outbox;
+use super::requests::Client;
+use super::throttle::Throttle;
+use crate::engine::Engine;
+use crate::files;
+use crate::transport::{Incoming, Listener};
+
+/// How long a handshake may take.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The connected clients.
+#[derive(Default)]
+pub(super) struct Connections {
+    next: Cell<u64>,
+    clients: RefCell<FxHashMap<ConnId, Rc<Client>>>,
+    refusals: Throttle,
+}
+
+impl Connections {
+    /// `None` at the limit.
+    fn add(&self) -> Option<Rc<Client>> {
+        let mut clients = self.clients.borrow_mut();
+        (clients.len() < MAX_CONNECTIONS).then(|| {
+            let conn = ConnId(self.next.replace(self.next.get() + 1));
+            Rc::clone(clients.entry(conn).or_insert(Rc::new(Client::new(conn))))
+        })
+    }
+
+    /// How many there are, without standbys.
+    pub(super) fn count(&self) -> usize {
+        self.clients.borrow().values().filter(|client| !client.is_standby()).count()
+    }
+
+    /// Writes the engine's answers to their clients; `own` takes those to the node's own requests.
+    pub(super) fn deliver(&self, engine: &mut Engine, mut own: impl FnMut(Answer)) {
+        let clients = self.clients.borrow();
+        let mut answered = Vec::new();
+        for (conn, answers) in engine.take_answers() {
+            let outbox = clients.get(&conn).map(|client| &client.outbox);
+            if conn == OWN {
+                answers.into_iter().for_each(&mut own);
+            } else if let Some(outbox) = outbox {
+                outbox.send(answers);
+            }
+            answered.push((conn, outbox.is_some_and(Outbox::is_full)));
+        }
+        answered.into_iter().for_each(|(conn, is_full)| engine.set_full(conn, is_full));
+    }
+
+    /// Waits until all are closed, or for [`net::CLOSING_TIME`].
+    pub(super) async fn closed(&self) {
+        let deadline = Instant::now() + net::CLOSING_TIME;
+        while !self.clients.borrow().is_empty() && Instant::now() < deadline {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    }
+}
+
+impl Server {
+    /// Accepts clients and peers until the server stops.
+    pub(super) async fn listen(self: Rc<Self>, listener: Listener) {
+        // A position needs its peers in order to serve; a cluster of one process needs no connection for that.
+        if self.peers.is_none() && self.serves().await.is_err() {
+            return;
+        }
+        while let Some(accepted) = self.until_stopped(listener.accept()).await {
+            match accepted {
+                Ok(incoming) => _ = spawn_local(Rc::clone(&self).handshake(incoming)),
+                Err(error) => {
+                    // Out of file descriptors, as a rule: others may close some.
+                    let advice = files::advice(&error).unwrap_or_default();
+                    tracing::warn!(%error, advice, "a connection could not be accepted");
+                    tokio::time::sleep(Duration::from_millis(50)).await;
+                }
+            }
+        }
+    }
+
+    /// Accepts clients of this process until the server stops.
+    pub(crate) async fn listen_in_process(self: Rc<Self>, mut listener: in_process::Listener) {
+        while let Some(Some(connection)) = self.until_stopped(listener.accept()).await {
+            spawn_local(Rc::clone(&self).serve(connection));
+        }
+    }
+
+    async fn handshake(self: Rc<Self>, incoming: Incoming) {
+        let refusal = |theirs: &Hello| match theirs.role {
+            Role::Client => None,
+            Role::Node if self.peers.is_some() => None,
+            Role::Node => Some("this node is a cluster of its own: is the address right?".to_owned()),
+            Role::Metadata if self.metadata_server().is_some() => None,
+            Role::Metadata => Some("the metadata is not kept here: is the address that of the root?".to_owned()),
+        };
+        let accepted = match incoming.handshake(&self.hello(), HANDSHAKE_TIMEOUT, refusal).await {
+            Ok(accepted) => accepted,
+            Err(error) if self.connections.refusals.admits(&error.to_string()) => {
+                return tracing::warn!(%error, "a connection was refused; the same is not logged again for a minute");
+            }
+            Err(_) => return,
+        };
+        match (accepted.hello().role, &self.peers, self.metadata_server()) {
+            (Role::Node, Some(peers), _) => peers.links.incoming(accepted.into_connection()),
+            (Role::Metadata, _, Some(metadata)) => {
+                let peer = accepted.peer().to_owned();
+                if let Err(error) = metadata.serve(accepted.into_connection()).await {
+                    tracing::info!(peer, %error, "a connection for metadata ends");
+                }
+            }
+            _ => self.serve(accepted.into_connection()).await,
+        }
+    }
+
+    async fn serve(self: Rc<Self>, connection: NodeConnection) {
+        let NodeConnection { mut sender, mut receiver, peer, .. } = connection;
+        let Some(client) = self.connections.add() else {
+            let reason =
+                format!("the node has {MAX_CONNECTIONS} connections, its limit: close some, or try again later");
+            return net::close(&mut *sender, &mut *receiver, reason).await;
+        };
+        let (conn, outbox) = (client.conn, &client.outbox);
+        outbox.writer.open(sender);
+
+        let read = async {
+            let mut requests = Vec::new();
+            while receiver.recv(&mut requests).await? {
+                let handled = async {
+                    self.handle(&client, &mut requests).await;
+                    outbox.room().await;
+                };
+                tokio::select! {
+                    biased;
+                    () = handled => {}
+                    never = outbox.keep_alive() => match never {},
+                }
+            }
+            Ok::<(), net::NetError>(())
+        };
+        let resume_reads = async {
+            loop {
+                outbox.emptied.notified().await;
+                self.step(|engine| engine.set_full(conn, outbox.is_full()));
+            }
+        };
+        let reason = tokio::select! {
+            ended = read => ended.err().map(|error| error.to_string()),
+            error = outbox.write_backlog() => Some(error.to_string()),
+            () = resume_reads => None,
+            () = self.stopping() => Some("the node stops".to_owned()),
+        };
+        self.step(|engine| engine.disconnected(conn));
+        if let Some(reason) = reason
+            && let Some(mut sender) = outbox.writer.take()
+        {
+            tracing::info!(peer, reason, "a connection ends");
+            net::close(&mut *sender, &mut *receiver, reason).await;
+        }
+        self.connections.clients.borrow_mut().remove(&conn);
+    }
+}

@@ -1,0 +1,189 @@
+//! Runs the engine and carries out its outputs: answers, messages, timers, and work for other threads.
+
+use std::cell::Cell;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use flexlog_engine::standby;
+use flexlog_protocol::Time;
+use flexlog_protocol::media::Background;
+use tokio::sync::{Notify, Semaphore};
+use tokio::task::{spawn_blocking, spawn_local};
+use tokio::time::{Interval, MissedTickBehavior};
+
+use super::{Server, State};
+use crate::engine::{Engine, Event, SlowRead, StoreAt};
+
+/// Threads that read SSD files.
+const SLOW_READERS: usize = 4;
+/// How often the stores' files are checked.
+const CHECK_EVERY: Duration = Duration::from_secs(1);
+
+/// The engine's clock, its wake-ups and its threads.
+pub(super) struct Driver {
+    started: Instant,
+    /// The engine has more to do, once its answers are on their way.
+    unfinished: Notify,
+    /// The deadline that the timer waits for.
+    armed: Cell<Option<Time>>,
+    rearm: Notify,
+    readers: Semaphore,
+    /// One store at a time works in the background: each holds the segments in memory that it moves.
+    worker: Semaphore,
+}
+
+impl Driver {
+    pub(super) fn new() -> Self {
+        Self {
+            started: Instant::now(),
+            unfinished: Notify::new(),
+            armed: Cell::new(None),
+            rearm: Notify::new(),
+            readers: Semaphore::new(SLOW_READERS),
+            worker: Semaphore::new(1),
+        }
+    }
+
+    pub(super) fn now(&self) -> Time {
+        Time(self.started.elapsed().as_micros() as u64)
+    }
+
+    /// Done at the deadline; never, if there is none.
+    pub(super) async fn sleep_until(&self, deadline: Option<Time>) {
+        match deadline {
+            Some(at) => tokio::time::sleep_until((self.started + Duration::from_micros(at.0)).into()).await,
+            None => std::future::pending().await,
+        }
+    }
+}
+
+/// Ticks that do not catch up after a delay.
+pub(super) fn ticks(every: Duration) -> Interval {
+    let mut ticks = tokio::time::interval(every);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    ticks
+}
+
+impl Server {
+    pub(super) fn start_driver(self: &Rc<Self>, fenced: Arc<Notify>) {
+        spawn_local(Rc::clone(self).run_timer());
+        spawn_local(Rc::clone(self).follow_fences(fenced));
+        spawn_local(Rc::clone(self).resume());
+        if self.engine.borrow().has_members() {
+            spawn_local(Rc::clone(self).watch_stores());
+        }
+    }
+
+    /// Gives the engine an input, and runs it.
+    pub(super) fn step(self: &Rc<Self>, input: impl FnOnce(&mut Engine)) {
+        input(&mut self.engine.borrow_mut());
+        self.run();
+    }
+
+    /// Runs the engine, and carries out its outputs.
+    pub(super) fn run(self: &Rc<Self>) {
+        let (driver, mut engine) = (&self.driver, self.engine.borrow_mut());
+        if engine.run(driver.now()) {
+            driver.unfinished.notify_one();
+        }
+        if engine.has_marked() {
+            // At once: a task that waits for its turn would see a whole burst as one piece.
+            self.retention.enforcer().check_marked(&mut engine);
+            driver.unfinished.notify_one();
+        }
+        self.connections.deliver(&mut engine, |answer| self.retention.enforcer().answered(answer));
+        if let Some(peers) = &self.peers {
+            peers.send(&mut engine, &self.catalog);
+        }
+        for read in engine.take_reads() {
+            spawn_local(Rc::clone(self).read_slowly(read));
+        }
+        for (store, work) in engine.take_work() {
+            spawn_local(Rc::clone(self).work(store, work));
+        }
+        let mut claim_again = false;
+        for event in engine.take_events() {
+            match event {
+                Event::Serving => _ = self.state.send_replace(State::Serving),
+                Event::ClaimAgain => claim_again = true,
+                Event::ChangeView { by, shard, from, to } => {
+                    spawn_local(Rc::clone(self).change_view(by, shard, from, to));
+                }
+                // The metadata names the new holder, and is followed.
+                Event::Deposed => tracing::warn!("another process holds the position"),
+            }
+        }
+        if self.is_starting()
+            && let Some(why) = engine.trouble()
+        {
+            self.state.send_replace(State::Failed(why));
+        }
+        let stalled = engine.stopped().filter(|_| !self.is_starting()).map(str::to_owned);
+        if engine.next_deadline().is_some_and(|deadline| driver.armed.get().is_none_or(|armed| deadline < armed)) {
+            driver.rearm.notify_one();
+        }
+        drop(engine);
+        self.check_stalled(stalled);
+        if claim_again {
+            self.drive_standby(standby::Input::Again);
+        }
+    }
+
+    /// Reads on a thread where waiting for a disk delays nothing else.
+    async fn read_slowly(self: Rc<Self>, read: SlowRead) {
+        // The semaphores are never closed.
+        let Ok(_permit) = self.driver.readers.acquire().await else { return };
+        match spawn_blocking(move || read.run()).await {
+            Ok(done) => self.engine.borrow_mut().read_done(done),
+            Err(error) => tracing::error!(%error, "a read of SSD files did not end"),
+        }
+        self.run();
+    }
+
+    async fn work(self: Rc<Self>, store: StoreAt, work: Background) {
+        let Ok(_permit) = self.driver.worker.acquire().await else { return };
+        if let Err(error) = spawn_blocking(work).await {
+            tracing::error!(%error, "background work did not end");
+        }
+        self.step(|engine| engine.work_done(store));
+    }
+
+    async fn run_timer(self: Rc<Self>) {
+        loop {
+            let deadline = self.engine.borrow().next_deadline();
+            self.driver.armed.set(deadline);
+            tokio::select! {
+                () = self.driver.rearm.notified() => {}
+                () = self.driver.sleep_until(deadline) => self.step(Engine::tick),
+            }
+        }
+    }
+
+    /// Fails a store whose files were removed or cut, before it takes more appends in vain.
+    async fn watch_stores(self: Rc<Self>) {
+        let mut checks = ticks(CHECK_EVERY);
+        loop {
+            checks.tick().await;
+            self.step(Engine::check_stores);
+        }
+    }
+
+    async fn follow_fences(self: Rc<Self>, fenced: Arc<Notify>) {
+        loop {
+            fenced.notified().await;
+            self.step(Engine::fenced);
+        }
+    }
+
+    async fn resume(self: Rc<Self>) {
+        loop {
+            self.driver.unfinished.notified().await;
+            if self.engine.borrow().is_searching() {
+                // Connections have their turn first.
+                tokio::task::yield_now().await;
+            }
+            self.run();
+        }
+    }
+}

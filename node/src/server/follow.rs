@@ -1,0 +1,184 @@
+//! Follows the metadata, so that the catalog's tree and all that depends on it stay current.
+//!
+//! It relies on a revision that is not newer than the tree that the process started with, and promises to apply every change
+//! of the tree in order; of two that follow each other closely it may see the later one alone. While the metadata is away, the
+//! process goes on with what it knows.
+
+use std::convert::Infallible;
+use std::mem;
+use std::rc::Rc;
+use std::time::Duration;
+
+use flexlog_engine::standby::Input;
+use flexlog_protocol::{ReplicaId, ShardId};
+use flexlog_tree_config::operations::{self, OperationError, Tree};
+use flexlog_tree_config::record::PositionRecord;
+use flexlog_tree_config::{Event, Key, Kind, Metadata, ReadError, Revision, Value};
+use tokio::time::timeout;
+
+use super::retention::{bounds_of, trimmed_by};
+use super::{Peers, Server};
+use crate::links::Peer;
+
+/// How long to wait before a watch that ended is begun again.
+const RETRY_AFTER: Duration = Duration::from_millis(200);
+/// How often silent metadata is checked for what it had. No watch shows that an earlier copy was put in its place and has come
+/// to the same revision.
+const CHECK_EVERY: Duration = Duration::from_secs(5);
+
+/// A revision to follow from, to be read before what is followed.
+pub(crate) async fn revision(metadata: &dyn Metadata) -> Result<Revision, ReadError> {
+    Ok(metadata.list(Kind::Cluster, None, 1).await?.revision)
+}
+
+/// The address of the process that holds a position, or is to.
+pub(crate) fn address_of(record: &PositionRecord) -> &str {
+    let holder = record.holder.as_ref().map(|holder| holder.address.as_str());
+    holder.filter(|address| !address.is_empty()).unwrap_or(&record.address)
+}
+
+/// Follows the metadata for as long as the process runs.
+pub(super) async fn follow(server: Rc<Server>) {
+    let Some(peers) = &server.peers else { return };
+    let mut follower = Follower { server: &server, peers, after: peers.revision, warned: false, stale_bounds: false };
+    loop {
+        let Err(error) = follower.watch().await;
+        if !mem::replace(&mut follower.warned, true) {
+            tracing::warn!(%error, "the metadata is not followed: going on with what is known, and trying again");
+        }
+        tokio::time::sleep(RETRY_AFTER).await;
+    }
+}
+
+struct Follower<'a> {
+    server: &'a Rc<Server>,
+    peers: &'a Peers,
+    /// All changes up to this one are applied.
+    after: Revision,
+    warned: bool,
+    /// The retentions that this process enforces are to be read again.
+    stale_bounds: bool,
+}
+
+impl Follower<'_> {
+    /// Follows until the watch ends.
+    async fn watch(&mut self) -> Result<Infallible, OperationError> {
+        let (server, metadata) = (self.server, &*self.server.metadata);
+        let mut watch = metadata.watch(self.after).await?;
+        if mem::take(&mut self.warned) {
+            tracing::info!("the metadata is followed again");
+        }
+        loop {
+            if self.stale_bounds {
+                let bounds = bounds_of(metadata, self.trimmed_shard()).await?;
+                server.change_bounds(|enforcer, engine| enforcer.set_all(engine, bounds));
+                self.stale_bounds = false;
+            }
+            let Ok(event) = timeout(CHECK_EVERY, watch.next()).await else {
+                // Reads fail if they lack something that was known.
+                revision(metadata).await?;
+                operations::tree(metadata).await?;
+                continue;
+            };
+            match event? {
+                Event::Changes(changes) => {
+                    for change in &changes.changes {
+                        match (&change.value, &change.key) {
+                            (Some(value), _) => self.apply(value.clone()),
+                            (None, Key::Replica(replica)) => self.remove(*replica),
+                            (None, _) => {}
+                        }
+                    }
+                    self.after = changes.revision;
+                }
+                Event::Lagged { revision } => {
+                    self.replace_tree(operations::tree(metadata).await?);
+                    // Colors are many: only those with a retention are read.
+                    self.stale_bounds = self.peers.replica.is_some();
+                    self.after = revision;
+                }
+            }
+        }
+    }
+
+    fn replace_tree(&mut self, tree: Tree) {
+        let known: Vec<ReplicaId> = self.server.catalog.tree().replicas.iter().map(|record| record.replica).collect();
+        known.into_iter().filter(|replica| tree.replica(*replica).is_none()).for_each(|replica| self.remove(replica));
+        tree.replicas.into_iter().for_each(|record| self.apply(record.into()));
+        tree.shards.into_iter().for_each(|record| self.apply(record.into()));
+        tree.positions.into_iter().for_each(|record| self.apply(record.into()));
+    }
+
+    /// Takes a record in, and tells the parts that depend on it if it has changed.
+    fn apply(&mut self, value: Value) {
+        let (server, links) = (self.server, &self.peers.links);
+        let is_changed = server.catalog.update_tree(|tree| tree.take(&value));
+        match value {
+            Value::Color(record) => {
+                let is_enforced = self.trimmed_shard().is_some_and(|shard| record.shards.contains(&shard));
+                if is_enforced && server.retention.enforcer().bounds(record.color) != record.retention {
+                    server.change_bounds(|enforcer, engine| enforcer.set(engine, record.color, record.retention));
+                }
+            }
+            _ if !is_changed => {}
+            Value::Position(record) => match &server.holder {
+                Some(holder) if holder.position() == record.position => {
+                    server.drive_standby(Input::Told(record.holder))
+                }
+                _ => links.locate(Peer::Position(record.position), address_of(&record)),
+            },
+            Value::Replica(record) => {
+                if let Some(address) = record.addresses.first() {
+                    links.locate(Peer::Replica(record.replica), address);
+                    self.replicas_changed(record.shard);
+                }
+            }
+            Value::Shard(record) => {
+                self.forget_replaced();
+                // The first member of the view may be another one.
+                self.stale_bounds |= self.peers.replica.is_some_and(|(_, shard)| shard == record.shard);
+            }
+            Value::Cluster(_) | Value::ColorName(_) => {}
+        }
+    }
+
+    /// A replica was replaced.
+    fn remove(&self, replica: ReplicaId) {
+        if let Some(record) = self.server.catalog.update_tree(|tree| tree.remove_replica(replica)) {
+            self.replicas_changed(record.shard);
+            self.forget_replaced();
+        }
+    }
+
+    /// Gives up the links to replaced replicas that no view has any more.
+    fn forget_replaced(&self) {
+        let tree = self.server.catalog.tree();
+        for link in self.peers.links.status() {
+            if let Peer::Replica(replica) = link.peer
+                && tree.replica(replica).is_none()
+                && tree.shards.iter().all(|shard| !shard.view.members.contains(&replica))
+            {
+                tracing::info!(%replica, "it was replaced: no link to it is kept any more");
+                self.peers.links.forget(link.peer);
+            }
+        }
+    }
+
+    /// A shard has other replicas than before: its leader may take them in.
+    fn replicas_changed(&self, shard: ShardId) {
+        let tree = self.server.catalog.tree();
+        let leaf = tree.shard(shard).map(|record| record.leaf);
+        let replicas: Vec<ReplicaId> = tree.replicas_of(shard).map(|record| record.replica).collect();
+        drop(tree);
+        let Some(holder) = self.server.holder.as_ref().filter(|holder| Some(holder.position()) == leaf) else { return };
+        if holder.is_held() {
+            replicas.iter().for_each(|replica| self.peers.links.reach(Peer::Replica(*replica)));
+        }
+        self.server.step(|engine| engine.set_replicas(shard, replicas));
+    }
+
+    /// The shard whose retentions this process enforces.
+    fn trimmed_shard(&self) -> Option<ShardId> {
+        trimmed_by(&self.server.catalog.tree(), self.peers.replica?)
+    }
+}

@@ -1,0 +1,103 @@
+//! The other processes of a cluster: the engine's messages go out over the links, and what arrives goes in.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+use flexlog_engine::standby;
+use flexlog_protocol::{ReplicaId, ShardId};
+use flexlog_tree_config::{Revision, served};
+use tokio::task::spawn_local;
+
+use super::Server;
+use super::catalog::Catalog;
+use super::follow::follow;
+use crate::engine::Engine;
+use crate::links::{Event, Links, Peer};
+use crate::transport::Transport;
+
+/// Capacity that a peer's buffer of messages keeps between two runs of the engine.
+const KEEP_MESSAGES: usize = 4096;
+
+/// What a process has only in a cluster of several.
+pub(crate) struct Peers {
+    pub(crate) links: Links,
+    pub(crate) transport: Transport,
+    /// Serves the metadata to the others, if this process stores it.
+    pub(crate) metadata_server: Option<served::Server>,
+    /// The metadata is followed from here on; the tree is no older.
+    pub(crate) revision: Revision,
+    /// This process's replica and its shard, if it is a replica's.
+    pub(crate) replica: Option<(ReplicaId, ShardId)>,
+    /// The addresses of each position's standbys, by the position's name.
+    pub(crate) standbys: BTreeMap<String, Vec<String>>,
+}
+
+impl Peers {
+    /// Sends the engine's messages.
+    pub(super) fn send(&self, engine: &mut Engine, catalog: &Catalog) {
+        for (peer, messages) in engine.remote_messages() {
+            match (self.links.send(peer, messages), peer) {
+                (Ok(()), _) => {}
+                // A replaced replica stays in the view until the new one has copied everything, and in logs for longer.
+                (Err(_), Peer::Replica(replica)) if catalog.tree().replica(replica).is_none() => {
+                    tracing::info!(%replica, "the cluster does not have it any more, or not yet: nothing is sent there");
+                    self.links.forget(peer);
+                }
+                (Err(error), _) => {
+                    tracing::error!(%error, "messages were not sent: is the topology file of this process an old one?");
+                }
+            }
+            messages.clear();
+            messages.shrink_to(KEEP_MESSAGES);
+        }
+    }
+}
+
+impl Server {
+    pub(super) fn start_peers(self: &Rc<Self>) {
+        let Some(peers) = &self.peers else { return };
+        spawn_local(peers.transport.clone().watch_certificates());
+        let weak = Rc::downgrade(self);
+        peers.links.on_arrival(move || weak.upgrade().iter().for_each(Self::take_link_events));
+        spawn_local(Rc::clone(self).watch_links());
+        spawn_local(follow(Rc::clone(self)));
+    }
+
+    /// Takes in changes of links; messages are taken in by the tasks that read them.
+    async fn watch_links(self: Rc<Self>) {
+        let Some(peers) = &self.peers else { return };
+        loop {
+            peers.links.ready().await;
+            self.take_link_events();
+        }
+    }
+
+    fn take_link_events(self: &Rc<Self>) {
+        let Some(peers) = &self.peers else { return };
+        while let Some(event) = peers.links.next() {
+            match event {
+                Event::Message(message) => self.engine.borrow_mut().remote(message),
+                Event::Restarted(peer) => {
+                    tracing::info!(%peer, "it was restarted, or lost messages");
+                    self.engine.borrow_mut().replaced(peer);
+                }
+                Event::Overflowed(peer) => {
+                    tracing::warn!(%peer, "it does not take its messages: the link starts anew");
+                    self.engine.borrow_mut().replaced(peer);
+                    if !matches!(peer, Peer::Replica(_)) {
+                        self.drive_standby(standby::Input::Again);
+                    }
+                }
+                Event::Up(peer) => {
+                    tracing::info!(%peer, "connected");
+                    self.engine.borrow_mut().reached(peer);
+                }
+                Event::Down { peer, why } => {
+                    tracing::info!(%peer, why, "not connected");
+                    self.engine.borrow_mut().unreached(peer);
+                }
+            }
+        }
+        self.run();
+    }
+}

@@ -1,0 +1,314 @@
+//! The shell of [`flexlog_engine::standby`]: has this process hold its position of the tree, or stand by for the holder.
+//!
+//! It reads and claims in the metadata, sends heartbeats to the holder, starts and stops the position's cores, and wakes
+//! the machine at its deadline. Heartbeats go over a connection of their own like a client's, and are answered by the thread
+//! that runs the holder's engine: one that is stopped or stuck does not answer.
+//!
+//! A holder that cannot lead its shard *steps down*. (At its start it ends instead, with the reason.) After a while it answers
+//! heartbeats as a non-holder, so that a standby takes over; if none does, it claims the position again. So the shard is led as
+//! soon as the cause is repaired.
+
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+use std::time::Duration;
+
+use flexlog_engine::standby::{CandidateConfig, Input, Output, Standby};
+use flexlog_engine::{Claimed, PositionConfig, ShardConfig};
+use flexlog_protocol::api::{Answer, Request, Role};
+use flexlog_protocol::net::Connection;
+use flexlog_protocol::{Epoch, Incarnation, Position};
+use flexlog_tree_config::operations::{self, OperationError, Tree};
+use tokio::sync::Notify;
+use tokio::task::{JoinHandle, spawn_local};
+use tokio::time::{sleep, timeout};
+
+use super::throttle::Throttle;
+use super::{Server, State, hello};
+use crate::engine::Engine;
+use crate::error::is_transient;
+use crate::links::Peer;
+
+/// How long to wait before the metadata is asked again.
+const RETRY_AFTER: Duration = Duration::from_millis(200);
+/// Unanswered heartbeats in a row after which another connection is tried: half of those that a holder may miss.
+const MAX_MISSED: u32 = 3;
+/// How long a holder that cannot lead keeps the position, and how long it then waits for a standby. Each try costs the members
+/// a write.
+const STEP_DOWN_AFTER: Duration = Duration::from_secs(5);
+
+/// The position that a process may hold, and on what terms.
+pub(crate) struct Candidacy {
+    pub(crate) position: Position,
+    pub(crate) candidate: CandidateConfig,
+    /// In microseconds.
+    pub(crate) replica_timeout: u64,
+    pub(crate) linger_micros: u64,
+}
+
+impl Candidacy {
+    pub(super) fn config(&self, tree: &Tree, numbers_per_epoch: u32) -> PositionConfig {
+        PositionConfig {
+            position: self.position,
+            parent: tree.position(self.position).and_then(|record| record.parent),
+            children: tree.children(self.position).map(|child| child.position).collect(),
+            shards: ShardConfig::by(tree, self.position),
+            replica_timeout: self.replica_timeout,
+            numbers_per_epoch,
+        }
+    }
+}
+
+/// This process's part in its position.
+pub(super) struct PositionHolder {
+    candidacy: Candidacy,
+    standby: RefCell<Standby>,
+    /// The machine's deadline may have changed.
+    rearm: Notify,
+    heartbeats: RefCell<Option<Heartbeats>>,
+    /// That the metadata is away is in the log.
+    warned: Cell<bool>,
+    /// View changes that shards wait for, and that could not be written to the metadata.
+    pub(super) stuck_changes: Cell<u32>,
+    leadership: Cell<Leadership>,
+    stalls: Throttle,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Leadership {
+    /// Its shards are led, or it does not hold the position.
+    Sound,
+    /// It cannot lead.
+    Stalled,
+    /// A standby may take over.
+    SteppedDown,
+}
+
+/// The task that sends heartbeats to the holder of one epoch.
+struct Heartbeats {
+    epoch: Epoch,
+    due: Rc<Notify>,
+    task: JoinHandle<()>,
+}
+
+impl Drop for Heartbeats {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+impl PositionHolder {
+    pub(super) fn new(candidacy: Candidacy) -> Self {
+        // The last bytes of the uuid are all random.
+        let seed = candidacy.candidate.uuid.as_u64_pair().1;
+        Self {
+            standby: RefCell::new(Standby::new(candidacy.candidate.clone(), seed)),
+            candidacy,
+            rearm: Notify::new(),
+            heartbeats: RefCell::default(),
+            warned: Cell::new(false),
+            stuck_changes: Cell::new(0),
+            leadership: Cell::new(Leadership::Sound),
+            stalls: Throttle::default(),
+        }
+    }
+
+    pub(super) fn position(&self) -> Position {
+        self.candidacy.position
+    }
+
+    /// Whether this process holds the position, as far as it knows.
+    pub(super) fn is_held(&self) -> bool {
+        self.standby.borrow().holds().is_some()
+    }
+
+    /// Whether it answers heartbeats as the holder. Metadata that is out of reach from here may not be so for a standby.
+    pub(super) fn asserts_hold(&self) -> bool {
+        self.is_held() && self.stuck_changes.get() == 0 && self.leadership.get() != Leadership::SteppedDown
+    }
+
+    pub(super) fn stands_by(&self) -> bool {
+        self.standby.borrow().stands_by()
+    }
+}
+
+impl Server {
+    /// Runs the standby machine, if this process has a position.
+    pub(super) async fn run_standby(self: Rc<Self>) {
+        let Some(holder) = &self.holder else { return };
+        let record = self.retry(holder, || operations::position(&*self.metadata, holder.position())).await;
+        self.drive_standby(Input::Told(record.holder));
+        loop {
+            let deadline = holder.standby.borrow().next_deadline();
+            tokio::select! {
+                () = holder.rearm.notified() => {}
+                () = self.driver.sleep_until(deadline) => self.drive_standby(Input::Tick),
+            }
+        }
+    }
+
+    /// Gives the machine an input, and carries out its outputs.
+    pub(super) fn drive_standby(self: &Rc<Self>, input: Input) {
+        let Some(holder) = &self.holder else { return };
+        let position = holder.position();
+        let outputs = holder.standby.borrow_mut().handle(self.driver.now(), input);
+        for output in outputs {
+            match output {
+                Output::Beat { epoch, address } => self.beat(holder, epoch, address),
+                Output::Read | Output::Claim(_) => _ = spawn_local(Rc::clone(self).read_or_claim(output)),
+                Output::Lead(epoch) => {
+                    tracing::info!(%position, %epoch, "claimed");
+                    holder.heartbeats.take();
+                    spawn_local(Rc::clone(self).lead(epoch));
+                }
+                Output::Depose => {
+                    tracing::warn!(%position, "another process has claimed the position: this one stands by for it");
+                    self.step(Engine::depose);
+                }
+                Output::StandBy => {
+                    tracing::info!(%position, "its holder answers: this process stands by for it");
+                    self.state.send_replace(State::StandingBy);
+                }
+            }
+        }
+        holder.rearm.notify_one();
+    }
+
+    async fn read_or_claim(self: Rc<Self>, output: Output) {
+        let Some(holder) = &self.holder else { return };
+        let Candidacy { position, candidate, .. } = &holder.candidacy;
+        let answer = if let Output::Claim(from) = output {
+            let claimed = operations::take_over(&*self.metadata, *position, from, candidate.uuid, &candidate.address);
+            claimed.await.map(|epoch| epoch.map_or(Input::Lost, Input::Claimed))
+        } else {
+            operations::position(&*self.metadata, *position).await.map(|record| Input::Read(record.holder))
+        };
+        match &answer {
+            Ok(_) => holder.warned.set(false),
+            Err(error) => self.metadata_failed(holder, error),
+        }
+        self.drive_standby(answer.unwrap_or(Input::Away));
+    }
+
+    /// Starts the cores after a claim, with the position's shards as no other process may change them any more.
+    async fn lead(self: Rc<Self>, epoch: Epoch) {
+        let Some(holder) = &self.holder else { return };
+        let (position, uuid) = (holder.position(), holder.candidacy.candidate.uuid);
+        let claimed = Claimed::by(&self.retry(holder, || operations::tree(&*self.metadata)).await, position);
+        // Meanwhile it may have been claimed again, by this process or another.
+        if holder.standby.borrow().holds() != Some(epoch) {
+            return;
+        }
+        let shards = claimed.shards.clone();
+        if let Some(peers) = &self.peers {
+            shards.iter().flat_map(|led| &led.replicas).for_each(|replica| peers.links.reach(Peer::Replica(*replica)));
+        }
+        self.step(|engine| {
+            engine.lead(self.driver.now(), Incarnation { position, epoch, uuid }, claimed);
+            shards.into_iter().for_each(|led| engine.set_replicas(led.shard, led.replicas));
+        });
+    }
+
+    /// Reads the metadata until it answers.
+    async fn retry<T, F>(&self, holder: &PositionHolder, read: impl Fn() -> F) -> T
+    where
+        F: Future<Output = Result<T, OperationError>>,
+    {
+        loop {
+            match read().await {
+                Ok(answer) => return answer,
+                Err(error) => self.metadata_failed(holder, &error),
+            }
+            sleep(RETRY_AFTER).await;
+        }
+    }
+
+    /// The metadata is asked again; but where that cannot help, a process that has not served yet does not start.
+    fn metadata_failed(&self, holder: &PositionHolder, error: &OperationError) {
+        if !holder.warned.replace(true) {
+            let position = holder.position();
+            tracing::warn!(%position, %error, "the position cannot be claimed, or is not known to be: trying again");
+        }
+        // A store in this process that failed stays so until the process is started again.
+        let is_remote = self.peers.is_some() && self.metadata_server().is_none();
+        if self.is_starting() && !(is_transient(error) && is_remote) {
+            self.state.send_replace(State::Failed(error.to_string()));
+        }
+    }
+
+    /// `why` the engine cannot lead its shards, or `None` if it can.
+    pub(super) fn check_stalled(self: &Rc<Self>, why: Option<String>) {
+        let Some(holder) = &self.holder else { return };
+        let Some(why) = why else { return holder.leadership.set(Leadership::Sound) };
+        if holder.leadership.get() == Leadership::Sound {
+            holder.leadership.set(Leadership::Stalled);
+            if holder.stalls.admits(&why) {
+                tracing::error!(why, "this process holds the position and cannot lead: it steps down, and tries again");
+            }
+            spawn_local(Rc::clone(self).step_down());
+        }
+    }
+
+    async fn step_down(self: Rc<Self>) {
+        let Some(holder) = &self.holder else { return };
+        sleep(STEP_DOWN_AFTER).await;
+        if holder.leadership.get() != Leadership::Stalled {
+            return;
+        }
+        holder.leadership.set(Leadership::SteppedDown);
+        sleep(STEP_DOWN_AFTER).await;
+        if holder.leadership.get() == Leadership::SteppedDown && holder.is_held() {
+            self.drive_standby(Input::Again);
+        }
+    }
+
+    fn beat(self: &Rc<Self>, holder: &PositionHolder, epoch: Epoch, address: String) {
+        let mut current = holder.heartbeats.borrow_mut();
+        current.take_if(|heartbeats| heartbeats.epoch != epoch);
+        let heartbeats = current.get_or_insert_with(|| {
+            let due = Rc::new(Notify::new());
+            let task = spawn_local(Rc::clone(self).send_heartbeats(epoch, address, Rc::clone(&due)));
+            Heartbeats { epoch, due, task }
+        });
+        heartbeats.due.notify_one();
+    }
+
+    /// Sends a heartbeat whenever one is due, over one connection as long as that is good.
+    async fn send_heartbeats(self: Rc<Self>, epoch: Epoch, address: String, due: Rc<Notify>) {
+        let (Some(holder), Some(peers)) = (&self.holder, &self.peers) else { return };
+        let dial_timeout = Duration::from_micros(holder.candidacy.candidate.detect_micros);
+        let hello = hello(self.cluster, Role::Client);
+        loop {
+            due.notified().await;
+            let dialed = timeout(dial_timeout, peers.transport.dial(&address, &hello)).await;
+            // The next heartbeat tries again; nothing is logged, as a holder that stays away is replaced.
+            let Ok(Ok(Connection { mut sender, mut receiver, .. })) = dialed else { continue };
+            // The one that was due goes over it.
+            due.notify_one();
+            let (mut id, mut missed, mut answers) = (0, 0, Vec::new());
+            loop {
+                tokio::select! {
+                    () = due.notified() => {
+                        if missed == MAX_MISSED {
+                            due.notify_one();
+                            break;
+                        }
+                        (id, missed) = (id + 1, missed + 1);
+                        if sender.send(&mut vec![Request::Ping { id }]).await.is_err() {
+                            break;
+                        }
+                    }
+                    more = receiver.recv(&mut answers) => {
+                        let Ok(true) = more else { break };
+                        for answer in answers.drain(..) {
+                            let Answer::Pong { holder: holds, .. } = answer else { continue };
+                            missed = 0;
+                            if holds {
+                                self.drive_standby(Input::Answered(epoch));
+                            }
+                        }
+                    }
+                }
+            }
+        }
+    }
+}
