@@ -100,6 +100,7 @@ impl Server {
             .with_linger(candidacy.as_ref().map_or(0, |candidacy| candidacy.linger_micros));
         engine.set_tracer(peers.as_ref().and_then(|_| Trace::wanted(&name)));
         let enforcer = Enforcer::open(&options.retention_file(), cluster, bounds, &mut engine)?;
+        let shard = peers.as_ref().and_then(|peers| peers.replica).map(|(_, shard)| shard);
         let server = Rc::new(Self {
             name,
             cluster,
@@ -107,7 +108,7 @@ impl Server {
             engine: RefCell::new(engine),
             driver: Driver::new(),
             connections: Connections::default(),
-            catalog: Catalog::new(Arc::clone(&metadata), tree),
+            catalog: Catalog::new(Arc::clone(&metadata), tree, shard),
             metadata,
             retention: RetentionTask::new(enforcer),
             auxiliary: RefCell::new(Auxiliary::new(options.aux_bytes)),

@@ -16,6 +16,8 @@ const COLORS_PER_PAGE: usize = 1000;
 /// Why requests about a color are refused.
 pub(super) enum NotServed {
     NoSuchColor,
+    /// The color is not on this shard, which is the replica's.
+    NotOnShard(ShardId),
     /// The metadata did not say.
     Unknown(OperationError),
 }
@@ -25,6 +27,10 @@ impl NotServed {
     pub(super) fn failure(&self, color: Color) -> Failure {
         match self {
             Self::NoSuchColor => Failure::NoSuchColor(format!("with id {color}")),
+            // Not a final failure: clients of every release then try another member.
+            Self::NotOnShard(shard) => Failure::NotReady(format!(
+                "its replica is of shard {shard}, which does not have the color with id {color}: ask one of the color's"
+            )),
             Self::Unknown(error) => Failure::NotReady(format!("it is not known whether there is the color: {error}")),
         }
     }
@@ -39,13 +45,15 @@ impl NotServed {
 pub(super) struct Catalog {
     metadata: Arc<dyn Metadata>,
     tree: RefCell<Tree>,
+    /// That of a replica's process; other processes have no records, or those of all colors.
+    shard: Option<ShardId>,
     /// Colors that are known to be served here.
     served: RefCell<FxHashSet<Color>>,
 }
 
 impl Catalog {
-    pub(super) fn new(metadata: Arc<dyn Metadata>, tree: Tree) -> Self {
-        Self { metadata, tree: RefCell::new(tree), served: RefCell::default() }
+    pub(super) fn new(metadata: Arc<dyn Metadata>, tree: Tree, shard: Option<ShardId>) -> Self {
+        Self { metadata, tree: RefCell::new(tree), shard, served: RefCell::default() }
     }
 
     /// Not to be held while the engine runs or a task waits.
@@ -68,7 +76,13 @@ impl Catalog {
             tracing::warn!(%color, %error, "it is not known whether there is such a color");
             NotServed::Unknown(error)
         })?;
-        self.served.borrow_mut().insert(found.ok_or(NotServed::NoSuchColor)?.color);
+        self.admit(&found.ok_or(NotServed::NoSuchColor)?)
+    }
+
+    /// Remembers a color if it is served here.
+    fn admit(&self, record: &ColorRecord) -> Result<(), NotServed> {
+        check_shard(self.shard, &record.shards)?;
+        self.served.borrow_mut().insert(record.color);
         Ok(())
     }
 
@@ -83,7 +97,8 @@ impl Catalog {
                 operations::create_color(&*self.metadata, &color_name, &placement).await.map_err(metadata_failure)?
             }
         };
-        self.served.borrow_mut().insert(record.color);
+        // Every process answers lookups, also of colors that it does not serve.
+        let _ = self.admit(&record);
         Ok(record)
     }
 
@@ -106,6 +121,17 @@ impl Catalog {
         let shards = record.shards.into_iter().filter_map(shard).collect();
         let owner = tree.position(record.owner).map(|owner| owner.name.clone()).unwrap_or_default();
         ColorInfo { color: record.color, name: record.name.to_string(), shards, owner, retention: record.retention }
+    }
+}
+
+/// A replica of the shard `own` serves a color only if that is on it: of any other it would report holes in place of records.
+///
+/// No request rightly names a color of another shard. Of an append to several colors each part, and the note that resolves it,
+/// go to the shard of their color; the notes of the decision itself name no color.
+fn check_shard(own: Option<ShardId>, shards: &[ShardId]) -> Result<(), NotServed> {
+    match own {
+        Some(own) if !shards.contains(&own) => Err(NotServed::NotOnShard(own)),
+        _ => Ok(()),
     }
 }
 
@@ -152,6 +178,20 @@ pub(super) fn metadata_failure(error: OperationError) -> Failure {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_replica_refuses_colors_of_other_shards_so_that_clients_ask_elsewhere() {
+        let [one, two, three] = [1, 2, 3].map(ShardId);
+        assert!(check_shard(Some(one), &[one]).is_ok());
+        assert!(check_shard(Some(two), &[one, two]).is_ok(), "a wide color");
+        assert!(check_shard(None, &[two]).is_ok(), "a position, or a cluster of one process");
+        for shards in [&[one][..], &[one, two]] {
+            let refused = check_shard(Some(three), shards).unwrap_err();
+            assert!(matches!(refused.failure(Color(7)), Failure::NotReady(why) if why.contains("shard 3")));
+            assert_eq!(refused.refusal(), AppendRefusal::NotReady);
+        }
+        assert_eq!(NotServed::NoSuchColor.refusal(), AppendRefusal::NoSuchColor);
+    }
 
     #[test]
     fn a_replaced_member_is_looked_for_in_its_own_shard() {
