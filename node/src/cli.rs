@@ -24,6 +24,7 @@ mod up;
 mod verify;
 
 use std::ffi::OsString;
+use std::fmt::Display;
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::process::ExitCode;
@@ -41,16 +42,16 @@ use flexlog_protocol::limits::DEFAULT_PORT;
 use self::output::Output;
 use crate::files;
 
-/// Why a command did not do what it was asked, human-readable.
+/// Why a command did not do what it was asked.
 #[derive(Debug)]
 pub(crate) enum Stop {
     /// The message says what is wrong and what to do.
     Failed(String),
     /// It was asked for something that cannot be done: the message says what.
     Usage(String),
-    /// What is wrong was said on standard output.
+    /// What is wrong is on standard output already.
     Told,
-    /// Whoever read the output has gone away; there is nobody to tell.
+    /// The reader of the output has gone away.
     OutputClosed,
 }
 
@@ -84,7 +85,7 @@ enum Command {
     /// Have tags forgotten that are over, so that there is room for new ones.
     Forget(forget::ForgetArgs),
     /// List the colors.
-    Colors(color::ColorsArgs),
+    Colors(Common),
     /// Create colors, and say how long their records are kept.
     #[command(subcommand)]
     Color(color::ColorCommand),
@@ -93,7 +94,7 @@ enum Command {
     /// Say what is in the folder of a replica or a cluster, running or not. Changes nothing.
     Inspect(inspect::InspectArgs),
     /// Check every byte in the folder of a replica or a cluster that does not run. Changes nothing.
-    Verify(verify::VerifyArgs),
+    Verify(inspect::Folders),
     /// Run a position of the tree of a cluster, as its file describes it.
     Sequencer(process::SequencerArgs),
     /// Run a replica of a cluster, as its file describes it.
@@ -131,20 +132,20 @@ pub(crate) struct Common {
 }
 
 /// How long an attempt to connect may take.
-const PATIENCE: Duration = Duration::from_secs(5);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Common {
     async fn connect(&self) -> Result<Client, Stop> {
-        Ok(self.builder(PATIENCE)?.connect(&self.cluster).await?)
+        Ok(self.builder(CONNECT_TIMEOUT)?.connect(&self.cluster).await?)
     }
 
-    /// A client as the options say; an attempt of it to connect may take `patience`.
-    fn builder(&self, patience: Duration) -> Result<Builder, Stop> {
-        let builder = Client::builder().connect_deadline(patience);
+    /// A client as the options say; an attempt of it to connect may take `timeout`.
+    fn builder(&self, timeout: Duration) -> Result<Builder, Stop> {
+        let builder = Client::builder().connect_deadline(timeout);
         #[cfg(feature = "quic")]
         if let Some(directory) = &self.certs {
             let credentials = Credentials::load(&absolute(directory), &self.name)?;
-            return Ok(builder.dialer(ByQuic { credentials, patience }));
+            return Ok(builder.dialer(QuicDialer { credentials, timeout }));
         }
         Ok(builder)
     }
@@ -168,15 +169,15 @@ impl Common {
 /// Connects to nodes by QUIC.
 #[cfg(feature = "quic")]
 #[derive(Debug)]
-struct ByQuic {
+struct QuicDialer {
     credentials: Credentials,
-    patience: Duration,
+    timeout: Duration,
 }
 
 #[cfg(feature = "quic")]
-impl Dialer for ByQuic {
+impl Dialer for QuicDialer {
     fn dial(&self, address: &str) -> Box<dyn Connect> {
-        Box::new(QuicConnector::new(address, self.credentials.clone(), self.patience))
+        Box::new(QuicConnector::new(address, self.credentials.clone(), self.timeout))
     }
 }
 
@@ -237,12 +238,21 @@ pub fn main_with(words: impl IntoIterator<Item = impl Into<OsString> + Clone>) -
     let matches = with_minus(Cli::command()).get_matches_from(words);
     let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     files::raise_limit();
-    let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
-        Ok(runtime) => runtime,
-        Err(error) => return complain(&format!("cannot start: {error}")),
+    let (message, code) = match run(cli.command) {
+        Ok(()) | Err(Stop::OutputClosed) => return ExitCode::SUCCESS,
+        Err(Stop::Told) => return ExitCode::FAILURE,
+        Err(Stop::Failed(message)) => (message, 1),
+        Err(Stop::Usage(message)) => (message, 2),
     };
+    note(&message);
+    ExitCode::from(code)
+}
+
+fn run(command: Command) -> Result<(), Stop> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let runtime = runtime.map_err(|error| Stop::Failed(format!("cannot start: {error}")))?;
     let result = runtime.block_on(async {
-        match cli.command {
+        match command {
             Command::Up(args) => up::run(args).await,
             Command::Append(args) => append::run(args).await,
             Command::Read(args) => read::run_read(args).await,
@@ -264,27 +274,18 @@ pub fn main_with(words: impl IntoIterator<Item = impl Into<OsString> + Clone>) -
     });
     // A thread that still reads standard input must not hold the process.
     runtime.shutdown_background();
-    match result {
-        Ok(()) | Err(Stop::OutputClosed) => ExitCode::SUCCESS,
-        Err(Stop::Told) => ExitCode::FAILURE,
-        Err(Stop::Failed(message)) => complain(&message),
-        Err(Stop::Usage(message)) => {
-            complain(&message);
-            ExitCode::from(2)
-        }
-    }
+    result
 }
 
-#[expect(clippy::print_stderr, reason = "this is where the command speaks to people")]
-fn complain(message: &str) -> ExitCode {
-    eprintln!("flexlog: {message}");
-    ExitCode::FAILURE
-}
-
-/// A remark for people, beside what is on standard output.
-#[expect(clippy::print_stderr, reason = "as above")]
+/// A remark on standard error.
+#[expect(clippy::print_stderr, reason = "this is where the command speaks to its user")]
 fn note(message: &str) {
     eprintln!("flexlog: {message}");
+}
+
+/// A number and its noun: `1 shard`, `2 shards`.
+fn count(n: impl TryInto<u8> + Display + Copy, noun: &str) -> String {
+    format!("{n} {noun}{}", if matches!(n.try_into(), Ok(1)) { "" } else { "s" })
 }
 
 /// A folder on the command line, made absolute for messages and for the status report.
@@ -292,7 +293,7 @@ fn absolute(path: &Path) -> PathBuf {
     std::path::absolute(path).unwrap_or_else(|_| path.to_owned())
 }
 
-/// What `future` gives without waiting. Whoever waits for it later polls it again.
+/// What `future` gives without waiting. It may be awaited afterwards.
 fn at_once<F: Future + Unpin>(future: &mut F) -> Option<F::Output> {
     match Pin::new(future).poll(&mut Context::from_waker(Waker::noop())) {
         Poll::Ready(output) => Some(output),

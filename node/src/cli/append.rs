@@ -6,14 +6,15 @@ use std::path::PathBuf;
 
 use clap::Args;
 use flexlog_client::{AppendError, Client, Log, Pending, Status};
-use flexlog_protocol::{Condition, Record, SeqNum, Tag, limits};
+use flexlog_protocol::api::ShardStatus;
+use flexlog_protocol::limits::{MAX_RECORDS_PER_TOKEN, MAX_TOKEN_BYTES};
+use flexlog_protocol::{Condition, Record, SeqNum, Tag};
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::json;
-use tokio::sync::mpsc;
 
 use super::lines::{Lines, sentence};
 use super::output::Output;
-use super::source::{Form, Source};
+use super::source::{Form, Input, Source};
 use super::{Common, Stop, at_once, number, tags};
 
 /// Arguments of `flexlog append`.
@@ -81,7 +82,7 @@ pub(crate) async fn run(args: AppendArgs) -> Result<(), Stop> {
     let source = Source::open(args.file.as_deref())?;
     let client = args.common.connect().await?;
     let result = append(&client, source, &args).await;
-    // Also after an error: a session that nobody closes takes up a place at its shard.
+    // Also after an error: a session that is left open takes up a place at its shard.
     client.close().await;
     result
 }
@@ -92,19 +93,16 @@ async fn append(client: &Client, source: Source, args: &AppendArgs) -> Result<()
         Err(error) if error.is_no_such_color() && !args.no_create => None,
         Err(error) => return Err(error.into()),
     };
-    let form = match args.raw {
-        true => Form::Bytes,
-        false => Form::Lines { take_back: args.common.json },
-    };
+    let form = if args.raw { Form::Bytes } else { Form::Lines { take_back: args.common.json } };
     let mut tags = Vec::new();
     for tag in &args.tags {
         tags.push(tags::of(found.as_ref(), tag.clone()).await?);
     }
-    let mut batches = Batches { first: None, others: source.read(form, tags) };
+    let mut input = source.read(form, tags);
     // What cannot be appended leaves no color behind.
     let records = match args.only.condition() {
-        Some(_) => batches.all().await?,
-        None if found.is_none() => batches.look().await.map(|()| Vec::new())?,
+        Some(_) => one_append(&mut input).await?,
+        None if found.is_none() => input.peek().await.map(|()| Vec::new())?,
         None => Vec::new(),
     };
     let log = match (found, args.only.condition()) {
@@ -128,7 +126,7 @@ async fn append(client: &Client, source: Source, args: &AppendArgs) -> Result<()
         return append_if(&log, &args.color, records, &condition, args.common.output()).await;
     }
     let mut numbers = Numbers::new(args.common.output());
-    let result = append_all(&log, &mut batches, &mut numbers).await;
+    let result = append_all(&log, &mut input, &mut numbers).await;
     // What was appended before something went wrong is in the log, so its numbers are told.
     let drained = numbers.drain().await;
     numbers.bar.finish_and_clear();
@@ -142,48 +140,20 @@ async fn append(client: &Client, source: Source, args: &AppendArgs) -> Result<()
     }
 }
 
-/// The records as they are read.
-struct Batches {
-    /// One that was looked at.
-    first: Option<Result<Vec<Record>, String>>,
-    others: mpsc::Receiver<Result<Vec<Record>, String>>,
-}
-
-impl Batches {
-    async fn recv(&mut self) -> Option<Result<Vec<Record>, String>> {
-        match self.first.take() {
-            Some(first) => Some(first),
-            None => self.others.recv().await,
+/// All records, if they can be one append.
+async fn one_append(input: &mut Input) -> Result<Vec<Record>, Stop> {
+    let (mut records, mut bytes) = (Vec::new(), 0);
+    while let Some(batch) = input.next().await? {
+        bytes += batch.iter().map(Record::encoded_len).sum::<usize>();
+        records.extend(batch);
+        if records.len() > MAX_RECORDS_PER_TOKEN || bytes > MAX_TOKEN_BYTES {
+            return Err(Stop::Failed(format!(
+                "with a condition the input is one append, and that may have {MAX_RECORDS_PER_TOKEN} records and \
+                 {MAX_TOKEN_BYTES} bytes: nothing was appended"
+            )));
         }
     }
-
-    /// Waits for the first ones, and fails if they are none that can be appended.
-    async fn look(&mut self) -> Result<(), Stop> {
-        self.first = self.recv().await;
-        match &self.first {
-            Some(Err(why)) => Err(Stop::Failed(why.clone())),
-            _ => Ok(()),
-        }
-    }
-
-    /// All records, if they can be one append.
-    async fn all(&mut self) -> Result<Vec<Record>, Stop> {
-        let (mut records, mut bytes) = (Vec::new(), 0);
-        while let Some(batch) = self.recv().await {
-            let batch = batch.map_err(Stop::Failed)?;
-            bytes += batch.iter().map(Record::encoded_len).sum::<usize>();
-            records.extend(batch);
-            if records.len() > limits::MAX_RECORDS_PER_TOKEN || bytes > limits::MAX_TOKEN_BYTES {
-                return Err(Stop::Failed(format!(
-                    "with a condition the input is one append, and that may have {} records and {} bytes: nothing was \
-                     appended",
-                    limits::MAX_RECORDS_PER_TOKEN,
-                    limits::MAX_TOKEN_BYTES
-                )));
-            }
-        }
-        Ok(records)
-    }
+    Ok(records)
 }
 
 /// Appends all records as one, if the condition holds.
@@ -210,11 +180,8 @@ async fn append_if(
 
 /// Whether no shard takes appends, as far as one process knows.
 fn is_full(status: &Status) -> bool {
-    let full = status
-        .shards
-        .iter()
-        .filter(|shard| !shard.replicas.is_empty() && shard.replicas.iter().all(|replica| replica.full));
-    full.count() >= status.tree.shards.len().max(1)
+    let is_full = |shard: &&ShardStatus| !shard.replicas.is_empty() && shard.replicas.iter().all(|it| it.full);
+    status.shards.iter().filter(is_full).count() >= status.tree.shards.len().max(1)
 }
 
 /// Whether a condition may hold for a color that is not there yet: its numbers begin with the epoch of some position.
@@ -227,21 +194,16 @@ fn may_hold_anew(condition: &Condition, status: &Status) -> bool {
 }
 
 /// Says what a condition met in place of what it asks for, and how to go on.
-fn refused(color: &str, condition: &Condition, met: Option<SeqNum>, mut output: Output) -> Result<(), Stop> {
+fn refused(color: &str, condition: &Condition, met: Option<SeqNum>, output: Output) -> Result<(), Stop> {
     if output.is_json() {
-        output.object(&json!({ "condition_failed": true, "met": met.map(|met| met.to_string()) }))?;
-        output.flush()?;
+        output.result(&json!({ "condition_failed": true, "met": met.map(|met| met.to_string()) }), [])?;
         return Err(Stop::Told);
     }
     let or_none = |number: Option<SeqNum>| number.map_or_else(|| "none".to_owned(), |number| number.to_string());
     let (what, asked, how) = match condition {
         Condition::Tag { tag, last } => {
-            let what = format!("last record of {color} tagged '{}'", String::from_utf8_lossy(tag.as_bytes()));
-            (
-                what,
-                *last,
-                met.map_or_else(|| "with --if-none TAG".to_owned(), |met| format!("with --if-last TAG={met}")),
-            )
+            let how = met.map_or_else(|| "with --if-none TAG".to_owned(), |met| format!("with --if-last TAG={met}"));
+            (format!("last record of {color} tagged '{}'", String::from_utf8_lossy(tag.as_bytes())), *last, how)
         }
         Condition::Tail(tail) => {
             let how = met.map_or_else(|| "without a condition".to_owned(), |met| format!("with --if-tail {met}"));
@@ -262,23 +224,16 @@ fn print(output: &mut Output, number: SeqNum) -> Result<(), Stop> {
     }
 }
 
-async fn append_all(log: &Log, batches: &mut Batches, numbers: &mut Numbers) -> Result<(), Stop> {
-    loop {
+async fn append_all(log: &Log, input: &mut Input, numbers: &mut Numbers) -> Result<(), Stop> {
+    while !numbers.lines.have_failed() {
         let batch = tokio::select! {
             biased;
-            batch = batches.recv() => batch,
+            batch = input.next() => batch?,
             // A slow input must not keep back numbers that are known.
-            result = numbers.next(), if !numbers.pending.is_empty() => {
-                result?;
-                numbers.ready()?;
-                if numbers.lines.have_failed() {
-                    return Ok(());
-                }
-                continue;
-            }
+            printed = numbers.next(), if !numbers.pending.is_empty() => printed.map(|()| Some(Vec::new()))?,
         };
-        let Some(batch) = batch else { return Ok(()) };
-        for record in batch.map_err(Stop::Failed)? {
+        let Some(batch) = batch else { break };
+        for record in batch {
             match log.submit(record).await {
                 Ok(pending) => numbers.pending.push_back(pending),
                 Err(error) => {
@@ -288,10 +243,8 @@ async fn append_all(log: &Log, batches: &mut Batches, numbers: &mut Numbers) -> 
             }
         }
         numbers.ready()?;
-        if numbers.lines.have_failed() {
-            return Ok(());
-        }
     }
+    Ok(())
 }
 
 /// Appends under way, and where their numbers go.
@@ -307,10 +260,8 @@ struct Numbers {
 impl Numbers {
     fn new(output: Output) -> Self {
         // A bar beside numbers on the same terminal would only be in their way.
-        let bar = match io::stderr().is_terminal() && !io::stdout().is_terminal() {
-            true => ProgressBar::new_spinner(),
-            false => ProgressBar::hidden(),
-        };
+        let is_shown = io::stderr().is_terminal() && !io::stdout().is_terminal();
+        let bar = if is_shown { ProgressBar::new_spinner() } else { ProgressBar::hidden() };
         if let Ok(style) = ProgressStyle::with_template("{spinner} {human_pos} records, {per_sec}, {elapsed}") {
             bar.set_style(style);
         }

@@ -15,11 +15,11 @@ use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose, PublicKeyData as _,
 };
-use serde_json::json;
+use serde_json::{Value, json};
 use time::{Duration, OffsetDateTime};
 
-use self::staging::{Placing, cannot};
-use super::output::Output;
+use self::staging::{Staging, cannot};
+use super::output::{Output, object};
 use super::{Stop, absolute, amount};
 
 /// The file with the CA's key.
@@ -113,18 +113,22 @@ fn init(args: &InitArgs) -> Result<(), Stop> {
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     let made = params.self_signed(&pair)?;
-    let mut placing = Placing::new(&dir)?;
-    placing.write(CA_KEY, pair.serialize_pem().as_bytes(), 0o600)?;
-    placing.write(CA_FILE, made.pem().as_bytes(), 0o644)?;
-    placing.put(CA_KEY, CA_KEY, false)?;
-    placing.put(CA_FILE, CA_FILE, false)?;
-    placing.finish()?;
-    let mut output = Output::new(false);
+    let mut staging = Staging::new(&dir)?;
+    staging.write(CA_KEY, pair.serialize_pem().as_bytes(), 0o600)?;
+    staging.write(CA_FILE, made.pem().as_bytes(), 0o644)?;
+    staging.put(CA_KEY, CA_KEY, false)?;
+    staging.put(CA_FILE, CA_FILE, false)?;
+    staging.finish()?;
     let made = read_certificate(&dir, "ca")?;
-    output.line(&format!("made the CA '{}' in {}, valid until {}", made.name, certificate.display(), made.until))?;
-    output.line(&format!("its key is {}: keep it safe, and away from the nodes", key.display()))?;
-    output.line(&format!("next: flexlog cert issue NAME --host ADDRESS --dir {}", args.dir.display()))?;
-    output.flush()
+    print([
+        format!("made the CA '{}' in {}, valid until {}", made.name, certificate.display(), made.until),
+        format!("its key is {}: keep it safe, and away from the nodes", key.display()),
+        format!("next: flexlog cert issue NAME --host ADDRESS --dir {}", args.dir.display()),
+    ])
+}
+
+fn print(lines: impl IntoIterator<Item = String>) -> Result<(), Stop> {
+    Output::new(false).result(&Value::Null, lines)
 }
 
 /// The CA of a folder, with its key.
@@ -157,12 +161,8 @@ fn ca(dir: &Path) -> Result<(Certificate, Issuer<'static, KeyPair>), Stop> {
 
 fn issue(args: &IssueArgs) -> Result<(), Stop> {
     let dir = absolute(&args.dir);
-    for host in &args.hosts {
-        check_host(host)?;
-    }
-    for name in &args.names {
-        check_name(name).map_err(|error| Stop::Usage(error.to_string()))?;
-    }
+    args.hosts.iter().try_for_each(|host| check_host(host))?;
+    args.names.iter().try_for_each(|name| check_name(name)).map_err(|error| Stop::Usage(error.to_string()))?;
     let (ca, issuer) = ca(&dir)?;
     // All is looked at before anything is made.
     let mut wanted = Vec::new();
@@ -184,45 +184,41 @@ fn issue(args: &IssueArgs) -> Result<(), Stop> {
         wanted.push((name, certificate, key, hosts));
     }
     check_clock(&dir)?;
-    let mut placing = Placing::new(&dir)?;
+    let mut staging = Staging::new(&dir)?;
     let read = |path: &Path| fs::read(path).map_err(|error| cannot("read", path, &error));
-    placing.write(CA_FILE, &read(&dir.join(CA_FILE))?, 0o644)?;
-    let mut said = Vec::new();
+    staging.write(CA_FILE, &read(&dir.join(CA_FILE))?, 0o644)?;
+    let mut lines = Vec::new();
     for (name, certificate, _, hosts) in &wanted {
         let pair = KeyPair::generate()?;
         let mut params = params(name, args.days);
-        params.subject_alt_names = names(hosts)?;
+        params.subject_alt_names = CertificateParams::new(hosts.as_slice())?.subject_alt_names;
         let ca_until = OffsetDateTime::from_unix_timestamp(ca.until.0)?;
         params.not_after = params.not_after.min(ca_until);
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
         params.use_authority_key_identifier_extension = true;
         let made = params.signed_by(&pair, &issuer)?;
-        placing.write(&format!("{name}.key"), pair.serialize_pem().as_bytes(), 0o600)?;
-        placing.write(&format!("{name}.pem"), made.pem().as_bytes(), 0o644)?;
+        staging.write(&format!("{name}.key"), pair.serialize_pem().as_bytes(), 0o600)?;
+        staging.write(&format!("{name}.pem"), made.pem().as_bytes(), 0o644)?;
         // As a node will see it.
-        let made = Credentials::load(placing.stage(), name).map_err(|error| placing.wrong(&error))?;
+        let made = Credentials::load(staging.stage(), name).map_err(|error| staging.wrong(&error))?;
         let until = made.certificate().until;
-        said.push(format!("made {}: '{name}' at {}, valid until {until}", certificate.display(), hosts.join(", ")));
+        lines.push(format!("made {}: '{name}' at {}, valid until {until}", certificate.display(), hosts.join(", ")));
     }
     for (name, _, key, _) in &wanted {
         let (certificate, key_file) = (format!("{name}.pem"), format!("{name}.key"));
         if key.exists() {
             // With both keys there the certificate is good at any moment, the old one and the new.
-            let both = [read(key)?, read(&placing.stage().join(&key_file))?].concat();
-            placing.write("keys", &both, 0o600)?;
-            placing.put("keys", &key_file, true)?;
+            let both = [read(key)?, read(&staging.stage().join(&key_file))?].concat();
+            staging.write("keys", &both, 0o600)?;
+            staging.put("keys", &key_file, true)?;
         }
-        placing.put(&certificate, &certificate, args.renew)?;
-        placing.put(&key_file, &key_file, args.renew)?;
+        staging.put(&certificate, &certificate, args.renew)?;
+        staging.put(&key_file, &key_file, args.renew)?;
     }
-    placing.finish()?;
-    let mut output = Output::new(false);
-    for line in said {
-        output.line(&line)?;
-    }
-    output.line(&format!("a machine needs {CA_FILE} and its own two files, NAME.pem and NAME.key"))?;
-    output.flush()
+    staging.finish()?;
+    lines.push(format!("a machine needs {CA_FILE} and its own two files, NAME.pem and NAME.key"));
+    print(lines)
 }
 
 /// Refuses a clock that is behind that by which a certificate of the folder was made: what it dates may have expired already.
@@ -284,17 +280,14 @@ fn show(args: &ShowArgs) -> Result<(), Stop> {
     output.flush()
 }
 
-fn as_json(certificate: &Certificate, file: &str, fault: Option<String>) -> serde_json::Value {
-    json!({
+fn as_json(certificate: &Certificate, file: &str, fault: Option<String>) -> Value {
+    object!(Some(certificate) => name, issuer, hosts;
         "file": file,
-        "name": certificate.name,
-        "issuer": certificate.issuer,
-        "hosts": certificate.hosts,
         "valid_from": certificate.from.to_string(),
         "valid_until": certificate.until.to_string(),
         "sha256_begins": certificate.fingerprint,
         "fault": fault,
-    })
+    )
 }
 
 /// What all certificates have: a name and a time.
@@ -306,10 +299,6 @@ fn params(name: &str, days: i64) -> CertificateParams {
     params.not_before = now - BEFORE;
     params.not_after = now + Duration::days(days);
     params
-}
-
-fn names(hosts: &[String]) -> Result<Vec<rcgen::SanType>, Stop> {
-    Ok(CertificateParams::new(hosts)?.subject_alt_names)
 }
 
 fn check_host(host: &str) -> Result<(), Stop> {

@@ -1,14 +1,12 @@
 //! `flexlog color`, `flexlog colors` and `flexlog trim`.
 
-use std::num::NonZeroU64;
-
 use clap::{Args, Subcommand};
 use flexlog_client::{ColorError, ColorOptions};
 use flexlog_protocol::api::{BoundChange, ColorInfo, Retention, RetentionChange};
 use flexlog_protocol::{SeqNum, Tag};
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 
-use super::output::Output;
+use super::output::object;
 use super::{Common, Stop, amount, forget, note, number, tags};
 
 /// Arguments of `flexlog trim`.
@@ -29,13 +27,6 @@ pub(crate) struct TrimArgs {
     common: Common,
 }
 
-/// Arguments of `flexlog colors`.
-#[derive(Args)]
-pub(crate) struct ColorsArgs {
-    #[command(flatten)]
-    common: Common,
-}
-
 /// What `flexlog color` does.
 #[derive(Subcommand)]
 pub(crate) enum ColorCommand {
@@ -44,7 +35,7 @@ pub(crate) enum ColorCommand {
     /// Change how long a color's records are kept.
     Set(SetArgs),
     /// List the colors, as `flexlog colors` does.
-    List(ColorsArgs),
+    List(Common),
 }
 
 /// How long records are kept.
@@ -107,28 +98,20 @@ pub(crate) struct SetArgs {
 
 pub(crate) async fn run_trim(args: TrimArgs) -> Result<(), Stop> {
     let log = args.common.connect().await?.existing_color(&args.color).await?;
-    let mut output = args.common.output();
+    let (color, output) = (&args.color, args.common.output());
     if let Some(tag) = args.tag {
-        let tag = tags::of(Some(&log), tag).await?;
+        let (tag, point) = (tags::of(Some(&log), tag).await?, args.number);
         let name = String::from_utf8_lossy(tag.as_bytes()).into_owned();
-        log.tag(tag).trim(args.number).await?;
-        if output.is_json() {
-            output.object(&json!({ "color": args.color, "tag": name, "trimmed": args.number.to_string() }))?;
-        } else {
-            output.line(&format!("trimmed {} up to and including {} for tag {name}", args.color, args.number))?;
-        }
-        return output.flush();
+        log.tag(tag).trim(point).await?;
+        let line = format!("trimmed {color} up to and including {point} for tag {name}");
+        return output.result(&json!({ "color": color, "tag": name, "trimmed": point.to_string() }), [line]);
     }
     let point = log.trim(args.number).await?;
     if args.forget_tags {
         forget::spent(&log).await?;
     }
-    if output.is_json() {
-        output.object(&json!({ "color": args.color, "trimmed": point.to_string() }))?;
-    } else {
-        output.line(&format!("trimmed {} up to and including {point}", args.color))?;
-    }
-    output.flush()
+    let line = format!("trimmed {color} up to and including {point}");
+    output.result(&json!({ "color": color, "trimmed": point.to_string() }), [line])
 }
 
 pub(crate) async fn run_color(command: ColorCommand) -> Result<(), Stop> {
@@ -143,29 +126,23 @@ async fn create(args: CreateArgs) -> Result<(), Stop> {
     args.bounds.say_minutes(&args.color);
     let client = args.common.connect().await?;
     let change = args.bounds.change();
-    // One that is there already and as asked is fine, so that a script may run twice; records of one that is not are
-    // not to be forgotten by mistake.
-    match client.color_info(&args.color).await {
-        Ok(info) if !is_there(&args, &info) => {
-            let (name, place) = (&info.name, place(&info));
-            return Err(Stop::Failed(format!(
-                "color '{name}' is there already, {place}: that is fixed at its creation, so choose another name"
-            )));
+    // An existing color that is as asked is fine, so that a script may run twice; any other must not lose records by mistake.
+    let info = match client.color_info(&args.color).await {
+        Err(error) if error.is_no_such_color() => {
+            let (owner, width) = (args.owner.clone(), args.width.unwrap_or_default());
+            let created = client.create_color(&args.color, ColorOptions { owner, width, retention: change }).await?;
+            return print(&args.common, &created);
         }
-        Ok(info) if change.apply(info.retention) == info.retention => return told(&args.common, &info),
-        Ok(info) => {
-            let name = &info.name;
-            let kept = in_words(&info.retention);
-            return Err(Stop::Failed(format!(
-                "color '{name}' is there already, {kept}: to change that, use `flexlog color set`"
-            )));
-        }
-        Err(error) if error.is_no_such_color() => {}
-        Err(error) => return Err(error.into()),
-    }
-    let width = args.width.unwrap_or_default();
-    let options = ColorOptions { owner: args.owner.clone(), width, retention: change };
-    told(&args.common, &client.create_color(&args.color, options).await?)
+        found => found?,
+    };
+    let why = if !is_there(&args, &info) {
+        format!("{}: that is fixed at its creation, so choose another name", place(&info))
+    } else if change.apply(info.retention) != info.retention {
+        format!("{}: to change that, use `flexlog color set`", in_words(&info.retention))
+    } else {
+        return print(&args.common, &info);
+    };
+    Err(Stop::Failed(format!("color '{}' is there already, {why}", info.name)))
 }
 
 /// Whether a color is where it was asked for.
@@ -174,7 +151,7 @@ fn is_there(args: &CreateArgs, info: &ColorInfo) -> bool {
         && args.width.is_none_or(|width| width as usize == info.shards.len())
 }
 
-/// Who counts for a color, and where it is, in words.
+/// A color's owner and shards, in words.
 fn place(info: &ColorInfo) -> String {
     let shards: Vec<_> = info.shards.iter().map(|shard| shard.shard.to_string()).collect();
     let word = if shards.len() == 1 { "shard" } else { "shards" };
@@ -184,31 +161,21 @@ fn place(info: &ColorInfo) -> String {
 async fn set(args: SetArgs) -> Result<(), Stop> {
     args.bounds.say_minutes(&args.color);
     let info = args.common.connect().await?.set_retention(&args.color, args.bounds.change()).await?;
-    told(&args.common, &info)
+    print(&args.common, &info)
 }
 
-/// Says how a color is now.
-fn told(common: &Common, info: &ColorInfo) -> Result<(), Stop> {
-    let mut output = common.output();
-    if output.is_json() {
-        output.object(&Value::Object(described(info)))?;
-    } else {
-        output.line(&format!("{}  ({}, {})", info.name, place(info), in_words(&info.retention)))?;
-    }
-    output.flush()
+fn print(common: &Common, info: &ColorInfo) -> Result<(), Stop> {
+    let line = format!("{}  ({}, {})", info.name, place(info), in_words(&info.retention));
+    common.output().result(&as_json(info), [line])
 }
 
-fn described(info: &ColorInfo) -> Map<String, Value> {
-    let bound = |bound: Option<NonZeroU64>| bound.map_or(Value::Null, |bound| bound.get().into());
-    let fields = [
-        ("name", info.name.clone().into()),
-        ("id", info.color.0.into()),
-        ("owner", info.owner.clone().into()),
-        ("shards", info.shards.iter().map(|shard| shard.shard.0).collect::<Vec<_>>().into()),
-        ("max_age_secs", bound(info.retention.max_age_secs)),
-        ("max_bytes", bound(info.retention.max_bytes)),
-    ];
-    fields.into_iter().map(|(name, value)| (name.to_owned(), value)).collect()
+fn as_json(info: &ColorInfo) -> Value {
+    object!(Some(&info.retention) => max_age_secs, max_bytes;
+        "name": info.name,
+        "id": info.color.0,
+        "owner": info.owner,
+        "shards": info.shards.iter().map(|shard| shard.shard.0).collect::<Vec<_>>(),
+    )
 }
 
 fn in_words(retention: &Retention) -> String {
@@ -218,9 +185,9 @@ fn in_words(retention: &Retention) -> String {
     if words.is_empty() { "kept until trimmed".to_owned() } else { words.join(", ") }
 }
 
-pub(crate) async fn run_colors(args: ColorsArgs) -> Result<(), Stop> {
-    let client = args.common.connect().await?;
-    let mut output = args.common.output();
+pub(crate) async fn run_colors(common: Common) -> Result<(), Stop> {
+    let client = common.connect().await?;
+    let mut output = common.output();
     let mut last = None;
     loop {
         let page = client.colors_after(last).await.map_err(not_listed)?;
@@ -228,30 +195,24 @@ pub(crate) async fn run_colors(args: ColorsArgs) -> Result<(), Stop> {
         last = Some(info.name.clone());
         let logs = page.iter().map(|info| client.log(info)).collect::<Result<Vec<_>, _>>()?;
         for (info, tail) in page.iter().zip(client.tails(&logs).await?) {
-            print_color(&mut output, info, tail)?;
+            if output.is_json() {
+                let mut object = as_json(info);
+                object["tail"] = tail.to_string().into();
+                output.object(&object)?;
+            } else {
+                let kept = if info.retention.is_unlimited() { "" } else { &format!(", {}", in_words(&info.retention)) };
+                output.line(&format!("{}  (next number {tail}, {}{kept})", info.name, place(info)))?;
+            }
         }
     }
     output.flush()
 }
 
-/// The client's words are about one color.
+/// The client's messages are about one color.
 fn not_listed(error: ColorError) -> Stop {
     Stop::Failed(match error {
         ColorError::Failed { address, why, .. } => format!("cannot list the colors at {address}: {why}"),
         ColorError::NoAnswer { source, .. } => format!("cannot list the colors: {source}"),
         other => other.to_string(),
     })
-}
-
-fn print_color(output: &mut Output, info: &ColorInfo, tail: SeqNum) -> Result<(), Stop> {
-    if output.is_json() {
-        let mut fields = described(info);
-        fields.insert("tail".to_owned(), tail.to_string().into());
-        output.object(&Value::Object(fields))
-    } else if info.retention.is_unlimited() {
-        output.line(&format!("{}  (next number {tail}, {})", info.name, place(info)))
-    } else {
-        let (place, kept) = (place(info), in_words(&info.retention));
-        output.line(&format!("{}  (next number {tail}, {place}, {kept})", info.name))
-    }
 }

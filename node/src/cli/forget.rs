@@ -11,10 +11,10 @@ use flexlog_protocol::{SeqNum, Tag};
 use serde_json::json;
 
 use super::source::{Form, Source};
-use super::{Common, Stop, tags};
+use super::{Common, Stop, count, tags};
 
 /// How long to wait for a replica to hear of what was forgotten, and how often.
-const ASK_AGAIN: Duration = Duration::from_millis(20);
+const RETRY_AFTER: Duration = Duration::from_millis(20);
 const MAX_LATE: u32 = 250;
 
 /// Arguments of `flexlog forget`.
@@ -40,8 +40,8 @@ pub(crate) async fn run(args: ForgetArgs) -> Result<(), Stop> {
     let mut named = args.tags;
     if let Some(file) = &args.file {
         let mut lines = Source::open(Some(file))?.read(Form::Lines { take_back: false }, Vec::new());
-        while let Some(some) = lines.recv().await {
-            for line in some.map_err(Stop::Failed)? {
+        while let Some(batch) = lines.next().await? {
+            for line in batch {
                 let text = String::from_utf8_lossy(line.payload());
                 if !text.trim().is_empty() {
                     named.push(tags::known(&text).map_err(|why| Stop::Failed(format!("{}: {why}", file.display())))?);
@@ -49,17 +49,12 @@ pub(crate) async fn run(args: ForgetArgs) -> Result<(), Stop> {
             }
         }
     }
-    let count = match named.is_empty() && args.file.is_none() {
+    let forgotten = match named.is_empty() && args.file.is_none() {
         true => spent(&log).await?,
-        false => these(&log, named, args.records).await?,
+        false => named_tags(&log, named, args.records).await?,
     };
-    let mut output = args.common.output();
-    if output.is_json() {
-        output.object(&json!({ "color": args.color, "forgotten": count }))?;
-    } else {
-        output.line(&format!("forgot {count} {} of {}", if count == 1 { "tag" } else { "tags" }, args.color))?;
-    }
-    output.flush()
+    let line = format!("forgot {} of {}", count(forgotten, "tag"), args.color);
+    args.common.output().result(&json!({ "color": args.color, "forgotten": forgotten }), [line])
 }
 
 /// Has all tags forgotten whose records are trimmed.
@@ -68,24 +63,21 @@ pub(super) async fn spent(log: &Log) -> Result<usize, Stop> {
     let (mut forgotten, mut late) = (BTreeSet::new(), 0);
     loop {
         let SpentTags { point, tags } = log.spent_tags().await?;
-        if tags.is_empty() {
-            return Ok(forgotten.len());
-        }
         let before = forgotten.len();
         forgotten.extend(tags.iter().cloned());
         if forgotten.len() > before {
             late = 0;
             log.forget_tags(tags, point).await?;
-        } else if late < MAX_LATE {
+        } else if !tags.is_empty() && late < MAX_LATE {
             late += 1;
-            tokio::time::sleep(ASK_AGAIN).await;
+            tokio::time::sleep(RETRY_AFTER).await;
         } else {
             return Ok(forgotten.len());
         }
     }
 }
 
-async fn these(log: &Log, named: Vec<Tag>, with_records: bool) -> Result<usize, Stop> {
+async fn named_tags(log: &Log, named: Vec<Tag>, with_records: bool) -> Result<usize, Stop> {
     let Some(upto) = log.tail().await?.below() else { return Ok(0) };
     let mut found = Vec::new();
     for tag in named {

@@ -1,17 +1,19 @@
-//! `flexlog inspect`: what is in a folder, whoever uses it.
+//! `flexlog inspect`: what is in a folder, in use or not.
 
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use flexlog_storage_pm::inspect::{self, EntryLine, Finding, InspectError, KINDS, Numbers, Report, SegmentState};
+use flexlog_storage_pm::inspect::{
+    self, ColorReport, EntryLine, Finding, InspectError, KINDS, Numbers, Report, SegmentState,
+};
 use serde_json::{Value, json};
 
-use super::output::Output;
+use super::output::{Output, object};
 use super::{Stop, absolute};
 
 /// What `inspect` and `verify` are asked to look at.
 #[derive(Args)]
-pub(crate) struct Place {
+pub(crate) struct Folders {
     /// A replica's folder, or the data folder of a cluster: then all its replicas.
     #[arg(value_name = "DIR")]
     dir: PathBuf,
@@ -23,7 +25,7 @@ pub(crate) struct Place {
     pub(crate) json: bool,
 }
 
-impl Place {
+impl Folders {
     /// Each replica's folder, and where its SSD files are if it is not the usual place.
     pub(crate) fn replicas(&self) -> Result<Vec<(PathBuf, Option<PathBuf>)>, Stop> {
         let dir = absolute(&self.dir);
@@ -56,8 +58,8 @@ impl Place {
     }
 }
 
-/// Why a folder was not looked at.
-pub(crate) fn not_looked_at(error: &InspectError) -> Stop {
+/// Why a folder could not be read.
+pub(crate) fn unreadable(error: InspectError) -> Stop {
     Stop::Usage(error.to_string())
 }
 
@@ -65,35 +67,30 @@ pub(crate) fn not_looked_at(error: &InspectError) -> Stop {
 #[derive(Args)]
 pub(crate) struct InspectArgs {
     #[command(flatten)]
-    place: Place,
+    folders: Folders,
     /// List every entry of the log, too.
     #[arg(long)]
     entries: bool,
 }
 
 pub(crate) fn run(args: &InspectArgs) -> Result<(), Stop> {
-    let mut output = Output::new(args.place.json);
+    let mut output = Output::new(args.folders.json);
     let mut reports = Vec::new();
-    for (nth, (dir, ssd)) in args.place.replicas()?.into_iter().enumerate() {
-        let report = inspect::inspect(&dir, ssd.as_deref()).map_err(|error| not_looked_at(&error))?;
+    for (nth, (dir, ssd)) in args.folders.replicas()?.into_iter().enumerate() {
+        let report = inspect::inspect(&dir, ssd.as_deref()).map_err(unreadable)?;
         if args.entries {
             list(&mut output, &dir, &report)?;
         }
-        if args.place.json {
+        if args.folders.json {
             reports.push(as_json(&report));
             continue;
         }
         if nth > 0 {
             output.line("")?;
         }
-        for line in as_text(&report) {
-            output.line(&line)?;
-        }
+        output.lines(as_text(&report))?;
     }
-    if args.place.json {
-        output.object(&json!({ "replicas": reports }))?;
-    }
-    output.flush()
+    output.result(&json!({ "replicas": reports }), [])
 }
 
 fn list(output: &mut Output, dir: &Path, report: &Report) -> Result<(), Stop> {
@@ -104,10 +101,7 @@ fn list(output: &mut Output, dir: &Path, report: &Report) -> Result<(), Stop> {
         stopped = printed.err();
         stopped.is_none()
     });
-    match stopped {
-        Some(stop) => Err(stop),
-        None => listed.map_err(|error| not_looked_at(&error)),
-    }
+    stopped.map_or(listed.map_err(unreadable), Err)
 }
 
 fn entry_text(entry: &EntryLine) -> String {
@@ -116,16 +110,7 @@ fn entry_text(entry: &EntryLine) -> String {
 }
 
 fn entry_json(report: &Report, entry: &EntryLine) -> Value {
-    json!({
-        "area": report.area,
-        "offset": entry.offset,
-        "generation": entry.generation,
-        "at": entry.at,
-        "kind": entry.kind,
-        "bytes": entry.bytes,
-        "lsn": entry.lsn.map(|lsn| lsn.0),
-        "says": entry.says,
-    })
+    object!(Some(entry) => offset, generation, at, kind, bytes, says; "area": report.area, "lsn": entry.lsn.map(|lsn| lsn.0))
 }
 
 fn state(state: SegmentState) -> &'static str {
@@ -137,7 +122,7 @@ fn state(state: SegmentState) -> &'static str {
 }
 
 pub(crate) fn finding_json(finding: &Finding) -> Value {
-    json!({ "file": finding.file, "offset": finding.offset, "what": finding.what, "fault": finding.is_fault })
+    object!(Some(finding) => file, offset, what; "fault": finding.is_fault)
 }
 
 pub(super) fn numbers_json(numbers: Option<Numbers>) -> Value {
@@ -146,91 +131,49 @@ pub(super) fn numbers_json(numbers: Option<Numbers>) -> Value {
     })
 }
 
+pub(super) fn color_json(color: &ColorReport) -> Value {
+    let trim = color.trim.map(|trim| trim.to_string());
+    json!({ "color": color.color.0, "area": numbers_json(color.area), "ssd": numbers_json(color.ssd), "trim": trim })
+}
+
 fn as_json(report: &Report) -> Value {
-    let identity = report.identity.map(|identity| {
-        json!({
-            "version": identity.version,
+    let identity = report.identity.as_ref().map(|identity| {
+        object!(Some(identity) => version, opened, intent, segment_bytes, generation_limit, tiered;
             "cluster": identity.cluster.to_string(),
             "replica": identity.replica.0,
             "store": identity.store.to_string(),
-            "opened": identity.opened,
-            "intent": identity.intent,
             "nonce": identity.nonce.to_string(),
-            "segment_bytes": identity.segment_bytes,
-            "generation_limit": identity.generation_limit,
-            "tiered": identity.tiered,
-        })
+        )
     });
-    let copy = |copy: &inspect::SuperblockCopy| json!({ "offset": copy.offset, "good": copy.good, "counts": copy.counts, "sequence": copy.sequence });
-    let segment = |segment: &inspect::SegmentReport| {
-        let entries: serde_json::Map<String, Value> =
-            KINDS.iter().zip(segment.entries).map(|(kind, count)| ((*kind).to_owned(), count.into())).collect();
-        json!({
-            "slot": segment.slot,
-            "offset": segment.offset,
+    let superblocks = report.superblocks.iter().map(|copy| object!(Some(copy) => offset, good, counts, sequence;));
+    let segments = report.segments.iter().map(|segment| {
+        object!(Some(segment) => slot, offset, generation, used, staged;
             "state": state(segment.state),
-            "generation": segment.generation,
-            "used": segment.used,
-            "entries": entries,
+            "entries": Value::from_iter(KINDS.into_iter().zip(segment.entries)),
             "first_lsn": segment.lsns.map(|(first, _)| first.0),
             "last_lsn": segment.lsns.map(|(_, last)| last.0),
-            "staged": segment.staged,
-        })
-    };
-    let checkpoint = report.checkpoint.as_ref().map(|checkpoint| {
-        json!({
-            "offset": checkpoint.offset,
-            "upto": checkpoint.upto.0,
-            "state_bytes": checkpoint.state_bytes,
-            "staged": checkpoint.staged,
-            "trims": checkpoint.trims,
-            "live": checkpoint.live,
-        })
+        )
     });
-    let color = |color: &inspect::ColorReport| {
-        json!({
-            "color": color.color.0,
-            "area": numbers_json(color.area),
-            "ssd": numbers_json(color.ssd),
-            "trim": color.trim.map(|trim| trim.to_string()),
-        })
-    };
-    let file = |file: &inspect::SsdFileReport| {
-        json!({
-            "path": file.path,
-            "bytes": file.bytes,
-            "records": file.records,
-            "colors": file.colors,
-            "upto": file.upto.0,
-            "sources": file.sources,
-        })
-    };
-    json!({
-        "area": report.area,
-        "area_bytes": report.area_bytes,
-        "in_use": report.in_use,
-        "superblocks": report.superblocks.iter().map(copy).collect::<Vec<_>>(),
+    let checkpoint = report.checkpoint.as_ref();
+    let checkpoint =
+        checkpoint.map(|it| object!(Some(it) => offset, state_bytes, staged, trims, live; "upto": it.upto.0));
+    let ssd = report.ssd.as_ref().map(|ssd| {
+        let files =
+            ssd.files.iter().map(|it| object!(Some(it) => path, bytes, records, colors, sources; "upto": it.upto.0));
+        object!(Some(ssd) => path, next_id; "files": Value::from_iter(files))
+    });
+    object!(Some(report) => area, area_bytes, in_use, more_findings;
+        "superblocks": Value::from_iter(superblocks),
         "identity": identity,
-        "segments": report.segments.iter().map(segment).collect::<Vec<_>>(),
+        "segments": Value::from_iter(segments),
         "checkpoint": checkpoint,
-        "log": {
-            "offset": report.log.offset,
-            "generation": report.log.generation,
-            "last_lsn": report.log.last.0,
-            "entries": report.log.entries,
-            "clean": report.log.clean,
-        },
+        "log": object!(Some(&report.log) => offset, generation, entries, clean; "last_lsn": report.log.last.0),
         "fence": report.fence.map(|fence| json!({ "epoch": fence.epoch.0, "uuid": fence.uuid.to_string() })),
         "records": report.records(),
-        "colors": report.colors.iter().map(color).collect::<Vec<_>>(),
-        "ssd": report.ssd.as_ref().map(|ssd| json!({
-            "path": ssd.path,
-            "next_id": ssd.next_id,
-            "files": ssd.files.iter().map(file).collect::<Vec<_>>(),
-        })),
-        "findings": report.findings.iter().map(finding_json).collect::<Vec<_>>(),
-        "more_findings": report.more_findings,
-    })
+        "colors": Value::from_iter(report.colors.iter().map(color_json)),
+        "ssd": ssd,
+        "findings": Value::from_iter(report.findings.iter().map(finding_json)),
+    )
 }
 
 fn numbers_text(numbers: Option<Numbers>) -> String {
@@ -291,39 +234,26 @@ fn as_text(report: &Report) -> Vec<String> {
             ));
         }
     }
-    findings_text(report, &mut lines);
+    for finding in &report.findings {
+        lines.push(format!("{}       {finding}", if finding.is_fault { "FAULT" } else { "note " }));
+    }
+    if report.more_findings > 0 {
+        lines.push(format!("and {} more findings", report.more_findings));
+    }
     lines
 }
 
 fn segments_text(report: &Report, lines: &mut Vec<String>) {
     let count = |state| report.segments.iter().filter(|segment| segment.state == state).count();
-    lines.push(format!(
-        "segments    {} live, {} free, {} unknown",
-        count(SegmentState::Live),
-        count(SegmentState::Free),
-        count(SegmentState::Unknown)
-    ));
+    let [live, free, unknown] = [SegmentState::Live, SegmentState::Free, SegmentState::Unknown].map(count);
+    lines.push(format!("segments    {live} live, {free} free, {unknown} unknown"));
     for segment in report.segments.iter().filter(|segment| segment.state != SegmentState::Free) {
         let kinds = KINDS.iter().zip(segment.entries).filter(|(_, count)| *count > 0);
         let kinds: Vec<String> = kinds.map(|(kind, count)| format!("{count} {kind}")).collect();
         let lsns = segment.lsns.map_or(String::new(), |(first, last)| format!(", lsn {first}..{last}"));
         let waiting = if segment.staged > 0 { format!(", {} wait", segment.staged) } else { String::new() };
         let generation = segment.generation.map_or("?".to_owned(), |generation| generation.to_string());
-        lines.push(format!(
-            "  {:>5} {} generation {generation}: {} bytes, {}{lsns}{waiting}",
-            segment.slot,
-            state(segment.state),
-            segment.used,
-            kinds.join(", ")
-        ));
-    }
-}
-
-fn findings_text(report: &Report, lines: &mut Vec<String>) {
-    for finding in &report.findings {
-        lines.push(format!("{}       {finding}", if finding.is_fault { "FAULT" } else { "note " }));
-    }
-    if report.more_findings > 0 {
-        lines.push(format!("and {} more findings", report.more_findings));
+        let (slot, state, used, kinds) = (segment.slot, state(segment.state), segment.used, kinds.join(", "));
+        lines.push(format!("  {slot:>5} {state} generation {generation}: {used} bytes, {kinds}{lsns}{waiting}"));
     }
 }

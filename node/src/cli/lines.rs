@@ -5,19 +5,19 @@ use std::fmt::Write as _;
 use flexlog_client::AppendError;
 use flexlog_protocol::SeqNum;
 
-/// What became of a line.
+/// What fate of a line.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Became {
+enum Outcome {
     In,
     Out,
     Unknown,
 }
 
-/// What became of the lines so far, in their order.
+/// What fate of the lines so far, in their order.
 #[derive(Debug, Default)]
 pub(super) struct Lines {
     /// Neighbours that had the same fate: the first and the last.
-    runs: Vec<(Became, u64, u64)>,
+    runs: Vec<(Outcome, u64, u64)>,
     /// The number of the last line of the first run that is in.
     last: Option<SeqNum>,
     /// Why the first that is not in is not.
@@ -27,16 +27,16 @@ pub(super) struct Lines {
 impl Lines {
     /// The next line has this number, or none.
     pub(super) fn add(&mut self, outcome: Result<SeqNum, AppendError>) {
-        let became = match &outcome {
-            Ok(_) => Became::In,
-            Err(error) if error.is_outcome_unknown() => Became::Unknown,
-            Err(_) => Became::Out,
+        let fate = match &outcome {
+            Ok(_) => Outcome::In,
+            Err(error) if error.is_outcome_unknown() => Outcome::Unknown,
+            Err(_) => Outcome::Out,
         };
         match self.runs.last_mut() {
-            Some((same, _, last)) if *same == became => *last += 1,
+            Some((same, _, last)) if *same == fate => *last += 1,
             before => {
                 let line = before.map_or(1, |(_, _, last)| *last + 1);
-                self.runs.push((became, line, line));
+                self.runs.push((fate, line, line));
             }
         }
         match outcome {
@@ -62,9 +62,9 @@ impl Lines {
 
     /// Which lines are in, and how to go on behind them.
     pub(super) fn where_to_go_on(&self, color: &str) -> String {
-        let mut text = match (self.list(Became::In), self.last) {
+        let mut text = match (self.list(Outcome::In), self.last) {
             (None, _) => "No line is in".to_owned(),
-            (Some(lines), Some(last)) if self.runs.iter().filter(|run| run.0 == Became::In).count() == 1 => {
+            (Some(lines), Some(last)) if self.runs.iter().filter(|run| run.0 == Outcome::In).count() == 1 => {
                 format!("{lines}, the last as {last}")
             }
             (Some(lines), _) => lines,
@@ -72,7 +72,7 @@ impl Lines {
         let next = self.runs.last().map_or(1, |(_, _, last)| *last + 1);
         let from = self.last.and_then(|last| last.plus(1));
         // Writing to a string cannot fail.
-        let _ = match (self.list(Became::Unknown), self.runs.as_slice()) {
+        let _ = match (self.list(Outcome::Unknown), self.runs.as_slice()) {
             (Some(lines), _) => {
                 let look = from.map_or(format!("tail {color}"), |from| format!("read {color} --from {from}"));
                 let lines = lines.replacen(" is in", "", 1).replacen(" are in", "", 1).to_lowercase();
@@ -81,8 +81,8 @@ impl Lines {
                     ". Whether {lines} got there, or will, is not known: see `flexlog {look}`, and go on behind that"
                 )
             }
-            (None, [(Became::In, ..)] | []) => write!(text, ": go on from line {next}"),
-            (None, [(Became::Out, from, _)] | [(Became::In, ..), (Became::Out, from, _)]) => {
+            (None, [(Outcome::In, ..)] | []) => write!(text, ": go on from line {next}"),
+            (None, [(Outcome::Out, from, _)] | [(Outcome::In, ..), (Outcome::Out, from, _)]) => {
                 write!(text, ": go on from line {from}")
             }
             (None, _) => write!(text, ": append only the others again, and what follows line {}", next - 1),
@@ -91,9 +91,9 @@ impl Lines {
     }
 
     /// The lines that had this fate, in words.
-    fn list(&self, became: Became) -> Option<String> {
-        let runs: Vec<_> = self.runs.iter().filter(|run| run.0 == became).collect();
-        let one = |(_, first, last): &&(Became, u64, u64)| match first == last {
+    fn list(&self, fate: Outcome) -> Option<String> {
+        let runs: Vec<_> = self.runs.iter().filter(|run| run.0 == fate).collect();
+        let one = |(_, first, last): &&(Outcome, u64, u64)| match first == last {
             true => first.to_string(),
             false => format!("{first} to {last}"),
         };

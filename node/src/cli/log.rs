@@ -1,7 +1,7 @@
 //! What a process says on standard error while it runs.
 //!
-//! What goes wrong may do so many times a second, for days. So a place of the program that warns says the same once a
-//! minute, and no more than [`MOST`] different things; the next one that it says names how many were left out. What is
+//! What goes wrong may do so many times a second, for days. So a callsite of the program that warns says the same once a
+//! minute, and no more than [`MAX_LINES`] different things; the next one that it says names how many were left out. What is
 //! there to follow closely (`FLEXLOG_LOG=info` and more) is said each time.
 
 use std::collections::HashMap;
@@ -20,9 +20,9 @@ use tracing_subscriber::registry::LookupSpan;
 use super::note;
 
 /// How long the same is not said again.
-const AGAIN: Duration = Duration::from_secs(60);
-/// Different lines that one place may say in that time.
-const MOST: usize = 20;
+const REPEAT_AFTER: Duration = Duration::from_secs(60);
+/// Different lines that one callsite may say in that time.
+const MAX_LINES: usize = 20;
 
 /// Has the process speak.
 pub(super) fn start() {
@@ -30,7 +30,7 @@ pub(super) fn start() {
         note(&why);
         EnvFilter::new("warn")
     });
-    let format = Sparing { format: Format::default().with_ansi(false).without_time(), places: Mutex::default() };
+    let format = RateLimited { format: Format::default().with_ansi(false).without_time(), callsites: Mutex::default() };
     tracing_subscriber::fmt()
         .with_env_filter(filter)
         .with_writer(std::io::stderr)
@@ -53,40 +53,40 @@ fn filter(asked: &str) -> Result<EnvFilter, String> {
 }
 
 /// The usual lines, but for those that repeat.
-struct Sparing {
+struct RateLimited {
     format: Format<Full, ()>,
-    places: Mutex<HashMap<Identifier, Place>>,
+    callsites: Mutex<HashMap<Identifier, Callsite>>,
 }
 
-/// What one place of the program has said since `begun`.
-struct Place {
+/// What one callsite of the program has said since `begun`.
+struct Callsite {
     begun: Instant,
     said: Vec<String>,
-    left_out: u64,
+    suppressed: u64,
 }
 
-impl Place {
+impl Callsite {
     /// Whether to say this now; if so, how many lines before were left out.
-    fn takes(&mut self, now: Instant, text: &str) -> Option<u64> {
-        let mut left_out = 0;
-        if now.duration_since(self.begun) >= AGAIN {
-            left_out = self.left_out;
+    fn admit(&mut self, now: Instant, text: &str) -> Option<u64> {
+        let mut suppressed = 0;
+        if now.duration_since(self.begun) >= REPEAT_AFTER {
+            suppressed = self.suppressed;
             *self = Self::new(now);
         }
-        if self.said.len() >= MOST || self.said.iter().any(|said| said == text) {
-            self.left_out += 1;
+        if self.said.len() >= MAX_LINES || self.said.iter().any(|said| said == text) {
+            self.suppressed += 1;
             return None;
         }
         self.said.push(text.to_owned());
-        Some(left_out)
+        Some(suppressed)
     }
 
     fn new(begun: Instant) -> Self {
-        Self { begun, said: Vec::new(), left_out: 0 }
+        Self { begun, said: Vec::new(), suppressed: 0 }
     }
 }
 
-impl<S, N> FormatEvent<S, N> for Sparing
+impl<S, N> FormatEvent<S, N> for RateLimited
 where
     S: Subscriber + for<'a> LookupSpan<'a>,
     N: for<'a> FormatFields<'a> + 'static,
@@ -94,20 +94,20 @@ where
     fn format_event(&self, context: &FmtContext<'_, S, N>, mut out: Writer<'_>, event: &Event<'_>) -> fmt::Result {
         let mut text = String::new();
         self.format.format_event(context, Writer::new(&mut text), event)?;
-        let mut left_out = 0;
+        let mut suppressed = 0;
         if *event.metadata().level() <= Level::WARN {
-            let mut places = self.places.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut callsites = self.callsites.lock().unwrap_or_else(PoisonError::into_inner);
             let now = Instant::now();
-            let place = places.entry(event.metadata().callsite()).or_insert_with(|| Place::new(now));
-            match place.takes(now, &text) {
-                Some(before) => left_out = before,
+            let callsite = callsites.entry(event.metadata().callsite()).or_insert_with(|| Callsite::new(now));
+            match callsite.admit(now, &text) {
+                Some(before) => suppressed = before,
                 None => return Ok(()),
             }
         }
         SystemTime.format_time(&mut out)?;
-        match left_out {
+        match suppressed {
             0 => write!(out, " {text}"),
-            _ => writeln!(out, " {} ({left_out} more like this since the last one)", text.trim_end()),
+            _ => writeln!(out, " {} ({suppressed} more like this since the last one)", text.trim_end()),
         }
     }
 }
@@ -132,15 +132,15 @@ mod tests {
     #[test]
     fn what_repeats_is_said_once_a_minute_and_counted() {
         let start = Instant::now();
-        let mut place = Place::new(start);
-        assert_eq!(place.takes(start, "a"), Some(0));
-        assert_eq!((place.takes(start, "a"), place.takes(start + AGAIN / 2, "a")), (None, None));
-        assert_eq!(place.takes(start + AGAIN / 2, "b"), Some(0));
-        assert_eq!(place.takes(start + AGAIN, "a"), Some(2));
-        assert_eq!(place.takes(start + AGAIN, "a"), None);
+        let mut callsite = Callsite::new(start);
+        assert_eq!(callsite.admit(start, "a"), Some(0));
+        assert_eq!((callsite.admit(start, "a"), callsite.admit(start + REPEAT_AFTER / 2, "a")), (None, None));
+        assert_eq!(callsite.admit(start + REPEAT_AFTER / 2, "b"), Some(0));
+        assert_eq!(callsite.admit(start + REPEAT_AFTER, "a"), Some(2));
+        assert_eq!(callsite.admit(start + REPEAT_AFTER, "a"), None);
         let different = |n: usize| format!("{n}");
-        let said = (0..100).filter(|n| place.takes(start + AGAIN, &different(*n)).is_some()).count();
-        assert_eq!(said, MOST - 1);
-        assert_eq!(place.takes(start + 2 * AGAIN, "a"), Some(100 - MOST as u64 + 2));
+        let said = (0..100).filter(|n| callsite.admit(start + REPEAT_AFTER, &different(*n)).is_some()).count();
+        assert_eq!(said, MAX_LINES - 1);
+        assert_eq!(callsite.admit(start + 2 * REPEAT_AFTER, "a"), Some(100 - MAX_LINES as u64 + 2));
     }
 }

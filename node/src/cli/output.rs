@@ -10,6 +10,30 @@ use serde_json::{Value, json};
 
 use super::Stop;
 
+/// A JSON object: first the fields of `source` that are printed under their own names, then other entries. `source` is an
+/// `Option` of a reference; without it those fields are `null`.
+macro_rules! object {
+    ($source:expr => $($field:ident),+; $($key:literal: $value:expr),* $(,)?) => {
+        serde_json::Value::from_iter([
+            $((stringify!($field), serde_json::json!($source.map(|source| &source.$field))),)+
+            $(($key, serde_json::json!($value)),)*
+        ])
+    };
+}
+pub(super) use object;
+
+/// Prints what a server has to announce. Whether it is read does not matter to the server.
+pub(super) fn announce(text: &str) {
+    let mut out = io::stdout().lock();
+    let _ = out.write_all(format!("{text}\n").as_bytes()).and_then(|()| out.flush());
+}
+
+/// Commands for a newcomer to try; `flags` lead them to the cluster.
+pub(super) fn things_to_try(flags: &str) -> String {
+    let commands = ["echo hello | flexlog append orders", "flexlog tail orders --follow", "flexlog status"];
+    format!("try:{}", commands.map(|command| format!("\n  {command}{flags}")).concat())
+}
+
 /// Standard output, in the form that was asked for.
 pub(crate) struct Output {
     json: bool,
@@ -54,18 +78,27 @@ impl Output {
         writeln!(self.to, "{text}").map_err(closed)
     }
 
+    /// Lines of text.
+    pub(crate) fn lines(&mut self, lines: impl IntoIterator<Item = String>) -> Result<(), Stop> {
+        lines.into_iter().try_for_each(|line| self.line(&line))
+    }
+
+    /// The whole result of a command, in the form that was asked for.
+    pub(crate) fn result(mut self, object: &Value, text: impl IntoIterator<Item = String>) -> Result<(), Stop> {
+        if self.json { self.object(object) } else { self.lines(text) }?;
+        self.flush()
+    }
+
     /// One record: its bytes and a newline, or an object with its number that [`Printed::read`] takes back.
     pub(crate) fn record(&mut self, number: SeqNum, record: &Record) -> Result<(), Stop> {
-        let payload = record.payload();
         if self.json {
-            self.object(&as_json(number, record))
-        } else {
-            if self.numbers {
-                write!(self.to, "{number}\t").map_err(closed)?;
-            }
-            let end: &[u8] = if self.raw { b"" } else { b"\n" };
-            self.to.write_all(payload).and_then(|()| self.to.write_all(end)).map_err(closed)
+            return self.object(&as_json(number, record));
         }
+        if self.numbers {
+            write!(self.to, "{number}\t").map_err(closed)?;
+        }
+        let end: &[u8] = if self.raw { b"" } else { b"\n" };
+        self.to.write_all(record.payload()).and_then(|()| self.to.write_all(end)).map_err(closed)
     }
 
     /// Everything so far is to be seen now.

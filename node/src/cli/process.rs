@@ -8,8 +8,9 @@ use flexlog_protocol::{ReplicaId, SeqNum};
 use flexlog_tree_config::topology::Topology;
 use tokio::signal::unix::{SignalKind, signal};
 
+use super::output::announce;
 use super::{Stop, log};
-use crate::process::{self, Options, Ready, What};
+use crate::process::{self, Options, ProcessRole, Ready};
 
 /// Where the cluster is described.
 #[derive(Args)]
@@ -67,11 +68,11 @@ enum ReplicaCommand {
 }
 
 pub(crate) async fn run_sequencer(args: SequencerArgs) -> Result<(), Stop> {
-    let what = match args.standby {
-        None => What::Sequencer(args.name),
-        Some(number) => What::Standby { of: args.name, number: number.into() },
+    let role = match args.standby {
+        None => ProcessRole::Sequencer(args.name),
+        Some(number) => ProcessRole::Standby { of: args.name, number: number.into() },
     };
-    run(what, args.file, false).await
+    run(role, args.file, false).await
 }
 
 pub(crate) async fn run_replica(args: ReplicaArgs) -> Result<(), Stop> {
@@ -80,45 +81,34 @@ pub(crate) async fn run_replica(args: ReplicaArgs) -> Result<(), Stop> {
             log::start();
             let topology = Topology::load(&file.config)?;
             let record = process::replace(&topology, ReplicaId(old), ReplicaId(new)).await?;
-            let mut out = std::io::stdout().lock();
-            writeln!(out, "replica {new} is in the place of replica {old} in shard {}", record.shard)?;
-            Ok(())
+            let shard = record.shard;
+            Ok(writeln!(std::io::stdout(), "replica {new} is in the place of replica {old} in shard {shard}")?)
         }
-        (None, Some(id)) => run(What::Replica(ReplicaId(id)), args.file, args.rebuild_metadata).await,
+        (None, Some(id)) => run(ProcessRole::Replica(ReplicaId(id)), args.file, args.rebuild_metadata).await,
         // The parser asks for one of them.
         (None, None) => Ok(()),
     }
 }
 
-async fn run(what: What, file: FileArgs, rebuild_metadata: bool) -> Result<(), Stop> {
+async fn run(role: ProcessRole, file: FileArgs, rebuild_metadata: bool) -> Result<(), Stop> {
     log::start();
     let topology = Topology::load(&file.config)?;
     let numbers_per_epoch = file.numbers_per_epoch;
-    let options = Options { numbers_per_epoch, rebuild_metadata, ..Options::new(topology, what) };
-    process::run(options, |ready| announce(&ready), stopped()?).await?;
-    Ok(())
+    let options = Options { numbers_per_epoch, rebuild_metadata, ..Options::new(topology, role) };
+    let ready = |Ready { name, address }| address.iter().for_each(|at| announce(&format!("ready {name} {at}")));
+    Ok(process::run(options, ready, stopped()?).await?)
 }
 
-/// Done when the process is asked to end.
+/// Done when the process is asked to end. Until this is first polled, Ctrl-C ends the process at once.
 pub(super) fn stopped() -> Result<impl Future<Output = ()>, Stop> {
     let mut terminate = signal(SignalKind::terminate())?;
-    // A task of its own: beside the others it would be looked at whenever one of them has something to do.
-    let stopped = tokio::spawn(async move {
+    let signalled = async move {
         tokio::select! {
             _ = terminate.recv() => {}
             // Without a handler for it the process ends by the signal all the same.
-            result = tokio::signal::ctrl_c() => { let _ = result; }
+            _ = tokio::signal::ctrl_c() => {}
         }
-    });
-    Ok(async move {
-        // It fails only where the runtime ends.
-        let _ = stopped.await;
-    })
-}
-
-/// Says that the process serves. Whether anybody reads it does not matter to it.
-fn announce(ready: &Ready) {
-    let Some(address) = ready.address else { return };
-    let mut out = std::io::stdout().lock();
-    let _ = writeln!(out, "ready {} {address}", ready.name).and_then(|()| out.flush());
+    };
+    // A task of its own, so that it is not polled whenever another has work. It fails only where the runtime ends.
+    Ok(async { _ = tokio::spawn(signalled).await })
 }

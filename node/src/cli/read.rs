@@ -117,19 +117,16 @@ pub(crate) async fn run_read(args: ReadArgs) -> Result<(), Stop> {
 }
 
 async fn read_one(log: &Log, color: &str, number: SeqNum, output: &mut Output) -> Result<(), Stop> {
-    match log.read(number).await? {
-        ReadOutcome::Record(record) => output.record(number, &record),
-        ReadOutcome::Hole => Err(Stop::Failed(format!(
-            "{color} has no record at {number}: the number was given up, or is behind the end of its epoch"
-        ))),
-        ReadOutcome::Trimmed { point } => Err(Stop::Failed(format!(
-            "{number} of {color} is Trimmed, with all up to {point}: what is left is behind that (`--from {}`)",
-            point.above()
-        ))),
-        ReadOutcome::NotYet { tail } => {
-            Err(Stop::Failed(format!("{color} has no record at {number} yet: its next number is {tail}")))
+    Err(Stop::Failed(match log.read(number).await? {
+        ReadOutcome::Record(record) => return output.record(number, &record),
+        ReadOutcome::Hole => {
+            format!("{color} has no record at {number}: the number was given up, or is behind the end of its epoch")
         }
-    }
+        ReadOutcome::Trimmed { point } => {
+            format!("{number} of {color} is Trimmed, with all up to {point}: read on with `--from {}`", point.above())
+        }
+        ReadOutcome::NotYet { tail } => format!("{color} has no record at {number} yet: its next number is {tail}"),
+    }))
 }
 
 pub(crate) async fn run_tail(args: TailArgs) -> Result<(), Stop> {
@@ -187,81 +184,52 @@ struct Span {
 
 impl Span {
     async fn walk(self, stream: &Stream, to: &mut impl Sink) -> Result<(), Stop> {
-        if let (Some(tagged), Some(end)) = (&stream.tagged, self.end) {
-            return self.walk_tagged(&stream.name, tagged, end, to).await;
-        }
-        let over = |next: SeqNum| self.end.is_some_and(|end| next >= end);
-        let mut left = self.limit.unwrap_or(u64::MAX);
-        if left == 0 || over(self.from) {
+        let is_over = |next: SeqNum| self.end.is_some_and(|end| next >= end);
+        let (mut next, mut left) = (self.from, self.limit.unwrap_or(u64::MAX));
+        if left == 0 || is_over(next) {
             return Ok(());
         }
         let mut subscription = match &stream.tagged {
-            None => stream.log.subscribe(self.from),
-            Some(tagged) => tagged.subscribe(self.from),
+            None => stream.log.subscribe(next),
+            Some(tagged) => tagged.subscribe(next),
         };
-        // What is printed is seen when nothing more is at hand.
-        loop {
+        // A subscription to a sub-stream brings many records at once, but does not say at once that no more are below the end:
+        // so whenever it has nothing at hand, the next record is asked for.
+        let polled = stream.tagged.as_ref().filter(|_| self.end.is_some());
+        while left > 0 && !is_over(next) {
             let at_hand = at_once(&mut pin!(subscription.next()));
-            let event = match at_hand {
-                Some(event) => event,
-                None => {
-                    to.idle()?;
-                    subscription.next().await
-                }
-            };
-            let Some(event) = event else { return Ok(()) };
-            match event? {
-                Event::Record { number, .. } if over(number) => return Ok(()),
-                Event::Record { number, record } => {
-                    to.record(number, &record)?;
-                    left -= 1;
-                    if left == 0 || over(number.above()) {
-                        return Ok(());
-                    }
-                }
-                Event::Trimmed { point } => {
-                    to.trimmed(&stream.name, point)?;
-                    if over(point.above()) {
-                        return Ok(());
-                    }
-                }
-                Event::Progress { upto } if over(upto) => return Ok(()),
-                Event::Progress { .. } => {}
-            }
-        }
-    }
-
-    /// A subscription to a sub-stream brings many records at once, but does not say at once that nothing more is below the
-    /// end: so whenever it has nothing at hand the next record is asked for.
-    async fn walk_tagged(self, color: &str, tagged: &Tagged, end: SeqNum, to: &mut impl Sink) -> Result<(), Stop> {
-        let mut from = self.from;
-        let mut left = self.limit.unwrap_or(u64::MAX);
-        let mut subscription = tagged.subscribe(from);
-        while left > 0 && from < end {
-            let at_hand = at_once(&mut pin!(subscription.next())).flatten();
-            let event = match at_hand {
-                Some(event) => event?,
-                None => match tagged.read_next(from).await? {
+            let event = match (at_hand, polled) {
+                (Some(Some(event)), _) => event?,
+                (_, Some(tagged)) => match tagged.read_next(next).await? {
                     NextOutcome::Record { number, record } => Event::Record { number, record },
                     NextOutcome::Trimmed { point } => Event::Trimmed { point },
-                    NextOutcome::NotYet { .. } => return Ok(()),
+                    NextOutcome::NotYet { .. } => break,
                 },
+                (Some(None), None) => break,
+                (None, None) => {
+                    to.idle()?;
+                    let Some(event) = subscription.next().await else { break };
+                    event?
+                }
             };
-            from = match event {
+            next = match event {
                 // What was asked for comes by the subscription too.
-                Event::Record { number, .. } if number < from => continue,
-                Event::Record { number, .. } if number >= end => return Ok(()),
+                Event::Record { number, .. } | Event::Trimmed { point: number }
+                    if polled.is_some() && number < next =>
+                {
+                    next
+                }
+                Event::Record { number, .. } if is_over(number) => break,
                 Event::Record { number, record } => {
                     to.record(number, &record)?;
                     left -= 1;
                     number.above()
                 }
-                Event::Trimmed { point } if point < from => continue,
                 Event::Trimmed { point } => {
-                    to.trimmed(color, point)?;
+                    to.trimmed(&stream.name, point)?;
                     point.above()
                 }
-                Event::Progress { upto } => from.max(upto),
+                Event::Progress { upto } => next.max(upto),
             };
         }
         Ok(())

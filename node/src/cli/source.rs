@@ -7,7 +7,8 @@ use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read};
 use std::path::Path;
 
-use flexlog_protocol::{Record, RecordError, Tag, limits};
+use flexlog_protocol::limits::MAX_RECORD_BYTES;
+use flexlog_protocol::{Record, Tag};
 use flexlog_tree_config::text::Text;
 use tokio::sync::mpsc;
 
@@ -19,10 +20,31 @@ const BATCHES_AHEAD: usize = 16;
 /// Records in a batch.
 const BATCH: usize = 256;
 /// The longest line: what a record of the largest size, with all its tags, is printed as in JSON.
-const MAX_PRINTED_BYTES: usize = 2 * limits::MAX_RECORD_BYTES;
+const MAX_PRINTED_BYTES: usize = 2 * MAX_RECORD_BYTES;
 
-/// Records on their way, or why there are no more.
-pub(crate) type Batches = mpsc::Receiver<Result<Vec<Record>, String>>;
+/// Some records, or why there are no more.
+type Batch = Result<Vec<Record>, String>;
+
+/// The records as they are read.
+pub(crate) struct Input {
+    peeked: Option<Vec<Record>>,
+    batches: mpsc::Receiver<Batch>,
+}
+
+impl Input {
+    /// `None` at the end. Loses nothing when dropped.
+    pub(crate) async fn next(&mut self) -> Result<Option<Vec<Record>>, Stop> {
+        match self.peeked.take() {
+            None => self.batches.recv().await.transpose().map_err(Stop::Failed),
+            peeked => Ok(peeked),
+        }
+    }
+
+    /// Waits for the first records, and fails if they cannot be appended.
+    pub(crate) async fn peek(&mut self) -> Result<(), Stop> {
+        self.next().await.map(|first| self.peeked = first)
+    }
+}
 
 /// What the input is.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -42,88 +64,61 @@ pub(crate) struct Source {
 impl Source {
     /// The file, or standard input, which is called `-` too.
     pub(crate) fn open(file: Option<&Path>) -> Result<Self, Stop> {
-        Ok(match file.filter(|file| *file != Path::new("-")) {
-            None => Self { name: "standard input".into(), input: Box::new(io::stdin()) },
-            Some(path) => {
-                let name = path.display().to_string();
-                match File::open(path) {
-                    Ok(file) => Self { name, input: Box::new(file) },
-                    Err(error) => return Err(Stop::Failed(format!("cannot read {name}: {error}"))),
-                }
-            }
-        })
+        let Some(path) = file.filter(|file| *file != Path::new("-")) else {
+            return Ok(Self { name: "standard input".into(), input: Box::new(io::stdin()) });
+        };
+        let name = path.display().to_string();
+        let file = File::open(path).map_err(|error| Stop::Failed(Fault::Read(error).about(&name)))?;
+        Ok(Self { name, input: Box::new(file) })
     }
 
     /// Reads on a thread of its own, since files and terminals block. Each record has these tags.
-    pub(crate) fn read(self, form: Form, tags: Vec<Tag>) -> Batches {
-        let (to, from) = mpsc::channel(BATCHES_AHEAD);
+    pub(crate) fn read(self, form: Form, tags: Vec<Tag>) -> Input {
+        let (to, batches) = mpsc::channel(BATCHES_AHEAD);
+        let Self { name, input } = self;
         std::thread::spawn(move || {
-            let result = match form {
-                Form::Bytes => self.read_bytes(&tags, &to),
-                Form::Lines { take_back } => self.read_lines(take_back, &tags, &to),
+            let last = match form {
+                Form::Bytes => Some(read_bytes(&name, input, tags)),
+                Form::Lines { take_back } => {
+                    read_lines(input, take_back, &tags, &to).err().map(|fault| Err(fault.about(&name)))
+                }
             };
-            if let Err(message) = result {
-                // Nobody listens any more: then nobody needs the message.
-                let _ = to.blocking_send(Err(message));
-            }
+            // The command may have ended.
+            let _ = last.map(|last| to.blocking_send(last));
         });
-        from
+        Input { peeked: None, batches }
     }
+}
 
-    fn read_bytes(self, tags: &[Tag], to: &mpsc::Sender<Result<Vec<Record>, String>>) -> Result<(), String> {
-        let mut bytes = Vec::new();
-        let limit = limits::MAX_RECORD_BYTES as u64 + 1;
-        self.input
-            .take(limit)
-            .read_to_end(&mut bytes)
-            .map_err(|error| format!("cannot read {}: {error}", self.name))?;
-        if bytes.len() > limits::MAX_RECORD_BYTES {
-            return Err(format!(
-                "{} is larger than a record may be, {} bytes: split it, or append it line by line without --raw",
-                self.name,
-                limits::MAX_RECORD_BYTES
-            ));
+fn read_bytes(name: &str, input: impl Read, tags: Vec<Tag>) -> Batch {
+    let mut bytes = Vec::new();
+    input.take(MAX_RECORD_BYTES as u64 + 1).read_to_end(&mut bytes).map_err(|error| Fault::Read(error).about(name))?;
+    if bytes.len() > MAX_RECORD_BYTES {
+        return Err(format!(
+            "{name} is larger than a record may be, {MAX_RECORD_BYTES} bytes: split it, or append it line by line without --raw"
+        ));
+    }
+    Ok(vec![Record::with_tags(bytes, tags).map_err(|error| format!("{name}: {error}"))?])
+}
+
+fn read_lines(input: impl Read, take_back: bool, tags: &[Tag], to: &mpsc::Sender<Batch>) -> Result<(), Fault> {
+    let mut input = BufReader::with_capacity(256 << 10, Text::new(input));
+    let ends_with_crlf = are_crlf(input.fill_buf().map_err(Fault::Read)?);
+    let is_printed = (!take_back).then_some(false);
+    let mut lines = Lines { ends_with_crlf, is_printed, looks_printed: take_back, is_mixed: false, tags, number: 0 };
+    let mut batch = Vec::with_capacity(BATCH);
+    loop {
+        let more = lines.read(&mut input, &mut batch);
+        let is_over = !matches!(more, Ok(true));
+        // Lines from a terminal or a pipe go on their way when no more are at hand.
+        if is_over || batch.len() == BATCH || !input.buffer().contains(&b'\n') {
+            let full = std::mem::replace(&mut batch, Vec::with_capacity(BATCH));
+            if !full.is_empty() && to.blocking_send(Ok(full)).is_err() {
+                return Ok(());
+            }
         }
-        let record = Record::with_tags(bytes, tags.to_vec()).map_err(|error| format!("{}: {error}", self.name))?;
-        let _ = to.blocking_send(Ok(vec![record]));
-        Ok(())
-    }
-
-    fn read_lines(
-        self,
-        take_back: bool,
-        tags: &[Tag],
-        to: &mpsc::Sender<Result<Vec<Record>, String>>,
-    ) -> Result<(), String> {
-        let mut input = BufReader::with_capacity(256 << 10, Text::new(self.input));
-        let begins = input.fill_buf().map_err(|error| format!("cannot read {}: {error}", self.name))?;
-        let ends_with_crlf = are_crlf(begins);
-        let is_printed = (!take_back).then_some(false);
-        let mut lines =
-            Lines { ends_with_crlf, is_printed, looks_printed: take_back, is_mixed: false, tags, number: 0 };
-        let mut batch = Vec::with_capacity(BATCH);
-        loop {
-            let next = lines.next(&mut input);
-            let is_over = matches!(next, Ok(Line::End) | Err(_));
-            let next = match next {
-                Ok(Line::Record(record)) => {
-                    batch.push(record);
-                    Ok(())
-                }
-                Ok(Line::Nothing | Line::End) => Ok(()),
-                Err(Fault::Read(error)) => Err(format!("cannot read {}: {error}", self.name)),
-                Err(Fault::Line(why)) => Err(format!("{}, line {}: {why}", self.name, lines.number)),
-            };
-            // Lines from a terminal or a pipe go on their way when no more are at hand.
-            if is_over || batch.len() == BATCH || !input.buffer().contains(&b'\n') {
-                let full = std::mem::replace(&mut batch, Vec::with_capacity(BATCH));
-                if !full.is_empty() && to.blocking_send(Ok(full)).is_err() {
-                    return Ok(());
-                }
-            }
-            if is_over {
-                return next;
-            }
+        if is_over {
+            return more.map(drop);
         }
     }
 }
@@ -149,26 +144,30 @@ struct Lines<'a> {
     number: u64,
 }
 
-enum Line {
-    Record(Record),
-    /// One that says something else than a record.
-    Nothing,
-    End,
-}
-
 enum Fault {
     Read(io::Error),
-    Line(String),
+    /// The number of a line, and what is wrong with it.
+    Line(u64, String),
+}
+
+impl Fault {
+    fn about(self, input: &str) -> String {
+        match self {
+            Self::Read(error) => format!("cannot read {input}: {error}"),
+            Self::Line(number, why) => format!("{input}, line {number}: {why}"),
+        }
+    }
 }
 
 impl Lines<'_> {
-    fn next(&mut self, input: &mut impl BufRead) -> Result<Line, Fault> {
-        let most = if self.is_printed == Some(false) { limits::MAX_RECORD_BYTES } else { MAX_PRINTED_BYTES };
+    /// Reads a line, and adds its record, if it has one, to `batch`. Returns `false` at the end.
+    fn read(&mut self, input: &mut impl BufRead, batch: &mut Vec<Record>) -> Result<bool, Fault> {
+        let most = if self.is_printed == Some(false) { MAX_RECORD_BYTES } else { MAX_PRINTED_BYTES };
         let mut bytes = Vec::new();
         // Room for both characters of its end, so that a longer line shows.
         let read = input.take(most as u64 + 2).read_until(b'\n', &mut bytes).map_err(Fault::Read)?;
         if read == 0 {
-            return Ok(Line::End);
+            return Ok(false);
         }
         self.number += 1;
         if bytes.pop_if(|last| *last == b'\n').is_some() {
@@ -181,9 +180,14 @@ impl Lines<'_> {
         } else if self.number == 1 && bytes.contains(&b'\r') {
             note("the input has CR and no LF, which ends a line, so all of it is one record");
         }
-        let wrong = |error: RecordError| Fault::Line(error.to_string());
+        batch.extend(self.parse(bytes).map_err(|why| Fault::Line(self.number, why))?);
+        Ok(true)
+    }
+
+    fn parse(&mut self, bytes: Vec<u8>) -> Result<Option<Record>, String> {
+        let record = |payload, tags| Record::with_tags(payload, tags).map(Some).map_err(|error| error.to_string());
         if self.is_printed == Some(true) && bytes.trim_ascii().is_empty() {
-            return Ok(Line::Nothing);
+            return Ok(None);
         }
         if self.is_printed != Some(false) {
             let printed = Printed::read(&bytes);
@@ -194,14 +198,13 @@ impl Lines<'_> {
             match (printed, is_printed) {
                 (Some(Printed::Record { payload, tags }), _) => {
                     let more = self.tags.iter().filter(|tag| !tags.contains(tag)).cloned();
-                    let tags = tags.iter().cloned().chain(more).collect();
-                    return Record::with_tags(payload, tags).map(Line::Record).map_err(wrong);
+                    return record(payload, tags.iter().cloned().chain(more).collect());
                 }
-                (Some(Printed::Trimmed), _) => return Ok(Line::Nothing),
+                (Some(Printed::Trimmed), _) => return Ok(None),
                 (None, true) => {
                     let why = "it is not what `read --json` prints, and the first line was: leave --json out to append the \
                                lines as they are";
-                    return Err(Fault::Line(why.to_owned()));
+                    return Err(why.to_owned());
                 }
                 (None, false) => {}
             }
@@ -214,6 +217,6 @@ impl Lines<'_> {
                 self.number
             ));
         }
-        Record::with_tags(bytes, self.tags.to_vec()).map(Line::Record).map_err(wrong)
+        record(bytes, self.tags.to_vec())
     }
 }

@@ -1,7 +1,7 @@
 //! `flexlog status`: asks one process, and then all others of the cluster that its answer names.
 //!
 //! What they say is put together by [`Report`]. Two samples make a rate; a process that does not answer is shown with
-//! the reason, and keeps nobody waiting for longer than [`PATIENCE`].
+//! the reason, and delays the command by no more than [`TIMEOUT`].
 
 mod json;
 mod report;
@@ -10,18 +10,16 @@ mod text;
 use std::time::Duration;
 
 use clap::Args;
-use flexlog_client::{Client, ConnectError};
-use flexlog_protocol::ClusterId;
+use flexlog_client::{Builder, Client, ConnectError};
 use flexlog_protocol::api::{Status, TreeInfo};
 use flexlog_tree_config::topology::Topology;
-use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use self::report::{Process, Report};
 use super::{Common, Stop};
 
 /// How long a process of the cluster may take to connect, and as long again to answer.
-const PATIENCE: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(2);
 /// The time between the two samples unless told otherwise, in milliseconds.
 const INTERVAL: u64 = 500;
 
@@ -44,23 +42,16 @@ pub(crate) async fn run(args: StatusArgs) -> Result<(), Stop> {
     let asked = client.status().await?;
     let others = others(&asked);
     let interval = args.interval.unwrap_or(if others.is_empty() { 0 } else { INTERVAL });
+    let builder = args.common.builder(TIMEOUT)?.deadline(TIMEOUT).cluster(client.cluster());
     let first = Process { name: asked.process.clone(), address: client.address(), answer: Ok(asked), later: None };
-    let mut processes = vec![(first, Some(client))];
-    processes.extend(ask(&args.common, processes[0].1.as_ref().map(Client::cluster), others).await?);
+    let mut sampled = vec![(first, Some(client))];
+    sampled.extend(all_at_once(others.into_iter().map(|(name, address)| ask(builder.clone(), name, address))).await?);
     if interval > 0 {
         sleep(Duration::from_millis(interval)).await;
-        ask_again(&mut processes).await;
+        sampled = all_at_once(sampled.into_iter().map(ask_again)).await?;
     }
-    let report = Report::new(processes.into_iter().map(|(process, _)| process).collect(), args.common.warnings());
-    let mut output = args.common.output();
-    if output.is_json() {
-        output.object(&json::of(&report))?;
-    } else {
-        for line in text::of(&report) {
-            output.line(&line)?;
-        }
-    }
-    output.flush()?;
+    let report = Report::new(sampled.into_iter().map(|(process, _)| process).collect(), args.common.warnings());
+    args.common.output().result(&json::of(&report), text::of(&report))?;
     if args.check && !report.is_healthy() { Err(Stop::Told) } else { Ok(()) }
 }
 
@@ -73,32 +64,31 @@ fn others(asked: &Status) -> Vec<(String, String)> {
     positions.chain(replicas).filter(|(name, address)| !address.is_empty() && *name != asked.process).collect()
 }
 
-/// Asks all of them at once; they come back in the same order.
-async fn ask(
-    common: &Common,
-    cluster: Option<ClusterId>,
-    others: Vec<(String, String)>,
-) -> Result<Vec<(Process, Option<Client>)>, Stop> {
-    let builder = common.builder(PATIENCE)?.deadline(PATIENCE).cluster(cluster.unwrap_or_default());
-    let mut asking = JoinSet::new();
-    for (at, (name, address)) in others.into_iter().enumerate() {
-        let builder = builder.clone();
-        asking.spawn(async move {
-            let (answer, client) = match builder.connect(address.as_str()).await {
-                Ok(client) => (client.status().await.map_err(|error| error.to_string()), Some(client)),
-                Err(error) => (Err(in_short(error)), None),
-            };
-            // Another process may have taken the address.
-            let answer = answer.and_then(|status| match status.process == name {
-                true => Ok(status),
-                false => Err(format!("'{}' is at {address}", status.process)),
-            });
-            (at, (Process { name, address, answer, later: None }, client))
-        });
+/// A process, and the client that is connected to it.
+type Sampled = (Process, Option<Client>);
+
+/// The results are in the order of the questions.
+async fn all_at_once(
+    questions: impl Iterator<Item = impl Future<Output = Sampled> + Send + 'static>,
+) -> Result<Vec<Sampled>, Stop> {
+    let mut sampled = Vec::new();
+    for task in questions.map(tokio::spawn).collect::<Vec<_>>() {
+        sampled.push(task.await?);
     }
-    let mut asked = asking.join_all().await;
-    asked.sort_unstable_by_key(|(at, _)| *at);
-    Ok(asked.into_iter().map(|(_, process)| process).collect())
+    Ok(sampled)
+}
+
+async fn ask(builder: Builder, name: String, address: String) -> Sampled {
+    let (answer, client) = match builder.connect(address.as_str()).await {
+        Ok(client) => (client.status().await.map_err(|error| error.to_string()), Some(client)),
+        Err(error) => (Err(in_short(error)), None),
+    };
+    // Another process may have taken the address.
+    let answer = answer.and_then(|status| match status.process == name {
+        true => Ok(status),
+        false => Err(format!("'{}' is at {address}", status.process)),
+    });
+    (Process { name, address, answer, later: None }, client)
 }
 
 /// Why there is no connection; the line has the address already.
@@ -111,18 +101,11 @@ fn in_short(error: ConnectError) -> String {
     }
 }
 
-/// Takes the second sample, of those that gave the first.
-async fn ask_again(processes: &mut [(Process, Option<Client>)]) {
-    let mut asking = JoinSet::new();
-    for (at, (process, client)) in processes.iter().enumerate() {
-        if process.answer.is_ok()
-            && let Some(client) = client.clone()
-        {
-            asking.spawn(async move { (at, timeout(PATIENCE, client.status()).await) });
-        }
+/// Takes the second sample of a process that gave the first. Without it there is no rate; that the process went away in this
+/// moment, the next call will show.
+async fn ask_again((mut process, client): Sampled) -> Sampled {
+    if let (Ok(_), Some(client)) = (&process.answer, &client) {
+        process.later = timeout(TIMEOUT, client.status()).await.ok().and_then(Result::ok);
     }
-    for (at, status) in asking.join_all().await {
-        // Without a second sample there is no rate; that it went away in this moment, the next call will show.
-        processes[at].0.later = status.ok().and_then(Result::ok);
-    }
+    (process, client)
 }

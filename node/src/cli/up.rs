@@ -1,6 +1,5 @@
 //! `flexlog up`: a cluster in this process.
 
-use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, ValueEnum};
@@ -8,10 +7,10 @@ use flexlog_protocol::limits::{
     AREA_LIMIT_BYTES, AUX_CACHE_BYTES, CACHE_BYTES, DEFAULT_PORT, SCRUB_MIB_S, SEGMENT_BYTES,
 };
 use flexlog_storage_pm::device::DeviceKind;
-use tokio::signal::unix::{SignalKind, signal};
 
-use super::config::count;
-use super::{Stop, absolute, address, amount, log};
+use super::output::{announce, things_to_try};
+use super::process::stopped;
+use super::{Stop, absolute, address, amount, count, log};
 use crate::embedded::{self, Options, Ready, SsdPlace};
 
 /// Arguments of `flexlog up`.
@@ -110,38 +109,15 @@ pub(crate) async fn run(args: UpArgs) -> Result<(), Stop> {
         rebuild_metadata: args.rebuild_metadata,
         ..Options::new(absolute(&args.dir))
     };
-    let mut terminate = signal(SignalKind::terminate())?;
-    let stopped = async move {
-        tokio::select! {
-            _ = terminate.recv() => {}
-            // Without a handler for it the process ends by the signal all the same.
-            result = tokio::signal::ctrl_c() => { let _ = result; }
-        }
-    };
     let directory = options.directory.display().to_string();
-    embedded::run(options, |ready| announce(&ready, &directory), stopped).await?;
-    Ok(())
+    Ok(embedded::run(options, |ready| announce_ready(ready, &directory), stopped()?).await?)
 }
 
-/// Says that the cluster serves, and what to try. Whether anybody reads it does not matter to the cluster.
-fn announce(ready: &Ready, directory: &str) {
-    let Some(address) = ready.address else { return };
-    let mut devices = ready.devices.clone();
+fn announce_ready(ready: Ready, directory: &str) {
+    let Ready { address: Some(address), mut devices, .. } = ready else { return };
+    let replicas = count(devices.len(), "replica");
     devices.dedup();
-    let mut cluster = String::new();
-    if address.to_string() != format!("127.0.0.1:{DEFAULT_PORT}") {
-        cluster = format!(" --cluster {address}");
-    }
-    let text = format!(
-        "ready {address}\n\
-         data in {directory}, {} on {}\n\
-         try:\n  \
-         echo hello | flexlog append orders{cluster}\n  \
-         flexlog tail orders --follow{cluster}\n  \
-         flexlog status{cluster}\n",
-        count(ready.devices.len(), "replica"),
-        devices.join(", "),
-    );
-    let mut out = std::io::stdout().lock();
-    let _ = out.write_all(text.as_bytes()).and_then(|()| out.flush());
+    let is_default = address.to_string() == format!("127.0.0.1:{DEFAULT_PORT}");
+    let next = things_to_try(&if is_default { String::new() } else { format!(" --cluster {address}") });
+    announce(&format!("ready {address}\ndata in {directory}, {replicas} on {}\n{next}", devices.join(", ")));
 }

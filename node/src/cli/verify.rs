@@ -1,29 +1,21 @@
 //! `flexlog verify`: whether all of a folder is as it was written.
 //!
-//! Exit codes: 0 all is well, 1 there are faults, 2 it was not looked at.
+//! Exit codes: 0 all is well, 1 there are faults, 2 the folder could not be read.
 
-use clap::Args;
 use flexlog_storage_pm::inspect::{self, ColorReport, Report};
 use serde_json::{Value, json};
 
 use super::Stop;
-use super::inspect::{Place, finding_json, not_looked_at, numbers_json};
-use super::output::Output;
+use super::inspect::{Folders, color_json, finding_json, numbers_json, unreadable};
+use super::output::{Output, object};
 
-/// Arguments of `flexlog verify`.
-#[derive(Args)]
-pub(crate) struct VerifyArgs {
-    #[command(flatten)]
-    place: Place,
-}
-
-pub(crate) fn run(args: &VerifyArgs) -> Result<(), Stop> {
-    let mut output = Output::new(args.place.json);
+pub(crate) fn run(folders: &Folders) -> Result<(), Stop> {
+    let mut output = Output::new(folders.json);
     let (mut sound, mut replicas) = (true, Vec::new());
-    for (dir, ssd) in args.place.replicas()? {
-        let report = inspect::verify(&dir, ssd.as_deref()).map_err(|error| not_looked_at(&error))?;
+    for (dir, ssd) in folders.replicas()? {
+        let report = inspect::verify(&dir, ssd.as_deref()).map_err(unreadable)?;
         sound &= report.is_sound();
-        if args.place.json {
+        if folders.json {
             replicas.push(as_json(&report));
             continue;
         }
@@ -36,39 +28,35 @@ pub(crate) fn run(args: &VerifyArgs) -> Result<(), Stop> {
         }
         output.line(&summary(&report))?;
     }
-    if args.place.json {
-        output.object(&json!({ "sound": sound, "replicas": replicas }))?;
-    }
-    output.flush()?;
+    output.result(&json!({ "sound": sound, "replicas": replicas }), [])?;
     if sound { Ok(()) } else { Err(Stop::Told) }
 }
 
 fn summary(report: &Report) -> String {
     let files = report.ssd.as_ref().map_or(0, |ssd| ssd.files.len());
     let verdict = if report.is_sound() { "sound" } else { "NOT SOUND" };
+    let Report { area, log, .. } = report;
     format!(
-        "{}: {verdict}: {} entries, lsn {}, {} records, {files} SSD files",
-        report.area,
-        report.log.entries,
-        report.log.last,
+        "{area}: {verdict}: {} entries, lsn {}, {} records, {files} SSD files",
+        log.entries,
+        log.last,
         report.records()
     )
 }
 
 fn as_json(report: &Report) -> Value {
     let color = |color: &ColorReport| {
-        let trim = color.trim.map(|trim| trim.to_string());
-        json!({ "color": color.color.0, "trim": trim, "records": numbers_json(color.all), "area": numbers_json(color.area), "ssd": numbers_json(color.ssd) })
+        let mut object = color_json(color);
+        object["records"] = numbers_json(color.all);
+        object
     };
-    json!({
-        "area": report.area,
+    object!(Some(report) => area, more_findings;
         "sound": report.is_sound(),
         "entries": report.log.entries,
         "last_lsn": report.log.last.0,
         "records": report.records(),
-        "colors": report.colors.iter().map(color).collect::<Vec<_>>(),
+        "colors": Value::from_iter(report.colors.iter().map(color)),
         "ssd_files": report.ssd.as_ref().map_or(0, |ssd| ssd.files.len()),
-        "findings": report.findings.iter().map(finding_json).collect::<Vec<_>>(),
-        "more_findings": report.more_findings,
-    })
+        "findings": Value::from_iter(report.findings.iter().map(finding_json)),
+    )
 }

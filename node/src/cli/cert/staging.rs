@@ -12,8 +12,8 @@ use crate::rollback::check_folder;
 /// What a file was: its bytes and its mode.
 type Before = (Vec<u8>, u32);
 
-/// See the module. What is not [finished](Placing::finish) is undone.
-pub(super) struct Placing {
+/// See the module. What is not [finished](Staging::finish) is undone.
+pub(super) struct Staging {
     folder: PathBuf,
     /// Beside the files, so that they can be moved.
     stage: PathBuf,
@@ -21,7 +21,7 @@ pub(super) struct Placing {
     placed: Vec<(PathBuf, Option<Before>)>,
 }
 
-impl Placing {
+impl Staging {
     pub(super) fn new(folder: &Path) -> Result<Self, Stop> {
         check_folder(folder)?;
         let stage = folder.join(format!(".new-{}", std::process::id()));
@@ -76,7 +76,7 @@ impl Placing {
     }
 }
 
-impl Drop for Placing {
+impl Drop for Staging {
     fn drop(&mut self) {
         for (path, before) in self.placed.drain(..).rev() {
             let old = self.stage.join("old");
@@ -110,16 +110,16 @@ mod tests {
         let path = |name: &str| folder.path().join(name);
         fs::write(path("a"), "old").unwrap();
         let place = |finish: bool| {
-            let mut placing = Placing::new(folder.path()).unwrap();
+            let mut staging = Staging::new(folder.path()).unwrap();
             for name in ["a", "b"] {
-                placing.write(name, b"new", 0o600).unwrap();
-                placing.put(name, name, true).unwrap();
+                staging.write(name, b"new", 0o600).unwrap();
+                staging.put(name, name, true).unwrap();
             }
-            placing.write("c", b"new", 0o600).unwrap();
+            staging.write("c", b"new", 0o600).unwrap();
             if finish {
-                placing.finish().unwrap();
+                staging.finish().unwrap();
             } else {
-                assert!(placing.put("c", "a", false).is_err(), "it is there");
+                assert!(staging.put("c", "a", false).is_err(), "it is there");
             }
         };
         let names = || {

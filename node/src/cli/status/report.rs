@@ -78,6 +78,10 @@ impl Report {
         self.processes.iter().filter_map(Process::status)
     }
 
+    fn shards(&self) -> impl Iterator<Item = &ShardStatus> {
+        self.statuses().flat_map(|status| &status.shards)
+    }
+
     /// Why the process of this name does not answer, if it does not.
     pub(super) fn away(&self, name: &str) -> Option<&str> {
         let process = self.processes.iter().find(|process| process.name == name)?;
@@ -94,7 +98,7 @@ impl Report {
         all.max_by_key(|(status, _)| status.epoch)
     }
 
-    /// The process that holds a position, or where nobody does the first one that may: its name and address.
+    /// The process that holds a position, or without a holder the first one that may: its name and address.
     pub(super) fn holder(&self, info: &PositionInfo) -> (String, String) {
         let holder = processes_of(info).find(|(_, address)| *address == info.holder);
         holder.unwrap_or_else(|| (info.name.clone(), info.address.clone()))
@@ -128,8 +132,7 @@ impl Report {
     }
 
     pub(super) fn replica(&self, replica: ReplicaId) -> Option<&ReplicaStatus> {
-        let mut replicas = self.statuses().flat_map(|status| &status.shards).flat_map(|shard| &shard.replicas);
-        replicas.find(|status| status.replica == replica)
+        self.shards().flat_map(|shard| &shard.replicas).find(|status| status.replica == replica)
     }
 
     pub(super) fn connections(&self) -> u64 {
@@ -145,19 +148,11 @@ impl Report {
             let Some(shard) = status.shards.iter().find(|shard| !shard.replicas.is_empty()) else { continue };
             let (appends, rate) = shards.entry(shard.shard).or_default();
             *appends = (*appends).max(status.appends);
-            let theirs = process.rate(|status| status.appends);
-            *rate = match (*rate, theirs) {
-                (Some(a), Some(b)) => Some(a.max(b)),
-                (a, b) => a.or(b),
-            };
+            *rate = rate.iter().copied().chain(process.rate(|status| status.appends)).reduce(f64::max);
         }
         let rates = shards.values().filter_map(|(_, rate)| *rate);
-        let rate = self.asked_twice().then(|| rates.sum());
+        let rate = self.processes.iter().any(|process| process.later.is_some()).then(|| rates.sum());
         (shards.values().map(|(appends, _)| appends).sum(), rate)
-    }
-
-    fn asked_twice(&self) -> bool {
-        self.processes.iter().any(|process| process.later.is_some())
     }
 
     /// The name of a process that a link leads to.
@@ -173,7 +168,7 @@ impl Report {
         found.map_or_else(|| format!("position {position}"), |info| info.name.clone())
     }
 
-    /// Those whom a position waits for, by their names.
+    /// The names of the children that a position waits for.
     pub(super) fn awaited(&self, status: &PositionStatus) -> Vec<String> {
         let name = |child: &Child| match child {
             Child::Position(position) => self.position_name(*position),
@@ -189,10 +184,8 @@ impl Report {
             return "starting: it has not claimed its position yet".to_owned();
         }
         if info.epoch > epoch {
-            return format!(
-                "epoch {epoch}, replaced: another process has claimed the position with epoch {}",
-                info.epoch
-            );
+            let newer = info.epoch;
+            return format!("epoch {epoch}, replaced: another process has claimed the position with epoch {newer}");
         }
         let awaited = self.awaited(status).join(", ");
         let mut words = match (status.serving, awaited.is_empty()) {
@@ -211,25 +204,17 @@ impl Report {
 
     /// What processes say is to be done, each with the name of the process where there are several.
     pub(super) fn warnings(&self) -> Vec<String> {
-        let named = |process: &Process, warning: &String| match self.is_one_process() {
-            true => warning.clone(),
-            false => format!("{}: {warning}", process.name),
-        };
-        let of = |process: &'_ Process| -> Vec<String> {
-            let warnings = process.status().map(|status| status.warnings.as_slice()).unwrap_or_default();
-            warnings.iter().map(|warning| named(process, warning)).collect()
-        };
-        self.own.iter().cloned().chain(self.processes.iter().flat_map(of)).collect()
+        let mut all = self.own.clone();
+        for process in &self.processes {
+            let name = if self.is_one_process() { String::new() } else { format!("{}: ", process.name) };
+            all.extend(process.status().iter().flat_map(|status| &status.warnings).map(|text| format!("{name}{text}")));
+        }
+        all
     }
 
     /// How many places for tags a shard has taken.
     pub(super) fn tags(&self, shard: ShardId) -> u64 {
-        self.statuses()
-            .flat_map(|status| &status.shards)
-            .filter(|of| of.shard == shard)
-            .map(|of| of.tags)
-            .max()
-            .unwrap_or(0)
+        self.shards().filter(|of| of.shard == shard).map(|of| of.tags).max().unwrap_or(0)
     }
 
     /// What to do about a shard that has no room for many more tags.

@@ -1,9 +1,10 @@
-//! A status for people: in lines of at most [`WIDTH`] columns.
+//! A status as text, in lines of at most [`WIDTH`] columns.
 
 use flexlog_protocol::api::{PositionInfo, ReplicaInfo, ReplicaStatus, ShardPlace, Status};
 use flexlog_tree_config::topology::Topology;
 
 use super::report::Report;
+use crate::cli::count;
 
 /// Columns that are used.
 const WIDTH: usize = 100;
@@ -42,27 +43,19 @@ fn one_process(report: &Report) -> Vec<String> {
                 lines.push(format!("  replica {}  {}", replica.replica, replica.state));
                 continue;
             }
+            let ReplicaStatus { replica: id, records, staged, opened, ssd_records, ssd_files, .. } = replica;
+            let (used, limit, index) = (replica.used_bytes >> 20, replica.limit_bytes >> 20, replica.index_bytes >> 10);
             lines.push(format!(
-                "  replica {}  {}: {} of {} MiB used, {} records, {} staged, index {} KiB, opened {} times",
-                replica.replica,
+                "  replica {id}  {}: {used} of {limit} MiB used, {records} records, {staged} staged, index {index} KiB, \
+                 opened {opened} times",
                 state(replica),
-                replica.used_bytes >> 20,
-                replica.limit_bytes >> 20,
-                replica.records,
-                replica.staged,
-                replica.index_bytes >> 10,
-                replica.opened
             ));
             lines.push(format!("             {} at {}", replica.device, replica.path));
-            if replica.ssd_files > 0 {
-                lines.push(format!(
-                    "             SSD: {} records in {} files, {} MiB",
-                    replica.ssd_records,
-                    replica.ssd_files,
-                    replica.ssd_bytes >> 20
-                ));
+            if *ssd_files > 0 {
+                let size = replica.ssd_bytes >> 20;
+                lines.push(format!("             SSD: {ssd_records} records in {ssd_files} files, {size} MiB"));
             }
-            lines.extend(damage(replica).into_iter().map(|said| format!("             {said}")));
+            lines.extend(damage(replica).into_iter().map(|text| format!("             {text}")));
             if !replica.shortage.is_empty() {
                 wrapped("             ", &replica.shortage, &mut lines);
             }
@@ -102,20 +95,12 @@ fn tree(report: &Report) -> Vec<String> {
     let rows = rows(report);
     let names = rows.iter().map(|row| 2 * row.depth + row.name.chars().count()).max().unwrap_or_default();
     let addresses = rows.iter().map(|row| row.address.chars().count()).max().unwrap_or_default();
-    for row in rows {
-        let indent = 2 * row.depth;
-        let before = match row.address.is_empty() {
-            // A shard has no address; what there is to say of it needs the room.
-            true => format!("{:indent$}{}  ", "", row.name),
-            false => format!(
-                "{:indent$}{:<name$}  {:<addresses$}  ",
-                "",
-                row.name,
-                row.address,
-                name = names.saturating_sub(indent)
-            ),
-        };
-        wrapped(&before, &row.words, &mut lines);
+    for Row { depth, name, address, words } in rows {
+        let name = format!("{}{name}", "  ".repeat(depth));
+        // A shard has no address; its text needs the room.
+        let before =
+            if address.is_empty() { format!("{name}  ") } else { format!("{name:<names$}  {address:<addresses$}  ") };
+        wrapped(&before, &words, &mut lines);
     }
     let mut broken = report.broken_links().peekable();
     if broken.peek().is_some() {
@@ -212,8 +197,8 @@ fn store(status: &ReplicaStatus) -> String {
     if status.ssd_files > 0 {
         words.push_str(&format!(", SSD {} MiB, {} records", status.ssd_bytes >> 20, status.ssd_records));
     }
-    for said in damage(status) {
-        words.push_str(&format!("; {said}"));
+    for text in damage(status) {
+        words.push_str(&format!("; {text}"));
     }
     if !status.shortage.is_empty() {
         words.push_str(&format!("; {}", status.shortage));
@@ -232,15 +217,15 @@ fn state(status: &ReplicaStatus) -> &str {
 
 /// What was found damaged, and when all was looked at last.
 fn damage(status: &ReplicaStatus) -> Vec<String> {
-    let mut said = Vec::new();
+    let mut texts = Vec::new();
     if status.damaged > 0 {
         let lost = if status.lost > 0 { format!(", {} lost", status.lost) } else { String::new() };
-        said.push(format!("{} found damaged, {} repaired{lost}", count(status.damaged, "record"), status.repaired));
+        texts.push(format!("{} found damaged, {} repaired{lost}", count(status.damaged, "record"), status.repaired));
     }
     if status.scrub_passes > 0 {
-        said.push(format!("all read {} min ago", status.scrub_ended_secs / 60));
+        texts.push(format!("all read {} min ago", status.scrub_ended_secs / 60));
     }
-    said
+    texts
 }
 
 fn per_second(rate: Option<f64>) -> String {
@@ -249,11 +234,6 @@ fn per_second(rate: Option<f64>) -> String {
         Some(rate) if rate > 0.0 && rate < 10.0 => format!(", {rate:.1}/s"),
         Some(rate) => format!(", {rate:.0}/s"),
     }
-}
-
-fn count(n: u64, what: &str) -> String {
-    let many = if n == 1 { "" } else { "s" };
-    format!("{n} {what}{many}")
 }
 
 /// Puts `words` behind `before`, on as many lines as they need.
