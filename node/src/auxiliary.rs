@@ -1,7 +1,7 @@
 //! Small values that clients keep beside records, in this process's memory: the state of a view as of a record, for one.
 //!
 //! Nothing follows from a value's being there or not. What was kept goes when room is needed and with the process, and no
-//! other process knows of it; whoever finds none makes it anew from the log. So it needs no care where a color is trimmed:
+//! other process knows of it; a client that finds none makes it anew from the log. So it needs no care where a color is trimmed:
 //! what is kept beside a number that was trimmed before is not given any more, and goes by itself once room is needed.
 
 use bytes::Bytes;

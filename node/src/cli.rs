@@ -203,7 +203,7 @@ fn address(text: &str) -> Result<String, String> {
     }
 }
 
-/// A folder in a variable of the environment too, where an empty one is not said to be given.
+/// A folder in a variable of the environment too, where an empty one is easily overlooked.
 fn folder(text: OsString) -> Result<PathBuf, &'static str> {
     if text.is_empty() { Err("it is empty: write a folder, or unset the variable") } else { Ok(text.into()) }
 }

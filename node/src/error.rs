@@ -20,7 +20,7 @@ pub enum StartError {
     Folder {
         /// The folder.
         path: PathBuf,
-        /// What the system said.
+        /// The cause.
         source: io::Error,
     },
     /// The address cannot be listened on.
@@ -31,7 +31,7 @@ pub enum StartError {
     Listen {
         /// The address.
         address: String,
-        /// What the system said.
+        /// The cause.
         source: io::Error,
     },
     /// The certificates of this process cannot be used.

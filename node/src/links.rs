@@ -1,4 +1,4 @@
-//! Links to the other processes of a cluster: what the engine says to a replica or a position goes to whoever is at its
+//! Links to the other processes of a cluster: a message of the engine to a replica or a position goes to the process at its
 //! address, over connections that are made, lost and made again without the engine's doing.
 //!
 //! This is the shell of [`flexlog_protocol::net::link`]. It relies on one thread (a `LocalSet`) and on connections that
@@ -8,11 +8,12 @@
 //! that a peer never sees a message behind one that it missed before the engine knows.
 //!
 //! A pair of processes has one connection for each direction. All messages that the engine sends at once go out with one
-//! write, by whoever runs the engine; all that arrive with one read reach the engine at once, which the task that read
+//! write, by the task that runs the engine; all that arrive with one read reach the engine at once, which the task that read
 //! may run itself ([`Links::on_arrival`]). No timer is on that way.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
+use std::convert::Infallible;
 use std::fmt;
 use std::pin::{Pin, pin};
 use std::rc::Rc;
@@ -38,7 +39,7 @@ const FIRST_BACKOFF: Duration = Duration::from_millis(10);
 /// The longest wait between two attempts.
 const LAST_BACKOFF: Duration = Duration::from_secs(1);
 /// The time for an answer to the opening of a link, and for one to learn why it was refused.
-const PATIENCE: Duration = Duration::from_secs(5);
+const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 /// A connection by which nothing is acknowledged for twice this time, though something waits, is given up: its other end
 /// may be gone without a word.
 const STALL: Duration = Duration::from_secs(3);
@@ -51,13 +52,13 @@ const MAX_INBOX_BYTES: usize = 16 << 20;
 pub type LinkConnection = Connection<LinkFrame, LinkFrame>;
 /// An attempt to connect.
 pub type Dialing = Pin<Box<dyn Future<Output = Result<LinkConnection, ConnectError>>>>;
-/// Connects to an address; opening words and patience are its own.
+/// Connects to an address; the handshake and the timeout are its own.
 pub type Dial = Box<dyn Fn(String) -> Dialing>;
 
 /// What the engine hears.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Event {
-    /// A message to one who is here.
+    /// A message to a peer of this process.
     Message(NodeMessage),
     /// Another process is at the peer's end, or it lost the stream: what was sent before and not answered may not have
     /// arrived.
@@ -75,7 +76,7 @@ pub enum Event {
     },
 }
 
-/// Nobody has said where the peer is; see [`Links::locate`].
+/// The address of the peer is not known; see [`Links::locate`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("no address of {0} is known")]
 pub struct NoAddress(pub Peer);
@@ -90,10 +91,10 @@ pub struct Links {
 struct Shared {
     process: Uuid,
     dial: Dial,
-    /// Who is here.
+    /// The peers of this process.
     here: RefCell<BTreeSet<Peer>>,
     addresses: RefCell<BTreeMap<Peer, String>>,
-    /// Where nobody will be any more.
+    /// Peers that are gone for good.
     forgotten: RefCell<BTreeSet<Peer>>,
     links: RefCell<BTreeMap<Peer, Rc<Link>>>,
     incoming: RefCell<Incoming>,
@@ -143,7 +144,7 @@ impl Inbox {
         self.filled.notify_one();
     }
 
-    /// Events that came as one. The first of them stands for the bytes of all. Whoever takes them is to be told.
+    /// Events that came as one. The first of them stands for the bytes of all. The caller notifies the engine.
     fn extend(&self, events: impl Iterator<Item = Event>, mut bytes: usize) {
         self.bytes.set(self.bytes.get() + bytes);
         self.events.borrow_mut().extend(events.map(|event| (event, std::mem::take(&mut bytes))));
@@ -159,7 +160,7 @@ impl Inbox {
     }
 
     async fn room(&self) {
-        // All on one thread: nobody can take anything out between the look and the wait.
+        // All on one thread: nothing is taken out between the check and the wait.
         while self.bytes.get() > MAX_INBOX_BYTES {
             self.emptied.notified().await;
         }
@@ -215,7 +216,7 @@ impl Links {
         }
     }
 
-    /// Nobody will be at `peer` any more: no connection to it is kept or tried, and what is sent there goes nowhere; unless it
+    /// `peer` is gone for good: no connection to it is kept or tried, and what is sent there goes nowhere; unless it
     /// is located again.
     pub fn forget(&self, peer: Peer) {
         self.shared.addresses.borrow_mut().remove(&peer);
@@ -260,7 +261,7 @@ impl Links {
     /// Has a connection to `peer` made, if its address is known, and kept. Must be called inside a `LocalSet`.
     pub fn reach(&self, peer: Peer) {
         if !self.shared.links.borrow().contains_key(&peer) {
-            // Without an address there is nobody to reach yet.
+            // Without an address it cannot be reached yet.
             drop(self.link(peer));
         }
     }
@@ -337,13 +338,12 @@ impl Shared {
 
     /// Keeps a connection to the peer.
     async fn keep(self: Rc<Self>, link: Rc<Link>) {
-        let mut backoff = FIRST_BACKOFF;
-        let mut failed = false;
+        let (mut backoff, mut failed) = (FIRST_BACKOFF, false);
         loop {
             let address = link.address.borrow().clone();
             let acks = Cell::new(0);
             let why = select! {
-                why = self.connection(&link, address, &acks) => why,
+                Err(why) = self.connection(&link, address, &acks) => why,
                 () = link.cut.notified() => "it is made anew".to_owned(),
             };
             link.writer.take();
@@ -371,24 +371,18 @@ impl Shared {
     }
 
     /// One connection to the peer, until it ends. Returns why, and counts in `acks` how often something arrived by it.
-    async fn connection(&self, link: &Link, address: String, acks: &Cell<u64>) -> String {
-        let Connection { mut sender, mut receiver, .. } = match (self.dial)(address).await {
-            Ok(connection) => connection,
-            Err(error) => return error.to_string(),
-        };
-        match timeout(PATIENCE, self.greet(link, &mut *sender, &mut *receiver)).await {
-            Ok(Ok(())) => {}
-            Ok(Err(why)) => return why,
-            Err(_) => return format!("{} did not answer within {} s", link.peer, PATIENCE.as_secs()),
-        }
+    async fn connection(&self, link: &Link, address: String, acks: &Cell<u64>) -> Result<Infallible, String> {
+        let Connection { mut sender, mut receiver, .. } = (self.dial)(address).await.map_err(in_words)?;
+        let greeted = timeout(OPEN_TIMEOUT, self.greet(link, &mut *sender, &mut *receiver)).await;
+        greeted.map_err(|_| format!("{} did not answer within {} s", link.peer, OPEN_TIMEOUT.as_secs()))??;
         link.down.replace(None);
         self.inbox.push(Event::Up(link.peer), 0);
         link.writer.open(sender);
         select! {
             biased;
-            error = link.writer.write(|batch| link.outgoing.borrow_mut().take(batch)) => error.to_string(),
-            why = hear(link, &mut *receiver, acks) => why,
-            why = stall(link, acks) => why,
+            error = link.writer.write(|batch| link.outgoing.borrow_mut().take(batch)) => Err(error.to_string()),
+            ended = read_acks(link, &mut *receiver, acks) => ended,
+            why = stall(link, acks) => Err(why),
         }
     }
 
@@ -403,9 +397,7 @@ impl Shared {
         loop {
             let open = link.outgoing.borrow_mut().open(self.process, &link.peer.to_string());
             sender.send(&mut vec![open]).await.map_err(in_words)?;
-            if !receiver.recv(&mut frames).await.map_err(in_words)? {
-                return Err(format!("{} closed the connection", link.peer));
-            }
+            read_frames(link, receiver, &mut frames).await?;
             match frames.drain(..).next() {
                 Some(LinkFrame::Welcome { process, next }) => {
                     let welcomed = link.outgoing.borrow_mut().welcomed(process, next);
@@ -431,7 +423,7 @@ impl Shared {
             () = closer.notified() => Err("the stream goes on over another connection".to_owned()),
         };
         // What had come before the end.
-        self.tell_arrived();
+        self.notify_arrival();
         if let Some(via) = via.get() {
             self.incoming.borrow_mut().closed(via);
             self.closers.borrow_mut().remove(&via);
@@ -445,7 +437,7 @@ impl Shared {
                 }
             };
             // Whether the other side heard it makes no difference here.
-            let _ = timeout(PATIENCE, goodbye).await;
+            let _ = timeout(OPEN_TIMEOUT, goodbye).await;
         }
     }
 
@@ -492,8 +484,7 @@ impl Shared {
                         if let Some(before) = via.replace(Some(fresh)) {
                             self.closers.borrow_mut().remove(&before);
                         }
-                        let older = superseded.and_then(|via| self.closers.borrow_mut().remove(&via));
-                        if let Some(older) = older {
+                        if let Some(older) = superseded.and_then(|via| self.closers.borrow_mut().remove(&via)) {
                             older.notify_one();
                         }
                         self.closers.borrow_mut().insert(fresh, Rc::clone(closer));
@@ -502,7 +493,7 @@ impl Shared {
                     frame => return Err(format!("{frame:?} is not for the side that was dialed")),
                 }
             }
-            self.tell_arrived();
+            self.notify_arrival();
             if via.get().is_some_and(|via| self.incoming.borrow().ack_is_due(via)) {
                 owes = false;
                 self.ack(via.get(), sender).await?;
@@ -513,7 +504,7 @@ impl Shared {
         }
     }
 
-    fn tell_arrived(&self) {
+    fn notify_arrival(&self) {
         if !self.inbox.events.borrow().is_empty() {
             match &*self.arrived.borrow() {
                 Some(arrived) => arrived(),
@@ -523,11 +514,8 @@ impl Shared {
     }
 
     async fn ack(&self, via: Option<Via>, sender: &mut dyn Sender<LinkFrame>) -> Result<(), String> {
-        let ack = via.and_then(|via| self.incoming.borrow_mut().ack(via));
-        match ack {
-            Some(ack) => sender.send(&mut vec![ack]).await.map_err(in_words),
-            None => Ok(()),
-        }
+        let Some(ack) = via.and_then(|via| self.incoming.borrow_mut().ack(via)) else { return Ok(()) };
+        sender.send(&mut vec![ack]).await.map_err(in_words)
     }
 
     fn deliver(&self, via: Via, bytes: &bytes::Bytes, messages: &mut Vec<NodeMessage>) -> Result<(), String> {
@@ -549,26 +537,29 @@ fn refused(link: &Link, reason: &str) -> String {
     format!("{} refuses: {reason}", link.peer)
 }
 
-/// Takes in acknowledgements.
-async fn hear(link: &Link, receiver: &mut dyn Receiver<LinkFrame>, acks: &Cell<u64>) -> String {
+/// Takes in acknowledgements until the connection ends.
+async fn read_acks(
+    link: &Link,
+    receiver: &mut dyn Receiver<LinkFrame>,
+    acks: &Cell<u64>,
+) -> Result<Infallible, String> {
     let mut frames = Vec::new();
     loop {
-        match receiver.recv(&mut frames).await {
-            Ok(true) => {}
-            Ok(false) => return format!("{} closed the connection", link.peer),
-            Err(error) => return error.to_string(),
-        }
+        read_frames(link, receiver, &mut frames).await?;
         for frame in frames.drain(..) {
-            match frame {
-                LinkFrame::Ack { upto } => match link.outgoing.borrow_mut().acked(upto) {
-                    Ok(news) => acks.set(acks.get() + u64::from(news)),
-                    Err(error) => return format!("{}: {error}", link.peer),
-                },
-                LinkFrame::Refused { reason } => return refused(link, &reason),
-                frame => return format!("{} sent {frame:?}, which is not for the side that dialed", link.peer),
-            }
+            let is_news = match frame {
+                LinkFrame::Ack { upto } => link.outgoing.borrow_mut().acked(upto),
+                LinkFrame::Refused { reason } => return Err(refused(link, &reason)),
+                frame => return Err(format!("{} sent {frame:?}, which is not for the side that dialed", link.peer)),
+            };
+            acks.set(acks.get() + u64::from(is_news.map_err(|error| format!("{}: {error}", link.peer))?));
         }
     }
+}
+
+async fn read_frames(link: &Link, from: &mut dyn Receiver<LinkFrame>, into: &mut Vec<LinkFrame>) -> Result<(), String> {
+    let is_open = from.recv(into).await.map_err(in_words)?;
+    if is_open { Ok(()) } else { Err(format!("{} closed the connection", link.peer)) }
 }
 
 /// Returns when the other side has not acknowledged anything for long.

@@ -49,9 +49,8 @@ use crate::transport::Listener;
 #[derive(Clone, PartialEq, Eq, Debug)]
 enum State {
     Starting,
-    /// Another process holds the position.
-    StandingBy,
-    Serving,
+    /// It serves, or stands by for another process.
+    Ready,
     /// It did not get to serve, and this is why.
     Failed(String),
 }
@@ -113,7 +112,7 @@ impl Server {
             retention: RetentionTask::new(enforcer),
             auxiliary: RefCell::new(Auxiliary::new(options.aux_bytes)),
             // A replica needs no start of its own: it serves as soon as it is led.
-            state: watch::Sender::new(if candidacy.is_some() { State::Starting } else { State::Serving }),
+            state: watch::Sender::new(if candidacy.is_some() { State::Starting } else { State::Ready }),
             holder: candidacy.map(PositionHolder::new),
             peers,
             stopping: watch::Sender::new(false),

@@ -1,11 +1,10 @@
-//! When appends pass this process, for those who measure where the time of one goes.
+//! When appends pass this process, to measure where their time goes.
 //!
 //! Off unless [`VARIABLE`] names a folder: then the moments are kept in memory, up to a bound, and written there when the
 //! process stops. A line is a [`Mark`]'s name and the machine's time in nanoseconds, so that those of several processes of
 //! one machine can be put in order. Which append a moment belongs to is for the reader to know: it is meant for one at a
 //! time.
 
-use std::fmt::Write as _;
 use std::path::PathBuf;
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -24,7 +23,7 @@ pub(crate) struct Trace {
 }
 
 impl Trace {
-    /// Of the process of this name, if somebody wants it.
+    /// For the process of this name, if [`VARIABLE`] is set.
     pub(crate) fn wanted(name: &str) -> Option<Tracer> {
         let folder = std::env::var_os(VARIABLE)?;
         let mut trace = Self { file: PathBuf::from(folder).join(name), marks: Vec::new() };
@@ -41,11 +40,7 @@ impl Trace {
 
 impl Drop for Trace {
     fn drop(&mut self) {
-        let mut text = String::new();
-        for (mark, at) in &self.marks {
-            // Writing to a String does not fail.
-            let _ = writeln!(text, "{} {at}", mark.name());
-        }
+        let text: String = self.marks.iter().map(|(mark, at)| format!("{} {at}\n", mark.name())).collect();
         if let Err(error) = std::fs::write(&self.file, text) {
             tracing::error!(file = %self.file.display(), %error, "the times of appends were not written");
         }

@@ -1,4 +1,4 @@
-//! Where messages go out by a connection, for one thread: whoever has something to say writes it at once, and only what
+//! The sending side of a connection, for one thread: the task that has a message writes it at once, and only what
 //! the other side does not take yet is left to a task.
 //!
 //! It relies on a [`Sender`] that has taken its whole batch when it first waits, and on each connection's task to call
@@ -13,10 +13,10 @@ use std::task::{Context, Poll, Waker};
 use flexlog_protocol::net::{NetError, Sender};
 use tokio::sync::Notify;
 
-/// The sending half of a connection, if there is one and nobody writes.
+/// The sending half of a connection, if there is one and it is not in use.
 type Slot<M> = Cell<Option<Box<dyn Sender<M>>>>;
 
-/// The way out to one peer.
+/// Writes messages to one peer.
 pub(crate) struct Writer<M> {
     sender: Slot<M>,
     /// The task has to go on.

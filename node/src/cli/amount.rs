@@ -1,4 +1,4 @@
-//! Spans of time, sizes and counts on the command line, and how bounds are said back. How they are read is the matter of
+//! Spans of time, sizes and counts on the command line, and how bounds are printed. How they are read is the matter of
 //! [`flexlog_tree_config::amount`], as in the topology file.
 
 use std::num::NonZeroU64;
@@ -53,13 +53,8 @@ pub(crate) fn of_seconds(seconds: NonZeroU64) -> String {
 }
 
 /// Bytes, in the largest unit of 1024 that says them exactly.
-pub(crate) fn of_bytes(bytes: NonZeroU64) -> String {
-    shown(bytes.get())
-}
-
-/// The same of a size that an option has by default.
-pub(crate) fn shown(bytes: u64) -> String {
-    in_units(bytes, SIZES.iter().filter(|(name, _)| name.contains('i') || *name == "B"))
+pub(crate) fn of_bytes(bytes: impl Into<u64>) -> String {
+    in_units(bytes.into(), SIZES.iter().filter(|(name, _)| name.contains('i') || *name == "B"))
 }
 
 fn in_units<'a>(whole: u64, mut units: impl Iterator<Item = &'a (&'a str, u64)>) -> String {

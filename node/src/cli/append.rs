@@ -57,12 +57,6 @@ struct Only {
     if_tail: Option<Condition>,
 }
 
-impl Only {
-    fn condition(&self) -> Option<&Condition> {
-        self.if_last.as_ref().or(self.if_none.as_ref()).or(self.if_tail.as_ref())
-    }
-}
-
 fn if_last(text: &str) -> Result<Condition, String> {
     // A tag may have the sign in it, a number has not.
     let (name, last) =
@@ -100,14 +94,12 @@ async fn append(client: &Client, source: Source, args: &AppendArgs) -> Result<()
     }
     let mut input = source.read(form, tags);
     // What cannot be appended leaves no color behind.
-    let records = match args.only.condition() {
-        Some(_) => one_append(&mut input).await?,
-        None if found.is_none() => input.peek().await.map(|()| Vec::new())?,
-        None => Vec::new(),
-    };
-    let log = match (found, args.only.condition()) {
-        (Some(log), _) => log,
-        (None, condition) => {
+    let condition = args.only.if_last.as_ref().or(args.only.if_none.as_ref()).or(args.only.if_tail.as_ref());
+    let records = if condition.is_some() { one_append(&mut input).await? } else { Vec::new() };
+    let log = match found {
+        Some(log) => log,
+        None => {
+            input.peek().await?;
             let status = client.status().await?;
             if let Some(condition) = condition.filter(|it| !records.is_empty() && !may_hold_anew(it, &status)) {
                 return refused(&args.color, condition, None, args.common.output());
@@ -118,11 +110,10 @@ async fn append(client: &Client, source: Source, args: &AppendArgs) -> Result<()
             client.color(&args.color).await?
         }
     };
-    if let Some(condition) = args.only.condition() {
-        let condition = match condition.clone() {
-            Condition::Tag { tag, last } => Condition::Tag { tag: tags::of(Some(&log), tag).await?, last },
-            other => other,
-        };
+    if let Some(mut condition) = condition.cloned() {
+        if let Condition::Tag { tag, .. } = &mut condition {
+            *tag = tags::of(Some(&log), tag.clone()).await?;
+        }
         return append_if(&log, &args.color, records, &condition, args.common.output()).await;
     }
     let mut numbers = Numbers::new(args.common.output());

@@ -170,12 +170,9 @@ fn print(common: &Common, info: &ColorInfo) -> Result<(), Stop> {
 }
 
 fn as_json(info: &ColorInfo) -> Value {
-    object!(Some(&info.retention) => max_age_secs, max_bytes;
-        "name": info.name,
-        "id": info.color.0,
-        "owner": info.owner,
-        "shards": info.shards.iter().map(|shard| shard.shard.0).collect::<Vec<_>>(),
-    )
+    let shards: Vec<_> = info.shards.iter().map(|shard| shard.shard).collect();
+    let Retention { max_age_secs: age, max_bytes: bytes } = info.retention;
+    object!(Some(info) => name, owner; "id": info.color.0, "shards": shards, "max_age_secs": age, "max_bytes": bytes)
 }
 
 fn in_words(retention: &Retention) -> String {

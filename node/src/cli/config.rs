@@ -80,11 +80,8 @@ pub(super) fn census(topology: &Topology) -> String {
     let (standbys, shards) = (topology.standbys().count(), topology.shards());
     let standbys = if standbys == 0 { String::new() } else { format!("{}, ", count(standbys, "standby")) };
     let replicas = count(shards.iter().map(|shard| shard.replicas.len()).sum::<usize>(), "replica");
-    format!(
-        "{}, {standbys}{}, {replicas}",
-        count(topology.sequencers().len(), "sequencer"),
-        count(shards.len(), "shard")
-    )
+    let (sequencers, shards) = (count(topology.sequencers().len(), "sequencer"), count(shards.len(), "shard"));
+    format!("{sequencers}, {standbys}{shards}, {replicas}")
 }
 
 fn describe(topology: &Topology) -> Vec<String> {
@@ -140,10 +137,13 @@ fn as_json(topology: &Topology) -> Value {
             json!({ "backend": "etcd", "endpoints": endpoints, "prefix": prefix })
         }
     };
-    let sequencer = |it: &Sequencer| object!(Some(it) => name, parent, address, linger_micros, standbys; "depth": topology.depth(&it.name));
+    let sequencer = |it: &Sequencer| {
+        let depth = topology.depth(&it.name);
+        object!(Some(it) => name, parent, address, linger_micros, standbys; "depth": depth)
+    };
     let shard = |shard: &Shard| {
-        let replicas = shard.replicas.iter().map(|it| json!({ "id": it.id.0, "address": it.address }));
-        object!(Some(shard) => leaf, min_view; "id": shard.id.0, "replicas": Value::from_iter(replicas))
+        let replicas = shard.replicas.iter().map(|it| object!(Some(it) => id, address;));
+        object!(Some(shard) => id, leaf, min_view; "replicas": Value::from_iter(replicas))
     };
     object!(Some(topology) => cluster, data, detect_ms, replica_timeout_ms;
         "good": true,

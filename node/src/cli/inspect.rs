@@ -110,7 +110,7 @@ fn entry_text(entry: &EntryLine) -> String {
 }
 
 fn entry_json(report: &Report, entry: &EntryLine) -> Value {
-    object!(Some(entry) => offset, generation, at, kind, bytes, says; "area": report.area, "lsn": entry.lsn.map(|lsn| lsn.0))
+    object!(Some(entry) => offset, generation, at, kind, bytes, lsn, says; "area": report.area)
 }
 
 fn state(state: SegmentState) -> &'static str {
@@ -138,9 +138,8 @@ pub(super) fn color_json(color: &ColorReport) -> Value {
 
 fn as_json(report: &Report) -> Value {
     let identity = report.identity.as_ref().map(|identity| {
-        object!(Some(identity) => version, opened, intent, segment_bytes, generation_limit, tiered;
+        object!(Some(identity) => version, replica, opened, intent, segment_bytes, generation_limit, tiered;
             "cluster": identity.cluster.to_string(),
-            "replica": identity.replica.0,
             "store": identity.store.to_string(),
             "nonce": identity.nonce.to_string(),
         )
@@ -155,11 +154,9 @@ fn as_json(report: &Report) -> Value {
         )
     });
     let checkpoint = report.checkpoint.as_ref();
-    let checkpoint =
-        checkpoint.map(|it| object!(Some(it) => offset, state_bytes, staged, trims, live; "upto": it.upto.0));
+    let checkpoint = checkpoint.map(|it| object!(Some(it) => offset, state_bytes, staged, trims, live, upto;));
     let ssd = report.ssd.as_ref().map(|ssd| {
-        let files =
-            ssd.files.iter().map(|it| object!(Some(it) => path, bytes, records, colors, sources; "upto": it.upto.0));
+        let files = ssd.files.iter().map(|it| object!(Some(it) => path, bytes, records, colors, sources, upto;));
         object!(Some(ssd) => path, next_id; "files": Value::from_iter(files))
     });
     object!(Some(report) => area, area_bytes, in_use, more_findings;

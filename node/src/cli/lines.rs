@@ -1,6 +1,4 @@
-//! Which lines of an `append` are in the log, for people whose input did not get there as a whole.
-
-use std::fmt::Write as _;
+//! Which lines of an `append` are in the log, for a user whose input did not get there as a whole.
 
 use flexlog_client::AppendError;
 use flexlog_protocol::SeqNum;
@@ -62,36 +60,34 @@ impl Lines {
 
     /// Which lines are in, and how to go on behind them.
     pub(super) fn where_to_go_on(&self, color: &str) -> String {
-        let mut text = match (self.list(Outcome::In), self.last) {
-            (None, _) => "No line is in".to_owned(),
-            (Some(lines), Some(last)) if self.runs.iter().filter(|run| run.0 == Outcome::In).count() == 1 => {
-                format!("{lines}, the last as {last}")
-            }
-            (Some(lines), _) => lines,
+        let mut text = match self.list(Outcome::In) {
+            None => "No line is in".to_owned(),
+            Some((lines, true)) => format!("Line {lines} is in"),
+            Some((lines, false)) => format!("Lines {lines} are in"),
         };
-        let next = self.runs.last().map_or(1, |(_, _, last)| *last + 1);
-        let from = self.last.and_then(|last| last.plus(1));
-        // Writing to a string cannot fail.
-        let _ = match (self.list(Outcome::Unknown), self.runs.as_slice()) {
-            (Some(lines), _) => {
-                let look = from.map_or(format!("tail {color}"), |from| format!("read {color} --from {from}"));
-                let lines = lines.replacen(" is in", "", 1).replacen(" are in", "", 1).to_lowercase();
-                write!(
-                    text,
-                    ". Whether {lines} got there, or will, is not known: see `flexlog {look}`, and go on behind that"
-                )
+        if let Some(last) = self.last.filter(|_| self.runs.iter().filter(|run| run.0 == Outcome::In).count() == 1) {
+            text += &format!(", the last as {last}");
+        }
+        if let Some((lines, is_one)) = self.list(Outcome::Unknown) {
+            let from = self.last.and_then(|last| last.plus(1));
+            let look = from.map_or(format!("tail {color}"), |from| format!("read {color} --from {from}"));
+            let lines = format!("{} {lines}", if is_one { "line" } else { "lines" });
+            return format!(
+                "{text}. Whether {lines} got there, or will, is not known: see `flexlog {look}`, and go on behind that"
+            );
+        }
+        let last = self.runs.last().map_or(0, |(_, _, last)| *last);
+        match self.runs.as_slice() {
+            [(Outcome::In, ..)] | [] => format!("{text}: go on from line {}", last + 1),
+            [(Outcome::Out, from, _)] | [(Outcome::In, ..), (Outcome::Out, from, _)] => {
+                format!("{text}: go on from line {from}")
             }
-            (None, [(Outcome::In, ..)] | []) => write!(text, ": go on from line {next}"),
-            (None, [(Outcome::Out, from, _)] | [(Outcome::In, ..), (Outcome::Out, from, _)]) => {
-                write!(text, ": go on from line {from}")
-            }
-            (None, _) => write!(text, ": append only the others again, and what follows line {}", next - 1),
-        };
-        text
+            _ => format!("{text}: append only the others again, and what follows line {last}"),
+        }
     }
 
-    /// The lines that had this fate, in words.
-    fn list(&self, fate: Outcome) -> Option<String> {
+    /// The lines that had this fate, and whether it is a single one.
+    fn list(&self, fate: Outcome) -> Option<(String, bool)> {
         let runs: Vec<_> = self.runs.iter().filter(|run| run.0 == fate).collect();
         let one = |(_, first, last): &&(Outcome, u64, u64)| match first == last {
             true => first.to_string(),
@@ -99,7 +95,7 @@ impl Lines {
         };
         let lines = runs.iter().map(one).collect::<Vec<_>>().join(" and ");
         let is_one = matches!(runs.as_slice(), [(_, first, last)] if first == last);
-        (!runs.is_empty()).then(|| if is_one { format!("Line {lines} is in") } else { format!("Lines {lines} are in") })
+        (!runs.is_empty()).then_some((lines, is_one))
     }
 }
 

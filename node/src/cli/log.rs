@@ -1,8 +1,7 @@
-//! What a process says on standard error while it runs.
+//! The log of a running process, on standard error.
 //!
-//! What goes wrong may do so many times a second, for days. So a callsite of the program that warns says the same once a
-//! minute, and no more than [`MAX_LINES`] different things; the next one that it says names how many were left out. What is
-//! there to follow closely (`FLEXLOG_LOG=info` and more) is said each time.
+//! A fault may recur many times a second, for days. So one callsite logs the same warning once a minute, and no more than
+//! [`MAX_LINES`] different ones; its next line says how many were suppressed. Levels below `warn` are not limited.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -19,12 +18,12 @@ use tracing_subscriber::registry::LookupSpan;
 
 use super::note;
 
-/// How long the same is not said again.
+/// How long the same line is suppressed.
 const REPEAT_AFTER: Duration = Duration::from_secs(60);
-/// Different lines that one callsite may say in that time.
+/// Different lines that one callsite may log in that time.
 const MAX_LINES: usize = 20;
 
-/// Has the process speak.
+/// Starts the log.
 pub(super) fn start() {
     let filter = filter(&std::env::var("FLEXLOG_LOG").unwrap_or_default()).unwrap_or_else(|why| {
         note(&why);
@@ -58,31 +57,31 @@ struct RateLimited {
     callsites: Mutex<HashMap<Identifier, Callsite>>,
 }
 
-/// What one callsite of the program has said since `begun`.
+/// What one callsite has logged since `begun`.
 struct Callsite {
     begun: Instant,
-    said: Vec<String>,
+    logged: Vec<String>,
     suppressed: u64,
 }
 
 impl Callsite {
-    /// Whether to say this now; if so, how many lines before were left out.
+    /// Whether to log this now; if so, how many lines before it were suppressed.
     fn admit(&mut self, now: Instant, text: &str) -> Option<u64> {
         let mut suppressed = 0;
         if now.duration_since(self.begun) >= REPEAT_AFTER {
             suppressed = self.suppressed;
             *self = Self::new(now);
         }
-        if self.said.len() >= MAX_LINES || self.said.iter().any(|said| said == text) {
+        if self.logged.len() >= MAX_LINES || self.logged.iter().any(|logged| logged == text) {
             self.suppressed += 1;
             return None;
         }
-        self.said.push(text.to_owned());
+        self.logged.push(text.to_owned());
         Some(suppressed)
     }
 
     fn new(begun: Instant) -> Self {
-        Self { begun, said: Vec::new(), suppressed: 0 }
+        Self { begun, logged: Vec::new(), suppressed: 0 }
     }
 }
 
@@ -99,10 +98,8 @@ where
             let mut callsites = self.callsites.lock().unwrap_or_else(PoisonError::into_inner);
             let now = Instant::now();
             let callsite = callsites.entry(event.metadata().callsite()).or_insert_with(|| Callsite::new(now));
-            match callsite.admit(now, &text) {
-                Some(before) => suppressed = before,
-                None => return Ok(()),
-            }
+            let Some(before) = callsite.admit(now, &text) else { return Ok(()) };
+            suppressed = before;
         }
         SystemTime.format_time(&mut out)?;
         match suppressed {
@@ -139,8 +136,8 @@ mod tests {
         assert_eq!(callsite.admit(start + REPEAT_AFTER, "a"), Some(2));
         assert_eq!(callsite.admit(start + REPEAT_AFTER, "a"), None);
         let different = |n: usize| format!("{n}");
-        let said = (0..100).filter(|n| callsite.admit(start + REPEAT_AFTER, &different(*n)).is_some()).count();
-        assert_eq!(said, MAX_LINES - 1);
+        let logged = (0..100).filter(|n| callsite.admit(start + REPEAT_AFTER, &different(*n)).is_some()).count();
+        assert_eq!(logged, MAX_LINES - 1);
         assert_eq!(callsite.admit(start + 2 * REPEAT_AFTER, "a"), Some(100 - MAX_LINES as u64 + 2));
     }
 }

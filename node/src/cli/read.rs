@@ -6,7 +6,7 @@ use std::pin::pin;
 
 use clap::Args;
 use flexlog_client::{Event, Log, NextOutcome, PrevOutcome, ReadError, ReadOutcome, Tagged};
-use flexlog_protocol::{Record, SeqNum, Tag};
+use flexlog_protocol::{SeqNum, Tag};
 use serde_json::json;
 
 use self::last::Last;
@@ -78,7 +78,6 @@ pub(crate) struct TailArgs {
 
 /// A color, or the records of it that have a tag.
 struct Stream {
-    name: String,
     log: Log,
     tagged: Option<Tagged>,
 }
@@ -90,7 +89,7 @@ impl Stream {
             Some(tag) => Some(log.tag(tags::of(Some(&log), tag).await?)),
             None => None,
         };
-        Ok(Self { name: color.to_owned(), log, tagged })
+        Ok(Self { log, tagged })
     }
 
     async fn read_prev(&self, upto: SeqNum) -> Result<PrevOutcome, ReadError> {
@@ -111,7 +110,7 @@ pub(crate) async fn run_read(args: ReadArgs) -> Result<(), Stop> {
         // What is asked for by number may be about to come; everything else ends where the color ends now.
         let end = args.to.map_or(tail, |to| tail.min(to.above()));
         let span = Span { from: args.from.unwrap_or(SeqNum::MIN), end: Some(end), limit: args.limit };
-        span.walk(&stream, &mut output).await?;
+        span.walk(&stream, |event| print(&mut output, &args.color, event)).await?;
     }
     output.flush()
 }
@@ -143,35 +142,18 @@ pub(crate) async fn run_tail(args: TailArgs) -> Result<(), Stop> {
         (None, None) => Last::find(&stream, args.last, tail).await?.print(tail, &mut output)?,
     };
     let span = Span { from, end: (!args.follow && !args.now).then_some(tail), limit: None };
-    span.walk(&stream, &mut output).await?;
+    span.walk(&stream, |event| print(&mut output, &args.color, event)).await?;
     output.flush()
 }
 
-/// Where what is read goes.
-trait Sink {
-    fn record(&mut self, number: SeqNum, record: &Record) -> Result<(), Stop>;
-    /// What was there up to `point` is gone.
-    fn trimmed(&mut self, color: &str, point: SeqNum) -> Result<(), Stop>;
-    /// Nothing more is at hand.
-    fn idle(&mut self) -> Result<(), Stop>;
-}
-
-impl Sink for Output {
-    fn record(&mut self, number: SeqNum, record: &Record) -> Result<(), Stop> {
-        Output::record(self, number, record)
+fn print(output: &mut Output, color: &str, event: Event) -> Result<(), Stop> {
+    match event {
+        Event::Record { number, record } => output.record(number, &record)?,
+        Event::Trimmed { point } if output.is_json() => output.object(&json!({ "trimmed": point.to_string() }))?,
+        Event::Trimmed { point } => note(&format!("{color}: all up to {point} is Trimmed; going on behind it")),
+        Event::Progress { .. } => output.flush()?,
     }
-
-    fn trimmed(&mut self, color: &str, point: SeqNum) -> Result<(), Stop> {
-        if self.is_json() {
-            return self.object(&json!({ "trimmed": point.to_string() }));
-        }
-        note(&format!("{color}: all up to {point} is Trimmed; going on behind it"));
-        Ok(())
-    }
-
-    fn idle(&mut self) -> Result<(), Stop> {
-        self.flush()
-    }
+    Ok(())
 }
 
 /// Records to read.
@@ -183,7 +165,8 @@ struct Span {
 }
 
 impl Span {
-    async fn walk(self, stream: &Stream, to: &mut impl Sink) -> Result<(), Stop> {
+    /// Visits the records and trim points in their order; [`Event::Progress`] comes before each wait for more.
+    async fn walk(self, stream: &Stream, mut visit: impl FnMut(Event) -> Result<(), Stop>) -> Result<(), Stop> {
         let is_over = |next: SeqNum| self.end.is_some_and(|end| next >= end);
         let (mut next, mut left) = (self.from, self.limit.unwrap_or(u64::MAX));
         if left == 0 || is_over(next) {
@@ -207,7 +190,7 @@ impl Span {
                 },
                 (Some(None), None) => break,
                 (None, None) => {
-                    to.idle()?;
+                    visit(Event::Progress { upto: next })?;
                     let Some(event) = subscription.next().await else { break };
                     event?
                 }
@@ -220,14 +203,10 @@ impl Span {
                     next
                 }
                 Event::Record { number, .. } if is_over(number) => break,
-                Event::Record { number, record } => {
-                    to.record(number, &record)?;
-                    left -= 1;
+                Event::Record { number, .. } | Event::Trimmed { point: number } => {
+                    left -= u64::from(matches!(event, Event::Record { .. }));
+                    visit(event)?;
                     number.above()
-                }
-                Event::Trimmed { point } => {
-                    to.trimmed(&stream.name, point)?;
-                    point.above()
                 }
                 Event::Progress { upto } => next.max(upto),
             };

@@ -26,10 +26,10 @@ pub(crate) struct UpArgs {
     #[arg(long, value_name = "N", value_parser = amount::within::<u32>(0, u32::MAX.into()))]
     replicas: Option<u32>,
     /// How large each replica's area may grow: bytes, or with a unit such as 4GiB.
-    #[arg(long, value_name = "SIZE", default_value = amount::shown(AREA_LIMIT_BYTES), value_parser = amount::bytes)]
+    #[arg(long, value_name = "SIZE", default_value = amount::of_bytes(AREA_LIMIT_BYTES), value_parser = amount::bytes)]
     area_limit: u64,
     /// The size of a segment of a new cluster's areas: a multiple of 4096 from 8 MiB to 1 GiB.
-    #[arg(long, value_name = "SIZE", default_value = amount::shown(SEGMENT_BYTES), value_parser = amount::bytes)]
+    #[arg(long, value_name = "SIZE", default_value = amount::of_bytes(SEGMENT_BYTES), value_parser = amount::bytes)]
     segment: u64,
     /// What the areas are on [default: what suits the file system].
     #[arg(long, value_enum, ignore_case = true)]
@@ -41,10 +41,10 @@ pub(crate) struct UpArgs {
     #[arg(long, value_name = "PERCENT", default_value_t = 50, value_parser = amount::within::<u8>(1, 99))]
     high_mark: u8,
     /// Memory in which each replica keeps records that were read.
-    #[arg(long, value_name = "SIZE", default_value = amount::shown(CACHE_BYTES), value_parser = amount::memory)]
+    #[arg(long, value_name = "SIZE", default_value = amount::of_bytes(CACHE_BYTES), value_parser = amount::memory)]
     cache: u64,
     /// Memory for what clients keep beside records; 0 for none.
-    #[arg(long, value_name = "SIZE", default_value = amount::shown(AUX_CACHE_BYTES), value_parser = amount::memory)]
+    #[arg(long, value_name = "SIZE", default_value = amount::of_bytes(AUX_CACHE_BYTES), value_parser = amount::memory)]
     aux: u64,
     /// MiB a second that are read of each replica's records to find what is damaged; 0 for none.
     #[arg(long, value_name = "N", default_value_t = SCRUB_MIB_S,

@@ -1,8 +1,8 @@
-//! By which time records age: that which passes, and not what the wall clock says, which people and time servers set.
+//! By which time records age: that which passes, and not what the wall clock says, which operators and time servers set.
 //!
 //! While a node runs that is simple. Of the time in which it was down, the clock that counts since the machine was started knows
 //! if that is the same start: a [`Reading`] is kept for this beside the samples. Otherwise only the wall clock can say, and it is
-//! asked [`HOLD_SECS`] after the start, so that time servers and people can set it before anything is forgotten by it.
+//! asked [`HOLD_SECS`] after the start, so that time servers and operators can set it before anything is forgotten by it.
 //!
 //! The clock is pure: readings are told to it. Its time never goes back, and what it errs by makes records live longer.
 
@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 
 /// How long after a start the wall clock counts, where nothing else knows how long the node was down.
 const HOLD_SECS: u64 = 600;
-/// A difference that people are told of.
+/// A difference that is worth a warning.
 const FAR_SECS: u64 = 300;
 /// A node that was down for longer may have a wrong clock.
 const DAY_SECS: u64 = 86_400;
@@ -64,7 +64,7 @@ impl Reading {
 
 /// A reading, and what the time was then.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(crate) struct Noted {
+pub(crate) struct Anchor {
     time: u64,
     reading: Reading,
     /// The wall clock counts once the machine is up for so long.
@@ -72,8 +72,8 @@ pub(crate) struct Noted {
     asks_wall: Option<u64>,
 }
 
-impl Noted {
-    /// Reads what [`Noted::write`] wrote. It is of use only while the machine runs, so one that cannot be read is none.
+impl Anchor {
+    /// Reads what [`Anchor::write`] wrote. It is of use only while the machine runs, so one that cannot be read is none.
     pub(crate) fn read(path: &Path) -> Option<Self> {
         serde_json::from_slice(&fs::read(path).ok()?).ok()
     }
@@ -81,7 +81,7 @@ impl Noted {
     /// Writes it in place of what is there.
     ///
     /// # Errors
-    /// What the system said.
+    /// Those of the file system.
     pub(crate) fn write(&self, path: &Path) -> std::io::Result<()> {
         let next = path.with_extension("clock.new");
         fs::write(&next, serde_json::to_vec(self)?)?;
@@ -91,7 +91,7 @@ impl Noted {
 
 /// See the module.
 #[derive(Clone, Debug)]
-pub(crate) struct Clock(Noted);
+pub(crate) struct Clock(Anchor);
 
 /// How a clock begins.
 #[derive(Debug)]
@@ -99,26 +99,26 @@ pub(crate) struct Start {
     pub(crate) clock: Clock,
     /// By how much the samples that were kept are to be moved.
     pub(crate) shift: u64,
-    /// What people are to be told.
+    /// A warning about the wall clock.
     pub(crate) warning: Option<String>,
 }
 
 impl Clock {
-    /// The node starts. `kept` is the time when its samples were written, 0 without any; `noted` is of about then.
-    pub(crate) fn start(kept: u64, noted: Option<Noted>, now: Reading) -> Start {
-        let passed = noted.and_then(|noted| Some((now.since(&noted.reading)?, noted)));
-        let expected = passed.as_ref().map(|(passed, noted)| noted.reading.wall.saturating_add(*passed));
+    /// The node starts. `kept` is the time when its samples were written, 0 without any; `anchor` is of about then.
+    pub(crate) fn start(kept: u64, anchor: Option<Anchor>, now: Reading) -> Start {
+        let passed = anchor.and_then(|anchor| Some((now.since(&anchor.reading)?, anchor)));
+        let expected = passed.as_ref().map(|(passed, anchor)| anchor.reading.wall.saturating_add(*passed));
         let hold = Some(now.up + HOLD_SECS);
         let (time, asks_wall, shift) = match passed {
-            Some((passed, noted)) => (kept.max(noted.time.saturating_add(passed)), noted.asks_wall, 0),
+            Some((passed, anchor)) => (kept.max(anchor.time.saturating_add(passed)), anchor.asks_wall, 0),
             None if kept == 0 => (now.wall, None, 0),
-            // The clock was not set then, so how long that is ago nobody knows.
+            // The clock was not set then, so it is not known how long ago that was.
             None if kept < EARLIEST => (kept.max(now.wall), None, now.wall.saturating_sub(kept)),
             None if (kept..=kept + HOLD_SECS).contains(&now.wall) => (now.wall, None, 0),
             None => (kept, hold, 0),
         };
         let warning = warning(now.wall, time, expected, asks_wall == hold);
-        Start { clock: Self(Noted { time, reading: now, asks_wall }), shift, warning }
+        Start { clock: Self(Anchor { time, reading: now, asks_wall }), shift, warning }
     }
 
     /// The time, in seconds; since 1970 as far as the wall clock was right when it was asked.
@@ -126,20 +126,20 @@ impl Clock {
         let Self(from) = self;
         let time = from.time.saturating_add(now.up.saturating_sub(from.reading.up));
         if from.asks_wall.is_some_and(|at| now.up >= at) {
-            *from = Noted { time: time.max(now.wall), reading: now.clone(), asks_wall: None };
+            *from = Anchor { time: time.max(now.wall), reading: now.clone(), asks_wall: None };
             return from.time;
         }
         time
     }
 
     /// What is to be kept for the next start.
-    pub(crate) fn note(&mut self, now: Reading) -> Noted {
-        Noted { time: self.time(&now), reading: now, asks_wall: self.0.asks_wall }
+    pub(crate) fn note(&mut self, now: Reading) -> Anchor {
+        Anchor { time: self.time(&now), reading: now, asks_wall: self.0.asks_wall }
     }
 }
 
-/// What people are to be told of a wall clock that says `wall` at a start, where the time is `time`. `expected` is what it would
-/// say if nobody had set it; `is_asked` says that it is to count soon.
+/// The warning about a wall clock that says `wall` at a start, where the time is `time`. `expected` is what it would
+/// say had it not been set; `is_asked` says that it is to count soon.
 fn warning(wall: u64, time: u64, expected: Option<u64>, is_asked: bool) -> Option<String> {
     let says = format!("the clock says {}", shown(wall));
     match expected {
@@ -185,10 +185,10 @@ mod tests {
     fn while_the_machine_runs_nothing_ages_by_a_clock_that_is_set() {
         let mut clock = Clock::start(0, None, reading("a", 100, NOW)).clock;
         assert_eq!(clock.time(&reading("a", 160, NOW + 10 * YEAR)), NOW + 60);
-        let noted = clock.note(reading("a", 200, NOW + 100));
+        let anchor = clock.note(reading("a", 200, NOW + 100));
         for (wall, is_told) in [(NOW + 10 * YEAR, true), (NOW - YEAR, true), (NOW + 1_100, false)] {
             let Start { mut clock, warning, shift } =
-                Clock::start(NOW + 100, Some(noted.clone()), reading("a", 1_200, wall));
+                Clock::start(NOW + 100, Some(anchor.clone()), reading("a", 1_200, wall));
             assert_eq!((clock.time(&reading("a", 1_200, wall)), shift), (NOW + 1_100, 0), "{wall}");
             assert_eq!(clock.time(&reading("a", 5_000, wall)), NOW + 4_900, "nor later");
             assert_eq!(warning.is_some(), is_told, "{warning:?}");
@@ -197,8 +197,8 @@ mod tests {
 
     #[test]
     fn after_another_start_of_the_machine_there_is_time_to_set_the_clock() {
-        let noted = Clock::start(0, None, reading("a", 100, NOW)).clock.note(reading("a", 100, NOW));
-        let start = |wall| Clock::start(NOW, Some(noted.clone()), reading("b", 10, wall));
+        let anchor = Clock::start(0, None, reading("a", 100, NOW)).clock.note(reading("a", 100, NOW));
+        let start = |wall| Clock::start(NOW, Some(anchor.clone()), reading("b", 10, wall));
         let ahead = start(NOW + 10 * YEAR);
         assert!(ahead.warning.unwrap().contains("within 10 minutes"));
         let mut clock = ahead.clock;
@@ -228,11 +228,11 @@ mod tests {
     fn what_is_kept_is_read_again() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("retention.clock");
-        assert_eq!(Noted::read(&path), None);
-        let noted = Clock::start(0, None, Reading::now()).clock.note(Reading::now());
-        noted.write(&path).unwrap();
-        assert_eq!(Noted::read(&path), Some(noted));
+        assert_eq!(Anchor::read(&path), None);
+        let anchor = Clock::start(0, None, Reading::now()).clock.note(Reading::now());
+        anchor.write(&path).unwrap();
+        assert_eq!(Anchor::read(&path), Some(anchor));
         fs::write(&path, "{").unwrap();
-        assert_eq!(Noted::read(&path), None);
+        assert_eq!(Anchor::read(&path), None);
     }
 }

@@ -1,31 +1,31 @@
-//! Keeps a node's colors to their retentions: tells the [`Planner`] what the engine knows, and has the engine trim what
-//! is due, as a client would. And takes down how far all colors have come, for whoever asks since when what was appended.
+//! Enforces the retentions of a node's colors: tells the [`Planner`] what the engine knows, and has the engine trim what
+//! is due, as a client would. It also samples the progress of all colors, to find records by their time.
 //!
 //! It relies on being called once in a while ([`Enforcer::check_all`], [`Enforcer::sample`]), when a color reached its mark
 //! ([`Enforcer::check_marked`]), and with every answer to the node's own requests. It promises at most
-//! [`MAX_ASKED`] requests under way, one of each color, and at most [`MAX_CHECKS`] colors looked at in one call.
+//! [`MAX_ASKED`] requests under way, one of each color, and at most [`MAX_CHECKS`] colors checked in one call.
 //!
 //! Records age by the time that passes, see [`super::clock`]; since when what was appended goes by the wall clock, which is what
-//! people ask by.
+//! users ask by.
 
-use std::collections::hash_map;
+use std::collections::{BTreeMap, hash_map};
 use std::io;
 use std::path::{Path, PathBuf};
 
 use flexlog_engine::OWN;
 use flexlog_protocol::api::{Answer, Request, Retention};
 use flexlog_protocol::{ClusterId, Color, SeqNum};
-use rustc_hash::{FxHashMap, FxHashSet};
+use rustc_hash::FxHashMap;
 
-use super::clock::{Clock, Noted, Reading, Start};
-use super::file::{self, Kept, ReadError};
+use super::clock::{Anchor, Clock, Reading, Start};
+use super::file::{self, ReadError, Snapshot};
 use super::times::Times;
 use super::{Planner, Sample};
 use crate::engine::Engine;
 
 /// The most requests under way at once.
 const MAX_ASKED: usize = 1024;
-/// The most colors that are looked at in one call.
+/// The most colors that are checked in one call.
 const MAX_CHECKS: usize = 8192;
 /// How long it may take until how far colors have come is written, in seconds: each time costs a disk some work.
 const UNWRITTEN_SECS: u64 = 60;
@@ -42,7 +42,7 @@ pub(crate) struct Enforcer {
     asked: FxHashMap<Color, SeqNum>,
     /// The last record of colors whose stable number is the first of an epoch, which is what it is kept with.
     ends: FxHashMap<Color, (SeqNum, Option<SeqNum>)>,
-    /// Where the next look around goes on.
+    /// Where the next round of checks goes on.
     turn: Option<Color>,
     times: Times,
     /// Colors that are yet to be looked at for the next point of `times`.
@@ -63,22 +63,23 @@ impl Enforcer {
         bounds: Vec<(Color, Retention)>,
         engine: &mut Engine,
     ) -> Result<Self, ReadError> {
-        let kept = file::read(path, cluster)?.unwrap_or_default();
+        let snapshot = file::read(path, cluster)?.unwrap_or_default();
         let mut planner = Planner::default();
         let colors: Vec<Color> = bounds.iter().map(|(color, _)| *color).collect();
         for (color, bounds) in bounds {
             planner.set(color, bounds);
         }
         let seen = Reading::now();
-        let Start { clock, shift, warning } = Clock::start(kept.time, Noted::read(&noted_beside(path)), seen.clone());
+        let Start { clock, shift, warning } =
+            Clock::start(snapshot.time, Anchor::read(&anchor_file(path)), seen.clone());
         if let Some(warning) = warning {
             tracing::warn!("{warning}");
         }
-        for (color, samples) in kept.colors {
+        for (color, samples) in snapshot.colors {
             let samples = samples.into_iter().map(|sample| Sample { at: sample.at + shift, ..sample });
-            planner.restore(kept.time + shift, color, samples);
+            planner.restore(snapshot.time + shift, color, samples);
         }
-        let times = Times::restore(kept.points, seen.wall);
+        let times = Times::restore(snapshot.points, seen.wall);
         let mut enforcer = Self {
             planner,
             path: path.to_owned(),
@@ -133,12 +134,9 @@ impl Enforcer {
 
     /// These are the colors with bounds from now on, and no others are.
     pub(crate) fn set_all(&mut self, engine: &mut Engine, bounds: Vec<(Color, Retention)>) {
-        let gone: Vec<Color> = self.planner.colors(None).collect();
-        let stays: FxHashSet<Color> = bounds.iter().map(|(color, _)| *color).collect();
-        for color in gone.into_iter().filter(|color| !stays.contains(color)) {
-            self.set(engine, color, Retention::default());
-        }
-        for (color, bounds) in bounds {
+        let mut all: BTreeMap<_, _> = self.planner.colors(None).map(|color| (color, Retention::default())).collect();
+        all.extend(bounds);
+        for (color, bounds) in all {
             if self.bounds(color) != bounds {
                 self.set(engine, color, bounds);
             }
@@ -150,14 +148,14 @@ impl Enforcer {
         self.planner.colors(None).next().is_none()
     }
 
-    /// Looks at the colors with bounds, at some of them where they are many.
+    /// Checks the colors with bounds, some of them where they are many.
     pub(crate) fn check_all(&mut self, engine: &mut Engine) {
         let colors: Vec<Color> = self.planner.colors(self.turn).take(MAX_CHECKS).collect();
         self.turn = colors.last().copied().filter(|_| colors.len() == MAX_CHECKS);
         colors.into_iter().for_each(|color| self.check(engine, color));
     }
 
-    /// Looks at the colors to which much was appended.
+    /// Checks the colors to which much was appended.
     pub(crate) fn check_marked(&mut self, engine: &mut Engine) {
         engine.take_marked().into_iter().for_each(|color| self.check(engine, color));
     }
@@ -170,15 +168,13 @@ impl Enforcer {
             self.changed |= self.planner.observe(now, color, last, bytes);
         }
         self.mark(engine, color);
-        if let Some(upto) = self.planner.due(now, color) {
-            // Nothing at or above stable is settled, and only what is may be trimmed.
-            if upto < stable {
-                self.ask(engine, color, stable, Request::Trim { id: color.0, color, upto });
-            }
+        // Nothing at or above stable is settled, and only what is may be trimmed.
+        if let Some(upto) = self.planner.due(now, color).filter(|upto| *upto < stable) {
+            self.ask(engine, color, stable, Request::Trim { id: color.0, color, upto });
         }
     }
 
-    /// Takes down how far the colors have come to which something was appended since this was done last. Returns whether
+    /// Samples the progress of the colors to which something was appended since this was done last. Returns whether
     /// there are more, so that it is to be called again soon.
     pub(crate) fn sample(&mut self, engine: &mut Engine) -> bool {
         let now = Reading::of_clocks();
@@ -216,8 +212,7 @@ impl Enforcer {
 
     /// What was appended to a color after a time, in seconds since 1970, and is there has this number or a higher one.
     pub(crate) fn since(&self, engine: &Engine, color: Color, time: u64) -> SeqNum {
-        let left =
-            engine.trim_point(color).map_or(SeqNum::MIN, |point| SeqNum::from_raw(point.to_raw().saturating_add(1)));
+        let left = engine.trim_point(color).map_or(SeqNum::MIN, SeqNum::above);
         self.times.before(color, time, Reading::of_clocks().wall.max(time)).map_or(left, |number| number.max(left))
     }
 
@@ -283,9 +278,9 @@ impl Enforcer {
         }
         self.unwritten = None;
         let (colors, points) = (self.planner.samples().collect(), self.times.points().to_vec());
-        let kept = Kept { time: now, colors, points };
-        let noted = self.clock.note(Reading::now());
-        Some(PendingWrite { path: self.path.clone(), cluster: self.cluster, kept, noted })
+        let snapshot = Snapshot { time: now, colors, points };
+        let anchor = self.clock.note(Reading::now());
+        Some(PendingWrite { path: self.path.clone(), cluster: self.cluster, snapshot, anchor })
     }
 
     /// What was taken could not be written.
@@ -312,12 +307,12 @@ impl Enforcer {
 pub(crate) struct PendingWrite {
     path: PathBuf,
     cluster: ClusterId,
-    kept: Kept,
-    noted: Noted,
+    snapshot: Snapshot,
+    anchor: Anchor,
 }
 
-/// Where the clocks are noted when the file at `path` is written.
-fn noted_beside(path: &Path) -> PathBuf {
+/// Where the clock's anchor goes when the file at `path` is written.
+fn anchor_file(path: &Path) -> PathBuf {
     path.with_extension("clock")
 }
 
@@ -325,9 +320,9 @@ impl PendingWrite {
     /// Writes it. Waits for the disk.
     ///
     /// # Errors
-    /// What the system said.
+    /// Those of the file system.
     pub(crate) fn write(self) -> io::Result<()> {
-        file::write(&self.path, self.cluster, self.kept)?;
-        self.noted.write(&noted_beside(&self.path))
+        file::write(&self.path, self.cluster, self.snapshot)?;
+        self.anchor.write(&anchor_file(&self.path))
     }
 }

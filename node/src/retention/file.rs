@@ -18,7 +18,6 @@ use std::path::{Path, PathBuf};
 use flexlog_protocol::disk;
 use flexlog_protocol::{ClusterId, Color, SeqNum, UnknownVersion, Versions};
 use serde::{Deserialize, Serialize};
-use uuid::Uuid;
 
 use super::Sample;
 use super::times::Point;
@@ -28,7 +27,7 @@ const VERSIONS: Versions = Versions::new(1, 2);
 
 /// What is in the file.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub(crate) struct Kept {
+pub(crate) struct Snapshot {
     /// The highest time seen.
     pub(crate) time: u64,
     /// Samples of each color with a bound.
@@ -46,11 +45,11 @@ struct Version {
 #[derive(Serialize, Deserialize)]
 struct Content {
     version: u32,
-    cluster: Uuid,
+    cluster: ClusterId,
     time: u64,
-    colors: Vec<(u64, Vec<Sample>)>,
+    colors: Vec<(Color, Vec<Sample>)>,
     #[serde(default)]
-    points: Vec<(u64, Vec<(u64, u64)>)>,
+    points: Vec<(u64, Vec<(Color, u64)>)>,
 }
 
 /// The file is not one that can be used.
@@ -61,14 +60,11 @@ pub enum ReadError {
     Io {
         /// The file.
         path: PathBuf,
-        /// What the system said.
+        /// The cause.
         source: io::Error,
     },
     /// It is of a version that this program does not know.
-    #[error(
-        "{} has {source}, or remove the file, and records age from now on",
-        path.display()
-    )]
+    #[error("{} has {source}, or remove the file, and records age from now on", path.display())]
     Version {
         /// The file.
         path: PathBuf,
@@ -100,7 +96,7 @@ pub enum ReadError {
 ///
 /// # Errors
 /// [`ReadError`].
-pub(crate) fn read(path: &Path, cluster: ClusterId) -> Result<Option<Kept>, ReadError> {
+pub(crate) fn read(path: &Path, cluster: ClusterId) -> Result<Option<Snapshot>, ReadError> {
     let bytes = match disk::read(path) {
         Ok(bytes) => bytes,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -110,29 +106,25 @@ pub(crate) fn read(path: &Path, cluster: ClusterId) -> Result<Option<Kept>, Read
     let Version { version } = serde_json::from_slice(&bytes).map_err(damaged)?;
     VERSIONS.check(version).map_err(|source| ReadError::Version { path: path.to_owned(), source })?;
     let content: Content = serde_json::from_slice(&bytes).map_err(damaged)?;
-    if content.cluster != cluster.0 {
-        return Err(ReadError::Stranger { path: path.to_owned(), found: ClusterId(content.cluster) });
+    if content.cluster != cluster {
+        return Err(ReadError::Stranger { path: path.to_owned(), found: content.cluster });
     }
-    let colors = content.colors.into_iter().map(|(color, samples)| (Color(color), samples)).collect();
     let points = content.points.into_iter().map(|(at, next)| Point {
         at,
-        next: next.into_iter().map(|(color, next)| (Color(color), SeqNum::from_raw(next))).collect(),
+        next: next.into_iter().map(|(color, next)| (color, SeqNum::from_raw(next))).collect(),
     });
-    Ok(Some(Kept { time: content.time, colors, points: points.collect() }))
+    Ok(Some(Snapshot { time: content.time, colors: content.colors, points: points.collect() }))
 }
 
 /// Puts a file with this in place of the one that is there: whole, or not at all.
 ///
 /// # Errors
-/// What the system said.
-pub(crate) fn write(path: &Path, cluster: ClusterId, kept: Kept) -> io::Result<()> {
-    let colors = kept.colors.into_iter().map(|(color, samples)| (color.0, samples)).collect();
-    let points = kept
-        .points
-        .into_iter()
-        .map(|Point { at, next }| (at, next.into_iter().map(|(color, next)| (color.0, next.to_raw())).collect()));
-    let content =
-        Content { version: VERSIONS.newest, cluster: cluster.0, time: kept.time, colors, points: points.collect() };
+/// Those of the file system.
+pub(crate) fn write(path: &Path, cluster: ClusterId, snapshot: Snapshot) -> io::Result<()> {
+    let Snapshot { time, colors, points } = snapshot;
+    let raw = |Point { at, next }| (at, next.into_iter().map(|(color, next)| (color, next.to_raw())).collect());
+    let points = points.into_iter().map(raw).collect();
+    let content = Content { version: VERSIONS.newest, cluster, time, colors, points };
     let next = path.with_extension("json.new");
     let mut file = BufWriter::new(File::create(&next)?);
     serde_json::to_writer(&mut file, &content)?;
@@ -144,14 +136,16 @@ pub(crate) fn write(path: &Path, cluster: ClusterId, kept: Kept) -> io::Result<(
 
 #[cfg(test)]
 mod tests {
+    use uuid::Uuid;
+
     use super::*;
 
     const OURS: ClusterId = ClusterId(Uuid::from_u128(7));
 
-    fn kept() -> Kept {
+    fn snapshot() -> Snapshot {
         let samples = [(10, 3 << 32 | 4, 100), (11, 3 << 32 | 9, 150)].map(Sample::from);
         let points = vec![Point { at: 11, next: vec![(Color(2), SeqNum::from_raw(3 << 32 | 10))] }];
-        Kept { time: 12, colors: vec![(Color(2), samples.to_vec())], points }
+        Snapshot { time: 12, colors: vec![(Color(2), samples.to_vec())], points }
     }
 
     #[test]
@@ -159,9 +153,9 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("retention.json");
         assert_eq!(read(&path, OURS).unwrap(), None);
-        write(&path, OURS, Kept::default()).unwrap();
-        write(&path, OURS, kept()).unwrap();
-        assert_eq!(read(&path, OURS).unwrap(), Some(kept()));
+        write(&path, OURS, Snapshot::default()).unwrap();
+        write(&path, OURS, snapshot()).unwrap();
+        assert_eq!(read(&path, OURS).unwrap(), Some(snapshot()));
         let uuid = "00000000-0000-0000-0000-000000000007";
         let rest =
             format!(r#""cluster":"{uuid}","time":12,"colors":[[2,[[10,12884901892,100],[11,12884901897,150]]]]"#);
@@ -169,14 +163,14 @@ mod tests {
         assert_eq!(fs::read_to_string(&path).unwrap(), text + "\n");
         assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 1, "nothing is left beside it");
         fs::write(&path, format!(r#"{{"version":1,{rest}}}"#)).unwrap();
-        assert_eq!(read(&path, OURS).unwrap(), Some(Kept { points: vec![], ..kept() }), "as it was before");
+        assert_eq!(read(&path, OURS).unwrap(), Some(Snapshot { points: vec![], ..snapshot() }), "as it was before");
     }
 
     #[test]
     fn others_are_refused_in_words_and_left_alone() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("retention.json");
-        write(&path, ClusterId(Uuid::from_u128(8)), kept()).unwrap();
+        write(&path, ClusterId(Uuid::from_u128(8)), snapshot()).unwrap();
         let theirs = fs::read_to_string(&path).unwrap();
         let texts = [
             (theirs.as_str(), "belongs to cluster"),

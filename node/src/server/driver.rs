@@ -105,7 +105,7 @@ impl Server {
         let mut claim_again = false;
         for event in engine.take_events() {
             match event {
-                Event::Serving => _ = self.state.send_replace(State::Serving),
+                Event::Serving => _ = self.state.send_replace(State::Ready),
                 Event::ClaimAgain => claim_again = true,
                 Event::ChangeView { by, shard, from, to } => {
                     spawn_local(Rc::clone(self).change_view(by, shard, from, to));

@@ -166,7 +166,7 @@ impl Server {
                 }
                 Output::StandBy => {
                     tracing::info!(%position, "its holder answers: this process stands by for it");
-                    self.state.send_replace(State::StandingBy);
+                    self.state.send_replace(State::Ready);
                 }
             }
         }

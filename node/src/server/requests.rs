@@ -93,11 +93,13 @@ impl Server {
     async fn ask_metadata(self: &Rc<Self>, request: Request) -> Option<Answer> {
         let id = request.awaited()?;
         let answer = match request {
-            Request::Lookup { name, create, retention, .. } => match self.catalog.lookup(&name, create).await {
-                Ok(record) if !retention.is_nothing() => self.set_retention(record.color, retention).await,
-                found => found,
+            Request::Lookup { name, create, retention, .. } => {
+                let record = match self.catalog.lookup(&name, create).await {
+                    Ok(record) if !retention.is_nothing() => self.set_retention(record.color, retention).await,
+                    found => found,
+                };
+                record.map(|record| Answer::Color { id, info: self.catalog.info(record) })
             }
-            .map(|record| Answer::Color { id, info: self.catalog.info(record) }),
             Request::Colors { after, .. } => {
                 self.catalog.page(after.as_deref()).await.map(|colors| Answer::Colors { id, colors })
             }

@@ -25,7 +25,7 @@ impl Staging {
     pub(super) fn new(folder: &Path) -> Result<Self, Stop> {
         check_folder(folder)?;
         let stage = folder.join(format!(".new-{}", std::process::id()));
-        // One that a crash left is of no use to anybody.
+        // One that a crash left is of no use.
         let _ = fs::remove_dir_all(&stage);
         let made = fs::create_dir_all(folder).and_then(|()| fs::DirBuilder::new().mode(0o700).create(&stage));
         made.map_err(|error| cannot("write in", folder, &error))?;
@@ -37,7 +37,7 @@ impl Staging {
         &self.stage
     }
 
-    /// What an error says of a file that is not in place yet, said of its place.
+    /// An error about a staged file, with the path that the file was to have.
     pub(super) fn wrong(&self, error: &dyn std::error::Error) -> Stop {
         let (stage, folder) = (self.stage.display().to_string(), self.folder.display().to_string());
         Stop::Failed(format!("{}. Nothing was changed", error.to_string().replace(&stage, &folder)))
@@ -80,7 +80,7 @@ impl Drop for Staging {
     fn drop(&mut self) {
         for (path, before) in self.placed.drain(..).rev() {
             let old = self.stage.join("old");
-            // There is nobody to tell of a second fault.
+            // A second fault cannot be reported.
             let _ = match before {
                 Some((bytes, mode)) => write(&old, &bytes, mode).and_then(|()| fs::rename(&old, &path)),
                 None => fs::remove_file(&path),

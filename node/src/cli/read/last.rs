@@ -5,10 +5,10 @@
 
 use std::collections::VecDeque;
 
-use flexlog_client::PrevOutcome;
+use flexlog_client::{Event, PrevOutcome};
 use flexlog_protocol::{Record, SeqNum};
 
-use super::{Sink, Span, Stop, Stream};
+use super::{Output, Span, Stop, Stream};
 
 /// Bytes of records that are kept until all are found; where there are more, they are read once more.
 const KEEP_BYTES: usize = 32 << 20;
@@ -23,29 +23,6 @@ pub(super) struct Last {
     records: VecDeque<Record>,
     bytes: usize,
     dropped: bool,
-}
-
-/// What one stretch brings.
-#[derive(Default)]
-struct Stretch {
-    records: Vec<(SeqNum, Record)>,
-    is_trimmed: bool,
-}
-
-impl Sink for Stretch {
-    fn record(&mut self, number: SeqNum, record: &Record) -> Result<(), Stop> {
-        self.records.push((number, record.clone()));
-        Ok(())
-    }
-
-    fn trimmed(&mut self, _: &str, _: SeqNum) -> Result<(), Stop> {
-        self.is_trimmed = true;
-        Ok(())
-    }
-
-    fn idle(&mut self) -> Result<(), Stop> {
-        Ok(())
-    }
 }
 
 impl Last {
@@ -65,15 +42,23 @@ impl Last {
             }
             let low = SeqNum::new(from.epoch(), from.counter().saturating_sub(u32::try_from(size).unwrap_or(u32::MAX)));
             let too_many = missing.saturating_mul(STEP);
-            let mut stretch = Stretch::default();
-            Span { from: low, end: Some(from), limit: Some(too_many) }.walk(stream, &mut stretch).await?;
-            let found = stretch.records.len() as u64;
+            let (mut records, mut is_trimmed) = (Vec::new(), false);
+            let collect = |event| {
+                match event {
+                    Event::Record { number, record } => records.push((number, record)),
+                    Event::Trimmed { .. } => is_trimmed = true,
+                    Event::Progress { .. } => {}
+                }
+                Ok(())
+            };
+            Span { from: low, end: Some(from), limit: Some(too_many) }.walk(stream, collect).await?;
+            let found = records.len() as u64;
             if found == too_many && size > missing {
                 size = (size / STEP).max(missing);
                 continue;
             }
-            last.put(stretch.records, missing);
-            if stretch.is_trimmed {
+            last.put(records, missing);
+            if is_trimmed {
                 return Ok(last);
             }
             if found < missing {
@@ -97,8 +82,8 @@ impl Last {
         }
     }
 
-    /// Gives out what is at hand. Returns where to read on from.
-    pub(super) fn print(self, tail: SeqNum, to: &mut impl Sink) -> Result<SeqNum, Stop> {
+    /// Prints what is at hand. Returns where to read on from.
+    pub(super) fn print(self, tail: SeqNum, to: &mut Output) -> Result<SeqNum, Stop> {
         if self.dropped {
             return Ok(self.numbers.front().copied().unwrap_or(tail));
         }

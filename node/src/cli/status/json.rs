@@ -33,21 +33,18 @@ fn position(report: &Report, info: &PositionInfo) -> Value {
     let parent = info.parent.and_then(|parent| report.tree().positions.iter().find(|p| p.position == parent));
     let (status, rate) = report.position(info.position).unzip();
     let (holder, address) = report.holder(info);
-    let standbys = report
-        .standbys(info)
-        .map(|(name, address, away, state)| json!({ "name": name, "address": address, "away": away, "state": state }));
-    object!(status => serving, colors, granted, under_way, ignored;
+    let standby =
+        |(name, address, away, state)| json!({ "name": name, "address": address, "away": away, "state": state });
+    object!(status => serving, epoch, parent_epoch, colors, granted, under_way, ignored;
         "id": info.position.0,
         "name": info.name,
         "parent": parent.map(|parent| &parent.name),
         "address": address,
         "holder": (info.epoch.0 > 0).then_some(&holder),
         "holder_epoch": info.epoch.0,
-        "standbys": standbys.collect::<Vec<_>>(),
+        "standbys": Value::from_iter(report.standbys(info).map(standby)),
         "away": report.away(&holder),
         "state": status.map(|status| report.state(info, status)),
-        "epoch": status.map(|status| status.epoch.0),
-        "parent_epoch": status.and_then(|status| status.parent_epoch).map(|epoch| epoch.0),
         "awaited": status.map(|status| report.awaited(status)),
         "granted_per_s": rate.flatten(),
     )
@@ -56,15 +53,12 @@ fn position(report: &Report, info: &PositionInfo) -> Value {
 fn shard(report: &Report, place: &ShardPlace) -> Value {
     let shard = report.shard(place);
     let leaf = report.tree().positions.iter().find(|position| position.position == place.leaf);
-    object!(shard => state, sessions;
+    object!(shard => state, epoch, last, commit, sessions;
         "shard": place.shard.0,
         "leaf": leaf.map(|leaf| &leaf.name),
         "view": place.view.number.0,
-        "members": place.view.members.iter().map(|member| member.0).collect::<Vec<_>>(),
+        "members": place.view.members,
         "min_view": place.min_view,
-        "epoch": shard.map(|shard| shard.epoch.0),
-        "last": shard.map(|shard| shard.last.0),
-        "commit": shard.map(|shard| shard.commit.0),
         "tags": report.tags(place.shard),
         "replicas": place.replicas.iter().map(|info| replica(report, info)).collect::<Vec<_>>(),
     )
@@ -79,7 +73,7 @@ fn replica(report: &Report, info: &ReplicaInfo) -> Value {
         "address": info.address,
         "away": report.away(&Topology::replica_name(info.replica)),
         "scrub_ended_secs": status.filter(|status| status.scrub_passes > 0).map(|status| status.scrub_ended_secs),
-        "shortage": status.map(|status| &status.shortage).filter(|said| !said.is_empty()),
+        "shortage": status.map(|status| &status.shortage).filter(|text| !text.is_empty()),
     )
 }
 

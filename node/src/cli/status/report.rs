@@ -10,20 +10,20 @@ use flexlog_protocol::peer::{Child, Peer};
 use flexlog_protocol::{Position, ReplicaId, ShardId};
 use flexlog_tree_config::topology::Topology;
 
-/// A process, and what it said.
+/// A process, and its status.
 pub(super) struct Process {
     /// Its name in the topology.
     pub(super) name: String,
     /// Where it was asked.
     pub(super) address: String,
-    /// What it said first, or why it did not.
+    /// The first sample, or why there is none.
     pub(super) answer: Result<Status, String>,
-    /// What it said a moment later.
+    /// The second sample.
     pub(super) later: Option<Status>,
 }
 
 impl Process {
-    /// What it said last.
+    /// The newest sample.
     pub(super) fn status(&self) -> Option<&Status> {
         self.later.as_ref().or(self.answer.as_ref().ok())
     }
@@ -74,6 +74,10 @@ impl Report {
         self.tree().positions.iter().all(|position| position.address.is_empty())
     }
 
+    fn process(&self, name: &str) -> Option<&Process> {
+        self.processes.iter().find(|process| process.name == name)
+    }
+
     fn statuses(&self) -> impl Iterator<Item = &Status> {
         self.processes.iter().filter_map(Process::status)
     }
@@ -84,8 +88,7 @@ impl Report {
 
     /// Why the process of this name does not answer, if it does not.
     pub(super) fn away(&self, name: &str) -> Option<&str> {
-        let process = self.processes.iter().find(|process| process.name == name)?;
-        process.answer.as_ref().err().map(String::as_str)
+        self.process(name)?.answer.as_ref().err().map(String::as_str)
     }
 
     /// How a position is, and the numbers that it grants per second.
@@ -109,8 +112,7 @@ impl Report {
         let (holder, _) = self.holder(info);
         processes_of(info).filter(move |(name, _)| *name != holder).map(move |(name, address)| {
             let away = self.away(&name);
-            let process = self.processes.iter().find(|process| process.name == name);
-            let status = process.and_then(Process::status).and_then(|status| status.position.as_ref());
+            let status = self.process(&name).and_then(Process::status).and_then(|status| status.position.as_ref());
             let state = match (away, status) {
                 (Some(why), _) => format!("not reachable: {why}"),
                 (None, Some(status)) if status.standby => "waiting".to_owned(),
