@@ -1,6 +1,6 @@
 //! A member's state as bytes, as of the last committed entry.
 //!
-//! What is above commit stays out: it is in the entries that follow, and may be taken back. Staged records stay out too:
+//! What is above commit stays out: it is in the entries that follow, and may be truncated. Staged records stay out too:
 //! the store tells them itself.
 
 use bytes::Bytes;
@@ -9,14 +9,16 @@ use flexlog_protocol::{
     Color, Condition, Epoch, Extended, Guard, Lsn, Marks, ReplicaId, SeqNum, SessionId, Tag, Token, View, ViewNumber,
 };
 use prost::Message;
-use rustc_hash::FxHashMap;
 use uuid::Uuid;
 
-use crate::color::{ColorState, Narrow, Span, Wide};
+use crate::color::{ColorState, Colors, Narrow, Span, Wide};
+use crate::decisions::{Decisions, Undecided};
+use crate::log::ShardLog;
 use crate::message::RestoreError;
-use crate::replica::Replica;
 use crate::session::{Latest, Marked, Session, Slot, SlotState};
-use crate::tags::Outcome;
+use crate::sessions::Sessions;
+use crate::state::State;
+use crate::tags::{Outcome, Tags};
 
 /// The version of this format.
 const VERSION: u32 = 4;
@@ -33,7 +35,7 @@ struct StateBytes {
     sessions: Vec<SessionBytes>,
     #[prost(message, repeated, tag = "5")]
     colors: Vec<ColorBytes>,
-    /// The last place of each leaf epoch, as far back as is remembered: the epoch, the place.
+    /// The last lsn of each leader epoch, as far back as is remembered: the epoch, the lsn.
     #[prost(uint64, repeated, tag = "6")]
     runs: Vec<u64>,
     /// The tags that have a last number.
@@ -174,34 +176,17 @@ struct ColorBytes {
     own_counts: Vec<u32>,
 }
 
-/// What a member starts from.
-#[derive(Debug, Default)]
-pub(crate) struct State {
-    pub(crate) last: (Epoch, Lsn),
-    pub(crate) view: Option<View>,
-    pub(crate) sessions: FxHashMap<SessionId, Session>,
-    pub(crate) colors: FxHashMap<Color, ColorState>,
-    pub(crate) runs: Vec<LogEnd>,
-    pub(crate) tags: Vec<(Color, Tag, SeqNum)>,
-    pub(crate) tag_trims: Vec<(Color, Tag, SeqNum)>,
-    pub(crate) waiting: Vec<(Color, SeqNum, u32, Token)>,
-    pub(crate) decisions: Vec<(Token, bool)>,
-}
-
 /// The state as of the log's commit.
-pub(crate) fn encode(replica: &Replica) -> Bytes {
-    let Replica { log, sessions, colors, tags, waiting, decisions, .. } = replica;
+pub(crate) fn encode(state: &State) -> Bytes {
+    let State { log, sessions, colors, tags, undecided, decisions } = state;
     let commit = log.commit();
     let view = log
         .view()
         .map(|view| ViewBytes { number: view.number.0, members: view.members.iter().map(|member| member.0).collect() });
-    let mut sessions: Vec<SessionBytes> = sessions
-        .iter()
-        .filter(|(id, _)| id.lsn <= commit)
-        .map(|(id, session)| session_bytes(*id, session, commit))
-        .collect();
+    let mut sessions: Vec<SessionBytes> =
+        sessions.committed(commit).into_iter().map(|(id, session)| session_bytes(id, session, commit)).collect();
     sessions.sort_unstable_by_key(|session| session.lsn);
-    let mut colors: Vec<ColorBytes> = colors.iter().map(|(color, state)| color_bytes(*color, state)).collect();
+    let mut colors: Vec<ColorBytes> = colors.iter().map(|(color, state)| color_bytes(color, state)).collect();
     colors.sort_unstable_by_key(|color| color.color);
     let runs = log.committed_runs().into_iter().flat_map(|(epoch, last)| [u64::from(epoch.0), last.0]).collect();
     let tag = |(color, tag, last): (Color, Tag, SeqNum)| TagBytes {
@@ -227,7 +212,7 @@ pub(crate) fn encode(replica: &Replica) -> Bytes {
         runs,
         tags,
         tag_trims,
-        waiting: waiting.list().map(waits).collect(),
+        waiting: undecided.list().map(waits).collect(),
         decisions: decisions.list().map(decided).collect(),
     }
     .encode_to_vec()
@@ -235,17 +220,14 @@ pub(crate) fn encode(replica: &Replica) -> Bytes {
 }
 
 fn session_bytes(id: SessionId, session: &Session, commit: Lsn) -> SessionBytes {
-    let answers = session.slots().filter_map(|(seq, slot)| match slot.state {
-        SlotState::Assigned(first, lsn) if lsn <= commit => Some(AnswerBytes {
-            seq,
-            color: slot.color.0,
-            records: slot.records,
-            digest: slot.digest,
-            first: first.to_raw(),
-            lsn: lsn.0,
-            condition: session.marked(seq).and_then(condition_bytes),
-        }),
-        _ => None,
+    let answers = session.settled(commit).map(|(seq, first, lsn, slot)| AnswerBytes {
+        seq,
+        color: slot.color.0,
+        records: slot.records,
+        digest: slot.digest,
+        first: first.to_raw(),
+        lsn: lsn.0,
+        condition: session.marked(seq).and_then(condition_bytes),
     });
     SessionBytes {
         epoch: id.epoch.0,
@@ -300,21 +282,19 @@ fn tag_of(bytes: Bytes) -> Result<Tag, RestoreError> {
 }
 
 fn color_bytes(color: Color, state: &ColorState) -> ColorBytes {
-    let raw = |(number, count): (&SeqNum, &u32)| (number.to_raw(), *count);
+    let (holes, hole_counts) = state.holes().iter().map(|(first, count)| (first.to_raw(), *count)).unzip();
     let (stable, trim) = (state.stable().to_raw(), state.trim_point().map(SeqNum::to_raw));
-    let bytes = ColorBytes { color: color.0, stable, trim, ..ColorBytes::default() };
+    let bytes = ColorBytes { color: color.0, stable, trim, holes, hole_counts, ..ColorBytes::default() };
     match state {
         ColorState::Narrow(state) => {
-            let (holes, hole_counts) = state.holes().iter().map(raw).unzip();
             let spans = state.spans().iter().flat_map(|s| [s.epoch.0, s.end, u32::from(s.closed)]).collect();
-            ColorBytes { spans, holes, hole_counts, ..bytes }
+            ColorBytes { spans, ..bytes }
         }
         ColorState::Wide(state) => {
-            let (holes, hole_counts) = state.holes().iter().map(raw).unzip();
             let (ends, nexts) = state.ends().iter().map(|(end, next)| (end.to_raw(), next.0)).unzip();
             let (own, own_counts) = state.own().map(|range| (range.first.to_raw(), range.count)).unzip();
             let (end, closed) = state.end().map_or((None, false), |(end, closed)| (Some(end.to_raw()), closed));
-            ColorBytes { holes, hole_counts, ends, nexts, end, closed, own, own_counts, ..bytes }
+            ColorBytes { ends, nexts, end, closed, own, own_counts, ..bytes }
         }
     }
 }
@@ -345,7 +325,7 @@ pub(crate) fn decode(upto: Lsn, bytes: &[u8]) -> Result<State, RestoreError> {
     if state.version != VERSION {
         return Err(RestoreError(format!("its checkpoint has version {}, this is version {VERSION}", state.version)));
     }
-    let mut sessions = FxHashMap::default();
+    let mut sessions = Sessions::default();
     for bytes in state.sessions {
         let nonce = Uuid::from_slice(&bytes.nonce).map_err(|error| RestoreError(error.to_string()))?;
         let mut session = Session::new(nonce);
@@ -359,45 +339,37 @@ pub(crate) fn decode(upto: Lsn, bytes: &[u8]) -> Result<State, RestoreError> {
             session.put(answer.seq, Slot { color, records, digest, bytes: 0, state });
             if let Some((condition, outcome)) = answer.condition.map(condition_of).transpose()? {
                 session.mark(answer.seq, Marks { condition: Some(condition), tags: Vec::new() });
-                session.came_to(answer.seq, Some(outcome));
+                session.set_outcome(answer.seq, Some(outcome));
             }
         }
         sessions.insert(SessionId { epoch: Epoch(bytes.epoch), lsn: Lsn(bytes.lsn) }, session);
     }
-    let mut colors = FxHashMap::default();
+    let mut colors = Colors::default();
     for bytes in state.colors {
-        colors.insert(Color(bytes.color), color_of(bytes)?);
+        let color = Color(bytes.color);
+        *colors.entry(color) = color_of(bytes)?;
     }
     let view = state.view.map(|view| View {
         number: ViewNumber(view.number),
         members: view.members.into_iter().map(ReplicaId).collect(),
     });
     let tag = |bytes: TagBytes| Ok((Color(bytes.color), tag_of(bytes.tag)?, SeqNum::from_raw(bytes.last)));
-    let tags = state.tags.into_iter().map(tag).collect::<Result<_, RestoreError>>()?;
-    let tag_trims = state.tag_trims.into_iter().map(tag).collect::<Result<_, RestoreError>>()?;
+    let tag_list = |list: Vec<TagBytes>| list.into_iter().map(tag).collect::<Result<Vec<_>, RestoreError>>();
+    let tags = Tags::restore(tag_list(state.tags)?, tag_list(state.tag_trims)?);
     let decision = |bytes: &[u8]| Token::from_bytes(bytes).ok_or(RestoreError("a decision has no name".into()));
     let waits = |waits: WaitsBytes| {
         Ok((Color(waits.color), SeqNum::from_raw(waits.first), waits.count, decision(&waits.decision)?))
     };
-    let waiting = state.waiting.into_iter().map(waits).collect::<Result<_, RestoreError>>()?;
+    let undecided = Undecided::restore(state.waiting.into_iter().map(waits).collect::<Result<Vec<_>, RestoreError>>()?);
     let decided = |bytes: DecisionBytes| Ok((decision(&bytes.decision)?, bytes.commit));
-    let decisions = state.decisions.into_iter().map(decided).collect::<Result<_, RestoreError>>()?;
+    let decisions = Decisions(state.decisions.into_iter().map(decided).collect::<Result<_, RestoreError>>()?);
     let (pairs, odd) = state.runs.as_chunks::<2>();
     let runs: Vec<LogEnd> = pairs.iter().map(|[epoch, last]| (Epoch(*epoch as u32), Lsn(*last))).collect();
     if !odd.is_empty() || runs.last().is_some_and(|(_, last)| *last != upto) {
         return Err(RestoreError("the epochs of its log do not end where its checkpoint does".into()));
     }
-    Ok(State {
-        last: (Epoch(state.last_epoch), upto),
-        view,
-        sessions,
-        colors,
-        runs,
-        tags,
-        tag_trims,
-        waiting,
-        decisions,
-    })
+    let log = ShardLog::restore((Epoch(state.last_epoch), upto), view, runs);
+    Ok(State { log, sessions, colors, tags, undecided, decisions })
 }
 
 #[cfg(test)]

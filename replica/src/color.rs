@@ -1,15 +1,17 @@
-//! What a member knows of one color: which numbers are settled, which of them name records, and what was trimmed.
+//! What a member knows of each color: which numbers are settled, which of them name records, and what was trimmed.
 //!
 //! A color that is on one shard ([`narrow`]) is known from this shard's log alone. Of one that is on several ([`wide`]) the
-//! log has a part, and the leaf tells how far all of it is settled. Nothing changes either but committed entries, in the
-//! order of the shard log, and that word of the leaf, which stands behind the entries that it covers.
+//! log has a part, and the leader tells how far all of it is settled. Nothing changes either but committed entries, in the
+//! order of the shard log, and that word of the leader, which stands behind the entries that it covers.
 
 mod narrow;
 mod wide;
 
 use std::collections::BTreeMap;
 
-use flexlog_protocol::{Color, Epoch, SeqNum};
+use flexlog_protocol::peer::ColorEnd;
+use flexlog_protocol::{Color, Epoch, SeqNum, limits};
+use rustc_hash::FxHashMap;
 
 pub(crate) use narrow::{Narrow, Span};
 pub(crate) use wide::Wide;
@@ -147,5 +149,67 @@ impl ColorState {
             Self::Narrow(state) => state.trim(upto),
             Self::Wide(state) => state.trim(upto),
         }
+    }
+}
+
+/// All colors that a member knows.
+#[derive(Debug, Default)]
+pub(crate) struct Colors {
+    all: FxHashMap<Color, ColorState>,
+    /// An upper bound of their holes, if one is known. They are counted when it comes to the limit.
+    max_holes: Option<usize>,
+}
+
+impl Colors {
+    pub(crate) fn get(&self, color: Color) -> Option<&ColorState> {
+        self.all.get(&color)
+    }
+
+    pub(crate) fn entry(&mut self, color: Color) -> &mut ColorState {
+        self.all.entry(color).or_insert_with(|| ColorState::new(color))
+    }
+
+    pub(crate) fn iter(&self) -> impl ExactSizeIterator<Item = (Color, &ColorState)> {
+        self.all.iter().map(|(color, state)| (*color, state))
+    }
+
+    pub(crate) fn stable(&self, color: Color) -> SeqNum {
+        self.get(color).map_or(SeqNum::MIN, ColorState::stable)
+    }
+
+    pub(crate) fn trim_point(&self, color: Color) -> Option<SeqNum> {
+        self.get(color)?.trim_point()
+    }
+
+    pub(crate) fn trim_points(&self) -> impl Iterator<Item = (Color, SeqNum)> {
+        self.iter().filter_map(|(color, state)| Some((color, state.trim_point()?)))
+    }
+
+    /// Up to so many holes are new.
+    pub(crate) fn count_holes(&mut self, new: usize) {
+        self.max_holes = self.max_holes.map(|holes| holes + new);
+    }
+
+    /// Whether an append may turn out to be void: its hole stays until it is trimmed.
+    pub(crate) fn has_room_for_holes(&mut self) -> bool {
+        self.max_holes.take_if(|holes| *holes >= limits::MAX_HOLES);
+        let count = || self.all.values().map(|color| color.holes().len()).sum();
+        *self.max_holes.get_or_insert_with(count) < limits::MAX_HOLES
+    }
+
+    /// What a new leader has to know of them, sorted.
+    pub(crate) fn ends(&self) -> Vec<ColorEnd> {
+        let end_of = |(color, state): (Color, &ColorState)| {
+            let ((end, closed), stable) = (state.end().unwrap_or((SeqNum::MIN, false)), state.stable());
+            // A wide color without numbers was watched: the new leader goes on with that.
+            if let ColorState::Wide(state) = state {
+                return Some(ColorEnd { color, end, closed, stable, own: state.own().collect() });
+            }
+            let stable = if stable.epoch() > end.epoch() { stable } else { SeqNum::MIN };
+            (end.max(stable) > SeqNum::MIN).then(|| ColorEnd { stable, ..ColorEnd::narrow(color, end, closed) })
+        };
+        let mut ends: Vec<ColorEnd> = self.iter().filter_map(end_of).collect();
+        ends.sort_unstable_by_key(|end| end.color);
+        ends
     }
 }

@@ -1,40 +1,49 @@
-//! A member of a shard, as a pure machine: what it does is a function of what it is told.
+//! A member of a shard, as a pure state machine: its outputs are a function of its inputs.
 //!
-//! [`Replica`] stages the records that clients send, tells its leaf when they are persisted, keeps the shard log that
-//! the leaf writes, and answers readers from what is committed. It has no clock, socket, thread or file: it is told the
-//! time, and it asks for storage with [`Output::Persist`] and [`Output::Fetch`]. Whoever runs it performs these in
-//! order and reports back, at once on persistent memory or later on a disk.
+//! [`Replica`] stages the records that clients send, tells the shard leader when they are persisted, keeps the shard log
+//! that the leader writes, and answers readers from what is committed. It has no clock, socket, thread or file: it is told
+//! the time, and it asks for storage with [`Output::Persist`] and [`Output::Fetch`]. The engine performs these in order and
+//! reports back, at once on persistent memory or later on a disk.
 //!
-//! The parts, all private: `replica` (the state, and which part handles what), `appending`, `following` (the leaf and its
-//! log), `learning` (how a replica catches up, and members help it), `reading`, `searching` (what only the store can
-//! tell), and `repair` (what is damaged here is had from another member); and what they rest on: `session` (what a retry
-//! is answered, and what is taken in which order), `color` (what a number is), `tags` (what counts, and the last numbers of tags), `deciding` (what counts
-//! together), `readers` (who waits for what), `log` (the member's copy of the shard log) and `checkpoint` (the state as
-//! bytes).
+//! The modules, all private. Each uses only those in the rows below it, or to its right:
+//!
+//! | layer | modules |
+//! |---|---|
+//! | dispatch, roles, and steps that span several parts | `replica` |
+//! | parts, each with state of its own | `repair`, `readers`, `appenders`, `follower`, `catch_up` (learner, donor, pull) |
+//! | the replicated state | `checkpoint`, `state`, `sessions` |
+//! | outputs, and what is outstanding of them | `io` |
+//! | data structures | `log`, `session`, `color`, `tags`, `decisions`, `message` |
 
-mod appending;
+mod appenders;
+mod catch_up;
 mod checkpoint;
 mod color;
-mod deciding;
-mod following;
-mod learning;
+mod decisions;
+mod follower;
+mod io;
 mod log;
 mod message;
 #[cfg(test)]
 mod planted;
 mod readers;
-mod reading;
 mod refusing;
 mod repair;
 mod replica;
-mod searching;
 mod session;
+mod sessions;
+mod state;
 mod tags;
-mod telling;
-mod turns;
 #[cfg(test)]
 mod wide_tests;
 
-pub use message::{ConnId, Damage, FetchId, Input, Output, Persist, RestoreError, Summary};
+pub use message::{ConnId, CopyPurpose, Damage, FetchId, Input, Output, Persist, RestoreError, Summary};
 pub use refusing::Refusing;
 pub use replica::Replica;
+
+/// The result of a `validate`: the error names the rule that is broken.
+type Validity = Result<(), &'static str>;
+
+fn ensure(holds: bool, rule: &'static str) -> Validity {
+    if holds { Ok(()) } else { Err(rule) }
+}

@@ -6,7 +6,9 @@ use std::sync::Arc;
 use flexlog_protocol::media::LogEnd;
 use flexlog_protocol::{Body, Color, Entry, Epoch, Lsn, Note, SeqNum, View};
 
-/// Why a member cannot follow its leaf any further. Only a broken peer or store leads here.
+use crate::{Validity, ensure};
+
+/// Why a member cannot follow its leader any further. Only a broken peer or store leads here.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub(crate) enum LogError {
     #[error("the shard log goes from {last} to {next}: entries are missing")]
@@ -29,7 +31,7 @@ pub(crate) struct ShardLog {
     open_trims: usize,
     /// The view in force at commit.
     view: Option<View>,
-    /// The last place of each leaf epoch, ascending, up to `last`.
+    /// The last lsn of each leader epoch, ascending, up to `last`.
     runs: Vec<LogEnd>,
 }
 
@@ -41,7 +43,7 @@ impl ShardLog {
         Self { last, persisted: last.1, commit: last.1, commit_epoch: last.0, view, runs, ..Self::default() }
     }
 
-    /// The last place of each leaf epoch, as far back as is remembered.
+    /// The last lsn of each leader epoch, as far back as is remembered.
     pub(crate) fn runs(&self) -> &[LogEnd] {
         &self.runs
     }
@@ -51,7 +53,7 @@ impl ShardLog {
         cut(&self.runs, self.commit)
     }
 
-    /// The last committed place that a log with these runs has in common with this one. Each epoch has one leaf, so where
+    /// The last committed lsn that a log with these runs has in common with this one. Each epoch has one leader, so where
     /// both have an entry of an epoch they have the same ones up to there.
     pub(crate) fn same_upto(&self, theirs: &[LogEnd]) -> Lsn {
         let mine = self.committed_runs();
@@ -62,7 +64,7 @@ impl ShardLog {
         theirs.iter().filter_map(common).max().unwrap_or_default()
     }
 
-    /// Takes back the entries above `upto`, which is not below commit, and returns them.
+    /// Removes the entries above `upto`, which is not below commit, and returns them.
     pub(crate) fn truncate(&mut self, upto: Lsn) -> Vec<Arc<Entry>> {
         let stay = self.open.partition_point(|entry| entry.lsn <= upto);
         let gone: Vec<_> = self.open.drain(stay..).collect();
@@ -73,7 +75,7 @@ impl ShardLog {
         gone
     }
 
-    /// The epoch and place of the last entry.
+    /// The epoch and lsn of the last entry.
     pub(crate) fn last(&self) -> (Epoch, Lsn) {
         self.last
     }
@@ -83,7 +85,7 @@ impl ShardLog {
         self.persisted
     }
 
-    /// The epoch and place of the last entry that is durable on this member.
+    /// The epoch and lsn of the last entry that is durable on this member.
     pub(crate) fn durable_end(&self) -> (Epoch, Lsn) {
         if self.persisted >= self.last.1 {
             return self.last;
@@ -111,28 +113,29 @@ impl ShardLog {
         self.open.get(usize::try_from(at).ok()?)
     }
 
-    /// The trim point of `color` once all that is above commit is committed, where that moves it.
+    /// The highest trim of `color` above commit.
     pub(crate) fn open_trim(&self, color: Color) -> Option<SeqNum> {
-        if self.open_trims == 0 {
-            return None;
-        }
-        let trims = self.open.iter().filter_map(|entry| match &entry.body {
+        self.max_open_trim(|body| match body {
             Body::Trim { color: trimmed, upto } if *trimmed == color => Some(*upto),
             _ => None,
-        });
-        trims.max()
+        })
     }
 
     /// The same for all of its tags.
     pub(crate) fn open_tag_trim(&self, color: Color) -> Option<SeqNum> {
-        if self.open_trims == 0 {
-            return None;
-        }
-        let trims = self.open.iter().filter_map(|entry| match &entry.body {
+        self.max_open_trim(|body| match body {
             Body::Note(Note::TrimTag { color: trimmed, upto, .. }) if *trimmed == color => Some(*upto),
             _ => None,
-        });
-        trims.max()
+        })
+    }
+
+    fn max_open_trim(&self, upto: impl Fn(&Body) -> Option<SeqNum>) -> Option<SeqNum> {
+        if self.open_trims == 0 { None } else { self.open.iter().filter_map(|entry| upto(&entry.body)).max() }
+    }
+
+    /// Whether a trim of this number is above commit.
+    pub(crate) fn will_trim(&self, color: Color, number: SeqNum) -> bool {
+        Some(number) <= self.open_trim(color)
     }
 
     /// The view in force at commit.
@@ -142,11 +145,11 @@ impl ShardLog {
 
     /// The view in force at `lsn`, which is above commit.
     pub(crate) fn view_at(&self, lsn: Lsn) -> Option<&View> {
-        let newer = self.open.iter().rev().filter(|entry| entry.lsn <= lsn).find_map(|entry| match &entry.body {
-            Body::NewView(view) => Some(view),
-            _ => None,
-        });
-        newer.or(self.view.as_ref())
+        self.open.iter().rev().filter(|entry| entry.lsn <= lsn).find_map(|entry| view_of(entry)).or(self.view())
+    }
+
+    pub(crate) fn newest_view(&self) -> Option<&View> {
+        self.view_at(self.last.1)
     }
 
     /// Takes the next entry. Returns false for one that is there already.
@@ -190,6 +193,16 @@ impl ShardLog {
         }
         Some(entry)
     }
+
+    pub(crate) fn validate(&self) -> Validity {
+        ensure(self.commit <= self.persisted && self.persisted <= self.last.1, "commit <= persisted <= last")?;
+        ensure(self.commit_epoch <= self.last.0, "epochs ascend")?;
+        ensure(self.open.len() as u64 == self.last.1.0 - self.commit.0, "all entries above commit are kept")
+    }
+}
+
+pub(crate) fn view_of(entry: &Entry) -> Option<&View> {
+    if let Body::NewView(view) = &entry.body { Some(view) } else { None }
 }
 
 fn is_trim(body: &Body) -> bool {

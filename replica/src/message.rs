@@ -10,13 +10,49 @@ use flexlog_protocol::{
     Append, Color, Entry, Epoch, Incarnation, Lsn, Position, Record, ReplicaId, SeqNum, Tag, Token, ViewNumber,
 };
 
-/// A client's connection, as whoever runs the member names it.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+/// A client's connection, as the engine names it.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct ConnId(pub u64);
 
 /// Names a fetch.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 pub struct FetchId(pub(crate) u64);
+
+/// Records with their numbers, in order.
+pub(crate) type Records = Vec<(SeqNum, Record)>;
+
+/// Why a replica copies records from another one. It travels in the id `copy` of a [`PeerMessage`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum CopyPurpose {
+    /// An entry waits for an append that the other knows by its numbers alone. The id is 0.
+    Pull,
+    /// A learner catches up. The id is a serial number from 1 on.
+    CatchUp,
+    /// A record is damaged. The id is a serial number with the highest bit set.
+    Repair,
+}
+
+impl CopyPurpose {
+    const REPAIR_BIT: u64 = 1 << 63;
+
+    /// The purpose of the copy with this id.
+    #[must_use]
+    pub fn of(copy: u64) -> Self {
+        match copy {
+            0 => Self::Pull,
+            Self::REPAIR_BIT.. => Self::Repair,
+            _ => Self::CatchUp,
+        }
+    }
+
+    pub(crate) fn id(self, serial: u64) -> u64 {
+        match self {
+            Self::Pull => 0,
+            Self::CatchUp => serial,
+            Self::Repair => Self::REPAIR_BIT | serial,
+        }
+    }
+}
 
 /// Numbers whose records cannot be read as they were written.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -62,7 +98,7 @@ pub enum Input {
     Full(ConnId),
     /// It has taken what there was.
     Taken(ConnId),
-    /// The leaf speaks.
+    /// The shard leader speaks.
     Leaf(LeaderEnvelope<ToMember>),
     /// The process at this position is another one than before, or does not have all that was said to it.
     LeafReplaced(Position),
@@ -103,11 +139,11 @@ pub enum Input {
         /// What.
         result: Result<Vec<(SeqNum, Record)>, Damage>,
     },
-    /// Somebody who looked for it found this damaged.
+    /// A scrub found this damaged.
     Damaged {
         /// What.
         damage: Damage,
-        /// What [`Replica::newest_fetch`](crate::Replica::newest_fetch) was when that read began: it may have been mended since.
+        /// What [`Replica::newest_fetch`](crate::Replica::newest_fetch) was when that read began: it may have been repaired since.
         since: FetchId,
     },
     /// The time has come that [`Replica::next_deadline`](crate::Replica::next_deadline) named.
@@ -141,18 +177,18 @@ pub enum Persist {
         /// What it is.
         record: Record,
     },
-    /// These entries, all that are above `upto`, are taken back.
+    /// These entries, all that are above `upto`, are truncated.
     Truncate {
-        /// The last place that stays.
+        /// The last entry that stays.
         upto: Lsn,
         /// What goes, in order.
         entries: Vec<Arc<Entry>>,
     },
-    /// Everything up to this place is committed: after a restart the member knows it.
+    /// Everything up to this entry is committed: after a restart the member knows it.
     Commit(Lsn),
-    /// The member's state as of this place.
+    /// The member's state as of this entry.
     Checkpoint {
-        /// The place.
+        /// The entry.
         upto: Lsn,
         /// The state.
         state: Bytes,
@@ -196,7 +232,7 @@ pub enum Output {
     FetchStaged {
         /// The append.
         token: Token,
-        /// Who wants it.
+        /// The member that pulls it.
         to: ReplicaId,
     },
     /// Forget these numbers. What says that this was committed is among the writes that were asked for before.
@@ -226,7 +262,7 @@ pub enum Output {
     },
     /// Forget these staged appends.
     DropStaged(Vec<Token>),
-    /// To the leaf.
+    /// To the shard leader.
     ToLeaf(LeaderEnvelope<ToLeaf>),
     /// To another member.
     ToPeer {
@@ -264,7 +300,7 @@ pub struct Summary {
     pub commit: Lsn,
     /// The view in force there.
     pub view: ViewNumber,
-    /// The epoch of the leaf that it follows; 0 without one.
+    /// The epoch of the leader that it follows; 0 without one.
     pub epoch: Epoch,
     /// Open sessions.
     pub sessions: u64,
@@ -276,4 +312,16 @@ pub struct Summary {
     pub tags: u64,
     /// Why it takes nothing any more.
     pub stopped: Option<String>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_purpose_of_a_copy_has_its_bits_on_the_wire() {
+        for (purpose, id) in [(CopyPurpose::Pull, 0), (CopyPurpose::CatchUp, 5), (CopyPurpose::Repair, (1 << 63) + 5)] {
+            assert_eq!((purpose.id(5), CopyPurpose::of(id)), (id, purpose));
+        }
+    }
 }

@@ -5,13 +5,14 @@
 //! numbered yet stays known beside the ring, since a staged record leaves only by an assignment or with its session.
 //!
 //! What goes to one color is taken in the order of its seqs: behind an append that was refused for a while nothing is
-//! taken, until that one is there or its client has given it up ([`Session::behind`]).
+//! taken, until that one is there or its client has given it up ([`Session::refused_before`]).
 
 use std::collections::{BTreeMap, VecDeque};
 
 use flexlog_protocol::api::AppendRefusal;
 use flexlog_protocol::limits::TOKEN_WINDOW;
-use flexlog_protocol::{Color, Lsn, Marks, SeqNum};
+use flexlog_protocol::peer::Staged;
+use flexlog_protocol::{Append, Color, Lsn, Marks, SeqNum, Token};
 use rustc_hash::FxHashMap;
 use uuid::Uuid;
 
@@ -22,12 +23,11 @@ const MAX_REFUSED: usize = 2 * TOKEN_WINDOW as usize;
 
 /// Appends of a session that were refused for a while, and are not here since: the client sends them again.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub(crate) struct Refused(BTreeMap<(Color, u64), AppendRefusal>);
+pub(crate) struct Refusals(BTreeMap<(Color, u64), AppendRefusal>);
 
-impl Refused {
-    /// Why an append to `color` cannot be taken at `seq`: an earlier one was refused like this, and would come behind it. Those
-    /// below `base` their client has given up.
-    fn behind(&mut self, base: u64, color: Color, seq: u64) -> Option<AppendRefusal> {
+impl Refusals {
+    /// See [`Session::refused_before`]. The appends below `base` their client has given up.
+    fn refused_before(&mut self, base: u64, color: Color, seq: u64) -> Option<AppendRefusal> {
         while let Some((first, why)) = self.0.range((color, 0)..(color, seq)).next().map(|(at, why)| (*at, *why)) {
             if first.1 >= base {
                 return Some(why);
@@ -58,6 +58,22 @@ pub(crate) struct Slot {
     pub(crate) state: SlotState,
 }
 
+impl Slot {
+    pub(crate) fn staging(append: &Append) -> Self {
+        let (color, records, digest) = (append.color(), append.count(), append.digest());
+        Self { color, records, digest, bytes: append.encoded_len() as u32, state: SlotState::Staging }
+    }
+
+    pub(crate) fn is_numbered(self) -> bool {
+        matches!(self.state, SlotState::Assigned(..))
+    }
+
+    /// As the leader hears of it.
+    pub(crate) fn report(self, token: Token) -> Staged {
+        Staged { token, color: self.color, records: self.records, digest: self.digest }
+    }
+}
+
 /// How far an append has come here.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum SlotState {
@@ -65,7 +81,7 @@ pub(crate) enum SlotState {
     Staging,
     /// Durable, without a number.
     Staged,
-    /// Numbered by the entry at this place.
+    /// Numbered by the entry at this lsn.
     Assigned(SeqNum, Lsn),
 }
 
@@ -100,7 +116,7 @@ pub(crate) struct Latest {
 }
 
 /// One session.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Session {
     pub(crate) nonce: Uuid,
     /// The smallest seq that is still answered; the ring starts here.
@@ -110,22 +126,14 @@ pub(crate) struct Session {
     behind: BTreeMap<u64, Slot>,
     /// Of those that have marks.
     marked: BTreeMap<u64, Marked>,
-    refused: Refused,
-    /// As of each entry that may be taken back, and of the one before those.
+    refused: Refusals,
+    /// As of each entry that may be truncated, and of the one before those.
     latest: VecDeque<(Lsn, Latest)>,
 }
 
 impl Session {
     pub(crate) fn new(nonce: Uuid) -> Self {
-        Self {
-            nonce,
-            base: 1,
-            ring: VecDeque::new(),
-            behind: BTreeMap::new(),
-            marked: BTreeMap::new(),
-            refused: Refused::default(),
-            latest: VecDeque::new(),
-        }
+        Self { nonce, base: 1, ..Self::default() }
     }
 
     /// Its latest append as of the entry at `lsn`, which is at or above commit.
@@ -140,8 +148,8 @@ impl Session {
         }
     }
 
-    /// The entries above `upto` are no more.
-    pub(crate) fn take_back(&mut self, upto: Lsn) {
+    /// The entries above `upto` are truncated.
+    pub(crate) fn truncate(&mut self, upto: Lsn) {
         self.latest.retain(|(at, _)| *at <= upto);
     }
 
@@ -168,7 +176,7 @@ impl Session {
                     self.base = low;
                     return;
                 }
-                Some(Some(slot)) if !matches!(slot.state, SlotState::Assigned(..)) => {
+                Some(Some(slot)) if !slot.is_numbered() => {
                     self.behind.insert(self.base, slot);
                 }
                 Some(_) => {}
@@ -191,17 +199,18 @@ impl Session {
     }
 
     /// Why an append to `color` cannot be taken at `seq`: an earlier one was refused like this, and would come behind it.
-    pub(crate) fn behind(&mut self, color: Color, seq: u64) -> Option<AppendRefusal> {
-        self.refused.behind(self.base, color, seq)
+    pub(crate) fn refused_before(&mut self, color: Color, seq: u64) -> Option<AppendRefusal> {
+        self.refused.refused_before(self.base, color, seq)
     }
 
-    /// An append was refused for a while.
-    pub(crate) fn refuse(&mut self, color: Color, seq: u64, why: AppendRefusal) {
+    /// An append is refused for a while. Returns `why`.
+    pub(crate) fn refuse(&mut self, color: Color, seq: u64, why: AppendRefusal) -> AppendRefusal {
         self.refused.add(self.base, color, seq, why);
+        why
     }
 
     /// What was refused while this was not known here.
-    pub(crate) fn refused_before(&mut self, refused: Refused) {
+    pub(crate) fn adopt_refusals(&mut self, refused: Refusals) {
         for ((color, seq), why) in refused.0 {
             if matches!(self.lookup(seq), Lookup::Free) {
                 self.refuse(color, seq, why);
@@ -209,19 +218,18 @@ impl Session {
         }
     }
 
-    pub(crate) fn take_refused(&mut self) -> Refused {
+    pub(crate) fn take_refusals(&mut self) -> Refusals {
         std::mem::take(&mut self.refused)
     }
 
-    /// The last append to each color that has a number. What has none before it will not get one: the leaf gives them in
+    /// The last append to each color that has a number. What has none before it will not get one: the leader gives them in
     /// order.
     pub(crate) fn numbered(&self) -> FxHashMap<Color, u64> {
-        let is_numbered = |(_, slot): &(u64, Slot)| matches!(slot.state, SlotState::Assigned(..));
-        self.slots().filter(is_numbered).map(|(seq, slot)| (slot.color, seq)).collect()
+        self.slots().filter(|(_, slot)| slot.is_numbered()).map(|(seq, slot)| (slot.color, seq)).collect()
     }
 
     /// Whether some later append than `seq` is known.
-    pub(crate) fn is_passed(&self, seq: u64) -> bool {
+    pub(crate) fn has_later(&self, seq: u64) -> bool {
         seq + 1 < self.base + self.ring.len() as u64
     }
 
@@ -243,7 +251,7 @@ impl Session {
             self.forget_below(low);
         }
         if seq < self.base {
-            if matches!(slot.state, SlotState::Assigned(..)) {
+            if slot.is_numbered() {
                 self.behind.remove(&seq);
                 self.marked.remove(&seq);
             } else {
@@ -258,7 +266,12 @@ impl Session {
         self.ring[at] = Some(slot);
     }
 
-    /// Forgets `seq`: its records were refused by the store.
+    pub(crate) fn stage(&mut self, seq: u64, slot: Slot, marks: Marks) {
+        self.put(seq, slot);
+        self.mark(seq, marks);
+    }
+
+    /// Forgets `seq`: its records are not in the store.
     pub(crate) fn clear(&mut self, seq: u64) {
         self.marked.remove(&seq);
         match seq.checked_sub(self.base) {
@@ -286,21 +299,37 @@ impl Session {
     }
 
     /// What the append came to.
-    pub(crate) fn came_to(&mut self, seq: u64, outcome: Option<Outcome>) {
+    pub(crate) fn set_outcome(&mut self, seq: u64, outcome: Option<Outcome>) {
         if let Some(marked) = self.marked.get_mut(&seq) {
             marked.outcome = outcome;
         }
     }
 
-    /// Whether no known append has marks.
-    pub(crate) fn is_unmarked(&self) -> bool {
-        self.marked.is_empty()
+    /// Whether a known append has marks.
+    pub(crate) fn has_marks(&self) -> bool {
+        !self.marked.is_empty()
     }
 
     /// Every known append, in order of seq.
     pub(crate) fn slots(&self) -> impl Iterator<Item = (u64, Slot)> {
         let ring = self.ring.iter().enumerate().filter_map(|(at, slot)| Some((self.base + at as u64, (*slot)?)));
         self.behind.iter().map(|(seq, slot)| (*seq, *slot)).chain(ring)
+    }
+
+    pub(crate) fn staged(&self) -> impl Iterator<Item = (u64, Slot)> {
+        self.slots().filter(|(_, slot)| slot.state == SlotState::Staged)
+    }
+
+    pub(crate) fn unnumbered(&self) -> impl Iterator<Item = (u64, Slot)> {
+        self.slots().filter(|(_, slot)| !slot.is_numbered())
+    }
+
+    /// The appends that an entry at or below `commit` numbers: seq, first number, that entry, and slot.
+    pub(crate) fn settled(&self, commit: Lsn) -> impl Iterator<Item = (u64, SeqNum, Lsn, Slot)> {
+        self.slots().filter_map(move |(seq, slot)| match slot.state {
+            SlotState::Assigned(first, lsn) if lsn <= commit => Some((seq, first, lsn, slot)),
+            _ => None,
+        })
     }
 }
 

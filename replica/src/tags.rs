@@ -2,7 +2,7 @@
 //!
 //! A condition is looked at when the entry that numbers its append is taken into the log, in the log's order, so every
 //! member comes to the same (I7). That is before the entry is committed, since the answer is due then: what an entry
-//! changed is remembered until it is, and put back where it is taken back. A checkpoint holds what is committed alone.
+//! changed is remembered until it is, and put back where it is truncated. A checkpoint holds what is committed alone.
 //!
 //! Only records that are not void count, and a trim does not take a last number away. Colors on several shards have none:
 //! no member knows all of their records.
@@ -12,6 +12,8 @@ use std::collections::{BTreeMap, VecDeque};
 use flexlog_protocol::tag_map::TagMap;
 use flexlog_protocol::{Assign, Color, Condition, Extended, Guard, Lsn, Marks, Record, SeqNum, Tag, Token, limits};
 use rustc_hash::FxHashMap;
+
+use crate::{Validity, ensure};
 
 /// What a condition met that did not hold: the tag's last number, or the color's next; `None` where there is none.
 pub(crate) type Met = Option<SeqNum>;
@@ -35,12 +37,12 @@ pub(crate) enum Special {
 }
 
 /// Where an append's numbers begin: numbers of different colors may be equal.
-pub(crate) type Place = (Color, SeqNum);
+pub(crate) type Start = (Color, SeqNum);
 
-/// An append with a condition that an entry numbers which may be taken back.
+/// An append with a condition that an entry numbers which may be truncated.
 #[derive(Clone, Debug)]
 struct Judged {
-    at: Place,
+    at: Start,
     condition: Guard,
     special: Option<Special>,
 }
@@ -65,12 +67,12 @@ struct Before {
 pub(crate) struct Tags {
     lasts: FxHashMap<Color, TagMap<SeqNum>>,
     count: usize,
-    /// What entries that may be taken back changed, in the order of the log.
+    /// What entries that may be truncated changed, in the order of the log.
     before: VecDeque<Before>,
     /// The appends of such entries that have a condition.
     judged: BTreeMap<Lsn, Vec<Judged>>,
     /// Those of committed entries, the newest last.
-    recent: VecDeque<(Place, Guard)>,
+    recent: VecDeque<(Start, Guard)>,
     /// Up to here the records with a tag are gone under it.
     trims: FxHashMap<Color, BTreeMap<Tag, SeqNum>>,
     trim_count: usize,
@@ -162,7 +164,7 @@ impl Tags {
         for (at, tag) in marks.tags.iter().filter(|_| !color.is_wide()) {
             let Some(number) = first.plus(*at) else { continue };
             let last = self.put(color, tag, Some(number));
-            // An entry is taken back as a whole.
+            // An entry is truncated as a whole.
             if self.before.back().is_none_or(|before| (before.lsn, before.color, &before.tag) != (lsn, color, tag)) {
                 self.before.push_back(Before { lsn, color, tag: tag.clone(), last });
             }
@@ -187,7 +189,7 @@ impl Tags {
     }
 
     /// The entry at `lsn` is committed. Returns what is special about its appends.
-    pub(crate) fn commit(&mut self, lsn: Lsn) -> BTreeMap<Place, Special> {
+    pub(crate) fn commit(&mut self, lsn: Lsn) -> BTreeMap<Start, Special> {
         while self.before.pop_front_if(|before| before.lsn <= lsn).is_some() {}
         let mut specials = BTreeMap::new();
         for Judged { at, condition, special } in self.judged.remove(&lsn).unwrap_or_default() {
@@ -201,7 +203,7 @@ impl Tags {
     }
 
     /// The condition of an append, by where its numbers begin: of one that is not committed, or was not long ago.
-    pub(crate) fn condition_at(&self, at: Place) -> Option<&Guard> {
+    pub(crate) fn condition_at(&self, at: Start) -> Option<&Guard> {
         let open = self.judged.values().flatten().map(|judged| (&judged.at, &judged.condition));
         let recent = self.recent.iter().map(|(at, condition)| (at, condition));
         open.chain(recent).find(|(of, _)| **of == at).map(|(_, condition)| condition)
@@ -276,12 +278,18 @@ impl Tags {
         list
     }
 
-    /// The entries above `upto` are no more.
-    pub(crate) fn take_back(&mut self, upto: Lsn) {
+    /// The entries above `upto` are truncated.
+    pub(crate) fn truncate(&mut self, upto: Lsn) {
         self.judged.split_off(&upto.next());
         while let Some(Before { color, tag, last, .. }) = self.before.pop_back_if(|before| before.lsn > upto) {
             self.put(color, &tag, last);
         }
+    }
+
+    pub(crate) fn validate(&self, commit: Lsn, last: Lsn) -> Validity {
+        let undo = [self.before.front(), self.before.back()].map(|before| before.map(|before| &before.lsn));
+        let mut ends = undo.into_iter().chain([self.judged.keys().next(), self.judged.keys().next_back()]).flatten();
+        ensure(ends.all(|lsn| commit < *lsn && *lsn <= last), "only entries above commit can be undone")
     }
 
     /// The tag's last number as of what is committed.
@@ -310,7 +318,7 @@ impl Tags {
 }
 
 /// The parts of a run: their first number, how many numbers, and what is special about them.
-pub(crate) fn parts(assign: &Assign, specials: &BTreeMap<Place, Special>) -> Vec<(SeqNum, u32, Option<Special>)> {
+pub(crate) fn parts(assign: &Assign, specials: &BTreeMap<Start, Special>) -> Vec<(SeqNum, u32, Option<Special>)> {
     let mut parts: Vec<(SeqNum, u32, Option<Special>)> = Vec::new();
     for (_, first) in assign.each() {
         let special = specials.get(&(assign.color, first)).copied();
@@ -401,7 +409,7 @@ mod tests {
         assert_eq!(tags.committed(), [(COLOR, tag("a"), n(0))]);
         tags.commit(Lsn(2));
         assert_eq!(tags.committed(), [(COLOR, tag("a"), n(1)), (COLOR, tag("b"), n(2))]);
-        tags.take_back(Lsn(2));
+        tags.truncate(Lsn(2));
         assert_eq!((tags.last(COLOR, &tag("a")), tags.count), (Some(n(1)), 2));
         assert!(tags.commit(Lsn(3)).is_empty(), "nothing there is void");
         let again = Tags::restore(tags.committed(), []);
@@ -465,7 +473,7 @@ mod tests {
         tags.forget(Lsn(2), COLOR, &tag("a"), n(0));
         assert_eq!(tags.number(Lsn(3), COLOR, n(2), &marks(&["a"], if_last("a", None)), None), Outcome::Counts);
         assert_eq!(tags.committed(), [(COLOR, tag("a"), n(0)), (COLOR, tag("b"), n(1))], "it may be taken back");
-        tags.take_back(Lsn(1));
+        tags.truncate(Lsn(1));
         assert_eq!((tags.last(COLOR, &tag("a")), tags.count), (Some(n(0)), 2));
 
         tags.forget(Lsn(2), COLOR, &tag("a"), n(0));

@@ -17,6 +17,8 @@ use flexlog_protocol::{
 use flexlog_replica::{ConnId, Damage, FetchId, Input, Output, Persist, Replica};
 use uuid::Uuid;
 
+#[path = "member/arbitrary.rs"]
+mod arbitrary;
 #[path = "member/conditions.rs"]
 mod conditions;
 #[path = "member/deciding.rs"]
@@ -782,7 +784,7 @@ fn a_member_comes_back_with_what_was_durable() {
     }
 }
 
-/// What the store gives up is gone: whoever is left after a restart must know that it was trimmed for good.
+/// What the store gives up is gone: the member that is left after a restart must know that it was trimmed for good.
 #[test]
 fn how_far_the_log_is_committed_is_written_before_anything_is_given_up() {
     let (mut bench, session) = Bench::serving();

@@ -109,7 +109,7 @@ impl Narrow {
     }
 
     /// The color's owner counts in `epoch`, and every earlier epoch with numbers has its end in the committed log.
-    pub(crate) fn goes_on_in(&mut self, epoch: Epoch) {
+    pub(crate) fn advance_to(&mut self, epoch: Epoch) {
         if self.spans.last().is_none_or(|span| span.closed || span.epoch >= epoch) {
             self.stable = self.stable.max(SeqNum::first_of(epoch));
         }
@@ -137,11 +137,7 @@ impl Narrow {
             return Place::Beyond;
         }
         let named = self.spans.iter().rev().any(|span| span.epoch == n.epoch() && n.counter() < span.end);
-        if named && !self.in_hole(n) { Place::Record } else { Place::Hole }
-    }
-
-    fn in_hole(&self, n: SeqNum) -> bool {
-        self.hole_at(n).is_some()
+        if named && self.hole_at(n).is_none() { Place::Record } else { Place::Hole }
     }
 
     /// The hole that `n` is in: first number and exclusive end.
@@ -236,10 +232,10 @@ mod tests {
     fn stable_waits_for_the_end_of_an_open_epoch() {
         let mut color = Narrow::default();
         color.assign(n(1, 0), 3).unwrap();
-        color.goes_on_in(Epoch(2));
+        color.advance_to(Epoch(2));
         assert_eq!(color.stable(), n(1, 3));
         let mut never_used = Narrow::default();
-        never_used.goes_on_in(Epoch(2));
+        never_used.advance_to(Epoch(2));
         assert_eq!((never_used.stable(), never_used.place(n(1, 7))), (n(2, 0), Place::Hole));
     }
 

@@ -1,8 +1,8 @@
 //! A color that is on several shards: this shard's log has some of its numbers, ascending, with gaps that belong to others.
 //!
-//! How far all shards are settled, the leaf says; entries of this shard's log do not move that. Below it nothing is kept
+//! How far all shards are settled, the leader says; entries of this shard's log do not move that. Below it nothing is kept
 //! here a record: which numbers are this shard's is asked of the store. At or above it the shard's own numbers are kept,
-//! for the leaf to report when another one takes over. They are bounded by what is on its way.
+//! for the leader to report when another one takes over. They are bounded by what is on its way.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,7 @@ use super::{OutOfOrder, Place, before};
 /// What a member knows of one such color.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Wide {
-    /// Everything below is settled, on whichever shard; the least number where the leaf has not said any.
+    /// Everything below is settled, on whichever shard; the least number where the leader has not said any.
     stable: SeqNum,
     trim: Option<SeqNum>,
     /// Numbers of this log that name no record, not all trimmed: first number and count, apart.
@@ -25,7 +25,7 @@ pub(crate) struct Wide {
     last: Option<(SeqNum, bool)>,
     /// The numbers of this log at or above `stable`, holes included: first number and count, apart.
     own: BTreeMap<SeqNum, u32>,
-    /// The exclusive end of what was given to records. Not in checkpoints: what it guards against comes from a leaf.
+    /// The exclusive end of what was given to records. Not in checkpoints: what it guards against comes from a leader.
     assigned: SeqNum,
 }
 
@@ -66,7 +66,7 @@ impl Wide {
         self.own.iter().map(|(first, count)| Range { first: *first, count: *count })
     }
 
-    /// `count` numbers from `first` on are given to records. Those of one log ascend, over all of its leaves.
+    /// `count` numbers from `first` on are given to records. Those of one log ascend, over all of its leaders.
     pub(crate) fn assign(&mut self, first: SeqNum, count: u32) -> Result<(), OutOfOrder> {
         if first < self.assigned {
             return Err(OutOfOrder::NotNext { first, end: self.assigned });
@@ -80,7 +80,7 @@ impl Wide {
     }
 
     /// `count` numbers from `first` on name no record. They may be behind or before others of this log: what another
-    /// shard's leaf lost is made a hole wherever there is a log.
+    /// shard's leader lost is made a hole wherever there is a log.
     pub(crate) fn hole(&mut self, first: SeqNum, count: u32) -> Result<(), OutOfOrder> {
         self.take(first, count)?;
         if self.trim.is_none_or(|trim| trim < last_of(first, count)) {

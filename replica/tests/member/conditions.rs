@@ -245,7 +245,7 @@ fn one_who_lacks_the_append_hears_its_condition() {
     assert_eq!((condition.as_ref(), records.len()), (whole.guard(), 1));
     bench.commit_all();
     assert_eq!(copied(&mut bench), (condition.clone(), records.clone()));
-    // Long after, whoever needs it copies what came of everything.
+    // Long after, a learner copies what came of everything.
     let (_, state) = {
         bench.step(Input::CheckpointWanted);
         bench.fence();

@@ -75,7 +75,7 @@ fn a_damaged_record_is_answered_from_another_member_and_written_again() {
 
 /// The others may have lost it by the time that the read ends: they are not asked for what is whole here.
 #[test]
-fn what_was_mended_since_it_was_read_is_read_again() {
+fn what_was_repaired_since_it_was_read_is_read_again() {
     let (mut bench, _) = three();
     bench.damaged.insert((COLOR, n(1, 1)));
     assert_eq!(bench.ask(Request::Read { id: 9, color: COLOR, number: n(1, 1), wait_micros: 0 }), []);
@@ -148,7 +148,7 @@ fn a_member_that_is_not_there_is_passed_over_and_a_late_answer_is_taken() {
 }
 
 #[test]
-fn a_subscription_gets_what_is_mended_and_goes_on() {
+fn a_subscription_gets_what_is_repaired_and_goes_on() {
     let (mut bench, _) = three();
     bench.damaged.insert((COLOR, n(1, 1)));
     let subscribe = Request::Subscribe { id: 4, color: COLOR, tag: None, from: n(1, 0), credit: 1 << 20 };
@@ -174,7 +174,7 @@ fn found(bench: &Bench, damage: Damage) -> Input {
 }
 
 #[test]
-fn what_was_found_before_it_was_mended_is_asked_for_no_more() {
+fn what_was_found_before_it_was_repaired_is_asked_for_no_more() {
     let (mut bench, _) = three();
     let late = found(&bench, damage(2));
     let (copy, ..) = asked(&bench.step(found(&bench, damage(2))));
@@ -184,7 +184,7 @@ fn what_was_found_before_it_was_mended_is_asked_for_no_more() {
 }
 
 #[test]
-fn what_nobody_reads_is_mended_too_and_what_is_not_settled_is_left_alone() {
+fn what_nobody_reads_is_repaired_too_and_what_is_not_settled_is_left_alone() {
     let (mut bench, session) = three();
     bench.damaged.insert((COLOR, n(1, 2)));
     let outputs = bench.step(found(&bench, damage(2)));
@@ -373,7 +373,7 @@ fn wide_record(counter: u32) -> (Color, SeqNum, Record) {
 }
 
 #[test]
-fn a_damaged_record_of_a_wide_color_is_mended_among_numbers_of_another_shard() {
+fn a_damaged_record_of_a_wide_color_is_repaired_among_numbers_of_another_shard() {
     let mut bench = wide();
     wide_stable(&mut bench, 5);
     bench.damaged.insert((WIDE, n(1, 1)));
@@ -414,7 +414,7 @@ fn where_it_is_not_known_which_numbers_are_damaged_all_that_are_of_this_shard_ar
 }
 
 #[test]
-fn a_subscription_to_a_wide_color_goes_on_behind_what_was_mended() {
+fn a_subscription_to_a_wide_color_goes_on_behind_what_was_repaired() {
     for there in [&[1, 3][..], &[]] {
         let mut bench = wide();
         wide_stable(&mut bench, 5);

@@ -8,16 +8,17 @@ use std::collections::VecDeque;
 use flexlog_protocol::api::RequestId;
 use rustc_hash::FxHashMap;
 
+use super::query::Query;
+use crate::io::Caller;
 use crate::message::ConnId;
-use crate::readers::Ask;
 
 /// Reads of the store that are under way for one client.
-pub(crate) const MAX_READS: usize = 8;
+const MAX_READS: usize = 8;
 
 /// What waits to be read.
 #[derive(Debug)]
 pub(crate) enum Turn {
-    Ask(Box<Ask>),
+    Query(Box<Query>),
     Subscription(RequestId),
 }
 
@@ -53,7 +54,7 @@ impl Turns {
     }
 
     /// How much waits for its turn.
-    pub(crate) fn waiting_of(&self, client: ConnId) -> usize {
+    pub(crate) fn queued(&self, client: ConnId) -> usize {
         self.clients.get(&client).map_or(0, |client| client.waiting.len())
     }
 
@@ -78,7 +79,7 @@ impl Turns {
     }
 
     /// A subscription is over.
-    pub(crate) fn forget(&mut self, client: ConnId, id: RequestId) {
+    pub(crate) fn forget(&mut self, (client, id): Caller) {
         self.change(client, |client| {
             client.waiting.retain(|turn| !matches!(turn, Turn::Subscription(other) if *other == id));
         });
@@ -89,14 +90,16 @@ impl Turns {
         self.clients.remove(&client);
     }
 
-    /// Everything that waits, with the clients in order.
-    pub(crate) fn take_all(&mut self) -> Vec<(ConnId, Turn)> {
-        let mut all: Vec<_> = self.clients.iter_mut().map(|(conn, client)| (*conn, &mut client.waiting)).collect();
-        all.sort_unstable_by_key(|(conn, _)| *conn);
-        all.into_iter().flat_map(|(conn, waiting)| waiting.drain(..).map(move |turn| (conn, turn))).collect()
+    /// Forgets everything that waits. Returns the queries of it, with the clients in order.
+    pub(crate) fn take_queries(&mut self) -> Vec<Caller> {
+        let turns = self.clients.values_mut().flat_map(|client| client.waiting.drain(..));
+        let queries = turns.filter_map(|turn| if let Turn::Query(query) = turn { Some(query.caller) } else { None });
+        let mut callers: Vec<Caller> = queries.collect();
+        callers.sort_by_key(|(conn, _)| *conn);
+        callers
     }
 
-    /// Keeps nothing of a client without a trait.
+    /// Forgets a client that is idle afterwards.
     fn change(&mut self, client: ConnId, change: impl FnOnce(&mut Client)) {
         let entry = self.clients.entry(client).or_default();
         change(entry);

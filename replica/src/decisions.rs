@@ -2,31 +2,20 @@
 //!
 //! Each of them is appended on condition of one decision. It is settled like any record, and *pending*: no read and no
 //! subscription gets it or passes it by until its color has noted what was decided. The decision is noted in the log of the
-//! shard that its name says, and what is noted there first stands. Whoever would wait for longer than
-//! [`PENDING_MICROS`] is told of the decision instead, and may have it noted that the records do not count: so nobody
+//! shard that its name says, and what is noted there first stands. A reader that would wait for longer than
+//! [`PENDING_MICROS`] is told of the decision instead, and may have it noted that the records do not count: so none
 //! waits for a client that is gone. How a client goes about it is in `docs/API.md`.
 //!
 //! A decision that they do not count is forgotten with the session that it is named by: of one whose session is closed it
-//! stands that they do not. That they do is kept until somebody says that all colors have noted it.
+//! stands that they do not. That they do is kept until a client says that all colors have noted it.
 
 use std::collections::BTreeMap;
 
-use flexlog_protocol::api::{Answer, Failure, RequestId};
 use flexlog_protocol::limits::MAX_DECISIONS;
-use flexlog_protocol::peer::ToLeaf;
-use flexlog_protocol::{Color, Note, SeqNum, SessionId, ShardId, Time, Token};
-
-use crate::color::ColorState;
-use crate::message::{ConnId, Output};
-use crate::readers::Question;
-use crate::replica::Replica;
+use flexlog_protocol::{Color, SeqNum, SessionId, Time, Token};
 
 /// How long a reader waits for a decision before it is told that it does, in microseconds: 1 s.
-pub(crate) const PENDING_MICROS: u64 = 1_000_000;
-/// How long one who has something noted waits for that, in microseconds: 10 s.
-const NOTE_MICROS: u64 = 10_000_000;
-/// Notes that clients wait for at one member.
-const MAX_WAITING: usize = 4096;
+const PENDING_MICROS: u64 = 1_000_000;
 
 /// Records that wait for a decision.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -39,20 +28,20 @@ struct Waits {
     is_late: bool,
 }
 
-/// What waits.
+/// All records that wait for a decision.
 #[derive(Debug, Default)]
-pub(crate) struct Waiting {
+pub(crate) struct Undecided {
     /// By color and first number.
     all: BTreeMap<(Color, SeqNum), Waits>,
     /// Some is so new that it is not known since when it waits.
-    is_new: bool,
+    has_new: bool,
 }
 
-impl Waiting {
+impl Undecided {
     pub(crate) fn restore(list: impl IntoIterator<Item = (Color, SeqNum, u32, Token)>) -> Self {
         let of =
             |(color, first, count, decision)| ((color, first), Waits { count, decision, since: None, is_late: false });
-        Self { all: list.into_iter().map(of).collect(), is_new: true }
+        Self { all: list.into_iter().map(of).collect(), has_new: true }
     }
 
     pub(crate) fn list(&self) -> impl Iterator<Item = (Color, SeqNum, u32, Token)> {
@@ -62,11 +51,11 @@ impl Waiting {
     /// `count` numbers of `color` from `first` on wait.
     pub(crate) fn add(&mut self, color: Color, first: SeqNum, count: u32, decision: Token) {
         self.all.insert((color, first), Waits { count, decision, since: None, is_late: false });
-        self.is_new = true;
+        self.has_new = true;
     }
 
-    pub(crate) fn is_new(&self) -> bool {
-        self.is_new
+    pub(crate) fn has_new(&self) -> bool {
+        self.has_new
     }
 
     /// The first number of `color` that waits, what for, and whether readers are told by now.
@@ -82,7 +71,7 @@ impl Waiting {
     }
 
     /// The colors that have something that waits for this decision.
-    fn colors_of(&self, decision: Token) -> Vec<Color> {
+    pub(crate) fn colors_of(&self, decision: Token) -> Vec<Color> {
         let waiting = self.all.iter().filter(|(_, waits)| waits.decision == decision);
         let mut colors: Vec<Color> = waiting.map(|((color, _), _)| *color).collect();
         colors.dedup();
@@ -90,7 +79,7 @@ impl Waiting {
     }
 
     /// What of `color` waits for this decision does not any more. Returns the numbers: first, and how many.
-    fn resolve(&mut self, color: Color, decision: Token) -> Vec<(SeqNum, u32)> {
+    pub(crate) fn resolve(&mut self, color: Color, decision: Token) -> Vec<(SeqNum, u32)> {
         let of_color = self.all.range((color, SeqNum::MIN)..=(color, SeqNum::MAX));
         let found = of_color.filter(|(_, waits)| waits.decision == decision);
         let found: Vec<(SeqNum, u32)> = found.map(|((_, first), waits)| (*first, waits.count)).collect();
@@ -100,7 +89,7 @@ impl Waiting {
         found
     }
 
-    /// Nobody asks for numbers of `color` at or below `upto` any more.
+    /// The numbers of `color` at or below `upto` are trimmed.
     pub(crate) fn trim(&mut self, color: Color, upto: SeqNum) {
         let gone: Vec<SeqNum> =
             self.all.range((color, SeqNum::MIN)..=(color, upto)).map(|((_, first), _)| *first).collect();
@@ -115,8 +104,8 @@ impl Waiting {
     }
 
     /// What is new waits from now on. Returns the colors whose readers are to be told from now on.
-    fn look(&mut self, now: Time) -> Vec<Color> {
-        self.is_new = false;
+    pub(crate) fn tick(&mut self, now: Time) -> Vec<Color> {
+        self.has_new = false;
         let mut late = Vec::new();
         for ((color, _), waits) in &mut self.all {
             let since = *waits.since.get_or_insert(now);
@@ -129,7 +118,7 @@ impl Waiting {
         late
     }
 
-    /// When [`Waiting::look`] has something to say.
+    /// When [`Undecided::tick`] has something to say.
     pub(crate) fn next_deadline(&self) -> Option<Time> {
         let waiting = self.all.values().filter(|waits| !waits.is_late);
         waiting.filter_map(|waits| Some(waits.since?.after(PENDING_MICROS))).min()
@@ -138,24 +127,20 @@ impl Waiting {
 
 /// What was decided, by decision.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Decisions(BTreeMap<Token, bool>);
+pub(crate) struct Decisions(pub(crate) BTreeMap<Token, bool>);
 
 impl Decisions {
-    pub(crate) fn restore(list: impl IntoIterator<Item = (Token, bool)>) -> Self {
-        Self(list.into_iter().collect())
-    }
-
     pub(crate) fn list(&self) -> impl Iterator<Item = (Token, bool)> {
         self.0.iter().map(|(decision, commit)| (*decision, *commit))
     }
 
-    /// Whether there are as many as a shard keeps that say this. One that says no is no reason to refuse one that says yes.
-    fn is_full(&self, commit: bool) -> bool {
+    /// Whether the shard keeps its most decisions with this outcome. Aborts are no reason to refuse a commit.
+    pub(crate) fn is_full(&self, commit: bool) -> bool {
         self.0.len() >= MAX_DECISIONS && self.0.values().filter(|stands| **stands == commit).count() >= MAX_DECISIONS
     }
 
     /// It is noted whether the records count. Returns what stands. `is_open`: the session that the decision is named by is.
-    fn decide(&mut self, decision: Token, commit: bool, is_open: bool) -> bool {
+    pub(crate) fn decide(&mut self, decision: Token, commit: bool, is_open: bool) -> bool {
         match self.0.get(&decision) {
             Some(stands) => *stands,
             None if is_open => {
@@ -168,7 +153,7 @@ impl Decisions {
 
     /// All colors have noted that the records count. That they do not is not forgotten while their client may still say that
     /// they do.
-    fn forget(&mut self, decision: Token) {
+    pub(crate) fn forget(&mut self, decision: Token) {
         if self.0.get(&decision) == Some(&true) {
             self.0.remove(&decision);
         }
@@ -180,157 +165,10 @@ impl Decisions {
     }
 }
 
-/// Those who wait for something to be noted.
-#[derive(Debug, Default)]
-pub(crate) struct Noting(BTreeMap<Note, Vec<(ConnId, RequestId, Time)>>);
-
-impl Noting {
-    pub(crate) fn next_deadline(&self) -> Option<Time> {
-        self.0.values().flatten().map(|(_, _, until)| *until).min()
-    }
-
-    pub(crate) fn disconnect(&mut self, conn: ConnId) {
-        self.0.retain(|_, waiting| {
-            waiting.retain(|(from, ..)| *from != conn);
-            !waiting.is_empty()
-        });
-    }
-
-    /// Everybody, in order.
-    pub(crate) fn take_all(&mut self) -> Vec<(ConnId, RequestId)> {
-        std::mem::take(&mut self.0).into_values().flatten().map(|(from, id, _)| (from, id)).collect()
-    }
-
-    fn take_late(&mut self, now: Time) -> Vec<(ConnId, RequestId)> {
-        let mut late = Vec::new();
-        self.0.retain(|_, waiting| {
-            waiting.retain(|(from, id, until)| {
-                if *until <= now {
-                    late.push((*from, *id));
-                }
-                *until > now
-            });
-            !waiting.is_empty()
-        });
-        late
-    }
-}
-
-impl Replica {
-    pub(crate) fn on_note(
-        &mut self,
-        now: Time,
-        (from, id): (ConnId, RequestId),
-        shard: ShardId,
-        note: Note,
-        out: &mut Vec<Output>,
-    ) {
-        let mut fail = |why| out.push(Output::Answer { to: from, answer: Answer::Failed { id, why } });
-        if shard != self.shard || matches!(&note, Note::Decide { decision, .. } if decision.shard != shard) {
-            return fail(Failure::NoSuchShard(shard));
-        }
-        match note {
-            Note::Resolve { color, .. } | Note::TrimTag { color, .. } if color.is_wide() => {
-                fail(Failure::Unsupported(
-                    "tags and decisions in a color that is on several shards: create it with width 1".into(),
-                ));
-            }
-            // What is acknowledged may be news here.
-            Note::TrimTag { color, tag, upto, forget } => {
-                self.ask(now, (from, id), color, (Question::TrimTag { upto, forget }, Some(tag)), 0, out);
-            }
-            Note::Decide { commit, .. } if self.decisions.is_full(commit) => {
-                fail(Failure::TooMany("decisions that nobody has forgotten".into()));
-            }
-            note => self.have_noted((from, id), note, now.after(NOTE_MICROS), out),
-        }
-    }
-
-    /// Asks the leaf to write a note, and answers when that is committed.
-    pub(crate) fn have_noted(
-        &mut self,
-        (from, id): (ConnId, RequestId),
-        note: Note,
-        until: Time,
-        out: &mut Vec<Output>,
-    ) {
-        if self.noting.0.values().map(Vec::len).sum::<usize>() >= MAX_WAITING {
-            let why = Failure::TooMany("notes that wait".into());
-            return out.push(Output::Answer { to: from, answer: Answer::Failed { id, why } });
-        }
-        self.to_leaf(ToLeaf::Note(note.clone()), out);
-        self.noting.0.entry(note).or_default().push((from, id, until));
-    }
-
-    /// Whatever an earlier leaf did not write is asked for again.
-    pub(crate) fn note_again(&self, out: &mut Vec<Output>) {
-        for note in self.noting.0.keys() {
-            self.to_leaf(ToLeaf::Note(note.clone()), out);
-        }
-    }
-
-    /// The entry that says this is committed.
-    pub(crate) fn take_note(&mut self, note: &Note, touched: &mut Vec<Color>, out: &mut Vec<Output>) {
-        let mut commit = true;
-        match note {
-            Note::Decide { decision, commit: wanted } => {
-                let is_open = self.sessions.contains_key(&decision.session);
-                commit = self.decisions.decide(*decision, *wanted, is_open);
-                // The colors of this shard need not be told once more.
-                for color in self.waiting.colors_of(*decision) {
-                    self.resolve(color, *decision, commit, touched, out);
-                }
-            }
-            Note::Resolve { color, decision, commit } => self.resolve(*color, *decision, *commit, touched, out),
-            Note::Forget { decision } => self.decisions.forget(*decision),
-            Note::TrimTag { color, tag, upto, .. } => {
-                if self.tags.trim(*color, self.trim_point(*color), tag, *upto) {
-                    out.push(Output::TrimTag { color: *color, tag: tag.clone(), upto: *upto });
-                }
-                self.touch(*color, touched);
-            }
-        }
-        for (to, id, _) in self.noting.0.remove(note).unwrap_or_default() {
-            out.push(Output::Answer { to, answer: Answer::Noted { id, commit } });
-        }
-    }
-
-    /// The records of `color` that wait for this decision count from here on, or are void.
-    fn resolve(
-        &mut self,
-        color: Color,
-        decision: Token,
-        commit: bool,
-        touched: &mut Vec<Color>,
-        out: &mut Vec<Output>,
-    ) {
-        let numbers = self.waiting.resolve(color, decision);
-        self.holes += numbers.len();
-        if let (ColorState::Narrow(state), false) = (self.color_mut(color), commit) {
-            for (first, count) in numbers {
-                state.void(first, count);
-                out.push(Output::Void { color, first, count });
-            }
-        }
-        self.touch(color, touched);
-    }
-
-    /// Tells those who wait for too long.
-    pub(crate) fn look_at_waiting(&mut self, now: Time, out: &mut Vec<Output>) {
-        for color in self.waiting.look(now) {
-            self.wake(color, out);
-        }
-        for (to, id) in self.noting.take_late(now) {
-            let why = Failure::NotReady("the shard did not note it in time: try again".into());
-            out.push(Output::Answer { to, answer: Answer::Failed { id, why } });
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use flexlog_protocol::{Epoch, Lsn};
+    use flexlog_protocol::{Epoch, Lsn, ShardId};
 
     const COLOR: Color = Color(7);
 
@@ -362,7 +200,7 @@ mod tests {
 
     #[test]
     fn numbers_wait_until_they_are_resolved_or_trimmed() {
-        let mut pending = Waiting::default();
+        let mut pending = Undecided::default();
         pending.add(COLOR, n(3), 2, decision(2, 1));
         pending.add(COLOR, n(7), 1, decision(2, 2));
         pending.add(Color(8), n(0), 4, decision(2, 1));
@@ -380,12 +218,12 @@ mod tests {
 
     #[test]
     fn readers_are_told_after_a_second() {
-        let mut pending = Waiting::default();
+        let mut pending = Undecided::default();
         pending.add(COLOR, n(3), 2, decision(2, 1));
-        assert_eq!((pending.next_deadline(), pending.look(Time(5))), (None, vec![]));
+        assert_eq!((pending.next_deadline(), pending.tick(Time(5))), (None, vec![]));
         let late = Time(5).after(PENDING_MICROS);
         assert_eq!(pending.next_deadline(), Some(late));
-        assert_eq!((pending.look(late), pending.first(COLOR)), (vec![COLOR], Some((n(3), decision(2, 1), true))));
-        assert_eq!((pending.look(late), pending.next_deadline()), (vec![], None), "once");
+        assert_eq!((pending.tick(late), pending.first(COLOR)), (vec![COLOR], Some((n(3), decision(2, 1), true))));
+        assert_eq!((pending.tick(late), pending.next_deadline()), (vec![], None), "once");
     }
 }

@@ -1,0 +1,313 @@
+//! The clients that append: how they get a session, which of their appends are staged, and how they learn their numbers.
+
+use std::sync::Arc;
+
+use flexlog_protocol::api::{Answer, AppendRefusal, AppendRequest, Appended, Failure};
+use flexlog_protocol::entry::push_assign;
+use flexlog_protocol::media::Room;
+use flexlog_protocol::peer::ToLeaf;
+use flexlog_protocol::{Append, Assign, Guard, Lsn, SessionId, Token, View, limits};
+use rustc_hash::FxHashMap;
+use uuid::Uuid;
+
+use crate::io::{Caller, Io, Write};
+use crate::message::{ConnId, Persist};
+use crate::session::{Lookup, Marked, Refusals, Session, Slot, SlotState};
+use crate::sessions::{Sessions, Usage, is_overtaken};
+use crate::state::{State, runs_of};
+use crate::tags::{Outcome, Tags};
+
+/// See the module.
+#[derive(Debug, Default)]
+pub(crate) struct Appenders {
+    /// Where the answers to a session's appends go.
+    connections: FxHashMap<SessionId, ConnId>,
+    /// Clients that wait for a session.
+    opening: FxHashMap<Uuid, Vec<Caller>>,
+    /// Appends that were refused while their session was not known here.
+    early_refusals: FxHashMap<SessionId, Refusals>,
+    /// What room the members' stores have.
+    pub(crate) room: Room,
+    pub(crate) max_staged_bytes: u64,
+}
+
+/// The appends of a request that have their numbers already.
+#[derive(Default)]
+pub(crate) struct Retries {
+    settled: Vec<Assign>,
+    /// With the entry that numbers each, which is persisted here.
+    unsettled: Vec<(Lsn, Assign)>,
+}
+
+impl Retries {
+    pub(crate) fn answer(self, to: ConnId, state: &State, io: &mut Io) {
+        if let Some(view) = state.log.view().filter(|_| !self.settled.is_empty()) {
+            send_appended(to, view.clone(), true, self.settled, &state.sessions, io);
+        }
+        for (lsn, run) in self.unsettled {
+            if let Some(view) = state.log.view_at(lsn) {
+                send_appended(to, view.clone(), false, vec![run], &state.sessions, io);
+            }
+        }
+    }
+}
+
+/// The numbers given by entries that became durable together: one answer for each client and view.
+#[derive(Default)]
+pub(crate) struct Acknowledgements(Vec<(ConnId, View, Vec<Assign>)>);
+
+impl Acknowledgements {
+    /// The entry at `lsn` is persisted here, with its records.
+    pub(crate) fn add(&mut self, lsn: Lsn, appenders: &Appenders, state: &State) {
+        let runs = state.log.open_at(lsn).map(|entry| runs_of(entry)).unwrap_or_default();
+        let Some(view) = runs.first().and_then(|_| state.log.view_at(lsn)) else { return };
+        for run in runs {
+            let Some(to) = appenders.connections.get(&run.token.session) else { continue };
+            match self.0.iter_mut().rfind(|(conn, of, _)| conn == to && of == view) {
+                Some((.., runs)) => push_assign(runs, *run),
+                None => self.0.push((*to, view.clone(), vec![*run])),
+            }
+        }
+    }
+
+    pub(crate) fn send(self, sessions: &Sessions, io: &mut Io) {
+        for (to, view, runs) in self.0 {
+            send_appended(to, view, false, runs, sessions, io);
+        }
+    }
+}
+
+/// Tells a client the numbers of its appends, and which of them are void.
+fn send_appended(to: ConnId, view: View, settled: bool, runs: Vec<Assign>, sessions: &Sessions, io: &mut Io) {
+    let mut voids = Vec::new();
+    for run in &runs {
+        let Some(session) = sessions.open.get(&run.token.session).filter(|it| it.has_marks()) else { continue };
+        for (token, _) in run.each() {
+            if let Some(Marked { outcome: Some(Outcome::Void(met)), .. }) = session.marked(token.seq) {
+                voids.push((token, *met));
+            }
+        }
+    }
+    voids.sort_unstable();
+    voids.dedup();
+    io.answer(to, Answer::Appended(Appended { members: vec![io.id], view, settled, runs, voids }));
+}
+
+impl Appenders {
+    pub(crate) fn new() -> Self {
+        Self { max_staged_bytes: limits::MAX_STAGED_BYTES, ..Self::default() }
+    }
+
+    pub(crate) fn open_session(&mut self, caller: Caller, nonce: Uuid, state: &State, io: &mut Io) {
+        if let Some(session) = state.sessions.by_nonce(nonce).filter(|session| session.lsn <= state.log.commit()) {
+            return io.answer(caller.0, Answer::SessionOpened { id: caller.1, session });
+        }
+        if self.opening.values().map(Vec::len).sum::<usize>() >= limits::MAX_SESSIONS {
+            return io.fail(caller, Failure::TooManySessions);
+        }
+        let waiting = self.opening.entry(nonce).or_default();
+        if waiting.is_empty() {
+            io.send_leader(ToLeaf::OpenSession { nonce });
+        }
+        if !waiting.contains(&caller) {
+            waiting.push(caller);
+        }
+    }
+
+    /// Asks again for the sessions that an earlier leader did not open.
+    pub(crate) fn resend(&self, io: &mut Io) {
+        for nonce in self.opening.keys() {
+            io.send_leader(ToLeaf::OpenSession { nonce: *nonce });
+        }
+    }
+
+    /// Answers the clients that wait for a session of this nonce.
+    pub(crate) fn finish_opening(&mut self, nonce: Uuid, result: &Result<SessionId, Failure>, io: &mut Io) {
+        for (to, id) in self.opening.remove(&nonce).unwrap_or_default() {
+            match result.clone() {
+                Ok(session) => io.answer(to, Answer::SessionOpened { id, session }),
+                Err(why) => io.fail((to, id), why),
+            }
+        }
+    }
+
+    /// Forgets all clients that wait for a session, and returns them in order.
+    pub(crate) fn take_opening(&mut self) -> Vec<Caller> {
+        let mut callers: Vec<_> = self.opening.drain().flat_map(|(_, waiting)| waiting).collect();
+        callers.sort_unstable();
+        callers
+    }
+
+    /// A session is closed. Its `dropped` appends crossed with the entry: unless refused, they would wait until their deadline.
+    pub(crate) fn on_session_closed(&mut self, id: SessionId, dropped: &[Token], io: &mut Io) {
+        dropped.iter().for_each(|token| self.refuse(*token, AppendRefusal::SessionExpired, io));
+        self.connections.remove(&id);
+    }
+
+    pub(crate) fn disconnect(&mut self, conn: ConnId) {
+        self.connections.retain(|_, other| *other != conn);
+        self.opening.retain(|_, waiting| {
+            waiting.retain(|(other, _)| *other != conn);
+            !waiting.is_empty()
+        });
+    }
+
+    /// Stages the new appends of a request, and refuses those that cannot be. Returns `None` if its session is not open here.
+    pub(crate) fn append(
+        &mut self,
+        from: ConnId,
+        request: &AppendRequest,
+        state: &mut State,
+        io: &mut Io,
+    ) -> Option<Retries> {
+        let State { log, sessions: Sessions { open, usage, .. }, colors, tags, .. } = state;
+        let is_conditional = request.appends.iter().any(|append| append.guard().is_some());
+        let may_be_void = !is_conditional || colors.has_room_for_holes();
+        let session = open.get_mut(&request.session).filter(|_| request.shard == io.shard)?;
+        if let Some(refusals) = self.early_refusals.remove(&request.session) {
+            session.adopt_refusals(refusals);
+        }
+        self.connections.insert(request.session, from);
+        session.forget_below(request.low);
+        let (mut retries, mut admitted, is_stopped) = (Retries::default(), Vec::new(), io.is_stopped());
+        // Looked up once, and only where appends come late.
+        let mut numbered = None;
+        for append in &request.appends {
+            let token = append.token();
+            let lookup = session.lookup(token.seq);
+            let is_late = !matches!(lookup, Lookup::Known(slot) if slot.is_numbered())
+                && session.has_later(token.seq)
+                && is_overtaken(numbered.get_or_insert_with(|| session.numbered()), append.color(), token.seq);
+            let mut refuse = |why| io.refuse(from, token, why);
+            match lookup {
+                _ if is_late => refuse(AppendRefusal::TooOld),
+                Lookup::TooOld => refuse(AppendRefusal::TooOld),
+                Lookup::WindowFull => refuse(AppendRefusal::WindowFull),
+                // The digest of what was numbered before a restart is not known any more.
+                Lookup::Known(slot) if slot.digest != 0 && slot.digest != append.digest() => {
+                    refuse(AppendRefusal::Conflict);
+                }
+                Lookup::Known(Slot { state: SlotState::Assigned(first, lsn), color, records, .. }) => {
+                    let run = Assign::one(token, color, first, records);
+                    if lsn <= log.commit() {
+                        push_assign(&mut retries.settled, run);
+                    } else if lsn <= log.persisted() {
+                        retries.unsettled.push((lsn, run));
+                    }
+                }
+                // One that was on its way when the store failed will not arrive either.
+                Lookup::Free | Lookup::Known(Slot { state: SlotState::Staging, .. }) if is_stopped => {
+                    refuse(AppendRefusal::StorageFailed);
+                }
+                Lookup::Known(_) => {}
+                Lookup::Free => match self.admit(append, session, usage, tags, may_be_void) {
+                    Ok(()) => admitted.push(append),
+                    Err(why) => refuse(why),
+                },
+            }
+        }
+        for append in admitted {
+            io.watch(colors, append.color());
+            io.persist(Persist::Stage(Arc::clone(append)));
+        }
+        Some(retries)
+    }
+
+    /// Puts a new append into its session, within the limits.
+    fn admit(
+        &self,
+        append: &Append,
+        session: &mut Session,
+        usage: &mut Usage,
+        tags: &Tags,
+        may_be_void: bool,
+    ) -> Result<(), AppendRefusal> {
+        let (color, seq) = (append.color(), append.token().seq);
+        if let Some(why) = session.refused_before(color, seq) {
+            return Err(session.refuse(color, seq, why));
+        }
+        if color.is_wide() && append.guard().is_some_and(Guard::needs_one_shard) {
+            return Err(AppendRefusal::Unsupported);
+        }
+        let (marks, slot) = (append.marks(), Slot::staging(append));
+        if !tags.have_room(color, &marks) {
+            return Err(AppendRefusal::TagsFull);
+        }
+        if marks.condition.is_some() && !may_be_void {
+            return Err(AppendRefusal::HolesFull);
+        }
+        let bytes = usage.bytes + u64::from(slot.bytes);
+        let is_busy = usage.tokens >= limits::MAX_STAGED_TOKENS || bytes > self.max_staged_bytes;
+        if let Some(why) = self.lack_of_room().or(is_busy.then_some(AppendRefusal::Busy)) {
+            return Err(session.refuse(color, seq, why));
+        }
+        session.stage(seq, slot, marks);
+        usage.add(slot);
+        Ok(())
+    }
+
+    fn lack_of_room(&self) -> Option<AppendRefusal> {
+        match self.room {
+            Room::Enough => None,
+            Room::Soon => Some(AppendRefusal::Busy),
+            Room::None => Some(AppendRefusal::Full),
+        }
+    }
+
+    /// Refuses a request whose session may become known here, and remembers that: later appends must not overtake these.
+    pub(crate) fn refuse_early(&mut self, from: ConnId, request: &AppendRequest, io: &mut Io) {
+        // More clients than there may be sessions: most of them are gone.
+        if self.early_refusals.len() >= limits::MAX_SESSIONS && !self.early_refusals.contains_key(&request.session) {
+            self.early_refusals.clear();
+        }
+        let refusals = self.early_refusals.entry(request.session).or_default();
+        for append in &request.appends {
+            io.refuse(from, append.token(), AppendRefusal::NotReady);
+            refusals.add(request.low, append.color(), append.token().seq, AppendRefusal::NotReady);
+        }
+    }
+
+    /// Refuses an append that was taken, if its client is connected.
+    pub(crate) fn refuse(&self, token: Token, why: AppendRefusal, io: &mut Io) {
+        if let Some(to) = self.connections.get(&token.session) {
+            io.refuse(*to, token, why);
+        }
+    }
+
+    pub(crate) fn on_stage_refused(&self, token: Token, sessions: &mut Sessions, io: &mut Io) {
+        // The write counts as done, but there is nothing to report about it. It is one of the last.
+        if let Some(write) = io.writes.iter_mut().rfind(|write| **write == Write::Stage(token)) {
+            *write = Write::Other;
+        }
+        let Some(session) = sessions.open.get_mut(&token.session) else { return };
+        if let Some(slot) = session.get(token.seq) {
+            session.clear(token.seq);
+            session.refuse(slot.color, token.seq, AppendRefusal::Full);
+            sessions.usage.remove(slot);
+        }
+        self.refuse(token, self.lack_of_room().unwrap_or(AppendRefusal::Full), io);
+    }
+
+    /// Tells a client that the numbers of one append are committed.
+    pub(crate) fn acknowledge_settled(&self, run: Assign, view: &View, sessions: &Sessions, io: &mut Io) {
+        if let Some(to) = self.connections.get(&run.token.session) {
+            send_appended(*to, view.clone(), true, vec![run], sessions, io);
+        }
+    }
+
+    /// A new view is in force. What was answered under an older one is settled now, and a member of that one may be gone
+    /// without having answered: so clients are told all numbers that they may still wait for.
+    pub(crate) fn acknowledge_all_settled(&self, view: &View, state: &State, io: &mut Io) {
+        for (id, to) in &self.connections {
+            let Some(session) = state.sessions.open.get(id) else { continue };
+            let mut runs = Vec::new();
+            for (seq, first, _, slot) in session.settled(state.log.commit()) {
+                let token = Token { shard: io.shard, session: *id, seq };
+                push_assign(&mut runs, Assign::one(token, slot.color, first, slot.records));
+            }
+            if !runs.is_empty() {
+                send_appended(*to, view.clone(), true, runs, &state.sessions, io);
+            }
+        }
+    }
+}

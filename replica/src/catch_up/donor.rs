@@ -1,0 +1,183 @@
+//! What a replica sends to others: snapshots to learners, records by their numbers, and appends by their tokens.
+
+use std::sync::Arc;
+
+use flexlog_protocol::media::LogEnd;
+use flexlog_protocol::peer::PeerMessage;
+use flexlog_protocol::{Append, Color, Condition, Guard, Lsn, ReplicaId, SeqNum, Token};
+use rustc_hash::{FxHashMap, FxHashSet};
+
+use super::COPY_LIMIT;
+use crate::checkpoint;
+use crate::io::Io;
+use crate::message::{CopyPurpose, FetchId, Output, Records};
+use crate::session::{Slot, SlotState};
+use crate::state::State;
+
+/// Bytes of a snapshot in one message.
+const PIECE_BYTES: usize = 1 << 20;
+
+/// A learner wants a snapshot at or above `behind`; `runs` describe its log.
+#[derive(Debug)]
+pub(crate) struct SnapshotRequest {
+    pub(crate) peer: ReplicaId,
+    pub(crate) copy: u64,
+    pub(crate) behind: Lsn,
+    pub(crate) runs: Vec<LogEnd>,
+}
+
+/// A peer wants the records in `from..upto`.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct CopyRequest {
+    pub(crate) peer: ReplicaId,
+    pub(crate) copy: u64,
+    pub(crate) color: Color,
+    pub(crate) from: SeqNum,
+    pub(crate) upto: SeqNum,
+}
+
+/// A peer wants an append that is numbered here.
+#[derive(Debug)]
+pub(crate) struct PullRequest {
+    peer: ReplicaId,
+    token: Token,
+    slot: Slot,
+    /// Kept here since the session may forget it before the records are read.
+    condition: Option<Guard>,
+}
+
+/// What records are read for.
+#[derive(Debug)]
+pub(crate) enum PeerFetch {
+    Copy(CopyRequest),
+    Pull(PullRequest),
+}
+
+/// See the module.
+#[derive(Debug, Default)]
+pub(crate) struct Donor {
+    /// They wait until enough is known to be committed here.
+    snapshot_requests: Vec<SnapshotRequest>,
+    fetches: FxHashMap<FetchId, PeerFetch>,
+    /// Uncommitted appends that a peer pulled from here. Their clients may not reach that peer, so they are told from here
+    /// when the numbers are settled.
+    pub(crate) pulled: FxHashSet<Token>,
+}
+
+impl Donor {
+    pub(crate) fn request_snapshot(&mut self, request: SnapshotRequest) {
+        self.cancel_snapshot(request.peer);
+        self.snapshot_requests.push(request);
+    }
+
+    pub(crate) fn cancel_snapshot(&mut self, peer: ReplicaId) {
+        self.snapshot_requests.retain(|request| request.peer != peer);
+    }
+
+    /// Answers the learners for which enough is committed by now.
+    pub(crate) fn send_snapshots(&mut self, state: &State, io: &mut Io) {
+        let upto = state.log.commit();
+        for SnapshotRequest { peer, copy, runs, .. } in self.snapshot_requests.extract_if(.., |it| it.behind <= upto) {
+            let same = state.log.same_upto(&runs);
+            let mut rest = checkpoint::encode(state);
+            // Never empty: it has its version.
+            while !rest.is_empty() {
+                let piece = rest.split_to(rest.len().min(PIECE_BYTES));
+                io.send_peer(peer, PeerMessage::CopyState { copy, same, upto, piece, whole: rest.is_empty() });
+            }
+        }
+    }
+
+    pub(crate) fn on_copy_read(&mut self, request: CopyRequest, is_member: bool, state: &State, io: &mut Io) {
+        let CopyRequest { color, from, upto, .. } = request;
+        if !request.can_be_served(is_member, state) {
+            io.watch(&state.colors, color);
+            let why = format!("replica {} does not know what is settled of {color}/{from}", io.id);
+            return request.refuse(why, false, io);
+        }
+        // An append is of use only as a whole.
+        let limit = if request.purpose() == CopyPurpose::Pull { (COPY_LIMIT.0, usize::MAX) } else { COPY_LIMIT };
+        self.fetches.insert(io.fetch(color, None, from..upto, limit), PeerFetch::Copy(request));
+    }
+
+    /// Reads for a request again, from a later number on.
+    pub(crate) fn resume(&mut self, request: CopyRequest, from: SeqNum, io: &mut Io) {
+        let fetch = io.fetch(request.color, None, from.min(request.upto)..request.upto, COPY_LIMIT);
+        self.fetches.insert(fetch, PeerFetch::Copy(request));
+    }
+
+    pub(crate) fn on_pull(&mut self, peer: ReplicaId, token: Token, state: &State, io: &mut Io) {
+        match state.sessions.slot(token) {
+            Some(Slot { state: SlotState::Staged, .. }) => {
+                self.pulled.insert(token);
+                io.out.push(Output::FetchStaged { token, to: peer });
+            }
+            Some(slot @ Slot { state: SlotState::Assigned(first, lsn), .. }) => {
+                if lsn > state.log.commit() {
+                    self.pulled.insert(token);
+                }
+                let marked = state.sessions.open.get(&token.session).and_then(|session| session.marked(token.seq));
+                let condition = marked.and_then(|marked| marked.marks.condition.clone());
+                let upto = first.plus(slot.records).unwrap_or(SeqNum::MAX);
+                let fetch = io.fetch(slot.color, None, first..upto, (slot.records as usize, usize::MAX));
+                self.fetches.insert(fetch, PeerFetch::Pull(PullRequest { peer, token, slot, condition }));
+            }
+            _ => io.send_peer(peer, PeerMessage::NotHere { token }),
+        }
+    }
+
+    pub(crate) fn finish_fetch(&mut self, fetch: FetchId) -> Option<PeerFetch> {
+        self.fetches.remove(&fetch)
+    }
+}
+
+impl CopyRequest {
+    pub(crate) fn purpose(self) -> CopyPurpose {
+        CopyPurpose::of(self.copy)
+    }
+
+    /// A repair takes a missing record for none, so its numbers must be settled here, and neither trimmed nor about to be.
+    fn can_be_served(self, is_member: bool, state: &State) -> bool {
+        self.purpose() != CopyPurpose::Repair
+            || is_member
+                && self.upto <= state.colors.stable(self.color)
+                && state.trim_horizon(self.color) < Some(self.from)
+    }
+
+    pub(crate) fn refuse(self, why: String, damaged: bool, io: &mut Io) {
+        io.send_peer(self.peer, PeerMessage::CannotCopy { copy: self.copy, why, damaged });
+    }
+
+    pub(crate) fn answer(self, mut records: Records, is_member: bool, state: &State, io: &mut Io) {
+        let Self { peer, copy, color, from, upto } = self;
+        if !self.can_be_served(is_member, state) {
+            return self.refuse(format!("{color}/{from} was trimmed meanwhile"), false, io);
+        }
+        // More may follow where reading stopped for other reasons than the end.
+        let covered = records.last().map_or(upto, |(number, _)| number.above().min(upto));
+        let mut condition = None;
+        if self.purpose() == CopyPurpose::Pull {
+            if let Some(known) = state.tags.condition_at((color, from)) {
+                condition = Some(known.clone());
+            } else if state.colors.get(color).is_some_and(|color| color.is_hole(from)) {
+                // Whether it failed its condition or was decided against matters to the last numbers of its tags, and is not
+                // known any more. As if the records were trimmed, the peer is to copy a snapshot.
+                records.clear();
+            } else {
+                condition = state.undecided.decision_of(color, from).map(Condition::Decided).map(Guard::One);
+            }
+        }
+        io.send_peer(peer, PeerMessage::Copied { copy, color, records, covered, condition });
+    }
+}
+
+impl PullRequest {
+    /// `records` is `None` if they cannot be read.
+    pub(crate) fn answer(self, records: Option<Records>, io: &mut Io) {
+        let Self { peer, token, slot, condition } = self;
+        let append = records.filter(|records| records.len() == slot.records as usize).and_then(|records| {
+            Append::guarded(token, slot.color, condition, records.into_iter().map(|(_, it)| it).collect()).ok()
+        });
+        io.send_peer(peer, append.map(Arc::new).map_or(PeerMessage::NotHere { token }, PeerMessage::Pulled));
+    }
+}

@@ -1,0 +1,218 @@
+//! The way of the leader's entries into the log: one that numbers an append which is not here is blocked, with all behind it,
+//! until the append is pulled from a peer.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use flexlog_protocol::peer::PeerMessage;
+use flexlog_protocol::{Append, Assign, Body, Color, Entry, Guard, ReplicaId, SeqNum, SessionId, Time, Token};
+use rustc_hash::FxHashSet;
+
+use crate::io::Io;
+use crate::log::view_of;
+use crate::message::{CopyPurpose, Persist, Records};
+use crate::session::{Slot, SlotState};
+use crate::sessions::Sessions;
+use crate::state::{Origin, State, runs_of};
+
+/// Microseconds after which a pull or its answer is taken to be lost: the next member is asked.
+const RETRY_MICROS: u64 = 200_000;
+/// The most appends that are pulled again at once: a member that is slow to answer must not get more to do each time.
+const MAX_RETRIED: usize = 1024;
+
+/// See the module.
+#[derive(Debug, Default)]
+pub(crate) struct Puller {
+    /// Appends that a peer was asked for.
+    requested: FxHashSet<Token>,
+    blocked: VecDeque<Arc<Entry>>,
+    /// When the appends of blocked entries are pulled again, and in which round.
+    retry: Option<(Time, usize)>,
+    /// The donor of the last copy. It is asked first: others may lack the end of the log.
+    pub(crate) last_donor: Option<ReplicaId>,
+}
+
+/// A peer does not have all records of an append that an entry waits for: they were trimmed meanwhile.
+pub(crate) struct Unavailable;
+
+impl Puller {
+    pub(crate) fn is_blocked(&self) -> bool {
+        !self.blocked.is_empty()
+    }
+
+    /// The leader will send the blocked entries again, or others.
+    pub(crate) fn drop_blocked(&mut self) {
+        self.blocked.clear();
+    }
+
+    /// Forgets the pulls of a session, or of all.
+    pub(crate) fn cancel(&mut self, session: Option<SessionId>) {
+        self.requested.retain(|token| session.is_some_and(|id| id != token.session));
+    }
+
+    /// Appends an entry of the leader, or blocks it.
+    pub(crate) fn on_entry(&mut self, entry: &Arc<Entry>, state: &mut State, io: &mut Io) {
+        let is_new = entry.lsn > state.log.last().1;
+        if !self.is_blocked() && (!is_new || is_ready(entry, &state.sessions)) {
+            return self.append(entry, state, io);
+        }
+        if is_new {
+            self.pull_each(missing(entry, &state.sessions).collect(), 0, state, io);
+        }
+        if self.blocked.back().is_none_or(|last| last.lsn < entry.lsn) {
+            self.blocked.push_back(Arc::clone(entry));
+            if matches!(entry.body, Body::NewView(_)) {
+                // The peer that was asked may be gone for good, which is why there is another view: its members are asked.
+                self.pull_each(self.all_missing(state).collect(), 0, state, io);
+            }
+        }
+    }
+
+    /// Appends the blocked entries whose records are here by now.
+    pub(crate) fn unblock(&mut self, state: &mut State, io: &mut Io) {
+        while let Some(entry) = self.blocked.pop_front_if(|it| !io.is_stopped() && is_ready(it, &state.sessions)) {
+            self.append(&entry, state, io);
+        }
+    }
+
+    fn append(&mut self, entry: &Arc<Entry>, state: &mut State, io: &mut Io) {
+        match state.append(entry, Origin::Leader) {
+            Ok(true) => io.persist(Persist::Entry(Arc::clone(entry))),
+            Ok(false) => return,
+            Err(why) => return io.stop(why),
+        }
+        if !self.requested.is_empty() {
+            runs_of(entry).iter().flat_map(Assign::each).for_each(|(token, _)| _ = self.requested.remove(&token));
+        }
+    }
+
+    pub(crate) fn pull(&mut self, token: Token, peer: ReplicaId, io: &mut Io) {
+        self.requested.insert(token);
+        io.send_peer(peer, PeerMessage::Pull { token });
+    }
+
+    /// Pulls from the `nth` peer, counted in a circle.
+    fn pull_each(&mut self, tokens: Vec<Token>, nth: usize, state: &State, io: &mut Io) {
+        let peers = self.peers(state, io.id);
+        if let Some(peer) = peers.get(nth % peers.len().max(1)) {
+            tokens.into_iter().for_each(|token| self.pull(token, *peer, io));
+        }
+    }
+
+    fn all_missing(&self, state: &State) -> impl Iterator<Item = Token> {
+        self.blocked.iter().flat_map(|entry| missing(entry, &state.sessions))
+    }
+
+    /// The other members of the newest view that is known here: one that joined later has the records too, and one that was
+    /// there before may be gone.
+    fn peers(&self, state: &State, me: ReplicaId) -> Vec<ReplicaId> {
+        let view = self.blocked.iter().rev().find_map(|entry| view_of(entry)).or(state.log.newest_view());
+        let mut peers: Vec<_> = view.iter().flat_map(|view| &view.members).copied().filter(|id| *id != me).collect();
+        peers.sort_by_key(|id| self.last_donor != Some(*id));
+        peers
+    }
+
+    /// What was sent to `peer` is lost: the one after it is asked.
+    pub(crate) fn on_peer_replaced(&mut self, peer: ReplicaId, state: &State, io: &mut Io) {
+        let next = self.peers(state, io.id).iter().position(|id| *id == peer).map_or(0, |at| at + 1);
+        self.pull_each(self.all_missing(state).collect(), next, state, io);
+    }
+
+    pub(crate) fn next_deadline(&self) -> Option<Time> {
+        self.retry.map(|(at, _)| at)
+    }
+
+    /// Keeps the timer running for as long as entries are blocked.
+    pub(crate) fn update_timer(&mut self, io: &Io) {
+        let is_due = self.is_blocked() && !io.is_stopped();
+        self.retry = is_due.then(|| self.retry.unwrap_or((io.now.after(RETRY_MICROS), 1)));
+    }
+
+    /// Pulls again, from another member each time: the one that was asked may be gone for good, and an answer that is lost
+    /// with its stream is noticed by its sender alone.
+    pub(crate) fn tick(&mut self, state: &State, io: &mut Io) {
+        let Some((_, round)) = self.retry.filter(|(at, _)| *at <= io.now) else { return };
+        self.retry = Some((io.now.after(RETRY_MICROS), round + 1));
+        self.pull_each(self.all_missing(state).take(MAX_RETRIED).collect(), round, state, io);
+    }
+
+    pub(crate) fn on_pulled(&mut self, append: Arc<Append>, sessions: &mut Sessions, io: &mut Io) {
+        let token = append.token();
+        // A pull ignores the client's low mark: the append is staged elsewhere and will be numbered.
+        if self.requested.remove(&token)
+            && !io.is_stopped()
+            && let Some(session) = sessions.open.get_mut(&token.session).filter(|it| it.get(token.seq).is_none())
+        {
+            let slot = Slot::staging(&append);
+            session.stage(token.seq, slot, append.marks());
+            sessions.usage.add(slot);
+            io.persist(Persist::Stage(append));
+        }
+    }
+
+    /// A peer forgets a token that its client has given up, but may still have the records under their numbers.
+    pub(crate) fn on_not_here(&self, peer: ReplicaId, token: Token, sessions: &Sessions, io: &mut Io) {
+        let nth = |run: &Assign| token.seq.checked_sub(run.token.seq).filter(|_| run.token.session == token.session);
+        if let Some((_, color, from, upto)) = self.find_missing(sessions, nth) {
+            io.send_peer(peer, PeerMessage::CopyRead { copy: CopyPurpose::Pull.id(0), color, from, upto });
+        }
+    }
+
+    /// The records of the append whose numbers end at `covered`.
+    pub(crate) fn on_copied(
+        &mut self,
+        (color, covered): (Color, SeqNum),
+        records: Records,
+        condition: Option<Guard>,
+        sessions: &mut Sessions,
+        io: &mut Io,
+    ) -> Result<(), Unavailable> {
+        let nth = |run: &Assign| {
+            let offset = covered.to_raw().checked_sub(run.first.above().to_raw()).filter(|_| run.color == color)?;
+            offset.checked_div(run.records.into())
+        };
+        let Some((token, _, first, upto)) = self.find_missing(sessions, nth) else { return Ok(()) };
+        let is_whole = records.len() as u64 == upto.to_raw() - first.to_raw();
+        let records = records.into_iter().map(|(_, record)| record).collect();
+        let append = Append::guarded(token, color, condition, records).ok().filter(|_| is_whole).ok_or(Unavailable)?;
+        self.requested.insert(token);
+        self.on_pulled(Arc::new(append), sessions, io);
+        Ok(())
+    }
+
+    /// An append that a blocked entry waits for: its token, color, first number and the end of its numbers. `nth` says which
+    /// of a run it would be.
+    fn find_missing(
+        &self,
+        sessions: &Sessions,
+        nth: impl Fn(&Assign) -> Option<u64>,
+    ) -> Option<(Token, Color, SeqNum, SeqNum)> {
+        self.blocked.iter().flat_map(|entry| runs_of(entry)).find_map(|run| {
+            let nth = nth(run).filter(|nth| *nth < run.tokens.into())?;
+            let token = Token { seq: run.token.seq + nth, ..run.token };
+            let first = run.first.plus((nth as u32).checked_mul(run.records)?)?;
+            let is_missing = sessions.open.get(&token.session)?.get(token.seq).is_none();
+            is_missing.then_some((token, run.color, first, first.plus(run.records)?))
+        })
+    }
+}
+
+/// The appends that an entry numbers, each with its slot here. Those of unknown sessions are left out: for them the entry
+/// is rejected as it is.
+fn slots(entry: &Entry, sessions: &Sessions) -> impl Iterator<Item = (Token, Option<Slot>)> {
+    let known = runs_of(entry).iter().filter_map(|run| Some((run, sessions.open.get(&run.token.session)?)));
+    known.flat_map(|(run, session)| {
+        let seqs = (0..u64::from(run.tokens)).map(|i| run.token.seq + i);
+        seqs.map(|seq| (Token { seq, ..run.token }, session.get(seq)))
+    })
+}
+
+fn missing(entry: &Entry, sessions: &Sessions) -> impl Iterator<Item = Token> {
+    slots(entry, sessions).filter(|(_, slot)| slot.is_none()).map(|(token, _)| token)
+}
+
+/// Whether all that an entry numbers is durable here. An append on its way to the store may yet be refused, and then the entry
+/// would number what is not there.
+fn is_ready(entry: &Entry, sessions: &Sessions) -> bool {
+    slots(entry, sessions).all(|(_, slot)| slot.is_some_and(|slot| slot.state != SlotState::Staging))
+}

@@ -1,0 +1,58 @@
+//! What a replica remembers of its leaders, beside the [`Seal`].
+
+use std::collections::BTreeMap;
+
+use flexlog_protocol::{Color, Incarnation, Lsn, SeqNum};
+
+use crate::io::Seal;
+use crate::{Validity, ensure};
+
+/// See the module.
+#[derive(Debug, Default)]
+pub(crate) struct Follower {
+    /// The leader that it reported to last, or may have before it was started.
+    pub(crate) reported_to: Option<Incarnation>,
+    /// The newest leader whose seal it rejected.
+    pub(crate) rejected: Option<Incarnation>,
+    /// Since its last report or copy it was sent the entries that follow on that. Before, they may answer an earlier report.
+    pub(crate) is_synced: bool,
+    /// Since it was started it was sent entries, or their commit: a leader has accepted its report.
+    pub(crate) is_accepted: bool,
+    /// The end of the log at the seal, or the highest commit that the leader has announced since.
+    leader_commit: Lsn,
+    /// Stable of wide colors as the leader announced it, until `leader_commit` is committed here.
+    pending_stable: BTreeMap<Color, SeqNum>,
+}
+
+impl Follower {
+    pub(crate) fn new(fence: Option<Incarnation>) -> Self {
+        Self { reported_to: fence, ..Self::default() }
+    }
+
+    pub(crate) fn on_commit(&mut self, commit: Lsn) {
+        self.leader_commit = self.leader_commit.max(commit);
+    }
+
+    pub(crate) fn on_stable(&mut self, list: Vec<(Color, SeqNum)>) {
+        for (color, upto) in list.into_iter().filter(|(color, _)| color.is_wide()) {
+            let stable = self.pending_stable.entry(color).or_insert(upto);
+            *stable = upto.max(*stable);
+        }
+    }
+
+    /// Forgets what the leader announced, and takes no stable before `lsn` is committed.
+    pub(crate) fn await_commit(&mut self, lsn: Lsn) {
+        self.leader_commit = lsn;
+        self.pending_stable.clear();
+    }
+
+    pub(crate) fn take_stable(&mut self, commit: Lsn) -> BTreeMap<Color, SeqNum> {
+        if commit < self.leader_commit { BTreeMap::new() } else { std::mem::take(&mut self.pending_stable) }
+    }
+
+    pub(crate) fn validate(&self, seal: Seal) -> Validity {
+        ensure(seal.leader().is_none_or(|it| self.reported_to == Some(it)), "the leader has a report")?;
+        let epoch = |leader: Option<Incarnation>| leader.map(|leader| leader.epoch);
+        ensure(epoch(self.rejected).max(epoch(self.reported_to)) <= epoch(seal.newest()), "the seal never goes back")
+    }
+}

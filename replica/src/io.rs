@@ -1,0 +1,191 @@
+//! The replica's outputs to clients, peers, the leader and the store, and what is outstanding of them.
+
+use std::collections::VecDeque;
+use std::ops::Range;
+
+use flexlog_protocol::api::{Answer, AppendRefusal, Failure, RequestId};
+use flexlog_protocol::peer::{LeaderEnvelope, PeerMessage, ToLeaf};
+use flexlog_protocol::{Color, Incarnation, Lsn, ReplicaId, SeqNum, ShardId, Tag, Time, Token};
+use rustc_hash::FxHashSet;
+
+use crate::color::Colors;
+use crate::message::{ConnId, CopyPurpose, FetchId, Output, Persist};
+
+/// The id of a tail request that no query waits for: it only has the leader watch the color.
+const NO_QUERY: u64 = 0;
+/// The most colors in [`Io::watched`]; for further ones the leader is asked repeatedly.
+const MAX_WATCHED: usize = 4096;
+
+/// A client's request, as the address of its answer.
+pub(crate) type Caller = (ConnId, RequestId);
+
+/// Where a replica stands with the newest leader that asked for a seal. Older ones are ignored (I9).
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(crate) enum Seal {
+    #[default]
+    Unsealed,
+    /// The fence is on its way to the store, or was recovered from it. The leader has no report of this process.
+    Sealing(Incarnation),
+    /// The fence is durable and reported.
+    Following(Incarnation),
+}
+
+impl Seal {
+    pub(crate) fn newest(self) -> Option<Incarnation> {
+        match self {
+            Self::Unsealed => None,
+            Self::Sealing(leader) | Self::Following(leader) => Some(leader),
+        }
+    }
+
+    pub(crate) fn leader(self) -> Option<Incarnation> {
+        if let Self::Following(leader) = self { Some(leader) } else { None }
+    }
+}
+
+/// A write that is not durable yet.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Write {
+    Stage(Token),
+    Entry(Lsn),
+    Fence(Incarnation),
+    Copy,
+    Checkpoint(Lsn),
+    /// Nothing follows from its being durable.
+    Other,
+}
+
+/// What every part needs to take a step.
+#[derive(Debug, Default)]
+pub(crate) struct Io {
+    pub(crate) id: ReplicaId,
+    pub(crate) shard: ShardId,
+    /// The time and the outputs of the current step.
+    pub(crate) now: Time,
+    pub(crate) out: Vec<Output>,
+    pub(crate) seal: Seal,
+    /// Wide colors that the leader was asked to watch, and whose stable it has not sent yet.
+    pub(crate) watched: FxHashSet<Color>,
+    /// Oldest first; the first of them is number `durable + 1`.
+    pub(crate) writes: VecDeque<Write>,
+    durable: u64,
+    /// Why it takes no more writes. It keeps its role and its leader, and goes on serving what is settled.
+    stopped: Option<String>,
+    last_fetch: u64,
+    last_copy: u64,
+}
+
+impl Io {
+    pub(crate) fn new(id: ReplicaId, shard: ShardId, fence: Option<Incarnation>) -> Self {
+        Self { id, shard, seal: fence.map_or(Seal::Unsealed, Seal::Sealing), ..Self::default() }
+    }
+
+    pub(crate) fn answer(&mut self, to: ConnId, answer: Answer) {
+        self.out.push(Output::Answer { to, answer });
+    }
+
+    pub(crate) fn fail(&mut self, (to, id): Caller, why: Failure) {
+        self.answer(to, Answer::Failed { id, why });
+    }
+
+    pub(crate) fn refuse(&mut self, to: ConnId, token: Token, why: AppendRefusal) {
+        self.answer(to, Answer::AppendRefused { token, member: self.id, why });
+    }
+
+    /// What a replica that is no member answers.
+    pub(crate) fn catching_up(&self) -> Failure {
+        Failure::NotReady(format!("replica {} catches up with its shard", self.id))
+    }
+
+    pub(crate) fn send_peer(&mut self, to: ReplicaId, message: PeerMessage) {
+        self.out.push(Output::ToPeer { to, message });
+    }
+
+    /// Returns whether there is a leader to send to.
+    pub(crate) fn send_leader(&mut self, message: ToLeaf) -> bool {
+        let Seal::Following(leaf) = self.seal else { return false };
+        self.out.push(Output::ToLeaf(LeaderEnvelope { leaf, message }));
+        true
+    }
+
+    /// Has the leader watch a wide color and send its stable, unless it has sent one already.
+    pub(crate) fn watch(&mut self, colors: &Colors, color: Color) {
+        if !color.is_wide() || colors.stable(color) > SeqNum::MIN || self.watched.contains(&color) {
+            return;
+        }
+        if self.send_leader(ToLeaf::TailAsk { ask: NO_QUERY, color }) && self.watched.len() < MAX_WATCHED {
+            self.watched.insert(color);
+        }
+    }
+
+    pub(crate) fn persist(&mut self, what: Persist) {
+        self.writes.push_back(match &what {
+            Persist::Stage(append) => Write::Stage(append.token()),
+            Persist::Entry(entry) => Write::Entry(entry.lsn),
+            Persist::Fence(incarnation) => Write::Fence(*incarnation),
+            Persist::Copy { .. } => Write::Copy,
+            Persist::Truncate { .. } | Persist::Repair { .. } | Persist::Commit(_) => Write::Other,
+            Persist::Checkpoint { upto, .. } => Write::Checkpoint(*upto),
+        });
+        self.out.push(Output::Persist(what));
+    }
+
+    /// The oldest outstanding write, if it is among the first `upto` since the start.
+    pub(crate) fn pop_durable(&mut self, upto: u64) -> Option<Write> {
+        let write = self.writes.pop_front_if(|_| self.durable < upto)?;
+        self.durable += 1;
+        Some(write)
+    }
+
+    pub(crate) fn drop_staged(&mut self, tokens: Vec<Token>) {
+        if !tokens.is_empty() {
+            self.out.push(Output::DropStaged(tokens));
+        }
+    }
+
+    /// Reads records, up to `limit`: so many records, so many bytes.
+    pub(crate) fn fetch(
+        &mut self,
+        color: Color,
+        tag: Option<Tag>,
+        range: Range<SeqNum>,
+        limit: (usize, usize),
+    ) -> FetchId {
+        let (fetch, (max_records, max_bytes)) = (self.next_fetch(), limit);
+        self.out.push(Output::Fetch { fetch, color, tag, from: range.start, upto: range.end, max_records, max_bytes });
+        fetch
+    }
+
+    pub(crate) fn next_fetch(&mut self) -> FetchId {
+        self.last_fetch += 1;
+        self.newest_fetch()
+    }
+
+    pub(crate) fn newest_fetch(&self) -> FetchId {
+        FetchId(self.last_fetch)
+    }
+
+    pub(crate) fn next_copy(&mut self, purpose: CopyPurpose) -> u64 {
+        self.last_copy += 1;
+        purpose.id(self.last_copy)
+    }
+
+    pub(crate) fn start_ids_after(&mut self, id: u64) {
+        (self.last_copy, self.last_fetch) = (id, id);
+    }
+
+    pub(crate) fn stop(&mut self, why: String) {
+        if !self.is_stopped() {
+            self.stopped = Some(why.clone());
+            self.out.push(Output::Stopped(why));
+        }
+    }
+
+    pub(crate) fn is_stopped(&self) -> bool {
+        self.stopped.is_some()
+    }
+
+    pub(crate) fn stop_reason(&self) -> Option<String> {
+        self.stopped.clone()
+    }
+}

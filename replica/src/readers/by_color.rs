@@ -1,0 +1,34 @@
+//! An index of readers by the color that they wait for.
+
+use flexlog_protocol::Color;
+use rustc_hash::FxHashMap;
+
+/// The keys of each color that has any, oldest first.
+#[derive(Debug, Default)]
+pub(crate) struct ByColor<K>(FxHashMap<Color, Vec<K>>);
+
+impl<K: Copy + PartialEq> ByColor<K> {
+    pub(super) fn add(&mut self, color: Color, key: K) {
+        self.0.entry(color).or_default().push(key);
+    }
+
+    pub(super) fn remove(&mut self, color: Color, key: K) {
+        let Some(keys) = self.0.get_mut(&color) else { return };
+        keys.retain(|other| *other != key);
+        if keys.is_empty() {
+            self.0.remove(&color);
+        }
+    }
+
+    pub(super) fn has(&self, color: Color) -> bool {
+        self.0.contains_key(&color)
+    }
+
+    pub(crate) fn get(&self, color: Color) -> Vec<K> {
+        self.0.get(&color).cloned().unwrap_or_default()
+    }
+
+    pub(crate) fn colors(&self) -> impl Iterator<Item = Color> {
+        self.0.keys().copied()
+    }
+}

@@ -1,0 +1,217 @@
+//! Carries out the verdicts on queries: asks the leader, or reads from the store.
+//!
+//! Of a narrow color a member knows which numbers name records. Which of the settled numbers have a tag, or are this shard's in
+//! a wide color, only a search of the store can tell. Its answer follows from what the store found, and from no trim having
+//! come between: records that are trimmed, or about to be, the store may have given up or not.
+
+use flexlog_protocol::api::{Answer, Failure};
+use flexlog_protocol::peer::ToLeaf;
+use flexlog_protocol::{Color, Note, SeqNum, ShardId, Tag, limits};
+
+use super::query::{Kind, Query, Requested, Verdict};
+use super::turns::Turn;
+use super::{ClientFetch, ReadHandler};
+use crate::color::before;
+use crate::io::Caller;
+use crate::message::Records;
+
+/// How long a client waits for the shard where it did not say itself, in microseconds: 10 s.
+const ANSWER_MICROS: u64 = 10_000_000;
+/// Bytes of records that a search reads together once it has found only invisible ones.
+const SKIP_BYTES: usize = 64 << 10;
+
+impl ReadHandler<'_> {
+    pub(crate) fn query(&mut self, caller: Caller, color: Color, kind: Kind, tag: Option<Tag>, wait_micros: u64) {
+        if self.readers.queries.count_of(caller.0) >= limits::MAX_WAITING_READS_PER_CONNECTION {
+            return self.io.fail(caller, Failure::TooMany("requests that wait".into()));
+        }
+        let queued = self.readers.turns.queued(caller.0);
+        if queued >= limits::MAX_WAITING_READS_PER_CONNECTION {
+            let why = format!("replica {} has {queued} reads of this client to do first", self.io.id);
+            return self.io.fail(caller, Failure::NotReady(why));
+        }
+        let until = self.io.now.after(wait_micros);
+        let deadline = until.max(self.io.now.after(ANSWER_MICROS));
+        let (tail, requested, searched, skips) = (None, None, SeqNum::MIN, 0);
+        self.serve(Query { caller, color, kind, tag, until, deadline, tail, requested, searched, skips });
+    }
+
+    pub(crate) fn note(&mut self, caller: Caller, shard: ShardId, note: Note) {
+        if shard != self.io.shard || matches!(&note, Note::Decide { decision, .. } if decision.shard != shard) {
+            return self.io.fail(caller, Failure::NoSuchShard(shard));
+        }
+        match note {
+            Note::Resolve { color, .. } | Note::TrimTag { color, .. } if color.is_wide() => {
+                let what = "tags and decisions in a color that is on several shards: create it with width 1";
+                self.io.fail(caller, Failure::Unsupported(what.into()));
+            }
+            // It must end below the tail, and an acknowledged append may not be settled here yet.
+            Note::TrimTag { color, tag, upto, forget } => {
+                self.query(caller, color, Kind::TrimTag { upto, forget }, Some(tag), 0);
+            }
+            Note::Decide { commit, .. } if self.state.decisions.is_full(commit) => {
+                self.io.fail(caller, Failure::TooMany("decisions that nobody has forgotten".into()));
+            }
+            note => self.readers.notes.request(caller, note, self.io.now.after(ANSWER_MICROS), self.io),
+        }
+    }
+
+    /// Answers a query, or keeps it until more is known.
+    pub(super) fn serve(&mut self, query: Query) {
+        let conn = query.caller.0;
+        match query.verdict(self.state) {
+            Verdict::Answer(answer) => self.io.answer(conn, answer),
+            Verdict::Fetch(_) | Verdict::Search { .. } if !self.readers.turns.may_read(conn) => {
+                self.readers.turns.wait(conn, Turn::Query(Box::new(query)));
+            }
+            Verdict::Fetch(number) => self.fetch_record(query, number, false),
+            Verdict::Search { from, upto } => self.search(query, from, upto),
+            verdict => {
+                let id = self.readers.queries.insert(query);
+                self.ask_leader(id, verdict);
+            }
+        }
+    }
+
+    /// Judges a waiting query again.
+    pub(crate) fn recheck(&mut self, id: u64) {
+        let Some(verdict) = self.readers.queries.get_mut(id).map(|query| query.verdict(self.state)) else { return };
+        if !verdict.is_final() {
+            self.ask_leader(id, verdict);
+        } else if let Some(query) = self.readers.queries.remove(id) {
+            self.serve(query);
+        }
+    }
+
+    /// Asks again for all that an earlier leader left unanswered.
+    pub(crate) fn resend(&mut self) {
+        self.readers.notes.resend(self.io);
+        for id in self.readers.queries.ids() {
+            if let Some(query) = self.readers.queries.get_mut(id) {
+                query.requested = None;
+            }
+            self.recheck(id);
+        }
+    }
+
+    /// Gives up the queries whose deadline has passed.
+    pub(crate) fn expire(&mut self) {
+        while let Some(query) = self.readers.queries.expired(self.io.now).and_then(|id| self.readers.queries.remove(id))
+        {
+            self.io.answer(query.caller.0, query.give_up(self.state.colors.stable(query.color)));
+        }
+    }
+
+    /// Asks the leader, once, for what a waiting query needs of it.
+    fn ask_leader(&mut self, id: u64, verdict: Verdict) {
+        let Some(query) = self.readers.queries.get_mut(id) else { return };
+        let (request, message) = match verdict {
+            Verdict::NeedTail => (Requested::Tail, ToLeaf::TailAsk { ask: id, color: query.color }),
+            Verdict::Trim(upto) => (Requested::Trim, ToLeaf::Trim { color: query.color, upto }),
+            Verdict::TrimTag(note) => {
+                self.readers.notes.request(query.caller, note, query.deadline, self.io);
+                self.readers.queries.remove(id);
+                return;
+            }
+            Verdict::Wait | Verdict::Answer(_) | Verdict::Fetch(_) | Verdict::Search { .. } => return,
+        };
+        if query.requested != Some(request) && self.io.send_leader(message) {
+            query.requested = Some(request);
+        }
+    }
+
+    /// Keeps a query until the commit of a trim wakes it.
+    pub(super) fn park(&mut self, query: Query) {
+        self.readers.queries.insert(query);
+    }
+
+    fn fetch_record(&mut self, query: Query, number: SeqNum, is_retry: bool) {
+        let color = query.color;
+        self.fetch(ClientFetch::Record { query, number, is_retry }, color, None, number..number.above(), (1, 1));
+    }
+
+    /// What [`Self::fetch_record`] found.
+    pub(super) fn on_record(&mut self, query: Query, number: SeqNum, is_retry: bool, records: Records) {
+        let (state, color, (conn, id)) = (self.state, query.color, query.caller);
+        match records.into_iter().find(|(found, _)| *found == number) {
+            Some((_, record)) if state.tags.is_gone(color, number, &record) => self.pass_over(query, number),
+            Some((_, record)) => self.io.answer(conn, Answer::Record { id, number, record }),
+            None if state.log.will_trim(color, number) => self.park(query),
+            None if Some(number) <= state.colors.trim_point(color) => self.serve(query),
+            None if Some(number) <= state.tags.may_lack_upto(color) => self.pass_over(query, number),
+            None if Some(number) <= state.log.open_tag_trim(color) => self.park(query),
+            // It may have been trimmed meanwhile; then a second verdict says so.
+            None => match query.verdict(state) {
+                Verdict::Fetch(next) if is_retry || next == number => {
+                    self.io.fail(query.caller, self.not_found(color, number));
+                }
+                Verdict::Fetch(next) => self.fetch_record(query, next, true),
+                _ => self.serve(query),
+            },
+        }
+    }
+
+    /// The record that would have been the answer is trimmed under all of its tags, whether the store still has it or not. So
+    /// may be many around it, and a search skips those that the store gave up.
+    fn pass_over(&mut self, query: Query, number: SeqNum) {
+        match query.kind {
+            Kind::Next(_) => {
+                let (from, stable) = (number.above(), self.state.colors.stable(query.color));
+                let upto = self.state.undecided.first(query.color).map_or(stable, |(first, ..)| stable.min(first));
+                let query = Query { kind: Kind::Next(from), ..query };
+                if from < upto { self.search(query, from, upto) } else { self.serve(query) }
+            }
+            Kind::Prev(_) if number > SeqNum::MIN => {
+                self.search(Query { kind: Kind::Prev(before(number)), ..query }, SeqNum::MIN, number);
+            }
+            _ => self.io.answer(query.caller.0, Answer::Hole { id: query.caller.1 }),
+        }
+    }
+
+    /// Looks for the answer in `from..upto`, all of it settled.
+    fn search(&mut self, mut query: Query, from: SeqNum, upto: SeqNum) {
+        // An answer of the leader would not find it any more.
+        query.requested = None;
+        let (color, tag, kind) = (query.color, query.tag.clone(), query.kind);
+        let trim = tag.as_ref().and_then(|tag| self.state.tags.trim_point(color, tag));
+        let from = trim.map_or(from, |trim| from.max(trim.above())).min(upto);
+        let limit = if query.skips == 0 { (1, 1) } else { (1 << query.skips.min(8), SKIP_BYTES) };
+        match kind {
+            Kind::Prev(_) => self.fetch_prev(ClientFetch::Search { query, upto }, color, tag, upto),
+            _ => self.fetch(ClientFetch::Search { query, upto }, color, tag, from..upto, limit),
+        }
+    }
+
+    /// What [`Self::search`] found.
+    pub(super) fn on_searched(&mut self, mut query: Query, upto: SeqNum, records: Records) {
+        let (state, color, (conn, id)) = (self.state, query.color, query.caller);
+        let ends = records.first().zip(records.last()).map(|((first, _), (last, _))| (*first, *last));
+        let mut records = state.visible(color, query.tag.as_ref(), records).into_iter();
+        // What another member sent may be more than was asked for.
+        let found = if let Kind::Prev(_) = query.kind { records.next_back() } else { records.next() };
+        if let Some((first, last)) = ends.filter(|_| found.is_none()) {
+            // None of them is visible: the answer may lie beyond.
+            query.skips += 1;
+            let tag_trim = query.tag.as_ref().and_then(|tag| state.tags.trim_point(color, tag));
+            match query.kind {
+                Kind::Prev(_) if Some(first) > tag_trim => return self.search(query, SeqNum::MIN, first),
+                Kind::Next(_) => return self.search(query, last.above(), upto.max(last.above())),
+                _ => {}
+            }
+        }
+        let (trim, horizon) = (state.colors.trim_point(color), state.trim_horizon(color));
+        let answer = match (query.kind, found) {
+            (Kind::Read(n), Some((number, record))) if number == n => Answer::Record { id, number, record },
+            _ if query.starts_at_or_below(trim) => return self.serve(query),
+            _ if query.starts_at_or_below(horizon) => return self.park(query),
+            (Kind::Next(_), None) => return self.serve(Query { searched: upto, ..query }),
+            (Kind::Next(_), Some((number, record))) => Answer::Record { id, number, record },
+            (Kind::Prev(_), Some((number, record))) if Some(number) > horizon => Answer::Record { id, number, record },
+            // Above what was found there may have been another one.
+            (Kind::Prev(_), _) if horizon > trim => return self.park(query),
+            (Kind::Prev(_), _) => trim.map_or(Answer::NothingBefore { id }, |point| Answer::Trimmed { id, point }),
+            (Kind::Read(_) | Kind::Tail | Kind::Trim(_) | Kind::TrimTag { .. }, _) => Answer::Elsewhere { id },
+        };
+        self.io.answer(conn, answer);
+    }
+}

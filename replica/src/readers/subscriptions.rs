@@ -1,0 +1,198 @@
+//! Subscriptions: everything stable of a color or a tag, in order, within the subscriber's credit.
+
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+
+use flexlog_protocol::api::{Answer, Failure, RequestId, delivered_cost};
+use flexlog_protocol::{Color, SeqNum, Tag, limits};
+
+use super::by_color::ByColor;
+use super::turns::Turn;
+use super::{ClientFetch, ReadHandler};
+use crate::color::ColorState;
+use crate::io::{Caller, Io};
+use crate::message::{ConnId, Records};
+
+/// The most records, and bytes of them, in one delivery.
+pub(super) const DELIVERY_LIMIT: (usize, usize) = (4096, 256 << 10);
+/// Numbers without a record of its tag that a subscriber is told of at once.
+const STRETCH: u64 = 4096;
+
+#[derive(Debug, Default)]
+pub(crate) struct Subscription {
+    pub(super) color: Color,
+    /// Only records with this tag.
+    pub(super) tag: Option<Tag>,
+    /// Everything below was delivered, or is not there.
+    next: SeqNum,
+    /// The subscriber knows so of everything below this.
+    announced: SeqNum,
+    /// Bytes that may be sent. Below zero after a record that was larger than what was left.
+    credit: i64,
+    pub(super) is_fetching: bool,
+    /// It waits for its turn to read.
+    pub(super) is_queued: bool,
+    /// The subscriber knows that this number waits for a decision.
+    undecided: Option<SeqNum>,
+    /// Records with one of these tags go without their payloads.
+    pub(crate) omitted: Vec<Tag>,
+}
+
+impl Subscription {
+    pub(crate) fn add_credit(&mut self, bytes: u64) {
+        let max = limits::MAX_CREDIT_BYTES;
+        self.credit = (self.credit + bytes.min(max) as i64).min(max as i64);
+    }
+
+    /// Sends all records that there are below `upto`, and takes them off the credit.
+    fn send(&mut self, (conn, id): Caller, mut records: Records, upto: SeqNum, io: &mut Io) {
+        for (_, record) in &mut records {
+            record.omit_payload_of(&self.omitted);
+            self.credit -= delivered_cost(record) as i64;
+        }
+        (self.next, self.announced) = (upto, upto);
+        io.answer(conn, Answer::Delivered { id, records, upto });
+    }
+}
+
+/// All subscriptions.
+#[derive(Debug, Default)]
+pub(crate) struct Subscriptions {
+    all: BTreeMap<Caller, Subscription>,
+    pub(crate) by_color: ByColor<Caller>,
+}
+
+fn callers_of(conn: ConnId) -> RangeInclusive<Caller> {
+    (conn, 0)..=(conn, RequestId::MAX)
+}
+
+impl Subscriptions {
+    pub(crate) fn get_mut(&mut self, caller: Caller) -> Option<&mut Subscription> {
+        self.all.get_mut(&caller)
+    }
+
+    pub(super) fn remove(&mut self, caller: Caller) -> Option<Subscription> {
+        self.all.remove(&caller).inspect(|subscription| self.by_color.remove(subscription.color, caller))
+    }
+
+    pub(super) fn disconnect(&mut self, conn: ConnId) {
+        while let Some((&caller, _)) = self.all.range(callers_of(conn)).next() {
+            self.remove(caller);
+        }
+    }
+
+    pub(super) fn take_all(&mut self) -> impl Iterator<Item = Caller> {
+        std::mem::take(self).all.into_keys()
+    }
+}
+
+impl ReadHandler<'_> {
+    /// Starts a subscription, in place of one with the same id.
+    pub(crate) fn subscribe(&mut self, caller: Caller, color: Color, tag: Option<Tag>, from: SeqNum, credit: u64) {
+        if self.readers.subscriptions.all.range(callers_of(caller.0)).count()
+            >= limits::MAX_SUBSCRIPTIONS_PER_CONNECTION
+        {
+            return self.io.fail(caller, Failure::TooMany("subscriptions".into()));
+        }
+        self.readers.unsubscribe(caller);
+        let subscription = Subscription { color, tag, next: from, announced: from, ..Subscription::default() };
+        self.readers.subscriptions.all.insert(caller, subscription);
+        self.readers.subscriptions.by_color.add(color, caller);
+        self.io.watch(&self.state.colors, color);
+        self.feed_after(caller, |subscription| subscription.add_credit(credit));
+    }
+
+    /// Changes a subscription, if it still exists, and feeds it.
+    pub(crate) fn feed_after(&mut self, caller: Caller, change: impl FnOnce(&mut Subscription)) {
+        if let Some(subscription) = self.readers.subscriptions.get_mut(caller) {
+            change(subscription);
+            self.feed(caller);
+        }
+    }
+
+    /// Sends a subscription what it may have now.
+    pub(crate) fn feed(&mut self, caller: Caller) {
+        let (state, (conn, id)) = (self.state, caller);
+        let Some(subscription) = self.readers.subscriptions.get_mut(caller) else { return };
+        let Some(color) = state.colors.get(subscription.color) else { return };
+        if subscription.is_fetching || subscription.credit <= 0 || subscription.is_queued {
+            return;
+        }
+        if !self.readers.turns.may_read(conn) {
+            subscription.is_queued = true;
+            return self.readers.turns.wait(conn, Turn::Subscription(id));
+        }
+        if let Some(point) = color.trim_point().filter(|point| *point >= subscription.next) {
+            // As a bound, the number after the trim point may be one that names no record.
+            subscription.next = point.above();
+            self.io.answer(conn, Answer::Trimmed { id, point });
+        }
+        let undecided = state.undecided.first(subscription.color).filter(|(number, ..)| *number < color.stable());
+        let upto = undecided.map_or(color.stable(), |(number, ..)| number);
+        if subscription.next < upto {
+            let first = match color {
+                ColorState::Narrow(color) if subscription.tag.is_none() => {
+                    color.next_record(subscription.next).filter(|next| *next < upto)
+                }
+                // The commit of the trim wakes it.
+                _ if state.log.will_trim(subscription.color, subscription.next) => return,
+                _ => Some(subscription.next),
+            };
+            if let Some(first) = first {
+                subscription.is_fetching = true;
+                let credit = subscription.credit as usize;
+                // The smallest record costs 32: small ones alone must not run far over the credit.
+                let limit = (DELIVERY_LIMIT.0.min(credit.div_ceil(32)), DELIVERY_LIMIT.1.min(credit));
+                let (color, tag) = (subscription.color, subscription.tag.clone());
+                return self.fetch(ClientFetch::Subscription { caller, upto }, color, tag, first..upto, limit);
+            }
+            subscription.send(caller, Vec::new(), upto, self.io);
+        }
+        if let Some((number, decision, true)) = undecided
+            && subscription.undecided.replace(number) != Some(number)
+        {
+            self.io.answer(conn, Answer::Pending { id, number, decision });
+        }
+    }
+
+    /// What a fetch for a subscription found below `upto`.
+    pub(super) fn deliver(&mut self, caller: Caller, upto: SeqNum, records: Records) {
+        let state = self.state;
+        let Some(subscription) = self.readers.subscriptions.get_mut(caller) else { return };
+        subscription.is_fetching = false;
+        let (color, next) = (subscription.color, subscription.next);
+        let is_search = color.is_wide() || subscription.tag.is_some();
+        // After a trim it is not known what was between two of the records: the subscriber is told so, and they are read again.
+        if Some(next) <= if is_search { state.trim_horizon(color) } else { state.colors.trim_point(color) } {
+            return self.feed(caller);
+        }
+        let read_upto = records.last().map(|(last, _)| last.above());
+        let records = state.visible(color, subscription.tag.as_ref(), records);
+        let next_record = |from| state.colors.get(color)?.narrow()?.next_record(from);
+        let next_in_range = |from| next_record(from).filter(|number| *number < upto);
+        if is_search {
+            subscription.next = read_upto.unwrap_or(upto);
+            // A tag that is seldom written to in a color that often is costs no message for each of the other records.
+            let is_near = subscription.next.to_raw() < subscription.announced.to_raw().saturating_add(STRETCH);
+            if !(subscription.tag.is_some() && records.is_empty() && is_near) {
+                subscription.send(caller, records, subscription.next, self.io);
+            }
+        } else if let Some(end) = read_upto {
+            // Where nothing but holes follows, it is through to the end of what it asked for.
+            subscription.send(caller, records, next_in_range(end).map_or(upto, |_| end), self.io);
+        } else if next_record(next).is_some_and(|missing| state.log.will_trim(color, missing)) {
+            // The trim will wake it.
+            return;
+        } else if next_in_range(next).is_some() {
+            // Up to there all may be trimmed under their tags, and given up by the store.
+            match next_in_range(state.tags.may_lack_upto(color).map_or(next, |gone| gone.above().max(next))) {
+                None => subscription.send(caller, Vec::new(), upto, self.io),
+                Some(lost) if Some(lost) <= state.log.open_tag_trim(color) => return,
+                Some(lost) => {
+                    return self.fail(&ClientFetch::Subscription { caller, upto }, self.not_found(color, lost));
+                }
+            }
+        }
+        self.feed(caller);
+    }
+}

@@ -1,0 +1,162 @@
+//! Committed entries: what they change in the state, and which clients hear of that.
+
+use flexlog_protocol::api::Failure;
+use flexlog_protocol::{Assign, Body, Color, Entry, Lsn, SessionId, ViewNumber};
+
+use super::Replica;
+use crate::color::{ColorState, OutOfOrder};
+use crate::message::{Output, Persist};
+use crate::readers::Readers;
+
+/// What entries that commit together leave to do.
+#[derive(Default)]
+struct Batch {
+    /// The view before the next entry.
+    view: Option<ViewNumber>,
+    /// The colors whose readers are to be woken.
+    touched: Vec<Color>,
+    trims: Vec<Output>,
+}
+
+impl Batch {
+    fn touch(&mut self, color: Color, readers: &Readers) {
+        if self.touched.last() != Some(&color) && readers.wait_for(color) {
+            self.touched.push(color);
+        }
+    }
+}
+
+impl Replica {
+    /// Applies what the leader says is committed.
+    pub(super) fn commit_upto(&mut self, commit: Lsn) {
+        let start = self.io.out.len();
+        self.apply_upto(commit);
+        let deletes = |it: &Output| matches!(it, Output::Trim { .. } | Output::TrimTag { .. } | Output::Void { .. });
+        if self.io.out[start..].iter().any(deletes) {
+            // Should this member be all that is left after a restart, it must know that the deletion is committed, or no
+            // learner could copy from it. So the commit is written first.
+            self.io.persist(Persist::Commit(self.commit()));
+            self.io.out[start..].rotate_right(1);
+        }
+    }
+
+    /// Applies the entries up to `commit`, as far as they are persisted here.
+    pub(super) fn apply_upto(&mut self, commit: Lsn) {
+        let upto = commit.min(self.state.log.persisted());
+        let mut batch = Batch { view: self.state.log.view().map(|view| view.number), ..Batch::default() };
+        while let Some(entry) = self.state.log.commit_next(upto) {
+            if let Err(error) = self.apply(&entry, &mut batch) {
+                self.io.stop(format!("entry {}: {error}", entry.lsn));
+                return self.io.out.extend(batch.trims);
+            }
+        }
+        self.send_snapshots();
+        batch.touched.sort_unstable();
+        batch.touched.dedup();
+        batch.touched.into_iter().for_each(|color| self.wake(color));
+        self.settle_wide_colors();
+        self.io.out.extend(batch.trims);
+    }
+
+    fn apply(&mut self, entry: &Entry, batch: &mut Batch) -> Result<(), OutOfOrder> {
+        let Self { state, readers, io, .. } = self;
+        match &entry.body {
+            Body::Assign(runs) => {
+                let specials = state.tags.commit(entry.lsn);
+                state.colors.count_holes(specials.len());
+                for run in runs {
+                    state.commit_run(run, &specials, io)?;
+                    batch.touch(run.color, readers);
+                }
+                self.acknowledge_pulled(runs);
+            }
+            &Body::Hole { color, first, count } => {
+                state.colors.entry(color).hole(first, count)?;
+                state.colors.count_holes(1);
+                batch.touch(color, readers);
+            }
+            &Body::EpochEnd { color, end, next } => {
+                state.colors.entry(color).end_epoch(end, next)?;
+                batch.touch(color, readers);
+            }
+            &Body::Trim { color, upto } => {
+                batch.trims.extend(state.commit_trim(color, upto).then_some(Output::Trim { color, upto }));
+                batch.touch(color, readers);
+            }
+            Body::Note(note) => {
+                let (commit, colors) = state.commit_note(note, io);
+                state.tags.commit(entry.lsn);
+                readers.notes.on_committed(note, commit, io);
+                colors.into_iter().for_each(|color| batch.touch(color, readers));
+            }
+            Body::NewView(view) => {
+                if batch.view.replace(view.number).is_some_and(|old| old != view.number) || !self.role.is_member() {
+                    self.enter_view(view);
+                }
+            }
+            Body::OpenSession { nonce } => {
+                let session = state.sessions.by_nonce(*nonce);
+                if session.is_none_or(|id| id.lsn <= entry.lsn) {
+                    // If a later entry closes it, the client asks again and gets another.
+                    let closed = || Failure::NotReady("the session was closed as idle before it was told".into());
+                    self.appenders.finish_opening(*nonce, &session.ok_or_else(closed), io);
+                }
+            }
+            Body::CloseSession(id) => self.close_session(*id),
+        }
+        Ok(())
+    }
+
+    /// See [`Donor::pulled`](crate::catch_up::donor::Donor::pulled).
+    fn acknowledge_pulled(&mut self, runs: &[Assign]) {
+        let Some(view) = self.state.log.view().filter(|_| !self.donor.pulled.is_empty()) else { return };
+        for run in runs {
+            for (token, first) in run.each().filter(|(token, _)| self.donor.pulled.remove(token)) {
+                let run = Assign::one(token, run.color, first, run.records);
+                self.appenders.acknowledge_settled(run, view, &self.state.sessions, &mut self.io);
+            }
+        }
+    }
+
+    fn close_session(&mut self, id: SessionId) {
+        let Some(dropped) = self.state.sessions.remove(self.io.shard, id) else { return };
+        self.state.decisions.close(id);
+        self.puller.cancel(Some(id));
+        self.donor.pulled.retain(|token| token.session != id);
+        self.appenders.on_session_closed(id, &dropped, &mut self.io);
+        self.io.drop_staged(dropped);
+    }
+
+    /// Takes what the leader said to be settled on all shards, once all is committed here that it announced before.
+    pub(super) fn settle_wide_colors(&mut self) {
+        for (color, upto) in self.follower.take_stable(self.state.log.commit()) {
+            self.io.watched.remove(&color);
+            if let ColorState::Wide(state) = self.state.colors.entry(color)
+                && state.settle(upto)
+            {
+                self.wake(color);
+            }
+        }
+    }
+
+    /// Looks again at all readers that wait for news of `color`.
+    pub(super) fn wake(&mut self, color: Color) {
+        for id in self.readers.queries.by_color.get(color) {
+            self.adopt_tail(id);
+            self.reads().recheck(id);
+        }
+        for caller in self.readers.subscriptions.by_color.get(color) {
+            self.reads().feed(caller);
+        }
+    }
+
+    /// The tail that a query was sent shows in which epoch the owner of a narrow color counts, once it holds here.
+    pub(super) fn adopt_tail(&mut self, id: u64) {
+        if let Some((color, tail)) = self.readers.queries.tail(id, self.state.log.commit())
+            && !color.is_wide()
+            && let ColorState::Narrow(state) = self.state.colors.entry(color)
+        {
+            state.advance_to(tail.epoch());
+        }
+    }
+}

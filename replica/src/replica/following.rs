@@ -1,0 +1,218 @@
+//! How a replica follows its leader: the seal and the report, the leader's messages, and the acknowledgements of writes.
+
+use std::sync::Arc;
+
+use flexlog_protocol::api::{AppendRefusal, Failure};
+use flexlog_protocol::peer::{LeaderEnvelope, SealReport, ToLeaf, ToMember};
+use flexlog_protocol::{Color, Entry, Epoch, Incarnation, Lsn, Position, ReplicaId, Token};
+
+use super::Replica;
+use crate::appenders::Acknowledgements;
+use crate::catch_up::learner::Learner;
+use crate::io::{Seal, Write};
+use crate::message::{Output, Persist};
+use crate::session::SlotState;
+
+impl Replica {
+    pub(super) fn on_leader(&mut self, leader: Incarnation, message: ToMember) {
+        match message {
+            ToMember::Seal => self.on_seal(leader),
+            // What an old incarnation says changes nothing (I9); a new one must seal first.
+            _ if self.io.seal != Seal::Following(leader) => {}
+            // From before it was told to learn: it will be sent what follows on its copy.
+            ToMember::Entries { .. } if self.is_learning() => {}
+            // Its donor follows a newer leader, which has written since: this one gets nothing committed.
+            ToMember::Entries { .. } if leader.epoch < self.state.log.last().0 => {}
+            ToMember::Entries { entries, commit } => self.on_entries(&entries, commit),
+            ToMember::Complete { token, from } => self.on_complete(token, from),
+            ToMember::Confirm { round } => _ = self.io.send_leader(ToLeaf::Confirmed { round }),
+            ToMember::Tail { ask: id, tail, after } => {
+                let Some(color) = self.readers.queries.set_tail(id, tail, after) else { return };
+                self.adopt_tail(id);
+                self.wake(color);
+                // Its deadline is its client's own from now on, and may have passed.
+                if self.readers.queries.expired(self.io.now).is_some() {
+                    self.tick();
+                }
+            }
+            ToMember::Conflict { token } => self.appenders.refuse(token, AppendRefusal::Conflict, &mut self.io),
+            ToMember::Stable { upto, commit } => {
+                self.follower.on_commit(commit);
+                self.follower.on_stable(upto);
+                self.settle_wide_colors();
+            }
+            ToMember::Learn { from, behind } => self.on_learn(from, behind),
+            ToMember::SessionRefused { nonce } => {
+                self.appenders.finish_opening(nonce, &Err(Failure::TooManySessions), &mut self.io);
+            }
+        }
+    }
+
+    fn on_entries(&mut self, entries: &[Arc<Entry>], commit: Lsn) {
+        if !self.follower.is_synced && entries.first().is_some_and(|first| first.lsn > self.state.log.last().1.next()) {
+            // They crossed with the report of a restarted process: the leader answers that, too.
+            return;
+        }
+        self.follower.is_synced |= !entries.is_empty();
+        self.follower.is_accepted = true;
+        for entry in entries {
+            if self.io.is_stopped() {
+                return;
+            }
+            self.puller.on_entry(entry, &mut self.state, &mut self.io);
+        }
+        self.follower.on_commit(commit);
+        self.commit_upto(commit);
+    }
+
+    /// The leader has not heard from here of an append that `peer` has.
+    fn on_complete(&mut self, token: Token, peer: ReplicaId) {
+        let Some(session) = self.state.sessions.open.get(&token.session) else { return };
+        match session.get(token.seq) {
+            None => self.puller.pull(token, peer, &mut self.io),
+            Some(slot) if slot.state == SlotState::Staged => {
+                self.io.send_leader(ToLeaf::Persisted(vec![slot.report(token)]));
+            }
+            Some(_) => {}
+        }
+    }
+
+    /// `peer` has trimmed records that an entry waits for. A replica that catches up reports again, and is told to copy anew.
+    ///
+    /// Otherwise the next member is asked after a while. At once, the pull would go round for ever where no member has the
+    /// records any more, and keep all of them busy until the leader steps in.
+    pub(super) fn on_pull_unavailable(&mut self, peer: ReplicaId) {
+        if !self.role.is_member() && self.puller.last_donor.is_none_or(|donor| donor == peer) {
+            self.puller.drop_blocked();
+            if let Seal::Following(leader) = self.io.seal {
+                self.report(leader);
+            }
+        }
+    }
+
+    fn on_seal(&mut self, leader: Incarnation) {
+        let is_outdated = |newest: Incarnation| {
+            newest.epoch > leader.epoch || (newest.epoch == leader.epoch && newest.uuid != leader.uuid)
+        };
+        match self.io.seal {
+            _ if self.io.is_stopped() => {}
+            Seal::Sealing(newest) | Seal::Following(newest) if is_outdated(newest) => {
+                if self.follower.rejected.is_none_or(|older| older.epoch <= leader.epoch) {
+                    self.follower.rejected = Some(leader);
+                }
+                self.reject(leader, newest);
+            }
+            Seal::Following(same) if same == leader => self.report(leader),
+            Seal::Sealing(same) if same == leader && self.io.writes.contains(&Write::Fence(leader)) => {}
+            _ => {
+                self.io.seal = Seal::Sealing(leader);
+                self.follower.rejected = None;
+                self.role.end_copy_if(|_| true);
+                self.puller.drop_blocked();
+                self.io.persist(Persist::Fence(leader));
+            }
+        }
+    }
+
+    /// Tells a leader that this member follows a newer one: by a report that has the newer one's epoch, and says nothing else.
+    /// Of two that were given the same epoch, either can only be replaced by a later one: that is what both hear.
+    fn reject(&mut self, leader: Incarnation, newest: Incarnation) {
+        let (epoch, lsn) = self.state.log.last();
+        let same = u32::from(newest.epoch == leader.epoch);
+        let report = SealReport {
+            last: (epoch.max(Epoch(newest.epoch.0.saturating_add(same))), lsn),
+            commit: self.commit(),
+            view: None,
+            entries: Vec::new(),
+            staged: Vec::new(),
+            colors: Vec::new(),
+            sessions: Vec::new(),
+        };
+        self.io.out.push(Output::ToLeaf(LeaderEnvelope { leaf: leader, message: ToLeaf::Sealed(Box::new(report)) }));
+    }
+
+    /// The process that leads from `position` now may have sealed this member already, and the answer be lost.
+    pub(super) fn on_leader_replaced(&mut self, position: Position) {
+        if let Some(leader) = self.io.seal.leader().filter(|it| it.position == position && !self.io.is_stopped()) {
+            self.report(leader);
+        }
+        let rejected = self.follower.rejected.filter(|leader| leader.position == position);
+        if let Some((leader, newest)) = rejected.zip(self.io.seal.newest()) {
+            self.reject(leader, newest);
+        }
+    }
+
+    /// Tells a leader whose fence is durable everything it needs to go on from here.
+    fn report(&mut self, leader: Incarnation) {
+        let is_learning = self.is_learning();
+        let Self { state, follower, io, .. } = self;
+        if std::mem::replace(&mut io.seal, Seal::Following(leader)) != Seal::Following(leader) {
+            state.sessions.drop_overtaken(follower.reported_to.replace(leader) != Some(leader), io);
+        }
+        follower.is_synced = false;
+        // What was settled under an earlier leader is in the log, and it may be for this one to say that it is committed.
+        follower.await_commit(state.log.last().1);
+        // A repeated report must not count entries that are not durable yet: they are acknowledged when they are. A learner's
+        // log does not count at all.
+        let last = if is_learning { (Epoch(0), Lsn(0)) } else { state.log.durable_end() };
+        let report = SealReport {
+            last,
+            commit: state.log.commit(),
+            view: state.log.view().cloned(),
+            entries: state.log.open().take_while(|entry| entry.lsn <= last.1).cloned().collect(),
+            staged: state.sessions.staged(io.shard),
+            colors: state.colors.ends(),
+            sessions: state.sessions.committed(state.log.commit()).into_iter().map(|(id, _)| id).collect(),
+        };
+        let mut in_use: Vec<Color> = report.staged.iter().map(|staged| staged.color).collect();
+        in_use.extend(self.readers.subscriptions.by_color.colors());
+        in_use.sort_unstable();
+        io.send_leader(ToLeaf::Sealed(Box::new(report)));
+        // All that an earlier leader left unanswered is asked again.
+        io.watched.clear();
+        in_use.into_iter().for_each(|color| io.watch(&state.colors, color));
+        self.appenders.resend(io);
+        self.reads().resend();
+    }
+
+    pub(super) fn on_durable(&mut self, upto: u64) {
+        let (mut staged, mut acked, mut answers) = (Vec::new(), None, Acknowledgements::default());
+        let (mut has_copied, mut checkpoint) = (false, None);
+        while let Some(write) = self.io.pop_durable(upto) {
+            match write {
+                Write::Stage(token) => staged.extend(self.state.sessions.on_staged(token)),
+                Write::Entry(lsn) => {
+                    self.state.log.persisted_upto(lsn);
+                    acked = Some(lsn);
+                    answers.add(lsn, &self.appenders, &self.state);
+                }
+                Write::Fence(leader) => {
+                    // The report covers everything up to here.
+                    staged.clear();
+                    acked = None;
+                    if self.io.seal.newest() == Some(leader) {
+                        self.report(leader);
+                    }
+                }
+                Write::Copy => has_copied = true,
+                Write::Checkpoint(upto) => checkpoint = Some(upto),
+                Write::Other => {}
+            }
+        }
+        if !staged.is_empty() {
+            self.io.send_leader(ToLeaf::Persisted(staged));
+        }
+        if let Some(lsn) = acked {
+            self.io.send_leader(ToLeaf::Acked(lsn));
+        }
+        answers.send(&self.state.sessions, &mut self.io);
+        if has_copied {
+            self.io.send_leader(ToLeaf::Learning);
+            self.learn(Learner::on_durable);
+        }
+        if let Some(upto) = checkpoint {
+            self.on_checkpoint_durable(upto);
+        }
+        self.puller.unblock(&mut self.state, &mut self.io);
+    }
+}

@@ -1,0 +1,86 @@
+//! The steps of a learner that change the replica: starting a copy, truncating the log, and installing the snapshot.
+
+use bytes::Bytes;
+use flexlog_protocol::peer::ToLeaf;
+use flexlog_protocol::{Lsn, ReplicaId};
+
+use super::Replica;
+use super::role::Role;
+use crate::catch_up::learner::{Learner, Snapshot};
+use crate::checkpoint;
+use crate::io::Io;
+use crate::message::Persist;
+
+impl Replica {
+    /// The leader has this replica catch up with `donor`.
+    pub(super) fn on_learn(&mut self, donor: ReplicaId, behind: Lsn) {
+        if self.io.is_stopped() || donor == self.io.id {
+            return;
+        }
+        self.puller.drop_blocked();
+        self.leave();
+        let (log, commit) = (&self.state.log, self.commit());
+        if !self.is_learning() && commit >= behind && log.last().1 == commit {
+            // It lacks nothing. When it is told to learn twice, the leader may take it in on its first answer, and it would drop
+            // the entries that it is sent while it copies for nothing.
+            self.io.send_leader(ToLeaf::Learned { upto: commit });
+        } else {
+            self.role = Role::Learner(Learner::start(donor, behind, log, &mut self.io));
+        }
+    }
+
+    /// The donor's state as of `upto` has arrived; both logs are the same up to `same`.
+    pub(super) fn on_snapshot(&mut self, donor: ReplicaId, same: Lsn, upto: Lsn, bytes: Bytes) {
+        let (same, commit) = (same.min(upto).min(self.state.log.persisted()), self.commit());
+        if same < commit {
+            return self.io.stop(format!(
+                "its shard log is committed up to {commit}, but only up to {same} it is that of replica {donor}: its store is \
+                 not of this history; replace the replica"
+            ));
+        }
+        let snapshot = match checkpoint::decode(upto, &bytes) {
+            Ok(state) => Snapshot { bytes, state },
+            Err(error) => return self.io.stop(format!("the state of replica {donor}: {error}")),
+        };
+        self.state.truncate(same, &mut self.io);
+        // What stays is the donor's history too, which has it committed.
+        self.commit_upto(same);
+        if let Role::Learner(learner) = &mut self.role
+            && let Some(snapshot) = learner.copy_records(snapshot, &self.state.colors, &mut self.io)
+        {
+            self.install(snapshot);
+        }
+    }
+
+    /// Has the learner, if this is one, take a step.
+    pub(super) fn learn(&mut self, step: impl FnOnce(&mut Learner, &mut Io) -> Option<Snapshot>) {
+        if let Role::Learner(learner) = &mut self.role
+            && let Some(snapshot) = step(learner, &mut self.io)
+        {
+            self.install(snapshot);
+        }
+    }
+
+    /// All records that the snapshot covers are durable here: it becomes this replica's state.
+    fn install(&mut self, Snapshot { bytes, state }: Snapshot) {
+        let upto = state.log.commit();
+        self.state.install(state, &mut self.io);
+        self.io.persist(Persist::Checkpoint { upto, state: bytes });
+        self.io.watched.clear();
+        self.follower.await_commit(upto);
+        self.puller.cancel(None);
+        // Those that are numbered by now it acknowledges as a member of the next view.
+        self.donor.pulled.retain(|token| self.state.sessions.slot(*token).is_some_and(|slot| !slot.is_numbered()));
+    }
+
+    /// A checkpoint is durable: if it is the copied one, the leader may send what follows.
+    pub(super) fn on_checkpoint_durable(&mut self, upto: Lsn) {
+        if self.role.copied_upto() == Some(upto) {
+            self.puller.last_donor = self.role.learner().map(Learner::donor);
+            self.role = Role::Outside;
+            self.follower.is_synced = false;
+            self.io.send_leader(ToLeaf::Learned { upto });
+            self.send_snapshots();
+        }
+    }
+}

@@ -1,0 +1,87 @@
+//! A replica's role in its shard, and the changes between roles.
+//!
+//! ```text
+//!         a view without it commits, LeftOut, Learn             Learn, and it lacks something
+//! Member ------------------------------------------> Outside ---------------------------------> Learner
+//!        <------------------------------------------         <---------------------------------
+//!                  a view with it commits                     the copy is durable or broken off
+//! ```
+//!
+//! Two more things vary, in any role: the [`Seal`](crate::io::Seal) of its leader, and whether it is stopped.
+
+use flexlog_protocol::peer::ToLeaf;
+use flexlog_protocol::{Lsn, View};
+
+use super::Replica;
+use crate::catch_up::learner::Learner;
+
+/// See the module.
+#[derive(Debug)]
+pub(super) enum Role {
+    /// In the view as far as it knows, or it knows none yet.
+    Member,
+    /// It follows the log, but serves no reader and opens no session.
+    Outside,
+    /// Outside, and takes neither entries nor appends while it copies from a donor.
+    Learner(Learner),
+}
+
+impl Role {
+    pub(super) fn is_member(&self) -> bool {
+        matches!(self, Self::Member)
+    }
+
+    pub(super) fn learner(&self) -> Option<&Learner> {
+        if let Self::Learner(learner) = self { Some(learner) } else { None }
+    }
+
+    /// See [`Learner::checkpoint`].
+    pub(super) fn copied_upto(&self) -> Option<Lsn> {
+        self.learner()?.checkpoint()
+    }
+
+    pub(super) fn end_copy_if(&mut self, ends: impl FnOnce(&Learner) -> bool) {
+        if self.learner().is_some_and(ends) {
+            *self = Self::Outside;
+        }
+    }
+}
+
+impl Replica {
+    /// A view is committed.
+    pub(super) fn enter_view(&mut self, view: &View) {
+        match (&self.role, view.members.contains(&self.io.id)) {
+            (Role::Outside, true) => {
+                self.role = Role::Member;
+                // No committed entry numbers these, so they are for the leader to know from now on.
+                let staged = self.state.sessions.staged(self.io.shard);
+                if !staged.is_empty() {
+                    self.io.send_leader(ToLeaf::Persisted(staged));
+                }
+            }
+            (Role::Member, false) => self.leave(),
+            // The views that a learner commits are of the past.
+            (Role::Learner(_), _) | (Role::Member, true) | (Role::Outside, false) => {}
+        }
+        self.appenders.acknowledge_all_settled(view, &self.state, &mut self.io);
+    }
+
+    /// It serves no client from now on: what is known here may be of another history, and they can ask another member.
+    pub(super) fn leave(&mut self) {
+        if self.role.is_member() {
+            self.role = Role::Outside;
+        }
+        self.repair().abort_all();
+        // A session that is being opened commits without this replica, which hears nothing of it.
+        for caller in self.readers.take_all().into_iter().chain(self.appenders.take_opening()) {
+            self.io.fail(caller, self.io.catching_up());
+        }
+    }
+
+    /// Also while it is outside: one that has learned is a member before it hears so, and may be the only one with everything.
+    pub(super) fn send_snapshots(&mut self) {
+        if !self.is_learning() {
+            self.donor.send_snapshots(&self.state, &mut self.io);
+        }
+    }
+}

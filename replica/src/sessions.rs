@@ -1,0 +1,165 @@
+//! All open sessions, and the account of what is staged in them.
+
+use flexlog_protocol::peer::Staged;
+use flexlog_protocol::{Color, Lsn, SessionId, ShardId, Token};
+use rustc_hash::FxHashMap;
+use uuid::Uuid;
+
+use crate::io::{Io, Write};
+use crate::session::{Session, Slot, SlotState};
+
+/// The appends without a number, in sum.
+#[derive(Debug, Default)]
+pub(crate) struct Usage {
+    pub(crate) tokens: usize,
+    pub(crate) bytes: u64,
+}
+
+impl Usage {
+    pub(crate) fn add(&mut self, slot: Slot) {
+        self.tokens += 1;
+        self.bytes += u64::from(slot.bytes);
+    }
+
+    pub(crate) fn remove(&mut self, slot: Slot) {
+        self.tokens = self.tokens.saturating_sub(1);
+        self.bytes = self.bytes.saturating_sub(u64::from(slot.bytes));
+    }
+}
+
+/// The sessions as of the last entry of the log, committed or not.
+#[derive(Debug, Default)]
+pub(crate) struct Sessions {
+    pub(crate) open: FxHashMap<SessionId, Session>,
+    pub(crate) usage: Usage,
+    nonces: FxHashMap<Uuid, SessionId>,
+}
+
+impl Sessions {
+    pub(crate) fn slot(&self, token: Token) -> Option<Slot> {
+        self.open.get(&token.session)?.get(token.seq)
+    }
+
+    pub(crate) fn by_nonce(&self, nonce: Uuid) -> Option<SessionId> {
+        self.nonces.get(&nonce).copied()
+    }
+
+    pub(crate) fn insert(&mut self, id: SessionId, session: Session) {
+        self.nonces.insert(session.nonce, id);
+        self.open.insert(id, session);
+    }
+
+    /// An entry closes the session: its nonce is free from here on. The session itself goes when the entry commits.
+    pub(crate) fn release_nonce(&mut self, id: SessionId) {
+        if let Some(session) = self.open.get(&id).filter(|session| self.by_nonce(session.nonce) == Some(id)) {
+            self.nonces.remove(&session.nonce);
+        }
+    }
+
+    /// That entry is truncated.
+    pub(crate) fn reclaim_nonce(&mut self, id: SessionId) {
+        if let Some(session) = self.open.get(&id) {
+            self.nonces.entry(session.nonce).or_insert(id);
+        }
+    }
+
+    /// Removes a session. Returns its appends without a number, which will not get one.
+    pub(crate) fn remove(&mut self, shard: ShardId, id: SessionId) -> Option<Vec<Token>> {
+        self.release_nonce(id);
+        let session = self.open.remove(&id)?;
+        let dropped = session.unnumbered().inspect(|(_, slot)| self.usage.remove(*slot));
+        Some(dropped.map(|(seq, _)| Token { shard, session: id, seq }).collect())
+    }
+
+    /// The appends that are durable and have no number. Sorted, so that the same history always gives the same report.
+    pub(crate) fn staged(&self, shard: ShardId) -> Vec<Staged> {
+        let mut staged = Vec::new();
+        for (id, session) in &self.open {
+            staged.extend(session.staged().map(|(seq, slot)| slot.report(Token { shard, session: *id, seq })));
+        }
+        staged.sort_unstable_by_key(|staged| staged.token);
+        staged
+    }
+
+    /// The sessions that were opened at or below `commit`, sorted.
+    pub(crate) fn committed(&self, commit: Lsn) -> Vec<(SessionId, &Session)> {
+        let committed = self.open.iter().filter(|(id, _)| id.lsn <= commit);
+        let mut sessions: Vec<_> = committed.map(|(id, session)| (*id, session)).collect();
+        sessions.sort_unstable_by_key(|(id, _)| *id);
+        sessions
+    }
+
+    /// The write that stages an append is durable. Returns what the leader is to hear of it.
+    pub(crate) fn on_staged(&mut self, token: Token) -> Option<Staged> {
+        let session = self.open.get_mut(&token.session)?;
+        let slot = session.get(token.seq).filter(|slot| slot.state == SlotState::Staging)?;
+        session.put(token.seq, Slot { state: SlotState::Staged, ..slot });
+        Some(slot.report(token))
+    }
+
+    /// Drops staged appends that a numbered one of their session and color has overtaken: leaders number in order, and this
+    /// one has not heard of them from here. Of an append that its client has given up, the successors may be forgotten here: a
+    /// new leader need not hear of it, one that was told counts on it.
+    pub(crate) fn drop_overtaken(&mut self, is_new_leader: bool, io: &mut Io) {
+        let mut dropped = Vec::new();
+        for (id, session) in self.open.iter_mut().filter(|(_, session)| session.staged().next().is_some()) {
+            let numbered = session.numbered();
+            for (seq, slot) in session.staged().collect::<Vec<_>>() {
+                if is_new_leader && seq < session.base() || is_overtaken(&numbered, slot.color, seq) {
+                    session.clear(seq);
+                    self.usage.remove(slot);
+                    dropped.push(Token { shard: io.shard, session: *id, seq });
+                }
+            }
+        }
+        dropped.sort_unstable();
+        io.drop_staged(dropped);
+    }
+
+    /// The entry that numbered this append is truncated. Returns whether the append is staged again.
+    ///
+    /// One whose digest was lost in a restart cannot be reported, and one that its client has given up is not known at all:
+    /// they are dropped, and pulled from a member if they are numbered again.
+    pub(crate) fn unassign(&mut self, token: Token, records: u32, io: &Io) -> bool {
+        let Some(session) = self.open.get_mut(&token.session) else { return false };
+        let Some(slot) = session.get(token.seq).filter(|slot| slot.digest != 0) else {
+            session.clear(token.seq);
+            return false;
+        };
+        // Its records may have been staged right before, and not be durable yet.
+        let state = if io.writes.contains(&Write::Stage(token)) { SlotState::Staging } else { SlotState::Staged };
+        session.put(token.seq, Slot { state, records, ..slot });
+        session.set_outcome(token.seq, None);
+        self.usage.tokens += 1;
+        true
+    }
+
+    /// These sessions come from a snapshot and replace `old`: its staged appends stay where they may still be numbered.
+    pub(crate) fn keep_staged_of(&mut self, old: Self, io: &mut Io) {
+        let mut dropped = Vec::new();
+        for (id, mut old) in old.open {
+            let token = |seq| Token { shard: io.shard, session: id, seq };
+            let Some(session) = self.open.get_mut(&id) else {
+                dropped.extend(old.unnumbered().map(|(seq, _)| token(seq)));
+                continue;
+            };
+            session.adopt_refusals(old.take_refusals());
+            let numbered = session.numbered();
+            for (seq, slot) in old.unnumbered() {
+                if session.get(seq).is_none() && seq >= session.base() && !is_overtaken(&numbered, slot.color, seq) {
+                    session.stage(seq, slot, old.marked(seq).map(|marked| marked.marks.clone()).unwrap_or_default());
+                    self.usage.add(slot);
+                } else {
+                    dropped.push(token(seq));
+                }
+            }
+        }
+        dropped.sort_unstable();
+        io.drop_staged(dropped);
+    }
+}
+
+/// Whether a later append to `color` is among [`Session::numbered`]: then this one will not get a number.
+pub(crate) fn is_overtaken(numbered: &FxHashMap<Color, u64>, color: Color, seq: u64) -> bool {
+    numbered.get(&color).is_some_and(|last| *last > seq)
+}

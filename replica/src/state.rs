@@ -1,0 +1,276 @@
+//! The replicated state: the shard log and all that follows from it. A checkpoint is this state as of the commit.
+//!
+//! An entry takes effect in two steps. When it is appended it numbers appends and opens sessions, since clients are answered
+//! as soon as it is persisted; truncation undoes that. When it commits it settles numbers, for good.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use flexlog_protocol::peer::Staged;
+use flexlog_protocol::{Assign, Body, Color, Entry, Lsn, Marks, Note, Record, SeqNum, SessionId, Tag, Token};
+
+use crate::color::{ColorState, Colors, OutOfOrder, Place};
+use crate::decisions::{Decisions, Undecided};
+use crate::io::{Io, Write};
+use crate::log::ShardLog;
+use crate::message::{Output, Persist, Records};
+use crate::session::{Latest, Session, Slot, SlotState};
+use crate::sessions::Sessions;
+use crate::tags::{self, Special, Tags};
+
+/// The marks of the appends that a store has recovered, sorted by token.
+pub(crate) type RecoveredMarks = [(Token, Marks)];
+
+fn take_marks(recovered: &mut RecoveredMarks, token: Token) -> Marks {
+    let found = recovered.binary_search_by_key(&token, |(token, _)| *token);
+    found.map(|at| std::mem::take(&mut recovered[at].1)).unwrap_or_default()
+}
+
+/// Where an entry comes from: the leader may only number what is staged here, the store was that far already.
+pub(crate) enum Origin<'a> {
+    Leader,
+    Store(&'a mut RecoveredMarks),
+}
+
+/// See the module.
+#[derive(Debug, Default)]
+pub(crate) struct State {
+    pub(crate) log: ShardLog,
+    pub(crate) sessions: Sessions,
+    pub(crate) colors: Colors,
+    pub(crate) tags: Tags,
+    pub(crate) undecided: Undecided,
+    pub(crate) decisions: Decisions,
+}
+
+impl State {
+    /// The trim point of `color`, counting trims that are not known to be committed: after a restart the store may have
+    /// carried out a trim whose commit its replica is yet to hear of.
+    pub(crate) fn trim_horizon(&self, color: Color) -> Option<SeqNum> {
+        self.colors.trim_point(color).max(self.log.open_trim(color))
+    }
+
+    /// The records that readers may see: they are not void, have the tag, and are trimmed neither under it nor under all of
+    /// their tags.
+    pub(crate) fn visible(&self, color: Color, tag: Option<&Tag>, mut records: Records) -> Records {
+        let state = self.colors.get(color);
+        let trim = tag.and_then(|tag| self.tags.trim_point(color, tag));
+        let is_visible = |(number, record): &(SeqNum, Record)| {
+            let is_void = state.is_some_and(|state| state.place(*number) == Place::Hole);
+            let has_tag = tag.is_none_or(|tag| record.has_tag(tag) && Some(*number) > trim);
+            !is_void && has_tag && !self.tags.is_gone(color, *number, record)
+        };
+        records.retain(is_visible);
+        records
+    }
+
+    /// Appends an entry to the log. Returns false for one that was there.
+    pub(crate) fn append(&mut self, entry: &Arc<Entry>, mut origin: Origin<'_>) -> Result<bool, String> {
+        if !self.log.append(entry).map_err(|error| error.to_string())? {
+            return Ok(false);
+        }
+        match &entry.body {
+            Body::Assign(runs) => runs.iter().try_for_each(|run| self.assign(run, entry.lsn, &mut origin))?,
+            // A repeated nonce names the first session.
+            Body::OpenSession { nonce } if self.sessions.by_nonce(*nonce).is_some() => {}
+            Body::OpenSession { nonce } => self.sessions.insert(session_of(entry), Session::new(*nonce)),
+            Body::CloseSession(id) => self.sessions.release_nonce(*id),
+            Body::Note(Note::TrimTag { color, tag, upto, forget: true }) => {
+                self.tags.forget(entry.lsn, *color, tag, *upto);
+            }
+            Body::Hole { .. } | Body::EpochEnd { .. } | Body::NewView(_) | Body::Trim { .. } | Body::Note(_) => {}
+        }
+        Ok(true)
+    }
+
+    fn assign(&mut self, run: &Assign, lsn: Lsn, origin: &mut Origin<'_>) -> Result<(), String> {
+        let Assign { color, records, .. } = *run;
+        let Some(session) = self.sessions.open.get_mut(&run.token.session) else {
+            return Err(format!("entry {lsn} numbers {}, whose session is not open here", run.token));
+        };
+        let mut latest = session.latest(lsn);
+        for (token, first) in run.each() {
+            let (seq, last) = (token.seq, first.plus(records.saturating_sub(1)).unwrap_or(first));
+            let previous = latest.replace(Latest { seq, color, last });
+            let behind = previous.filter(|it| it.seq + 1 == seq && it.color == color).map(|it| it.last);
+            let staged = session.get(seq).filter(|slot| !slot.is_numbered());
+            if staged.is_some_and(|slot| slot.color != color || slot.records != records) {
+                return Err(format!("entry {lsn} numbers {token} for other records than those staged here"));
+            }
+            match origin {
+                Origin::Leader if staged.is_none() => {
+                    return Err(format!("entry {lsn} numbers {token}, which is not staged here"));
+                }
+                Origin::Store(marks) if session.marked(seq).is_none() => session.mark(seq, take_marks(marks, token)),
+                _ => {}
+            }
+            let outcome = session.marked(seq).map(|it| self.tags.number(lsn, color, first, &it.marks, behind));
+            let digest = staged.map_or(0, |slot| slot.digest);
+            session.put(seq, Slot { color, records, digest, bytes: 0, state: SlotState::Assigned(first, lsn) });
+            if outcome.is_some() {
+                session.set_outcome(seq, outcome);
+            }
+            if let Some(slot) = staged {
+                self.sessions.usage.remove(slot);
+            }
+        }
+        if let Some(latest) = latest {
+            session.set_latest(lsn, latest, self.log.commit());
+        }
+        Ok(())
+    }
+
+    /// Takes an append that the store has recovered as staged. Returns false for an orphan: its number was copied from
+    /// another member, and the crash came before it was dropped.
+    pub(crate) fn recover_staged(&mut self, staged: Staged, marks: &mut RecoveredMarks) -> bool {
+        let Staged { token, color, records, digest } = staged;
+        let session = self.sessions.open.get_mut(&token.session);
+        let Some(session) = session.filter(|session| session.get(token.seq).is_none()) else { return false };
+        // Its size is not known without reading it; what matters is that it is counted as a token.
+        let slot = Slot { color, records, digest, bytes: 0, state: SlotState::Staged };
+        session.stage(token.seq, slot, take_marks(marks, token));
+        self.sessions.usage.add(slot);
+        true
+    }
+
+    /// Undoes every entry above `upto`, which is not below the commit.
+    pub(crate) fn truncate(&mut self, upto: Lsn, io: &mut Io) {
+        let entries = self.log.truncate(upto);
+        if entries.is_empty() {
+            return;
+        }
+        self.tags.truncate(upto);
+        self.sessions.open.values_mut().for_each(|session| session.truncate(upto));
+        let mut dropped = Vec::new();
+        for entry in &entries {
+            for run in runs_of(entry) {
+                let tokens = run.each().map(|(token, _)| token);
+                dropped.extend(tokens.filter(|token| !self.sessions.unassign(*token, run.records, io)));
+            }
+            match &entry.body {
+                // Its numbered appends are met in their own entries.
+                Body::OpenSession { .. } => {
+                    dropped.extend(self.sessions.remove(io.shard, session_of(entry)).unwrap_or_default());
+                }
+                Body::CloseSession(id) => self.sessions.reclaim_nonce(*id),
+                _ => {}
+            }
+        }
+        // They must not be acknowledged when they become durable.
+        for write in io.writes.iter_mut().filter(|write| matches!(write, Write::Entry(lsn) if *lsn > upto)) {
+            *write = Write::Other;
+        }
+        io.persist(Persist::Truncate { upto, entries });
+        io.drop_staged(dropped);
+    }
+
+    /// Settles the numbers of a committed run. `specials` is from [`Tags::commit`].
+    pub(crate) fn commit_run(
+        &mut self,
+        run: &Assign,
+        specials: &BTreeMap<tags::Start, Special>,
+        io: &mut Io,
+    ) -> Result<(), OutOfOrder> {
+        let color = self.colors.entry(run.color);
+        if specials.is_empty() {
+            return color.assign(run.first, run.count());
+        }
+        let parts = tags::parts(run, specials);
+        for &(first, count, special) in &parts {
+            if special == Some(Special::Void) {
+                color.hole(first, count)?;
+                io.out.push(Output::Void { color: run.color, first, count });
+            } else {
+                color.assign(first, count)?;
+            }
+        }
+        for (first, count, special) in parts {
+            if let Some(Special::Pending(decision)) = special {
+                self.undecided.add(run.color, first, count, decision);
+            }
+        }
+        Ok(())
+    }
+
+    /// Carries out a committed trim. Returns whether it moves the trim point.
+    pub(crate) fn commit_trim(&mut self, color: Color, upto: SeqNum) -> bool {
+        let moves = self.colors.entry(color).trim(upto);
+        if moves {
+            self.undecided.trim(color, upto);
+            self.tags.trimmed(color, upto);
+        }
+        moves
+    }
+
+    /// Carries out a committed note. Returns the outcome for its clients, and the colors that it concerns.
+    pub(crate) fn commit_note(&mut self, note: &Note, io: &mut Io) -> (bool, Vec<Color>) {
+        match note {
+            Note::Decide { decision, commit } => {
+                let is_open = self.sessions.open.contains_key(&decision.session);
+                let commit = self.decisions.decide(*decision, *commit, is_open);
+                // The colors of this shard need no note of their own.
+                let colors = self.undecided.colors_of(*decision);
+                colors.iter().for_each(|color| self.resolve(*color, *decision, commit, io));
+                (commit, colors)
+            }
+            Note::Resolve { color, decision, commit } => {
+                self.resolve(*color, *decision, *commit, io);
+                (true, vec![*color])
+            }
+            Note::Forget { decision } => {
+                self.decisions.forget(*decision);
+                (true, Vec::new())
+            }
+            Note::TrimTag { color, tag, upto, .. } => {
+                if self.tags.trim(*color, self.colors.trim_point(*color), tag, *upto) {
+                    io.out.push(Output::TrimTag { color: *color, tag: tag.clone(), upto: *upto });
+                }
+                (true, vec![*color])
+            }
+        }
+    }
+
+    /// The records of `color` that wait for this decision count from here on, or are void.
+    fn resolve(&mut self, color: Color, decision: Token, commit: bool, io: &mut Io) {
+        let numbers = self.undecided.resolve(color, decision);
+        self.colors.count_holes(numbers.len());
+        if let (ColorState::Narrow(state), false) = (self.colors.entry(color), commit) {
+            for (first, count) in numbers {
+                state.void(first, count);
+                io.out.push(Output::Void { color, first, count });
+            }
+        }
+    }
+
+    /// Replaces this state by a donor's, and tells the store what is gone in it.
+    pub(crate) fn install(&mut self, snapshot: Self, io: &mut Io) {
+        let old = std::mem::replace(self, snapshot);
+        self.sessions.keep_staged_of(old.sessions, io);
+        self.announce_gone(io);
+        // No entry here has these trims, only the store's part of the next checkpoint: without them the records would seem to be
+        // damaged, once their space was given back.
+        let moved = self.colors.trim_points().filter(|(color, upto)| old.colors.trim_point(*color) != Some(*upto));
+        let mut trims: Vec<_> = moved.collect();
+        trims.sort_unstable();
+        io.out.extend(trims.into_iter().map(|(color, upto)| Output::Trim { color, upto }));
+    }
+
+    /// Tells the store all holes and trims of tags: it does not remember them.
+    pub(crate) fn announce_gone(&self, io: &mut Io) {
+        for (color, state) in self.colors.iter() {
+            io.out.extend(state.holes().iter().map(|(&first, &count)| Output::Void { color, first, count }));
+        }
+        let trims = self.tags.trim_points().into_iter();
+        io.out.extend(trims.map(|(color, tag, upto)| Output::TrimTag { color, tag, upto }));
+    }
+}
+
+/// The session that an entry opens.
+fn session_of(entry: &Entry) -> SessionId {
+    SessionId { epoch: entry.epoch, lsn: entry.lsn }
+}
+
+/// The runs of appends that an entry numbers.
+pub(crate) fn runs_of(entry: &Entry) -> &[Assign] {
+    if let Body::Assign(runs) = &entry.body { runs } else { &[] }
+}

@@ -1,0 +1,313 @@
+//! Whatever arrives, in whatever order, a replica stays valid. The inputs are forged, but mostly plausible, so that a walk gets far.
+
+use flexlog_protocol::Note;
+use flexlog_protocol::media::Room;
+use flexlog_replica::Summary;
+
+use super::*;
+
+const WIDE: Color = Color::new(Position(0), true, 9).unwrap();
+
+/// A replica, and what its inputs are made of.
+struct Walk {
+    replica: Replica,
+    seed: u64,
+    now: Time,
+    epoch: u32,
+    writes: u64,
+    /// The lsn of the last entry that it was sent, and the next counter of each color.
+    lsn: u64,
+    next: BTreeMap<Color, u32>,
+    session: SessionId,
+    /// The last seq that was appended, and that was numbered.
+    seqs: (u64, u64),
+    snapshots: Vec<(Lsn, Bytes)>,
+    /// Outputs that can be answered.
+    open: Vec<Output>,
+}
+
+impl Walk {
+    fn below(&mut self, bound: u64) -> u64 {
+        self.seed = self.seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        (self.seed >> 33) % bound
+    }
+
+    fn one_in(&mut self, many: u64) -> bool {
+        self.below(many) == 0
+    }
+
+    fn color(&mut self) -> Color {
+        if self.one_in(4) { WIDE } else { COLOR }
+    }
+
+    fn number(&mut self, color: Color) -> SeqNum {
+        let next = self.next.get(&color).copied().unwrap_or_default();
+        n(1, (next + 1).saturating_sub(self.below(8) as u32))
+    }
+
+    fn peer(&mut self) -> ReplicaId {
+        ReplicaId(1 + 2 * self.below(2) as u32)
+    }
+
+    fn tag(&mut self) -> Tag {
+        Tag::new(format!("{}", self.below(2))).unwrap()
+    }
+
+    fn token(&mut self) -> Token {
+        Token { shard: SHARD, session: self.session, seq: (self.seqs.1 + 2).saturating_sub(self.below(4)) }
+    }
+
+    fn record(&mut self) -> Record {
+        let tags = if self.one_in(2) { vec![self.tag()] } else { vec![] };
+        Record::with_tags("x", tags).unwrap()
+    }
+
+    fn records(&mut self, from: SeqNum, upto: SeqNum) -> Vec<(SeqNum, Record)> {
+        let first = from.max(n(1, 0)).plus(self.one_in(6).into());
+        let numbers = (0..self.below(4) as u32).filter_map(|i| first?.plus(i)).filter(|number| *number < upto);
+        numbers.map(|number| (number, self.record())).collect()
+    }
+
+    fn append(&mut self, token: Token) -> Arc<Append> {
+        let condition = match self.below(10) {
+            0 => Some(Condition::Decided(self.token())),
+            1 => Some(Condition::Tag { tag: self.tag(), last: None }),
+            _ => None,
+        };
+        Arc::new(Append::new(token, color_of(token), condition, vec![self.record()]).unwrap())
+    }
+
+    fn note(&mut self) -> Note {
+        let (decision, commit) = (self.token(), self.one_in(2));
+        match self.below(4) {
+            0 => Note::Decide { decision, commit },
+            1 => Note::Resolve { color: COLOR, decision, commit },
+            2 => Note::Forget { decision },
+            _ => Note::TrimTag { color: COLOR, tag: self.tag(), upto: self.number(COLOR), forget: commit },
+        }
+    }
+
+    fn take_number(&mut self, color: Color) -> SeqNum {
+        let next = self.next.entry(color).or_default();
+        *next += 1;
+        n(1, *next - 1)
+    }
+
+    fn entry(&mut self) -> Arc<Entry> {
+        self.lsn += 1;
+        let (lsn, epoch, color) = (Lsn(self.lsn), Epoch(self.epoch), self.color());
+        let body = match if self.session.lsn == Lsn(0) { 0 } else { self.below(40) } {
+            0 => {
+                (self.session, self.seqs) = (SessionId { epoch, lsn }, (0, 0));
+                Body::OpenSession { nonce: Uuid::from_u128(self.lsn.into()) }
+            }
+            1 => Body::CloseSession(std::mem::take(&mut self.session)),
+            2..=6 => {
+                let members = [1, 3, 2].into_iter().take(if self.one_in(8) { 2 } else { 3 }).map(ReplicaId).collect();
+                Body::NewView(View { number: ViewNumber(self.below(3) as u32), members })
+            }
+            7..=8 => Body::Trim { color, upto: n(1, self.number(color).counter().saturating_sub(3)) },
+            9..=11 => Body::Hole { color, first: self.take_number(color), count: 1 },
+            12..=18 => Body::Note(self.note()),
+            _ => {
+                self.seqs.1 += 1;
+                let token = Token { shard: SHARD, session: self.session, seq: self.seqs.1 };
+                Body::Assign(vec![Assign::one(token, color_of(token), self.take_number(color_of(token)), 1)])
+            }
+        };
+        Arc::new(Entry { lsn, epoch, body })
+    }
+
+    fn of_leader(&mut self) -> ToMember {
+        let commit = Lsn(self.lsn.saturating_sub(self.below(3)));
+        match self.below(100) {
+            0..=3 => {
+                self.epoch += u32::from(self.one_in(2));
+                ToMember::Seal
+            }
+            4 => ToMember::Learn { from: self.peer(), behind: commit },
+            5..=8 => ToMember::Complete { token: self.token(), from: self.peer() },
+            9 => ToMember::Conflict { token: self.token() },
+            10..=17 => ToMember::Stable { upto: vec![(WIDE, self.number(WIDE).min(self.number(WIDE)))], commit },
+            18..=50 => ToMember::Entries { entries: vec![], commit },
+            _ if self.replica.is_learning() || self.lsn > self.replica.summary().last.0 + 2 => {
+                ToMember::Confirm { round: 1 }
+            }
+            _ => ToMember::Entries { entries: vec![self.entry()], commit },
+        }
+    }
+
+    fn request(&mut self) -> Request {
+        let (id, color, wait_micros) = (self.below(3), self.color(), self.below(2) * SECOND);
+        let (number, tag) = (self.number(color), self.one_in(3).then(|| self.tag()));
+        match self.below(12) {
+            0..=1 => Request::Read { id, color, number, wait_micros },
+            2..=3 => Request::ReadNext { id, color, tag, from: number, wait_micros },
+            4..=5 => Request::ReadPrev { id, color, tag, upto: number, wait_micros },
+            6 => Request::Subscribe { id, color, tag, from: number, credit: 200 },
+            7 => Request::Credit { id, bytes: 200 },
+            8 => Request::Trim { id, color, upto: number },
+            9 => Request::Note { id, shard: SHARD, note: self.note() },
+            10 => Request::OpenSession { id, shard: SHARD, nonce: Uuid::from_u128((self.lsn + id).into()) },
+            _ => Request::Unsubscribe { id },
+        }
+    }
+
+    fn of_peer(&mut self) -> PeerMessage {
+        let (color, copy) = (self.color(), [0, 1, 1 << 63][self.below(3) as usize]);
+        match self.below(4) {
+            0 => PeerMessage::Pull { token: self.token() },
+            1 => PeerMessage::CopyFrom { copy, behind: Lsn(self.lsn), runs: vec![(Epoch(1), Lsn(3))] },
+            _ => PeerMessage::CopyRead { copy, color, from: self.number(color), upto: self.number(color) },
+        }
+    }
+
+    /// What a peer might answer.
+    fn reply(&mut self, message: PeerMessage) -> Option<PeerMessage> {
+        Some(match message {
+            PeerMessage::Pull { token } if self.one_in(3) => PeerMessage::NotHere { token },
+            PeerMessage::Pull { token } => PeerMessage::Pulled(self.append(token)),
+            PeerMessage::CopyFrom { copy, .. } => {
+                let commit = self.replica.commit();
+                let (upto, piece) = self.snapshots.iter().rfind(|(upto, _)| *upto >= commit)?.clone();
+                PeerMessage::CopyState { copy, same: Lsn(commit.0 + self.below(2)), upto, piece, whole: true }
+            }
+            PeerMessage::CopyRead { copy, .. } if self.one_in(8) => {
+                PeerMessage::CannotCopy { copy, why: String::new(), damaged: self.one_in(2) }
+            }
+            PeerMessage::CopyRead { copy, color, from, upto } => {
+                PeerMessage::Copied { copy, color, records: self.records(from, upto), covered: upto, condition: None }
+            }
+            _ => return None,
+        })
+    }
+
+    /// An answer to one of the outputs so far.
+    fn answer(&mut self) -> Option<Input> {
+        let at = self.below(self.open.len().max(1) as u64) as usize;
+        Some(match (at < self.open.len()).then(|| self.open.remove(at))? {
+            Output::Fetch { fetch, color, from, .. } if self.one_in(6) => {
+                Input::Fetched { fetch, result: Err(damage((color, from))) }
+            }
+            Output::Fetch { fetch, from, upto, .. } => Input::Fetched { fetch, result: Ok(self.records(from, upto)) },
+            Output::FetchPrev { fetch, upto, .. } => {
+                Input::Fetched { fetch, result: Ok(self.records(upto, upto.above())) }
+            }
+            Output::ToPeer { to, message } => Input::Peer { from: to, message: self.reply(message)? },
+            Output::ToLeaf(LeaderEnvelope { leaf, message: ToLeaf::TailAsk { ask, color } }) => {
+                let message = ToMember::Tail { ask, tail: self.number(color), after: Lsn(self.lsn) };
+                Input::Leaf(LeaderEnvelope { leaf, message })
+            }
+            _ => return None,
+        })
+    }
+
+    fn fault(&mut self) -> Input {
+        let (conn, color) = (ConnId(self.below(2)), self.color());
+        match self.below(40) {
+            0..=1 => Input::Disconnected(conn),
+            2..=3 => Input::Full(conn),
+            4..=11 => Input::Taken(conn),
+            12..=13 => Input::LeafReplaced(Position(0)),
+            14..=15 => Input::PeerReplaced(self.peer()),
+            16..=19 => Input::Room(if self.one_in(5) { Room::Soon } else { Room::Enough }),
+            20..=21 => Input::StageRefused(self.token()),
+            22..=24 => Input::CopyRefused,
+            25 => Input::CheckpointRefused,
+            26 => Input::LeftOut,
+            27..=32 => {
+                Input::Damaged { damage: damage((color, self.number(color))), since: self.replica.newest_fetch() }
+            }
+            33 if self.one_in(8) => Input::StoreFailed(String::new()),
+            _ => Input::CheckpointWanted,
+        }
+    }
+
+    fn input(&mut self) -> Option<Input> {
+        let from = ConnId(self.below(2));
+        Some(match self.below(100) {
+            0..=19 => {
+                let message = self.of_leader();
+                Input::Leaf(LeaderEnvelope { leaf: leaf(self.epoch - u32::from(self.one_in(200))), message })
+            }
+            20..=34 => Input::Durable { upto: (self.writes + 1).saturating_sub(self.below(3)) },
+            35..=42 => {
+                self.seqs.0 += u64::from(!self.one_in(4));
+                let (session, (seq, low)) = (self.session, self.seqs);
+                let appends = vec![self.append(Token { shard: SHARD, session, seq })];
+                let request = AppendRequest { shard: SHARD, session, low: low / 2, members: vec![ME], appends };
+                Input::Append { from, request: Arc::new(request) }
+            }
+            43..=54 => Input::Request { from, request: self.request() },
+            55..=57 => Input::Peer { from: self.peer(), message: self.of_peer() },
+            58..=62 => self.fault(),
+            63..=66 => {
+                self.now = self.now.after(self.below(SECOND));
+                Input::Tick
+            }
+            _ => self.answer()?,
+        })
+    }
+
+    fn step(&mut self, input: Input) -> Vec<Output> {
+        let mut out = Vec::new();
+        self.replica.handle(self.now, input, &mut out);
+        assert_eq!(self.replica.validate(), Ok(()));
+        for output in &out {
+            self.writes += u64::from(matches!(output, Output::Persist(_)));
+            match output {
+                Output::Persist(Persist::Checkpoint { upto, state }) => self.snapshots.push((*upto, state.clone())),
+                // The leader goes on from what it hears.
+                Output::ToLeaf(LeaderEnvelope { message: ToLeaf::Learned { .. } | ToLeaf::Sealed(_), .. }) => {
+                    let Summary { last, commit, .. } = self.replica.summary();
+                    if std::mem::replace(&mut self.lsn, last.0) != last.0 && last == commit {
+                        self.session = SessionId::default();
+                        self.next.insert(COLOR, self.replica.stable(COLOR).counter());
+                    }
+                }
+                Output::Persist(_) | Output::Answer { .. } => {}
+                other => self.open.push(other.clone()),
+            }
+        }
+        out
+    }
+}
+
+fn color_of(token: Token) -> Color {
+    if token.seq % 4 == 3 { WIDE } else { COLOR }
+}
+
+/// Shows each step to `look`. The checkpoints of earlier walks serve as the snapshots of donors.
+fn walk(seeds: u64, mut look: impl FnMut(&Replica, Vec<Output>)) {
+    let mut snapshots = Vec::new();
+    for seed in 0..seeds {
+        let (replica, _) = Replica::restore(ME, SHARD, Recovered::default()).unwrap();
+        let (now, next, session, seqs, open) = Default::default();
+        let mut walk = Walk { replica, seed, now, epoch: 1, writes: 0, lsn: 0, next, session, seqs, snapshots, open };
+        walk.step(Input::Leaf(LeaderEnvelope { leaf: leaf(1), message: ToMember::Seal }));
+        walk.step(Input::Durable { upto: 1 });
+        for _ in 0..1000 {
+            if let Some(input) = walk.input() {
+                let out = walk.step(input);
+                look(&walk.replica, out);
+            }
+        }
+        snapshots = walk.snapshots;
+    }
+}
+
+#[test]
+fn no_input_makes_a_replica_invalid() {
+    let mut reached = BTreeSet::new();
+    walk(300, |replica, out| {
+        reached.extend(replica.is_waiting_for_records().then_some("pull"));
+        reached.extend(out.iter().filter_map(|output| match output {
+            Output::Persist(Persist::Copy { .. }) => Some("copy"),
+            Output::Persist(Persist::Repair { .. }) => Some("repair"),
+            Output::Persist(Persist::Truncate { .. }) => Some("truncate"),
+            Output::Stopped(_) => Some("stop"),
+            _ => None,
+        }));
+    });
+    assert_eq!(reached, BTreeSet::from(["copy", "pull", "repair", "stop", "truncate"]));
+}
