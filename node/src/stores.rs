@@ -8,9 +8,9 @@ use std::thread;
 
 use flexlog_protocol::api::ReplicaStatus;
 use flexlog_protocol::disk;
-use flexlog_protocol::media::{LogStore, Recovered, StoreIdentity};
+use flexlog_protocol::media::{Recovered, StoreIdentity};
 use flexlog_protocol::{ClusterId, Color, ReplicaId, ShardId, StoreId, View};
-use flexlog_replica::{Damage, Output, Replica};
+use flexlog_replica::{Damage, Replica};
 use flexlog_storage_pm::device::AnyDevice;
 use flexlog_storage_pm::ssd::{DirFolder, Refusal, SsdError};
 use flexlog_storage_pm::{Closed, Intended, Mark, OpenError, Owner, Store};
@@ -302,20 +302,11 @@ fn member(
     recovered: Recovered,
     fenced: &Arc<Notify>,
 ) -> Result<Replica, StartError> {
-    let (core, outputs) = Replica::restore(replica, shard, recovered).map_err(|source| StartError::Restore {
+    let core = flexlog_engine::restore(replica, shard, store, recovered).map_err(|source| StartError::Restore {
         replica,
         path: path.to_owned(),
         source,
     })?;
-    for output in outputs {
-        match output {
-            Output::Trim { color, upto } => store.trim(color, upto),
-            Output::TrimTag { color, tag, upto } => store.trim_tag(color, &tag, upto),
-            Output::Void { color, first, count } => store.void(color, first, count),
-            Output::DropStaged(tokens) => store.drop_staged(&tokens),
-            other => tracing::error!(?other, "a replica wants more than its store when it starts"),
-        }
-    }
     let fenced = Arc::clone(fenced);
     store.on_fenced(Box::new(move || fenced.notify_one()));
     Ok(core)

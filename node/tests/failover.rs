@@ -112,7 +112,7 @@ impl Cluster {
         let mut child = Command::new(BINARY)
             .args(["cluster", "up"])
             .arg(file)
-            .env("FLEXLOG_LOG", "flexlog_node::seat=info,warn")
+            .env("FLEXLOG_LOG", "flexlog_node::server::position=info,warn")
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())

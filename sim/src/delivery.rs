@@ -6,7 +6,7 @@ use flexlog_engine::Message;
 use flexlog_protocol::Record;
 use flexlog_protocol::api::{Answer, Failure, Request};
 use flexlog_protocol::peer::{NodeMessage, PeerMessage};
-use flexlog_replica::{ConnId, Input};
+use flexlog_replica::{ConnId, CopyPurpose, Input};
 
 use crate::bug::Bug;
 use crate::forged;
@@ -15,9 +15,6 @@ use crate::machine::replica_id;
 use crate::net::{Packet, Stream};
 use crate::shape::shard_id;
 use crate::world::{Owner, World};
-
-/// Marks the name of a copy that mends something.
-const MENDS: u64 = 1 << 63;
 
 impl World {
     pub(crate) fn push(&mut self, stream: Stream, packet: Packet) {
@@ -60,7 +57,7 @@ impl World {
     fn deliver_to_peer(&mut self, from: usize, at: usize, mut message: PeerMessage) -> Result<(), Violation> {
         if self.is_bug(Bug::MendsWithOtherBytes)
             && let PeerMessage::Copied { copy, records, .. } = &mut message
-            && *copy & MENDS != 0
+            && CopyPurpose::of(*copy) == CopyPurpose::Repair
             && let Ok(other) = Record::new("another")
         {
             records.iter_mut().for_each(|(_, record)| *record = other.clone());

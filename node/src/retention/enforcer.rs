@@ -104,14 +104,14 @@ impl Enforcer {
     }
 
     fn count(&mut self, engine: &mut Engine, color: Color) {
-        engine.start_counting(color, self.planner.bytes(color));
+        engine.growth_mut().start_counting(color, self.planner.bytes(color));
         self.mark(engine, color);
     }
 
     /// Has the engine say when so many bytes came that it is time to look again.
     fn mark(&self, engine: &mut Engine, color: Color) {
         if let Some(bytes) = self.planner.next_mark(color) {
-            engine.mark(color, bytes);
+            engine.growth_mut().mark(color, bytes);
         }
     }
 
@@ -122,7 +122,7 @@ impl Enforcer {
             self.count(engine, color);
             self.check(engine, color);
         } else {
-            engine.stop_counting(color);
+            engine.growth_mut().stop_counting(color);
             self.ends.remove(&color);
         }
     }
@@ -157,11 +157,11 @@ impl Enforcer {
 
     /// Checks the colors to which much was appended.
     pub(crate) fn check_marked(&mut self, engine: &mut Engine) {
-        engine.take_marked().into_iter().for_each(|color| self.check(engine, color));
+        engine.growth_mut().take_marked().into_iter().for_each(|color| self.check(engine, color));
     }
 
     fn check(&mut self, engine: &mut Engine, color: Color) {
-        let Some(bytes) = engine.bytes(color) else { return };
+        let Some(bytes) = engine.growth().bytes(color) else { return };
         let now = self.now();
         let stable = engine.stable(color);
         if let Some(last) = self.last_below(engine, color, stable) {
@@ -185,7 +185,7 @@ impl Enforcer {
         }
         self.seen = now;
         if self.moved.len() == 0 {
-            self.moved = engine.take_moved().into_iter();
+            self.moved = engine.growth_mut().take_moved().into_iter();
         }
         let mut next = Vec::with_capacity(self.moved.len().min(MAX_CHECKS));
         let some: Vec<(Color, SeqNum)> = self.moved.by_ref().take(MAX_CHECKS).collect();
@@ -193,7 +193,7 @@ impl Enforcer {
             let stable = engine.stable(color);
             if stable < end {
                 // What is not settled yet is so when the next point is taken.
-                engine.has_moved(color, end);
+                engine.growth_mut().has_moved(color, end);
             }
             if stable > SeqNum::MIN {
                 next.push((color, stable));

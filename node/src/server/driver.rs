@@ -87,7 +87,7 @@ impl Server {
         if engine.run(driver.now()) {
             driver.unfinished.notify_one();
         }
-        if engine.has_marked() {
+        if engine.growth().has_marked() {
             // At once: a task that waits for its turn would see a whole burst as one piece.
             self.retention.enforcer().check_marked(&mut engine);
             driver.unfinished.notify_one();
