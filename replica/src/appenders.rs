@@ -167,7 +167,9 @@ impl Appenders {
         if let Some(refusals) = self.early_refusals.remove(&request.session) {
             session.adopt_refusals(refusals);
         }
-        self.connections.insert(request.session, from);
+        // What was sent over a connection that the client has left may arrive after what it sent over the next one.
+        let newest = self.connections.entry(request.session).or_insert(from);
+        *newest = from.max(*newest);
         session.forget_below(request.low);
         let (mut retries, mut admitted, is_stopped) = (Retries::default(), Vec::new(), io.is_stopped());
         // Looked up once, and only where appends come late.

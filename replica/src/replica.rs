@@ -375,7 +375,13 @@ impl Replica {
 
     /// The colors that its log has numbers of, committed or not, in no order; some may come twice.
     pub fn numbered_colors(&self) -> impl Iterator<Item = Color> {
-        self.colors().chain(self.state.log.open().flat_map(|entry| runs_of(entry)).map(|run| run.color))
+        // Not those that it was only asked about. Of a wide one that cannot be told.
+        let numbered = self.state.colors.iter().filter(|(_, state)| {
+            state.narrow().is_none_or(|narrow| !narrow.spans().is_empty() || narrow.trim_point().is_some())
+        });
+        numbered
+            .map(|(color, _)| color)
+            .chain(self.state.log.open().flat_map(|entry| runs_of(entry)).map(|run| run.color))
     }
 
     /// Some tags of a color whose records are all trimmed, and its trim point.

@@ -630,6 +630,14 @@ fn a_read_beyond_the_tail_is_not_yet_and_a_wait_ends_with_its_deadline() {
 }
 
 #[test]
+fn a_color_that_was_only_asked_about_has_no_numbers() {
+    let (mut bench, session) = Bench::serving();
+    bench.commit(Body::EpochEnd { color: Color(9), end: n(1, 0), next: Epoch(2) });
+    bench.settle(session, 1, "a", n(1, 0));
+    assert_eq!(bench.replica.numbered_colors().collect::<Vec<_>>(), [COLOR]);
+}
+
+#[test]
 fn numbers_that_name_no_record_are_holes() {
     let (mut bench, session) = Bench::serving();
     bench.settle(session, 1, "a", n(1, 0));

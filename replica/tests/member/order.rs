@@ -86,3 +86,14 @@ fn a_new_leaf_does_not_hear_of_what_was_passed_over() {
     });
     assert_eq!(report.unwrap().staged, [staged_of(&make(session, 3, &["a"]))]);
 }
+
+#[test]
+fn a_late_request_over_an_older_connection_does_not_take_the_answers_there() {
+    let (mut bench, session) = Bench::serving();
+    bench.append(session, 1, "a");
+    let (older, appends) = (ConnId(CLIENT.0 - 1), vec![blue(session, 2, "b")]);
+    let request = AppendRequest { shard: SHARD, session, low: 1, members: vec![ME], appends };
+    bench.step(Input::Append { from: older, request: Arc::new(request) });
+    bench.step(Input::Disconnected(older));
+    assert_eq!(bench.refuse_last(), [refused(session, 2, AppendRefusal::Full)]);
+}
