@@ -219,7 +219,7 @@ impl<A, C, S: Clone> Core<A, C, S> {
     }
 
     /// As [`Core::submit`], with this guard in place of the job's condition.
-    pub(crate) fn submit_guarded(&mut self, shard: ShardId, job: Job<A>, guard: Option<Guard>) {
+    pub fn submit_guarded(&mut self, shard: ShardId, job: Job<A>, guard: Option<Guard>) {
         let session = match self.sessions.entry(shard) {
             Entry::Occupied(session) => session.into_mut(),
             Entry::Vacant(free) => {
@@ -298,7 +298,7 @@ impl<A, C, S: Clone> Core<A, C, S> {
     }
 
     /// A subscription that has not been sent yet asks for records with these tags without their payloads.
-    pub(crate) fn omit_payloads(&mut self, subscription: RequestId, tags: &[Tag]) {
+    pub fn omit_payloads(&mut self, subscription: RequestId, tags: &[Tag]) {
         self.followers.omit_payloads(subscription, tags);
     }
 

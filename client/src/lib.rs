@@ -9,13 +9,16 @@
 //! count in all or in none ([`Client::append_together`]), and positions that are kept under a name ([`Cursor`]); an ordered
 //! [`Writer`], appends whose outcome can be asked for again ([`Tracked`]), and subscriptions that say when they have caught up ([`Feed`]).
 //!
-//! What is decided is decided in [`core`], which has no socket and no clock; the rest is a thin shell around it that
-//! needs a tokio runtime of either kind, with its I/O and time drivers enabled.
+//! The client needs a tokio runtime of either kind, with its I/O and time drivers enabled.
 //!
 //! A record that was read or delivered over TCP is a part of the block that it was read in, up to 64 KiB: whoever keeps
 //! few small records of many for long should copy their payloads.
 
 mod conditional;
+// Public for the simulator, and because the first release offered it. cargo-semver-checks reads what rustdoc writes, and goes on
+// checking a hidden item only if it is deprecated there.
+#[doc(hidden)]
+#[cfg_attr(doc, deprecated = "internal: use `Client`")]
 pub mod core;
 mod cursor;
 mod error;
