@@ -14,13 +14,14 @@
 
 mod backoff;
 mod calls;
-mod followers;
+mod ledger;
 mod merge;
 pub mod nearest;
 mod nodes;
 mod session;
 mod settling;
 mod silence;
+mod streams;
 mod subscriptions;
 pub mod together;
 mod window;
@@ -41,18 +42,20 @@ use flexlog_protocol::api::{
 use flexlog_protocol::{Color, Guard, Record, ReplicaId, SeqNum, ShardId, Tag, Time, Token};
 
 pub use calls::CallFailure;
-pub use followers::MIN_PART_WINDOW;
 pub use nodes::{NodeId, To};
 pub use silence::SILENCE_MICROS;
-pub use subscriptions::{Delivery, Wanted};
-
-use calls::Calls;
-use followers::Followers;
-use nodes::{LOOKUP_AGAIN_MICROS, Paths};
-use session::ShardSession;
-use settling::{Asker, Wait};
-use silence::Silence;
+pub use streams::{Delivery, Wanted};
+pub use subscriptions::MIN_PART_WINDOW;
 pub use window::Job;
+
+use calls::{CallOutcome, Calls};
+use nodes::{LOOKUP_AGAIN_MICROS, Routing};
+use session::ShardSession;
+use settling::{InDoubt, Step};
+use silence::FailureDetector;
+use subscriptions::Subscriptions;
+#[cfg(test)]
+use tests::planted::Bug;
 
 /// The most bytes of records that a shard's open appends may have together. One append more than that waits alone.
 pub const MAX_OPEN_BYTES: u64 = 32 << 20;
@@ -88,8 +91,7 @@ impl AppendFailure {
         matches!(self, Self::Deadline | Self::SessionExpired | Self::RefusedLater(_))
     }
 
-    /// What the appends come to that were submitted behind one that failed like this, to the same color. `None`: they have
-    /// nothing to do with it, since that one alone was not to be had.
+    /// The outcome of later appends to the color of one that failed like this. `None`: it fails alone.
     pub(crate) fn of_those_behind(&self) -> Option<Self> {
         use AppendRefusal::{Conflict, HolesFull, NoSuchColor, TagsFull, Unsupported};
         match self {
@@ -131,52 +133,80 @@ impl<A, C, S> Outcomes<A, C, S> {
     }
 }
 
-/// How long the core's own questions may take, in microseconds.
+/// How long the core's own calls may take, in microseconds.
 const LOOKUP_MICROS: u64 = 10_000_000;
-/// The request that asks whether a node is there. No other has this id.
+/// The id of pings, and of no other request.
 const PING: RequestId = 0;
+/// A time that does not come.
+pub(crate) const NEVER: Time = Time(u64::MAX);
+
+/// Gives out request ids and the nonces of sessions.
+#[derive(Debug)]
+struct Ids {
+    last_request: RequestId,
+    last_nonce: u128,
+}
+
+impl Ids {
+    fn request(&mut self) -> RequestId {
+        self.last_request += 1;
+        self.last_request
+    }
+
+    /// Nonces count up from the seed, whose 122 random bits keep those of different clients apart.
+    fn nonce(&mut self) -> Uuid {
+        self.last_nonce = self.last_nonce.wrapping_add(1);
+        Uuid::from_u128(self.last_nonce)
+    }
+}
+
+/// Who has made a call.
+#[derive(Debug)]
+enum Caller<C> {
+    User(C),
+    /// The core, for the location of a shard: that is taken from every answer anyway.
+    Router,
+    /// The core, for a record in doubt.
+    Resolver(InDoubt, Step),
+    /// The core, for idle streams at this shard.
+    Probe(ShardId),
+}
 
 /// The state of one client towards a cluster.
 #[derive(Debug)]
 pub struct Core<A, C, S> {
     /// Drawn once by the caller; nonces and jitter come from it.
     seed: Uuid,
-    nonces: u128,
-    next_id: RequestId,
-    paths: Paths,
+    ids: Ids,
+    routing: Routing,
     sessions: FxHashMap<ShardId, ShardSession<A>>,
-    calls: Calls<Asker<C>>,
-    /// What readers wait for, and is seen to.
-    settling: Vec<Wait>,
-    followers: Followers<S>,
+    calls: Calls<Caller<C>>,
+    subscriptions: Subscriptions<S>,
+    /// Records that are being resolved.
+    in_doubt: Vec<InDoubt>,
+    /// Of calls and subscriptions; those of appends are with their sessions.
     outcomes: Outcomes<A, C, S>,
-    silence: Silence,
-    /// Nodes that were silent until something's deadline, or for too long.
+    detector: FailureDetector,
+    /// Nodes that were silent until the deadline of a request, or for too long.
     silent: Vec<NodeId>,
-    /// Faults that the model check must find.
-    #[cfg(test)]
-    faults: window::Faults,
 }
 
 impl<A, C, S: Clone> Core<A, C, S> {
-    /// A client that has done nothing yet, of the cluster that the nodes at these addresses, at least one, belong to.
-    /// `seed` must be drawn at random: sessions are named by it.
+    /// A new client of the cluster that `seed_nodes`, at least one, belong to. `seed` must be drawn at random: sessions are named by
+    /// it.
     #[must_use]
     pub fn new(seed: Uuid, seed_nodes: &[String]) -> Self {
         Self {
             seed,
-            nonces: 0,
-            next_id: 1,
-            paths: Paths::new(seed, seed_nodes),
+            ids: Ids { last_request: PING, last_nonce: seed.as_u128() },
+            routing: Routing::new(seed, seed_nodes),
             sessions: FxHashMap::default(),
             calls: Calls::new(seed),
-            settling: Vec::new(),
-            followers: Followers::new(seed),
+            subscriptions: Subscriptions::new(seed),
+            in_doubt: Vec::new(),
             outcomes: Outcomes::default(),
-            silence: Silence::default(),
+            detector: FailureDetector::default(),
             silent: Vec::new(),
-            #[cfg(test)]
-            faults: window::Faults::default(),
         }
     }
 
@@ -189,18 +219,18 @@ impl<A, C, S: Clone> Core<A, C, S> {
     /// As [`Core::learn`]; of a shard that no color led to, the name is empty.
     fn learn_shards(&mut self, node: NodeId, shards: &[ShardInfo], name: &str) {
         let mut news = false;
-        for shard in shards {
-            if self.paths.learn(node, shard, name) {
+        for info in shards {
+            if self.routing.learn(node, info, name) {
                 news = true;
-                if let (Some(session), Some(place)) =
-                    (self.sessions.get_mut(&shard.shard), self.paths.place(shard.shard))
+                if let Some((session, location)) =
+                    self.sessions.get_mut(&info.shard).zip(self.routing.location(info.shard))
                 {
-                    session.moved(place);
+                    session.moved(location);
                 }
             }
         }
         if news {
-            self.steer();
+            self.reroute();
         }
     }
 
@@ -223,15 +253,12 @@ impl<A, C, S: Clone> Core<A, C, S> {
         let session = match self.sessions.entry(shard) {
             Entry::Occupied(session) => session.into_mut(),
             Entry::Vacant(free) => {
-                let Some(place) = self.paths.place(shard) else { return };
-                let session = ShardSession::new(shard, place, self.seed);
-                #[cfg(test)]
-                let session = session.with_faults(self.faults);
-                free.insert(session)
+                let Some(location) = self.routing.location(shard) else { return };
+                free.insert(ShardSession::new(shard, location, self.seed))
             }
         };
         session.submit(job, guard);
-        Self::set_going(session, &mut self.paths, self.seed, &mut self.nonces, &mut self.next_id);
+        session.advance(&mut self.ids, &mut self.routing);
     }
 
     /// Names a decision by the session that is open at this shard. `None`: there is none, see [`Core::open_session`].
@@ -245,27 +272,8 @@ impl<A, C, S: Clone> Core<A, C, S> {
         self.submit(shard, Job { color: Color::default(), records: Vec::new(), condition: None, deadline, waiter });
     }
 
-    /// Sees to it that a session is opened if it must be, and wakes the nodes that it has something for.
-    fn set_going(
-        session: &mut ShardSession<A>,
-        paths: &mut Paths,
-        seed: Uuid,
-        nonces: &mut u128,
-        next_id: &mut RequestId,
-    ) {
-        if session.wants_opening() {
-            *nonces += 1;
-            // The seed has 122 random bits; counting up from it keeps one client's nonces apart.
-            session.open_with(*next_id, Uuid::from_u128(seed.as_u128().wrapping_add(*nonces)));
-            *next_id += 1;
-        }
-        session.wake(paths);
-    }
-
-    fn set_all_going(&mut self) {
-        for session in self.sessions.values_mut() {
-            Self::set_going(session, &mut self.paths, self.seed, &mut self.nonces, &mut self.next_id);
-        }
+    fn advance_sessions(&mut self) {
+        self.sessions.values_mut().for_each(|session| session.advance(&mut self.ids, &mut self.routing));
     }
 
     /// How many appends are not finished.
@@ -277,185 +285,192 @@ impl<A, C, S: Clone> Core<A, C, S> {
     /// Ends the sessions that have nothing open and a member at `node`: what to send there for that goes to the end of
     /// `into`. Nothing while there is no connection to it; then they stay, and are closed at the shard once they are idle.
     pub fn close_sessions(&mut self, node: NodeId, into: &mut Vec<Request>) {
-        if self.paths.nodes.is_up(node) {
+        if self.routing.nodes.is_up(node) {
             into.extend(self.sessions.values_mut().filter_map(|session| session.close(node)));
         }
     }
 
-    /// Asks something; `request` makes the question from the id it is given.
+    /// Makes a call; `request` makes it from the id it is given.
     pub fn call(&mut self, deadline: Time, to: To, waiter: C, request: impl FnOnce(RequestId) -> Request) {
-        let id = self.fresh_id();
-        self.calls.ask(id, request(id), to, deadline, Asker::User(waiter), &mut self.paths);
+        self.ask(deadline, to, Caller::User(waiter), request);
+    }
+
+    fn ask(&mut self, deadline: Time, to: To, caller: Caller<C>, request: impl FnOnce(RequestId) -> Request) {
+        let id = self.ids.request();
+        self.calls.ask(id, request(id), to, deadline, caller, &mut self.routing);
+    }
+
+    fn call_done(&mut self, now: Time, (caller, outcome): CallOutcome<Caller<C>>) {
+        match caller {
+            Caller::User(waiter) => self.outcomes.calls.push((waiter, outcome)),
+            Caller::Resolver(record, step) => self.step_done(now, record, step, outcome),
+            Caller::Probe(shard) if outcome.is_ok() => {
+                self.subscriptions.streams.move_idle(now, shard, &mut self.routing)
+            }
+            Caller::Probe(_) | Caller::Router => {}
+        }
     }
 
     /// Begins a subscription to a color on these shards, at least one, with room for `window` bytes, or
     /// [`MIN_PART_WINDOW`] for each of several shards if that is more.
     pub fn subscribe(&mut self, wanted: &Wanted, shards: &[ShardId], window: u64, handle: S) -> RequestId {
-        let ids: Vec<_> = shards.iter().map(|_| self.fresh_id()).collect();
-        let name = ids.first().copied().unwrap_or_default();
-        self.followers.begin(ids, wanted, shards, window, handle, &mut self.paths);
-        name
+        let id = self.ids.request();
+        self.ids.last_request += shards.len().saturating_sub(1) as u64;
+        self.subscriptions.begin(id..id + shards.len() as u64, wanted, shards, window, handle, &mut self.routing);
+        id
     }
 
     /// A subscription that has not been sent yet asks for records with these tags without their payloads.
     pub fn omit_payloads(&mut self, subscription: RequestId, tags: &[Tag]) {
-        self.followers.omit_payloads(subscription, tags);
+        self.subscriptions.omit_payloads(subscription, tags);
     }
 
     /// The nodes that a shard's members are on, and their addresses.
     pub(crate) fn nodes_of(&self, shard: ShardId) -> impl Iterator<Item = (NodeId, &str)> {
-        let lanes = self.paths.place(shard).into_iter().flat_map(|place| &place.lanes);
-        lanes.filter_map(|lane| Some((lane.node, self.paths.nodes.address(lane.node)?)))
+        let lanes = self.routing.location(shard).into_iter().flat_map(|location| &location.lanes);
+        lanes.filter_map(|lane| Some((lane.node, self.routing.nodes.address(lane.node)?)))
     }
 
     /// The user has taken deliveries of this cost; the node may send as much again.
     pub fn consumed(&mut self, subscription: RequestId, bytes: u64) {
-        self.followers.consumed(subscription, bytes, &mut self.paths);
+        self.subscriptions.consumed(subscription, bytes, &mut self.routing);
     }
 
     /// Ends a subscription.
     pub fn unsubscribe(&mut self, subscription: RequestId) {
-        self.followers.end(subscription, &mut self.paths);
+        self.subscriptions.end(subscription, &mut self.routing);
     }
 
     /// A new connection to `node` is there; the one before it is gone.
     pub fn connected(&mut self, node: NodeId) {
-        self.paths.connected(node);
-        self.steer();
+        self.routing.connected(node);
+        self.reroute();
     }
 
     /// The connection to `node` is gone.
     pub fn disconnected(&mut self, node: NodeId) {
-        self.paths.away(node);
+        self.routing.away(node);
         #[cfg(test)]
-        if self.faults.lookups_are_made_once {
-            self.paths.believe();
-        }
-        self.silence.disconnected(node);
-        for session in self.sessions.values_mut() {
-            session.disconnected(node, &mut self.outcomes.appends);
-        }
+        self.routing.trust_all_if_planted();
+        self.detector.disconnected(node);
+        self.sessions.values_mut().for_each(|session| session.disconnected(node));
         self.calls.disconnected(node);
-        self.followers.disconnected(node);
-        self.steer();
+        self.subscriptions.streams.disconnected(node);
+        self.reroute();
     }
 
     /// There is still no connection to `node`: an attempt failed.
     pub fn unreachable(&mut self, node: NodeId) {
-        self.paths.away(node);
-        self.steer();
+        self.routing.away(node);
+        self.reroute();
     }
 
-    /// Some node came, went or moved: what waits goes where it can.
-    fn steer(&mut self) {
-        self.calls.steer(&mut self.paths);
-        self.followers.steer(&mut self.paths);
-        self.set_all_going();
+    /// A node came, went or moved: requests that were not sent pick their nodes anew.
+    fn reroute(&mut self) {
+        self.calls.reroute(&mut self.routing);
+        self.subscriptions.streams.reroute(&mut self.routing);
+        self.advance_sessions();
     }
 
-    /// A part of what `node` is saying has come.
+    /// A part of an answer has come from `node`.
     pub fn heard(&mut self, now: Time, node: NodeId) {
-        self.silence.heard(now, node);
+        self.detector.heard(now, node);
     }
 
-    /// `node` said this, over the connection in force.
+    /// An answer from `node`, over the current connection.
     pub fn answer(&mut self, now: Time, node: NodeId, answer: Answer) {
-        self.silence.heard(now, node);
+        self.detector.heard(now, node);
         match answer {
             Answer::Appended(appended) => {
                 for run in &appended.runs {
                     if let Some(session) = self.sessions.get_mut(&run.token.shard) {
-                        session.appended(now, &appended, run, &mut self.outcomes.appends);
-                        session.wake(&mut self.paths);
+                        session.appended(now, &appended, run);
+                        session.wake(&mut self.routing);
                     }
                 }
                 if let Some(run) = appended.runs.first() {
-                    self.paths.heard_of(run.token.shard, &appended.view);
+                    self.routing.heard_of(run.token.shard, &appended.view);
                 }
             }
             Answer::AppendRefused { token, member, why } => {
                 if why == AppendRefusal::NotReady {
-                    self.paths.doubt(token.shard);
+                    self.routing.suspect(token.shard);
                 }
                 if let Some(session) = self.sessions.get_mut(&token.shard) {
-                    session.refused(now, token, member, why, &mut self.outcomes.appends);
-                    Self::set_going(session, &mut self.paths, self.seed, &mut self.nonces, &mut self.next_id);
+                    session.refused(now, token, member, why);
+                    session.advance(&mut self.ids, &mut self.routing);
                 }
             }
-            // Whoever holds the connection ends it; there is nothing to know here.
-            Answer::Closing { .. } => {}
-            other => {
-                let Some(id) = id_of(&other) else { return };
-                match &other {
-                    Answer::Color { info, .. } => self.learn(node, info),
-                    // A log can be had from what a page says, without a lookup of its own.
-                    Answer::Colors { colors, .. } => colors.iter().for_each(|info| self.learn(node, info)),
-                    _ => {}
-                }
-                if let Answer::Status { status, .. } = &other {
-                    self.learn_places(node, status);
-                }
-                let opening = self.sessions.values_mut().find(|session| session.is_opening(id));
-                if let Some(session) = opening {
-                    session.opening_answered(now, node, other, &mut self.paths, &mut self.outcomes.appends);
-                    Self::set_going(session, &mut self.paths, self.seed, &mut self.nonces, &mut self.next_id);
-                } else if self.followers.has(id) {
-                    let deliveries = &mut self.outcomes.deliveries;
-                    self.followers.answer(now, node, id, other, &mut self.paths, deliveries);
-                    self.settle(now);
-                } else {
-                    let mut done = Vec::new();
-                    self.calls.answer(now, node, id, other, &mut self.paths, &mut done);
-                    self.called(now, done);
-                    self.settle(now);
+            answer => {
+                // The end of a connection, which names no request, is the caller's business.
+                if let Some(id) = id_of(&answer) {
+                    self.answer_to(now, node, id, answer);
                 }
             }
+        }
+    }
+
+    fn answer_to(&mut self, now: Time, node: NodeId, id: RequestId, answer: Answer) {
+        match &answer {
+            Answer::Color { info, .. } => self.learn(node, info),
+            // A log can be made from a page of colors, without a lookup of its own.
+            Answer::Colors { colors, .. } => colors.iter().for_each(|info| self.learn(node, info)),
+            Answer::Status { status, .. } => self.learn_from_status(node, status),
+            _ => {}
+        }
+        let (routing, mut in_doubt) = (&mut self.routing, None);
+        if let Some(session) = self.sessions.values_mut().find(|session| session.is_opening(id)) {
+            session.opening_answered(now, node, answer, routing);
+            session.advance(&mut self.ids, routing);
+        } else if let Some(subscription) = self.subscriptions.streams.subscription_of(id) {
+            if let Some(delivery) = self.subscriptions.streams.answer(now, node, id, answer, routing, &mut in_doubt) {
+                self.subscriptions.deliver(subscription, id, delivery, routing, &mut self.outcomes.deliveries);
+            }
+        } else if let Some(outcome) = self.calls.answer(now, node, id, answer, routing, &mut in_doubt) {
+            self.call_done(now, outcome);
+        }
+        if let Some(record) = in_doubt {
+            self.resolve(now, record);
         }
     }
 
     /// Time has passed.
     pub fn tick(&mut self, now: Time) {
         for session in self.sessions.values_mut() {
-            if session.tick(now, &mut self.paths, &mut self.outcomes.appends) {
+            if session.tick(now, &mut self.routing) {
                 self.silent.extend(session.nodes());
             }
         }
-        self.set_all_going();
-        let mut done = Vec::new();
-        self.calls.tick(now, &mut self.paths, &mut self.silent, &mut done);
-        self.called(now, done);
-        self.followers.tick(now, &mut self.paths);
-        if let Some((to, name)) = self.paths.take_stale(now) {
-            let (id, retention) = (self.fresh_id(), RetentionChange::default());
-            let request = match name.as_str() {
+        self.advance_sessions();
+        for outcome in self.calls.tick(now, &mut self.routing, &mut self.silent) {
+            self.call_done(now, outcome);
+        }
+        self.subscriptions.streams.tick(now, &mut self.routing);
+        if let Some((to, name)) = self.routing.take_stale(now) {
+            self.ask(now.after(LOOKUP_AGAIN_MICROS), to, Caller::Router, |id| match name.as_str() {
                 "" => Request::Status { id },
-                _ => Request::Lookup { id, name, create: None, retention },
-            };
-            self.calls.ask(id, request, to, now.after(LOOKUP_AGAIN_MICROS), Asker::Nobody, &mut self.paths);
+                _ => Request::Lookup { id, name, create: None, retention: RetentionChange::default() },
+            });
             #[cfg(test)]
-            if self.faults.lookups_are_made_once {
-                self.paths.believe();
+            self.routing.trust_all_if_planted();
+        }
+        let is_check_due = self.detector.is_due(now);
+        if is_check_due {
+            for (shard, color) in self.subscriptions.streams.take_idle(now) {
+                let until = now.after(2 * LOOKUP_MICROS);
+                self.ask(until, To::Shard(shard), Caller::Probe(shard), |id| Request::Tail { id, color });
             }
         }
-        let idle = if self.silence.is_due(now) { self.followers.take_idle(now) } else { Vec::new() };
-        for (shard, color) in idle {
-            let (id, until) = (self.fresh_id(), now.after(2 * LOOKUP_MICROS));
-            let request = Request::Tail { id, color };
-            self.calls.ask(id, request, To::Shard(shard), until, Asker::Follower(shard), &mut self.paths);
-        }
-        let (sessions, calls, followers) = (&self.sessions, &self.calls, &self.followers);
+        let (sessions, calls, streams) = (&self.sessions, &self.calls, &self.subscriptions.streams);
         let needs =
-            |node| calls.needs(node) || followers.needs(node) || sessions.values().any(|session| session.needs(node));
-        if self.paths.is_sweep_due(now) {
-            self.paths.sweep(now, needs);
+            |node| calls.needs(node) || streams.needs(node) || sessions.values().any(|session| session.needs(node));
+        if self.routing.is_sweep_due(now) {
+            self.routing.sweep(now, needs);
         }
-        if self.silence.is_due(now) {
-            let on_their_way = |node| sessions.values().map(|session| session.unanswered_bytes(node)).sum();
-            let waited_for: Vec<_> = self.paths.nodes.up().filter(|node| needs(*node)).collect();
-            let waited_for = waited_for.into_iter().map(|node| (node, on_their_way(node)));
-            let mut ping = Vec::new();
-            self.silence.look(now, waited_for, &mut ping, &mut self.silent);
-            ping.into_iter().for_each(|node| self.paths.nodes.wake(node));
+        if is_check_due {
+            let in_flight = |node| (node, sessions.values().map(|session| session.bytes_in_flight(node)).sum());
+            let awaited = self.routing.nodes.up().filter(|node| needs(*node)).map(in_flight).collect();
+            self.detector.check(now, awaited, &mut self.routing.nodes, &mut self.silent);
         }
     }
 
@@ -463,29 +478,29 @@ impl<A, C, S: Clone> Core<A, C, S> {
     #[must_use]
     pub fn next_deadline(&self) -> Option<Time> {
         let sessions = self.sessions.values().filter_map(ShardSession::next_deadline);
-        let waits = !self.calls.is_empty() || !self.followers.is_empty() || self.open_appends() > 0;
+        let waits = !self.calls.is_empty() || !self.subscriptions.is_empty() || self.open_appends() > 0;
         let others = [
             self.calls.next_deadline(),
-            self.followers.next_deadline(),
-            self.paths.next_deadline(),
-            self.silence.next_deadline().filter(|_| waits),
+            self.subscriptions.streams.next_deadline(),
+            self.routing.next_deadline(),
+            self.detector.check_at.filter(|_| waits),
         ];
         sessions.chain(others.into_iter().flatten()).min()
     }
 
     /// The nodes that are to be connected to, and their addresses. Others need not be any more.
     pub fn wanted_nodes(&self) -> impl Iterator<Item = (NodeId, &str)> {
-        self.paths.nodes.wanted()
+        self.routing.nodes.wanted()
     }
 
     /// Whether [`Core::wanted_nodes`] has changed since this was called last.
     pub fn take_wanted_changed(&mut self) -> bool {
-        self.paths.nodes.take_changed()
+        self.routing.nodes.take_changed()
     }
 
     /// The nodes that there may be something to send to since this was called last, at the end of `into`.
     pub fn take_woken(&mut self, into: &mut Vec<NodeId>) {
-        self.paths.nodes.take_woken(into);
+        self.routing.nodes.take_woken(into);
     }
 
     /// Nodes that may have said nothing until the deadline of what they were asked, or for [`SILENCE_MICROS`] although
@@ -496,26 +511,26 @@ impl<A, C, S: Clone> Core<A, C, S> {
 
     /// What is to be sent over the connection to `node`, in order, at the end of `into`. Nothing while there is none.
     pub fn take_requests(&mut self, now: Time, node: NodeId, into: &mut Vec<Request>) {
-        if !self.paths.nodes.is_up(node) {
+        if !self.routing.nodes.is_up(node) {
             return;
         }
         let before = into.len();
         for session in self.sessions.values_mut() {
-            session.take_requests(now, node, &mut self.paths, into);
+            session.take_requests(now, node, &mut self.routing, into);
         }
         self.calls.take_requests(node, into);
-        self.followers.take_requests(now, node, into);
+        self.subscriptions.streams.take_requests(now, node, into);
         if into.len() > before {
-            self.silence.sent(now, node);
+            self.detector.sent(now, node);
         }
-        if self.silence.take_ping(node) {
+        if self.detector.take_ping(node) {
             into.push(Request::Ping { id: PING });
         }
     }
 
     /// What is finished, or has come, since this was called last.
     pub fn take_outcomes(&mut self, into: &mut Outcomes<A, C, S>) {
-        into.appends.append(&mut self.outcomes.appends);
+        self.sessions.values_mut().for_each(|session| session.take_outcomes(&mut into.appends));
         into.calls.append(&mut self.outcomes.calls);
         into.deliveries.append(&mut self.outcomes.deliveries);
     }
@@ -523,24 +538,18 @@ impl<A, C, S: Clone> Core<A, C, S> {
     /// Colors of which an append has failed, and with it those that were submitted behind it, since this was called last; at
     /// the end of `into`. What is submitted from now on is on its own again.
     pub fn take_stopped(&mut self, into: &mut Vec<Color>) {
-        self.sessions.values_mut().for_each(|session| session.take_stopped(into));
+        self.sessions.values_mut().for_each(|session| into.append(&mut session.stopped));
     }
 
     /// The members of a shard that did not take what they were sent last, and why.
     #[must_use]
     pub fn refusing(&self, shard: ShardId) -> &[(ReplicaId, AppendRefusal)] {
-        self.sessions.get(&shard).map_or(&[], ShardSession::refusing)
+        self.sessions.get(&shard).map_or(&[], |session| &session.refusing)
     }
 
     /// The handles of all subscriptions, where the core is of no use any more.
     pub fn into_subscriptions(self) -> impl Iterator<Item = S> {
-        self.followers.into_handles()
-    }
-
-    fn fresh_id(&mut self) -> RequestId {
-        let id = self.next_id;
-        self.next_id += 1;
-        id
+        self.subscriptions.into_handles()
     }
 }
 
@@ -567,14 +576,6 @@ fn id_of(answer: &Answer) -> Option<RequestId> {
         | Answer::Pending { id, .. }
         | Answer::Delivered { id, .. }
         | Answer::Failed { id, .. } => Some(*id),
-    }
-}
-
-impl Wanted {
-    /// All records of `color` from `from` on.
-    #[must_use]
-    pub fn all(color: Color, from: SeqNum) -> Self {
-        Self { color, tag: None::<Tag>, from }
     }
 }
 

@@ -11,15 +11,15 @@ pub struct Backoff {
     last: u64,
     tries: u32,
     /// State of a xorshift generator: jitter need not be better than that, and must be the same for the same seed.
-    chance: u64,
+    random: u64,
 }
 
 impl Backoff {
     /// Waits from about `first` to about `last` microseconds.
     #[must_use]
-    pub fn new(first: u64, last: u64, seed: Uuid) -> Self {
+    pub fn new((first, last): (u64, u64), seed: Uuid) -> Self {
         let (high, low) = seed.as_u64_pair();
-        Self { first, last, tries: 0, chance: (high ^ low ^ first) | 1 }
+        Self { first, last, tries: 0, random: (high ^ low ^ first) | 1 }
     }
 
     /// Something went well: the next wait is the first again.
@@ -31,10 +31,10 @@ impl Backoff {
     pub fn next(&mut self, now: Time) -> Time {
         let full = self.first.saturating_mul(1 << self.tries.min(32)).min(self.last).max(2);
         self.tries = self.tries.saturating_add(1);
-        self.chance ^= self.chance << 13;
-        self.chance ^= self.chance >> 7;
-        self.chance ^= self.chance << 17;
-        now.after(full / 2 + self.chance % (full / 2))
+        self.random ^= self.random << 13;
+        self.random ^= self.random >> 7;
+        self.random ^= self.random << 17;
+        now.after(full / 2 + self.random % (full / 2))
     }
 }
 
@@ -44,7 +44,7 @@ mod tests {
 
     #[test]
     fn waits_double_up_to_their_bound_and_start_again() {
-        let mut backoff = Backoff::new(1000, 50_000, Uuid::from_u128(5));
+        let mut backoff = Backoff::new((1000, 50_000), Uuid::from_u128(5));
         let mut full = 1000;
         for _ in 0..100 {
             let wait = backoff.next(Time(7)).0 - 7;

@@ -1,5 +1,5 @@
-//! Questions that have one answer. All of them may be asked again, and are: over the next connection, or of another node
-//! that can answer them.
+//! Calls: requests that have one answer. All are idempotent, and are retried over the next connection, or at another node that can
+//! answer them.
 
 use rustc_hash::FxHashMap;
 use uuid::Uuid;
@@ -7,9 +7,10 @@ use uuid::Uuid;
 use flexlog_protocol::api::{Answer, Failure, Request, RequestId};
 use flexlog_protocol::{Time, Token};
 
+use super::NEVER;
 use super::backoff::Backoff;
-use super::nodes::{NodeId, Paths, To};
-use super::settling::Wait;
+use super::nodes::{NodeId, Routing, To};
+use super::settling::InDoubt;
 
 /// The first and the longest wait before a node that is not ready is asked again, in microseconds.
 const RETRY_MICROS: (u64, u64) = (2_000, 200_000);
@@ -27,8 +28,8 @@ pub enum CallFailure {
 struct Call<C> {
     request: Request,
     to: To,
-    /// Whom it is asked of, and whether it was, over the connection in force.
-    at: NodeId,
+    node: NodeId,
+    /// Whether it was sent over the node's current connection.
     asked: bool,
     deadline: Time,
     /// What the node was not ready for, last time.
@@ -36,35 +37,44 @@ struct Call<C> {
     waiter: C,
 }
 
+impl<C> Call<C> {
+    /// The record that this call has met, if it is a read.
+    fn in_doubt(&self, decision: Token) -> Option<InDoubt> {
+        use Request::{Read, ReadNext, ReadPrev};
+        match (self.to, &self.request) {
+            (To::Shard(shard), &(Read { color, .. } | ReadNext { color, .. } | ReadPrev { color, .. })) => {
+                Some(InDoubt { decision, color, shard })
+            }
+            _ => None,
+        }
+    }
+}
+
 /// The open calls.
 #[derive(Debug)]
 pub(super) struct Calls<C> {
     open: FxHashMap<RequestId, Call<C>>,
-    /// By the node.
-    to_send: Vec<Vec<RequestId>>,
+    to_send: FxHashMap<NodeId, Vec<RequestId>>,
     /// Asked again when the backoff is over.
     later: Vec<RequestId>,
-    /// Decisions that reads have met.
-    waits: Vec<Wait>,
     retry_at: Option<Time>,
     backoff: Backoff,
     /// No open call has a deadline before this.
     earliest: Time,
 }
 
-/// What became of calls.
-pub(super) type CallOutcomes<C> = Vec<(C, Result<Answer, CallFailure>)>;
+/// A call's waiter, and its outcome.
+pub(super) type CallOutcome<C> = (C, Result<Answer, CallFailure>);
 
 impl<C> Calls<C> {
     pub(super) fn new(seed: Uuid) -> Self {
         Self {
             open: FxHashMap::default(),
-            to_send: Vec::new(),
+            to_send: FxHashMap::default(),
             later: Vec::new(),
-            waits: Vec::new(),
             retry_at: None,
-            backoff: Backoff::new(RETRY_MICROS.0, RETRY_MICROS.1, seed),
-            earliest: Time(u64::MAX),
+            backoff: Backoff::new(RETRY_MICROS, seed),
+            earliest: NEVER,
         }
     }
 
@@ -75,51 +85,40 @@ impl<C> Calls<C> {
         to: To,
         deadline: Time,
         waiter: C,
-        paths: &mut Paths,
+        routing: &mut Routing,
     ) {
-        let at = paths.pick(to);
-        self.open.insert(id, Call { request, to, at, asked: false, deadline, not_ready: None, waiter });
-        self.send_to(at, id);
+        let node = routing.pick(to);
+        self.open.insert(id, Call { request, to, node, asked: false, deadline, not_ready: None, waiter });
+        self.to_send.entry(node).or_default().push(id);
         self.earliest = self.earliest.min(deadline);
-    }
-
-    fn send_to(&mut self, node: NodeId, id: RequestId) {
-        let node = node.0 as usize;
-        if self.to_send.len() <= node {
-            self.to_send.resize_with(node + 1, Vec::new);
-        }
-        self.to_send[node].push(id);
     }
 
     /// The connection to this node is gone, and with it the answers.
     pub(super) fn disconnected(&mut self, node: NodeId) {
-        for call in self.open.values_mut().filter(|call| call.at == node) {
-            call.asked = false;
-        }
-        let open = &self.open;
-        self.later.retain(|id| open.get(id).is_some_and(|call| call.at != node));
-        if self.later.is_empty() {
-            self.retry_at = None;
-        }
+        self.open.values_mut().filter(|call| call.node == node).for_each(|call| call.asked = false);
+        self.retain_later(|call| call.node != node);
         self.backoff.reset();
     }
 
-    /// Some node came or went: what was not asked goes to whoever is to be asked now.
-    pub(super) fn steer(&mut self, paths: &mut Paths) {
-        self.to_send.iter_mut().for_each(Vec::clear);
-        let waits = |(id, call): &(&RequestId, &Call<C>)| !call.asked && !self.later.contains(id);
-        let mut waiting: Vec<_> = self.open.iter().filter(waits).map(|(id, call)| (*id, call.to)).collect();
-        waiting.sort_unstable_by_key(|(id, _)| *id);
-        for (id, to) in waiting {
-            self.direct(id, to, paths);
-        }
+    /// Keeps those of the calls that wait for a retry that are still open and pass `keep`.
+    fn retain_later(&mut self, keep: impl Fn(&Call<C>) -> bool) {
+        self.later.retain(|id| self.open.get(id).is_some_and(&keep));
+        self.retry_at.take_if(|_| self.later.is_empty());
     }
 
-    fn direct(&mut self, id: RequestId, to: To, paths: &mut Paths) {
-        let at = paths.pick(to);
+    /// A node came or went: calls that were not sent pick their nodes anew.
+    pub(super) fn reroute(&mut self, routing: &mut Routing) {
+        self.to_send.values_mut().for_each(Vec::clear);
+        let unsent = self.open.iter().filter(|(id, call)| !call.asked && !self.later.contains(id));
+        let mut unsent: Vec<_> = unsent.map(|(id, _)| *id).collect();
+        unsent.sort_unstable();
+        unsent.into_iter().for_each(|id| self.route(id, routing));
+    }
+
+    fn route(&mut self, id: RequestId, routing: &mut Routing) {
         if let Some(call) = self.open.get_mut(&id) {
-            call.at = at;
-            self.send_to(at, id);
+            call.node = routing.pick(call.to);
+            self.to_send.entry(call.node).or_default().push(id);
         }
     }
 
@@ -127,97 +126,72 @@ impl<C> Calls<C> {
         self.open.is_empty()
     }
 
-    /// Whether something is asked of this node.
+    /// Whether a call is at this node.
     pub(super) fn needs(&self, node: NodeId) -> bool {
-        self.open.values().any(|call| call.at == node)
+        self.open.values().any(|call| call.node == node)
     }
 
+    /// Takes in an answer, and returns the call's outcome if it has one now. A record in doubt goes to `in_doubt`.
     pub(super) fn answer(
         &mut self,
         now: Time,
         from: NodeId,
         id: RequestId,
         answer: Answer,
-        paths: &mut Paths,
-        done: &mut CallOutcomes<C>,
-    ) {
-        let why = match &answer {
-            Answer::Failed { why: Failure::NotReady(why), .. } => Some(why.clone()),
-            Answer::Pending { number, .. } => {
-                Some(format!("record {number} is one of an append to several colors that nobody could decide on"))
+        routing: &mut Routing,
+        in_doubt: &mut Option<InDoubt>,
+    ) -> Option<CallOutcome<C>> {
+        let (why, decision) = match answer {
+            Answer::Failed { why: Failure::NotReady(why), .. } => (why, None),
+            Answer::Pending { number, decision, .. } => {
+                (format!("record {number} waits for the outcome of an atomic append: try again"), Some(decision))
             }
-            _ => None,
+            answer => {
+                // A call that is not there has timed out, or was sent over two connections.
+                let call = self.open.remove(&id)?;
+                self.backoff.reset();
+                let outcome =
+                    if let Answer::Failed { why, .. } = answer { Err(CallFailure::Failed(why)) } else { Ok(answer) };
+                return Some((call.waiter, outcome));
+            }
         };
-        if let Some(why) = why {
-            if let Some(call) = self.open.get_mut(&id)
-                && call.at == from
-            {
-                call.not_ready = Some(why);
-                call.asked = false;
-                match answer {
-                    Answer::Pending { decision, .. } => self.waits.extend(wait_of(&call.request, call.to, decision)),
-                    _ => paths.move_on(call.to, from),
-                }
-                if !self.later.contains(&id) {
-                    self.later.push(id);
-                }
-                self.retry_at.get_or_insert_with(|| self.backoff.next(now));
-            }
-            return;
+        let call = self.open.get_mut(&id).filter(|call| call.node == from)?;
+        (call.not_ready, call.asked) = (Some(why), false);
+        match decision {
+            Some(decision) => *in_doubt = call.in_doubt(decision),
+            None => routing.move_on(call.to, from),
         }
-        // One that is not there was given up, or was asked over two connections.
-        if let Some(call) = self.open.remove(&id) {
-            self.backoff.reset();
-            let outcome = match answer {
-                Answer::Failed { why, .. } => Err(CallFailure::Failed(why)),
-                answer => Ok(answer),
-            };
-            done.push((call.waiter, outcome));
+        if !self.later.contains(&id) {
+            self.later.push(id);
         }
+        self.retry_at.get_or_insert_with(|| self.backoff.next(now));
+        None
     }
 
-    /// Decisions that reads have met since this was called last.
-    pub(super) fn take_waits(&mut self) -> Vec<Wait> {
-        std::mem::take(&mut self.waits)
+    /// Ends the backoff of the calls that wait for a retry.
+    pub(super) fn retry_now(&mut self, now: Time) {
+        self.retry_at = self.retry_at.and(Some(now));
     }
 
-    /// What is to be asked again need not wait any longer.
-    pub(super) fn ask_again(&mut self, now: Time) {
-        if let Some(at) = &mut self.retry_at {
-            *at = now;
+    /// Time has passed. Returns the calls that have timed out; nodes that left one unanswered go to `silent`.
+    pub(super) fn tick(&mut self, now: Time, routing: &mut Routing, silent: &mut Vec<NodeId>) -> Vec<CallOutcome<C>> {
+        if self.retry_at.take_if(|at| *at <= now).is_some() {
+            std::mem::take(&mut self.later).into_iter().for_each(|id| self.route(id, routing));
         }
-    }
-
-    /// Time has passed. Nodes that were silent until a deadline go to `silent`.
-    pub(super) fn tick(&mut self, now: Time, paths: &mut Paths, silent: &mut Vec<NodeId>, done: &mut CallOutcomes<C>) {
-        if self.retry_at.is_some_and(|at| at <= now) {
-            self.retry_at = None;
-            for id in std::mem::take(&mut self.later) {
-                if let Some(to) = self.open.get(&id).map(|call| call.to) {
-                    self.direct(id, to, paths);
-                }
-            }
-        }
+        let mut late = Vec::new();
         if self.open.is_empty() || now < self.earliest {
-            return;
+            return late;
         }
-        let late: Vec<_> = self.open.iter().filter(|(_, call)| call.deadline <= now).map(|(id, _)| *id).collect();
-        for id in late {
-            if let Some(call) = self.open.remove(&id) {
-                if call.asked && call.not_ready.is_none() {
-                    silent.push(call.at);
-                    paths.move_on(call.to, call.at);
-                }
-                let outcome = Err(CallFailure::Deadline(call.not_ready));
-                done.push((call.waiter, outcome));
+        for (_, call) in self.open.extract_if(|_, call| call.deadline <= now) {
+            if call.asked && call.not_ready.is_none() {
+                silent.push(call.node);
+                routing.move_on(call.to, call.node);
             }
+            late.push((call.waiter, Err(CallFailure::Deadline(call.not_ready))));
         }
-        let open = &self.open;
-        self.later.retain(|id| open.contains_key(id));
-        if self.later.is_empty() {
-            self.retry_at = None;
-        }
-        self.earliest = self.open.values().map(|call| call.deadline).min().unwrap_or(Time(u64::MAX));
+        self.retain_later(|_| true);
+        self.earliest = self.open.values().map(|call| call.deadline).min().unwrap_or(NEVER);
+        late
     }
 
     pub(super) fn next_deadline(&self) -> Option<Time> {
@@ -226,7 +200,7 @@ impl<C> Calls<C> {
     }
 
     pub(super) fn take_requests(&mut self, node: NodeId, into: &mut Vec<Request>) {
-        let Some(to_send) = self.to_send.get_mut(node.0 as usize) else { return };
+        let Some(to_send) = self.to_send.get_mut(&node) else { return };
         for id in to_send.drain(..) {
             if let Some(call) = self.open.get_mut(&id) {
                 call.asked = true;
@@ -234,14 +208,4 @@ impl<C> Calls<C> {
             }
         }
     }
-}
-
-/// What a read waits for that has met a decision.
-fn wait_of(request: &Request, to: To, decision: Token) -> Option<Wait> {
-    let To::Shard(shard) = to else { return None };
-    let (Request::Read { color, .. } | Request::ReadNext { color, .. } | Request::ReadPrev { color, .. }) = request
-    else {
-        return None;
-    };
-    Some(Wait { decision, color: *color, shard })
 }

@@ -10,7 +10,7 @@ use std::collections::VecDeque;
 use flexlog_protocol::api::delivered_cost;
 use flexlog_protocol::{Record, SeqNum};
 
-use super::subscriptions::Delivery;
+use super::streams::Delivery;
 
 #[derive(Debug)]
 struct Part {

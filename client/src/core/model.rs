@@ -19,7 +19,7 @@ use flexlog_protocol::api::{AppendRefusal, Appended, Retention, ShardInfo};
 use flexlog_protocol::limits::TOKEN_WINDOW;
 use flexlog_protocol::{Append, Assign, Condition, Epoch, Lsn, ReplicaId, SessionId, Token, View, ViewNumber};
 
-use super::window::Faults;
+use super::tests::planted::plant;
 use super::*;
 
 const MEMBERS: usize = 3;
@@ -91,9 +91,8 @@ fn job_of(append: &Append) -> u64 {
 }
 
 impl World {
-    fn new(layout: usize, faults: Faults, in_order: bool) -> Self {
-        let mut core = Core::new(Uuid::from_u128(99), &[ADDRESSES[0].to_owned()]);
-        core.faults = faults;
+    fn new(layout: usize, in_order: bool) -> Self {
+        let core = Core::new(Uuid::from_u128(99), &[ADDRESSES[0].to_owned()]);
         let mut world = Self {
             in_order,
             layout: LAYOUTS[layout],
@@ -532,8 +531,9 @@ impl World {
     }
 }
 
-fn run(layout: usize, steps: &[(u8, u16)], faults: Faults, in_order: bool) -> Fails {
-    let mut world = World::new(layout, faults, in_order);
+fn run(layout: usize, steps: &[(u8, u16)], bug: Option<Bug>, in_order: bool) -> Fails {
+    plant(bug);
+    let mut world = World::new(layout, in_order);
     for node in 0..NODES {
         world.connect(node);
     }
@@ -552,20 +552,20 @@ proptest! {
     #![proptest_config(Config { cases: 600, ..Config::default() })]
     #[test]
     fn every_append_comes_out_once_and_as_it_is((layout, steps) in steps()) {
-        run(layout, &steps, Faults::default(), false)?;
+        run(layout, &steps, None, false)?;
     }
 
     #[test]
     fn appends_are_in_the_log_in_their_order((layout, steps) in steps()) {
-        run(layout, &steps, Faults::default(), true)?;
+        run(layout, &steps, None, true)?;
     }
 }
 
 /// What the check above says of a core with a fault.
-fn found(faults: Faults) -> String {
+fn found(bug: Bug) -> String {
     let mut runner = TestRunner::new(Config { cases: 2000, failure_persistence: None, ..Config::default() });
-    let in_order = faults.next_session_waits_for_nobody;
-    let found = runner.run(&steps(), |(layout, steps)| run(layout, &steps, faults, in_order));
+    let in_order = bug == Bug::NextSessionDoesNotWait;
+    let found = runner.run(&steps(), |(layout, steps)| run(layout, &steps, Some(bug), in_order));
     let Err(TestError::Fail(why, _)) = found else { panic!("not found: {found:?}") };
     why.to_string()
 }
@@ -573,14 +573,14 @@ fn found(faults: Faults) -> String {
 /// The check above can fail: a core that takes one member's word for all is found out.
 #[test]
 fn a_core_that_believes_one_member_is_found_out() {
-    let why = found(Faults { one_answer_is_enough: true, ..Faults::default() });
+    let why = found(Bug::OneAnswerIsEnough);
     assert!(why.contains("which is not on all members"), "{why}");
 }
 
 /// So is one that forgets, when one of several connections is lost, that something may still arrive over it.
 #[test]
 fn a_core_that_forgets_what_a_lost_connection_may_hold_is_found_out() {
-    let why = found(Faults { old_refusals_count: true, ..Faults::default() });
+    let why = found(Bug::OldRefusalsCount);
     assert!(
         ["times", "is said not to be appended", "is said to be void", "left == right"]
             .iter()
@@ -592,13 +592,13 @@ fn a_core_that_forgets_what_a_lost_connection_may_hold_is_found_out() {
 /// So is one that does not look whether the conditions held.
 #[test]
 fn a_core_that_believes_in_conditions_is_found_out() {
-    let why = found(Faults { conditions_always_hold: true, ..Faults::default() });
+    let why = found(Bug::ConditionsAlwaysHold);
     assert!(why.contains("which is not on all members"), "{why}");
 }
 
 /// So is one that goes on in the next session while something of the last one is open.
 #[test]
 fn a_core_that_does_not_wait_for_the_last_session_is_found_out() {
-    let why = found(Faults { next_session_waits_for_nobody: true, ..Faults::default() });
+    let why = found(Bug::NextSessionDoesNotWait);
     assert!(why.contains("comes behind append"), "{why}");
 }

@@ -1,8 +1,8 @@
-//! Which nodes there are, which of them are to be connected to, and whom a question goes to.
+//! Which nodes there are, which of them are to be connected to, and which one a request goes to.
 //!
 //! A node is named by the order in which its address was heard of; the addresses that the user gave come first and are
-//! *homes*: any of them answers what is asked of the cluster as a whole. Where the members of a shard are is known from
-//! the last lookup of one of its colors. A [`Route`] is a list of nodes that can all answer the same, and a place in it:
+//! the *seed nodes*: any of them answers requests about the whole cluster. Where the members of a shard are is known from
+//! the last lookup of one of its colors. A [`Route`] is a list of nodes that can all answer the same, and a position in it:
 //! it stays there until that node is away or not ready. Nothing here knows a connection: the caller says when one came,
 //! went, or could not be made.
 
@@ -17,14 +17,14 @@ use flexlog_protocol::{ReplicaId, ShardId, Time, View, ViewNumber};
 pub struct NodeId(pub u32);
 
 impl NodeId {
-    /// The first node that the user gave.
+    /// The first seed node.
     pub const HOME: Self = Self(0);
 }
 
-/// Whom to ask.
+/// Where a request goes.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum To {
-    /// Whoever knows the cluster: one of the nodes that the user gave, or another where none of them is there.
+    /// A seed node, or any other node where all of those are away.
     Home,
     /// A node with a member of this shard.
     Shard(ShardId),
@@ -35,15 +35,16 @@ const IDLE_MICROS: u64 = 60_000_000;
 /// How long a shard is not looked up again, and how long an answer to that is waited for, in microseconds.
 pub(super) const LOOKUP_AGAIN_MICROS: u64 = 2_000_000;
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 enum Link {
     /// There was no attempt yet, or the first is under way.
+    #[default]
     Unknown,
     Up,
     Away,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Node {
     address: String,
     link: Link,
@@ -69,14 +70,7 @@ impl Nodes {
             return *id;
         }
         let id = NodeId(self.list.len() as u32);
-        let node = Node {
-            address: address.to_owned(),
-            link: Link::Unknown,
-            wanted: false,
-            woken: false,
-            needed: Time::default(),
-        };
-        self.list.push(node);
+        self.list.push(Node { address: address.to_owned(), ..Node::default() });
         self.by_address.insert(address.to_owned(), id);
         id
     }
@@ -138,7 +132,7 @@ impl Nodes {
 
 /// Nodes that can answer the same, and which of them is asked.
 #[derive(Debug, Clone)]
-pub(super) struct Route {
+struct Route {
     nodes: Vec<NodeId>,
     at: usize,
 }
@@ -149,24 +143,19 @@ impl Route {
         Self { nodes, at }
     }
 
-    /// Whom to ask now: the one that was asked before, the next one where that is away, and it again where all are.
-    pub(super) fn pick(&mut self, nodes: &Nodes) -> NodeId {
+    /// The node that was asked before; the next one where that is away, unless all are.
+    fn pick(&mut self, nodes: &Nodes) -> NodeId {
         let count = self.nodes.len();
         let there = (0..count).map(|step| (self.at + step) % count).find(|at| !nodes.is_away(self.nodes[*at]));
         self.at = there.unwrap_or(self.at);
         self.nodes.get(self.at).copied().unwrap_or(NodeId::HOME)
     }
 
-    /// `node` did not do it: the next one is asked, unless that was decided already.
-    pub(super) fn move_on(&mut self, node: NodeId) {
+    /// `node` has failed a request: the next one is asked, unless the route has moved on already.
+    fn move_on(&mut self, node: NodeId) {
         if self.nodes.get(self.at) == Some(&node) {
             self.at = (self.at + 1) % self.nodes.len();
         }
-    }
-
-    /// Whether there is somebody else to ask.
-    pub(super) fn has_choice(&self) -> bool {
-        self.nodes.len() > 1
     }
 }
 
@@ -179,11 +168,11 @@ pub(super) struct Lane {
 
 /// Where a shard is.
 #[derive(Debug)]
-pub(super) struct Place {
+pub(super) struct Location {
     pub view: View,
     /// One for each node.
     pub lanes: Vec<Lane>,
-    pub route: Route,
+    route: Route,
     /// A color that it has, to look it up again by; empty where no color led there.
     name: String,
     /// Its members have addresses, and may be elsewhere next time. Those of a cluster of one process are where that is.
@@ -191,36 +180,36 @@ pub(super) struct Place {
     /// The newest view that a member spoke of.
     heard: ViewNumber,
     /// Something was not as it is known here since it was looked up.
-    doubted: bool,
+    suspect: bool,
     looked_up: Option<Time>,
     /// How often it was looked up without an answer that was new enough.
     tries: u32,
 }
 
-impl Place {
+impl Location {
     fn is_stale(&self) -> bool {
-        self.doubted || self.heard > self.view.number
+        self.suspect || self.heard > self.view.number
     }
 }
 
-/// The nodes, and the ways to them.
+/// The nodes, and the routes to them.
 #[derive(Debug)]
-pub(super) struct Paths {
+pub(super) struct Routing {
     pub nodes: Nodes,
     seed_nodes: Route,
-    places: FxHashMap<ShardId, Place>,
-    /// Whether some place may be stale.
+    locations: FxHashMap<ShardId, Location>,
+    /// Whether some location may be stale.
     stale: bool,
     /// Where this client begins among the members of a shard, so that clients spread.
     spread: usize,
     sweep: Time,
 }
 
-impl Paths {
+impl Routing {
     /// `seed_nodes` are the addresses that the user gave, at least one.
     pub(super) fn new(seed: Uuid, seed_nodes: &[String]) -> Self {
         let mut nodes = Nodes { list: Vec::new(), by_address: FxHashMap::default(), changed: true };
-        let mut ids: Vec<_> = seed_nodes.iter().map(|home| nodes.id_of(home)).collect();
+        let mut ids: Vec<_> = seed_nodes.iter().map(|address| nodes.id_of(address)).collect();
         ids.sort_unstable();
         ids.dedup();
         if let Some(first) = nodes.list.first_mut() {
@@ -229,7 +218,7 @@ impl Paths {
         Self {
             nodes,
             seed_nodes: Route::new(ids, 0),
-            places: FxHashMap::default(),
+            locations: FxHashMap::default(),
             stale: false,
             // The top bits of a random uuid: its version is elsewhere.
             spread: (seed.as_u128() >> 96) as usize,
@@ -239,7 +228,7 @@ impl Paths {
 
     /// Takes in where a shard is, as `from` says. Whether that is news.
     pub(super) fn learn(&mut self, from: NodeId, info: &ShardInfo, name: &str) -> bool {
-        if self.places.get(&info.shard).is_some_and(|place| place.view.number > info.view.number) {
+        if self.locations.get(&info.shard).is_some_and(|location| location.view.number > info.view.number) {
             return false;
         }
         let mut lanes: Vec<Lane> = Vec::new();
@@ -250,76 +239,68 @@ impl Paths {
                 None => lanes.push(Lane { node, members: vec![*member] }),
             }
         }
-        if let Some(place) = self.places.get_mut(&info.shard) {
-            place.doubted = false;
-            if place.lanes == lanes && place.view == info.view {
+        if let Some(location) = self.locations.get_mut(&info.shard) {
+            location.suspect = false;
+            if location.lanes == lanes && location.view == info.view {
                 return false;
             }
         }
         let nodes: Vec<_> = lanes.iter().map(|lane| lane.node).collect();
-        let before = self.places.get(&info.shard);
-        // Whoever was read from goes on being it.
-        let start = before.and_then(|place| {
-            let reader = place.route.nodes.get(place.route.at)?;
+        let before = self.locations.get(&info.shard);
+        // Reads stay at their node.
+        let start = before.and_then(|location| {
+            let reader = location.route.nodes.get(location.route.at)?;
             nodes.iter().position(|node| node == reader)
         });
         let start = start.unwrap_or_else(|| self.spread.wrapping_add(info.shard.0 as usize));
-        let place = Place {
+        let location = Location {
             view: info.view.clone(),
             lanes,
             route: Route::new(nodes, start),
             name: name.to_owned(),
             moves: info.addresses.iter().any(|address| !address.is_empty()),
-            heard: before.map_or(info.view.number, |place| place.heard),
-            doubted: false,
-            looked_up: before.and_then(|place| place.looked_up),
+            heard: before.map_or(info.view.number, |location| location.heard),
+            suspect: false,
+            looked_up: before.and_then(|location| location.looked_up),
             tries: 0,
         };
-        self.places.insert(info.shard, place);
+        self.locations.insert(info.shard, location);
         true
     }
 
-    pub(super) fn place(&self, shard: ShardId) -> Option<&Place> {
-        self.places.get(&shard)
+    pub(super) fn location(&self, shard: ShardId) -> Option<&Location> {
+        self.locations.get(&shard)
     }
 
     /// Whether it is known where a shard is, and no color led there.
     pub(super) fn is_nameless(&self, shard: ShardId) -> bool {
-        self.places.get(&shard).is_some_and(|place| place.name.is_empty())
+        self.locations.get(&shard).is_some_and(|location| location.name.is_empty())
     }
 
-    /// Whom to ask, who is told that there is something to send.
+    /// Picks the node for a request, and wakes it.
     pub(super) fn pick(&mut self, to: To) -> NodeId {
-        let node = match to {
-            To::Shard(shard) if self.places.contains_key(&shard) => {
-                self.places.get_mut(&shard).map_or(NodeId::HOME, |place| place.route.pick(&self.nodes))
-            }
-            _ => {
-                let home = self.seed_nodes.pick(&self.nodes);
-                let any = || (0..self.nodes.list.len() as u32).map(NodeId).find(|node| self.nodes.is_up(*node));
-                if self.nodes.is_away(home) { any().unwrap_or(home) } else { home }
-            }
-        };
+        let location = if let To::Shard(shard) = to { self.locations.get_mut(&shard) } else { None };
+        let any_will_do = location.is_none();
+        let route = location.map_or(&mut self.seed_nodes, |location| &mut location.route);
+        let mut node = route.pick(&self.nodes);
+        if any_will_do && self.nodes.is_away(node) {
+            node = self.nodes.up().next().unwrap_or(node);
+        }
         self.nodes.wake(node);
         if self.nodes.is_away(node) {
-            // Whoever is back first is to answer.
-            let Self { nodes, seed_nodes, places, .. } = self;
-            let route = match to {
-                To::Shard(shard) => places.get(&shard).map(|place| &place.route),
-                To::Home => None,
-            };
-            route.unwrap_or(seed_nodes).nodes.iter().for_each(|node| nodes.wake(*node));
+            // The first node that is back is to answer.
+            route.nodes.iter().for_each(|node| self.nodes.wake(*node));
         }
         node
     }
 
-    /// `node` did not do what it was asked.
+    /// `node` has failed a request.
     pub(super) fn move_on(&mut self, to: To, node: NodeId) {
         match to {
             To::Home => self.seed_nodes.move_on(node),
             To::Shard(shard) => {
-                if let Some(place) = self.places.get_mut(&shard) {
-                    place.route.move_on(node);
+                if let Some(location) = self.locations.get_mut(&shard) {
+                    location.route.move_on(node);
                 }
             }
         }
@@ -331,14 +312,14 @@ impl Paths {
 
     /// The connection is gone, or could not be made.
     pub(super) fn away(&mut self, node: NodeId) {
-        // One that was let go is not away: whoever asks for it makes an attempt of its own.
-        let is_home = self.seed_nodes.nodes.contains(&node);
-        let wanted = is_home || self.nodes.list.get(node.0 as usize).is_some_and(|node| node.wanted);
+        // A node that was dropped as idle is not away: the next request for it makes a new attempt.
+        let is_seed = self.seed_nodes.nodes.contains(&node);
+        let wanted = is_seed || self.nodes.list.get(node.0 as usize).is_some_and(|node| node.wanted);
         self.nodes.set(node, if wanted { Link::Away } else { Link::Unknown });
         // Its members may have moved, and others be there when it is back.
-        for place in self.places.values_mut() {
-            if place.moves && place.lanes.iter().any(|lane| lane.node == node) {
-                place.doubted = true;
+        for location in self.locations.values_mut() {
+            if location.moves && location.lanes.iter().any(|lane| lane.node == node) {
+                location.suspect = true;
                 self.stale = true;
             }
         }
@@ -346,23 +327,23 @@ impl Paths {
 
     /// A member spoke of a view of its shard.
     pub(super) fn heard_of(&mut self, shard: ShardId, view: &View) {
-        if let Some(place) = self.places.get_mut(&shard)
-            && place.view.number < view.number
+        if let Some(location) = self.locations.get_mut(&shard)
+            && location.view.number < view.number
         {
-            place.heard = view.number.max(place.heard);
+            location.heard = view.number.max(location.heard);
             self.stale = true;
         }
     }
 
     /// A member is not where it was asked, or not in its shard's view.
-    pub(super) fn doubt(&mut self, shard: ShardId) {
-        if let Some(place) = self.places.get_mut(&shard).filter(|place| place.moves) {
-            place.doubted = true;
+    pub(super) fn suspect(&mut self, shard: ShardId) {
+        if let Some(location) = self.locations.get_mut(&shard).filter(|location| location.moves) {
+            location.suspect = true;
             self.stale = true;
         }
     }
 
-    /// The color to look up, where what is known of a shard may not be so any more, and whom to ask; the name is empty where
+    /// The color to look up, where what is known of a shard may not be so any more, and where; the name is empty where
     /// no color led there. It comes again until an answer settles it.
     pub(super) fn take_stale(&mut self, now: Time) -> Option<(To, String)> {
         if !self.stale {
@@ -370,23 +351,25 @@ impl Paths {
         }
         self.stale = false;
         let mut found = None;
-        for (shard, place) in self.places.iter_mut().filter(|(_, place)| place.is_stale()) {
+        for (shard, location) in self.locations.iter_mut().filter(|(_, location)| location.is_stale()) {
             self.stale = true;
-            if found.is_none() && place.looked_up.is_none_or(|at| now >= at.after(LOOKUP_AGAIN_MICROS)) {
+            if found.is_none() && location.looked_up.is_none_or(|at| now >= at.after(LOOKUP_AGAIN_MICROS)) {
                 // In turns, as either may be silent for long.
-                let to = if place.tries.is_multiple_of(2) { To::Home } else { To::Shard(*shard) };
-                place.tries = place.tries.wrapping_add(1);
-                place.looked_up = Some(now);
-                found = Some((to, place.name.clone()));
+                let to = if location.tries.is_multiple_of(2) { To::Home } else { To::Shard(*shard) };
+                location.tries = location.tries.wrapping_add(1);
+                location.looked_up = Some(now);
+                found = Some((to, location.name.clone()));
             }
         }
         found
     }
 
-    /// A fault: what is known counts as it is.
+    /// A planted mistake: no location is looked up again.
     #[cfg(test)]
-    pub(super) fn believe(&mut self) {
-        self.places.values_mut().for_each(|place| (place.doubted, place.heard) = (false, place.view.number));
+    pub(super) fn trust_all_if_planted(&mut self) {
+        for location in self.locations.values_mut().filter(|_| super::Bug::LookupsAreMadeOnce.is_planted()) {
+            (location.suspect, location.heard) = (false, location.view.number);
+        }
     }
 
     /// Whether it is time to see which connections nothing needs any more.
@@ -397,10 +380,10 @@ impl Paths {
     /// `needs` says of each node whether something needs it now.
     pub(super) fn sweep(&mut self, now: Time, needs: impl Fn(NodeId) -> bool) {
         self.sweep = now.after(IDLE_MICROS / 4);
-        let home = self.seed_nodes.pick(&self.nodes);
+        let seed_node = self.seed_nodes.pick(&self.nodes);
         for (id, node) in self.nodes.list.iter_mut().enumerate() {
             let id = NodeId(id as u32);
-            if id == home || id == NodeId::HOME || needs(id) {
+            if id == seed_node || id == NodeId::HOME || needs(id) {
                 node.needed = now;
             } else if node.wanted && now >= node.needed.after(IDLE_MICROS) {
                 node.wanted = false;
@@ -412,8 +395,9 @@ impl Paths {
 
     pub(super) fn next_deadline(&self) -> Option<Time> {
         let extra = self.nodes.list.iter().skip(1).any(|node| node.wanted);
-        let lookup = self.places.values().filter(|place| self.stale && place.is_stale());
-        let lookup = lookup.map(|place| place.looked_up.map_or(Time::default(), |at| at.after(LOOKUP_AGAIN_MICROS)));
+        let lookup = self.locations.values().filter(|location| self.stale && location.is_stale());
+        let lookup =
+            lookup.map(|location| location.looked_up.map_or(Time::default(), |at| at.after(LOOKUP_AGAIN_MICROS)));
         extra.then_some(self.sweep).into_iter().chain(lookup).min()
     }
 }
@@ -431,117 +415,117 @@ mod tests {
         }
     }
 
-    fn paths(seed_nodes: &[&str]) -> Paths {
-        let seed_nodes: Vec<_> = seed_nodes.iter().map(|home| (*home).to_owned()).collect();
-        Paths::new(Uuid::nil(), &seed_nodes)
+    fn routing(seed_nodes: &[&str]) -> Routing {
+        let seed_nodes: Vec<_> = seed_nodes.iter().map(|address| (*address).to_owned()).collect();
+        Routing::new(Uuid::nil(), &seed_nodes)
     }
 
     #[test]
     fn members_are_grouped_by_their_nodes() {
-        let mut paths = paths(&["a"]);
-        assert!(paths.learn(NodeId(0), &info(1, &["", "b", "", "c"]), "x"));
+        let mut routing = routing(&["a"]);
+        assert!(routing.learn(NodeId(0), &info(1, &["", "b", "", "c"]), "x"));
         let lanes: Vec<_> =
-            paths.place(ShardId(7)).unwrap().lanes.iter().map(|lane| (lane.node.0, lane.members.len())).collect();
+            routing.location(ShardId(7)).unwrap().lanes.iter().map(|lane| (lane.node.0, lane.members.len())).collect();
         assert_eq!(lanes, [(0, 2), (1, 1), (2, 1)]);
-        assert!(!paths.learn(NodeId(0), &info(1, &["", "b", "", "c"]), "x"), "no news");
-        assert!(!paths.learn(NodeId(0), &info(0, &["d"]), "x"), "older than what is known");
-        assert!(paths.learn(NodeId(2), &info(2, &["a", "b"]), "x"));
-        assert_eq!(paths.place(ShardId(7)).unwrap().lanes.len(), 2);
+        assert!(!routing.learn(NodeId(0), &info(1, &["", "b", "", "c"]), "x"), "no news");
+        assert!(!routing.learn(NodeId(0), &info(0, &["d"]), "x"), "older than what is known");
+        assert!(routing.learn(NodeId(2), &info(2, &["a", "b"]), "x"));
+        assert_eq!(routing.location(ShardId(7)).unwrap().lanes.len(), 2);
         // Nobody is connected to before there is something to ask.
-        assert_eq!(paths.nodes.wanted().map(|(id, _)| id.0).collect::<Vec<_>>(), [0]);
+        assert_eq!(routing.nodes.wanted().map(|(id, _)| id.0).collect::<Vec<_>>(), [0]);
     }
 
     #[test]
     fn a_route_stays_until_its_node_is_away_or_not_ready() {
-        let mut paths = paths(&["a"]);
-        paths.learn(NodeId(0), &info(1, &["", "b", "c"]), "x");
+        let mut routing = routing(&["a"]);
+        routing.learn(NodeId(0), &info(1, &["", "b", "c"]), "x");
         let to = To::Shard(ShardId(7));
-        let first = paths.pick(to);
-        assert_eq!(paths.pick(to), first);
-        paths.away(first);
-        let second = paths.pick(to);
+        let first = routing.pick(to);
+        assert_eq!(routing.pick(to), first);
+        routing.away(first);
+        let second = routing.pick(to);
         assert_ne!(second, first);
-        paths.connected(first);
-        assert_eq!(paths.pick(to), second, "it does not go back");
-        paths.move_on(to, first);
-        assert_eq!(paths.pick(to), second, "somebody else's trouble");
-        paths.move_on(to, second);
-        let third = paths.pick(to);
+        routing.connected(first);
+        assert_eq!(routing.pick(to), second, "it does not go back");
+        routing.move_on(to, first);
+        assert_eq!(routing.pick(to), second, "somebody else's trouble");
+        routing.move_on(to, second);
+        let third = routing.pick(to);
         assert!(third != first && third != second);
         for node in [first, second, third] {
-            paths.away(node);
+            routing.away(node);
         }
-        assert_eq!(paths.pick(to), third);
-        paths.connected(second);
-        assert_eq!(paths.pick(to), second);
+        assert_eq!(routing.pick(to), third);
+        routing.connected(second);
+        assert_eq!(routing.pick(to), second);
     }
 
     #[test]
     fn clients_spread_over_the_members() {
         let mut seen = std::collections::BTreeSet::new();
         for i in 0..64_u128 {
-            let mut paths = Paths::new(Uuid::from_u128(i << 96), &["a".into()]);
-            paths.learn(NodeId(0), &info(1, &["", "b", "c"]), "x");
-            seen.insert(paths.pick(To::Shard(ShardId(7))));
+            let mut routing = Routing::new(Uuid::from_u128(i << 96), &["a".into()]);
+            routing.learn(NodeId(0), &info(1, &["", "b", "c"]), "x");
+            seen.insert(routing.pick(To::Shard(ShardId(7))));
         }
         assert_eq!(seen.len(), 3);
     }
 
     #[test]
-    fn without_a_home_anyone_answers_for_the_cluster() {
-        let mut paths = paths(&["a", "b"]);
-        paths.learn(NodeId(0), &info(1, &["", "c"]), "x");
-        assert_eq!(paths.pick(To::Home), NodeId(0));
-        paths.away(NodeId(0));
-        assert_eq!(paths.pick(To::Home), NodeId(1));
-        paths.away(NodeId(1));
-        paths.connected(NodeId(2));
-        assert_eq!(paths.pick(To::Home), NodeId(2));
-        paths.away(NodeId(2));
-        paths.pick(To::Home);
-        assert!(paths.nodes.wanted().map(|(id, _)| id.0).take(2).eq([0, 1]), "whoever is back first answers");
-        paths.connected(NodeId(0));
-        assert_eq!(paths.pick(To::Home), NodeId(0));
+    fn without_a_seed_node_any_node_answers_for_the_cluster() {
+        let mut routing = routing(&["a", "b"]);
+        routing.learn(NodeId(0), &info(1, &["", "c"]), "x");
+        assert_eq!(routing.pick(To::Home), NodeId(0));
+        routing.away(NodeId(0));
+        assert_eq!(routing.pick(To::Home), NodeId(1));
+        routing.away(NodeId(1));
+        routing.connected(NodeId(2));
+        assert_eq!(routing.pick(To::Home), NodeId(2));
+        routing.away(NodeId(2));
+        routing.pick(To::Home);
+        assert!(routing.nodes.wanted().map(|(id, _)| id.0).take(2).eq([0, 1]), "the first that is back answers");
+        routing.connected(NodeId(0));
+        assert_eq!(routing.pick(To::Home), NodeId(0));
     }
 
     #[test]
-    fn what_nothing_needs_is_dropped_after_a_while_and_home_is_not() {
-        let mut paths = paths(&["a"]);
-        paths.learn(NodeId(0), &info(1, &["b", "c"]), "x");
-        paths.nodes.wake(NodeId(1));
-        paths.nodes.wake(NodeId(2));
-        let wanted = |paths: &Paths| paths.nodes.wanted().map(|(id, _)| id.0).collect::<Vec<_>>();
+    fn what_nothing_needs_is_dropped_after_a_while_and_the_seed_node_is_not() {
+        let mut routing = routing(&["a"]);
+        routing.learn(NodeId(0), &info(1, &["b", "c"]), "x");
+        routing.nodes.wake(NodeId(1));
+        routing.nodes.wake(NodeId(2));
+        let wanted = |routing: &Routing| routing.nodes.wanted().map(|(id, _)| id.0).collect::<Vec<_>>();
         for step in 0..=8 {
             let now = Time(step * IDLE_MICROS / 4);
-            assert!(paths.is_sweep_due(now) && paths.next_deadline() == Some(now));
-            paths.sweep(now, |node| node == NodeId(2) || step == 0);
-            assert_eq!(wanted(&paths), if step < 4 { vec![0, 1, 2] } else { vec![0, 2] });
+            assert!(routing.is_sweep_due(now) && routing.next_deadline() == Some(now));
+            routing.sweep(now, |node| node == NodeId(2) || step == 0);
+            assert_eq!(wanted(&routing), if step < 4 { vec![0, 1, 2] } else { vec![0, 2] });
         }
-        paths.nodes.wake(NodeId(1));
-        assert_eq!(wanted(&paths), [0, 1, 2]);
+        routing.nodes.wake(NodeId(1));
+        assert_eq!(wanted(&routing), [0, 1, 2]);
     }
 
     #[test]
     fn a_shard_is_looked_up_again_when_its_view_is_another_or_a_member_is_away() {
-        let mut paths = paths(&["a"]);
-        paths.learn(NodeId(0), &info(1, &["", ""]), "x");
-        paths.away(NodeId(0));
-        assert_eq!(paths.take_stale(Time(5)), None, "all are where its home is");
-        paths.heard_of(ShardId(7), &info(1, &["", ""]).view);
-        assert_eq!(paths.take_stale(Time(5)), None);
-        paths.heard_of(ShardId(7), &info(2, &["", ""]).view);
-        let (home, member) = ((To::Home, "x".to_owned()), (To::Shard(ShardId(7)), "x".to_owned()));
-        assert_eq!(paths.take_stale(Time(5)), Some(home.clone()));
+        let mut routing = routing(&["a"]);
+        routing.learn(NodeId(0), &info(1, &["", ""]), "x");
+        routing.away(NodeId(0));
+        assert_eq!(routing.take_stale(Time(5)), None, "all are where the seed node is");
+        routing.heard_of(ShardId(7), &info(1, &["", ""]).view);
+        assert_eq!(routing.take_stale(Time(5)), None);
+        routing.heard_of(ShardId(7), &info(2, &["", ""]).view);
+        let (seed, member) = ((To::Home, "x".to_owned()), (To::Shard(ShardId(7)), "x".to_owned()));
+        assert_eq!(routing.take_stale(Time(5)), Some(seed.clone()));
         // Until it is answered.
-        let at = paths.next_deadline().unwrap();
-        assert_eq!((at, paths.take_stale(Time(6))), (Time(5 + LOOKUP_AGAIN_MICROS), None));
-        assert_eq!(paths.take_stale(at), Some(member));
-        paths.learn(NodeId(0), &info(1, &["", ""]), "x");
-        assert_eq!(paths.take_stale(at.after(LOOKUP_AGAIN_MICROS)), Some(home.clone()), "older than what was heard");
-        paths.learn(NodeId(0), &info(2, &["a", "b"]), "x");
-        assert_eq!((paths.take_stale(Time(u64::MAX)), paths.next_deadline()), (None, None));
-        paths.away(NodeId(0));
-        let at = paths.next_deadline().unwrap();
-        assert_eq!(paths.take_stale(at), Some(home));
+        let at = routing.next_deadline().unwrap();
+        assert_eq!((at, routing.take_stale(Time(6))), (Time(5 + LOOKUP_AGAIN_MICROS), None));
+        assert_eq!(routing.take_stale(at), Some(member));
+        routing.learn(NodeId(0), &info(1, &["", ""]), "x");
+        assert_eq!(routing.take_stale(at.after(LOOKUP_AGAIN_MICROS)), Some(seed.clone()), "older than what was heard");
+        routing.learn(NodeId(0), &info(2, &["a", "b"]), "x");
+        assert_eq!((routing.take_stale(Time(u64::MAX)), routing.next_deadline()), (None, None));
+        routing.away(NodeId(0));
+        let at = routing.next_deadline().unwrap();
+        assert_eq!(routing.take_stale(at), Some(seed));
     }
 }

@@ -1,114 +1,99 @@
-//! Which nodes are silent although something waits for them.
+//! The failure detector: which nodes are silent although a request waits for them.
 //!
 //! A node that froze, or whose machine vanished, closes no connection, and a client that waits for news would do so for ever. So
-//! a node that something waits for and that says nothing for [`PING_MICROS`] is asked whether it is there, and one that
-//! does not answer that is named. What is on its way to it comes first: a large append over a slow line takes its time.
+//! a node that a request waits for and that says nothing for [`PING_MICROS`] is pinged, and is suspected if it does not
+//! answer. Bytes in flight to it come first: a large append over a slow line takes its time.
+
+use rustc_hash::FxHashMap;
 
 use flexlog_protocol::Time;
 
-use super::nodes::NodeId;
+use super::nodes::{NodeId, Nodes};
 
-/// How long a node may say nothing before it is asked whether it is there, in microseconds.
+/// How long a node may say nothing before it is pinged, in microseconds.
 const PING_MICROS: u64 = 2_000_000;
 /// How long it may take to answer that.
 const ANSWER_MICROS: u64 = 3_000_000;
 /// Bytes a second that a line carries at least.
 const SLOWEST_LINE: u64 = 128 << 10;
-/// What is on its way gives a node at most so much more time, in microseconds.
+/// Bytes in flight give a node at most so much more time, in microseconds.
 const MAX_MICROS: u64 = 30_000_000;
 
 /// How long a node may say nothing at all while something waits for it, in microseconds.
 pub const SILENCE_MICROS: u64 = PING_MICROS + ANSWER_MICROS;
 
-/// What is known of the words of one node.
+/// What is known of a node, by its current connection.
 #[derive(Clone, Copy, Default, Debug)]
-struct Words {
-    /// When it said something last, or was first asked for something by this connection.
+struct Liveness {
+    /// When it answered last, or was first sent a request.
     last: Option<Time>,
-    /// Since when it is to say whether it is there. It may not even take that question.
+    /// Since when it has to answer a ping. It may not even read that.
     pinged: Option<Time>,
-    /// The question is yet to be sent.
+    /// The ping is yet to be sent.
     to_ping: bool,
 }
 
-/// The nodes as they are heard.
 #[derive(Debug, Default)]
-pub(super) struct Silence {
-    nodes: Vec<Words>,
-    /// When to look again, if anything waits for anybody then.
-    look_at: Option<Time>,
+pub(super) struct FailureDetector {
+    nodes: FxHashMap<NodeId, Liveness>,
+    /// When the next check is due, if any request waits then.
+    pub check_at: Option<Time>,
 }
 
-impl Silence {
-    fn words(&mut self, node: NodeId) -> &mut Words {
-        let index = node.0 as usize;
-        if self.nodes.len() <= index {
-            self.nodes.resize(index + 1, Words::default());
-        }
-        &mut self.nodes[index]
-    }
-
-    /// A node said something.
+impl FailureDetector {
     pub(super) fn heard(&mut self, now: Time, node: NodeId) {
-        *self.words(node) = Words { last: Some(now), ..Words::default() };
+        self.nodes.insert(node, Liveness { last: Some(now), ..Liveness::default() });
     }
 
-    /// The connection to a node is gone.
     pub(super) fn disconnected(&mut self, node: NodeId) {
-        *self.words(node) = Words::default();
+        self.nodes.remove(&node);
     }
 
-    /// Something was sent to a node.
     pub(super) fn sent(&mut self, now: Time, node: NodeId) {
-        self.words(node).last.get_or_insert(now);
-        // One that is long past was for what nobody waited for any more.
-        if self.look_at.is_none_or(|at| at.after(PING_MICROS) < now) {
-            self.look_at = Some(now.after(PING_MICROS));
+        self.nodes.entry(node).or_default().last.get_or_insert(now);
+        // A check that is long overdue was for requests that have ended.
+        if self.check_at.is_none_or(|at| at.after(PING_MICROS) < now) {
+            self.check_at = Some(now.after(PING_MICROS));
         }
     }
 
-    /// Whether a node is to be asked now whether it is there.
+    /// Whether a ping is to be sent to a node now.
     pub(super) fn take_ping(&mut self, node: NodeId) -> bool {
-        std::mem::take(&mut self.words(node).to_ping)
+        self.nodes.get_mut(&node).is_some_and(|node| std::mem::take(&mut node.to_ping))
     }
 
     pub(super) fn is_due(&self, now: Time) -> bool {
-        self.look_at.is_some_and(|at| at <= now)
+        self.check_at.is_some_and(|at| at <= now)
     }
 
-    pub(super) fn next_deadline(&self) -> Option<Time> {
-        self.look_at
-    }
-
-    /// Looks at the nodes that are connected and that something waits for, each with the bytes that may be on their way to
-    /// it. Those to ask whether they are there go to `ping`, the silent ones to `silent`.
-    pub(super) fn look(
+    /// Checks the connected nodes that a request waits for, each with the bytes that may be in flight to it. Those to ping are woken,
+    /// suspects go to `silent`.
+    pub(super) fn check(
         &mut self,
         now: Time,
-        waited_for: impl Iterator<Item = (NodeId, u64)>,
-        ping: &mut Vec<NodeId>,
+        awaited: Vec<(NodeId, u64)>,
+        nodes: &mut Nodes,
         silent: &mut Vec<NodeId>,
     ) {
-        self.look_at = None;
-        for (node, bytes) in waited_for {
-            let words = self.words(node);
+        let check = |(node, bytes): (NodeId, u64)| {
+            let liveness = self.nodes.entry(node).or_default();
             let more = (bytes.saturating_mul(1_000_000) / SLOWEST_LINE).min(MAX_MICROS);
-            let mut next = match words.pinged {
+            let next = match liveness.pinged {
                 Some(at) => at.after(ANSWER_MICROS + more),
-                None => words.last.get_or_insert(now).after(PING_MICROS),
+                None => liveness.last.get_or_insert(now).after(PING_MICROS),
             };
-            if next <= now {
-                match words.pinged.take() {
-                    Some(_) => silent.push(node),
-                    None => {
-                        (words.pinged, words.to_ping) = (Some(now), true);
-                        ping.push(node);
-                    }
-                }
-                // It may have answered by then, and be silent again.
-                next = now.after(PING_MICROS);
+            if next > now {
+                return next;
             }
-            self.look_at = Some(self.look_at.map_or(next, |at| at.min(next)));
-        }
+            if liveness.pinged.take().is_some() {
+                silent.push(node);
+            } else {
+                (liveness.pinged, liveness.to_ping) = (Some(now), true);
+                nodes.wake(node);
+            }
+            // It may have answered by then, and be silent again.
+            now.after(PING_MICROS)
+        };
+        self.check_at = awaited.into_iter().map(check).min();
     }
 }

@@ -1,335 +1,135 @@
-//! Subscriptions to one shard: where each one is, and how much the node may still send.
+//! Subscriptions as their users have them: one stream for each shard of the color, merged by number.
 //!
-//! Each has a window of bytes. What was delivered and not taken yet, and what the node may still send, together never
-//! exceed it by more than one record, so a slow user costs that much memory and no more. After a reconnect a subscription goes on
-//! from the first number that did not come; numbers that come twice are passed over.
+//! A narrow color has one stream, whose deliveries are passed on as they are. Of several streams each has a window of its own,
+//! so one that is behind stops the others once theirs are full, and is never stopped by them: memory is bounded, and all go on.
+//! Bytes that the user has taken are credited to the streams that they came from.
+
+use std::collections::VecDeque;
+use std::ops::Range;
 
 use rustc_hash::FxHashMap;
 use uuid::Uuid;
 
-use flexlog_protocol::api::{Answer, Failure, PayloadFilter, Request, RequestId, delivered_cost};
-use flexlog_protocol::{Color, Record, SeqNum, ShardId, Tag, Time, Token};
+use flexlog_protocol::api::RequestId;
+use flexlog_protocol::limits::MAX_RECORD_BYTES;
+use flexlog_protocol::{ShardId, Tag};
 
-use super::backoff::Backoff;
-use super::nodes::{NodeId, Paths, To};
-use super::settling::Wait;
+use super::merge::Merge;
+use super::nodes::Routing;
+use super::streams::{Delivery, Streams, Wanted};
 
-/// The first and the longest wait before a node that is not ready is asked again, in microseconds.
-const RETRY_MICROS: (u64, u64) = (5_000, 500_000);
-
-/// Of a shard that brings nothing for this long, in microseconds, it is asked whether it would.
-const IDLE_MICROS: u64 = 10_000_000;
-
-/// What a subscription is for.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Wanted {
-    /// The log.
-    pub color: Color,
-    /// Only records of this sub-stream.
-    pub tag: Option<Tag>,
-    /// Inclusive.
-    pub from: SeqNum,
-}
-
-/// What a subscription got.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Delivery {
-    /// Records, in order; everything below `upto` has come now.
-    Records {
-        /// May be empty.
-        records: Vec<(SeqNum, Record)>,
-        /// Exclusive.
-        upto: SeqNum,
-    },
-    /// What was there up to and including this number is gone; it goes on behind.
-    Trimmed(SeqNum),
-    /// It is over.
-    Failed(Failure),
-}
+/// The smallest window of a stream, in bytes: less would stop at a large record for ever, as credit is given back only once it is
+/// worth a message.
+pub const MIN_PART_WINDOW: u64 = 2 * MAX_RECORD_BYTES as u64;
 
 #[derive(Debug)]
 struct Subscription<S> {
-    /// `from` is the first number that did not come yet.
-    wanted: Wanted,
-    shard: ShardId,
-    /// Whom it is at.
-    at: NodeId,
-    window: u64,
-    /// Bytes that came and that the user has not taken.
-    held: u64,
-    /// Bytes that the user has taken and the node does not know of.
-    owed: u64,
-    /// Whether the node has been asked, over the connection in force.
-    asked: bool,
-    /// When it was, or when something came last.
-    heard: Time,
-    retry_at: Option<Time>,
-    /// The decision that what is next waits for.
-    waits: Option<Token>,
-    /// Records with these tags are asked for without their payloads.
-    omitted: Vec<Tag>,
     handle: S,
-}
-
-impl<S> Subscription<S> {
-    fn is_idle(&self, now: Time) -> bool {
-        self.asked && self.heard.after(IDLE_MICROS) <= now
-    }
+    /// The ids of its streams; the first is also its own.
+    streams: Range<RequestId>,
+    /// Where there are several.
+    merge: Option<Merge>,
+    /// Deliveries that the user has not taken: runs of one stream, and their bytes.
+    unconsumed: VecDeque<(RequestId, u64)>,
 }
 
 /// The subscriptions of a client.
 #[derive(Debug)]
 pub(super) struct Subscriptions<S> {
     open: FxHashMap<RequestId, Subscription<S>>,
-    /// Those that may have something to send.
-    dirty: Vec<RequestId>,
-    ended: Vec<(NodeId, RequestId)>,
-    /// Decisions that subscriptions have met.
-    waits: Vec<Wait>,
-    /// Shards that were asked whether they would bring anything, and when.
-    probed: FxHashMap<ShardId, Time>,
-    backoff: Backoff,
+    pub streams: Streams,
 }
 
 impl<S: Clone> Subscriptions<S> {
     pub(super) fn new(seed: Uuid) -> Self {
-        let backoff = Backoff::new(RETRY_MICROS.0, RETRY_MICROS.1, seed);
-        let (open, probed) = (FxHashMap::default(), FxHashMap::default());
-        Self { open, dirty: Vec::new(), ended: Vec::new(), waits: Vec::new(), probed, backoff }
+        Self { open: FxHashMap::default(), streams: Streams::new(seed) }
     }
 
+    /// Begins a subscription. There are as many `streams` as `shards`.
     pub(super) fn begin(
         &mut self,
-        id: RequestId,
-        wanted: Wanted,
-        shard: ShardId,
+        streams: Range<RequestId>,
+        wanted: &Wanted,
+        shards: &[ShardId],
         window: u64,
         handle: S,
-        paths: &mut Paths,
+        routing: &mut Routing,
     ) {
-        let at = paths.pick(To::Shard(shard));
-        let (held, owed, asked, heard, retry_at, waits) = (0, 0, false, Time::default(), None, None);
-        let subscription = Subscription {
-            wanted,
-            shard,
-            at,
-            window,
-            held,
-            owed,
-            asked,
-            heard,
-            retry_at,
-            waits,
-            omitted: Vec::new(),
-            handle,
+        let window = match shards.len() as u64 {
+            0 => return,
+            1 => window,
+            width => (window / width).max(MIN_PART_WINDOW),
         };
-        self.open.insert(id, subscription);
-        self.dirty.push(id);
+        for (stream, shard) in streams.clone().zip(shards) {
+            self.streams.begin(stream, streams.start, wanted.clone(), *shard, window, routing);
+        }
+        let merge = (shards.len() > 1).then(|| Merge::new(shards.len(), wanted.from));
+        self.open.insert(streams.start, Subscription { handle, streams, merge, unconsumed: VecDeque::new() });
     }
 
     pub(super) fn omit_payloads(&mut self, id: RequestId, tags: &[Tag]) {
-        if let Some(subscription) = self.open.get_mut(&id) {
-            subscription.omitted = tags.to_vec();
+        for stream in self.open.get(&id).into_iter().flat_map(|subscription| subscription.streams.clone()) {
+            self.streams.omit_payloads(stream, tags);
         }
     }
 
-    pub(super) fn has(&self, id: RequestId) -> bool {
-        self.open.contains_key(&id)
-    }
-
-    pub(super) fn consumed(&mut self, id: RequestId, bytes: u64, paths: &mut Paths) {
-        if let Some(subscription) = self.open.get_mut(&id) {
-            subscription.held = subscription.held.saturating_sub(bytes);
-            subscription.owed += bytes;
-            // Not for each record: a quarter of the window is worth a message.
-            if subscription.owed >= subscription.window / 4 {
-                self.dirty.push(id);
-                paths.nodes.wake(subscription.at);
-            }
+    pub(super) fn consumed(&mut self, id: RequestId, mut bytes: u64, routing: &mut Routing) {
+        let Some(subscription) = self.open.get_mut(&id) else { return };
+        if subscription.merge.is_none() {
+            return self.streams.consumed(id, bytes, routing);
         }
-    }
-
-    pub(super) fn end(&mut self, id: RequestId, paths: &mut Paths) {
-        if let Some(subscription) = self.open.remove(&id)
-            && subscription.asked
+        while bytes > 0
+            && let Some((stream, left)) = subscription.unconsumed.front_mut()
         {
-            self.ended.push((subscription.at, id));
-            paths.nodes.wake(subscription.at);
+            let taken = bytes.min(*left);
+            (bytes, *left) = (bytes - taken, *left - taken);
+            self.streams.consumed(*stream, taken, routing);
+            subscription.unconsumed.pop_front_if(|(_, left)| *left == 0);
         }
     }
 
-    /// The connection to this node is gone, and its subscriptions with it.
-    pub(super) fn disconnected(&mut self, node: NodeId) {
-        self.ended.retain(|(at, _)| *at != node);
-        for subscription in self.open.values_mut().filter(|subscription| subscription.at == node) {
-            subscription.asked = false;
-            subscription.retry_at = None;
+    pub(super) fn end(&mut self, id: RequestId, routing: &mut Routing) {
+        for stream in self.open.remove(&id).into_iter().flat_map(|subscription| subscription.streams) {
+            self.streams.end(stream, routing);
         }
-        self.backoff.reset();
     }
 
-    /// Some node came or went: what was not asked goes to whoever is to be asked now.
-    pub(super) fn steer(&mut self, paths: &mut Paths) {
-        for (id, subscription) in &mut self.open {
-            if !subscription.asked && subscription.retry_at.is_none() {
-                subscription.at = paths.pick(To::Shard(subscription.shard));
-                self.dirty.push(*id);
-            }
-        }
-        self.dirty.sort_unstable();
-        self.dirty.dedup();
+    pub(super) fn is_empty(&self) -> bool {
+        self.open.is_empty()
     }
 
-    /// Whether something is at this node.
-    pub(super) fn needs(&self, node: NodeId) -> bool {
-        self.open.values().any(|subscription| subscription.at == node)
-    }
-
-    pub(super) fn answer(
+    /// Passes on a delivery of one of the streams of subscription `id`.
+    pub(super) fn deliver(
         &mut self,
-        now: Time,
-        from: NodeId,
         id: RequestId,
-        answer: Answer,
-        paths: &mut Paths,
+        stream: RequestId,
+        delivery: Delivery,
+        routing: &mut Routing,
         out: &mut Vec<(S, Delivery)>,
     ) {
-        // One that moved hears no more of where it was.
-        let Some(subscription) = self.open.get_mut(&id).filter(|subscription| subscription.at == from) else { return };
-        subscription.heard = now;
-        let delivery = match answer {
-            Answer::Delivered { mut records, upto, .. } => {
-                let next = subscription.wanted.from;
-                if records.first().is_some_and(|(number, _)| *number < next) {
-                    records.retain(|(number, _)| *number >= next);
-                }
-                if upto <= next && records.is_empty() {
-                    return;
-                }
-                subscription.held += records.iter().map(|(_, record)| delivered_cost(record)).sum::<u64>();
-                subscription.wanted.from = next.max(upto);
-                subscription.waits = None;
-                self.backoff.reset();
-                Delivery::Records { records, upto: subscription.wanted.from }
+        let Some(subscription) = self.open.get_mut(&id) else { return };
+        let merged = match (delivery, &mut subscription.merge) {
+            (Delivery::Records { records, upto }, Some(merge)) => merge.records((stream - id) as usize, records, upto),
+            (Delivery::Trimmed(point), Some(merge)) => merge.trimmed((stream - id) as usize, point),
+            (failed @ Delivery::Failed(_), _) => {
+                out.push((subscription.handle.clone(), failed));
+                return self.end(id, routing);
             }
-            Answer::Trimmed { point, .. } => {
-                if point < subscription.wanted.from {
-                    return;
-                }
-                subscription.wanted.from = point.above();
-                Delivery::Trimmed(point)
-            }
-            Answer::Failed { why: Failure::NotReady(_), .. } => {
-                subscription.asked = false;
-                subscription.retry_at = Some(self.backoff.next(now));
-                paths.move_on(To::Shard(subscription.shard), from);
-                return;
-            }
-            Answer::Failed { why, .. } => {
-                if let Some(subscription) = self.open.remove(&id) {
-                    out.push((subscription.handle, Delivery::Failed(why)));
-                }
-                return;
-            }
-            Answer::Pending { decision, .. } => {
-                subscription.waits = Some(decision);
-                self.waits.push(Wait { decision, color: subscription.wanted.color, shard: subscription.shard });
-                return;
-            }
-            // Not an answer to a subscription.
-            _ => return,
+            (delivery, None) => return out.push((subscription.handle.clone(), delivery)),
         };
-        out.push((subscription.handle.clone(), delivery));
-    }
-
-    /// Decisions that subscriptions have met since this was called last.
-    pub(super) fn take_waits(&mut self) -> Vec<Wait> {
-        std::mem::take(&mut self.waits)
-    }
-
-    /// Nothing came of this decision. A node speaks of it once, so those who wait for it begin anew after a while.
-    pub(super) fn ask_again(&mut self, now: Time, decision: Token, paths: &mut Paths) {
-        for (id, subscription) in self.open.iter_mut().filter(|(_, it)| it.asked && it.waits == Some(decision)) {
-            self.ended.push((subscription.at, *id));
-            paths.nodes.wake(subscription.at);
-            (subscription.asked, subscription.waits) = (false, None);
-            subscription.retry_at = Some(self.backoff.next(now));
+        for (part, cost) in merged.passed {
+            match subscription.unconsumed.back_mut() {
+                Some((last, bytes)) if *last == id + part as u64 => *bytes += cost,
+                _ => subscription.unconsumed.push_back((id + part as u64, cost)),
+            }
+        }
+        out.extend(merged.deliveries.into_iter().map(|delivery| (subscription.handle.clone(), delivery)));
+        for (part, cost) in merged.dropped {
+            self.streams.consumed(id + part as u64, cost, routing);
         }
     }
 
-    /// Shards to ask whether they would bring anything, each by a color: a member that is cut off from its leaf answers, and
-    /// brings nothing.
-    pub(super) fn take_idle(&mut self, now: Time) -> Vec<(ShardId, Color)> {
-        let mut idle = Vec::new();
-        for subscription in self.open.values().filter(|subscription| subscription.is_idle(now)) {
-            let probed = self.probed.entry(subscription.shard).or_default();
-            if probed.after(IDLE_MICROS) <= now {
-                *probed = now;
-                idle.push((subscription.shard, subscription.wanted.color));
-            }
-        }
-        idle.sort_unstable();
-        idle
-    }
-
-    /// A member of this shard would bring something: those that got nothing from another one move there.
-    pub(super) fn gather(&mut self, now: Time, shard: ShardId, paths: &mut Paths) {
-        let at = paths.pick(To::Shard(shard));
-        for (id, subscription) in self.open.iter_mut().filter(|(_, it)| it.shard == shard && it.is_idle(now)) {
-            if subscription.at != at {
-                self.ended.push((subscription.at, *id));
-                paths.nodes.wake(subscription.at);
-                (subscription.at, subscription.asked) = (at, false);
-                self.dirty.push(*id);
-            }
-        }
-    }
-
-    pub(super) fn tick(&mut self, now: Time, paths: &mut Paths) {
-        for (id, subscription) in &mut self.open {
-            if subscription.retry_at.is_some_and(|at| at <= now) {
-                subscription.retry_at = None;
-                subscription.at = paths.pick(To::Shard(subscription.shard));
-                self.dirty.push(*id);
-            }
-        }
-    }
-
-    pub(super) fn next_deadline(&self) -> Option<Time> {
-        self.open.values().filter_map(|subscription| subscription.retry_at).min()
-    }
-
-    pub(super) fn take_requests(&mut self, now: Time, node: NodeId, into: &mut Vec<Request>) {
-        let ended = self.ended.extract_if(.., |(at, _)| *at == node);
-        into.extend(ended.map(|(_, id)| Request::Unsubscribe { id }));
-        let open = &self.open;
-        let here = |id: &mut RequestId| open.get(id).is_none_or(|subscription| subscription.at == node);
-        let dirty: Vec<_> = self.dirty.extract_if(.., here).collect();
-        for id in dirty {
-            let Some(subscription) = self.open.get_mut(&id) else { continue };
-            if subscription.retry_at.is_some() {
-                continue;
-            }
-            if subscription.asked {
-                let bytes = std::mem::take(&mut subscription.owed);
-                if bytes > 0 {
-                    into.push(Request::Credit { id, bytes });
-                }
-            } else {
-                subscription.asked = true;
-                subscription.heard = now;
-                subscription.owed = 0;
-                let Wanted { color, tag, from } = subscription.wanted.clone();
-                let credit = subscription.window.saturating_sub(subscription.held);
-                if subscription.omitted.is_empty() {
-                    into.push(Request::Subscribe { id, color, tag, from, credit });
-                } else {
-                    // Nothing may be sent before the filter is there.
-                    into.push(Request::Subscribe { id, color, tag, from, credit: 0 });
-                    into.push(PayloadFilter { subscription: id, tags: subscription.omitted.clone() }.to_request(color));
-                    into.push(Request::Credit { id, bytes: credit });
-                }
-            }
-        }
+    pub(super) fn into_handles(self) -> impl Iterator<Item = S> {
+        self.open.into_values().map(|subscription| subscription.handle)
     }
 }

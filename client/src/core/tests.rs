@@ -12,6 +12,7 @@ use AppendRefusal::{Busy, Conflict, Full, NotReady, SessionExpired, StorageFaile
 
 mod lookups;
 mod order;
+pub(super) mod planted;
 mod settling;
 mod silence;
 mod spread;

@@ -1,10 +1,10 @@
 //! The open tokens of one session, in a ring by their seqs.
 //!
-//! Members on one node make a lane: what is sent goes to all lanes, each at its own pace, and is sent again to one alone
-//! when its connection was lost.
+//! Members on one node make a lane: an append goes to all lanes, each at its own pace, and is sent again to one alone when its
+//! connection was lost.
 //!
-//! Where an append fails and others of its color stand behind it, they fail too as far as no member takes them
-//! ([`Window::stop`]): nothing is sent of them any more, and who has them is awaited.
+//! Where an append fails, later ones of its color fail too as far as no member takes them ([`Window::stop`]): they are not sent any
+//! more, and the members that have them are awaited.
 //!
 //! A slot is found by `seq - base`, so a run of answers costs a step per token and no lookup. The ring promises that
 //! it never spans more than [`TOKEN_WINDOW`] seqs, that `base` (the low mark) only goes up, and that each waiter comes
@@ -13,21 +13,25 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use rustc_hash::{FxHashMap, FxHashSet};
+use rustc_hash::FxHashSet;
 
-use flexlog_protocol::api::{AppendRefusal, Appended};
+use flexlog_protocol::api::{AppendRefusal, AppendRequest, Appended, Request};
 use flexlog_protocol::limits::TOKEN_WINDOW;
 use flexlog_protocol::{
-    Append, Assign, Color, Condition, Extended, Guard, Record, ReplicaId, SeqNum, SessionId, Time, ViewNumber,
+    Append, Assign, Color, Condition, Extended, Guard, Record, ReplicaId, SeqNum, SessionId, ShardId, Time, Token,
+    ViewNumber,
 };
 
+use super::ledger::{Ledger, Stops};
 use super::nodes::Lane;
-use super::{AppendFailure, AppendOutcomes};
+use super::{AppendFailure, NEVER, open_cost};
 
-/// Members that are to be asked again, and about what.
-pub(super) type Retry = (Vec<ReplicaId>, Vec<Arc<Append>>);
+/// The most different votes that are kept of one token: the newest count.
+const MAX_VOTES: usize = 4;
+/// The most bytes of appends that a lane is sent again at once: a member that had no room for some has little for the rest.
+const MAX_RETRY_BYTES: usize = 4 << 20;
 
-/// Records that are to be appended under one token, and who waits for it.
+/// Records that are to be appended under one token, and their waiter.
 #[derive(Debug)]
 pub struct Job<A> {
     /// The log.
@@ -42,136 +46,95 @@ pub struct Job<A> {
     pub waiter: A,
 }
 
-/// What some members of a view said of a token.
-#[derive(Debug, Clone, Copy)]
-struct Vote {
-    view: ViewNumber,
-    first: SeqNum,
-    /// The number names nothing: the append's condition did not hold.
-    void: Option<Met>,
-    /// By their place in the view.
-    members: u64,
-}
-
-/// What a condition met that did not hold; `None` where there was nothing, or a member does not know it any more.
-type Met = Option<SeqNum>;
-
-/// The most different things that are kept of what members said of one token: the newest count.
-const MAX_VOTES: usize = 4;
-
-/// A job with its place among all that were submitted to the shard.
+/// An append without a token.
 #[derive(Debug)]
-pub(super) struct Placed<A> {
-    pub place: u64,
+pub(super) struct Queued<A> {
+    /// Among all that were submitted to the shard.
+    pub index: u64,
     pub job: Job<A>,
     /// Counts in place of the job's condition.
     pub guard: Option<Guard>,
 }
 
-/// An append has failed, and others to its color are behind it.
-#[derive(Debug)]
-pub(super) struct Stop {
-    /// Its place.
-    pub place: u64,
-    /// What the others come to if no member has them.
-    pub others: AppendFailure,
-    /// No member says anything any more: of those that were sent it is not known.
-    is_silent: bool,
+/// The same answer for a token from some members of a view.
+#[derive(Debug, Clone, Copy)]
+struct Vote {
+    view: ViewNumber,
+    first: SeqNum,
+    /// The append's condition did not hold.
+    void: Option<Met>,
+    /// A bit for each, by its index in the view.
+    members: u64,
 }
 
-/// The first append of each color that has failed just now.
-pub(super) type Stops = FxHashMap<Color, Stop>;
+/// The number that a false condition met; `None` where there was none, or a member does not know it any more.
+type Met = Option<SeqNum>;
 
+/// An append with a token and without an outcome.
 #[derive(Debug)]
 struct Open<A> {
     append: Arc<Append>,
-    place: u64,
+    index: u64,
     waiter: A,
     deadline: Time,
-    /// Whether it was sent over some connection that is gone: what became of that is not known for sure, ever.
+    /// It was sent before, over a connection that is gone or as a probe: no refusal proves any more that it was not appended.
     sent_earlier: bool,
     votes: Vec<Vote>,
-    /// Members whose last word is a refusal.
+    /// Members whose last answer is a refusal.
     refused: Vec<(ReplicaId, AppendRefusal)>,
-    /// One before it failed: it is not sent any more, and this is what it comes to if no member has it.
+    /// An append before it failed: it is not sent any more, and this is its outcome if no member has it.
     stopped: Option<AppendFailure>,
 }
 
 /// The open tokens of a session.
 #[derive(Debug)]
 pub(super) struct Window<A> {
+    shard: ShardId,
     pub session: SessionId,
+    is_expired: bool,
     /// The seq of the front slot; no smaller one is open.
     base: u64,
-    /// `None`: done.
+    /// `None`: finished.
     slots: VecDeque<Option<Box<Open<A>>>>,
-    /// How many are not done.
+    /// How many are not finished.
     open: usize,
-    /// For each lane the first seq that was not sent over its connection in force.
+    /// For each lane the first seq that was not sent over its current connection.
     unsent: Vec<u64>,
     /// No open slot has a deadline before this.
     earliest: Time,
-    #[cfg(test)]
-    faults: Faults,
 }
 
-/// Faults that the model check must find.
-#[cfg(test)]
-#[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Faults {
-    pub one_answer_is_enough: bool,
-    pub old_refusals_count: bool,
-    pub conditions_always_hold: bool,
-    pub lookups_are_made_once: bool,
-    pub next_session_waits_for_nobody: bool,
-}
-
-/// What a refusal led to.
-#[derive(Debug, PartialEq, Eq)]
+/// What the session has to do after a refusal.
+#[derive(Debug)]
 pub(super) enum Refused<A> {
-    /// Not about an open token.
-    Stale,
-    /// Other members have not said their last word, or it was an old connection's token: the same token will be tried.
-    Waiting {
-        /// Whether this member is to be asked again.
-        retry: bool,
-    },
-    /// Nobody holds it, and nobody will: it may go under another token.
-    Free(A),
-    /// It is done.
-    Done,
+    /// Ask this member again, under the same token.
+    Retry,
+    /// No member holds the append, and none will: it may go under another token.
+    Released(Queued<A>),
 }
-
-/// The most bytes of appends that a lane is sent again at once: a member that had no room for some has little for the rest.
-const MAX_RETRY_BYTES: usize = 4 << 20;
 
 impl<A> Window<A> {
-    pub(super) fn new(session: SessionId, lanes: usize) -> Self {
-        Self {
-            session,
-            base: 1,
-            slots: VecDeque::new(),
-            open: 0,
-            unsent: vec![1; lanes],
-            earliest: Time(u64::MAX),
-            #[cfg(test)]
-            faults: Faults::default(),
-        }
+    pub(super) fn new(shard: ShardId, session: SessionId, lanes: usize) -> Self {
+        let (slots, unsent) = (VecDeque::new(), vec![1; lanes]);
+        Self { shard, session, is_expired: false, base: 1, slots, open: 0, unsent, earliest: NEVER }
     }
 
-    #[cfg(test)]
-    pub(super) fn with_faults(self, faults: Faults) -> Self {
-        Self { faults, ..self }
+    pub(super) fn token(&self, seq: u64) -> Token {
+        Token { shard: self.shard, session: self.session, seq }
     }
 
-    /// The smallest seq that an answer is wanted for.
-    pub(super) fn low(&self) -> u64 {
-        self.base
+    pub(super) fn request(&self, members: Vec<ReplicaId>, appends: Vec<Arc<Append>>) -> Request {
+        let (shard, session, low) = (self.shard, self.session, self.base);
+        Request::Append(Arc::new(AppendRequest { shard, session, low, members, appends }))
     }
 
-    /// The seq that the next append gets.
-    pub(super) fn next_seq(&self) -> u64 {
-        self.base + self.slots.len() as u64
+    fn next_seq(&self) -> u64 {
+        self.base + self.span()
+    }
+
+    /// The first seq that was sent to no lane.
+    fn reach(&self) -> u64 {
+        self.unsent.iter().copied().max().unwrap_or(self.base)
     }
 
     pub(super) fn open(&self) -> usize {
@@ -191,16 +154,27 @@ impl<A> Window<A> {
         (self.open > 0).then_some(self.earliest)
     }
 
-    /// Takes an append that carries [`Window::next_seq`].
-    pub(super) fn push(&mut self, append: Arc<Append>, place: u64, deadline: Time, waiter: A) {
-        debug_assert!(self.has_room() && append.token().seq == self.next_seq());
-        self.earliest = self.earliest.min(deadline);
+    /// The colors of the open appends.
+    pub(super) fn colors(&self) -> FxHashSet<Color> {
+        self.slots.iter().flatten().map(|open| open.append.color()).collect()
+    }
+
+    /// Gives an append the next token.
+    pub(super) fn push(&mut self, Queued { index, job, guard }: Queued<A>, ledger: &mut Ledger<A>) {
+        debug_assert!(self.has_room());
+        let cost = open_cost(&job.records);
+        // The caller has checked the bounds; if not, dropping the waiter tells it.
+        let Ok(append) = Append::guarded(self.token(self.next_seq()), job.color, guard, job.records) else {
+            ledger.bytes -= cost;
+            return;
+        };
+        self.earliest = self.earliest.min(job.deadline);
         self.open += 1;
         self.slots.push_back(Some(Box::new(Open {
-            append,
-            place,
-            waiter,
-            deadline,
+            append: Arc::new(append),
+            index,
+            waiter: job.waiter,
+            deadline: job.deadline,
             sent_earlier: false,
             votes: Vec::new(),
             refused: Vec::new(),
@@ -208,98 +182,86 @@ impl<A> Window<A> {
         })));
     }
 
-    /// The first open append, to be sent again over the same connections: what members said of it before does not tell any
-    /// more that nobody has it. `None` where it was not sent, or is not to be any more.
-    pub(super) fn first_again(&mut self) -> Option<Arc<Append>> {
+    /// The first open append, to be sent again over the same connections. `None` where it was not sent, or is stopped.
+    pub(super) fn take_probe(&mut self) -> Option<Arc<Append>> {
         let is_sent = self.reach() > self.base;
         let open = self.slots.front_mut()?.as_mut().filter(|open| is_sent && open.stopped.is_none())?;
         open.sent_earlier = true;
         Some(Arc::clone(&open.append))
     }
 
-    /// Whether an append was sent over the lane's connection in force.
-    pub(super) fn is_sent(&self, lane: usize, seq: u64) -> bool {
-        self.unsent.get(lane).is_some_and(|unsent| *unsent > seq)
-    }
-
-    /// What was not sent over the lane's connection in force, in order. It counts as sent now.
-    pub(super) fn take_unsent(&mut self, lane: usize) -> Vec<Arc<Append>> {
-        let next = self.next_seq();
-        let Some(unsent) = self.unsent.get_mut(lane) else { return Vec::new() };
-        let from = std::mem::replace(unsent, next).max(self.base);
-        let fresh = self.slots.range((from - self.base) as usize..);
-        fresh.flatten().filter(|open| open.stopped.is_none()).map(|open| Arc::clone(&open.append)).collect()
+    /// Whether a token is in the window, and was sent over the lane's current connection.
+    pub(super) fn is_in_flight(&self, lane: usize, token: Token) -> bool {
+        let is_sent = |unsent: &u64| (self.base..*unsent).contains(&token.seq);
+        token.session == self.session && self.unsent.get(lane).is_some_and(is_sent)
     }
 
     pub(super) fn has_unsent(&self, lane: usize) -> bool {
         self.unsent.get(lane).is_some_and(|unsent| (*unsent).max(self.base) < self.next_seq())
     }
 
-    /// The lane's connection is gone, and with it all answers to what was sent over it.
-    pub(super) fn lane_lost(&mut self, lane: usize, members: &[ReplicaId], done: &mut Settle<'_, A>) {
+    /// The appends that were not sent over the lane's current connection, in order. They count as sent now.
+    pub(super) fn take_unsent(&mut self, lane: usize) -> Vec<Arc<Append>> {
+        if !self.has_unsent(lane) {
+            return Vec::new();
+        }
+        let next = self.next_seq();
+        let from = std::mem::replace(&mut self.unsent[lane], next).max(self.base);
+        let fresh = self.slots.range((from - self.base) as usize..);
+        fresh.flatten().filter(|open| open.stopped.is_none()).map(|open| Arc::clone(&open.append)).collect()
+    }
+
+    /// Asks the members of a lane again that refused for a while, in order, and forgets their refusals. Returns whether more is left.
+    pub(super) fn take_retries(&mut self, lane: &[ReplicaId], into: &mut Vec<Request>) -> bool {
+        let mut retries: Vec<(Vec<ReplicaId>, Vec<Arc<Append>>)> = Vec::new();
+        let is_due = |(member, why): &(ReplicaId, AppendRefusal)| why.is_retryable() && lane.contains(member);
+        let slots = self.slots.iter_mut().flatten();
+        let mut due = slots.filter(|open| open.stopped.is_none() && open.refused.iter().any(is_due));
+        let mut bytes = 0;
+        while bytes < MAX_RETRY_BYTES
+            && let Some(open) = due.next()
+        {
+            bytes += open.append.encoded_len();
+            let mut members: Vec<_> = open.refused.extract_if(.., |it| is_due(it)).map(|(member, _)| member).collect();
+            members.sort_unstable();
+            match retries.last_mut() {
+                Some((same, appends)) if *same == members => appends.push(Arc::clone(&open.append)),
+                _ => retries.push((members, vec![Arc::clone(&open.append)])),
+            }
+        }
+        let more = due.next().is_some();
+        into.extend(retries.into_iter().map(|(members, appends)| self.request(members, appends)));
+        more
+    }
+
+    /// The lane's connection is gone, and with it the answers to all that was sent over it.
+    pub(super) fn lane_lost(&mut self, lane: usize, members: &[ReplicaId], ledger: &mut Ledger<A>) {
         let Some(unsent) = self.unsent.get_mut(lane) else { return };
-        let sent = std::mem::replace(unsent, self.base).saturating_sub(self.base) as usize;
+        let unsent = std::mem::replace(unsent, self.base);
         #[cfg(test)]
-        if self.faults.old_refusals_count {
+        if super::Bug::OldRefusalsCount.is_planted() {
             return;
         }
-        for slot in 0..sent.min(self.slots.len()) {
-            let Some(Some(open)) = self.slots.get_mut(slot) else { continue };
+        self.fail_where(ledger, |seq, open| {
+            if seq >= unsent {
+                return None;
+            }
             open.sent_earlier = true;
             open.refused.retain(|(member, _)| !members.contains(member));
-            if open.stopped.is_some() {
-                // It is not sent again, so nobody will say what became of it.
-                self.finish(slot, Err(AppendFailure::Deadline), done);
-            }
-        }
-        self.advance();
+            // A stopped append is not sent again, so its outcome stays unknown.
+            open.stopped.as_ref().map(|_| AppendFailure::Deadline)
+        });
     }
 
-    /// What stands behind appends that failed, each of its color, comes to the same unless some member has it.
-    pub(super) fn stop(&mut self, stops: &Stops, lanes: &[Lane], done: &mut Settle<'_, A>) {
-        let reach = self.reach();
-        for slot in 0..self.slots.len() {
-            let seq = self.base + slot as u64;
-            let Some(Some(open)) = self.slots.get_mut(slot) else { continue };
-            let stop = stops.get(&open.append.color()).filter(|stop| stop.place < open.place);
-            let Some(stop) = stop.filter(|_| open.stopped.is_none()) else { continue };
-            open.stopped = Some(stop.others.clone());
-            // A replica that was not sent it does not have it.
-            let unsent = lanes.iter().zip(&self.unsent).filter(|(_, unsent)| **unsent <= seq);
-            open.refuse_for(unsent.flat_map(|(lane, _)| &lane.members), AppendRefusal::Busy);
-            let is_sent = seq < reach || open.sent_earlier;
-            let outcome = if !is_sent || open.is_refused_by(lanes.iter().flat_map(|lane| &lane.members)) {
-                open.stopped_outcome(AppendRefusal::Busy)
-            } else if stop.is_silent {
-                AppendFailure::RefusedLater(AppendRefusal::StorageFailed)
-            } else {
-                continue;
-            };
-            self.finish(slot, Err(outcome), done);
-        }
-        self.advance();
+    /// As [`Window::lane_lost`] of an expired session: no answer will come for appends that these members have not refused for good.
+    pub(super) fn lane_lost_for_good(&mut self, members: &[ReplicaId], ledger: &mut Ledger<A>) {
+        self.fail_where(ledger, |_, open| {
+            let is_final = |member| open.refused.iter().any(|(who, why)| who == member && !why.is_retryable());
+            (!members.iter().all(is_final)).then_some(AppendFailure::SessionExpired)
+        });
     }
 
-    /// The colors of what is open.
-    pub(super) fn colors(&self) -> FxHashSet<Color> {
-        self.slots.iter().flatten().map(|open| open.append.color()).collect()
-    }
-
-    /// As [`Window::lane_lost`] when nothing is sent any more: what those members have not refused for good, nobody will
-    /// speak of.
-    pub(super) fn lane_lost_for_good(&mut self, members: &[ReplicaId], done: &mut Settle<'_, A>) {
-        for slot in 0..self.slots.len() {
-            let Some(Some(open)) = self.slots.get(slot) else { continue };
-            let spoken =
-                |member: &ReplicaId| open.refused.iter().any(|(who, why)| who == member && !why.is_retryable());
-            if !members.iter().all(spoken) {
-                self.finish(slot, Err(AppendFailure::SessionExpired), done);
-            }
-        }
-        self.advance();
-    }
-
-    /// The members are on other nodes now: `kept` says for each lane which one it was, if it is as before.
+    /// The members are on other nodes now: `kept` says for each lane which one it was, if it is unchanged.
     pub(super) fn lanes_changed(&mut self, kept: &[Option<usize>]) {
         for (lane, unsent) in self.unsent.iter().enumerate() {
             if !kept.contains(&Some(lane)) {
@@ -311,19 +273,30 @@ impl<A> Window<A> {
         self.unsent = kept.iter().map(unsent).collect();
     }
 
-    /// No smaller seq was sent to nobody.
-    fn reach(&self) -> u64 {
-        self.unsent.iter().copied().max().unwrap_or(self.base)
+    /// Stops the appends behind failed ones of their colors, and fails those that no member has.
+    pub(super) fn stop(&mut self, stops: &Stops, lanes: &[Lane], ledger: &mut Ledger<A>) {
+        let (reach, unsent) = (self.reach(), self.unsent.clone());
+        self.fail_where(ledger, |seq, open| {
+            let stop = stops.get(&open.append.color());
+            let stop = stop.filter(|stop| stop.index < open.index && open.stopped.is_none())?;
+            open.stopped = Some(stop.others.clone());
+            open.refuse_where_unsent(lanes, &unsent, AppendRefusal::Busy);
+            let is_sent = seq < reach || open.sent_earlier;
+            if !is_sent || open.is_refused_by(lanes.iter().flat_map(|lane| &lane.members)) {
+                return Some(open.stopped_outcome(AppendRefusal::Busy));
+            }
+            stop.is_silent.then_some(AppendFailure::RefusedLater(AppendRefusal::StorageFailed))
+        });
     }
 
-    /// The numbers of some tokens, as some members say.
-    pub(super) fn appended(&mut self, said: &Appended, run: &Assign, done: &mut Settle<'_, A>) {
-        let view = &said.view;
-        let all = !view.members.is_empty() && view.members.iter().all(|member| said.members.contains(member));
-        let enough = said.settled || all;
+    /// Some members give the numbers of a run of tokens.
+    pub(super) fn appended(&mut self, answer: &Appended, run: &Assign, ledger: &mut Ledger<A>) {
+        let view = &answer.view;
+        let all = !view.members.is_empty() && view.members.iter().all(|member| answer.members.contains(member));
+        let enough = answer.settled || all;
         #[cfg(test)]
-        let enough = enough || self.faults.one_answer_is_enough;
-        // Only what is open: a run may be as long as it likes.
+        let enough = enough || super::Bug::OneAnswerIsEnough.is_planted();
+        // A run may be of any length: only its part in the window is walked.
         let from = run.token.seq.max(self.base);
         let upto = run.token.seq.saturating_add(u64::from(run.tokens)).min(self.next_seq());
         for seq in from..upto {
@@ -332,273 +305,194 @@ impl<A> Window<A> {
             if open.append.count() != run.records || open.append.color() != run.color {
                 continue;
             }
-            let Some(first) = u32::try_from(seq - run.token.seq)
-                .ok()
-                .and_then(|nth| nth.checked_mul(run.records))
-                .and_then(|offset| run.first.plus(offset))
-            else {
-                continue;
-            };
-            let token = open.append.token();
-            let void = said.voids.binary_search_by_key(&token, |(void, _)| *void).ok();
-            let void = void.and_then(|at| said.voids.get(at)).map(|(_, met)| *met);
+            let offset = u32::try_from(seq - run.token.seq).ok().and_then(|nth| nth.checked_mul(run.records));
+            let Some(first) = offset.and_then(|offset| run.first.plus(offset)) else { continue };
+            let void = answer.voids.binary_search_by_key(&open.append.token(), |(void, _)| *void).ok();
+            let void = void.and_then(|at| answer.voids.get(at)).map(|(_, met)| *met);
             #[cfg(test)]
-            let void = void.filter(|_| !self.faults.conditions_always_hold);
-            // Its own numbers are used up: a tail is behind them now.
+            let void = void.filter(|_| !super::Bug::ConditionsAlwaysHold.is_planted());
+            // Its own numbers are used up: the tail is behind them now.
             let is_on_tail = matches!(open.append.condition(), Some(Condition::Tail(_)));
             let void = void.map(|met| if is_on_tail { first.plus(run.records) } else { met });
-            if let Some(void) = if enough { Some(void) } else { open.vote(said, first, void) } {
-                let outcome = void.map_or(Ok(first), |met| Err(AppendFailure::ConditionFailed(met)));
-                self.finish(slot, outcome, done);
+            if let Some(void) = if enough { Some(void) } else { open.vote(answer, first, void) } {
+                self.finish(slot, void.map_or(Ok(first), |met| Err(AppendFailure::ConditionFailed(met))), ledger);
             }
         }
-        self.advance();
+        self.raise_low_mark();
     }
 
-    /// A member does not take a token. `members` is everyone that it was sent to.
+    /// One of `members` refuses a token.
     pub(super) fn refused(
         &mut self,
         seq: u64,
         member: ReplicaId,
         why: AppendRefusal,
         members: &[ReplicaId],
-        session_over: bool,
-        done: &mut Settle<'_, A>,
-    ) -> Refused<Placed<A>> {
-        let Some(slot) = seq.checked_sub(self.base).map(|slot| slot as usize) else { return Refused::Stale };
-        let Some(Some(open)) = self.slots.get_mut(slot) else { return Refused::Stale };
-        if !members.contains(&member) {
-            return Refused::Stale;
-        }
-        open.refused.retain(|(who, _)| *who != member);
-        open.refused.push((member, why));
+        ledger: &mut Ledger<A>,
+    ) -> Option<Refused<A>> {
+        let slot = seq.checked_sub(self.base)? as usize;
+        let open = self.slots.get_mut(slot)?.as_mut().filter(|_| members.contains(&member))?;
+        open.refuse(member, why);
         if !open.is_refused_by(members) {
-            return Refused::Waiting { retry: why.is_retryable() && open.stopped.is_none() };
+            return (why.is_retryable() && open.stopped.is_none()).then_some(Refused::Retry);
         }
-        let expired = AppendRefusal::SessionExpired;
-        let last = open.refused.iter().map(|(_, why)| *why).find(|why| !why.is_retryable() && *why != expired);
-        let known = !open.sent_earlier;
-        let outcome = if let Some(why) = last {
-            if known { AppendFailure::Refused(why) } else { AppendFailure::RefusedLater(why) }
-        } else if open.stopped.is_some() {
-            open.stopped_outcome(why)
-        } else if session_over {
-            if known {
-                let job = self.free(slot, done);
-                self.advance();
-                return job.map_or(Refused::Stale, Refused::Free);
+        let mut reasons = open.refused.iter().map(|(_, why)| *why);
+        let for_good = reasons.clone().find(|why| !why.is_retryable() && *why != AppendRefusal::SessionExpired);
+        let outcome = match for_good {
+            Some(why) if open.sent_earlier => AppendFailure::RefusedLater(why),
+            Some(why) => AppendFailure::Refused(why),
+            None if open.stopped.is_some() => open.stopped_outcome(why),
+            None if self.is_expired && open.sent_earlier => AppendFailure::SessionExpired,
+            None if self.is_expired => {
+                let released = self.release(slot);
+                self.raise_low_mark();
+                return released.map(Refused::Released);
             }
-            AppendFailure::SessionExpired
-        } else if known && open.refused.iter().all(|(_, why)| *why == AppendRefusal::Full) {
-            AppendFailure::Full
-        } else {
-            return Refused::Waiting { retry: true };
+            None if !open.sent_earlier && reasons.all(|why| why == AppendRefusal::Full) => AppendFailure::Full,
+            None => return Some(Refused::Retry),
         };
-        self.finish(slot, Err(outcome), done);
-        self.advance();
-        Refused::Done
+        self.finish(slot, Err(outcome), ledger);
+        self.raise_low_mark();
+        None
     }
 
-    /// Which of a lane's members are to be asked again about what, in order: those that refused for a while. Their refusals
-    /// are forgotten. The second says whether there are more.
-    pub(super) fn take_retries(&mut self, lane: &[ReplicaId]) -> (Vec<Retry>, bool) {
-        let mut retries: Vec<Retry> = Vec::new();
-        let mut bytes = 0;
-        for open in self.slots.iter_mut().flatten().filter(|open| open.stopped.is_none()) {
-            let again = |(member, why): &(ReplicaId, AppendRefusal)| why.is_retryable() && lane.contains(member);
-            let mut members: Vec<_> = open.refused.iter().filter(|one| again(one)).map(|(member, _)| *member).collect();
-            if members.is_empty() {
-                continue;
-            }
-            if bytes >= MAX_RETRY_BYTES {
-                return (retries, true);
-            }
-            bytes += open.append.encoded_len();
-            members.sort_unstable();
-            open.refused.retain(|one| !again(one));
-            let append = Arc::clone(&open.append);
-            match retries.last_mut() {
-                Some((same, appends)) if *same == members => appends.push(append),
-                _ => retries.push((members, vec![append])),
-            }
-        }
-        (retries, false)
-    }
-
-    /// Ends what is past its deadline. Returns whether somebody was silent about it.
-    pub(super) fn expire(
-        &mut self,
-        now: Time,
-        members: &[ReplicaId],
-        session_over: bool,
-        done: &mut Settle<'_, A>,
-    ) -> bool {
+    /// Fails the appends that are past their deadlines. Returns whether a member has left one unanswered.
+    pub(super) fn time_out(&mut self, now: Time, members: &[ReplicaId], ledger: &mut Ledger<A>) -> bool {
         if self.open == 0 || now < self.earliest {
             return false;
         }
-        let (reach, mut silent) = (self.reach(), false);
-        self.earliest = Time(u64::MAX);
-        for slot in 0..self.slots.len() {
-            let sent = self.base + (slot as u64) < reach;
-            let Some(Some(open)) = self.slots.get(slot) else { continue };
+        let (reach, is_expired, mut earliest, mut silent) = (self.reach(), self.is_expired, NEVER, false);
+        self.fail_where(ledger, |seq, open| {
             if open.deadline > now {
-                self.earliest = self.earliest.min(open.deadline);
-                continue;
+                earliest = earliest.min(open.deadline);
+                return None;
             }
-            let outcome = if !open.sent_earlier && !sent {
-                AppendFailure::NotSent
-            } else if session_over {
-                AppendFailure::SessionExpired
-            } else {
-                match open.refused.last() {
-                    Some((_, why))
-                        if !open.sent_earlier && open.votes.is_empty() && open.refused.len() == members.len() =>
-                    {
-                        AppendFailure::NotTaken(*why)
-                    }
-                    _ => AppendFailure::Deadline,
-                }
+            let is_refused = !open.sent_earlier && open.votes.is_empty() && open.refused.len() == members.len();
+            let outcome = match open.refused.last() {
+                _ if !open.sent_earlier && seq >= reach => AppendFailure::NotSent,
+                _ if is_expired => AppendFailure::SessionExpired,
+                Some((_, why)) if is_refused => AppendFailure::NotTaken(*why),
+                _ => AppendFailure::Deadline,
             };
             silent |= outcome == AppendFailure::Deadline;
-            self.finish(slot, Err(outcome), done);
-        }
-        self.advance();
+            Some(outcome)
+        });
+        self.earliest = earliest;
         silent
     }
 
-    /// The session is over: what was never sent comes back in order, what an earlier connection had is failed, the rest
-    /// stays until its members have spoken.
-    ///
-    /// Nothing is sent to anyone any more. What did not get to a lane, its members do not hold: they count as having said
-    /// so.
-    pub(super) fn session_over(&mut self, lanes: &[Lane], done: &mut Settle<'_, A>) -> Vec<Placed<A>> {
-        let mut free = Vec::new();
-        let reach = self.reach();
-        for slot in 0..self.slots.len() {
-            let sent = self.base + (slot as u64) < reach;
-            let seq = self.base + slot as u64;
-            match self.slots.get_mut(slot) {
-                Some(Some(open)) if open.sent_earlier => {
-                    self.finish(slot, Err(AppendFailure::SessionExpired), done);
-                }
-                Some(Some(_)) if !sent => free.extend(self.free(slot, done)),
-                Some(Some(open)) => {
-                    let missed = lanes.iter().zip(&self.unsent).filter(|(_, unsent)| **unsent <= seq);
-                    open.refuse_for(missed.flat_map(|(lane, _)| &lane.members), AppendRefusal::SessionExpired);
-                }
-                _ => {}
+    /// The session has expired, and nothing new is sent in it. Appends that were never sent come back in order, those that were sent
+    /// more than once fail, and the rest stays until its members have answered.
+    pub(super) fn session_expired(&mut self, lanes: &[Lane], ledger: &mut Ledger<A>) -> Vec<Queued<A>> {
+        let (reach, mut released) = (self.reach(), Vec::new());
+        for (slot, seq) in (self.base..self.next_seq()).enumerate() {
+            let Some(Some(open)) = self.slots.get_mut(slot) else { continue };
+            if open.sent_earlier {
+                self.finish(slot, Err(AppendFailure::SessionExpired), ledger);
+            } else if seq >= reach {
+                released.extend(self.release(slot));
+            } else {
+                open.refuse_where_unsent(lanes, &self.unsent, AppendRefusal::SessionExpired);
             }
         }
         let next = self.next_seq();
         self.unsent.fill(next);
-        self.advance();
-        free
+        self.is_expired = true;
+        self.raise_low_mark();
+        released
     }
 
-    /// Ends everything that is left.
-    pub(super) fn fail_all(&mut self, why: &AppendFailure, done: &mut Settle<'_, A>) {
-        for slot in 0..self.slots.len() {
-            self.finish(slot, Err(why.clone()), done);
-        }
-        self.advance();
+    pub(super) fn fail_all(&mut self, why: &AppendFailure, ledger: &mut Ledger<A>) {
+        self.fail_where(ledger, |_, _| Some(why.clone()));
     }
 
-    fn finish(&mut self, slot: usize, outcome: Result<SeqNum, AppendFailure>, done: &mut Settle<'_, A>) {
-        if let Some(open) = self.slots.get_mut(slot).and_then(Option::take) {
-            self.open -= 1;
-            *done.bytes -= open.append.encoded_len() as u64;
-            if let Err(why) = &outcome
-                && open.stopped.is_none()
-            {
-                // Under the tokens of another session the rest of a chain would close the gap.
-                let is_link = matches!(open.append.guard(), Some(Guard::Extended(Extended::Chained(_))));
-                let why = if is_link && why.of_those_behind().is_none() { &AppendFailure::NotSent } else { why };
-                note_stop(done.stops, open.append.color(), open.place, why);
+    /// Fails the open appends, in order, for which `failure` gives a reason; it is told their seqs.
+    fn fail_where(
+        &mut self,
+        ledger: &mut Ledger<A>,
+        mut failure: impl FnMut(u64, &mut Open<A>) -> Option<AppendFailure>,
+    ) {
+        for (slot, seq) in (self.base..self.next_seq()).enumerate() {
+            if let Some(why) = self.slots[slot].as_mut().and_then(|open| failure(seq, open)) {
+                self.finish(slot, Err(why), ledger);
             }
-            done.outcomes.push((open.waiter, outcome));
         }
+        self.raise_low_mark();
     }
 
-    fn free(&mut self, slot: usize, done: &mut Settle<'_, A>) -> Option<Placed<A>> {
+    fn finish(&mut self, slot: usize, outcome: Result<SeqNum, AppendFailure>, ledger: &mut Ledger<A>) {
+        let Some(open) = self.slots.get_mut(slot).and_then(Option::take) else { return };
+        self.open -= 1;
+        if let (Err(why), None) = (&outcome, &open.stopped) {
+            // Under the tokens of another session the rest of a chain would close the gap.
+            let is_link = matches!(open.append.guard(), Some(Guard::Extended(Extended::Chained(_))));
+            let why = if is_link && why.of_those_behind().is_none() { &AppendFailure::NotSent } else { why };
+            ledger.stop(open.append.color(), open.index, why);
+        }
+        ledger.finish(open.append.encoded_len() as u64, open.waiter, outcome);
+    }
+
+    /// Takes an append's token away.
+    fn release(&mut self, slot: usize) -> Option<Queued<A>> {
         let open = self.slots.get_mut(slot).and_then(Option::take)?;
         self.open -= 1;
-        *done.bytes -= open.append.encoded_len() as u64;
         let (color, records) = (open.append.color(), open.append.records().to_vec());
         let job = Job { color, records, condition: None, deadline: open.deadline, waiter: open.waiter };
-        Some(Placed { place: open.place, job, guard: open.append.guard().cloned() })
+        Some(Queued { index: open.index, job, guard: open.append.guard().cloned() })
     }
 
-    fn advance(&mut self) {
-        while let Some(None) = self.slots.front() {
-            self.slots.pop_front();
+    fn raise_low_mark(&mut self) {
+        while self.slots.pop_front_if(|slot| slot.is_none()).is_some() {
             self.base += 1;
         }
     }
 }
 
 impl<A> Open<A> {
-    /// Whether the last word of all these members is a refusal.
+    /// Whether the last answer of all these members is a refusal.
     fn is_refused_by<'a>(&self, members: impl IntoIterator<Item = &'a ReplicaId>) -> bool {
         let refused = |member: &ReplicaId| self.refused.iter().any(|(who, _)| who == member);
         self.votes.is_empty() && members.into_iter().all(refused)
     }
 
-    /// Counts these members as having refused it.
-    fn refuse_for<'a>(&mut self, members: impl Iterator<Item = &'a ReplicaId>, why: AppendRefusal) {
-        for member in members {
-            self.refused.retain(|(who, _)| who != member);
-            self.refused.push((*member, why));
-        }
+    fn refuse(&mut self, member: ReplicaId, why: AppendRefusal) {
+        self.refused.retain(|(who, _)| *who != member);
+        self.refused.push((member, why));
     }
 
-    /// What it comes to where one before it failed, and all members refused it, at last like this.
+    /// Members that were not sent it do not have it: they count as having refused it.
+    fn refuse_where_unsent(&mut self, lanes: &[Lane], unsent: &[u64], why: AppendRefusal) {
+        let seq = self.append.token().seq;
+        let missed = lanes.iter().zip(unsent).filter(|(_, unsent)| **unsent <= seq);
+        missed.flat_map(|(lane, _)| &lane.members).for_each(|member| self.refuse(*member, why));
+    }
+
+    /// The outcome of a stopped append that all members have refused, the last one with `why`.
     fn stopped_outcome(&self, why: AppendRefusal) -> AppendFailure {
-        match &self.stopped {
-            Some(outcome) if !self.sent_earlier => outcome.clone(),
-            _ => AppendFailure::RefusedLater(why),
-        }
+        self.stopped.clone().filter(|_| !self.sent_earlier).unwrap_or(AppendFailure::RefusedLater(why))
     }
 
-    /// Counts what some members said. Once all of that view have said the same: whether the number names nothing, and why.
-    fn vote(&mut self, said: &Appended, first: SeqNum, void: Option<Met>) -> Option<Option<Met>> {
-        let places = said.members.iter().filter_map(|member| said.view.index_of(*member)).filter(|place| *place < 64);
-        let members = places.fold(0_u64, |members, place| members | 1 << place);
+    /// Counts an answer. Once all members of its view agree: whether the append is void, and what its condition met.
+    fn vote(&mut self, answer: &Appended, first: SeqNum, void: Option<Met>) -> Option<Option<Met>> {
+        let view = &answer.view;
+        let indexes = answer.members.iter().filter_map(|member| view.index_of(*member)).filter(|index| *index < 64);
+        let members = indexes.fold(0_u64, |members, index| members | 1 << index);
         if members == 0 {
             return None;
         }
-        let everyone = u64::MAX >> (64 - said.view.members.len().clamp(1, 64));
-        let same = |vote: &&mut Vote| {
-            vote.view == said.view.number && vote.first == first && vote.void.is_some() == void.is_some()
-        };
+        let everyone = u64::MAX >> (64 - view.members.len().clamp(1, 64));
+        let same =
+            |vote: &&mut Vote| vote.view == view.number && vote.first == first && vote.void.is_some() == void.is_some();
         if let Some(vote) = self.votes.iter_mut().find(same) {
             vote.members |= members;
-            // One that has copied the outcome alone does not know what the condition met.
+            // A member that has only copied the outcome does not know what the condition met.
             vote.void = vote.void.max(void);
             return (vote.members == everyone).then_some(vote.void);
         }
         if self.votes.len() >= MAX_VOTES {
             self.votes.remove(0);
         }
-        self.votes.push(Vote { view: said.view.number, first, void, members });
+        self.votes.push(Vote { view: view.number, first, void, members });
         (members == everyone).then_some(void)
     }
-}
-
-/// Where finished appends go, and the bytes that they give back.
-pub(super) struct Settle<'a, A> {
-    pub outcomes: &'a mut AppendOutcomes<A>,
-    pub bytes: &'a mut u64,
-    pub stops: &'a mut Stops,
-}
-
-/// An append has failed: notes whether that is for others of its color too, and what they come to.
-pub(super) fn note_stop(stops: &mut Stops, color: Color, place: u64, why: &AppendFailure) {
-    // Appends to a color on several shards have no order.
-    if color.is_wide() {
-        return;
-    }
-    let Some(others) = why.of_those_behind() else { return };
-    let is_silent = matches!(why, AppendFailure::RefusedLater(AppendRefusal::StorageFailed));
-    let first = stops.entry(color).or_insert(Stop { place, others, is_silent });
-    first.place = first.place.min(place);
 }

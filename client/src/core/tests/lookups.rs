@@ -127,8 +127,8 @@ struct Shard {
 
 impl Shard {
     fn new(refuses: bool, lookups_are_made_once: bool) -> Self {
-        let (mut bench, _) = known_by_address();
-        bench.core.faults.lookups_are_made_once = lookups_are_made_once;
+        let (bench, _) = known_by_address();
+        planted::plant(lookups_are_made_once.then_some(Bug::LookupsAreMadeOnce));
         let asked = (0..3).map(|node| (node, 1)).collect();
         Self {
             bench,

@@ -90,7 +90,7 @@ fn a_shard_that_no_color_led_to_is_looked_for_in_a_nodes_status() {
         })
         .into();
     say(&mut bench, Answer::Status { id: *id, status: Box::new(status) });
-    assert!(bench.core.paths.place(ShardId(8)).is_none(), "nobody asked for that");
+    assert!(bench.core.routing.location(ShardId(8)).is_none(), "nobody asked for that");
     let (far, address) = bench.core.wanted_nodes().last().unwrap();
     assert_eq!(address, "far");
     bench.core.connected(far);

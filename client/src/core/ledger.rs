@@ -1,0 +1,48 @@
+//! The accounts of the appends to one shard: the bytes that are open, the outcomes, and the failures that stop later appends.
+
+use rustc_hash::FxHashMap;
+
+use flexlog_protocol::api::AppendRefusal;
+use flexlog_protocol::{Color, SeqNum};
+
+use super::{AppendFailure, AppendOutcomes};
+
+/// A failed append, behind which later appends to its color fail too.
+#[derive(Debug)]
+pub(super) struct Stop {
+    /// Its index among the appends submitted to the shard.
+    pub index: u64,
+    /// The outcome of the later ones that no member has.
+    pub others: AppendFailure,
+    /// The members answer no more, so the outcome of later ones that were sent is unknown.
+    pub is_silent: bool,
+}
+
+/// The first failed append of each color.
+pub(super) type Stops = FxHashMap<Color, Stop>;
+
+#[derive(Debug)]
+pub(super) struct Ledger<A> {
+    /// Of the records that are queued or in a window.
+    pub bytes: u64,
+    /// Not applied to later appends yet.
+    pub stops: Stops,
+    /// Not taken by the caller yet.
+    pub outcomes: AppendOutcomes<A>,
+}
+
+impl<A> Ledger<A> {
+    pub(super) fn finish(&mut self, bytes: u64, waiter: A, outcome: Result<SeqNum, AppendFailure>) {
+        self.bytes -= bytes;
+        self.outcomes.push((waiter, outcome));
+    }
+
+    /// Notes a failure, if it stops later appends to its color.
+    pub(super) fn stop(&mut self, color: Color, index: u64, why: &AppendFailure) {
+        // Appends to a wide color have no order.
+        let Some(others) = why.of_those_behind().filter(|_| !color.is_wide()) else { return };
+        let is_silent = matches!(why, AppendFailure::RefusedLater(AppendRefusal::StorageFailed));
+        let first = self.stops.entry(color).or_insert(Stop { index, others, is_silent });
+        first.index = first.index.min(index);
+    }
+}

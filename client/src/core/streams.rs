@@ -1,0 +1,308 @@
+//! Streams, the parts of subscriptions at one shard each: their positions and their credit.
+//!
+//! Each has a window of bytes. Deliveries that the user has not taken, and the node's credit, together never exceed it by more than
+//! one record, so a slow user costs that much memory and no more. After a reconnect a stream goes on from the first number that
+//! did not come; numbers that come twice are skipped.
+
+use rustc_hash::FxHashMap;
+use uuid::Uuid;
+
+use flexlog_protocol::api::{Answer, Failure, PayloadFilter, Request, RequestId, delivered_cost};
+use flexlog_protocol::{Color, Record, SeqNum, ShardId, Tag, Time, Token};
+
+use super::backoff::Backoff;
+use super::nodes::{NodeId, Routing, To};
+use super::settling::InDoubt;
+
+/// The first and the longest wait before a node that is not ready is asked again, in microseconds.
+const RETRY_MICROS: (u64, u64) = (5_000, 500_000);
+
+/// A shard is probed when a stream has had nothing from it for this long, in microseconds.
+const IDLE_MICROS: u64 = 10_000_000;
+
+/// What a subscription is for.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Wanted {
+    /// The log.
+    pub color: Color,
+    /// Only records of this sub-stream.
+    pub tag: Option<Tag>,
+    /// Inclusive.
+    pub from: SeqNum,
+}
+
+impl Wanted {
+    /// All records of `color` from `from` on.
+    #[must_use]
+    pub fn all(color: Color, from: SeqNum) -> Self {
+        Self { color, tag: None, from }
+    }
+}
+
+/// What a subscription got.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Delivery {
+    /// Records, in order; everything below `upto` has come now.
+    Records {
+        /// May be empty.
+        records: Vec<(SeqNum, Record)>,
+        /// Exclusive.
+        upto: SeqNum,
+    },
+    /// What was there up to and including this number is gone; it goes on behind.
+    Trimmed(SeqNum),
+    /// It is over.
+    Failed(Failure),
+}
+
+#[derive(Debug)]
+struct Stream {
+    subscription: RequestId,
+    /// `from` is the first number that did not come yet.
+    wanted: Wanted,
+    shard: ShardId,
+    node: NodeId,
+    window: u64,
+    /// Bytes that came and that the user has not taken.
+    held: u64,
+    /// Bytes that the user has taken and the node has no credit for yet.
+    owed: u64,
+    /// Whether the node has been asked, over the current connection.
+    asked: bool,
+    /// When it was asked, or answered last.
+    heard: Time,
+    retry_at: Option<Time>,
+    /// The decision that its next record waits for.
+    blocked_by: Option<Token>,
+    /// Records with these tags are asked for without their payloads.
+    omitted: Vec<Tag>,
+}
+
+impl Stream {
+    fn is_idle(&self, now: Time) -> bool {
+        self.asked && self.heard.after(IDLE_MICROS) <= now
+    }
+
+    /// Has its node stop sending, if that was asked.
+    fn leave(&mut self, id: RequestId, ended: &mut Vec<(NodeId, RequestId)>, routing: &mut Routing) {
+        if std::mem::take(&mut self.asked) {
+            ended.push((self.node, id));
+            routing.nodes.wake(self.node);
+        }
+    }
+}
+
+/// The streams of all subscriptions of a client.
+#[derive(Debug)]
+pub(super) struct Streams {
+    open: FxHashMap<RequestId, Stream>,
+    /// Those that may have something to send.
+    dirty: Vec<RequestId>,
+    /// To be unsubscribed.
+    ended: Vec<(NodeId, RequestId)>,
+    /// When each shard was probed last.
+    probed: FxHashMap<ShardId, Time>,
+    backoff: Backoff,
+}
+
+impl Streams {
+    pub(super) fn new(seed: Uuid) -> Self {
+        let (open, probed) = (FxHashMap::default(), FxHashMap::default());
+        Self { open, dirty: Vec::new(), ended: Vec::new(), probed, backoff: Backoff::new(RETRY_MICROS, seed) }
+    }
+
+    pub(super) fn begin(
+        &mut self,
+        id: RequestId,
+        subscription: RequestId,
+        wanted: Wanted,
+        shard: ShardId,
+        window: u64,
+        routing: &mut Routing,
+    ) {
+        let stream = Stream {
+            subscription,
+            wanted,
+            shard,
+            node: routing.pick(To::Shard(shard)),
+            window,
+            held: 0,
+            owed: 0,
+            asked: false,
+            heard: Time::default(),
+            retry_at: None,
+            blocked_by: None,
+            omitted: Vec::new(),
+        };
+        self.open.insert(id, stream);
+        self.dirty.push(id);
+    }
+
+    pub(super) fn omit_payloads(&mut self, id: RequestId, tags: &[Tag]) {
+        self.open.entry(id).and_modify(|stream| stream.omitted = tags.to_vec());
+    }
+
+    /// `None`: the request is no stream.
+    pub(super) fn subscription_of(&self, id: RequestId) -> Option<RequestId> {
+        self.open.get(&id).map(|stream| stream.subscription)
+    }
+
+    pub(super) fn consumed(&mut self, id: RequestId, bytes: u64, routing: &mut Routing) {
+        let Some(stream) = self.open.get_mut(&id) else { return };
+        stream.held = stream.held.saturating_sub(bytes);
+        stream.owed += bytes;
+        // Not for each record: a quarter of the window is worth a message.
+        if stream.owed >= stream.window / 4 {
+            self.dirty.push(id);
+            routing.nodes.wake(stream.node);
+        }
+    }
+
+    pub(super) fn end(&mut self, id: RequestId, routing: &mut Routing) {
+        if let Some(mut stream) = self.open.remove(&id) {
+            stream.leave(id, &mut self.ended, routing);
+        }
+    }
+
+    /// The connection to this node is gone, and its streams with it.
+    pub(super) fn disconnected(&mut self, node: NodeId) {
+        self.ended.retain(|(at, _)| *at != node);
+        for stream in self.open.values_mut().filter(|stream| stream.node == node) {
+            (stream.asked, stream.retry_at) = (false, None);
+        }
+        self.backoff.reset();
+    }
+
+    /// A node came or went: streams that were not asked for pick their nodes anew.
+    pub(super) fn reroute(&mut self, routing: &mut Routing) {
+        for (id, stream) in self.open.iter_mut().filter(|(_, stream)| !stream.asked && stream.retry_at.is_none()) {
+            stream.node = routing.pick(To::Shard(stream.shard));
+            self.dirty.push(*id);
+        }
+        self.dirty.sort_unstable();
+        self.dirty.dedup();
+    }
+
+    /// Whether a stream is at this node.
+    pub(super) fn needs(&self, node: NodeId) -> bool {
+        self.open.values().any(|stream| stream.node == node)
+    }
+
+    /// Takes in an answer, and returns the stream's delivery if there is one. A record in doubt goes to `in_doubt`.
+    pub(super) fn answer(
+        &mut self,
+        now: Time,
+        from: NodeId,
+        id: RequestId,
+        answer: Answer,
+        routing: &mut Routing,
+        in_doubt: &mut Option<InDoubt>,
+    ) -> Option<Delivery> {
+        // A stream that has moved ignores its old node.
+        let stream = self.open.get_mut(&id).filter(|stream| stream.node == from)?;
+        stream.heard = now;
+        let next = stream.wanted.from;
+        match answer {
+            Answer::Delivered { mut records, upto, .. } => {
+                if records.first().is_some_and(|(number, _)| *number < next) {
+                    records.retain(|(number, _)| *number >= next);
+                }
+                if upto <= next && records.is_empty() {
+                    return None;
+                }
+                stream.held += records.iter().map(|(_, record)| delivered_cost(record)).sum::<u64>();
+                (stream.wanted.from, stream.blocked_by) = (next.max(upto), None);
+                self.backoff.reset();
+                Some(Delivery::Records { records, upto: stream.wanted.from })
+            }
+            Answer::Trimmed { point, .. } if point >= next => {
+                stream.wanted.from = point.above();
+                Some(Delivery::Trimmed(point))
+            }
+            Answer::Failed { why: Failure::NotReady(_), .. } => {
+                (stream.asked, stream.retry_at) = (false, Some(self.backoff.next(now)));
+                routing.move_on(To::Shard(stream.shard), from);
+                None
+            }
+            Answer::Failed { why, .. } => self.open.remove(&id).map(|_| Delivery::Failed(why)),
+            Answer::Pending { decision, .. } => {
+                stream.blocked_by = Some(decision);
+                *in_doubt = Some(InDoubt { decision, color: stream.wanted.color, shard: stream.shard });
+                None
+            }
+            _ => None,
+        }
+    }
+
+    /// A decision could not be resolved. A node reports it once, so the streams that it blocks begin anew after a while.
+    pub(super) fn restart_blocked(&mut self, now: Time, decision: Token, routing: &mut Routing) {
+        for (id, stream) in self.open.iter_mut().filter(|(_, it)| it.asked && it.blocked_by == Some(decision)) {
+            stream.leave(*id, &mut self.ended, routing);
+            (stream.blocked_by, stream.retry_at) = (None, Some(self.backoff.next(now)));
+        }
+    }
+
+    /// Shards to probe, each by a color: a member that is cut off from its leader answers pings, and delivers nothing.
+    pub(super) fn take_idle(&mut self, now: Time) -> Vec<(ShardId, Color)> {
+        let mut idle = Vec::new();
+        for stream in self.open.values().filter(|stream| stream.is_idle(now)) {
+            let probed = self.probed.entry(stream.shard).or_default();
+            if probed.after(IDLE_MICROS) <= now {
+                *probed = now;
+                idle.push((stream.shard, stream.wanted.color));
+            }
+        }
+        idle.sort_unstable();
+        idle
+    }
+
+    /// A member of this shard has answered a probe: idle streams at other members move there.
+    pub(super) fn move_idle(&mut self, now: Time, shard: ShardId, routing: &mut Routing) {
+        let node = routing.pick(To::Shard(shard));
+        for (id, stream) in
+            self.open.iter_mut().filter(|(_, it)| it.shard == shard && it.is_idle(now) && it.node != node)
+        {
+            stream.leave(*id, &mut self.ended, routing);
+            stream.node = node;
+            self.dirty.push(*id);
+        }
+    }
+
+    pub(super) fn tick(&mut self, now: Time, routing: &mut Routing) {
+        for (id, stream) in &mut self.open {
+            if stream.retry_at.take_if(|at| *at <= now).is_some() {
+                stream.node = routing.pick(To::Shard(stream.shard));
+                self.dirty.push(*id);
+            }
+        }
+    }
+
+    pub(super) fn next_deadline(&self) -> Option<Time> {
+        self.open.values().filter_map(|stream| stream.retry_at).min()
+    }
+
+    pub(super) fn take_requests(&mut self, now: Time, node: NodeId, into: &mut Vec<Request>) {
+        let ended = self.ended.extract_if(.., |(at, _)| *at == node);
+        into.extend(ended.map(|(_, id)| Request::Unsubscribe { id }));
+        let here = |id: &mut RequestId| self.open.get(id).is_none_or(|stream| stream.node == node);
+        for id in self.dirty.extract_if(.., here).collect::<Vec<_>>() {
+            let Some(stream) = self.open.get_mut(&id).filter(|stream| stream.retry_at.is_none()) else { continue };
+            let bytes = std::mem::take(&mut stream.owed);
+            if stream.asked {
+                into.extend((bytes > 0).then_some(Request::Credit { id, bytes }));
+                continue;
+            }
+            (stream.asked, stream.heard) = (true, now);
+            let Wanted { color, tag, from } = stream.wanted.clone();
+            let credit = stream.window.saturating_sub(stream.held);
+            if stream.omitted.is_empty() {
+                into.push(Request::Subscribe { id, color, tag, from, credit });
+            } else {
+                // Nothing may be sent before the filter is there.
+                into.push(Request::Subscribe { id, color, tag, from, credit: 0 });
+                into.push(PayloadFilter { subscription: id, tags: stream.omitted.clone() }.to_request(color));
+                into.push(Request::Credit { id, bytes: credit });
+            }
+        }
+    }
+}
