@@ -6,7 +6,8 @@ use flexlog_protocol::limits::MAX_CONDITIONS;
 use flexlog_protocol::{Condition, Guard, Record, SeqNum};
 
 use crate::error::AppendError;
-use crate::log::{Log, NextOutcome, numbers_of};
+use crate::log::{Log, numbers_of};
+use crate::read::NextOutcome;
 
 /// What [`Log::append_or_read`] came to.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -36,7 +37,7 @@ impl Log {
         conditions: &[Condition],
     ) -> Result<Range<SeqNum>, AppendError> {
         let (count, guard) = (records.len(), self.guard(conditions).await?);
-        let first = self.submit_with(records, guard, self.inner().handle.append_deadline()).await?.await?;
+        let first = self.submit_with(records, guard, self.handle().append_deadline()).await?.await?;
         Ok(numbers_of(first, count))
     }
 

@@ -1,4 +1,4 @@
-//! [`Cursor`]: how far somebody has come with a color, kept under a name.
+//! [`Cursor`]: a consumer's position in a color, kept under a name.
 //!
 //! What is saved is a record of a color of its own, `NAME.cursors`, whose tag is the cursor's name: 8 bytes of the number to go
 //! on at, little-endian, and 16 that name who saved it. Each is appended on condition that the one before is the last, so of two
@@ -40,7 +40,7 @@ pub enum CursorError {
 /// Why a cursor was not saved.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SaveError {
-    /// Somebody else has saved under this name since it was loaded here. Nothing was saved.
+    /// Another consumer has saved under this name since it was loaded here. Nothing was saved.
     #[error(
         "cursor '{name}' of color '{color}' belongs to somebody else by now, who has saved it since it was loaded here: stop, or \
          load it again and go on from there"
@@ -59,9 +59,9 @@ pub enum SaveError {
     Read(#[from] ReadError),
 }
 
-/// How far somebody has come with a color, kept in the cluster under a name, and as durable as records are.
+/// A consumer's position in a color, kept in the cluster under a name, and as durable as records are.
 ///
-/// One at a time goes by a name: who loads it last and saves has it, and whoever had it before is told when it saves.
+/// A name has one consumer at a time: the last to load and save it. The one before is told when it saves.
 ///
 /// ```no_run
 /// # async fn example(log: flexlog_client::Log) -> Result<(), Box<dyn std::error::Error>> {
@@ -102,7 +102,7 @@ impl Log {
     pub async fn cursor(&self, name: &str) -> Result<Cursor, CursorError> {
         let invalid = |source| CursorError::Name { name: name.to_owned(), color: self.name().to_owned(), source };
         let tag = Tag::new(name.to_owned()).map_err(invalid)?;
-        let client = Client::new(self.inner().handle.clone());
+        let client = Client { handle: self.handle().clone() };
         let kept = client.color(&format!("{}.cursors", self.name())).await?.tag(tag);
         let mut cursor = Cursor {
             log: self.clone(),
@@ -138,7 +138,7 @@ impl Cursor {
         self.log.subscribe(self.position.unwrap_or(SeqNum::MIN))
     }
 
-    /// Loads it again, and takes it over from whoever saved it last. Returns the position.
+    /// Loads it again, and takes it over from the consumer that saved it last. Returns the position.
     ///
     /// # Errors
     /// [`ReadError`].
@@ -153,7 +153,7 @@ impl Cursor {
     /// Saves the number to go on at: one above the last record that was dealt with, or what [`Event::Progress`] said.
     ///
     /// # Errors
-    /// [`SaveError::Lost`] where somebody else has saved it meanwhile. After other errors it may be saved or not; to save again
+    /// [`SaveError::Lost`] where another consumer has saved it meanwhile. After other errors it may be saved or not; to save again
     /// is safe.
     ///
     /// [`Event::Progress`]: crate::Event::Progress
@@ -161,7 +161,7 @@ impl Cursor {
         let mut payload = next.to_raw().to_le_bytes().to_vec();
         payload.extend(self.owner.as_bytes());
         let number = loop {
-            // Until there is an answer: nobody may wait for it any more.
+            // Until there is an answer: the future may be dropped before that.
             let was_in_doubt = std::mem::replace(&mut self.is_in_doubt, true);
             match self.kept.append_after(self.last, &payload).await {
                 Ok(number) => break number,

@@ -2,10 +2,8 @@
 
 use std::time::Duration;
 
-use flexlog_protocol::api::{AppendRefusal, Failure};
+use flexlog_protocol::api::{Answer, AppendRefusal, Failure};
 use flexlog_protocol::{RecordError, SeqNum};
-
-use crate::core::CallFailure;
 
 /// The node did not answer in time.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -170,7 +168,7 @@ impl AppendError {
     }
 }
 
-/// Why a call came to nothing, before anyone says what it was for.
+/// Why a call has failed, without the operation that it was for.
 #[derive(Debug)]
 pub(crate) enum CallError {
     NoAnswer(NoAnswer),
@@ -180,11 +178,9 @@ pub(crate) enum CallError {
 }
 
 impl CallError {
-    pub(crate) fn new(failure: CallFailure, no_answer: impl FnOnce(Option<String>) -> NoAnswer) -> Self {
-        match failure {
-            CallFailure::Failed(why) => Self::Failed(why),
-            CallFailure::Deadline(trouble) => Self::NoAnswer(no_answer(trouble)),
-        }
+    /// Of a call that has not brought the answer that was expected.
+    pub(crate) fn of(outcome: Result<Answer, Self>) -> Self {
+        outcome.err().unwrap_or(Self::Unexpected)
     }
 }
 

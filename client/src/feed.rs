@@ -5,7 +5,8 @@ use std::time::Duration;
 use flexlog_protocol::{Record, SeqNum, Tag};
 
 use crate::error::{CallError, ReadError, SubscribeError};
-use crate::log::{Log, PrevOutcome};
+use crate::log::Log;
+use crate::read::PrevOutcome;
 use crate::subscription::{Event, Subscription};
 use crate::tagged::Tagged;
 
@@ -113,7 +114,7 @@ impl Log {
     /// [`ReadError`]: the end cannot be had.
     pub async fn feed(&self, options: impl Into<FeedOptions>) -> Result<Feed, ReadError> {
         let options: FeedOptions = options.into();
-        let subscription = self.follow_without(options.tag.as_ref(), options.from, &options.omitted);
+        let subscription = self.follow(options.tag.as_ref(), options.from, &options.omitted);
         let end = Some(self.end_of(options.tag.as_ref(), SeqNum::MAX).await?);
         Ok(Feed { log: self.clone(), options, subscription, end })
     }

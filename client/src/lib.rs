@@ -11,9 +11,10 @@
 //!
 //! The client needs a tokio runtime of either kind, with its I/O and time drivers enabled.
 //!
-//! A record that was read or delivered over TCP is a part of the block that it was read in, up to 64 KiB: whoever keeps
+//! A record that was read or delivered over TCP is a part of the block that it was read in, up to 64 KiB: a program that keeps
 //! few small records of many for long should copy their payloads.
 
+mod atomic;
 mod conditional;
 // Public for the simulator, and because the first release offered it. cargo-semver-checks reads what rustdoc writes, and goes on
 // checking a hidden item only if it is deprecated there.
@@ -25,12 +26,12 @@ mod error;
 mod feed;
 mod log;
 mod payload;
+mod read;
 mod shell;
 mod subscription;
 mod tagged;
-mod together;
 mod tracked;
-mod wide;
+mod trim;
 mod writer;
 
 pub use flexlog_protocol::api::{
@@ -43,15 +44,16 @@ pub use flexlog_protocol::{
     ClusterId, Color, Condition, Epoch, Record, RecordError, ReplicaId, SeqNum, ShardId, Tag, Token, View,
 };
 
+pub use atomic::TogetherError;
 pub use conditional::Conditional;
 pub use cursor::{Cursor, CursorError, SaveError};
 pub use error::{AppendError, AuxError, ColorError, NoAnswer, ReadError, StatusError, SubscribeError, TrimError};
 pub use feed::{Feed, FeedOptions, Records};
-pub use log::{Log, NextOutcome, Pending, PrevOutcome, ReadOutcome};
+pub use log::{Log, Pending};
 pub use payload::IntoPayload;
+pub use read::{NextOutcome, PrevOutcome, ReadOutcome};
 pub use shell::{Builder, Client, ColorOptions, Dialer};
 pub use subscription::{Event, Subscription};
 pub use tagged::Tagged;
-pub use together::TogetherError;
 pub use tracked::Tracked;
 pub use writer::{Writer, WriterError};

@@ -8,56 +8,32 @@ pub trait IntoPayload {
     fn into_payload(self) -> Bytes;
 }
 
-macro_rules! taken_over {
-    ($($owned:ty),*) => {
-        $(impl IntoPayload for $owned {
+macro_rules! into_payload {
+    ($convert:expr => $($type:ty),*) => {
+        $(impl IntoPayload for $type {
             fn into_payload(self) -> Bytes {
-                self.into()
+                $convert(self)
             }
         })*
     };
 }
 
-taken_over!(Bytes, Vec<u8>, String, Box<[u8]>);
-
-impl IntoPayload for &[u8] {
-    fn into_payload(self) -> Bytes {
-        Bytes::copy_from_slice(self)
-    }
-}
+into_payload!(Bytes::from => Bytes, Vec<u8>, String, Box<[u8]>);
+into_payload!(copy => &[u8], &str, &Vec<u8>, &String);
+into_payload!(Bytes::clone => &Bytes);
 
 impl<const N: usize> IntoPayload for &[u8; N] {
     fn into_payload(self) -> Bytes {
-        Bytes::copy_from_slice(self)
+        copy(self)
     }
 }
 
 impl<const N: usize> IntoPayload for [u8; N] {
     fn into_payload(self) -> Bytes {
-        Bytes::copy_from_slice(&self)
+        copy(self)
     }
 }
 
-impl IntoPayload for &str {
-    fn into_payload(self) -> Bytes {
-        Bytes::copy_from_slice(self.as_bytes())
-    }
-}
-
-impl IntoPayload for &Vec<u8> {
-    fn into_payload(self) -> Bytes {
-        Bytes::copy_from_slice(self)
-    }
-}
-
-impl IntoPayload for &String {
-    fn into_payload(self) -> Bytes {
-        Bytes::copy_from_slice(self.as_bytes())
-    }
-}
-
-impl IntoPayload for &Bytes {
-    fn into_payload(self) -> Bytes {
-        self.clone()
-    }
+fn copy(bytes: impl AsRef<[u8]>) -> Bytes {
+    Bytes::copy_from_slice(bytes.as_ref())
 }

@@ -2,6 +2,7 @@
 
 mod client;
 mod failed;
+mod handle;
 mod shared;
 mod task;
 
@@ -9,7 +10,7 @@ use flexlog_protocol::net::Connect;
 
 pub use client::{Builder, Client, ColorOptions};
 pub(crate) use failed::Failed;
-pub(crate) use shared::{Asked, Handle, Waiting};
+pub(crate) use handle::{Handle, Submission, Submitted, join};
 
 /// Knows how to get to a node by its address: what transport, and with which credentials.
 pub trait Dialer: std::fmt::Debug + Send + Sync + 'static {

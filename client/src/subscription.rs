@@ -4,16 +4,17 @@ use std::collections::VecDeque;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
+use std::time::SystemTime;
 
 use futures_core::Stream;
 use parking_lot::Mutex;
 
-use flexlog_protocol::api::{Failure, RequestId, delivered_cost};
+use flexlog_protocol::api::{RequestId, delivered_cost};
 use flexlog_protocol::{Record, SeqNum, Tag};
 
 use crate::core::{Delivery, MIN_PART_WINDOW, Wanted};
-use crate::error::SubscribeError;
-use crate::log::Inner;
+use crate::error::{ReadError, SubscribeError};
+use crate::log::Log;
 
 /// What a subscription brings.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -52,41 +53,35 @@ struct InboxState {
 
 impl Inbox {
     pub(crate) fn put(&self, delivery: Delivery) {
-        let waker = {
-            let mut state = self.state.lock();
-            match (state.deliveries.back_mut(), delivery) {
-                // Progress alone must not fill the memory of one who does not look.
-                (Some(Delivery::Records { upto, .. }), Delivery::Records { records, upto: later })
-                    if records.is_empty() =>
-                {
-                    *upto = later;
-                }
-                (Some(Delivery::Trimmed(point)), Delivery::Trimmed(later)) => *point = later,
-                (_, delivery) => state.deliveries.push_back(delivery),
+        self.update(|state| match (state.deliveries.back_mut(), delivery) {
+            // Progress alone must not fill the memory of a user that does not look.
+            (Some(Delivery::Records { upto, .. }), Delivery::Records { records, upto: later })
+                if records.is_empty() =>
+            {
+                *upto = later;
             }
-            state.waker.take()
-        };
-        if let Some(waker) = waker {
-            waker.wake();
-        }
+            (Some(Delivery::Trimmed(point)), Delivery::Trimmed(later)) => *point = later,
+            (_, delivery) => state.deliveries.push_back(delivery),
+        });
     }
 
     pub(crate) fn stop(&self) {
-        let waker = {
-            let mut state = self.state.lock();
-            state.stopped = true;
-            state.waker.take()
-        };
-        if let Some(waker) = waker {
-            waker.wake();
-        }
+        self.update(|state| state.stopped = true);
+    }
+
+    fn update(&self, change: impl FnOnce(&mut InboxState)) {
+        let mut state = self.state.lock();
+        change(&mut state);
+        let waker = state.waker.take();
+        drop(state);
+        waker.into_iter().for_each(Waker::wake);
     }
 }
 
 /// The records of a color from some number on. A [`Stream`] too.
 ///
-/// A record that a user takes makes room for another; one who does not look stops the node after a window of bytes, and
-/// nobody else.
+/// A record that a user takes makes room for another; a user that does not look stops its own subscription after a window of
+/// bytes, and no other.
 ///
 /// ```no_run
 /// # async fn example(log: flexlog_client::Log) -> Result<(), Box<dyn std::error::Error>> {
@@ -105,7 +100,7 @@ impl Inbox {
 /// ```
 #[derive(Debug)]
 pub struct Subscription {
-    log: Arc<Inner>,
+    log: Log,
     inbox: Arc<Inbox>,
     id: RequestId,
     /// Records of the delivery that is being taken.
@@ -117,13 +112,42 @@ pub struct Subscription {
     over: bool,
 }
 
-impl Subscription {
-    pub(crate) fn new(log: Arc<Inner>, tag: Option<Tag>, from: SeqNum, omitted: &[Tag]) -> Self {
-        let inbox = Arc::new(Inbox::default());
-        let id = log.handle.subscribe(&Wanted { color: log.color, tag, from }, omitted, &log.shards, &inbox);
-        Self { log, inbox, id, records: VecDeque::new(), upto: None, taken: 0, over: false }
+impl Log {
+    /// All records from `from` on, in order, as they become stable; [`SeqNum::MIN`] begins with the first there is.
+    ///
+    /// Returns at once. A subscription outlives lost connections, and ends with the color or when it is dropped.
+    #[must_use]
+    pub fn subscribe(&self, from: SeqNum) -> Subscription {
+        self.follow(None, from, &[])
     }
 
+    /// The records that are appended from now on: all whose append was acknowledged after this has returned, and perhaps some
+    /// from just before.
+    ///
+    /// # Errors
+    /// [`ReadError`]: the tail cannot be had.
+    pub async fn subscribe_from_now(&self) -> Result<Subscription, ReadError> {
+        Ok(self.subscribe(self.tail().await?))
+    }
+
+    /// All records that were appended after `time`, and what follows; perhaps some from a few seconds before. See
+    /// [`Log::since`].
+    ///
+    /// # Errors
+    /// As [`Log::since`].
+    pub async fn subscribe_since(&self, time: SystemTime) -> Result<Subscription, ReadError> {
+        Ok(self.subscribe(self.since(time).await?))
+    }
+
+    /// Records with one of the `omitted` tags are asked for without their payloads.
+    pub(crate) fn follow(&self, tag: Option<&Tag>, from: SeqNum, omitted: &[Tag]) -> Subscription {
+        let (inbox, wanted) = (Arc::new(Inbox::default()), Wanted { color: self.color(), tag: tag.cloned(), from });
+        let id = self.handle().subscribe(&wanted, omitted, self.shards(), &inbox);
+        Subscription { log: self.clone(), inbox, id, records: VecDeque::new(), upto: None, taken: 0, over: false }
+    }
+}
+
+impl Subscription {
     /// The next event; waits for it. After an error there is nothing more. Loses nothing when dropped.
     pub async fn next(&mut self) -> Option<Result<Event, SubscribeError>> {
         std::future::poll_fn(|context| self.poll_event(context)).await
@@ -139,36 +163,32 @@ impl Subscription {
                 return Poll::Ready(Some(Ok(Event::Record { number, record })));
             }
             let mut state = self.inbox.state.lock();
-            match state.deliveries.pop_front() {
+            let event = match state.deliveries.pop_front() {
                 Some(Delivery::Records { records, upto }) => {
-                    drop(state);
-                    self.records = records.into();
-                    self.upto = Some(upto);
+                    (self.records, self.upto) = (records.into(), Some(upto));
+                    continue;
                 }
                 Some(Delivery::Trimmed(point)) => {
-                    drop(state);
                     // Perhaps nothing is behind it.
                     self.upto = Some(point.above());
-                    return Poll::Ready(Some(Ok(Event::Trimmed { point })));
+                    Ok(Event::Trimmed { point })
                 }
-                Some(Delivery::Failed(why)) => {
-                    drop(state);
-                    return Poll::Ready(Some(Err(self.fail(why))));
-                }
-                None => {
-                    if let Some(upto) = self.upto.take() {
-                        return Poll::Ready(Some(Ok(Event::Progress { upto })));
+                Some(Delivery::Failed(why)) => Err(SubscribeError::Failed {
+                    color: self.log.name().to_owned(),
+                    address: self.log.handle().address(),
+                    why,
+                }),
+                None => match self.upto.take() {
+                    Some(upto) => Ok(Event::Progress { upto }),
+                    None if state.stopped => Err(SubscribeError::Stopped { address: self.log.handle().address() }),
+                    None => {
+                        state.waker = Some(context.waker().clone());
+                        return Poll::Pending;
                     }
-                    if state.stopped {
-                        drop(state);
-                        self.over = true;
-                        let address = self.log.handle.address();
-                        return Poll::Ready(Some(Err(SubscribeError::Stopped { address })));
-                    }
-                    state.waker = Some(context.waker().clone());
-                    return Poll::Pending;
-                }
-            }
+                },
+            };
+            self.over = event.is_err();
+            return Poll::Ready(Some(event));
         }
     }
 
@@ -176,13 +196,8 @@ impl Subscription {
         self.taken += bytes;
         // No window is smaller than this part of it times eight.
         if self.taken >= MIN_PART_WINDOW / 8 {
-            self.log.handle.consumed(self.id, std::mem::take(&mut self.taken));
+            self.log.handle().consumed(self.id, std::mem::take(&mut self.taken));
         }
-    }
-
-    fn fail(&mut self, why: Failure) -> SubscribeError {
-        self.over = true;
-        SubscribeError::Failed { color: self.log.name.clone(), address: self.log.handle.address(), why }
     }
 }
 
@@ -196,6 +211,6 @@ impl Stream for Subscription {
 
 impl Drop for Subscription {
     fn drop(&mut self) {
-        self.log.handle.unsubscribe(self.id);
+        self.log.handle().unsubscribe(self.id);
     }
 }

@@ -5,8 +5,9 @@ use std::time::SystemTime;
 use flexlog_protocol::{Condition, Record, SeqNum, Tag};
 
 use crate::error::{AppendError, ReadError, TrimError};
-use crate::log::{Log, NextOutcome, PrevOutcome};
+use crate::log::Log;
 use crate::payload::IntoPayload;
+use crate::read::{NextOutcome, PrevOutcome};
 use crate::subscription::Subscription;
 
 /// The sub-stream of a color's records that have one tag: what is read is theirs alone, and what is appended has it. Their
@@ -31,11 +32,15 @@ pub struct Tagged {
     tag: Tag,
 }
 
-impl Tagged {
-    pub(crate) fn new(log: Log, tag: Tag) -> Self {
-        Self { log, tag }
+impl Log {
+    /// The sub-stream of the records that have this tag.
+    #[must_use]
+    pub fn tag(&self, tag: Tag) -> Tagged {
+        Tagged { log: self.clone(), tag }
     }
+}
 
+impl Tagged {
     /// The whole color.
     #[must_use]
     pub fn log(&self) -> &Log {
@@ -111,7 +116,7 @@ impl Tagged {
     /// # Errors
     /// [`TrimError`]; for a color that is on several shards always.
     pub async fn trim(&self, upto: SeqNum) -> Result<(), TrimError> {
-        self.log.trim_tag(&self.tag, upto, false).await
+        self.log.trim_tags([self.tag.clone()], upto, false).await
     }
 
     /// As [`Tagged::trim`], and forgets that the tag was ever used, unless it has a record above `upto`: the next
@@ -123,13 +128,13 @@ impl Tagged {
     /// # Errors
     /// As [`Tagged::trim`].
     pub async fn forget(&self, upto: SeqNum) -> Result<(), TrimError> {
-        self.log.trim_tag(&self.tag, upto, true).await
+        self.log.trim_tags([self.tag.clone()], upto, true).await
     }
 
     /// As [`Log::subscribe`], for the records of the sub-stream. How far it is, is told only now and then while none comes.
     #[must_use]
     pub fn subscribe(&self, from: SeqNum) -> Subscription {
-        self.log.follow(Some(&self.tag), from)
+        self.log.follow(Some(&self.tag), from, &[])
     }
 
     /// As [`Log::subscribe_from_now`], for the records of the sub-stream.

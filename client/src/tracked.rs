@@ -33,13 +33,13 @@ impl Tracked {
     pub async fn outcome(&mut self) -> Result<Range<SeqNum>, AppendError> {
         // Most are answered by the time they are asked for, and need no timer.
         if !self.is_final() {
-            let patience = self.pending.inner.handle.settings().append_deadline;
-            self.outcome = tokio::time::timeout(patience, &mut self.pending).await.ok().map(|it| it.map_err(Box::new));
+            let timeout = self.pending.log.handle().settings().append_timeout;
+            self.outcome = tokio::time::timeout(timeout, &mut self.pending).await.ok().map(|it| it.map_err(Box::new));
         }
         match &self.outcome {
             Some(Ok(first)) => Ok(numbers_of(*first, self.count)),
             Some(Err(error)) => Err((**error).clone()),
-            None => Err(self.pending.inner.append_error(AppendFailure::Deadline.into())),
+            None => Err(self.pending.log.append_error(AppendFailure::Deadline, None)),
         }
     }
 
@@ -69,7 +69,7 @@ impl Log {
     }
 
     pub(crate) async fn track(&self, records: Vec<Record>, guard: Option<Guard>) -> Result<Tracked, AppendError> {
-        let (count, deadline) = (records.len(), self.inner().handle.append_deadline().after(TRACKED_MICROS));
+        let (count, deadline) = (records.len(), self.handle().append_deadline().after(TRACKED_MICROS));
         Ok(Tracked { pending: self.submit_with(records, guard, deadline).await?, count, outcome: None })
     }
 

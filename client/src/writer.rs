@@ -1,7 +1,6 @@
 //! [`Writer`]: many appends under way, each of which counts only right behind the one before.
 
 use std::collections::VecDeque;
-use std::sync::Arc;
 
 use flexlog_protocol::api::{Request, RetentionChange};
 use flexlog_protocol::limits::TOKEN_WINDOW;
@@ -59,16 +58,16 @@ impl Tagged {
     /// # Errors
     /// `NoSession` where the color is on several shards or a replica is of the first release; `NotSent` where none can be reached.
     pub async fn writer(&self, last: Option<SeqNum>) -> Result<Writer, AppendError> {
-        self.log().require_extended("ordered writers").await?;
-        let of = self.log().inner();
-        let handle = Arc::new(of.handle.fork());
+        let log = self.log();
+        log.require_extended("ordered writers").await?;
+        let (handle, name) = (log.handle().fork(), log.name().to_owned());
         let lookup =
-            |id| Request::Lookup { id, name: of.name.clone(), create: None, retention: RetentionChange::default() };
-        handle.call(To::Home, lookup).await.map_err(|error| match error {
-            CallError::Failed(why) => of.append_error(AppendFailure::NoSession(why).into()),
-            _ => of.append_error(AppendFailure::NotSent.into()),
+            |id| Request::Lookup { id, name: name.clone(), create: None, retention: RetentionChange::default() };
+        handle.call(handle.deadline(), To::Home, lookup).await.map_err(|error| match error {
+            CallError::Failed(why) => log.append_error(AppendFailure::NoSession(why), None),
+            _ => log.append_error(AppendFailure::NotSent, None),
         })?;
-        let tagged = Log::new(handle, of.color, of.name.clone(), of.shards.clone()).tag(self.tag().clone());
+        let tagged = Log::new(handle, log.color(), name, log.shards().to_vec()).tag(self.tag().clone());
         Ok(Writer { tagged, open: VecDeque::new(), counted: 0, last, stopped: None })
     }
 }

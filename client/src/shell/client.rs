@@ -4,14 +4,16 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use flexlog_protocol::api::{Answer, ColorInfo, Failure, Hello, Placement, Request, RetentionChange, Status};
+use flexlog_protocol::api::{
+    Answer, ColorInfo, Failure, Hello, Placement, Request, RequestId, RetentionChange, Status,
+};
 use flexlog_protocol::limits::{DEFAULT_PORT, MAX_CREDIT_BYTES, MAX_RECORD_BYTES};
-use flexlog_protocol::net::{ClientConnection, Connect, ConnectError, tcp};
-use flexlog_protocol::{ClusterId, SeqNum, ShardId};
+use flexlog_protocol::net::{Connect, ConnectError, tcp};
+use flexlog_protocol::{ClusterId, SeqNum};
 
 use super::Dialer;
-use super::shared::{Handle, Settings, Shared};
-use super::task;
+use super::handle::Handle;
+use super::shared::{Config, Settings};
 use crate::core::{NodeId, To};
 use crate::error::{CallError, ColorError, ReadError, StatusError};
 use crate::log::Log;
@@ -31,7 +33,7 @@ use crate::log::Log;
 /// ```
 #[derive(Debug, Clone)]
 pub struct Client {
-    handle: Arc<Handle>,
+    pub(crate) handle: Arc<Handle>,
 }
 
 /// How a color is to be; see [`Client::create_color`].
@@ -58,8 +60,8 @@ impl Default for Builder {
     fn default() -> Self {
         Self {
             settings: Settings {
-                deadline: Duration::from_secs(10),
-                append_deadline: Duration::from_secs(30),
+                request_timeout: Duration::from_secs(10),
+                append_timeout: Duration::from_secs(30),
                 subscription_window: 2 << 20,
             },
             connect_deadline: Duration::from_secs(5),
@@ -73,14 +75,14 @@ impl Builder {
     /// How long an append may take, retries and waiting for room included, before it fails. 30 s unless told otherwise.
     #[must_use]
     pub fn append_deadline(mut self, deadline: Duration) -> Self {
-        self.settings.append_deadline = deadline;
+        self.settings.append_timeout = deadline;
         self
     }
 
     /// How long everything else may take. 10 s unless told otherwise.
     #[must_use]
     pub fn deadline(mut self, deadline: Duration) -> Self {
-        self.settings.deadline = deadline;
+        self.settings.request_timeout = deadline;
         self
     }
 
@@ -114,9 +116,8 @@ impl Builder {
         self
     }
 
-    fn dial(&self) -> Arc<dyn Dialer> {
-        let deadline = self.connect_deadline;
-        self.dialer.clone().unwrap_or_else(|| Arc::new(ByTcp { deadline }))
+    fn dialer_or_tcp(&self) -> Arc<dyn Dialer> {
+        self.dialer.clone().unwrap_or_else(|| Arc::new(TcpDialer { timeout: self.connect_deadline }))
     }
 
     /// Connects to the cluster that the node at one of `addresses` belongs to: `host:port` or `host`, and more of them
@@ -125,7 +126,7 @@ impl Builder {
     /// # Errors
     /// [`ConnectError`], of the last one, after one attempt at each.
     pub async fn connect(self, addresses: impl Into<String>) -> Result<Client, ConnectError> {
-        let dialer = self.dial();
+        let dialer = self.dialer_or_tcp();
         let addresses: String = addresses.into();
         let mut seen: Vec<String> = Vec::new();
         for address in addresses.split(',').map(str::trim) {
@@ -144,7 +145,7 @@ impl Builder {
     /// # Errors
     /// [`ConnectError`], after one attempt.
     pub async fn connect_with(self, connector: impl Connect) -> Result<Client, ConnectError> {
-        let dialer = self.dial();
+        let dialer = self.dialer_or_tcp();
         self.connect_to(vec![Arc::new(connector)], dialer).await
     }
 
@@ -153,40 +154,37 @@ impl Builder {
         seed_nodes: Vec<Arc<dyn Connect>>,
         dialer: Arc<dyn Dialer>,
     ) -> Result<Client, ConnectError> {
-        let (node, first) = first_of(&seed_nodes, &Hello::client(self.cluster)).await?;
-        let cluster = first.hello.cluster;
-        let seed = uuid::Uuid::new_v4();
-        let shared = Arc::new(Shared::new(seed, seed_nodes, node, dialer, Hello::client(cluster), self.settings));
-        tokio::spawn(task::run(Arc::clone(&shared), Some((node, first))));
-        Ok(Client::new(Arc::new(Handle::new(shared))))
-    }
-}
-
-/// A connection to the first of `seed_nodes` that answers.
-async fn first_of(seed_nodes: &[Arc<dyn Connect>], hello: &Hello) -> Result<(NodeId, ClientConnection), ConnectError> {
-    let mut last = None;
-    for (index, home) in seed_nodes.iter().enumerate() {
-        match home.connect(hello).await {
-            Ok(connection) => return Ok((NodeId(index as u32), connection)),
-            Err(error) => last = Some(error),
+        let mut error = ConnectError::Refused { address: String::new(), reason: "no address was given".into() };
+        for (index, node) in seed_nodes.iter().enumerate() {
+            match node.connect(&Hello::client(self.cluster)).await {
+                Ok(first) => {
+                    let config = Config {
+                        seed_nodes,
+                        dialer,
+                        hello: Hello::client(first.hello.cluster),
+                        settings: self.settings,
+                    };
+                    return Ok(Client { handle: Handle::start(config, Some((NodeId(index as u32), first))) });
+                }
+                Err(last) => error = last,
+            }
         }
+        Err(error)
     }
-    // Without an address there is nobody to say why not.
-    Err(last.unwrap_or_else(|| ConnectError::Refused { address: String::new(), reason: "no address was given".into() }))
 }
 
-/// Questions of [`Client::tails`] that are under way at once.
+/// Calls of [`Client::tails`] that are under way at once.
 const MAX_TAILS: usize = 1024;
 
 /// TCP, the usual way to nodes.
 #[derive(Debug)]
-struct ByTcp {
-    deadline: Duration,
+struct TcpDialer {
+    timeout: Duration,
 }
 
-impl Dialer for ByTcp {
+impl Dialer for TcpDialer {
     fn dial(&self, address: &str) -> Box<dyn Connect> {
-        Box::new(tcp::Connector::new(with_port(address), self.deadline))
+        Box::new(tcp::Connector::new(with_port(address), self.timeout))
     }
 }
 
@@ -232,14 +230,6 @@ impl Client {
     /// closed by its client takes up a place at its shard until it has been idle for a while.
     pub async fn close(self) {
         self.handle.close().await;
-    }
-
-    pub(crate) fn new(handle: Arc<Handle>) -> Self {
-        Self { handle }
-    }
-
-    pub(crate) fn handle(&self) -> &Arc<Handle> {
-        &self.handle
     }
 
     /// The cluster that the client is connected to.
@@ -315,29 +305,31 @@ impl Client {
     /// # Errors
     /// [`ColorError`]: it is on no replica.
     pub fn log(&self, color: &ColorInfo) -> Result<Log, ColorError> {
-        let error = |why| ColorError::new(CallError::Failed(why), self.address(), color.name.clone());
-        let shards = shards_of(color).map_err(error)?;
+        if color.shards.is_empty() || color.shards.iter().any(|shard| shard.view.members.is_empty()) {
+            let why = Failure::Unsupported("colors that are on no replica".into());
+            return Err(ColorError::Failed { color: color.name.clone(), address: self.address(), why });
+        }
+        let shards = color.shards.iter().map(|shard| shard.shard).collect();
         Ok(Log::new(Arc::clone(&self.handle), color.color, color.name.clone(), shards))
     }
 
-    /// The next number of each of these logs, in their order: what [`Log::tail`] gives, with many questions under way at once.
+    /// The next number of each of these logs, in their order: what [`Log::tail`] gives, with many requests under way at once.
     ///
     /// # Errors
     /// [`ReadError`], of the first that has none.
     pub async fn tails(&self, logs: &[Log]) -> Result<Vec<SeqNum>, ReadError> {
         let (mut asked, mut tails) = (VecDeque::new(), Vec::with_capacity(logs.len()));
-        let mut next = logs.iter();
-        while tails.len() < logs.len() {
-            while asked.len() < MAX_TAILS
-                && let Some(log) = next.next()
-            {
-                asked.push_back((log, log.ask_tail()?));
-            }
-            // As long as some are missing, some are asked for.
-            let Some((log, waiting)) = asked.pop_front() else { break };
-            tails.push(log.tail_of(waiting).await?);
+        let mut rest = logs.iter();
+        loop {
+            asked.extend(rest.by_ref().take(MAX_TAILS - asked.len()).map(Log::ask_tail));
+            let Some(tail) = asked.pop_front() else { return Ok(tails) };
+            tails.push(tail.await?);
         }
-        Ok(tails)
+    }
+
+    /// Asks about the cluster as a whole.
+    async fn ask(&self, request: impl FnOnce(RequestId) -> Request) -> Result<Answer, CallError> {
+        self.handle.call(self.handle.deadline(), To::Home, request).await
     }
 
     async fn ask_color(
@@ -347,13 +339,7 @@ impl Client {
         retention: RetentionChange,
     ) -> Result<ColorInfo, ColorError> {
         let error = |error| ColorError::new(error, self.address(), name.to_owned());
-        let owned = name.to_owned();
-        match self
-            .handle
-            .call(To::Home, |id| Request::Lookup { id, name: owned, create, retention })
-            .await
-            .map_err(error)?
-        {
+        match self.ask(|id| Request::Lookup { id, name: name.to_owned(), create, retention }).await.map_err(error)? {
             // A node that knows of no retention would pass over the change.
             Answer::Color { info, .. } if retention.apply(info.retention) == info.retention => Ok(info),
             _ => Err(error(CallError::Unexpected)),
@@ -383,7 +369,7 @@ impl Client {
     pub async fn colors_after(&self, after: Option<String>) -> Result<Vec<ColorInfo>, ColorError> {
         let error = |error| ColorError::new(error, self.address(), String::new());
         let floor = after.clone();
-        match self.handle.call(To::Home, |id| Request::Colors { id, after }).await.map_err(error)? {
+        match self.ask(|id| Request::Colors { id, after }).await.map_err(error)? {
             // A page that does not go on would be asked for for ever.
             Answer::Colors { colors, .. } if colors.first().is_none_or(|first| Some(&first.name) > floor.as_ref()) => {
                 Ok(colors)
@@ -398,17 +384,9 @@ impl Client {
     /// [`StatusError`].
     pub async fn status(&self) -> Result<Status, StatusError> {
         let error = |error| StatusError::new(error, self.address());
-        match self.handle.call(To::Home, |id| Request::Status { id }).await.map_err(error)? {
+        match self.ask(|id| Request::Status { id }).await.map_err(error)? {
             Answer::Status { status, .. } => Ok(*status),
             _ => Err(error(CallError::Unexpected)),
         }
     }
-}
-
-/// The shards of a color.
-fn shards_of(info: &ColorInfo) -> Result<Vec<ShardId>, Failure> {
-    if info.shards.is_empty() || info.shards.iter().any(|shard| shard.view.members.is_empty()) {
-        return Err(Failure::Unsupported("colors that are on no replica".into()));
-    }
-    Ok(info.shards.iter().map(|shard| shard.shard).collect())
 }

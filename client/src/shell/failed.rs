@@ -1,8 +1,7 @@
 //! Appends that failed, on their way to their users.
 //!
-//! Where one fails, those that were submitted behind it to the same color fail too. The user may go on submitting before he
-//! looks at the first: that would leave a gap. So nothing is taken for that color until the failure has got to its user, or
-//! he has dropped the append.
+//! Where one fails, later ones to the same color fail too. The user may go on submitting before looking at the first, which would
+//! leave a gap. So that color takes nothing until the failure has reached its user, or the user has dropped the append.
 
 use std::sync::{Arc, Weak};
 
@@ -16,54 +15,44 @@ use crate::core::AppendFailure;
 #[derive(Debug)]
 pub(crate) struct Failed {
     pub why: AppendFailure,
-    /// What was in the way, if that is known.
-    pub trouble: Option<String>,
-    /// Dropped with the rest once the user has been told.
-    untold: Option<Arc<()>>,
-}
-
-impl From<AppendFailure> for Failed {
-    fn from(why: AppendFailure) -> Self {
-        Self { why, trouble: None, untold: None }
-    }
+    /// Human-readable, if it is known.
+    pub cause: Option<String>,
+    /// Keeps its color stopped until it is dropped.
+    stop: Option<Arc<()>>,
 }
 
 impl Failed {
-    pub(super) fn with_trouble(self, trouble: Option<String>) -> Self {
-        Self { trouble, ..self }
+    pub(crate) fn new(why: AppendFailure, cause: Option<String>) -> Self {
+        Self { why, cause, stop: None }
     }
 }
 
-/// Colors of which an append failed whose user has not been told, and what is submitted behind it comes to.
+/// Colors with a failed append that its user has not seen, and the outcome of appends behind it.
 #[derive(Debug, Default)]
-pub(super) struct Stopped(FxHashMap<Color, (Weak<()>, AppendFailure)>);
+pub(super) struct StoppedColors(FxHashMap<Color, (Weak<()>, AppendFailure)>);
 
-impl Stopped {
-    /// This failure is the first of its color.
-    pub(super) fn begin(&mut self, color: Color, failed: &mut Failed) {
-        if let Some(others) = failed.why.of_those_behind() {
-            let untold = Arc::new(());
-            self.0.insert(color, (Arc::downgrade(&untold), others));
-            failed.untold = Some(untold);
+impl StoppedColors {
+    /// Stops a color for as long as its first failure exists.
+    pub(super) fn stop(&mut self, color: Color, mut first: Failed) -> Failed {
+        if let Some(others) = first.why.of_those_behind() {
+            self.0.insert(color, (Arc::downgrade(first.stop.insert(Arc::new(()))), others));
         }
+        first
     }
 
-    /// What an append to this color comes to that is submitted now; `None`: it is taken.
+    /// The outcome of an append to this color that is submitted now; `None`: it is taken.
     pub(super) fn behind(&mut self, color: Color) -> Option<Failed> {
         if self.0.is_empty() {
             return None;
         }
-        self.0.retain(|_, (untold, _)| untold.strong_count() > 0);
+        self.0.retain(|_, (stop, _)| stop.strong_count() > 0);
         let (_, why) = self.0.get(&color)?;
-        Some(Failed::from(why.clone()).with_trouble(Some(BEHIND.to_owned())))
+        Some(Failed::new(why.clone(), Some("an append before it failed".to_owned())))
     }
 }
 
-/// What is in the way of an append behind one that failed.
-const BEHIND: &str = "an append before it failed";
-
-/// What members say that do not take what they are sent, as the reason why an append has no outcome.
-pub(super) fn trouble_of(refusing: &[(ReplicaId, AppendRefusal)]) -> Option<String> {
+/// The members' refusals, as the cause of a failure.
+pub(super) fn cause_of(refusing: &[(ReplicaId, AppendRefusal)]) -> Option<String> {
     let of = |wanted: AppendRefusal| {
         let mut ids: Vec<_> = refusing.iter().filter(|(_, why)| *why == wanted).map(|(id, _)| *id).collect();
         ids.sort_unstable();

@@ -1,7 +1,8 @@
-//! The tasks behind a client. The manager starts one task for each node that the core wants to be connected to, and lets
-//! time pass. A connection task sends what the core wants sent, hands it what comes, and makes the connection again.
+//! The tasks behind a client. The manager starts one task for each node that the core wants to be connected to, and ticks the
+//! core. A connection task sends the core's requests, hands it the answers, and reconnects.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::task::JoinSet;
@@ -10,31 +11,28 @@ use tokio::time::{Instant, sleep_until};
 use flexlog_protocol::api::{Answer, Request};
 use flexlog_protocol::net::{CLOSING_TIME, ClientConnection, Connection, Receiver, Sender};
 
-use super::shared::{Shared, Start};
+use super::shared::{Link, Shared};
 use crate::core::NodeId;
 
 /// The first and the longest wait between two attempts to connect.
 const RECONNECT: (Duration, Duration) = (Duration::from_millis(5), Duration::from_secs(2));
 
-/// Runs until nobody is left who wants anything. `first` is a connection that is there already.
-pub(super) async fn run(shared: Arc<Shared>, mut first: Option<(NodeId, ClientConnection)>) {
+/// Runs until the client is over. `first` is a connection that is there already.
+pub(super) async fn manage(shared: Arc<Shared>, mut first: Option<(NodeId, ClientConnection)>) {
     // Also when the runtime drops this task.
-    let _stop = Stop(Arc::clone(&shared));
-    let mut tasks = JoinSet::new();
-    let mut start = Vec::new();
-    loop {
-        let deadline = shared.plan(&mut start);
-        for start in start.drain(..) {
-            let connection = first.take_if(|(node, _)| *node == start.node).map(|(_, connection)| connection);
-            tasks.spawn(keep(Arc::clone(&shared), start, connection));
+    let _stop = StopOnDrop(Arc::clone(&shared));
+    let (mut tasks, mut start) = (JoinSet::new(), Vec::new());
+    while let Some(deadline) = shared.reconcile(&mut start) {
+        for link in start.drain(..) {
+            let connection = first.take_if(|(node, _)| *node == link.node).map(|(_, connection)| connection);
+            tasks.spawn(keep_connected(Arc::clone(&shared), link, connection));
         }
-        let Some(deadline) = deadline else { break };
         tokio::select! {
             () = shared.manager.notified() => {}
             () = sleep_until(shared.instant(deadline)) => shared.tick(),
             Some(ended) = tasks.join_next() => match ended {
-                Ok(node) => shared.ended(node),
-                // It panicked: what its node was told is not known any more.
+                Ok(node) => shared.link_ended(node),
+                // It panicked: what its node was sent is not known any more.
                 Err(_) => return,
             },
         }
@@ -42,129 +40,130 @@ pub(super) async fn run(shared: Arc<Shared>, mut first: Option<(NodeId, ClientCo
     while tasks.join_next().await.is_some() {}
 }
 
-struct Stop(Arc<Shared>);
+struct StopOnDrop(Arc<Shared>);
 
-impl Drop for Stop {
+impl Drop for StopOnDrop {
     fn drop(&mut self) {
         self.0.stop();
     }
 }
 
 /// Keeps a connection to one node until nothing needs it.
-async fn keep(shared: Arc<Shared>, start: Start, mut first: Option<ClientConnection>) -> NodeId {
-    let node = start.node;
-    let mut wait = Duration::ZERO;
+async fn keep_connected(shared: Arc<Shared>, link: Arc<Link>, mut first: Option<ClientConnection>) -> NodeId {
+    let (node, mut wait) = (link.node, Duration::ZERO);
     loop {
         let connection = match first.take() {
             Some(connection) => connection,
-            None => {
-                let dismissed = std::pin::pin!(dismissed(&shared, &start));
-                tokio::select! {
-                    connection = connect(&shared, &start, wait) => connection,
-                    () = dismissed => return node,
-                }
-            }
+            None => tokio::select! {
+                connection = connect(&shared, &link, wait) => connection,
+                () = dismissed(&shared, &link) => return node,
+            },
         };
-        shared.connected(node);
-        let why = serve(&shared, &start, connection).await;
-        let over = why.is_none();
-        if let Some(why) = &why {
-            tracing::info!(%why, "connection lost");
-        }
-        shared.disconnected(node, why);
-        if over {
+        shared.update(Some(node), |state| {
+            state.connect_errors.remove(&node);
+            state.core.connected(node);
+        });
+        let lost = serve(&shared, &link, connection).await.inspect_err(|why| tracing::info!(%why, "connection lost"));
+        shared.update(Some(node), |state| {
+            state.connect_errors.extend(lost.clone().err().map(|why| (node, why)));
+            state.core.disconnected(node);
+        });
+        if lost.is_ok() {
             return node;
         }
         wait = RECONNECT.0;
     }
 }
 
-async fn dismissed(shared: &Shared, start: &Start) {
-    while !shared.is_dismissed(start.node) {
-        start.link.notifier.notified().await;
+async fn dismissed(shared: &Shared, link: &Link) {
+    while !shared.is_dismissed(link) {
+        link.notifier.notified().await;
     }
 }
 
-/// When a node was heard last, and how many bytes had come then.
-struct Heard {
-    at: Instant,
-    bytes: u64,
-}
-
-impl Heard {
-    fn now(receiver: &dyn Receiver<Answer>) -> Self {
-        Self { at: Instant::now(), bytes: receiver.received_bytes() }
-    }
-}
-
-/// Serves one connection. Returns why it ended, or `None` when nothing needs it any more.
-async fn serve(shared: &Shared, start: &Start, connection: ClientConnection) -> Option<String> {
-    let Connection { mut sender, mut receiver, peer, .. } = connection;
-    let (node, link) = (start.node, &*start.link);
-    let (mut outbox, mut inbox) = (Vec::new(), Vec::new());
-    let mut heard = Heard::now(&*receiver);
-    // A machine that is gone, or a process that stands still, closes no connection: its silence must do.
-    let silence = |heard: &mut Heard, receiver: &dyn Receiver<Answer>| {
-        if !link.take_suspicion() {
-            return None;
-        }
-        if receiver.received_bytes() != heard.bytes {
-            // A part of something large.
-            *heard = Heard::now(receiver);
-            shared.heard(node);
-        }
-        let silent = heard.at.elapsed();
-        (silent >= shared.patience()).then(|| format!("{peer} has said nothing for {} ms", silent.as_millis()))
-    };
-    loop {
-        if shared.collect(node, &mut outbox) {
-            leave(sender, receiver, outbox).await;
-            return None;
-        }
+/// Serves one connection until nothing needs it any more. An error says why it was lost.
+async fn serve(shared: &Shared, link: &Link, connection: ClientConnection) -> Result<(), String> {
+    let Connection { mut sender, receiver, peer, .. } = connection;
+    let heard = (Instant::now(), receiver.received_bytes());
+    let mut reader = Reader { shared, link, receiver, peer, inbox: Vec::new(), heard };
+    let mut outbox = Vec::new();
+    while !shared.take_requests(link, &mut outbox) {
         if outbox.is_empty() {
-            tokio::select! {
-                biased;
-                got = receiver.recv(&mut inbox) => match got {
-                    Ok(true) => heard = Heard::now(&*receiver),
-                    Ok(false) => return Some(format!("{peer} closed the connection")),
-                    Err(error) => return Some(error.to_string()),
-                },
-                () = link.notifier.notified() => if let Some(why) = silence(&mut heard, &*receiver) { return Some(why) },
-            }
-            if !inbox.is_empty()
-                && let Some(last_words) = shared.take_in(node, &peer, &mut inbox)
-            {
-                return Some(last_words);
-            }
+            reader.step().await?;
             continue;
         }
-        let mut sending = std::pin::pin!(sender.send(&mut outbox));
+        let mut sending = sender.send(&mut outbox);
         loop {
-            // The node may wait for us to take its answers before it takes our requests.
+            // The node may wait for its answers to be read before it reads requests.
             tokio::select! {
                 biased;
-                sent = &mut sending => match sent {
-                    Ok(()) => break,
-                    Err(error) => return Some(error.to_string()),
-                },
-                got = receiver.recv(&mut inbox) => match got {
-                    Ok(true) => {
-                        heard = Heard::now(&*receiver);
-                        if let Some(last_words) = shared.take_in(node, &peer, &mut inbox) {
-                            return Some(last_words);
-                        }
-                    }
-                    Ok(false) => return Some(format!("{peer} closed the connection")),
-                    Err(error) => return Some(error.to_string()),
-                },
-                // What there is to send is looked for behind this anyway.
-                () = link.notifier.notified() => if let Some(why) = silence(&mut heard, &*receiver) { return Some(why) },
+                sent = &mut sending => break sent.map_err(|error| error.to_string())?,
+                step = reader.step() => step?,
             }
         }
     }
+    leave(sender, reader.receiver, outbox).await;
+    Ok(())
 }
 
-/// Says the last words, and waits a moment for the node to take them in: then its sessions are closed there. A courtesy;
+/// The receiving half of a connection.
+struct Reader<'a> {
+    shared: &'a Shared,
+    link: &'a Link,
+    receiver: Box<dyn Receiver<Answer>>,
+    peer: String,
+    inbox: Vec<Answer>,
+    /// When the node was heard last, and how many bytes had come then.
+    heard: (Instant, u64),
+}
+
+impl Reader<'_> {
+    /// Waits for answers, which go to the core, or for a notification. Loses nothing when dropped.
+    async fn step(&mut self) -> Result<(), String> {
+        tokio::select! {
+            biased;
+            got = self.receiver.recv(&mut self.inbox) => {
+                if !got.map_err(|error| error.to_string())? {
+                    return Err(format!("{} closed the connection", self.peer));
+                }
+                self.heard = (Instant::now(), self.receiver.received_bytes());
+            }
+            () = self.link.notifier.notified() => self.check_silence()?,
+        }
+        let mut outcome = Ok(());
+        if !self.inbox.is_empty() {
+            let (now, node) = (self.shared.now(), self.link.node);
+            self.shared.update(Some(node), |state| {
+                for answer in self.inbox.drain(..) {
+                    if let Answer::Closing { reason } = &answer {
+                        outcome = Err(format!("{} closed the connection: {reason}", self.peer));
+                    }
+                    state.core.answer(now, node, answer);
+                }
+            });
+        }
+        outcome
+    }
+
+    /// A machine that is gone, or a process that stands still, closes no connection: its silence must do.
+    fn check_silence(&mut self) -> Result<(), String> {
+        if !self.link.suspected.swap(false, Ordering::Relaxed) {
+            return Ok(());
+        }
+        if self.receiver.received_bytes() != self.heard.1 {
+            // A part of a large answer.
+            self.heard = (Instant::now(), self.receiver.received_bytes());
+            self.shared.state.lock().core.heard(self.shared.now(), self.link.node);
+        }
+        let silent = self.heard.0.elapsed();
+        if silent >= self.shared.silence_timeout() {
+            return Err(format!("{} has said nothing for {} ms", self.peer, silent.as_millis()));
+        }
+        Ok(())
+    }
+}
+
+/// Sends the last requests, and waits a moment for the node to read them: then its sessions are closed there. A courtesy;
 /// without it the node closes them later.
 async fn leave(mut sender: Box<dyn Sender<Request>>, mut receiver: Box<dyn Receiver<Answer>>, mut last: Vec<Request>) {
     let goodbye = async {
@@ -176,17 +175,20 @@ async fn leave(mut sender: Box<dyn Sender<Request>>, mut receiver: Box<dyn Recei
 }
 
 /// Tries until there is a connection; at once if `wait` is zero.
-async fn connect(shared: &Shared, start: &Start, mut wait: Duration) -> ClientConnection {
+async fn connect(shared: &Shared, link: &Link, mut wait: Duration) -> ClientConnection {
     loop {
         // Clients that lost the same node do not come back all at once.
         let part = rand::random_range(0.5..1.0);
         tokio::time::sleep(wait.mul_f64(part)).await;
         wait = (wait * 2).clamp(RECONNECT.0, RECONNECT.1);
-        match start.connector.connect(&shared.hello).await {
+        match link.connector.connect(&shared.config.hello).await {
             Ok(connection) => return connection,
             Err(error) => {
                 tracing::debug!(%error, "no connection");
-                shared.unreachable(start.node, error.to_string());
+                shared.update(Some(link.node), |state| {
+                    state.connect_errors.insert(link.node, error.to_string());
+                    state.core.unreachable(link.node);
+                });
             }
         }
     }

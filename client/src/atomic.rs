@@ -1,6 +1,7 @@
 //! [`Client::append_together`]: one append to several colors.
 
 use std::ops::Range;
+use std::sync::Arc;
 
 use tokio::sync::oneshot;
 
@@ -11,7 +12,7 @@ use crate::core::AppendFailure;
 use crate::core::together::{Step, Together, TogetherFailure};
 use crate::error::NoAnswer;
 use crate::log::{Log, check_bounds, numbers_of};
-use crate::shell::{Client, Handle};
+use crate::shell::{Client, Handle, Submission, join};
 
 /// Why an append to several colors has no numbers. But for `OutcomeUnknown` and `Stopped`, nothing was appended to any of them.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -96,7 +97,6 @@ impl TogetherError {
 }
 
 /// The records for one color.
-#[derive(Clone)]
 struct Part {
     name: String,
     color: Color,
@@ -107,7 +107,7 @@ struct Part {
 type Outcome = Result<Vec<Range<SeqNum>>, TogetherError>;
 
 impl Client {
-    /// Appends records to several colors, all or nothing: whoever reads one of them gets its part only if all others have
+    /// Appends records to several colors, all or nothing: a reader of one of them gets its part only if all others have
     /// theirs. Each color must be on one shard, and its records keep the bounds of [`Log::append_batch`]. Returns the numbers
     /// in the order of the parts; the end is exclusive.
     ///
@@ -131,44 +131,41 @@ impl Client {
     pub async fn append_together<'a>(&self, parts: impl IntoIterator<Item = (&'a Log, Vec<Record>)>) -> Outcome {
         let mut list = Vec::new();
         for (log, records) in parts {
-            let (inner, color) = (log.inner(), log.name().to_owned());
-            if !self.handle().is_same(&inner.handle) {
+            let color = log.name().to_owned();
+            if !Arc::ptr_eq(&self.handle, log.handle()) {
                 return Err(TogetherError::OtherClient { color });
             }
             check_bounds(&records).map_err(|source| TogetherError::Invalid { color: color.clone(), source })?;
-            let Some(shard) = inner.shards.first().copied() else { continue };
-            list.push(Part { name: color, color: inner.color, shard, records });
+            list.push(Part { name: color, color: log.color(), shard: log.shards()[0], records });
         }
         if list.is_empty() {
             return Err(TogetherError::Nothing);
         }
-        let stopped = || TogetherError::Stopped { address: self.address() };
-        let errand = self.handle().errand().await.ok_or_else(stopped)?;
-        let (tell, told) = oneshot::channel();
-        // What is under way is seen through, whoever waits for it.
-        self.handle().spawn(run(errand, list, tell));
-        told.await.unwrap_or_else(|_| Err(stopped()))
+        let (reply, outcome) = oneshot::channel();
+        // It is completed also if the caller stops waiting.
+        self.handle.spawn_background(|handle| run(handle, list, reply)).await;
+        outcome.await.unwrap_or_else(|_| Err(TogetherError::Stopped { address: self.address() }))
     }
 }
 
-async fn run(errand: Handle, parts: Vec<Part>, tell: oneshot::Sender<Outcome>) {
-    let deadline = errand.append_deadline();
-    let mut tell = Some(tell);
+async fn run(handle: Handle, parts: Vec<Part>, reply: oneshot::Sender<Outcome>) {
+    let deadline = handle.append_deadline();
+    let mut reply = Some(reply);
     let mut before: Option<Token> = None;
     loop {
-        let decision = match errand.decision(parts[0].shard, deadline).await {
+        let decision = match handle.decision(parts[0].shard, deadline).await {
             Some(Ok(decision)) => decision,
-            Some(Err(why)) => return say(&mut tell, Err(error(&errand, &parts, TogetherFailure::Part(0, why)))),
+            Some(Err(why)) => return send(&mut reply, Err(error(&handle, &parts, TogetherFailure::Part(0, why)))),
             None => return,
         };
         // A session that has expired is found out by an append only. That one was given up; this is in the next.
         if before.is_some_and(|before| before.session == decision.session) {
-            return say(&mut tell, Err(error(&errand, &parts, TogetherFailure::Aborted)));
+            return send(&mut reply, Err(error(&handle, &parts, TogetherFailure::Aborted)));
         }
-        let Some(outcomes) = append(&errand, &parts, decision, deadline).await else { return };
+        let Some(outcomes) = append(&handle, &parts, decision, deadline).await else { return };
         let mut together = Together::new(outcomes);
         loop {
-            if errand.left(deadline) == 0 {
+            if handle.micros_until(deadline) == 0 {
                 together.give_up();
             }
             if let Some(outcome) = together.outcome()
@@ -177,53 +174,54 @@ async fn run(errand: Handle, parts: Vec<Part>, tell: oneshot::Sender<Outcome>) {
                 let numbers = |firsts: &Vec<SeqNum>| {
                     firsts.iter().zip(&parts).map(|(first, part)| numbers_of(*first, part.records.len())).collect()
                 };
-                say(&mut tell, outcome.as_ref().map(numbers).map_err(|why| error(&errand, &parts, why.clone())));
+                send(&mut reply, outcome.as_ref().map(numbers).map_err(|why| error(&handle, &parts, why.clone())));
             }
             match *together.step() {
                 Step::Decide { commit } => {
-                    let until = if tell.is_some() { deadline } else { errand.deadline() };
+                    let until = if reply.is_some() { deadline } else { handle.deadline() };
                     let note = Note::Decide { decision, commit };
-                    together.decided(errand.note(until, decision.shard, note).await.ok());
+                    together.decided(handle.note(until, decision.shard, note).await.ok());
                 }
                 // The colors of the decision's shard know what is decided there.
                 Step::Resolve { commit } => {
                     let others = parts.iter().filter(|part| part.shard != decision.shard);
-                    together.resolved(resolve(&errand, others, decision, commit).await);
+                    together.resolved(resolve(&handle, others, decision, commit).await);
                 }
-                Step::Abort => together.resolved(resolve(&errand, parts.iter(), decision, false).await),
+                Step::Abort => together.resolved(resolve(&handle, parts.iter(), decision, false).await),
                 Step::Forget => {
                     // Without an answer it is kept, and that is all.
-                    let _ = errand.note(errand.deadline(), decision.shard, Note::Forget { decision }).await;
+                    let _ = handle.note(handle.deadline(), decision.shard, Note::Forget { decision }).await;
                     return;
                 }
                 Step::Nothing => break,
             }
         }
-        if tell.is_none() {
+        if reply.is_none() {
             return;
         }
         before = Some(decision);
     }
 }
 
-fn say(tell: &mut Option<oneshot::Sender<Outcome>>, outcome: Outcome) {
-    if let Some(tell) = tell.take() {
-        // One who does not wait any more does not want to know.
-        let _ = tell.send(outcome);
+fn send(reply: &mut Option<oneshot::Sender<Outcome>>, outcome: Outcome) {
+    if let Some(reply) = reply.take() {
+        // A caller that is gone does not want to know.
+        let _ = reply.send(outcome);
     }
 }
 
 /// Appends all parts at once, and waits for what becomes of them. `None`: the client has stopped.
 async fn append(
-    errand: &Handle,
+    handle: &Handle,
     parts: &[Part],
     decision: Token,
     deadline: Time,
 ) -> Option<Vec<Result<SeqNum, AppendFailure>>> {
     let mut waiting = Vec::with_capacity(parts.len());
     for part in parts {
-        let (records, condition) = (part.records.clone(), Some(Condition::Decided(decision)));
-        waiting.push(errand.submit(&[part.shard], 0, part.color, records, condition.map(Guard::One), deadline).await?);
+        let guard = Some(Guard::One(Condition::Decided(decision)));
+        let append = Submission { color: part.color, records: part.records.clone(), guard, deadline };
+        waiting.push(handle.submit(&[part.shard], 0, append).await?);
     }
     let mut outcomes = Vec::with_capacity(parts.len());
     for waiting in waiting {
@@ -236,26 +234,16 @@ async fn append(
 }
 
 /// Has the colors of these parts note what stands. Returns whether all have.
-async fn resolve(errand: &Handle, parts: impl Iterator<Item = &Part>, decision: Token, commit: bool) -> bool {
-    let deadline = errand.deadline();
-    let ask = |part: &Part| {
-        let (shard, color) = (part.shard, part.color);
-        errand.ask_to_note(deadline, shard, Note::Resolve { color, decision, commit })
-    };
-    let asked: Vec<_> = parts.map(ask).collect();
-    let mut all = true;
-    for asked in asked {
-        all &= match asked {
-            Ok(asked) => errand.noted(asked).await.is_ok(),
-            Err(_) => false,
-        };
-    }
-    all
+async fn resolve(handle: &Handle, parts: impl Iterator<Item = &Part>, decision: Token, commit: bool) -> bool {
+    let deadline = handle.deadline();
+    let note = |part: &Part| handle.note(deadline, part.shard, Note::Resolve { color: part.color, decision, commit });
+    let calls = parts.map(note).collect();
+    join(calls).await.iter().all(Result::is_ok)
 }
 
-fn error(errand: &Handle, parts: &[Part], why: TogetherFailure) -> TogetherError {
-    let address = errand.address();
-    let source = || errand.no_answer(errand.settings().append_deadline, None);
+fn error(handle: &Handle, parts: &[Part], why: TogetherFailure) -> TogetherError {
+    let address = handle.address();
+    let source = || handle.no_answer(handle.settings().append_timeout, None);
     let (part, why) = match why {
         TogetherFailure::Part(part, why) => (part, why),
         TogetherFailure::Aborted => return TogetherError::Aborted { address },

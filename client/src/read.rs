@@ -1,0 +1,365 @@
+//! Reads of a color, however many shards it is on.
+//!
+//! On one shard each is one call. On several, a number is asked for at one shard, and at all others at once where it is
+//! elsewhere; neighbours are asked for at all, and the answers are put together by [`crate::core::nearest`]. All calls of one
+//! operation share its deadline.
+
+use std::time::SystemTime;
+
+use bytes::Bytes;
+use flexlog_protocol::api::{Answer, Failure, Request, RequestId};
+use flexlog_protocol::limits::MAX_AUX_BYTES;
+use flexlog_protocol::{Record, SeqNum, ShardId, Tag, Time};
+
+use crate::core::To;
+use crate::core::nearest::{self, Nearest};
+use crate::error::{AuxError, CallError, ReadError};
+use crate::log::Log;
+use crate::payload::IntoPayload;
+use crate::shell::join;
+
+/// What a number names.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum ReadOutcome {
+    /// This record.
+    Record(Record),
+    /// Nothing, and never will: the number was lost in a failure, or is behind the end of its epoch.
+    Hole,
+    /// A record that was trimmed, or may have been one.
+    Trimmed {
+        /// Everything at or below this is gone.
+        point: SeqNum,
+    },
+    /// Nothing yet.
+    NotYet {
+        /// The next number that will be given.
+        tail: SeqNum,
+    },
+}
+
+/// The first record at or after a number.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum NextOutcome {
+    /// This one.
+    Record {
+        /// Its number.
+        number: SeqNum,
+        /// It.
+        record: Record,
+    },
+    /// Records from that number on were trimmed: ask again from behind `point`.
+    Trimmed {
+        /// Everything at or below this is gone.
+        point: SeqNum,
+    },
+    /// There is none yet.
+    NotYet {
+        /// The next number that will be given.
+        tail: SeqNum,
+    },
+}
+
+/// The last record at or before a number.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum PrevOutcome {
+    /// This one.
+    Record {
+        /// Its number.
+        number: SeqNum,
+        /// It.
+        record: Record,
+    },
+    /// It was trimmed, if there was one.
+    Trimmed {
+        /// Everything at or below this is gone.
+        point: SeqNum,
+    },
+    /// There is none.
+    Nothing,
+}
+
+impl Log {
+    /// What `number` names. What was appended before this was called is seen by it.
+    ///
+    /// # Errors
+    /// [`ReadError`].
+    pub async fn read(&self, number: SeqNum) -> Result<ReadOutcome, ReadError> {
+        self.read_number(number).await.map_err(|error| self.read_error(error, number))
+    }
+
+    async fn read_number(&self, number: SeqNum) -> Result<ReadOutcome, CallError> {
+        let (color, deadline) = (self.color(), self.handle().deadline());
+        let ask = |shard| {
+            let wait_micros = self.wait_micros(deadline);
+            self.handle().call(deadline, To::Shard(shard), move |id| Request::Read { id, color, number, wait_micros })
+        };
+        let first = self.nth_shard(number.counter().into());
+        let said = read_outcome(ask(first).await?)?;
+        if self.shards().len() < 2 || !others_may_know(said.as_ref(), number) {
+            return said.ok_or(CallError::Unexpected);
+        }
+        let others = self.shards().iter().copied().filter(|shard| *shard != first).map(ask).collect();
+        let others = join(others).await.into_iter().map(|answer| answer.and_then(read_outcome));
+        put_together(std::iter::once(Ok(said)).chain(others))
+    }
+
+    /// The first record at or after `from`.
+    ///
+    /// # Errors
+    /// [`ReadError`].
+    pub async fn read_next(&self, from: SeqNum) -> Result<NextOutcome, ReadError> {
+        self.next_of(None, from).await
+    }
+
+    pub(crate) async fn next_of(&self, tag: Option<&Tag>, from: SeqNum) -> Result<NextOutcome, ReadError> {
+        let error = |error| self.read_error(error, format!("what follows {from}"));
+        let (handle, color, deadline) = (self.handle(), self.color(), self.handle().deadline());
+        let mut next = nearest::Next::new(self.shards().len(), from);
+        let whole = handle.micros_until(deadline);
+        loop {
+            let asks = next.asks();
+            // The last part of the time is for an answer to get here.
+            if asks.is_empty() || handle.micros_until(deadline) < whole / 5 {
+                break;
+            }
+            let wait_micros = self.wait_micros(deadline);
+            let ask = |(nth, from): (usize, SeqNum)| {
+                let request = move |id| Request::ReadNext { id, color, tag: tag.cloned(), from, wait_micros };
+                handle.call(deadline, To::Shard(self.nth_shard(nth as u64)), request)
+            };
+            let calls = asks.iter().copied().map(ask).collect();
+            let answers = join(calls).await;
+            for ((nth, _), answer) in asks.into_iter().zip(answers) {
+                next.answered(
+                    nth,
+                    match answer.map_err(error)? {
+                        Answer::Record { number, record, .. } => Nearest::Record(number, record),
+                        Answer::Trimmed { point, .. } => Nearest::Trimmed(point),
+                        Answer::NotYet { tail, .. } => Nearest::None(tail),
+                        _ => return Err(error(CallError::Unexpected)),
+                    },
+                );
+            }
+        }
+        Ok(match next.outcome() {
+            Nearest::Record(number, record) => NextOutcome::Record { number, record },
+            Nearest::Trimmed(point) => NextOutcome::Trimmed { point },
+            Nearest::None(tail) => NextOutcome::NotYet { tail },
+        })
+    }
+
+    /// The last record at or before `upto`; with [`SeqNum::MAX`] the last of all.
+    ///
+    /// # Errors
+    /// [`ReadError`].
+    pub async fn read_prev(&self, upto: SeqNum) -> Result<PrevOutcome, ReadError> {
+        self.prev_of(None, upto).await
+    }
+
+    pub(crate) async fn prev_of(&self, tag: Option<&Tag>, upto: SeqNum) -> Result<PrevOutcome, ReadError> {
+        let error = |error| self.read_error(error, format!("what precedes {upto}"));
+        let (color, deadline) = (self.color(), self.handle().deadline());
+        let wait_micros = self.wait_micros(deadline);
+        let request = |id| Request::ReadPrev { id, color, tag: tag.cloned(), upto, wait_micros };
+        let mut said = Vec::new();
+        for answer in self.ask_all(deadline, request).await {
+            said.push(match answer.map_err(error)? {
+                Answer::Record { number, record, .. } => Some(Nearest::Record(number, record)),
+                Answer::Trimmed { point, .. } => Some(Nearest::Trimmed(point)),
+                Answer::NothingBefore { .. } => None,
+                _ => return Err(error(CallError::Unexpected)),
+            });
+        }
+        Ok(match nearest::previous(said) {
+            Some(Nearest::Record(number, record)) => PrevOutcome::Record { number, record },
+            Some(Nearest::Trimmed(point)) => PrevOutcome::Trimmed { point },
+            Some(Nearest::None(_)) | None => PrevOutcome::Nothing,
+        })
+    }
+
+    /// The next number that will be given: above every append that was acknowledged before this was called.
+    ///
+    /// # Errors
+    /// [`ReadError`].
+    pub async fn tail(&self) -> Result<SeqNum, ReadError> {
+        self.ask_tail().await
+    }
+
+    /// As [`Log::tail`], but under way before it is awaited.
+    pub(crate) fn ask_tail(&self) -> impl Future<Output = Result<SeqNum, ReadError>> {
+        let answer = self.ask(self.handle().deadline().0, |id| Request::Tail { id, color: self.color() });
+        async {
+            match answer.await {
+                Ok(Answer::Tail { tail, .. }) => Ok(tail),
+                other => Err(self.read_error(CallError::of(other), "the tail")),
+            }
+        }
+    }
+
+    /// A lower bound of the numbers of all records that were appended after `time`, by the clocks of the cluster's nodes. Records
+    /// from some seconds before may be at or above it too.
+    ///
+    /// # Errors
+    /// [`ReadError`].
+    pub async fn since(&self, time: SystemTime) -> Result<SeqNum, ReadError> {
+        // What is before 1970 is before everything.
+        let unix_secs = time.duration_since(SystemTime::UNIX_EPOCH).map_or(0, |since| since.as_secs());
+        match self.ask(self.handle().deadline().0, |id| Request::Since { id, color: self.color(), unix_secs }).await {
+            Ok(Answer::Since { number, .. }) => Ok(number),
+            other => Err(self.read_error(CallError::of(other), "a time")),
+        }
+    }
+
+    /// Sets a record's auxiliary value, up to 4 KiB for later readers: a view's state as of there, say. It replaces the one before.
+    ///
+    /// Best effort: a node keeps it in memory as long as there is room, and no other node has it. So a reader that finds none must
+    /// be able to do without.
+    ///
+    /// ```no_run
+    /// # async fn example(log: flexlog_client::Log, n: flexlog_client::SeqNum) -> Result<(), Box<dyn std::error::Error>> {
+    /// log.set_aux(n, "17 orders, 3 open").await?;
+    /// match log.aux(n).await? {
+    ///     Some(state) => println!("goes on from {state:?}"),
+    ///     None => println!("reads all of it again"),
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// [`AuxError`].
+    pub async fn set_aux(&self, number: SeqNum, value: impl IntoPayload) -> Result<(), AuxError> {
+        self.aux_with(number, Some(value.into_payload())).await.map(|_| ())
+    }
+
+    /// A record's [auxiliary value](Log::set_aux), if the node that this client reads from remembers it.
+    ///
+    /// # Errors
+    /// [`AuxError`].
+    pub async fn aux(&self, number: SeqNum) -> Result<Option<Bytes>, AuxError> {
+        self.aux_with(number, None).await
+    }
+
+    /// Asks where the record itself is asked for first.
+    async fn aux_with(&self, number: SeqNum, set: Option<Bytes>) -> Result<Option<Bytes>, AuxError> {
+        let error = |error| AuxError::new(error, self.handle().address(), self.name().to_owned(), number);
+        if let Some(bytes) = set.as_ref().map(Bytes::len).filter(|bytes| *bytes > MAX_AUX_BYTES) {
+            let why = format!("{bytes} bytes beside a record: the limit is {MAX_AUX_BYTES}");
+            return Err(error(CallError::Failed(Failure::Unsupported(why))));
+        }
+        match self.ask(number.counter().into(), |id| Request::Aux { id, color: self.color(), number, set }).await {
+            Ok(Answer::Aux { value, .. }) => Ok(value),
+            other => Err(error(CallError::of(other))),
+        }
+    }
+
+    /// How long a node may wait for a number to settle, so that its answer is back before the deadline.
+    fn wait_micros(&self, deadline: Time) -> u64 {
+        self.handle().micros_until(deadline) / 5 * 4
+    }
+
+    /// Counts round: where any shard will do, they take turns by whatever number is at hand.
+    fn nth_shard(&self, nth: u64) -> ShardId {
+        self.shards()[(nth % self.shards().len() as u64) as usize]
+    }
+
+    /// Calls the color's `nth` shard.
+    pub(crate) fn ask(
+        &self,
+        nth: u64,
+        request: impl FnOnce(RequestId) -> Request,
+    ) -> impl Future<Output = Result<Answer, CallError>> {
+        self.handle().call(self.handle().deadline(), To::Shard(self.nth_shard(nth)), request)
+    }
+
+    /// Calls all its shards at once.
+    pub(crate) async fn ask_all(
+        &self,
+        deadline: Time,
+        request: impl Fn(RequestId) -> Request + Copy,
+    ) -> Vec<Result<Answer, CallError>> {
+        let calls =
+            self.shards().iter().map(|shard| self.handle().call(deadline, To::Shard(*shard), request)).collect();
+        join(calls).await
+    }
+
+    pub(crate) fn read_error(&self, error: CallError, what: impl ToString) -> ReadError {
+        ReadError::new(error, self.handle().address(), self.name().to_owned(), what.to_string())
+    }
+}
+
+/// Whether another shard may have the number that this one said this of: it may be elsewhere, or be given and not settled
+/// on all shards, while the shard that has it knows it.
+fn others_may_know(said: Option<&ReadOutcome>, number: SeqNum) -> bool {
+    said.is_none_or(|said| matches!(said, ReadOutcome::NotYet { tail } if number < *tail))
+}
+
+/// What all shards of a color say of one number. One that knows counts, whatever is wrong with the others; when all say that it
+/// is elsewhere, it is a hole.
+fn put_together(said: impl Iterator<Item = Result<Option<ReadOutcome>, CallError>>) -> Result<ReadOutcome, CallError> {
+    let rank = |outcome: &ReadOutcome| match outcome {
+        ReadOutcome::Record(_) => 2,
+        ReadOutcome::Hole | ReadOutcome::Trimmed { .. } => 1,
+        ReadOutcome::NotYet { .. } => 0,
+    };
+    let (mut best, mut error) = (None, None);
+    for said in said {
+        match said {
+            Ok(Some(outcome)) if best.as_ref().is_none_or(|best| rank(&outcome) > rank(best)) => best = Some(outcome),
+            Ok(_) => {}
+            Err(why) => error = Some(why),
+        }
+    }
+    match (best, error) {
+        (Some(outcome), _) => Ok(outcome),
+        (None, Some(error)) => Err(error),
+        (None, None) => Ok(ReadOutcome::Hole),
+    }
+}
+
+/// `None`: it is on another shard.
+fn read_outcome(answer: Answer) -> Result<Option<ReadOutcome>, CallError> {
+    Ok(Some(match answer {
+        Answer::Record { record, .. } => ReadOutcome::Record(record),
+        Answer::Hole { .. } => ReadOutcome::Hole,
+        Answer::Trimmed { point, .. } => ReadOutcome::Trimmed { point },
+        Answer::NotYet { tail, .. } => ReadOutcome::NotYet { tail },
+        Answer::Elsewhere { .. } => return Ok(None),
+        _ => return Err(CallError::Unexpected),
+    }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use flexlog_protocol::Epoch;
+
+    fn n(counter: u32) -> SeqNum {
+        SeqNum::new(Epoch(1), counter)
+    }
+
+    fn not_yet(tail: u32) -> ReadOutcome {
+        ReadOutcome::NotYet { tail: n(tail) }
+    }
+
+    #[test]
+    fn a_number_below_the_tail_that_one_shard_does_not_know_yet_is_asked_for_at_the_others() {
+        assert!(others_may_know(None, n(5)));
+        assert!(others_may_know(Some(&not_yet(6)), n(5)));
+        assert!(!others_may_know(Some(&not_yet(5)), n(5)), "no shard has it");
+        assert!(!others_may_know(Some(&ReadOutcome::Hole), n(5)));
+    }
+
+    #[test]
+    fn the_shard_that_knows_a_number_counts() {
+        let record = ReadOutcome::Record(Record::new("it").unwrap());
+        let said = |list: Vec<Result<Option<ReadOutcome>, CallError>>| put_together(list.into_iter());
+        let away = || Err(CallError::Unexpected);
+        assert_eq!(said(vec![Ok(Some(not_yet(6))), Ok(None), Ok(Some(record.clone()))]).unwrap(), record);
+        assert_eq!(said(vec![Ok(Some(record.clone())), Ok(Some(not_yet(6))), away()]).unwrap(), record);
+        assert_eq!(said(vec![Ok(Some(not_yet(6))), Ok(Some(ReadOutcome::Hole))]).unwrap(), ReadOutcome::Hole);
+        assert_eq!(said(vec![Ok(Some(not_yet(6))), Ok(None), away()]).unwrap(), not_yet(6));
+        assert_eq!(said(vec![Ok(None), Ok(None)]).unwrap(), ReadOutcome::Hole);
+        assert!(said(vec![Ok(None), away()]).is_err(), "the one that is away may have it");
+    }
+}

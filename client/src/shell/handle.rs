@@ -1,0 +1,302 @@
+//! [`Handle`]: the way from users to the core.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::oneshot;
+
+use flexlog_protocol::api::{Answer, Request, RequestId};
+use flexlog_protocol::net::ClientConnection;
+use flexlog_protocol::{ClusterId, Color, Extended, Guard, Note, Record, ShardId, Tag, Time, Token};
+
+use super::shared::{AppendResult, AppendWaiter, Config, Settings, Shared, State};
+use crate::core::{AppendFailure, CallFailure, Job, NodeId, To, Wanted, open_cost};
+use crate::error::{CallError, NoAnswer};
+use crate::subscription::Inbox;
+
+/// The most background tasks that run at once.
+const MAX_BACKGROUND_TASKS: usize = 1024;
+
+/// An append that keeps its bounds.
+pub(crate) struct Submission {
+    pub color: Color,
+    pub records: Vec<Record>,
+    pub guard: Option<Guard>,
+    pub deadline: Time,
+}
+
+/// Where the outcome of an append arrives.
+pub(crate) type Submitted = oneshot::Receiver<AppendResult>;
+
+/// The client's tasks end some time after the users' handle is dropped.
+pub(crate) struct Handle {
+    shared: Arc<Shared>,
+    /// It is a background task's: it works while the client is closing, and keeps the client open until it is dropped.
+    is_background: bool,
+}
+
+impl std::fmt::Debug for Handle {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Handle").field("address", &self.shared.address).finish_non_exhaustive()
+    }
+}
+
+impl Drop for Handle {
+    fn drop(&mut self) {
+        self.release();
+    }
+}
+
+impl Handle {
+    /// Starts a client on the current runtime. `first` is a connection to a seed node, if there is one already.
+    pub(super) fn start(config: Config, first: Option<(NodeId, ClientConnection)>) -> Arc<Self> {
+        let shared = Arc::new(Shared::new(config, first.as_ref().map_or(NodeId::HOME, |(node, _)| *node)));
+        tokio::spawn(super::task::manage(Arc::clone(&shared), first));
+        Arc::new(Self { shared, is_background: false })
+    }
+
+    /// Another client of the same cluster, with connections and sessions of its own.
+    pub(crate) fn fork(&self) -> Arc<Self> {
+        Self::start(self.shared.config.clone(), None)
+    }
+
+    /// Ends this handle's hold on the client.
+    fn release(&self) {
+        let mut state = self.shared.state.lock();
+        if self.is_background {
+            state.background_tasks -= 1;
+        } else {
+            state.closing = true;
+        }
+        self.shared.end_if_over(&state);
+        drop(state);
+        self.shared.room.notify_waiters();
+    }
+
+    /// Takes nothing new from users, and waits until the open appends and the client's tasks have ended.
+    pub(crate) async fn close(&self) {
+        self.release();
+        self.wait_for(None, |state| state.stopped.then_some(())).await;
+    }
+
+    fn is_closed(&self, state: &State) -> bool {
+        state.stopped || state.closing && !self.is_background
+    }
+
+    /// Calls `ready` under the lock, and again whenever there may be room, until it gives something or the deadline has passed.
+    async fn wait_for<T>(&self, deadline: Option<Time>, mut ready: impl FnMut(&mut State) -> Option<T>) -> Option<T> {
+        let shared = &*self.shared;
+        loop {
+            // Made before the look, so that no notification is missed.
+            let room = shared.room.notified();
+            if let Some(value) = ready(&mut shared.state.lock()) {
+                return Some(value);
+            }
+            let Some(deadline) = deadline else {
+                room.await;
+                continue;
+            };
+            if tokio::time::timeout_at(shared.instant(deadline), room).await.is_err() && shared.now() >= deadline {
+                return None;
+            }
+        }
+    }
+
+    /// Runs a task that [`Handle::close`] waits for, although its user may not. Waits while there are many; drops it where the
+    /// client is closed.
+    pub(crate) async fn spawn_background<F: Future<Output = ()> + Send + 'static>(&self, task: impl FnOnce(Self) -> F) {
+        let is_admitted = self.wait_for(None, |state| {
+            if self.is_closed(state) {
+                return Some(false);
+            }
+            let has_room = state.background_tasks < MAX_BACKGROUND_TASKS;
+            state.background_tasks += usize::from(has_room);
+            has_room.then_some(true)
+        });
+        if is_admitted.await == Some(true) {
+            self.shared.runtime.spawn(task(Self { shared: Arc::clone(&self.shared), is_background: true }));
+        }
+    }
+
+    pub(crate) fn cluster(&self) -> ClusterId {
+        self.shared.config.hello.cluster
+    }
+
+    pub(crate) fn address(&self) -> String {
+        self.shared.address.clone()
+    }
+
+    pub(crate) fn settings(&self) -> &Settings {
+        &self.shared.config.settings
+    }
+
+    /// Of an append that begins now.
+    pub(crate) fn append_deadline(&self) -> Time {
+        self.shared.after(self.settings().append_timeout)
+    }
+
+    /// Of any other request that begins now.
+    pub(crate) fn deadline(&self) -> Time {
+        self.shared.after(self.settings().request_timeout)
+    }
+
+    pub(crate) fn micros_until(&self, deadline: Time) -> u64 {
+        deadline.0.saturating_sub(self.shared.now().0)
+    }
+
+    /// A timeout. Without a `cause` it names a node that there is no connection to, if there is one.
+    pub(crate) fn no_answer(&self, after: Duration, cause: Option<String>) -> NoAnswer {
+        let trouble = cause.or_else(|| self.shared.state.lock().connect_errors.values().next().cloned());
+        NoAnswer { address: self.address(), after, trouble }
+    }
+
+    /// Whether the members of a shard know [`Extended`] guards; `false` where none can be reached. An error names one that does not.
+    pub(crate) async fn knows_extended(&self, shard: ShardId) -> Result<bool, String> {
+        let shared = &self.shared;
+        let nodes: Vec<_> =
+            shared.state.lock().core.nodes_of(shard).map(|(node, at)| shared.connector(node, at)).collect();
+        let mut is_known = false;
+        for node in nodes {
+            match tokio::time::timeout(shared.silence_timeout(), node.connect(&shared.config.hello)).await {
+                Ok(Ok(connection)) if connection.hello.version < Extended::VERSION => return Err(connection.peer),
+                answered => is_known |= matches!(answered, Ok(Ok(_))),
+            }
+        }
+        Ok(is_known)
+    }
+
+    /// Gives the core an input that finishes nothing.
+    fn input<T>(&self, input: impl FnOnce(&mut State) -> T) -> T {
+        let mut state = self.shared.state.lock();
+        let value = input(&mut state);
+        self.shared.notify(&mut state, None);
+        value
+    }
+
+    /// As [`Handle::input`], for new work. `None`: the client is closed.
+    fn begin<T>(&self, input: impl FnOnce(&mut State) -> T) -> Option<T> {
+        self.input(|state| (!self.is_closed(state)).then(|| input(state)))
+    }
+
+    /// Submits an append to the first of `shards` from the `turn`th on that has room, as soon as one has. `None`: the client is closed.
+    /// An error: there was no room until the deadline.
+    pub(crate) async fn submit(
+        &self,
+        shards: &[ShardId],
+        turn: usize,
+        Submission { color, records, guard, deadline }: Submission,
+    ) -> Option<Result<Submitted, AppendFailure>> {
+        let (before, from) = shards.split_at(turn % shards.len().max(1));
+        let (bytes, (user, submitted)) = (open_cost(&records), oneshot::channel());
+        let mut append = Some((records, guard, user));
+        let is_taken = self.wait_for(Some(deadline), |state| {
+            if self.is_closed(state) {
+                return Some(false);
+            }
+            if let Some(failed) = state.stopped_colors.behind(color) {
+                return append.take().map(|(.., user)| user.send(Err(failed)).is_ok());
+            }
+            let shard = *from.iter().chain(before).find(|shard| state.core.has_room(**shard, bytes))?;
+            let (records, guard, user) = append.take()?;
+            let waiter = AppendWaiter { user, shard, color };
+            state.core.submit_guarded(shard, Job { color, records, condition: None, deadline, waiter }, guard);
+            self.shared.notify(state, None);
+            self.shared.tick_by(state, deadline);
+            Some(true)
+        });
+        is_taken.await.map_or(Some(Err(AppendFailure::NotSent)), |is_taken| is_taken.then_some(Ok(submitted)))
+    }
+
+    /// Names a decision by a session at this shard, which is opened if there is none. `None`: the client is closed.
+    pub(crate) async fn decision(&self, shard: ShardId, deadline: Time) -> Option<Result<Token, AppendFailure>> {
+        loop {
+            let (user, opened) = oneshot::channel();
+            let decision = self.begin(|state| {
+                let decision = state.core.decision(shard);
+                if decision.is_none() {
+                    state.core.open_session(shard, deadline, AppendWaiter { user, shard, color: Color::default() });
+                    self.shared.tick_by(state, deadline);
+                }
+                decision
+            })?;
+            if let Some(decision) = decision {
+                return Some(Ok(decision));
+            }
+            if let Err(failed) = opened.await.ok()? {
+                return Some(Err(failed.why));
+            }
+        }
+    }
+
+    /// Makes a call at once, so that many can be under way before the first is awaited.
+    pub(crate) fn call(
+        &self,
+        deadline: Time,
+        to: To,
+        request: impl FnOnce(RequestId) -> Request,
+    ) -> impl Future<Output = Result<Answer, CallError>> {
+        let (waiter, answer) = oneshot::channel();
+        self.begin(|state| {
+            state.core.call(deadline, to, waiter, request);
+            self.shared.tick_by(state, deadline);
+        });
+        async {
+            answer.await.map_err(|_| CallError::Stopped)?.map_err(|failure| match failure {
+                CallFailure::Failed(why) => CallError::Failed(why),
+                CallFailure::Deadline(cause) => {
+                    CallError::NoAnswer(self.no_answer(self.settings().request_timeout, cause))
+                }
+            })
+        }
+    }
+
+    /// Has a shard note something, at once as [`Handle::call`]. Of a decision, gives whether a commit stands.
+    pub(crate) fn note(
+        &self,
+        deadline: Time,
+        shard: ShardId,
+        note: Note,
+    ) -> impl Future<Output = Result<bool, CallError>> {
+        let answer = self.call(deadline, To::Shard(shard), move |id| Request::Note { id, shard, note });
+        async {
+            let Answer::Noted { commit, .. } = answer.await? else { return Err(CallError::Unexpected) };
+            Ok(commit)
+        }
+    }
+
+    /// Stops the inbox where the client is closed; the id names nothing then.
+    pub(crate) fn subscribe(
+        &self,
+        wanted: &Wanted,
+        omitted: &[Tag],
+        shards: &[ShardId],
+        inbox: &Arc<Inbox>,
+    ) -> RequestId {
+        let id = self.begin(|state| {
+            let id = state.core.subscribe(wanted, shards, self.settings().subscription_window, Arc::clone(inbox));
+            state.core.omit_payloads(id, omitted);
+            id
+        });
+        if id.is_none() {
+            inbox.stop();
+        }
+        id.unwrap_or_default()
+    }
+
+    pub(crate) fn consumed(&self, subscription: RequestId, bytes: u64) {
+        self.input(|state| state.core.consumed(subscription, bytes));
+    }
+
+    pub(crate) fn unsubscribe(&self, subscription: RequestId) {
+        self.input(|state| state.core.unsubscribe(subscription));
+    }
+}
+
+/// Awaits calls that are all under way already. Their outcomes are in the same order.
+pub(crate) async fn join<F: Future>(calls: Vec<F>) -> Vec<F::Output> {
+    let mut outcomes = Vec::with_capacity(calls.len());
+    for call in calls {
+        outcomes.push(call.await);
+    }
+    outcomes
+}

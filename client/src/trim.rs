@@ -1,0 +1,98 @@
+//! Trims of a color and of its tags, and the room that tags take. A trim is done when all shards of the color have done it.
+
+use flexlog_protocol::api::{Answer, Failure, Request, SpentTags};
+use flexlog_protocol::{Note, SeqNum, Tag};
+
+use crate::error::{CallError, ReadError, TrimError};
+use crate::log::Log;
+
+/// Tags that are trimmed at once.
+const TAGS_AT_ONCE: usize = 1024;
+
+impl Log {
+    /// Forgets all records up to and including `upto`, which must be below the tail. Returns the trim point, which may
+    /// be above `upto` if more was trimmed before.
+    ///
+    /// # Errors
+    /// [`TrimError`]. Some shards of a color on several may have done it then; to ask again is safe.
+    pub async fn trim(&self, upto: SeqNum) -> Result<SeqNum, TrimError> {
+        let mut least = SeqNum::MAX;
+        for answer in self.ask_all(self.handle().deadline(), |id| Request::Trim { id, color: self.color(), upto }).await
+        {
+            match answer {
+                Ok(Answer::TrimDone { point, .. }) => least = least.min(point),
+                other => return Err(self.trim_error(CallError::of(other), upto)),
+            }
+        }
+        Ok(least)
+    }
+
+    /// Some of the color's tags whose records are all trimmed, and the trim point; none where there are no more. Once they were
+    /// [forgotten](Log::forget_tags) up to that point, there is room for as many new ones, and others are listed.
+    ///
+    /// # Errors
+    /// [`ReadError`].
+    pub async fn spent_tags(&self) -> Result<SpentTags, ReadError> {
+        // Only a narrow color has any, so the first shard will do.
+        let spent =
+            match self.ask(0, |id| Request::Aux { id, color: self.color(), number: SeqNum::MAX, set: None }).await {
+                Ok(Answer::Aux { value: Some(value), .. }) => {
+                    SpentTags::from_bytes(value).map_err(|_| CallError::Unexpected)
+                }
+                Ok(Answer::Aux { value: None, .. }) => {
+                    let why = "lists of tags whose records are trimmed: update the node".to_owned();
+                    Err(CallError::Failed(Failure::Unsupported(why)))
+                }
+                other => Err(CallError::of(other)),
+            };
+        spent.map_err(|error| self.read_error(error, "the tags without records"))
+    }
+
+    /// How many of its 1,048,576 places for tags the color's shard has taken, for all of its colors together.
+    ///
+    /// # Errors
+    /// [`ReadError`].
+    pub async fn tags_in_use(&self) -> Result<u64, ReadError> {
+        let tags = match self.ask(0, |id| Request::Status { id }).await {
+            Ok(Answer::Status { status, .. }) => {
+                let shard = status.shards.iter().find(|of| of.shard == self.shards()[0]);
+                shard.map(|shard| shard.tags).ok_or(CallError::Unexpected)
+            }
+            other => Err(CallError::of(other)),
+        };
+        tags.map_err(|error| self.read_error(error, "the count of tags"))
+    }
+
+    /// As [`Tagged::forget`](crate::Tagged::forget) for many tags at once.
+    ///
+    /// # Errors
+    /// [`TrimError`]. Some may be forgotten then; to ask again is safe.
+    pub async fn forget_tags(&self, tags: impl IntoIterator<Item = Tag>, upto: SeqNum) -> Result<(), TrimError> {
+        self.trim_tags(tags, upto, true).await
+    }
+
+    /// The shard refuses it where the color is wide.
+    pub(crate) async fn trim_tags(
+        &self,
+        tags: impl IntoIterator<Item = Tag>,
+        upto: SeqNum,
+        forget: bool,
+    ) -> Result<(), TrimError> {
+        let (mut tags, color) = (tags.into_iter(), self.color());
+        loop {
+            let deadline = self.handle().deadline();
+            let note = |tag| self.handle().note(deadline, self.shards()[0], Note::TrimTag { color, tag, upto, forget });
+            let calls: Vec<_> = tags.by_ref().take(TAGS_AT_ONCE).map(note).collect();
+            if calls.is_empty() {
+                return Ok(());
+            }
+            for call in calls {
+                call.await.map_err(|error| self.trim_error(error, upto))?;
+            }
+        }
+    }
+
+    fn trim_error(&self, error: CallError, upto: SeqNum) -> TrimError {
+        TrimError::new(error, self.handle().address(), self.name().to_owned(), upto)
+    }
+}
