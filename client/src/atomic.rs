@@ -1,4 +1,4 @@
-//! [`Client::append_together`]: one append to several colors.
+//! [`Client::append_atomic`]: one append to several colors.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -10,15 +10,15 @@ use flexlog_protocol::{Color, Condition, Guard, Note, Record, RecordError, SeqNu
 
 use crate::core::AppendFailure;
 use crate::core::together::{Step, Together, TogetherFailure};
-use crate::error::NoAnswer;
+use crate::error::{NoAnswer, is_transient, is_transient_refusal, stopped};
 use crate::log::{Log, check_bounds, numbers_of};
 use crate::shell::{Client, Handle, Submission, join};
 
-/// Why an append to several colors has no numbers. But for `OutcomeUnknown` and `Stopped`, nothing was appended to any of them.
+/// Why an atomic append has no numbers. But for `OutcomeUnknown` and `Stopped`, nothing was appended to any color.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum TogetherError {
+pub enum AtomicAppendError {
     /// There are no parts.
-    #[error("an append to several colors needs at least one")]
+    #[error("an atomic append has no parts: give it at least one")]
     Nothing,
     /// A color was looked up by another client, which may be one of another cluster.
     #[error("color '{color}' was looked up by another client: look it up by this one")]
@@ -27,7 +27,7 @@ pub enum TogetherError {
         color: String,
     },
     /// The records for a color break a bound. Nothing was sent.
-    #[error("cannot append to color '{color}': {source}. Nothing was appended to any color")]
+    #[error("nothing was appended, as the part for color '{color}' is invalid: {source}")]
     Invalid {
         /// The color's name.
         color: String,
@@ -35,7 +35,7 @@ pub enum TogetherError {
         source: RecordError,
     },
     /// The replicas of a color refused its part.
-    #[error("color '{color}' at {address} did not take its part: {why}. Nothing was appended to any color")]
+    #[error("nothing was appended, as color '{color}' at {address} refused its part: {why}")]
     Refused {
         /// The color's name.
         color: String,
@@ -45,7 +45,7 @@ pub enum TogetherError {
         why: AppendRefusal,
     },
     /// No session could be opened at a color's shard.
-    #[error("cannot append to color '{color}' at {address}: {why}. Nothing was appended to any color")]
+    #[error("nothing was appended, as color '{color}' at {address} opened no session: {why}")]
     NoSession {
         /// The color's name.
         color: String,
@@ -55,40 +55,47 @@ pub enum TogetherError {
         why: Failure,
     },
     /// A color's part was not acknowledged in time.
-    #[error("color '{color}' did not acknowledge its part: {source}. Nothing was appended to any color")]
+    #[error("nothing was appended, as color '{color}' did not acknowledge its part: {source}")]
     NotAcknowledged {
         /// The color's name.
         color: String,
         /// The node, the time, and what was in the way.
         source: NoAnswer,
     },
-    /// A reader waited for more than a second and had it given up, or the client's session had expired.
-    #[error(
-        "the append to several colors through {address} was given up: a reader did not wait for it any longer, or its session \
-         had expired. Nothing was appended to any color, it is safe to append again"
-    )]
+    /// A reader waited for more than a second and aborted it, or the client's session had expired.
+    #[error("nothing was appended, as a waiting reader or an expired session aborted it at {address}: append again")]
     Aborted {
         /// The node.
         address: String,
     },
     /// All parts were acknowledged, and it is not known whether they count. They do in all colors, or in none.
     #[error(
-        "it is not known whether the append to several colors took place: {source}. It did in all of them or in none: read the \
-         end of one before you append again"
+        "the atomic append may take effect in all its colors, so read the end of one before appending again: {source}"
     )]
     OutcomeUnknown {
         /// The node, the time, and what was in the way.
         source: NoAnswer,
     },
     /// The client was closed, or the runtime that it ran on is gone; it is not known whether anything was appended.
-    #[error("the client for {address} has stopped: it was closed, or the tokio runtime that it was made on is gone")]
+    #[error("{}", stopped(address))]
     Stopped {
         /// The node.
         address: String,
     },
 }
 
-impl TogetherError {
+impl AtomicAppendError {
+    /// Whether nothing was appended, and the same append may succeed later without a change to it or to the cluster.
+    #[must_use]
+    pub fn is_retryable(&self) -> bool {
+        match self {
+            Self::NotAcknowledged { .. } | Self::Aborted { .. } => true,
+            Self::NoSession { why, .. } => is_transient(why),
+            Self::Refused { why, .. } => is_transient_refusal(*why),
+            _ => false,
+        }
+    }
+
     /// Whether the records may be in the log, or may still get there: in all colors or in none.
     #[must_use]
     pub fn is_outcome_unknown(&self) -> bool {
@@ -104,7 +111,7 @@ struct Part {
     records: Vec<Record>,
 }
 
-type Outcome = Result<Vec<Range<SeqNum>>, TogetherError>;
+type Outcome = Result<Vec<Range<SeqNum>>, AtomicAppendError>;
 
 impl Client {
     /// Appends records to several colors, all or nothing: a reader of one of them gets its part only if all others have
@@ -112,7 +119,7 @@ impl Client {
     /// in the order of the parts; the end is exclusive.
     ///
     /// Readers of these colors wait for the outcome, so it takes about two appends' time. If this client vanishes meanwhile,
-    /// they have it given up after a second. Cancelling the future does not take the append back.
+    /// they abort it after a second. Cancelling the future does not take the append back.
     ///
     /// ```no_run
     /// # async fn example(client: flexlog_client::Client) -> Result<(), Box<dyn std::error::Error>> {
@@ -120,31 +127,34 @@ impl Client {
     ///
     /// let (orders, stock) = (client.color("orders").await?, client.color("stock").await?);
     /// let parts = [(&orders, vec![Record::new("one lamp")?]), (&stock, vec![Record::new("lamps: -1")?])];
-    /// let numbers = client.append_together(parts).await?;
+    /// let numbers = client.append_atomic(parts).await?;
     /// println!("the order is {}, the stock's change {}", numbers[0].start, numbers[1].start);
     /// # Ok(())
     /// # }
     /// ```
     ///
     /// # Errors
-    /// [`TogetherError`]; [`TogetherError::is_outcome_unknown`] says whether the records may be there all the same.
-    pub async fn append_together<'a>(&self, parts: impl IntoIterator<Item = (&'a Log, Vec<Record>)>) -> Outcome {
+    /// [`AtomicAppendError`]; [`AtomicAppendError::is_outcome_unknown`] says whether the records may be there all the same.
+    pub async fn append_atomic<'a>(
+        &self,
+        parts: impl IntoIterator<Item = (&'a Log, Vec<Record>)>,
+    ) -> Result<Vec<Range<SeqNum>>, AtomicAppendError> {
         let mut list = Vec::new();
         for (log, records) in parts {
             let color = log.name().to_owned();
             if !Arc::ptr_eq(&self.handle, log.handle()) {
-                return Err(TogetherError::OtherClient { color });
+                return Err(AtomicAppendError::OtherClient { color });
             }
-            check_bounds(&records).map_err(|source| TogetherError::Invalid { color: color.clone(), source })?;
+            check_bounds(&records).map_err(|source| AtomicAppendError::Invalid { color: color.clone(), source })?;
             list.push(Part { name: color, color: log.color(), shard: log.shards()[0], records });
         }
         if list.is_empty() {
-            return Err(TogetherError::Nothing);
+            return Err(AtomicAppendError::Nothing);
         }
         let (reply, outcome) = oneshot::channel();
         // It is completed also if the caller stops waiting.
         self.handle.spawn_background(|handle| run(handle, list, reply)).await;
-        outcome.await.unwrap_or_else(|_| Err(TogetherError::Stopped { address: self.address() }))
+        outcome.await.unwrap_or_else(|_| Err(AtomicAppendError::Stopped { address: self.address() }))
     }
 }
 
@@ -158,7 +168,7 @@ async fn run(handle: Handle, parts: Vec<Part>, reply: oneshot::Sender<Outcome>) 
             Some(Err(why)) => return send(&mut reply, Err(error(&handle, &parts, TogetherFailure::Part(0, why)))),
             None => return,
         };
-        // A session that has expired is found out by an append only. That one was given up; this is in the next.
+        // A session that has expired is found out by an append only. That one was aborted; this is in the next.
         if before.is_some_and(|before| before.session == decision.session) {
             return send(&mut reply, Err(error(&handle, &parts, TogetherFailure::Aborted)));
         }
@@ -241,22 +251,24 @@ async fn resolve(handle: &Handle, parts: impl Iterator<Item = &Part>, decision: 
     join(calls).await.iter().all(Result::is_ok)
 }
 
-fn error(handle: &Handle, parts: &[Part], why: TogetherFailure) -> TogetherError {
+fn error(handle: &Handle, parts: &[Part], why: TogetherFailure) -> AtomicAppendError {
     let address = handle.address();
     let source = || handle.no_answer(handle.settings().append_timeout, None);
     let (part, why) = match why {
         TogetherFailure::Part(part, why) => (part, why),
-        TogetherFailure::Aborted => return TogetherError::Aborted { address },
-        TogetherFailure::Unknown => return TogetherError::OutcomeUnknown { source: source() },
+        TogetherFailure::Aborted => return AtomicAppendError::Aborted { address },
+        TogetherFailure::Unknown => return AtomicAppendError::OutcomeUnknown { source: source() },
     };
     let color = parts.get(part).map(|part| part.name.clone()).unwrap_or_default();
     match why {
-        AppendFailure::Full => TogetherError::Refused { color, address, why: AppendRefusal::Full },
+        AppendFailure::Full => AtomicAppendError::Refused { color, address, why: AppendRefusal::Full },
         AppendFailure::Refused(why) | AppendFailure::NotTaken(why) | AppendFailure::RefusedLater(why) => {
-            TogetherError::Refused { color, address, why }
+            AtomicAppendError::Refused { color, address, why }
         }
-        AppendFailure::NoSession(why) => TogetherError::NoSession { color, address, why },
-        AppendFailure::NotSent | AppendFailure::Deadline => TogetherError::NotAcknowledged { color, source: source() },
-        AppendFailure::SessionExpired | AppendFailure::ConditionFailed(_) => TogetherError::Aborted { address },
+        AppendFailure::NoSession(why) => AtomicAppendError::NoSession { color, address, why },
+        AppendFailure::NotSent | AppendFailure::Deadline => {
+            AtomicAppendError::NotAcknowledged { color, source: source() }
+        }
+        AppendFailure::SessionExpired | AppendFailure::ConditionFailed(_) => AtomicAppendError::Aborted { address },
     }
 }

@@ -7,7 +7,7 @@
 use flexlog_protocol::{RecordError, SeqNum, Tag};
 use uuid::Uuid;
 
-use crate::error::{AppendError, ColorError, ReadError};
+use crate::error::{AppendError, ColorError, ReadError, is_transient_refusal};
 use crate::log::Log;
 use crate::shell::Client;
 use crate::subscription::Subscription;
@@ -37,13 +37,30 @@ pub enum CursorError {
     Read(#[from] ReadError),
 }
 
+impl CursorError {
+    /// Whether loading it may succeed later.
+    #[must_use]
+    pub fn is_retryable(&self) -> bool {
+        match self {
+            Self::Name { .. } => false,
+            Self::Color(error) => error.is_retryable(),
+            Self::Read(error) => error.is_retryable(),
+        }
+    }
+
+    /// Never: loading a cursor does not move it.
+    #[must_use]
+    pub fn is_outcome_unknown(&self) -> bool {
+        false
+    }
+}
+
 /// Why a cursor was not saved.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SaveError {
     /// Another consumer has saved under this name since it was loaded here. Nothing was saved.
     #[error(
-        "cursor '{name}' of color '{color}' belongs to somebody else by now, who has saved it since it was loaded here: stop, or \
-         load it again and go on from there"
+        "another consumer has taken over cursor '{name}' of color '{color}': stop, or load it again and go on from there"
     )]
     Lost {
         /// The cursor's name.
@@ -57,6 +74,25 @@ pub enum SaveError {
     /// What was saved last cannot be read. Nothing was saved.
     #[error("cannot save the cursor: {0}")]
     Read(#[from] ReadError),
+}
+
+impl SaveError {
+    /// Whether saving again may succeed. Unlike an append, that is safe after an unknown outcome.
+    #[must_use]
+    pub fn is_retryable(&self) -> bool {
+        match self {
+            Self::Lost { .. } | Self::Append(AppendError::Stopped { .. }) => false,
+            Self::Append(AppendError::RefusedLater { why, .. }) => is_transient_refusal(*why),
+            Self::Append(error) => error.is_retryable() || error.is_outcome_unknown(),
+            Self::Read(error) => error.is_retryable(),
+        }
+    }
+
+    /// Whether the position may have been saved all the same.
+    #[must_use]
+    pub fn is_outcome_unknown(&self) -> bool {
+        matches!(self, Self::Append(error) if error.is_outcome_unknown())
+    }
 }
 
 /// A consumer's position in a color, kept in the cluster under a name, and as durable as records are.

@@ -1,5 +1,7 @@
-//! What can go wrong, one type per operation. Each says what is the matter, where, and what to do next.
+//! Errors, one type per operation. Each says in one sentence what has failed and what to do next, and answers `is_retryable` and
+//! `is_outcome_unknown`.
 
+use std::fmt::Display;
 use std::time::Duration;
 
 use flexlog_protocol::api::{Answer, AppendRefusal, Failure};
@@ -21,6 +23,37 @@ fn because(trouble: Option<&str>) -> String {
     trouble.map_or_else(|| ": it may be overloaded, try again".to_owned(), |trouble| format!(": {trouble}"))
 }
 
+pub(crate) fn stopped(address: &str) -> String {
+    format!("the client for {address} has stopped, as it was closed or its tokio runtime is gone: connect again")
+}
+
+fn not_appended(color: &str, address: &str, why: impl Display) -> String {
+    format!("nothing was appended to color '{color}' at {address}: {why}")
+}
+
+fn maybe_appended(color: &str, why: impl Display) -> String {
+    format!("the append to color '{color}' may take effect, so read the color's end before appending again: {why}")
+}
+
+/// Whether a refusal passes without a change to the append or to the cluster.
+pub(crate) fn is_transient_refusal(why: AppendRefusal) -> bool {
+    why.is_retryable() && why != AppendRefusal::Full
+}
+
+/// As [`is_transient_refusal`], of other requests.
+pub(crate) fn is_transient(why: &Failure) -> bool {
+    matches!(why, Failure::NotReady(_) | Failure::TooManySessions | Failure::TooMany(_))
+}
+
+/// Whether a request that failed like this may have changed something. The others are rejected for what they ask.
+fn may_have_effect(why: &Failure) -> bool {
+    use Failure::{BadName, NoSuchColor, Placement, TooManyColors, TrimBeyondTail, Unsupported};
+    !matches!(
+        why,
+        BadName { .. } | NoSuchColor(_) | Placement(_) | TooManyColors(_) | TrimBeyondTail { .. } | Unsupported(_)
+    )
+}
+
 /// Why an append has no number.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum AppendError {
@@ -34,8 +67,8 @@ pub enum AppendError {
     },
     /// Every replica's storage is full. Nothing was appended.
     #[error(
-        "color '{color}' at {address} takes no appends: its storage is full. Trim colors, or give the replicas more room \
-         (`flexlog status` says where), then append again"
+        "color '{color}' at {address} takes no appends, as its storage is full: trim colors, or give the replicas more room \
+         (`flexlog status` says where)"
     )]
     Full {
         /// The color's name.
@@ -44,7 +77,7 @@ pub enum AppendError {
         address: String,
     },
     /// The replicas refused it. Nothing was appended.
-    #[error("color '{color}' at {address} did not take the append: {why}. Nothing was appended")]
+    #[error("{}", not_appended(color, address, why))]
     Refused {
         /// The color's name.
         color: String,
@@ -54,7 +87,7 @@ pub enum AppendError {
         why: AppendRefusal,
     },
     /// No session could be opened. Nothing was appended.
-    #[error("cannot append to color '{color}' at {address}: {why}. Nothing was appended")]
+    #[error("{}", not_appended(color, address, why))]
     NoSession {
         /// The color's name.
         color: String,
@@ -63,9 +96,9 @@ pub enum AppendError {
         /// Why.
         why: Failure,
     },
-    /// Its condition did not hold: somebody else has appended meanwhile. Nothing was appended.
+    /// Its condition did not hold: another append came first. Nothing was appended.
     #[error(
-        "the append to color '{color}' found its condition false{}. Nothing was appended; look at what came before, then append again",
+        "nothing was appended to color '{color}', as the condition is false{}: read the newer records, then append again",
         met(*last)
     )]
     ConditionFailed {
@@ -76,7 +109,7 @@ pub enum AppendError {
         last: Option<SeqNum>,
     },
     /// The deadline passed before it was sent. Nothing was appended.
-    #[error("the append to color '{color}' was not sent: {source}. Nothing was appended, it is safe to append again")]
+    #[error("nothing was appended to color '{color}', so it is safe to append again: {source}")]
     NotSent {
         /// The color's name.
         color: String,
@@ -84,10 +117,7 @@ pub enum AppendError {
         source: NoAnswer,
     },
     /// It was sent, and it is not known whether it was appended.
-    #[error(
-        "it is not known whether the append to color '{color}' took place, it may even take place later: {source}. \
-         Read the end of the color before you append it again"
-    )]
+    #[error("{}", maybe_appended(color, source))]
     OutcomeUnknown {
         /// The color's name.
         color: String,
@@ -95,10 +125,7 @@ pub enum AppendError {
         source: NoAnswer,
     },
     /// It was sent, then its session expired, and it is not known whether it was appended.
-    #[error(
-        "it is not known whether the append to color '{color}' at {address} took place: its session expired before \
-         anyone said so. Read the end of the color before you append it again"
-    )]
+    #[error("{}", maybe_appended(color, format_args!("its session at {address} expired before the answer")))]
     SessionExpired {
         /// The color's name.
         color: String,
@@ -106,10 +133,7 @@ pub enum AppendError {
         address: String,
     },
     /// It was sent more than once, and refused at last.
-    #[error(
-        "it is not known whether the append to color '{color}' at {address} took place: it was sent again, and refused \
-         then: {why}. Read the end of the color before you append it again"
-    )]
+    #[error("{}", maybe_appended(color, format_args!("{address} refused only a retry of it: {why}")))]
     RefusedLater {
         /// The color's name.
         color: String,
@@ -119,7 +143,7 @@ pub enum AppendError {
         why: AppendRefusal,
     },
     /// The client was closed, or the runtime that it ran on is gone; it is not known whether it was appended.
-    #[error("the client for {address} has stopped: it was closed, or the tokio runtime that it was made on is gone")]
+    #[error("{}", stopped(address))]
     Stopped {
         /// The node.
         address: String,
@@ -127,7 +151,7 @@ pub enum AppendError {
 }
 
 fn met(last: Option<SeqNum>) -> String {
-    last.map_or_else(String::new, |last| format!(": it holds with {last} now"))
+    last.map_or_else(String::new, |last| format!(" (it would hold with {last})"))
 }
 
 impl AppendError {
@@ -142,8 +166,9 @@ impl AppendError {
     #[must_use]
     pub fn is_retryable(&self) -> bool {
         match self {
-            Self::NotSent { .. } | Self::NoSession { why: Failure::NotReady(_) | Failure::TooManySessions, .. } => true,
-            Self::Refused { why, .. } => why.is_retryable() && *why != AppendRefusal::Full,
+            Self::NotSent { .. } => true,
+            Self::NoSession { why, .. } => is_transient(why),
+            Self::Refused { why, .. } => is_transient_refusal(*why),
             _ => false,
         }
     }
@@ -184,15 +209,17 @@ impl CallError {
     }
 }
 
+/// The error of an idempotent operation. `$what` says what cannot be done, from the fields; `$writes` whether that changes anything.
 macro_rules! operation {
     (
-        $(#[$doc:meta])* $name:ident($what:literal) { $($(#[$field_doc:meta])* $field:ident: $type:ty),* $(,)? }
+        $(#[$doc:meta])* $name:ident { $($(#[$field_doc:meta])* $field:ident: $type:ty,)* }
+        what = $what:expr, writes = $writes:literal
     ) => {
         $(#[$doc])*
         #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
         pub enum $name {
             /// The node says why not.
-            #[error("cannot {} at {address}: {why}", format_args!($what, $($field = $field),*))]
+            #[error("cannot {} at {address}: {why}", $name::what($($field),*))]
             Failed {
                 $($(#[$field_doc])* $field: $type,)*
                 /// The node.
@@ -201,24 +228,21 @@ macro_rules! operation {
                 why: Failure,
             },
             /// The node did not answer in time. Asking again is safe.
-            #[error("cannot {}: {source}", format_args!($what, $($field = $field),*))]
+            #[error("cannot {}: {source}", $name::what($($field),*))]
             NoAnswer {
                 $($(#[$field_doc])* $field: $type,)*
                 /// The node, the time, and what was in the way.
                 source: NoAnswer,
             },
-            /// The node answered something that does not belong to the question.
-            #[error(
-                "cannot {}: {address} gave an answer that this client does not understand. Update it",
-                format_args!($what, $($field = $field),*)
-            )]
+            /// The node answered something that does not belong to the request.
+            #[error("cannot {}, as the answer of {address} is not understood: update this client", $name::what($($field),*))]
             Unexpected {
                 $($(#[$field_doc])* $field: $type,)*
                 /// The node.
                 address: String,
             },
             /// The client was closed, or the runtime that it ran on is gone.
-            #[error("the client for {address} has stopped: it was closed, or the tokio runtime that it was made on is gone")]
+            #[error("{}", stopped(address))]
             Stopped {
                 /// The node.
                 address: String,
@@ -226,6 +250,23 @@ macro_rules! operation {
         }
 
         impl $name {
+            /// Whether the same call may succeed later, without a change to it or to the cluster. To repeat it is always safe.
+            #[must_use]
+            pub fn is_retryable(&self) -> bool {
+                matches!(self, Self::NoAnswer { .. }) || matches!(self, Self::Failed { why, .. } if is_transient(why))
+            }
+
+            /// Whether a change that was asked for may have been made, wholly or in part. Never so of a read.
+            #[must_use]
+            pub fn is_outcome_unknown(&self) -> bool {
+                $writes && !matches!(self, Self::Failed { why, .. } if !may_have_effect(why))
+            }
+
+            #[allow(clippy::ptr_arg, reason = "they are the fields, as the messages have them")]
+            fn what($($field: &$type),*) -> String {
+                $what
+            }
+
             pub(crate) fn new(error: CallError, address: String, $($field: $type),*) -> Self {
                 match error {
                     CallError::NoAnswer(source) => Self::NoAnswer { $($field,)* source },
@@ -239,11 +280,12 @@ macro_rules! operation {
 }
 
 operation!(
-    /// Why a color cannot be had.
-    ColorError("get color '{color}'") {
+    /// Why a color cannot be looked up, created or changed.
+    ColorError {
         /// Its name; empty where all were asked for.
         color: String,
     }
+    what = if color.is_empty() { "list the colors".to_owned() } else { format!("get color '{color}'") }, writes = true
 );
 
 impl ColorError {
@@ -256,44 +298,48 @@ impl ColorError {
 
 operation!(
     /// Why a number, a tail or a neighbour cannot be read.
-    ReadError("read {what} of color '{color}'") {
+    ReadError {
         /// The color's name.
         color: String,
         /// What was asked for.
         what: String,
     }
+    what = format!("read {what} of color '{color}'"), writes = false
 );
 
 operation!(
     /// Why a color cannot be trimmed.
-    TrimError("trim color '{color}' up to {upto}") {
+    TrimError {
         /// The color's name.
         color: String,
         /// As asked.
         upto: SeqNum,
     }
+    what = format!("trim color '{color}' up to {upto}"), writes = true
 );
 
 operation!(
-    /// Why what is kept beside a record cannot be had or set.
-    AuxError("get at what is kept beside {number} of color '{color}'") {
+    /// Why a record's auxiliary value cannot be read or set.
+    AuxError {
         /// The color's name.
         color: String,
         /// The record's number.
         number: SeqNum,
     }
+    what = format!("access the auxiliary value of {number} in color '{color}'"), writes = true
 );
 
 operation!(
-    /// Why a node's status cannot be had.
-    StatusError("get the status") {}
+    /// Why a node's status cannot be read.
+    StatusError {}
+    what = "get the status".to_owned(), writes = false
 );
 
 /// Why a subscription ended.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SubscribeError {
     /// The node says why.
-    #[error("the subscription to color '{color}' at {address} ended: {why}. What came before it is complete")]
+    #[error("the subscription to color '{color}' at {address} ended, without a gap up to here: {why}")]
     Failed {
         /// The color's name.
         color: String,
@@ -303,9 +349,23 @@ pub enum SubscribeError {
         why: Failure,
     },
     /// The client was closed, or the runtime that it ran on is gone.
-    #[error("the client for {address} has stopped: it was closed, or the tokio runtime that it was made on is gone")]
+    #[error("{}", stopped(address))]
     Stopped {
         /// The node.
         address: String,
     },
+}
+
+impl SubscribeError {
+    /// Whether a new subscription, from behind the last record that came, may succeed later.
+    #[must_use]
+    pub fn is_retryable(&self) -> bool {
+        matches!(self, Self::Failed { why, .. } if is_transient(why))
+    }
+
+    /// Never: a subscription changes nothing.
+    #[must_use]
+    pub fn is_outcome_unknown(&self) -> bool {
+        false
+    }
 }

@@ -244,7 +244,7 @@ impl Log {
     async fn aux_with(&self, number: SeqNum, set: Option<Bytes>) -> Result<Option<Bytes>, AuxError> {
         let error = |error| AuxError::new(error, self.handle().address(), self.name().to_owned(), number);
         if let Some(bytes) = set.as_ref().map(Bytes::len).filter(|bytes| *bytes > MAX_AUX_BYTES) {
-            let why = format!("{bytes} bytes beside a record: the limit is {MAX_AUX_BYTES}");
+            let why = format!("auxiliary values of {bytes} bytes: the limit is {MAX_AUX_BYTES}");
             return Err(error(CallError::Failed(Failure::Unsupported(why))));
         }
         match self.ask(number.counter().into(), |id| Request::Aux { id, color: self.color(), number, set }).await {

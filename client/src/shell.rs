@@ -1,5 +1,6 @@
 //! The client's connection tasks, and the handle that everything else goes through.
 
+mod builder;
 mod client;
 mod failed;
 mod handle;
@@ -8,7 +9,8 @@ mod task;
 
 use flexlog_protocol::net::Connect;
 
-pub use client::{Builder, Client, ColorOptions};
+pub use builder::ClientBuilder;
+pub use client::{Client, ColorSpec};
 pub(crate) use failed::Failed;
 pub(crate) use handle::{Handle, Submission, Submitted, join};
 

@@ -38,7 +38,7 @@ pub struct Writer {
     stopped: Option<AppendError>,
 }
 
-/// A [`Writer`] has not got further. Where the outcome is [unknown](AppendError::is_outcome_unknown), more records may count, and
+/// A [`Writer`] has not got further. Where the outcome is [unknown](Self::is_outcome_unknown), more records may count, and
 /// [`Writer::flush`] asks again; else none behind these does.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("the first {counted} records of the writer count; of the next one: {source}")]
@@ -50,6 +50,20 @@ pub struct WriterError {
     pub last: Option<SeqNum>,
     /// Why the next is not; `ConditionFailed` where the tag was taken over.
     pub source: AppendError,
+}
+
+impl WriterError {
+    /// Whether a new writer behind [`last`](Self::last) may succeed with the remaining records. This one has stopped.
+    #[must_use]
+    pub fn is_retryable(&self) -> bool {
+        self.source.is_retryable()
+    }
+
+    /// Whether more records may count than [`counted`](Self::counted).
+    #[must_use]
+    pub fn is_outcome_unknown(&self) -> bool {
+        self.source.is_outcome_unknown()
+    }
 }
 
 impl Tagged {

@@ -4,15 +4,17 @@
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 mod fake;
+mod interface;
 mod layers;
 
 use std::collections::VecDeque;
 use std::future::Future;
+use std::num::NonZeroU32;
 use std::time::Duration;
 
 use fake::{Node, number};
 use flexlog_client::{
-    AppendError, Builder, Client, ColorError, ColorOptions, ConnectError, Event, Failure, NextOutcome, PrevOutcome,
+    AppendError, Client, ClientBuilder, ColorError, ColorSpec, ConnectError, Event, Failure, NextOutcome, PrevOutcome,
     ReadOutcome, Record, RecordError, SeqNum, Subscription, TrimError,
 };
 use flexlog_protocol::api::AppendRefusal;
@@ -20,11 +22,11 @@ use flexlog_protocol::api::AppendRefusal;
 /// For what does not come in time. What does come has as much, and must make it on a machine with much to do.
 const SHORT: Duration = Duration::from_secs(1);
 
-async fn over_tcp(node: &Node, builder: Builder) -> Client {
+async fn over_tcp(node: &Node, builder: ClientBuilder) -> Client {
     builder.connect(node.serve_tcp().await).await.unwrap()
 }
 
-async fn over_channels(node: &Node, builder: Builder) -> Client {
+async fn over_channels(node: &Node, builder: ClientBuilder) -> Client {
     builder.connect_with(node.serve_in_process()).await.unwrap()
 }
 
@@ -87,7 +89,7 @@ async fn is_pending<F: Future>(future: std::pin::Pin<&mut F>) -> bool {
     std::future::poll_fn(|context| std::task::Poll::Ready(future.as_mut().poll(context).is_pending())).await
 }
 
-async fn every_operation<F: Future<Output = Client>>(_node: Node, connect: impl FnOnce(Builder) -> F) {
+async fn every_operation<F: Future<Output = Client>>(_node: Node, connect: impl FnOnce(ClientBuilder) -> F) {
     let client = connect(Client::builder()).await;
     assert_eq!(client.cluster(), fake::cluster());
     assert_eq!(client.status().await.unwrap().version, "fake");
@@ -95,9 +97,9 @@ async fn every_operation<F: Future<Output = Client>>(_node: Node, connect: impl 
     assert!(error.is_no_such_color() && error.to_string().contains("'orders'"), "{error}");
     let log = client.color("orders").await.unwrap();
     assert_eq!(client.existing_color("orders").await.unwrap().color(), log.color());
-    let options = ColorOptions { owner: Some("eu".into()), ..ColorOptions::default() };
-    assert_eq!(client.create_color("d", options).await.unwrap().owner, "eu");
-    assert_eq!(client.create_color("d", ColorOptions::default()).await.unwrap().owner, "eu", "it is there already");
+    let spec = ColorSpec::new("d").owner("eu");
+    assert_eq!(client.ensure_color(spec).await.unwrap().owner, "eu");
+    assert_eq!(client.ensure_color(ColorSpec::new("d")).await.unwrap().owner, "eu", "it is there already");
     for name in ["d", "b", "c", "a"] {
         client.color(name).await.unwrap();
     }
@@ -147,7 +149,10 @@ async fn every_operation<F: Future<Output = Client>>(_node: Node, connect: impl 
     assert_eq!(events.next().await, Some(Ok(Event::Progress { upto: number(8) })));
 }
 
-async fn a_lost_connection_costs_nothing<F: Future<Output = Client>>(node: Node, connect: impl FnOnce(Builder) -> F) {
+async fn a_lost_connection_costs_nothing<F: Future<Output = Client>>(
+    node: Node,
+    connect: impl FnOnce(ClientBuilder) -> F,
+) {
     let log = connect(Client::builder()).await.color("c").await.unwrap();
     let total = 3000;
     let mut open = VecDeque::new();
@@ -175,9 +180,9 @@ async fn a_lost_connection_costs_nothing<F: Future<Output = Client>>(node: Node,
 
 async fn answers_that_do_not_come_end_at_the_deadline<F: Future<Output = Client>>(
     node: Node,
-    connect: impl FnOnce(Builder) -> F,
+    connect: impl FnOnce(ClientBuilder) -> F,
 ) {
-    let log = connect(Client::builder().append_deadline(SHORT)).await.color("c").await.unwrap();
+    let log = connect(Client::builder().append_timeout(SHORT)).await.color("c").await.unwrap();
     node.tell(|state| state.hold = true);
     let error = log.append("x").await.unwrap_err();
     assert!(matches!(error, AppendError::OutcomeUnknown { .. }) && error.is_outcome_unknown(), "{error}");
@@ -186,8 +191,11 @@ async fn answers_that_do_not_come_end_at_the_deadline<F: Future<Output = Client>
     assert_eq!(log.append("y").await, Ok(number(1)));
 }
 
-async fn a_node_that_is_away_is_named<F: Future<Output = Client>>(node: Node, connect: impl FnOnce(Builder) -> F) {
-    let client = connect(Client::builder().append_deadline(SHORT).deadline(SHORT)).await;
+async fn a_node_that_is_away_is_named<F: Future<Output = Client>>(
+    node: Node,
+    connect: impl FnOnce(ClientBuilder) -> F,
+) {
+    let client = connect(Client::builder().append_timeout(SHORT).request_timeout(SHORT)).await;
     let log = client.color("c").await.unwrap();
     node.tell(|state| {
         state.away = true;
@@ -211,9 +219,9 @@ async fn a_node_that_is_away_is_named<F: Future<Output = Client>>(node: Node, co
 
 async fn a_connection_that_is_silent_is_given_up<F: Future<Output = Client>>(
     node: Node,
-    connect: impl FnOnce(Builder) -> F,
+    connect: impl FnOnce(ClientBuilder) -> F,
 ) {
-    let log = connect(Client::builder().deadline(SHORT)).await.color("c").await.unwrap();
+    let log = connect(Client::builder().request_timeout(SHORT)).await.color("c").await.unwrap();
     node.tell(|state| state.mute = 1);
     // It has time enough for the next connection.
     let append = log.append("x");
@@ -224,7 +232,10 @@ async fn a_connection_that_is_silent_is_given_up<F: Future<Output = Client>>(
     assert_eq!(node.state.lock().connections, 2);
 }
 
-async fn the_window_holds_back_who_submits<F: Future<Output = Client>>(node: Node, connect: impl FnOnce(Builder) -> F) {
+async fn the_window_holds_back_who_submits<F: Future<Output = Client>>(
+    node: Node,
+    connect: impl FnOnce(ClientBuilder) -> F,
+) {
     let log = connect(Client::builder()).await.color("c").await.unwrap();
     node.tell(|state| state.hold = true);
     let mut open = Vec::new();
@@ -242,8 +253,8 @@ async fn the_window_holds_back_who_submits<F: Future<Output = Client>>(node: Nod
     }
 }
 
-async fn refusals_are_told_apart<F: Future<Output = Client>>(node: Node, connect: impl FnOnce(Builder) -> F) {
-    let client = connect(Client::builder().append_deadline(SHORT)).await;
+async fn refusals_are_told_apart<F: Future<Output = Client>>(node: Node, connect: impl FnOnce(ClientBuilder) -> F) {
+    let client = connect(Client::builder().append_timeout(SHORT)).await;
     let log = client.color("c").await.unwrap();
     node.tell(|state| state.refuse = Some(AppendRefusal::Full));
     let error = log.append("x").await.unwrap_err();
@@ -263,7 +274,7 @@ async fn refusals_are_told_apart<F: Future<Output = Client>>(node: Node, connect
 
 async fn a_slow_subscriber_is_sent_what_it_allows<F: Future<Output = Client>>(
     node: Node,
-    connect: impl FnOnce(Builder) -> F,
+    connect: impl FnOnce(ClientBuilder) -> F,
 ) {
     let client = connect(Client::builder().subscription_window(2 << 20)).await;
     let log = client.color("c").await.unwrap();
@@ -290,7 +301,7 @@ async fn a_slow_subscriber_is_sent_what_it_allows<F: Future<Output = Client>>(
 
 async fn a_subscription_outlives_connections<F: Future<Output = Client>>(
     node: Node,
-    connect: impl FnOnce(Builder) -> F,
+    connect: impl FnOnce(ClientBuilder) -> F,
 ) {
     let log = connect(Client::builder()).await.color("c").await.unwrap();
     let mut events = log.subscribe(SeqNum::MIN);
@@ -307,7 +318,7 @@ async fn a_subscription_outlives_connections<F: Future<Output = Client>>(
 
 async fn handles_may_go_before_the_appends_do<F: Future<Output = Client>>(
     node: Node,
-    connect: impl FnOnce(Builder) -> F,
+    connect: impl FnOnce(ClientBuilder) -> F,
 ) {
     let log = connect(Client::builder()).await.color("c").await.unwrap();
     drop(log.submit(record("nobody waits for this")).await.unwrap());
@@ -317,7 +328,7 @@ async fn handles_may_go_before_the_appends_do<F: Future<Output = Client>>(
 
 async fn a_client_that_leaves_closes_its_sessions<F: Future<Output = Client>>(
     node: Node,
-    connect: impl FnOnce(Builder) -> F,
+    connect: impl FnOnce(ClientBuilder) -> F,
 ) {
     let client = connect(Client::builder()).await;
     let log = client.color("c").await.unwrap();
@@ -345,7 +356,7 @@ async fn the_last_handle_that_goes_closes_the_sessions() {
     node.until(|state| state.closed.len() == 1).await;
 }
 
-async fn large_records_go_through<F: Future<Output = Client>>(_node: Node, connect: impl FnOnce(Builder) -> F) {
+async fn large_records_go_through<F: Future<Output = Client>>(_node: Node, connect: impl FnOnce(ClientBuilder) -> F) {
     let log = connect(Client::builder()).await.color("c").await.unwrap();
     let mut events = log.subscribe(SeqNum::MIN);
     let largest = Record::new(vec![7; 1 << 20]).unwrap();
@@ -413,15 +424,15 @@ fn a_client_whose_runtime_is_gone_says_so() {
     });
 }
 
-/// A cluster of three nodes with a member each; the client is given the first `homes` addresses.
-async fn three_nodes(homes: usize) -> (Node, Client) {
+/// A cluster of three nodes with a member each; the client is given the first `seeds` addresses.
+async fn three_nodes(seeds: usize) -> (Node, Client) {
     let node = Node::new();
     let mut addresses = Vec::new();
     for _ in 0..3 {
         addresses.push(node.serve_tcp().await);
     }
     node.tell(|state| state.addresses.clone_from(&addresses));
-    let client = Client::connect(addresses[..homes].join(",")).await.unwrap();
+    let client = Client::connect(addresses[..seeds].join(",")).await.unwrap();
     (node, client)
 }
 
@@ -509,8 +520,8 @@ async fn a_subscription_goes_on_at_another_member() {
 
 /// A color on three shards, each at a node of its own.
 async fn wide(client: &Client) -> flexlog_client::Log {
-    let options = ColorOptions { width: 3, ..ColorOptions::default() };
-    assert_eq!(client.create_color("wide", options).await.unwrap().shards.len(), 3);
+    let spec = ColorSpec::new("wide").width(NonZeroU32::new(3));
+    assert_eq!(client.ensure_color(spec).await.unwrap().shards.len(), 3);
     client.existing_color("wide").await.unwrap()
 }
 

@@ -4,8 +4,8 @@
 //! appended twice. Connections are made only where the core wants them, and in the end it is asked for what to send only
 //! where it said that there is something.
 //!
-//! Members of an older version take what stands behind an append that they refused, and such a leaf numbers appends as they
-//! come: nothing else may be wrong then. With members and leaf as they are now, all appends are in the log in the order in which
+//! Members of an older version take what stands behind an append that they refused, and such a leader numbers appends as they
+//! come: nothing else may be wrong then. With members and leader as they are now, all appends are in the log in the order in which
 //! they were submitted, in whichever session.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -39,7 +39,7 @@ pub(super) fn color_info(addresses: &[&str]) -> ColorInfo {
 
 /// Nodes, and at which of them each member is, in several ways.
 const NODES: usize = 3;
-const ADDRESSES: [&str; NODES] = ["home", "b", "c"];
+const ADDRESSES: [&str; NODES] = ["seed", "b", "c"];
 const LAYOUTS: [[usize; MEMBERS]; 5] = [[0, 0, 0], [0, 1, 2], [1, 1, 2], [2, 0, 2], [2, 1, 0]];
 
 type Fails = Result<(), TestCaseError>;
@@ -57,7 +57,7 @@ struct Member {
 
 /// The client, the shard, and what lies between them.
 struct World {
-    /// Members take a session's appends in order, and the leaf numbers them in order.
+    /// Members take a session's appends in order, and the leader numbers them in order.
     in_order: bool,
     core: Core<u64, (), ()>,
     now: Time,
@@ -121,13 +121,13 @@ impl World {
 
     /// The client learns where the members are.
     fn tell_layout(&mut self) {
-        // As the home says it: what is there has no address.
+        // As the seed node says it: what is there has no address.
         let addresses = self.layout.map(|node| if node == 0 { "" } else { ADDRESSES[node] });
         self.core.learn(NodeId::HOME, &color_info(&addresses));
-        self.hear_bells();
+        self.take_woken();
     }
 
-    fn hear_bells(&mut self) {
+    fn take_woken(&mut self) {
         let mut woken = Vec::new();
         self.core.take_woken(&mut woken);
         self.woken.extend(woken);
@@ -151,7 +151,7 @@ impl World {
             let condition = self.submitted.is_multiple_of(3).then_some(tail);
             self.core.submit(ShardId(4), Job { color: Color(6), records, condition, deadline, waiter: self.submitted });
             self.submitted += 1;
-            self.hear_bells();
+            self.take_woken();
         }
     }
 
@@ -284,7 +284,7 @@ impl World {
         self.log.iter().any(|entry| entry.token.session == token.session && entry.token.seq > token.seq)
     }
 
-    /// The leaf has a token's records copied to the members that lack them.
+    /// The leader has a token's records copied to the members that lack them.
     fn complete_one(&mut self, chance: u16) {
         let staged: Vec<_> = self.unassigned().collect();
         if !staged.is_empty() {
@@ -351,7 +351,7 @@ impl World {
         {
             self.connected[node] = true;
             self.core.connected(id);
-            self.hear_bells();
+            self.take_woken();
         }
     }
 
@@ -360,7 +360,7 @@ impl World {
             && let Some(id) = self.id(node)
         {
             self.core.unreachable(id);
-            self.hear_bells();
+            self.take_woken();
         }
     }
 
@@ -370,7 +370,7 @@ impl World {
         {
             self.connected[node] = false;
             self.core.disconnected(id);
-            self.hear_bells();
+            self.take_woken();
             self.to_client[node].clear();
             // What was sent may be lost, or may still come.
             let left = chance as usize % (self.to_node[node].len() + 1);
@@ -395,9 +395,9 @@ impl World {
                 return Err(TestCaseError::fail("a connection is not wanted any more"));
             };
             self.core.answer(self.now, id, answer);
-            // Whoever told it looks by himself.
+            // The caller looks by itself.
             self.woken.insert(id);
-            self.hear_bells();
+            self.take_woken();
             self.check_outcomes()?;
         }
         Ok(())
@@ -406,7 +406,7 @@ impl World {
     fn pass(&mut self, micros: u64) -> Fails {
         self.now = self.now.after(micros);
         self.core.tick(self.now);
-        self.hear_bells();
+        self.take_woken();
         self.check_outcomes()
     }
 
@@ -478,7 +478,7 @@ impl World {
                     self.member_takes_one(which, 7);
                 }
             }
-            // Whatever the leaf may still number, it numbers.
+            // Whatever the leader may still number, it numbers.
             for _ in 0..self.unassigned().count() {
                 for member in 0..MEMBERS {
                     let all: Vec<_> = self.unassigned().collect();

@@ -28,7 +28,7 @@ pub struct Next {
 }
 
 impl Next {
-    /// Nobody was asked yet.
+    /// No shard was asked yet.
     #[must_use]
     pub fn new(shards: usize, from: SeqNum) -> Self {
         Self { from, said: vec![Nearest::None(SeqNum::MIN); shards], asked: false }

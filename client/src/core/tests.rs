@@ -41,7 +41,7 @@ fn number(counter: u32) -> SeqNum {
 
 impl Bench {
     fn new() -> Self {
-        let mut core = Core::new(Uuid::from_u128(1), &["home".to_owned()]);
+        let mut core = Core::new(Uuid::from_u128(1), &["seed".to_owned()]);
         core.connected(HOME);
         core.learn(HOME, &color_info(&["", "", ""]));
         let session = SessionId { epoch: Epoch(1), lsn: Lsn(10) };

@@ -1,8 +1,8 @@
 //! The steps of an append to several colors that counts in all of them or in none (I8).
 //!
-//! Its parts are appended at once, each on condition of one decision, and are settled like any append; but nobody gets to see
+//! Its parts are appended at once, each on condition of one decision, and are settled like any append; but no reader sees
 //! them before their color has noted what was decided. Once all are acknowledged, that they count is noted at the decision's
-//! shard. What is noted there first stands; only this client ever says that they count, while anyone who has waited for too
+//! shard. What is noted there first stands; only this client ever says that they count, while a reader that has waited for too
 //! long says that they do not. So as long as it has not said so, they do not: of parts one of which fails it is known at once that
 //! none counts. Their colors note that, and the decision's shard needs to keep nothing. Of what is decided the colors of the
 //! decision's shard know from there on; each of the others notes it, and when all have, the decision is forgotten.
@@ -19,9 +19,9 @@ use super::AppendFailure;
 pub enum TogetherFailure {
     /// This part was not appended for sure, so none counts.
     Part(usize, AppendFailure),
-    /// Somebody was faster to decide that they do not count, or the session that the decision is named by has expired.
+    /// A reader has aborted it first, or the session that the decision is named by has expired.
     Aborted,
-    /// *Unknown*: nobody has said what stands.
+    /// *Unknown*: the decision's shard has not answered.
     Unknown,
 }
 
@@ -33,8 +33,7 @@ pub enum Step {
         /// Whether they do.
         commit: bool,
     },
-    /// Nobody will ever say that the parts count: have the color of each note that they do not, and tell
-    /// [`Together::resolved`].
+    /// There will be no commit: have the color of each part note the abort, and tell [`Together::resolved`].
     Abort,
     /// Have the color of each part that is on another shard than the decision note what stands, and tell
     /// [`Together::resolved`].
@@ -106,7 +105,7 @@ impl Together {
 
     /// Whether all colors have noted what stands.
     pub fn resolved(&mut self, all: bool) {
-        // That they do not count goes with the session: until then it holds against a question that is on its way still.
+        // That they do not count goes with the session: until then it holds against a commit that is still in flight.
         self.step = if all && self.step == (Step::Resolve { commit: true }) { Step::Forget } else { Step::Nothing };
     }
 }

@@ -1,20 +1,15 @@
-//! [`Client`] and how to make one.
+//! [`Client`], and the requests about colors and the cluster.
 
 use std::collections::VecDeque;
+use std::num::NonZeroU32;
 use std::sync::Arc;
-use std::time::Duration;
 
-use flexlog_protocol::api::{
-    Answer, ColorInfo, Failure, Hello, Placement, Request, RequestId, RetentionChange, Status,
-};
-use flexlog_protocol::limits::{DEFAULT_PORT, MAX_CREDIT_BYTES, MAX_RECORD_BYTES};
-use flexlog_protocol::net::{Connect, ConnectError, tcp};
+use flexlog_protocol::api::{Answer, ColorInfo, Failure, Placement, Request, RequestId, RetentionChange, Status};
+use flexlog_protocol::net::ConnectError;
 use flexlog_protocol::{ClusterId, SeqNum};
 
-use super::Dialer;
-use super::handle::Handle;
-use super::shared::{Config, Settings};
-use crate::core::{NodeId, To};
+use super::{ClientBuilder, Handle};
+use crate::core::To;
 use crate::error::{CallError, ColorError, ReadError, StatusError};
 use crate::log::Log;
 
@@ -36,164 +31,51 @@ pub struct Client {
     pub(crate) handle: Arc<Handle>,
 }
 
-/// How a color is to be; see [`Client::create_color`].
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct ColorOptions {
-    /// The name of the position that counts for it. Without one the cluster chooses.
+/// A color as it is to be; see [`Client::ensure_color`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ColorSpec {
+    /// Its name.
+    pub name: String,
+    /// The name of the position that gives its numbers. Without one the cluster chooses.
     pub owner: Option<String>,
-    /// How many shards it is on; 0 is 1.
-    pub width: u32,
+    /// How many shards it is on. Without a width, one.
+    pub width: Option<NonZeroU32>,
     /// How long its records are kept.
     pub retention: RetentionChange,
 }
 
-/// How a client shall be; see [`Client::builder`].
-#[derive(Debug, Clone)]
-pub struct Builder {
-    settings: Settings,
-    connect_deadline: Duration,
-    cluster: ClusterId,
-    dialer: Option<Arc<dyn Dialer>>,
-}
-
-impl Default for Builder {
-    fn default() -> Self {
-        Self {
-            settings: Settings {
-                request_timeout: Duration::from_secs(10),
-                append_timeout: Duration::from_secs(30),
-                subscription_window: 2 << 20,
-            },
-            connect_deadline: Duration::from_secs(5),
-            cluster: ClusterId::default(),
-            dialer: None,
-        }
-    }
-}
-
-impl Builder {
-    /// How long an append may take, retries and waiting for room included, before it fails. 30 s unless told otherwise.
+impl ColorSpec {
+    /// The color `name`, with all else left to the cluster.
     #[must_use]
-    pub fn append_deadline(mut self, deadline: Duration) -> Self {
-        self.settings.append_timeout = deadline;
-        self
+    pub fn new(name: impl Into<String>) -> Self {
+        Self { name: name.into(), owner: None, width: None, retention: RetentionChange::default() }
     }
 
-    /// How long everything else may take. 10 s unless told otherwise.
+    /// With this owner.
     #[must_use]
-    pub fn deadline(mut self, deadline: Duration) -> Self {
-        self.settings.request_timeout = deadline;
-        self
+    pub fn owner(self, position: impl Into<String>) -> Self {
+        Self { owner: Some(position.into()), ..self }
     }
 
-    /// How long one attempt to connect by TCP may take. 5 s unless told otherwise.
+    /// With this width.
     #[must_use]
-    pub fn connect_deadline(mut self, deadline: Duration) -> Self {
-        self.connect_deadline = deadline;
-        self
+    pub fn width(self, shards: impl Into<Option<NonZeroU32>>) -> Self {
+        Self { width: shards.into(), ..self }
     }
 
-    /// Talk to this cluster only. Otherwise the first node that answers says which cluster it is from then on.
+    /// With this retention.
     #[must_use]
-    pub fn cluster(mut self, cluster: ClusterId) -> Self {
-        self.cluster = cluster;
-        self
-    }
-
-    /// How many bytes of a subscription may wait for its user, from about one to 4 MiB. 2 MiB unless told otherwise.
-    #[must_use]
-    pub fn subscription_window(mut self, bytes: u64) -> Self {
-        // Less would stop at a large record for ever: part of the window is with the user until it is worth a message.
-        let least = 2 * MAX_RECORD_BYTES as u64;
-        self.settings.subscription_window = bytes.clamp(least, MAX_CREDIT_BYTES);
-        self
-    }
-
-    /// How nodes are connected to, the first and those that it leads to. By TCP unless told otherwise.
-    #[must_use]
-    pub fn dialer(mut self, dialer: impl Dialer) -> Self {
-        self.dialer = Some(Arc::new(dialer));
-        self
-    }
-
-    fn dialer_or_tcp(&self) -> Arc<dyn Dialer> {
-        self.dialer.clone().unwrap_or_else(|| Arc::new(TcpDialer { timeout: self.connect_deadline }))
-    }
-
-    /// Connects to the cluster that the node at one of `addresses` belongs to: `host:port` or `host`, and more of them
-    /// behind commas. They are tried in their order; where the first is away later, the next one stands in for it.
-    ///
-    /// # Errors
-    /// [`ConnectError`], of the last one, after one attempt at each.
-    pub async fn connect(self, addresses: impl Into<String>) -> Result<Client, ConnectError> {
-        let dialer = self.dialer_or_tcp();
-        let addresses: String = addresses.into();
-        let mut seen: Vec<String> = Vec::new();
-        for address in addresses.split(',').map(str::trim) {
-            let address = with_port(address);
-            if !seen.contains(&address) {
-                seen.push(address);
-            }
-        }
-        let seed_nodes = seen.iter().map(|address| Arc::from(dialer.dial(address))).collect();
-        self.connect_to(seed_nodes, dialer).await
-    }
-
-    /// Connects by whatever `connector` connects by, for example to a cluster in this process. Other nodes that it leads
-    /// to are connected to as [`Builder::dialer`] says.
-    ///
-    /// # Errors
-    /// [`ConnectError`], after one attempt.
-    pub async fn connect_with(self, connector: impl Connect) -> Result<Client, ConnectError> {
-        let dialer = self.dialer_or_tcp();
-        self.connect_to(vec![Arc::new(connector)], dialer).await
-    }
-
-    async fn connect_to(
-        self,
-        seed_nodes: Vec<Arc<dyn Connect>>,
-        dialer: Arc<dyn Dialer>,
-    ) -> Result<Client, ConnectError> {
-        let mut error = ConnectError::Refused { address: String::new(), reason: "no address was given".into() };
-        for (index, node) in seed_nodes.iter().enumerate() {
-            match node.connect(&Hello::client(self.cluster)).await {
-                Ok(first) => {
-                    let config = Config {
-                        seed_nodes,
-                        dialer,
-                        hello: Hello::client(first.hello.cluster),
-                        settings: self.settings,
-                    };
-                    return Ok(Client { handle: Handle::start(config, Some((NodeId(index as u32), first))) });
-                }
-                Err(last) => error = last,
-            }
-        }
-        Err(error)
+    pub fn retention(self, retention: RetentionChange) -> Self {
+        Self { retention, ..self }
     }
 }
 
 /// Calls of [`Client::tails`] that are under way at once.
 const MAX_TAILS: usize = 1024;
 
-/// TCP, the usual way to nodes.
-#[derive(Debug)]
-struct TcpDialer {
-    timeout: Duration,
-}
-
-impl Dialer for TcpDialer {
-    fn dial(&self, address: &str) -> Box<dyn Connect> {
-        Box::new(tcp::Connector::new(with_port(address), self.timeout))
-    }
-}
-
-fn with_port(address: &str) -> String {
-    if address.contains(':') { address.to_owned() } else { format!("{address}:{DEFAULT_PORT}") }
-}
-
 impl Client {
-    /// Connects by TCP to the cluster that the node at one of `addresses` belongs to, with the usual deadlines:
+    /// Connects by TCP to the cluster that the node at one of `addresses` belongs to, with the default timeouts:
     /// `host:port` or `host`, and more of them behind commas.
     ///
     /// Must be called on a tokio runtime, and the client works as long as that runtime does.
@@ -205,7 +87,7 @@ impl Client {
         Self::builder().connect(addresses).await
     }
 
-    /// Says how the client shall be.
+    /// For a client with other settings than the defaults.
     ///
     /// ```no_run
     /// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
@@ -213,13 +95,13 @@ impl Client {
     ///
     /// use flexlog_client::Client;
     ///
-    /// let client = Client::builder().append_deadline(Duration::from_secs(2)).connect("log.example:7480").await?;
+    /// let client = Client::builder().append_timeout(Duration::from_secs(2)).connect("log.example:7480").await?;
     /// # Ok(())
     /// # }
     /// ```
     #[must_use]
-    pub fn builder() -> Builder {
-        Builder::default()
+    pub fn builder() -> ClientBuilder {
+        ClientBuilder::default()
     }
 
     /// Ends the client and all its handles: waits until the open appends are done or out of time, and all colors of those to
@@ -268,24 +150,25 @@ impl Client {
         self.ask_color(name, None, RetentionChange::default()).await
     }
 
-    /// Creates the color `name` as `options` say if there is none. Returns what it is then: of one that is there already,
-    /// only how long its records are kept is changed.
+    /// Creates a color as `spec` says, or changes the retention of one that exists: its owner and width stay. Returns what it is then.
     ///
     /// ```no_run
     /// # async fn example(client: flexlog_client::Client) -> Result<(), Box<dyn std::error::Error>> {
-    /// use flexlog_client::ColorOptions;
+    /// use std::num::NonZeroU32;
     ///
-    /// let info = client.create_color("orders", ColorOptions { width: 2, ..ColorOptions::default() }).await?;
-    /// println!("{} counts for it, and it is on {} shards", info.owner, info.shards.len());
+    /// use flexlog_client::ColorSpec;
+    ///
+    /// let info = client.ensure_color(ColorSpec::new("orders").width(NonZeroU32::new(2))).await?;
+    /// println!("{} owns it, and it is on {} shards", info.owner, info.shards.len());
     /// # Ok(())
     /// # }
     /// ```
     ///
     /// # Errors
     /// As [`Client::color`]. After [`ColorError::NoAnswer`] the change may have been made; to ask again is safe.
-    pub async fn create_color(&self, name: &str, options: ColorOptions) -> Result<ColorInfo, ColorError> {
-        let ColorOptions { owner, width, retention } = options;
-        self.ask_color(name, Some(Placement { owner, width }), retention).await
+    pub async fn ensure_color(&self, spec: ColorSpec) -> Result<ColorInfo, ColorError> {
+        let ColorSpec { name, owner, width, retention } = spec;
+        self.ask_color(&name, Some(Placement { owner, width: width.map_or(0, NonZeroU32::get) }), retention).await
     }
 
     /// Changes how long the records of the color `name` are kept, if there is one. Returns what it is then.

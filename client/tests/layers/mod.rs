@@ -1,10 +1,11 @@
 //! What state layers build on: conditions, tags, several colors at once, cursors.
 
+use std::num::NonZeroU32;
 use std::time::{Duration, SystemTime};
 
 use flexlog_client::{
-    AppendError, AuxError, Client, Condition, CursorError, Event, Failure, Log, NextOutcome, PrevOutcome, ReadOutcome,
-    SaveError, SeqNum, Tag, TogetherError, TrimError,
+    AppendError, AtomicAppendError, AuxError, Client, ColorSpec, Condition, CursorError, Event, Failure, Log,
+    NextOutcome, PrevOutcome, ReadOutcome, SaveError, SeqNum, Tag, TrimError,
 };
 use flexlog_protocol::api::AppendRefusal;
 use flexlog_protocol::{Epoch, Lsn, SessionId, ShardId, Token};
@@ -130,30 +131,29 @@ async fn two_colors_have_their_records_or_neither_has() {
     let (a, b) = two_colors(&client).await;
     b.append("before").await.unwrap();
     let both = || [(&a, vec![record("x")]), (&b, vec![record("y")])];
-    let numbers = client.append_together(both()).await.unwrap();
+    let numbers = client.append_atomic(both()).await.unwrap();
     assert_eq!(numbers, [number(0)..number(1), number(1)..number(2)]);
     node.until(|state| state.notes == [1, 0, 1, 0] && state.decisions.is_empty()).await;
     assert_eq!(a.read(number(0)).await, Ok(ReadOutcome::Record(record("x"))));
 
     // Somebody else has decided that they do not count.
     node.tell(|state| state.impatient = true);
-    let error = client.append_together(both()).await.unwrap_err();
-    assert!(matches!(error, TogetherError::Aborted { .. }) && !error.is_outcome_unknown(), "{error}");
+    let error = client.append_atomic(both()).await.unwrap_err();
+    assert!(matches!(error, AtomicAppendError::Aborted { .. }) && !error.is_outcome_unknown(), "{error}");
     node.tell(|state| state.impatient = false);
 
     // One of them refuses its part.
-    let options = flexlog_client::ColorOptions { width: 2, ..Default::default() };
     node.tell(|state| state.addresses = vec![client.address(); 3]);
-    client.create_color("wide", options).await.unwrap();
+    client.ensure_color(ColorSpec::new("wide").width(NonZeroU32::new(2))).await.unwrap();
     let wide = client.color("wide").await.unwrap();
-    let error = client.append_together([(&a, vec![record("x")]), (&wide, vec![record("z")])]).await.unwrap_err();
-    assert!(matches!(&error, TogetherError::Refused { color, .. } if color == "wide"), "{error}");
+    let error = client.append_atomic([(&a, vec![record("x")]), (&wide, vec![record("z")])]).await.unwrap_err();
+    assert!(matches!(&error, AtomicAppendError::Refused { color, .. } if color == "wide"), "{error}");
 
-    assert_eq!(client.append_together([]).await, Err(TogetherError::Nothing));
-    let none = client.append_together([(&a, vec![])]).await;
-    assert!(matches!(none, Err(TogetherError::Invalid { .. })), "{none:?}");
+    assert_eq!(client.append_atomic([]).await, Err(AtomicAppendError::Nothing));
+    let none = client.append_atomic([(&a, vec![])]).await;
+    assert!(matches!(none, Err(AtomicAppendError::Invalid { .. })), "{none:?}");
     let other = over_tcp(&node, Client::builder()).await;
-    assert!(matches!(other.append_together(both()).await, Err(TogetherError::OtherClient { .. })));
+    assert!(matches!(other.append_atomic(both()).await, Err(AtomicAppendError::OtherClient { .. })));
     client.close().await;
     assert_eq!(node.payloads(), ["x", "before", "y"]);
     assert!(node.state.lock().logs.values().all(|log| log.waiting.is_empty()));
@@ -165,7 +165,7 @@ async fn a_session_that_has_expired_does_not_show() {
     let (a, b) = two_colors(&client).await;
     a.append("before").await.unwrap();
     node.tell(|state| state.expire_sessions());
-    let numbers = client.append_together([(&a, vec![record("x")]), (&b, vec![record("y")])]).await.unwrap();
+    let numbers = client.append_atomic([(&a, vec![record("x")]), (&b, vec![record("y")])]).await.unwrap();
     assert_eq!(a.read(numbers[0].start).await, Ok(ReadOutcome::Record(record("x"))));
     client.close().await;
     assert_eq!(node.payloads(), ["before", "x", "y"]);
@@ -177,7 +177,7 @@ async fn answers_that_are_lost_change_nothing_and_a_client_that_closes_sees_it_t
         let (node, client) = client().await;
         let (a, b) = two_colors(&client).await;
         node.tell(|state| state.close_after_notes = Some(lost));
-        client.append_together([(&a, vec![record("x")]), (&b, vec![record("y")])]).await.unwrap();
+        client.append_atomic([(&a, vec![record("x")]), (&b, vec![record("y")])]).await.unwrap();
         client.close().await;
         let state = node.state.lock();
         assert!(state.decisions.is_empty() && state.logs.values().all(|log| log.waiting.is_empty()), "note {lost}");
@@ -249,7 +249,7 @@ async fn a_cursor_is_one_consumers_at_a_time() {
 #[tokio::test]
 async fn a_save_in_doubt_does_not_lose_the_cursor() {
     let node = Node::new();
-    let client = over_tcp(&node, Client::builder().append_deadline(SHORT)).await;
+    let client = over_tcp(&node, Client::builder().append_timeout(SHORT)).await;
     let mut cursor = client.color("c").await.unwrap().cursor("x").await.unwrap();
     cursor.save(number(1)).await.unwrap();
     node.tell(|state| state.hold = true);

@@ -7,7 +7,7 @@ use proptest::test_runner::{Config, TestError, TestRunner};
 
 use super::*;
 
-const NODES: [&str; 3] = ["home", "b", "c"];
+const NODES: [&str; 3] = ["seed", "b", "c"];
 
 /// A client that was given all nodes, each of which has a member.
 fn known_by_address() -> (Bench, [NodeId; 3]) {
@@ -113,7 +113,7 @@ struct Shard {
     /// The replica at each node.
     replicas: [u32; 3],
     view: u32,
-    /// Those that the connection in force still leads to.
+    /// Those that the current connection still leads to.
     hears: [bool; 3],
     /// Appends that a member got from the client over a connection that is there still.
     asked: Vec<(usize, u64)>,
@@ -287,12 +287,12 @@ fn a_core_that_does_not_look_up_again_is_found_out() {
 
 #[test]
 fn a_list_of_colors_says_where_their_shards_are() {
-    let mut core: TestCore = Core::new(Uuid::from_u128(1), &["home".to_owned()]);
+    let mut core: TestCore = Core::new(Uuid::from_u128(1), &["seed".to_owned()]);
     let colors = vec![color_info(&["b"; 3])];
     core.connected(HOME);
     core.call(Time(500), To::Home, 7, |id| Request::Colors { id, after: None });
     core.answer(Time(0), HOME, Answer::Colors { id: 1, colors });
     core.call(Time(500), AT_SHARD, 8, |id| Request::Tail { id, color: Color(6) });
     let wanted: Vec<_> = core.wanted_nodes().map(|(_, address)| address.to_owned()).collect();
-    assert_eq!(wanted, ["home", "b"]);
+    assert_eq!(wanted, ["seed", "b"]);
 }

@@ -4,7 +4,7 @@ use flexlog_protocol::api::ShardInfo;
 
 use super::*;
 
-/// A bench whose members are at three nodes: home, and two that it is connected to.
+/// A bench whose members are at three nodes: the seed node, and two that it is connected to.
 pub(super) fn spread() -> (Bench, [NodeId; 3]) {
     let mut bench = Bench::new();
     bench.core.learn(HOME, &color_info(&["", "b", "c"]));
@@ -81,7 +81,7 @@ fn a_session_is_opened_through_another_node_with_the_same_nonce() {
     bench.core.disconnected(third);
     let (fourth, _, again) = bench.opening(nodes);
     assert!(fourth != third && nonce == again);
-    // Whoever answers, it is the same session.
+    // Whichever node answers, it is the same session.
     bench.core.answer(bench.now, second, Answer::SessionOpened { id, session: bench.session });
     assert_eq!(bench.appends_to(first).len(), 1);
 }

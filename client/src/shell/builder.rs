@@ -1,0 +1,161 @@
+//! [`ClientBuilder`]: the settings of a client, and its first connection.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use flexlog_protocol::ClusterId;
+use flexlog_protocol::api::Hello;
+use flexlog_protocol::limits::{DEFAULT_PORT, MAX_CREDIT_BYTES};
+use flexlog_protocol::net::{Connect, ConnectError, tcp};
+
+use super::shared::{Config, Settings};
+use super::{Client, Dialer, Handle};
+use crate::core::{MIN_PART_WINDOW, NodeId};
+
+/// The settings of a client; see [`Client::builder`].
+#[derive(Debug, Clone)]
+pub struct ClientBuilder {
+    settings: Settings,
+    connect_timeout: Duration,
+    cluster: ClusterId,
+    dialer: Option<Arc<dyn Dialer>>,
+}
+
+impl Default for ClientBuilder {
+    fn default() -> Self {
+        Self {
+            settings: Settings {
+                request_timeout: Duration::from_secs(10),
+                append_timeout: Duration::from_secs(30),
+                subscription_window: 2 << 20,
+            },
+            connect_timeout: Duration::from_secs(5),
+            cluster: ClusterId::default(),
+            dialer: None,
+        }
+    }
+}
+
+impl ClientBuilder {
+    /// How long an append may take, retries and waiting for room included, before it fails. 30 s by default.
+    #[must_use]
+    pub fn append_timeout(mut self, timeout: Duration) -> Self {
+        self.settings.append_timeout = timeout;
+        self
+    }
+
+    /// How long any request but an append may take. 10 s by default.
+    #[must_use]
+    pub fn request_timeout(mut self, timeout: Duration) -> Self {
+        self.settings.request_timeout = timeout;
+        self
+    }
+
+    /// How long one attempt to connect by TCP may take. 5 s by default.
+    #[must_use]
+    pub fn connect_timeout(mut self, timeout: Duration) -> Self {
+        self.connect_timeout = timeout;
+        self
+    }
+
+    /// Talk to this cluster only. Otherwise the first node that answers says which cluster it is from then on.
+    #[must_use]
+    pub fn cluster(mut self, cluster: ClusterId) -> Self {
+        self.cluster = cluster;
+        self
+    }
+
+    /// How many bytes of a subscription may wait for its user, from 2 to 4 MiB. 2 MiB by default.
+    #[must_use]
+    pub fn subscription_window(mut self, bytes: u64) -> Self {
+        self.settings.subscription_window = bytes.clamp(MIN_PART_WINDOW, MAX_CREDIT_BYTES);
+        self
+    }
+
+    /// How nodes are connected to, the first and those that it leads to. By TCP by default.
+    #[must_use]
+    pub fn dialer(mut self, dialer: impl Dialer) -> Self {
+        self.dialer = Some(Arc::new(dialer));
+        self
+    }
+
+    fn dialer_or_tcp(&self) -> Arc<dyn Dialer> {
+        self.dialer.clone().unwrap_or_else(|| Arc::new(TcpDialer { timeout: self.connect_timeout }))
+    }
+
+    /// As [`ClientBuilder::connect_any`], for one address, or several with commas between them.
+    ///
+    /// # Errors
+    /// As [`ClientBuilder::connect_any`].
+    pub async fn connect(self, addresses: impl Into<String>) -> Result<Client, ConnectError> {
+        let addresses: Vec<_> = addresses.into().split(',').map(str::to_owned).collect();
+        self.connect_any(addresses).await
+    }
+
+    /// Connects to the cluster that the nodes at `addresses` belong to, each `host:port` or `host`. They are tried in their order;
+    /// where the first is away later, the next one stands in for it.
+    ///
+    /// # Errors
+    /// [`ConnectError`], of the last one, after one attempt at each.
+    pub async fn connect_any(self, addresses: impl IntoIterator<Item: AsRef<str>>) -> Result<Client, ConnectError> {
+        let dialer = self.dialer_or_tcp();
+        let mut seen: Vec<String> = Vec::new();
+        for address in addresses {
+            let address = with_port(address.as_ref().trim());
+            if !seen.contains(&address) {
+                seen.push(address);
+            }
+        }
+        let seed_nodes = seen.iter().map(|address| Arc::from(dialer.dial(address))).collect();
+        self.connect_to(seed_nodes, dialer).await
+    }
+
+    /// Connects by whatever `connector` connects by, for example to a cluster in this process. Other nodes that it leads
+    /// to are connected to as [`ClientBuilder::dialer`] says.
+    ///
+    /// # Errors
+    /// [`ConnectError`], after one attempt.
+    pub async fn connect_with(self, connector: impl Connect) -> Result<Client, ConnectError> {
+        let dialer = self.dialer_or_tcp();
+        self.connect_to(vec![Arc::new(connector)], dialer).await
+    }
+
+    async fn connect_to(
+        self,
+        seed_nodes: Vec<Arc<dyn Connect>>,
+        dialer: Arc<dyn Dialer>,
+    ) -> Result<Client, ConnectError> {
+        let mut error = ConnectError::Refused { address: String::new(), reason: "no address was given".into() };
+        for (index, node) in seed_nodes.iter().enumerate() {
+            match node.connect(&Hello::client(self.cluster)).await {
+                Ok(first) => {
+                    let config = Config {
+                        seed_nodes,
+                        dialer,
+                        hello: Hello::client(first.hello.cluster),
+                        settings: self.settings,
+                    };
+                    return Ok(Client { handle: Handle::start(config, Some((NodeId(index as u32), first))) });
+                }
+                Err(last) => error = last,
+            }
+        }
+        Err(error)
+    }
+}
+
+/// TCP, the usual way to nodes.
+#[derive(Debug)]
+struct TcpDialer {
+    timeout: Duration,
+}
+
+impl Dialer for TcpDialer {
+    fn dial(&self, address: &str) -> Box<dyn Connect> {
+        Box::new(tcp::Connector::new(with_port(address), self.timeout))
+    }
+}
+
+fn with_port(address: &str) -> String {
+    if address.contains(':') { address.to_owned() } else { format!("{address}:{DEFAULT_PORT}") }
+}
