@@ -563,7 +563,8 @@ proptest! {
 
 /// What the check above says of a core with a fault.
 fn found(bug: Bug) -> String {
-    let mut runner = TestRunner::new(Config { cases: 2000, failure_persistence: None, ..Config::default() });
+    // The rarest shows in one case of 600, and the run ends at the first.
+    let mut runner = TestRunner::new(Config { cases: 20_000, failure_persistence: None, ..Config::default() });
     let in_order = bug == Bug::NextSessionDoesNotWait;
     let found = runner.run(&steps(), |(layout, steps)| run(layout, &steps, Some(bug), in_order));
     let Err(TestError::Fail(why, _)) = found else { panic!("not found: {found:?}") };
