@@ -505,6 +505,7 @@ impl ShardLeader {
         let early = std::mem::take(early);
         // Whoever was to take the place of a member that is back after all.
         self.views.give_up(now);
+        self.views.forget_unfit();
 
         for id in sessions {
             self.tokens.open(now, id, None);

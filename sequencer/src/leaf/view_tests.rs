@@ -767,3 +767,17 @@ fn a_member_that_copies_first_and_is_started_again_begins_anew() {
     rig.say(A, whole());
     assert_eq!(rig.leaf.status().phase, LeaderPhase::Recovering);
 }
+
+#[test]
+fn a_learner_whose_store_failed_during_the_seal_keeps_no_other_replica_out() {
+    let mut rig = newcomer(&[A, B]);
+    rig.leaf.do_without(rig.now, D, &mut Vec::new());
+    rig.input(Input::Lost(D));
+    rig.say(B, sealed(longer(10)));
+    rig.flush();
+    [A, B].iter().for_each(|member| _ = rig.say(*member, ToLeaf::Acked(Lsn(12))));
+    rig.flush();
+    rig.wait(ADD_PAUSE_MICROS * 2);
+    rig.input(Input::Present(C));
+    assert_eq!((rig.wait(1), rig.leaf.status().learner), (vec![to(C, ToMember::Seal)], Some(C)));
+}

@@ -244,6 +244,11 @@ impl Views {
         self.unfit = self.unfit.without(MemberSet::one(place));
     }
 
+    /// The log is recovered: a replica outside of the view is taken in only while it is within reach.
+    pub(super) fn forget_unfit(&mut self) {
+        self.unfit = MemberSet::default();
+    }
+
     pub(super) fn unfit(&self) -> MemberSet {
         self.unfit
     }
