@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 
-use flexlog_protocol::limits::{COMPLETION_DELAY_MICROS, SESSION_IDLE_MICROS, SESSION_SPARE_MICROS};
-use flexlog_protocol::{Entry, Position, ViewNumber};
+use flexlog_protocol::limits::{COMPLETION_DELAY_MICROS, MAX_SESSIONS, SESSION_IDLE_MICROS, SESSION_SPARE_MICROS};
+use flexlog_protocol::peer::{ColorEnd, Range, SealReport, Staged};
+use flexlog_protocol::{Assign, Body, Color, Entry, Note, Position, SeqNum, SessionId, Token, ViewNumber};
+use uuid::Uuid;
 
 use super::*;
-use crate::MAX_UNCOMMITTED_ENTRIES;
 
 const START: Time = Time(5);
 const RED: Color = Color(1);
@@ -417,7 +418,7 @@ fn the_longest_idle_session_makes_room_for_another() {
     let nonce = Uuid::from_u128(u128::MAX);
     rig.now = Time(START.0 + SESSION_SPARE_MICROS - 1);
     let refused = [to(B, ToMember::SessionRefused { nonce })];
-    assert_eq!(rig.say(B, ToLeaf::OpenSession { nonce }), refused, "nobody is idle for long enough");
+    assert_eq!(rig.say(B, ToLeaf::OpenSession { nonce }), refused, "no session is idle for long enough");
     rig.now = rig.now.after(3);
     let last = rig.leaf.status().last.0;
     assert_eq!(rig.say(B, ToLeaf::OpenSession { nonce }), []);
@@ -523,7 +524,7 @@ fn a_tail_needs_the_owner_and_then_every_member() {
     assert_eq!(rig.input(Input::Parent(answer.clone())), to_all(&ToMember::Confirm { round: 1 }));
     assert_eq!((rig.input(Input::Parent(answer)), rig.ignored()), (vec![], 1));
     let end = Body::EpochEnd { color: RED, end: n(2, 4), next: Epoch(3) };
-    // What was granted of the other one has not come, so that it was lost: nobody is to wait for it.
+    // What was granted of the other one has not come, so that it was lost: no reader is to wait for it.
     let hole = Body::Hole { color: BLUE, first: n(3, 0), count: 6 };
     assert_eq!(rig.flush(), entries(12, vec![lost(0, 4), end, hole], 11), "one round at a time");
     assert_eq!(rig.say(A, ToLeaf::Confirmed { round: 1 }), []);
@@ -656,4 +657,65 @@ fn a_leaf_that_is_not_above_all_epochs_has_its_position_claimed_again() {
         assert_eq!(rig.say(B, ToLeaf::Sealed(Box::new(newer.clone()))), [Output::ClaimAgain]);
         assert_eq!(rig.say(C, ToLeaf::Sealed(Box::new(newer))), [], "once");
     }
+}
+
+/// A serving leader with a request in flight.
+pub(super) fn serving_with_a_request() -> ShardLeader {
+    let mut rig = Rig::serving();
+    rig.all_have(&[staged(RED, 1, 1)]);
+    assert_eq!((rig.flush(), rig.leaf.validate()), (vec![order(1, RED, 1)], Ok(())));
+    rig.leaf
+}
+
+/// The leader breaks the invariant that has these words.
+pub(super) fn assert_caught(leader: ShardLeader, words: &str) {
+    assert!(leader.validate().is_err_and(|broken| broken.contains(words)), "{:?}", leader.validate());
+}
+
+#[test]
+fn a_wrong_state_is_caught() {
+    let planted = |mut leader: ShardLeader, plant: &dyn Fn(&mut ShardLeader)| {
+        plant(&mut leader);
+        leader
+    };
+    let serving = |plant: &dyn Fn(&mut ShardLeader)| planted(serving_with_a_request(), plant);
+    let sealing = |plant: &dyn Fn(&mut ShardLeader)| planted(Rig::sealing().leaf, plant);
+    let next = |number, members: &[ReplicaId]| View { number: ViewNumber(number), members: members.to_vec() };
+    let add_learner = |leader: &mut ShardLeader| {
+        leader.cx.views.mark_reachable(START, ReplicaId(14));
+        leader.cx.views.start_learner(START, members::MemberSet::default());
+    };
+    assert_caught(serving(&|leader| leader.deferred.push_back(Input::Tick)), "inputs wait only");
+    assert_caught(serving(&|leader| leader.cx.pending_seals.push(me())), "answered all seals");
+    assert_caught(serving(&|leader| leader.cx.views.propose(next(3, &[A, B, C]))), "follows the current one");
+    assert_caught(sealing(&|leader| leader.cx.views.propose(next(2, &[A]))), "below min_view");
+    assert_caught(serving(&|leader| _ = leader.cx.views.start_learner(START, [0].into_iter().collect())), "no member");
+    let joins_early = |leader: &mut ShardLeader| {
+        add_learner(leader);
+        leader.cx.views.propose(next(2, &[A, B, C, ReplicaId(14)]));
+    };
+    assert_caught(serving(&joins_early), "while a learner joins");
+    let pauses = |leader: &mut ShardLeader| {
+        add_learner(leader);
+        leader.cx.views.set_step(views::Step::CatchingUp(START));
+    };
+    assert_caught(sealing(&pauses), "not paused before the first");
+}
+
+#[test]
+#[cfg(debug_assertions)]
+#[should_panic(expected = "answered all seals")]
+fn a_step_checks_the_invariants() {
+    let mut rig = Rig::serving();
+    rig.leaf.cx.pending_seals.push(me());
+    rig.input(Input::Tick);
+}
+
+#[test]
+fn ignored_messages_are_counted_by_cause() {
+    let mut rig = Rig::serving();
+    rig.say(ReplicaId(99), ToLeaf::Acked(Lsn(11)));
+    rig.say(A, ToLeaf::Persisted(vec![staged(RED, 1, 0), staged(RED, 2, 0)]));
+    rig.ack_all(12);
+    assert_eq!((rig.leaf.ignored(), rig.ignored()), (Ignored { stale: 1, malformed: 2, out_of_turn: 3 }, 6));
 }

@@ -2,7 +2,7 @@
 //!
 //! A position knows which child it gave every range to. A child says, cumulatively, how far what it was given is settled;
 //! a new child says which ranges its predecessor's logs have, and what else that one was given is lost for good, since
-//! everybody below has sealed to the new one: nobody will ever give those numbers to a record, so they count as settled
+//! all below it have sealed to the new one: no leader will ever give those numbers to a record, so they count as settled
 //! and are holes. Nothing is kept of what is settled.
 
 use std::collections::VecDeque;
@@ -29,8 +29,8 @@ impl Granted {
         self.upto = self.upto.max(range.end());
     }
 
-    /// Everything below `upto` that no child has is nobody's.
-    pub(super) fn pass_over(&mut self, upto: SeqNum) {
+    /// The numbers below `upto` that no child has are holes.
+    pub(super) fn skip(&mut self, upto: SeqNum) {
         self.upto = self.upto.max(upto);
     }
 
@@ -91,7 +91,7 @@ mod tests {
     #[test]
     fn the_floor_is_the_first_number_that_is_not_settled() {
         let mut granted = Granted::default();
-        granted.pass_over(n(7, 0));
+        granted.skip(n(7, 0));
         assert_eq!(granted.floor(), n(7, 0));
         granted.grant(range(0, 3), 0);
         granted.grant(range(3, 2), 1);
@@ -141,7 +141,7 @@ mod tests {
         granted.replace(1, &[range(2, 1), range(7, 2)]);
         granted.settle(1, n(7, 3));
         granted.replace(0, &[range(3, 1)]);
-        granted.pass_over(n(9, 0));
+        granted.skip(n(9, 0));
         assert_eq!(granted.floor(), n(7, 3));
         granted.settle(0, n(7, 4));
         granted.settle(1, n(7, 9));

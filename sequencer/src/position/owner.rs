@@ -1,4 +1,4 @@
-//! The counting: numbers of the colors that a position owns.
+//! The counters of the colors that a position owns.
 //!
 //! It relies on having been told, by the reports of everything below, how far every color's numbers went before it, and
 //! on its incarnation's epoch being fresh. It promises numbers that are contiguous from 0 within its epoch for each
@@ -21,7 +21,7 @@ pub(super) struct Owner {
     epoch: Epoch,
     /// The most numbers of a color in this epoch, and how many of them are given before a new epoch is asked for.
     limit: u32,
-    enough: u32,
+    threshold: u32,
     colors: FxHashMap<Color, State>,
     granted: u64,
     full: bool,
@@ -45,7 +45,7 @@ impl Owner {
         let state = |end: SeqNum| State { next: 0, ends: (end > SeqNum::MIN).then_some(end), full: false };
         let colors = ends.into_iter().map(|(color, end)| (color, state(end))).collect();
         // Early enough that the last numbers of the epoch are still there for what comes while the next one begins.
-        Self { epoch, limit, enough: limit - limit / 64, colors, granted: 0, full: false }
+        Self { epoch, limit, threshold: limit - limit / 64, colors, granted: 0, full: false }
     }
 
     /// The next `count` numbers of `color`, or `None` where the epoch has not as many left.
@@ -53,14 +53,14 @@ impl Owner {
         let state = self.colors.entry(color).or_insert(State { next: 0, ends: None, full: false });
         let end = state.next.checked_add(count).filter(|end| *end <= self.limit && !state.full);
         state.full |= end.is_none();
-        self.full |= end.is_none_or(|end| end > self.enough);
+        self.full |= end.is_none_or(|end| end > self.threshold);
         let first = SeqNum::new(self.epoch, state.next);
         state.next = end?;
         self.granted += u64::from(count);
         Some(Numbers { first, ends: state.ends })
     }
 
-    /// The next number. A question leaves no state behind: colors without numbers cost nothing.
+    /// The next number. A query leaves no state behind: colors without numbers cost nothing.
     pub(super) fn tail(&self, color: Color) -> Numbers {
         match self.colors.get(&color) {
             Some(state) => Numbers { first: SeqNum::new(self.epoch, state.next), ends: state.ends },
@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn a_question_costs_nothing() {
+    fn a_query_costs_nothing() {
         let owner = Owner::new(Epoch(7), u32::MAX, []);
         assert_eq!((owner.tail(RED), owner.colors()), (numbers(n(7, 0), None), 0));
     }

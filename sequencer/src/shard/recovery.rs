@@ -1,13 +1,13 @@
-//! What a new leaf makes of its members' reports.
+//! Log recovery: what a new leader makes of its members' reports.
 //!
-//! A pure function of the reports of *every* member of the view, all of which refuse older leaves by now. The longest log
-//! among them (highest leaf epoch, then place) has everything that may have settled: what was committed is on all of
+//! A pure function of the reports of *every* member of the view, all of which refuse older leaders by now. The longest log
+//! among them (highest leader epoch, then LSN) has everything that may have settled: what was committed is on all of
 //! them. The others get what they lack of it.
 //!
 //! A member whose report cannot have come from one that kept what it had acknowledged is named, with the reason, for the
-//! shard to do without it ([`Trouble::Members`]). That loses nothing: what was acknowledged, the entry with its record, was
+//! shard to do without it ([`RecoveryError::Unfit`]). That loses nothing: what was acknowledged, the entry with its record, was
 //! persisted on *every* member of the view in force, so none of it is on that member alone, and any other one that kept what
-//! it had names all of it. What a leaf must not do without is the only log that has what *some* report, also that of a member
+//! it had names all of it. What a leader must not do without is the only log that has what *some* report, also that of a member
 //! which is to go, knows to be committed: then it stops, and so it does where the reports and the metadata contradict each
 //! other. Nothing was written by then.
 
@@ -19,10 +19,12 @@ use flexlog_protocol::peer::{ColorEnd, Range, SealReport, Staged};
 use flexlog_protocol::{Assign, Body, Color, Entry, Epoch, Lsn, ReplicaId, SeqNum, SessionId, View, ViewNumber};
 use rustc_hash::FxHashSet;
 
-/// Why a leaf cannot lead its shard. The members are as they were; a new leaf would find the same.
+use super::log::{ranges, runs};
+
+/// Why a leader cannot lead its shard. The members are as they were; a new leader would find the same.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum StopReason {
-    /// The view has no members, or more than a leaf can lead.
+    /// The view has no members, or more than a leader can lead.
     ViewSize(usize),
     /// A member lacks entries that another one knows to be committed.
     Lost {
@@ -37,17 +39,17 @@ pub enum StopReason {
     Gap {
         /// The member with the longest log.
         member: ReplicaId,
-        /// The first place where something else was expected.
+        /// The first LSN where something else was expected.
         at: Lsn,
     },
-    /// Two members have different entries at one place.
+    /// Two members have different entries at one LSN.
     Diverged {
         /// The member whose log is not a part of the longest.
         member: ReplicaId,
-        /// The place of its last entry.
+        /// The LSN of its last entry.
         at: Lsn,
     },
-    /// The log has entries of this leaf's epoch or a later one.
+    /// The log has entries of this leader's epoch or a later one.
     OldEpoch {
         /// The latest epoch in the log.
         log: Epoch,
@@ -98,40 +100,40 @@ impl fmt::Display for StopReason {
 
 /// Why a log is not recovered from these reports.
 #[derive(PartialEq, Eq, Debug)]
-pub(crate) enum Trouble {
-    /// These members, by their place in the view, are at fault, and the others can do without them.
-    Members(Vec<(usize, StopReason)>),
-    /// No leaf can go on from here.
-    Shard(StopReason),
+pub(super) enum RecoveryError {
+    /// These members, by their index in the view, are at fault, and the others can do without them.
+    Unfit(Vec<(usize, StopReason)>),
+    /// No leader can go on from here.
+    Fatal(StopReason),
 }
 
-impl From<StopReason> for Trouble {
+impl From<StopReason> for RecoveryError {
     fn from(reason: StopReason) -> Self {
-        Self::Shard(reason)
+        Self::Fatal(reason)
     }
 }
 
-/// Where the new leaf begins.
+/// Where the new leader begins.
 #[derive(PartialEq, Eq, Debug)]
-pub(crate) struct Recovered {
-    /// The end of the longest log; the leaf writes on behind it.
-    pub(crate) last: Lsn,
-    /// What each member has, by its place in the view.
-    pub(crate) acked: Vec<Lsn>,
+pub(super) struct Recovered {
+    /// The end of the longest log; the leader writes on behind it.
+    pub(super) last: Lsn,
+    /// What each member has, by its index in the view.
+    pub(super) acked: Vec<Lsn>,
     /// The longest log above the least of `acked`.
-    pub(crate) above: Vec<Arc<Entry>>,
+    pub(super) above: Vec<Arc<Entry>>,
     /// What it numbers below, as far as that was reported.
-    pub(crate) numbered: Vec<Assign>,
+    pub(super) numbered: Vec<Assign>,
     /// The colors that have numbers, with the longest log taken in.
-    pub(crate) colors: Vec<ColorEnd>,
-    /// The open sessions, with the longest log taken in, and perhaps some that nobody uses: see [`sessions`].
-    pub(crate) sessions: Vec<SessionId>,
+    pub(super) colors: Vec<ColorEnd>,
+    /// The open sessions, with the longest log taken in, and perhaps some unused ones: see [`sessions`].
+    pub(super) sessions: Vec<SessionId>,
     /// What each member has staged that the longest log does not number.
-    pub(crate) staged: Vec<Vec<Staged>>,
+    pub(super) staged: Vec<Vec<Staged>>,
 }
 
-/// Takes the reports of all members of `view`, in its order, for a leaf of `epoch`.
-pub(crate) fn recover(epoch: Epoch, view: &View, reports: &[SealReport]) -> Result<Recovered, Trouble> {
+/// Takes the reports of all members of `view`, in its order, for a leader of `epoch`.
+pub(super) fn recover(epoch: Epoch, view: &View, reports: &[SealReport]) -> Result<Recovered, RecoveryError> {
     let latest = reports.iter().map(|report| report.last.0).max().ok_or(StopReason::ViewSize(0))?;
     if latest >= epoch {
         return Err(StopReason::OldEpoch { log: latest }.into());
@@ -140,72 +142,66 @@ pub(crate) fn recover(epoch: Epoch, view: &View, reports: &[SealReport]) -> Resu
     let longest = longest(view, reports)?;
     let entries = reports[longest].entries.clone();
 
-    let numbered: FxHashSet<_> = entries
-        .iter()
-        .filter_map(|entry| if let Body::Assign(runs) = &entry.body { Some(runs) } else { None })
-        .flat_map(|runs| runs.iter().flat_map(|run| run.each().map(|(token, _)| token)))
-        .collect();
+    let tokens = entries.iter().flat_map(|entry| runs(entry)).flat_map(Assign::each);
+    let numbered: FxHashSet<_> = tokens.map(|(token, _)| token).collect();
     let last = reports[longest].last.1;
     let acked: Vec<Lsn> = reports.iter().map(|report| report.last.1).collect();
     let colors = colors(reports, longest, &entries);
     let sessions = sessions(&reports[longest].sessions, &entries);
-    let unnumbered = |report: &SealReport| {
-        report.staged.iter().filter(|staged| !numbered.contains(&staged.token)).copied().collect()
-    };
-    let staged = reports.iter().map(unnumbered).collect();
+    let is_open = |staged: &Staged| !numbered.contains(&staged.token);
+    let staged = reports.iter().map(|report| report.staged.iter().copied().filter(is_open).collect()).collect();
     let least = acked.iter().min().copied().unwrap_or_default();
     let (above, below): (Vec<_>, Vec<_>) = entries.into_iter().partition(|entry| entry.lsn > least);
-    let runs = |entry: &Arc<Entry>| if let Body::Assign(runs) = &entry.body { runs.clone() } else { Vec::new() };
-    let numbered = below.iter().flat_map(runs).collect();
+    let numbered = below.iter().flat_map(|entry| runs(entry)).copied().collect();
     Ok(Recovered { last, acked, above, numbered, colors, sessions, staged })
 }
 
-/// The place of the member with the longest log, where all others have a part of it that reaches what is committed.
-fn longest(view: &View, reports: &[SealReport]) -> Result<usize, Trouble> {
-    let who = |place: usize| view.members.get(place).copied().unwrap_or_default();
+/// The index of the member with the longest log, where all others have a part of it that reaches what is committed.
+fn longest(view: &View, reports: &[SealReport]) -> Result<usize, RecoveryError> {
+    let id = |index: usize| view.members.get(index).copied().unwrap_or_default();
     let commit = reports.iter().map(|report| report.commit).max().unwrap_or_default();
     let mut unfit: Vec<(usize, StopReason)> = Vec::new();
     let longest = loop {
-        let fits = |place: &usize| unfit.iter().all(|(other, _)| other != place);
-        let Some(longest) = (0..reports.len()).filter(fits).max_by_key(|place| reports[*place].last) else {
-            // Not even one is as it must be.
+        let fits = |index: &usize| unfit.iter().all(|(other, _)| other != index);
+        let Some(longest) = (0..reports.len()).filter(fits).max_by_key(|index| reports[*index].last) else {
+            // All are unfit.
             return Err(unfit.first().map_or(StopReason::ViewSize(0), |(_, reason)| *reason).into());
         };
         let (_, last) = reports[longest].last;
         if last < commit {
-            return Err(StopReason::Lost { member: who(longest), last, commit }.into());
+            return Err(StopReason::Lost { member: id(longest), last, commit }.into());
         }
         match gap(&reports[longest]) {
-            Some(at) => unfit.push((longest, StopReason::Gap { member: who(longest), at })),
+            Some(at) => unfit.push((longest, StopReason::Gap { member: id(longest), at })),
             None => break longest,
         }
     };
     let SealReport { entries, last: (_, end), commit: known, .. } = &reports[longest];
-    for (place, report) in reports.iter().enumerate() {
+    for (index, report) in reports.iter().enumerate() {
         let (last_epoch, last) = report.last;
-        if unfit.iter().any(|(other, _)| *other == place) {
+        if unfit.iter().any(|(other, _)| *other == index) {
             continue;
         }
         if last < commit {
-            unfit.push((place, StopReason::Lost { member: who(place), last, commit }));
+            unfit.push((index, StopReason::Lost { member: id(index), last, commit }));
             continue;
         }
         // Nothing above the longest commit is missing in `entries`, so `last` is at it or among them.
         let same = entries.iter().find(|entry| entry.lsn == last);
         if last > *end || same.is_some_and(|entry| entry.epoch != last_epoch) {
-            let diverged = StopReason::Diverged { member: who(place), at: last };
+            let diverged = StopReason::Diverged { member: id(index), at: last };
             if report.commit > *known {
                 // Both may have what was acknowledged.
                 return Err(diverged.into());
             }
-            unfit.push((place, diverged));
+            unfit.push((index, diverged));
         }
     }
-    if unfit.is_empty() { Ok(longest) } else { Err(Trouble::Members(unfit)) }
+    if unfit.is_empty() { Ok(longest) } else { Err(RecoveryError::Unfit(unfit)) }
 }
 
-/// The first place that is missing between a log's commit and its last.
-pub(crate) fn gap(report: &SealReport) -> Option<Lsn> {
+/// The first LSN that is missing between a log's commit and its last.
+pub(super) fn gap(report: &SealReport) -> Option<Lsn> {
     let mut end = report.commit;
     for entry in &report.entries {
         if entry.lsn != end.next() {
@@ -236,53 +232,43 @@ fn check_view(view: &View, reports: &[SealReport]) -> Result<(), StopReason> {
 fn colors(reports: &[SealReport], longest: usize, entries: &[Arc<Entry>]) -> Vec<ColorEnd> {
     let mut colors: BTreeMap<Color, ColorEnd> =
         reports[longest].colors.iter().map(|end| (end.color, end.clone())).collect();
-    let mut set = |color: Color, end: SeqNum, closed: bool, range: Option<Range>| {
-        let known = colors.entry(color).or_insert_with(|| ColorEnd::narrow(color, SeqNum::MIN, false));
-        (known.end, known.closed) = (end, closed);
-        if color.is_wide() {
-            push_range(&mut known.own, range);
-        }
-    };
     for entry in entries {
-        match &entry.body {
-            Body::Assign(runs) => runs.iter().for_each(|run| {
-                set(run.color, run.end(), false, Some(Range { first: run.first, count: run.count() }));
-            }),
-            Body::Hole { color, first, count } => {
-                let range = Range { first: *first, count: *count };
-                set(*color, range.end(), false, Some(range));
-            }
-            Body::EpochEnd { color, end, .. } => set(*color, *end, true, None),
-            Body::NewView(_) | Body::OpenSession { .. } | Body::CloseSession(_) | Body::Trim { .. } | Body::Note(_) => {
-            }
+        for (color, range) in ranges(entry) {
+            extend(colors.entry(color).or_insert(unnumbered(color)), range);
+        }
+        if let Body::EpochEnd { color, end, .. } = entry.body {
+            let known = colors.entry(color).or_insert(unnumbered(color));
+            (known.end, known.closed) = (end, true);
         }
     }
-    // How far a color is settled is told apart from the log, and some member may know more.
-    for told in
-        reports.iter().flat_map(|report| &report.colors).filter(|end| end.color.is_wide() || end.stable > SeqNum::MIN)
-    {
-        let known = colors.entry(told.color).or_insert_with(|| ColorEnd::narrow(told.color, SeqNum::MIN, false));
-        known.stable = known.stable.max(told.stable);
+    // Stable is sent apart from the log, and some member may know more.
+    let reported = reports.iter().flat_map(|report| &report.colors);
+    for other in reported.filter(|end| end.color.is_wide() || end.stable > SeqNum::MIN) {
+        let known = colors.entry(other.color).or_insert(unnumbered(other.color));
+        known.stable = known.stable.max(other.stable);
     }
     for known in colors.values_mut() {
-        known.own.retain(|range| range.end() > known.stable);
+        known.own.retain(|range| known.color.is_wide() && range.end() > known.stable);
     }
     colors.into_values().collect()
 }
 
-/// Puts a range behind others, joined with the last where they touch.
-pub(crate) fn push_range(ranges: &mut Vec<Range>, range: Option<Range>) {
-    match (ranges.last_mut(), range) {
-        (Some(last), Some(next)) if last.end() == next.first => {
-            last.count = last.count.saturating_add(next.count);
-        }
-        (_, Some(next)) => ranges.push(next),
-        (_, None) => {}
+/// A color of which the log has nothing.
+pub(super) fn unnumbered(color: Color) -> ColorEnd {
+    ColorEnd::narrow(color, SeqNum::MIN, false)
+}
+
+/// The log gives these numbers away, to records or as holes.
+pub(super) fn extend(known: &mut ColorEnd, range: Range) {
+    (known.end, known.closed) = (range.end(), false);
+    match known.own.last_mut() {
+        Some(last) if last.end() == range.first => last.count = last.count.saturating_add(range.count),
+        _ => known.own.extend(known.color.is_wide().then_some(range)),
     }
 }
 
 /// The sessions that are open with `entries` taken in. A nonce that is there twice names one session only, but which one
-/// depends on what was closed between them and before: both count. Nobody uses the other, and it is closed as idle.
+/// depends on what was closed between them and before: both count. The other stays unused, and is closed as idle.
 fn sessions(at_commit: &[SessionId], entries: &[Arc<Entry>]) -> Vec<SessionId> {
     let mut sessions = at_commit.to_vec();
     for entry in entries {
@@ -341,13 +327,13 @@ mod tests {
         }
     }
 
-    fn run(reports: Vec<SealReport>) -> Result<Recovered, Trouble> {
+    fn run(reports: Vec<SealReport>) -> Result<Recovered, RecoveryError> {
         recover(Epoch(3), &view(), &reports)
     }
 
-    /// The others can do without the member at this place.
-    fn without(place: usize, reason: StopReason) -> Result<Recovered, Trouble> {
-        Err(Trouble::Members(vec![(place, reason)]))
+    /// The others can do without the member at this index.
+    fn without(index: usize, reason: StopReason) -> Result<Recovered, RecoveryError> {
+        Err(RecoveryError::Unfit(vec![(index, reason)]))
     }
 
     #[test]
@@ -381,7 +367,7 @@ mod tests {
     }
 
     #[test]
-    fn a_higher_leaf_epoch_is_longer_than_a_higher_place_claims() {
+    fn a_higher_leaf_epoch_is_longer_than_a_higher_lsn_claims() {
         // Members that kept the rules never look like this: it must not be taken for a log that goes on.
         let mut odd = report(&[], vec![]);
         odd.last = (Epoch(1), Lsn(12));
@@ -453,7 +439,7 @@ mod tests {
         let gap = StopReason::Gap { member: ReplicaId(11), at: Lsn(13) };
         let lost = StopReason::Lost { member: ReplicaId(13), last: Lsn(11), commit: Lsn(12) };
         let both = vec![(0, gap), (2, lost)];
-        assert_eq!(run(vec![needed, report(&log, vec![]), short()]), Err(Trouble::Members(both)));
+        assert_eq!(run(vec![needed, report(&log, vec![]), short()]), Err(RecoveryError::Unfit(both)));
     }
 
     #[test]

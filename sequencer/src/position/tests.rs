@@ -16,7 +16,7 @@ fn someone(position: Position, epoch: u32) -> Incarnation {
     Incarnation { position, epoch: Epoch(epoch), uuid: Uuid::from_u128(epoch.into()) }
 }
 
-fn me() -> Incarnation {
+pub(super) fn me() -> Incarnation {
     someone(ME, 5)
 }
 
@@ -375,7 +375,7 @@ fn stable_from_above_goes_to_those_that_follow_only() {
 }
 
 #[test]
-fn stable_that_nobody_follows_yet_is_kept_for_whoever_will() {
+fn stable_without_followers_is_kept_for_later_ones() {
     let above = color(ABOVE, true);
     let mut rig = Rig::serving();
     rig.seal(parent(), parent());
@@ -399,7 +399,7 @@ fn a_full_epoch_is_told_once_and_shortly_before_its_end() {
 }
 
 #[test]
-fn the_root_gives_no_numbers_of_a_color_of_nobody() {
+fn the_root_gives_no_numbers_of_a_color_without_an_owner() {
     let foreign = color(Position(6), false);
     let mut rig = Rig(Sequencer::new(me(), true, &[LEAF]));
     rig.leaf(sealed(me(), &[]));
@@ -490,4 +490,51 @@ fn an_owner_does_not_count_below_an_epoch_that_readers_of_a_color_without_number
         let mut rig = Rig(Sequencer::new(me(), true, &[LEAF]));
         assert!(rig.leaf(sealed(me(), &[end])).contains(&said), "{told}");
     }
+}
+
+pub(super) fn attached() -> Sequencer {
+    Rig::attached().0
+}
+
+/// The position is sound, and with the planted fault it breaks the invariant that has these words.
+pub(super) fn assert_caught(mut position: Sequencer, plant: impl FnOnce(&mut Sequencer), words: &str) {
+    assert_eq!(position.validate(), Ok(()));
+    plant(&mut position);
+    assert!(position.validate().is_err_and(|broken| broken.contains(words)), "{:?}", position.validate());
+}
+
+#[test]
+fn a_wrong_state_is_caught() {
+    assert_caught(attached(), |position| _ = position.min_epochs.insert(ABOVE, Epoch(9)), "a replaced parent");
+    assert_caught(attached(), |position| position.role = Role::Recovering(Recovery::default()), "recovery ends");
+    let overflow = |position: &mut Sequencer| {
+        let Role::Serving(owner) = &mut position.role else { panic!("it serves") };
+        owner.grant(color(ME, false), 200);
+    };
+    assert_caught(attached(), overflow, "a full epoch");
+    let begin_round = |position: &mut Sequencer| {
+        position.rounds.push(Query { from: 0, id: 1, colors: vec![color(ABOVE, false)] });
+        position.rounds.begin(|_| true);
+    };
+    assert_caught(Rig::serving().0, begin_round, "before a parent has sealed");
+    let mut rig = Rig::new();
+    rig.seal(parent(), parent());
+    assert_caught(rig.0, begin_round, "during recovery");
+}
+
+#[test]
+#[cfg(debug_assertions)]
+#[should_panic(expected = "a replaced parent")]
+fn a_step_checks_the_invariants() {
+    attached().with_neighbours([(ABOVE, Epoch(9))]).flush(&mut Vec::new());
+}
+
+#[test]
+fn ignored_messages_are_counted_by_cause() {
+    let mut rig = Rig::attached();
+    let red = color(ABOVE, false);
+    rig.child_as(someone(BELOW, 2), order(1, red, 1));
+    (0..2).for_each(|_| _ = rig.input(Input::Shard { from: ShardId(99), message: order(1, red, 1) }));
+    (0..3).for_each(|_| _ = rig.parent_as(parent(), grant(1, red, n(4, 0), 1)));
+    assert_eq!((rig.0.ignored(), rig.0.status().ignored), (Ignored { stale: 1, malformed: 2, out_of_turn: 3 }, 6));
 }

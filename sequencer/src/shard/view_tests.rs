@@ -1,7 +1,11 @@
 //! One test beside each rule of a changing view.
 
+use std::sync::Arc;
+
 use flexlog_protocol::limits::{ADD_PAUSE_MICROS, LEARNER_TIMEOUT_MICROS, REPLICA_TIMEOUT_MICROS};
-use flexlog_protocol::{Entry, Position, ViewNumber};
+use flexlog_protocol::peer::{SealReport, Staged};
+use flexlog_protocol::{Assign, Body, Color, Entry, Position, SeqNum, SessionId, Token, ViewNumber};
+use uuid::Uuid;
 
 use super::*;
 
@@ -316,7 +320,7 @@ fn a_learner_copies_follows_and_joins_behind_everything() {
 }
 
 #[test]
-fn a_member_that_was_slow_is_taken_in_again_though_nobody_says_that_it_is_there() {
+fn a_member_that_was_slow_is_taken_in_again_without_being_announced() {
     let mut rig = Rig::serving(&[A, B, C], 2);
     rig.order(1, &[A, B]);
     rig.flush();
@@ -336,7 +340,7 @@ fn a_member_that_was_slow_is_taken_in_again_though_nobody_says_that_it_is_there(
 }
 
 #[test]
-fn a_leaf_that_did_not_run_takes_nobody_for_dead() {
+fn a_leaf_that_did_not_run_suspects_no_member() {
     let mut rig = Rig::serving(&[A, B, C], 2);
     rig.order(1, &[A, B]);
     rig.flush();
@@ -485,7 +489,7 @@ fn the_last_member_with_a_record_that_has_a_number_is_not_dropped() {
     assert_eq!(rig.wait(3 * REPLICA_TIMEOUT_MICROS), [change(old, new)]);
 }
 
-/// What is committed is not known then, so this leaf takes nobody in; a new one does, before it recovers the log.
+/// What is committed is not known then, so this leaf adds no learner; a new one does, before it recovers the log.
 #[test]
 fn for_a_member_lost_while_the_log_is_completed_the_position_is_claimed_again() {
     let recovering = |others: &[ReplicaId]| {
@@ -609,7 +613,7 @@ fn newcomer(members: &[ReplicaId]) -> Rig {
     let mut rig = Rig::sealing(members, members.len() as u32);
     rig.say(A, sealed(longer(10)));
     rig.input(Input::Present(D));
-    assert_eq!(rig.wait(REPLICA_TIMEOUT_MICROS * 2), [to(D, ToMember::Seal)], "nobody can be dropped");
+    assert_eq!(rig.wait(REPLICA_TIMEOUT_MICROS * 2), [to(D, ToMember::Seal)], "no member can be dropped");
     rig
 }
 
@@ -654,7 +658,7 @@ fn a_silent_member_that_is_back_in_time_keeps_its_place() {
 }
 
 #[test]
-fn a_replica_whose_teacher_is_lost_takes_nobodys_place() {
+fn a_replica_whose_donor_is_lost_replaces_no_member() {
     let mut rig = newcomer(&[A, B]);
     rig.say(D, sealed(report(3)));
     rig.say(D, ToLeaf::Learned { upto: Lsn(10) });
@@ -670,13 +674,13 @@ fn a_view_that_needs_a_silent_member_is_not_smaller_than_it_may_be() {
     let mut rig = newcomer(&[A, B, C]);
     rig.say(D, sealed(report(3)));
     rig.say(D, ToLeaf::Learned { upto: Lsn(10) });
-    // One of the two who are gone stays until somebody else takes its place.
+    // One of the two that are gone stays until another replica takes its place.
     let asked = change(view(1, &[A, B, C]), view(2, &[A, B, D]));
     assert_eq!(rig.say(D, ToLeaf::Acked(Lsn(11))), [asked]);
 }
 
 #[test]
-fn a_member_that_lacks_what_a_newcomer_knows_to_be_committed_teaches_nobody() {
+fn a_member_that_lacks_what_a_newcomer_knows_to_be_committed_is_no_donor() {
     let mut rig = newcomer(&[A, B]);
     let lost = StopReason::Lost { member: A, last: Lsn(11), commit: Lsn(12) };
     assert_eq!(rig.say(D, sealed(report(12))), []);
@@ -691,7 +695,7 @@ fn a_learner_that_was_given_up_copies_from_another_member() {
     let mut rig = Rig::serving(&[A, B, C], 2);
     rig.input(Input::Present(D));
     rig.wait(0);
-    // A is gone without a word, and nobody waits for it.
+    // A is gone without a word, and is not waited for.
     assert_eq!(rig.say(D, sealed(report(3))), [to(D, ToMember::Learn { from: A, behind: Lsn(11) })]);
     assert_eq!(rig.wait(LEARNER_TIMEOUT_MICROS + 2 * ADD_PAUSE_MICROS), [to(D, ToMember::Seal)]);
     assert_eq!(rig.say(D, sealed(report(3))), [to(D, ToMember::Learn { from: B, behind: Lsn(11) })]);
@@ -743,8 +747,8 @@ fn members_whose_logs_lost_their_ends_copy_first_where_the_view_needs_them() {
     for member in [A, B] {
         let hears = ToMember::Entries { entries: vec![], commit: Lsn(11) };
         assert_eq!(rig.say(member, short()), [to(C, hears), to(member, ToMember::Learn { from: C, behind: Lsn(11) })]);
-        let ToLeaf::Sealed(lesson) = whole() else { return };
-        let rest = ToMember::Entries { entries: lesson.entries, commit: Lsn(11) };
+        let ToLeaf::Sealed(donors) = whole() else { return };
+        let rest = ToMember::Entries { entries: donors.entries, commit: Lsn(11) };
         assert_eq!(rig.say(member, ToLeaf::Learned { upto: Lsn(11) }), [to(member, rest)]);
         assert_eq!(rig.say(member, ToLeaf::Acked(Lsn(12))), [to(member, ToMember::Seal)]);
         let next = if member == A { vec![to(B, ToMember::Seal)] } else { vec![] };

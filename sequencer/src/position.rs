@@ -1,0 +1,546 @@
+//! One position of the ordering tree, in one incarnation: it numbers the colors that it owns, and merges its children's
+//! requests to the positions above.
+//!
+//! It relies on streams to its neighbours that are ordered and exactly-once while both incarnations live, and on its shell
+//! to say when a neighbour's process was replaced. It promises contiguous numbers of one epoch for every request, each once
+//! (I1); that nothing is numbered before everything below has reported to this incarnation; that only the parent sealed to
+//! last counts, and only the child that reported last (I9); and that all below a color's stable is settled, or lost for
+//! good (I6).
+//!
+//! It has three independent kinds of state:
+//!
+//! ```text
+//!                        its report
+//! each child    Sealing ────────────▶ Reported          only a reported child is heard
+//!                  ▲────────────────────┘ it is replaced, or asks for a seal
+//!
+//!                        all children have reported
+//! the role    Recovering ───────────────────────────▶ Serving      only then are own colors numbered
+//!
+//!                        its seal               all children have answered it
+//! the parent   Detached ──────────▶ Answering ──────────────────────────────▶ Attached      only then do requests go up
+//!                  ▲                    ▲───────────── a newer seal ─────────────┤
+//!                  └──────────────── it is replaced (in either state) ───────────┘          (the root is always Root)
+//! ```
+//!
+//! **Seals.** Every child is sealed at the start. It reports how far the numbers in the logs below it went, behind all that
+//! it had handed on; with the last report the position can count, in an epoch of its own. Recovery needs nothing from
+//! above. A parent's seal goes down to all children and is answered with their reports together, so that a grant which was
+//! in flight is in the report of the child that it reached.
+//!
+//! Memory is bounded by what children have in flight, a few words for each owned color with numbers, and those of wide
+//! colors that are followed below.
+
+mod children;
+mod granted;
+mod owner;
+mod parent;
+mod wide;
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+
+use flexlog_protocol::peer::{Child, ColorEnd, FromParent, PositionEnvelope, Range, ToParent};
+use flexlog_protocol::{Color, Epoch, Incarnation, Position, SeqNum, ShardId};
+use rustc_hash::FxHashMap;
+use uuid::Uuid;
+
+use crate::checks::{Ignored, ensure};
+use crate::requests::Requests;
+use crate::rounds::{Query, Rounds};
+use children::Children;
+use owner::{Numbers, Owner};
+use parent::{Link, Parent};
+use wide::WideColors;
+
+/// The most numbers that are requested at once, so that an epoch which has some left has enough.
+const MAX_REQUEST: u32 = 1 << 24;
+
+/// What a position is given.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Input {
+    /// A message from a position below, between any incarnations.
+    Child {
+        /// The sender.
+        from: Position,
+        /// The message.
+        message: PositionEnvelope<ToParent>,
+    },
+    /// A message from a shard leader of this incarnation.
+    Shard {
+        /// The shard.
+        from: ShardId,
+        /// The message.
+        message: ToParent,
+    },
+    /// A message from the position above, between any incarnations.
+    Parent(PositionEnvelope<FromParent>),
+    /// The process at a position below was replaced, or a message to it was lost.
+    ChildReplaced(Position),
+    /// The process at the position above was replaced, or a message to it was lost.
+    ParentReplaced,
+}
+
+/// What a position wants done, in this order.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Output {
+    /// Send this to a position below.
+    Child {
+        /// The recipient.
+        to: Position,
+        /// The message.
+        message: PositionEnvelope<FromParent>,
+    },
+    /// Send this to a shard leader of this incarnation.
+    Shard {
+        /// The shard.
+        to: ShardId,
+        /// The message.
+        message: FromParent,
+    },
+    /// Send this to the position above.
+    Parent(PositionEnvelope<ToParent>),
+    /// Everything below has reported: the position counts from here on.
+    Serving,
+    /// Claim the position again, if this incarnation still holds it, and start it in the fresh epoch: a color has used up this
+    /// one, or nearly, or it is not above all that came before. What this incarnation has not granted, the next one will.
+    EpochFull,
+}
+
+/// A summary of a position's state.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Status {
+    /// The incarnation's epoch.
+    pub epoch: Epoch,
+    /// The children that have not reported yet.
+    pub awaited: Vec<Child>,
+    /// The parent's epoch, if the position has sealed to one; the root has none.
+    pub parent: Option<Epoch>,
+    /// Owned colors with numbers.
+    pub colors: usize,
+    /// Numbers granted of owned colors.
+    pub granted: u64,
+    /// Requests in flight to the parent.
+    pub under_way: usize,
+    /// Messages that changed nothing; [`Sequencer::ignored`] has the causes.
+    pub ignored: u64,
+}
+
+/// One position, in one incarnation. [`Sequencer::start`] once, then [`Sequencer::handle`] each input, and
+/// [`Sequencer::flush`] whenever no more input is at hand.
+#[derive(Debug)]
+pub struct Sequencer {
+    me: Incarnation,
+    limit: u32,
+    role: Role,
+    children: Children,
+    parent: Parent,
+    /// `None`: the child was replaced since.
+    requests: Requests<Option<Origin>>,
+    rounds: Rounds<Vec<Color>>,
+    wide: WideColors,
+    /// The neighbours' epochs when this incarnation began: older ones were replaced, though they may not know it.
+    min_epochs: BTreeMap<Position, Epoch>,
+    /// Whether [`Output::EpochFull`] was sent.
+    reclaim_requested: bool,
+    ignored: Ignored,
+}
+
+#[derive(Debug)]
+enum Role {
+    Recovering(Recovery),
+    Serving(Owner),
+}
+
+/// What is known of the owned colors by the reports so far.
+#[derive(Debug, Default)]
+struct Recovery {
+    ends: FxHashMap<Color, SeqNum>,
+    /// The highest epoch that has numbers, or that readers were told of.
+    latest: Epoch,
+    /// The requests that came meanwhile.
+    deferred: Vec<(Origin, Color, u32)>,
+}
+
+/// A child, and its name for a request.
+#[derive(Clone, Copy, Debug)]
+struct Origin {
+    child: usize,
+    batch: u64,
+}
+
+impl Sequencer {
+    /// The position that `me` has claimed, with these children. [`Sequencer::start`] comes next.
+    #[must_use]
+    pub fn new(me: Incarnation, is_root: bool, children: &[Child]) -> Self {
+        Self {
+            me,
+            limit: SeqNum::MAX_COUNT,
+            role: Role::Recovering(Recovery::default()),
+            children: Children::new(me, children),
+            parent: Parent::new(me, is_root),
+            requests: Requests::new(),
+            rounds: Rounds::default(),
+            wide: WideColors::new(me.position),
+            min_epochs: BTreeMap::new(),
+            reclaim_requested: false,
+            ignored: Ignored::default(),
+        }
+    }
+
+    /// The same position, giving out at most `limit` numbers of a color in its epoch. For tests of a full epoch.
+    #[must_use]
+    pub fn with_limit(self, limit: u32) -> Self {
+        Self { limit, ..self }
+    }
+
+    /// The same, knowing the holders of the positions right above and below when this one was claimed: messages of their
+    /// older incarnations change nothing.
+    ///
+    /// Claims have one order, that of the metadata. Of two neighbours that are claimed at about the same time the later one
+    /// knows of the earlier; without this the earlier one's predecessor and the later one could take each other for good, and
+    /// two pairs would count side by side.
+    #[must_use]
+    pub fn with_neighbours(self, holders: impl IntoIterator<Item = (Position, Epoch)>) -> Self {
+        Self { min_epochs: holders.into_iter().collect(), ..self }
+    }
+
+    /// Seals the children, and asks the parent to seal this position.
+    pub fn start(&mut self, out: &mut Vec<Output>) {
+        self.children.seal_all(self.me, out);
+        self.parent.detach(out);
+    }
+
+    /// Takes one input. Adds to `out` what cannot wait for [`Sequencer::flush`].
+    pub fn handle(&mut self, input: Input, out: &mut Vec<Output>) {
+        match input {
+            Input::Shard { from, message } => match self.children.index(Child::Shard(from)) {
+                Some(child) => self.on_child(child, self.me, message, out),
+                None => self.ignored.malformed += 1,
+            },
+            Input::Child { from, message } => self.on_child_position(from, message, out),
+            Input::Parent(message) => self.on_parent(message, out),
+            Input::ChildReplaced(position) => {
+                if let Some(child) = self.children.index(Child::Position(position)) {
+                    self.reseal(child, self.children.incarnation(child), out);
+                }
+            }
+            Input::ParentReplaced => self.parent.detach(out),
+        }
+        debug_assert_eq!(self.validate(), Ok(()));
+    }
+
+    /// Sends the requests, tail round, settlements and stable that have collected.
+    pub fn flush(&mut self, out: &mut Vec<Output>) {
+        let is_attached = self.parent.link() == Link::Attached;
+        if is_attached {
+            self.requests.merge(MAX_REQUEST, |order| self.parent.send(order, out));
+            if self.serves()
+                && let Some((round, colors)) = self.rounds.begin(|color| color.owner() != self.me.position)
+            {
+                self.parent.send(ToParent::Tails { round, colors }, out);
+            }
+        }
+        if self.serves() {
+            self.wide.flush(is_attached.then_some(&self.parent), &self.children, out);
+        }
+        debug_assert_eq!(self.validate(), Ok(()));
+    }
+
+    /// Whether everything below has reported, and the position counts.
+    #[must_use]
+    pub fn serves(&self) -> bool {
+        self.owner().is_some()
+    }
+
+    fn owner(&self) -> Option<&Owner> {
+        if let Role::Serving(owner) = &self.role { Some(owner) } else { None }
+    }
+
+    /// How the position is doing.
+    #[must_use]
+    pub fn status(&self) -> Status {
+        Status {
+            epoch: self.me.epoch,
+            awaited: self.children.awaited().collect(),
+            parent: self.parent.incarnation().map(|parent| parent.epoch),
+            colors: self.owner().map_or(0, Owner::colors),
+            granted: self.owner().map_or(0, Owner::granted),
+            under_way: self.requests.in_flight().len(),
+            ignored: self.ignored.total(),
+        }
+    }
+
+    /// [`Status::ignored`] by cause.
+    #[must_use]
+    pub fn ignored(&self) -> Ignored {
+        self.ignored
+    }
+
+    /// Checks the invariants that hold after every step, whatever the input; debug builds do so by themselves. It takes no
+    /// longer with more colors or requests.
+    ///
+    /// # Errors
+    /// The invariant that is broken, which is a bug in the position.
+    pub fn validate(&self) -> Result<(), &'static str> {
+        let parent = self.parent.incarnation();
+        ensure(parent.is_none_or(|parent| self.successor(parent).is_none()), "a replaced parent does not count (I9)")?;
+        let has_asked = self.requests.has_sent() || self.rounds.in_flight().is_some();
+        ensure(parent.is_some() || !has_asked, "nothing is requested before a parent has sealed")?;
+        if let Some(owner) = self.owner() {
+            ensure(self.reclaim_requested || !owner.is_full(), "a full epoch is reported")?;
+        } else {
+            let waits = self.children.len() == 0 || self.children.awaited().next().is_some();
+            ensure(waits || self.reclaim_requested, "recovery ends with the last report")?;
+            ensure(self.rounds.in_flight().is_none(), "no tail is requested during recovery")?;
+        }
+        self.parent.validate(&self.children)
+    }
+
+    // ---- incarnations ----
+
+    /// The incarnation that had replaced this neighbour when this one began. Only its epoch is known.
+    fn successor(&self, of: Incarnation) -> Option<Incarnation> {
+        let epoch = *self.min_epochs.get(&of.position).filter(|epoch| of.epoch < **epoch)?;
+        Some(Incarnation { epoch, uuid: Uuid::nil(), ..of })
+    }
+
+    /// Whether a neighbour knows an incarnation of this position that this one does not replace. Where it knows only the
+    /// epoch, that may be this one's own: its messages to a predecessor arrive here, too.
+    fn is_superseded_by(&self, other: Incarnation) -> bool {
+        let is_twin = other.epoch == self.me.epoch && !other.uuid.is_nil() && other.uuid != self.me.uuid;
+        other.position == self.me.position && (other.epoch > self.me.epoch || is_twin)
+    }
+
+    fn request_reclaim(&mut self, out: &mut Vec<Output>) {
+        if !std::mem::replace(&mut self.reclaim_requested, true) {
+            out.push(Output::EpochFull);
+        }
+    }
+
+    /// Tells a stale parent which incarnation of it counts. It may have replaced that one all the same, with an epoch that
+    /// was given out before: then it claims a later one.
+    fn reject_parent(&mut self, newer: Incarnation, out: &mut Vec<Output>) {
+        self.ignored.stale += 1;
+        out.push(Output::Parent(PositionEnvelope { from: self.me, to: Some(newer), message: ToParent::RequestSeal }));
+    }
+
+    /// As [`Sequencer::reject_parent`], for a position below.
+    fn reject_child(&mut self, newer: Incarnation, out: &mut Vec<Output>) {
+        self.ignored.stale += 1;
+        let message = PositionEnvelope { from: self.me, to: Some(newer), message: FromParent::Stable(Vec::new()) };
+        out.push(Output::Child { to: newer.position, message });
+    }
+
+    // ---- children ----
+
+    fn on_child_position(&mut self, position: Position, envelope: PositionEnvelope<ToParent>, out: &mut Vec<Output>) {
+        let PositionEnvelope { from, to, message } = envelope;
+        let requests_seal = message == ToParent::RequestSeal;
+        match (self.successor(from), self.children.index(Child::Position(position)), to) {
+            (_, _, Some(to)) if requests_seal && self.is_superseded_by(to) => self.request_reclaim(out),
+            (Some(newer), _, None) if requests_seal => self.reject_child(newer, out),
+            (Some(_), ..) => self.ignored.stale += 1,
+            // A known incarnation asks too, when its messages may be lost.
+            (None, Some(child), None) if requests_seal => match self.children.incarnation(child) {
+                Some(newer) if newer.epoch > from.epoch => self.reject_child(newer, out),
+                _ => self.reseal(child, Some(from), out),
+            },
+            (None, Some(child), Some(to)) if to == self.me => self.on_child(child, from, message, out),
+            (None, Some(_), Some(_)) => self.ignored.stale += 1,
+            (None, ..) => self.ignored.malformed += 1,
+        }
+    }
+
+    fn on_child(&mut self, child: usize, from: Incarnation, message: ToParent, out: &mut Vec<Output>) {
+        match message {
+            ToParent::Sealed { by, nth, colors } if by == self.me => self.on_report(child, from, nth, &colors, out),
+            _ if self.children.incarnation(child) != Some(from) => self.ignored.stale += 1,
+            _ if !self.children.has_reported(child) => self.ignored.out_of_turn += 1,
+            ToParent::RequestSeal => self.ignored.out_of_turn += 1,
+            ToParent::Sealed { by, colors, .. } => {
+                if self.parent.add_report(by, child, colors) {
+                    self.answer_seals(out);
+                } else {
+                    self.ignored.out_of_turn += 1;
+                }
+            }
+            ToParent::Order { batch, color, count } => {
+                self.wide.follow(child, color);
+                if color.owner() == self.me.position {
+                    self.grant(Origin { child, batch }, color, count, out);
+                } else if self.parent.link() == Link::Root {
+                    self.ignored.malformed += 1;
+                } else {
+                    self.requests.push(color, [(Some(Origin { child, batch }), count)]);
+                }
+            }
+            ToParent::Tails { round, colors } => {
+                colors.iter().for_each(|color| self.wide.follow(child, *color));
+                self.rounds.push(Query { from: child, id: round, colors });
+                self.answer_local_queries(out);
+            }
+            ToParent::Settle(settled) => self.wide.settle(child, settled),
+        }
+    }
+
+    /// The child has to report anew, as this incarnation or a later one: a predecessor's report may still be in flight.
+    fn reseal(&mut self, child: usize, incarnation: Option<Incarnation>, out: &mut Vec<Output>) {
+        self.forget(child);
+        self.children.reseal(child, incarnation, out);
+        self.parent.pending_seals().for_each(|by| self.children.seal(child, by, out));
+    }
+
+    /// Drops the requests and reports of a child's predecessor.
+    fn forget(&mut self, child: usize) {
+        self.requests.cancel(|origin| origin.child == child);
+        self.rounds.forget(child);
+        self.wide.unfollow(child);
+        self.parent.forget_reports(child);
+        if let Role::Recovering(recovery) = &mut self.role {
+            recovery.deferred.retain(|(origin, ..)| origin.child != child);
+        }
+    }
+
+    /// A child answers this position's own seal.
+    fn on_report(&mut self, child: usize, from: Incarnation, nth: u32, colors: &[ColorEnd], out: &mut Vec<Output>) {
+        let predecessor = self.children.incarnation(child).filter(|known| *known != from);
+        if predecessor.is_some_and(|known| known.epoch >= from.epoch) {
+            self.ignored.stale += 1;
+            return;
+        }
+        if !self.children.accept_report(child, from, nth) {
+            self.ignored.out_of_turn += 1;
+            return;
+        }
+        if predecessor.is_some() {
+            // It may have reported late, when it was known to be replaced already.
+            self.forget(child);
+        }
+        self.wide.take_report(child, colors);
+        let Role::Recovering(recovery) = &mut self.role else { return };
+        for ColorEnd { color, end, stable, .. } in colors.iter().filter(|end| end.color.owner() == self.me.position) {
+            recovery.latest = recovery.latest.max(end.epoch()).max(stable.epoch());
+            let known = recovery.ends.entry(*color).or_default();
+            *known = (*known).max(if stable.counter() > 0 { *end.max(stable) } else { *end });
+        }
+        if self.children.awaited().next().is_some() {
+            return;
+        }
+        if recovery.latest >= self.me.epoch {
+            // The metadata was restored from an older state, and gives epochs out again.
+            return self.request_reclaim(out);
+        }
+        let Recovery { ends, deferred, .. } = std::mem::take(recovery);
+        self.role = Role::Serving(Owner::new(self.me.epoch, self.limit, ends));
+        self.wide.begin_epoch(self.me.epoch);
+        out.push(Output::Serving);
+        deferred.into_iter().for_each(|(origin, color, count)| self.grant(origin, color, count, out));
+        self.answer_local_queries(out);
+    }
+
+    /// Numbers a request for an owned color.
+    fn grant(&mut self, origin: Origin, color: Color, count: u32, out: &mut Vec<Output>) {
+        let (numbers, is_full) = match &mut self.role {
+            Role::Recovering(recovery) => return recovery.deferred.push((origin, color, count)),
+            Role::Serving(owner) => (owner.grant(color, count), owner.is_full()),
+        };
+        if let Some(Numbers { first, ends }) = numbers {
+            self.send_grant(origin, color, Range { first, count }, ends, out);
+        }
+        if is_full {
+            self.request_reclaim(out);
+        }
+    }
+
+    fn send_grant(&mut self, to: Origin, color: Color, range: Range, ends: Option<SeqNum>, out: &mut Vec<Output>) {
+        self.wide.grant(to.child, color, range);
+        let grant = FromParent::Grant { batch: to.batch, color, first: range.first, count: range.count, ends };
+        self.children.send(to.child, grant, out);
+    }
+
+    fn answer_local_queries(&mut self, out: &mut Vec<Output>) {
+        if self.serves() {
+            let is_root = self.parent.link() == Link::Root;
+            let is_own = |color: &Color| color.owner() == self.me.position;
+            for query in self.rounds.take_if(|query| is_root || query.colors.iter().all(is_own)) {
+                self.answer_query(&query, &FxHashMap::default(), out);
+            }
+        }
+    }
+
+    fn answer_query(&self, query: &Query<Vec<Color>>, above: &FxHashMap<Color, Numbers>, out: &mut Vec<Output>) {
+        let tail = |color: &Color| {
+            let tail = match self.owner() {
+                Some(owner) if color.owner() == self.me.position => owner.tail(*color),
+                // A color whose owner is not on the way up has no numbers here, ever.
+                _ if self.parent.link() == Link::Root => Numbers { first: SeqNum::MIN, ends: None },
+                _ => *above.get(color)?,
+            };
+            Some((*color, tail.first, tail.ends))
+        };
+        // A parent that answers for other colors than it was asked for keeps the child waiting.
+        if let Some(tails) = query.colors.iter().map(tail).collect() {
+            self.children.send(query.from, FromParent::Tails { round: query.id, tails }, out);
+        }
+    }
+
+    // ---- the parent ----
+
+    fn on_parent(&mut self, envelope: PositionEnvelope<FromParent>, out: &mut Vec<Output>) {
+        let PositionEnvelope { from, to, message } = envelope;
+        match (self.successor(from), message) {
+            (_, FromParent::Stable(colors)) if colors.is_empty() && to.is_some_and(|to| self.is_superseded_by(to)) => {
+                self.request_reclaim(out);
+            }
+            (Some(newer), FromParent::Seal { by, .. }) if by == from => self.reject_parent(newer, out),
+            (Some(_), _) => self.ignored.stale += 1,
+            (None, FromParent::Seal { by, nth }) => self.on_seal(from, by, nth, out),
+            _ if to != Some(self.me) || self.parent.incarnation() != Some(from) => self.ignored.stale += 1,
+            (None, FromParent::Grant { batch, color, first, count, ends }) => {
+                match self.requests.split(color, batch, Range { first, count }) {
+                    _ if first.plus(count).is_none() => self.ignored.malformed += 1,
+                    None => self.ignored.out_of_turn += 1,
+                    Some(parts) => parts.for_each(|(origin, range)| match origin {
+                        Some(origin) => self.send_grant(origin, color, range, ends, out),
+                        None => self.wide.skip(color, range.end()),
+                    }),
+                }
+            }
+            (None, FromParent::Tails { round, tails }) => {
+                let above = tails.into_iter().map(|(color, first, ends)| (color, Numbers { first, ends })).collect();
+                self.rounds.finish(round).iter().for_each(|query| self.answer_query(query, &above, out));
+            }
+            (None, FromParent::Stable(colors)) => self.wide.raise_stable(colors),
+        }
+    }
+
+    /// `from` seals this position, or forwards the seal of a position above it.
+    fn on_seal(&mut self, from: Incarnation, by: Incarnation, nth: u32, out: &mut Vec<Output>) {
+        if !self.parent.accepts_seal(from, by, nth) {
+            match self.parent.incarnation().filter(|current| *current != from && current.epoch >= from.epoch) {
+                Some(newer) => self.reject_parent(newer, out),
+                None => self.ignored.out_of_turn += 1,
+            }
+        } else if self.parent.add_seal(from, by, nth) {
+            self.children.seal_all(by, out);
+        } else {
+            self.answer_seals(out);
+        }
+    }
+
+    /// Answers the seals that all children have answered. Behind the answer to the parent's own, all that is in flight is
+    /// sent again.
+    fn answer_seals(&mut self, out: &mut Vec<Output>) {
+        while let Some(by) = self.parent.answer_next_seal(self.children.len(), out) {
+            if self.parent.incarnation() == Some(by) {
+                let tails =
+                    self.rounds.in_flight().map(|(round, colors)| ToParent::Tails { round, colors: colors.into() });
+                self.requests.in_flight().into_iter().chain(tails).for_each(|message| self.parent.send(message, out));
+                self.wide.resend_settled();
+            }
+        }
+    }
+}

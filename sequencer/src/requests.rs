@@ -1,0 +1,225 @@
+//! Requests for numbers on their way up: the parts that wait together for one color are merged into one request.
+//!
+//! A part is a token at a shard leader, and a child's request at a position. It relies on the parent to answer a color's
+//! requests in order, and promises that a grant is split among the parts in their order of arrival, each part once and in
+//! one piece. Nothing is kept of a color without requests.
+
+use std::collections::VecDeque;
+
+use flexlog_protocol::Color;
+use flexlog_protocol::peer::{Range, ToParent};
+use rustc_hash::FxHashMap;
+
+#[derive(Debug)]
+pub(crate) struct Requests<P> {
+    colors: FxHashMap<Color, Queue<P>>,
+    /// The colors with waiting parts, in the order of their first parts.
+    waiting: Vec<Color>,
+    /// The number of the last request; 0 before the first.
+    batches: u64,
+}
+
+/// One color's parts, each with its count of numbers.
+#[derive(Debug)]
+struct Queue<P> {
+    waiting: Vec<(P, u32)>,
+    /// Oldest first.
+    in_flight: VecDeque<Request<P>>,
+}
+
+#[derive(Debug)]
+struct Request<P> {
+    batch: u64,
+    count: u32,
+    parts: Vec<(P, u32)>,
+}
+
+impl<P> Requests<P> {
+    pub(crate) fn new() -> Self {
+        Self { colors: FxHashMap::default(), waiting: Vec::new(), batches: 0 }
+    }
+
+    /// Queues one part or more.
+    pub(crate) fn push(&mut self, color: Color, parts: impl IntoIterator<Item = (P, u32)>) {
+        let queue = self.colors.entry(color).or_insert(Queue { waiting: Vec::new(), in_flight: VecDeque::new() });
+        if queue.waiting.is_empty() {
+            self.waiting.push(color);
+        }
+        queue.waiting.extend(parts);
+    }
+
+    /// Merges the waiting parts and sends the requests: one a color, or more where it would be above `max_count`.
+    pub(crate) fn merge(&mut self, max_count: u32, mut send: impl FnMut(ToParent)) {
+        for color in self.waiting.drain(..) {
+            let Some(Queue { waiting, in_flight }) = self.colors.get_mut(&color) else { continue };
+            while let Some(&(_, mut count)) = waiting.first() {
+                let mut taken = 1;
+                while let Some((_, more)) = waiting.get(taken).filter(|part| count.saturating_add(part.1) <= max_count)
+                {
+                    (count, taken) = (count.saturating_add(*more), taken + 1);
+                }
+                let rest = waiting.split_off(taken);
+                self.batches += 1;
+                in_flight.push_back(Request { batch: self.batches, count, parts: std::mem::replace(waiting, rest) });
+                send(ToParent::Order { batch: self.batches, color, count });
+            }
+        }
+    }
+
+    /// If the grant is for the color's oldest request, takes that out and splits the numbers among its parts.
+    pub(crate) fn split(
+        &mut self,
+        color: Color,
+        batch: u64,
+        granted: Range,
+    ) -> Option<impl Iterator<Item = (P, Range)> + use<P>> {
+        let queue = self.colors.get_mut(&color)?;
+        let request = queue.in_flight.pop_front_if(|oldest| (oldest.batch, oldest.count) == (batch, granted.count))?;
+        if queue.is_empty() {
+            self.colors.remove(&color);
+        }
+        Some(request.parts.into_iter().scan(granted.first, |next, (part, count)| {
+            let range = Range { first: *next, count };
+            *next = range.end();
+            Some((part, range))
+        }))
+    }
+
+    /// The requests in flight, in the order in which they were sent.
+    pub(crate) fn in_flight(&self) -> Vec<ToParent> {
+        let mut all = Vec::new();
+        for (color, queue) in &self.colors {
+            all.extend(queue.in_flight.iter().map(|request| (request.batch, *color, request.count)));
+        }
+        all.sort_unstable();
+        all.into_iter().map(|(batch, color, count)| ToParent::Order { batch, color, count }).collect()
+    }
+
+    /// Whether a request was ever sent.
+    pub(crate) fn has_sent(&self) -> bool {
+        self.batches > 0
+    }
+
+    /// Takes out the parts that are in no request yet.
+    pub(crate) fn take_waiting(&mut self) -> Vec<P> {
+        let mut parts = Vec::new();
+        for color in self.waiting.drain(..) {
+            parts.extend(self.colors.get_mut(&color).into_iter().flat_map(|q| q.waiting.drain(..)).map(|part| part.0));
+        }
+        self.colors.retain(|_, queue| !queue.is_empty());
+        parts
+    }
+}
+
+impl<T> Requests<Option<T>> {
+    /// Drops these parts if they wait. Those in flight keep their share of the grant, and become `None`.
+    pub(crate) fn cancel(&mut self, is_gone: impl Fn(&T) -> bool) {
+        self.colors.retain(|_, queue| {
+            queue.waiting.retain(|(part, _)| !part.as_ref().is_some_and(&is_gone));
+            let sent = queue.in_flight.iter_mut().flat_map(|request| &mut request.parts);
+            sent.for_each(|(part, _)| _ = part.take_if(|part| is_gone(part)));
+            !queue.is_empty()
+        });
+        self.waiting.retain(|color| self.colors.get(color).is_some_and(|queue| !queue.waiting.is_empty()));
+    }
+}
+
+impl<P> Queue<P> {
+    fn is_empty(&self) -> bool {
+        self.waiting.is_empty() && self.in_flight.is_empty()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use flexlog_protocol::{Epoch, SeqNum};
+
+    const RED: Color = Color(1);
+    const BLUE: Color = Color(2);
+    const MAX_COUNT: u32 = 100;
+
+    type Named = Requests<Option<char>>;
+
+    fn order(batch: u64, color: Color, count: u32) -> ToParent {
+        ToParent::Order { batch, color, count }
+    }
+
+    fn merge(requests: &mut Named) -> Vec<ToParent> {
+        let mut sent = Vec::new();
+        requests.merge(MAX_COUNT, |order| sent.push(order));
+        sent
+    }
+
+    /// Each part with its first counter and its count, of a grant that begins at 10.
+    fn split(requests: &mut Named, color: Color, batch: u64, count: u32) -> Option<Vec<(Option<char>, u32, u32)>> {
+        let parts = requests.split(color, batch, Range { first: SeqNum::new(Epoch(1), 10), count })?;
+        Some(parts.map(|(part, range)| (part, range.first.counter(), range.count)).collect())
+    }
+
+    #[test]
+    fn parts_of_one_color_are_requested_together_and_split_in_order() {
+        let mut requests = Named::new();
+        requests.push(RED, [(Some('a'), 3), (Some('b'), 2)]);
+        requests.push(BLUE, [(Some('c'), 9)]);
+        requests.push(RED, [(Some('d'), 1)]);
+        assert_eq!(merge(&mut requests), [order(1, RED, 6), order(2, BLUE, 9)]);
+        assert_eq!((merge(&mut requests), requests.in_flight().len()), (vec![], 2));
+        requests.push(RED, [(Some('e'), 4)]);
+        assert_eq!(merge(&mut requests), [order(3, RED, 4)]);
+        assert_eq!(split(&mut requests, RED, 3, 4), None, "the older one first");
+        assert_eq!(split(&mut requests, RED, 1, 5), None, "another count");
+        let parts = vec![(Some('a'), 10, 3), (Some('b'), 13, 2), (Some('d'), 15, 1)];
+        assert_eq!(split(&mut requests, RED, 1, 6), Some(parts));
+        assert_eq!(split(&mut requests, RED, 1, 6), None, "once");
+        assert!(split(&mut requests, RED, 3, 4).is_some() && split(&mut requests, BLUE, 2, 9).is_some());
+        assert!(requests.colors.is_empty(), "nothing is kept");
+    }
+
+    #[test]
+    fn no_request_is_larger_than_an_epoch_can_serve() {
+        let mut requests = Named::new();
+        requests.push(RED, [(Some('a'), MAX_COUNT / 2); 4]);
+        requests.push(RED, [(Some('b'), u32::MAX)]);
+        let expected = [order(1, RED, MAX_COUNT), order(2, RED, MAX_COUNT), order(3, RED, u32::MAX)];
+        assert_eq!(merge(&mut requests), expected);
+    }
+
+    #[test]
+    fn a_new_parent_is_asked_again_in_order() {
+        let mut requests = Named::new();
+        for color in [RED, BLUE, RED] {
+            requests.push(color, [(Some('a'), 1)]);
+            merge(&mut requests);
+        }
+        requests.push(RED, [(Some('a'), 1)]);
+        assert_eq!(requests.in_flight(), [order(1, RED, 1), order(2, BLUE, 1), order(3, RED, 1)]);
+        split(&mut requests, RED, 1, 1);
+        assert_eq!(requests.in_flight().len(), 2);
+    }
+
+    #[test]
+    fn a_replaced_child_gets_nothing() {
+        let mut requests = Named::new();
+        requests.push(RED, [(Some('a'), 3), (Some('b'), 2)]);
+        merge(&mut requests);
+        requests.push(RED, [(Some('a'), 1)]);
+        requests.push(BLUE, [(Some('a'), 1)]);
+        requests.cancel(|part| *part == 'a');
+        assert_eq!(merge(&mut requests), [], "no part waits any more");
+        assert_eq!(split(&mut requests, RED, 1, 5), Some(vec![(None, 10, 3), (Some('b'), 13, 2)]));
+        assert!(requests.colors.is_empty());
+    }
+
+    #[test]
+    fn only_parts_that_were_not_sent_are_taken_back() {
+        let mut requests = Named::new();
+        requests.push(RED, [(Some('a'), 1)]);
+        merge(&mut requests);
+        requests.push(BLUE, [(Some('b'), 1)]);
+        requests.push(RED, [(Some('c'), 1)]);
+        assert_eq!(requests.take_waiting(), [Some('b'), Some('c')]);
+        assert_eq!((merge(&mut requests), requests.colors.len()), (vec![], 1));
+        assert_eq!(requests.in_flight(), [order(1, RED, 1)]);
+    }
+}

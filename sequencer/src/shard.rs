@@ -1,0 +1,391 @@
+//! A shard's leader, in one incarnation.
+//!
+//! It relies on the members of its view: each seals to it before anything else, reports a token only before it has
+//! acknowledged its number, persists entries in order, and acknowledges only what is durable together with its records. It
+//! also relies on streams to them and to its parent that are ordered and exactly-once while the incarnation lives. It
+//! promises that a number is requested only when every member has the record (I2), that each number goes to one token and
+//! each token gets one number (I1), that nothing is announced as committed before every member has it (I3), and that
+//! messages of another incarnation change nothing (I9). The clock only decides when to retry and which sessions are idle
+//! (I11).
+//!
+//! ```text
+//!          all members      ┌─ Leading ──────────────────────────────────────────────┐
+//!          have reported    │              NewView commits         the parent's seal │
+//! Sealing ────────────────▶ │ Recovering ──────────────────▶ Recovered ───▶ Attached │
+//!    │                      └──────────────────────────┬─────────────────────────────┘
+//!    └───────────────▶ Stopped ◀───────────────────────┘  deposed, superseded, or no log to go on from
+//! ```
+//!
+//! Each role owns its state ([`sealing`], [`leading`]); what they share is in the [`Context`].
+//!
+//! Memory is bounded by what members may have in flight: staged tokens and waiting clients there, `MAX_SESSIONS` and
+//! [`MAX_UNCOMMITTED_ENTRIES`] here. With that many entries uncommitted, complete tokens wait without a number and trims
+//! without an entry, and sessions are neither opened nor closed by their clients.
+
+mod context;
+mod detector;
+mod leading;
+mod log;
+mod members;
+mod numbering;
+mod recovery;
+mod sealing;
+mod tails;
+mod tokens;
+mod views;
+
+#[cfg(test)]
+mod tests;
+#[cfg(test)]
+mod view_tests;
+
+use std::collections::VecDeque;
+
+use flexlog_protocol::peer::{FromParent, LeaderEnvelope, ToLeaf, ToMember, ToParent};
+use flexlog_protocol::{Epoch, Incarnation, Lsn, ReplicaId, ShardId, Time, View};
+
+use crate::checks::{Ignored, ensure};
+use context::Context;
+use leading::Leading;
+pub use log::{MAX_RUNS_PER_ENTRY, MAX_UNCOMMITTED_ENTRIES};
+pub use members::MAX_MEMBERS;
+pub use recovery::StopReason;
+use sealing::Sealing;
+pub use views::ViewOutcome;
+
+/// What a shard leader is given.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Input {
+    /// A message from a replica, for any incarnation of the leader.
+    Member {
+        /// The sender.
+        from: ReplicaId,
+        /// The message.
+        message: LeaderEnvelope<ToLeaf>,
+    },
+    /// A message from this incarnation's position.
+    Parent(FromParent),
+    /// A replica of the shard that is no member is reachable.
+    Present(ReplicaId),
+    /// The registered replicas of the shard. Any other member leaves the view once all of these are in it.
+    Replicas(Vec<ReplicaId>),
+    /// A replica was restarted, or a message to it was lost.
+    Lost(ReplicaId),
+    /// The outcome of the last [`Output::ChangeView`].
+    View(ViewOutcome),
+    /// [`ShardLeader::next_deadline`] has come.
+    Tick,
+}
+
+/// What a shard leader wants done, in this order.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Output {
+    /// Send this to a member.
+    Member {
+        /// The member.
+        to: ReplicaId,
+        /// The message.
+        message: LeaderEnvelope<ToMember>,
+    },
+    /// Send this to the parent.
+    Parent(ToParent),
+    /// Change the shard's view in metadata, if it is `from` and this incarnation still holds the position; read it back
+    /// until the outcome is known. [`Input::View`] answers.
+    ChangeView {
+        /// The current view.
+        from: View,
+        /// The proposed one.
+        to: View,
+    },
+    /// The shard's log is recovered and on all members; the leader serves from here on.
+    Serving,
+    /// Claim the position again, if this incarnation still holds it: a member seems to be gone that only a new leader can
+    /// do without, or this epoch is not above all in the log. Sent once. In the first case the leader goes on as before,
+    /// should the member return first.
+    ClaimAgain,
+    /// The leader cannot lead its shard and does nothing from here on.
+    Stopped(StopReason),
+}
+
+/// How far a shard leader has come.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum LeaderPhase {
+    /// It waits for its members' reports.
+    Sealing,
+    /// It has chosen the log, and its first entry is not committed yet.
+    Recovering,
+    /// It numbers appends.
+    Serving,
+    /// It does nothing any more.
+    Stopped,
+}
+
+impl std::fmt::Display for LeaderPhase {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(match self {
+            Self::Sealing => "sealing",
+            Self::Recovering => "recovering",
+            Self::Serving => "serving",
+            Self::Stopped => "stopped",
+        })
+    }
+}
+
+/// A summary of a shard leader's state.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Status {
+    /// The incarnation's epoch.
+    pub epoch: Epoch,
+    /// How far it has come.
+    pub phase: LeaderPhase,
+    /// The last entry written.
+    pub last: Lsn,
+    /// The last entry that every member has.
+    pub commit: Lsn,
+    /// Open sessions.
+    pub sessions: usize,
+    /// Tokens that some member has reported and whose numbers are not committed yet.
+    pub pending: usize,
+    /// Messages and reports that changed nothing; [`ShardLeader::ignored`] has the causes.
+    pub ignored: u64,
+    /// The replica that is joining the view.
+    pub learner: Option<ReplicaId>,
+}
+
+/// One shard's leader, in one incarnation: it writes the shard's log. [`ShardLeader::start`] once, then
+/// [`ShardLeader::handle`] each input, and [`ShardLeader::flush`] whenever no more input is at hand.
+#[derive(Debug)]
+pub struct ShardLeader {
+    role: Role,
+    cx: Context,
+    /// Inputs that may write an entry, while writes are paused for a learner.
+    deferred: VecDeque<Input>,
+}
+
+#[derive(Debug)]
+enum Role {
+    Sealing(Sealing),
+    Leading(Box<Leading>),
+    /// With the status at that moment.
+    Stopped(Status),
+}
+
+impl ShardLeader {
+    /// The leader of `shard` as incarnation `me`, under the view that the metadata has. [`ShardLeader::start`] comes next.
+    #[must_use]
+    pub fn new(me: Incarnation, shard: ShardId, view: View) -> Self {
+        Self { role: Role::Sealing(Sealing::default()), cx: Context::new(me, shard, view), deferred: VecDeque::new() }
+    }
+
+    /// The same, but members that make no progress for `timeout_micros` are dropped from the view, as long as it keeps
+    /// `min_view` of them, and reachable replicas are added. Without this the view stays as it is.
+    #[must_use]
+    pub fn with_views(mut self, min_view: u32, timeout_micros: u64) -> Self {
+        self.cx.views.min_view = min_view.max(1) as usize;
+        self.cx.detector.timeout = timeout_micros;
+        self
+    }
+
+    /// Lowers the time after which members that make no progress are dropped to `timeout_micros`, if it is longer.
+    pub fn drop_after(&mut self, timeout_micros: u64) {
+        self.cx.detector.timeout = self.cx.detector.timeout.min(timeout_micros);
+    }
+
+    /// Seals the members.
+    pub fn start(&mut self, now: Time, out: &mut Vec<Output>) {
+        self.cx.now = now;
+        match self.view().members.len() {
+            1..=MAX_MEMBERS => self.cx.broadcast(&ToMember::Seal),
+            size => self.stop(Output::Stopped(StopReason::ViewSize(size))),
+        }
+        self.cx.detector.arm(now);
+        self.finish_step(out);
+    }
+
+    /// Takes one input. Adds to `out` what cannot wait for [`ShardLeader::flush`].
+    pub fn handle(&mut self, now: Time, input: Input, out: &mut Vec<Output>) {
+        self.cx.now = now;
+        if self.cx.views.writes_paused() && may_write(&input) {
+            self.deferred.push_back(input);
+        } else {
+            self.dispatch(input);
+        }
+        // Whatever ended the pause, the deferred inputs come before any later one.
+        while let Some(input) = self.deferred.pop_front_if(|_| !self.cx.views.writes_paused()) {
+            self.dispatch(input);
+        }
+        self.finish_step(out);
+    }
+
+    /// Sends the entries, commit, settlements, requests and tail round that have collected.
+    pub fn flush(&mut self, out: &mut Vec<Output>) {
+        if let Role::Leading(leading) = &mut self.role {
+            leading.flush(&mut self.cx);
+        }
+        self.finish_step(out);
+    }
+
+    /// A member's store has failed or does not open: the shard does not wait for it, if the view can do without it.
+    pub fn do_without(&mut self, now: Time, replica: ReplicaId, out: &mut Vec<Output>) {
+        let Some(slot) = self.cx.views.slot_of(replica) else { return };
+        self.cx.now = now;
+        self.cx.detector.enable();
+        self.cx.detector.arm(now);
+        // Once the log is recovered, the failure detector finds it.
+        if let Role::Sealing(sealing) = &mut self.role {
+            sealing.mark_unfit(slot);
+            self.try_recover();
+        }
+        self.finish_step(out);
+    }
+
+    /// When to call with [`Input::Tick`], if no input comes before; right after a flush. `None`: not at all.
+    #[must_use]
+    pub fn next_deadline(&self) -> Option<Time> {
+        let check = self.cx.detector.next_check();
+        match &self.role {
+            Role::Sealing(_) => check,
+            Role::Leading(leading) => leading.next_deadline().into_iter().chain(check).min(),
+            Role::Stopped(_) => None,
+        }
+    }
+
+    /// How the leader is doing.
+    #[must_use]
+    pub fn status(&self) -> Status {
+        let views = &self.cx.views;
+        let (epoch, ignored, learner) =
+            (self.cx.me.epoch, self.cx.ignored.total(), views.learner().map(|s| views.id(s)));
+        let (phase, last, commit) = (LeaderPhase::Sealing, Lsn(0), Lsn(0));
+        let status = Status { epoch, phase, last, commit, sessions: 0, pending: 0, ignored, learner };
+        match &self.role {
+            Role::Sealing(_) => status,
+            Role::Leading(leading) => leading.status(status),
+            Role::Stopped(before) => Status { phase: LeaderPhase::Stopped, ignored, ..*before },
+        }
+    }
+
+    /// [`Status::ignored`] by cause.
+    #[must_use]
+    pub fn ignored(&self) -> Ignored {
+        self.cx.ignored
+    }
+
+    /// The faults found in members' logs since the last call. The shard goes on without such a member, or has it copy what
+    /// it lacks first.
+    pub fn take_unfit(&mut self) -> Vec<StopReason> {
+        std::mem::take(&mut self.cx.faults)
+    }
+
+    /// The view of the last change known to be applied.
+    #[must_use]
+    pub fn view(&self) -> &View {
+        self.cx.views.view()
+    }
+
+    /// Checks the invariants that hold after every step, whatever the input; debug builds do so by themselves. It takes no
+    /// longer with more colors or tokens.
+    ///
+    /// # Errors
+    /// The invariant that is broken, which is a bug in the leader.
+    pub fn validate(&self) -> Result<(), &'static str> {
+        ensure(self.deferred.is_empty() || self.cx.views.writes_paused(), "inputs wait only while writes are paused")?;
+        match &self.role {
+            Role::Sealing(sealing) => sealing.validate(&self.cx),
+            Role::Leading(leading) => leading.validate(&self.cx),
+            Role::Stopped(_) => Ok(()),
+        }
+    }
+
+    fn finish_step(&mut self, out: &mut Vec<Output>) {
+        out.append(&mut self.cx.out);
+        debug_assert_eq!(self.validate(), Ok(()));
+    }
+
+    fn dispatch(&mut self, input: Input) {
+        let cx = &mut self.cx;
+        match (&mut self.role, input) {
+            (Role::Stopped(_), _) => cx.ignored.stale += 1,
+            (_, Input::Member { from, message }) => match cx.views.slot_of(from) {
+                Some(slot) if message.leaf == cx.me => self.on_member(slot, message.message),
+                _ => cx.ignored.stale += 1,
+            },
+            (_, Input::Present(replica)) => {
+                if cx.views.mark_reachable(cx.now, replica) {
+                    cx.detector.check_at_once(cx.now);
+                }
+            }
+            (_, Input::Replicas(replicas)) => {
+                cx.views.register(replicas);
+                cx.detector.check_at_once(cx.now);
+            }
+            (_, Input::View(ViewOutcome::Deposed)) => self.stop(Output::Stopped(StopReason::Deposed)),
+
+            (Role::Leading(leading), Input::Parent(message)) if leading.serves() => leading.on_parent(cx, message),
+            (_, Input::Parent(FromParent::Seal { by, .. })) => {
+                // Of one position only the latest incarnation still waits for the answer.
+                cx.pending_seals.retain(|other| other.position != by.position);
+                cx.pending_seals.push(by);
+            }
+            (_, Input::Parent(_)) => cx.ignored.out_of_turn += 1,
+
+            (Role::Sealing(sealing), Input::Lost(replica)) => sealing.on_lost(cx, replica),
+            (Role::Sealing(sealing), Input::Tick) => sealing.on_tick(cx),
+            (Role::Sealing(sealing), Input::View(outcome)) => {
+                sealing.on_view_outcome(cx, outcome);
+                self.try_recover();
+            }
+            (Role::Leading(leading), Input::Lost(replica)) => leading.on_lost(cx, replica),
+            (Role::Leading(leading), Input::Tick) => leading.on_tick(cx),
+            (Role::Leading(leading), Input::View(outcome)) => leading.on_view_outcome(cx, outcome),
+        }
+    }
+
+    /// A report of an epoch that this leader is not above supersedes it: nothing that it writes could count. Before it has
+    /// written, its own epoch is such a one too. Epochs are given out twice after the metadata was restored from an older
+    /// state, and a new claim that is above them all mends that.
+    fn on_member(&mut self, slot: usize, message: ToLeaf) {
+        let cx = &mut self.cx;
+        match (&mut self.role, message) {
+            (Role::Sealing(_), ToLeaf::Sealed(report)) if report.last.0 >= cx.me.epoch => self.stop(Output::ClaimAgain),
+            (_, ToLeaf::Sealed(report)) if report.last.0 > cx.me.epoch => self.stop(Output::ClaimAgain),
+            (Role::Sealing(sealing), ToLeaf::Sealed(report)) => {
+                if sealing.on_report(cx, slot, *report) {
+                    self.try_recover();
+                }
+            }
+            (Role::Sealing(sealing), message) => sealing.on_member(cx, slot, message),
+            (Role::Leading(leading), message) => leading.on_member(cx, slot, message),
+            (Role::Stopped(_), _) => {}
+        }
+    }
+
+    /// Begins to lead, if all members have reported and their logs fit together.
+    fn try_recover(&mut self) {
+        let Role::Sealing(sealing) = &mut self.role else { return };
+        match sealing.try_recover(&mut self.cx) {
+            Ok(Some((recovered, early))) => {
+                self.role = Role::Leading(Box::new(Leading::new(&mut self.cx, recovered, early)));
+            }
+            Ok(None) => {}
+            Err(reason) => self.stop(Output::Stopped(reason)),
+        }
+    }
+
+    fn stop(&mut self, last_output: Output) {
+        self.role = Role::Stopped(self.status());
+        self.cx.out.push(last_output);
+    }
+}
+
+/// Whether the input may have the leader write an entry, or tell its parent what it has not written yet.
+fn may_write(input: &Input) -> bool {
+    match input {
+        Input::Parent(_) => true,
+        Input::Member { message, .. } => matches!(
+            message.message,
+            ToLeaf::OpenSession { .. } | ToLeaf::CloseSession { .. } | ToLeaf::Trim { .. } | ToLeaf::Note(_)
+        ),
+        Input::Present(_) | Input::Replicas(_) | Input::Lost(_) | Input::View(_) | Input::Tick => false,
+    }
+}

@@ -1,0 +1,92 @@
+//! What a shard leader has in every role: its name, the time, the views, and the outputs of the current step.
+
+use flexlog_protocol::peer::{LeaderEnvelope, ToMember};
+use flexlog_protocol::{Incarnation, ReplicaId, ShardId, Time, View};
+
+use super::detector::Detector;
+use super::views::{ViewOutcome, Views};
+use super::{MAX_MEMBERS, Output, StopReason};
+use crate::Ignored;
+
+#[derive(Debug)]
+pub(super) struct Context {
+    pub(super) me: Incarnation,
+    pub(super) shard: ShardId,
+    /// The time of the last input.
+    pub(super) now: Time,
+    pub(super) views: Views,
+    pub(super) detector: Detector,
+    /// Seals from above that are answered once the leader serves.
+    pub(super) pending_seals: Vec<Incarnation>,
+    /// Faults in members' logs that the shell has not taken yet.
+    pub(super) faults: Vec<StopReason>,
+    pub(super) ignored: Ignored,
+    /// Empty between steps.
+    pub(super) out: Vec<Output>,
+}
+
+impl Context {
+    pub(super) fn new(me: Incarnation, shard: ShardId, view: View) -> Self {
+        Self {
+            me,
+            shard,
+            now: Time::default(),
+            views: Views::new(view),
+            detector: Detector::new(),
+            pending_seals: Vec::new(),
+            faults: Vec::new(),
+            ignored: Ignored::default(),
+            out: Vec::new(),
+        }
+    }
+
+    pub(super) fn send(&mut self, slot: usize, message: ToMember) {
+        self.out.push(Output::Member { to: self.views.id(slot), message: LeaderEnvelope { leaf: self.me, message } });
+    }
+
+    /// Sends to the replicas that get every entry.
+    pub(super) fn broadcast(&mut self, message: &ToMember) {
+        self.views.recipients().iter().for_each(|slot| self.send(slot, message.clone()));
+    }
+
+    /// Asks metadata for the next view, if there is one. Returns whether there is.
+    pub(super) fn propose(&mut self, next: Option<View>) -> bool {
+        let Some(to) = next else { return false };
+        self.views.propose(to.clone());
+        self.out.push(Output::ChangeView { from: self.views.view().clone(), to });
+        true
+    }
+
+    /// Takes the outcome of the proposal. Returns whether the view has changed.
+    pub(super) fn decide(&mut self, outcome: ViewOutcome) -> bool {
+        let changed = self.views.decide(self.now, outcome == ViewOutcome::Applied);
+        if changed {
+            self.detector.restart();
+        }
+        self.detector.arm(self.now);
+        changed
+    }
+
+    /// A member or the learner has shown progress.
+    pub(super) fn note_progress(&mut self, slot: usize) {
+        self.detector.note_progress(self.now, slot);
+        self.views.note_progress(self.now, slot);
+    }
+
+    /// A replica has lost messages: a member is sealed again and its slot returned, a learner begins anew.
+    pub(super) fn reseal(&mut self, replica: ReplicaId) -> Option<usize> {
+        self.views.mark_unreachable(self.now, replica);
+        let slot = self.views.slot_of(replica)?;
+        self.views.unsynced.insert(slot);
+        self.send(slot, ToMember::Seal);
+        self.detector.arm(self.now);
+        Some(slot)
+    }
+
+    /// Keeps a fault in a member's log for the operator.
+    pub(super) fn report_fault(&mut self, fault: StopReason) {
+        if self.faults.len() < MAX_MEMBERS {
+            self.faults.push(fault);
+        }
+    }
+}

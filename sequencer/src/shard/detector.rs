@@ -1,0 +1,117 @@
+//! The failure detector: which members owe the leader something and make no progress. Its clock decides only when to give
+//! up on a member, never what is safe (I11).
+
+use flexlog_protocol::Time;
+use flexlog_protocol::limits::REPLICA_TIMEOUT_MICROS;
+
+use super::members::{MAX_MEMBERS, MemberSet};
+
+const CHECKS_PER_TIMEOUT: u64 = 20;
+/// Timeouts for which a leader waits for a member that it cannot drop, before it has the position claimed again. A new
+/// claim costs all shards of the position a moment, and is of no use where all members are slow.
+const TIMEOUTS_UNTIL_RECLAIM: u64 = 2;
+/// The timeout of a leader whose view stays as it is.
+const DISABLED: u64 = u64::MAX;
+
+#[derive(Debug)]
+pub(super) struct Detector {
+    /// In microseconds.
+    pub(super) timeout: u64,
+    /// By slot: the timer for what a member is to make durable, and the one for confirmations. A member whose store has
+    /// failed still confirms, so that is no progress with the store.
+    timers: [[Timer; 2]; MAX_MEMBERS],
+    next_check: Option<Time>,
+    /// The result of the last check.
+    stalled: MemberSet,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Timer {
+    owing_since: Option<Time>,
+    progress: Time,
+}
+
+impl Timer {
+    fn has_expired(&self, now: Time, timeout: u64) -> bool {
+        self.owing_since.is_some_and(|since| since.max(self.progress).after(timeout) <= now)
+    }
+}
+
+impl Detector {
+    pub(super) fn new() -> Self {
+        Self { timeout: DISABLED, timers: Default::default(), next_check: None, stalled: MemberSet::default() }
+    }
+
+    /// The view has to change, even if the leader was not configured for that.
+    pub(super) fn enable(&mut self) {
+        if self.timeout == DISABLED {
+            self.timeout = REPLICA_TIMEOUT_MICROS;
+        }
+    }
+
+    /// Schedules a check, unless one is scheduled.
+    pub(super) fn arm(&mut self, now: Time) {
+        if self.timeout != DISABLED {
+            self.next_check.get_or_insert(now.after(self.timeout / CHECKS_PER_TIMEOUT));
+        }
+    }
+
+    pub(super) fn check_at_once(&mut self, now: Time) {
+        if self.timeout != DISABLED {
+            self.next_check = Some(now);
+        }
+    }
+
+    pub(super) fn next_check(&self) -> Option<Time> {
+        self.next_check
+    }
+
+    /// Whether a check is due. The next one has to be armed again.
+    pub(super) fn take_due_check(&mut self, now: Time) -> bool {
+        let Some(at) = self.next_check.take_if(|at| *at <= now) else { return false };
+        // A leader that was suspended for a while could not hear its members, and suspects none.
+        if at.after(self.timeout / 2) < now {
+            self.timers.as_flattened_mut().iter_mut().for_each(|timer| timer.progress = now);
+        }
+        true
+    }
+
+    pub(super) fn note_progress(&mut self, now: Time, slot: usize) {
+        self.timers[slot].iter_mut().for_each(|timer| timer.progress = now);
+    }
+
+    pub(super) fn note_confirmation(&mut self, now: Time, slot: usize) {
+        let [_, confirmation] = &mut self.timers[slot];
+        confirmation.progress = now;
+    }
+
+    /// Under a new view all members get the full timeout again.
+    pub(super) fn restart(&mut self) {
+        self.timers.as_flattened_mut().iter_mut().for_each(|timer| timer.owing_since = None);
+    }
+
+    /// Takes the members that owe a write (an entry, a record, a seal report) and those that owe a confirmation. Returns
+    /// the ones that have made no progress for a timeout.
+    pub(super) fn check(&mut self, now: Time, writes: MemberSet, confirmations: MemberSet) -> MemberSet {
+        for (slot, timers) in self.timers.iter_mut().enumerate() {
+            for (timer, owing) in timers.iter_mut().zip([writes, confirmations]) {
+                timer.owing_since = owing.contains(slot).then(|| timer.owing_since.unwrap_or(now));
+            }
+        }
+        self.stalled = self.expired(now, self.timeout);
+        self.stalled
+    }
+
+    pub(super) fn stalled(&self) -> MemberSet {
+        self.stalled
+    }
+
+    /// Whether a member is stalled for so long that a new leader had better do without it.
+    pub(super) fn is_reclaim_due(&self, now: Time) -> bool {
+        !self.expired(now, self.timeout.saturating_mul(TIMEOUTS_UNTIL_RECLAIM)).is_empty()
+    }
+
+    fn expired(&self, now: Time, timeout: u64) -> MemberSet {
+        (0..MAX_MEMBERS).filter(|slot| self.timers[*slot].iter().any(|timer| timer.has_expired(now, timeout))).collect()
+    }
+}

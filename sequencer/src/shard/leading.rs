@@ -1,0 +1,325 @@
+//! The second role: the leader writes the shard's log.
+//!
+//! This file routes messages to the parts, each of which owns its state: [`Tokens`] counts the members' reports,
+//! [`Numbering`] turns complete tokens into entries, [`ShardLog`] commits them, and [`Tails`] answers tail queries.
+//! [`changes`] has the view changes, which concern all four.
+
+mod changes;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use flexlog_protocol::limits::MAX_SESSIONS;
+use flexlog_protocol::peer::{FromParent, Range, Staged, ToLeaf, ToMember, ToParent};
+use flexlog_protocol::{Body, Entry, Incarnation, Lsn, Note, SessionId, Time};
+use uuid::Uuid;
+
+use super::context::Context;
+use super::log::{Acked, ShardLog, runs};
+use super::numbering::Numbering;
+use super::recovery::Recovered;
+use super::sealing::Early;
+use super::tails::Tails;
+use super::tokens::Tokens;
+use super::{LeaderPhase, Output, Status};
+use crate::checks::ensure;
+use crate::rounds::Query;
+
+/// The most notes that wait for their entry. More are dropped: their senders wait for the entry, and retry.
+const MAX_NOTES: usize = 4096;
+
+#[derive(Debug)]
+pub(super) struct Leading {
+    stage: Stage,
+    log: ShardLog,
+    tokens: Tokens,
+    numbering: Numbering,
+    tails: Tails,
+    /// Notes that have no entry yet.
+    notes: BTreeSet<Note>,
+    /// Whether [`Output::ClaimAgain`] was sent.
+    reclaim_requested: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Stage {
+    /// The longest log is completed on all members, until the `NewView` entry at this LSN commits. Nothing is numbered.
+    Recovering(Lsn),
+    /// It serves its members, but sends nothing up: that would not count before the answer to a seal.
+    Recovered,
+    /// It has answered a seal, and requests numbers and tails.
+    Attached,
+}
+
+impl Leading {
+    /// Sends the members what they lack of the recovered log, and writes `NewView` behind it.
+    pub(super) fn new(cx: &mut Context, recovered: Recovered, early: Early) -> Self {
+        let Recovered { last, acked, above, numbered, colors, sessions, staged } = recovered;
+        let (slots, members) = (cx.views.in_order(), cx.views.members());
+
+        let mut tokens = Tokens::new(cx.shard, members);
+        sessions.into_iter().for_each(|id| tokens.open(cx.now, id, None));
+        numbered.iter().for_each(|run| tokens.advance_past(run));
+        above.iter().flat_map(|entry| runs(entry)).for_each(|run| tokens.mark_numbered(run));
+
+        let mut by_slot = Acked::default();
+        slots.iter().zip(acked).for_each(|(slot, acked)| by_slot[*slot] = acked);
+        let mut log = ShardLog::new(cx.me.epoch, last, by_slot, members, above);
+        for slot in &slots {
+            if let Some(entries) = log.entries_after(by_slot[*slot]).filter(|entries| !entries.is_empty()) {
+                cx.send(*slot, ToMember::Entries { entries, commit: log.commit() });
+            }
+        }
+        let stage = Stage::Recovering(log.append(Body::NewView(cx.views.view().clone())));
+        let (numbering, tails, notes) = (Numbering::new(colors), Tails::default(), BTreeSet::new());
+        let mut leading = Self { stage, log, tokens, numbering, tails, notes, reclaim_requested: false };
+
+        // All that a member has staged, in one piece: an append's predecessors must be known before it is released.
+        for (slot, mut staged) in slots.into_iter().zip(staged) {
+            for (_, message) in early.iter().filter(|(from, _)| *from == slot) {
+                if let ToLeaf::Persisted(later) = message {
+                    staged.extend(later);
+                }
+            }
+            staged.sort_unstable_by_key(|staged| staged.token);
+            leading.on_persisted(cx, slot, &staged);
+        }
+        // A replica that has left the view sends its messages again when it joins.
+        for (slot, message) in early {
+            if members.contains(slot) && !matches!(message, ToLeaf::Persisted(_)) {
+                leading.on_member(cx, slot, message);
+            }
+        }
+        leading
+    }
+
+    pub(super) fn serves(&self) -> bool {
+        !matches!(self.stage, Stage::Recovering(_))
+    }
+
+    /// Fills in what this role knows.
+    pub(super) fn status(&self, status: Status) -> Status {
+        let phase = if self.serves() { LeaderPhase::Serving } else { LeaderPhase::Recovering };
+        let (sessions, pending) = (self.tokens.sessions(), self.tokens.pending());
+        Status { phase, last: self.log.last(), commit: self.log.commit(), sessions, pending, ..status }
+    }
+
+    pub(super) fn next_deadline(&self) -> Option<Time> {
+        self.tokens.next_deadline()
+    }
+
+    pub(super) fn validate(&self, cx: &Context) -> Result<(), &'static str> {
+        let (members, in_force) = (cx.views.members(), cx.views.in_force());
+        for needed in [self.log.needed(), self.tokens.needed()] {
+            ensure(members.is_subset(needed), "completion and commit need every member (I2)")?;
+            ensure(needed.is_subset(in_force), "only members in force are waited for")?;
+        }
+        ensure(in_force == members || cx.views.writes_paused(), "writes are paused while a learner joins")?;
+        ensure(cx.views.learner().is_none_or(|slot| !members.contains(slot)), "the learner is no member")?;
+        let has_asked = self.numbering.has_requested() || self.tails.rounds.in_flight().is_some();
+        ensure(self.stage == Stage::Attached || !has_asked, "nothing is requested before a seal is answered")?;
+        if let Stage::Recovering(new_view) = self.stage {
+            ensure(self.log.commit() < new_view && new_view <= self.log.last(), "recovery ends when NewView commits")?;
+            ensure(cx.views.learner().is_none(), "no learner joins during recovery")?;
+        } else {
+            ensure(cx.pending_seals.is_empty(), "a serving leader has answered all seals")?;
+        }
+        self.log.validate().and(cx.views.validate())
+    }
+
+    pub(super) fn flush(&mut self, cx: &mut Context) {
+        if !cx.views.writes_paused() {
+            self.numbering.write_trims(&mut self.log);
+            while !self.log.is_full()
+                && let Some(note) = self.notes.pop_first()
+            {
+                self.log.append(Body::Note(note));
+            }
+        }
+        if let Some((entries, commit)) = self.log.take_unsent() {
+            cx.broadcast(&ToMember::Entries { entries, commit });
+        }
+        // Behind the commit that covers this shard's part of it.
+        if self.serves()
+            && let Some(upto) = self.numbering.take_stable()
+        {
+            cx.broadcast(&ToMember::Stable { upto, commit: self.log.commit() });
+        }
+        if self.stage == Stage::Attached {
+            cx.out.extend(self.numbering.settle(self.log.take_settled()).map(Output::Parent));
+            if !self.log.is_full() && !cx.views.writes_paused() {
+                self.numbering.request(|order| cx.out.push(Output::Parent(order)));
+            }
+            if let Some((round, colors)) = self.tails.rounds.begin(|_| true) {
+                cx.out.push(Output::Parent(ToParent::Tails { round, colors }));
+            }
+        }
+        self.tokens.prune_incomplete();
+        self.promote_learner(cx);
+        let is_waiting = self.log.last() > self.log.commit() || self.tokens.has_incomplete();
+        if is_waiting || self.tails.to_confirm().is_some() || cx.views.has_work() {
+            cx.detector.arm(cx.now);
+        }
+    }
+
+    pub(super) fn on_tick(&mut self, cx: &mut Context) {
+        if cx.detector.take_due_check(cx.now) {
+            self.check_progress(cx);
+        }
+        for late in self.tokens.take_late(cx.now) {
+            // Nothing can be pulled from an unreachable member: it is awaited, or dropped.
+            let Some(source) = (late.have - cx.views.unsynced).iter().next() else { continue };
+            let from = cx.views.id(source);
+            late.lacking.iter().for_each(|slot| cx.send(slot, ToMember::Complete { token: late.token, from }));
+        }
+        if !cx.views.writes_paused() {
+            for session in self.tokens.close_idle(cx.now) {
+                self.log.append(Body::CloseSession(session));
+            }
+        }
+    }
+
+    // ---- members ----
+
+    pub(super) fn on_member(&mut self, cx: &mut Context, slot: usize, message: ToLeaf) {
+        // A learner in the proposed view may be a member by now, and is treated as one.
+        let is_learner = cx.views.learner() == Some(slot) && !cx.views.in_force().contains(slot);
+        match message {
+            ToLeaf::Sealed(report) if is_learner => self.on_learner_report(cx, slot, &report),
+            ToLeaf::Sealed(report) => self.on_member_report(cx, slot, &report),
+            ToLeaf::Learning => cx.note_progress(slot),
+            ToLeaf::Learned { upto } if is_learner => self.on_learned(cx, slot, upto),
+            ToLeaf::Learned { .. } => cx.ignored.out_of_turn += 1,
+            // Its tokens may be committed and forgotten here: it reports them again once it has joined.
+            ToLeaf::Persisted(_) if is_learner => cx.note_progress(slot),
+            ToLeaf::Persisted(reports) => self.on_persisted(cx, slot, &reports),
+            ToLeaf::Acked(lsn) => match self.log.ack(slot, lsn) {
+                Some(committed) => {
+                    cx.note_progress(slot);
+                    self.on_commit(cx, &committed);
+                }
+                None => cx.ignored.out_of_turn += 1,
+            },
+            ToLeaf::OpenSession { nonce } => self.open_session(cx, slot, nonce),
+            ToLeaf::CloseSession { session } => self.close_session(session),
+            ToLeaf::Trim { color, upto } => self.numbering.trim(color, upto),
+            ToLeaf::Note(note) => {
+                if let Note::Decide { decision, .. } = &note {
+                    self.tokens.touch(cx.now, decision.session);
+                }
+                if self.notes.len() < MAX_NOTES {
+                    self.notes.insert(note);
+                }
+            }
+            // From the member's previous process: the current one asks behind its report.
+            ToLeaf::TailAsk { .. } if cx.views.unsynced.contains(slot) => cx.ignored.stale += 1,
+            ToLeaf::TailAsk { ask, color } => {
+                self.numbering.follow(color);
+                self.tails.rounds.push(Query { from: slot, id: ask, colors: [color] });
+            }
+            ToLeaf::Confirmed { round } => {
+                cx.detector.note_confirmation(cx.now, slot);
+                let answers = self.tails.confirm(slot, round, cx.views.in_force());
+                answers.into_iter().for_each(|(to, answer)| cx.send(to, answer));
+            }
+        }
+    }
+
+    fn on_persisted(&mut self, cx: &mut Context, slot: usize, reports: &[Staged]) {
+        cx.note_progress(slot);
+        let (complete, conflicts) = self.tokens.report(cx.now, slot, reports, &mut cx.ignored);
+        conflicts.into_iter().for_each(|token| cx.send(slot, ToMember::Conflict { token }));
+        self.numbering.enqueue(&complete);
+    }
+
+    fn on_commit(&mut self, cx: &mut Context, committed: &[Arc<Entry>]) {
+        committed.iter().flat_map(|entry| runs(entry)).for_each(|run| self.tokens.forget(run));
+        if matches!(self.stage, Stage::Recovering(new_view) if self.log.commit() >= new_view) {
+            self.stage = Stage::Recovered;
+            cx.out.push(Output::Serving);
+            std::mem::take(&mut cx.pending_seals).into_iter().for_each(|by| self.answer_seal(cx, by));
+        }
+    }
+
+    /// An entry opens a session. A known nonce gets another entry, which members take for the first session. At
+    /// [`MAX_SESSIONS`], an idle one is evicted.
+    fn open_session(&mut self, cx: &mut Context, slot: usize, nonce: Uuid) {
+        let is_new = !self.tokens.knows(nonce);
+        let lacks_room = |tokens: &Tokens| is_new && tokens.sessions() >= MAX_SESSIONS;
+        if lacks_room(&self.tokens)
+            && let Some(idle) = self.tokens.evictable(cx.now)
+        {
+            self.close_session(idle);
+        }
+        if self.log.is_full() || lacks_room(&self.tokens) {
+            return cx.send(slot, ToMember::SessionRefused { nonce });
+        }
+        let lsn = self.log.append(Body::OpenSession { nonce });
+        if is_new {
+            self.tokens.open(cx.now, SessionId { epoch: cx.me.epoch, lsn }, Some(nonce));
+        }
+    }
+
+    fn close_session(&mut self, session: SessionId) {
+        if !self.log.is_full() && self.tokens.close(session) {
+            self.log.append(Body::CloseSession(session));
+        }
+    }
+
+    // ---- the parent ----
+
+    /// Only while it serves.
+    pub(super) fn on_parent(&mut self, cx: &mut Context, message: FromParent) {
+        match message {
+            FromParent::Seal { by, .. } => self.answer_seal(cx, by),
+            FromParent::Grant { first, count, .. } if first.plus(count).is_none() => cx.ignored.malformed += 1,
+            FromParent::Grant { batch, color, first, count, ends } => {
+                if !self.numbering.assign(&mut self.log, &self.tokens, color, batch, Range { first, count }, ends) {
+                    cx.ignored.out_of_turn += 1;
+                }
+            }
+            FromParent::Tails { round, tails } if self.tails.expects(round) => {
+                let answer =
+                    |(color, tail, ends)| (color, (tail, self.numbering.advance_to(&mut self.log, color, tail, ends)));
+                self.tails.set_answers(round, tails.into_iter().map(answer).collect());
+                cx.broadcast(&ToMember::Confirm { round });
+            }
+            FromParent::Tails { .. } => cx.ignored.out_of_turn += 1,
+            FromParent::Stable(colors) => self.numbering.raise_stable(colors),
+        }
+    }
+
+    fn answer_seal(&mut self, cx: &mut Context, by: Incarnation) {
+        self.stage = Stage::Attached;
+        cx.out.push(Output::Parent(ToParent::Sealed { by, nth: 0, colors: self.numbering.ends() }));
+        cx.out.extend(self.numbering.all_settled().map(Output::Parent));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::shard::members::MemberSet;
+    use crate::shard::tests::{assert_caught, serving_with_a_request};
+    use crate::shard::{Role, ShardLeader};
+
+    fn planted(plant: impl FnOnce(&mut Leading)) -> ShardLeader {
+        let mut leader = serving_with_a_request();
+        let Role::Leading(leading) = &mut leader.role else { panic!("it serves") };
+        plant(leading);
+        leader
+    }
+
+    #[test]
+    fn a_wrong_state_of_a_part_is_caught() {
+        let (fewer, more) = (MemberSet::first(2), MemberSet::first(4));
+        assert_caught(planted(|leading| _ = leading.log.set_needed(fewer)), "need every member");
+        assert_caught(planted(|leading| _ = leading.tokens.set_needed(Time(5), fewer)), "need every member");
+        assert_caught(planted(|leading| _ = leading.log.set_needed(more)), "only members in force");
+        assert_caught(planted(|leading| leading.stage = Stage::Recovered), "nothing is requested");
+        let committed = |leading: &mut Leading| {
+            (leading.stage, leading.numbering) = (Stage::Recovering(leading.log.commit()), Numbering::new(vec![]));
+        };
+        assert_caught(planted(committed), "recovery ends");
+    }
+}

@@ -1,0 +1,193 @@
+//! View changes while the leader writes: stalled members are dropped, members that lost messages are brought back in sync,
+//! and a learner is sealed, copies, follows, catches up during a pause of all writes, and joins.
+
+use std::cmp::Reverse;
+
+use flexlog_protocol::peer::{SealReport, ToMember};
+use flexlog_protocol::{Body, Lsn, ReplicaId};
+
+use super::{Leading, Stage};
+use crate::shard::context::Context;
+use crate::shard::members::MemberSet;
+use crate::shard::views::{Step, ViewOutcome};
+use crate::shard::{Output, StopReason};
+
+/// Writes are paused for a learner that lacks no more entries than this.
+const MAX_CATCH_UP_ENTRIES: u64 = 64;
+
+impl Leading {
+    /// Drops stalled and retired members, and aborts or starts a learner.
+    pub(super) fn check_progress(&mut self, cx: &mut Context) {
+        let members = cx.views.members();
+        // Before the flush, that all members lag is the leader's own doing.
+        let lagging = members.iter().filter(|slot| self.log.is_sent() && self.log.acked(*slot) < self.log.last());
+        let writes = (self.tokens.lacking(cx.detector.stalled()) & members) | lagging.collect();
+        let confirmations = self.tails.lacking(members);
+        let stalled = cx.detector.check(cx.now, writes, confirmations);
+        let gone = if self.serves() { stalled | cx.views.retired() } else { stalled };
+
+        // A learner gets records from a member, so the last member with a numbered or complete record is not dropped.
+        let keeps_records = self.tokens.all_held_by(members - gone) && self.log.recovered_held_by(members - gone);
+        if keeps_records {
+            cx.propose(cx.views.without(gone));
+        }
+        // A member that cannot be dropped blocks this leader for good if it alone has records that are in the log already,
+        // or during recovery, when the commit is unknown and no learner can join. A new leader seals the members that are
+        // left and recovers from them: they have all that was acknowledged.
+        let is_blocked = !cx.views.is_changing() && (!keeps_records || !self.serves());
+        if is_blocked && cx.views.has_spare() && cx.detector.is_reclaim_due(cx.now) {
+            self.request_reclaim(cx);
+        }
+
+        if cx.views.learner_is_late(cx.now, cx.detector.timeout) {
+            self.abort_learner(cx);
+        }
+        if self.serves()
+            && let Some(slot) = cx.views.start_learner(cx.now, MemberSet::default())
+        {
+            self.log.set_acked(slot, Lsn(0));
+            cx.send(slot, ToMember::Seal);
+        }
+        if !(writes | confirmations).is_empty() || cx.views.has_work() {
+            cx.detector.arm(cx.now);
+        }
+    }
+
+    fn request_reclaim(&mut self, cx: &mut Context) {
+        if !std::mem::replace(&mut self.reclaim_requested, true) {
+            cx.out.push(Output::ClaimAgain);
+        }
+    }
+
+    /// From here on completion, commit and confirmation need the members that the outcome leaves in force.
+    pub(in crate::shard) fn on_view_outcome(&mut self, cx: &mut Context, outcome: ViewOutcome) {
+        if cx.decide(outcome) {
+            let new_view = self.log.append(Body::NewView(cx.views.view().clone()));
+            if !self.serves() {
+                self.stage = Stage::Recovering(new_view);
+            }
+        } else if outcome == ViewOutcome::Away {
+            // Else the shard would stand still each time that the learner has caught up.
+            self.abort_learner(cx);
+        }
+        let members = cx.views.in_force();
+        // Tokens that are in no request yet need a new member too.
+        self.numbering.take_waiting().into_iter().for_each(|token| self.tokens.requeue(token));
+        self.numbering.enqueue(&self.tokens.set_needed(cx.now, members));
+        let committed = self.log.set_needed(members);
+        self.on_commit(cx, &committed);
+        self.tails.try_finish(members).into_iter().for_each(|(to, answer)| cx.send(to, answer));
+        self.tails.lacking(members).iter().for_each(|slot| self.resend_confirm(cx, slot));
+    }
+
+    // ---- members that lost messages ----
+
+    pub(in crate::shard) fn on_lost(&mut self, cx: &mut Context, replica: ReplicaId) {
+        if let Some(slot) = cx.reseal(replica) {
+            self.tails.rounds.forget(slot);
+        }
+    }
+
+    /// A member reports again: it is sent what it has missed.
+    pub(super) fn on_member_report(&mut self, cx: &mut Context, slot: usize, report: &SealReport) {
+        cx.note_progress(slot);
+        self.tails.rounds.forget(slot);
+        let (epoch, last) = report.last;
+        if !self.log.covers(epoch, last) {
+            return self.expel(cx, slot, last);
+        }
+        let was_unsynced = cx.views.unsynced.contains(slot);
+        cx.views.unsynced.remove(slot);
+        self.log.set_acked(slot, last);
+        let committed = self.log.set_needed(cx.views.in_force());
+        self.on_commit(cx, &committed);
+        // Even without entries: it may have missed a commit.
+        if let Some(entries) = self.log.entries_after(last).filter(|entries| was_unsynced || !entries.is_empty()) {
+            cx.send(slot, ToMember::Entries { entries, commit: self.log.commit() });
+        }
+        self.numbering.resend_stable();
+        self.numbering.enqueue(&self.tokens.resync(cx.now, slot, &report.staged));
+        self.on_persisted(cx, slot, &report.staged);
+        self.resend_confirm(cx, slot);
+    }
+
+    /// Drops a member that lacks entries which it had acknowledged. With too few others a new leader has it copy them: this
+    /// one may have counted it for a commit since.
+    fn expel(&mut self, cx: &mut Context, slot: usize, last: Lsn) {
+        let (member, commit) = (cx.views.id(slot), self.log.commit());
+        let lost = StopReason::Lost { member, last, commit };
+        cx.report_fault(if last < commit { lost } else { StopReason::Diverged { member, at: last } });
+        self.log.set_acked(slot, Lsn(0));
+        if !cx.propose(cx.views.without(MemberSet::from_iter([slot]))) {
+            self.request_reclaim(cx);
+        }
+    }
+
+    fn resend_confirm(&self, cx: &mut Context, slot: usize) {
+        if let Some(round) = self.tails.to_confirm() {
+            cx.send(slot, ToMember::Confirm { round });
+        }
+    }
+
+    // ---- the learner ----
+
+    pub(super) fn on_learner_report(&mut self, cx: &mut Context, slot: usize, report: &SealReport) {
+        cx.note_progress(slot);
+        self.tails.rounds.forget(slot);
+        if cx.views.learner_follows() && report.commit >= self.log.commit() {
+            // It has nothing to copy, yet lacks records of later entries that no member has under these numbers, as when
+            // another leader has taken over. A retry at once would fail again and again.
+            self.abort_learner(cx);
+        } else {
+            self.start_copy(cx, slot);
+        }
+    }
+
+    /// Has the learner copy what is committed now; later entries are retained for it.
+    fn start_copy(&mut self, cx: &mut Context, slot: usize) {
+        // The member with the longest log is least likely to keep it waiting.
+        let mut donors: Vec<usize> = cx.views.members().iter().collect();
+        donors.sort_by_key(|donor| (cx.views.unsynced.contains(*donor), Reverse(self.log.acked(*donor))));
+        let Some(donor) = cx.views.choose_donor(&donors) else { return };
+        // Nothing counts from its time as a member: the copy replaces lost messages, and it may have dropped staged records.
+        cx.views.unsynced.remove(slot);
+        self.tokens.forget_member(slot);
+        self.tails.rounds.forget(slot);
+        cx.views.set_step(Step::Copying);
+        cx.send(slot, ToMember::Learn { from: cx.views.id(donor), behind: self.log.start_retaining() });
+    }
+
+    /// The learner has copied what was committed at `upto`, and is sent the entries from there on. That holds for one that
+    /// follows already, too: a second `Learn` may have crossed its first answer.
+    pub(super) fn on_learned(&mut self, cx: &mut Context, slot: usize, upto: Lsn) {
+        if cx.views.step() == Some(Step::Sealing) {
+            cx.ignored.out_of_turn += 1;
+            return;
+        }
+        cx.note_progress(slot);
+        // If it took too long, the next copy is shorter.
+        let Some(entries) = self.log.entries_after(upto) else { return self.start_copy(cx, slot) };
+        self.log.set_acked(slot, upto);
+        cx.send(slot, ToMember::Entries { entries, commit: self.log.commit() });
+        self.numbering.resend_stable();
+        cx.views.set_step(Step::Following);
+    }
+
+    /// Pauses writes for a learner that lacks little, and proposes the view with it once it has every entry.
+    pub(super) fn promote_learner(&mut self, cx: &mut Context) {
+        let Some(slot) = cx.views.learner().filter(|_| !cx.views.is_changing()) else { return };
+        let (acked, last) = (self.log.acked(slot), self.log.last());
+        if cx.views.step() == Some(Step::Following) && last.0.saturating_sub(acked.0) <= MAX_CATCH_UP_ENTRIES {
+            self.log.stop_retaining();
+            cx.views.set_step(Step::CatchingUp(cx.now.after(cx.detector.timeout)));
+        }
+        if cx.views.writes_paused() && self.log.is_sent() && acked == last {
+            cx.propose(cx.views.with_learner(MemberSet::default()));
+        }
+    }
+
+    fn abort_learner(&mut self, cx: &mut Context) {
+        cx.views.abort_learner(cx.now);
+        self.log.stop_retaining();
+    }
+}

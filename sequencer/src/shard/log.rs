@@ -1,0 +1,323 @@
+//! The shard log as its leader holds it: what is written, what each member has, what is committed.
+//!
+//! It relies on ordered, exactly-once streams to the members, so nothing is sent twice. It promises LSNs without gaps, and
+//! a commit that never passes what *every* needed member has acknowledged. Numbers given within one batch share one
+//! `Assign` entry, which closes at the flush or before an entry of another kind, so that the log has everything in the
+//! order in which it was decided.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use flexlog_protocol::entry::push_assign;
+use flexlog_protocol::peer::Range;
+use flexlog_protocol::{Assign, Body, Color, Entry, Epoch, Lsn, SeqNum};
+
+use super::members::{MAX_MEMBERS, MemberSet};
+use crate::checks::ensure;
+
+/// The most runs of numbers in one `Assign` entry.
+pub const MAX_RUNS_PER_ENTRY: usize = 4096;
+/// The most committed entries that are retained for a learner; with more it copies again.
+const MAX_RETAINED_ENTRIES: usize = 1 << 16;
+/// The most entries that wait for their commit before the leader stops requesting numbers.
+pub const MAX_UNCOMMITTED_ENTRIES: usize = 1024;
+
+/// The last entry that each replica has, by slot.
+pub(super) type Acked = [Lsn; MAX_MEMBERS];
+
+#[derive(Debug, Default)]
+pub(super) struct ShardLog {
+    epoch: Epoch,
+    last: Lsn,
+    commit: Lsn,
+    acked: Acked,
+    /// The members that an entry needs to commit.
+    needed: MemberSet,
+    /// The committed entries after this LSN, for a learner that copies up to it.
+    retained: Option<(Lsn, Vec<Arc<Entry>>)>,
+    /// The `Assign` entry that is still growing; it has no LSN yet.
+    runs: Vec<Assign>,
+    /// Written since the last flush.
+    unsent: Vec<Arc<Entry>>,
+    /// Above commit, in order.
+    uncommitted: VecDeque<Arc<Entry>>,
+    sent_commit: Lsn,
+    /// How far the commit has settled wide colors since this was last taken: color, exclusive end. Later ones stand.
+    settled: Vec<(Color, SeqNum)>,
+}
+
+/// The runs of numbers that an entry gives to tokens.
+pub(super) fn runs(entry: &Entry) -> &[Assign] {
+    if let Body::Assign(runs) = &entry.body { runs } else { &[] }
+}
+
+/// The numbers that an entry gives away, to tokens or as a hole.
+pub(super) fn ranges(entry: &Entry) -> impl Iterator<Item = (Color, Range)> {
+    let hole = match entry.body {
+        Body::Hole { color, first, count } => Some((color, Range { first, count })),
+        _ => None,
+    };
+    runs(entry).iter().map(|run| (run.color, Range { first: run.first, count: run.count() })).chain(hole)
+}
+
+impl ShardLog {
+    /// The log of the incarnation `epoch`, which goes on after `last`. `above` are the recovered entries that some needed
+    /// member lacks.
+    pub(super) fn new(epoch: Epoch, last: Lsn, acked: Acked, needed: MemberSet, above: Vec<Arc<Entry>>) -> Self {
+        let commit = needed.iter().map(|slot| acked[slot]).min().unwrap_or_default();
+        Self { epoch, last, commit, acked, needed, uncommitted: above.into(), ..Self::default() }
+    }
+
+    pub(super) fn last(&self) -> Lsn {
+        self.last
+    }
+
+    pub(super) fn commit(&self) -> Lsn {
+        self.commit
+    }
+
+    pub(super) fn needed(&self) -> MemberSet {
+        self.needed
+    }
+
+    /// Whether so much is uncommitted that only indispensable entries are written.
+    pub(super) fn is_full(&self) -> bool {
+        self.uncommitted.len() >= MAX_UNCOMMITTED_ENTRIES
+    }
+
+    pub(super) fn is_sent(&self) -> bool {
+        self.runs.is_empty() && self.unsent.is_empty()
+    }
+
+    pub(super) fn validate(&self) -> Result<(), &'static str> {
+        let spans = |after: Lsn, entries: usize, upto: Lsn| upto.0.checked_sub(after.0) == Some(entries as u64);
+        ensure(spans(self.commit, self.uncommitted.len(), self.last), "every entry from commit to last is held")?;
+        let retains_all = self.retained.as_ref().is_none_or(|(after, all)| spans(*after, all.len(), self.commit));
+        ensure(retains_all, "retained entries reach up to the commit")?;
+        ensure(self.sent_commit <= self.commit, "no commit is announced before it is reached (I3)")
+    }
+
+    /// Writes an entry of its own.
+    pub(super) fn append(&mut self, body: Body) -> Lsn {
+        self.close_runs();
+        self.push(body)
+    }
+
+    /// Writes numbers for a token, together with others of the same batch.
+    pub(super) fn assign(&mut self, assign: Assign) {
+        push_assign(&mut self.runs, assign);
+        if self.runs.len() >= MAX_RUNS_PER_ENTRY {
+            self.close_runs();
+        }
+    }
+
+    fn close_runs(&mut self) {
+        if !self.runs.is_empty() {
+            let runs = std::mem::take(&mut self.runs);
+            self.push(Body::Assign(runs));
+        }
+    }
+
+    fn push(&mut self, body: Body) -> Lsn {
+        self.last = self.last.next();
+        let entry = Arc::new(Entry { lsn: self.last, epoch: self.epoch, body });
+        self.uncommitted.push_back(entry.clone());
+        self.unsent.push(entry);
+        self.last
+    }
+
+    fn last_sent(&self) -> Lsn {
+        Lsn(self.last.0 - self.unsent.len() as u64)
+    }
+
+    /// Takes an acknowledgement and returns the entries that commit by it. `None` if it goes back, or beyond what was sent.
+    pub(super) fn ack(&mut self, slot: usize, lsn: Lsn) -> Option<Vec<Arc<Entry>>> {
+        (self.acked[slot]..=self.last_sent()).contains(&lsn).then(|| {
+            self.acked[slot] = lsn;
+            self.advance()
+        })
+    }
+
+    /// From now on entries need these members. Returns the entries that commit by it.
+    pub(super) fn set_needed(&mut self, members: MemberSet) -> Vec<Arc<Entry>> {
+        self.needed = members;
+        self.advance()
+    }
+
+    fn advance(&mut self) -> Vec<Arc<Entry>> {
+        self.commit = self.needed.iter().map(|slot| self.acked[slot]).min().unwrap_or_default().max(self.commit);
+        let count = self.uncommitted.partition_point(|entry| entry.lsn <= self.commit);
+        let committed: Vec<_> = self.uncommitted.drain(..count).collect();
+        // Entries of earlier incarnations are settled with the answer to a seal.
+        let own = committed.iter().filter(|entry| entry.epoch == self.epoch);
+        for (color, range) in own.flat_map(|entry| ranges(entry)).filter(|(color, _)| color.is_wide()) {
+            self.settled.pop_if(|(last, _)| *last == color);
+            self.settled.push((color, range.end()));
+        }
+        if let Some((_, retained)) = &mut self.retained {
+            retained.extend_from_slice(&committed);
+        }
+        self.retained.take_if(|(_, retained)| retained.len() > MAX_RETAINED_ENTRIES);
+        committed
+    }
+
+    pub(super) fn acked(&self, slot: usize) -> Lsn {
+        self.acked[slot]
+    }
+
+    /// The replica has the log up to `lsn`, whatever it acknowledged before.
+    pub(super) fn set_acked(&mut self, slot: usize, lsn: Lsn) {
+        self.acked[slot] = lsn;
+    }
+
+    /// Whether a log that ends with `lsn`, of that epoch, may be a prefix of this one that reaches the commit.
+    pub(super) fn covers(&self, epoch: Epoch, lsn: Lsn) -> bool {
+        let here = self.uncommitted.iter().find(|entry| entry.lsn == lsn);
+        lsn >= self.commit && lsn <= self.last && here.is_none_or(|entry| entry.epoch == epoch)
+    }
+
+    /// Whether one of these members has all uncommitted entries of earlier incarnations, with their records.
+    pub(super) fn recovered_held_by(&self, members: MemberSet) -> bool {
+        let last = self.uncommitted.iter().take_while(|entry| entry.epoch != self.epoch).last();
+        last.is_none_or(|last| members.iter().any(|slot| self.acked[slot] >= last.lsn))
+    }
+
+    /// Retains the entries after the current commit, which it returns.
+    pub(super) fn start_retaining(&mut self) -> Lsn {
+        self.retained = Some((self.commit, Vec::new()));
+        self.commit
+    }
+
+    pub(super) fn stop_retaining(&mut self) {
+        self.retained = None;
+    }
+
+    /// Every entry after `lsn` that was sent to the members; `None` where some are not held any more.
+    pub(super) fn entries_after(&self, lsn: Lsn) -> Option<Vec<Arc<Entry>>> {
+        let retained = match &self.retained {
+            Some((after, retained)) if *after <= lsn => retained.as_slice(),
+            _ if lsn >= self.commit => &[],
+            _ => return None,
+        };
+        let all = retained.iter().chain(&self.uncommitted);
+        Some(all.filter(|entry| entry.lsn > lsn && entry.lsn <= self.last_sent()).cloned().collect())
+    }
+
+    pub(super) fn take_settled(&mut self) -> Vec<(Color, SeqNum)> {
+        std::mem::take(&mut self.settled)
+    }
+
+    /// What the members must be sent now: the entries since the last flush, or commit alone where it moved, or nothing.
+    pub(super) fn take_unsent(&mut self) -> Option<(Vec<Arc<Entry>>, Lsn)> {
+        self.close_runs();
+        let commit_moved = std::mem::replace(&mut self.sent_commit, self.commit) != self.commit;
+        (commit_moved || !self.unsent.is_empty()).then(|| (std::mem::take(&mut self.unsent), self.commit))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use flexlog_protocol::{SessionId, ShardId, Token};
+
+    const RED: Color = Color(1 << 63 | 1);
+
+    fn log() -> ShardLog {
+        ShardLog::new(Epoch(3), Lsn(10), [Lsn(10); MAX_MEMBERS], MemberSet::first(3), vec![])
+    }
+
+    fn run(seq: u64, counter: u32) -> Assign {
+        let session = SessionId { epoch: Epoch(3), lsn: Lsn(2) };
+        Assign::one(Token { shard: ShardId(0), session, seq }, RED, SeqNum::new(Epoch(3), counter), 1)
+    }
+
+    #[test]
+    fn a_narrow_color_is_not_reported_as_settled() {
+        let mut log = log();
+        log.assign(Assign { color: Color(1), ..run(1, 0) });
+        log.take_unsent();
+        (0..3).for_each(|member| assert!(log.ack(member, Lsn(11)).is_some()));
+        assert_eq!((log.commit(), log.take_settled()), (Lsn(11), vec![]));
+    }
+
+    fn bodies(log: &mut ShardLog) -> Vec<Body> {
+        log.take_unsent().map_or(vec![], |(entries, _)| entries.iter().map(|e| e.body.clone()).collect())
+    }
+
+    #[test]
+    fn numbers_of_one_batch_share_an_entry_and_keep_their_place() {
+        let mut log = log();
+        log.assign(run(1, 0));
+        log.assign(run(5, 1));
+        let trim = Body::Trim { color: RED, upto: SeqNum::new(Epoch(3), 0) };
+        assert_eq!(log.append(trim.clone()), Lsn(12));
+        log.assign(run(6, 2));
+        let expected = [Body::Assign(vec![run(1, 0), run(5, 1)]), trim, Body::Assign(vec![run(6, 2)])];
+        assert_eq!(bodies(&mut log), expected);
+        assert_eq!((log.last(), bodies(&mut log)), (Lsn(13), vec![]));
+    }
+
+    #[test]
+    fn an_entry_has_a_bounded_number_of_runs() {
+        let mut log = log();
+        (0..MAX_RUNS_PER_ENTRY as u32 + 1).for_each(|i| log.assign(run(2 * u64::from(i), i)));
+        assert_eq!(bodies(&mut log).len(), 2);
+    }
+
+    #[test]
+    fn commit_is_what_every_member_has() {
+        let mut log = log();
+        log.assign(run(1, 0));
+        log.assign(run(2, 1));
+        log.append(Body::EpochEnd { color: Color(2), end: SeqNum::new(Epoch(2), 5), next: Epoch(3) });
+        assert_eq!(log.ack(0, Lsn(11)), None, "not sent yet");
+        assert_eq!(log.take_unsent().map(|(entries, commit)| (entries.len(), commit)), Some((2, Lsn(10))));
+        assert_eq!((log.ack(0, Lsn(12)), log.ack(1, Lsn(12))), (Some(vec![]), Some(vec![])));
+        assert_eq!((log.commit(), log.take_unsent()), (Lsn(10), None));
+        assert_eq!(log.ack(2, Lsn(11)).map(|passed| passed[0].lsn), Some(Lsn(11)));
+        assert_eq!((log.commit(), log.take_unsent()), (Lsn(11), Some((vec![], Lsn(11)))));
+        assert_eq!(log.take_settled(), [(RED, SeqNum::new(Epoch(3), 2))]);
+        assert!(log.ack(2, Lsn(12)).is_some());
+        assert_eq!(log.take_settled(), [], "an end is no number");
+        assert_eq!((log.ack(2, Lsn(11)), log.ack(2, Lsn(13))), (None, None), "neither back nor beyond");
+        assert_eq!((log.commit(), log.uncommitted.len()), (Lsn(12), 0));
+    }
+
+    #[test]
+    fn recovered_entries_commit_but_are_not_settled_again() {
+        let old = Arc::new(Entry { lsn: Lsn(10), epoch: Epoch(2), body: Body::Assign(vec![run(1, 0)]) });
+        let acked = std::array::from_fn(|slot| if slot == 0 { Lsn(9) } else { Lsn(10) });
+        let mut log = ShardLog::new(Epoch(3), Lsn(10), acked, MemberSet::first(2), vec![old]);
+        assert_eq!(log.commit(), Lsn(9));
+        assert!(log.ack(0, Lsn(10)).is_some());
+        assert_eq!((log.commit(), log.take_settled()), (Lsn(10), vec![]));
+    }
+
+    #[test]
+    fn it_is_full_until_commit_catches_up() {
+        let mut log = log();
+        for i in 0..MAX_UNCOMMITTED_ENTRIES {
+            assert!(!log.is_full(), "{i}");
+            log.append(Body::CloseSession(SessionId::default()));
+        }
+        log.take_unsent();
+        assert!(log.is_full());
+        (0..3).for_each(|member| assert!(log.ack(member, Lsn(11)).is_some()));
+        assert!(!log.is_full());
+    }
+
+    #[test]
+    fn a_wrong_state_is_caught() {
+        let planted = |plant: fn(&mut ShardLog)| {
+            let mut log = log();
+            log.append(Body::CloseSession(SessionId::default()));
+            plant(&mut log);
+            log.validate()
+        };
+        assert_eq!(planted(|_| {}), Ok(()));
+        assert!(planted(|log| log.commit = Lsn(12)).is_err(), "a commit beyond the last entry");
+        assert!(planted(|log| log.uncommitted.clear()).is_err(), "an entry is gone");
+        assert!(planted(|log| log.retained = Some((Lsn(9), vec![]))).is_err(), "a gap for the learner");
+        assert!(planted(|log| log.sent_commit = Lsn(11)).is_err(), "a commit that is announced early");
+    }
+}

@@ -1,0 +1,227 @@
+//! From complete tokens to entries: requests for numbers, and what the log says of each color (numbers, holes, ends of
+//! epochs, trims).
+//!
+//! It relies on the parent to send a grant before any tail that counts it. It promises that every granted number is
+//! written, for its token or as a hole, that a narrow color's numbers have no gaps, and that the end of an epoch is
+//! written before the numbers of a later one (I6).
+
+use std::collections::BTreeMap;
+
+use flexlog_protocol::peer::{ColorEnd, Range, Staged, ToParent};
+use flexlog_protocol::{Assign, Body, Color, Epoch, Lsn, SeqNum, Token};
+use rustc_hash::FxHashMap;
+
+use super::log::ShardLog;
+use super::recovery::{extend, unnumbered};
+use super::tokens::Tokens;
+use crate::requests::Requests;
+
+#[derive(Debug)]
+pub(super) struct Numbering {
+    colors: FxHashMap<Color, ColorState>,
+    requests: Requests<Token>,
+    /// The highest trim of each color that has no entry yet.
+    trims: BTreeMap<Color, SeqNum>,
+    /// The stable of wide colors, until it is sent to the members.
+    unsent_stable: BTreeMap<Color, SeqNum>,
+}
+
+#[derive(Debug)]
+struct ColorState {
+    /// How far its numbers go in this log.
+    known: ColorEnd,
+    /// Of a wide color: this shard's numbers below are committed.
+    settled: SeqNum,
+    /// The last `EpochEnd` written in this incarnation: the epoch that it leads to, and its LSN.
+    end_entry: Option<(Epoch, Lsn)>,
+    /// The highest trim written in this incarnation.
+    trimmed: Option<SeqNum>,
+}
+
+impl Numbering {
+    pub(super) fn new(recovered: Vec<ColorEnd>) -> Self {
+        let colors = recovered.into_iter().map(|known| (known.color, ColorState::new(known))).collect();
+        Self { colors, requests: Requests::new(), trims: BTreeMap::new(), unsent_stable: BTreeMap::new() }
+    }
+
+    fn color(&mut self, color: Color) -> &mut ColorState {
+        self.colors.entry(color).or_insert_with(|| ColorState::new(unnumbered(color)))
+    }
+
+    /// Queues complete tokens for the next request.
+    pub(super) fn enqueue(&mut self, complete: &[Staged]) {
+        for run in complete.chunk_by(|one, next| one.color == next.color) {
+            self.follow(run[0].color);
+            self.requests.push(run[0].color, run.iter().map(|staged| (staged.token, staged.records)));
+        }
+    }
+
+    /// Takes back the tokens that are in no request yet.
+    pub(super) fn take_waiting(&mut self) -> Vec<Token> {
+        self.requests.take_waiting()
+    }
+
+    /// Sends one request a color. It needs no limit: members stage far fewer records than an epoch has numbers.
+    pub(super) fn request(&mut self, send: impl FnMut(ToParent)) {
+        self.requests.merge(u32::MAX, send);
+    }
+
+    pub(super) fn has_requested(&self) -> bool {
+        self.requests.has_sent()
+    }
+
+    /// Writes the granted numbers for the tokens of their request; one whose session was closed meanwhile leaves a hole.
+    /// Returns whether the grant is for the color's oldest request.
+    pub(super) fn assign(
+        &mut self,
+        log: &mut ShardLog,
+        tokens: &Tokens,
+        color: Color,
+        batch: u64,
+        granted: Range,
+        ends: Option<SeqNum>,
+    ) -> bool {
+        let Some(parts) = self.requests.split(color, batch, granted) else { return false };
+        let state = self.color(color);
+        state.end_epoch(log, ends, granted.first.epoch());
+        let mut hole = state.lost_below(granted.first);
+        for (token, range) in parts {
+            if tokens.is_open(token.session) {
+                state.write_hole(log, hole.take());
+                log.assign(Assign::one(token, color, range.first, range.count));
+            } else {
+                hole.get_or_insert(Range { count: 0, ..range }).count += range.count;
+            }
+        }
+        state.write_hole(log, hole);
+        extend(&mut state.known, granted);
+        true
+    }
+
+    /// Brings the log up to a tail from the owner, and returns the LSN that a member needs before it may use that tail.
+    /// Numbers below it that were never granted here are lost; without a hole, readers would wait for the next append.
+    pub(super) fn advance_to(&mut self, log: &mut ShardLog, color: Color, tail: SeqNum, ends: Option<SeqNum>) -> Lsn {
+        let state = self.color(color);
+        state.end_epoch(log, ends, tail.epoch());
+        if tail.counter() == 0 && !color.is_wide() {
+            // No later owner may count below an epoch that readers know of.
+            state.known.stable = tail;
+        }
+        let lost = state.lost_below(tail);
+        lost.inspect(|lost| extend(&mut state.known, *lost));
+        state.write_hole(log, lost).or(state.end_entry.map(|(_, lsn)| lsn)).unwrap_or_default()
+    }
+
+    /// How far the numbers go, with all that was granted so far: the answer to a seal.
+    pub(super) fn ends(&self) -> Vec<ColorEnd> {
+        let mut ends: Vec<_> = self.colors.values().map(|state| state.known.clone()).collect();
+        for end in ends.iter_mut().filter(|end| !end.color.is_wide() && end.stable.epoch() <= end.end.epoch()) {
+            end.stable = SeqNum::MIN;
+        }
+        ends.retain(|end| end.color.is_wide() || end.end.max(end.stable) > SeqNum::MIN);
+        ends.sort_unstable_by_key(|end| end.color);
+        ends
+    }
+
+    // ---- trims ----
+
+    /// A trim that a written one covers needs no entry: that one answers its client.
+    pub(super) fn trim(&mut self, color: Color, upto: SeqNum) {
+        if self.color(color).trimmed < Some(upto) {
+            self.trims.entry(color).and_modify(|wanted| *wanted = upto.max(*wanted)).or_insert(upto);
+        }
+    }
+
+    pub(super) fn write_trims(&mut self, log: &mut ShardLog) {
+        while !log.is_full()
+            && let Some((color, upto)) = self.trims.pop_first()
+        {
+            log.append(Body::Trim { color, upto });
+            self.color(color).trimmed = Some(upto);
+        }
+    }
+
+    // ---- wide colors ----
+
+    /// If the color is wide, its stable is tracked from now on.
+    pub(super) fn follow(&mut self, color: Color) {
+        if color.is_wide() {
+            self.color(color);
+        }
+    }
+
+    /// Takes what the commit has settled, and returns the message for the parent.
+    pub(super) fn settle(&mut self, settled: Vec<(Color, SeqNum)>) -> Option<ToParent> {
+        settled.iter().for_each(|(color, upto)| self.color(*color).settled = *upto);
+        (!settled.is_empty()).then_some(ToParent::Settle(settled))
+    }
+
+    /// The same message for all that is settled, which follows the answer to a seal.
+    pub(super) fn all_settled(&self) -> Option<ToParent> {
+        let mut settled = self.of_wide_colors(|state| state.settled);
+        settled.sort_unstable();
+        (!settled.is_empty()).then_some(ToParent::Settle(settled))
+    }
+
+    pub(super) fn raise_stable(&mut self, colors: Vec<(Color, SeqNum)>) {
+        for (color, upto) in colors.into_iter().filter(|(color, _)| color.is_wide()) {
+            if let Some(ColorState { known, .. }) = self.colors.get_mut(&color) {
+                known.stable = known.stable.max(upto);
+                known.own.retain(|range| range.end() > known.stable);
+                self.unsent_stable.insert(color, known.stable);
+            }
+        }
+    }
+
+    /// Stable is sent once, when it moves. A replica that has missed that needs it again, behind its entries; to the
+    /// others it is nothing new.
+    pub(super) fn resend_stable(&mut self) {
+        self.unsent_stable.extend(self.of_wide_colors(|state| state.known.stable));
+    }
+
+    pub(super) fn take_stable(&mut self) -> Option<Vec<(Color, SeqNum)>> {
+        (!self.unsent_stable.is_empty()).then(|| std::mem::take(&mut self.unsent_stable).into_iter().collect())
+    }
+
+    /// This number of each wide color that has one.
+    fn of_wide_colors(&self, number: impl Fn(&ColorState) -> SeqNum) -> Vec<(Color, SeqNum)> {
+        let all = self.colors.iter().map(|(color, state)| (*color, number(state)));
+        all.filter(|(color, number)| color.is_wide() && *number > SeqNum::MIN).collect()
+    }
+}
+
+impl ColorState {
+    fn new(known: ColorEnd) -> Self {
+        // The recovered log is committed by the time that a seal is answered.
+        let settled = known.own.last().map_or(known.end, Range::end);
+        Self { known, settled, end_entry: None, trimmed: None }
+    }
+
+    /// The numbers below `next`, in its epoch, that this log should have and has not: they were lost with a position or a
+    /// leader that had them. Only a narrow color has all its numbers in one log.
+    fn lost_below(&self, next: SeqNum) -> Option<Range> {
+        let ColorEnd { color, end, .. } = self.known;
+        let first = if end.epoch() == next.epoch() { end } else { SeqNum::first_of(next.epoch()) };
+        (!color.is_wide() && first < next).then(|| Range { first, count: next.counter() - first.counter() })
+    }
+
+    fn write_hole(&self, log: &mut ShardLog, hole: Option<Range>) -> Option<Lsn> {
+        hole.map(|Range { first, count }| log.append(Body::Hole { color: self.known.color, first, count }))
+    }
+
+    /// Writes the end of the epoch before `next`, unless this incarnation has: the owner repeats it in every answer.
+    fn end_epoch(&mut self, log: &mut ShardLog, ends: Option<SeqNum>, next: Epoch) {
+        let ColorEnd { color, end: last, closed, .. } = self.known;
+        let is_written = last.epoch() >= next || self.end_entry.is_some_and(|(epoch, _)| epoch >= next);
+        let Some(end) = ends.filter(|_| !is_written) else { return };
+        // Numbers that an earlier leader was granted and reported count in the end, even if its entries were lost.
+        if !color.is_wide() && last < end {
+            if last > SeqNum::MIN && last.epoch() < end.epoch() && !closed {
+                log.append(Body::EpochEnd { color, end: last, next: end.epoch() });
+            }
+            self.write_hole(log, self.lost_below(end));
+        }
+        self.end_entry = Some((next, log.append(Body::EpochEnd { color, end, next })));
+        (self.known.end, self.known.closed) = (end, true);
+    }
+}

@@ -1,0 +1,744 @@
+//! Open sessions, and the tokens that some members have reported and whose numbers are not committed yet.
+//!
+//! It relies on members to report a token only before they acknowledge the entry that numbers it, on a stream that keeps
+//! that order. So a token can be forgotten when this entry commits: no member reports it after that. Until then a repeated
+//! report changes nothing. It promises that a token is complete once, and only when every member has reported the same
+//! append (I2); one that members disagree on is never complete.
+//!
+//! It also promises that a session's appends to one color are *released* for numbering in the order of their seqs (I13): a
+//! complete token waits for earlier ones that some member has, and a token reported after a later one was released never
+//! is. Nothing is lost by that, since members take a session's appends to a color in order.
+//!
+//! This is the leader's hot path, three reports a token: one lookup of the session and the color per run of its tokens,
+//! one of the seq.
+
+use std::collections::VecDeque;
+use std::collections::hash_map::Entry;
+
+use flexlog_protocol::limits::{COMPLETION_DELAY_MICROS, SESSION_IDLE_MICROS, SESSION_SPARE_MICROS, TOKEN_WINDOW};
+use flexlog_protocol::peer::Staged;
+use flexlog_protocol::{Assign, Color, SessionId, ShardId, Time, Token};
+use rustc_hash::{FxHashMap, FxHashSet};
+use uuid::Uuid;
+
+use super::members::MemberSet;
+use crate::Ignored;
+
+/// The most tokens that are scanned for lagging members: a token that a member lacks stays, so the oldest tell enough.
+const MAX_SCANNED: usize = 256;
+/// With more late tokens than that, each is retried once in so many delays: well within a member's timeout.
+const DELAYS_PER_RETRY: u32 = 10;
+/// With fewer queues in a session, pruning them is not worth the time.
+const MIN_QUEUES_TO_PRUNE: usize = 64;
+
+#[derive(Debug)]
+pub(super) struct Tokens {
+    shard: ShardId,
+    /// The members that a token needs.
+    needed: MemberSet,
+    sessions: FxHashMap<SessionId, Session>,
+    /// Numbered by uncommitted entries of earlier incarnations: a member that lacks those may report them as staged.
+    numbered: FxHashSet<Token>,
+    /// Nonces that surely name an open session: one opened in this incarnation, or one that recovery found, whose nonces
+    /// are not known. In the second case members take the session that is counted here for the earlier one. That is
+    /// harmless: it stays unused, and is closed as idle. Not to count one that a client uses would not be.
+    nonces: FxHashSet<Uuid>,
+    /// Tokens in the order of their first report, each with the time at which it is late.
+    incomplete: VecDeque<(Time, Token)>,
+    /// No session expires before this.
+    next_expiry: Option<Time>,
+}
+
+#[derive(Debug)]
+struct Session {
+    nonce: Option<Uuid>,
+    last_used: Time,
+    /// By seq. Bounded by what the members may hold staged.
+    pending: FxHashMap<u64, Pending>,
+    queues: Queues,
+}
+
+/// The order in which a session's tokens are released, color by color.
+#[derive(Debug, Default)]
+struct Queues {
+    by_color: FxHashMap<Color, Queue>,
+    /// The watermark of every color without a queue.
+    watermark: u64,
+    /// With more queues than this they are pruned.
+    prune_at: usize,
+}
+
+/// A session's tokens for one color.
+#[derive(Debug, Default)]
+struct Queue {
+    /// The seqs that are pending and not released, ascending.
+    waiting: VecDeque<u64>,
+    /// How many of them are complete.
+    complete: usize,
+    /// The last seq that was released or skipped: earlier ones come too late.
+    watermark: u64,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Pending {
+    color: Color,
+    records: u32,
+    digest: u64,
+    /// The members that have it.
+    have: MemberSet,
+    /// The members that have another append under this token, and were told.
+    differ: MemberSet,
+    /// Every member that it needed had it.
+    complete: bool,
+    times_late: u32,
+}
+
+impl Pending {
+    /// The members whose report is still to come; none once the token is complete or in dispute everywhere.
+    fn lacking(&self, needed: MemberSet) -> MemberSet {
+        if self.complete { MemberSet::default() } else { needed - self.have - self.differ }
+    }
+
+    /// Whether it may still become complete without its client: a member has it, and no other has another append.
+    fn may_complete(&self, needed: MemberSet) -> bool {
+        (self.differ & needed).is_empty() && !(self.have & needed).is_empty()
+    }
+}
+
+impl Queues {
+    fn of(&mut self, color: Color) -> &mut Queue {
+        if self.by_color.len() > self.prune_at.max(MIN_QUEUES_TO_PRUNE) {
+            // No client has so many seqs open: it has given up whatever comes so late.
+            let newest = self.by_color.values().map(|q| q.waiting.back().map_or(0, |seq| *seq).max(q.watermark)).max();
+            let watermark = newest.unwrap_or_default().saturating_sub(TOKEN_WINDOW).max(self.watermark);
+            self.by_color.retain(|_, queue| !queue.waiting.is_empty() || queue.watermark > watermark);
+            (self.watermark, self.prune_at) = (watermark, 2 * self.by_color.len());
+        }
+        self.by_color.entry(color).or_insert_with(|| Queue { watermark: self.watermark, ..Queue::default() })
+    }
+}
+
+impl Queue {
+    /// Adds a seq that is not there yet.
+    fn insert(&mut self, seq: u64) {
+        let is_last = self.waiting.back().is_none_or(|last| *last < seq);
+        let at = if is_last { self.waiting.len() } else { self.waiting.partition_point(|other| *other < seq) };
+        self.waiting.insert(at, seq);
+    }
+
+    /// A token has become complete. Returns whether it is released at once and alone, which needs no further lookup.
+    fn mark_complete(&mut self, seq: u64) -> bool {
+        let alone = self.complete == 0 && self.waiting.front() == Some(&seq);
+        if alone {
+            self.waiting.pop_front();
+            self.watermark = seq;
+        } else {
+            self.complete += 1;
+        }
+        alone
+    }
+
+    /// Releases complete tokens up to the first that waits for a member, and skips those that no member has any more or
+    /// that members disagree on. `like` is any token of the session.
+    fn release(
+        &mut self,
+        needed: MemberSet,
+        pending: &mut FxHashMap<u64, Pending>,
+        like: Token,
+        out: &mut Vec<Staged>,
+    ) {
+        while self.complete > 0
+            && let Some(seq) = self.waiting.front().copied()
+        {
+            match pending.get(&seq) {
+                Some(&Pending { complete: true, color, records, digest, .. }) => {
+                    self.complete -= 1;
+                    out.push(Staged { token: Token { seq, ..like }, color, records, digest });
+                }
+                Some(token) if token.may_complete(needed) => return,
+                _ => _ = pending.remove(&seq),
+            }
+            self.waiting.pop_front();
+            self.watermark = seq;
+        }
+    }
+}
+
+/// A late token: the members that have it, and those that must pull it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct Late {
+    pub(super) token: Token,
+    pub(super) have: MemberSet,
+    pub(super) lacking: MemberSet,
+}
+
+impl Tokens {
+    pub(super) fn new(shard: ShardId, needed: MemberSet) -> Self {
+        let (sessions, numbered, nonces, incomplete) = Default::default();
+        Self { shard, needed, sessions, numbered, nonces, incomplete, next_expiry: None }
+    }
+
+    pub(super) fn needed(&self) -> MemberSet {
+        self.needed
+    }
+
+    pub(super) fn pending(&self) -> usize {
+        self.sessions.values().map(|session| session.pending.len()).sum()
+    }
+
+    /// When [`Tokens::take_late`] or [`Tokens::close_idle`] may have something to do.
+    pub(super) fn next_deadline(&self) -> Option<Time> {
+        self.incomplete.front().map(|(deadline, _)| *deadline).into_iter().chain(self.next_expiry).min()
+    }
+
+    /// Takes a member's reports. Returns the tokens that they release, and the conflicts that the member must be told of.
+    pub(super) fn report(
+        &mut self,
+        now: Time,
+        slot: usize,
+        reports: &[Staged],
+        ignored: &mut Ignored,
+    ) -> (Vec<Staged>, Vec<Token>) {
+        let (mut released, mut conflicts, needed) = (Vec::new(), Vec::new(), self.needed);
+        for of_session in reports.chunk_by(|one, next| one.token.session == next.token.session) {
+            let first = of_session[0].token;
+            let Some(Session { last_used, pending, queues, .. }) = self.sessions.get_mut(&first.session) else {
+                ignored.stale += of_session.len() as u64;
+                continue;
+            };
+            *last_used = now;
+            let mut disputed = Vec::new();
+            for of_color in of_session.chunk_by(|one, next| one.color == next.color) {
+                let queue = queues.of(of_color[0].color);
+                for staged in of_color {
+                    let Staged { token, color, records, digest } = *staged;
+                    if token.shard != self.shard || records == 0 {
+                        ignored.malformed += 1;
+                        continue;
+                    }
+                    let known = match pending.entry(token.seq) {
+                        _ if self.numbered.contains(&token) => continue,
+                        Entry::Occupied(known) => known.into_mut(),
+                        Entry::Vacant(_) if token.seq <= queue.watermark => continue,
+                        Entry::Vacant(free) => {
+                            self.incomplete.push_back((now.after(COMPLETION_DELAY_MICROS), token));
+                            queue.insert(token.seq);
+                            let (have, differ) = Default::default();
+                            free.insert(Pending {
+                                color,
+                                records,
+                                digest,
+                                have,
+                                differ,
+                                complete: false,
+                                times_late: 0,
+                            })
+                        }
+                    };
+                    if (known.color, known.records, known.digest) != (color, records, digest) {
+                        if known.differ.insert(slot) {
+                            conflicts.push(token);
+                            disputed.push(known.color);
+                        }
+                    } else if known.have.insert(slot) && !known.complete && needed.is_subset(known.have) {
+                        known.complete = true;
+                        if queue.mark_complete(token.seq) {
+                            released.push(*staged);
+                        } else {
+                            queue.release(needed, pending, token, &mut released);
+                        }
+                    }
+                }
+            }
+            disputed.into_iter().for_each(|color| queues.of(color).release(needed, pending, first, &mut released));
+        }
+        (released, conflicts)
+    }
+
+    /// These have their numbers from an earlier incarnation, and not every member has the entry.
+    pub(super) fn mark_numbered(&mut self, run: &Assign) {
+        self.numbered.extend(run.each().map(|(token, _)| token));
+        self.advance_past(run);
+    }
+
+    /// These have their numbers: earlier tokens of their session and color come too late.
+    pub(super) fn advance_past(&mut self, run: &Assign) {
+        if let Some(session) = self.sessions.get_mut(&run.token.session) {
+            let queue = session.queues.of(run.color);
+            queue.watermark = queue.watermark.max(run.token.seq + u64::from(run.tokens) - 1);
+        }
+    }
+
+    /// The numbers of these tokens are committed.
+    pub(super) fn forget(&mut self, run: &Assign) {
+        if !self.numbered.is_empty() {
+            run.each().for_each(|(token, _)| _ = self.numbered.remove(&token));
+        }
+        if let Some(session) = self.sessions.get_mut(&run.token.session) {
+            (0..u64::from(run.tokens)).for_each(|i| _ = session.pending.remove(&(run.token.seq + i)));
+        }
+    }
+
+    // ---- view changes ----
+
+    /// From now on tokens need these members. Returns the tokens that this releases.
+    pub(super) fn set_needed(&mut self, now: Time, needed: MemberSet) -> Vec<Staged> {
+        self.needed = needed;
+        self.recount(now, |_, _| {})
+    }
+
+    /// A member has reported anew: of the unreleased tokens it has `staged` and no others. Returns the tokens that this
+    /// releases, since one that no member has is not waited for.
+    pub(super) fn resync(&mut self, now: Time, slot: usize, staged: &[Staged]) -> Vec<Staged> {
+        let has: FxHashSet<Token> = staged.iter().map(|staged| staged.token).collect();
+        self.recount(now, |token, have| {
+            if !has.contains(&token) {
+                have.remove(slot);
+            }
+        })
+    }
+
+    /// Decides anew which unreleased tokens are complete, after `update` has seen the holders of each. Returns the released
+    /// ones, in order. Tokens that are complete no more are late at once, and in their order: members must pull them in it.
+    fn recount(&mut self, now: Time, update: impl Fn(Token, &mut MemberSet)) -> Vec<Staged> {
+        let (mut released, mut late) = (Vec::new(), Vec::new());
+        for (session, Session { pending, queues, .. }) in &mut self.sessions {
+            let token = |seq| Token { shard: self.shard, session: *session, seq };
+            for queue in queues.by_color.values_mut() {
+                queue.complete = 0;
+                for seq in &queue.waiting {
+                    let Some(known) = pending.get_mut(seq) else { continue };
+                    update(token(*seq), &mut known.have);
+                    let was_complete = std::mem::replace(&mut known.complete, self.needed.is_subset(known.have));
+                    queue.complete += usize::from(known.complete);
+                    late.extend((was_complete && !known.complete).then(|| token(*seq)));
+                }
+                queue.release(self.needed, pending, token(0), &mut released);
+            }
+        }
+        late.into_iter().rev().for_each(|token| self.incomplete.push_front((now, token)));
+        released.sort_unstable_by_key(|staged| staged.token);
+        released
+    }
+
+    /// Puts back a released token for which no number was requested. [`Tokens::set_needed`] comes next.
+    pub(super) fn requeue(&mut self, token: Token) {
+        // If its session was closed, its numbers would only become holes.
+        if let Some(Session { pending, queues, .. }) = self.sessions.get_mut(&token.session)
+            && let Some(known) = pending.get(&token.seq)
+        {
+            let queue = queues.of(known.color);
+            queue.insert(token.seq);
+            queue.watermark = queue.watermark.min(token.seq - 1);
+        }
+    }
+
+    /// Whether one of these members has each token that was complete and is not settled.
+    pub(super) fn all_held_by(&self, members: MemberSet) -> bool {
+        let mut pending = self.sessions.values().flat_map(|session| session.pending.values());
+        pending.all(|pending| !pending.complete || !(pending.have & members).is_empty())
+    }
+
+    /// This replica's reports count no more.
+    pub(super) fn forget_member(&mut self, slot: usize) {
+        for pending in self.sessions.values_mut().flat_map(|session| session.pending.values_mut()) {
+            pending.have.remove(slot);
+            pending.differ.remove(slot);
+        }
+    }
+
+    // ---- incomplete tokens ----
+
+    pub(super) fn has_incomplete(&self) -> bool {
+        !self.incomplete.is_empty()
+    }
+
+    /// The members that lack a token which they can pull from a member that is not `stalled`.
+    pub(super) fn lacking(&self, stalled: MemberSet) -> MemberSet {
+        let oldest = self.incomplete.iter().take(MAX_SCANNED).filter_map(|(_, token)| self.awaited(*token));
+        oldest.filter(|late| !late.have.is_subset(stalled)).fold(MemberSet::default(), |all, late| all | late.lacking)
+    }
+
+    /// `None` if the token waits for no report.
+    fn awaited(&self, token: Token) -> Option<Late> {
+        let pending = self.sessions.get(&token.session)?.pending.get(&token.seq)?;
+        let lacking = pending.lacking(self.needed);
+        // Nothing can be pulled from a former member.
+        (!lacking.is_empty()).then_some(Late { token, have: pending.have & self.needed, lacking })
+    }
+
+    /// Drops the oldest tokens as far as they wait for no report, so that [`Tokens::next_deadline`] means something.
+    pub(super) fn prune_incomplete(&mut self) {
+        while self.incomplete.front().is_some_and(|(_, token)| self.awaited(*token).is_none()) {
+            self.incomplete.pop_front();
+        }
+    }
+
+    /// The tokens that are late now; each comes again after the same delay. Where many are, they come again only after
+    /// [`DELAYS_PER_RETRY`] of those: a slow member must not get more to do each time.
+    pub(super) fn take_late(&mut self, now: Time) -> Vec<Late> {
+        let (mut list, are_few) = (Vec::new(), self.incomplete.len() <= MAX_SCANNED);
+        while let Some((_, token)) = self.incomplete.pop_front_if(|(deadline, _)| *deadline <= now) {
+            if let Some(late) = self.awaited(token)
+                && let Some(pending) = self.sessions.get_mut(&token.session).and_then(|s| s.pending.get_mut(&token.seq))
+            {
+                pending.times_late = pending.times_late.saturating_add(1);
+                if are_few || pending.times_late == 1 || pending.times_late.is_multiple_of(DELAYS_PER_RETRY) {
+                    list.push(late);
+                }
+                self.incomplete.push_back((now.after(COMPLETION_DELAY_MICROS), token));
+            }
+        }
+        list
+    }
+
+    // ---- sessions ----
+
+    /// A session begins, or was found by recovery, and then without its nonce.
+    pub(super) fn open(&mut self, now: Time, id: SessionId, nonce: Option<Uuid>) {
+        let (pending, queues) = Default::default();
+        self.sessions.insert(id, Session { nonce, last_used: now, pending, queues });
+        self.nonces.extend(nonce);
+        self.next_expiry.get_or_insert(now.after(SESSION_IDLE_MICROS));
+    }
+
+    pub(super) fn knows(&self, nonce: Uuid) -> bool {
+        self.nonces.contains(&nonce)
+    }
+
+    pub(super) fn sessions(&self) -> usize {
+        self.sessions.len()
+    }
+
+    pub(super) fn is_open(&self, session: SessionId) -> bool {
+        self.sessions.contains_key(&session)
+    }
+
+    /// Its client uses the session, other than by appending.
+    pub(super) fn touch(&mut self, now: Time, id: SessionId) {
+        if let Some(session) = self.sessions.get_mut(&id) {
+            session.last_used = now;
+        }
+    }
+
+    /// Closes a session that its client is done with, and returns whether it did. One with pending tokens stays open until
+    /// it is idle.
+    pub(super) fn close(&mut self, id: SessionId) -> bool {
+        let is_done = self.sessions.get(&id).is_some_and(|session| session.pending.is_empty());
+        if is_done {
+            self.remove(id);
+        }
+        is_done
+    }
+
+    /// Closes the idle sessions and returns them. One with a token that waits for a member's report is not idle; tokens in
+    /// dispute, and complete ones that got no number in all that time, go with their session.
+    pub(super) fn close_idle(&mut self, now: Time) -> Vec<SessionId> {
+        let mut idle = Vec::new();
+        if self.next_expiry.is_some_and(|at| at <= now) {
+            let expiry = |session: &Session| session.last_used.after(SESSION_IDLE_MICROS);
+            for (id, session) in self.sessions.iter_mut().filter(|(_, session)| expiry(session) <= now) {
+                session.last_used = now;
+                if session.pending.values().all(|pending| pending.lacking(self.needed).is_empty()) {
+                    idle.push(*id);
+                }
+            }
+            idle.iter().for_each(|id| self.remove(*id));
+            self.next_expiry = self.sessions.values().map(expiry).min();
+        }
+        idle.sort_unstable();
+        idle
+    }
+
+    fn remove(&mut self, id: SessionId) {
+        match self.sessions.remove(&id).and_then(|session| session.nonce) {
+            Some(nonce) => _ = self.nonces.remove(&nonce),
+            None => self.nonces.clear(), // Any of them may have named it.
+        }
+    }
+
+    /// The least recently used session with nothing pending, if it is unused for a minute at least.
+    pub(super) fn evictable(&self, now: Time) -> Option<SessionId> {
+        let is_unused = |s: &Session| s.pending.is_empty() && s.last_used.after(SESSION_SPARE_MICROS) <= now;
+        let unused = self.sessions.iter().filter(|(_, session)| is_unused(session));
+        unused.map(|(id, session)| (session.last_used, *id)).min().map(|(_, id)| id)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use flexlog_protocol::{Epoch, Lsn, SeqNum};
+
+    const START: Time = Time(1_000);
+    const SESSION: SessionId = SessionId { epoch: Epoch(1), lsn: Lsn(2) };
+
+    fn staged(seq: u64) -> Staged {
+        let token = Token { shard: ShardId(4), session: SESSION, seq };
+        Staged { token, color: Color(1), records: 2, digest: 77 }
+    }
+
+    fn tokens() -> Tokens {
+        let mut tokens = Tokens::new(ShardId(4), MemberSet::first(3));
+        tokens.open(START, SESSION, Some(Uuid::from_u128(5)));
+        tokens
+    }
+
+    /// What becomes complete, what is in conflict, how many are not counted.
+    fn report(tokens: &mut Tokens, now: Time, member: usize, list: &[Staged]) -> (Vec<Staged>, Vec<Token>, u64) {
+        let mut ignored = Ignored::default();
+        let (complete, conflicts) = tokens.report(now, member, list, &mut ignored);
+        (complete, conflicts, ignored.total())
+    }
+
+    #[test]
+    fn a_token_is_complete_once_when_all_have_it() {
+        let mut t = tokens();
+        assert_eq!(report(&mut t, START, 0, &[staged(1), staged(2)]), (vec![], vec![], 0));
+        assert_eq!(report(&mut t, START, 0, &[staged(1)]), (vec![], vec![], 0), "the same member again");
+        assert_eq!(report(&mut t, START, 2, &[staged(1)]), (vec![], vec![], 0));
+        assert_eq!(report(&mut t, START, 1, &[staged(2), staged(1)]), (vec![staged(1)], vec![], 0));
+        assert_eq!(report(&mut t, START, 2, &[staged(1)]), (vec![], vec![], 0), "complete already");
+        assert_eq!(t.pending(), 2);
+        t.forget(&Assign::one(staged(1).token, Color(1), SeqNum::MIN, 2));
+        assert_eq!(t.pending(), 1);
+    }
+
+    #[test]
+    fn what_a_closed_session_had_complete_is_so_no_more() {
+        let mut t = tokens();
+        (0..3).for_each(|member| _ = report(&mut t, START, member, &[staged(1)]));
+        t.requeue(staged(1).token);
+        assert_eq!(t.set_needed(START, MemberSet::first(3)), [staged(1)]);
+        let idle = START.after(SESSION_IDLE_MICROS);
+        assert_eq!(t.close_idle(idle), [SESSION]);
+        t.requeue(staged(1).token);
+        assert_eq!(t.set_needed(START, MemberSet::first(3)), []);
+    }
+
+    #[test]
+    fn what_differs_is_told_once_and_never_complete() {
+        let others = [
+            Staged { digest: 78, ..staged(1) },
+            Staged { records: 3, ..staged(1) },
+            Staged { color: Color(2), ..staged(1) },
+        ];
+        for other in others {
+            let mut t = tokens();
+            report(&mut t, START, 0, &[staged(1)]);
+            assert_eq!(report(&mut t, START, 1, &[other]), (vec![], vec![other.token], 0));
+            assert_eq!(report(&mut t, START, 1, &[other]), (vec![], vec![], 0));
+            assert_eq!(report(&mut t, START, 2, &[staged(1)]), (vec![], vec![], 0));
+            t.prune_incomplete();
+            assert!(!t.has_incomplete(), "no member is asked to pull it");
+        }
+    }
+
+    #[test]
+    fn reports_of_no_open_session_are_not_counted() {
+        let mut t = tokens();
+        let mut elsewhere = staged(1);
+        elsewhere.token.shard = ShardId(5);
+        let mut unknown = staged(1);
+        unknown.token.session.lsn = Lsn(3);
+        let empty = Staged { records: 0, ..staged(1) };
+        assert_eq!(report(&mut t, START, 0, &[elsewhere, unknown, empty, staged(1)]), (vec![], vec![], 3));
+        assert_eq!(t.pending(), 1);
+    }
+
+    #[test]
+    fn what_is_late_comes_again_until_it_is_complete() {
+        let mut t = tokens();
+        report(&mut t, START, 0, &[staged(1), staged(2), staged(3)]);
+        report(&mut t, START, 1, &[staged(1), staged(2)]);
+        report(&mut t, START, 2, &[staged(1)]);
+        t.prune_incomplete();
+        let due = START.after(COMPLETION_DELAY_MICROS);
+        assert_eq!(t.next_deadline(), Some(due));
+        assert_eq!(t.take_late(Time(due.0 - 1)), []);
+        let expected = |have: usize, lacking: &[usize], seq| {
+            let mut set = MemberSet::default();
+            lacking.iter().for_each(|member| assert!(set.insert(*member)));
+            Late { token: staged(seq).token, have: MemberSet::first(have), lacking: set }
+        };
+        assert_eq!(t.take_late(due), [expected(2, &[2], 2), expected(1, &[1, 2], 3)]);
+        assert_eq!(t.take_late(due), []);
+        report(&mut t, due, 2, &[staged(2)]);
+        report(&mut t, due, 1, &[staged(3)]);
+        assert_eq!(t.take_late(due.after(COMPLETION_DELAY_MICROS)), [expected(2, &[2], 3)]);
+    }
+
+    #[test]
+    fn many_that_are_late_come_again_seldom() {
+        let mut t = tokens();
+        report(&mut t, START, 0, &(1..=1000).map(staged).collect::<Vec<_>>());
+        let late: Vec<_> = (1..=11).map(|nth| t.take_late(START.after(nth * COMPLETION_DELAY_MICROS)).len()).collect();
+        assert_eq!(late, [1000, 0, 0, 0, 0, 0, 0, 0, 0, 1000, 0]);
+    }
+
+    #[test]
+    fn a_session_that_is_used_otherwise_is_not_idle() {
+        let mut t = tokens();
+        t.touch(START.after(1), SESSION);
+        assert_eq!(t.close_idle(START.after(SESSION_IDLE_MICROS)), []);
+        assert_eq!(t.close_idle(START.after(SESSION_IDLE_MICROS).after(1)), [SESSION]);
+    }
+
+    #[test]
+    fn idle_sessions_are_closed() {
+        let mut t = tokens();
+        assert!(t.knows(Uuid::from_u128(5)));
+        let used = START.after(500);
+        (0..3).for_each(|member| _ = report(&mut t, used, member, &[staged(1)]));
+        assert_eq!(t.take_late(used.after(COMPLETION_DELAY_MICROS)), []);
+        assert_eq!(t.close_idle(START.after(SESSION_IDLE_MICROS)), [], "it was used since");
+        let idle = used.after(SESSION_IDLE_MICROS);
+        assert_eq!(t.next_deadline(), Some(idle));
+        assert_eq!(t.close_idle(idle), [SESSION]);
+        assert_eq!((t.sessions(), t.pending(), t.next_deadline()), (0, 0, None));
+        assert!(!t.is_open(SESSION) && !t.knows(Uuid::from_u128(5)));
+    }
+
+    #[test]
+    fn a_session_is_closed_for_its_client_unless_something_of_it_is_pending() {
+        let mut t = tokens();
+        assert!(!t.close(SessionId { lsn: Lsn(3), ..SESSION }), "of no open session");
+        let closes = |t: &mut Tokens| (t.close(SESSION), t.is_open(SESSION));
+        report(&mut t, START, 0, &[staged(1)]);
+        assert_eq!(closes(&mut t), (false, true), "members are awaited");
+        (1..3).for_each(|member| _ = report(&mut t, START, member, &[staged(1)]));
+        assert_eq!(closes(&mut t), (false, true), "complete, and its number not committed");
+        t.forget(&Assign::one(staged(1).token, Color(1), SeqNum::MIN, 2));
+        assert_eq!(closes(&mut t), (true, false));
+        assert_eq!((t.close(SESSION), t.knows(Uuid::from_u128(5))), (false, false));
+    }
+
+    #[test]
+    fn the_session_to_spare_is_the_one_that_is_idle_for_longest() {
+        let session = |lsn| SessionId { lsn: Lsn(lsn), ..SESSION };
+        let mut t = tokens();
+        t.open(START.after(2), session(3), None);
+        t.open(START.after(1), session(4), None);
+        report(&mut t, START, 0, &[staged(1)]);
+        let spare = START.after(1 + SESSION_SPARE_MICROS);
+        assert_eq!(t.evictable(Time(spare.0 - 1)), None, "the oldest has something pending");
+        assert_eq!((t.evictable(spare), t.evictable(spare.after(1))), (Some(session(4)), Some(session(4))));
+        assert!(t.close(session(4)));
+        assert_eq!((t.evictable(spare), t.evictable(spare.after(1))), (None, Some(session(3))));
+    }
+
+    #[test]
+    fn a_nonce_counts_again_once_the_session_that_it_may_name_is_closed() {
+        let (known, other) = (Uuid::from_u128(5), SessionId { epoch: Epoch(1), lsn: Lsn(3) });
+        for (nonce, still_known) in [(None, false), (Some(Uuid::from_u128(6)), true)] {
+            let mut t = Tokens::new(ShardId(4), MemberSet::first(3));
+            t.open(START, other, nonce);
+            t.open(START.after(1), SESSION, Some(known));
+            assert_eq!(t.close_idle(START.after(SESSION_IDLE_MICROS)), [other]);
+            assert_eq!(t.knows(known), still_known);
+        }
+    }
+
+    #[test]
+    fn a_session_is_not_idle_while_a_member_is_awaited() {
+        let mut t = tokens();
+        report(&mut t, START, 0, &[staged(1)]);
+        assert_eq!(t.close_idle(START.after(SESSION_IDLE_MICROS)), []);
+        (1..3).for_each(|member| _ = report(&mut t, START, member, &[Staged { digest: 1, ..staged(1) }]));
+        assert_eq!(t.close_idle(START.after(3 * SESSION_IDLE_MICROS)), [SESSION], "a dispute is not waited for");
+    }
+
+    #[test]
+    fn what_an_earlier_incarnation_numbered_is_not_pending() {
+        let mut tokens = tokens();
+        let run = Assign::one(staged(1).token, Color(1), SeqNum::new(Epoch(1), 0), 2);
+        tokens.mark_numbered(&run);
+        let late = report(&mut tokens, START, 0, &[staged(1), staged(2)]);
+        assert_eq!((late, tokens.pending()), ((vec![], vec![], 0), 1), "only the other one");
+        tokens.forget(&run);
+        report(&mut tokens, START, 0, &[staged(1)]);
+        assert_eq!(tokens.pending(), 1, "nor once that is committed");
+    }
+
+    #[test]
+    fn a_session_s_tokens_of_a_color_come_in_order() {
+        let mut t = tokens();
+        let blue = Staged { color: Color(2), ..staged(3) };
+        report(&mut t, START, 0, &[staged(1), staged(2), blue, staged(4)]);
+        report(&mut t, START, 1, &[staged(1), staged(2), blue, staged(4)]);
+        let others = [staged(2), blue, staged(4)];
+        assert_eq!(report(&mut t, START, 2, &others), (vec![blue], vec![], 0), "another color does not wait");
+        let all = vec![staged(1), staged(2), staged(4)];
+        assert_eq!(report(&mut t, START, 2, &[staged(1)]), (all, vec![], 0));
+    }
+
+    #[test]
+    fn a_token_that_comes_too_late_is_never_released() {
+        let mut t = tokens();
+        (0..3).for_each(|member| _ = report(&mut t, START, member, &[staged(2)]));
+        (0..3).for_each(|member| assert_eq!(report(&mut t, START, member, &[staged(1)]), (vec![], vec![], 0)));
+        assert_eq!(t.pending(), 1);
+        let blue = |member| report(&mut t, START, member, &[Staged { color: Color(2), ..staged(1) }]).0.len();
+        assert_eq!((0..3).map(blue).sum::<usize>(), 1, "another color has an order of its own");
+    }
+
+    #[test]
+    fn a_token_that_cannot_complete_is_not_waited_for() {
+        // Two members disagree on the first, and only one that is dropped has the second.
+        let mut t = tokens();
+        report(&mut t, START, 0, &[staged(1), staged(2), staged(3)]);
+        report(&mut t, START, 1, &[Staged { digest: 1, ..staged(1) }, staged(3)]);
+        assert_eq!(report(&mut t, START, 2, &[staged(3)]), (vec![], vec![], 0));
+        let others = MemberSet::from_iter([1, 2]);
+        assert_eq!(t.set_needed(START, others), [staged(3)]);
+    }
+
+    #[test]
+    fn what_is_taken_back_keeps_its_place() {
+        let mut t = tokens();
+        (0..3).for_each(|member| _ = report(&mut t, START, member, &[staged(1), staged(2), staged(3)]));
+        // The new member has the last one only.
+        report(&mut t, START, 3, &[staged(3)]);
+        (2..=3).for_each(|seq| t.requeue(staged(seq).token));
+        assert_eq!(t.set_needed(START, MemberSet::first(4)), []);
+        assert_eq!(t.take_late(START).len(), 1);
+        assert_eq!(report(&mut t, START, 3, &[staged(2)]).0, [staged(2), staged(3)]);
+    }
+
+    #[test]
+    fn what_waits_in_its_order_needs_a_new_member_too() {
+        let mut t = tokens();
+        (0..2).for_each(|member| _ = report(&mut t, START, member, &[staged(1), staged(2)]));
+        assert_eq!(report(&mut t, START, 2, &[staged(2)]).0, []);
+        assert_eq!(t.set_needed(START, MemberSet::first(4)), []);
+        assert_eq!(report(&mut t, START, 3, &[staged(1)]).0, []);
+        assert_eq!(report(&mut t, START, 2, &[staged(1)]).0, [staged(1)]);
+        assert_eq!(t.take_late(START).len(), 1, "the new member is to get the other at once");
+        assert_eq!(report(&mut t, START, 3, &[staged(2)]).0, [staged(2)]);
+    }
+
+    #[test]
+    fn what_a_member_has_lost_is_not_waited_for() {
+        let mut t = tokens();
+        // Only the first has the first one, and says later that it has not.
+        report(&mut t, START, 0, &[staged(1), staged(2)]);
+        (1..3).for_each(|member| _ = report(&mut t, START, member, &[staged(2), staged(3)]));
+        assert_eq!(t.resync(START, 0, &[staged(2)]), [staged(2)]);
+        // Another one has the last, and loses it.
+        assert_eq!(t.resync(START, 1, &[]), []);
+        assert_eq!(report(&mut t, START, 0, &[staged(3)]).0, []);
+        assert_eq!(report(&mut t, START, 1, &[staged(3)]).0, [staged(3)]);
+    }
+
+    #[test]
+    fn a_session_remembers_few_colors() {
+        let mut t = tokens();
+        for seq in 1..=4 * TOKEN_WINDOW {
+            let one = Staged { color: Color(seq), ..staged(seq) };
+            (0..3).for_each(|member| _ = report(&mut t, START, member, &[one]));
+            t.forget(&Assign::one(one.token, one.color, SeqNum::MIN, 2));
+        }
+        assert!(t.sessions[&SESSION].queues.by_color.len() as u64 <= 2 * TOKEN_WINDOW + 1);
+        (0..3).for_each(|member| assert_eq!(report(&mut t, START, member, &[staged(1)]).0, []));
+    }
+}

@@ -1,0 +1,306 @@
+//! Membership: the view, the proposed one, and one learner on its way in.
+//!
+//! Completion, commit and confirmation need every member *in force*: of the view, and also of the proposed one until the
+//! outcome is known. It promises that views are proposed one at a time, never below `min_view`, and only of replicas that
+//! follow this leader; metadata's answer is taken as it is. The clock decides only when to give up on a learner (I11).
+
+use std::collections::BTreeMap;
+
+use flexlog_protocol::limits::{ADD_PAUSE_MICROS, LEARNER_TIMEOUT_MICROS, MAX_ADD_PAUSE_MICROS};
+use flexlog_protocol::{ReplicaId, Time, View, ViewNumber};
+
+use super::members::{MAX_MEMBERS, MemberSet};
+use crate::checks::ensure;
+
+/// The outcome of a proposed view change.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ViewOutcome {
+    /// Metadata has the new view.
+    Applied,
+    /// Metadata has the old view, and this incarnation holds the position.
+    Refused,
+    /// Another incarnation holds the position.
+    Deposed,
+    /// Metadata does not answer, and was not asked for the change. Only for one that adds a replica: that can wait.
+    Away,
+}
+
+/// How far a learner has come.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Step {
+    /// Its report is awaited.
+    Sealing,
+    /// It copies what it lacks from a donor.
+    Copying,
+    /// It is sent every entry.
+    Following,
+    /// Writes are paused until it has every entry, or until this time.
+    CatchingUp(Time),
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Learner {
+    slot: usize,
+    step: Step,
+    progress: Time,
+}
+
+/// When a replica may be tried as a learner again, and the delay after its next failure.
+#[derive(Clone, Copy, Debug)]
+struct Backoff {
+    until: Time,
+    next: u64,
+}
+
+#[derive(Debug)]
+pub(super) struct Views {
+    /// That of the last change known to be applied.
+    view: View,
+    proposed: Option<View>,
+    pub(super) min_view: usize,
+    /// By slot.
+    ids: Vec<ReplicaId>,
+    learner: Option<Learner>,
+    /// Members that have lost messages: they are sent no entry until they have reported again.
+    pub(super) unsynced: MemberSet,
+    /// The replicas of the shard; empty while unknown.
+    registered: Vec<ReplicaId>,
+    /// Reachable replicas outside of the view.
+    candidates: Vec<ReplicaId>,
+    backoffs: BTreeMap<ReplicaId, Backoff>,
+    aborted_learners: usize,
+}
+
+impl Views {
+    pub(super) fn new(view: View) -> Self {
+        Self {
+            ids: view.members.clone(),
+            min_view: view.members.len(),
+            view,
+            proposed: None,
+            learner: None,
+            unsynced: MemberSet::default(),
+            registered: Vec::new(),
+            candidates: Vec::new(),
+            backoffs: BTreeMap::new(),
+            aborted_learners: 0,
+        }
+    }
+
+    pub(super) fn view(&self) -> &View {
+        &self.view
+    }
+
+    pub(super) fn id(&self, slot: usize) -> ReplicaId {
+        self.ids[slot]
+    }
+
+    fn slot(&self, id: ReplicaId) -> Option<usize> {
+        self.ids.iter().take(MAX_MEMBERS).position(|known| *known == id)
+    }
+
+    /// The slot of a member in force, or of the learner; the leader listens to no other replica.
+    pub(super) fn slot_of(&self, id: ReplicaId) -> Option<usize> {
+        self.slot(id).filter(|slot| self.in_force().contains(*slot) || self.learner() == Some(*slot))
+    }
+
+    fn set_of(&self, ids: &[ReplicaId]) -> MemberSet {
+        ids.iter().filter_map(|id| self.slot(*id)).collect()
+    }
+
+    pub(super) fn members(&self) -> MemberSet {
+        self.set_of(&self.view.members)
+    }
+
+    /// The members' slots, in the order of the view.
+    pub(super) fn in_order(&self) -> Vec<usize> {
+        self.view.members.iter().filter_map(|id| self.slot(*id)).collect()
+    }
+
+    pub(super) fn in_force(&self) -> MemberSet {
+        self.members() | self.set_of(self.proposed.as_ref().map_or(&[], |next| &next.members))
+    }
+
+    /// The replicas that are sent every entry.
+    pub(super) fn recipients(&self) -> MemberSet {
+        (self.in_force() | self.learner().filter(|_| self.learner_follows()).into_iter().collect()) - self.unsynced
+    }
+
+    pub(super) fn validate(&self) -> Result<(), &'static str> {
+        let Some(next) = &self.proposed else { return Ok(()) };
+        ensure(next.number.0 == self.view.number.0.saturating_add(1), "a proposed view follows the current one")?;
+        ensure(next.members.len() >= self.min_view.min(self.view.members.len()), "no view shrinks below min_view")?;
+        let joining = self.in_force() - self.members();
+        ensure(joining.iter().all(|slot| self.learner() == Some(slot)), "only the learner joins the view")
+    }
+
+    // ---- view changes ----
+
+    pub(super) fn is_changing(&self) -> bool {
+        self.proposed.is_some()
+    }
+
+    fn successor(&self, gone: MemberSet) -> View {
+        let stays = |id: &ReplicaId| self.slot(*id).is_some_and(|slot| !gone.contains(slot));
+        let members = self.view.members.iter().copied().filter(stays).collect();
+        View { number: ViewNumber(self.view.number.0.saturating_add(1)), members }
+    }
+
+    /// The next view without these members, if it may be proposed now.
+    pub(super) fn without(&self, gone: MemberSet) -> Option<View> {
+        let stay = self.members() - gone;
+        (!self.is_changing() && stay.len() >= self.min_view && stay != self.members()).then(|| self.successor(gone))
+    }
+
+    /// The next view with the learner and without these members, if it may be proposed now.
+    pub(super) fn with_learner(&self, gone: MemberSet) -> Option<View> {
+        let learner = self.learner().filter(|_| !self.is_changing())?;
+        let mut next = self.successor(gone);
+        next.members.push(self.ids[learner]);
+        next.members.sort_unstable();
+        Some(next)
+    }
+
+    pub(super) fn propose(&mut self, next: View) {
+        self.proposed = Some(next);
+    }
+
+    /// Takes the outcome of the proposal. Returns whether the view has changed.
+    pub(super) fn decide(&mut self, now: Time, applied: bool) -> bool {
+        let Some(next) = self.proposed.take() else { return false };
+        if !applied {
+            if self.writes_paused() {
+                self.set_step(Step::Following);
+            }
+            return false;
+        }
+        for id in std::mem::replace(&mut self.view, next).members {
+            if !self.view.members.contains(&id) {
+                // It may be slow and not gone.
+                self.candidates.push(id);
+                self.back_off(now, id);
+            }
+        }
+        let members = self.members();
+        self.learner.take_if(|learner| members.contains(learner.slot));
+        let is_registered = |id: &ReplicaId| self.registered.is_empty() || self.registered.contains(id);
+        self.candidates.retain(|id| !self.view.members.contains(id) && is_registered(id));
+        true
+    }
+
+    pub(super) fn register(&mut self, replicas: Vec<ReplicaId>) {
+        self.candidates.retain(|id| replicas.contains(id));
+        self.registered = replicas;
+    }
+
+    /// Members that are no longer registered, once all registered replicas have joined.
+    pub(super) fn retired(&self) -> MemberSet {
+        let joined = !self.registered.is_empty() && self.registered.iter().all(|id| self.view.members.contains(id));
+        if joined { self.members() - self.set_of(&self.registered) } else { MemberSet::default() }
+    }
+
+    /// Whether a view change is in progress or still to come.
+    pub(super) fn has_work(&self) -> bool {
+        self.learner.is_some() || self.is_changing() || !self.candidates.is_empty() || !self.retired().is_empty()
+    }
+
+    /// Whether the shard has replicas enough to do without a member.
+    pub(super) fn has_spare(&self) -> bool {
+        self.members().len() + self.candidates.len() > self.min_view
+    }
+
+    // ---- learners ----
+
+    /// Returns whether the replica is outside of the view.
+    pub(super) fn mark_reachable(&mut self, now: Time, id: ReplicaId) -> bool {
+        // Whatever made it fail, it begins anew.
+        if let Some(backoff) = self.backoffs.get_mut(&id) {
+            backoff.until = backoff.until.min(now.after(ADD_PAUSE_MICROS));
+        }
+        let is_outside = !self.view.members.contains(&id);
+        if is_outside && !self.candidates.contains(&id) {
+            self.candidates.push(id);
+        }
+        is_outside
+    }
+
+    /// The replica is no candidate any more, and no learner unless it is in the proposed view.
+    pub(super) fn mark_unreachable(&mut self, now: Time, id: ReplicaId) {
+        self.candidates.retain(|other| *other != id);
+        let is_proposed = self.proposed.as_ref().is_some_and(|next| next.members.contains(&id));
+        if !is_proposed && self.learner().is_some_and(|slot| self.ids[slot] == id) {
+            self.abort_learner(now);
+        }
+    }
+
+    /// Chooses a learner, which is to be sealed. `unfit` members come before the candidates: they lack less.
+    pub(super) fn start_learner(&mut self, now: Time, unfit: MemberSet) -> Option<usize> {
+        let is_full = self.view.members.len() >= MAX_MEMBERS && unfit.is_empty();
+        if self.learner.is_some() || self.is_changing() || is_full {
+            return None;
+        }
+        let is_due = |id: &ReplicaId| self.backoffs.get(id).is_none_or(|backoff| backoff.until <= now);
+        let id = unfit.iter().map(|slot| self.ids[slot]).chain(self.candidates.iter().copied()).find(is_due)?;
+        if self.slot(id).is_none() && self.ids.len() < MAX_MEMBERS {
+            self.ids.push(id);
+        }
+        self.learner = Some(Learner { slot: self.slot(id)?, step: Step::Sealing, progress: now });
+        self.learner()
+    }
+
+    /// The learner, if any, does not join now; it is tried again after a growing delay.
+    pub(super) fn abort_learner(&mut self, now: Time) {
+        if let Some(learner) = self.learner.take() {
+            self.aborted_learners += 1;
+            self.back_off(now, self.ids[learner.slot]);
+        }
+    }
+
+    fn back_off(&mut self, now: Time, id: ReplicaId) {
+        let backoff = self.backoffs.entry(id).or_insert(Backoff { until: now, next: ADD_PAUSE_MICROS });
+        *backoff = Backoff { until: now.after(backoff.next), next: (backoff.next * 2).min(MAX_ADD_PAUSE_MICROS) };
+    }
+
+    /// The donor among these. It rotates with every aborted learner, since one that died silently never answers.
+    pub(super) fn choose_donor(&self, slots: &[usize]) -> Option<usize> {
+        slots.get(self.aborted_learners % slots.len().max(1)).copied()
+    }
+
+    /// The learner's slot.
+    pub(super) fn learner(&self) -> Option<usize> {
+        self.learner.map(|learner| learner.slot)
+    }
+
+    pub(super) fn step(&self) -> Option<Step> {
+        self.learner.map(|learner| learner.step)
+    }
+
+    pub(super) fn set_step(&mut self, step: Step) {
+        self.learner = self.learner.map(|learner| Learner { step, ..learner });
+    }
+
+    /// Whether the learner is sent every entry.
+    pub(super) fn learner_follows(&self) -> bool {
+        matches!(self.step(), Some(Step::Following | Step::CatchingUp(_)))
+    }
+
+    /// Whether no entry may be written now.
+    pub(super) fn writes_paused(&self) -> bool {
+        matches!(self.step(), Some(Step::CatchingUp(_)))
+    }
+
+    pub(super) fn note_progress(&mut self, now: Time, slot: usize) {
+        if let Some(learner) = self.learner.as_mut().filter(|learner| learner.slot == slot) {
+            learner.progress = now;
+        }
+    }
+
+    /// Whether the learner was silent for too long, or did not catch up in time. `timeout` is that of members.
+    pub(super) fn learner_is_late(&self, now: Time, timeout: u64) -> bool {
+        let deadline = |learner: Learner| match learner.step {
+            Step::CatchingUp(until) => until,
+            _ => learner.progress.after(LEARNER_TIMEOUT_MICROS.max(timeout)),
+        };
+        !self.is_changing() && self.learner.is_some_and(|learner| deadline(learner) <= now)
+    }
+}
