@@ -1,10 +1,9 @@
 #![allow(clippy::unwrap_used, reason = "tests")]
 //! Whole trees of positions, leaves and model members, under any interleaving of messages: late, lost or from processes
-//! that were replaced and do not know it, with positions claimed again at any moment. Planted faults show that the checks
-//! can fail.
+//! that were replaced and do not know it, with positions claimed again at any moment. A root with one shard is the case
+//! that tests a leaf most closely. Planted faults show that the checks can fail.
 
 mod checker;
-#[path = "../ordering/member.rs"]
 mod member;
 mod process;
 mod shape;
@@ -19,15 +18,21 @@ use world::{Plant, Reached, World};
 /// A tree, and what happens next, each with two numbers to choose by.
 type Script = (Seed, Vec<(u8, u8, u8)>);
 
-fn scripts() -> impl Strategy<Value = Script> {
-    let seed = (any::<u8>(), prop::collection::vec(any::<u8>(), 1..16));
+fn trees() -> impl Strategy<Value = Script> {
+    let seed =
+        (any::<u8>(), prop::collection::vec(any::<u8>(), 1..16)).prop_map(|(size, bytes)| Seed::Tree(size, bytes));
     (seed, prop::collection::vec(any::<(u8, u8, u8)>(), 100..1500))
+}
+
+fn one_shard() -> impl Strategy<Value = Script> {
+    prop::collection::vec(any::<(u8, u8, u8)>(), 100..1000).prop_map(|steps| (Seed::OneShard, steps))
 }
 
 fn run((seed, steps): &Script, plant: Plant) -> Result<Reached, String> {
     let mut world = World::new(seed, plant);
+    let take = if matches!(seed, Seed::OneShard) { World::shard_step } else { World::tree_step };
     for (step, a, b) in steps {
-        world.step(*step, *a as usize, *b as usize)?;
+        take(&mut world, *step, *a as usize, *b as usize)?;
     }
     world.finish()?;
     Ok(world.reached())
@@ -40,21 +45,58 @@ fn cases() -> u32 {
 proptest! {
     #![proptest_config(ProptestConfig { cases: cases(), failure_persistence: None, ..ProptestConfig::default() })]
     #[test]
-    fn the_rules_hold_in_any_tree_under_any_interleaving(script in scripts()) {
+    fn the_rules_hold_in_any_tree_under_any_interleaving(script in trees()) {
         if let Err(violation) = run(&script, Plant::Nothing) {
             prop_assert!(false, "{}", violation);
         }
     }
 }
 
-fn random_scripts(count: usize) -> impl Iterator<Item = Script> {
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 512, failure_persistence: None, ..ProptestConfig::default() })]
+    #[test]
+    fn the_rules_hold_in_one_shard_under_any_interleaving(script in one_shard()) {
+        if let Err(violation) = run(&script, Plant::Nothing) {
+            prop_assert!(false, "{}", violation);
+        }
+    }
+}
+
+fn sample(scripts: impl Strategy<Value = Script>, count: usize) -> impl Iterator<Item = Script> {
     let mut runner = TestRunner::deterministic();
-    (0..count).filter_map(move |_| Some(scripts().new_tree(&mut runner).ok()?.current()))
+    (0..count).filter_map(move |_| Some(scripts.new_tree(&mut runner).ok()?.current()))
 }
 
 /// The first violation that a planted fault leads to.
 fn found(plant: Plant) -> Option<String> {
-    random_scripts(2000).find_map(|script| run(&script, plant).err())
+    sample(trees(), 2000).find_map(|script| run(&script, plant).err())
+}
+
+fn found_in_one_shard(plant: Plant) -> Option<String> {
+    sample(one_shard(), 100).find_map(|script| run(&script, plant).err())
+}
+
+fn reached(scripts: impl Strategy<Value = Script>) -> Reached {
+    let mut sum = Reached::default();
+    sample(scripts, 100).for_each(|script| sum.add(&run(&script, Plant::Nothing).unwrap()));
+    sum
+}
+
+#[test]
+fn numbering_before_all_members_have_the_record_is_found() {
+    assert!(found_in_one_shard(Plant::ForgedReports).is_some_and(|violation| violation.starts_with("I2")));
+}
+
+#[test]
+fn committing_before_all_members_have_the_entry_is_found() {
+    assert!(found_in_one_shard(Plant::ForgedAcks).is_some_and(|violation| violation.starts_with("I2")));
+}
+
+#[test]
+fn numbering_a_token_twice_is_found() {
+    // In some runs the late reports ask for more numbers than an epoch has, and the shard stalls instead.
+    let mut violations = sample(one_shard(), 100).filter_map(|script| run(&script, Plant::LateReports).err());
+    assert!(violations.any(|violation| violation.starts_with("I1")));
 }
 
 #[test]
@@ -87,10 +129,17 @@ fn requests_answered_out_of_order_are_found() {
 /// The scripts reach what they are meant to reach.
 #[test]
 fn runs_are_not_idle() {
-    let mut sum = Reached::default();
-    random_scripts(100).for_each(|script| sum.add(&run(&script, Plant::Nothing).unwrap()));
+    let sum = reached(trees());
     let Reached { numbered, wide, holes, ends, tails, merges, lost, full, replaced: [root, inner, leaf] } = sum;
     assert!(numbered > 3000 && wide > 1000 && ends > 200 && tails > 1000 && merges > 20, "{sum:?}");
     assert!(root > 50 && inner > 50 && leaf > 50, "{sum:?}");
     assert!(holes > 3 && lost > 50 && full > 0, "{sum:?}");
+}
+
+#[test]
+fn runs_of_one_shard_are_not_idle() {
+    let sum = reached(one_shard());
+    let Reached { numbered, holes, ends, tails, full, replaced: [root, ..], .. } = sum;
+    assert!(numbered > 1000 && ends > 100 && tails > 100 && root > 200, "{sum:?}");
+    assert!(holes > 0 && full > 0, "{sum:?}");
 }

@@ -29,18 +29,19 @@ pub fn incarnation(position: usize, epoch: u32) -> Incarnation {
 }
 
 impl Process {
-    pub fn new(shape: &Shape, me: Incarnation, limit: u32, members: usize) -> Self {
+    pub fn new(shape: &Shape, me: Incarnation) -> Self {
         let position = me.position.0 as usize;
         let place = &shape.places[position];
         let positions = place.children.iter().map(|child| Child::Position(Position(*child as u32)));
         let shards = place.shards.iter().map(|shard| Child::Shard(ShardId(*shard as u32)));
         let children: Vec<Child> = positions.chain(shards).collect();
-        let view = View { number: ViewNumber(1), members: (0..members as u32).map(ReplicaId).collect() };
+        let view =
+            View { number: ViewNumber(1), members: (0..shape.members[position] as u32).map(ReplicaId).collect() };
         let leaf = |shard: &usize| (*shard, ShardLeader::new(me, ShardId(*shard as u32), view.clone()));
         Self {
             position,
             me,
-            sequencer: Sequencer::new(me, place.parent.is_none(), &children).with_limit(limit),
+            sequencer: Sequencer::new(me, place.parent.is_none(), &children).with_limit(shape.epoch_limit),
             leaves: place.shards.iter().map(leaf).collect(),
             to_leaf: BTreeMap::new(),
             to_tree: BTreeMap::new(),

@@ -9,7 +9,13 @@ const MAX_SHARDS: usize = 6;
 const MAX_WIDTH: usize = 4;
 
 /// What a tree is made of.
-pub type Seed = (u8, Vec<u8>);
+#[derive(Clone, Debug)]
+pub enum Seed {
+    /// A root with one shard of three members, two narrow colors, and short epochs.
+    OneShard,
+    /// The height and the size of the views, then bytes to branch by.
+    Tree(u8, Vec<u8>),
+}
 
 #[derive(Default)]
 pub struct Place {
@@ -23,13 +29,26 @@ pub struct Shape {
     pub places: Vec<Place>,
     /// By shard: its position, and its colors, owned by that and by each position above.
     pub shards: Vec<(usize, Vec<Color>)>,
+    /// By position: how many members its shards have.
+    pub members: Vec<usize>,
+    /// Numbers of a color in one epoch.
+    pub epoch_limit: u32,
+    /// The most records staged without a number. Their request must fit into an epoch: in a tree also one that was
+    /// repeated again and again, for children that were replaced since.
+    pub open_records: u32,
 }
 
 impl Shape {
     pub fn new(seed: &Seed) -> Self {
-        let mut shape = Self { places: Vec::new(), shards: Vec::new() };
-        let mut bytes = seed.1.iter().copied().cycle();
-        shape.grow(None, usize::from(seed.0 % 5) + 1, &mut || bytes.next().unwrap_or_default());
+        let Seed::Tree(size, bytes) = seed else {
+            let places = vec![Place { shards: vec![0], ..Place::default() }];
+            let shards = vec![(0, vec![Color(0), Color(1)])];
+            return Self { places, shards, members: vec![3], epoch_limit: 24, open_records: 24 };
+        };
+        let mut shape = Self { places: vec![], shards: vec![], members: vec![], epoch_limit: 64, open_records: 8 };
+        let mut bytes = bytes.iter().copied().cycle();
+        shape.grow(None, usize::from(size % 5) + 1, &mut || bytes.next().unwrap_or_default());
+        shape.members = (0..shape.places.len()).map(|position| 1 + (usize::from(size / 5) + position) % 2).collect();
         shape.paint();
         shape
     }

@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use flexlog_protocol::limits::COMPLETION_DELAY_MICROS;
+use flexlog_protocol::limits::{COMPLETION_DELAY_MICROS, SESSION_IDLE_MICROS};
 use flexlog_protocol::peer::{FromParent, LeaderEnvelope, PositionEnvelope, Range, Staged, ToLeaf, ToMember, ToParent};
-use flexlog_protocol::{Color, Position, ReplicaId, SeqNum, SessionId, ShardId, Time};
+use flexlog_protocol::{Color, Epoch, Position, ReplicaId, SeqNum, SessionId, ShardId, Time, Token};
 use flexlog_sequencer::{Input, LeaderPhase, Output, tree};
 
 use crate::checker::Checker;
@@ -13,11 +13,6 @@ use crate::process::{Process, incarnation};
 use crate::shape::{Seed, Shape};
 
 mod clients;
-
-/// Numbers of a color in one epoch; and the most records staged without a number: a request that was asked again and
-/// again, for children that were replaced since, must still fit.
-const EPOCH_LIMIT: u32 = 64;
-const OPEN_RECORDS: u32 = 8;
 
 /// A fault that the checks must find.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -33,6 +28,12 @@ pub enum Plant {
     SplitOffByOne,
     /// Grants of an owner overtake each other.
     OutOfOrder,
+    /// A leaf takes one member's report for those of all.
+    ForgedReports,
+    /// A leaf takes one member's acknowledgement for those of all.
+    ForgedAcks,
+    /// Members report tokens again whose numbers they have acknowledged.
+    LateReports,
 }
 
 /// How much happened.
@@ -77,12 +78,20 @@ enum Message {
     ToLeaf(LeaderEnvelope<ToLeaf>),
 }
 
+#[derive(Default)]
 struct Shard {
     position: usize,
     members: Vec<Member>,
     settled: usize,
-    session: Option<SessionId>,
+    /// All that ever began, in order.
+    sessions: Vec<SessionId>,
     appends: Vec<Staged>,
+    /// Whether a member was sent another append under a known token.
+    disputed: bool,
+    /// Tokens that all members hold alike, or held.
+    complete: BTreeMap<Token, Staged>,
+    /// How many numbers each leader has requested.
+    ordered: BTreeMap<(Epoch, Color), u32>,
     /// Open questions: member, color, and what the answer may not be below.
     asks: BTreeMap<u64, (usize, Color, SeqNum)>,
 }
@@ -109,11 +118,8 @@ impl World {
         let shape = Shape::new(seed);
         let shard = |at: usize| Shard {
             position: shape.shards[at].0,
-            members: (0..1 + (usize::from(seed.0) / 5 + shape.shards[at].0) % 2).map(|_| Member::default()).collect(),
-            settled: 0,
-            session: None,
-            appends: Vec::new(),
-            asks: BTreeMap::new(),
+            members: (0..shape.members[shape.shards[at].0]).map(|_| Member::default()).collect(),
+            ..Shard::default()
         };
         let mut world = Self {
             plant,
@@ -145,15 +151,16 @@ impl World {
         self.reached
     }
 
-    pub fn step(&mut self, step: u8, a: usize, b: usize) -> Result<(), String> {
+    /// The next event of a tree: most happen between its positions.
+    pub fn tree_step(&mut self, step: u8, a: usize, b: usize) -> Result<(), String> {
         let position = a % self.current.len();
         match step {
             0..=29 => self.append(a, b),
-            30..=44 => self.send_again(a, b),
+            30..=44 => self.send_again(a, b % 4, 0),
             45..=149 => (0..=b % 4).try_for_each(|_| self.deliver_some(a * 31 + b / 4))?,
             150..=189 => (0..=b % 4).try_for_each(|_| self.deliver_inside(a * 31 + b / 4))?,
             190..=214 => self.flush(a * 31 + b)?,
-            215..=219 => self.tick(a)?,
+            215..=219 => self.tick(a, COMPLETION_DELAY_MICROS)?,
             220..=229 => self.ask_tail(a, b),
             230..=235 => self.notice(a, b),
             236..=237 if b.is_multiple_of(4) => self.claim_again(position)?,
@@ -165,11 +172,35 @@ impl World {
         Ok(())
     }
 
+    /// The next event of a single shard: with sessions that come and go, disputes, trims and repeated messages.
+    pub fn shard_step(&mut self, step: u8, a: usize, b: usize) -> Result<(), String> {
+        match step {
+            0..=39 => self.append(a, b),
+            40..=69 => self.send_again(a, b % 16, u64::from(b >= 250)),
+            70..=159 => (0..=b % 4).try_for_each(|_| self.deliver_some(a))?,
+            160..=169 => self.repeat(a),
+            170..=194 => self.deliver_inside(a)?,
+            195..=223 => self.flush(a)?,
+            224..=230 => self.tick(self.current[0], COMPLETION_DELAY_MICROS)?,
+            231..=234 => self.open_session(a, b),
+            235..=242 => self.ask_tail(a, b),
+            243..=245 => self.trim(a, b),
+            246 => self.tick(self.current[0], SESSION_IDLE_MICROS)?,
+            247 => self.close_session(a, b),
+            248 => self.claim_again(0)?,
+            249 => self.replace(0, b),
+            250.. => self.run(3)?,
+        }
+        Ok(())
+    }
+
     /// All that is under way arrives, and then nothing may be left undone.
     pub fn finish(&mut self) -> Result<(), String> {
         for at in 0..self.processes.len() {
             self.processes[at].alive = self.current[self.processes[at].position] == at;
         }
+        // Only the stable of wide colors needs rounds of its own to come to rest.
+        let least_rounds = if self.shape.shards[0].1.iter().any(|color| color.is_wide()) { 20 } else { 0 };
         for round in 0.. {
             for at in self.current.clone() {
                 let position = self.processes[at].position;
@@ -187,9 +218,9 @@ impl World {
                     (0..self.shape.shards[shard].1.len()).for_each(|color| self.ask_tail(shard, color));
                 }
             }
-            (0..self.processes.len()).try_for_each(|at| self.tick(at))?;
+            (0..self.processes.len()).try_for_each(|at| self.tick(at, COMPLETION_DELAY_MICROS))?;
             match self.undone() {
-                None if round >= 20 => return Ok(()),
+                None if round >= least_rounds => return Ok(()),
                 Some(undone) if round > 60 => return Err(undone),
                 _ => {}
             }
@@ -205,9 +236,11 @@ impl World {
             if !process.sequencer.serves() || !status.awaited.is_empty() || status.under_way > 0 {
                 return still(format!("position {} is at {status:?}, of {}", process.position, self.all()));
             }
-            for leaf in process.leaves.values() {
-                let status = leaf.status();
-                if status.phase != LeaderPhase::Serving || status.commit != status.last || status.pending > 0 {
+            for (shard, leaf) in &process.leaves {
+                let (status, shard) = (leaf.status(), &self.shards[*shard]);
+                let staged = shard.members.iter().map(|member| member.staged.len());
+                let disputes = staged.max().filter(|_| shard.disputed).unwrap_or_default();
+                if status.phase != LeaderPhase::Serving || status.commit != status.last || status.pending > disputes {
                     return still(format!(
                         "a leaf of position {} is at {status:?}, of {}",
                         process.position,
@@ -220,8 +253,10 @@ impl World {
             if let Some((member, color, _)) = shard.asks.values().next() {
                 return still(format!("member {member} of shard {at} waits for the tail of {color}"));
             }
+            let differs = |other: &Member, staged: &Staged| other.has(staged.token).is_some_and(|own| own != *staged);
+            let is_agreed = |staged: &Staged| !shard.members.iter().any(|other| differs(other, staged));
             for member in &shard.members {
-                if let Some(staged) = member.staged.values().find(|staged| !member.is_passed(staged)) {
+                if let Some((_, staged)) = member.open().find(|(_, staged)| is_agreed(staged)) {
                     return still(format!("{} is staged and has no number", staged.token));
                 }
                 if member.commit != member.last() {
@@ -249,8 +284,7 @@ impl World {
     /// A process for a position, in a fresh epoch, that knows who its neighbours are.
     fn fresh(&mut self, position: usize) -> usize {
         self.epochs += 1;
-        let members = self.shape.places[position].shards.first().map_or(0, |shard| self.shards[*shard].members.len());
-        let mut process = Process::new(&self.shape, incarnation(position, self.epochs), EPOCH_LIMIT, members);
+        let mut process = Process::new(&self.shape, incarnation(position, self.epochs));
         let place = &self.shape.places[position];
         for neighbour in place.parent.iter().chain(&place.children) {
             process.links.insert(*neighbour, self.current[*neighbour]);
@@ -370,10 +404,27 @@ impl World {
             }
             (Message::ToMember(message), (_, End::Member(shard, member))) => self.member_takes(shard, member, message),
             (Message::ToLeaf(message), (End::Member(shard, member), End::Process(at))) => {
-                let from = ReplicaId(member as u32);
-                self.leaf_input(at, shard, Input::Member { from, message })
+                let is_forged = matches!(
+                    (&message.message, self.plant),
+                    (ToLeaf::Persisted(_), Plant::ForgedReports) | (ToLeaf::Acked(_), Plant::ForgedAcks)
+                );
+                let senders = if is_forged { 0..self.shards[shard].members.len() } else { member..member + 1 };
+                senders
+                    .map(|from| ReplicaId(from as u32))
+                    .try_for_each(|from| self.leaf_input(at, shard, Input::Member { from, message: message.clone() }))
             }
-            _ => Err("a stream between nobody".into()),
+            _ => Err("a message on the wrong stream".into()),
+        }
+    }
+
+    /// A member's next report or acknowledgement will arrive twice.
+    fn repeat(&mut self, a: usize) {
+        let member = End::Member(0, a % self.shards[0].members.len());
+        if let Some(stream) = self.streams.get_mut(&(member, End::Process(self.current[0])))
+            && let Some(Message::ToLeaf(next)) = stream.front()
+            && matches!(next.message, ToLeaf::Persisted(_) | ToLeaf::Acked(_))
+        {
+            stream.push_front(Message::ToLeaf(next.clone()));
         }
     }
 
@@ -478,10 +529,13 @@ impl World {
         Ok(())
     }
 
-    fn tick(&mut self, a: usize) -> Result<(), String> {
-        self.now = self.now.after(COMPLETION_DELAY_MICROS);
+    /// Time passes, and the leaves of one process get a tick if they have asked for it.
+    fn tick(&mut self, a: usize, micros: u64) -> Result<(), String> {
+        self.now = self.now.after(micros);
         let at = a % self.processes.len();
-        let shards: Vec<_> = self.processes[at].leaves.keys().copied().collect();
+        let leaves = self.processes[at].leaves.iter();
+        let due = leaves.filter(|(_, leaf)| leaf.next_deadline().is_some_and(|deadline| deadline <= self.now));
+        let shards: Vec<_> = due.map(|(shard, _)| *shard).collect();
         if self.processes[at].alive {
             shards.into_iter().try_for_each(|shard| self.leaf_input(at, shard, Input::Tick))?;
         }
@@ -565,10 +619,15 @@ impl World {
                     if let ToMember::Stable { upto: colors, .. } = &message.message {
                         colors.iter().for_each(|(color, upto)| self.checker.told_stable(*color, *upto));
                     }
+                    self.shards[shard].check_entries(&message)?;
                     let to = End::Member(shard, to.0 as usize);
                     self.send(End::Process(at), to, Message::ToMember(message));
                 }
                 Output::Parent(message) => {
+                    // Late reports are to be found by the numbers that they lead to.
+                    if self.plant != Plant::LateReports {
+                        self.shards[shard].check_order(self.processes[at].me.epoch, &message)?;
+                    }
                     self.processes[at].to_tree.entry(shard).or_default().push_back(message);
                 }
                 Output::Serving => {}

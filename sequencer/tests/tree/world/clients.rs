@@ -3,20 +3,56 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use flexlog_protocol::peer::{LeaderEnvelope, Range, Staged, ToLeaf, ToMember};
-use flexlog_protocol::{Body, Color, Entry, Incarnation, Lsn, SeqNum, ShardId, Token};
+use flexlog_protocol::peer::{LeaderEnvelope, Range, Staged, ToLeaf, ToMember, ToParent};
+use flexlog_protocol::{Body, Color, Entry, Epoch, Incarnation, Lsn, SeqNum, SessionId, ShardId, Token};
 use uuid::Uuid;
 
-use super::{End, Message, OPEN_RECORDS, Shard, World};
+use super::{End, Message, Plant, Shard, World};
 use crate::checker::raise;
 use crate::member::Member;
+
+impl Shard {
+    /// One of the latest two, which are the likeliest to be open.
+    fn session(&self, which: usize) -> Option<SessionId> {
+        self.sessions.iter().rev().take(1 + which % 2).next_back().copied()
+    }
+
+    /// I2, by name: a token that a leaf numbers is on every member, and alike.
+    pub(super) fn check_entries(&self, sent: &LeaderEnvelope<ToMember>) -> Result<(), String> {
+        let ToMember::Entries { entries, .. } = &sent.message else { return Ok(()) };
+        for entry in entries.iter().filter(|entry| entry.epoch == sent.leaf.epoch) {
+            let Body::Assign(runs) = &entry.body else { continue };
+            let mut tokens = runs.iter().flat_map(|run| run.each()).map(|(token, _)| token);
+            if let Some(token) = tokens.find(|token| !self.complete.contains_key(token)) {
+                return Err(format!("I2: {token} is numbered before all members have it"));
+            }
+        }
+        Ok(())
+    }
+
+    /// I2, by count: a leaf requests no more numbers than complete tokens need.
+    pub(super) fn check_order(&mut self, leaf: Epoch, message: &ToParent) -> Result<(), String> {
+        let ToParent::Order { color, count, .. } = message else { return Ok(()) };
+        let was_numbered = |token: &Token| {
+            self.members.iter().any(|member| member.numbered.get(token).is_some_and(|(_, epoch)| *epoch < leaf))
+        };
+        let of_color = self.complete.values().filter(|staged| staged.color == *color && !was_numbered(&staged.token));
+        let most: u32 = of_color.map(|staged| staged.records).sum();
+        let ordered = self.ordered.entry((leaf, *color)).or_default();
+        *ordered += count;
+        if *ordered > most {
+            return Err(format!("I2: {ordered} numbers of {color} are requested, all members have {most} records"));
+        }
+        Ok(())
+    }
+}
 
 impl World {
     // ---- clients ----
 
     pub(super) fn append(&mut self, a: usize, b: usize) {
         let at = a % self.shards.len();
-        let Some(session) = self.shards[at].session else { return };
+        let Some(session) = self.shards[at].session(a / 2) else { return };
         self.names += 1;
         let token = Token { shard: ShardId(at as u32), session, seq: self.names };
         let colors = &self.shape.shards[at].1;
@@ -25,29 +61,61 @@ impl World {
         self.checker.floors.insert(token, self.checker.acknowledged.get(&color).copied().unwrap_or_default());
         self.shards[at].appends.push(staged);
         let members = self.shards[at].members.len();
-        (0..members).filter(|member| b >> 6 >> member & 1 == 1).for_each(|member| self.stage(at, member, staged));
+        (0..members)
+            .filter(|member| (a << 8 | b) >> 6 >> member & 1 == 1)
+            .for_each(|member| self.stage(at, member, staged));
     }
 
-    /// A copy of some append comes late.
-    pub(super) fn send_again(&mut self, a: usize, b: usize) {
+    /// A copy of a recent append comes late. With a digest other than 0 it is not the same.
+    pub(super) fn send_again(&mut self, a: usize, age: usize, digest: u64) {
         let at = a % self.shards.len();
-        let Shard { appends, members, .. } = &self.shards[at];
+        let Shard { appends, members, disputed, .. } = &mut self.shards[at];
         if !appends.is_empty() {
-            let recent = appends.len() - 1 - b % appends.len().min(4);
-            self.stage(at, a / 16 % members.len(), appends[recent]);
+            let (member, recent) = (a / 16 % members.len(), appends[appends.len() - 1 - age % appends.len()]);
+            *disputed |= digest != 0;
+            self.stage(at, member, Staged { digest, ..recent });
         }
     }
 
+    pub(super) fn open_session(&mut self, a: usize, b: usize) {
+        self.ask_first_shard(a, ToLeaf::OpenSession { nonce: Uuid::from_u128(b as u128 % 8) });
+    }
+
+    /// A client is done with a session, though its appends may be under way.
+    pub(super) fn close_session(&mut self, a: usize, b: usize) {
+        if let Some(session) = self.shards[0].session(b) {
+            self.ask_first_shard(a, ToLeaf::CloseSession { session });
+        }
+    }
+
+    pub(super) fn trim(&mut self, a: usize, b: usize) {
+        let colors = &self.shape.shards[0].1;
+        if let Some(number) = self.checker.tokens.values().next_back() {
+            self.ask_first_shard(a, ToLeaf::Trim { color: colors[b % colors.len()], upto: *number });
+        }
+    }
+
+    fn ask_first_shard(&mut self, a: usize, message: ToLeaf) {
+        self.ask(0, a % self.shards[0].members.len(), message);
+    }
+
     pub(super) fn stage(&mut self, at: usize, member: usize, staged: Staged) {
+        if self.shards[at].members[member].has(staged.token).is_some() {
+            return;
+        }
         let members = self.shards.iter().flat_map(|shard| &shard.members);
         let open: BTreeMap<_, _> = members.flat_map(Member::open).collect();
         let records: u32 = open.values().map(|staged| staged.records).sum();
-        if records + staged.records > OPEN_RECORDS && !open.contains_key(&staged.token) {
+        if records + staged.records > self.shape.open_records && !open.contains_key(&staged.token) {
             return;
         }
         if self.shards[at].members[member].stage(staged) {
             self.follow(at, member, staged.color);
             self.ask(at, member, ToLeaf::Persisted(vec![staged]));
+            let shard = &mut self.shards[at];
+            if shard.members.iter().all(|other| other.has(staged.token) == Some(staged)) {
+                shard.complete.insert(staged.token, staged);
+            }
         }
     }
 
@@ -117,6 +185,10 @@ impl World {
                 }
                 let member = &mut self.shards[at].members[place];
                 member.commit = commit.max(member.commit);
+                if self.plant == Plant::LateReports {
+                    let numbered = member.numbered.values().map(|(staged, _)| *staged).collect();
+                    self.ask(at, place, ToLeaf::Persisted(numbered));
+                }
             }
             ToMember::Stable { upto: colors, .. } => {
                 for (color, upto) in colors {
@@ -136,8 +208,8 @@ impl World {
             }
             ToMember::Confirm { round } => self.ask(at, place, ToLeaf::Confirmed { round }),
             ToMember::Tail { ask, tail, .. } => {
-                // A question asked again may be answered twice.
-                let Some((_, color, least)) = self.shards[at].asks.remove(&ask) else { return Ok(()) };
+                let asked = self.shards[at].asks.remove(&ask).filter(|(member, ..)| *member == place);
+                let (_, color, least) = asked.ok_or("an answer to no question")?;
                 if tail < least {
                     return Err(format!("the tail of {color} is {tail}, was {least} before the question"));
                 }
@@ -157,7 +229,7 @@ impl World {
     fn seal(&mut self, at: usize, place: usize, leaf: Incarnation) {
         let report = self.shards[at].members[place].seal(leaf);
         self.ask(at, place, report);
-        if self.shards[at].session.is_none() {
+        if self.shards[at].sessions.is_empty() {
             self.ask(at, place, ToLeaf::OpenSession { nonce: Uuid::from_u128(at as u128) });
         }
         let asks = self.shards[at].asks.iter().filter(|(_, (member, ..))| *member == place);
@@ -170,10 +242,13 @@ impl World {
         let shard = &mut self.shards[at];
         let on_all = shard.members.iter().map(Member::last).min().unwrap_or(Lsn(0)).0 as usize;
         let log: Vec<Arc<Entry>> = shard.members[0].log[shard.settled.min(on_all)..on_all].to_vec();
+        if shard.members.iter().any(|member| !member.log[..on_all].ends_with(&log)) {
+            return Err("I5: settled logs differ".into());
+        }
         shard.settled = on_all;
         for entry in log {
             if let Some(session) = self.checker.settled(at, &entry)? {
-                self.shards[at].session = Some(session);
+                self.shards[at].sessions.push(session);
             }
             if let Body::Assign(runs) = &entry.body {
                 runs.iter().for_each(|run| raise(&mut self.checker.acknowledged, run.color, run.end()));

@@ -32,9 +32,10 @@ pub struct Member {
     pub log: Vec<Arc<Entry>>,
     pub commit: Lsn,
     pub staged: BTreeMap<Token, Staged>,
-    pub numbered: BTreeMap<Token, (Staged, SeqNum)>,
+    /// With the epoch of the leader that numbered it.
+    pub numbered: BTreeMap<Token, (Staged, Epoch)>,
     pub sessions: Sessions,
-    /// The wide colors that somebody here cares for, and the stable that was told of each.
+    /// The wide colors that are followed here, and the stable that was told of each.
     pub wide: BTreeMap<Color, SeqNum>,
 }
 
@@ -132,7 +133,7 @@ impl Member {
                         return Err(format!("I1: {token} gets the number {number} too"));
                     }
                     let staged = self.staged.remove(&token).ok_or(format!("I2: {token} is numbered but not here"))?;
-                    self.numbered.insert(token, (staged, number));
+                    self.numbered.insert(token, (staged, entry.epoch));
                 }
             }
             Body::OpenSession { .. } => _ = take_session(&mut self.sessions, entry),
