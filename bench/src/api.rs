@@ -145,7 +145,7 @@ impl Bench {
             let part = || Record::new(self.payload.clone()).map(|record| vec![record]);
             let parts = [(&self.log, part()?), (&self.other, part()?)];
             let start = Instant::now();
-            self.client.append_together(parts).await?;
+            self.client.append_atomic(parts).await?;
             latencies.add(start.elapsed());
         }
         Ok(())

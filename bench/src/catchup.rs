@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use flexlog_client::{Client, ColorOptions, Log, Record};
+use flexlog_client::{Client, ColorSpec, Log, Record};
 use serde_json::json;
 use tokio::runtime::Builder;
 use tokio::task::LocalSet;
@@ -89,9 +89,9 @@ pub(crate) fn run(args: &CatchupArgs) -> Outcome<()> {
 
 async fn once(bed: &mut Bed, nth: usize, size: usize, row: &mut Row) -> Outcome<()> {
     let record = Record::new(vec![7; size])?;
-    let client = Client::builder().append_deadline(PATIENCE).connect(bed.replicas.join(",")).await?;
-    let options = ColorOptions { owner: Some("leaf".to_owned()), ..ColorOptions::default() };
-    client.create_color("catchup", options).await?;
+    let client = Client::builder().append_timeout(PATIENCE).connect_any(&bed.replicas).await?;
+    let spec = ColorSpec::new("catchup").owner("leaf");
+    client.ensure_color(spec).await?;
     let log = client.existing_color("catchup").await?;
     // Trimmed, so that the replica does not copy an earlier run's records.
     let last = log.append_record(record.clone()).await?;

@@ -52,7 +52,7 @@ pub(crate) async fn connect(cluster: &Cluster) -> Outcome<Log> {
     if let Some(certificates) = &cluster.certificates {
         builder = builder.dialer(ByQuic(Credentials::load(certificates, "client")?));
     }
-    Ok(builder.connect(cluster.replicas.join(",")).await?.color("bench").await?)
+    Ok(builder.connect_any(&cluster.replicas).await?.color("bench").await?)
 }
 
 /// Which processors the processes run on.

@@ -10,7 +10,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use flexlog_client::{Client, ColorOptions, Log, Record};
+use flexlog_client::{Client, ColorSpec, Log, Record};
 use serde_json::json;
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
@@ -240,10 +240,10 @@ pub(crate) fn run(args: &FailoverArgs) -> Outcome<()> {
 /// Kills once, and waits until all is as before.
 fn once(runtime: &Runtime, bed: &mut Bed, victim: Victim, nth: usize, size: usize) -> Outcome<(Duration, Duration)> {
     let record = Record::new(vec![7; size])?;
-    let client = runtime.block_on(Client::builder().append_deadline(PATIENCE).connect(bed.replicas.join(",")))?;
-    let options = ColorOptions { owner: Some(victim.owner().to_owned()), ..ColorOptions::default() };
+    let client = runtime.block_on(Client::builder().append_timeout(PATIENCE).connect_any(&bed.replicas))?;
     let name = format!("of-{}", victim.owner());
-    runtime.block_on(client.create_color(&name, options))?;
+    let spec = ColorSpec::new(&name).owner(victim.owner());
+    runtime.block_on(client.ensure_color(spec))?;
     let log = runtime.block_on(client.existing_color(&name))?;
     let last = runtime.block_on(append(&log, &record, AROUND))?;
     let words = match victim {

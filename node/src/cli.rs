@@ -33,7 +33,7 @@ use std::time::Duration;
 
 use clap::builder::{OsStringValueParser, TypedValueParser as _};
 use clap::{Args, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
-use flexlog_client::{Builder, Client};
+use flexlog_client::{Client, ClientBuilder};
 #[cfg(feature = "quic")]
 use flexlog_client::{Connect, Credentials, Dialer, QuicConnector};
 use flexlog_protocol::SeqNum;
@@ -140,8 +140,8 @@ impl Common {
     }
 
     /// A client as the options say; an attempt of it to connect may take `timeout`.
-    fn builder(&self, timeout: Duration) -> Result<Builder, Stop> {
-        let builder = Client::builder().connect_deadline(timeout);
+    fn builder(&self, timeout: Duration) -> Result<ClientBuilder, Stop> {
+        let builder = Client::builder().connect_timeout(timeout);
         #[cfg(feature = "quic")]
         if let Some(directory) = &self.certs {
             let credentials = Credentials::load(&absolute(directory), &self.name)?;

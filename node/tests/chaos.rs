@@ -15,11 +15,12 @@ mod support;
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
+use std::num::NonZeroU32;
 use std::process::{Child, Command, Stdio};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use flexlog_client::{AppendError, Client, ColorOptions};
+use flexlog_client::{AppendError, Client, ColorSpec};
 use rustix::process::Signal;
 use support::fleet::{Fleet, Plan, REPLICAS, SHARDS};
 use support::load::Load;
@@ -366,8 +367,8 @@ async fn run(plan: Plan, fleet: Fleet, duration: Duration, seed: u64) -> Fleet {
     let client = fleet.client(0, patient_for).await;
     let fillers = FILLERS.iter().map(|(name, owner)| (*name, *owner, 1));
     for (name, owner, width) in COLORS.into_iter().chain(fillers) {
-        let options = ColorOptions { owner: Some(owner.to_owned()), width, ..ColorOptions::default() };
-        client.create_color(name, options).await.unwrap();
+        let spec = ColorSpec::new(name).owner(owner).width(NonZeroU32::new(width));
+        client.ensure_color(spec).await.unwrap();
     }
     let load = Rc::new(Load::new(COLORS.iter().map(|(name, ..)| *name)));
     let (patient, hasty) = (fleet.client(1, patient_for).await, fleet.client(4, HASTY).await);

@@ -12,13 +12,14 @@ use std::cell::{Cell, RefCell};
 use std::fmt::Write as _;
 use std::fs;
 use std::io::{BufRead, BufReader, Read};
+use std::num::NonZeroU32;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::rc::Rc;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use flexlog_client::{Client, ColorOptions, ReadOutcome};
+use flexlog_client::{Client, ColorSpec, ReadOutcome};
 use flexlog_protocol::SeqNum;
 use flexlog_protocol::net::quic::Credentials;
 use rustix::process::Signal;
@@ -137,7 +138,7 @@ impl Cluster {
     }
 
     async fn client(&self, at: usize) -> Client {
-        let builder = Client::builder().append_deadline(PATIENCE).deadline(PATIENCE).connect_deadline(PATIENCE);
+        let builder = Client::builder().append_timeout(PATIENCE).request_timeout(PATIENCE).connect_timeout(PATIENCE);
         let builder = match &self.certificates {
             Some(folder) => builder.dialer(ByQuic(Credentials::load(folder, "client").unwrap())),
             None => builder.dialer(ByTcp),
@@ -314,8 +315,8 @@ fn histories_pass<F: Future<Output = ()>>(plan: &Plan<'_>, faults: impl FnOnce(R
     local.block_on(&runtime, async {
         let first = cluster.client(0).await;
         for (name, owner, width) in COLORS {
-            let options = ColorOptions { owner: Some(owner.to_owned()), width, ..ColorOptions::default() };
-            first.create_color(name, options).await.unwrap();
+            let spec = ColorSpec::new(name).owner(owner).width(NonZeroU32::new(width));
+            first.ensure_color(spec).await.unwrap();
         }
         let writing = Rc::new(Writing::default());
         let mut writers = Vec::new();

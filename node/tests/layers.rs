@@ -189,10 +189,10 @@ async fn take(step: &Step, at: usize, logs: &[Log], models: &mut [Model], client
             let mut parts: Vec<_> = parts.collect();
             if *wrong {
                 parts[1].1.clear();
-                assert!(client.append_together(parts).await.is_err());
+                assert!(client.append_atomic(parts).await.is_err());
                 return;
             }
-            let numbers = client.append_together(parts).await.unwrap();
+            let numbers = client.append_atomic(parts).await.unwrap();
             for ((model, tags), numbers) in models.iter_mut().zip(tags).zip(numbers) {
                 model.put(numbers.start, &payload, tags);
             }

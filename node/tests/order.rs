@@ -10,11 +10,12 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::fs;
 use std::io::{BufRead, BufReader, Read};
+use std::num::NonZeroU32;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use flexlog_client::{Client, ColorOptions, ReadOutcome, Record};
+use flexlog_client::{Client, ColorSpec, ReadOutcome, Record};
 use flexlog_protocol::SeqNum;
 use flexlog_protocol::net::quic::Credentials;
 #[cfg(feature = "etcd")]
@@ -138,7 +139,7 @@ impl Cluster {
     }
 
     async fn client(&self, at: usize) -> Client {
-        let builder = Client::builder().append_deadline(PATIENCE).deadline(PATIENCE).connect_deadline(PATIENCE);
+        let builder = Client::builder().append_timeout(PATIENCE).request_timeout(PATIENCE).connect_timeout(PATIENCE);
         let builder = match &self.credentials {
             Some(credentials) => builder.dialer(ByQuic(credentials.clone())),
             None => builder.dialer(ByTcp),
@@ -189,8 +190,8 @@ async fn run(cluster: &Cluster) -> Result<(), String> {
     let clock = AtomicU64::new(0);
     let first = cluster.client(0).await;
     for (name, owner, width) in COLORS {
-        let options = ColorOptions { owner: Some(owner.to_owned()), width, ..ColorOptions::default() };
-        let info = first.create_color(name, options).await.unwrap();
+        let spec = ColorSpec::new(name).owner(owner).width(NonZeroU32::new(width));
+        let info = first.ensure_color(spec).await.unwrap();
         assert_eq!((info.owner.as_str(), info.shards.len()), (owner, width as usize));
     }
     let mut clients = Vec::new();

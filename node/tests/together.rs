@@ -38,7 +38,7 @@ async fn next(events: &mut Subscription) -> Record {
 async fn move_some(client: &Client, a: &Log, b: &Log) {
     for i in 0..100 {
         let parts = [(a, vec![record(&format!("-{i}"))]), (b, vec![record(&format!("+{i}"))])];
-        let numbers = client.append_together(parts).await.unwrap();
+        let numbers = client.append_atomic(parts).await.unwrap();
         assert_eq!(b.read(numbers[1].start).await, Ok(ReadOutcome::Record(record(&format!("+{i}")))));
     }
 }

@@ -98,7 +98,7 @@ async fn all_conditions_must_hold_and_a_false_one_hands_back_its_record() {
 async fn an_unknown_outcome_is_asked_for_again() {
     let Some(folder) = folder(On::Tmpfs) else { return };
     let server = Server::start(folder.path());
-    let client = Client::builder().append_deadline(Duration::from_millis(500)).connect(&server.address).await.unwrap();
+    let client = Client::builder().append_timeout(Duration::from_millis(500)).connect(&server.address).await.unwrap();
     let hasty = client.color("c").await.unwrap();
     let pid = rustix::process::Pid::from_raw(server.pid() as i32).unwrap();
     rustix::process::kill_process(pid, rustix::process::Signal::STOP).unwrap();

@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use proptest::collection::vec;
 use proptest::prelude::*;
-use proptest::test_runner::{Config, TestError, TestRunner};
+use proptest::test_runner::{Config, RngSeed, TestError, TestRunner};
 
 use flexlog_protocol::api::{AppendRefusal, Appended, Retention, ShardInfo};
 use flexlog_protocol::limits::TOKEN_WINDOW;
@@ -564,7 +564,12 @@ proptest! {
 /// What the check above says of a core with a fault.
 fn found(bug: Bug) -> String {
     // The rarest shows in one case of 600, and the run ends at the first.
-    let mut runner = TestRunner::new(Config { cases: 20_000, failure_persistence: None, ..Config::default() });
+    let mut runner = TestRunner::new(Config {
+        cases: 20_000,
+        failure_persistence: None,
+        rng_seed: RngSeed::Fixed(1),
+        ..Config::default()
+    });
     let in_order = bug == Bug::NextSessionDoesNotWait;
     let found = runner.run(&steps(), |(layout, steps)| run(layout, &steps, Some(bug), in_order));
     let Err(TestError::Fail(why, _)) = found else { panic!("not found: {found:?}") };

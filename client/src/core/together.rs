@@ -117,7 +117,7 @@ mod tests {
     use flexlog_protocol::Epoch;
     use proptest::collection::vec;
     use proptest::prelude::*;
-    use proptest::test_runner::{Config, TestError, TestRunner};
+    use proptest::test_runner::{Config, RngSeed, TestError, TestRunner};
 
     use super::*;
 
@@ -306,7 +306,12 @@ mod tests {
     /// The check above can fail: one that has a decision forgotten before all colors know it is found out.
     #[test]
     fn a_decision_that_is_forgotten_too_early_is_found_out() {
-        let mut runner = TestRunner::new(Config { cases: 20_000, failure_persistence: None, ..Config::default() });
+        let mut runner = TestRunner::new(Config {
+            cases: 20_000,
+            failure_persistence: None,
+            rng_seed: RngSeed::Fixed(1),
+            ..Config::default()
+        });
         let found = runner.run(&cases(), |case| run(case.0, &case.1, true));
         let Err(TestError::Fail(why, _)) = found else { panic!("not found: {found:?}") };
         let why = why.to_string();

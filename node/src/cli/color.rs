@@ -1,7 +1,9 @@
 //! `flexlog color`, `flexlog colors` and `flexlog trim`.
 
+use std::num::NonZeroU32;
+
 use clap::{Args, Subcommand};
-use flexlog_client::{ColorError, ColorOptions};
+use flexlog_client::{ColorError, ColorSpec};
 use flexlog_protocol::api::{BoundChange, ColorInfo, Retention, RetentionChange};
 use flexlog_protocol::{SeqNum, Tag};
 use serde_json::{Value, json};
@@ -129,8 +131,9 @@ async fn create(args: CreateArgs) -> Result<(), Stop> {
     // An existing color that is as asked is fine, so that a script may run twice; any other must not lose records by mistake.
     let info = match client.color_info(&args.color).await {
         Err(error) if error.is_no_such_color() => {
-            let (owner, width) = (args.owner.clone(), args.width.unwrap_or_default());
-            let created = client.create_color(&args.color, ColorOptions { owner, width, retention: change }).await?;
+            let mut spec = ColorSpec::new(&args.color).width(args.width.and_then(NonZeroU32::new)).retention(change);
+            spec.owner.clone_from(&args.owner);
+            let created = client.ensure_color(spec).await?;
             return print(&args.common, &created);
         }
         found => found?,

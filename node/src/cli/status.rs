@@ -10,7 +10,7 @@ mod text;
 use std::time::Duration;
 
 use clap::Args;
-use flexlog_client::{Builder, Client, ConnectError};
+use flexlog_client::{Client, ClientBuilder, ConnectError};
 use flexlog_protocol::api::{Status, TreeInfo};
 use flexlog_tree_config::topology::Topology;
 use tokio::time::{sleep, timeout};
@@ -42,7 +42,7 @@ pub(crate) async fn run(args: StatusArgs) -> Result<(), Stop> {
     let asked = client.status().await?;
     let others = others(&asked);
     let interval = args.interval.unwrap_or(if others.is_empty() { 0 } else { INTERVAL });
-    let builder = args.common.builder(TIMEOUT)?.deadline(TIMEOUT).cluster(client.cluster());
+    let builder = args.common.builder(TIMEOUT)?.request_timeout(TIMEOUT).cluster(client.cluster());
     let first = Process { name: asked.process.clone(), address: client.address(), answer: Ok(asked), later: None };
     let mut sampled = vec![(first, Some(client))];
     sampled.extend(all_at_once(others.into_iter().map(|(name, address)| ask(builder.clone(), name, address))).await?);
@@ -78,7 +78,7 @@ async fn all_at_once(
     Ok(sampled)
 }
 
-async fn ask(builder: Builder, name: String, address: String) -> Sampled {
+async fn ask(builder: ClientBuilder, name: String, address: String) -> Sampled {
     let (answer, client) = match builder.connect(address.as_str()).await {
         Ok(client) => (client.status().await.map_err(|error| error.to_string()), Some(client)),
         Err(error) => (Err(in_short(error)), None),

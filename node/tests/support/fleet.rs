@@ -318,7 +318,7 @@ impl Fleet {
     pub async fn client(&self, first: usize, patience: Duration) -> Client {
         let begun = Instant::now();
         loop {
-            let builder = Client::builder().append_deadline(patience).deadline(patience).connect_deadline(CONNECT);
+            let builder = Client::builder().append_timeout(patience).request_timeout(patience).connect_timeout(CONNECT);
             match builder.dialer(Dial(self.credentials.clone())).connect(self.addresses(first)).await {
                 Ok(client) => return client,
                 Err(error) => assert!(begun.elapsed() < Duration::from_secs(60), "no client: {error}"),

@@ -5,8 +5,9 @@
 
 use std::ops::{BitAnd, BitOr, Sub};
 
-/// The most members that a view may have.
+/// The most members that a set of them holds.
 pub const MAX_MEMBERS: usize = 32;
+const _: () = assert!(flexlog_protocol::limits::MAX_VIEW_MEMBERS <= MAX_MEMBERS);
 
 /// A set of slots, with `|`, `&` and `-` for union, intersection and difference.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]

@@ -3,7 +3,7 @@
 use flexlog_protocol::api::ShardInfo;
 use proptest::collection::vec;
 use proptest::prelude::*;
-use proptest::test_runner::{Config, TestError, TestRunner};
+use proptest::test_runner::{Config, RngSeed, TestError, TestRunner};
 
 use super::*;
 
@@ -280,7 +280,12 @@ proptest! {
 /// The check above can fail: a core that looks a shard up once is found out.
 #[test]
 fn a_core_that_does_not_look_up_again_is_found_out() {
-    let mut runner = TestRunner::new(Config { cases: 1000, failure_persistence: None, ..Config::default() });
+    let mut runner = TestRunner::new(Config {
+        cases: 1000,
+        failure_persistence: None,
+        rng_seed: RngSeed::Fixed(1),
+        ..Config::default()
+    });
     let found = runner.run(&steps(), |steps| run(steps, true));
     assert!(matches!(found, Err(TestError::Fail(..))), "{found:?}");
 }
