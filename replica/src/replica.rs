@@ -267,7 +267,7 @@ impl Replica {
         let Self { role, state, puller, donor, io, .. } = self;
         match message {
             PeerMessage::Pull { token } => donor.on_pull(peer, token, state, io),
-            PeerMessage::Pulled(append) => puller.on_pulled(append, &mut state.sessions, io),
+            PeerMessage::Pulled(append) => puller.on_pulled(peer, append, &mut state.sessions, io),
             PeerMessage::NotHere { token } => puller.on_not_here(peer, token, &state.sessions, io),
             PeerMessage::CopyFrom { copy, behind, runs } => {
                 donor.request_snapshot(SnapshotRequest { peer, copy, behind, runs });

@@ -367,7 +367,7 @@ impl<A> Window<A> {
                 earliest = earliest.min(open.deadline);
                 return None;
             }
-            let is_refused = !open.sent_earlier && open.votes.is_empty() && open.refused.len() == members.len();
+            let is_refused = !open.sent_earlier && open.is_refused_by(members);
             let outcome = match open.refused.last() {
                 _ if !open.sent_earlier && seq >= reach => AppendFailure::NotSent,
                 _ if is_expired => AppendFailure::SessionExpired,

@@ -1,12 +1,11 @@
 //! The way of the leader's entries into the log: one that numbers an append which is not here is blocked, with all behind it,
 //! until the append is pulled from a peer.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use flexlog_protocol::peer::PeerMessage;
 use flexlog_protocol::{Append, Assign, Body, Color, Entry, Guard, ReplicaId, SeqNum, SessionId, Time, Token};
-use rustc_hash::FxHashSet;
 
 use crate::io::Io;
 use crate::log::view_of;
@@ -23,8 +22,8 @@ const MAX_RETRIED: usize = 1024;
 /// See the module.
 #[derive(Debug, Default)]
 pub(crate) struct Puller {
-    /// Appends that a peer was asked for.
-    requested: FxHashSet<Token>,
+    /// Appends that a peer was asked for. Of one that has no number yet, the peer whose answer is awaited.
+    requested: BTreeMap<Token, Option<ReplicaId>>,
     blocked: VecDeque<Arc<Entry>>,
     /// When the appends of blocked entries are pulled again, and in which round.
     retry: Option<(Time, usize)>,
@@ -47,7 +46,7 @@ impl Puller {
 
     /// Forgets the pulls of a session, or of all.
     pub(crate) fn cancel(&mut self, session: Option<SessionId>) {
-        self.requested.retain(|token| session.is_some_and(|id| id != token.session));
+        self.requested.retain(|token, _| session.is_some_and(|id| id != token.session));
     }
 
     /// Appends an entry of the leader, or blocks it.
@@ -86,8 +85,9 @@ impl Puller {
         }
     }
 
+    /// Pulls an append that has no number yet.
     pub(crate) fn pull(&mut self, token: Token, peer: ReplicaId, io: &mut Io) {
-        self.requested.insert(token);
+        self.requested.insert(token, Some(peer));
         io.send_peer(peer, PeerMessage::Pull { token });
     }
 
@@ -95,7 +95,10 @@ impl Puller {
     fn pull_each(&mut self, tokens: Vec<Token>, nth: usize, state: &State, io: &mut Io) {
         let peers = self.peers(state, io.id);
         if let Some(peer) = peers.get(nth % peers.len().max(1)) {
-            tokens.into_iter().for_each(|token| self.pull(token, *peer, io));
+            for token in tokens {
+                self.requested.insert(token, None);
+                io.send_peer(*peer, PeerMessage::Pull { token });
+            }
         }
     }
 
@@ -136,10 +139,27 @@ impl Puller {
         self.pull_each(self.all_missing(state).take(MAX_RETRIED).collect(), round, state, io);
     }
 
-    pub(crate) fn on_pulled(&mut self, append: Arc<Append>, sessions: &mut Sessions, io: &mut Io) {
+    pub(crate) fn on_pulled(&mut self, peer: ReplicaId, append: Arc<Append>, sessions: &mut Sessions, io: &mut Io) {
+        // Staged without the one before it, it could be numbered first if that peer is lost (I13). The leader asks again.
+        match self.overtaken(peer, append.token(), sessions) {
+            Some(token) => io.send_peer(peer, PeerMessage::Pull { token }),
+            None => self.stage(append, sessions, io),
+        }
+    }
+
+    /// An earlier append of the same session that this peer was asked for as well. It answers in order, so that pull or its
+    /// answer was lost.
+    fn overtaken(&self, peer: ReplicaId, token: Token, sessions: &Sessions) -> Option<Token> {
+        self.requested.get(&token).copied()??;
+        let session = sessions.open.get(&token.session)?;
+        let mut earlier = self.requested.range(Token { seq: 0, ..token }..token);
+        earlier.find(|(one, asked)| **asked == Some(peer) && session.get(one.seq).is_none()).map(|(one, _)| *one)
+    }
+
+    fn stage(&mut self, append: Arc<Append>, sessions: &mut Sessions, io: &mut Io) {
         let token = append.token();
         // A pull ignores the client's low mark: the append is staged elsewhere and will be numbered.
-        if self.requested.remove(&token)
+        if self.requested.remove(&token).is_some()
             && !io.is_stopped()
             && let Some(session) = sessions.open.get_mut(&token.session).filter(|it| it.get(token.seq).is_none())
         {
@@ -151,7 +171,10 @@ impl Puller {
     }
 
     /// A peer forgets a token that its client has given up, but may still have the records under their numbers.
-    pub(crate) fn on_not_here(&self, peer: ReplicaId, token: Token, sessions: &Sessions, io: &mut Io) {
+    pub(crate) fn on_not_here(&mut self, peer: ReplicaId, token: Token, sessions: &Sessions, io: &mut Io) {
+        if let Some(asked) = self.requested.get_mut(&token) {
+            asked.take_if(|asked| *asked == peer);
+        }
         let nth = |run: &Assign| token.seq.checked_sub(run.token.seq).filter(|_| run.token.session == token.session);
         if let Some((_, color, from, upto)) = self.find_missing(sessions, nth) {
             io.send_peer(peer, PeerMessage::CopyRead { copy: CopyPurpose::Pull.id(0), color, from, upto });
@@ -175,8 +198,8 @@ impl Puller {
         let is_whole = records.len() as u64 == upto.to_raw() - first.to_raw();
         let records = records.into_iter().map(|(_, record)| record).collect();
         let append = Append::guarded(token, color, condition, records).ok().filter(|_| is_whole).ok_or(Unavailable)?;
-        self.requested.insert(token);
-        self.on_pulled(Arc::new(append), sessions, io);
+        self.requested.insert(token, None);
+        self.stage(Arc::new(append), sessions, io);
         Ok(())
     }
 

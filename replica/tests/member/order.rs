@@ -97,3 +97,20 @@ fn a_late_request_over_an_older_connection_does_not_take_the_answers_there() {
     bench.step(Input::Disconnected(older));
     assert_eq!(bench.refuse_last(), [refused(session, 2, AppendRefusal::Full)]);
 }
+
+#[test]
+fn what_is_pulled_is_staged_in_its_order() {
+    let (mut bench, session) = Bench::serving();
+    let (from, token) = (ReplicaId(1), |seq| Token { shard: SHARD, session, seq });
+    let pulled = |seq| Input::Peer { from, message: PeerMessage::Pulled(blue(session, seq, "a")) };
+    let pull = |seq| [Output::ToPeer { to: from, message: PeerMessage::Pull { token: token(seq) } }];
+    (1..=3).for_each(|seq| _ = bench.leaf(ToMember::Complete { token: token(seq), from }));
+    let written = bench.written.len();
+    assert_eq!(bench.step(pulled(2)), pull(1), "the answer to the first was lost");
+    assert_eq!(bench.written.len(), written);
+    bench.step(pulled(1));
+    assert_eq!(bench.step(pulled(3)), pull(2));
+    bench.step(Input::Peer { from, message: PeerMessage::NotHere { token: token(2) } });
+    bench.step(pulled(3));
+    assert_eq!(bench.written.len(), written + 2, "nothing waits for what the peer does not have");
+}

@@ -65,6 +65,22 @@ fn each_node_gets_what_is_for_its_members_and_a_lost_one_gets_it_again_alone() {
 }
 
 #[test]
+fn the_refusal_of_a_dropped_member_does_not_stand_for_one_that_is_silent() {
+    let (mut bench, nodes) = spread();
+    let (at, id, _) = bench.opening(nodes);
+    bench.core.answer(bench.now, at, Answer::SessionOpened { id, session: bench.session });
+    assert_eq!(bench.appends_to(nodes[0]), [(vec![1], vec![1])]);
+    bench.refuse(&[2, 3], 1, Busy);
+    let mut info = color_info(&["", "b", "c"]);
+    let shard = &mut info.shards[0];
+    (shard.view.number.0, shard.addresses) = (2, vec![String::new(), "c".to_owned()]);
+    shard.view.members.remove(1);
+    bench.core.learn(HOME, &info);
+    bench.pass(30_000_000);
+    assert_eq!(bench.done()[0], (1, Err(AppendFailure::Deadline)), "member 1 may have it");
+}
+
+#[test]
 fn a_session_is_opened_through_another_node_with_the_same_nonce() {
     let (mut bench, nodes) = spread();
     let (first, id, nonce) = bench.opening(nodes);
