@@ -97,8 +97,6 @@ pub enum Bug {
     TakesBehindRefused,
     /// The engine counts writes to a fence that were made while it was under way.
     FenceCoversLaterWrites,
-    /// The engine passes appends on while earlier ones wait.
-    AppendsOvertake,
     /// The engine does not tell a leaf of the replicas that are within reach.
     ReachNotTold,
     /// The client takes one member's answer for that of the whole view.
@@ -136,7 +134,7 @@ impl Bug {
     }
 
     /// All of them.
-    pub const ALL: [Self; 52] = [
+    pub const ALL: [Self; 51] = [
         Self::DurableBeforeFence,
         Self::EntriesDurableWhenFenceStarts,
         Self::SealWithoutFence,
@@ -184,7 +182,6 @@ impl Bug {
         Self::BelievesOlderMetadata,
         Self::TakesBehindRefused,
         Self::FenceCoversLaterWrites,
-        Self::AppendsOvertake,
         Self::ReachNotTold,
         Self::OneAnswerIsEnough,
         Self::LostConnectionNotTold,

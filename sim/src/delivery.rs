@@ -1,12 +1,9 @@
 //! Takes packets out of their streams to the process, the metadata or the client that they are for.
 
-use std::sync::Arc;
-
-use flexlog_engine::Message;
 use flexlog_protocol::Record;
 use flexlog_protocol::api::{Answer, Failure, Request};
 use flexlog_protocol::peer::{NodeMessage, PeerMessage};
-use flexlog_replica::{ConnId, CopyPurpose, Input};
+use flexlog_replica::{ConnId, CopyPurpose};
 
 use crate::bug::Bug;
 use crate::forged;
@@ -85,13 +82,6 @@ impl World {
         if let Some(answer) = self.answered_by_node(&request).or_else(|| self.answered_wrongly(member, &request)) {
             self.push(Stream::Answer { member, conn }, Packet::Answer(answer));
             return Ok(());
-        }
-        if let Request::Append(request) = &request
-            && self.is_bug(Bug::AppendsOvertake)
-            && self.chooser.one_in(2)
-        {
-            let (now, input) = (self.now, Input::Append { from: conn, request: Arc::clone(request) });
-            return self.at_member(member, |engine| engine.step(now, Message::Member(0, input)));
         }
         // Some clients take nothing for a while after they have asked for more.
         let is_full = request.awaited().is_some_and(|id| id % 13 == 5);

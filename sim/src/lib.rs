@@ -50,6 +50,8 @@ pub use scenario::Scenario;
 pub use schedule::Chooser;
 pub use shrink::shrink;
 
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
 use world::World;
 
 /// What is the same for all runs of a series.
@@ -192,6 +194,9 @@ impl std::ops::AddAssign for Counts {
 #[must_use]
 pub fn run(seed: u64, config: Config) -> Report {
     let mut world = World::new(seed, config);
-    let violation = world.run().err();
+    let violation = catch_unwind(AssertUnwindSafe(|| world.run().err())).unwrap_or_else(|panic| {
+        let text = panic.downcast_ref::<String>().map(String::as_str).or(panic.downcast_ref::<&str>().copied());
+        Some(Violation { invariant: Invariant::Assertions, what: text.unwrap_or("a panic").to_owned() })
+    });
     world.report(violation)
 }

@@ -1,7 +1,6 @@
 //! Runs seeds of the simulator until one breaks an invariant.
 
 use std::io::{self, Write};
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::process::ExitCode;
 use std::time::Instant;
 
@@ -80,14 +79,6 @@ fn main() -> ExitCode {
     }
 }
 
-/// A run, where a core that panics is a failure like any other.
-fn guarded(seed: u64, config: Config) -> Result<Report, String> {
-    catch_unwind(AssertUnwindSafe(|| run(seed, config))).map_err(|panic| {
-        let text = panic.downcast_ref::<String>().cloned();
-        text.or_else(|| panic.downcast_ref::<&str>().map(|text| (*text).to_owned())).unwrap_or_default()
-    })
-}
-
 /// Says how to have a run of a scenario again, and how far that came.
 fn again(seed: u64, scenario: &Scenario, report: &Report, out: &mut impl Write) -> io::Result<()> {
     for step in &report.faults {
@@ -141,25 +132,21 @@ fn series(arguments: &Arguments, out: &mut impl Write) -> io::Result<u64> {
     let mut counts = Counts::default();
     for seed in arguments.from..arguments.from.saturating_add(arguments.seeds) {
         done += 1;
-        match guarded(seed, config) {
-            Ok(report) => {
-                events += report.events;
-                appends += report.acknowledged;
-                counts += report.counts;
-                let Some(violation) = &report.violation else { continue };
-                writeln!(out, "seed {seed}, event {}: {violation}", report.events)?;
-                if let Some(scenario) = arguments.scenario {
-                    again(seed, scenario, &report, out)?;
-                }
-                let as_it_is = arguments.as_it_is || arguments.scenario.is_some();
-                let config = if as_it_is { config } else { smaller(seed, config, arguments, out)? };
-                if arguments.last > 0 {
-                    let again = run(seed, Config { record: true, ..config });
-                    let skip = again.last_events.len().saturating_sub(arguments.last);
-                    again.last_events.iter().skip(skip).try_for_each(|line| writeln!(out, "  {line}"))?;
-                }
-            }
-            Err(panic) => writeln!(out, "seed {seed}: panic: {panic}")?,
+        let report = run(seed, config);
+        events += report.events;
+        appends += report.acknowledged;
+        counts += report.counts;
+        let Some(violation) = &report.violation else { continue };
+        writeln!(out, "seed {seed}, event {}: {violation}", report.events)?;
+        if let Some(scenario) = arguments.scenario {
+            again(seed, scenario, &report, out)?;
+        }
+        let as_it_is = arguments.as_it_is || arguments.scenario.is_some();
+        let config = if as_it_is { config } else { smaller(seed, config, arguments, out)? };
+        if arguments.last > 0 {
+            let again = run(seed, Config { record: true, ..config });
+            let skip = again.last_events.len().saturating_sub(arguments.last);
+            again.last_events.iter().skip(skip).try_for_each(|line| writeln!(out, "  {line}"))?;
         }
         failed += 1;
         if !arguments.keep_going {

@@ -61,9 +61,11 @@ impl World {
             && let Some(Message::Member(_, input)) = member.engine.next_message()
         {
             member.is_stirred = true;
+            if matches!(&input, Input::Damaged { damage, .. } if !self.is_news(at, damage)) {
+                continue;
+            }
             match self.told_wrongly(at, input) {
                 Some(Input::Leaf(message)) => self.hears_leaf(at, message)?,
-                Some(Input::Damaged { damage, .. }) if !self.is_news(at, &damage) => {}
                 Some(input) => self.hears(at, input)?,
                 None => {}
             }

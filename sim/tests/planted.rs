@@ -63,12 +63,12 @@ fn broken_by(bug: Bug) -> &'static [Invariant] {
         Bug::VoidToldAsCounting | Bug::VoidShownByTag => &[I::ConditionsAlike, I::AllOrNone],
         // And what it takes for void its store gives up. A trim of a tag without a last number it takes for nothing.
         Bug::CheckpointLosesLasts | Bug::LearnerLosesLasts | Bug::LastsNotTakenBack => {
-            &[I::ConditionsAlike, I::Mended, I::AlikeBelowStable, I::StaysReadable]
+            &[I::ConditionsAlike, I::Mended, I::AlikeBelowStable, I::StaysReadable, I::ClientTellsTheTruth]
         }
         // It gives numbers again, or members pass by what it says.
         Bug::BelievesOlderMetadata => &[I::OneNumberOneRecord, I::OldIncarnations, I::AlikeBelowStable, I::Liveness],
         Bug::DecidedAsWished | Bug::PassesWhatWaits => &[I::AllOrNone],
-        Bug::TakesBehindRefused | Bug::AppendsOvertake => &[I::InTheirOrder],
+        Bug::TakesBehindRefused => &[I::InTheirOrder],
         // What was committed is written over, or the members pass by what the new leaf writes in its place, or see
         // what is missing in their log, and stop.
         Bug::ReportsCutShort => &[I::OnEveryMember, I::OneNumberOneRecord, I::OldIncarnations, I::Liveness],

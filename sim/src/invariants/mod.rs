@@ -59,6 +59,8 @@ pub enum Invariant {
     OutsideServesNobody,
     /// With faults at an end, nothing that rotted stays damaged, and each store has every settled record.
     Mended,
+    /// The assertions of cores and stores hold: nothing panics.
+    Assertions,
     /// No invariant of the log: a scenario's script comes to its end.
     Scenario,
     /// With faults at an end, everything comes to an end: appends are resolved, readers answered, members level.
@@ -84,6 +86,7 @@ impl fmt::Display for Invariant {
             Self::History => "history",
             Self::OutsideServesNobody => "outside serves nobody",
             Self::Mended => "mended",
+            Self::Assertions => "assertions",
             Self::Scenario => "scenario",
             Self::Liveness => "liveness",
         })

@@ -6,6 +6,7 @@ use flexlog_sequencer::LeaderPhase;
 use flexlog_storage_pm::ssd::SimFolder;
 
 use super::{Cluster, Done, Play, Scenario, assigns, brings};
+use crate::client::Client;
 use crate::net::{Packet, Stream, leaf_site, replica_site};
 use crate::shape::Shape;
 use crate::world::{Action, World};
@@ -231,6 +232,11 @@ fn new_leaf_reaches_one_member(play: &mut Play<'_>) -> Done {
 
 fn tail_joins_no_round_under_way(play: &mut Play<'_>) -> Done {
     play.all_serve()?;
+    // Nothing commits while the question waits: clients must have their sessions, and room for more appends.
+    play.until("two clients have sessions", |w| w.clients.iter().filter(|client| client.has_session()).count() > 1)?;
+    play.only_retries();
+    play.until("nothing is open", |w| !w.clients.iter().any(Client::waits))?;
+    play.release();
     play.hold_time();
     play.hold(|_, action| matches!(action, Action::Reader(_)));
     // The round's question waits on its way to member 1 until an assignment is behind it, then the answer waits.
