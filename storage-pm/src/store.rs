@@ -255,9 +255,9 @@ impl<D: Device> Store<D> {
     fn assign(&mut self, assign: &Assign, by: usize, lsn: Lsn) {
         for (token, first) in assign.each() {
             let Some(staged) = self.staged.remove(&token) else {
-                // What was written again stayed when the entry before this one was taken back.
+                // What was written again, or had moved, stayed when the entry before this one was taken back.
                 let stayed = self.index.find(assign.color, first).is_some();
-                debug_assert!(stayed, "{token} was given numbers and is not staged");
+                debug_assert!(stayed || self.may_have_moved(lsn), "{token} was given numbers and is not staged");
                 continue;
             };
             if !self.index.insert(assign.color, first, staged.records, staged.entry) {

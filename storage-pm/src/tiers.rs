@@ -1,7 +1,7 @@
 //! What the store keeps beside its area: the SSD files that older records move to, and the cache of what was read.
 //!
 //! Moving is one piece of background work at a time. The store says which records of sealed segments are to go (all of
-//! them at or below a committed place, so nothing that moved is ever taken back); the work reads them from the area,
+//! them at or below a committed place, so their numbers never change); the work reads them from the area,
 //! writes one SSD file and has the manifest name it; only when that is durable does the store forget where they were, and
 //! only a checkpoint after that gives the segments back. A crash in between leaves records in two places, which recovery
 //! tells by the generations that the manifest names with the file.

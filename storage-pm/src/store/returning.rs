@@ -58,7 +58,7 @@ impl<D: Device> Store<D> {
         self.log.segments.truncate(upto);
         for entry in entries.iter().rev() {
             if let Body::Assign(assigns) = &entry.body {
-                assigns.iter().rev().for_each(|assign| self.unassign(assign));
+                assigns.iter().rev().for_each(|assign| self.unassign(assign, entry.lsn));
             }
         }
         self.consider();
@@ -66,17 +66,17 @@ impl<D: Device> Store<D> {
     }
 
     /// The entry that gave these numbers was taken back.
-    fn unassign(&mut self, assign: &Assign) {
+    fn unassign(&mut self, assign: &Assign, lsn: Lsn) {
         for (token, first) in assign.each() {
             let named = self.index.find(assign.color, first).filter(|loc| loc.index() == 0).map(Loc::entry);
             let named = self.shadowed.remove(&token).map(|(_, entry)| entry).or(named);
             let Some(entry) = named.filter(|entry| self.is_staged_at(token, *entry)) else {
                 // Only what is settled is written again, so what takes the place of a damaged record stays: the same entry will
-                // give the number once more. So does what was copied before the store was opened.
+                // give the number once more. So does what was copied before the store was opened, and what moved to SSD files.
                 let repaired = (0..assign.records).filter_map(|i| first.plus(i));
                 let repaired = repaired.filter_map(|number| self.index.find(assign.color, number));
                 debug_assert!(
-                    repaired.into_iter().any(|loc| self.is_repaired_at(loc.entry())),
+                    repaired.into_iter().any(|loc| self.is_repaired_at(loc.entry())) || self.may_have_moved(lsn),
                     "{token} is not where {}/{first} is",
                     assign.color
                 );
@@ -95,6 +95,11 @@ impl<D: Device> Store<D> {
                 self.marked.insert(token, tags);
             }
         }
+    }
+
+    /// Whether what an entry numbered may be in SSD files. It was committed then, which a replica need not know after a crash.
+    pub(super) fn may_have_moved(&self, lsn: Lsn) -> bool {
+        self.tiers.iter().flat_map(|tiers| tiers.tier.files()).any(|file| lsn <= file.upto)
     }
 
     /// Whether this byte of the area is that of a record that was copied, or written again.
@@ -118,5 +123,67 @@ impl<D: Device> Store<D> {
         let Ok(bytes) = self.bytes(entry, ENTRY_HEADER + STAGED_META, ENTRY_HEADER + STAGED_META) else { return true };
         let meta = bytes.get(ENTRY_HEADER..).and_then(StagedMeta::decode);
         meta.is_some_and(|meta| meta.staged.token == token)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use flexlog_protocol::media::LogStore;
+    use flexlog_protocol::{ClusterId, Epoch, ReplicaId, StoreId, Time};
+    use uuid::Uuid;
+
+    use super::*;
+    use crate::device::{SimDevice, SimMedia};
+    use crate::ssd::SimFolder;
+    use crate::{Closed, Options, Owner};
+
+    const COLOR: Color = Color(1);
+
+    fn open(media: &SimMedia, ssd: &SimFolder) -> Store<SimDevice> {
+        let owner = Owner { cluster: ClusterId(Uuid::from_u128(1)), replica: ReplicaId(2) };
+        let options = Options { segment_bytes: 4096, limit_bytes: 1 << 18, high_mark: 1, ..Options::default() };
+        let closed = Closed::open(media.device(), "sim".to_owned(), owner, StoreId(Uuid::from_u128(3)), options);
+        closed.unwrap().with_ssd(Arc::new(ssd.clone())).open_alone(Uuid::from_u128(4)).unwrap().0
+    }
+
+    fn sync(store: &mut Store<SimDevice>) {
+        let fence = store.fence().unwrap();
+        store.wait(fence).unwrap();
+    }
+
+    #[test]
+    fn entries_whose_records_moved_are_taken_back_and_written_again() {
+        let (media, ssd) = (SimMedia::new(1 << 20), SimFolder::new());
+        let mut store = open(&media, &ssd);
+        let (mut entries, mut records) = (Vec::new(), Vec::new());
+        for seq in 1..=12 {
+            let (token, number) = (Token { seq, ..Token::default() }, SeqNum::new(Epoch(1), seq as u32 - 1));
+            let record = Record::new(vec![seq as u8; 1000]).unwrap();
+            store.stage(&Append::new(token, COLOR, None, vec![record.clone()]).unwrap()).unwrap();
+            let body = Body::Assign(vec![Assign::one(token, COLOR, number, 1)]);
+            let entry = Arc::new(Entry { lsn: Lsn(seq), epoch: Epoch(1), body });
+            store.append(&entry).unwrap();
+            entries.push(entry);
+            records.push((number, record));
+        }
+        sync(&mut store);
+        for _ in 0..10 {
+            store.background(Time(0), Lsn(12)).unwrap().into_iter().for_each(|work| work());
+        }
+        assert!(store.usage().ssd_records > 0);
+        drop(store);
+
+        // That they were committed is not written down.
+        let mut store = open(&media, &ssd);
+        store.truncate(Lsn(0), &entries).unwrap();
+        entries.iter().for_each(|entry| store.append(entry).unwrap());
+        sync(&mut store);
+        let read = |store: Store<SimDevice>| {
+            let mut found = Vec::new();
+            store.read_through(COLOR, SeqNum::MIN, SeqNum::MAX, 99, usize::MAX, &mut found).unwrap();
+            found
+        };
+        assert_eq!(read(store), records);
+        assert_eq!(read(open(&media, &ssd)), records);
     }
 }
