@@ -100,6 +100,8 @@ struct Shared {
     incoming: RefCell<Incoming>,
     /// Ends the connection that a stream comes by.
     closers: RefCell<HashMap<Via, Rc<Notify>>>,
+    /// Some process has begun a stream to this one.
+    newcomer: Notify,
     inbox: Inbox,
     /// Called when messages have come, by the task that read them.
     arrived: RefCell<Option<Box<dyn Fn()>>>,
@@ -186,6 +188,7 @@ impl Links {
             links: RefCell::default(),
             incoming: RefCell::new(Incoming::new(process)),
             closers: RefCell::default(),
+            newcomer: Notify::new(),
             inbox: Inbox::default(),
             arrived: RefCell::default(),
         };
@@ -341,7 +344,7 @@ impl Shared {
         let (mut backoff, mut failed) = (FIRST_BACKOFF, false);
         loop {
             let address = link.address.borrow().clone();
-            let acks = Cell::new(0);
+            let (acks, newcomer) = (Cell::new(0), self.newcomer.notified());
             let why = select! {
                 Err(why) = self.connection(&link, address, &acks) => why,
                 () = link.cut.notified() => "it is made anew".to_owned(),
@@ -363,6 +366,8 @@ impl Shared {
             select! {
                 () = sleep(backoff) => backoff = (backoff * 2).min(LAST_BACKOFF),
                 () = link.cut.notified() => backoff = FIRST_BACKOFF,
+                // It may be this peer, started again: a leader would take a member for lost that waits out its pause.
+                () = newcomer => sleep(FIRST_BACKOFF).await,
             }
             if link.forgotten.get() {
                 return;
@@ -481,6 +486,9 @@ impl Shared {
                         }
                         let opened = self.incoming.borrow_mut().open(process, stream, &to, first);
                         let (fresh, welcome, superseded) = opened.map_err(in_words)?;
+                        if first.is_none() {
+                            self.newcomer.notify_waiters();
+                        }
                         if let Some(before) = via.replace(Some(fresh)) {
                             self.closers.borrow_mut().remove(&before);
                         }

@@ -193,7 +193,7 @@ async fn what_is_kept_beside_a_record_is_there_until_the_record_or_the_process_g
     let there = |value: Option<&'static str>| Answer::Aux { id, value: value.map(Bytes::from) };
     assert_eq!(talk.ask(ask(None)).await, there(None));
     assert_eq!(talk.ask(ask(Some("a view"))).await, there(Some("a view")));
-    assert_eq!(Talk::to(&cluster).await.ask(ask(None)).await, there(Some("a view")), "whoever asks");
+    assert_eq!(Talk::to(&cluster).await.ask(ask(None)).await, there(Some("a view")), "for any client");
     let large = Bytes::from(vec![0; limits::MAX_AUX_BYTES + 1]);
     let refused = talk.ask(Request::Aux { id, color, number, set: Some(large) }).await;
     assert!(matches!(refused, Answer::Failed { why: Failure::Unsupported(_), .. }), "{refused:?}");

@@ -225,7 +225,7 @@ async fn take(step: &Step, at: usize, logs: &[Log], models: &mut [Model], client
             let read = log.read(number).await.unwrap();
             assert_eq!(matches!(read, ReadOutcome::Record(_)), is_there, "{number}: {read:?}");
         }
-        Step::Crash => unreachable!("done by whoever has the server"),
+        Step::Crash => unreachable!("done by the server's owner"),
     }
 }
 

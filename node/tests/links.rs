@@ -451,3 +451,32 @@ fn one_who_is_not_at_the_address_says_so() {
         assert_eq!(round(&wait(&other, message).await), 0);
     });
 }
+
+/// Links that dial a leaf in vain, and how often they have.
+fn dialing_in_vain() -> (Rc<Links>, tokio::sync::watch::Receiver<usize>) {
+    let (count, counted) = tokio::sync::watch::channel(0);
+    let dial: Dial = Box::new(move |address| {
+        count.send_modify(|count| *count += 1);
+        let source = std::io::ErrorKind::ConnectionRefused.into();
+        Box::pin(async move { Err(ConnectError::Unreachable { address, source }) })
+    });
+    let links = Rc::new(Links::new(Uuid::new_v4(), [REPLICA], [(LEAF, "nowhere".to_owned())], dial));
+    links.reach(LEAF);
+    (links, counted)
+}
+
+#[test]
+fn a_process_that_makes_itself_known_is_dialed_without_the_pause() {
+    run(async {
+        let ((replica, mut dialed), (_left_alone, dialed_alone)) = (dialing_in_vain(), dialing_in_vain());
+        let (_slot, address) = place(Some(replica)).await;
+        // By then the pauses are as long as they get.
+        dialed.wait_for(|count| *count >= 8).await.unwrap();
+        for round in 9..29 {
+            let leaf = links(LEAF, &[(REPLICA, &address)]);
+            leaf.reach(REPLICA);
+            dialed.wait_for(|count| *count >= round).await.unwrap();
+        }
+        assert!(*dialed_alone.borrow() < 24, "the pauses alone bring as many tries");
+    });
+}

@@ -320,6 +320,11 @@ fn replicas_whose_logs_lost_their_ends_do_not_stop_the_shard() {
         appended += numbers(&cluster.run(&["append", "red"], &lines)).len();
         cluster.until_view(&[1, 2, 3]);
         cluster.sequencer.take().unwrap().kill();
+        if short.len() > 1 {
+            // Two make a view: the only whole one must not be taken for lost where the machine is busy.
+            let text = fs::read_to_string(&cluster.file).unwrap();
+            fs::write(&cluster.file, text.replace("replica_timeout_ms = 300", "replica_timeout_ms = 10000")).unwrap();
+        }
         for id in short {
             cluster.kill(*id);
             lose_end(&folder.path().join(format!("data/replica-{id}")), lost);

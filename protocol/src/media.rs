@@ -194,7 +194,7 @@ pub enum Reading {
 /// What became of a read by tag.
 #[must_use]
 pub enum Tagged {
-    /// Every record with the tag below `covered`, exclusive, is in what was read; whoever wants more reads on from there.
+    /// Every record with the tag below `covered`, exclusive, is in what was read; a caller that wants more reads on from there.
     Done {
         /// Exclusive.
         covered: SeqNum,
@@ -211,7 +211,7 @@ pub type LaterRead = Box<dyn FnOnce() -> Late + Send>;
 pub struct Late {
     /// In order, without any missing in between.
     pub records: Vec<(SeqNum, Record)>,
-    /// Exclusive: nothing below is missing from `records`. Whoever wants more reads on from here. [`SeqNum::MAX`] where
+    /// Exclusive: nothing below is missing from `records`. A caller that wants more reads on from here. [`SeqNum::MAX`] where
     /// that is all: always so for [`LogStore::prev`].
     pub covered: SeqNum,
     /// What was in the way at `covered`, if anything.
@@ -342,7 +342,7 @@ pub trait LogStore {
     /// below a checkpoint's place. What their `Assign`s numbered is staged again under its tokens, and their numbers name
     /// nothing. [`LogStore::append`] goes on at the next of `upto`, in a higher epoch. Without entries it does nothing.
     ///
-    /// Trims and sessions need nothing: whoever calls told the store of committed ones only.
+    /// Trims and sessions need nothing: the caller told the store of committed ones only.
     ///
     /// # Errors
     /// As [`LogStore::append`]: nothing was taken back then.
@@ -357,7 +357,7 @@ pub trait LogStore {
     /// As [`LogStore::append`].
     fn checkpoint(&mut self, upto: Lsn, state: &[u8]) -> Result<(), StoreError>;
 
-    /// Writes down that everything up to `upto` is committed, so that whoever opens the store again knows it.
+    /// Writes down that everything up to `upto` is committed, so that it is known after the next opening.
     ///
     /// # Errors
     /// As [`LogStore::append`].
@@ -368,7 +368,7 @@ pub trait LogStore {
 
     /// Forgets every number of `color` at or below `upto`. The `Trim` entry for it is committed, and a
     /// [`LogStore::commit`] or [`LogStore::checkpoint`] that covers it MUST stand before this: what is given up is gone, so
-    /// whoever opens the store again must know that it was trimmed for good. Nothing is given up before that is durable.
+    /// after the next opening it must be known that it was trimmed for good. Nothing is given up before that is durable.
     fn trim(&mut self, color: Color, upto: SeqNum);
 
     /// In `color` the records up to `upto` are gone under this tag; one is gone when it is under all of its tags. The entry that
