@@ -417,6 +417,8 @@ async fn run(plan: Plan, fleet: Fleet, duration: Duration, seed: u64) -> Fleet {
     eprintln!("{plan:?}: {total} records acknowledged, {unknown} appends unknown, {not_appended} refused; {counts:?}");
     let readers = [chaos.fleet.client(0, patient_for).await, chaos.fleet.client(4, patient_for).await];
     load.judge(&readers).await;
+    // A claim that was under way may have cost a member its place since: it must be back before the folders are compared.
+    chaos.heal().await;
     let Ok(chaos) = Rc::try_unwrap(chaos) else { panic!("somebody uses the cluster still") };
     chaos.fleet
 }
