@@ -20,14 +20,14 @@ impl<S: LogStore> Engine<S> {
         for output in self.sequencer_out.drain(..) {
             match output {
                 Output::Child { to, message } => {
-                    tell(&mut self.remote, Peer::Position(to), NodeMessage::Down { to, message });
+                    tell(&mut self.remote, NodeMessage::Down { to, message });
                 }
                 Output::Shard { to, message } => {
                     self.queue.push_back(Message::Leader(to, flexlog_sequencer::Input::Parent(message)));
                 }
                 Output::Parent(message) => {
                     if let Some(to) = cores.parent() {
-                        tell(&mut self.remote, Peer::Position(to), NodeMessage::Up { to, message });
+                        tell(&mut self.remote, NodeMessage::Up { to, message });
                     }
                 }
                 Output::Serving => {}
@@ -78,7 +78,7 @@ impl<S: LogStore> Engine<S> {
         }
         match self.members.iter().position(|member| member.id == to) {
             Some(at) => self.queue.push_back(Message::Member(at, flexlog_replica::Input::Leaf(message))),
-            None => tell(&mut self.remote, Peer::Replica(to), NodeMessage::ToMember { shard, to, message }),
+            None => tell(&mut self.remote, NodeMessage::ToMember { shard, to, message }),
         }
     }
 
@@ -88,11 +88,10 @@ impl<S: LogStore> Engine<S> {
             ToLeaf::Acked(_) => self.trace(Mark::Acked),
             _ => {}
         }
-        let position = message.leaf.position;
-        if self.holds(position) {
+        if self.holds(message.leaf.position) {
             self.queue.push_back(Message::Leader(shard, flexlog_sequencer::Input::Member { from, message }));
         } else {
-            tell(&mut self.remote, Peer::Position(position), NodeMessage::ToLeaf { shard, from, message });
+            tell(&mut self.remote, NodeMessage::ToLeaf { shard, from, message });
         }
     }
 
@@ -168,14 +167,15 @@ impl<S: LogStore> Engine<S> {
             None => {
                 // Only members speak to members, and those of a process are all of one shard.
                 let Some(shard) = self.members.first().map(|member| member.replica.shard()) else { return };
-                tell(&mut self.remote, Peer::Replica(to), NodeMessage::Peer { shard, from, to, message });
+                tell(&mut self.remote, NodeMessage::Peer { shard, from, to, message });
             }
         }
     }
 }
 
 /// Puts a message to those that are for the same process.
-fn tell(remote: &mut Vec<(Peer, Vec<NodeMessage>)>, to: Peer, message: NodeMessage) {
+fn tell(remote: &mut Vec<(Peer, Vec<NodeMessage>)>, message: NodeMessage) {
+    let to = message.addressee();
     match remote.iter_mut().find(|(peer, _)| *peer == to) {
         Some((_, messages)) => messages.push(message),
         None => remote.push((to, vec![message])),

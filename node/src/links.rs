@@ -1,7 +1,7 @@
 //! Links to the other processes of a cluster: a message of the engine to a replica or a position goes to the process at its
 //! address, over connections that are made, lost and made again without the engine's doing.
 //!
-//! This is the shell of [`flexlog_protocol::net::link`]. It relies on one thread (a `LocalSet`) and on connections that
+//! This is the shell of [`flexlog_protocol::link`]. It relies on one thread (a `LocalSet`) and on connections that
 //! come from the given [`Dial`], or that the node accepted and hands to [`Links::incoming`]. It promises: what is sent
 //! to a peer arrives there once and in order, or [`Event::Restarted`] or [`Event::Overflowed`] says that some of it was
 //! lost; and what is sent between such a loss and the moment when the engine takes the event counts as lost too, so
@@ -19,7 +19,7 @@ use std::pin::{Pin, pin};
 use std::rc::Rc;
 use std::time::Duration;
 
-use flexlog_protocol::net::link::{Incoming, LinkFrame, Outgoing, Via, Welcomed};
+use flexlog_protocol::link::{Incoming, LinkFrame, Outgoing, Via, Welcomed};
 use flexlog_protocol::net::{ConnectError, Connection, Receiver, Sender};
 use flexlog_protocol::peer::NodeMessage;
 use flexlog_protocol::wire;

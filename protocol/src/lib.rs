@@ -2,9 +2,9 @@
 //!
 //! What the other crates share: names ([`ids`]), records ([`record`]) and their conditions ([`guard`]), shard-log entries
 //! ([`entry`]), messages between servers ([`peer`]) and between clients and nodes ([`api`]), their encoding ([`wire`]), the
-//! storage traits ([`media`]), format versions ([`version`]), bounds ([`limits`]), and two utilities ([`checksum`],
-//! [`tag_map`]). None of this does I/O. Two features do: `net` has the transports and the links that resend over them,
-//! `disk` durable files. The protocol cores do not import one another, only this.
+//! machines that resend them ([`link`]), the storage traits ([`media`]), format versions ([`version`]), bounds ([`limits`]),
+//! and two utilities ([`checksum`], [`tag_map`]). None of this does I/O. Two features do: `net` has the transports, `disk`
+//! durable files. The protocol cores do not import one another, only this.
 
 pub mod api;
 pub mod checksum;
@@ -14,6 +14,7 @@ pub mod entry;
 pub mod guard;
 pub mod ids;
 pub mod limits;
+pub mod link;
 pub mod media;
 #[cfg(feature = "net")]
 pub mod net;

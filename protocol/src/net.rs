@@ -13,7 +13,6 @@
 mod accepted;
 mod frame;
 pub mod in_process;
-pub mod link;
 mod presence;
 #[cfg(feature = "quic")]
 pub mod quic;
@@ -28,6 +27,7 @@ use async_trait::async_trait;
 use crate::api::{Answer, Hello, Request};
 use crate::wire::WireError;
 
+pub use crate::link;
 pub use accepted::Accepted;
 pub use frame::{FrameReader, FrameWriter};
 

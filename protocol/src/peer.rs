@@ -439,3 +439,15 @@ pub enum NodeMessage {
         message: PositionEnvelope<FromParent>,
     },
 }
+
+impl NodeMessage {
+    /// Where it goes.
+    #[must_use]
+    pub fn addressee(&self) -> Peer {
+        match self {
+            Self::ToMember { to, .. } | Self::Peer { to, .. } => Peer::Replica(*to),
+            Self::ToLeaf { message, .. } => Peer::Position(message.leaf.position),
+            Self::Up { to, .. } | Self::Down { to, .. } => Peer::Position(*to),
+        }
+    }
+}

@@ -1,7 +1,8 @@
 //! Mistakes of cores, engine, links and clients, planted to see that the invariants find them. Production code has none of this.
 
 /// One of them.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, clap::ValueEnum)]
+#[value(rename_all = "verbatim")]
 pub enum Bug {
     /// A member hears that its writes are durable when they were made, not when the fence is done.
     DurableBeforeFence,
@@ -105,6 +106,18 @@ pub enum Bug {
     LostConnectionNotTold,
     /// The client appends again, under another token, what it does not know the outcome of.
     RepeatsWhatIsUnknown,
+    /// A link takes a parcel for acknowledged once it is written.
+    AckedWhenWritten,
+    /// What a link sends again over a new connection is not delivered.
+    ResentParcelPassedOver,
+    /// It is delivered twice.
+    ResentParcelTakenTwice,
+    /// Links stay with the address of a position's former holder.
+    HolderNotFollowed,
+    /// The standby machine is not told that the engine wants the position claimed again.
+    ClaimAgainDropped,
+    /// A holder that has claimed its position again starts new cores in the epoch before.
+    LeadsAgainInTheSameEpoch,
 }
 
 impl Bug {
@@ -132,59 +145,4 @@ impl Bug {
         use Bug::{LostConnectionNotTold, OneAnswerIsEnough, RepeatsWhatIsUnknown};
         matches!(bug, Some(LostConnectionNotTold | OneAnswerIsEnough | RepeatsWhatIsUnknown))
     }
-
-    /// All of them.
-    pub const ALL: [Self; 51] = [
-        Self::DurableBeforeFence,
-        Self::EntriesDurableWhenFenceStarts,
-        Self::SealWithoutFence,
-        Self::LyingFences,
-        Self::OldLeafSpeaksAsNew,
-        Self::ForgedReport,
-        Self::ReportedAgain,
-        Self::OlderImage,
-        Self::UncommittedRead,
-        Self::LocalTail,
-        Self::WrongEpochEnd,
-        Self::TrimsOneMore,
-        Self::SilentRefusal,
-        Self::LosesStream,
-        Self::AskedAfterOne,
-        Self::CommittedByOne,
-        Self::NumbersBeforeNewView,
-        Self::LosesCopies,
-        Self::NotTruncated,
-        Self::JoinsEarly,
-        Self::ViewWithoutCondition,
-        Self::LossNotTold,
-        Self::ReportsCutShort,
-        Self::OldParentsGrants,
-        Self::EpochEndsDiffer,
-        Self::SettledWhenGranted,
-        Self::PositionLossNotTold,
-        Self::MendsWithOtherBytes,
-        Self::RotNotLookedFor,
-        Self::LosesRepairs,
-        Self::RottenBytesShown,
-        Self::ConfirmedByOne,
-        Self::AcksOnArrival,
-        Self::SessionToldEarly,
-        Self::CommitForgotten,
-        Self::VoidToldAsCounting,
-        Self::VoidShownByTag,
-        Self::CheckpointLosesLasts,
-        Self::LearnerLosesLasts,
-        Self::LastsNotTakenBack,
-        Self::NeededLogsLeftOut,
-        Self::EarlyDamageForgotten,
-        Self::DecidedAsWished,
-        Self::PassesWhatWaits,
-        Self::BelievesOlderMetadata,
-        Self::TakesBehindRefused,
-        Self::FenceCoversLaterWrites,
-        Self::ReachNotTold,
-        Self::OneAnswerIsEnough,
-        Self::LostConnectionNotTold,
-        Self::RepeatsWhatIsUnknown,
-    ];
 }

@@ -1,16 +1,13 @@
 //! Takes packets out of their streams to the process, the metadata or the client that they are for.
 
-use flexlog_protocol::Record;
 use flexlog_protocol::api::{Answer, Failure, Request};
-use flexlog_protocol::peer::{NodeMessage, PeerMessage};
-use flexlog_replica::{ConnId, CopyPurpose};
+use flexlog_protocol::peer::NodeMessage;
+use flexlog_replica::ConnId;
 
 use crate::bug::Bug;
-use crate::forged;
 use crate::invariants::Violation;
-use crate::machine::replica_id;
-use crate::net::{Packet, Stream};
-use crate::shape::shard_id;
+use crate::machine::member_of;
+use crate::net::{Node, Packet, Stream};
 use crate::world::{Owner, World};
 
 impl World {
@@ -23,22 +20,27 @@ impl World {
     pub(crate) fn deliver(&mut self, stream: Stream) -> Result<(), Violation> {
         let Some(packet) = self.net.pop(stream) else { return Ok(()) };
         match (stream, packet) {
-            (Stream::ToMember { member, .. }, Packet::ToMember(message)) => {
-                let (shard, to) = (shard_id(self.history.home(member)), replica_id(member));
-                self.at_member(member, |engine| engine.remote(NodeMessage::ToMember { shard, to, message }))
+            (Stream::Link { to: Node::Replica(at), .. }, Packet::Node(message)) => self.deliver_to_replica(at, message),
+            (Stream::Link { to: Node::Position(at), .. }, Packet::Node(message)) => match message {
+                NodeMessage::ToLeaf { from, message, .. } => self.deliver_to_leader(at, member_of(from), message),
+                NodeMessage::Up { message, .. } => self.deliver_up(at, message),
+                NodeMessage::Down { message, .. } => self.deliver_down(at, message),
+                NodeMessage::ToMember { .. } | NodeMessage::Peer { .. } => Ok(()),
+            },
+            (Stream::ToSequencer { at, shard }, Packet::ToSequencer(message)) => {
+                self.deliver_to_sequencer(at, shard, message)
             }
-            (Stream::Peer { from, to }, Packet::Peer(message)) => self.deliver_to_peer(from, to, message),
-            (Stream::ToLeaf { member, leaf }, Packet::ToLeaf(of)) => self.deliver_to_leaf(member, leaf, of),
-            (Stream::ToCounter { leaf, shard }, Packet::ToCounter(message)) => {
-                self.deliver_to_counter(leaf, shard, message)
+            (Stream::FromSequencer { at, shard }, Packet::FromSequencer(message)) => {
+                self.deliver_from_sequencer(at, shard, message)
             }
-            (Stream::FromCounter { leaf, shard }, Packet::FromCounter(message)) => {
-                self.deliver_from_counter(leaf, shard, message)
+            (Stream::ToMetadata { at, shard: Some(shard) }, Packet::ChangeView(by, from, to)) => {
+                self.change_view(at, shard, by, from, to)
             }
-            (Stream::Up { to, .. }, Packet::Up(message)) => self.deliver_up(to, message),
-            (Stream::Down { to, .. }, Packet::Down(message)) => self.deliver_down(to, message),
-            (Stream::ToMetadata { .. }, packet @ Packet::ChangeView { .. }) => self.change_view(stream, packet),
-            (Stream::FromMetadata { leaf, shard }, Packet::View(outcome)) => self.view_decided(leaf, shard, outcome),
+            (Stream::FromMetadata { at, shard: Some(shard) }, Packet::View(by, outcome)) => {
+                self.view_decided(at, shard, by, outcome)
+            }
+            (Stream::ToMetadata { at, .. }, Packet::FromStandby(uuid, asked)) => self.standby_asks(at, uuid, asked),
+            (Stream::FromMetadata { at, .. }, Packet::ToStandby(answer)) => self.drive_standby(at, answer),
             (Stream::Request { conn, member }, Packet::Request(request)) => self.deliver_request(conn, member, request),
             (Stream::Request { conn, member }, Packet::Taken) => {
                 self.at_member(member, |engine| engine.set_full(conn, false))
@@ -51,23 +53,11 @@ impl World {
         }
     }
 
-    fn deliver_to_peer(&mut self, from: usize, at: usize, mut message: PeerMessage) -> Result<(), Violation> {
-        if self.is_bug(Bug::MendsWithOtherBytes)
-            && let PeerMessage::Copied { copy, records, .. } = &mut message
-            && CopyPurpose::of(*copy) == CopyPurpose::Repair
-            && let Ok(other) = Record::new("another")
-        {
-            records.iter_mut().for_each(|(_, record)| *record = other.clone());
+    fn deliver_to_replica(&mut self, at: usize, mut message: NodeMessage) -> Result<(), Violation> {
+        if let NodeMessage::Peer { message, .. } = &mut message {
+            self.forge_copy(at, message);
         }
-        if let PeerMessage::CopyState { same, piece, whole: true, .. } = &mut message {
-            if self.is_bug(Bug::LearnerLosesLasts) {
-                *piece = forged::without_lasts(piece);
-            } else if self.is_bug(Bug::LastsNotTakenBack) {
-                *piece = forged::with_lasts(piece, &self.history.ledgers[at].lasts_above(*same));
-            }
-        }
-        let (shard, from, to) = (shard_id(self.history.home(at)), replica_id(from), replica_id(at));
-        self.at_member(at, |engine| engine.remote(NodeMessage::Peer { shard, from, to, message }))
+        self.at_member(at, |engine| engine.remote(message))
     }
 
     fn deliver_request(&mut self, conn: ConnId, member: usize, request: Request) -> Result<(), Violation> {
@@ -112,7 +102,7 @@ impl World {
                 let broken = self.ever_broken;
                 self.clients[*at].answer(answer, broken, &mut self.history)?;
                 if self.history.acknowledged > before && self.is_bug(Bug::ReportedAgain) {
-                    self.report_again();
+                    self.report_again()?;
                 }
                 Ok(())
             }

@@ -1,5 +1,6 @@
 //! What goes wrong in a run, and how: only what the cluster must survive.
 
+use flexlog_engine::standby;
 use flexlog_protocol::SeqNum;
 use flexlog_replica::ConnId;
 use flexlog_storage_pm::device::Fences;
@@ -7,7 +8,6 @@ use flexlog_storage_pm::device::Fences;
 use crate::bug::Bug;
 use crate::invariants::Violation;
 use crate::net::Stream;
-use crate::positions::Seat;
 use crate::schedule::Chooser;
 use crate::world::World;
 use crate::{Config, Happened};
@@ -27,11 +27,12 @@ pub(crate) enum Fault {
     StandStill,
     /// Some processes do not hear from others for a while, or no more of each other.
     Partition,
-    /// What is under way between two processes is lost, and they are told so.
+    /// A connection between two processes goes silent, and its stream may be lost.
     LoseStream,
     MetadataAway,
     /// Much time passes.
     Wait,
+    /// A position is claimed again, by its holder or by another process.
     ClaimAgain,
     Stall,
     BreakMedium,
@@ -60,6 +61,8 @@ pub(crate) struct Kind {
     /// The view stays as it is. Only then do some clients send different records under one token: a replica that joins may
     /// have others staged than those that were numbered, and an entry does not say which those are.
     pub(crate) fixed: bool,
+    /// Each position has a standby.
+    pub(crate) standbys: bool,
     /// Replicas that are not in the first view.
     pub(crate) outside: usize,
     pub(crate) min_view: u32,
@@ -129,6 +132,7 @@ impl Kind {
         let min_view = if fixed { members } else { chooser.pick(&[1, 2]).min(members) };
         Self {
             fixed,
+            standbys: config.views && chooser.one_in(3),
             outside: if fixed { 0 } else { chooser.pick(&[0, 0, 1, 1, 2]) },
             min_view,
             // Longer than a leaf waits before it has a member get what that lacks.
@@ -146,9 +150,7 @@ impl Kind {
             faults,
         }
     }
-}
 
-impl Kind {
     /// Whether bits rot.
     pub(crate) fn rots(&self) -> bool {
         rots(&self.faults)
@@ -189,16 +191,16 @@ impl World {
             }
             Fault::StandStill => {
                 let until = self.history.event + self.chooser.between(20, 700);
-                if self.shape.is_tree() && !self.sequencers.is_empty() && self.chooser.one_in(3) {
-                    let at = self.chooser.below(self.sequencers.len() as u64) as usize;
-                    self.sequencers[at].still_until = until;
+                if self.chooser.one_in(3) {
+                    let place = self.any_place();
+                    self.sequencers[self.metadata.addresses[place]].still_until = until;
                 } else {
                     let at = self.chooser.below(self.machines.len() as u64) as usize;
                     self.machines[at].still_until = until;
                 }
             }
             Fault::Partition => self.partition(),
-            Fault::LoseStream => self.lose_stream(),
+            Fault::LoseStream => self.break_link(),
             Fault::MetadataAway => self.net.away_until = self.history.event + self.chooser.between(20, 600),
             Fault::LeafDies => {
                 let place = self.any_place();
@@ -218,7 +220,10 @@ impl World {
             Fault::Wait => self.now = self.now.after(self.chooser.between(100_000, 7_000_000)),
             Fault::ClaimAgain => {
                 let place = self.any_place();
-                self.seats[place].needs_claim = true;
+                match self.holder(place).filter(|_| self.chooser.one_in(2)) {
+                    Some(at) => self.drive_standby(at, standby::Input::Again)?,
+                    None => self.supplant(place)?,
+                }
             }
             Fault::Stall => {
                 let streams: Vec<_> = self.net.ready(self.history.event).map(|stream| (stream, 1)).collect();
@@ -268,31 +273,24 @@ impl World {
     }
 
     /// Any position.
-    fn any_place(&mut self) -> usize {
+    pub(crate) fn any_place(&mut self) -> usize {
         let places = self.shape.places.len() as u64;
         if places > 1 { self.chooser.below(places) as usize } else { 0 }
-    }
-
-    /// The process that holds a position is gone, and another one will claim it.
-    pub(crate) fn position_dies(&mut self, place: usize) {
-        self.seats[place] = Seat { claimed: None, needs_claim: true };
-        if let Some(last) = self.leader(place) {
-            self.retire(last);
-        }
     }
 
     /// The power is gone everywhere: no process is left, and of what was not fenced any part.
     pub(crate) fn power_cut(&mut self) {
         self.counts.crashes += 1;
         self.end_cluster();
-        for at in 0..self.machines.len() {
-            let seed = self.chooser.draw();
-            // What lies in the place of a medium is not what it was written to.
-            self.machines[at].swap_out_image();
-            self.machines[at].power_cut(seed);
-            self.history.ledgers[at].process_ended();
-        }
+        (0..self.machines.len()).for_each(|at| self.cut_power(at));
         self.broken_stores = false;
+    }
+
+    fn cut_power(&mut self, at: usize) {
+        // What lies in the place of a medium is not what it was written to.
+        self.machines[at].swap_out_image();
+        self.machines[at].power_cut(self.chooser.draw());
+        self.history.ledgers[at].process_ended();
     }
 
     /// The power is gone at one machine, and of what was not fenced some lines stay, as `kept` says.
@@ -301,7 +299,6 @@ impl World {
         self.machines[at].power_cut_but_for(kept);
         self.history.ledgers[at].process_ended();
         self.lose_process(at);
-        self.disconnect_readers();
     }
 
     /// `kill -9`: no process is left, the media are as written.
@@ -326,27 +323,20 @@ impl World {
         if kill {
             self.kill_process(at)?;
         } else {
-            let seed = self.chooser.draw();
-            self.machines[at].swap_out_image();
-            self.machines[at].power_cut(seed);
-            self.history.ledgers[at].process_ended();
+            self.cut_power(at);
         }
         self.broken_stores = self.machines.iter().any(|m| m.up().is_some_and(|member| member.has_failed()));
         self.lose_process(at);
-        self.disconnect_readers();
         Ok(())
     }
 
     fn end_cluster(&mut self) {
-        self.sequencers.clear();
-        self.relink.clear();
-        self.reach.clear();
-        self.replaced.clear();
+        self.links.clear();
+        (0..self.sequencers.len()).for_each(|at| self.stop(at));
         // What metadata was asked for may still be done.
         self.net.drop_streams(|stream| !matches!(stream, Stream::ToMetadata { .. }));
         let conns: Vec<ConnId> = self.conns.keys().copied().collect();
         conns.into_iter().for_each(|conn| self.forget_connection(conn));
-        self.seats.iter_mut().for_each(|seat| *seat = Seat { claimed: None, needs_claim: true });
         self.machines.iter_mut().for_each(|machine| machine.still_until = 0);
     }
 }

@@ -9,6 +9,7 @@ use crate::invariants::{
     Violation, i06_alike_below_stable as i06, i07_conditions_alike as i07, i10_recovery, liveness,
 };
 use crate::machine::replica_id;
+use crate::positions::Sequencer;
 use crate::readers::Reader;
 use crate::world::{Action, Owner, World};
 
@@ -31,15 +32,11 @@ impl World {
         self.record(|| "no more faults".to_owned());
         let faults = std::mem::take(&mut self.config.faults);
         let rots = faults && self.kind.rots();
-        let cut = !self.net.cuts.is_empty();
         self.net.end_stalls();
         for machine in &mut self.machines {
             (machine.down_until, machine.still_until) = (0, 0);
         }
-        self.sequencers.iter_mut().for_each(|process| process.still_until = 0);
-        if cut {
-            (0..self.machines.len()).for_each(|at| self.comes_up(at));
-        }
+        self.sequencers.iter_mut().for_each(|process| (process.down_until, process.still_until) = (0, 0));
         // A folder that failed in the background may not have been noticed yet.
         if self.broken_stores || self.machines.iter().any(|machine| machine.armed) {
             self.power_cut();
@@ -89,29 +86,17 @@ impl World {
             options.clear();
             self.inner_options(&mut options);
             self.leave_held(&mut options);
-            let flushes = (0..self.sequencers.len()).map(|at| (Action::Flush(at), 2));
-            let busy = !options.is_empty();
-            if busy {
-                options.extend(flushes);
-                let due = (0..self.sequencers.len()).filter(|at| self.is_due(*at));
-                options.extend(due.map(|at| (Action::TickLeaf(at), 2)));
-                // A process that was replaced learns it from metadata in the end. Until then it may be busy with a replica that
-                // follows it still, for longer than anything here takes.
-                if self.history.event > latest - PATIENCE / 2 {
-                    let replaced = (0..self.sequencers.len()).filter(|at| self.is_replaced(*at));
-                    options.extend(replaced.map(|at| (Action::Retire(at), 1)));
-                }
+            if !options.is_empty() {
+                self.leader_options(&mut options, 2, 2);
                 if let Some(action) = self.chooser.weighted(&options) {
                     self.act(action)?;
                 }
                 continue;
             }
-            for at in 0..self.sequencers.len() {
+            for at in self.leading().collect::<Vec<_>>() {
                 self.act(Action::Flush(at))?;
-            }
-            for at in 0..self.sequencers.len() {
                 if self.is_due(at) {
-                    self.act(Action::TickLeaf(at))?;
+                    self.act(Action::TickLeaders(at))?;
                     self.act(Action::Flush(at))?;
                 }
             }
@@ -130,10 +115,7 @@ impl World {
         for _ in 0..ROUNDS {
             let waiting = self.readers.iter().any(|reader| reader.open() > 0);
             let open = self.clients.iter().any(Client::waits);
-            let leading = (0..self.sequencers.len()).filter(|at| !self.is_replaced(*at));
-            let mut leaves = leading.flat_map(|at| self.sequencers[at].statuses());
-            let pending = leaves.any(|status| status.pending > 0);
-            drop(leaves);
+            let pending = self.sequencers.iter().flat_map(Sequencer::statuses).any(|status| status.pending > 0);
             let undecided = self.initiators.iter().any(Initiator::waits) || !self.history.open_decisions().is_empty();
             if !waiting && !open && !pending && !undecided {
                 return Ok(());
@@ -172,11 +154,9 @@ impl World {
         for at in 0..self.readers.len() {
             if self.readers[at].open() > 0 {
                 if self.readers[at].conn.is_none() {
-                    self.readers[at].conn = Some(self.connect(Owner::Reader(at)));
+                    self.connect(Owner::Reader(at));
                 }
-                let mut readers = std::mem::take(&mut self.readers);
-                readers[at].notes_on(&mut self.outside());
-                self.readers = readers;
+                self.reader(at, Reader::notes_on);
             }
         }
     }
@@ -186,7 +166,7 @@ impl World {
         self.now = self.now.after(micros);
         for at in 0..self.sequencers.len() {
             if self.is_due(at) {
-                self.act(Action::TickLeaf(at))?;
+                self.act(Action::TickLeaders(at))?;
             }
         }
         Ok(())
@@ -213,7 +193,7 @@ impl World {
     /// What keeps a shard from having all its replicas but these in its view, if anything does.
     pub(crate) fn unjoined(&self, away: &[usize]) -> Option<String> {
         self.shape.shards.iter().enumerate().find_map(|(shard, of)| {
-            let Some(leaf) = self.leaf(shard) else {
+            let Some(leaf) = self.leader(shard) else {
                 return Some(format!("shard {shard} has no leaf"));
             };
             let (status, view) = (leaf.status(), leaf.view());
@@ -244,20 +224,23 @@ impl World {
     pub(crate) fn auditor(&mut self) -> usize {
         let at = self.readers.len();
         self.readers.push(Reader::auditor());
-        self.readers[at].conn = Some(self.connect(Owner::Reader(at)));
+        self.connect(Owner::Reader(at));
         at
+    }
+
+    /// A reader asks a member for a color's tail, or has it trim all.
+    pub(crate) fn ask_of(&mut self, at: usize, member: usize, color: Color, trim: bool) {
+        self.reader(at, |reader, outside| reader.ask_of(member, color, trim, outside));
     }
 
     pub(crate) fn trim_everything(&mut self) {
         let at = self.auditor();
-        let mut readers = std::mem::take(&mut self.readers);
         for shard in 0..self.shape.shards.len() {
             let member = self.history.shards[shard].view[0];
             for color in self.shape.shards[shard].colors.clone() {
-                readers[at].ask_of(member, color, true, &mut self.outside());
+                self.ask_of(at, member, color, true);
             }
         }
-        self.readers = readers;
     }
 
     /// Reads everything at every member, and compares.
@@ -267,17 +250,15 @@ impl World {
         auditors.iter().for_each(|at| self.readers[*at].strict = true);
         // The tails come first: they tell a member in which epoch a color goes on.
         for look in [false, true] {
-            let mut readers = std::mem::take(&mut self.readers);
             for (member, at) in auditors.iter().enumerate() {
                 if look {
-                    readers[*at].audit(member, &mut self.outside());
+                    self.reader(*at, |reader, outside| reader.audit(member, outside));
                 } else {
                     for color in self.shape.shards[self.history.home(member)].colors.clone() {
-                        readers[*at].ask_of(member, color, false, &mut self.outside());
+                        self.ask_of(*at, member, color, false);
                     }
                 }
             }
-            self.readers = readers;
             self.rest()?;
             for _ in 0..MEND_ROUNDS {
                 if auditors.iter().any(|at| self.readers[*at].open() > 0) {
@@ -298,16 +279,9 @@ impl World {
                 self.compare(auditors, color, stables[0])?;
             }
         }
-        auditors.into_iter().for_each(|at| self.go(at));
+        self.disconnect_all(|owner| matches!(owner, Owner::Reader(at) if auditors.contains(&at)));
         self.rest()?;
         self.check_bounds()
-    }
-
-    /// A reader that has no more questions.
-    pub(crate) fn go(&mut self, at: usize) {
-        if let Some(conn) = self.readers[at].conn {
-            self.disconnect(conn);
-        }
     }
 
     /// What members of one shard say of a color is alike, and all of it is told.

@@ -2,36 +2,30 @@
 
 use std::sync::Arc;
 
-use flexlog_engine::Message;
 use flexlog_protocol::peer::{LeaderEnvelope, NodeMessage, ToLeaf, ToMember, ToParent};
 use flexlog_protocol::{Body, Entry, Epoch, Incarnation, Lsn, ReplicaId, View};
-use flexlog_sequencer::{Input, LeaderPhase, ShardLeader, ViewOutcome};
+use flexlog_sequencer::{LeaderPhase, ShardLeader, ViewOutcome};
 
 use crate::bug::Bug;
 use crate::invariants::{
     Violation, i01_one_number_one_record as i01, i02_on_every_member as i02, i06_alike_below_stable as i06,
 };
 use crate::machine::{member_of, replica_id};
-use crate::net::{Packet, Stream};
+use crate::net::{Node, Packet, Stream};
 use crate::shape::shard_id;
 use crate::world::World;
 
 impl World {
-    pub(crate) fn deliver_to_leaf(
+    pub(crate) fn deliver_to_leader(
         &mut self,
+        sequencer: usize,
         at: usize,
-        leaf: Epoch,
         mut of: LeaderEnvelope<ToLeaf>,
     ) -> Result<(), Violation> {
-        let (from, shard) = (replica_id(at), self.history.home(at));
-        let place = self.shape.shards[shard].place;
-        // In one process every message goes to the leaf that is there now; it must see that it is not meant.
-        for other in 0..self.sequencers.len() {
-            if self.sequencers[other].incarnation.epoch != leaf && self.sequencers[other].place == place {
-                self.not_meant(other, Message::Leader(shard_id(shard), Input::Member { from, message: of.clone() }))?;
-            }
+        let (from, shard, leaf) = (replica_id(at), self.history.home(at), of.leaf.epoch);
+        if of.leaf != self.sequencers[sequencer].incarnation {
+            return self.not_meant(sequencer, NodeMessage::ToLeaf { shard: shard_id(shard), from, message: of });
         }
-        let Some(sequencer) = self.sequencer(leaf) else { return Ok(()) };
         if self.is_bug(Bug::NeededLogsLeftOut)
             && self.is_short()
             && self.history.ledgers[at].short.is_none()
@@ -66,7 +60,7 @@ impl World {
     /// Planted faults: as whose messages a leaf hears what a member says, besides.
     fn forged(&self, at: usize, shard: usize, from: ReplicaId, message: &ToLeaf) -> Vec<ReplicaId> {
         let process = &self.sequencers[at];
-        let Some(status) = process.leaf(shard).map(ShardLeader::status) else { return Vec::new() };
+        let Some(status) = process.leader(shard).map(ShardLeader::status) else { return Vec::new() };
         let members = match message {
             ToLeaf::Persisted(_) if self.is_bug(Bug::AskedAfterOne) => process.in_force(shard),
             ToLeaf::Confirmed { .. } if self.is_bug(Bug::ConfirmedByOne) => process.in_force(shard),
@@ -100,7 +94,7 @@ impl World {
         to: ReplicaId,
         message: LeaderEnvelope<ToMember>,
     ) -> Result<(), Violation> {
-        let (leaf, member) = (self.sequencers[at].incarnation.epoch, member_of(to));
+        let member = member_of(to);
         match &message.message {
             ToMember::Entries { entries, commit } => {
                 self.leaf_writes(at, shard, entries)?;
@@ -114,13 +108,12 @@ impl World {
             }
             _ => {}
         }
-        self.push(Stream::ToMember { leaf, member }, Packet::ToMember(message));
-        Ok(())
+        self.send(Node::Position(at), NodeMessage::ToMember { shard: shard_id(shard), to, message })
     }
 
     /// A leaf says something to its sequencer.
     pub(crate) fn leaf_asks(&mut self, at: usize, shard: usize, message: ToParent) -> Result<(), Violation> {
-        let (leaf, members) = (self.sequencers[at].incarnation.epoch, self.sequencers[at].in_force(shard));
+        let members = self.sequencers[at].in_force(shard);
         if let ToParent::Order { color, count, .. } = &message
             && !self.is_deposed(at, shard)
             && let Some(led) = self.sequencers[at].led_mut(shard)
@@ -131,30 +124,35 @@ impl World {
             let (log, numbers) = ((shard_id(shard), *color), (*count, *outstanding));
             i02::asks(&self.history, (&members, &since), log, numbers, &led.numbered)?;
         }
-        self.push(Stream::ToCounter { leaf, shard }, Packet::ToCounter(message));
+        self.push(Stream::ToSequencer { at, shard }, Packet::ToSequencer(message));
         Ok(())
     }
 
     /// A leaf wants another view.
     pub(crate) fn wants_view(&mut self, at: usize, by: Incarnation, shard: usize, from: View, to: View) {
-        let leaf = by.epoch;
         // Metadata is known to be away before it is asked. Scripts say themselves what it does.
         let only_adds = from.members.iter().all(|member| to.members.contains(member));
         if self.held.is_empty() && only_adds && self.chooser.one_in(16) {
-            return self.push(Stream::FromMetadata { leaf, shard }, Packet::View(ViewOutcome::Away));
+            return self.push(Stream::FromMetadata { at, shard: Some(shard) }, Packet::View(by, ViewOutcome::Away));
         }
         if let Some(led) = self.sequencers[at].led_mut(shard) {
             led.doubt = Some(to.clone());
         }
-        self.push(Stream::ToMetadata { leaf, shard }, Packet::ChangeView { by, from, to });
+        self.push(Stream::ToMetadata { at, shard: Some(shard) }, Packet::ChangeView(by, from, to));
     }
 
     /// Metadata is asked to change the view. The process that asks does so again until it has an answer.
-    pub(crate) fn change_view(&mut self, stream: Stream, packet: Packet) -> Result<(), Violation> {
-        let (Stream::ToMetadata { leaf, shard }, Packet::ChangeView { by, from, to }) = (stream, packet.clone()) else {
-            return Ok(());
-        };
-        let asks = self.sequencer(leaf).is_some();
+    pub(crate) fn change_view(
+        &mut self,
+        at: usize,
+        shard: usize,
+        by: Incarnation,
+        from: View,
+        to: View,
+    ) -> Result<(), Violation> {
+        let (stream, packet) =
+            (Stream::ToMetadata { at, shard: Some(shard) }, Packet::ChangeView(by, from.clone(), to.clone()));
+        let asks = self.sequencers[at].incarnation.uuid == by.uuid;
         if asks && self.chooser.one_in(8) {
             self.push(stream, packet);
             return Ok(());
@@ -170,20 +168,25 @@ impl World {
         if asks && self.chooser.one_in(4) {
             self.push(stream, packet);
         } else if asks {
-            self.push(Stream::FromMetadata { leaf, shard }, Packet::View(outcome));
+            self.push(Stream::FromMetadata { at, shard: Some(shard) }, Packet::View(by, outcome));
         }
         Ok(())
     }
 
-    pub(crate) fn view_decided(&mut self, leaf: Epoch, shard: usize, outcome: ViewOutcome) -> Result<(), Violation> {
-        let Some(at) = self.sequencer(leaf) else { return Ok(()) };
+    pub(crate) fn view_decided(
+        &mut self,
+        at: usize,
+        shard: usize,
+        by: Incarnation,
+        outcome: ViewOutcome,
+    ) -> Result<(), Violation> {
         let process = &mut self.sequencers[at];
-        let (by, before) = (process.incarnation, process.leaf(shard).map(|leaf| leaf.view().members.clone()));
-        let (Some(led), Some(before)) = (process.led_mut(shard), before) else { return Ok(()) };
-        if let Some(to) = led.doubt.take()
+        let before = process.leader(shard).filter(|_| process.incarnation == by).map(|leader| leader.view().clone());
+        if let (Some(before), Some(led)) = (before, process.led_mut(shard))
+            && let Some(to) = led.doubt.take()
             && outcome == ViewOutcome::Applied
         {
-            led.joined.extend(to.members.iter().filter(|id| !before.contains(id)).map(|id| member_of(*id)));
+            led.joined.extend(to.members.iter().filter(|id| !before.members.contains(id)).map(|id| member_of(*id)));
         }
         self.at_position(at, |engine| engine.view_decided(by, shard_id(shard), outcome))
     }

@@ -1,6 +1,6 @@
 //! The whole cluster under a seeded scheduler, on devices that lose what was not fenced.
 //!
-//! [`run`] runs one seed: the engine and the cores that production runs, over simulated media, with every message, fence, tick and crash
+//! [`run`] runs one seed: the engine, the cores and the links that production runs, over simulated media, with every message, fence, tick and crash
 //! an event of its own in an order drawn from the seed; then without faults, until everything is at rest. On the way and
 //! at the end the invariants are checked, each in a file of its own. The same seed is the same run, to the last event:
 //! [`Report::trace`] says so.
@@ -8,8 +8,8 @@
 //! It relies on the cores having no clock, chance, or threads of their own. Faults are only those that the cluster must
 //! survive, so every violation is a defect; [`Bug`] plants some on purpose, to see that they are found.
 //!
-//! The shard's view changes: members that are away or slow are dropped by their leaf, replicas that are within reach are
-//! taken in. Processes are cut off from each other, and streams between them lost, as the node's links would have it.
+//! Views change: members that are away or slow are dropped by their leader, replicas that are within reach are taken in.
+//! Standbys take over. Messages between processes are encoded, and go through the links of a node.
 
 mod application;
 mod bug;
@@ -149,6 +149,8 @@ pub struct Counts {
     pub lost_in_turns: u64,
     /// How often a position was to be claimed again: its epoch was used up, or a leaf could not do without a member.
     pub anew: u64,
+    /// How often a position was led from its second address.
+    pub takeovers: u64,
     /// Writes of copied records.
     pub copies: u64,
     /// Logs that were cut back to what is the shard's.
@@ -175,6 +177,7 @@ impl std::ops::AddAssign for Counts {
         self.lost_streams += other.lost_streams;
         self.lost_in_turns += other.lost_in_turns;
         self.anew += other.anew;
+        self.takeovers += other.takeovers;
         self.refused_images += other.refused_images;
         self.moves += other.moves;
         self.views += other.views;

@@ -1,251 +1,297 @@
-//! Links between processes, as the node's are: numbered streams that keep their order and lose nothing while both ends
-//! live and remember; else the sender is told that something was lost, and nothing that it sends before it knows
-//! arrives. And partitions, which delay streams, or lose them.
+//! Links between processes: every message is encoded, and goes through the link machines that a node runs
+//! ([`flexlog_protocol::link`]). This file is their shell and their network: connections that are made, go silent and are
+//! made again, and partitions.
+//!
+//! What a link has delivered waits in a [`Stream::Link`] until its receiver takes it.
 
-use flexlog_protocol::Epoch;
-use flexlog_protocol::peer::Peer;
-use flexlog_replica::ConnId;
+use std::collections::BTreeMap;
+
+use bytes::BytesMut;
+use flexlog_protocol::link::{Incoming, LinkFrame, Outgoing, Parcel, Via, Welcomed};
+use flexlog_protocol::peer::{NodeMessage, Peer};
+use flexlog_protocol::wire::{decode_node_messages, encode_node_messages};
+use uuid::Uuid;
 
 use crate::bug::Bug;
 use crate::invariants::Violation;
-use crate::machine::replica_id;
-use crate::net::{Cut, Sites, Stream, leaf_site, replica_site};
-use crate::shape::position_of;
-use crate::world::{Action, Owner, World};
+use crate::invariants::links::{Sent, broken};
+use crate::machine::member_of;
+use crate::net::{Cut, Node, Packet, Sites, Stream};
+use crate::shape::{place_of, position_of};
+use crate::store::Engine;
+use crate::world::{Action, World};
+
+/// The links of a process that runs.
+pub(crate) struct Links {
+    pub(crate) process: Uuid,
+    incoming: Incoming,
+    outgoing: BTreeMap<Peer, Link>,
+    /// Where it takes the holders of the positions to be that it speaks to, by place.
+    located: BTreeMap<usize, usize>,
+}
+
+/// One direction, to one peer.
+struct Link {
+    outgoing: Outgoing,
+    connection: Connection,
+    sent: Sent,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Connection {
+    None,
+    Open(Node, Via),
+    /// What is written is lost, and the sender has not noticed.
+    Silent,
+}
+
+impl Links {
+    /// Has a connection to a peer made and kept.
+    pub(crate) fn reach(&mut self, peer: Peer, stream: Uuid) {
+        let link = || Link { outgoing: Outgoing::new(stream), connection: Connection::None, sent: Sent::default() };
+        self.outgoing.entry(peer).or_insert_with(link);
+    }
+
+    fn address_of(&self, peer: Peer) -> Node {
+        match peer {
+            Peer::Replica(replica) => Node::Replica(member_of(replica)),
+            Peer::Position(position) => Node::Position(self.located[&place_of(position)]),
+        }
+    }
+}
 
 impl World {
-    /// Whether the receiver of a stream takes from it now.
-    pub(crate) fn takes(&self, stream: Stream) -> bool {
-        if let Some(process) = stream.process().and_then(|epoch| self.sequencer(epoch)) {
-            return self.sequencers[process].still_until <= self.history.event;
-        }
-        let Some(machine) = stream.receiver().map(|member| &self.machines[member]) else { return true };
-        let there = machine.up().is_some() || matches!(stream, Stream::Request { .. });
-        there && machine.still_until <= self.history.event
+    /// A process starts, with the addresses that the metadata has of these places.
+    pub(crate) fn start_links(&mut self, node: Node, places: impl IntoIterator<Item = usize>) -> Uuid {
+        let process = self.chooser.uuid();
+        let located = places.into_iter().map(|place| (place, self.metadata.addresses[place])).collect();
+        let links = Links { process, incoming: Incoming::new(process), outgoing: BTreeMap::new(), located };
+        self.links.insert(node, links);
+        process
     }
 
-    /// What processes may be told of each other.
-    pub(crate) fn link_options(&self, options: &mut Vec<(Action, u64)>) {
+    /// A process is gone: what was sent to it is lost, of what it sent some may still arrive.
+    pub(crate) fn end_links(&mut self, node: Node) {
+        self.links.remove(&node);
+        self.silence(|_, to| to == node);
+        self.net.drop_streams(|stream| stream.receiver() == Some(node));
+        let is_its = |stream: &Stream| match *stream {
+            Stream::Link { from, .. } => from == node,
+            Stream::Answer { member, .. } => Node::Replica(member) == node,
+            _ => false,
+        };
+        for stream in self.net.streams().filter(is_its).collect::<Vec<_>>() {
+            self.cut_anywhere(stream);
+        }
+    }
+
+    /// Of what is in a stream only the first part arrives.
+    pub(crate) fn cut_anywhere(&mut self, stream: Stream) {
+        let keep = self.chooser.below(self.net.packets(stream).count() as u64 + 1);
+        self.net.cut(stream, keep as usize);
+    }
+
+    /// Whether a process runs, and does not stand still.
+    pub(crate) fn runs(&self, node: Node) -> bool {
+        let still_until = match node {
+            Node::Replica(at) => self.machines[at].still_until,
+            Node::Position(at) => self.sequencers[at].still_until,
+        };
+        still_until <= self.history.event && self.links.contains_key(&node)
+    }
+
+    /// Whether one process can ask another something and have its answer.
+    pub(crate) fn answers(&self, from: Node, to: Node) -> bool {
         let event = self.history.event;
-        let up = |member: usize| self.machines[member].up().is_some() && self.machines[member].still_until <= event;
-        let open = |stream: Stream| !self.net.is_cut(stream, event);
-        for stream in self.net.lost().filter(|stream| open(*stream)) {
-            let both = match stream {
-                Stream::ToMember { leaf, member } => self.sequencer(leaf).is_some() && up(member),
-                Stream::ToLeaf { member, leaf } => self.sequencer(leaf).is_some() && up(member),
-                Stream::Peer { from, to } => up(from) && up(to),
-                Stream::Up { from, to } | Stream::Down { from, to } => {
-                    self.sequencer(from).is_some() && self.sequencer(to).is_some()
+        self.runs(to) && !self.net.is_cut(from, to, event) && !self.net.is_cut(to, from, event)
+    }
+
+    /// What the links have to do.
+    pub(crate) fn link_options(&self, options: &mut Vec<(Action, u64)>) {
+        for (node, links) in self.links.iter().filter(|(node, _)| self.runs(**node)) {
+            for (peer, link) in &links.outgoing {
+                match link.connection {
+                    Connection::Silent => options.push((Action::HangUp(*node, *peer), 4)),
+                    Connection::None if self.answers(*node, links.address_of(*peer)) => {
+                        options.push((Action::Dial(*node, *peer), 8));
+                    }
+                    _ => {}
                 }
-                _ => false,
-            };
-            if both {
-                options.push((Action::Notice(stream), 4));
+            }
+            let has_moved = |(place, at): &(&usize, &usize)| self.metadata.addresses[**place] != **at;
+            if self.net.away_until <= self.history.event && !self.is_bug(Bug::HolderNotFollowed) {
+                options.extend(links.located.iter().filter(has_moved).map(|(at, _)| (Action::Locate(*node, *at), 4)));
             }
         }
-        for (leaf, member) in &self.reach {
-            let stream = Stream::ToMember { leaf: *leaf, member: *member };
-            if up(*member) && open(stream) && !self.net.is_lost(stream) {
-                options.push((Action::Reach(*leaf, *member), 4));
-            }
-        }
-        for (epoch, place) in &self.relink {
-            let next = self.leader(*place).map(|at| self.sequencers[at].incarnation.epoch);
-            let both = next.is_some_and(|next| !self.net.is_apart(*epoch, next, event));
-            if both && self.takes(Stream::Up { from: *epoch, to: *epoch }) {
-                options.push((Action::Relink(*epoch, *place), 4));
-            }
-        }
-        options.extend(self.replaced.iter().filter(|at| up(**at)).map(|at| (Action::LeafReplaced(*at), 4)));
     }
 
-    /// The sender of a stream is told that something of it was lost.
-    pub(crate) fn notice(&mut self, stream: Stream) -> Result<(), Violation> {
-        self.net.found(stream);
+    fn link(&mut self, from: Node, peer: Peer) -> Option<&mut Link> {
+        self.links.get_mut(&from)?.outgoing.get_mut(&peer)
+    }
+
+    fn tell(&mut self, node: Node, tell: impl FnOnce(&mut Engine)) -> Result<(), Violation> {
+        match node {
+            Node::Replica(at) => self.at_member(at, tell),
+            Node::Position(at) => self.at_position(at, tell),
+        }
+    }
+
+    /// An engine sends a message.
+    pub(crate) fn send(&mut self, from: Node, message: NodeMessage) -> Result<(), Violation> {
+        self.record(|| format!("         {from:?}: {message:?}"));
+        let (peer, stream) = (message.addressee(), self.chooser.uuid());
+        self.links.entry(from).and_modify(|links| links.reach(peer, stream));
+        let Some(link) = self.link(from, peer) else { return Ok(()) };
+        let write = |out: &mut BytesMut| _ = encode_node_messages(std::slice::from_ref(&message), out);
+        link.outgoing.send(write).map_err(broken)?;
+        link.sent.sends(message);
+        self.write(from, peer, false)
+    }
+
+    /// Writes what a link has for its connection. `is_first`: on a new one.
+    fn write(&mut self, from: Node, peer: Peer, is_first: bool) -> Result<(), Violation> {
+        let is_hasty = self.is_bug(Bug::AckedWhenWritten);
+        let Some(link) = self.link(from, peer) else { return Ok(()) };
+        let mut frames = Vec::new();
+        link.outgoing.take(&mut frames);
+        if let Some(LinkFrame::Data(last)) = frames.last().filter(|_| is_hasty) {
+            link.outgoing.acked(last.seq + 1).map_err(broken)?;
+        }
+        let Connection::Open(to, via) = link.connection else { return Ok(()) };
+        for frame in frames {
+            let LinkFrame::Data(parcel) = frame else { continue };
+            for message in self.receive(to, via, parcel, is_first)? {
+                self.link(from, peer).map_or(Ok(()), |link| link.sent.arrives(&message))?;
+                self.net.push(Stream::Link { from, to }, Packet::Node(message));
+            }
+        }
+        let is_acked = self.chooser.one_in(4) && self.answers(from, to);
+        let ack = self.links.get_mut(&to).filter(|_| is_acked).and_then(|links| links.incoming.ack(via));
+        let Some(link) = self.link(from, peer) else { return Ok(()) };
+        if let Some(LinkFrame::Ack { upto }) = ack {
+            link.outgoing.acked(upto).map_err(broken)?;
+        }
+        link.sent.all_arrived()
+    }
+
+    fn receive(&mut self, to: Node, via: Via, parcel: Parcel, is_first: bool) -> Result<Vec<NodeMessage>, Violation> {
+        let times = match self.config.bug {
+            Some(Bug::ResentParcelPassedOver) if is_first && parcel.seq > 0 => 0,
+            Some(Bug::ResentParcelTakenTwice) if is_first && parcel.seq > 0 => 2,
+            _ => 1,
+        };
+        let whole = self.links.get_mut(&to).map_or(Ok(None), |links| links.incoming.data(via, parcel));
+        let mut messages = Vec::new();
+        if let Some(bytes) = whole.map_err(broken)? {
+            (0..times).try_for_each(|_| decode_node_messages(&bytes, &mut messages)).map_err(broken)?;
+        }
+        Ok(messages)
+    }
+
+    /// A link makes a connection, and opens its stream there. The welcome may be lost.
+    pub(crate) fn dial(&mut self, from: Node, peer: Peer) -> Result<(), Violation> {
+        let (process, to) = (self.links[&from].process, self.links[&from].address_of(peer));
+        let (fresh, is_heard) = (self.chooser.uuid(), !self.config.faults || !self.chooser.one_in(8));
+        let open = self.link(from, peer).map(|link| link.outgoing.open(process, &peer.to_string()));
+        let (Some(LinkFrame::Open { stream, to: name, first, .. }), Some(there)) = (open, self.links.get_mut(&to))
+        else {
+            return Ok(());
+        };
+        let (via, welcome, _) = there.incoming.open(process, stream, &name, first).map_err(broken)?;
+        let (LinkFrame::Welcome { process, next }, Some(link), true) = (welcome, self.link(from, peer), is_heard)
+        else {
+            return Ok(());
+        };
+        let welcomed = link.outgoing.welcomed(process, next);
+        link.sent.welcomed(process, welcomed)?;
+        if welcomed == Welcomed::Resumed {
+            link.connection = Connection::Open(to, via);
+            self.write(from, peer, true)?;
+            return self.tell(from, |engine| engine.reached(peer));
+        }
+        link.outgoing.restart(fresh);
         self.counts.lost_streams += 1;
-        match stream {
-            Stream::ToMember { leaf, member } => {
-                let Some(at) = self.sequencer(leaf).filter(|_| !self.is_bug(Bug::LossNotTold)) else { return Ok(()) };
-                self.at_position(at, |engine| engine.replaced(Peer::Replica(replica_id(member))))?;
-                self.reached(leaf, member)
-            }
-            Stream::ToLeaf { member, .. } => self.leaf_replaced(member),
-            Stream::Up { from, to } | Stream::Down { from, to } => self.link_lost(from, to),
-            Stream::Peer { from, to } => self.at_member(from, |engine| engine.replaced(Peer::Replica(replica_id(to)))),
-            _ => Ok(()),
-        }
+        let is_told = match (from, peer) {
+            (Node::Position(_), Peer::Replica(_)) => !self.is_bug(Bug::LossNotTold),
+            (Node::Position(_), Peer::Position(_)) => !self.is_bug(Bug::PositionLossNotTold),
+            (Node::Replica(_), _) => true,
+        };
+        if is_told { self.tell(from, |engine| engine.replaced(peer)) } else { Ok(()) }
     }
 
-    /// A replica is told that another process leads its shard, or that what it said is lost.
-    pub(crate) fn leaf_replaced(&mut self, member: usize) -> Result<(), Violation> {
-        let place = self.shape.shards[self.history.home(member)].place;
-        self.at_member(member, |engine| engine.replaced(Peer::Position(position_of(place))))
+    /// A link gives its connection up.
+    pub(crate) fn hang_up(&mut self, from: Node, peer: Peer) -> Result<(), Violation> {
+        let Some(link) = self.link(from, peer) else { return Ok(()) };
+        link.connection = Connection::None;
+        link.outgoing.disconnected();
+        self.tell(from, |engine| engine.unreached(peer))
     }
 
-    /// A leaf has a connection to a replica.
-    pub(crate) fn reached(&mut self, leaf: Epoch, member: usize) -> Result<(), Violation> {
-        self.reach.remove(&(leaf, member));
-        match self.sequencer(leaf) {
-            Some(at) => self.at_position(at, |engine| engine.reached(Peer::Replica(replica_id(member)))),
-            None => Ok(()),
-        }
+    /// A process hears from the metadata that the holder of a position has another address.
+    pub(crate) fn locate(&mut self, node: Node, place: usize) -> Result<(), Violation> {
+        let address = self.metadata.addresses[place];
+        self.links.entry(node).and_modify(|links| _ = links.located.insert(place, address));
+        self.hang_up(node, Peer::Position(position_of(place)))
     }
 
-    /// A leaf is told of all replicas that it has a connection to.
-    pub(crate) fn tell_reached(&mut self, at: usize) -> Result<(), Violation> {
-        let leaf = self.sequencers[at].incarnation.epoch;
-        for member in self.shape.replicas_of(self.sequencers[at].place) {
-            let stream = Stream::ToMember { leaf, member };
-            let cut = self.net.is_cut(stream, self.history.event) || self.net.is_lost(stream);
-            if self.machines[member].up().is_some() && !cut {
-                self.reached(leaf, member)?;
-            } else {
-                self.reach.insert((leaf, member));
+    /// The connections between these processes go silent.
+    pub(crate) fn silence(&mut self, mut between: impl FnMut(Node, Node) -> bool) {
+        for (from, links) in &mut self.links {
+            for link in links.outgoing.values_mut() {
+                if matches!(link.connection, Connection::Open(to, _) if between(*from, to)) {
+                    link.connection = Connection::Silent;
+                }
             }
         }
-        Ok(())
     }
 
-    /// The processes that lead a replica's shard, or believe so.
-    fn leaves_of(&self, member: usize) -> Vec<Epoch> {
-        let place = self.shape.shards[self.history.home(member)].place;
-        let processes = self.sequencers.iter().filter(|process| process.place == place);
-        processes.map(|process| process.incarnation.epoch).collect()
-    }
-
-    /// The other replicas of its shard.
-    fn peers_of(&self, member: usize) -> impl Iterator<Item = usize> + use<> {
-        self.shape.shards[self.history.home(member)].replicas.clone().filter(move |other| *other != member)
-    }
-
-    /// A replica's process has started: it has no streams from before.
-    pub(crate) fn comes_up(&mut self, member: usize) {
-        let leaves = self.leaves_of(member).into_iter().map(|leaf| (leaf, member));
-        self.reach.extend(leaves);
-        // What clients sent to nobody is lost, and they know; so is what is left of connections that are gone.
-        let conns = &self.conns;
-        let is_client = |conn: &ConnId| matches!(conns.get(conn), Some(Owner::Client(_)) | None);
-        self.net.drop_streams(
-            |stream| matches!(stream, Stream::Request { member: at, conn } if at == member && is_client(&conn)),
-        );
-        self.clients.iter_mut().for_each(|client| client.lost(member));
-    }
-
-    /// A replica's process is gone: what was sent to it is lost, of what it sent some may still arrive.
-    pub(crate) fn lose_process(&mut self, at: usize) {
-        self.replaced.remove(&at);
-        // Else its machine is silent, until it is back.
-        if self.chooser.one_in(2) {
-            self.reset_connections(at);
-        }
-        self.clients.iter_mut().for_each(|client| client.lost(at));
-        self.net.drop_streams(|stream| matches!(stream, Stream::Request { member, .. } if member == at));
-        self.sequencers.iter_mut().for_each(|process| process.engine.unreached(Peer::Replica(replica_id(at))));
-        let streams: Vec<Stream> = self.net.streams().chain(self.net.lost()).collect();
-        for stream in streams {
-            match stream {
-                Stream::ToMember { member, .. } if member == at => self.net.cut(stream, 0),
-                Stream::ToLeaf { member, .. } | Stream::Answer { member, .. } if member == at => self.in_flight(stream),
-                Stream::Peer { from, .. } if from == at => self.in_flight(stream),
-                _ => {}
-            }
-        }
-        for leaf in self.leaves_of(at) {
-            self.net.lose(Stream::ToMember { leaf, member: at }, 0);
-        }
-        for from in self.peers_of(at) {
-            self.net.lose(Stream::Peer { from, to: at }, 0);
-        }
-    }
-
-    /// The sender is gone; the one who comes next has a stream of its own.
-    pub(crate) fn in_flight(&mut self, stream: Stream) {
-        let keep = self.chooser.below(self.net.len(stream) as u64 + 1) as usize;
-        self.net.cut(stream, keep);
-        self.net.found(stream);
-    }
-
-    /// Every stream between two processes of the cluster.
-    pub(crate) fn links(&self) -> Vec<Stream> {
-        let mut links = Vec::new();
-        for member in 0..self.machines.len() {
-            for leaf in self.leaves_of(member) {
-                links.extend([Stream::ToMember { leaf, member }, Stream::ToLeaf { member, leaf }]);
-            }
-            links.extend(self.peers_of(member).map(|to| Stream::Peer { from: member, to }));
-        }
-        (0..self.sequencers.len()).for_each(|at| links.extend(self.links_of(at)));
-        links
-    }
-
-    /// Some part of what is under way in one stream is lost.
-    pub(crate) fn lose_stream(&mut self) {
-        let links: Vec<_> = self.links().into_iter().map(|stream| (stream, 1)).collect();
-        if let Some(stream) = self.chooser.weighted(&links) {
-            let keep = self.chooser.below(self.net.len(stream) as u64 + 1) as usize;
-            self.net.lose(stream, keep);
+    /// One connection goes silent; and its receiver may forget the stream, as it does one that it cannot read.
+    pub(crate) fn break_link(&mut self) {
+        let all = self.links.iter().flat_map(|(from, links)| links.outgoing.keys().map(|peer| ((*from, *peer), 1)));
+        let Some((from, peer)) = self.chooser.weighted(&all.collect::<Vec<_>>()) else { return };
+        let forgets = !self.chooser.one_in(3);
+        let Some(link) = self.link(from, peer) else { return };
+        let Connection::Open(to, via) = link.connection else { return };
+        link.connection = Connection::Silent;
+        if forgets {
+            link.sent.is_forgotten();
+            self.links.entry(to).and_modify(|links| links.incoming.forget(via));
         }
     }
 
     /// The processes of a position and of all below it.
     pub(crate) fn sites_below(&self, place: usize) -> Sites {
-        let is_below = |other: usize| self.shape.above(other).any(|at| at == place);
-        let processes = self.sequencers.iter().filter(|process| is_below(process.place));
-        let replicas = (0..self.machines.len()).filter(|at| is_below(self.shape.shards[self.history.home(*at)].place));
-        let leaves = processes.map(|process| leaf_site(process.incarnation.epoch));
-        leaves.chain(replicas.map(replica_site)).fold(0, |all, one| all | one)
+        let place_of = |node: Node| match node {
+            Node::Replica(at) => self.shape.shards[self.history.home(at)].place,
+            Node::Position(at) => self.sequencers[at].place,
+        };
+        self.nodes().filter(|node| self.shape.above(place_of(*node)).any(|at| at == place)).map(Node::site).sum()
     }
 
-    /// Some processes are cut off from the others, in one direction or both.
+    fn nodes(&self) -> impl Iterator<Item = Node> + use<> {
+        (0..self.machines.len()).map(Node::Replica).chain((0..self.sequencers.len()).map(Node::Position))
+    }
+
+    /// Some processes are cut off from the others, in one direction or both. Their connections may outlast that.
     pub(crate) fn partition(&mut self) {
-        let replicas: Sites = (0..self.machines.len()).map(replica_site).sum();
-        let leaves = self.sequencers.iter().map(|sequencer| leaf_site(sequencer.incarnation.epoch));
-        let leaves: Sites = leaves.fold(0, |all, leaf| all | leaf);
-        let one = replica_site(self.chooser.below(self.machines.len() as u64) as usize);
-        // Any position, with some of what is near it.
-        let at = if self.sequencers.len() > 1 { self.chooser.below(self.sequencers.len() as u64) as usize } else { 0 };
-        let process = self.sequencers.get(at);
-        let site = process.map(|process| leaf_site(process.incarnation.epoch));
-        let below = process.map_or(0, |process| self.sites_below(process.place));
+        let replicas: Sites = (0..self.machines.len()).map(|at| Node::Replica(at).site()).sum();
+        let replica = Node::Replica(self.chooser.below(self.machines.len() as u64) as usize).site();
+        let place = self.any_place();
+        let holder = Node::Position(self.metadata.addresses[place]).site();
         let side = match self.chooser.below(if self.shape.is_tree() { 8 } else { 6 }) {
-            0..=2 => one,
-            3 => site.unwrap_or(one),
-            4 => one | site.unwrap_or(one),
+            0..=2 => replica,
+            3 => holder,
+            4 => replica | holder,
             5 => self.chooser.draw() & replicas,
-            6 => below,
-            _ => self.chooser.draw() & (replicas | leaves),
+            6 => self.sites_below(place),
+            _ => self.chooser.draw(),
         };
-        let (from, to) = (side, !side);
         let until = self.history.event + self.chooser.between(20, 900);
-        let cuts = [Cut { from, to, until }, Cut { from: to, to: from, until }];
-        let cuts = match self.chooser.below(4) {
-            0 => &cuts[..1],
-            1 => &cuts[1..],
-            _ => &cuts[..],
-        };
-        self.net.cuts.extend(cuts);
+        let cuts = [Cut { from: side, to: !side, until }, Cut { from: !side, to: side, until }];
+        self.net.cuts.retain(|cut| cut.until > self.history.event);
+        self.net.cuts.extend(self.chooser.pick(&[&cuts[..1], &cuts[1..], &cuts, &cuts]));
         self.counts.partitions += 1;
-        if (replicas | leaves) & side != 0 && self.chooser.one_in(2) {
-            let event = self.history.event;
-            let gone: Vec<Stream> = self.links().into_iter().filter(|stream| self.net.is_cut(*stream, event)).collect();
-            for stream in gone {
-                if self.chooser.one_in(2) {
-                    let keep = self.chooser.below(self.net.len(stream) as u64 + 1) as usize;
-                    self.net.lose(stream, keep);
-                }
-            }
-        }
-    }
-
-    /// Partitions that are over: there are connections again.
-    pub(crate) fn end_cuts(&mut self) {
-        let before = self.net.cuts.len();
-        let event = self.history.event;
-        self.net.cuts.retain(|cut| cut.until > event);
-        if self.net.cuts.len() < before {
-            for member in 0..self.machines.len() {
-                self.comes_up(member);
-            }
-        }
+        let is_broken: Sites = if self.chooser.one_in(2) { self.chooser.draw() } else { 0 };
+        self.silence(|from, to| cuts.iter().any(|cut| cut.separates(from, to)) && from.site() & is_broken != 0);
     }
 }

@@ -33,7 +33,7 @@ struct Arguments {
     #[arg(long, default_value_t = Config::default().members)]
     members: usize,
     /// Plant this fault, by its name as in `Bug`, to see what finds it.
-    #[arg(long, value_parser = bug_named)]
+    #[arg(long, hide_possible_values = true)]
     bug: Option<Bug>,
     /// Leave these faults out: numbers as a shrunk run says them.
     #[arg(long, value_delimiter = ',', value_parser = clap::value_parser!(u32).range(..128))]
@@ -53,11 +53,6 @@ struct Arguments {
     /// Print the last events of a run that fails.
     #[arg(long, default_value_t = 60)]
     last: usize,
-}
-
-fn bug_named(name: &str) -> Result<Bug, String> {
-    let known = Bug::ALL.iter().find(|bug| format!("{bug:?}") == name);
-    known.copied().ok_or_else(|| format!("there is no such fault; there are {:?}", Bug::ALL))
 }
 
 fn scenario_named(name: &str) -> Result<&'static Scenario, String> {

@@ -15,10 +15,11 @@ use crate::invariants::{
     i09_old_incarnations as i09, i12_bounds, outside,
 };
 use crate::ledger::Write;
-use crate::machine::{member_of, replica_id};
-use crate::net::{Packet, Stream};
+use crate::machine::replica_id;
+use crate::net::{Node, Packet, Stream};
+use crate::shape::{shard_id, shard_of};
 use crate::store::{Call, Engine};
-use crate::world::{Action, World};
+use crate::world::{Action, Owner, World};
 
 /// What an engine has for others.
 #[derive(Debug, Default, PartialEq)]
@@ -165,7 +166,7 @@ impl World {
             && self.is_bug(Bug::AcksOnArrival)
         {
             let acked = LeaderEnvelope { leaf, message: ToLeaf::Acked(last.lsn) };
-            self.push(Stream::ToLeaf { member: at, leaf: leaf.epoch }, Packet::ToLeaf(acked));
+            self.send_to_leader(at, acked)?;
         }
         self.hears(at, Input::Leaf(of))
     }
@@ -187,7 +188,7 @@ impl World {
             && message.leaf == leaf
             && matches!(&message.message, ToLeaf::Sealed(report) if report.last.0 >= leaf.epoch)
         {
-            self.push(Stream::ToLeaf { member: at, leaf: leaf.epoch }, Packet::ToLeaf(message.clone()));
+            self.send_to_leader(at, message.clone())?;
             said.messages.clear();
         }
         i09::unchanged(&format!("member {at}"), &(before, Said::default()), &(state(self), said))
@@ -272,10 +273,7 @@ impl World {
         for message in said.messages {
             match message {
                 NodeMessage::ToLeaf { message, .. } => self.member_says(at, message)?,
-                NodeMessage::Peer { to, message, .. } => {
-                    self.push(Stream::Peer { from: at, to: member_of(to) }, Packet::Peer(message));
-                }
-                NodeMessage::ToMember { .. } | NodeMessage::Up { .. } | NodeMessage::Down { .. } => {}
+                message => self.send(Node::Replica(at), message)?,
             }
         }
         for (conn, mut answer) in said.answers {
@@ -315,7 +313,7 @@ impl World {
         }
         if let Answer::AppendRefused { token, why: AppendRefusal::SessionExpired, .. } = answer
             && self.history.of(at).view.contains(&at)
-            && crate::shape::shard_of(token.shard) == self.history.home(at)
+            && shard_of(token.shard) == self.history.home(at)
         {
             let closed = self.history.of(at).sessions.get(&token.session).is_none_or(|session| session.closed);
             return outside::denies(at, *token, closed);
@@ -354,8 +352,35 @@ impl World {
             | ToLeaf::Confirmed { .. }
             | ToLeaf::Learning => {}
         }
-        self.push(Stream::ToLeaf { member: at, leaf: of.leaf.epoch }, Packet::ToLeaf(of));
-        Ok(())
+        self.send_to_leader(at, of)
+    }
+
+    pub(crate) fn send_to_leader(&mut self, at: usize, message: LeaderEnvelope<ToLeaf>) -> Result<(), Violation> {
+        let (shard, from) = (shard_id(self.history.home(at)), replica_id(at));
+        self.send(Node::Replica(at), NodeMessage::ToLeaf { shard, from, message })
+    }
+
+    /// A replica's process has started. What clients sent to nobody is lost, and they know; so is what is left of
+    /// connections that are gone.
+    pub(crate) fn comes_up(&mut self, member: usize) {
+        self.start_links(Node::Replica(member), [self.shape.shards[self.history.home(member)].place]);
+        let conns = &self.conns;
+        let is_client = |conn: &ConnId| matches!(conns.get(conn), Some(Owner::Client(_)) | None);
+        self.net.drop_streams(
+            |stream| matches!(stream, Stream::Request { member: at, conn } if at == member && is_client(&conn)),
+        );
+        self.clients.iter_mut().for_each(|client| client.lost(member));
+    }
+
+    /// A replica's process is gone.
+    pub(crate) fn lose_process(&mut self, at: usize) {
+        // Else its machine is silent, until it is back.
+        if self.chooser.one_in(2) {
+            self.reset_connections(at);
+        }
+        self.clients.iter_mut().for_each(|client| client.lost(at));
+        self.end_links(Node::Replica(at));
+        self.disconnect_all(|owner| matches!(owner, Owner::Reader(_)));
     }
 }
 

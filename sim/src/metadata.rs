@@ -3,26 +3,46 @@
 //! It survives everything. Each change is one step, as the transactions of `flexlog_tree_config::operations` are; what is
 //! asked of it and what it answers may be late, or be lost and asked again.
 
-use flexlog_protocol::{Incarnation, ReplicaId, View};
+use flexlog_protocol::{Epoch, Incarnation, ReplicaId, View};
 use flexlog_sequencer::ViewOutcome;
-use flexlog_tree_config::StoreState;
 use flexlog_tree_config::identity::{IdentityRefusal, Step};
+use flexlog_tree_config::{Holder, StoreState};
+use uuid::Uuid;
 
 use crate::machine::{OpenFailure, replica_id};
-use crate::shape::place_of;
+use crate::shape::{place_of, position_of};
 
 /// See the module.
 #[derive(Debug)]
 pub(crate) struct Metadata {
     pub(crate) epoch: u32,
-    /// By place.
+    /// By place: who claimed it last, and where that is or the first process is to be.
     pub(crate) holders: Vec<Option<Incarnation>>,
+    pub(crate) addresses: Vec<usize>,
     /// By shard.
     pub(crate) views: Vec<View>,
     pub(crate) stores: Vec<StoreState>,
 }
 
 impl Metadata {
+    pub(crate) fn holder(&self, place: usize) -> Option<Holder> {
+        let address = self.addresses[place].to_string();
+        self.holders[place].map(|Incarnation { epoch, uuid, .. }| Holder { epoch, uuid, address })
+    }
+
+    /// The process at an address claims its position, with a fresh epoch, if the holder is that of `from`.
+    pub(crate) fn claim(&mut self, at: usize, from: Option<Epoch>, uuid: Uuid) -> Option<Epoch> {
+        let place = at / 2;
+        if self.holders[place].map(|holder| holder.epoch) != from {
+            return None;
+        }
+        self.epoch += 1;
+        let epoch = Epoch(self.epoch);
+        self.holders[place] = Some(Incarnation { position: position_of(place), epoch, uuid });
+        self.addresses[place] = at;
+        Some(epoch)
+    }
+
     /// Changes the view of a shard if `by` holds its position and the view is `from`. `always`: whatever holds.
     pub(crate) fn change_view(
         &mut self,

@@ -2,104 +2,80 @@
 //!
 //! A message is in the stream that it was put into until it is taken out; a stream can be stalled for a while, and all
 //! that goes to or from someone who is gone can be dropped. A partition delays every stream between two sets of
-//! processes, in one direction or both. A stream that was lost takes nothing until its sender has been told so, as the
-//! links of a node have it.
+//! processes, in one direction or both.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 
+use flexlog_engine::standby;
 use flexlog_protocol::api::{Answer, Request};
-use flexlog_protocol::peer::{FromParent, LeaderEnvelope, PeerMessage, PositionEnvelope, ToLeaf, ToMember, ToParent};
-use flexlog_protocol::{Epoch, Incarnation, View};
+use flexlog_protocol::peer::{FromParent, NodeMessage, ToParent};
+use flexlog_protocol::{Incarnation, View};
 use flexlog_replica::ConnId;
 use flexlog_sequencer::ViewOutcome;
+use uuid::Uuid;
 
-/// From whom to whom. Replicas are named by their index, processes of positions by the epoch that they claimed, and their
-/// leaves by the index of the shard besides.
+/// The address of a process, by its index among the machines or the sequencers.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) enum Node {
+    Replica(usize),
+    Position(usize),
+}
+
+/// Some addresses, by their bits.
+pub(crate) type Sites = u64;
+
+impl Node {
+    pub(crate) fn site(self) -> Sites {
+        match self {
+            Self::Replica(at) => 1 << at,
+            Self::Position(at) => 1 << (32 + at),
+        }
+    }
+}
+
+/// From whom to whom. `at` is the process of a position, and `shard` one of its leaders; without one, its standby machine.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Stream {
-    ToMember {
-        leaf: Epoch,
-        member: usize,
-    },
-    ToLeaf {
-        member: usize,
-        leaf: Epoch,
-    },
-    ToCounter {
-        leaf: Epoch,
-        shard: usize,
-    },
-    FromCounter {
-        leaf: Epoch,
-        shard: usize,
-    },
-    ToMetadata {
-        leaf: Epoch,
-        shard: usize,
-    },
-    FromMetadata {
-        leaf: Epoch,
-        shard: usize,
-    },
-    /// From a position's process to one of the position above.
-    Up {
-        from: Epoch,
-        to: Epoch,
-    },
-    /// From a position's process to one of a position below.
-    Down {
-        from: Epoch,
-        to: Epoch,
-    },
-    Peer {
-        from: usize,
-        to: usize,
-    },
-    Request {
-        conn: ConnId,
-        member: usize,
-    },
-    Answer {
-        member: usize,
-        conn: ConnId,
-    },
+    Link { from: Node, to: Node },
+    ToSequencer { at: usize, shard: usize },
+    FromSequencer { at: usize, shard: usize },
+    ToMetadata { at: usize, shard: Option<usize> },
+    FromMetadata { at: usize, shard: Option<usize> },
+    Request { conn: ConnId, member: usize },
+    Answer { member: usize, conn: ConnId },
+}
+
+impl Stream {
+    /// The process of the cluster that takes from it.
+    pub(crate) fn receiver(self) -> Option<Node> {
+        match self {
+            Self::Link { to, .. } => Some(to),
+            Self::ToSequencer { at, .. } | Self::FromSequencer { at, .. } | Self::FromMetadata { at, .. } => {
+                Some(Node::Position(at))
+            }
+            Self::Request { member, .. } => Some(Node::Replica(member)),
+            Self::ToMetadata { .. } | Self::Answer { .. } => None,
+        }
+    }
 }
 
 /// A message.
 #[derive(Clone, Debug)]
 pub(crate) enum Packet {
-    ToMember(LeaderEnvelope<ToMember>),
-    ToLeaf(LeaderEnvelope<ToLeaf>),
-    ToCounter(ToParent),
-    FromCounter(FromParent),
-    Up(PositionEnvelope<ToParent>),
-    Down(PositionEnvelope<FromParent>),
-    Peer(PeerMessage),
+    Node(NodeMessage),
+    ToSequencer(ToParent),
+    FromSequencer(FromParent),
     Request(Request),
     Disconnected,
     /// The client has taken what it was sent.
     Taken,
     Answer(Answer),
-    /// A view is to be changed.
-    ChangeView {
-        by: Incarnation,
-        from: View,
-        to: View,
-    },
-    View(ViewOutcome),
-}
-
-/// Some processes, by their bits.
-pub(crate) type Sites = u64;
-
-/// The process of a replica.
-pub(crate) fn replica_site(member: usize) -> Sites {
-    1 << member
-}
-
-/// The process of a position.
-pub(crate) fn leaf_site(leaf: Epoch) -> Sites {
-    1 << (16 + leaf.0 % 48)
+    /// A view is to be changed from the first to the second; and what became of that.
+    ChangeView(Incarnation, View, View),
+    View(Incarnation, ViewOutcome),
+    /// What the standby machine of a process wants of the metadata; and the answer.
+    FromStandby(Uuid, standby::Output),
+    ToStandby(standby::Input),
 }
 
 /// A partition: nothing that goes from `from` to `to` arrives before the event `until`.
@@ -110,39 +86,9 @@ pub(crate) struct Cut {
     pub(crate) until: u64,
 }
 
-impl Stream {
-    /// The processes at its ends, where those are two of the cluster's.
-    pub(crate) fn ends(self) -> Option<(Sites, Sites)> {
-        match self {
-            Self::ToMember { leaf, member } => Some((leaf_site(leaf), replica_site(member))),
-            Self::ToLeaf { member, leaf } => Some((replica_site(member), leaf_site(leaf))),
-            Self::Up { from, to } | Self::Down { from, to } => Some((leaf_site(from), leaf_site(to))),
-            Self::Peer { from, to } => Some((replica_site(from), replica_site(to))),
-            _ => None,
-        }
-    }
-
-    /// The process of a position that takes from it.
-    pub(crate) fn process(self) -> Option<Epoch> {
-        match self {
-            Self::ToLeaf { leaf, .. }
-            | Self::ToCounter { leaf, .. }
-            | Self::FromCounter { leaf, .. }
-            | Self::FromMetadata { leaf, .. }
-            | Self::Up { to: leaf, .. }
-            | Self::Down { to: leaf, .. } => Some(leaf),
-            _ => None,
-        }
-    }
-
-    /// The replica that takes from it.
-    pub(crate) fn receiver(self) -> Option<usize> {
-        match self {
-            Self::ToMember { member, .. } | Self::Peer { to: member, .. } | Self::Request { member, .. } => {
-                Some(member)
-            }
-            _ => None,
-        }
+impl Cut {
+    pub(crate) fn separates(&self, from: Node, to: Node) -> bool {
+        self.from & from.site() != 0 && self.to & to.site() != 0
     }
 }
 
@@ -156,17 +102,12 @@ pub(crate) struct Net {
     pub(crate) cuts: Vec<Cut>,
     /// Metadata takes nothing before this event.
     pub(crate) away_until: u64,
-    /// Lost, and the sender does not know.
-    lost: BTreeSet<Stream>,
     /// The most messages that any stream ever held.
     pub(crate) longest: usize,
 }
 
 impl Net {
     pub(crate) fn push(&mut self, stream: Stream, packet: Packet) {
-        if self.lost.contains(&stream) {
-            return;
-        }
         let queue = self.streams.entry(stream).or_default();
         queue.push_back(packet);
         self.longest = self.longest.max(queue.len());
@@ -185,8 +126,8 @@ impl Net {
     pub(crate) fn ready(&self, event: u64) -> impl Iterator<Item = Stream> + use<'_> {
         let stalled = move |stream: &Stream| self.stalled.get(stream).is_some_and(|until| *until > event);
         let away = move |stream: &Stream| matches!(stream, Stream::ToMetadata { .. }) && self.away_until > event;
-        let here = move |stream: &Stream| !stalled(stream) && !away(stream) && !self.is_cut(*stream, event);
-        self.streams.keys().copied().filter(here)
+        let cut = move |stream: &Stream| matches!(*stream, Stream::Link { from, to } if self.is_cut(from, to, event));
+        self.streams().filter(move |stream| !stalled(stream) && !away(stream) && !cut(stream))
     }
 
     /// Whether nothing keeps processes from hearing each other.
@@ -194,35 +135,9 @@ impl Net {
         self.stalled.values().all(|until| *until <= event) && self.cuts.iter().all(|cut| cut.until <= event)
     }
 
-    /// Whether a partition is in its way.
-    pub(crate) fn is_cut(&self, stream: Stream, event: u64) -> bool {
-        let Some((from, to)) = stream.ends().filter(|_| !self.cuts.is_empty()) else { return false };
-        self.cuts.iter().any(|cut| cut.until > event && cut.from & from != 0 && cut.to & to != 0)
-    }
-
-    /// Whether a partition keeps one process of a position from another.
-    pub(crate) fn is_apart(&self, from: Epoch, to: Epoch, event: u64) -> bool {
-        self.is_cut(Stream::Up { from, to }, event) || self.is_cut(Stream::Up { from: to, to: from }, event)
-    }
-
-    /// What is in it and not among the first `keep` is lost, and so is what comes until the sender is told.
-    pub(crate) fn lose(&mut self, stream: Stream, keep: usize) {
-        self.cut(stream, keep);
-        self.lost.insert(stream);
-    }
-
-    /// The streams that are lost.
-    pub(crate) fn lost(&self) -> impl Iterator<Item = Stream> + use<'_> {
-        self.lost.iter().copied()
-    }
-
-    pub(crate) fn is_lost(&self, stream: Stream) -> bool {
-        self.lost.contains(&stream)
-    }
-
-    /// The sender knows.
-    pub(crate) fn found(&mut self, stream: Stream) {
-        self.lost.remove(&stream);
+    /// Whether a partition is in the way from one process to another.
+    pub(crate) fn is_cut(&self, from: Node, to: Node, event: u64) -> bool {
+        self.cuts.iter().any(|cut| cut.until > event && cut.separates(from, to))
     }
 
     /// What is in a stream, the next to be delivered first.
@@ -230,7 +145,12 @@ impl Net {
         self.streams.get(&stream).into_iter().flatten()
     }
 
-    /// The streams that have something in them, or may have.
+    /// The messages that a link has delivered and its receiver has not taken.
+    pub(crate) fn messages(&self, stream: Stream) -> impl Iterator<Item = &NodeMessage> {
+        self.packets(stream).filter_map(|packet| if let Packet::Node(message) = packet { Some(message) } else { None })
+    }
+
+    /// The streams that have something in them.
     pub(crate) fn streams(&self) -> impl Iterator<Item = Stream> + use<'_> {
         self.streams.keys().copied()
     }
@@ -256,15 +176,10 @@ impl Net {
         }
     }
 
-    pub(crate) fn len(&self, stream: Stream) -> usize {
-        self.streams.get(&stream).map_or(0, VecDeque::len)
-    }
-
     /// Everything on the way is gone, of the streams that `gone` says.
     pub(crate) fn drop_streams(&mut self, gone: impl Fn(Stream) -> bool) {
         self.streams.retain(|stream, _| !gone(*stream));
         self.stalled.retain(|stream, _| !gone(*stream));
-        self.lost.retain(|stream| !gone(*stream));
     }
 }
 
@@ -277,9 +192,9 @@ mod tests {
     #[test]
     fn streams_keep_their_order_and_stall_alone() {
         let mut net = Net::default();
-        let (a, b) = (Stream::ToCounter { leaf: Epoch(1), shard: 0 }, Stream::ToCounter { leaf: Epoch(2), shard: 0 });
+        let (a, b) = (Stream::ToSequencer { at: 1, shard: 0 }, Stream::ToSequencer { at: 2, shard: 0 });
         for batch in 1..=3 {
-            net.push(a, Packet::ToCounter(ToParent::Order { batch, color: Color(1), count: 1 }));
+            net.push(a, Packet::ToSequencer(ToParent::Order { batch, color: Color(1), count: 1 }));
         }
         net.push(b, Packet::Disconnected);
         net.stall(a, 10);
@@ -288,7 +203,7 @@ mod tests {
         net.cut(a, 2);
         for expected in 1..=2 {
             let packet = net.pop(a);
-            assert!(matches!(packet, Some(Packet::ToCounter(ToParent::Order { batch, .. })) if batch == expected));
+            assert!(matches!(packet, Some(Packet::ToSequencer(ToParent::Order { batch, .. })) if batch == expected));
         }
         net.drop_streams(|stream| stream == b);
         assert!(net.pop(a).is_none() && net.ready(u64::MAX).next().is_none());

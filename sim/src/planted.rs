@@ -7,11 +7,12 @@ use flexlog_protocol::api::{Answer, AppendRequest, Request};
 use flexlog_protocol::media::LogStore;
 use flexlog_protocol::peer::{LeaderEnvelope, PeerMessage, Staged, ToLeaf, ToMember};
 use flexlog_protocol::{Body, Note, Record};
-use flexlog_replica::{ConnId, Input};
+use flexlog_replica::{ConnId, CopyPurpose, Input};
 
 use crate::bug::Bug;
+use crate::forged;
+use crate::invariants::Violation;
 use crate::machine::replica_id;
-use crate::net::{Packet, Stream};
 use crate::world::World;
 
 impl World {
@@ -92,18 +93,34 @@ impl World {
         }
     }
 
-    /// A planted fault: every member reports what it has numbered last once more.
-    pub(crate) fn report_again(&mut self) {
-        let Some(leaf) = self.leader(self.shape.shards[0].place).map(|at| self.sequencers[at].incarnation) else {
-            return;
-        };
+    /// Changes what a replica is sent of another one's records and state.
+    pub(crate) fn forge_copy(&self, at: usize, message: &mut PeerMessage) {
+        match (self.config.bug, message) {
+            (Some(Bug::MendsWithOtherBytes), PeerMessage::Copied { copy, records, .. }) => {
+                if let (CopyPurpose::Repair, Ok(other)) = (CopyPurpose::of(*copy), Record::new("another")) {
+                    records.iter_mut().for_each(|(_, record)| *record = other.clone());
+                }
+            }
+            (Some(Bug::LearnerLosesLasts), PeerMessage::CopyState { piece, whole: true, .. }) => {
+                *piece = forged::without_lasts(piece);
+            }
+            (Some(Bug::LastsNotTakenBack), PeerMessage::CopyState { same, piece, whole: true, .. }) => {
+                *piece = forged::with_lasts(piece, &self.history.ledgers[at].lasts_above(*same));
+            }
+            _ => {}
+        }
+    }
+
+    /// Every member reports what it has numbered last once more.
+    pub(crate) fn report_again(&mut self) -> Result<(), Violation> {
+        let Some(leaf) = self.metadata.holders[self.shape.shards[0].place] else { return Ok(()) };
         for at in self.shape.shards[0].replicas.clone() {
             let Some((token, written)) = self.history.ledgers[at].staged.iter().next_back() else { continue };
             let append = &written.append;
             let (token, color, records, digest) = (*token, append.color(), append.count(), append.digest());
             let message = ToLeaf::Persisted(vec![Staged { token, color, records, digest }]);
-            let stream = Stream::ToLeaf { member: at, leaf: leaf.epoch };
-            self.push(stream, Packet::ToLeaf(LeaderEnvelope { leaf, message }));
+            self.send_to_leader(at, LeaderEnvelope { leaf, message })?;
         }
+        Ok(())
     }
 }

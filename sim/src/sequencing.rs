@@ -3,14 +3,14 @@
 
 use std::mem;
 
-use flexlog_engine::{Event, Message};
+use flexlog_engine::{Event, Message, standby};
 use flexlog_protocol::peer::{FromParent, NodeMessage, PositionEnvelope, Range, ToParent};
 use flexlog_protocol::{Epoch, SeqNum};
 use flexlog_sequencer::{Input, Sequencer, tree};
 
 use crate::bug::Bug;
 use crate::invariants::{Violation, i01_one_number_one_record as i01, i09_old_incarnations as i09};
-use crate::net::{Packet, Stream};
+use crate::net::{Node, Packet, Stream};
 use crate::shape::{place_of, shard_id, shard_of};
 use crate::store::Engine;
 use crate::world::World;
@@ -37,35 +37,22 @@ impl World {
             }
         }
         for event in self.sequencers[at].engine.take_events() {
-            let place = self.sequencers[at].place;
             match event {
-                Event::Serving => {}
                 Event::ChangeView { by, shard, from, to } => self.wants_view(at, by, shard_of(shard), from, to),
-                // An old process's wish is nobody's concern.
-                Event::ClaimAgain => {
+                Event::ClaimAgain if !self.is_bug(Bug::ClaimAgainDropped) => {
                     self.counts.anew += 1;
-                    self.seats[place].needs_claim |= !self.is_replaced(at);
+                    self.drive_standby(at, standby::Input::Again)?;
                 }
-                Event::Deposed => self.sequencers[at].over = true,
+                // The metadata names the new holder, and is followed.
+                Event::Serving | Event::Deposed | Event::ClaimAgain => {}
             }
         }
-        let process = &mut self.sequencers[at];
-        match process.engine.stopped().map(str::to_owned) {
-            // One that is replaced may find anything.
-            Some(_) if self.metadata.holders[process.place] != Some(process.incarnation) => process.over = true,
-            Some(why) => {
-                let who = format!("a leaf of epoch {}", process.incarnation.epoch);
-                self.stopped(&who, &why)?;
-            }
-            None => {}
+        let process = &self.sequencers[at];
+        // One that is replaced may find anything.
+        match process.engine.stopped().filter(|_| self.metadata.holders[process.place] == Some(process.incarnation)) {
+            Some(why) => self.stopped(&format!("a leader of epoch {}", process.incarnation.epoch), why),
+            None => Ok(()),
         }
-        Ok(())
-    }
-
-    /// Has one core of a position handle a message.
-    pub(crate) fn step_position(&mut self, at: usize, message: Message) -> Result<(), Violation> {
-        let now = self.now;
-        self.at_position(at, |engine| engine.step(now, message))
     }
 
     /// Has leaves and sequencer send what has collected.
@@ -75,7 +62,7 @@ impl World {
     }
 
     /// What is for another incarnation changes nothing (I9).
-    pub(crate) fn not_meant(&mut self, at: usize, message: Message) -> Result<(), Violation> {
+    pub(crate) fn not_meant(&mut self, at: usize, message: NodeMessage) -> Result<(), Violation> {
         let state = |process: &mut crate::positions::Sequencer| {
             let sequencer =
                 process.engine.sequencer().map(|sequencer| tree::Status { ignored: 0, ..sequencer.status() });
@@ -86,29 +73,28 @@ impl World {
         };
         let process = &mut self.sequencers[at];
         let before = state(process);
-        process.engine.step(self.now, message);
+        process.engine.remote(message);
+        process.engine.next_message().into_iter().for_each(|message| process.engine.step(self.now, message));
         i09::unchanged("a position", &before, &state(process))
     }
 
-    pub(crate) fn deliver_up(&mut self, to: Epoch, mut message: PositionEnvelope<ToParent>) -> Result<(), Violation> {
-        let Some(at) = self.sequencer(to) else { return Ok(()) };
+    pub(crate) fn deliver_up(&mut self, at: usize, mut message: PositionEnvelope<ToParent>) -> Result<(), Violation> {
         let me = self.sequencers[at].incarnation;
         // A child that knows a newer one says so.
         let is_turned_away = message.message == ToParent::RequestSeal;
         if !is_turned_away && message.to.is_some_and(|meant| meant != me) {
-            return self.not_meant(at, Message::Sequencer(tree::Input::Child { from: message.from.position, message }));
+            return self.not_meant(at, NodeMessage::Up { to: me.position, message });
         }
-        self.hide_later_epochs(to, &mut message.message);
+        self.hide_later_epochs(me.epoch, &mut message.message);
         self.at_sequencer(at, |engine| engine.remote(NodeMessage::Up { to: me.position, message }))
     }
 
     pub(crate) fn deliver_down(
         &mut self,
-        to: Epoch,
+        at: usize,
         mut message: PositionEnvelope<FromParent>,
     ) -> Result<(), Violation> {
-        let Some(at) = self.sequencer(to) else { return Ok(()) };
-        self.change_ends(at, &mut message.message);
+        self.change_ends(at / 2, &mut message.message);
         let process = &self.sequencers[at];
         let parent = process.engine.sequencer().map(Sequencer::status).and_then(|status| status.parent);
         // A parent that knows a newer one says so.
@@ -120,7 +106,7 @@ impl World {
             if self.is_bug(Bug::OldParentsGrants) && matches!(message.message, FromParent::Grant { .. }) {
                 self.sequencers[at].old_grants.push(message.message.clone());
             }
-            return self.not_meant(at, Message::Sequencer(tree::Input::Parent(message)));
+            return self.not_meant(at, NodeMessage::Down { to, message });
         }
         for old in if meant { self.sequencers[at].old_grants.clone() } else { Vec::new() } {
             let message = PositionEnvelope { message: old, ..message.clone() };
@@ -129,31 +115,30 @@ impl World {
         self.at_sequencer(at, |engine| engine.remote(NodeMessage::Down { to, message }))
     }
 
-    pub(crate) fn deliver_to_counter(
+    pub(crate) fn deliver_to_sequencer(
         &mut self,
-        leaf: Epoch,
+        at: usize,
         shard: usize,
         mut message: ToParent,
     ) -> Result<(), Violation> {
-        let Some(at) = self.sequencer(leaf) else { return Ok(()) };
-        self.hide_later_epochs(leaf, &mut message);
+        self.hide_later_epochs(self.sequencers[at].incarnation.epoch, &mut message);
         let (now, input) = (self.now, tree::Input::Shard { from: shard_id(shard), message });
         self.at_sequencer(at, |engine| engine.step(now, Message::Sequencer(input)))
     }
 
-    pub(crate) fn deliver_from_counter(
+    pub(crate) fn deliver_from_sequencer(
         &mut self,
-        leaf: Epoch,
+        at: usize,
         shard: usize,
         mut message: FromParent,
     ) -> Result<(), Violation> {
-        let Some(at) = self.sequencer(leaf) else { return Ok(()) };
         if let FromParent::Grant { ends: Some(end), .. } = &mut message
             && self.is_bug(Bug::WrongEpochEnd)
         {
             *end = SeqNum::new(end.epoch(), end.counter().saturating_sub(1));
         }
-        self.step_position(at, Message::Leader(shard_id(shard), Input::Parent(message)))
+        let now = self.now;
+        self.at_position(at, |engine| engine.step(now, Message::Leader(shard_id(shard), Input::Parent(message))))
     }
 
     /// What a sequencer is told may wait for more, or go on at once.
@@ -182,40 +167,28 @@ impl World {
         }
     }
 
-    /// Looks at what is for another process, and puts it on its way to the one that is taken for the holder.
+    /// Looks at what is for another process, and puts it on its way.
     fn position_says(&mut self, at: usize, message: NodeMessage) -> Result<(), Violation> {
-        let process = &self.sequencers[at];
-        let (place, from) = (process.place, process.incarnation.epoch);
-        let link = |to| process.links.get(&place_of(to)).copied();
-        let (stream, packet) = match message {
+        match message {
             NodeMessage::ToMember { shard, to, message } => return self.leaf_says(at, shard_of(shard), to, message),
-            NodeMessage::Up { to, message } => (link(to).map(|to| Stream::Up { from, to }), Packet::Up(message)),
-            NodeMessage::Down { to, message } => {
-                let stream = link(to).map(|to| Stream::Down { from, to });
-                self.owner_says(place, &message.message)?;
-                (stream, Packet::Down(message))
-            }
-            NodeMessage::ToLeaf { .. } | NodeMessage::Peer { .. } => return Ok(()),
-        };
-        if let Some(stream) = stream {
-            self.push(stream, packet);
+            NodeMessage::Down { ref message, .. } => self.owner_says(self.sequencers[at].place, &message.message)?,
+            _ => {}
         }
-        Ok(())
+        self.send(Node::Position(at), message)
     }
 
     fn sequencer_answers(&mut self, at: usize, shard: usize, mut message: FromParent) -> Result<(), Violation> {
-        let (place, leaf) = (self.sequencers[at].place, self.sequencers[at].incarnation.epoch);
-        self.owner_says(place, &message)?;
+        self.owner_says(self.sequencers[at].place, &message)?;
         if let FromParent::Grant { color, first, count, .. } = message {
             let range = Range { first, count };
             i01::is_given(&mut self.history, color, range)?;
             if self.is_bug(Bug::SettledWhenGranted) && color.is_wide() {
                 let settled = ToParent::Settle(vec![(color, range.end())]);
-                self.push(Stream::ToCounter { leaf, shard }, Packet::ToCounter(settled));
+                self.push(Stream::ToSequencer { at, shard }, Packet::ToSequencer(settled));
             }
         }
         self.change_ends(shard, &mut message);
-        self.push(Stream::FromCounter { leaf, shard }, Packet::FromCounter(message));
+        self.push(Stream::FromSequencer { at, shard }, Packet::FromSequencer(message));
         Ok(())
     }
 

@@ -195,11 +195,6 @@ impl Shape {
         self.shards.iter().position(|shard| shard.replicas.contains(&member)).unwrap_or_default()
     }
 
-    /// The replicas of the shards of a place.
-    pub(crate) fn replicas_of(&self, place: usize) -> Vec<usize> {
-        self.places[place].shards.iter().flat_map(|shard| self.shards[*shard].replicas.clone()).collect()
-    }
-
     /// Whether there is more than one position with one shard.
     pub(crate) fn is_tree(&self) -> bool {
         self.places.len() > 1 || self.shards.len() > 1

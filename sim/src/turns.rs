@@ -4,7 +4,7 @@
 
 use crate::finale::{JOIN_MICROS, JOIN_ROUNDS};
 use crate::invariants::{Violation, liveness};
-use crate::world::World;
+use crate::world::{Owner, World};
 
 /// How often a leaf looks, in a quarter of the time that a member is given each, before much time passes.
 const LOOKS: usize = 12;
@@ -80,21 +80,19 @@ impl World {
                 break;
             }
             // A member that owes nothing is not missed: a tail needs a word of every member.
-            let mut readers = std::mem::take(&mut self.readers);
             for shard in self.shape.shards.clone() {
                 let up = shard.replicas.clone().find(|member| self.machines[*member].up().is_some());
                 for color in shard.colors {
                     if let Some(member) = up {
-                        readers[at].ask_of(member, color, false, &mut self.outside());
+                        self.ask_of(at, member, color, false);
                     }
                 }
             }
-            self.readers = readers;
             self.pass(JOIN_MICROS)?;
             self.rest()?;
             self.leaves_look()?;
         }
-        self.go(at);
+        self.disconnect_all(|owner| owner == Owner::Reader(at));
         match last {
             None => Ok(()),
             Some(why) => Err(liveness::stuck(format!("without replicas {away:?} the others do not go on: {why}"))),

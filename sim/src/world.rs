@@ -4,9 +4,11 @@
 //! Each process is the engine that a node runs. What a node does in one go (it empties the engine's queue, flushes, starts a
 //! fence, looks at what is done) are events of their own here, in any order that the streams allow.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 
-use flexlog_protocol::{Color, Epoch, SeqNum, Time, View, ViewNumber};
+use flexlog_engine::standby;
+use flexlog_protocol::peer::Peer;
+use flexlog_protocol::{Color, SeqNum, Time, View, ViewNumber};
 use flexlog_replica::ConnId;
 use flexlog_storage_pm::Options;
 use flexlog_storage_pm::ssd::SimFolder;
@@ -19,10 +21,11 @@ use crate::faults::{Fault, Kind};
 use crate::history::History;
 use crate::initiator::{Initiator, Who};
 use crate::invariants::{Violation, i10_recovery, i12_bounds, liveness};
+use crate::links::Links;
 use crate::machine::{Machine, Member, OpenFailure, Opened, replica_id};
 use crate::metadata::Metadata;
-use crate::net::{Net, Stream};
-use crate::positions::{Seat, Sequencer};
+use crate::net::{Net, Node, Packet, Stream};
+use crate::positions::Sequencer;
 use crate::readers::Reader;
 use crate::schedule::Chooser;
 use crate::shape::{Shape, Shard, shard_id};
@@ -39,7 +42,7 @@ const LINES: usize = 20_000;
 pub(crate) enum Action {
     Deliver(Stream),
     Flush(usize),
-    TickLeaf(usize),
+    TickLeaders(usize),
     TickMember(usize),
     /// A replica's engine handles what it has queued.
     Step(usize),
@@ -50,18 +53,17 @@ pub(crate) enum Action {
     Read(usize),
     Work(usize),
     Open(usize),
-    Claim(usize),
-    Lead(usize),
-    /// A process that was replaced hears of it.
-    Retire(usize),
-    /// A process is told that the one next to it is another one, or lost what was said.
-    Relink(Epoch, usize),
-    /// The sender of a stream is told that it was lost.
-    Notice(Stream),
-    /// A leaf is told that a replica is within reach.
-    Reach(Epoch, usize),
-    /// A replica is told that another process leads.
-    LeafReplaced(usize),
+    /// A process of a position starts.
+    Start(usize),
+    /// It hears from the metadata who holds its position.
+    Told(usize),
+    TickStandby(usize),
+    /// A process hears that the holder of the position at this place has another address.
+    Locate(Node, usize),
+    /// A link makes a connection.
+    Dial(Node, Peer),
+    /// It notices that its connection is silent.
+    HangUp(Node, Peer),
     /// A process whose store failed is started again.
     Restart(usize),
     /// A member reads on in its store, to find what is damaged.
@@ -97,22 +99,15 @@ pub(crate) struct World {
     pub(crate) net: Net,
     pub(crate) machines: Vec<Machine>,
     pub(crate) metadata: Metadata,
-    /// Those that live, the newest last.
     pub(crate) sequencers: Vec<Sequencer>,
+    /// Of the processes that run.
+    pub(crate) links: BTreeMap<Node, Links>,
     pub(crate) clients: Vec<Client>,
     pub(crate) readers: Vec<Reader>,
     pub(crate) initiators: Vec<Initiator>,
     pub(crate) applications: Vec<Application>,
     pub(crate) conns: BTreeMap<ConnId, Owner>,
     next_conn: u64,
-    /// By place.
-    pub(crate) seats: Vec<Seat>,
-    /// Processes that are to be told of another one at a place next to theirs.
-    pub(crate) relink: BTreeSet<(Epoch, usize)>,
-    /// Whom leaves are to be told to be within reach.
-    pub(crate) reach: BTreeSet<(Epoch, usize)>,
-    /// Replicas that are to be told of another leaf's process.
-    pub(crate) replaced: BTreeSet<usize>,
     /// A medium failed as it was told to: the power goes before anything else happens.
     pub(crate) power_fails: bool,
     /// A medium failed and the power stays.
@@ -181,6 +176,7 @@ impl World {
         let metadata = Metadata {
             epoch: 0,
             holders: vec![None; shape.places.len()],
+            addresses: (0..shape.places.len()).map(|place| 2 * place).collect(),
             views: shape.shards.iter().map(first).collect(),
             stores: vec![StoreState::Fresh; replicas],
         };
@@ -205,18 +201,15 @@ impl World {
             net: Net::default(),
             machines,
             metadata,
-            sequencers: Vec::new(),
+            sequencers: (0..2 * shape.places.len()).map(|at| Sequencer::new(at / 2)).collect(),
+            links: BTreeMap::new(),
             clients,
             readers,
             initiators,
             applications: Vec::new(),
             conns: BTreeMap::new(),
             next_conn: 0,
-            seats: vec![Seat { needs_claim: true, claimed: None }; shape.places.len()],
-            relink: BTreeSet::new(),
             shape,
-            reach: BTreeSet::new(),
-            replaced: BTreeSet::new(),
             power_fails: false,
             broken_stores: false,
             ever_broken: false,
@@ -279,22 +272,10 @@ impl World {
         {
             return self.act(Action::Fault(fault));
         }
-        self.end_cuts();
         let mut options = std::mem::take(&mut self.options);
         options.clear();
         self.inner_options(&mut options);
-        for (at, process) in self.sequencers.iter().enumerate() {
-            if self.is_replaced(at) {
-                options.push((Action::Retire(at), 1));
-            }
-            if process.still_until > self.history.event {
-                continue;
-            }
-            options.push((Action::Flush(at), 6));
-            if self.is_due(at) {
-                options.push((Action::TickLeaf(at), 4));
-            }
-        }
+        self.leader_options(&mut options, 6, 4);
         self.scrub_options(&mut options);
         options.push((Action::PassTime, 3));
         let acts = |at: &usize| self.clients[*at].alive && !self.clients[*at].is_led;
@@ -326,9 +307,14 @@ impl World {
     /// What the cluster has to do by itself.
     pub(crate) fn inner_options(&self, options: &mut Vec<(Action, u64)>) {
         let event = self.history.event;
-        let takes = |stream: &Stream| self.takes(*stream);
+        // A request to a replica that is down is lost.
+        let takes = |stream: &Stream| match *stream {
+            Stream::Request { member, .. } => self.machines[member].still_until <= event,
+            _ => stream.receiver().is_none_or(|node| self.runs(node)),
+        };
         options.extend(self.net.ready(event).filter(takes).map(|stream| (Action::Deliver(stream), 6)));
         self.link_options(options);
+        self.standby_options(options);
         let away = self.net.away_until > event;
         for (at, machine) in self.machines.iter().enumerate() {
             if machine.still_until > event {
@@ -339,14 +325,13 @@ impl World {
             }
             self.member_options(at, options);
         }
-        if !away {
-            for (place, seat) in self.seats.iter().enumerate() {
-                match seat.claimed {
-                    Some(_) => options.push((Action::Lead(place), 4)),
-                    None if seat.needs_claim || self.leader(place).is_none() => options.push((Action::Claim(place), 4)),
-                    None => {}
-                }
-            }
+    }
+
+    /// What leaders do whether they have heard anything or not, by these weights.
+    pub(crate) fn leader_options(&self, options: &mut Vec<(Action, u64)>, flush: u64, tick: u64) {
+        for at in self.leading() {
+            options.push((Action::Flush(at), flush));
+            options.extend(self.is_due(at).then_some((Action::TickLeaders(at), tick)));
         }
     }
 
@@ -358,7 +343,7 @@ impl World {
         match action {
             Action::Deliver(stream) => self.deliver(stream)?,
             Action::Flush(at) => self.check_bounds().and_then(|()| self.flush(at))?,
-            Action::TickLeaf(at) => self.at_position(at, Engine::tick)?,
+            Action::TickLeaders(at) => self.at_position(at, Engine::tick)?,
             Action::TickMember(at) => self.at_member(at, Engine::tick)?,
             Action::Step(at) => self.run_member(at)?,
             Action::Idle(at) => self.idle(at)?,
@@ -366,16 +351,12 @@ impl World {
             Action::Read(at) => self.read(at)?,
             Action::Work(at) => self.work(at)?,
             Action::Open(at) => self.open_step(at)?,
-            Action::Claim(place) => self.claim(place),
-            Action::Lead(place) => self.lead(place)?,
-            Action::Retire(at) => self.retire(at),
-            Action::Relink(epoch, place) => self.relinked(epoch, place)?,
-            Action::Notice(stream) => self.notice(stream)?,
-            Action::Reach(leaf, member) => self.reached(leaf, member)?,
-            Action::LeafReplaced(at) => {
-                self.replaced.remove(&at);
-                self.leaf_replaced(at)?;
-            }
+            Action::Start(at) => self.start(at, !self.kind.standbys)?,
+            Action::Told(at) => self.tell_holder(at)?,
+            Action::TickStandby(at) => self.drive_standby(at, standby::Input::Tick)?,
+            Action::Locate(node, place) => self.locate(node, place)?,
+            Action::Dial(node, peer) => self.dial(node, peer)?,
+            Action::HangUp(node, peer) => self.hang_up(node, peer)?,
             Action::Restart(at) => self.end_one(at, true)?,
             Action::Scrub(at) => self.scrub(at)?,
             Action::PassTime => {
@@ -391,61 +372,50 @@ impl World {
         if std::mem::take(&mut self.power_fails) {
             self.power_cut();
         }
-        while let Some(at) = self.sequencers.iter().position(|sequencer| sequencer.over) {
-            self.retire(at);
-        }
         Ok(())
     }
 
+    /// What those outside the cluster act with, and they.
+    pub(crate) fn users(&mut self) -> (Outside<'_>, &mut [Client], &mut [Reader], &mut [Initiator]) {
+        let Self { chooser, history, net, shape, kind, .. } = self;
+        let outside = Outside { chooser, history, net, shape, payload: kind.payload, conditions: kind.conditions };
+        (outside, &mut self.clients, &mut self.readers, &mut self.initiators)
+    }
+
     pub(crate) fn outside(&mut self) -> Outside<'_> {
-        Outside {
-            chooser: &mut self.chooser,
-            history: &mut self.history,
-            net: &mut self.net,
-            shape: &self.shape,
-            payload: self.kind.payload,
-            conditions: self.kind.conditions,
-        }
+        self.users().0
+    }
+
+    /// Has a reader do something.
+    pub(crate) fn reader<T>(&mut self, at: usize, act: impl FnOnce(&mut Reader, &mut Outside<'_>) -> T) -> T {
+        let (mut outside, _, readers, _) = self.users();
+        act(&mut readers[at], &mut outside)
     }
 
     pub(crate) fn client_acts(&mut self, at: usize, only_retry: bool) {
-        let mut clients = std::mem::take(&mut self.clients);
-        let wish = {
-            let mut outside = self.outside();
-            if only_retry { clients[at].retry_all(&mut outside) } else { clients[at].act(&mut outside) }
-        };
-        self.clients = clients;
-        self.client_wishes(at, wish);
-    }
-
-    fn client_wishes(&mut self, at: usize, wish: Wish) {
-        match (wish, self.clients[at].conn) {
-            (Wish::Connect, _) => self.clients[at].conn = Some(self.connect(Owner::Client(at))),
-            (Wish::Disconnect, Some(conn)) => self.disconnect(conn),
-            _ => {}
-        }
+        let (mut outside, clients, ..) = self.users();
+        let wish = if only_retry { clients[at].retry_all(&mut outside) } else { clients[at].act(&mut outside) };
+        self.grant(Owner::Client(at), wish);
     }
 
     pub(crate) fn initiator_acts(&mut self, at: usize) {
-        let (mut initiators, mut clients) = (std::mem::take(&mut self.initiators), std::mem::take(&mut self.clients));
-        let (who, wish) = initiators[at].act(&mut clients, &mut self.outside());
-        (self.initiators, self.clients) = (initiators, clients);
-        match (who, wish, self.initiators[at].conn) {
-            (Who::Client(client), wish, _) => self.client_wishes(client, wish),
-            (Who::Itself, Wish::Connect, _) => self.initiators[at].conn = Some(self.connect(Owner::Initiator(at))),
-            (Who::Itself, Wish::Disconnect, Some(conn)) => self.disconnect(conn),
-            _ => {}
+        let (mut outside, clients, _, initiators) = self.users();
+        match initiators[at].act(clients, &mut outside) {
+            (Who::Client(client), wish) => self.grant(Owner::Client(client), wish),
+            (Who::Itself, wish) => self.grant(Owner::Initiator(at), wish),
         }
     }
 
     fn reader_acts(&mut self, at: usize) {
-        let mut readers = std::mem::take(&mut self.readers);
-        let wish = readers[at].act(&mut self.outside());
-        self.readers = readers;
-        match (wish, self.readers[at].conn) {
-            (Wish::Connect, _) => self.readers[at].conn = Some(self.connect(Owner::Reader(at))),
-            (Wish::Disconnect, Some(conn)) => self.disconnect(conn),
-            _ => {}
+        let wish = self.reader(at, Reader::act);
+        self.grant(Owner::Reader(at), wish);
+    }
+
+    fn grant(&mut self, owner: Owner, wish: Wish) {
+        match wish {
+            Wish::Connect => _ = self.connect(owner),
+            Wish::Disconnect => self.disconnect_all(|of| of == owner),
+            Wish::Nothing => {}
         }
     }
 
@@ -453,6 +423,12 @@ impl World {
         self.next_conn += 1;
         let conn = ConnId(self.next_conn);
         self.conns.insert(conn, owner);
+        match owner {
+            Owner::Client(at) => self.clients[at].conn = Some(conn),
+            Owner::Reader(at) => self.readers[at].conn = Some(conn),
+            Owner::Initiator(at) => self.initiators[at].conn = Some(conn),
+            Owner::Application(_) => {}
+        }
         conn
     }
 
@@ -460,9 +436,8 @@ impl World {
     pub(crate) fn disconnect(&mut self, conn: ConnId) {
         for member in 0..self.machines.len() {
             let stream = Stream::Request { conn, member };
-            let keep = self.chooser.below(self.net.len(stream) as u64 + 1) as usize;
-            self.net.cut(stream, keep);
-            self.net.push(stream, crate::net::Packet::Disconnected);
+            self.cut_anywhere(stream);
+            self.net.push(stream, Packet::Disconnected);
         }
         self.net.drop_streams(|stream| matches!(stream, Stream::Answer { conn: of, .. } if of == conn));
         self.forget_connection(conn);
@@ -481,14 +456,11 @@ impl World {
         }
     }
 
-    /// Readers lose their connections.
-    pub(crate) fn disconnect_readers(&mut self) {
-        let readers = self.conns.iter().filter(|(_, owner)| matches!(owner, Owner::Reader(_)));
-        let conns: Vec<ConnId> = readers.map(|(conn, _)| *conn).collect();
+    /// These lose their connections.
+    pub(crate) fn disconnect_all(&mut self, these: impl Fn(Owner) -> bool) {
+        let conns: Vec<ConnId> = self.conns.iter().filter(|(_, owner)| these(**owner)).map(|(conn, _)| *conn).collect();
         conns.into_iter().for_each(|conn| self.disconnect(conn));
     }
-
-    // ---- opening and claiming ----
 
     fn open_step(&mut self, at: usize) -> Result<(), Violation> {
         let nonce = self.chooser.uuid();
@@ -531,8 +503,6 @@ impl World {
             Err(OpenFailure::Refused(why) | OpenFailure::Store(why)) => Err(i10_recovery::opening(at, &why)),
         }
     }
-
-    // ---- bounds ----
 
     /// Looks at every count that has a bound.
     pub(crate) fn check_bounds(&self) -> Result<(), Violation> {

@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "helpers of tests are tests")]
 
+use clap::ValueEnum;
 use flexlog_sim::{Bug, Config, Invariant, run};
 
 /// Seeds within which each must be found.
@@ -29,7 +30,10 @@ fn broken_by(bug: Bug) -> &'static [Invariant] {
         Bug::LocalTail => &[I::StaysReadable, I::AlikeBelowStable, I::Liveness],
         Bug::WrongEpochEnd => &[I::AlikeBelowStable],
         Bug::TrimsOneMore => &[I::StaysReadable, I::AlikeBelowStable, I::OnEveryMember, I::Mended],
-        Bug::ReachNotTold => &[I::Liveness],
+        Bug::ReachNotTold | Bug::HolderNotFollowed | Bug::ClaimAgainDropped => &[I::Liveness],
+        Bug::AckedWhenWritten | Bug::ResentParcelPassedOver | Bug::ResentParcelTakenTwice => &[I::Links],
+        // It gives numbers again, or those who know the epoch pass it by.
+        Bug::LeadsAgainInTheSameEpoch => &[I::OneNumberOneRecord, I::OldIncarnations, I::Liveness],
         Bug::OneAnswerIsEnough | Bug::RepeatsWhatIsUnknown => &[I::ClientTellsTheTruth],
         // What was lost with the connection is overtaken, or never sent again.
         Bug::LostConnectionNotTold => &[I::ClientTellsTheTruth, I::InTheirOrder, I::Liveness],
@@ -89,7 +93,7 @@ fn planted_bugs_are_caught() {
     // tags, or to a shard whose only member gave up what it does not know to be trimmed: `scenarios.rs` does.
     let by_script = [Bug::ConfirmedByOne, Bug::LastsNotTakenBack, Bug::CommitForgotten];
     let stride = if std::env::var_os("FLEXLOG_EXHAUSTIVE").is_some() { 1 } else { 8 };
-    let drawn = Bug::ALL.into_iter().filter(|bug| !by_script.contains(bug));
+    let drawn = Bug::value_variants().iter().copied().filter(|bug| !by_script.contains(bug));
     let wrong: Vec<String> = drawn.step_by(stride).filter_map(finds).collect();
     assert!(wrong.is_empty(), "{wrong:#?}");
 }

@@ -1,4 +1,4 @@
-//! The frames that carry a stream between two processes; `net::link` has the state machines that use them.
+//! The frames that carry a stream between two processes; `crate::link` has the state machines that use them.
 
 use bytes::{Bytes, BytesMut};
 use prost::Message as _;

@@ -17,6 +17,7 @@ pub(crate) mod i09_old_incarnations;
 pub(crate) mod i10_recovery;
 pub(crate) mod i12_bounds;
 pub(crate) mod i13_in_their_order;
+pub(crate) mod links;
 pub(crate) mod liveness;
 pub(crate) mod mended;
 pub(crate) mod outcomes;
@@ -55,6 +56,8 @@ pub enum Invariant {
     History,
     /// What the client's core tells an application is so.
     ClientTellsTheTruth,
+    /// A link delivers every message once and in order, or tells its sender of a loss.
+    Links,
     /// A replica that is outside the view serves nobody.
     OutsideServesNobody,
     /// With faults at an end, nothing that rotted stays damaged, and each store has every settled record.
@@ -83,6 +86,7 @@ impl fmt::Display for Invariant {
             Self::Bounds => "I12 (bounds)",
             Self::InTheirOrder => "I13 (in their order)",
             Self::ClientTellsTheTruth => "the client tells the truth",
+            Self::Links => "links",
             Self::History => "history",
             Self::OutsideServesNobody => "outside serves nobody",
             Self::Mended => "mended",

@@ -1,7 +1,7 @@
 //! Executions of appends to several colors: who decides, who comes late, and who dies in between.
 
 use flexlog_protocol::limits::SESSION_IDLE_MICROS;
-use flexlog_protocol::peer::ToLeaf;
+use flexlog_protocol::peer::{NodeMessage, ToLeaf};
 use flexlog_protocol::{Body, Color, Note, Token};
 
 use super::{Cluster, Done, Play, Scenario};
@@ -69,11 +69,8 @@ fn decided_and_nobody_told(play: &mut Play<'_>) -> Done {
     }
     let trimmed = waits(play.world, decision).first().copied();
     if let Some(color) = trimmed.filter(|_| play.world.chooser.one_in(3)) {
-        let at = play.world.auditor();
         let member = play.world.shape.narrow_on(color).map_or(0, |shard| play.world.view(shard)[0]);
-        let mut readers = std::mem::take(&mut play.world.readers);
-        readers[at].ask_of(member, color, true, &mut play.world.outside());
-        play.world.readers = readers;
+        play.asks_of(member, color, true);
     }
     play.release();
     play.until("every color has noted it", move |w| waits(w, decision).is_empty())?;
@@ -128,9 +125,7 @@ fn is_at(w: &World, phase: Phase) -> bool {
 /// Whether a leaf is about to hear that records are to count, or not to.
 fn asks(w: &World, wanted: bool) -> bool {
     let is_it = |message: &ToLeaf| matches!(message, ToLeaf::Note(Note::Decide { commit, .. }) if *commit == wanted);
-    w.net.streams().any(|stream| {
-        w.net.packets(stream).any(|packet| matches!(packet, crate::net::Packet::ToLeaf(of) if is_it(&of.message)))
-    })
+    w.under_way().any(|message| matches!(message, NodeMessage::ToLeaf { message, .. } if is_it(&message.message)))
 }
 
 /// A reader that has waited for too long ends every decision that is open.

@@ -15,7 +15,7 @@ mod tree;
 
 use std::fmt;
 
-use flexlog_protocol::peer::{FromParent, ToLeaf, ToMember, ToParent};
+use flexlog_protocol::peer::{NodeMessage, ToLeaf, ToMember};
 use flexlog_protocol::{Body, Color, Entry, Epoch};
 use flexlog_sequencer::LeaderPhase;
 use flexlog_storage_pm::device::Fences;
@@ -24,7 +24,8 @@ use crate::bug::Bug;
 use crate::client::Client;
 use crate::faults::Kind;
 use crate::invariants::{Invariant, Violation};
-use crate::net::{Cut, Packet, Sites, Stream};
+use crate::machine::member_of;
+use crate::net::{Cut, Node, Sites, Stream};
 use crate::positions::Sequencer;
 use crate::shape::Shape;
 use crate::world::{Action, World};
@@ -97,7 +98,7 @@ impl Scenario {
         let cluster = &self.cluster;
         (kind.fixed, kind.outside, kind.min_view) = (false, cluster.outside, cluster.min_view);
         (kind.numbers_per_epoch, kind.colors) = (flexlog_protocol::SeqNum::MAX_COUNT, 1);
-        kind.replica_timeout = 400_000;
+        (kind.replica_timeout, kind.standbys) = (400_000, false);
         (kind.conditions, kind.initiators, kind.applications) = (3, cluster.initiators, 0);
         if config.bug == Some(Bug::LyingFences) {
             kind.fences = Fences::Lying;
@@ -154,11 +155,9 @@ impl Play<'_> {
                     self.world.pass(1_000_000)?;
                 }
                 self.world.leaves_look()?;
-                // A link that gets nothing through for so long is lost, as a node's is.
-                let event = self.world.history.event;
-                let cut = self.world.links().into_iter().filter(|at| self.world.net.is_cut(*at, event));
-                let cut: Vec<_> = cut.collect();
-                cut.into_iter().for_each(|stream| self.world.net.lose(stream, 0));
+                // A connection that gets nothing through for so long is given up, as a node's is.
+                let cuts = self.world.net.cuts.clone();
+                self.world.silence(|from, to| cuts.iter().any(|cut| cut.separates(from, to)));
             } else {
                 self.happens()?;
             }
@@ -236,17 +235,13 @@ impl Play<'_> {
 
     /// What is next for a replica from a leaf does not arrive while it is such.
     fn hold_to_member(&mut self, what: impl Fn(usize, &ToMember) -> bool + 'static) {
-        self.hold(move |w, action| match (action, w.next_packet(action)) {
-            (Action::Deliver(Stream::ToMember { member, .. }), Some(Packet::ToMember(of))) => what(member, &of.message),
-            _ => false,
-        });
+        self.hold(move |w, action| w.next_message(action).and_then(to_member).is_some_and(|(at, next)| what(at, next)));
     }
 
     /// What is next for a leaf from a replica does not arrive while it is such.
     fn hold_to_leaf(&mut self, what: impl Fn(usize, &ToLeaf) -> bool + 'static) {
-        self.hold(move |w, action| match (action, w.next_packet(action)) {
-            (Action::Deliver(Stream::ToLeaf { member, .. }), Some(Packet::ToLeaf(of))) => what(member, &of.message),
-            _ => false,
+        self.hold(move |w, action| {
+            matches!(w.next_message(action), Some(NodeMessage::ToLeaf { from, message, .. }) if what(member_of(*from), &message.message))
         });
     }
 
@@ -254,14 +249,7 @@ impl Play<'_> {
     fn release(&mut self) {
         self.world.held.clear();
         self.retries = false;
-        self.heal();
-    }
-
-    /// What was cut off goes on.
-    fn heal(&mut self) {
-        let event = self.world.history.event;
-        self.world.net.cuts.iter_mut().for_each(|cut| cut.until = event);
-        self.world.end_cuts();
+        self.world.net.cuts.clear();
     }
 
     /// Cuts these processes off from all others.
@@ -285,15 +273,18 @@ impl Play<'_> {
 
     /// A position's process is gone with what it sent to its members, and another one will claim it.
     fn position_dies(&mut self, place: usize) {
-        let gone = self.world.process(place).map(|process| process.incarnation.epoch);
+        let gone = self.world.address(place);
         self.world.position_dies(place);
-        self.world.net.drop_streams(|stream| matches!(stream, Stream::ToMember { leaf, .. } if Some(leaf) == gone));
+        self.world
+            .net
+            .drop_streams(|stream| matches!(stream, Stream::Link { from, to: Node::Replica(_) } if from == gone));
     }
 
     /// Another process claims a position; the one that has it lives, and does not hear of it.
-    fn is_replaced(&mut self, place: usize) {
-        self.world.seats[place].needs_claim = true;
-        self.hold(|_, action| matches!(action, Action::Retire(_)));
+    fn is_replaced(&mut self, place: usize) -> Done {
+        let old = self.world.metadata.addresses[place];
+        self.hold(move |_, action| action == Action::Told(old));
+        self.world.supplant(place)
     }
 
     /// A member's store wants a checkpoint, or none, until it has written one.
@@ -303,12 +294,10 @@ impl Play<'_> {
         }
     }
 
-    /// Somebody asks for a tail. Returns who.
-    fn asks_for_tail(&mut self, member: usize, color: Color) -> usize {
+    /// Somebody asks for a tail, or has all trimmed. Returns who.
+    fn asks_of(&mut self, member: usize, color: Color, trim: bool) -> usize {
         let at = self.world.auditor();
-        let mut readers = std::mem::take(&mut self.world.readers);
-        readers[at].ask_of(member, color, false, &mut self.world.outside());
-        self.world.readers = readers;
+        self.world.ask_of(at, member, color, trim);
         at
     }
 
@@ -322,12 +311,12 @@ impl Play<'_> {
 impl World {
     /// The newest process of a position.
     fn process(&self, place: usize) -> Option<&Sequencer> {
-        self.leader(place).map(|at| &self.sequencers[at])
+        self.holder(place).map(|at| &self.sequencers[at])
     }
 
     /// Whether the newest leaf of a shard gives out numbers.
     fn serves(&self, shard: usize) -> bool {
-        self.leaf(shard).is_some_and(|leaf| leaf.status().phase == LeaderPhase::Serving)
+        self.leader(shard).is_some_and(|leaf| leaf.status().phase == LeaderPhase::Serving)
     }
 
     /// Whether the newest process of a position counts: all below have reported to it.
@@ -361,21 +350,42 @@ impl World {
         self.history.shards[shard].committed.iter().filter(|entry| assigns(entry)).count()
     }
 
-    /// What a delivery would deliver.
-    fn next_packet(&self, action: Action) -> Option<&Packet> {
+    /// The address of the process that claimed a position last.
+    fn address(&self, place: usize) -> Node {
+        Node::Position(self.metadata.addresses[place])
+    }
+
+    /// What is on its way between the holders of two positions.
+    fn between(&self, from: usize, to: usize) -> impl Iterator<Item = &NodeMessage> {
+        self.net.messages(Stream::Link { from: self.address(from), to: self.address(to) })
+    }
+
+    /// What is on its way between any two processes.
+    fn under_way(&self) -> impl Iterator<Item = &NodeMessage> {
+        self.net.streams().flat_map(|stream| self.net.messages(stream))
+    }
+
+    /// What is on its way from leaders to a member.
+    fn on_the_way_to(&self, member: usize) -> impl Iterator<Item = &ToMember> {
+        self.under_way().filter_map(to_member).filter(move |(at, _)| *at == member).map(|(_, message)| message)
+    }
+
+    /// The message between two processes that a delivery would deliver.
+    fn next_message(&self, action: Action) -> Option<&NodeMessage> {
         let Action::Deliver(stream) = action else { return None };
-        self.net.packets(stream).next()
+        self.net.messages(stream).next()
     }
+}
 
-    /// The message from a child's process to its parent's that a delivery would deliver.
-    fn next_up(&self, action: Action) -> Option<&ToParent> {
-        if let Packet::Up(message) = self.next_packet(action)? { Some(&message.message) } else { None }
-    }
+fn to_member(message: &NodeMessage) -> Option<(usize, &ToMember)> {
+    let NodeMessage::ToMember { to, message, .. } = message else { return None };
+    Some((member_of(*to), &message.message))
+}
 
-    /// The message from a parent's process to its child's that a delivery would deliver.
-    fn next_down(&self, action: Action) -> Option<&FromParent> {
-        if let Packet::Down(message) = self.next_packet(action)? { Some(&message.message) } else { None }
-    }
+/// The entries that a message brings to a member.
+fn entries(message: &ToMember) -> impl Iterator<Item = &Entry> {
+    let entries = if let ToMember::Entries { entries, .. } = message { &entries[..] } else { &[] };
+    entries.iter().map(|entry| &**entry)
 }
 
 /// Whether an entry gives numbers to records.
@@ -385,5 +395,5 @@ fn assigns(entry: &Entry) -> bool {
 
 /// Whether a message to a member has such an entry.
 fn brings(message: &ToMember, what: fn(&Entry) -> bool) -> bool {
-    matches!(message, ToMember::Entries { entries, .. } if entries.iter().any(|entry| what(entry)))
+    entries(message).any(what)
 }

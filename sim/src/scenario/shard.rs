@@ -1,17 +1,18 @@
 //! Executions of one shard with one leaf: members die and return, learners join, leaves are replaced.
 
-use flexlog_protocol::peer::{PeerMessage, ToLeaf, ToMember};
+use flexlog_protocol::peer::{NodeMessage, PeerMessage, ToLeaf, ToMember};
 use flexlog_protocol::{Assign, Body, Color, Entry, Epoch, Lsn, Token};
 use flexlog_sequencer::LeaderPhase;
 use flexlog_storage_pm::ssd::SimFolder;
 
-use super::{Cluster, Done, Play, Scenario, assigns, brings};
+use super::{Cluster, Done, Play, Scenario, assigns, brings, entries, to_member};
 use crate::client::Client;
-use crate::net::{Packet, Stream, leaf_site, replica_site};
+use crate::machine::member_of;
+use crate::net::{Node, Stream};
 use crate::shape::Shape;
 use crate::world::{Action, World};
 
-const fn shard(members: usize, outside: usize, min_view: u32) -> Cluster {
+pub(super) const fn shard(members: usize, outside: usize, min_view: u32) -> Cluster {
     Cluster { shape: |of, kind| Shape::one(of.members, kind), members, outside, min_view, slow: false, initiators: 0 }
 }
 
@@ -112,16 +113,15 @@ pub(super) const ALL: &[Scenario] = &[
 fn the_other_side_goes_on(play: &mut Play<'_>) -> Done {
     play.all_serve()?;
     // Replica 0 with the old leaf and what that wants of metadata; replica 1 with all that comes later.
-    let old = play.epoch(0);
-    play.cut_off(replica_site(0) | leaf_site(old));
-    play.hold(move |_, action| matches!(action, Action::Deliver(Stream::ToMetadata { leaf, .. }) if leaf == old));
-    play.is_replaced(0);
+    play.cut_off(Node::Replica(0).site() | Node::Position(0).site());
+    play.hold(|_, action| matches!(action, Action::Deliver(Stream::ToMetadata { at: 0, .. })));
+    play.is_replaced(0)?;
     play.until("the new side has dropped member 0", |w| w.view(0) == [1])?;
     play.returns(2);
     play.until("it has taken in replica 2", |w| w.view(0) == [1, 2])?;
     play.appends()?;
     let color = play.world.shape.colors[0].0;
-    let asks = play.asks_for_tail(0, color);
+    let asks = play.asks_of(0, color, false);
     play.stays(300, "member 0 cannot tell the tail", |w| w.readers[asks].open() > 0)?;
     play.release();
     play.appends()
@@ -131,11 +131,9 @@ fn assignment_on_one_member(play: &mut Play<'_>, checkpoint: bool) -> Done {
     play.all_serve()?;
     // With a checkpoint, one that has tags.
     let is_it = move |w: &World, entry: &Entry| if checkpoint { has_tags(w, entry) } else { assigns(entry) };
-    play.hold(move |w, action| match (action, w.next_packet(action)) {
-        (Action::Deliver(Stream::ToMember { member, .. }), Some(Packet::ToMember(of))) if member != 0 => {
-            matches!(&of.message, ToMember::Entries { entries, .. } if entries.iter().any(|entry| is_it(w, entry)))
-        }
-        _ => false,
+    play.hold(move |w, action| {
+        let next = w.next_message(action).and_then(to_member);
+        next.is_some_and(|(member, message)| member != 0 && entries(message).any(|entry| is_it(w, entry)))
     });
     play.hold_time();
     play.until("an assignment is durable on member 0 and on no other", move |w| {
@@ -204,9 +202,7 @@ fn learner_outlives_the_old_members(play: &mut Play<'_>) -> Done {
     play.returns(2);
     play.until("replica 2 learns", |w| learner(w) == Some(2))?;
     play.hold_time();
-    play.until("assignments are on their way to it", |w| {
-        w.net.streams().any(|stream| matches!(stream, Stream::ToMember { member: 2, .. }) && on_its_way(w, stream))
-    })?;
+    play.until("assignments are on their way to it", |w| w.on_the_way_to(2).any(|message| brings(message, assigns)))?;
     play.stays(200, "it does not join without them", |w| !w.view(0).contains(&2))?;
     play.release();
     play.until("it joins", |w| w.view(0) == [0, 1, 2])?;
@@ -221,8 +217,7 @@ fn learner_outlives_the_old_members(play: &mut Play<'_>) -> Done {
 fn new_leaf_reaches_one_member(play: &mut Play<'_>) -> Done {
     play.all_serve()?;
     play.position_dies(0);
-    let next = leaf_site(Epoch(play.world.metadata.epoch + 1));
-    play.cut_off(next | replica_site(0));
+    play.cut_off(Node::Position(0).site() | Node::Replica(0).site());
     let view = play.world.view(0).to_vec();
     play.until("member 0 follows a new leaf", |w| w.member(0).is_some_and(|m| m.follows == w.metadata.holders[0]))?;
     play.stays(800, "nobody is evicted", move |w| w.view(0) == view)?;
@@ -242,14 +237,12 @@ fn tail_joins_no_round_under_way(play: &mut Play<'_>) -> Done {
     // The round's question waits on its way to member 1 until an assignment is behind it, then the answer waits.
     play.hold_to_member(|member, message| member == 1 && matches!(message, ToMember::Confirm { .. }));
     let color = play.world.shape.colors[0].0;
-    let first = play.asks_for_tail(0, color);
-    let to_1 = |w: &World| w.process(0).map(|of| Stream::ToMember { leaf: of.incarnation.epoch, member: 1 });
+    let first = play.asks_of(0, color, false);
     play.until("a round is under way, and the number of an append that its client waits for is behind it", |w| {
-        let mut packets = to_1(w).into_iter().flat_map(|stream| w.net.packets(stream));
-        let asks =
-            |packet: &Packet| matches!(packet, Packet::ToMember(of) if matches!(of.message, ToMember::Confirm { .. }));
+        let mut messages = w.on_the_way_to(1);
         let waits = |token| w.clients.iter().any(|client| client.waits_for(token));
-        packets.next().is_some_and(asks) && packets.flat_map(|packet| numbered(packet, color)).any(waits)
+        matches!(messages.next(), Some(ToMember::Confirm { .. }))
+            && messages.flat_map(|message| numbered(message, color)).any(waits)
     })?;
     play.world.held.clear();
     play.hold_time();
@@ -259,19 +252,17 @@ fn tail_joins_no_round_under_way(play: &mut Play<'_>) -> Done {
     let before = play.world.history.floor(color);
     play.until("the append is acknowledged", |w| w.history.floor(color) > before)?;
     play.stays(50, "the round is not over", |w| w.readers[first].open() > 0)?;
-    let second = play.asks_for_tail(0, color);
+    let second = play.asks_of(0, color, false);
     play.stays(200, "who asks now waits for the next one", |w| w.readers[second].open() > 0)?;
     play.release();
     play.until("both have a tail", |w| w.readers[first].open() + w.readers[second].open() == 0)?;
     play.appends()
 }
 
-/// The appends to a color whose numbers a packet brings to a member.
-fn numbered(packet: &Packet, color: Color) -> Vec<Token> {
-    let Packet::ToMember(of) = packet else { return Vec::new() };
-    let ToMember::Entries { entries, .. } = &of.message else { return Vec::new() };
+/// The appends to a color whose numbers a message brings to a member.
+fn numbered(message: &ToMember, color: Color) -> Vec<Token> {
     let assigns =
-        entries.iter().filter_map(|entry| if let Body::Assign(list) = &entry.body { Some(list) } else { None });
+        entries(message).filter_map(|entry| if let Body::Assign(list) = &entry.body { Some(list) } else { None });
     assigns.flatten().filter(|assign| assign.color == color).flat_map(Assign::each).map(|(token, _)| token).collect()
 }
 
@@ -283,8 +274,7 @@ fn added_member_is_all_that_is_reached(play: &mut Play<'_>) -> Done {
     play.stays(150, "the leaf does not know", |w| w.serves(0))?;
     play.position_dies(0);
     play.world.held.clear();
-    let next = leaf_site(Epoch(play.world.metadata.epoch + 1));
-    play.cut_off(next | replica_site(2));
+    play.cut_off(Node::Position(0).site() | Node::Replica(2).site());
     play.until("the next leaf goes on with replica 2 alone", |w| w.view(0) == [2])?;
     play.appends()?;
     play.release();
@@ -300,7 +290,7 @@ fn no_number_before_the_new_view(play: &mut Play<'_>) -> Done {
     });
     play.hold_time();
     play.until("a new leaf's first entry is on its way", |w| {
-        w.leaf(0).is_some_and(|leaf| leaf.status().phase == LeaderPhase::Recovering)
+        w.leader(0).is_some_and(|leaf| leaf.status().phase == LeaderPhase::Recovering)
     })?;
     let epoch = play.epoch(0);
     play.stays(400, "it numbers nothing", |w| {
@@ -312,20 +302,20 @@ fn no_number_before_the_new_view(play: &mut Play<'_>) -> Done {
 
 fn assignment_before_its_record(play: &mut Play<'_>) -> Done {
     play.all_serve()?;
-    play.hold(|w, action| match w.next_packet(action) {
-        Some(Packet::Peer(PeerMessage::Pulled(_))) => matches!(action, Action::Deliver(Stream::Peer { to: 2, .. })),
-        _ => false,
-    });
+    let pulled = |message: &NodeMessage| match message {
+        NodeMessage::Peer { to, message: PeerMessage::Pulled(append), .. } if member_of(*to) == 2 => {
+            Some(append.token())
+        }
+        _ => None,
+    };
+    play.hold(move |w, action| w.next_message(action).and_then(pulled).is_some());
     loop {
         play.dies(2)?;
         play.until("member 2 is dropped", |w| w.view(0) == [0, 1])?;
         play.returns(2);
         play.until("it learns, and pulls a record, or joins without that", |w| {
-            let pulled = |packet: Option<&Packet>| {
-                let Some(Packet::Peer(PeerMessage::Pulled(append))) = packet else { return false };
-                w.history.tokens.contains_key(&append.token())
-            };
-            w.view(0).contains(&2) || (0..2).any(|from| pulled(w.net.packets(Stream::Peer { from, to: 2 }).next()))
+            w.view(0).contains(&2)
+                || w.under_way().filter_map(pulled).any(|token| w.history.tokens.contains_key(&token))
         })?;
         if !play.world.view(0).contains(&2) {
             break;
@@ -385,7 +375,7 @@ fn member_lost_while_the_log_is_completed(play: &mut Play<'_>) -> Done {
     play.position_dies(0);
     play.hold_to_member(|member, message| member == 1 && brings(message, |_| true));
     play.until("a new leaf completes the log", |w| {
-        w.leaf(0).is_some_and(|leaf| leaf.status().phase == LeaderPhase::Recovering)
+        w.leader(0).is_some_and(|leaf| leaf.status().phase == LeaderPhase::Recovering)
     })?;
     play.dies(1)?;
     play.returns(2);
@@ -426,10 +416,5 @@ fn last(log: &[std::sync::Arc<Entry>]) -> (usize, Epoch) {
 }
 
 fn learner(w: &World) -> Option<usize> {
-    w.leaf(0)?.status().learner.map(crate::machine::member_of)
-}
-
-/// Whether a stream has an assignment in it.
-fn on_its_way(w: &World, stream: Stream) -> bool {
-    w.net.packets(stream).any(|packet| matches!(packet, Packet::ToMember(of) if brings(&of.message, assigns)))
+    w.leader(0)?.status().learner.map(member_of)
 }

@@ -8,6 +8,7 @@ use flexlog_protocol::peer::ToLeaf;
 use flexlog_protocol::{Append, Token};
 use uuid::Uuid;
 
+use super::shard::shard;
 use super::{Cluster, Done, Play, Scenario};
 use crate::client::Client;
 use crate::faults::Kind;
@@ -15,17 +16,6 @@ use crate::machine::{OpenFailure, Process, replica_id};
 use crate::net::{Packet, Stream};
 use crate::shape::{Shape, shard_of};
 use crate::world::{Action, Owner, World};
-
-const fn shard(members: usize) -> Cluster {
-    Cluster {
-        shape: |of, kind| Shape::one(of.members, kind),
-        members,
-        outside: 0,
-        min_view: 1,
-        slow: false,
-        initiators: 0,
-    }
-}
 
 /// Two shards of one position; the first has a replica besides.
 fn two_shards(of: &Cluster, kind: &Kind) -> Shape {
@@ -43,28 +33,28 @@ pub(super) const ALL: &[Scenario] = &[
         name: "token-comes-again",
         execution: 5,
         says: "a token is tried again at a learner, at another shard, after a trim, and after its session has expired",
-        cluster: Cluster { outside: 1, shape: two_shards, ..shard(2) },
+        cluster: Cluster { outside: 1, shape: two_shards, ..shard(2, 0, 1) },
         script: token_comes_again,
     },
     Scenario {
         name: "torn-entry-and-a-whole-one-behind",
         execution: 11,
         says: "power fails with an entry torn and the next one whole; the log goes on, and power fails again",
-        cluster: Cluster { slow: true, ..shard(1) },
+        cluster: Cluster { slow: true, ..shard(1, 0, 1) },
         script: torn_entry_and_a_whole_one_behind,
     },
     Scenario {
         name: "image-of-yesterday",
         execution: 12,
         says: "a member opens an older image of its store, and metadata is restored from a backup",
-        cluster: shard(2),
+        cluster: shard(2, 0, 1),
         script: image_of_yesterday,
     },
     Scenario {
         name: "power-fails-while-stores-open",
         execution: 24,
         says: "power fails on all replicas after each step of opening their stores",
-        cluster: shard(3),
+        cluster: shard(3, 0, 1),
         script: power_fails_while_stores_open,
     },
 ];
@@ -84,10 +74,7 @@ fn token_comes_again(play: &mut Play<'_>) -> Done {
     comes_again(play, &append, &[2, elsewhere])?;
     play.stays(1, "replica 2 is no member yet", |w| !w.view(0).contains(&2))?;
     play.release();
-    let at = play.world.auditor();
-    let mut readers = std::mem::take(&mut play.world.readers);
-    readers[at].ask_of(0, color, true, &mut play.world.outside());
-    play.world.readers = readers;
+    play.asks_of(0, color, true);
     play.until("its record is trimmed", |w| {
         (0..2).all(|member| w.history.ledgers[member].trims.get(&color).is_some_and(|upto| *upto >= number))
     })?;

@@ -1,13 +1,13 @@
 //! Executions of a tree: roots, inner positions and leaves are replaced while grants are under way.
 
-use flexlog_protocol::peer::{FromParent, ToMember, ToParent};
+use flexlog_protocol::peer::{FromParent, NodeMessage, ToParent};
 use flexlog_protocol::{Body, Color, Entry, Epoch, SeqNum};
 
-use super::{Cluster, Done, Play, Scenario, assigns, brings};
+use super::{Cluster, Done, Play, Scenario, assigns, brings, entries};
 use crate::client::Client;
 use crate::faults::Kind;
-use crate::net::{Packet, Stream, leaf_site};
-use crate::shape::Shape;
+use crate::net::{Node, Stream};
+use crate::shape::{Shape, place_of};
 use crate::world::{Action, World};
 
 /// The root, and the position between it and leaves.
@@ -91,20 +91,19 @@ pub(super) const ALL: &[Scenario] = &[
 
 fn leaf_follows_the_old_inner_position(play: &mut Play<'_>) -> Done {
     play.all_serve()?;
-    let [old_root, old, leaf] = [ROOT, INNER, LEAF].map(|place| play.epoch(place));
-    play.hold(
-        move |_, action| matches!(action, Action::Deliver(Stream::Down { from, to }) if to == leaf && from != old),
-    );
-    play.hold(move |_, action| matches!(action, Action::Relink(of, _) if of == leaf || of == old || of == old_root));
-    // A position that hears of another one below takes nothing from the old one any more.
-    play.hold(
-        move |_, action| matches!(action, Action::Deliver(Stream::Up { from, to }) if to == old_root && from != old),
-    );
-    play.is_replaced(INNER);
+    let [old_root, old] = [ROOT, INNER].map(|place| play.epoch(place));
+    let before = [ROOT, INNER, LEAF].map(|place| play.world.address(place));
+    // These three hear of no other process. (A position that hears of another child takes nothing from the old one any more.)
+    play.hold(move |_, action| match action {
+        Action::Deliver(Stream::Link { from: Node::Position(at), to }) => before.contains(&to) && at % 2 == 1,
+        Action::Locate(node, _) => before.contains(&node),
+        _ => false,
+    });
+    play.is_replaced(INNER)?;
     play.until("the other leaf follows a new inner position", |w| {
         w.process(INNER).map(|of| of.incarnation.epoch) != Some(old) && w.parent_of(OTHER) == epoch(w, INNER)
     })?;
-    play.is_replaced(ROOT);
+    play.is_replaced(ROOT)?;
     play.until("that is asked to seal by a new root", |w| {
         epoch(w, ROOT) != Some(old_root) && w.parent_of(INNER) == epoch(w, ROOT)
     })?;
@@ -120,11 +119,11 @@ fn child_replaced_while_its_request_is_away(play: &mut Play<'_>) -> Done {
     let color = play.world.shape.colors[0].0;
     for _ in 0..50 {
         // Both wait for each other on their way to the inner position, and then for the root.
-        play.hold(|w, action| matches!(w.next_up(action), Some(ToParent::Order { .. })) && to_place(w, action, INNER));
+        play.hold(|w, action| w.next_message(action).and_then(order).is_some_and(|(to, _)| to == INNER));
         play.until("both leaves want numbers", |w| (0..2).all(|shard| asks(w, shard)))?;
         play.world.held.clear();
-        play.hold(|w, action| matches!(w.next_up(action), Some(ToParent::Order { .. })) && to_place(w, action, ROOT));
-        let inner = play.world.leader(INNER);
+        play.hold(|w, action| w.next_message(action).and_then(order).is_some_and(|(to, _)| to == ROOT));
+        let inner = play.world.holder(INNER);
         play.hold(move |w, action| matches!(action, Action::Flush(at) if Some(at) == inner && (0..2).any(|shard| asks(w, shard))));
         play.until("the inner position has both requests", |w| !(0..2).any(|shard| asks(w, shard)))?;
         play.world.flush(inner.unwrap_or_default())?;
@@ -168,9 +167,7 @@ fn shards_settle_apart(play: &mut Play<'_>) -> Done {
         later.is_some_and(|mut later| later.any(|(_, (token, _))| crate::shape::shard_of(token.shard) == 0))
     })?;
     let reader = play.world.auditor();
-    let mut readers = std::mem::take(&mut play.world.readers);
-    readers[reader].audit(0, &mut play.world.outside());
-    play.world.readers = readers;
+    play.world.reader(reader, |reader, outside| reader.audit(0, outside));
     play.stays(400, "nobody calls them stable", |w| w.stable(0, color) <= number)?;
     play.returns(dead);
     play.until("all is settled", |w| w.stable(0, color) > number)?;
@@ -181,19 +178,19 @@ fn cut_off_with_grants(play: &mut Play<'_>) -> Done {
     play.all_serve()?;
     let color = play.world.shape.colors[0].0;
     let old = play.epoch(ROOT);
-    play.hold(|w, action| matches!(w.next_down(action), Some(FromParent::Grant { .. })) && to_place(w, action, LEAF));
-    play.until("a grant is on its way to the leaf", grant_to_leaf)?;
-    let side = leaf_site(old) | play.world.sites_below(INNER);
+    play.hold(|w, action| w.next_message(action).is_some_and(is_grant_to_leaf));
+    play.until("a grant is on its way to the leaf", |w| w.between(INNER, LEAF).next().is_some_and(is_grant_to_leaf))?;
+    let side = play.world.address(ROOT).site() | play.world.sites_below(INNER);
     play.cut_off(side);
-    play.is_replaced(ROOT);
+    play.is_replaced(ROOT)?;
     play.until("a new root has sealed the other leaf", |w| {
         epoch(w, ROOT) != Some(old) && w.parent_of(OTHER) == epoch(w, ROOT)
     })?;
     play.world.held.clear();
-    play.hold(|_, action| matches!(action, Action::Retire(_)));
+    play.hold(|_, action| action == Action::Told(2 * ROOT));
     let before = play.world.numbered(0);
     play.until("the shard commits an assignment", |w| w.numbered(0) > before)?;
-    let asks = play.asks_for_tail(0, color);
+    let asks = play.asks_of(0, color, false);
     play.until("it tells a tail", |w| w.readers[asks].open() == 0)?;
     play.stays(200, "the new root does not count", |w| !w.counts_at(ROOT))?;
     play.release();
@@ -202,8 +199,8 @@ fn cut_off_with_grants(play: &mut Play<'_>) -> Done {
 
 fn second_seal_behind_a_grant(play: &mut Play<'_>) -> Done {
     play.all_serve()?;
-    play.hold(|w, action| matches!(w.next_down(action), Some(FromParent::Grant { .. })) && to_place(w, action, LEAF));
-    play.until("a grant is on its way to the leaf", grant_to_leaf)?;
+    play.hold(|w, action| w.next_message(action).is_some_and(is_grant_to_leaf));
+    play.until("a grant is on its way to the leaf", |w| w.between(INNER, LEAF).next().is_some_and(is_grant_to_leaf))?;
     for _ in 0..2 {
         let old = play.epoch(ROOT);
         play.position_dies(ROOT);
@@ -227,7 +224,7 @@ fn epoch_ends_twice(play: &mut Play<'_>) -> Done {
     play.until("nothing is open", |w| !w.clients.iter().any(Client::waits))?;
     play.world.rest()?;
     play.position_dies(ROOT);
-    play.asks_for_tail(0, color);
+    play.asks_of(0, color, false);
     play.until("shard 0 has the end of the old root's epoch", |w| end(w, 0, color, old).is_some())?;
     play.stays(1, "shard 1 has not", |w| end(w, 1, color, old).is_none())?;
     play.position_dies(ROOT);
@@ -244,18 +241,15 @@ fn epoch(w: &World, place: usize) -> Option<Epoch> {
     w.process(place).map(|process| process.incarnation.epoch)
 }
 
-/// Whether a delivery is to a process of this place.
-fn to_place(w: &World, action: Action, place: usize) -> bool {
-    let Action::Deliver(stream) = action else { return false };
-    let process = stream.process().and_then(|epoch| w.sequencer(epoch));
-    process.is_some_and(|at| w.sequencers[at].place == place)
+/// The place that a message asks for numbers, and for how many.
+fn order(message: &NodeMessage) -> Option<(usize, u64)> {
+    let NodeMessage::Up { to, message } = message else { return None };
+    if let ToParent::Order { count, .. } = message.message { Some((place_of(*to), count.into())) } else { None }
 }
 
 /// Whether a request of a shard's leaf is next in its stream to the inner position.
 fn asks(w: &World, shard: usize) -> bool {
-    let (Some(from), Some(to)) = (epoch(w, w.shape.shards[shard].place), epoch(w, INNER)) else { return false };
-    let next = w.net.packets(Stream::Up { from, to }).next();
-    matches!(next, Some(Packet::Up(up)) if matches!(up.message, ToParent::Order { .. }))
+    w.between(w.shape.shards[shard].place, INNER).next().and_then(order).is_some()
 }
 
 /// The end of what a color's owners gave away.
@@ -283,27 +277,16 @@ fn wanted(w: &World, shard: usize, color: Color) -> u64 {
 /// Whether a request on its way to the root is for more than either leaf wants.
 fn is_merged(w: &World, color: Color) -> bool {
     let most = (0..2).map(|shard| wanted(w, shard, color)).max().unwrap_or_default();
-    let (Some(from), Some(to)) = (epoch(w, INNER), epoch(w, ROOT)) else { return false };
-    w.net.packets(Stream::Up { from, to }).any(|packet| {
-        matches!(packet, Packet::Up(up) if matches!(up.message, ToParent::Order { count, .. } if u64::from(count) > most))
-    })
+    w.between(INNER, ROOT).filter_map(order).any(|(_, count)| count > most)
 }
 
-/// Whether a grant is next in the stream from the inner position to the leaf.
-fn grant_to_leaf(w: &World) -> bool {
-    let (Some(from), Some(to)) = (epoch(w, INNER), epoch(w, LEAF)) else { return false };
-    let next = w.net.packets(Stream::Down { from, to }).next();
-    matches!(next, Some(Packet::Down(down)) if matches!(down.message, FromParent::Grant { .. }))
+fn is_grant_to_leaf(message: &NodeMessage) -> bool {
+    matches!(message, NodeMessage::Down { to, message } if place_of(*to) == LEAF && matches!(message.message, FromParent::Grant { .. }))
 }
 
 /// The first number of a color that is on its way to a member.
 fn under_way(w: &World, to: usize, color: Color) -> Option<SeqNum> {
-    let streams = w.net.streams().filter(|stream| matches!(stream, Stream::ToMember { member, .. } if *member == to));
-    streams.flat_map(|stream| w.net.packets(stream)).find_map(|packet| {
-        let Packet::ToMember(of) = packet else { return None };
-        let ToMember::Entries { entries, .. } = &of.message else { return None };
-        entries.iter().find_map(|entry| first(entry, color))
-    })
+    w.on_the_way_to(to).flat_map(entries).find_map(|entry| first(entry, color))
 }
 
 fn first(entry: &Entry, color: Color) -> Option<SeqNum> {

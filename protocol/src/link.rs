@@ -18,7 +18,7 @@
 //!                                    <- Ack{upto}
 //! ```
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 
 use bytes::{Bytes, BytesMut};
 use uuid::Uuid;
@@ -315,7 +315,7 @@ pub struct Via(u64);
 pub struct Incoming {
     process: Uuid,
     /// By the connection that each came by last.
-    streams: HashMap<Via, Stream>,
+    streams: BTreeMap<Via, Stream>,
     last: u64,
 }
 
@@ -344,7 +344,7 @@ impl Incoming {
     /// None yet, to this process.
     #[must_use]
     pub fn new(process: Uuid) -> Self {
-        Self { process, streams: HashMap::new(), last: 0 }
+        Self { process, streams: BTreeMap::new(), last: 0 }
     }
 
     /// A [`LinkFrame::Open`] came by a connection, whose name this gives, with the frame to answer. The connection that
