@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use bytes::Bytes;
 use clap::Args;
 use flexlog_protocol::checksum::crc32c;
-use flexlog_protocol::media::{Device, LogStore};
+use flexlog_protocol::media::{Device, LogStore, Query};
 use flexlog_protocol::{Color, Record, SeqNum};
 use flexlog_storage_pm::Options;
 use flexlog_storage_pm::device::{Mapping, MmapDevice, SplitMix};
@@ -157,7 +157,7 @@ fn fill(log: &mut Log, records: u64, size: usize) -> Outcome<()> {
 #[inline]
 fn read(log: &Log, record: u64, size: usize, found: &mut Vec<(SeqNum, Record)>) -> Outcome<()> {
     found.clear();
-    log.store.read_through(COLOR, number(record), number(record + 1), 1, usize::MAX, found)?;
+    log.store.read_through(Query::new(COLOR, number(record)..number(record + 1)).limit(1, usize::MAX), found)?;
     match &found[..] {
         [(_, record)] if record.payload().len() == size => Ok(()),
         _ => Err(format!("the store lost the record {}", number(record)).into()),

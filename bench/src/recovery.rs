@@ -11,7 +11,7 @@ use std::time::Instant;
 use bytes::Bytes;
 use clap::Args;
 use flexlog_protocol::checksum::crc32c;
-use flexlog_protocol::media::{Device, LogStore};
+use flexlog_protocol::media::{Device, LogStore, Query};
 use flexlog_protocol::{Color, Record, SeqNum};
 use flexlog_storage_pm::device::{Mapping, MmapDevice, SplitMix};
 use flexlog_storage_pm::{Options, Store};
@@ -216,7 +216,7 @@ fn check<D: Device>(store: &Store<D>, records: u64, size: usize) -> Outcome<()> 
     for _ in 0..COMPARED {
         let record = draw.draw() % records;
         found.clear();
-        store.read_through(COLOR, number(record), number(record + 1), 1, usize::MAX, &mut found)?;
+        store.read_through(Query::new(COLOR, number(record)..number(record + 1)).limit(1, usize::MAX), &mut found)?;
         if !matches!(&found[..], [(_, found)] if found.payload() == payload(pool(), record, size)) {
             return Err(format!("record {} is not as it was written", number(record)).into());
         }

@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use clap::Args;
 use flexlog_protocol::checksum::crc32c;
-use flexlog_protocol::media::{Device, LogStore};
+use flexlog_protocol::media::{Device, LogStore, Query};
 use flexlog_protocol::{Color, SeqNum};
 use flexlog_storage_pm::Options;
 use flexlog_storage_pm::device::{Mapping, MmapDevice};
@@ -193,7 +193,7 @@ impl Worker {
         let mut found = Vec::new();
         while next < self.staged {
             found.clear();
-            store.read_through(COLOR, number(next), SeqNum::MAX, 4096, usize::MAX, &mut found)?;
+            store.read_through(Query::new(COLOR, number(next)..SeqNum::MAX).limit(4096, usize::MAX), &mut found)?;
             if found.is_empty() {
                 return Err(format!("record {} of {} bytes is lost", number(next), self.size).into());
             }

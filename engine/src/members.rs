@@ -4,7 +4,7 @@ use std::mem;
 
 use flexlog_protocol::api::ReplicaStatus;
 use flexlog_protocol::media::{
-    FenceId, Late, LaterRead, LogStore, ReadError, Reading, Recovered, Room, StoreError, Tagged,
+    FenceId, Late, LaterRead, LogStore, Query, ReadError, Reading, Recovered, Room, StoreError,
 };
 use flexlog_protocol::peer::PeerMessage;
 use flexlog_protocol::{Append, Body, Color, Record, ReplicaId, SeqNum, ShardId, Tag, Time, limits};
@@ -342,22 +342,20 @@ impl<S: LogStore> Engine<S> {
         let Wanted { color, mut from, upto, max_records, max_bytes, .. } = wanted;
         let store = &self.members[at].store;
         let mut records = Vec::new();
-        let read = match &wanted.tag {
-            None => store.read(color, from, upto, max_records, max_bytes, &mut records),
-            Some(tag) => loop {
-                self.searched += 1;
-                match store.read_tagged(color, tag, from, upto, max_records, max_bytes, &mut records) {
-                    Ok(Tagged::Done { covered }) if records.is_empty() && covered > from && covered < upto => {
-                        from = covered;
-                        if self.searched >= MAX_SEARCHES {
-                            return self.search_later(at, Wanted { from, ..wanted });
-                        }
+        let tag = wanted.tag.as_ref();
+        let read = loop {
+            self.searched += usize::from(tag.is_some());
+            match store.read(Query { color, tag, from, upto, max_records, max_bytes }, &mut records) {
+                Ok(Reading::Done { covered })
+                    if tag.is_some() && records.is_empty() && covered > from && covered < upto =>
+                {
+                    from = covered;
+                    if self.searched >= MAX_SEARCHES {
+                        return self.search_later(at, Wanted { from, ..wanted });
                     }
-                    Ok(Tagged::Done { .. }) => break Ok(Reading::Done),
-                    Ok(Tagged::Later(read)) => break Ok(Reading::Later(read)),
-                    Err(error) => break Err(error),
                 }
-            },
+                read => break read,
+            }
         };
         self.fetched(at, wanted, read, records);
     }
@@ -372,13 +370,8 @@ impl<S: LogStore> Engine<S> {
     pub(crate) fn fetch_prev(&mut self, at: usize, fetch: FetchId, color: Color, tag: Option<Tag>, upto: SeqNum) {
         let store = &self.members[at].store;
         let mut records = Vec::new();
-        let read = match &tag {
-            None => store.prev(color, upto, &mut records),
-            Some(tag) => {
-                self.searched += 1;
-                store.prev_tagged(color, tag, SeqNum::MIN, upto, &mut records)
-            }
-        };
+        self.searched += usize::from(tag.is_some());
+        let read = store.prev(color, tag.as_ref(), upto, &mut records);
         // What comes of it is all that there is: nothing is read on.
         let wanted = Wanted { fetch: Some(fetch), color, tag, from: upto, upto, max_records: 1, max_bytes: 1 };
         self.fetched(at, wanted, read, records);

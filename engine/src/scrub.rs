@@ -4,7 +4,7 @@
 //! is in the area on this thread, what is in SSD files on those of other slow reads. What cannot be read goes to the
 //! member, which has it from another one. When all was read, a store is left alone for a while.
 
-use flexlog_protocol::media::{Late, LogStore, ReadError, Reading};
+use flexlog_protocol::media::{Late, LogStore, Query, ReadError, Reading};
 use flexlog_protocol::{Color, Record, SeqNum, Time};
 use flexlog_replica::{Damage, FetchId, Input};
 
@@ -106,7 +106,8 @@ impl<S: LogStore> Engine<S> {
                 let mut records = Vec::new();
                 let max_bytes = budget as usize;
                 member.scrub.since = member.replica.newest_fetch();
-                let read = member.store.scrub(color, from, PIECE_RECORDS, max_bytes, &mut records);
+                let query = Query::new(color, from..SeqNum::MAX).limit(PIECE_RECORDS, max_bytes);
+                let read = member.store.scrub(query, &mut records);
                 match read {
                     Ok(Reading::Later(read)) => {
                         member.scrub.reading = true;
@@ -115,7 +116,7 @@ impl<S: LogStore> Engine<S> {
                         self.reads.push(SlowRead { at, wanted, read });
                         break;
                     }
-                    Ok(Reading::Done) => {
+                    Ok(Reading::Done { .. }) => {
                         let next = records.last().and_then(|(last, _)| after(*last));
                         member.scrubbed(now, &records, color, next);
                     }

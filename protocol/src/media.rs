@@ -1,6 +1,7 @@
 //! The two storage traits: a byte device, and the store of one replica that is built over it.
 
 use std::io;
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -182,25 +183,78 @@ pub enum ReadError {
     },
 }
 
+/// Which records a read asks for, and how many at most.
+#[derive(Clone, Copy, Debug)]
+pub struct Query<'a> {
+    /// The log.
+    pub color: Color,
+    /// Only records that carry it.
+    pub tag: Option<&'a Tag>,
+    /// Inclusive.
+    pub from: SeqNum,
+    /// Exclusive.
+    pub upto: SeqNum,
+    /// The read stops after so many records.
+    pub max_records: usize,
+    /// It stops when so many bytes of payload are reached, but not before one record.
+    pub max_bytes: usize,
+}
+
+impl Query<'_> {
+    /// All records of `color` with these numbers.
+    #[must_use]
+    pub fn new(color: Color, numbers: Range<SeqNum>) -> Self {
+        Self {
+            color,
+            tag: None,
+            from: numbers.start,
+            upto: numbers.end,
+            max_records: usize::MAX,
+            max_bytes: usize::MAX,
+        }
+    }
+
+    /// The same with these bounds.
+    #[must_use]
+    pub fn limit(self, max_records: usize, max_bytes: usize) -> Self {
+        Self { max_records, max_bytes, ..self }
+    }
+
+    /// The same with this tag, or with none.
+    #[must_use]
+    pub fn with_tag(self, tag: Option<&Tag>) -> Query<'_> {
+        let Self { color, from, upto, max_records, max_bytes, .. } = self;
+        Query { color, tag, from, upto, max_records, max_bytes }
+    }
+}
+
 /// What became of a read.
 #[must_use]
 pub enum Reading {
-    /// All that there is to say is said.
-    Done,
-    /// What comes first is where reading takes its time: nothing was read. Call this on another thread.
-    Later(LaterRead),
-}
-
-/// What became of a read by tag.
-#[must_use]
-pub enum Tagged {
-    /// Every record with the tag below `covered`, exclusive, is in what was read; a caller that wants more reads on from there.
+    /// It was done at once.
     Done {
-        /// Exclusive.
+        /// As [`Late::covered`].
         covered: SeqNum,
     },
     /// What comes first is where reading takes its time: nothing was read. Call this on another thread.
     Later(LaterRead),
+}
+
+impl Reading {
+    /// Ends the read on this thread, and returns [`Late::covered`].
+    ///
+    /// # Errors
+    /// [`Late::error`]; what came before it is in `into`.
+    pub fn wait(self, into: &mut Vec<(SeqNum, Record)>) -> Result<SeqNum, ReadError> {
+        match self {
+            Self::Done { covered } => Ok(covered),
+            Self::Later(read) => {
+                let late = read();
+                into.extend(late.records);
+                late.error.map_or(Ok(late.covered), Err)
+            }
+        }
+    }
 }
 
 /// A read that may wait for a disk.
@@ -437,181 +491,44 @@ pub trait LogStore {
         self.room() == Room::Soon
     }
 
-    /// Reads the records of `color` from `from` on, up to but not including `upto`, in order, passing by numbers that
-    /// name none. Stops after `max_records`, or when `max_bytes` of payload are reached, but not before one record; and
-    /// where the next record is on a slower tier than those before.
-    ///
-    /// # Errors
-    /// Those of the first record that could not be read; what came before it is in `into`.
-    fn read(
-        &self,
-        color: Color,
-        from: SeqNum,
-        upto: SeqNum,
-        max_records: usize,
-        max_bytes: usize,
-        into: &mut Vec<(SeqNum, Record)>,
-    ) -> Result<Reading, ReadError>;
-
-    /// As [`LogStore::read`] up to the last number, to see whether all can be read: what a cache has does not count, and
-    /// none is filled.
-    ///
-    /// # Errors
-    /// As [`LogStore::read`].
-    fn scrub(
-        &self,
-        color: Color,
-        from: SeqNum,
-        max_records: usize,
-        max_bytes: usize,
-        into: &mut Vec<(SeqNum, Record)>,
-    ) -> Result<Reading, ReadError>;
-
-    /// As [`LogStore::read`], waiting for whatever there is to wait for, up to `max_records` from all tiers.
-    ///
-    /// # Errors
-    /// As [`LogStore::read`].
-    fn read_through(
-        &self,
-        color: Color,
-        from: SeqNum,
-        upto: SeqNum,
-        max_records: usize,
-        max_bytes: usize,
-        into: &mut Vec<(SeqNum, Record)>,
-    ) -> Result<(), ReadError> {
-        let mut from = from;
-        let mut bytes = 0;
-        let before = into.len();
-        while from < upto && into.len() - before < max_records && (bytes < max_bytes || into.len() == before) {
-            let had = into.len();
-            let room = (max_records - (had - before), max_bytes.saturating_sub(bytes));
-            match self.read(color, from, upto, room.0, room.1, into)? {
-                Reading::Later(read) => {
-                    let late = read();
-                    into.extend(late.records);
-                    if let Some(error) = late.error {
-                        return Err(error);
-                    }
-                    from = late.covered;
-                }
-                Reading::Done => match into.last().filter(|_| into.len() > had).and_then(|(last, _)| last.plus(1)) {
-                    Some(next) => from = next,
-                    None => break,
-                },
-            }
-            bytes += into[had..].iter().map(|(_, record)| record.payload().len()).sum::<usize>();
-        }
-        Ok(())
-    }
-
-    /// Reads the last record of `color` at or before `upto`, if there is one.
-    ///
-    /// # Errors
-    /// Those of that record; and of what may have been one behind it, where that cannot be told. Nothing is in `into` then.
-    fn prev(&self, color: Color, upto: SeqNum, into: &mut Vec<(SeqNum, Record)>) -> Result<Reading, ReadError>;
-
-    /// As [`LogStore::prev`], waiting for whatever there is to wait for.
-    ///
-    /// # Errors
-    /// As [`LogStore::prev`].
-    fn prev_through(&self, color: Color, upto: SeqNum) -> Result<Option<(SeqNum, Record)>, ReadError> {
-        let mut found = Vec::new();
-        if let Reading::Later(read) = self.prev(color, upto, &mut found)? {
-            let late = read();
-            if let Some(error) = late.error {
-                return Err(error);
-            }
-            found = late.records;
-        }
-        Ok(found.pop())
-    }
-
-    /// Reads the records of `color` that carry `tag`, from `from` on, up to but not including `upto`, in order. Stops after
-    /// `max_records`, or when `max_bytes` of payload are reached, but not before one record; and where what follows is on a
+    /// Reads records in order, passing by numbers that name none. Stops at the query's bounds, and where what follows is on a
     /// slower tier.
     ///
     /// # Errors
-    /// Those of the first record that could not be read and has the tag, or may have it; what came before it is in `into`.
-    #[expect(clippy::too_many_arguments, reason = "as LogStore::read, and a tag")]
-    fn read_tagged(
-        &self,
-        color: Color,
-        tag: &Tag,
-        from: SeqNum,
-        upto: SeqNum,
-        max_records: usize,
-        max_bytes: usize,
-        into: &mut Vec<(SeqNum, Record)>,
-    ) -> Result<Tagged, ReadError>;
+    /// Those of the first record that could not be read and is asked for, or may be; what came before it is in `into`.
+    fn read(&self, query: Query<'_>, into: &mut Vec<(SeqNum, Record)>) -> Result<Reading, ReadError>;
 
-    /// Reads the last record of `color` from `from` on, up to and including `upto`, that carries `tag`, if there is one.
+    /// As [`LogStore::read`], to see whether all can be read: what a cache has does not count, and none is filled.
     ///
     /// # Errors
-    /// As [`LogStore::prev`].
-    fn prev_tagged(
+    /// As [`LogStore::read`].
+    fn scrub(&self, query: Query<'_>, into: &mut Vec<(SeqNum, Record)>) -> Result<Reading, ReadError>;
+
+    /// Reads the last record of `color` at or before `upto`, if there is one; with a `tag`, the last that carries it.
+    ///
+    /// # Errors
+    /// Those of that record; and of what may have been one behind it, where that cannot be told. Nothing is in `into` then.
+    fn prev(
         &self,
         color: Color,
-        tag: &Tag,
-        from: SeqNum,
+        tag: Option<&Tag>,
         upto: SeqNum,
         into: &mut Vec<(SeqNum, Record)>,
     ) -> Result<Reading, ReadError>;
 
-    /// As [`LogStore::read_tagged`], waiting for whatever there is to wait for: with nothing in `into` there is none in the
-    /// whole range.
+    /// As [`LogStore::read`] over all tiers, for callers that can wait for a disk: checks and measurements.
     ///
     /// # Errors
-    /// As [`LogStore::read_tagged`].
-    #[expect(clippy::too_many_arguments, reason = "as LogStore::read_tagged")]
-    fn read_tagged_through(
-        &self,
-        color: Color,
-        tag: &Tag,
-        from: SeqNum,
-        upto: SeqNum,
-        max_records: usize,
-        max_bytes: usize,
-        into: &mut Vec<(SeqNum, Record)>,
-    ) -> Result<(), ReadError> {
-        let mut from = from;
-        while from < upto && into.is_empty() {
-            from = match self.read_tagged(color, tag, from, upto, max_records, max_bytes, into)? {
-                Tagged::Done { covered } if covered > from => covered,
-                Tagged::Done { .. } => break,
-                Tagged::Later(read) => {
-                    let late = read();
-                    into.extend(late.records);
-                    if let Some(error) = late.error {
-                        return Err(error);
-                    }
-                    late.covered
-                }
-            };
+    /// As [`LogStore::read`].
+    fn read_through(&self, mut query: Query<'_>, into: &mut Vec<(SeqNum, Record)>) -> Result<(), ReadError> {
+        let before = into.len();
+        while query.from < query.upto && query.max_records > 0 && (query.max_bytes > 0 || into.len() == before) {
+            let had = into.len();
+            query.from = self.read(query, into)?.wait(into)?;
+            let bytes = into[had..].iter().map(|(_, record)| record.payload().len()).sum();
+            query = query.limit(query.max_records - (into.len() - had), query.max_bytes.saturating_sub(bytes));
         }
         Ok(())
-    }
-
-    /// As [`LogStore::prev_tagged`], waiting for whatever there is to wait for.
-    ///
-    /// # Errors
-    /// As [`LogStore::prev_tagged`].
-    fn prev_tagged_through(
-        &self,
-        color: Color,
-        tag: &Tag,
-        from: SeqNum,
-        upto: SeqNum,
-    ) -> Result<Option<(SeqNum, Record)>, ReadError> {
-        let mut found = Vec::new();
-        if let Reading::Later(read) = self.prev_tagged(color, tag, from, upto, &mut found)? {
-            let late = read();
-            if let Some(error) = late.error {
-                return Err(error);
-            }
-            found = late.records;
-        }
-        Ok(found.pop())
     }
 
     /// The append that is staged under `token`; `None` where it is not staged, or no more.

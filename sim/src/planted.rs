@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use flexlog_engine::Message;
 use flexlog_protocol::api::{Answer, AppendRequest, Request};
-use flexlog_protocol::media::LogStore;
+use flexlog_protocol::media::{LogStore, Query};
 use flexlog_protocol::peer::{LeaderEnvelope, PeerMessage, Staged, ToLeaf, ToMember};
 use flexlog_protocol::{Body, Note, Record};
 use flexlog_replica::{ConnId, Input};
@@ -60,7 +60,7 @@ impl World {
             Request::Read { id, color, number, .. } if self.is_bug(Bug::UncommittedRead) => {
                 let mut found = Vec::new();
                 let upto = number.plus(1)?;
-                self.member(at)?.store().read_through(color, number, upto, 1, 1, &mut found).ok()?;
+                self.member(at)?.store().read_through(Query::new(color, number..upto).limit(1, 1), &mut found).ok()?;
                 let (number, record) = found.pop()?;
                 Some(Answer::Record { id, number, record })
             }
@@ -72,7 +72,7 @@ impl World {
             }
             Request::ReadNext { id, color, tag: Some(ref tag), from, .. } if self.is_bug(Bug::VoidShownByTag) => {
                 let (store, stable, mut found) = (self.member(at)?.store(), self.stable(at, color), Vec::new());
-                store.read_tagged_through(color, tag, from, stable, 1, 1, &mut found).ok()?;
+                store.read_through(Query::new(color, from..stable).with_tag(Some(tag)).limit(1, 1), &mut found).ok()?;
                 let (number, record) = found.into_iter().next()?;
                 Some(Answer::Record { id, number, record })
             }

@@ -8,7 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use flexlog_protocol::media::LogStore;
+use flexlog_protocol::media::{LogStore, Query};
 use flexlog_protocol::{Color, Record, SeqNum, Token};
 use flexlog_replica::Damage;
 use flexlog_storage_pm::ssd::Folder;
@@ -228,7 +228,8 @@ impl World {
         let is_whole = |color: Color, number: SeqNum| {
             let mut found = Vec::new();
             let upto = after(number).unwrap_or(SeqNum::MAX);
-            member.store().read_through(color, number, upto, 1, 1, &mut found).is_ok() && !found.is_empty()
+            member.store().read_through(Query::new(color, number..upto).limit(1, 1), &mut found).is_ok()
+                && !found.is_empty()
         };
         let rotten = &mut self.history.ledgers[at].rot.rotten;
         rotten.retain(|(color, number)| !is_whole(*color, *number));

@@ -5,7 +5,7 @@ use std::cell::Cell;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use flexlog_protocol::media::{Background, FenceId, LogStore, ReadError, Reading, Room, StoreError, Tagged, Usage};
+use flexlog_protocol::media::{Background, FenceId, LogStore, Query, ReadError, Reading, Room, StoreError, Usage};
 use flexlog_protocol::{Append, Color, Entry, Incarnation, Lsn, Record, SeqNum, Tag, Time, Token};
 use flexlog_storage_pm::Store;
 use flexlog_storage_pm::device::SimDevice;
@@ -198,56 +198,17 @@ impl LogStore for Observed {
         self.store.sure_bytes()
     }
 
-    fn read(
-        &self,
-        color: Color,
-        from: SeqNum,
-        upto: SeqNum,
-        max_records: usize,
-        max_bytes: usize,
-        into: &mut Records,
-    ) -> Result<Reading, ReadError> {
-        self.store.read(color, from, upto, max_records, max_bytes, into)
+    fn read(&self, query: Query<'_>, into: &mut Records) -> Result<Reading, ReadError> {
+        self.store.read(query, into)
     }
 
-    fn scrub(
-        &self,
-        color: Color,
-        from: SeqNum,
-        max_records: usize,
-        max_bytes: usize,
-        into: &mut Records,
-    ) -> Result<Reading, ReadError> {
+    fn scrub(&self, query: Query<'_>, into: &mut Records) -> Result<Reading, ReadError> {
         self.scrubbed.set(true);
-        self.store.scrub(color, from, max_records, max_bytes, into)
+        self.store.scrub(query, into)
     }
 
-    fn prev(&self, color: Color, upto: SeqNum, into: &mut Records) -> Result<Reading, ReadError> {
-        self.store.prev(color, upto, into)
-    }
-
-    fn read_tagged(
-        &self,
-        color: Color,
-        tag: &Tag,
-        from: SeqNum,
-        upto: SeqNum,
-        max_records: usize,
-        max_bytes: usize,
-        into: &mut Records,
-    ) -> Result<Tagged, ReadError> {
-        self.store.read_tagged(color, tag, from, upto, max_records, max_bytes, into)
-    }
-
-    fn prev_tagged(
-        &self,
-        color: Color,
-        tag: &Tag,
-        from: SeqNum,
-        upto: SeqNum,
-        into: &mut Records,
-    ) -> Result<Reading, ReadError> {
-        self.store.prev_tagged(color, tag, from, upto, into)
+    fn prev(&self, color: Color, tag: Option<&Tag>, upto: SeqNum, into: &mut Records) -> Result<Reading, ReadError> {
+        self.store.prev(color, tag, upto, into)
     }
 
     fn read_staged(&self, token: Token) -> Result<Option<Append>, ReadError> {

@@ -10,7 +10,7 @@ use std::io::Write as _;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 
-use flexlog_protocol::media::{Device, LogStore, ReadError};
+use flexlog_protocol::media::{Device, LogStore, Query, ReadError};
 use flexlog_protocol::{Color, Record, SeqNum};
 
 use crate::common::{Expected, World, Write, check, options, recover};
@@ -232,7 +232,7 @@ impl Run {
     fn heal(&self, store: &mut Store<SimDevice>, fenced: usize) -> Result<(), String> {
         let Some((number, record, written)) = &self.rotten else { return Ok(()) };
         let mut found = Vec::new();
-        match store.read_through(Color(1), *number, SeqNum::MAX, 1, 1, &mut found) {
+        match store.read_through(Query::new(Color(1), *number..SeqNum::MAX).limit(1, 1), &mut found) {
             Ok(()) => Ok(()),
             Err(ReadError::Damaged { .. }) if fenced < *written => {
                 store.repair(Color(1), *number, record).map(|_| ()).map_err(|error| error.to_string())

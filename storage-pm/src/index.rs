@@ -277,16 +277,6 @@ impl Index {
         )
     }
 
-    /// The last record of `color` at or before `upto` that is not gone.
-    pub(crate) fn prev(&self, color: Color, upto: SeqNum) -> Option<(SeqNum, Loc)> {
-        let runs = &self.get(color)?.runs;
-        let after = runs.partition_point(|run| run.first <= upto);
-        runs.range(..after).rev().find_map(|run| {
-            let named = run.gone..run.below_or_at(upto).max(run.gone);
-            named.rev().map(|i| (run.number(i), run.locs[i])).find(|(_, loc)| *loc != NONE && !loc.is_gone())
-        })
-    }
-
     /// All that the area has and that is not gone.
     pub(crate) fn all(&self) -> impl Iterator<Item = (Color, SeqNum, Loc)> {
         let of = |color: &Color| {
@@ -330,6 +320,30 @@ impl ColorIndex {
         let run = &self.runs[self.runs.partition_point(|run| run.first <= number).checked_sub(1)?];
         let offset = run.offset(number).filter(|offset| *offset >= run.gone)?;
         run.locs.get(offset).copied().filter(|loc| *loc != NONE)
+    }
+
+    /// The records with `tag` from `from` up to but not including `upto`, in order.
+    pub(crate) fn range_tagged(&self, tag: &Tag, from: SeqNum, upto: SeqNum) -> impl Iterator<Item = (SeqNum, Loc)> {
+        let numbers = self.tagged.iter().flat_map(move |tagged| tagged.range(tag, from, upto));
+        numbers.filter_map(|number| self.find_tagged(number))
+    }
+
+    /// The last record at or before `upto` that is not gone; with a `tag`, the last that carries it.
+    pub(crate) fn prev(&self, tag: Option<&Tag>, upto: SeqNum) -> Option<(SeqNum, Loc)> {
+        if let Some(tag) = tag {
+            return self.find_tagged(self.tagged()?.prev(tag, upto)?);
+        }
+        let after = self.runs.partition_point(|run| run.first <= upto);
+        self.runs.range(..after).rev().find_map(|run| {
+            let named = run.gone..run.below_or_at(upto).max(run.gone);
+            named.rev().map(|i| (run.number(i), run.locs[i])).find(|(_, loc)| *loc != NONE && !loc.is_gone())
+        })
+    }
+
+    fn find_tagged(&self, number: SeqNum) -> Option<(SeqNum, Loc)> {
+        let loc = self.find(number);
+        debug_assert!(loc.is_some(), "{number} has a tag and is not there");
+        Some((number, loc?))
     }
 
     /// What a number names.
@@ -457,7 +471,7 @@ mod tests {
         assert!(!index.any(C, n(1, 83), n(1, 83)) && index.any(C, n(1, 84), n(1, 84)));
         assert!(index.find(C, n(1, 83)).is_some_and(Loc::is_gone), "it can be read");
         index.void(C, n(1, 84), 2);
-        assert_eq!(index.prev(C, n(1, 85)).map(|(number, _)| number), Some(n(1, 82)));
+        assert_eq!(index.get(C).unwrap().prev(None, n(1, 85)).map(|(number, _)| number), Some(n(1, 82)));
         assert!(!index.any(C, n(1, 83), n(1, 85)) && index.any(C, n(1, 83), n(1, 86)));
         index.trim(C, n(1, 99));
         assert!(index.get(C).unwrap().tagged().is_none() && index.bytes() < full / 2);
@@ -505,7 +519,7 @@ mod tests {
                 prop_assert_eq!(index.any(C, from, upto), any);
             }
             prop_assert_eq!(found, expected);
-            let last = index.prev(C, upto).map(|(n, l)| (n, (l.entry(), l.index())));
+            let last = index.get(C).and_then(|of| of.prev(None, upto)).map(|(n, l)| (n, (l.entry(), l.index())));
             prop_assert_eq!(last, model.range(..=upto).next_back().map(|(n, l)| (*n, *l)));
         }
     }

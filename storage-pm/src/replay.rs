@@ -1,7 +1,7 @@
 //! Replay of the log's entries when a store opens: which records are staged, which are numbered and where, and which
 //! are damaged.
 
-use flexlog_protocol::media::Device;
+use flexlog_protocol::media::{Device, Query};
 use flexlog_protocol::peer::Staged;
 use flexlog_protocol::{Assign, Body, Color, Entry, Incarnation, Lsn, Marks, SeqNum, Tag, Token};
 use rustc_hash::{FxHashMap, FxHashSet};
@@ -191,7 +191,8 @@ impl Replayed {
     fn missing(&self, tier: Option<&Tier>, color: Color, first: SeqNum, records: u32) -> Vec<(u32, SeqNum)> {
         let mut moved = Vec::new();
         let (last, count) = (first.plus(records - 1).unwrap_or(first), records as usize);
-        if let Some(Err(error)) = tier.map(|tier| tier.read(color, first, last.above(), count, usize::MAX, &mut moved))
+        if let Some(Err(error)) =
+            tier.map(|tier| tier.read(Query::new(color, first..last.above()).limit(count, usize::MAX), &mut moved))
         {
             // A reader of them is told that file's damage.
             tracing::warn!(%error, %color, %first, "records cannot be read");

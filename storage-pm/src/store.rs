@@ -7,34 +7,28 @@
 
 mod gone;
 mod moving;
+mod read;
 mod repair;
 mod returning;
 mod room;
-mod tagged;
 
-use std::borrow::Cow;
 use std::cmp;
 use std::collections::VecDeque;
-use std::io;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use flexlog_protocol::media::{
-    Background, Device, FenceId, LogStore, ReadError, Reading, Room, StoreError, Tagged, Usage,
+    Background, Device, FenceId, LogStore, Query, ReadError, Reading, Room, StoreError, Usage,
 };
 use flexlog_protocol::{
     Append, Assign, Body, Color, Entry, Extended, Guard, Incarnation, Lsn, Record, SeqNum, Tag, Time, Token,
 };
 use rustc_hash::FxHashMap;
 
-use crate::codec::{
-    self, CHECKPOINT_META, COMMITTED, Checkpoint, ONE_ASSIGN_ENTRY, PART_META, PartMeta, STAGED_META, StagedMeta,
-    TakenBack, decode_record,
-};
-use crate::device::prefetch;
-use crate::index::{Index, Loc};
-use crate::layout::{ENTRY_HEADER, HEAD_BYTES, Header, Kind, Place, padded};
+use crate::codec::{self, CHECKPOINT_META, COMMITTED, Checkpoint, ONE_ASSIGN_ENTRY, PART_META, PartMeta, TakenBack};
+use crate::index::Index;
+use crate::layout::{ENTRY_HEADER, HEAD_BYTES, Kind, Place, padded};
 use crate::log::Log;
 use crate::open::FolderLock;
 use crate::segments::Span;
@@ -51,10 +45,6 @@ const RESERVE: usize = 2;
 const LONG: RangeInclusive<u64> = 3..=16;
 /// Entries after which it is looked again whether a checkpoint would free anything.
 const LOOK_AGAIN: u64 = 256;
-/// How much is read at once where reading takes a system call: a small record with all that stands before it.
-const READ_BYTES: usize = 4096;
-/// How much of an entry in a mapped area is called for before its header is looked at: a small record as a whole.
-const PREFETCH_BYTES: usize = 1024;
 
 /// An append that waits for its numbers.
 #[derive(Clone, Copy, Debug)]
@@ -209,7 +199,7 @@ impl<D: Device> Store<D> {
     /// The byte of the area at which the entry of a record begins, if it is there.
     #[cfg(test)]
     pub(crate) fn entry_of(&self, color: Color, number: SeqNum) -> Option<u64> {
-        self.index.find(color, number).map(Loc::entry)
+        self.index.find(color, number).map(|loc| loc.entry())
     }
 
     #[cfg(test)]
@@ -317,97 +307,6 @@ impl<D: Device> Store<D> {
         self.log.segments.removable(self.log.head(), upto, here).next().is_some()
     }
 
-    /// Reads on from `from`, as long as the area or the cache has the very next number that there is.
-    fn read_here(
-        &self,
-        color: Color,
-        from: SeqNum,
-        upto: SeqNum,
-        (max_records, max_bytes): (usize, usize),
-        cache: Option<&Arc<Cache>>,
-        into: &mut Vec<(SeqNum, Record)>,
-    ) -> Result<Reading, ReadError> {
-        let on_ssd = self.tiers.as_ref().and_then(|tiers| tiers.tier.highest(color));
-        let (mut next, mut bytes, mut count) = (from, 0, 0);
-        let mut here = self.index.range(color, from, upto).peekable();
-        while count < max_records && (count == 0 || bytes < max_bytes) && next < upto {
-            let first = here.peek().copied();
-            let at_next = first.is_some_and(|(number, _)| number == next);
-            let (number, record) = if !at_next && on_ssd.is_some_and(|highest| next <= highest) {
-                match cache.and_then(|cache| cache.get(color, next)) {
-                    Some(record) => (next, record),
-                    None if count > 0 => break,
-                    None => {
-                        let highest = on_ssd.and_then(|highest| highest.plus(1)).unwrap_or(SeqNum::MAX);
-                        let upto = first.map_or(upto, |(number, _)| number.min(upto)).min(highest);
-                        let (Some(tiers), cache) = (&self.tiers, cache.cloned()) else { break };
-                        return Ok(Reading::Later(tiers.read(cache, color, next, upto, max_records, max_bytes)));
-                    }
-                }
-            } else {
-                let Some((number, loc)) = here.next() else { break };
-                (number, self.read_at(color, number, loc, cache)?)
-            };
-            bytes += record.payload().len();
-            if count > 0 && bytes > max_bytes {
-                break;
-            }
-            into.push((number, record));
-            count += 1;
-            match number.plus(1) {
-                Some(after) => next = after,
-                None => break,
-            }
-        }
-        Ok(Reading::Done)
-    }
-
-    /// The last record from `from` on, up to and including `upto`.
-    fn prev_here(
-        &self,
-        color: Color,
-        from: SeqNum,
-        upto: SeqNum,
-        into: &mut Vec<(SeqNum, Record)>,
-    ) -> Result<Reading, ReadError> {
-        let here = self.index.prev(color, upto).filter(|(number, _)| *number >= from);
-        let found = here
-            .map(|(number, loc)| self.read_at(color, number, loc, self.cache.as_ref()).map(|record| (number, record)));
-        let from = here.map_or(from, |(number, _)| number.above());
-        if let Some(tiers) = self.tiers.as_ref().filter(|_| from <= upto)
-            && tiers.tier.highest(color).is_some_and(|highest| highest >= from)
-        {
-            if let Some(record) = self.cache.as_ref().and_then(|cache| cache.get(color, upto)) {
-                into.push((upto, record));
-                return Ok(Reading::Done);
-            }
-            // What is here now is read now: should it move meanwhile, it is there twice.
-            return Ok(Reading::Later(tiers.last(self.cache.clone(), color, from, upto, found)));
-        }
-        into.extend(found.transpose()?);
-        Ok(Reading::Done)
-    }
-
-    #[inline]
-    fn read_at(&self, color: Color, number: SeqNum, loc: Loc, cache: Option<&Arc<Cache>>) -> Result<Record, ReadError> {
-        let cache = cache.filter(|_| self.cache_area);
-        if let Some(record) = cache.and_then(|cache| cache.get(color, number)) {
-            return Ok(record);
-        }
-        let what = || self.log.what.clone();
-        let record = match self.load(color, loc) {
-            Ok(Some(record)) => record,
-            Ok(None) => {
-                return Err(ReadError::Damaged { what: what(), color, number, end: number.above(), at: loc.entry() });
-            }
-            Err(source) => return Err(ReadError::Io { what: what(), color, number, end: number.above(), source }),
-        };
-        if let Some(cache) = cache {
-            cache.put(color, number, &record);
-        }
-        Ok(record)
-    }
-
     /// Segments that a checkpoint of so many bytes needs besides the current one, and the bytes of each of its parts.
     fn split_checkpoint(&self, bytes: usize) -> (usize, usize) {
         let piece = PART_BYTES.min(self.log.capacity() / 4) - ENTRY_HEADER - PART_META;
@@ -415,79 +314,6 @@ impl<D: Device> Store<D> {
         // A part is at most a quarter of a segment, so at least three whole ones fit.
         let in_one = self.log.capacity() / padded(ENTRY_HEADER + PART_META + piece);
         (parts.div_ceil(in_one), piece)
-    }
-
-    /// The bytes of the area at `at`: all `len` of them, or as many as can be had cheaply, at least `least`.
-    fn bytes(&self, at: u64, least: usize, len: usize) -> io::Result<Cow<'_, [u8]>> {
-        if let Some(bytes) = self.log.device.slice(at, len) {
-            return Ok(Cow::Borrowed(bytes));
-        }
-        let mut bytes = vec![0; least.max(len.min(READ_BYTES))];
-        self.log.device.read(at, &mut bytes)?;
-        Ok(Cow::Owned(bytes))
-    }
-
-    /// Reads one record. `Ok(None)`: it is damaged.
-    fn load(&self, color: Color, loc: Loc) -> io::Result<Option<Record>> {
-        let at = loc.entry();
-        let slot = self.log.slot_of(at);
-        let end = HEAD_BYTES + (slot as u64 + 1) * self.log.segment_bytes();
-        let within = (end - at) as usize;
-        let bytes = self.bytes(at, ENTRY_HEADER + STAGED_META, within)?;
-        if let Cow::Borrowed(bytes) = bytes {
-            // Where the record is follows from the header: without this its lines would be waited for after that one.
-            prefetch(&bytes[..bytes.len().min(PREFETCH_BYTES)]);
-        }
-        // The entry's own checksum would have to go over the whole table of a batch. What an old entry in this place
-        // could have left is told by the generation, damage by the record's checksum.
-        let sound = Header::peek(&bytes)
-            .filter(|header| header.kind.has_records() && header.generation == self.log.segments.get(slot).generation)
-            .and_then(|_| StagedMeta::decode(bytes.get(ENTRY_HEADER..)?))
-            .filter(|meta| meta.staged.color == color && loc.index() < meta.staged.records);
-        let Some(meta) = sound else { return Ok(None) };
-        let index = loc.index() as usize;
-        let table = ENTRY_HEADER + meta.table_at();
-        let records = ENTRY_HEADER + meta.records_at();
-        if records > within {
-            return Ok(None);
-        }
-        let fetch = |from: usize, len: usize| -> io::Result<Cow<'_, [u8]>> {
-            match bytes.get(from..from + len) {
-                Some(held) => Ok(Cow::Borrowed(held)),
-                None => self.bytes(at + from as u64, len, len),
-            }
-        };
-        let first_row = index.saturating_sub(1);
-        let rows = fetch(table + codec::ROW * first_row, codec::ROW * (index + 1 - first_row))?;
-        let from = if index == 0 { Some(0) } else { codec::row(&rows, 0).map(|(end, _)| end as usize) };
-        let (Some(from), Some((to, crc))) = (from, codec::row(&rows, index - first_row)) else { return Ok(None) };
-        let to = to as usize;
-        if from > to || to > within - records {
-            return Ok(None);
-        }
-        let encoded = match fetch(records + from, to - from)? {
-            Cow::Borrowed(bytes) => Bytes::copy_from_slice(bytes),
-            Cow::Owned(bytes) => Bytes::from(bytes),
-        };
-        Ok(decode_record(encoded, crc))
-    }
-
-    fn load_staged(&self, token: Token, at: u64) -> io::Result<Option<Append>> {
-        let slot = self.log.slot_of(at);
-        let end = HEAD_BYTES + (slot as u64 + 1) * self.log.segment_bytes();
-        let head = self.bytes(at, ENTRY_HEADER, ENTRY_HEADER)?;
-        let header = Header::peek(&head).filter(|header| {
-            header.kind == Kind::Staged
-                && header.generation == self.log.segments.get(slot).generation
-                && u64::from(header.body_len) <= end - at - ENTRY_HEADER as u64
-        });
-        let Some(header) = header else { return Ok(None) };
-        let len = header.body_len as usize;
-        let body = match self.bytes(at + ENTRY_HEADER as u64, len, len)? {
-            Cow::Borrowed(bytes) => Bytes::copy_from_slice(bytes),
-            Cow::Owned(bytes) => Bytes::from(bytes),
-        };
-        Ok(codec::decode_append(body).filter(|append| append.token() == token))
     }
 
     /// Puts an append as an entry of this kind, as long as that leaves what is kept back. Returns the byte of the area that
@@ -785,59 +611,22 @@ impl<D: Device> LogStore for Store<D> {
         self.log.fenced()
     }
 
-    fn read(
-        &self,
-        color: Color,
-        from: SeqNum,
-        upto: SeqNum,
-        max_records: usize,
-        max_bytes: usize,
-        into: &mut Vec<(SeqNum, Record)>,
-    ) -> Result<Reading, ReadError> {
-        let trimmed = self.index.trim_point(color).filter(|trim| *trim >= from);
-        let from = trimmed.map_or(from, SeqNum::above);
-        self.read_here(color, from, upto, (max_records, max_bytes), self.cache.as_ref(), into)
+    fn read(&self, query: Query<'_>, into: &mut Vec<(SeqNum, Record)>) -> Result<Reading, ReadError> {
+        self.read_with(query, self.cache.as_ref(), into)
     }
 
-    fn scrub(
-        &self,
-        color: Color,
-        from: SeqNum,
-        max_records: usize,
-        max_bytes: usize,
-        into: &mut Vec<(SeqNum, Record)>,
-    ) -> Result<Reading, ReadError> {
-        let from = self.index.trim_point(color).map_or(from, |trim| from.max(trim.above()));
-        self.read_here(color, from, SeqNum::MAX, (max_records, max_bytes), None, into)
+    fn scrub(&self, query: Query<'_>, into: &mut Vec<(SeqNum, Record)>) -> Result<Reading, ReadError> {
+        self.read_with(query, None, into)
     }
 
-    fn prev(&self, color: Color, upto: SeqNum, into: &mut Vec<(SeqNum, Record)>) -> Result<Reading, ReadError> {
-        let from = self.index.trim_point(color).map_or(SeqNum::MIN, SeqNum::above);
-        self.prev_here(color, from, upto, into)
-    }
-
-    fn read_tagged(
+    fn prev(
         &self,
         color: Color,
-        tag: &Tag,
-        from: SeqNum,
-        upto: SeqNum,
-        max_records: usize,
-        max_bytes: usize,
-        into: &mut Vec<(SeqNum, Record)>,
-    ) -> Result<Tagged, ReadError> {
-        self.tagged_from(color, tag, (from, upto), (max_records, max_bytes), into)
-    }
-
-    fn prev_tagged(
-        &self,
-        color: Color,
-        tag: &Tag,
-        from: SeqNum,
+        tag: Option<&Tag>,
         upto: SeqNum,
         into: &mut Vec<(SeqNum, Record)>,
     ) -> Result<Reading, ReadError> {
-        self.tagged_upto(color, tag, (from, upto), into)
+        self.read_last(color, tag, upto, into)
     }
 
     fn read_staged(&self, token: Token) -> Result<Option<Append>, ReadError> {

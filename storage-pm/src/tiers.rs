@@ -9,11 +9,12 @@
 use std::borrow::Cow;
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, SyncSender, TryRecvError, sync_channel};
 
 use flexlog_protocol::checksum::crc32c;
-use flexlog_protocol::media::{AreaReader, Background, Late, LaterRead, ReadError};
+use flexlog_protocol::media::{AreaReader, Background, Late, LaterRead, Query, ReadError};
 use flexlog_protocol::{Color, Lsn, Record, SeqNum, Tag, Time};
 use quick_cache::Weighter;
 use quick_cache::sync::Cache as QuickCache;
@@ -293,102 +294,48 @@ impl Tiers {
     }
 
     /// A read of SSD files.
-    pub(crate) fn read(
-        &self,
-        cache: Option<Arc<Cache>>,
-        color: Color,
-        from: SeqNum,
-        upto: SeqNum,
-        max_records: usize,
-        max_bytes: usize,
-    ) -> LaterRead {
-        let tier = self.tier.clone();
+    pub(crate) fn read(&self, query: Query<'_>, cache: Option<Arc<Cache>>) -> LaterRead {
+        let (tier, tag, query) = (self.tier.clone(), query.tag.cloned(), query.with_tag(None));
         Box::new(move || {
             let mut records = Vec::new();
-            let result = tier.read(color, from, upto, max_records, max_bytes, &mut records);
+            let result = tier.read(query.with_tag(tag.as_ref()), &mut records);
             if let (Some(cache), [(number, record)]) = (cache, records.as_slice()) {
                 // A record alone was asked for by its number, and may be again. Its bytes are part of a block: the cache
                 // keeps a copy of its own. What comes in a row is on its way through.
-                cache.put(color, *number, &record.detached());
+                cache.put(query.color, *number, &record.detached());
             }
-            late(color, from, records, result)
+            match result {
+                Ok(covered) => Late { records, covered, error: None },
+                Err(error) => {
+                    // Behind an error it is not known what the files have.
+                    let covered = records.last().map_or(query.from, |(last, _)| last.above());
+                    Late { records, covered, error: Some(error.into_read(query.color, covered)) }
+                }
+            }
         })
     }
 
-    /// A read of SSD files for records with a tag.
-    pub(crate) fn read_tagged(
-        &self,
-        color: Color,
-        tag: Tag,
-        range: (SeqNum, SeqNum),
-        max_records: usize,
-        max_bytes: usize,
-    ) -> LaterRead {
-        let tier = self.tier.clone();
-        Box::new(move || {
-            let mut records = Vec::new();
-            let result = tier.read_tagged(color, &tag, range, (max_records, max_bytes), &mut records);
-            late(color, range.0, records, result)
-        })
-    }
-
-    /// A read of the last record with a tag in `range`, both ends included, in SSD files. Where they have none, it is `here`.
-    pub(crate) fn last_tagged(
-        &self,
-        color: Color,
-        tag: Tag,
-        (from, upto): (SeqNum, SeqNum),
-        here: Option<Result<(SeqNum, Record), ReadError>>,
-    ) -> LaterRead {
-        let tier = self.tier.clone();
-        Box::new(move || {
-            let found = tier.last_tagged(color, &tag, from, upto.above());
-            late_last(found.map_err(|error| error.into_read(color, upto)), here)
-        })
-    }
-
-    /// A read of the last record from `from` on, up to and including `upto`, in SSD files. Where they have none, it is
-    /// `here`.
+    /// A read of the last record among `numbers` in SSD files. Where they have none, it is `here`.
     pub(crate) fn last(
         &self,
-        cache: Option<Arc<Cache>>,
         color: Color,
-        from: SeqNum,
-        upto: SeqNum,
+        tag: Option<Tag>,
+        numbers: RangeInclusive<SeqNum>,
         here: Option<Result<(SeqNum, Record), ReadError>>,
+        cache: Option<Arc<Cache>>,
     ) -> LaterRead {
-        let tier = self.tier.clone();
+        let (tier, (from, upto)) = (self.tier.clone(), numbers.into_inner());
         Box::new(move || {
-            let found = tier.last(color, from, upto.above());
+            let found = tier.last(color, tag.as_ref(), from, upto.above());
             if let (Some(cache), Ok(Some((number, record)))) = (cache, &found) {
                 cache.put(color, *number, &record.detached());
             }
-            late_last(found.map_err(|error| error.into_read(color, upto)), here)
+            match found.map_err(|error| error.into_read(color, upto)).transpose().or(here).transpose() {
+                Ok(found) => Late { records: found.into_iter().collect(), covered: SeqNum::MAX, error: None },
+                Err(error) => Late { records: Vec::new(), covered: SeqNum::MAX, error: Some(error) },
+            }
         })
     }
-}
-
-/// What the files have from `from` on. Behind an error it is not known.
-fn late(color: Color, from: SeqNum, records: Vec<(SeqNum, Record)>, result: Result<SeqNum, SsdError>) -> Late {
-    match result {
-        Ok(covered) => Late { records, covered, error: None },
-        Err(error) => {
-            let covered = records.last().map_or(from, |(last, _)| last.above());
-            Late { records, covered, error: Some(error.into_read(color, covered)) }
-        }
-    }
-}
-
-/// What the files have; where they have nothing, it is `here`.
-fn late_last(
-    found: Result<Option<(SeqNum, Record)>, ReadError>,
-    here: Option<Result<(SeqNum, Record), ReadError>>,
-) -> Late {
-    let (found, error) = match found.and_then(|found| found.map_or_else(|| here.transpose(), |found| Ok(Some(found)))) {
-        Ok(found) => (found, None),
-        Err(error) => (None, Some(error)),
-    };
-    Late { records: found.into_iter().collect(), covered: SeqNum::MAX, error }
 }
 
 fn failed(error: SsdError) -> Outcome {

@@ -17,7 +17,7 @@ use std::ops::{AddAssign, Range};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use flexlog_protocol::Color;
-use flexlog_protocol::media::{LogStore, ReadError, Recovered};
+use flexlog_protocol::media::{LogStore, Query, ReadError, Recovered};
 use flexlog_protocol::{Record, SeqNum};
 use flexlog_storage_pm::OpenError;
 use flexlog_storage_pm::device::SimMedia;
@@ -118,7 +118,7 @@ impl Before {
         let (mut same, mut told) = (true, false);
         for (color, before) in COLORS.iter().zip(&self.found) {
             let mut found = Vec::new();
-            match store.read_through(Color(*color), SeqNum::MIN, SeqNum::MAX, usize::MAX, usize::MAX, &mut found) {
+            match store.read_through(Query::new(Color(*color), SeqNum::MIN..SeqNum::MAX), &mut found) {
                 Ok(()) => {}
                 Err(ReadError::Damaged { .. }) => told = true,
                 Err(other) => panic!("{what}: {other}"),

@@ -6,6 +6,7 @@ mod ssd_common;
 
 use std::sync::Arc;
 
+use flexlog_protocol::media::Query;
 use flexlog_protocol::{Color, Lsn, SeqNum, Tag};
 use flexlog_storage_pm::ssd::{FileMeta, Manifest, SimFolder, SsdFile};
 use ssd_common::*;
@@ -25,11 +26,13 @@ fn use_up(folder: &SimFolder, meta: FileMeta, model: Option<&Model>) {
     let Ok(file) = SsdFile::open(folder, STORE, meta) else { return };
     let file = Arc::new(file);
     let _ = file.verify(&never);
-    let _ = file.tags(Color(5), &Tag::new("t").unwrap());
     let Ok(index) = file.index() else { return };
+    let tag = Tag::new("t").unwrap();
+    let _ = file.read(&index, Query::new(Color(5), SeqNum::MIN..SeqNum::MAX).with_tag(Some(&tag)), &mut Vec::new());
     for color in [1, 2, 5] {
         let mut found = Vec::new();
-        let read = file.read(&index, Color(color), SeqNum::MIN, SeqNum::MAX, 100, 1 << 20, &mut found);
+        let read =
+            file.read(&index, Query::new(Color(color), SeqNum::MIN..SeqNum::MAX).limit(100, 1 << 20), &mut found);
         if let Some(model) = model {
             let wanted = of_color(model, Color(color), SeqNum::MIN, SeqNum::MAX);
             assert!(wanted.starts_with(&found));

@@ -18,7 +18,7 @@ use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::time::Duration;
 
 use flexlog_protocol::entry::push_assign;
-use flexlog_protocol::media::{Background, LogStore, Recovered, StoreError};
+use flexlog_protocol::media::{Background, LogStore, Query, Recovered, StoreError};
 use flexlog_protocol::{
     Append, Assign, Body, ClusterId, Color, Entry, Epoch, Lsn, Record, ReplicaId, SeqNum, SessionId, ShardId, StoreId,
     Time, Token,
@@ -277,9 +277,7 @@ impl Worker {
         for color in 1..=COLORS {
             let trimmed = done.trimmed[color as usize - 1];
             let mut found = Vec::new();
-            self.store
-                .read_through(Color(color), SeqNum::MIN, SeqNum::MAX, usize::MAX, usize::MAX, &mut found)
-                .unwrap();
+            self.store.read_through(Query::new(Color(color), SeqNum::MIN..SeqNum::MAX), &mut found).unwrap();
             let mut found = found.into_iter();
             let mut counter = 0;
             for seq in (1..=done.assigned).filter(|seq| color_of(*seq) == color) {

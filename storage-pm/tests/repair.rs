@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 use common::{append, open_tiered, options, read_all, token};
 use each::{assign, entry, fence_any, n};
-use flexlog_protocol::media::{LogStore, ReadError, StoreError};
+use flexlog_protocol::media::{LogStore, Query, ReadError, StoreError};
 use flexlog_protocol::{Append, Assign, Body, Color, Lsn, Record, SeqNum, Time};
 use flexlog_storage_pm::device::{SimDevice, SimMedia, SplitMix};
 use flexlog_storage_pm::inspect::{Depth, SegmentState, examine};
@@ -135,7 +135,7 @@ impl World {
             let mut from = SeqNum::MIN;
             loop {
                 let mut found = Vec::new();
-                let read = self.store.read_through(color, from, SeqNum::MAX, usize::MAX, usize::MAX, &mut found);
+                let read = self.store.read_through(Query::new(color, from..SeqNum::MAX), &mut found);
                 for (number, record) in &found {
                     assert_eq!(self.records.get(&(color, *number)), Some(record), "{color}/{number}");
                 }
@@ -173,7 +173,7 @@ impl World {
             let wanted: Vec<_> = wanted.into_iter().map(|((_, number), record)| (*number, record.clone())).collect();
             assert_eq!(read_all(&self.store, color), wanted);
             for (number, record) in wanted.iter().step_by(5) {
-                let last = self.store.prev_through(Color(color), *number).unwrap();
+                let last = common::prev(&self.store, Color(color), None, *number).unwrap();
                 assert_eq!(last, Some((*number, record.clone())));
             }
         }
@@ -309,7 +309,7 @@ fn only_what_is_damaged_and_not_trimmed_is_written() {
     let record = world.records[&(Color(1), n(3))].clone();
     assert!(!world.store.repair(Color(1), n(3), &record).unwrap(), "it is whole");
     let at = hit(&world, 3);
-    let error = world.store.read_through(Color(1), n(3), n(4), 1, 1, &mut vec![]).unwrap_err();
+    let error = world.store.read_through(Query::new(Color(1), n(3)..n(4)).limit(1, 1), &mut vec![]).unwrap_err();
     assert!(
         matches!(error, ReadError::Damaged { number, end, at: entry, .. }
         if (number, end) == (n(3), n(4)) && entry < at && at - entry < 200),
@@ -365,7 +365,7 @@ fn a_crash_before_the_fence_leaves_it_damaged_and_one_behind_it_does_not() {
         let image = world.media.crash_with(0);
         let (store, _) = open_tiered(&image, &world.folder.copy(), small()).unwrap();
         let mut found = Vec::new();
-        let read = store.read_through(Color(1), n(2), n(3), 1, 1, &mut found);
+        let read = store.read_through(Query::new(Color(1), n(2)..n(3)).limit(1, 1), &mut found);
         match fenced {
             true => assert_eq!(found, [(n(2), record)]),
             false => assert!(matches!(read, Err(ReadError::Damaged { .. })), "{found:?}"),
@@ -384,10 +384,10 @@ fn a_scrub_reads_on_behind_damage_and_asks_no_cache() {
     let at = media.bytes().windows(50).position(|window| window == [2; 50]).unwrap() as u64;
     media.damage(at, &[9]);
     let mut found = Vec::new();
-    let error = store.scrub(Color(1), SeqNum::MIN, 10, 1000, &mut found).err().unwrap();
+    let error = store.scrub(Query::new(Color(1), SeqNum::MIN..SeqNum::MAX).limit(10, 1000), &mut found).err().unwrap();
     assert!(matches!(error, ReadError::Damaged { number, .. } if number == n(1)), "{error}");
     assert_eq!(found.len(), 1);
-    assert!(store.scrub(Color(1), n(2), 10, 1000, &mut found).is_ok());
+    assert!(store.scrub(Query::new(Color(1), n(2)..SeqNum::MAX).limit(10, 1000), &mut found).is_ok());
     assert_eq!(found.len(), 2);
 }
 
@@ -403,7 +403,7 @@ fn what_was_written_again_stays_when_its_entry_is_taken_back_and_comes_again() {
     world.store.truncate(Lsn(2), &entries[2..]).unwrap();
     fence_any(&mut world.store);
     let mut found = vec![];
-    world.store.read_through(Color(1), n(4), n(5), 1, 1, &mut found).unwrap();
+    world.store.read_through(Query::new(Color(1), n(4)..n(5)).limit(1, 1), &mut found).unwrap();
     assert_eq!(found, [], "the others are staged again");
     for entry in &entries[2..] {
         world.store.append(entry).unwrap();

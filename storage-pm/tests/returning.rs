@@ -68,7 +68,11 @@ fn copied_records_read_like_numbered_ones_on_every_device() {
         let check = |store: &dyn LogStore, when: &str| {
             assert!(read_all(store, 1) == one, "{name}, {when}");
             assert_eq!(read_all(store, 2), two, "{name}, {when}");
-            assert_eq!(store.prev_through(Color(2), at(4, 9)).unwrap(), two.first().cloned(), "{name}, {when}");
+            assert_eq!(
+                common::prev(&*store, Color(2), None, at(4, 9)).unwrap(),
+                two.first().cloned(),
+                "{name}, {when}"
+            );
             assert_eq!((store.usage().records, store.usage().staged_tokens), (307, 0), "{name}, {when}");
         };
         check(&*store, "before any fence");
@@ -446,11 +450,15 @@ fn a_number_that_is_given_again_is_not_read_from_the_cache() {
         fence_any(&mut *store);
         // Twice, so that the cache has them.
         for _ in 0..2 {
-            assert_eq!(store.prev_through(Color(1), n(0)).unwrap().unwrap().1.payload()[..], [2; 30], "{name}");
+            assert_eq!(
+                common::prev(&*store, Color(1), None, n(0)).unwrap().unwrap().1.payload()[..],
+                [2; 30],
+                "{name}"
+            );
         }
         store.truncate(Lsn(0), &go).unwrap();
         store.append(&later(1, 2, one(3, n(0), 1))).unwrap();
-        assert_eq!(store.prev_through(Color(1), n(0)).unwrap().unwrap().1.payload()[..], [3; 30], "{name}");
+        assert_eq!(common::prev(&*store, Color(1), None, n(0)).unwrap().unwrap().1.payload()[..], [3; 30], "{name}");
     });
 }
 

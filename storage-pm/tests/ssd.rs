@@ -6,6 +6,7 @@ mod ssd_common;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use flexlog_protocol::media::Query;
 use flexlog_protocol::{Color, Lsn, SeqNum, StoreId, Tag};
 use flexlog_storage_pm::device::SplitMix;
 use flexlog_storage_pm::ssd::{DirFolder, Folder, Refusal, SimFolder, SsdError, Tier};
@@ -86,7 +87,7 @@ proptest! {
             let expected = of_color(&model, color, from, upto);
             let take = limited(&expected, max_records, max_bytes);
             let mut found = Vec::new();
-            let bound = tier.read(color, from, upto, max_records, max_bytes, &mut found).unwrap();
+            let bound = tier.read(Query::new(color, from..upto).limit(max_records, max_bytes), &mut found).unwrap();
             prop_assert_eq!(&found[..], &expected[..take]);
             // Nothing is passed by, and all is looked at where nothing stopped it.
             prop_assert!(expected[take..].iter().all(|(number, _)| *number >= bound));
@@ -109,7 +110,7 @@ proptest! {
                     (*of == Color(color) && record.tags().contains(&tag)).then_some(*number)
                 };
                 let expected: Vec<_> = model.iter().filter_map(has).collect();
-                prop_assert_eq!(tier.tags(Color(color), &tag).unwrap(), expected);
+                prop_assert_eq!(tagged(&tier, color, &tag).unwrap(), expected);
             }
         }
         prop_assert_eq!(tier.verify(&never), vec![]);
@@ -143,7 +144,7 @@ proptest! {
                 for color in [1, 2, 3, 500, u64::MAX].map(Color) {
                     let from = trim(color).map_or(SeqNum::MIN, |at| number(at.to_raw() + 1));
                     let mut found = Vec::new();
-                    tier.read(color, from, SeqNum::MAX, usize::MAX, usize::MAX, &mut found).unwrap();
+                    tier.read(Query::new(color, from..SeqNum::MAX), &mut found).unwrap();
                     prop_assert_eq!(found, of_color(&model, color, from, SeqNum::MAX));
                 }
             }
@@ -164,7 +165,7 @@ fn trim_punches_blocks_of_a_file_that_stays() {
     assert_eq!(read_one(&tier, 1, n(2000)).unwrap(), records.get(&(Color(1), n(2000))).cloned());
     // A reader that comes late is told nothing wrong.
     let mut late = Vec::new();
-    tier.read(Color(1), n(0), n(4000), usize::MAX, usize::MAX, &mut late).unwrap();
+    tier.read(Query::new(Color(1), n(0)..n(4000)), &mut late).unwrap();
     assert!(late.iter().all(|(at, found)| records.get(&(Color(1), *at)) == Some(found)));
     assert!(late.len() >= 2000);
     // A little more: only what is new.
@@ -416,7 +417,7 @@ fn the_tier_works_on_a_real_folder() {
         assert_eq!(again.files(), tier.files());
         assert_eq!(again.verify(&|color| (color == Color(1)).then_some(n(8000))), vec![]);
         let mut found = Vec::new();
-        again.read(Color(1), n(8001), SeqNum::MAX, usize::MAX, usize::MAX, &mut found).unwrap();
+        again.read(Query::new(Color(1), n(8001)..SeqNum::MAX), &mut found).unwrap();
         assert_eq!(found.len(), 999);
     }
 }

@@ -5,6 +5,7 @@ mod ssd_common;
 
 use std::sync::Arc;
 
+use flexlog_protocol::media::Query;
 use flexlog_protocol::{Color, Lsn, Record, SeqNum, Tag};
 use flexlog_storage_pm::ssd::{FileMeta, Folder, Manifest, Refusal, SimFolder, SsdError, SsdFile, Tier, Writer};
 use ssd_common::*;
@@ -56,8 +57,8 @@ fn golden_files_of_version_1_are_read_and_written() {
     for color in 0..10 {
         assert_eq!(read_all(&tier, color).unwrap(), of_color(&small(), Color(color), SeqNum::MIN, SeqNum::MAX));
     }
-    assert_eq!(tier.tags(Color(1), &Tag::new("a").unwrap()).unwrap(), [n(0), n(5)]);
-    assert_eq!(tier.tags(Color(1), &Tag::new("").unwrap()).unwrap(), [SeqNum::from_raw((7 << 32) | 2)]);
+    assert_eq!(tagged(&tier, 1, &Tag::new("a").unwrap()).unwrap(), [n(0), n(5)]);
+    assert_eq!(tagged(&tier, 1, &Tag::new("").unwrap()).unwrap(), [SeqNum::from_raw((7 << 32) | 2)]);
     // The next file goes on from there.
     assert_eq!(add(&tier, &run(3, 0, 1), 6).unwrap().id, 2);
 }
@@ -72,7 +73,7 @@ fn refused_or_right(folder: &SimFolder, model: &Model, what: &str) -> bool {
     for color in [0, 1, 2, 3, 9, u64::MAX] {
         let wanted = of_color(model, Color(color), SeqNum::MIN, SeqNum::MAX);
         let mut found = Vec::new();
-        match tier.read(Color(color), SeqNum::MIN, SeqNum::MAX, usize::MAX, usize::MAX, &mut found) {
+        match tier.read(Query::new(Color(color), SeqNum::MIN..SeqNum::MAX), &mut found) {
             Ok(_) => assert_eq!(found, wanted, "{what}: color {color}"),
             Err(SsdError::Damaged { number, color: of, .. }) => {
                 // Up to the damaged one all is there.
@@ -87,7 +88,7 @@ fn refused_or_right(folder: &SimFolder, model: &Model, what: &str) -> bool {
                 Err(SsdError::Damaged { number, .. }) => assert_eq!(number, *at, "{what}"),
                 Err(other) => panic!("{what}: {other}"),
             }
-            match tier.last(Color(color), SeqNum::MIN, SeqNum::from_raw(at.to_raw() + 1)) {
+            match tier.last(Color(color), None, SeqNum::MIN, SeqNum::from_raw(at.to_raw() + 1)) {
                 Ok(found) => assert_eq!(found.as_ref(), Some(&(*at, record.clone())), "{what}: {color}/{at}"),
                 Err(SsdError::Damaged { number, .. }) => assert!(number <= *at, "{what}"),
                 Err(other) => panic!("{what}: {other}"),
@@ -96,9 +97,11 @@ fn refused_or_right(folder: &SimFolder, model: &Model, what: &str) -> bool {
         for tag in [&b"a"[..], b"b", b"", b"c"] {
             let tag = Tag::new(tag.to_vec()).unwrap();
             let has = |(at, record): &(SeqNum, Record)| record.tags().contains(&tag).then_some(*at);
-            match tier.tags(Color(color), &tag) {
+            match tagged(&tier, color, &tag) {
                 Ok(found) => assert_eq!(found, wanted.iter().filter_map(has).collect::<Vec<_>>(), "{what}"),
-                Err(SsdError::Refused(Refusal::Damaged { .. })) => {}
+                Err(SsdError::Damaged { number, end, .. }) => {
+                    assert!(wanted.iter().filter_map(has).any(|at| (number..end).contains(&at)), "{what}");
+                }
                 Err(other) => panic!("{what}: {other}"),
             }
         }
@@ -261,7 +264,7 @@ fn a_file_is_the_same_however_it_is_written() {
         [(1, 4), (2, 1), (9, 1)]
     );
     let mut found = Vec::new();
-    file.read(&index, Color(1), n(1), SeqNum::MAX, 2, usize::MAX, &mut found).unwrap();
+    file.read(&index, Query::new(Color(1), n(1)..SeqNum::MAX).limit(2, usize::MAX), &mut found).unwrap();
     assert_eq!(found.iter().map(|(at, _)| *at).collect::<Vec<_>>(), [n(1), n(5)]);
     assert!(!file.all_trimmed(&index, &|color| (color != Color(9)).then_some(SeqNum::MAX)));
     assert!(file.all_trimmed(&index, &|_| Some(SeqNum::MAX)));

@@ -7,7 +7,7 @@ mod each;
 
 use common::{OWNER, STORE, append, open, open_tiered, options, read_all, session, token};
 use each::{assign, entry, fence_any, n, with_each};
-use flexlog_protocol::media::{Device, LogStore, ReadError, StoreError};
+use flexlog_protocol::media::{Device, LogStore, Query, ReadError, StoreError};
 use flexlog_protocol::{Body, Color, Condition, Epoch, Incarnation, Lsn, Position, Record, SeqNum, Tag, Time, limits};
 use flexlog_storage_pm::device::{AnyDevice, DeviceKind, Fences, SimDevice, SimMedia};
 use flexlog_storage_pm::ssd::SimFolder;
@@ -101,7 +101,7 @@ fn reads_keep_to_their_bounds() {
     store.append(&assign(1, 1, 1, 0, 10)).unwrap();
     let read = |from, upto, max_records, max_bytes| {
         let mut into = Vec::new();
-        let _ = store.read(Color(1), from, upto, max_records, max_bytes, &mut into).unwrap();
+        let _ = store.read(Query::new(Color(1), from..upto).limit(max_records, max_bytes), &mut into).unwrap();
         into.iter().map(|(number, _)| number.counter()).collect::<Vec<_>>()
     };
     assert_eq!(read(n(3), n(6), 99, 9999), [3, 4, 5]);
@@ -295,7 +295,7 @@ fn no_flipped_bit_gives_a_wrong_record() {
         match open(&copy, options(4096, 8)) {
             Ok((store, recovered)) => {
                 let mut found = Vec::new();
-                match store.read_through(Color(1), SeqNum::MIN, SeqNum::MAX, 99, 99999, &mut found) {
+                match store.read_through(Query::new(Color(1), SeqNum::MIN..SeqNum::MAX).limit(99, 99999), &mut found) {
                     Ok(()) => fewer += usize::from(found.len() < expected.len()),
                     Err(ReadError::Damaged { number, end, .. }) => {
                         told += 1;
@@ -322,7 +322,8 @@ fn no_flipped_bit_gives_a_wrong_record() {
             let (store, _) = open(&copy, options(4096, 8)).unwrap();
             copy.damage(bit as u64 / 8, &[bytes[bit / 8] ^ 1 << (bit % 8)]);
             let mut found = Vec::new();
-            let result = store.read_through(Color(1), SeqNum::MIN, SeqNum::MAX, 99, 99999, &mut found);
+            let result =
+                store.read_through(Query::new(Color(1), SeqNum::MIN..SeqNum::MAX).limit(99, 99999), &mut found);
             assert!(expected.starts_with(&found), "bit {bit}");
             assert!(found.len() == expected.len() || matches!(result, Err(ReadError::Damaged { .. })), "bit {bit}");
         }
@@ -348,7 +349,8 @@ fn damage_in_the_middle_is_reported_with_its_place() {
     copy.damage(place(&[3; 30]), &[99]);
     let (store, _) = open(&copy, options(4096, 8)).unwrap();
     let mut found = Vec::new();
-    let error = store.read_through(Color(1), SeqNum::MIN, SeqNum::MAX, 99, 99999, &mut found).unwrap_err();
+    let error =
+        store.read_through(Query::new(Color(1), SeqNum::MIN..SeqNum::MAX).limit(99, 99999), &mut found).unwrap_err();
     assert!(matches!(error, ReadError::Damaged { number, .. } if number == n(found.len() as u32)), "{error}");
     // In that of the one that waits for its number: no other member can be asked for it.
     let copy = media.copy();

@@ -9,7 +9,7 @@ mod ssd_common;
 
 use common::{World, options, read_all, read_all_tagged, token};
 use each::{assign, entry, fence_any, n, with_each};
-use flexlog_protocol::media::{LogStore, ReadError, Reading, Tagged};
+use flexlog_protocol::media::{LogStore, Query, ReadError, Reading};
 use flexlog_protocol::{Append, Assign, Body, Color, Condition, Epoch, Lsn, Marks, Note, Record, SeqNum, Tag};
 use flexlog_storage_pm::Options;
 use flexlog_storage_pm::device::SplitMix;
@@ -32,7 +32,7 @@ fn numbers(found: &[(SeqNum, Record)]) -> Vec<u32> {
 }
 
 fn last(store: &dyn LogStore, name: &str, upto: u32) -> Option<u32> {
-    let found = store.prev_tagged_through(COLOR, &tag(name), SeqNum::MIN, n(upto)).unwrap();
+    let found = common::prev(store, COLOR, Some(&tag(name)), n(upto)).unwrap();
     found.map(|(number, _)| number.counter())
 }
 
@@ -52,8 +52,9 @@ fn records_are_found_by_their_tags_on_every_device() {
             assert_eq!(of("a"), (0..60).step_by(3).map(|i| 2 * i).collect::<Vec<_>>(), "{name} {round}");
             assert_eq!((of("b").len(), of("c")), (60, vec![]), "{name} {round}");
             let mut some = Vec::new();
-            let bounded = store.read_tagged(COLOR, &tag("b"), n(3), n(40), 10, 120, &mut some).unwrap();
-            assert!(matches!(bounded, Tagged::Done { covered } if covered == n(8)), "{name}");
+            let bounded =
+                store.read(Query::new(COLOR, n(3)..n(40)).with_tag(Some(&tag("b"))).limit(10, 120), &mut some).unwrap();
+            assert!(matches!(bounded, Reading::Done { covered } if covered == n(8)), "{name}");
             assert_eq!(numbers(&some), [4, 6], "{name}: two of 50 bytes are within 120");
             assert_eq!(
                 [last(&*store, "a", 119), last(&*store, "a", 11), last(&*store, "c", 119)],
@@ -248,13 +249,13 @@ proptest! {
             let (mut found, mut at) = (Vec::new(), n(from));
             while at < n(upto) {
                 let mut some = Vec::new();
-                let covered = tier.read_tagged(COLOR, &tag, (at, n(upto)), (most, max_bytes), &mut some).unwrap();
+                let covered = tier.read(Query::new(COLOR, at..n(upto)).with_tag(Some(&tag)).limit(most, max_bytes), &mut some).unwrap();
                 prop_assert!(covered > at && some.len() <= most);
                 found.append(&mut some);
                 at = covered;
             }
             prop_assert_eq!(&found, &of);
-            let last = tier.last_tagged(COLOR, &tag, n(from), n(upto)).unwrap();
+            let last = tier.last(COLOR, Some(&tag), n(from), n(upto)).unwrap();
             prop_assert_eq!(last.as_ref(), of.last());
         }
     }
@@ -277,7 +278,7 @@ fn damage_in_a_file_costs_only_what_has_the_tag() {
     let read = || {
         let mut found = Vec::new();
         let tier = open(&folder).unwrap();
-        let covered = tier.read_tagged(COLOR, &tag("tens"), (n(0), n(40)), (9, 9999), &mut found);
+        let covered = tier.read(Query::new(COLOR, n(0)..n(40)).with_tag(Some(&tag("tens"))).limit(9, 9999), &mut found);
         (numbers(&found), covered.is_ok())
     };
     assert!(folder.damage(&name, find(b"record 15"), b"R"));
@@ -304,9 +305,11 @@ fn a_damaged_record_in_the_area_is_told_under_its_tags_alone() {
     let at = media.bytes().windows(8).position(|window| window == b"record 2").unwrap();
     media.damage(at as u64, b"R");
     let mut found = Vec::new();
-    assert!(store.read_tagged_through(COLOR, &tag("a"), n(0), n(9), 9, 999, &mut found).is_ok());
+    assert!(
+        store.read_through(Query::new(COLOR, n(0)..n(9)).with_tag(Some(&tag("a"))).limit(9, 999), &mut found).is_ok()
+    );
     assert_eq!(numbers(&found), [0, 1, 3]);
-    assert!(matches!(store.prev_tagged(COLOR, &tag("a"), n(0), n(9), &mut found), Ok(Reading::Done)));
-    let damaged = store.prev_tagged(COLOR, &tag("b"), n(0), n(9), &mut found);
+    assert!(matches!(store.prev(COLOR, Some(&tag("a")), n(9), &mut found), Ok(Reading::Done { .. })));
+    let damaged = store.prev(COLOR, Some(&tag("b")), n(9), &mut found);
     assert!(matches!(damaged, Err(ReadError::Damaged { number, .. }) if number == n(2)));
 }

@@ -9,7 +9,7 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use flexlog_protocol::media::{FenceId, LogStore};
+use flexlog_protocol::media::{FenceId, LogStore, Query};
 use flexlog_protocol::{Color, Record, SeqNum};
 use flexlog_storage_pm::Options;
 
@@ -93,7 +93,10 @@ impl Stream {
     fn read(&mut self, log: &Log, drawn: u64, compare: bool) -> Outcome<()> {
         let record = self.oldest + drawn % (self.next - self.oldest);
         self.found.clear();
-        log.store.read_through(self.color, number(record), number(record + 1), 1, usize::MAX, &mut self.found)?;
+        log.store.read_through(
+            Query::new(self.color, number(record)..number(record + 1)).limit(1, usize::MAX),
+            &mut self.found,
+        )?;
         let [(_, found)] = &self.found[..] else {
             return Err(format!("the store lost the record {}/{}", self.color, number(record)).into());
         };

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use flexlog_protocol::media::{LogStore, ReadError, Recovered};
+use flexlog_protocol::media::{LogStore, Query, ReadError, Recovered};
 use flexlog_protocol::{Body, Color, Entry, Lsn, Marks, SeqNum, Token};
 
 use super::{Invariant, Violation, check};
@@ -156,7 +156,7 @@ fn recovered_short(
 /// Whether a store has a record, damaged or not.
 fn has_record(store: &impl LogStore, color: Color, number: SeqNum) -> bool {
     let mut read = Vec::new();
-    store.read_through(color, number, number.above(), 1, 1, &mut read).is_err() || !read.is_empty()
+    store.read_through(Query::new(color, number..number.above()).limit(1, 1), &mut read).is_err() || !read.is_empty()
 }
 
 /// Whether `log` is what was found: a checkpoint of `from` and entries behind it.
@@ -177,7 +177,7 @@ pub(crate) fn reads_back(history: &History, member: usize, store: &impl LogStore
             let mut rotten = Vec::new();
             let (mut from, upto) = (run.first, run.end());
             while from < upto
-                && let Err(error) = store.read_through(run.color, from, upto, usize::MAX, usize::MAX, &mut found)
+                && let Err(error) = store.read_through(Query::new(run.color, from..upto), &mut found)
             {
                 let (ReadError::Damaged { number, end, .. } | ReadError::Io { number, end, .. }) = error;
                 // Where the place of one does not say which it is, some of those that it may be.

@@ -1,7 +1,7 @@
 //! Bits that rot do not stay: with faults at an end, and all replicas there, the scrub leaves nothing damaged that another
 //! member has whole, and each store reads back every settled record as it was appended.
 
-use flexlog_protocol::media::{LogStore, ReadError};
+use flexlog_protocol::media::{LogStore, Query, ReadError};
 use flexlog_protocol::{Color, SeqNum};
 
 use super::{Invariant, Violation, check};
@@ -22,7 +22,7 @@ pub(crate) fn reads_back(
         let (mut found, mut damaged) = (Vec::new(), Vec::<(SeqNum, SeqNum)>::new());
         let mut from = SeqNum::MIN;
         while from < SeqNum::MAX {
-            match store.read_through(*color, from, SeqNum::MAX, usize::MAX, usize::MAX, &mut found) {
+            match store.read_through(Query::new(*color, from..SeqNum::MAX), &mut found) {
                 Ok(()) => break,
                 Err(ReadError::Damaged { number, end, .. } | ReadError::Io { number, end, .. }) => {
                     from = end.max(number.above());

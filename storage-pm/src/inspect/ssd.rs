@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use flexlog_protocol::media::Query;
 use flexlog_protocol::{Color, Lsn, Record, SeqNum};
 use rustc_hash::FxHashMap;
 use std::sync::Arc;
@@ -208,7 +209,8 @@ impl Tier {
         let mut next = Some(from);
         while let Some(from) = next {
             let mut records: Vec<(SeqNum, Record)> = Vec::new();
-            let result = file.read(index, color, from, SeqNum::MAX, AT_ONCE, AT_ONCE_BYTES, &mut records);
+            let result =
+                file.read(index, Query::new(color, from..SeqNum::MAX).limit(AT_ONCE, AT_ONCE_BYTES), &mut records);
             for (number, record) in &records {
                 self.numbers.add(color, Run { first: *number, last: *number, at: 0 });
                 if log.has(color, *number) {

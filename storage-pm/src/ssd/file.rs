@@ -10,7 +10,8 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use flexlog_protocol::checksum::crc32c_append;
-use flexlog_protocol::{Color, Record, SeqNum, StoreId, Tag};
+use flexlog_protocol::media::Query;
+use flexlog_protocol::{Color, Record, SeqNum, StoreId};
 use parking_lot::Mutex;
 
 use super::error::{Refusal, SsdError};
@@ -21,7 +22,7 @@ use super::format::{
     Region, block_is_good, decode_header, file_name, file_seed, is_zero, u32_at,
 };
 use super::manifest::{FileMeta, path};
-use super::read::{Cursor, Spot, merge, walk};
+use super::read::{Cursor, Spot, Wanted, merge, walk};
 use super::tags::{Part, TagEntries, TagParts};
 use crate::codec::decode_record;
 
@@ -234,24 +235,19 @@ impl SsdFile {
         self.filter.get().is_none_or(|filter| filter.may_have(color))
     }
 
-    /// Reads the records of `color` from `from` on, up to but not including `upto`, in order. Stops after `max_records`,
-    /// or when `max_bytes` of payload are reached, but not before one record.
+    /// Reads records in order. A tag is looked for in the records, not in the tag index.
     ///
     /// # Errors
     /// Those of the first record that could not be read; what came before it is in `into`.
-    #[allow(clippy::too_many_arguments, reason = "the arguments of LogStore::read, and the index")]
     pub fn read(
         self: &Arc<Self>,
         index: &Arc<FileIndex>,
-        color: Color,
-        from: SeqNum,
-        upto: SeqNum,
-        max_records: usize,
-        max_bytes: usize,
+        query: Query<'_>,
         into: &mut Vec<(SeqNum, Record)>,
     ) -> Result<(), SsdError> {
-        let cursor = Cursor::new(self.clone(), index.clone(), color, from, upto);
-        merge(vec![cursor], from, upto, max_records, max_bytes, into).map(|_| ())
+        let wanted = query.tag.cloned().map_or(Wanted::All, Wanted::Tag);
+        let cursor = Cursor::new(self.clone(), index.clone(), query.color, query.from..query.upto, wanted);
+        merge(vec![cursor], query, into).map(|_| ())
     }
 
     /// The bytes of a block; `None` where it is not all there any more.
@@ -264,21 +260,6 @@ impl SsdFile {
         self.reading.read_at(row.offset, &mut bytes)?;
         // It is noted before the first byte goes.
         Ok((!gone()).then(|| Bytes::from(bytes)))
-    }
-
-    /// The numbers of `color` in this file that carry `tag`, ascending. Reads the whole tag index.
-    ///
-    /// # Errors
-    /// `Refused`: it cannot be read or is damaged.
-    pub fn tags(&self, color: Color, tag: &Tag) -> Result<Vec<SeqNum>, SsdError> {
-        let bytes = self.tag_bytes()?;
-        for entry in TagEntries(&bytes) {
-            let entry = entry.ok_or_else(|| self.damaged(self.footer.tags.offset, "this is no tag index"))?;
-            if (entry.color, entry.tag) == (color, tag.as_bytes()) {
-                return Ok(entry.numbers().collect());
-            }
-        }
-        Ok(Vec::new())
     }
 
     /// Where the parts of its tag index begin. Reads all of that.

@@ -11,6 +11,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use flexlog_protocol::media::Query;
 use flexlog_protocol::{Color, Record, SeqNum, Tag};
 
 use super::error::SsdError;
@@ -101,6 +102,11 @@ pub(crate) enum Wanted {
 }
 
 impl Wanted {
+    /// Those that it names.
+    pub(crate) fn numbers(&self) -> &[SeqNum] {
+        if let Self::Numbers(numbers) = self { numbers } else { &[] }
+    }
+
     /// Whether any number in `low..end` may be one.
     fn any(&self, low: SeqNum, end: SeqNum) -> bool {
         match self {
@@ -127,35 +133,30 @@ pub(crate) struct Cursor {
 }
 
 impl Cursor {
-    pub(crate) fn new(file: Arc<SsdFile>, index: Arc<FileIndex>, color: Color, from: SeqNum, upto: SeqNum) -> Self {
+    pub(crate) fn new(
+        file: Arc<SsdFile>,
+        index: Arc<FileIndex>,
+        color: Color,
+        numbers: Range<SeqNum>,
+        wanted: Wanted,
+    ) -> Self {
         // The block index alone does not tell that no number of this color is here.
-        let (from, upto) = match index.color(color) {
-            Some(row) => (from.max(row.first), upto.min(row.last.above())),
-            None => (from, from),
+        let ends = match &wanted {
+            Wanted::Numbers(numbers) => numbers.first().zip(numbers.last()),
+            Wanted::All | Wanted::Tag(_) => Some((&SeqNum::MIN, &SeqNum::MAX)),
         };
-        let blocks = if from < upto { index.blocks_of(color, from, upto) } else { 0..0 };
-        Self { file, index, color, from, upto, blocks, items: VecDeque::new(), wanted: Wanted::All }
+        let held =
+            index.color(color).zip(ends).map(|(row, (first, last))| row.first.max(*first)..row.last.min(*last).above());
+        let Range { start: from, end: upto } = numbers;
+        let mut cursor = Self { file, index, color, from, upto, blocks: 0..0, items: VecDeque::new(), wanted };
+        cursor.narrow(held.unwrap_or(from..from));
+        cursor
     }
 
-    /// The same for some of the records.
-    pub(crate) fn only(mut self, wanted: Wanted) -> Self {
-        if let Wanted::Numbers(numbers) = &wanted {
-            self.from = numbers.first().map_or(self.upto, |first| self.from.max(*first));
-            self.upto = numbers.last().map_or(self.from, |last| self.upto.min(last.above()));
-            let some = self.from < self.upto;
-            self.blocks = if some { self.index.blocks_of(self.color, self.from, self.upto) } else { 0..0 };
-        }
-        Self { wanted, ..self }
-    }
-
-    /// The same up to this number, exclusive.
-    pub(crate) fn below(mut self, upto: SeqNum) -> Self {
-        if upto < self.upto {
-            self.upto = upto;
-            let some = self.from < upto;
-            self.blocks = if some { self.index.blocks_of(self.color, self.from, upto) } else { 0..0 };
-        }
-        self
+    /// Leaves out all other numbers. Nothing was read yet.
+    pub(crate) fn narrow(&mut self, numbers: Range<SeqNum>) {
+        (self.from, self.upto) = (self.from.max(numbers.start), self.upto.min(numbers.end));
+        self.blocks = if self.from < self.upto { self.index.blocks_of(self.color, self.from, self.upto) } else { 0..0 };
     }
 
     /// The number of the next item, if that is known, or one that is not above it. `None`: there is none.
@@ -270,12 +271,10 @@ impl Cursor {
 /// Where records are damaged in one file and whole in another, the whole ones are taken.
 pub(crate) fn merge(
     mut cursors: Vec<Cursor>,
-    from: SeqNum,
-    upto: SeqNum,
-    max_records: usize,
-    max_bytes: usize,
+    query: Query<'_>,
     into: &mut Vec<(SeqNum, Record)>,
 ) -> Result<SeqNum, SsdError> {
+    let Query { from, upto, max_records, max_bytes, .. } = query;
     if max_records == 0 {
         return Ok(from.min(upto));
     }

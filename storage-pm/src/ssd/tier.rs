@@ -11,7 +11,7 @@ use std::borrow::Cow;
 use std::io;
 use std::sync::Arc;
 
-use flexlog_protocol::{Color, Lsn, Record, SeqNum, StoreId, Tag};
+use flexlog_protocol::{Color, Lsn, SeqNum, StoreId};
 use parking_lot::{Mutex, RwLock};
 use quick_cache::{DefaultHashBuilder, OptionsBuilder, Weighter, sync::Cache, sync::DefaultLifecycle};
 use rustc_hash::FxHashMap;
@@ -22,7 +22,6 @@ use super::file::{Fault, FileIndex, SsdFile, Trims};
 use super::folder::Folder;
 use super::format::{file_id, file_name};
 use super::manifest::{FileMeta, MANIFEST, Manifest, path};
-use super::read::{self, Cursor, merge};
 use super::tags::TagParts;
 use super::writer::{Writer, temporary};
 
@@ -387,61 +386,6 @@ impl Tier {
             })?;
         }
         writer.end(upto, sources, bug != Some(PlantedBug::ManifestBeforeData)).map_err(failed)
-    }
-
-    /// Reads the records of `color` from `from` on, up to but not including `upto`, in order, passing by numbers that are
-    /// not here. Stops after `max_records`, or when `max_bytes` of payload are reached, but not before one record.
-    /// Returns the bound up to which all was looked at, exclusive: `upto` when there is no more.
-    ///
-    /// Trimmed numbers may be given out or not; callers know what is trimmed.
-    ///
-    /// # Errors
-    /// Those of the first record that could not be read (`Io`, `Damaged`), what came before it is in `into`; `Refused`:
-    /// the indexes of a file that may have such records cannot be read.
-    pub fn read(
-        &self,
-        color: Color,
-        from: SeqNum,
-        upto: SeqNum,
-        max_records: usize,
-        max_bytes: usize,
-        into: &mut Vec<(SeqNum, Record)>,
-    ) -> Result<SeqNum, SsdError> {
-        merge(self.cursors(color, from, upto)?, from, upto, max_records, max_bytes, into)
-    }
-
-    /// The last record of `color` from `from` on, up to but not including `upto`; trimmed or not.
-    ///
-    /// # Errors
-    /// `Io`, `Damaged`: it could not be read, or what may have been one behind it; `Refused` as in [`Tier::read`].
-    pub fn last(&self, color: Color, from: SeqNum, upto: SeqNum) -> Result<Option<(SeqNum, Record)>, SsdError> {
-        read::last(self.cursors(color, from, upto)?)
-    }
-
-    /// One for each file that has numbers of `color` in `from..upto`.
-    fn cursors(&self, color: Color, from: SeqNum, upto: SeqNum) -> Result<Vec<Cursor>, SsdError> {
-        if self.highest(color).is_none_or(|highest| highest < from) {
-            return Ok(Vec::new());
-        }
-        let files = self.files_with(color, from, upto)?.into_iter();
-        Ok(files.map(|(file, index)| Cursor::new(file, index, color, from, upto)).collect())
-    }
-
-    /// The numbers of `color` that carry `tag`, ascending; trimmed ones may be among them. Reads the tag index of each
-    /// file that has the color.
-    ///
-    /// # Errors
-    /// `Refused`: an index cannot be read.
-    pub fn tags(&self, color: Color, tag: &Tag) -> Result<Vec<SeqNum>, SsdError> {
-        let mut numbers = Vec::new();
-        for file in self.snapshot().iter().filter(|file| file.may_have(color)) {
-            if self.index(file)?.color(color).is_some() {
-                numbers.extend(file.tags(color, tag)?);
-            }
-        }
-        numbers.sort_unstable();
-        numbers.dedup();
-        Ok(numbers)
     }
 
     /// Gives back what is at or below its color's trim point: files as a whole where nothing else is in them, else the

@@ -7,7 +7,7 @@
 
 #[cfg(doc)]
 use flexlog_protocol::media::LogStore;
-use flexlog_protocol::media::{Device, ReadError, StoreError};
+use flexlog_protocol::media::{Device, Query, ReadError, StoreError};
 use flexlog_protocol::{Append, Color, Record, SeqNum};
 
 use super::Store;
@@ -73,7 +73,8 @@ impl<D: Device> Store<D> {
         }
         let mut found = Vec::new();
         let read = |tiers: &crate::tiers::Tiers| {
-            tiers.tier.read(color, number, number.above(), 1, usize::MAX, &mut found).is_ok() && !found.is_empty()
+            tiers.tier.read(Query::new(color, number..number.above()).limit(1, usize::MAX), &mut found).is_ok()
+                && !found.is_empty()
         };
         self.tiers.as_ref().is_some_and(read)
     }
@@ -133,7 +134,10 @@ mod tests {
         };
         assert_eq!(damaged(&store), [n(1), n(2)]);
         let mut found = Vec::new();
-        assert!(store.read_through(C, n(0), SeqNum::MAX, 9, 99, &mut found).is_err(), "what it lacks is not passed by");
+        assert!(
+            store.read_through(Query::new(C, n(0)..SeqNum::MAX).limit(9, 99), &mut found).is_err(),
+            "what it lacks is not passed by"
+        );
         assert_eq!(found, [(n(0), record("a"))]);
         for (number, text) in [(n(1), "b"), (n(2), "c")] {
             assert!(store.repair(C, number, &record(text)).unwrap());
@@ -144,7 +148,7 @@ mod tests {
         let store = open(&media);
         assert_eq!(damaged(&store), []);
         found.clear();
-        store.read_through(C, n(0), SeqNum::MAX, 9, 99, &mut found).unwrap();
+        store.read_through(Query::new(C, n(0)..SeqNum::MAX).limit(9, 99), &mut found).unwrap();
         assert_eq!(found, [(n(0), record("a")), (n(1), record("b")), (n(2), record("c"))]);
     }
 }

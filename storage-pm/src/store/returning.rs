@@ -128,7 +128,7 @@ impl<D: Device> Store<D> {
 
 #[cfg(test)]
 mod tests {
-    use flexlog_protocol::media::LogStore;
+    use flexlog_protocol::media::{LogStore, Query};
     use flexlog_protocol::{ClusterId, Epoch, ReplicaId, StoreId, Time};
     use uuid::Uuid;
 
@@ -180,7 +180,7 @@ mod tests {
         sync(&mut store);
         let read = |store: Store<SimDevice>| {
             let mut found = Vec::new();
-            store.read_through(COLOR, SeqNum::MIN, SeqNum::MAX, 99, usize::MAX, &mut found).unwrap();
+            store.read_through(Query::new(COLOR, SeqNum::MIN..SeqNum::MAX).limit(99, usize::MAX), &mut found).unwrap();
             found
         };
         assert_eq!(read(store), records);

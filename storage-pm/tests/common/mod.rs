@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 pub use expected::{Expected, Write, standing};
 use flexlog_protocol::entry::push_assign;
-use flexlog_protocol::media::{FenceId, LogStore, ReadError, Recovered, StoreError};
+use flexlog_protocol::media::{FenceId, LogStore, Query, ReadError, Recovered, StoreError};
 use flexlog_protocol::peer::Staged;
 use flexlog_protocol::{
     Append, Assign, Body, ClusterId, Color, Condition, Entry, Epoch, Incarnation, Lsn, Marks, Note, Position, Record,
@@ -65,8 +65,20 @@ fn record(n: u32) -> Record {
 
 pub fn read_all(store: &dyn LogStore, color: u64) -> Vec<(SeqNum, Record)> {
     let mut records = Vec::new();
-    store.read_through(Color(color), SeqNum::MIN, SeqNum::MAX, usize::MAX, usize::MAX, &mut records).unwrap();
+    store.read_through(Query::new(Color(color), SeqNum::MIN..SeqNum::MAX), &mut records).unwrap();
     records
+}
+
+/// The last record up to `upto`, from whichever tier.
+pub fn prev(
+    store: &dyn LogStore,
+    color: Color,
+    tag: Option<&Tag>,
+    upto: SeqNum,
+) -> Result<Option<(SeqNum, Record)>, ReadError> {
+    let mut found = Vec::new();
+    store.prev(color, tag, upto, &mut found)?.wait(&mut found)?;
+    Ok(found.pop())
 }
 
 /// All records with a tag, a few at a time.
@@ -74,7 +86,10 @@ pub fn read_all_tagged(store: &dyn LogStore, color: u64, tag: &Tag) -> Result<Ve
     let (mut records, mut from) = (Vec::new(), SeqNum::MIN);
     loop {
         let mut some = Vec::new();
-        store.read_tagged_through(Color(color), tag, from, SeqNum::MAX, 3, usize::MAX, &mut some)?;
+        store.read_through(
+            Query::new(Color(color), from..SeqNum::MAX).with_tag(Some(tag)).limit(3, usize::MAX),
+            &mut some,
+        )?;
         let Some((last, _)) = some.last() else { return Ok(records) };
         from = SeqNum::from_raw(last.to_raw() + 1);
         records.append(&mut some);
@@ -101,7 +116,7 @@ pub fn recover(
         writes[fenced..len].iter().all(|write| match write {
             Write::Copied(color, first, records) => {
                 let last = first.plus(records.len() as u32 - 1).unwrap();
-                let found = store.prev_through(*color, last).ok().flatten();
+                let found = prev(&store, *color, None, last).ok().flatten();
                 expected.trimmed(*color, last) || found.is_some_and(|(number, _)| number == last)
             }
             _ => true,
@@ -150,7 +165,7 @@ fn check_tags(
         let middle = at(found.len() / 2);
         for raw in [Some(u64::MAX), middle, middle.map(|raw| raw - 1)].into_iter().flatten() {
             let upto = SeqNum::from_raw(raw);
-            let last = store.prev_tagged_through(Color(color), tag, SeqNum::MIN, upto).map_err(why)?;
+            let last = prev(store, Color(color), Some(tag), upto).map_err(why)?;
             if last.as_ref() != found.iter().rfind(|(number, _)| *number <= upto) {
                 return Err(format!("the last record of {color} under {tag:?} up to {upto} is {last:?}"));
             }
@@ -170,7 +185,7 @@ pub fn check(
     let mut count = 0;
     for color in 1..=3 {
         let mut found = Vec::new();
-        let read = store.read_through(Color(color), SeqNum::MIN, SeqNum::MAX, usize::MAX, usize::MAX, &mut found);
+        let read = store.read_through(Query::new(Color(color), SeqNum::MIN..SeqNum::MAX), &mut found);
         read.map_err(|error| error.to_string())?;
         count += found.len() as u64;
         let numbers: BTreeSet<SeqNum> = found.iter().map(|(number, _)| *number).collect();
@@ -184,7 +199,7 @@ pub fn check(
             [Some(u64::MAX), middle, middle.map(|raw| raw.saturating_sub(1)), at(0).map(|raw| raw.saturating_sub(1))];
         for raw in bounds.into_iter().flatten() {
             let upto = SeqNum::from_raw(raw);
-            let last = store.prev_through(Color(color), upto).map_err(|error| error.to_string())?;
+            let last = prev(store, Color(color), None, upto).map_err(|error| error.to_string())?;
             // What is gone may be passed by.
             let mut before = found.iter().rev().skip_while(|(number, _)| *number > upto);
             let is_it =

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 
+use flexlog_protocol::media::Query;
 use flexlog_protocol::{Color, Epoch, Lsn, Record, SeqNum, StoreId, Tag};
 use flexlog_storage_pm::ssd::{FileMeta, Folder, Moved, SimFolder, SsdError, Tier};
 use uuid::Uuid;
@@ -61,8 +62,15 @@ pub fn run(color: u64, from: u32, upto: u32) -> Model {
 
 pub fn read_all(tier: &Tier, color: u64) -> Result<Vec<(SeqNum, Record)>, SsdError> {
     let mut into = Vec::new();
-    tier.read(Color(color), SeqNum::MIN, SeqNum::MAX, usize::MAX, usize::MAX, &mut into)?;
+    tier.read(Query::new(Color(color), SeqNum::MIN..SeqNum::MAX), &mut into)?;
     Ok(into)
+}
+
+/// The numbers of `color` that carry `tag`.
+pub fn tagged(tier: &Tier, color: u64, tag: &Tag) -> Result<Vec<SeqNum>, SsdError> {
+    let mut into = Vec::new();
+    tier.read(Query::new(Color(color), SeqNum::MIN..SeqNum::MAX).with_tag(Some(tag)), &mut into)?;
+    Ok(into.into_iter().map(|(number, _)| number).collect())
 }
 
 /// What the model has of a color in `from..upto`.
@@ -81,6 +89,6 @@ pub fn never(_: Color) -> Option<SeqNum> {
 pub fn read_one(tier: &Tier, color: u64, at: SeqNum) -> Result<Option<Record>, SsdError> {
     let mut into = Vec::new();
     let upto = SeqNum::from_raw(at.to_raw() + 1);
-    tier.read(Color(color), at, upto, 1, usize::MAX, &mut into)?;
+    tier.read(Query::new(Color(color), at..upto).limit(1, usize::MAX), &mut into)?;
     Ok(into.pop().map(|(_, record)| record))
 }

@@ -1,0 +1,257 @@
+//! Reading records, by number or by tag: from the cache, from the area, and, on another thread, from the SSD files.
+
+use std::borrow::Cow;
+use std::io;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use flexlog_protocol::media::{Device, Query, ReadError, Reading};
+use flexlog_protocol::{Append, Color, Record, SeqNum, Tag, Token};
+
+use super::Store;
+use crate::codec::{self, STAGED_META, StagedMeta, decode_record};
+use crate::device::prefetch;
+use crate::index::{ColorIndex, Loc};
+use crate::layout::{ENTRY_HEADER, HEAD_BYTES, Header, Kind};
+use crate::tiers::{Cache, Tiers};
+
+/// How much is read at once where reading takes a system call: a small record with all that stands before it.
+const READ_BYTES: usize = 4096;
+/// How much of an entry in a mapped area is called for before its header is looked at: a small record as a whole.
+const PREFETCH_BYTES: usize = 1024;
+
+impl<D: Device> Store<D> {
+    /// The SSD files with their highest number of `color`, if they have any.
+    fn files_of(&self, color: Color) -> Option<(&Tiers, SeqNum)> {
+        self.tiers.as_ref().and_then(|tiers| Some((tiers, tiers.tier.highest(color)?)))
+    }
+
+    /// See [`LogStore::read`](flexlog_protocol::media::LogStore::read).
+    pub(super) fn read_with(
+        &self,
+        mut query: Query<'_>,
+        cache: Option<&Arc<Cache>>,
+        into: &mut Vec<(SeqNum, Record)>,
+    ) -> Result<Reading, ReadError> {
+        let of = self.index.get(query.color);
+        if let Some(trim) = of.and_then(ColorIndex::trim_point) {
+            query.from = query.from.max(trim.above());
+        }
+        if query.from >= query.upto || query.max_records == 0 {
+            return Ok(Reading::Done { covered: query.from.min(query.upto) });
+        }
+        match query.tag {
+            None => self.read_numbers(query, cache, into),
+            Some(tag) => {
+                let here = of.into_iter().flat_map(|of| of.range_tagged(tag, query.from, query.upto));
+                self.read_tagged(query, here, cache, into)
+            }
+        }
+    }
+
+    /// Reads on as long as the area or the cache has the very next number that there is.
+    fn read_numbers(
+        &self,
+        query: Query<'_>,
+        cache: Option<&Arc<Cache>>,
+        into: &mut Vec<(SeqNum, Record)>,
+    ) -> Result<Reading, ReadError> {
+        let Query { color, from, upto, max_records, max_bytes, .. } = query;
+        let files = self.files_of(color);
+        let (mut next, mut bytes, mut count) = (from, 0, 0);
+        let mut here = self.index.range(color, from, upto).peekable();
+        while count < max_records && (count == 0 || bytes < max_bytes) && next < upto {
+            let first = here.peek().map(|(number, _)| *number);
+            let (number, record) = match files.filter(|(_, highest)| first != Some(next) && next <= *highest) {
+                Some((tiers, highest)) => match cache.and_then(|cache| cache.get(color, next)) {
+                    Some(record) => (next, record),
+                    None if count > 0 => break,
+                    None => {
+                        let upto = first.unwrap_or(upto).min(highest.plus(1).unwrap_or(SeqNum::MAX));
+                        return Ok(Reading::Later(tiers.read(Query { upto, ..query }, cache.cloned())));
+                    }
+                },
+                None => {
+                    let Some((number, loc)) = here.next() else { return Ok(Reading::Done { covered: upto }) };
+                    (number, self.read_at(color, number, loc, cache)?)
+                }
+            };
+            bytes += record.payload().len();
+            if count > 0 && bytes > max_bytes {
+                break;
+            }
+            into.push((number, record));
+            count += 1;
+            next = number.above();
+            if number.plus(1).is_none() {
+                break;
+            }
+        }
+        Ok(Reading::Done { covered: next })
+    }
+
+    /// Reads `here`, the records with the query's tag in the area, as long as no SSD file may have one in between.
+    fn read_tagged(
+        &self,
+        query: Query<'_>,
+        here: impl Iterator<Item = (SeqNum, Loc)>,
+        cache: Option<&Arc<Cache>>,
+        into: &mut Vec<(SeqNum, Record)>,
+    ) -> Result<Reading, ReadError> {
+        let Query { color, from, upto, max_records, max_bytes, .. } = query;
+        let (files, mut here) = (self.files_of(color), here.peekable());
+        if let Some((tiers, highest)) = files {
+            let upto = here.peek().map_or(upto, |(first, _)| *first).min(highest.above());
+            if from < upto {
+                return Ok(Reading::Later(tiers.read(Query { upto, ..query }, None)));
+            }
+        }
+        let may_be_on_ssd = |number| files.is_some_and(|(_, highest)| number <= highest);
+        let (mut next, mut bytes, mut count) = (from, 0, 0);
+        for (number, loc) in here {
+            if next < number && may_be_on_ssd(next) {
+                return Ok(Reading::Done { covered: next });
+            }
+            let record = self.read_at(color, number, loc, cache)?;
+            bytes += record.payload().len();
+            if count > 0 && bytes > max_bytes {
+                return Ok(Reading::Done { covered: number });
+            }
+            into.push((number, record));
+            next = number.above();
+            count += 1;
+            if count == max_records || bytes >= max_bytes {
+                return Ok(Reading::Done { covered: next });
+            }
+        }
+        Ok(Reading::Done { covered: if may_be_on_ssd(next) { next.min(upto) } else { upto } })
+    }
+
+    /// See [`LogStore::prev`](flexlog_protocol::media::LogStore::prev).
+    pub(super) fn read_last(
+        &self,
+        color: Color,
+        tag: Option<&Tag>,
+        upto: SeqNum,
+        into: &mut Vec<(SeqNum, Record)>,
+    ) -> Result<Reading, ReadError> {
+        let of = self.index.get(color);
+        let from = of.and_then(ColorIndex::trim_point).map_or(SeqNum::MIN, SeqNum::above);
+        let here = of.and_then(|of| of.prev(tag, upto)).filter(|(number, _)| *number >= from);
+        let read = |(number, loc)| Ok((number, self.read_at(color, number, loc, self.cache.as_ref())?));
+        let mut found = here.map(read);
+        let from = here.map_or(from, |(number, _)| number.above());
+        if from <= upto
+            && let Some((tiers, _)) = self.files_of(color).filter(|(_, highest)| *highest >= from)
+        {
+            // The cache knows records by their numbers alone.
+            let cache = self.cache.as_ref().filter(|_| tag.is_none());
+            let Some(record) = cache.and_then(|cache| cache.get(color, upto)) else {
+                // What is here now is read now: should it move meanwhile, it is there twice.
+                return Ok(Reading::Later(tiers.last(color, tag.cloned(), from..=upto, found, cache.cloned())));
+            };
+            found = Some(Ok((upto, record)));
+        }
+        into.extend(found.transpose()?);
+        Ok(Reading::Done { covered: SeqNum::MAX })
+    }
+
+    #[inline]
+    pub(super) fn read_at(
+        &self,
+        color: Color,
+        number: SeqNum,
+        loc: Loc,
+        cache: Option<&Arc<Cache>>,
+    ) -> Result<Record, ReadError> {
+        let cache = cache.filter(|_| self.cache_area);
+        if let Some(record) = cache.and_then(|cache| cache.get(color, number)) {
+            return Ok(record);
+        }
+        let what = || self.log.what.clone();
+        let record = match self.load(color, loc) {
+            Ok(Some(record)) => record,
+            Ok(None) => {
+                return Err(ReadError::Damaged { what: what(), color, number, end: number.above(), at: loc.entry() });
+            }
+            Err(source) => return Err(ReadError::Io { what: what(), color, number, end: number.above(), source }),
+        };
+        if let Some(cache) = cache {
+            cache.put(color, number, &record);
+        }
+        Ok(record)
+    }
+
+    /// The bytes of the area at `at`: all `len` of them, or as many as can be had cheaply, at least `least`.
+    pub(super) fn bytes(&self, at: u64, least: usize, len: usize) -> io::Result<Cow<'_, [u8]>> {
+        if let Some(bytes) = self.log.device.slice(at, len) {
+            return Ok(Cow::Borrowed(bytes));
+        }
+        let mut bytes = vec![0; least.max(len.min(READ_BYTES))];
+        self.log.device.read(at, &mut bytes)?;
+        Ok(Cow::Owned(bytes))
+    }
+
+    /// Reads one record. `Ok(None)`: it is damaged.
+    pub(super) fn load(&self, color: Color, loc: Loc) -> io::Result<Option<Record>> {
+        let at = loc.entry();
+        let slot = self.log.slot_of(at);
+        let end = HEAD_BYTES + (slot as u64 + 1) * self.log.segment_bytes();
+        let within = (end - at) as usize;
+        let bytes = self.bytes(at, ENTRY_HEADER + STAGED_META, within)?;
+        if let Cow::Borrowed(bytes) = bytes {
+            // Where the record is follows from the header: without this its lines would be waited for after that one.
+            prefetch(&bytes[..bytes.len().min(PREFETCH_BYTES)]);
+        }
+        // The entry's own checksum would have to go over the whole table of a batch. What an old entry in this place
+        // could have left is told by the generation, damage by the record's checksum.
+        let sound = Header::peek(&bytes)
+            .filter(|header| header.kind.has_records() && header.generation == self.log.segments.get(slot).generation)
+            .and_then(|_| StagedMeta::decode(bytes.get(ENTRY_HEADER..)?))
+            .filter(|meta| meta.staged.color == color && loc.index() < meta.staged.records);
+        let Some(meta) = sound else { return Ok(None) };
+        let index = loc.index() as usize;
+        let table = ENTRY_HEADER + meta.table_at();
+        let records = ENTRY_HEADER + meta.records_at();
+        if records > within {
+            return Ok(None);
+        }
+        let fetch = |from: usize, len: usize| -> io::Result<Cow<'_, [u8]>> {
+            match bytes.get(from..from + len) {
+                Some(held) => Ok(Cow::Borrowed(held)),
+                None => self.bytes(at + from as u64, len, len),
+            }
+        };
+        let first_row = index.saturating_sub(1);
+        let rows = fetch(table + codec::ROW * first_row, codec::ROW * (index + 1 - first_row))?;
+        let from = if index == 0 { Some(0) } else { codec::row(&rows, 0).map(|(end, _)| end as usize) };
+        let (Some(from), Some((to, crc))) = (from, codec::row(&rows, index - first_row)) else { return Ok(None) };
+        let to = to as usize;
+        if from > to || to > within - records {
+            return Ok(None);
+        }
+        let encoded = match fetch(records + from, to - from)? {
+            Cow::Borrowed(bytes) => Bytes::copy_from_slice(bytes),
+            Cow::Owned(bytes) => Bytes::from(bytes),
+        };
+        Ok(decode_record(encoded, crc))
+    }
+
+    pub(super) fn load_staged(&self, token: Token, at: u64) -> io::Result<Option<Append>> {
+        let slot = self.log.slot_of(at);
+        let end = HEAD_BYTES + (slot as u64 + 1) * self.log.segment_bytes();
+        let head = self.bytes(at, ENTRY_HEADER, ENTRY_HEADER)?;
+        let header = Header::peek(&head).filter(|header| {
+            header.kind == Kind::Staged
+                && header.generation == self.log.segments.get(slot).generation
+                && u64::from(header.body_len) <= end - at - ENTRY_HEADER as u64
+        });
+        let Some(header) = header else { return Ok(None) };
+        let len = header.body_len as usize;
+        let body = match self.bytes(at + ENTRY_HEADER as u64, len, len)? {
+            Cow::Borrowed(bytes) => Bytes::copy_from_slice(bytes),
+            Cow::Owned(bytes) => Bytes::from(bytes),
+        };
+        Ok(codec::decode_append(body).filter(|append| append.token() == token))
+    }
+}
