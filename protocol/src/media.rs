@@ -91,8 +91,9 @@ pub trait Device: Send + Sync {
         Ok(())
     }
 
-    /// Has `wake` called, from any thread, each time a fence is done or failed after [`Device::fence`] returned.
-    fn on_fenced(&mut self, wake: Box<dyn Fn() + Send + Sync>);
+    /// Has `wake` called, from any thread, each time a fence is done or failed after [`Device::fence`] returned. A device whose
+    /// fences are done by then has nothing to call for.
+    fn on_fenced(&mut self, _wake: Box<dyn Fn() + Send + Sync>) {}
 
     /// Copies bytes from `at` into `into`.
     ///
@@ -101,7 +102,9 @@ pub trait Device: Send + Sync {
     fn read(&self, at: u64, into: &mut [u8]) -> io::Result<()>;
 
     /// The bytes at `at`, where the device is memory; `None` where it must be [`Device::read`].
-    fn slice(&self, at: u64, len: usize) -> Option<&[u8]>;
+    fn slice(&self, _at: u64, _len: usize) -> Option<&[u8]> {
+        None
+    }
 
     /// Whether all of this range is zero, as far as that is known without reading it.
     fn is_blank(&self, _at: u64, _len: u64) -> bool {

@@ -14,14 +14,13 @@ mod twice;
 
 use std::fs::{File, OpenOptions};
 use std::io;
-use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use flexlog_protocol::media::{AreaReader, Device, FenceId};
 use rustix::fs::{FlockOperation, flock};
 
-use crate::device::AREA;
+use crate::device::{AREA, AreaFile};
 use crate::open::{Owner, find_superblock};
 use crate::ssd::{DirFolder, Folder, Reading, Writing};
 use crate::superblock;
@@ -87,11 +86,11 @@ pub fn inspect(folder: &Path, ssd: Option<&Path>) -> Result<Report, InspectError
     let in_use = Quiet::of(folder)?.is_none();
     let ssd = SsdFolder::of(folder, ssd);
     if !in_use {
-        return Ok(examine(&area, &area.name, ssd.as_folder(), Depth::Contents));
+        return Ok(area.examine(ssd.as_ref(), Depth::Contents, false));
     }
     let mut attempt = 1;
     loop {
-        let mut report = examine_with(&area.again()?, &area.name, ssd.as_folder(), Depth::Contents, true);
+        let mut report = area.again()?.examine(ssd.as_ref(), Depth::Contents, true);
         if report.is_sound() || attempt == ATTEMPTS {
             report.in_use = true;
             report.soften();
@@ -114,7 +113,7 @@ pub fn owner_of(folder: &Path) -> Result<Option<Owner>, InspectError> {
     match find_superblock(&area) {
         Ok(superblock::Found::Superblock(found)) => Ok(Some(Owner { cluster: found.cluster, replica: found.replica })),
         Ok(_) => Ok(None),
-        Err(source) => Err(InspectError::Io { path: area.path, source }),
+        Err(source) => Err(InspectError::Io { path: area.0.path, source }),
     }
 }
 
@@ -127,7 +126,7 @@ pub fn verify(folder: &Path, ssd: Option<&Path>) -> Result<Report, InspectError>
     let area = Area::open(folder)?;
     let Some(_quiet) = Quiet::of(folder)? else { return Err(InspectError::InUse { path: folder.to_owned() }) };
     let ssd = SsdFolder::of(folder, ssd);
-    Ok(examine(&area, &area.name, ssd.as_folder(), Depth::Everything))
+    Ok(area.examine(ssd.as_ref(), Depth::Everything, false))
 }
 
 /// Calls `each` with every entry of the log of a replica's folder, in the order of the log, until it returns `false`.
@@ -197,12 +196,7 @@ impl Quiet {
 
 /// An area that is only read.
 #[derive(Debug)]
-struct Area {
-    file: Arc<File>,
-    name: String,
-    path: PathBuf,
-    len: u64,
-}
+struct Area(AreaFile);
 
 impl Area {
     fn open(folder: &Path) -> Result<Self, InspectError> {
@@ -214,28 +208,26 @@ impl Area {
             }
             Err(source) => return Err(InspectError::Io { path, source }),
         };
-        Self { file: Arc::new(file), name: path.display().to_string(), path, len: 0 }.again()
+        Self(AreaFile { path, file: Arc::new(file), len: 0 }).again()
     }
 
     /// The same with the length that it has now.
     fn again(&self) -> Result<Self, InspectError> {
-        let Self { file, name, path, .. } = self;
-        let found = file.metadata().map_err(|source| InspectError::Io { path: path.clone(), source })?;
-        if !found.is_file() {
-            return Err(InspectError::Device { path: path.clone() });
+        let path = self.0.path.clone();
+        match self.0.file.metadata() {
+            Ok(found) if found.is_file() => Ok(Self(AreaFile { len: found.len(), ..self.0.clone() })),
+            Ok(_) => Err(InspectError::Device { path }),
+            Err(source) => Err(InspectError::Io { path, source }),
         }
-        Ok(Self { file: Arc::clone(file), name: name.clone(), path: path.clone(), len: found.len() })
+    }
+
+    fn examine(&self, ssd: Option<&SsdFolder>, depth: Depth, live: bool) -> Report {
+        examine_with(self, &self.0.path.display().to_string(), ssd.map(|ssd| ssd as &dyn Folder), depth, live)
     }
 }
 
 fn read_only() -> io::Error {
     io::Error::new(io::ErrorKind::ReadOnlyFilesystem, "it was opened to be looked at, not to be changed")
-}
-
-impl AreaReader for Area {
-    fn read(&self, at: u64, into: &mut [u8]) -> io::Result<()> {
-        self.file.read_exact_at(into, at)
-    }
 }
 
 impl Device for Area {
@@ -244,7 +236,7 @@ impl Device for Area {
     }
 
     fn len(&self) -> u64 {
-        self.len
+        self.0.len
     }
 
     fn grow(&mut self, _len: u64) -> io::Result<()> {
@@ -267,14 +259,8 @@ impl Device for Area {
         Err(read_only())
     }
 
-    fn on_fenced(&mut self, _wake: Box<dyn Fn() + Send + Sync>) {}
-
     fn read(&self, at: u64, into: &mut [u8]) -> io::Result<()> {
-        AreaReader::read(self, at, into)
-    }
-
-    fn slice(&self, _at: u64, _len: usize) -> Option<&[u8]> {
-        None
+        self.0.read(at, into)
     }
 
     fn reader(&self) -> io::Result<Arc<dyn AreaReader>> {
@@ -282,32 +268,25 @@ impl Device for Area {
     }
 }
 
-/// Where the SSD files are, if there is such a folder: only read.
+/// The folder of the SSD files, only read.
 #[derive(Debug)]
-struct SsdFolder(Option<DirFolder>);
+struct SsdFolder(DirFolder);
 
 impl SsdFolder {
-    fn of(folder: &Path, ssd: Option<&Path>) -> Self {
+    /// `None`: there is no such folder.
+    fn of(folder: &Path, ssd: Option<&Path>) -> Option<Self> {
         let path = ssd.map_or_else(|| folder.join("ssd"), Path::to_owned);
-        Self(path.is_dir().then(|| DirFolder::new(path)))
-    }
-
-    fn as_folder(&self) -> Option<&dyn Folder> {
-        self.0.is_some().then_some(self as &dyn Folder)
-    }
-
-    fn inner(&self) -> io::Result<&DirFolder> {
-        self.0.as_ref().ok_or_else(|| io::ErrorKind::NotFound.into())
+        path.is_dir().then(|| Self(DirFolder::new(path)))
     }
 }
 
 impl Folder for SsdFolder {
     fn describe(&self) -> String {
-        self.0.as_ref().map(DirFolder::describe).unwrap_or_default()
+        self.0.describe()
     }
 
     fn list(&self) -> io::Result<Vec<String>> {
-        self.inner()?.list()
+        self.0.list()
     }
 
     fn create(&self, _name: &str) -> io::Result<Box<dyn Writing>> {
@@ -315,7 +294,7 @@ impl Folder for SsdFolder {
     }
 
     fn open(&self, name: &str) -> io::Result<Arc<dyn Reading>> {
-        Ok(Arc::new(File::open(self.inner()?.path().join(name))?))
+        Ok(Arc::new(File::open(self.0.path().join(name))?))
     }
 
     fn rename(&self, _from: &str, _to: &str) -> io::Result<()> {

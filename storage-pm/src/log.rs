@@ -9,6 +9,7 @@ use std::io;
 use flexlog_protocol::media::{Device, FenceId, StoreError};
 
 use crate::codec::{CONTINUE, Continue};
+use crate::device::Failure;
 use crate::layout::{self, ENTRY_HEADER, HEAD_BYTES, Kind, LINE, Place, ZEROS, padded};
 use crate::segments::Segments;
 use crate::superblock::Superblock;
@@ -51,7 +52,7 @@ pub(crate) struct Log<D> {
     renewing: Option<Option<FenceId>>,
     /// The area is so many segments long, and that is durable.
     durable_segments: u32,
-    failed: Option<(io::ErrorKind, String)>,
+    failed: Failure,
     /// The medium refused to give more; asked again when there is need.
     medium_full: bool,
     /// Free segments that entries other than staged ones leave alone.
@@ -110,7 +111,7 @@ impl<D: Device> Log<D> {
             generation_limit: superblock.generation_limit,
             renewing: None,
             durable_segments: superblock.segments,
-            failed: None,
+            failed: Failure::default(),
             medium_full: false,
             keep: 1,
             buffer: Vec::new(),
@@ -206,20 +207,12 @@ impl<D: Device> Log<D> {
 
     #[inline]
     pub(crate) fn check(&self) -> Result<(), StoreError> {
-        if self.failed.is_none() { Ok(()) } else { Err(self.failure()) }
-    }
-
-    #[cold]
-    fn failure(&self) -> StoreError {
-        let (kind, said) = self.failed.clone().unwrap_or((io::ErrorKind::Other, String::new()));
-        StoreError::Failed { what: self.what.clone(), source: io::Error::new(kind, said) }
+        self.failed.check().map_err(|source| StoreError::Failed { what: self.what.clone(), source })
     }
 
     #[cold]
     pub(crate) fn fail(&mut self, error: &io::Error) -> StoreError {
-        // The first error is the one that the operator needs.
-        self.failed.get_or_insert_with(|| (error.kind(), error.to_string()));
-        self.failure()
+        StoreError::Failed { what: self.what.clone(), source: self.failed.note(error.kind(), error.to_string()) }
     }
 
     #[cold]
@@ -388,9 +381,7 @@ impl<D: Device> Log<D> {
     fn renew_superblock(&mut self) -> Result<(), StoreError> {
         self.superblock.sequence += 1;
         let bytes = self.superblock.encode();
-        if let Err(error) = self.device.write(self.superblock.offset(), &[&bytes]) {
-            return Err(self.fail(&error));
-        }
+        self.device.write(self.superblock.offset(), &[&bytes]).map_err(|error| self.fail(&error))?;
         self.renewing = Some(None);
         Ok(())
     }
@@ -494,17 +485,13 @@ impl<D: Device> Log<D> {
             self.renew_superblock()?;
         }
         let started = self.device.fence().and_then(|fence| Ok((fence, self.device.fenced()?)));
-        match started {
-            Ok((fence, done)) => {
-                if let Some(covered) = &mut self.renewing {
-                    covered.get_or_insert(fence);
-                }
-                self.under_way = Some((fence, self.next, self.head));
-                self.done(done);
-                Ok(fence)
-            }
-            Err(error) => Err(self.fail(&error)),
+        let (fence, done) = started.map_err(|error| self.fail(&error))?;
+        if let Some(covered) = &mut self.renewing {
+            covered.get_or_insert(fence);
         }
+        self.under_way = Some((fence, self.next, self.head));
+        self.done(done);
+        Ok(fence)
     }
 
     #[inline]
@@ -529,21 +516,15 @@ impl<D: Device> Log<D> {
     #[inline]
     pub(crate) fn fenced(&mut self) -> Result<FenceId, StoreError> {
         self.check()?;
-        match self.device.fenced() {
-            Ok(done) => {
-                self.done(done);
-                Ok(done)
-            }
-            Err(error) => Err(self.fail(&error)),
-        }
+        let done = self.device.fenced().map_err(|error| self.fail(&error))?;
+        self.done(done);
+        Ok(done)
     }
 
     pub(crate) fn wait(&mut self, fence: FenceId) -> Result<(), StoreError> {
         self.check()?;
-        match self.device.wait(fence) {
-            Ok(()) => self.fenced().map(|_| ()),
-            Err(error) => Err(self.fail(&error)),
-        }
+        self.device.wait(fence).map_err(|error| self.fail(&error))?;
+        self.fenced().map(|_| ())
     }
 }
 

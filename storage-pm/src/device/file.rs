@@ -8,10 +8,10 @@
 //! without room for a write, allocated or not: the worker waits, and writes the whole batch again once there is room.
 //! That happens on copy-on-write file systems (btrfs, also with `nocow` once there is a snapshot) and thin volumes.
 
-use std::fs::{File, OpenOptions};
+use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
@@ -21,8 +21,8 @@ use flexlog_protocol::disk;
 use flexlog_protocol::media::{AreaReader, Device, FenceId};
 use rustix::fs::{FallocateFlags, fallocate};
 
-use super::check_file;
 use super::space::{allocate, fill_holes, write_in_place};
+use super::{AreaFile, Failure};
 use crate::log::is_full;
 
 /// Writes in order; a run is one contiguous range, its bytes in `bytes`.
@@ -93,7 +93,7 @@ type Wake = Arc<dyn Fn() + Send + Sync>;
 struct Desk {
     job: Option<(u64, Arc<Batch>)>,
     stop: bool,
-    error: Option<(io::ErrorKind, String)>,
+    error: Failure,
     /// There is no room for what the worker has in hand.
     full: bool,
     wake: Option<Wake>,
@@ -118,20 +118,13 @@ impl Shared {
     }
 
     fn check(&self) -> io::Result<()> {
-        if !self.failed.load(Ordering::Acquire) {
-            return Ok(());
-        }
-        let desk = self.desk();
-        let (kind, what) = desk.error.clone().unwrap_or((io::ErrorKind::Other, "the device failed".to_owned()));
-        Err(io::Error::new(kind, what))
+        if self.failed.load(Ordering::Acquire) { self.desk().error.check() } else { Ok(()) }
     }
 }
 
 /// See the module.
 pub struct FileDevice {
-    path: PathBuf,
-    file: Arc<File>,
-    len: u64,
+    area: AreaFile,
     queue: Batch,
     in_hand: Option<Arc<Batch>>,
     spare: Batch,
@@ -142,7 +135,7 @@ pub struct FileDevice {
 
 impl std::fmt::Debug for FileDevice {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("FileDevice").field("path", &self.path).field("len", &self.len).finish_non_exhaustive()
+        f.debug_struct("FileDevice").field("area", &self.area).finish_non_exhaustive()
     }
 }
 
@@ -152,39 +145,20 @@ impl FileDevice {
     /// # Errors
     /// Those of the file system, and of starting a thread.
     pub fn open(path: &Path, limit: u64) -> io::Result<Self> {
-        let file = Arc::new(OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path)?);
-        let len = file.metadata()?.len();
+        let area = AreaFile::open(path)?;
+        let len = area.len;
         if len == 0 {
-            write_in_place(&file);
+            write_in_place(&area.file);
         } else {
-            fill_holes(&file, len)?;
+            fill_holes(&area.file, len)?;
         }
         let shared = Arc::new(Shared { len: len.into(), allocated: len.into(), ..Shared::default() });
         let worker = {
-            let (file, shared, path) = (Arc::clone(&file), Arc::clone(&shared), path.to_owned());
-            std::thread::Builder::new()
-                .name("flexlog-disk".to_owned())
-                .spawn(move || work(&file, &shared, &path, limit))?
+            let (area, shared) = (area.clone(), Arc::clone(&shared));
+            std::thread::Builder::new().name("flexlog-disk".to_owned()).spawn(move || work(area, &shared, limit))?
         };
-        Ok(Self {
-            path: path.to_owned(),
-            file,
-            len,
-            queue: Batch::default(),
-            in_hand: None,
-            spare: Batch::default(),
-            started: 0,
-            shared,
-            worker: Some(worker),
-        })
-    }
-
-    fn check(&self, at: u64, len: usize) -> io::Result<()> {
-        if at.checked_add(len as u64).is_some_and(|end| end <= self.len) {
-            return Ok(());
-        }
-        let what = format!("{len} bytes at {at} are beyond the {} of {}", self.len, self.path.display());
-        Err(io::Error::new(io::ErrorKind::UnexpectedEof, what))
+        let (queue, spare) = (Batch::default(), Batch::default());
+        Ok(Self { area, queue, in_hand: None, spare, started: 0, shared, worker: Some(worker) })
     }
 
     fn put_away(&mut self) {
@@ -202,28 +176,28 @@ impl Device for FileDevice {
     }
 
     fn len(&self) -> u64 {
-        self.len
+        self.area.len
     }
 
     fn grow(&mut self, len: u64) -> io::Result<()> {
-        if len > self.len {
+        if len > self.area.len {
             let allocated = self.shared.allocated.load(Ordering::Acquire);
             if len > allocated {
                 // Or what was cut off would come back as zeros.
                 self.check_medium()?;
-                allocate(&self.file, allocated, len)?;
+                allocate(&self.area.file, allocated, len)?;
                 self.shared.allocated.fetch_max(len, Ordering::AcqRel);
             } else {
-                self.file.set_len(len)?;
+                self.area.file.set_len(len)?;
             }
-            self.len = len;
+            self.area.len = len;
             self.shared.len.store(len, Ordering::Release);
         }
         Ok(())
     }
 
     fn write(&mut self, at: u64, parts: &[&[u8]]) -> io::Result<()> {
-        self.check(at, parts.iter().map(|part| part.len()).sum())?;
+        self.area.check(at, parts.iter().map(|part| part.len()).sum())?;
         self.queue.push(at, parts);
         Ok(())
     }
@@ -265,11 +239,11 @@ impl Device for FileDevice {
 
     fn drop_caches(&mut self) -> io::Result<()> {
         // The worker has nothing in hand: this comes before the first write.
-        disk::drop_caches(&self.file)
+        disk::drop_caches(&self.area.file)
     }
 
     fn check_medium(&self) -> io::Result<()> {
-        check_file(&self.path, &self.file, self.len)
+        self.area.check_medium()
     }
 
     fn on_fenced(&mut self, wake: Box<dyn Fn() + Send + Sync>) {
@@ -277,8 +251,8 @@ impl Device for FileDevice {
     }
 
     fn read(&self, at: u64, into: &mut [u8]) -> io::Result<()> {
-        self.check(at, into.len())?;
-        self.file.read_exact_at(into, at)?;
+        self.area.check(at, into.len())?;
+        self.area.file.read_exact_at(into, at)?;
         if let Some(batch) = &self.in_hand {
             batch.overlay(at, into);
         }
@@ -286,17 +260,13 @@ impl Device for FileDevice {
         Ok(())
     }
 
-    fn slice(&self, _at: u64, _len: usize) -> Option<&[u8]> {
-        None
-    }
-
     fn is_blank(&self, at: u64, len: u64) -> bool {
         let is_written_out = self.queue.runs.is_empty() && self.shared.done.load(Ordering::Acquire) == self.started;
-        is_written_out && super::has_hole(&self.file, at, len)
+        is_written_out && self.area.has_hole(at, len)
     }
 
     fn reader(&self) -> io::Result<Arc<dyn AreaReader>> {
-        Ok(Arc::new(super::FileReader(Arc::clone(&self.file))))
+        Ok(Arc::new(self.area.clone()))
     }
 }
 
@@ -311,23 +281,14 @@ impl Drop for FileDevice {
     }
 }
 
-fn work(file: &File, shared: &Shared, path: &Path, limit: u64) {
+fn work(mut area: AreaFile, shared: &Shared, limit: u64) {
     let mut written = 0;
     loop {
-        let (fence, batch) = {
-            let mut desk = shared.desk();
-            loop {
-                if let Some(job) = desk.job.take() {
-                    break job;
-                }
-                if desk.stop {
-                    return;
-                }
-                desk = shared.changed.wait(desk).unwrap_or_else(PoisonError::into_inner);
-            }
-        };
+        let idle = |desk: &mut Desk| desk.job.is_none() && !desk.stop;
+        let job = shared.changed.wait_while(shared.desk(), idle).unwrap_or_else(PoisonError::into_inner).job.take();
+        let Some((fence, batch)) = job else { return };
         written += batch.bytes.len() as u64;
-        let result = write_when_possible(file, &batch, shared, path);
+        let result = write_when_possible(&area.file, &batch, shared, &area.path);
         // The batch goes back before the fence is told, so that its memory can be used again.
         drop(batch);
         let wake = {
@@ -335,7 +296,7 @@ fn work(file: &File, shared: &Shared, path: &Path, limit: u64) {
             match &result {
                 Ok(()) => shared.done.store(fence, Ordering::Release),
                 Err(error) => {
-                    desk.error = Some((error.kind(), format!("{}: {error}", path.display())));
+                    desk.error.note(error.kind(), format!("{}: {error}", area.path.display()));
                     shared.failed.store(true, Ordering::Release);
                 }
             }
@@ -348,18 +309,18 @@ fn work(file: &File, shared: &Shared, path: &Path, limit: u64) {
         if result.is_err() {
             return;
         }
-        allocate_ahead(file, shared, path, limit, written.min(AHEAD));
+        area.len = shared.len.load(Ordering::Acquire);
+        allocate_ahead(&area, shared, limit, written.min(AHEAD));
     }
 }
 
-fn allocate_ahead(file: &File, shared: &Shared, path: &Path, limit: u64, ahead: u64) {
-    let len = shared.len.load(Ordering::Acquire);
+fn allocate_ahead(area: &AreaFile, shared: &Shared, limit: u64, ahead: u64) {
     let allocated = shared.allocated.load(Ordering::Acquire);
-    let wanted = (len + ahead).min(limit);
-    if allocated < wanted && allocated < len + ahead / 2 {
+    let wanted = (area.len + ahead).min(limit);
+    if allocated < wanted && allocated < area.len + ahead / 2 {
         // Where that fails, growing says so.
-        let there = check_file(path, file, len).is_ok();
-        if there && fallocate(file, FallocateFlags::KEEP_SIZE, allocated, wanted - allocated).is_ok() {
+        let there = area.check_medium().is_ok();
+        if there && fallocate(&area.file, FallocateFlags::KEEP_SIZE, allocated, wanted - allocated).is_ok() {
             shared.allocated.fetch_max(wanted, Ordering::AcqRel);
         }
     }

@@ -12,9 +12,8 @@
 //! (`guard.rs`).
 #![allow(unsafe_code)]
 
-use std::fs::{File, OpenOptions};
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
 use flexlog_protocol::media::{AreaReader, Device, FenceId};
@@ -23,7 +22,7 @@ use memmap2::{Advice, MmapOptions, MmapRaw};
 use super::guard::Guard;
 use super::persist::{Flush, LINE, Persist};
 use super::space::{allocate, fill_holes};
-use super::{FsKind, check_file, fs_kind};
+use super::{AreaFile, Failure, FsKind, fs_kind};
 
 /// Pages are faulted in this much at a time, so that no write waits for long.
 const CHUNK: u64 = 256 << 10;
@@ -49,12 +48,10 @@ pub struct Mapping {
 /// See the module.
 #[derive(Debug)]
 pub struct MmapDevice {
-    path: PathBuf,
-    file: File,
+    area: AreaFile,
     /// Goes before the mapping that it watches over.
     guard: Guard,
     map: MmapRaw,
-    len: u64,
     persist: Persist,
     prefault: bool,
     /// Which chunks were faulted in, and the one that was asked for last.
@@ -66,7 +63,7 @@ pub struct MmapDevice {
     /// What msync has to be told of, where that is the way.
     dirty: Option<(u64, u64)>,
     /// What msync said when it failed, or what became of the area.
-    failed: Option<(io::ErrorKind, String)>,
+    failed: Failure,
     fences: u64,
 }
 
@@ -87,8 +84,8 @@ impl MmapDevice {
     /// As [`MmapDevice::open`].
     pub fn open_with(path: &Path, options: Mapping, flush: Flush) -> io::Result<Self> {
         let persist = Persist::new(flush)?;
-        let file = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path)?;
-        let kind = fs_kind(&file)?;
+        let area = AreaFile::open(path)?;
+        let kind = fs_kind(&area.file)?;
         if kind != FsKind::Memory {
             let why = if kind == FsKind::Dax {
                 "is on a DAX file system: mapping it safely needs MAP_SYNC, which this device lacks; use the pmem2 device, \
@@ -98,20 +95,18 @@ impl MmapDevice {
             };
             return Err(io::Error::new(io::ErrorKind::Unsupported, format!("{} {why}", path.display())));
         }
-        let len = file.metadata()?.len();
+        let len = area.len;
         // A hole in the file would be filled by the first write to it, and kill the process where the medium is full.
         if len > 0 {
-            fill_holes(&file, len)?;
+            fill_holes(&area.file, len)?;
         }
         let limit = usize::try_from(options.limit.max(len) + BEYOND).map_err(|_| io::ErrorKind::OutOfMemory)?;
-        let map = MmapOptions::new().len(limit).map_raw(&file)?;
+        let map = MmapOptions::new().len(limit).map_raw(&*area.file)?;
         let guard = Guard::new(map.as_ptr(), map.len())?;
         let mut device = Self {
-            path: path.to_owned(),
-            file,
+            area,
             guard,
             map,
-            len,
             persist,
             prefault: options.prefault,
             faulted: Vec::new(),
@@ -119,7 +114,7 @@ impl MmapDevice {
             line: [0; LINE],
             line_at: NO_LINE,
             dirty: None,
-            failed: None,
+            failed: Failure::default(),
             fences: 0,
         };
         if device.prefault {
@@ -128,19 +123,13 @@ impl MmapDevice {
         Ok(device)
     }
 
-    /// The path of the area.
-    #[must_use]
-    pub fn path(&self) -> &Path {
-        &self.path
-    }
-
     /// Streams `bytes`, whole lines to a whole line: nothing but the copy, the raw limit that stores are measured by.
     ///
     /// # Errors
     /// As [`Device::write`], and `InvalidInput` for what is not whole lines.
     #[inline]
     pub fn stream(&mut self, at: u64, bytes: &[u8]) -> io::Result<()> {
-        self.check(at, bytes.len())?;
+        self.area.check(at, bytes.len())?;
         if !at.is_multiple_of(LINE as u64) || !bytes.len().is_multiple_of(LINE) {
             return Err(io::ErrorKind::InvalidInput.into());
         }
@@ -154,26 +143,6 @@ impl MmapDevice {
         Ok(())
     }
 
-    fn check(&self, at: u64, len: usize) -> io::Result<()> {
-        if at.checked_add(len as u64).is_some_and(|end| end <= self.len) {
-            return Ok(());
-        }
-        let what = format!("{} bytes at {at} are beyond the {} of {}", len, self.len, self.path.display());
-        Err(io::Error::new(io::ErrorKind::UnexpectedEof, what))
-    }
-
-    /// What is refused after a failure: the medium's content is unknown.
-    #[cold]
-    fn refused(&self) -> io::Error {
-        let (kind, what) = self.failed.clone().unwrap_or((io::ErrorKind::Other, "the device failed".to_owned()));
-        io::Error::new(kind, what)
-    }
-
-    #[inline]
-    fn check_usable(&self) -> io::Result<()> {
-        if self.failed.is_none() { Ok(()) } else { Err(self.refused()) }
-    }
-
     /// Ends the device where a page of the area was lost: what is written there goes nowhere.
     #[inline]
     fn check_pages(&mut self) -> io::Result<()> {
@@ -182,15 +151,14 @@ impl MmapDevice {
 
     #[cold]
     fn lost_pages(&mut self) -> io::Error {
-        let lost = self.guard.lost(0..self.len).unwrap_or_default();
-        let what = || format!("{}: the memory at byte {lost} cannot be used", self.path.display());
+        let lost = self.guard.lost(0..self.area.len).unwrap_or_default();
+        let what = || format!("{}: the memory at byte {lost} cannot be used", self.area.path.display());
         let why = self.check_medium().map_or_else(|error| error.to_string(), |()| what());
-        self.failed.get_or_insert((io::ErrorKind::Other, why));
-        self.refused()
+        self.failed.note(io::ErrorKind::Other, why)
     }
 
     fn mark_dirty(&mut self, at: u64, end: u64) -> io::Result<()> {
-        self.check_usable()?;
+        self.failed.check()?;
         let (from, to) = self.dirty.unwrap_or((at, end));
         self.dirty = Some((from.min(at), to.max(end)));
         Ok(())
@@ -198,18 +166,15 @@ impl MmapDevice {
 
     #[cold]
     fn msync(&mut self) -> io::Result<()> {
-        self.check_usable()?;
+        self.failed.check()?;
         let Some((from, to)) = self.dirty.take() else { return Ok(()) };
-        if let Err(error) = self.map.flush_range(from as usize, (to - from) as usize) {
-            self.failed = Some((error.kind(), format!("{}: msync: {error}", self.path.display())));
-            return Err(self.refused());
-        }
-        Ok(())
+        let flushed = self.map.flush_range(from as usize, (to - from) as usize);
+        flushed.map_err(|error| self.failed.note(error.kind(), format!("{}: msync: {error}", self.area.path.display())))
     }
 
     /// Faults in the pages of a range. Where that fails, the writes themselves do it, one page at a time.
     fn fault_in(&mut self, from: u64, to: u64) {
-        let to = to.min(self.len);
+        let to = to.min(self.area.len);
         if to > from {
             let _ = self.map.advise_range(Advice::PopulateWrite, from as usize, (to - from) as usize);
         }
@@ -307,23 +272,23 @@ impl Device for MmapDevice {
     }
 
     fn len(&self) -> u64 {
-        self.len
+        self.area.len
     }
 
     fn grow(&mut self, len: u64) -> io::Result<()> {
-        self.check_usable()?;
-        if len <= self.len {
+        self.failed.check()?;
+        if len <= self.area.len {
             return Ok(());
         }
         if len > self.map.len() as u64 {
-            let what = format!("{} may not grow beyond {} bytes", self.path.display(), self.map.len());
+            let what = format!("{} may not grow beyond {} bytes", self.area.path.display(), self.map.len());
             return Err(io::Error::new(io::ErrorKind::StorageFull, what));
         }
         // Or what was cut off would come back as zeros.
         self.check_medium()?;
-        allocate(&self.file, self.len, len)?;
-        let from = self.len;
-        self.len = len;
+        allocate(&self.area.file, self.area.len, len)?;
+        let from = self.area.len;
+        self.area.len = len;
         if self.prefault {
             self.fault_in(from, len);
         }
@@ -333,7 +298,7 @@ impl Device for MmapDevice {
     #[inline]
     fn write(&mut self, at: u64, parts: &[&[u8]]) -> io::Result<()> {
         let total = parts.iter().map(|part| part.len()).sum();
-        self.check(at, total)?;
+        self.area.check(at, total)?;
         if total == 0 {
             return Ok(());
         }
@@ -367,24 +332,20 @@ impl Device for MmapDevice {
 
     #[inline]
     fn fenced(&mut self) -> io::Result<FenceId> {
-        self.check_usable()?;
+        self.failed.check()?;
         Ok(FenceId(self.fences))
     }
 
     fn wait(&mut self, _fence: FenceId) -> io::Result<()> {
-        self.check_usable()
+        self.failed.check()
     }
 
     fn check_medium(&self) -> io::Result<()> {
-        check_file(&self.path, &self.file, self.len)
-    }
-
-    fn on_fenced(&mut self, _wake: Box<dyn Fn() + Send + Sync>) {
-        // A fence is done when `fence` returns, so there is nothing to call for.
+        self.area.check_medium()
     }
 
     fn read(&self, at: u64, into: &mut [u8]) -> io::Result<()> {
-        self.check(at, into.len())?;
+        self.area.check(at, into.len())?;
         // SAFETY: the range was checked, and nothing writes to it while `self` is borrowed.
         into.copy_from_slice(unsafe { std::slice::from_raw_parts(self.map.as_ptr().add(at as usize), into.len()) });
         Ok(())
@@ -392,18 +353,18 @@ impl Device for MmapDevice {
 
     #[inline]
     fn slice(&self, at: u64, len: usize) -> Option<&[u8]> {
-        self.check(at, len).ok()?;
+        self.area.check(at, len).ok()?;
         // SAFETY: the range was checked. Writing takes `&mut self`, so the bytes do not change while the slice lives;
         // other processes are kept out by the lock on the store's folder.
         Some(unsafe { std::slice::from_raw_parts(self.map.as_ptr().add(at as usize), len) })
     }
 
     fn is_blank(&self, at: u64, len: u64) -> bool {
-        super::has_hole(&self.file, at, len)
+        self.area.has_hole(at, len)
     }
 
     fn will_read(&self, at: u64, len: u64) {
-        let len = len.min(self.len.saturating_sub(at));
+        let len = len.min(self.area.len.saturating_sub(at));
         if len > 0 {
             // Where this is not possible, each page is faulted in when it is read: slower, and as good.
             let _ = self.map.advise_range(Advice::PopulateRead, at as usize, len as usize);
@@ -412,7 +373,7 @@ impl Device for MmapDevice {
 
     fn reader(&self) -> io::Result<Arc<dyn AreaReader>> {
         // The file and the mapping are the same pages, and reading the file needs no promise about concurrent writes.
-        Ok(Arc::new(super::FileReader(Arc::new(self.file.try_clone()?))))
+        Ok(Arc::new(self.area.clone()))
     }
 }
 

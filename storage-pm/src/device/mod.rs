@@ -6,14 +6,15 @@
 
 use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::{FileExt, FileTypeExt, MetadataExt};
+use std::os::unix::fs::FileTypeExt;
 use std::path::Path;
 use std::sync::Arc;
 
 use flexlog_protocol::disk;
 use flexlog_protocol::media::{AreaReader, Device, FenceId};
-use rustix::fs::{AtFlags, Mode, OFlags, SeekFrom, StatxAttributes, StatxFlags, open, openat, statx};
+use rustix::fs::{AtFlags, Mode, OFlags, StatxAttributes, StatxFlags, open, openat, statx};
 
+mod area;
 pub mod file;
 mod guard;
 pub mod mmap;
@@ -25,6 +26,7 @@ mod pmem2_sys;
 pub mod sim;
 mod space;
 
+pub(crate) use area::{AreaFile, Failure};
 pub use file::FileDevice;
 pub use mmap::{Mapping, MmapDevice};
 pub use persist::Flush;
@@ -88,42 +90,6 @@ pub fn device_for(folder: &Path) -> io::Result<DeviceKind> {
         FsKind::Dax if cfg!(feature = "pmem2") => DeviceKind::Pmem2,
         FsKind::Dax | FsKind::Disk => DeviceKind::File,
     })
-}
-
-/// Whether a file says that it has no data in this range.
-fn has_hole(file: &File, at: u64, len: u64) -> bool {
-    match rustix::fs::seek(file, SeekFrom::Data(at)) {
-        Ok(data) => data >= at + len,
-        Err(error) => error == rustix::io::Errno::NXIO,
-    }
-}
-
-/// Looks whether the area at `path`, which is open as `file`, is still there, and not shorter than `len`.
-fn check_file(path: &Path, file: &File, len: u64) -> io::Result<()> {
-    let gone = |what: &str| {
-        let what = format!("{} {what} while it was in use", path.display());
-        Err(io::Error::new(io::ErrorKind::NotFound, what))
-    };
-    let open = file.metadata()?;
-    if open.is_file() && open.len() < len {
-        return gone(&format!("was cut to {} of {len} bytes", open.len()));
-    }
-    match fs::metadata(path) {
-        Ok(found) if (found.dev(), found.ino()) == (open.dev(), open.ino()) => Ok(()),
-        Ok(_) => gone("was replaced by another file"),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => gone("was removed"),
-        // It cannot be looked at now, which says nothing about the file.
-        Err(_) => Ok(()),
-    }
-}
-
-/// Reads an area through its file.
-struct FileReader(Arc<File>);
-
-impl AreaReader for FileReader {
-    fn read(&self, at: u64, into: &mut [u8]) -> io::Result<()> {
-        self.0.read_exact_at(into, at)
-    }
 }
 
 /// A file in `folder` that has no name and goes when it is closed: only regular files say that they are DAX, folders on

@@ -10,11 +10,11 @@
 #![allow(unsafe_code)]
 
 use std::ffi::{CStr, c_int};
-use std::fs::{File, OpenOptions};
+use std::fs::File;
 use std::io;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::FileTypeExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::ptr::{NonNull, null_mut};
 use std::sync::Arc;
 
@@ -24,7 +24,7 @@ use rustix::fs::{FallocateFlags, fallocate};
 use super::guard::Guard;
 use super::persist::LINE;
 use super::pmem2_sys as sys;
-use super::{FsKind, check_file, fs_kind};
+use super::{AreaFile, FsKind, fs_kind};
 
 /// Whole lines of a part are streamed where they are more bytes than this; all else is copied, and written back together
 /// with its neighbours. It is where libpmem2 itself begins to stream.
@@ -245,8 +245,7 @@ impl Drop for Map {
 /// See the module.
 #[derive(Debug)]
 pub struct Pmem2Device {
-    path: PathBuf,
-    file: File,
+    area: AreaFile,
     /// What it is, human-readable.
     medium: String,
     /// A devdax device does not grow.
@@ -254,7 +253,6 @@ pub struct Pmem2Device {
     /// `None` while the area is empty. Shared, so that a reader of durable bytes can keep the mapping that it reads from
     /// while the area grows.
     map: Option<Arc<Map>>,
-    len: u64,
     fences: u64,
 }
 
@@ -267,19 +265,20 @@ impl Pmem2Device {
     pub fn open(path: &Path) -> io::Result<Self> {
         let what = path.display().to_string();
         let is_new = !path.try_exists()?;
-        let file = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path)?;
+        let area = AreaFile::open(path)?;
+        let file = &*area.file;
         let metadata = file.metadata()?;
         let fixed = metadata.file_type().is_char_device();
         if !fixed && !metadata.is_file() {
             let what = format!("{what} is neither a file nor a devdax device");
             return Err(io::Error::new(io::ErrorKind::Unsupported, what));
         }
-        let len = if fixed { Source::new(&file, &what)?.size(&what)? } else { metadata.len() };
+        let len = if fixed { Source::new(file, &what)?.size(&what)? } else { metadata.len() };
         if !fixed {
             // A hole in the file would be filled by the first write to it, and kill the process where there is no room.
-            allocate(&file, 0, if len == 0 { PROBE } else { len }, &what)?;
+            allocate(file, 0, if len == 0 { PROBE } else { len }, &what)?;
         }
-        let map = Map::new(&file, len, &what).inspect_err(|_| {
+        let map = Map::new(file, len, &what).inspect_err(|_| {
             // The file shall be as it was; the error that counts is the one above.
             if len == 0 && !fixed {
                 let _ = file.set_len(0);
@@ -288,7 +287,7 @@ impl Pmem2Device {
                 }
             }
         })?;
-        let medium = medium(&file, fixed, map.granularity)?;
+        let medium = medium(file, fixed, map.granularity)?;
         let map = if len == 0 {
             drop(map);
             file.set_len(0)?;
@@ -300,19 +299,9 @@ impl Pmem2Device {
             // The bytes are the device's business, and so is the name that they are found by.
             File::open(if folder.as_os_str().is_empty() { Path::new(".") } else { folder })?.sync_all()?;
         }
-        Ok(Self { path: path.to_owned(), file, medium, fixed, map, len, fences: 0 })
+        Ok(Self { area: AreaFile { len, ..area }, medium, fixed, map, fences: 0 })
     }
 
-    fn check(&self, at: u64, len: usize) -> io::Result<()> {
-        if at.checked_add(len as u64).is_some_and(|end| end <= self.len) {
-            return Ok(());
-        }
-        let what = format!("{len} bytes at {at} are beyond the {} of {}", self.len, self.path.display());
-        Err(io::Error::new(io::ErrorKind::UnexpectedEof, what))
-    }
-}
-
-impl Pmem2Device {
     /// Pages were lost. Where it is one of those that were just written, what was written is lost too. A bad block among what
     /// is only read is damage to the records that are in it, and they are repaired elsewhere.
     #[cold]
@@ -320,7 +309,7 @@ impl Pmem2Device {
         self.check_medium()?;
         match self.map.as_ref().and_then(|map| map.guard.lost(at..at + len)) {
             Some(lost) => {
-                let what = format!("{}: the memory at byte {lost} cannot be written", self.path.display());
+                let what = format!("{}: the memory at byte {lost} cannot be written", self.area.path.display());
                 Err(io::Error::other(what))
             }
             None => Ok(()),
@@ -364,30 +353,30 @@ impl Device for Pmem2Device {
     }
 
     fn len(&self) -> u64 {
-        self.len
+        self.area.len
     }
 
     fn grow(&mut self, len: u64) -> io::Result<()> {
-        if len <= self.len {
+        if len <= self.area.len {
             return Ok(());
         }
-        let what = self.path.display().to_string();
+        let what = self.area.path.display().to_string();
         if self.fixed {
-            let what = format!("{what} is a device of {} bytes and cannot grow to {len}", self.len);
+            let what = format!("{what} is a device of {} bytes and cannot grow to {len}", self.area.len);
             return Err(io::Error::new(io::ErrorKind::StorageFull, what));
         }
         // Or what was cut off would come back as zeros.
         self.check_medium()?;
-        allocate(&self.file, self.len, len, &what)?;
+        allocate(&self.area.file, self.area.len, len, &what)?;
         // MAP_SYNC makes durable where the blocks are, but not how long the file is.
-        self.file.sync_data()?;
-        self.map = Some(Arc::new(Map::new(&self.file, len, &what)?));
-        self.len = len;
+        self.area.file.sync_data()?;
+        self.map = Some(Arc::new(Map::new(&self.area.file, len, &what)?));
+        self.area.len = len;
         Ok(())
     }
 
     fn write(&mut self, at: u64, parts: &[&[u8]]) -> io::Result<()> {
-        self.check(at, parts.iter().map(|part| part.len()).sum())?;
+        self.area.check(at, parts.iter().map(|part| part.len()).sum())?;
         if let Some(map) = &self.map {
             // SAFETY: the range was checked, and `len` is within the mapping. Slices of it end before this takes
             // `&mut self`, and other processes are kept out by the lock on the store's folder.
@@ -416,15 +405,11 @@ impl Device for Pmem2Device {
     }
 
     fn check_medium(&self) -> io::Result<()> {
-        check_file(&self.path, &self.file, self.len)
-    }
-
-    fn on_fenced(&mut self, _wake: Box<dyn Fn() + Send + Sync>) {
-        // A fence is done when `fence` returns, so there is nothing to call for.
+        self.area.check_medium()
     }
 
     fn read(&self, at: u64, into: &mut [u8]) -> io::Result<()> {
-        self.check(at, into.len())?;
+        self.area.check(at, into.len())?;
         if let Some(bytes) = self.slice(at, into.len()) {
             into.copy_from_slice(bytes);
         }
@@ -432,7 +417,7 @@ impl Device for Pmem2Device {
     }
 
     fn slice(&self, at: u64, len: usize) -> Option<&[u8]> {
-        self.check(at, len).ok()?;
+        self.area.check(at, len).ok()?;
         // SAFETY: the range was checked, and `len` is within the mapping. Writing takes `&mut self`, so the bytes do not
         // change while the slice lives.
         self.map.as_ref().map_or(Some(&[]), |map| Some(unsafe { map.bytes(at as usize, len) }))
@@ -441,8 +426,8 @@ impl Device for Pmem2Device {
     fn reader(&self) -> io::Result<Arc<dyn AreaReader>> {
         match &self.map {
             // A device file cannot be read, only mapped.
-            Some(map) if self.fixed => Ok(Arc::new(MapReader { map: Arc::clone(map), len: self.len })),
-            _ => Ok(Arc::new(super::FileReader(Arc::new(self.file.try_clone()?)))),
+            Some(map) if self.fixed => Ok(Arc::new(MapReader { map: Arc::clone(map), len: self.area.len })),
+            _ => Ok(Arc::new(self.area.clone())),
         }
     }
 }

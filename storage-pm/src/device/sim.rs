@@ -8,9 +8,10 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use flexlog_protocol::media::{AreaReader, Device, FenceId};
+use parking_lot::{Mutex, MutexGuard};
 
 /// The pseudo-random numbers of one seed: SplitMix64 (Steele, Lea, Flood, OOPSLA 2014).
 #[derive(Clone, Debug)]
@@ -50,7 +51,7 @@ type Wake = Arc<dyn Fn() + Send + Sync>;
 struct State {
     /// What a reader sees.
     seen: Vec<u8>,
-    /// What the last fence that is done left; of the one that failed, some pages.
+    /// What the last fence that is done left; of the one that failed, some pages. As long as `seen`.
     kept: Vec<u8>,
     /// Writes since then, in order, each with the fence that covers it once that was asked for.
     writes: Vec<(Option<u64>, u64, Vec<u8>)>,
@@ -78,9 +79,58 @@ impl std::fmt::Debug for SimMedia {
 }
 
 impl State {
+    fn check(&self) -> io::Result<()> {
+        if self.broken { Err(io::Error::other("the simulated medium failed")) } else { Ok(()) }
+    }
+
+    fn grow(&mut self, len: u64) -> io::Result<()> {
+        self.check()?;
+        if len > self.seen.len() as u64 {
+            if len > self.limit {
+                return Err(io::Error::new(io::ErrorKind::StorageFull, "the simulated medium is full"));
+            }
+            self.seen.resize(len as usize, 0);
+            self.kept.resize(len as usize, 0);
+        }
+        Ok(())
+    }
+
+    fn write(&mut self, at: u64, parts: &[&[u8]]) -> io::Result<()> {
+        self.write_count += 1;
+        self.broken |= self.break_at_write.is_some_and(|n| self.write_count >= n);
+        self.check()?;
+        let bytes = parts.concat();
+        let end = at.checked_add(bytes.len() as u64).filter(|end| *end <= self.seen.len() as u64);
+        let Some(end) = end else { return Err(beyond(at, bytes.len(), self.seen.len())) };
+        self.seen[at as usize..end as usize].copy_from_slice(&bytes);
+        self.writes.push((None, at, bytes));
+        Ok(())
+    }
+
+    fn fence(&mut self) -> io::Result<FenceId> {
+        let fence = self.started + 1;
+        if !self.broken && self.break_at_fence.is_some_and(|n| fence >= n) {
+            self.broken = true;
+            self.lose();
+        }
+        self.check()?;
+        if self.done < self.started {
+            return Err(io::Error::other("a fence was started while another is under way"));
+        }
+        self.started = fence;
+        if self.fences == Fences::Lying {
+            self.done = fence;
+            return Ok(FenceId(fence));
+        }
+        self.writes.iter_mut().for_each(|write| write.0 = write.0.or(Some(fence)));
+        if self.fences == Fences::AtOnce {
+            self.settle(fence);
+        }
+        Ok(FenceId(fence))
+    }
+
     fn settle(&mut self, upto: u64) {
-        let Self { kept, seen, writes, .. } = self;
-        kept.resize(seen.len(), 0);
+        let Self { kept, writes, .. } = self;
         writes.retain(|(fence, at, bytes)| {
             let covered = fence.is_some_and(|fence| fence <= upto);
             if covered {
@@ -95,7 +145,6 @@ impl State {
     fn lose(&mut self) {
         let mut draw = SplitMix(self.started ^ self.write_count << 16);
         let odds = draw.draw() % 3;
-        self.kept.resize(self.seen.len(), 0);
         let pages: BTreeSet<usize> = self.writes.drain(..).flat_map(|(_, at, bytes)| pages(at, bytes.len())).collect();
         for page in pages.into_iter().filter(|_| draw.draw() % 2 < odds) {
             let range = page * PAGE..((page + 1) * PAGE).min(self.seen.len());
@@ -113,13 +162,11 @@ impl SimMedia {
     /// An empty medium that takes `limit` bytes.
     #[must_use]
     pub fn new(limit: u64) -> Self {
-        let media = Self::default();
-        media.state().limit = limit;
-        media
+        Self::of(Vec::new(), limit)
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// A device on this medium. At most one is used at a time.
@@ -174,7 +221,6 @@ impl SimMedia {
         let mut draw = SplitMix(seed);
         let state = self.state();
         let mut kept = state.kept.clone();
-        kept.resize(state.seen.len(), 0);
         let grain = [8, 8, 64, 64, 4096][(draw.draw() % 5) as usize];
         // Out of 8: from nothing to everything.
         let odds = draw.draw() % 9;
@@ -208,7 +254,6 @@ impl SimMedia {
         let lines = self.lines();
         let state = self.state();
         let mut kept = state.kept.clone();
-        kept.resize(state.seen.len(), 0);
         for (_, line) in lines.iter().enumerate().filter(|(bit, _)| *bit < 64 && choice >> bit & 1 == 1) {
             let (from, to) = ((line * LINE) as usize, (((line + 1) * LINE) as usize).min(kept.len()));
             kept[from..to].copy_from_slice(&state.seen[from..to]);
@@ -219,8 +264,7 @@ impl SimMedia {
     /// The medium as it is, what is not fenced included, and apart from this one from now on.
     #[must_use]
     pub fn snapshot(&self) -> Self {
-        let state = State { step: None, wake: None, ..self.state().clone() };
-        Self(Arc::new(Mutex::new(state)))
+        Self::with(State { step: None, wake: None, ..self.state().clone() })
     }
 
     /// Has `step` called after each write, fence and growth.
@@ -228,35 +272,29 @@ impl SimMedia {
         self.state().step = Some(step.into());
     }
 
-    fn stepped(&self) {
+    /// Runs `change`, and the observer if it went well.
+    fn step<T>(&self, change: impl FnOnce(&mut State) -> io::Result<T>) -> io::Result<T> {
+        let done = change(&mut self.state())?;
         let step = self.state().step.clone();
-        if let Some(step) = step {
-            step();
-        }
+        step.inspect(|step| step());
+        Ok(done)
     }
 
     /// A new medium that is as the next process finds this one: the last one died, the machine did not.
     #[must_use]
     pub fn copy(&self) -> Self {
         let state = self.state();
-        let media = Self::of(state.seen.clone(), state.limit);
-        {
-            let mut copy = media.state();
-            copy.kept.clone_from(&state.kept);
-            copy.kept.resize(state.seen.len(), 0);
-            copy.writes.extend(state.writes.iter().map(|(_, at, bytes)| (None, *at, bytes.clone())));
-        }
-        media
+        let writes = state.writes.iter().map(|(_, at, bytes)| (None, *at, bytes.clone())).collect();
+        let (seen, kept) = (state.seen.clone(), state.kept.clone());
+        Self::with(State { seen, kept, writes, limit: state.limit, ..State::default() })
     }
 
     fn of(bytes: Vec<u8>, limit: u64) -> Self {
-        let media = Self::new(limit);
-        {
-            let mut state = media.state();
-            state.seen.clone_from(&bytes);
-            state.kept = bytes;
-        }
-        media
+        Self::with(State { seen: bytes.clone(), kept: bytes, limit, ..State::default() })
+    }
+
+    fn with(state: State) -> Self {
+        Self(Arc::new(Mutex::new(state)))
     }
 
     /// What a reader sees.
@@ -273,8 +311,6 @@ impl SimMedia {
         let mut state = self.state();
         let range = at as usize..at as usize + bytes.len();
         state.seen[range.clone()].copy_from_slice(bytes);
-        let len = state.seen.len();
-        state.kept.resize(len, 0);
         state.kept[range].copy_from_slice(bytes);
         // What is yet to be made durable is what it is now.
         let State { seen, writes, .. } = &mut *state;
@@ -289,77 +325,8 @@ impl SimMedia {
 #[derive(Debug)]
 pub struct SimDevice(SimMedia);
 
-impl SimDevice {
-    /// The medium that it is on.
-    #[must_use]
-    pub fn media(&self) -> SimMedia {
-        self.0.clone()
-    }
-}
-
-fn broken() -> io::Error {
-    io::Error::other("the simulated medium failed")
-}
-
 fn beyond(at: u64, len: usize, end: usize) -> io::Error {
     io::Error::new(io::ErrorKind::UnexpectedEof, format!("{len} bytes at {at} are beyond the {end} of the medium"))
-}
-
-impl SimDevice {
-    fn do_grow(&mut self, len: u64) -> io::Result<()> {
-        let mut state = self.0.state();
-        if state.broken {
-            return Err(broken());
-        }
-        if len > state.seen.len() as u64 {
-            if len > state.limit {
-                return Err(io::Error::new(io::ErrorKind::StorageFull, "the simulated medium is full"));
-            }
-            state.seen.resize(len as usize, 0);
-        }
-        Ok(())
-    }
-
-    fn do_write(&mut self, at: u64, parts: &[&[u8]]) -> io::Result<()> {
-        let mut state = self.0.state();
-        state.write_count += 1;
-        state.broken |= state.break_at_write.is_some_and(|n| state.write_count >= n);
-        if state.broken {
-            return Err(broken());
-        }
-        let bytes = parts.concat();
-        let end = at.checked_add(bytes.len() as u64).filter(|end| *end <= state.seen.len() as u64);
-        let Some(end) = end else { return Err(beyond(at, bytes.len(), state.seen.len())) };
-        state.seen[at as usize..end as usize].copy_from_slice(&bytes);
-        state.writes.push((None, at, bytes));
-        Ok(())
-    }
-
-    fn do_fence(&mut self) -> io::Result<FenceId> {
-        let mut state = self.0.state();
-        let fence = state.started + 1;
-        if state.broken {
-            return Err(broken());
-        }
-        if state.break_at_fence.is_some_and(|n| fence >= n) {
-            state.broken = true;
-            state.lose();
-            return Err(broken());
-        }
-        if state.done < state.started {
-            return Err(io::Error::other("a fence was started while another is under way"));
-        }
-        state.started = fence;
-        if state.fences == Fences::Lying {
-            state.done = fence;
-            return Ok(FenceId(fence));
-        }
-        state.writes.iter_mut().for_each(|write| write.0 = write.0.or(Some(fence)));
-        if state.fences == Fences::AtOnce {
-            state.settle(fence);
-        }
-        Ok(FenceId(fence))
-    }
 }
 
 impl Device for SimDevice {
@@ -372,27 +339,25 @@ impl Device for SimDevice {
     }
 
     fn grow(&mut self, len: u64) -> io::Result<()> {
-        self.do_grow(len).inspect(|()| self.0.stepped())
+        self.0.step(|state| state.grow(len))
     }
 
     fn write(&mut self, at: u64, parts: &[&[u8]]) -> io::Result<()> {
-        self.do_write(at, parts).inspect(|()| self.0.stepped())
+        self.0.step(|state| state.write(at, parts))
     }
 
     fn fence(&mut self) -> io::Result<FenceId> {
-        self.do_fence().inspect(|_| self.0.stepped())
+        self.0.step(State::fence)
     }
 
     fn fenced(&mut self) -> io::Result<FenceId> {
         let state = self.0.state();
-        if state.broken { Err(broken()) } else { Ok(FenceId(state.done)) }
+        state.check().map(|()| FenceId(state.done))
     }
 
     fn wait(&mut self, fence: FenceId) -> io::Result<()> {
         let mut state = self.0.state();
-        if state.broken {
-            return Err(broken());
-        }
+        state.check()?;
         if state.done < fence.0 {
             let upto = state.started;
             state.settle(upto);
@@ -406,7 +371,6 @@ impl Device for SimDevice {
         let mut state = self.0.state();
         if state.fences != Fences::Lying {
             let State { seen, kept, .. } = &mut *state;
-            kept.resize(seen.len(), 0);
             seen.clone_from(kept);
         }
         Ok(())
@@ -424,12 +388,8 @@ impl Device for SimDevice {
         Ok(())
     }
 
-    fn slice(&self, _at: u64, _len: usize) -> Option<&[u8]> {
-        None
-    }
-
     fn reader(&self) -> io::Result<Arc<dyn AreaReader>> {
-        Ok(Arc::new(self.media()))
+        Ok(Arc::new(self.0.clone()))
     }
 }
 

@@ -33,6 +33,12 @@ struct Inode {
     handle: Arc<()>,
 }
 
+/// What a punch that is kept leaves of a file.
+fn punch(bytes: &mut [u8], (from, to): (usize, usize)) {
+    let to = to.min(bytes.len());
+    bytes[from.min(to)..to].fill(0);
+}
+
 impl Inode {
     fn pages(&self) -> u64 {
         (self.seen.len().div_ceil(PAGE) - self.holes.len()) as u64
@@ -190,12 +196,7 @@ impl SimFolder {
                 }
                 at += n;
             }
-            for (from, to) in &inode.punches {
-                if next(2) == 0 {
-                    let to = (*to).min(bytes.len());
-                    bytes[(*from).min(to)..to].fill(0);
-                }
-            }
+            inode.punches.iter().filter(|_| next(2) == 0).for_each(|range| punch(&mut bytes, *range));
             bytes
         };
         self.0.lock().image(|| next(8) < names, file)
@@ -229,12 +230,7 @@ impl SimFolder {
                     bytes[from..to].copy_from_slice(&inode.seen[from..to]);
                 }
             }
-            for (from, to) in &inode.punches {
-                if next() {
-                    let to = (*to).min(bytes.len());
-                    bytes[(*from).min(to)..to].fill(0);
-                }
-            }
+            inode.punches.iter().filter(|_| next()).for_each(|range| punch(&mut bytes, *range));
             bytes
         };
         self.0.lock().image(next, file)
@@ -418,10 +414,7 @@ impl Folder for SimFolder {
             state.ops.clear();
             // A file system's journal has what went before, so punches are in it.
             for inode in state.inodes.values_mut() {
-                for (from, to) in std::mem::take(&mut inode.punches) {
-                    let to = to.min(inode.kept.len());
-                    inode.kept[from.min(to)..to].fill(0);
-                }
+                inode.punches.drain(..).for_each(|range| punch(&mut inode.kept, range));
             }
             state.collect();
             Ok(())
