@@ -43,12 +43,14 @@
 //!                                trim: color 8, upto 8; each truncate: place u64, upto 8; the replica's state
 //! ```
 
+use std::ops::Range;
+
 use bytes::{Buf, Bytes};
 use flexlog_protocol::checksum::crc32c;
 use flexlog_protocol::peer::Staged;
 use flexlog_protocol::{
     Append, Assign, Body, Color, Condition, Entry, Epoch, Extended, Guard, Incarnation, Lsn, Marks, Note, Position,
-    Record, ReplicaId, SeqNum, SessionId, ShardId, Tag, Token, View, ViewNumber, limits,
+    Record, ReplicaId, SeqNum, SessionId, Tag, Token, View, ViewNumber, limits,
 };
 use uuid::Uuid;
 
@@ -114,10 +116,7 @@ impl<'a> Cursor<'a> {
     }
 
     fn token(&mut self) -> Option<Token> {
-        let shard = ShardId(self.u32()?);
-        let epoch = Epoch(self.u32()?);
-        let lsn = Lsn(self.u64()?);
-        Some(Token { shard, session: SessionId { epoch, lsn }, seq: self.u64()? })
+        Token::from_bytes(self.take(24)?)
     }
 
     fn color(&mut self) -> Option<Color> {
@@ -139,15 +138,6 @@ impl<'a> Cursor<'a> {
     fn end(&self) -> Option<()> {
         self.0.is_empty().then_some(())
     }
-}
-
-fn token_bytes(token: Token) -> [u8; 24] {
-    let mut bytes = [0; 24];
-    bytes[..4].copy_from_slice(&token.shard.0.to_le_bytes());
-    bytes[4..8].copy_from_slice(&token.session.epoch.0.to_le_bytes());
-    bytes[8..16].copy_from_slice(&token.session.lsn.0.to_le_bytes());
-    bytes[16..].copy_from_slice(&token.seq.to_le_bytes());
-    bytes
 }
 
 /// Bytes of the body of an append, records included.
@@ -180,7 +170,7 @@ fn condition_len(append: &Append) -> usize {
 /// Appends the body of an append up to its records.
 pub(crate) fn put_staged_head(into: &mut Vec<u8>, append: &Append) {
     let mut meta = [0; STAGED_META];
-    meta[..24].copy_from_slice(&token_bytes(append.token()));
+    meta[..24].copy_from_slice(&append.token().to_bytes());
     meta[24..32].copy_from_slice(&append.color().0.to_le_bytes());
     meta[32..40].copy_from_slice(&append.digest().to_le_bytes());
     let (condition_len, tags_len) = (condition_len(append), tags_len(append));
@@ -293,6 +283,20 @@ impl StagedMeta {
         self.table_at() + ROW * self.staged.records as usize
     }
 
+    /// Where in the body the record `index` is, and its checksum. `None`: the table has no such record within the body.
+    pub(crate) fn record(&self, body: &[u8], index: u32) -> Option<(Range<usize>, u32)> {
+        let (table, start) = (body.get(self.table_at()..self.records_at())?, self.records_at());
+        let from = if index == 0 { 0 } else { row(table, index as usize - 1)?.0 };
+        let (to, crc) = row(table, index as usize)?;
+        let range = start.checked_add(from as usize)?..start.checked_add(to as usize)?;
+        body.get(range.clone()).map(|_| (range, crc))
+    }
+
+    /// The same of all records, in order.
+    pub(crate) fn records(self, body: &[u8]) -> impl Iterator<Item = Option<(Range<usize>, u32)>> {
+        (0..self.staged.records).map(move |index| self.record(body, index))
+    }
+
     fn condition(&self, body: &[u8]) -> Option<Option<Guard>> {
         if self.condition_len == 0 {
             return Some(None);
@@ -335,16 +339,8 @@ pub(crate) fn row(bytes: &[u8], index: usize) -> Option<(u32, u32)> {
 /// Which of the records in the body of an entry are damaged.
 pub(crate) fn damaged_records(body: &[u8]) -> Vec<u32> {
     let Some(meta) = StagedMeta::decode(body) else { return Vec::new() };
-    let (table, records) = (body.get(meta.table_at()..), body.get(meta.records_at()..));
-    let (Some(table), Some(records)) = (table, records) else { return Vec::new() };
-    let mut from = 0;
-    let mut is_damaged = |index: &u32| {
-        let Some((end, crc)) = row(table, *index as usize) else { return true };
-        let record = records.get(from..end as usize);
-        from = end as usize;
-        record.is_none_or(|record| crc32c(record) != crc)
-    };
-    (0..meta.staged.records).filter(|index| is_damaged(index)).collect()
+    let is_damaged = |index: &u32| meta.record(body, *index).is_none_or(|(range, crc)| crc32c(&body[range]) != crc);
+    (0..meta.staged.records).filter(is_damaged).collect()
 }
 
 /// A record from its encoded form. `None`: its checksum does not match, or it is no record.
@@ -366,21 +362,15 @@ pub(crate) fn decode_record(encoded: Bytes, crc: u32) -> Option<Record> {
 pub(crate) fn decode_append(body: Bytes) -> Option<Append> {
     let meta = StagedMeta::decode(&body)?;
     let marks = meta.marks(&body)?;
-    let table = body.get(meta.table_at()..meta.records_at())?;
-    let mut records = Vec::with_capacity(meta.staged.records as usize);
-    let mut from = meta.records_at();
-    for index in 0..meta.staged.records as usize {
-        let (end, crc) = row(table, index)?;
-        let end = meta.records_at().checked_add(end as usize)?;
-        if from > end || end > body.len() {
-            return None;
-        }
-        records.push(decode_record(body.slice(from..end), crc)?);
-        from = end;
+    let (mut records, mut end) = (Vec::with_capacity(meta.staged.records as usize), 0);
+    for record in meta.records(&body) {
+        let (range, crc) = record?;
+        end = range.end;
+        records.push(decode_record(body.slice(range), crc)?);
     }
     let append = Append::guarded(meta.staged.token, meta.staged.color, marks.condition.clone(), records).ok()?;
     let same = append.digest() == meta.staged.digest && append.marks() == marks;
-    (from == body.len() && same).then_some(append)
+    (end == body.len() && same).then_some(append)
 }
 
 /// Bytes of the body of a shard-log entry.
@@ -424,7 +414,7 @@ pub(crate) fn put_entry(into: &mut Vec<u8>, entry: &Entry) {
         Body::Assign(assigns) => {
             for assign in assigns {
                 let mut bytes = [0; ASSIGN];
-                bytes[..24].copy_from_slice(&token_bytes(assign.token));
+                bytes[..24].copy_from_slice(&assign.token.to_bytes());
                 bytes[24..32].copy_from_slice(&assign.color.0.to_le_bytes());
                 bytes[32..40].copy_from_slice(&assign.first.to_raw().to_le_bytes());
                 bytes[40..44].copy_from_slice(&assign.tokens.to_le_bytes());

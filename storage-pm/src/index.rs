@@ -165,6 +165,13 @@ impl Index {
         }
     }
 
+    /// The records with the numbers from `first` on have these tags: which of them, and the tag.
+    pub(crate) fn tag_all(&mut self, color: Color, first: SeqNum, tags: &[(u32, Tag)]) {
+        for (nth, tag) in tags {
+            first.plus(*nth).into_iter().for_each(|number| self.tag(color, number, tag));
+        }
+    }
+
     /// The tags of the record that a number names.
     pub(crate) fn tags_of(&self, color: Color, number: SeqNum) -> impl Iterator<Item = Tag> {
         self.get(color).and_then(ColorIndex::tagged).into_iter().flat_map(move |tagged| tagged.tags_of(number))

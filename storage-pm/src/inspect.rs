@@ -7,6 +7,7 @@
 //! with its file and offset.
 
 mod area;
+mod lines;
 mod numbers;
 mod report;
 mod ssd;
@@ -25,9 +26,10 @@ use crate::open::{Owner, find_superblock};
 use crate::ssd::{DirFolder, Folder, Reading, Writing};
 use crate::superblock;
 
-pub use area::list_entries;
+pub use crate::superblock::Superblock;
+pub use lines::list_entries;
 pub use report::{
-    Checkpoint, ColorReport, EntryLine, Finding, Identity, KINDS, LogEnd, Numbers, Report, SegmentReport, SegmentState,
+    Checkpoint, ColorReport, EntryLine, Finding, KINDS, LogEnd, Numbers, Report, SegmentReport, SegmentState,
     SsdFileReport, SsdReport, SuperblockCopy,
 };
 

@@ -20,6 +20,7 @@
 
 use flexlog_protocol::StoreId;
 use flexlog_protocol::checksum::{crc32c, crc32c_append};
+use uuid::Uuid;
 
 /// Bytes before the first segment: one page for each superblock copy.
 pub(crate) const HEAD_BYTES: u64 = 8192;
@@ -125,14 +126,8 @@ impl Header {
             return None;
         }
         let kind = Kind::from_raw(bytes[0])?;
-        let word = |at: usize| u32::from_le_bytes([bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]]);
-        Some(Self {
-            kind,
-            body_len: word(4),
-            generation: word(8),
-            crc: word(CRC_AT),
-            fenced: Place::new(word(FENCED_AT + 4), word(FENCED_AT)),
-        })
+        let (body_len, generation, crc) = (u32_at(bytes, 4), u32_at(bytes, 8), u32_at(bytes, CRC_AT));
+        Some(Self { kind, body_len, generation, crc, fenced: Place::from_raw(u64_at(bytes, FENCED_AT)) })
     }
 
     /// Bytes from this entry to the next.
@@ -144,6 +139,41 @@ impl Header {
 /// The next multiple of 8.
 pub(crate) const fn padded(len: usize) -> usize {
     (len + 7) & !7
+}
+
+/// The u32 at `at`, which is within `bytes`.
+#[inline]
+pub(crate) fn u32_at(bytes: &[u8], at: usize) -> u32 {
+    u32::from_le_bytes([bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]])
+}
+
+/// The u64 at `at`, which is within `bytes`.
+pub(crate) fn u64_at(bytes: &[u8], at: usize) -> u64 {
+    u64::from(u32_at(bytes, at)) | u64::from(u32_at(bytes, at + 4)) << 32
+}
+
+/// The id at `at`, which is within `bytes`.
+pub(crate) fn uuid_at(bytes: &[u8], at: usize) -> Uuid {
+    let mut id = [0; 16];
+    id.copy_from_slice(&bytes[at..at + 16]);
+    Uuid::from_bytes(id)
+}
+
+/// Whether there is nothing but zeros.
+pub(crate) fn is_zero(bytes: &[u8]) -> bool {
+    bytes.iter().all(|byte| *byte == 0)
+}
+
+/// The byte of the area at which a segment begins.
+#[inline]
+pub(crate) fn start_of(slot: usize, segment_bytes: u64) -> u64 {
+    HEAD_BYTES + slot as u64 * segment_bytes
+}
+
+/// The segment that a byte of the area is in.
+#[inline]
+pub(crate) fn slot_of(at: u64, segment_bytes: u64) -> usize {
+    ((at - HEAD_BYTES) / segment_bytes) as usize
 }
 
 /// The seed of a store's entry checksums.
@@ -164,21 +194,17 @@ pub(crate) fn finish_head(
     head[..8].copy_from_slice(&(u64::from(body_len) << 32 | kind as u64).to_le_bytes());
     head[8..16].copy_from_slice(&u64::from(place.generation).to_le_bytes());
     head[FENCED_AT..ENTRY_HEADER].copy_from_slice(&fenced.to_raw().to_le_bytes());
-    #[cfg(test)]
-    if crate::planted::is(crate::planted::Bug::ChecksumWithoutLength) {
-        let crc = planted_crc(head, covered, seed);
-        head[CRC_AT..CRC_AT + 4].copy_from_slice(&crc.to_le_bytes());
-        return;
-    }
     let crc = crc32c_append(seed, &head[..covered]);
+    #[cfg(test)]
+    let crc = planted_crc(head, covered, seed).unwrap_or(crc);
     head[CRC_AT..CRC_AT + 4].copy_from_slice(&crc.to_le_bytes());
 }
 
 /// The checksum that the first `covered` bytes of `entry` should have.
 pub(crate) fn entry_crc(entry: &[u8], covered: usize, seed: u32) -> u32 {
     #[cfg(test)]
-    if crate::planted::is(crate::planted::Bug::ChecksumWithoutLength) {
-        return planted_crc(entry, covered, seed);
+    if let Some(crc) = planted_crc(entry, covered, seed) {
+        return crc;
     }
     let mut header = [0; ENTRY_HEADER];
     header.copy_from_slice(&entry[..ENTRY_HEADER]);
@@ -186,13 +212,14 @@ pub(crate) fn entry_crc(entry: &[u8], covered: usize, seed: u32) -> u32 {
     crc32c_append(crc32c_append(seed, &header), &entry[ENTRY_HEADER..covered])
 }
 
-/// A checksum that leaves out the length and all but 16 bytes of the body.
+/// A checksum that leaves out the length and all but 16 bytes of the body, where that mistake is planted.
 #[cfg(test)]
-fn planted_crc(entry: &[u8], covered: usize, seed: u32) -> u32 {
+fn planted_crc(entry: &[u8], covered: usize, seed: u32) -> Option<u32> {
+    crate::planted::is(crate::planted::Bug::ChecksumWithoutLength).then_some(())?;
     let mut head = entry[..covered.min(ENTRY_HEADER + 16)].to_vec();
     head[4..8].fill(0);
     head[CRC_AT..CRC_AT + 4].fill(0);
-    crc32c_append(seed, &head)
+    Some(crc32c_append(seed, &head))
 }
 
 #[cfg(test)]

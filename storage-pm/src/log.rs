@@ -121,7 +121,7 @@ impl<D: Device> Log<D> {
         match resume.head {
             Some(head) => {
                 log.head = head;
-                log.base = HEAD_BYTES + head as u64 * superblock.segment_bytes;
+                log.base = layout::start_of(head, superblock.segment_bytes);
                 log.buffered_at = log.next_at();
             }
             None => {
@@ -195,13 +195,13 @@ impl<D: Device> Log<D> {
     /// The slot of a byte of the area.
     #[inline]
     pub(crate) fn slot_of(&self, at: u64) -> usize {
-        ((at - HEAD_BYTES) / u64::from(self.segment_bytes)) as usize
+        layout::slot_of(at, self.segment_bytes())
     }
 
     /// The place of a byte of the area.
     pub(crate) fn place_of(&self, at: u64) -> Place {
         let slot = self.slot_of(at);
-        let offset = at - HEAD_BYTES - slot as u64 * self.segment_bytes();
+        let offset = at - layout::start_of(slot, self.segment_bytes());
         Place::new(self.segments.get(slot).generation, offset as u32)
     }
 
@@ -326,7 +326,7 @@ impl<D: Device> Log<D> {
         let before = std::mem::replace(&mut self.next, Place::new(generation, 0));
         self.before = before;
         self.head = slot;
-        self.base = HEAD_BYTES + slot as u64 * self.segment_bytes();
+        self.base = layout::start_of(slot, self.segment_bytes());
         self.buffered_at = self.base;
         Continue { slot: slot as u32, before }.put(self.begin());
         self.finish(Kind::Continue)

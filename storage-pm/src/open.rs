@@ -26,7 +26,7 @@ use crate::device::{AREA, AnyDevice, DeviceKind, FileDevice, Mapping, MmapDevice
 use crate::layout::{HEAD_BYTES, Place};
 use crate::log::{FIRST_ENTRY, GENERATIONS, Log, Resume, is_full};
 use crate::recover::{Problem, Reader};
-use crate::replay::{Replayed, moved_from};
+use crate::replay::Replayed;
 use crate::ssd::{Folder, MANIFEST, Manifest, Refusal, SsdError, Tier};
 use crate::store::{Begin, Store};
 use crate::superblock::{self, Superblock};
@@ -537,7 +537,7 @@ impl<D: Device> Advanced<D> {
             self.generation = found.chain.last().map_or(1, |(_, end)| end.generation + 1);
         }
         let kept = std::mem::take(&mut found.kept);
-        let mut replayed = Replayed::of(&reader, &found, kept, &moved_from(tier.as_ref())).map_err(named)?;
+        let mut replayed = Replayed::of(&reader, &found, kept, tier.as_ref()).map_err(named)?;
         found.spoiled.append(&mut replayed.spoiled);
         found.spoiled.sort_unstable();
         replayed.find_left_behind(tier.as_ref(), &found.spoiled);
@@ -555,7 +555,7 @@ impl<D: Device> Advanced<D> {
         }
         let behind = |end: &Place| found.checkpoint.as_ref().is_none_or(|(name, _)| end.generation > name.generation);
         let since_checkpoint = found.chain.iter().filter(|(_, end)| behind(end)).count() as u64;
-        let (head, end) = found.chain.last().map_or((None, Place::default()), |(slot, end)| (Some(*slot), *end));
+        let (head, end) = found.end();
         let resume =
             Resume { end, head: head.filter(|_| found.clean), fenced: found.fenced, next_generation: self.generation };
         let Replayed { segments, index, staged, waiting, numbered: mut marks, entries, committed, fence, .. } =

@@ -11,21 +11,22 @@
 //!
 //! Opening a store reads each segment of the log once, and no other but for its first entry. Where the log ends is known
 //! from the segments behind the checkpoint, and those that were written since the last fence: what an entry says of fences is
-//! never less than what older ones say. These few are kept in memory until their entries are [read](Reader::each_segment); the
+//! never less than what older ones say. These few are kept in memory until their entries are [read](Reader::replay); the
 //! others are scanned then.
 
 use std::collections::BTreeMap;
 use std::io;
-use std::ops::Deref;
+use std::ops::{Deref, Range};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use flexlog_protocol::checksum::crc32c;
 use flexlog_protocol::media::Device;
-use flexlog_protocol::{Lsn, StoreId};
+use flexlog_protocol::{Assign, Body, Entry, Lsn, Token};
 use memmap2::MmapMut;
+use rustc_hash::FxHashSet;
 
-use crate::codec::{self, CONTINUE, Checkpoint, Continue, PART_META, PartMeta, StagedMeta, TakenBack, Truncate};
-use crate::layout::{ENTRY_HEADER, HEAD_BYTES, Header, Kind, Place, entry_crc};
+use crate::codec::{CONTINUE, Checkpoint, Continue, PART_META, PartMeta, StagedMeta, TakenBack, Truncate};
+use crate::layout::{self, ENTRY_HEADER, HEAD_BYTES, Header, Kind, Place, entry_crc, u32_at};
 use crate::superblock::Superblock;
 
 /// The most threads that scan an area, and how large one is that is worth more than one.
@@ -51,7 +52,7 @@ impl From<io::Error> for Problem {
 }
 
 /// The log that was found.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Found {
     /// Slot of each segment of the log, and where its entries end, in order.
     pub(crate) chain: Vec<(usize, Place)>,
@@ -69,11 +70,28 @@ pub(crate) struct Found {
     pub(crate) generation: u32,
     /// Segments of lower generations were not scanned yet.
     scanned: u32,
-    /// The bytes of some segments, for [`Reader::each_segment`].
+    /// The bytes of some segments, for [`Reader::replay`].
     pub(crate) kept: Kept,
 }
 
 impl Found {
+    /// The place of the newest checkpoint; the start of the log where there is none.
+    pub(crate) fn checkpoint_at(&self) -> Place {
+        self.checkpoint.as_ref().map_or(Place::default(), |(name, _)| *name)
+    }
+
+    /// The slot of the last segment, and where the log ends.
+    pub(crate) fn end(&self) -> (Option<usize>, Place) {
+        self.chain.last().map_or((None, Place::default()), |(slot, end)| (Some(*slot), *end))
+    }
+
+    /// Tells whether an append at some place may still wait for its numbers. What was staged before the checkpoint and is not in
+    /// its list was numbered or dropped, and what says so may be gone with its segment.
+    pub(crate) fn may_wait(&self) -> impl Fn(Place) -> bool {
+        let listed: FxHashSet<Place> = self.checkpoint.iter().flat_map(|(_, it)| &it.staged).copied().collect();
+        move |place| place > self.checkpoint_at() || listed.contains(&place)
+    }
+
     /// Whether the shard-log entry at `place` was taken back.
     pub(crate) fn is_taken_back(&self, place: Place, lsn: Lsn) -> bool {
         #[cfg(test)]
@@ -83,13 +101,28 @@ impl Found {
         self.taken_back.iter().any(|taken| taken.covers(place, lsn))
     }
 
-    /// Whether it was, and the newest checkpoint does not know it: what the entry numbered is staged, though the
+    /// What such an entry numbered, if the newest checkpoint does not know that it was taken back: that is staged, though the
     /// checkpoint's list lacks it.
-    pub(crate) fn is_taken_back_since(&self, place: Place, lsn: Lsn) -> bool {
-        let name = self.checkpoint.as_ref().map_or(Place::default(), |(name, _)| *name);
+    pub(crate) fn staged_again(&self, place: Place, entry: &Entry) -> impl Iterator<Item = Token> {
         // Places of the shard log are used again, so a later one may cover it too: the first is the one that took it back.
-        self.taken_back.iter().find(|taken| taken.covers(place, lsn)).is_some_and(|taken| taken.place > name)
+        let by = self.taken_back.iter().find(|taken| taken.covers(place, entry.lsn));
+        let assigns = match &entry.body {
+            Body::Assign(assigns) if by.is_some_and(|taken| taken.place > self.checkpoint_at()) => &assigns[..],
+            _ => &[],
+        };
+        assigns.iter().flat_map(Assign::each).map(|(token, _)| token)
     }
+}
+
+/// An entry, and where it stands.
+#[derive(Clone, Copy)]
+pub(crate) struct Stored<'a> {
+    pub(crate) slot: usize,
+    pub(crate) place: Place,
+    /// Its byte of the area.
+    pub(crate) at: u64,
+    pub(crate) kind: Kind,
+    pub(crate) body: &'a [u8],
 }
 
 /// A part of a checkpoint.
@@ -101,7 +134,7 @@ struct Part {
 }
 
 /// What one segment holds.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Scan {
     slot: usize,
     before: Place,
@@ -168,38 +201,26 @@ struct Loaded<'a> {
 pub(crate) struct Reader<'a, D> {
     device: &'a D,
     seed: u32,
-    segment_bytes: u64,
-    slots: usize,
+    pub(crate) segment_bytes: u64,
+    pub(crate) slots: usize,
 }
 
 impl<'a, D: Device> Reader<'a, D> {
     pub(crate) fn new(device: &'a D, superblock: &Superblock) -> Self {
-        Self::over(device, superblock.store, superblock.segment_bytes)
-    }
-
-    /// The same by what it needs of the superblock.
-    pub(crate) fn over(device: &'a D, store: StoreId, segment_bytes: u64) -> Self {
+        let segment_bytes = superblock.segment_bytes;
         let slots = (device.len().saturating_sub(HEAD_BYTES) / segment_bytes) as usize;
-        Self { device, seed: crate::layout::seed(store), segment_bytes, slots }
-    }
-
-    pub(crate) fn slots(&self) -> usize {
-        self.slots
+        Self { device, seed: layout::seed(superblock.store), segment_bytes, slots }
     }
 
     /// The byte of the area.
     pub(crate) fn byte(&self, slot: usize, offset: u32) -> u64 {
-        HEAD_BYTES + slot as u64 * self.segment_bytes + u64::from(offset)
-    }
-
-    /// The segment that a byte of the area is in.
-    pub(crate) fn slot_of(&self, at: u64) -> usize {
-        ((at - HEAD_BYTES) / self.segment_bytes) as usize
+        layout::start_of(slot, self.segment_bytes) + u64::from(offset)
     }
 
     /// The bytes of a segment.
     pub(crate) fn segment(&self, slot: usize) -> io::Result<Bytes<'a>> {
         let (at, len) = (self.byte(slot, 0), self.segment_bytes as usize);
+        self.device.will_read(at, self.segment_bytes);
         if let Some(bytes) = self.device.slice(at, len) {
             return Ok(Bytes::Mapped(bytes));
         }
@@ -209,25 +230,16 @@ impl<'a, D: Device> Reader<'a, D> {
     }
 
     fn scan(&self, slot: usize, facts: &mut Facts) -> io::Result<Option<(u32, Scan)>> {
-        self.device.will_read(self.byte(slot, 0), self.segment_bytes);
         Ok(self.scan_bytes(&self.segment(slot)?, slot, facts))
     }
 
     fn scan_bytes(&self, bytes: &[u8], slot: usize, facts: &mut Facts) -> Option<(u32, Scan)> {
         let Some((generation, first)) = self.decode_first(bytes, slot) else {
             facts.look_behind(bytes, 0, None, self, slot);
-            facts.torn = facts.torn.max(u32::from_le_bytes([bytes[8], bytes[9], bytes[10], bytes[11]]));
+            facts.torn = facts.torn.max(u32_at(bytes, 8));
             return None;
         };
-        let mut scan = Scan {
-            slot,
-            before: first.before,
-            good: 0,
-            spoiled: Vec::new(),
-            clean: false,
-            parts: Vec::new(),
-            truncates: Vec::new(),
-        };
+        let mut scan = Scan { slot, before: first.before, ..Scan::default() };
         while let Some((header, body, whole)) = head_entry(bytes, scan.good as usize, Some(generation), self.seed) {
             facts.note(&header);
             if !whole {
@@ -267,7 +279,6 @@ impl<'a, D: Device> Reader<'a, D> {
         let work = || {
             let mut scanned = Scanned::default();
             while let Some(slot) = slots.get(next.fetch_add(1, Ordering::Relaxed)).copied() {
-                self.device.will_read(self.byte(slot, 0), self.segment_bytes);
                 let bytes = self.segment(slot)?;
                 let scan = self.scan_bytes(&bytes, slot, &mut scanned.facts);
                 if let (true, Bytes::Read(bytes)) = (scan.is_some(), bytes)
@@ -382,8 +393,7 @@ impl<'a, D: Device> Reader<'a, D> {
         let taken_back = search.taken_back(&chain, checkpoint.as_ref());
         let spoiled = search.spoiled(chain.iter());
         let Facts { fenced, generation, .. } = search.scanned.facts;
-        let (clean, scanned, kept) = (false, 0, Kept::new());
-        Ok(Found { chain, checkpoint, taken_back, clean, spoiled, fenced, generation, scanned, kept })
+        Ok(Found { chain, checkpoint, taken_back, spoiled, fenced, generation, ..Found::default() })
     }
 
     /// The first entry of a segment, if it is one: the segment's generation, and what it says.
@@ -400,10 +410,29 @@ impl<'a, D: Device> Reader<'a, D> {
             .filter(|(_, first)| first.slot as usize == slot)
     }
 
-    /// The entry at `offset` of a segment's bytes, if all of it but for records is as it was written; and whether those
-    /// are, too.
-    pub(crate) fn head<'b>(&self, bytes: &'b [u8], offset: usize, generation: u32) -> Option<(Header, &'b [u8], bool)> {
-        head_entry(bytes, offset, Some(generation), self.seed)
+    /// The entries of a segment up to `end`, checked and past damage: each with whether its records are as they were written;
+    /// or the offsets of what is no entry.
+    pub(crate) fn walk<'b>(
+        &self,
+        slot: usize,
+        end: Place,
+        bytes: &'b [u8],
+    ) -> impl Iterator<Item = Result<(Stored<'b>, bool), Range<u32>>> {
+        let head = move |offset: u32| head_entry(bytes, offset as usize, Some(end.generation), self.seed);
+        let mut next = 0;
+        std::iter::from_fn(move || {
+            let offset = Some(next).filter(|next| *next < end.offset)?;
+            let Some((header, body, whole)) = head(offset) else {
+                next += 8;
+                while next < end.offset && head(next).is_none() {
+                    next += 8;
+                }
+                return Some(Err(offset..next));
+            };
+            next += header.stride() as u32;
+            let (place, at) = (Place::new(end.generation, offset), self.byte(slot, offset));
+            Some(Ok((Stored { slot, place, at, kind: header.kind, body }, whole)))
+        })
     }
 
     fn search(&self, firsts: Firsts, scanned: Scanned) -> Result<Found, Problem> {
@@ -420,14 +449,14 @@ impl<'a, D: Device> Reader<'a, D> {
         }
     }
 
-    /// Calls `each` with the slot, the end and the bytes of every segment of the log, in order; `kept` is what [`Found`] has.
+    /// Calls `each` with every entry of the log, in order; `None`: the entry cannot be there. `kept` is what [`Found`] has.
     /// Returns the entries that have damaged records in segments that finding the log did not look at, by their bytes of the
     /// area.
-    pub(crate) fn each_segment(
+    pub(crate) fn replay(
         &self,
         found: &Found,
         mut kept: Kept,
-        mut each: impl FnMut(usize, Place, &[u8]) -> Result<(), Problem>,
+        mut each: impl FnMut(Stored<'_>) -> Option<()>,
     ) -> Result<Vec<u64>, Problem> {
         let mut spoiled = Vec::new();
         for some in found.chain.chunks(self.threads(found.chain.len()).max(1)) {
@@ -443,7 +472,7 @@ impl<'a, D: Device> Reader<'a, D> {
             for ((slot, end), loaded) in some.iter().zip(loaded) {
                 let loaded = loaded?;
                 spoiled.extend(loaded.spoiled.iter().map(|at| self.byte(*slot, *at)));
-                each(*slot, *end, &loaded.bytes)?;
+                self.replay_segment(*slot, *end, &loaded.bytes, &mut each)?;
             }
         }
         Ok(spoiled)
@@ -451,13 +480,7 @@ impl<'a, D: Device> Reader<'a, D> {
 
     /// The bytes of a segment of the log, scanned if they were not before.
     fn load(&self, found: &Found, slot: usize, end: Place, kept: Option<MmapMut>) -> Result<Loaded<'a>, Problem> {
-        let bytes = match kept {
-            Some(bytes) => Bytes::Read(bytes),
-            None => {
-                self.device.will_read(self.byte(slot, 0), self.segment_bytes);
-                self.segment(slot)?
-            }
-        };
+        let bytes = kept.map_or_else(|| self.segment(slot), |kept| Ok(Bytes::Read(kept)))?;
         let mut spoiled = Vec::new();
         if end.generation < found.scanned {
             let scan = self.scan_bytes(&bytes, slot, &mut Facts::default());
@@ -473,12 +496,12 @@ impl<'a, D: Device> Reader<'a, D> {
     }
 
     /// Calls `each` with every entry of a segment up to `end`.
-    pub(crate) fn replay(
+    fn replay_segment(
         &self,
         slot: usize,
         end: Place,
         bytes: &[u8],
-        mut each: impl FnMut(Place, u64, &Header, &[u8]) -> Result<(), Problem>,
+        mut each: impl FnMut(Stored<'_>) -> Option<()>,
     ) -> Result<(), Problem> {
         let mut offset = 0;
         while offset < end.offset {
@@ -487,7 +510,8 @@ impl<'a, D: Device> Reader<'a, D> {
             let header = Header::peek(&bytes[offset as usize..]).ok_or(Problem::Corrupt(at))?;
             let from = offset as usize + ENTRY_HEADER;
             let body = bytes.get(from..from + header.body_len as usize).ok_or(Problem::Corrupt(at))?;
-            each(Place::new(end.generation, offset), at, &header, body)?;
+            let place = Place::new(end.generation, offset);
+            each(Stored { slot, place, at, kind: header.kind, body }).ok_or(Problem::Corrupt(at))?;
             offset += header.stride() as u32;
         }
         Ok(())
@@ -557,10 +581,9 @@ impl Facts {
         let mut clean = true;
         let mut at = from;
         while at + ENTRY_HEADER <= bytes.len() {
-            let word = [8, 9, 10, 11].map(|nth| bytes[at + nth]);
             // Whatever became of an entry's first word: its second has what the checksum is, and a later entry in the
             // same place may give the first one back.
-            clean &= generation.is_none_or(|own| own != u32::from_le_bytes(word));
+            clean &= generation.is_none_or(|own| own != u32_at(bytes, at + 8));
             if bytes[at] == 0 {
                 at += 8;
                 continue;
@@ -623,17 +646,7 @@ impl<D: Device> Search<'_, D> {
             if facts.fenced > start {
                 return Ok(Attempt::Bad(start));
             }
-            return Ok(Attempt::Found(Box::new(Found {
-                chain: Vec::new(),
-                checkpoint: None,
-                taken_back: Vec::new(),
-                clean: false,
-                spoiled: Vec::new(),
-                fenced: start,
-                generation: facts.generation,
-                scanned: 0,
-                kept: Kept::new(),
-            })));
+            return Ok(Attempt::Found(Box::new(Found { generation: facts.generation, ..Found::default() })));
         };
         // Records that are damaged behind what was durable were not written to the end: with those the log ends.
         let mut end = Place::new(head, scan.good_below(head, facts.fenced));
@@ -793,19 +806,11 @@ fn head_entry(bytes: &[u8], at: usize, generation: Option<u32>, seed: u32) -> Op
         return None;
     }
     let (body, meta) = good_head(bytes, at, &header, seed)?;
-    let mut whole = true;
-    if let Some(meta) = meta {
-        let (table, records) = body[meta.table_at()..].split_at(meta.records_at() - meta.table_at());
-        let mut from = 0;
-        for index in 0..meta.staged.records as usize {
-            let (end, crc) = codec::row(table, index)?;
-            let record = records.get(from..end as usize)?;
-            whole &= crc32c(record) == crc;
-            from = end as usize;
-        }
-        if from != records.len() {
-            return None;
-        }
+    let (mut whole, mut end) = (true, body.len());
+    for record in meta.into_iter().flat_map(|meta| meta.records(body)) {
+        let (range, crc) = record?;
+        end = range.end;
+        whole &= crc32c(&body[range]) == crc;
     }
-    Some((header, body, whole))
+    (end == body.len()).then_some((header, body, whole))
 }

@@ -3,24 +3,19 @@
 
 use flexlog_protocol::media::{Device, Query};
 use flexlog_protocol::peer::Staged;
-use flexlog_protocol::{Assign, Body, Color, Entry, Incarnation, Lsn, Marks, SeqNum, Tag, Token};
+use flexlog_protocol::{Body, Color, Entry, Incarnation, Lsn, Marks, SeqNum, Tag, Token};
 use rustc_hash::{FxHashMap, FxHashSet};
 
 use crate::codec::{self, StagedMeta};
 use crate::index::{Index, Loc};
-use crate::layout::{Kind, Place};
-use crate::recover::{Found, Kept, Problem, Reader};
+use crate::layout::{self, Kind, Place};
+use crate::recover::{Found, Kept, Problem, Reader, Stored};
 use crate::segments::{Segments, Span};
 use crate::ssd::{FileMeta, Tier};
 use crate::store::StagedAt;
 
-/// For each generation of a segment that records moved from to SSD files: those numbered up to there did.
-pub(crate) fn moved_from(tier: Option<&Tier>) -> FxHashMap<u32, Lsn> {
-    sources_of(tier.into_iter().flat_map(Tier::files))
-}
-
-/// The same of the files of a manifest.
-pub(crate) fn sources_of(files: impl Iterator<Item = FileMeta>) -> FxHashMap<u32, Lsn> {
+/// For each generation of a segment that records moved from to these SSD files: those numbered up to there did.
+pub(crate) fn moved_from(files: impl Iterator<Item = FileMeta>) -> FxHashMap<u32, Lsn> {
     let mut moved = FxHashMap::default();
     for file in files {
         for generation in file.sources {
@@ -32,7 +27,11 @@ pub(crate) fn sources_of(files: impl Iterator<Item = FileMeta>) -> FxHashMap<u32
 }
 
 /// What the entries of the log say.
+#[derive(Default)]
 pub(crate) struct Replayed {
+    segment_bytes: u64,
+    /// See [`moved_from`].
+    moved: FxHashMap<u32, Lsn>,
     pub(crate) segments: Segments,
     pub(crate) index: Index,
     /// What is staged and has no number.
@@ -47,7 +46,7 @@ pub(crate) struct Replayed {
     pub(crate) committed: Lsn,
     pub(crate) fence: Option<Incarnation>,
     /// What got its numbers from entries that were taken back since the checkpoint, and so is staged again.
-    pub(crate) again: FxHashSet<Token>,
+    again: FxHashSet<Token>,
     /// Entries with damaged records that were found as they were read.
     pub(crate) spoiled: Vec<u64>,
     /// What got its numbers, and is not in the area.
@@ -81,74 +80,50 @@ impl Replayed {
         reader: &Reader<'_, D>,
         found: &Found,
         kept: Kept,
-        moved: &FxHashMap<u32, Lsn>,
+        tier: Option<&Tier>,
     ) -> Result<Self, Problem> {
-        let mut segments = Segments::new();
-        segments.grow(reader.slots());
+        let moved = moved_from(tier.into_iter().flat_map(Tier::files));
+        let mut replayed = Self { segment_bytes: reader.segment_bytes, moved, ..Self::default() };
+        replayed.segments.grow(reader.slots);
         for (slot, end) in &found.chain {
-            segments.adopt(*slot, *end);
+            replayed.segments.adopt(*slot, *end);
         }
-        let (name, checkpoint) = match &found.checkpoint {
-            Some((name, checkpoint)) => (*name, Some(checkpoint)),
-            None => (Place::default(), None),
-        };
-        let mut replayed = Self {
-            segments,
-            index: Index::default(),
-            staged: FxHashMap::default(),
-            waiting: FxHashMap::default(),
-            numbered: Vec::new(),
-            entries: Vec::new(),
-            committed: Lsn(0),
-            fence: checkpoint.and_then(|checkpoint| checkpoint.fence),
-            again: FxHashSet::default(),
-            spoiled: Vec::new(),
-            absent: Vec::new(),
-            departed: Vec::new(),
-            trimmed: FxHashMap::default(),
-        };
-        for (color, upto) in checkpoint.into_iter().flat_map(|checkpoint| &checkpoint.trims) {
-            replayed.index.trim(*color, *upto);
+        if let Some((_, checkpoint)) = &found.checkpoint {
+            replayed.fence = checkpoint.fence;
+            for (color, upto) in &checkpoint.trims {
+                replayed.index.trim(*color, *upto);
+            }
         }
-        let upto = checkpoint.map(|checkpoint| checkpoint.upto);
-        replayed.spoiled = reader.each_segment(found, kept, |slot, end, bytes| {
-            reader.replay(slot, end, bytes, |place, at, header, body| {
-                let read = match header.kind {
-                    Kind::Staged => replayed.stage(place, at, body),
-                    Kind::Copied => replayed.copied(slot, place, at, body, moved),
-                    Kind::Repaired => replayed.repaired(slot, place, at, body, reader, moved),
-                    Kind::Entry => match codec::decode_entry(body) {
-                        Some(entry) if found.is_taken_back(place, entry.lsn) => {
-                            replayed.taken_back(slot, found.is_taken_back_since(place, entry.lsn), &entry);
-                            Some(())
-                        }
-                        Some(entry) => replayed.entry((slot, at), entry, body, upto, reader, moved),
-                        None => None,
-                    },
-                    Kind::Fence if place > name => {
-                        replayed.fence = codec::decode_fence(body);
-                        replayed.fence.map(|_| ())
-                    }
-                    Kind::Committed => codec::decode_committed(body).map(|upto| {
-                        replayed.committed = replayed.committed.max(upto);
-                    }),
-                    // What an older fence said is in the checkpoint, what was taken back is known beforehand.
-                    Kind::Fence | Kind::Part | Kind::Continue | Kind::Truncate => Some(()),
-                };
-                read.ok_or(Problem::Corrupt(at))
-            })
-        })?;
-        // What was staged before the checkpoint and is not in its list was numbered or dropped, and what says so may be
-        // gone with its segment.
-        let kept: FxHashSet<Place> =
-            checkpoint.into_iter().flat_map(|checkpoint| &checkpoint.staged).copied().collect();
-        let again = std::mem::take(&mut replayed.again);
-        replayed.staged.retain(|token, (place, ..)| *place > name || kept.contains(place) || again.contains(token));
+        replayed.spoiled = reader.replay(found, kept, |stored| replayed.take(found, stored))?;
+        let may_wait = found.may_wait();
+        replayed.staged.retain(|token, (place, ..)| may_wait(*place) || replayed.again.contains(token));
         replayed.waiting.retain(|token, _| replayed.staged.contains_key(token));
         for (_, at, _) in replayed.staged.values() {
-            replayed.segments.get_mut(reader.slot_of(at.entry)).staged += 1;
+            replayed.segments.get_mut(layout::slot_of(at.entry, reader.segment_bytes)).staged += 1;
         }
         Ok(replayed)
+    }
+
+    /// The next entry of the log. `None`: it cannot be there.
+    fn take(&mut self, found: &Found, stored: Stored<'_>) -> Option<()> {
+        let Stored { place, body, .. } = stored;
+        match stored.kind {
+            Kind::Staged => self.stage(stored)?,
+            Kind::Copied => self.copied(stored)?,
+            Kind::Repaired => self.repaired(stored)?,
+            Kind::Entry => match codec::decode_entry(body)? {
+                entry if found.is_taken_back(place, entry.lsn) => {
+                    self.segments.get_mut(stored.slot).taken_back = true;
+                    self.again.extend(found.staged_again(place, &entry));
+                }
+                entry => self.entry(stored, entry, found.checkpoint.as_ref().map(|(_, checkpoint)| checkpoint.upto))?,
+            },
+            Kind::Fence if place > found.checkpoint_at() => self.fence = Some(codec::decode_fence(body)?),
+            Kind::Committed => self.committed = self.committed.max(codec::decode_committed(body)?),
+            // What an older fence said is in the checkpoint, what was taken back is known beforehand.
+            Kind::Fence | Kind::Part | Kind::Continue | Kind::Truncate => {}
+        }
+        Some(())
     }
 
     /// Looks for what got its numbers and is not in the area: trimmed, or in SSD files. Earlier programs could take
@@ -178,11 +153,7 @@ impl Replayed {
             for (nth, number) in self.missing(tier, color, first, records) {
                 self.index.replace(color, number, Loc::new(entry, nth));
                 tags.iter().filter(|(of, _)| *of == nth).for_each(|(_, tag)| self.index.tag(color, number, tag));
-                let span = Span { low: number, high: number };
-                self.segments.get_mut(slot).own.add(color, span);
-                if by != slot {
-                    self.segments.get_mut(by).given.add(color, span);
-                }
+                self.segments.number(slot, by, color, Span::new(number, 1));
             }
         }
     }
@@ -190,10 +161,9 @@ impl Replayed {
     /// Which of so many records from `first` on are neither trimmed, nor in the index, nor in SSD files.
     fn missing(&self, tier: Option<&Tier>, color: Color, first: SeqNum, records: u32) -> Vec<(u32, SeqNum)> {
         let mut moved = Vec::new();
-        let (last, count) = (first.plus(records - 1).unwrap_or(first), records as usize);
-        if let Some(Err(error)) =
-            tier.map(|tier| tier.read(Query::new(color, first..last.above()).limit(count, usize::MAX), &mut moved))
-        {
+        let query =
+            Query::new(color, first..Span::new(first, records).high.above()).limit(records as usize, usize::MAX);
+        if let Some(Err(error)) = tier.map(|tier| tier.read(query, &mut moved)) {
             // A reader of them is told that file's damage.
             tracing::warn!(%error, %color, %first, "records cannot be read");
             return Vec::new();
@@ -207,16 +177,7 @@ impl Replayed {
         (0..records).filter_map(|nth| Some((nth, first.plus(nth).filter(|number| is_missing(*number))?))).collect()
     }
 
-    /// Records that came with their numbers are in a segment that moved.
-    fn depart(&mut self, slot: usize, at: u64, body: &[u8]) -> Option<()> {
-        let (meta, first) = codec::decode_copied(body)?;
-        let append = StagedAt { entry: at, color: meta.staged.color, records: meta.staged.records };
-        let tags = if meta.is_marked() { meta.marks(body)?.tags } else { Vec::new() };
-        self.departed.push(Departed { slot, by: slot, append, first, tags });
-        Some(())
-    }
-
-    fn stage(&mut self, place: Place, at: u64, body: &[u8]) -> Option<()> {
+    fn stage(&mut self, Stored { place, at, body, .. }: Stored<'_>) -> Option<()> {
         let meta = StagedMeta::decode(body)?;
         let staged = meta.staged;
         if meta.is_marked() {
@@ -230,78 +191,48 @@ impl Replayed {
         Some(())
     }
 
-    fn copied(&mut self, slot: usize, place: Place, at: u64, body: &[u8], moved: &FxHashMap<u32, Lsn>) -> Option<()> {
-        let (meta, first) = codec::decode_copied(body)?;
-        // Settled before they came here: where their segment moved, they did.
-        if moved.contains_key(&place.generation) {
-            self.depart(slot, at, body)?;
-        } else {
-            let waits = StagedAt { entry: at, color: meta.staged.color, records: meta.staged.records };
-            self.index.insert(waits.color, first, waits.records, at);
-            self.segments.get_mut(slot).own.add(waits.color, Span { low: first, high: waits.last(first) });
-            if meta.is_marked() {
-                self.tag(waits.color, first, &meta.marks(body)?);
-            }
+    fn copied(&mut self, stored: Stored<'_>) -> Option<()> {
+        let (meta, first) = codec::decode_copied(stored.body)?;
+        if !self.moved.contains_key(&stored.place.generation) {
+            self.index.insert(meta.staged.color, first, meta.staged.records, stored.at);
         }
-        Some(())
+        self.settled(stored, meta, first)
     }
 
     /// A record that takes the place of a damaged one, which stands before it or is in an SSD file.
-    fn repaired<D: Device>(
-        &mut self,
-        slot: usize,
-        place: Place,
-        at: u64,
-        body: &[u8],
-        reader: &Reader<'_, D>,
-        moved: &FxHashMap<u32, Lsn>,
-    ) -> Option<()> {
-        let (meta, number) = codec::decode_copied(body).filter(|(meta, _)| meta.staged.records == 1)?;
+    fn repaired(&mut self, stored: Stored<'_>) -> Option<()> {
+        let (meta, number) = codec::decode_copied(stored.body).filter(|(meta, _)| meta.staged.records == 1)?;
         let color = meta.staged.color;
         let before = self.index.find(color, number);
         if let Some(before) = before {
-            let generation = self.segments.get(reader.slot_of(before.entry())).generation;
-            self.segments.stand_in(slot, generation);
+            let generation = self.segments.get(layout::slot_of(before.entry(), self.segment_bytes)).generation;
+            self.segments.stand_in(stored.slot, generation);
         }
-        if !moved.contains_key(&place.generation) {
-            self.index.replace(color, number, Loc::new(at, 0));
-            self.segments.get_mut(slot).own.add(color, Span { low: number, high: number });
-            if meta.is_marked() {
-                self.tag(color, number, &meta.marks(body)?);
-            }
-        } else {
+        if self.moved.contains_key(&stored.place.generation) {
             // What took its place is in an SSD file.
             before.into_iter().for_each(|before| self.index.forget(color, number, before));
-            self.depart(slot, at, body)?;
+        } else {
+            self.index.replace(color, number, Loc::new(stored.at, 0));
+        }
+        self.settled(stored, meta, number)
+    }
+
+    /// Records that came with their numbers, from `first` on. They were settled before: where their segment moved, they did.
+    fn settled(&mut self, stored: Stored<'_>, meta: StagedMeta, first: SeqNum) -> Option<()> {
+        let (Staged { color, records, .. }, slot) = (meta.staged, stored.slot);
+        let tags = if meta.is_marked() { meta.marks(stored.body)?.tags } else { Vec::new() };
+        if self.moved.contains_key(&stored.place.generation) {
+            let append = StagedAt { entry: stored.at, color, records };
+            self.departed.push(Departed { slot, by: slot, append, first, tags });
+        } else {
+            self.segments.get_mut(slot).own.add(color, Span::new(first, records));
+            self.index.tag_all(color, first, &tags);
         }
         Some(())
     }
 
-    /// The records with the numbers from `first` on have these tags.
-    fn tag(&mut self, color: Color, first: SeqNum, marks: &Marks) {
-        for (at, tag) in &marks.tags {
-            first.plus(*at).into_iter().for_each(|number| self.index.tag(color, number, tag));
-        }
-    }
-
-    /// An entry in the segment `by` was taken back; `since`: later than the checkpoint.
-    fn taken_back(&mut self, by: usize, since: bool, entry: &Entry) {
-        self.segments.get_mut(by).taken_back = true;
-        if let (true, Body::Assign(assigns)) = (since, &entry.body) {
-            self.again.extend(assigns.iter().flat_map(Assign::each).map(|(token, _)| token));
-        }
-    }
-
-    /// An entry that stands in the segment `by`, at the byte `at` of the area.
-    fn entry<D: Device>(
-        &mut self,
-        (by, at): (usize, u64),
-        entry: Entry,
-        body: &[u8],
-        upto: Option<Lsn>,
-        reader: &Reader<'_, D>,
-        moved: &FxHashMap<u32, Lsn>,
-    ) -> Option<()> {
+    /// An entry of the shard log that was not taken back. `upto`: the place that the checkpoint covers.
+    fn entry(&mut self, Stored { slot: by, at, body, .. }: Stored<'_>, entry: Entry, upto: Option<Lsn>) -> Option<()> {
         let segment = self.segments.get_mut(by);
         segment.lsn = segment.lsn.max(entry.lsn);
         let is_above = upto.is_none_or(|upto| entry.lsn > upto);
@@ -320,25 +251,18 @@ impl Replayed {
                         continue;
                     };
                     let marks = self.waiting.remove(&token);
-                    let slot = reader.slot_of(staged.entry);
+                    let slot = layout::slot_of(staged.entry, self.segment_bytes);
                     // Moved or not, its marks are to be told as long as no checkpoint covers the entry.
                     self.segments.get_mut(slot).numbered = entry.lsn;
-                    if moved.get(&place.generation).is_some_and(|upto| entry.lsn <= *upto) {
-                        let tags = marks.as_ref().map(|marks| marks.tags.clone()).unwrap_or_default();
-                        self.departed.push(Departed { slot, by, append: staged, first, tags });
-                        self.numbered.extend(marks.filter(|_| is_above).map(|marks| (token, marks)));
-                        continue;
+                    let tags = marks.as_ref().map_or(&[][..], |marks| &marks.tags);
+                    if self.moved.get(&place.generation).is_some_and(|upto| entry.lsn <= *upto) {
+                        self.departed.push(Departed { slot, by, append: staged, first, tags: tags.to_vec() });
+                    } else {
+                        self.index.insert(assign.color, first, staged.records, staged.entry);
+                        self.index.tag_all(assign.color, first, tags);
+                        self.segments.number(slot, by, assign.color, Span::new(first, staged.records));
                     }
-                    self.index.insert(assign.color, first, staged.records, staged.entry);
-                    if let Some(marks) = marks {
-                        self.tag(assign.color, first, &marks);
-                        self.numbered.extend(is_above.then_some((token, marks)));
-                    }
-                    let span = Span { low: first, high: staged.last(first) };
-                    self.segments.get_mut(slot).own.add(assign.color, span);
-                    if by != slot {
-                        self.segments.get_mut(by).given.add(assign.color, span);
-                    }
+                    self.numbered.extend(marks.filter(|_| is_above).map(|marks| (token, marks)));
                 }
             }
         }

@@ -20,6 +20,12 @@ pub(crate) struct Span {
 }
 
 impl Span {
+    /// `count` numbers from `first` on, one at least.
+    #[inline]
+    pub(crate) fn new(first: SeqNum, count: u32) -> Self {
+        Self { low: first, high: first.plus(count - 1).unwrap_or(first) }
+    }
+
     fn and(self, other: Self) -> Self {
         Self { low: self.low.min(other.low), high: self.high.max(other.high) }
     }
@@ -99,7 +105,7 @@ pub(crate) struct Segment {
 }
 
 /// See the module.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Segments {
     list: Vec<Segment>,
     /// Free ones, the next to be used last.
@@ -108,10 +114,6 @@ pub(crate) struct Segments {
 }
 
 impl Segments {
-    pub(crate) fn new() -> Self {
-        Self { list: Vec::new(), free: Vec::new(), leaving: 0 }
-    }
-
     /// The area has so many now.
     pub(crate) fn grow(&mut self, count: usize) {
         // Used before those that were free already, whose pages are not allocated yet.
@@ -143,6 +145,15 @@ impl Segments {
     #[inline]
     pub(crate) fn get_mut(&mut self, slot: usize) -> &mut Segment {
         &mut self.list[slot]
+    }
+
+    /// Records in the segment `slot` got these numbers from an entry in the segment `by`.
+    #[inline]
+    pub(crate) fn number(&mut self, slot: usize, by: usize, color: Color, span: Span) {
+        self.list[slot].own.add(color, span);
+        if by != slot {
+            self.list[by].given.add(color, span);
+        }
     }
 
     /// The entries above `upto` were taken back.
@@ -286,7 +297,7 @@ mod tests {
 
     #[test]
     fn each_holder_alone_keeps_a_segment() {
-        let mut segments = Segments::new();
+        let mut segments = Segments::default();
         segments.grow(5);
         let slots: Vec<usize> = (1..=4).map(|generation| segments.take(generation).unwrap()).collect();
         assert_eq!(slots, [0, 1, 2, 3], "in the order of the area");
@@ -314,7 +325,7 @@ mod tests {
 
     #[test]
     fn what_can_move_is_sealed_durable_and_numbered_by_committed_entries() {
-        let mut segments = Segments::new();
+        let mut segments = Segments::default();
         segments.grow(5);
         let slots: Vec<usize> = [4, 3, 2, 5].map(|generation| segments.take(generation).unwrap()).to_vec();
         for slot in &slots {
@@ -334,7 +345,7 @@ mod tests {
 
     #[test]
     fn what_leaves_is_free_only_behind_the_fence() {
-        let mut segments = Segments::new();
+        let mut segments = Segments::default();
         segments.grow(2);
         let slot = segments.take(1).unwrap();
         segments.leave(&[slot], Place::new(2, 64));

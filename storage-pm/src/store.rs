@@ -55,14 +55,6 @@ pub(crate) struct StagedAt {
     pub(crate) records: u32,
 }
 
-impl StagedAt {
-    /// The last of its numbers, if `first` is the first.
-    #[inline]
-    pub(crate) fn last(&self, first: SeqNum) -> SeqNum {
-        first.plus(self.records - 1).unwrap_or(first)
-    }
-}
-
 /// What happened since the last checkpoint.
 #[derive(Clone, Copy, Debug, Default)]
 struct Since {
@@ -254,19 +246,13 @@ impl<D: Device> Store<D> {
                 self.shadowed.insert(token, (lsn, staged.entry));
             }
             if !self.marked.is_empty() {
-                for (at, tag) in self.marked.remove(&token).unwrap_or_default() {
-                    first.plus(at).into_iter().for_each(|number| self.index.tag(assign.color, number, &tag));
-                }
+                self.index.tag_all(assign.color, first, &self.marked.remove(&token).unwrap_or_default());
             }
-            let (slot, last) = (self.log.slot_of(staged.entry), staged.last(first));
-            let span = Span { low: first, high: last };
+            let slot = self.log.slot_of(staged.entry);
             let segment = self.log.segments.get_mut(slot);
             segment.staged -= 1;
-            segment.own.add(assign.color, span);
             segment.numbered = lsn;
-            if by != slot {
-                self.log.segments.get_mut(by).given.add(assign.color, span);
-            }
+            self.log.segments.number(slot, by, assign.color, Span::new(first, staged.records));
         }
     }
 

@@ -31,6 +31,8 @@ use flexlog_protocol::checksum::crc32c;
 use flexlog_protocol::{ClusterId, ReplicaId, StoreId, UnknownVersion, Versions};
 use uuid::Uuid;
 
+use crate::layout::{is_zero, u32_at, u64_at, uuid_at};
+
 /// Bytes of a copy.
 pub(crate) const BYTES: usize = 128;
 /// Bytes from one copy to the next.
@@ -44,19 +46,28 @@ const _: () = assert!(BYTES as u64 <= STRIDE && 2 * STRIDE == crate::layout::HEA
 
 /// What a superblock says.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Superblock {
-    pub(crate) version: u32,
+pub struct Superblock {
+    /// The format's version.
+    pub version: u32,
     pub(crate) sequence: u64,
-    pub(crate) cluster: ClusterId,
-    pub(crate) store: StoreId,
-    pub(crate) replica: ReplicaId,
-    pub(crate) intent: bool,
-    pub(crate) opened: u64,
-    pub(crate) nonce: Uuid,
-    pub(crate) segment_bytes: u64,
-    pub(crate) generation_limit: u32,
+    /// Of which cluster.
+    pub cluster: ClusterId,
+    /// Which store.
+    pub store: StoreId,
+    /// Of which replica.
+    pub replica: ReplicaId,
+    /// An opening began and was not counted.
+    pub intent: bool,
+    /// How often it was opened.
+    pub opened: u64,
+    /// Of the opening that began, else of the last.
+    pub nonce: Uuid,
+    /// Bytes of a segment.
+    pub segment_bytes: u64,
+    /// No segment has this generation or one above it.
+    pub generation_limit: u32,
     /// There is a manifest of SSD files, and the store is nothing without it.
-    pub(crate) tiered: bool,
+    pub tiered: bool,
     /// The area was so many segments long, and that was durable.
     pub(crate) segments: u32,
 }
@@ -74,10 +85,6 @@ pub(crate) enum Found {
     Version(UnknownVersion),
     /// A store, but neither copy is whole.
     Damaged,
-}
-
-fn u32_at(bytes: &[u8; BYTES], at: usize) -> u32 {
-    u32::from_le_bytes([bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]])
 }
 
 /// The version of a copy, of whichever it is; `None` where the copy is not whole.
@@ -108,22 +115,19 @@ impl Superblock {
 
     /// Reads a copy; `None` where it is not whole.
     pub(crate) fn decode(bytes: &[u8; BYTES]) -> Option<Self> {
-        let u32_at = |at| u32_at(bytes, at);
-        let u64_at = |at: usize| u64::from(u32_at(at)) | u64::from(u32_at(at + 4)) << 32;
-        let uuid_at = |at: usize| Uuid::from_slice(&bytes[at..at + 16]).ok();
         Some(Self {
             version: version(bytes).filter(|version| VERSIONS.has(*version))?,
-            sequence: u64_at(16),
-            cluster: ClusterId(uuid_at(24)?),
-            store: StoreId(uuid_at(40)?),
-            replica: ReplicaId(u32_at(56)),
-            intent: u32_at(60) != 0,
-            opened: u64_at(64),
-            nonce: uuid_at(72)?,
-            segment_bytes: u64_at(88),
-            generation_limit: u32_at(96),
-            tiered: u32_at(100) != 0,
-            segments: u32_at(104),
+            sequence: u64_at(bytes, 16),
+            cluster: ClusterId(uuid_at(bytes, 24)),
+            store: StoreId(uuid_at(bytes, 40)),
+            replica: ReplicaId(u32_at(bytes, 56)),
+            intent: u32_at(bytes, 60) != 0,
+            opened: u64_at(bytes, 64),
+            nonce: uuid_at(bytes, 72),
+            segment_bytes: u64_at(bytes, 88),
+            generation_limit: u32_at(bytes, 96),
+            tiered: u32_at(bytes, 100) != 0,
+            segments: u32_at(bytes, 104),
         })
     }
 
@@ -143,14 +147,13 @@ impl Superblock {
         if let Some(good) = good {
             return Found::Superblock(good);
         }
-        let zero = |bytes: &[u8]| bytes.iter().all(|byte| *byte == 0);
-        let ours = copies.iter().all(|copy| copy[..8] == MAGIC || zero(&copy[..8]));
+        let ours = copies.iter().all(|copy| copy[..8] == MAGIC || is_zero(&copy[..8]));
         if !ours {
             return Found::Foreign;
         }
         // The second copy is written before anything is accepted, and behind a fence over the first. Where it is zero
         // nothing was accepted, so a torn first copy may be written again.
-        if zero(copies[1]) && rest_is_zero() { Found::Nothing } else { Found::Damaged }
+        if is_zero(copies[1]) && rest_is_zero() { Found::Nothing } else { Found::Damaged }
     }
 }
 

@@ -20,9 +20,9 @@ use quick_cache::Weighter;
 use quick_cache::sync::Cache as QuickCache;
 use rustc_hash::FxHashMap;
 
-use crate::codec::{self, StagedMeta};
+use crate::codec::StagedMeta;
 use crate::index::Loc;
-use crate::layout::{ENTRY_HEADER, HEAD_BYTES, Header, Place};
+use crate::layout::{self, ENTRY_HEADER, HEAD_BYTES, Header, Place};
 use crate::segments::Spans;
 use crate::ssd::{self, SsdError, Tier};
 
@@ -363,7 +363,7 @@ fn read_segments(
     let mut left = Vec::new();
     for source in sources {
         let mut bytes = vec![0; source.end as usize];
-        match area.read(HEAD_BYTES + source.slot as u64 * segment_bytes, &mut bytes) {
+        match area.read(layout::start_of(source.slot, segment_bytes), &mut bytes) {
             Ok(()) => {
                 segments.insert(source.slot, (source.generation, bytes));
             }
@@ -374,7 +374,7 @@ fn read_segments(
         }
     }
     for moved in records {
-        let slot = ((moved.loc.entry() - HEAD_BYTES) / segment_bytes) as usize;
+        let slot = layout::slot_of(moved.loc.entry(), segment_bytes);
         let is_needed = segments.contains_key(&slot) && !is_left_out(&segments, segment_bytes, moved);
         if is_needed && !is_good(find(&segments, segment_bytes, moved)) {
             let Moved { color, number, .. } = moved;
@@ -402,15 +402,8 @@ fn is_good(record: Option<(u32, &[u8])>) -> bool {
 /// A record's checksum and encoded bytes.
 fn find<'a>(segments: &'a Segments, segment_bytes: u64, moved: &Moved) -> Option<(u32, &'a [u8])> {
     let (meta, body) = meta_of(segments, segment_bytes, moved)?;
-    let index = moved.loc.index() as usize;
-    if meta.staged.color != moved.color || index >= meta.staged.records as usize {
-        return None;
-    }
-    let table = body.get(meta.table_at()..meta.records_at())?;
-    let from = if index == 0 { 0 } else { codec::row(table, index - 1)?.0 as usize };
-    let (to, crc) = codec::row(table, index)?;
-    let encoded = body.get(meta.records_at()..)?.get(from..to as usize)?;
-    Some((crc, encoded))
+    let (range, crc) = meta.record(body, moved.loc.index()).filter(|_| meta.staged.color == moved.color)?;
+    Some((crc, &body[range]))
 }
 
 /// What stands before the records of the entry that a record is in, and the entry's body.

@@ -14,6 +14,13 @@ pub(super) struct Run {
     pub(super) at: u64,
 }
 
+impl Run {
+    /// `count` numbers from `first` on, one at least.
+    pub(super) fn new(first: SeqNum, count: u32, at: u64) -> Self {
+        Self { first, last: first.plus(count - 1).unwrap_or(first), at }
+    }
+}
+
 /// Numbers of every color. Runs are added in any order and sorted once, by [`RunSet::sort`].
 #[derive(Clone, Debug, Default)]
 pub(super) struct RunSet(BTreeMap<Color, Vec<Run>>);
@@ -25,6 +32,10 @@ impl RunSet {
             Some(last) if last.last.plus(1) == Some(run.first) => last.last = run.last,
             _ => runs.push(run),
         }
+    }
+
+    pub(super) fn add_all(&mut self, runs: impl IntoIterator<Item = (Color, Run)>) {
+        runs.into_iter().for_each(|(color, run)| self.add(color, run));
     }
 
     /// Sorts and joins the runs. Returns the numbers that were added twice, with the place of the later one.
@@ -56,12 +67,15 @@ impl RunSet {
         self.0.iter().flat_map(|(color, runs)| runs.iter().map(|run| (*color, *run)))
     }
 
+    /// The runs that end at `number` or behind it.
+    fn from(&self, color: Color, number: SeqNum) -> &[Run] {
+        self.0.get(&color).map_or(&[], |runs| &runs[runs.partition_point(|held| held.last < number)..])
+    }
+
     /// The first number of `run` that is not in here. Both are sorted.
     pub(super) fn lacks(&self, color: Color, run: Run) -> Option<SeqNum> {
-        let none = Vec::new();
-        let runs = self.0.get(&color).unwrap_or(&none);
         let mut next = run.first;
-        for held in &runs[runs.partition_point(|held| held.last < next)..] {
+        for held in self.from(color, next) {
             if held.first > next {
                 break;
             }
@@ -75,16 +89,13 @@ impl RunSet {
 
     /// Whether a number is in here.
     pub(super) fn has(&self, color: Color, number: SeqNum) -> bool {
-        let runs = self.0.get(&color).map_or(&[][..], Vec::as_slice);
-        runs.get(runs.partition_point(|held| held.last < number)).is_some_and(|held| held.first <= number)
+        self.from(color, number).first().is_some_and(|held| held.first <= number)
     }
 
     /// The runs of numbers that are in both.
     pub(super) fn shared<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = (Color, Run)> {
         self.each().flat_map(|(color, run)| {
-            let runs = other.0.get(&color).map_or(&[][..], Vec::as_slice);
-            let from = runs.partition_point(|held| held.last < run.first);
-            let both = runs[from..].iter().take_while(move |held| held.first <= run.last);
+            let both = other.from(color, run.first).iter().take_while(move |held| held.first <= run.last);
             both.map(move |held| {
                 (color, Run { first: held.first.max(run.first), last: held.last.min(run.last), ..run })
             })

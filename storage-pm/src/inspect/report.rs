@@ -2,8 +2,7 @@
 
 use std::fmt;
 
-use flexlog_protocol::{ClusterId, Color, Incarnation, Lsn, ReplicaId, SeqNum, StoreId};
-use uuid::Uuid;
+use flexlog_protocol::{Color, Incarnation, Lsn, SeqNum};
 
 use crate::codec::TakenBack;
 use crate::layout::Place;
@@ -49,39 +48,6 @@ pub struct SuperblockCopy {
     pub counts: bool,
     /// How often the superblock was written when this was, if it is good.
     pub sequence: u64,
-}
-
-/// What the superblock that counts says.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Identity {
-    /// The format's version.
-    pub version: u32,
-    /// Of which cluster.
-    pub cluster: ClusterId,
-    /// Of which replica.
-    pub replica: ReplicaId,
-    /// Which store.
-    pub store: StoreId,
-    /// How often it was opened.
-    pub opened: u64,
-    /// An opening began and was not counted.
-    pub intent: bool,
-    /// Of the opening that began, else of the last.
-    pub nonce: Uuid,
-    /// Bytes of a segment.
-    pub segment_bytes: u64,
-    /// No segment has this generation or one above it.
-    pub generation_limit: u32,
-    /// Some of its records may be in SSD files.
-    pub tiered: bool,
-}
-
-impl From<&Superblock> for Identity {
-    fn from(superblock: &Superblock) -> Self {
-        let Superblock { cluster, replica, store, opened, intent, nonce, segment_bytes, .. } = *superblock;
-        let Superblock { generation_limit, tiered, version, .. } = *superblock;
-        Self { version, cluster, replica, store, opened, intent, nonce, segment_bytes, generation_limit, tiered }
-    }
 }
 
 /// What a segment is used for.
@@ -215,7 +181,7 @@ pub struct Report {
     /// The copies of the superblock.
     pub superblocks: [SuperblockCopy; 2],
     /// What it says; `None`: no copy of it can be read, and so nothing else.
-    pub identity: Option<Identity>,
+    pub identity: Option<Superblock>,
     /// The segments, in the order of the area.
     pub segments: Vec<SegmentReport>,
     /// The newest checkpoint.
@@ -280,6 +246,11 @@ impl Report {
     /// A fault in the area.
     pub(super) fn bad(&mut self, offset: u64, what: impl Into<String>) {
         self.fault(self.area.clone(), Some(offset), what);
+    }
+
+    /// Something in the area that is worth knowing.
+    pub(super) fn remark(&mut self, offset: u64, what: impl Into<String>) {
+        self.note(self.area.clone(), Some(offset), what);
     }
 
     fn find(&mut self, finding: Finding) {

@@ -12,8 +12,8 @@ use super::area::Log;
 use super::numbers::{Run, RunSet};
 use super::report::{Numbers, Report, SsdFileReport, SsdReport};
 use super::twice::Sums;
-use crate::replay::sources_of;
-use crate::ssd::{Fault, FileMeta, Folder, MANIFEST, Manifest, Refusal, SsdError, SsdFile, file_id};
+use crate::replay::moved_from;
+use crate::ssd::{Fault, FileIndex, FileMeta, Folder, MANIFEST, Manifest, Refusal, SsdError, SsdFile, file_id};
 use crate::superblock::Superblock;
 
 /// Records that are looked at at once.
@@ -49,7 +49,7 @@ impl Tier {
         let mut tier = Self { path: folder.describe(), ..Self::default() };
         match Manifest::load(folder, superblock.store) {
             Ok(Some(manifest)) => {
-                tier.moved = sources_of(manifest.files.iter().cloned());
+                tier.moved = moved_from(manifest.files.iter().cloned());
                 tier.listed = Some(manifest);
             }
             Ok(None) if superblock.tiered => {
@@ -85,24 +85,23 @@ impl Tier {
             Err(error) => return report.fault(self.path.clone(), None, error.to_string()),
         };
         orphans.sort_unstable();
-        let manifest = self.listed.clone();
-        let files = manifest.as_ref().map(|manifest| manifest.files.clone()).unwrap_or_default();
+        let files = self.listed.as_ref().map(|manifest| manifest.files.clone()).unwrap_or_default();
         orphans.retain(|name| {
             file_id(name).is_some_and(|id| files.iter().all(|meta| meta.id != id)) || name.ends_with(".tmp")
         });
         for name in orphans {
-            let what = match &manifest {
+            let what = match &self.listed {
                 Some(_) => "the manifest does not name it: left over, and removed by the next start",
                 None => "it is here, and there is no manifest that could name it",
             };
             let path = format!("{}/{name}", self.path);
-            if manifest.is_some() || name.ends_with(".tmp") {
+            if self.listed.is_some() || name.ends_with(".tmp") {
                 report.note(path, None, what);
             } else {
                 report.fault(path, None, what);
             }
         }
-        let Some(manifest) = manifest else { return };
+        let Some(manifest) = &self.listed else { return };
         let mut ssd = SsdReport { path: self.path.clone(), next_id: manifest.next_id, files: Vec::new() };
         for meta in files {
             self.fits(&meta, log, report);
@@ -134,11 +133,8 @@ impl Tier {
             for Fault { offset, what, record, .. } in &faults {
                 let of_block = record.is_none() && hit.contains(offset) && !bad.contains(offset);
                 if record.is_some_and(whole) || of_block {
-                    report.note(
-                        file.clone(),
-                        Some(*offset),
-                        format!("{what}, and what it hit is trimmed, or whole where it is read"),
-                    );
+                    let what = format!("{what}, and what it hit is trimmed, or whole where it is read");
+                    report.note(file.clone(), Some(*offset), what);
                 } else {
                     report.fault(file.clone(), Some(*offset), what.clone());
                 }
@@ -198,19 +194,12 @@ impl Tier {
     }
 
     /// Notes the numbers of a color that can be read. What cannot was told by the file's own check.
-    fn read_numbers(
-        &mut self,
-        file: &Arc<SsdFile>,
-        index: &Arc<crate::ssd::FileIndex>,
-        color: Color,
-        from: SeqNum,
-        log: &Log,
-    ) {
+    fn read_numbers(&mut self, file: &Arc<SsdFile>, index: &Arc<FileIndex>, color: Color, from: SeqNum, log: &Log) {
         let mut next = Some(from);
         while let Some(from) = next {
             let mut records: Vec<(SeqNum, Record)> = Vec::new();
-            let result =
-                file.read(index, Query::new(color, from..SeqNum::MAX).limit(AT_ONCE, AT_ONCE_BYTES), &mut records);
+            let query = Query::new(color, from..SeqNum::MAX).limit(AT_ONCE, AT_ONCE_BYTES);
+            let result = file.read(index, query, &mut records);
             for (number, record) in &records {
                 self.numbers.add(color, Run { first: *number, last: *number, at: 0 });
                 if log.has(color, *number) {

@@ -19,12 +19,13 @@ use super::filter::Filter;
 use super::folder::{Folder, Reading};
 use super::format::{
     BLOCK_HEADER, BLOCK_ROW, Bad, BlockRow, COLOR_ROW, ColorRow, FOOTER, Footer, HEADER, MAX_BLOCK, RECORD_HEADER,
-    Region, block_is_good, decode_header, file_name, file_seed, is_zero, u32_at,
+    Region, block_is_good, decode_header, file_name, file_seed,
 };
 use super::manifest::{FileMeta, path};
 use super::read::{Cursor, Spot, Wanted, merge, walk};
 use super::tags::{Part, TagEntries, TagParts};
 use crate::codec::decode_record;
+use crate::layout::{is_zero, u32_at};
 
 const PAGE: u64 = 4096;
 

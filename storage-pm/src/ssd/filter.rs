@@ -5,7 +5,7 @@
 
 use flexlog_protocol::Color;
 
-use super::format::u64_at;
+use crate::layout::u64_at;
 
 /// The most bytes of a filter.
 pub(crate) const MAX_BYTES: usize = 64 << 10;

@@ -68,7 +68,8 @@
 
 use flexlog_protocol::checksum::{crc32c, crc32c_append};
 use flexlog_protocol::{Color, Lsn, SeqNum, StoreId, UnknownVersion, Versions, limits};
-use uuid::Uuid;
+
+use crate::layout::{u32_at, u64_at, uuid_at};
 
 /// The versions of the format that this code reads; it writes the newest. With a new one the manifest's goes up too, and the
 /// store's ([`crate::superblock`]).
@@ -110,27 +111,6 @@ const _: () = assert!(BLOCK_BYTES < MAX_BLOCK && MAX_BLOCK < u32::MAX as usize);
 /// The next multiple of 4: what a record's bytes are padded to.
 pub(crate) const fn padded(len: usize) -> usize {
     (len + 3) & !3
-}
-
-/// The u32 at `at`, which is within `bytes`.
-pub(crate) fn u32_at(bytes: &[u8], at: usize) -> u32 {
-    u32::from_le_bytes([bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]])
-}
-
-/// The u64 at `at`, which is within `bytes`.
-pub(crate) fn u64_at(bytes: &[u8], at: usize) -> u64 {
-    u64::from(u32_at(bytes, at)) | u64::from(u32_at(bytes, at + 4)) << 32
-}
-
-fn uuid_at(bytes: &[u8], at: usize) -> Uuid {
-    let mut id = [0; 16];
-    id.copy_from_slice(&bytes[at..at + 16]);
-    Uuid::from_bytes(id)
-}
-
-/// Whether there is nothing but zeros.
-pub(crate) fn is_zero(bytes: &[u8]) -> bool {
-    bytes.iter().all(|byte| *byte == 0)
 }
 
 /// What the checksums of a file go on from.

@@ -22,11 +22,10 @@ use std::io;
 
 use flexlog_protocol::checksum::crc32c;
 use flexlog_protocol::{Lsn, StoreId, Versions};
-use uuid::Uuid;
 
 use super::error::{Refusal, SsdError, write_error};
 use super::folder::Folder;
-use super::format::{u32_at, u64_at};
+use crate::layout::{u32_at, u64_at, uuid_at};
 
 /// The manifest's name.
 pub const MANIFEST: &str = "manifest";
@@ -111,7 +110,7 @@ impl Manifest {
             return Err(damaged(0, "its checksum does not match"));
         }
         VERSIONS.check(u32_at(bytes, 8)).map_err(|source| Refusal::Version { file: file(), source })?;
-        let found = StoreId(Uuid::from_slice(&bytes[16..32]).unwrap_or_default());
+        let found = StoreId(uuid_at(bytes, 16));
         if found != store {
             return Err(Refusal::OtherStore { file: file(), found, wanted: store });
         }

@@ -9,7 +9,8 @@ use bytes::Bytes;
 use flexlog_protocol::checksum::crc32c_append;
 use flexlog_protocol::{Color, SeqNum, Tag, limits};
 
-use super::format::{TAG_HEADER, u32_at, u64_at};
+use super::format::TAG_HEADER;
+use crate::layout::{u32_at, u64_at};
 
 /// Bytes of a part, unless one entry is longer before its numbers.
 const PART_BYTES: usize = 8 << 10;

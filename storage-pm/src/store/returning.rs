@@ -36,9 +36,8 @@ impl<D: Device> Store<D> {
             let Some(number) = first.plus(at) else { break };
             record.tags().iter().for_each(|tag| self.index.tag(color, number, tag));
         }
-        let high = StagedAt { entry, color, records: append.count() }.last(first);
         let slot = self.log.slot_of(entry);
-        self.log.segments.get_mut(slot).own.add(color, Span { low: first, high });
+        self.log.segments.get_mut(slot).own.add(color, Span::new(first, append.count()));
         if before != self.log.head() {
             self.since.segments += 1;
             self.consider();
