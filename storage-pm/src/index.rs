@@ -186,18 +186,14 @@ impl Index {
             if let Some(held) = index.held(number) {
                 held.0 |= GONE;
             }
-            index.untag(number);
+            index.untag(|tagged| tagged.forget(number));
         }
     }
 
     /// The records up to `upto` are gone under this tag. Returns whether any is gone under all of its tags now.
     pub(crate) fn trim_tag(&mut self, color: Color, tag: &Tag, upto: SeqNum) -> bool {
         let index = self.color(color);
-        let Some(tagged) = &mut index.tagged else { return false };
-        let gone = tagged.trim_tag(tag, upto);
-        if tagged.is_empty() {
-            index.tagged = None;
-        }
+        let gone = index.untag(|tagged| tagged.trim_tag(tag, upto));
         for number in &gone {
             if let Some(held) = index.held(*number) {
                 held.0 |= GONE;
@@ -223,12 +219,7 @@ impl Index {
             }
             index.runs.pop_front();
         }
-        if let Some(tagged) = &mut index.tagged {
-            tagged.trim(upto);
-            if tagged.is_empty() {
-                index.tagged = None;
-            }
-        }
+        index.untag(|tagged| tagged.trim(upto));
         self.records -= removed as u64;
         true
     }
@@ -236,19 +227,19 @@ impl Index {
     /// Forgets a number, if it still names what is at `loc`.
     pub(crate) fn forget(&mut self, color: Color, number: SeqNum, loc: Loc) {
         let index = self.color(color);
-        let after = index.runs.partition_point(|run| run.first <= number);
-        let Some(place) = after.checked_sub(1) else { return };
+        let Some((place, offset)) = index.locate(number) else { return };
         let run = &mut index.runs[place];
-        let held = run.offset(number).filter(|offset| *offset >= run.gone).and_then(|offset| run.locs.get_mut(offset));
-        let Some(held) = held.filter(|held| held.is(loc)) else { return };
-        *held = NONE;
+        if !run.locs[offset].is(loc) {
+            return;
+        }
+        run.locs[offset] = NONE;
         while run.locs.get(run.gone) == Some(&NONE) {
             run.gone += 1;
         }
         if run.gone == run.locs.len() {
             index.runs.remove(place);
         }
-        index.untag(number);
+        index.untag(|tagged| tagged.forget(number));
         self.records -= 1;
     }
 
@@ -324,9 +315,16 @@ impl ColorIndex {
 
     /// Where the record of a number is.
     pub(crate) fn find(&self, number: SeqNum) -> Option<Loc> {
-        let run = &self.runs[self.runs.partition_point(|run| run.first <= number).checked_sub(1)?];
+        self.locate(number).map(|(place, offset)| self.runs[place].locs[offset])
+    }
+
+    /// The run of a number that names a record, and its place in that.
+    #[inline]
+    fn locate(&self, number: SeqNum) -> Option<(usize, usize)> {
+        let place = self.runs.partition_point(|run| run.first <= number).checked_sub(1)?;
+        let run = &self.runs[place];
         let offset = run.offset(number).filter(|offset| *offset >= run.gone)?;
-        run.locs.get(offset).copied().filter(|loc| *loc != NONE)
+        (*run.locs.get(offset)? != NONE).then_some((place, offset))
     }
 
     /// The records with `tag` from `from` up to but not including `upto`, in order.
@@ -355,19 +353,14 @@ impl ColorIndex {
 
     /// What a number names.
     fn held(&mut self, number: SeqNum) -> Option<&mut Loc> {
-        let place = self.runs.partition_point(|run| run.first <= number).checked_sub(1)?;
-        let run = &mut self.runs[place];
-        let offset = run.offset(number).filter(|offset| *offset >= run.gone)?;
-        run.locs.get_mut(offset).filter(|held| **held != NONE)
+        self.locate(number).map(|(place, offset)| &mut self.runs[place].locs[offset])
     }
 
-    fn untag(&mut self, number: SeqNum) {
-        if let Some(tagged) = &mut self.tagged {
-            tagged.forget(number);
-            if tagged.is_empty() {
-                self.tagged = None;
-            }
-        }
+    /// Has `forget` take some of the tags out, if there are any. With the last one their memory is given back.
+    fn untag<T: Default>(&mut self, forget: impl FnOnce(&mut Tagged) -> T) -> T {
+        let forgotten = self.tagged.as_deref_mut().map(forget);
+        self.tagged.take_if(|tagged| tagged.is_empty());
+        forgotten.unwrap_or_default()
     }
 
     /// Returns whether the number named nothing before.

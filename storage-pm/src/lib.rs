@@ -9,7 +9,6 @@
 #[cfg(test)]
 extern crate self as flexlog_storage_pm;
 
-mod checks;
 mod codec;
 #[cfg(test)]
 #[path = "../tests/common/mod.rs"]

@@ -11,7 +11,7 @@ use flexlog_protocol::media::{Device, FenceId, StoreError};
 use crate::codec::{CONTINUE, Continue};
 use crate::device::Failure;
 use crate::layout::{self, ENTRY_HEADER, HEAD_BYTES, Kind, LINE, Place, ZEROS, padded};
-use crate::segments::Segments;
+use crate::segments::{Segment, Segments};
 use crate::superblock::Superblock;
 
 /// Bytes of the first entry of a segment.
@@ -124,17 +124,13 @@ impl<D: Device> Log<D> {
                 log.base = layout::start_of(head, superblock.segment_bytes);
                 log.buffered_at = log.next_at();
             }
-            None => {
-                if log.segments.free() == 0 && log.segments.len() >= log.max_segments {
-                    // Crash after crash while the area was full: rather a segment beyond the limit than no store.
-                    log.max_segments = log.segments.len() + 1;
-                    let rolled = log.roll();
-                    log.max_segments -= 1;
-                    rolled?;
-                } else {
-                    log.roll()?;
-                }
+            None if log.segments.free() == 0 && log.segments.len() >= log.max_segments => {
+                // Crash after crash while the area was full: rather a segment beyond the limit than no store.
+                log.max_segments = log.segments.len() + 1;
+                log.roll()?;
+                log.max_segments -= 1;
             }
+            None => log.roll()?,
         }
         Ok(log)
     }
@@ -196,6 +192,12 @@ impl<D: Device> Log<D> {
     #[inline]
     pub(crate) fn slot_of(&self, at: u64) -> usize {
         layout::slot_of(at, self.segment_bytes())
+    }
+
+    /// The segment that a byte of the area is in.
+    #[inline]
+    pub(crate) fn segment_of(&mut self, at: u64) -> &mut Segment {
+        self.segments.get_mut(self.slot_of(at))
     }
 
     /// The place of a byte of the area.

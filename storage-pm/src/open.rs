@@ -16,21 +16,19 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use flexlog_protocol::disk;
-use flexlog_protocol::media::{Device, GIVE_UP, LogStore, Recovered, StoreError, StoreIdentity};
-use flexlog_protocol::{ClusterId, Lsn, ReplicaId, StoreId, UnknownVersion, limits};
+use flexlog_protocol::media::{Device, GIVE_UP, Recovered, StoreError, StoreIdentity};
+use flexlog_protocol::{ClusterId, ReplicaId, StoreId, UnknownVersion, limits};
 use rustix::fs::{FlockOperation, flock};
 use uuid::Uuid;
 
-use crate::checks::{check_limit, check_mark, check_room, check_segment};
 use crate::device::{AREA, AnyDevice, DeviceKind, FileDevice, Mapping, MmapDevice, device_for, open_pmem2};
-use crate::layout::{HEAD_BYTES, Place};
+use crate::layout::{HEAD_BYTES, is_zero};
 use crate::log::{FIRST_ENTRY, GENERATIONS, Log, Resume, is_full};
 use crate::recover::{Problem, Reader};
 use crate::replay::Replayed;
 use crate::ssd::{Folder, MANIFEST, Manifest, Refusal, SsdError, Tier};
-use crate::store::{Begin, Store};
+use crate::store::Store;
 use crate::superblock::{self, Superblock};
-use crate::tiers::{Cache, Tiers};
 
 /// The fewest bytes of a segment.
 pub const MIN_SEGMENT_BYTES: u64 = 4096;
@@ -75,6 +73,39 @@ impl Default for Options {
             index_cache_bytes: limits::INDEX_CACHE_BYTES,
         }
     }
+}
+
+impl Options {
+    /// Whether they make a store of such segments, in an area that has `len` bytes already.
+    fn check(&self, what: &str, segment: u64, len: u64) -> Result<(), OpenError> {
+        let Self { limit_bytes: limit, high_mark: percent, .. } = *self;
+        let (count, bytes) = (limits::MIN_AREA_SEGMENTS, limit.max(len));
+        let least = || HEAD_BYTES + count * segment;
+        let why = if !is_segment_size(segment) {
+            format!(
+                "a segment of {segment} bytes is not possible: it is a multiple of 4096 from {MIN_SEGMENT_BYTES} to {MAX_SEGMENT_BYTES}"
+            )
+        } else if limit > 1 << 43 {
+            // An index holds the place of an entry in 40 bits, in units of 8 bytes.
+            format!("an area of {limit} bytes is not possible: it has at most 8 TiB; use more shards, or SSD files")
+        } else if !(1..=99).contains(&percent) {
+            format!("a high mark of {percent} percent is not possible: it is from 1 to 99")
+        } else if bytes < least() {
+            // With fewer segments no append would ever be taken.
+            let mib = least().div_ceil(1 << 20);
+            format!(
+                "an area of {bytes} bytes has no room for {count} segments of {segment}: the smallest that works has {mib}MiB"
+            )
+        } else {
+            return Ok(());
+        };
+        Err(OpenError::BadOptions { what: what.to_owned(), why })
+    }
+}
+
+/// Whether a segment can have so many bytes.
+pub(crate) fn is_segment_size(bytes: u64) -> bool {
+    (MIN_SEGMENT_BYTES..=MAX_SEGMENT_BYTES).contains(&bytes) && bytes.is_multiple_of(4096)
 }
 
 /// Why a store cannot be opened.
@@ -345,10 +376,7 @@ impl<D: Device> Closed<D> {
         if superblock.replica != owner.replica {
             return Err(OpenError::OtherReplica { what, found: superblock.replica, wanted: owner.replica });
         }
-        check_segment(&what, superblock.segment_bytes)?;
-        check_limit(&what, options.limit_bytes)?;
-        check_mark(&what, options.high_mark)?;
-        check_room(&what, superblock.segment_bytes, options.limit_bytes.max(device.len()))?;
+        options.check(&what, superblock.segment_bytes, device.len())?;
         let wanted = HEAD_BYTES + u64::from(superblock.segments) * superblock.segment_bytes;
         if device.len() < wanted {
             return Err(OpenError::Short { what, found: device.len(), wanted });
@@ -357,10 +385,7 @@ impl<D: Device> Closed<D> {
     }
 
     fn format(mut device: D, what: String, owner: Owner, fresh: StoreId, options: Options) -> Result<Self, OpenError> {
-        check_segment(&what, options.segment_bytes)?;
-        check_limit(&what, options.limit_bytes)?;
-        check_mark(&what, options.high_mark)?;
-        check_room(&what, options.segment_bytes, options.limit_bytes)?;
+        options.check(&what, options.segment_bytes, 0)?;
         let bytes = HEAD_BYTES + options.segment_bytes;
         let superblock = Superblock {
             version: superblock::VERSIONS.oldest,
@@ -553,45 +578,12 @@ impl<D: Device> Advanced<D> {
                 "records here are damaged: they are to be repaired from another replica"
             );
         }
-        let behind = |end: &Place| found.checkpoint.as_ref().is_none_or(|(name, _)| end.generation > name.generation);
-        let since_checkpoint = found.chain.iter().filter(|(_, end)| behind(end)).count() as u64;
         let (head, end) = found.end();
         let resume =
             Resume { end, head: head.filter(|_| found.clean), fenced: found.fenced, next_generation: self.generation };
-        let Replayed { segments, index, staged, waiting, numbered: mut marks, entries, committed, fence, .. } =
-            replayed;
+        let segments = std::mem::take(&mut replayed.segments);
         let log = Log::resume(device, segments, what, superblock, options.limit_bytes, resume)?;
-        let trims = index.trims().collect();
-        let checkpoint = found.checkpoint.map(|(_, checkpoint)| (checkpoint.upto, checkpoint.state));
-        let mut staged: Vec<_> = staged.into_values().collect();
-        staged.sort_unstable_by_key(|(place, ..)| *place);
-        let mut store = Store::new(Begin {
-            log,
-            index,
-            staged: staged.iter().map(|(_, at, staged)| (staged.token, *at)).collect(),
-            marked: waiting.iter().map(|(token, marks)| (*token, marks.tags.clone())).collect(),
-            fence,
-            taken_back: found.taken_back,
-            spoiled: found.spoiled,
-            checkpoint_bytes: checkpoint.as_ref().map_or(0, |(_, state)| state.len()),
-            committed: checkpoint.as_ref().map_or(Lsn(0), |(upto, _)| *upto),
-            tiers: tier.map(|tier| Tiers::new(tier, trims)),
-            high_mark: options.high_mark,
-            cache: Cache::new(options.cache_bytes),
-            lock,
-        });
-        // Allocated now, so that the first append does not wait for it. Where that fails, staging says so.
-        store.allocate()?;
-        // Each opening may have taken a segment: without a checkpoint now and then, openings alone would fill the area.
-        store.opened(since_checkpoint);
-        // What was read may be in a cache only, where the machine outlived the process: it is not reported before it is
-        // durable.
-        let now = store.fence()?;
-        store.wait(now)?;
-        let staged = staged.into_iter().map(|(_, _, staged)| staged).collect();
-        marks.extend(waiting);
-        marks.sort_unstable_by_key(|(token, _)| *token);
-        Ok((store, Recovered { fence, checkpoint, entries, committed, staged, marks }))
+        Ok(Store::resume(log, found, replayed, tier, &options, lock)?)
     }
 }
 
@@ -607,16 +599,12 @@ pub(crate) fn find_superblock<D: Device>(device: &D) -> io::Result<superblock::F
         let len = copy.len().min(device.len().saturating_sub(at) as usize);
         device.read(at.min(device.len()), &mut copy[..len])?;
     }
-    let mut failed = None;
-    let rest_is_zero = || {
-        let rest = is_zero_from(device, HEAD_BYTES);
-        rest.unwrap_or_else(|error| {
-            failed = Some(error);
-            false
-        })
-    };
-    let found = Superblock::find([&copies[0], &copies[1]], rest_is_zero);
-    failed.map_or(Ok(found), Err)
+    let mut rest = Ok(true);
+    let found = Superblock::find([&copies[0], &copies[1]], || {
+        rest = is_zero_from(device, HEAD_BYTES);
+        matches!(rest, Ok(true))
+    });
+    rest.map(|_| found)
 }
 
 fn is_zero_from<D: Device>(device: &D, mut at: u64) -> io::Result<bool> {
@@ -624,7 +612,7 @@ fn is_zero_from<D: Device>(device: &D, mut at: u64) -> io::Result<bool> {
     while at < device.len() {
         let n = (bytes.len() as u64).min(device.len() - at) as usize;
         device.read(at, &mut bytes[..n])?;
-        if bytes[..n].iter().any(|byte| *byte != 0) {
+        if !is_zero(&bytes[..n]) {
             return Ok(false);
         }
         at += n as u64;

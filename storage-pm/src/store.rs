@@ -19,7 +19,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use flexlog_protocol::media::{
-    Background, Device, FenceId, LogStore, Query, ReadError, Reading, Room, StoreError, Usage,
+    Background, Device, FenceId, LogStore, Query, ReadError, Reading, Recovered, Room, StoreError, Usage,
 };
 use flexlog_protocol::{
     Append, Assign, Body, Color, Entry, Extended, Guard, Incarnation, Lsn, Record, SeqNum, Tag, Time, Token,
@@ -30,9 +30,11 @@ use crate::codec::{self, CHECKPOINT_META, COMMITTED, Checkpoint, ONE_ASSIGN_ENTR
 use crate::index::Index;
 use crate::layout::{ENTRY_HEADER, HEAD_BYTES, Kind, Place, padded};
 use crate::log::Log;
-use crate::open::FolderLock;
+use crate::open::{FolderLock, Options};
+use crate::recover::Found;
+use crate::replay::Replayed;
 use crate::segments::Span;
-
+use crate::ssd::Tier;
 use crate::tiers::{Cache, Tiers};
 use gone::Gone;
 
@@ -105,53 +107,60 @@ pub struct Store<D> {
     _lock: Option<FolderLock>,
 }
 
-/// What an opened store begins with.
-pub(crate) struct Begin<D> {
-    pub(crate) log: Log<D>,
-    pub(crate) index: Index,
-    pub(crate) staged: FxHashMap<Token, StagedAt>,
-    pub(crate) marked: FxHashMap<Token, Vec<(u32, Tag)>>,
-    pub(crate) fence: Option<Incarnation>,
-    pub(crate) taken_back: Vec<TakenBack>,
-    pub(crate) spoiled: Vec<u64>,
-    pub(crate) checkpoint_bytes: usize,
-    pub(crate) committed: Lsn,
-    pub(crate) tiers: Option<Tiers>,
-    pub(crate) high_mark: u8,
-    pub(crate) cache: Option<Arc<Cache>>,
-    pub(crate) lock: Option<FolderLock>,
-}
-
 impl<D: Device> Store<D> {
-    pub(crate) fn new(begin: Begin<D>) -> Self {
-        let Begin { log, index, staged, marked, fence, taken_back, checkpoint_bytes, .. } = begin;
-        let Begin { committed, tiers, high_mark, cache, lock, mut spoiled, .. } = begin;
+    /// The store that goes on in `log` with what recovery found there, and what its replica starts from.
+    pub(crate) fn resume(
+        log: Log<D>,
+        found: Found,
+        replayed: Replayed,
+        tier: Option<Tier>,
+        options: &Options,
+        lock: Option<FolderLock>,
+    ) -> Result<(Self, Recovered), StoreError> {
+        let Replayed { index, staged, waiting, numbered: mut marks, entries, committed, fence, .. } = replayed;
+        let segments = found.chain.iter().filter(|(_, end)| end.generation > found.checkpoint_at().generation).count();
+        let Found { checkpoint, taken_back, mut spoiled, .. } = found;
         spoiled.sort_unstable();
-        let since = Since::default();
-        let log_is_slow = log.device.slice(0, 1).is_none();
-        Self {
-            log,
-            index,
-            staged,
-            marked,
+        let checkpoint = checkpoint.map(|(_, checkpoint)| (checkpoint.upto, checkpoint.state));
+        let mut staged: Vec<_> = staged.into_values().collect();
+        staged.sort_unstable_by_key(|(place, ..)| *place);
+        let cache = Cache::new(options.cache_bytes);
+        let mut store = Self {
+            staged: staged.iter().map(|(_, at, staged)| (staged.token, *at)).collect(),
+            marked: waiting.iter().map(|(token, marks)| (*token, marks.tags.clone())).collect(),
             shadowed: FxHashMap::default(),
             going: VecDeque::new(),
             fence,
             taken_back,
             spoiled,
-            since,
+            // What was trimmed before is not known here, so a look is worth its while.
+            since: Since { lsns: 0, trims: 1, segments: segments as u64 },
             wanted: false,
             wanted_later: false,
-            checkpoint_bytes,
-            committed,
+            checkpoint_bytes: checkpoint.as_ref().map_or(0, |(_, state)| state.len()),
+            committed: checkpoint.as_ref().map_or(Lsn(0), |(upto, _)| *upto),
             committing: None,
             told: false,
-            tiers,
-            high_mark,
-            cache_area: cache.is_some() && log_is_slow,
+            tiers: tier.map(|tier| Tiers::new(tier, index.trims().collect())),
+            high_mark: options.high_mark,
+            cache_area: cache.is_some() && log.device.slice(0, 1).is_none(),
             cache,
+            log,
+            index,
             _lock: lock,
-        }
+        };
+        // Allocated now, so that the first append does not wait for it. Where that fails, staging says so.
+        store.log.want_free(store.reserve())?;
+        // Each opening may have taken a segment: without a checkpoint now and then, openings alone would fill the area.
+        store.consider();
+        // What was read may be in a cache only, where the machine outlived the process: it is not reported before it is
+        // durable.
+        let now = store.fence()?;
+        store.wait(now)?;
+        let staged = staged.into_iter().map(|(_, _, staged)| staged).collect();
+        marks.extend(waiting);
+        marks.sort_unstable_by_key(|(token, _)| *token);
+        Ok((store, Recovered { fence, checkpoint, entries, committed, staged, marks }))
     }
 
     /// Closes the store as if this opening had not got to [`crate::Intended::advance`]: the next one goes on with its nonce. For
@@ -208,18 +217,6 @@ impl<D: Device> Store<D> {
         RESERVE + bytes / self.log.segment_bytes() as usize
     }
 
-    /// Gets the segments that the first staging will need.
-    pub(crate) fn allocate(&mut self) -> Result<(), StoreError> {
-        self.log.want_free(self.reserve()).map(|_| ())
-    }
-
-    /// The store was opened, and so many segments of its log are behind the last checkpoint.
-    pub(crate) fn opened(&mut self, segments: u64) {
-        // What was trimmed before is not known here, so a look is worth its while.
-        self.since = Since { lsns: 0, trims: 1, segments };
-        self.consider();
-    }
-
     /// Puts an entry whose body `fill` appends, `len` bytes of it.
     #[inline]
     fn put_entry(&mut self, kind: Kind, len: usize, fill: impl FnOnce(&mut Vec<u8>)) -> Result<(), StoreError> {
@@ -259,13 +256,11 @@ impl<D: Device> Store<D> {
     /// An append that was put at `entry` waits for numbers.
     #[inline]
     fn note_staged(&mut self, token: Token, staged: StagedAt) {
-        let slot = self.log.slot_of(staged.entry);
         if let Some(old) = self.staged.insert(token, staged) {
             debug_assert!(false, "{token} was staged twice");
-            let slot = self.log.slot_of(old.entry);
-            self.log.segments.get_mut(slot).staged -= 1;
+            self.log.segment_of(old.entry).staged -= 1;
         }
-        self.log.segments.get_mut(slot).staged += 1;
+        self.log.segment_of(staged.entry).staged += 1;
     }
 
     /// Looks whether a checkpoint would be of use.
@@ -348,9 +343,7 @@ impl<D: Device> Store<D> {
             }
         }
     }
-}
 
-impl<D: Device> Store<D> {
     fn write_checkpoint(&mut self, upto: Lsn, state: &[u8]) -> Result<(), StoreError> {
         let mut trims: Vec<(Color, SeqNum)> = self.index.trims().collect();
         trims.sort_unstable();
@@ -391,7 +384,7 @@ impl<D: Device> Store<D> {
                 body.extend_from_slice(piece);
             })?;
         }
-        leaving.iter().for_each(|slot| self.forget_gone(*slot));
+        leaving.iter().for_each(|slot| self.forget_gone(&self.records_in(*slot)));
         self.log.segments.leave(&leaving, self.log.next());
         self.taken_back = taken_back;
         self.shadowed.retain(|_, (lsn, _)| *lsn > upto);
@@ -504,8 +497,7 @@ impl<D: Device> LogStore for Store<D> {
         for token in tokens {
             self.marked.remove(token);
             if let Some(staged) = self.staged.remove(token) {
-                let slot = self.log.slot_of(staged.entry);
-                self.log.segments.get_mut(slot).staged -= 1;
+                self.log.segment_of(staged.entry).staged -= 1;
                 self.since.trims += 1;
             }
         }
@@ -525,9 +517,9 @@ impl<D: Device> LogStore for Store<D> {
 
     fn background(&mut self, now: Time, commit: Lsn) -> Result<Option<Background>, StoreError> {
         if let Some(tiers) = &mut self.tiers
-            && let Some(ended) = tiers.ended(now)
+            && let Some((batch, outcome)) = tiers.ended(now)
         {
-            self.take_in(ended)?;
+            self.take_in(batch, outcome)?;
         }
         self.log.check()?;
         self.settle_gone();

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
-use std::sync::mpsc::{Receiver, SyncSender, TryRecvError, sync_channel};
+use std::sync::mpsc::{Receiver, TryRecvError, sync_channel};
 
 use flexlog_protocol::checksum::crc32c;
 use flexlog_protocol::media::{AreaReader, Background, Late, LaterRead, Query, ReadError};
@@ -94,8 +94,8 @@ pub(crate) struct Source {
     pub(crate) end: u32,
 }
 
-/// What is on the move, and what held each segment before.
-#[derive(Debug)]
+/// What is on the move, and what held each segment before. Nothing, where space is given back.
+#[derive(Debug, Default)]
 pub(crate) struct Batch {
     pub(crate) records: Arc<Vec<Moved>>,
     pub(crate) held: Vec<(usize, Spans)>,
@@ -116,23 +116,12 @@ pub(crate) enum Outcome {
     Failed(String),
 }
 
-#[derive(Debug)]
-enum Work {
-    Move(Batch),
-    Reclaim,
-}
-
-#[derive(Debug)]
-struct Running {
-    work: Work,
-    done: Receiver<Outcome>,
-}
-
 /// See the module.
 #[derive(Debug)]
 pub(crate) struct Tiers {
     pub(crate) tier: Tier,
-    running: Option<Running>,
+    /// The work under way, and where its outcome arrives.
+    running: Option<(Batch, Receiver<Outcome>)>,
     /// The trim points that are durable, by color, and those that may not be yet, each with the end of the log when it was
     /// told: what is given back is gone, whatever becomes of the entry that said so.
     trims: FxHashMap<Color, SeqNum>,
@@ -145,12 +134,6 @@ pub(crate) struct Tiers {
     pause_until: Option<Time>,
     /// Why it did, until one does not, or space was given back.
     refusal: Option<String>,
-}
-
-/// What ended.
-pub(crate) enum Ended {
-    Move(Batch, Outcome),
-    Reclaim(Outcome),
 }
 
 impl Tiers {
@@ -212,16 +195,15 @@ impl Tiers {
     }
 
     /// What the work that was under way came to, if it has ended.
-    pub(crate) fn ended(&mut self, now: Time) -> Option<Ended> {
-        let running = self.running.as_ref()?;
-        let outcome = match running.done.try_recv() {
+    pub(crate) fn ended(&mut self, now: Time) -> Option<(Batch, Outcome)> {
+        let outcome = match self.running.as_ref()?.1.try_recv() {
             Ok(outcome) => outcome,
             Err(TryRecvError::Empty) => return None,
             Err(TryRecvError::Disconnected) => {
                 Outcome::Failed("work on the SSD files ended without saying how".to_owned())
             }
         };
-        let work = self.running.take()?.work;
+        let (batch, _) = self.running.take()?;
         match &outcome {
             Outcome::Full(why) | Outcome::GivenUp(why) => {
                 self.pause_until = Some(now.after(PAUSE_MICROS));
@@ -231,15 +213,12 @@ impl Tiers {
             Outcome::Reclaimed { bytes } if *bytes > 0 => (self.pause_until, self.refusal) = (None, None),
             Outcome::Reclaimed { .. } | Outcome::Failed(_) => {}
         }
-        Some(match work {
-            Work::Move(batch) => Ended::Move(batch, outcome),
-            Work::Reclaim => Ended::Reclaim(outcome),
-        })
+        Some((batch, outcome))
     }
 
-    fn start(&mut self, work: Work, run: impl FnOnce() -> Outcome + Send + 'static) -> Background {
-        let (tell, done): (SyncSender<Outcome>, _) = sync_channel(1);
-        self.running = Some(Running { work, done });
+    fn start(&mut self, batch: Batch, run: impl FnOnce() -> Outcome + Send + 'static) -> Background {
+        let (tell, done) = sync_channel(1);
+        self.running = Some((batch, done));
         Box::new(move || {
             // Where the store is gone there is no receiver any more.
             let _ = tell.send(run());
@@ -256,7 +235,7 @@ impl Tiers {
         upto: Lsn,
     ) -> Background {
         let (tier, records) = (self.tier.clone(), Arc::clone(&batch.records));
-        self.start(Work::Move(batch), move || {
+        self.start(batch, move || {
             let (segments, left) = read_segments(&*area, segment_bytes, &sources, &records);
             let goes = |moved: &&Moved| !is_left_out(&segments, segment_bytes, moved);
             let found = |moved: &Moved| {
@@ -287,7 +266,7 @@ impl Tiers {
             return None;
         }
         let (tier, trims) = (self.tier.clone(), self.trims.clone());
-        Some(self.start(Work::Reclaim, move || match tier.trim(&|color| trims.get(&color).copied()) {
+        Some(self.start(Batch::default(), move || match tier.trim(&|color| trims.get(&color).copied()) {
             Ok(reclaimed) => Outcome::Reclaimed { bytes: reclaimed.bytes },
             Err(error) => failed(error),
         }))
@@ -376,7 +355,7 @@ fn read_segments(
     for moved in records {
         let slot = layout::slot_of(moved.loc.entry(), segment_bytes);
         let is_needed = segments.contains_key(&slot) && !is_left_out(&segments, segment_bytes, moved);
-        if is_needed && !is_good(find(&segments, segment_bytes, moved)) {
+        if is_needed && find(&segments, segment_bytes, moved).is_none_or(|(crc, encoded)| crc32c(encoded) != crc) {
             let Moved { color, number, .. } = moved;
             tracing::error!(
                 slot,
@@ -393,10 +372,6 @@ fn read_segments(
 /// its entry could tell `verify` that it may be missing.
 fn is_left_out(segments: &Segments, segment_bytes: u64, moved: &Moved) -> bool {
     moved.loc.is_gone() && meta_of(segments, segment_bytes, moved).is_none_or(|(meta, _)| meta.is_marked())
-}
-
-fn is_good(record: Option<(u32, &[u8])>) -> bool {
-    record.is_some_and(|(crc, encoded)| crc32c(encoded) == crc)
 }
 
 /// A record's checksum and encoded bytes.

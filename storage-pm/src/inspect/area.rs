@@ -12,7 +12,7 @@ use super::report::{Checkpoint, ColorReport, LogEnd, Report, SegmentReport, Segm
 use super::ssd::Tier;
 use crate::codec::{self, StagedMeta};
 use crate::layout::{HEAD_BYTES, Kind, Place};
-use crate::open::{MAX_SEGMENT_BYTES, MIN_SEGMENT_BYTES, find_superblock};
+use crate::open::{find_superblock, is_segment_size};
 use crate::recover::{Found, Problem, Reader, Stored};
 use crate::superblock::{self, Superblock};
 
@@ -52,7 +52,7 @@ pub(super) fn superblocks<D: Device>(device: &D, report: &mut Report) -> Option<
     }
     report.identity = Some(found);
     let segment = found.segment_bytes;
-    if !(MIN_SEGMENT_BYTES..=MAX_SEGMENT_BYTES).contains(&segment) || !segment.is_multiple_of(4096) {
+    if !is_segment_size(segment) {
         report.bad(found.offset() + 88, format!("a segment of {segment} bytes is not possible"));
         return None;
     }

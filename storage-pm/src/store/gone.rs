@@ -9,7 +9,7 @@ use flexlog_protocol::media::LogStore;
 use flexlog_protocol::{Assign, Body, Color, SeqNum, Tag};
 
 use super::Store;
-use crate::index::Loc;
+use crate::tiers::Moved;
 
 /// What is gone.
 #[derive(Clone, Debug)]
@@ -37,15 +37,9 @@ impl<D: Device> Store<D> {
         }
     }
 
-    /// Forgets where the gone records of a segment are: it is given up, and has no others.
-    pub(super) fn forget_gone(&mut self, slot: usize) {
-        let mut gone: Vec<(Color, SeqNum, Loc)> = Vec::new();
-        for (color, span) in self.log.segments.get(slot).own.iter() {
-            let numbers = self.index.range(color, span.low, SeqNum::MAX).take_while(|(number, _)| *number <= span.high);
-            let here = numbers.filter(|(_, loc)| self.log.slot_of(loc.entry()) == slot);
-            gone.extend(here.map(|(number, loc)| (color, number, loc)));
-        }
-        for (color, number, loc) in gone {
+    /// Forgets where the gone records of a segment are: it has no others.
+    pub(super) fn forget_gone(&mut self, gone: &[Moved]) {
+        for &Moved { color, number, loc } in gone {
             debug_assert!(loc.is_gone(), "{color}/{number} is in a segment that is given up");
             self.index.forget(color, number, loc);
         }

@@ -6,10 +6,11 @@ use std::sync::Arc;
 
 use flexlog_protocol::SeqNum;
 use flexlog_protocol::media::{Background, Device, StoreError};
+use tracing::warn;
 
 use super::Store;
 use crate::segments::{Span, Spans};
-use crate::tiers::{Batch, Ended, Moved, Outcome, Source, Tiers};
+use crate::tiers::{Batch, Moved, Outcome, Source, Tiers};
 
 /// The most segments that move into one SSD file.
 const MAX_MOVED: usize = 4;
@@ -32,26 +33,33 @@ impl<D: Device> Store<D> {
             && (self.tiers.as_ref().is_some_and(Tiers::busy) || self.log.segments.may_give_way(self.log.head()))
     }
 
+    /// The records that the index has in a segment.
+    pub(super) fn records_in(&self, slot: usize) -> Vec<Moved> {
+        let mut records = Vec::new();
+        for (color, Span { low, high }) in self.log.segments.get(slot).own.iter() {
+            let numbers = self.index.range(color, low, SeqNum::MAX).take_while(|(number, _)| *number <= high);
+            let here = numbers.filter(|(_, loc)| self.log.slot_of(loc.entry()) == slot);
+            records.extend(here.map(|(number, loc)| Moved { color, number, loc }));
+        }
+        records
+    }
+
     /// Picks records to move and starts that.
     pub(super) fn start_move(&mut self) -> Result<Option<Background>, StoreError> {
         let head = self.log.head();
         let most = (self.log.max_segments() / 8).clamp(1, MAX_MOVED);
         let (mut records, mut held, mut sources) = (Vec::new(), Vec::new(), Vec::new());
         for slot in self.log.segments.movable(head, self.log.durable(), self.committed) {
+            let mut here = self.records_in(slot);
             let spans = std::mem::take(&mut self.log.segments.get_mut(slot).own);
-            let before = records.len();
-            // What is gone stays behind, and is forgotten with the others.
-            for (color, Span { low, high }) in spans.iter() {
-                let numbers = self.index.range(color, low, SeqNum::MAX).take_while(|(number, _)| *number <= high);
-                let here = numbers.filter(|(_, loc)| self.log.slot_of(loc.entry()) == slot);
-                records.extend(here.map(|(number, loc)| Moved { color, number, loc }));
-            }
-            if records[before..].iter().all(|moved: &Moved| moved.loc.is_gone()) {
-                records.drain(before..).for_each(|gone| self.index.forget(gone.color, gone.number, gone.loc));
+            if here.iter().all(|moved| moved.loc.is_gone()) {
+                self.forget_gone(&here);
                 // All was trimmed.
                 self.since.trims += 1;
                 continue;
             }
+            // What is gone stays behind, and is forgotten with the others.
+            records.append(&mut here);
             let segment = self.log.segments.get_mut(slot);
             segment.moving = true;
             sources.push(Source { slot, generation: segment.generation, end: segment.end });
@@ -66,44 +74,29 @@ impl<D: Device> Store<D> {
             }
             return Ok(None);
         }
-        records.sort_unstable_by_key(|moved| (moved.color, moved.number));
+        records.sort_unstable_by_key(|moved: &Moved| (moved.color, moved.number));
         let batch = Batch { records: Arc::new(records), held };
-        let area = match self.log.device.reader() {
-            Ok(area) => area,
-            Err(error) => return Err(self.log.fail(&error)),
-        };
+        let area = self.log.device.reader().map_err(|error| self.log.fail(&error))?;
         let (segment_bytes, upto) = (self.log.segment_bytes(), self.committed);
         Ok(self.tiers.as_mut().map(|tiers| tiers.start_move(batch, area, segment_bytes, sources, upto)))
     }
 
     /// Background work has ended.
-    pub(super) fn take_in(&mut self, ended: Ended) -> Result<(), StoreError> {
-        let outcome = match ended {
-            Ended::Move(batch, Outcome::Moved { left }) => {
-                self.moved(batch, &left);
-                return Ok(());
-            }
-            Ended::Move(batch, outcome) => {
-                batch.held.into_iter().for_each(|(slot, spans)| self.stays(slot, spans));
-                outcome
-            }
-            Ended::Reclaim(outcome) => outcome,
-        };
-        match outcome {
-            Outcome::Failed(why) => Err(self.log.fail(&io::Error::other(why))),
-            Outcome::Full(why) => {
-                tracing::warn!(why, "records stay in the area");
-                Ok(())
-            }
-            Outcome::GivenUp(why) => {
-                tracing::warn!(
-                    why,
-                    "a move to SSD was given up and is tried again: records stay in the area meanwhile"
-                );
-                Ok(())
-            }
-            Outcome::Moved { .. } | Outcome::Reclaimed { .. } => Ok(()),
+    pub(super) fn take_in(&mut self, batch: Batch, outcome: Outcome) -> Result<(), StoreError> {
+        if let Outcome::Moved { left } = outcome {
+            self.moved(batch, &left);
+            return Ok(());
         }
+        batch.held.into_iter().for_each(|(slot, spans)| self.stays(slot, spans));
+        match outcome {
+            Outcome::Failed(why) => return Err(self.log.fail(&io::Error::other(why))),
+            Outcome::Full(why) => warn!(why, "records stay in the area"),
+            Outcome::GivenUp(why) => {
+                warn!(why, "a move to SSD was given up and is tried again: records stay in the area meanwhile");
+            }
+            Outcome::Moved { .. } | Outcome::Reclaimed { .. } => {}
+        }
+        Ok(())
     }
 
     /// What was to move from a segment is where it was.
@@ -115,10 +108,7 @@ impl<D: Device> Store<D> {
 
     /// The batch is on SSD, but for what was in the segments that are `left`.
     fn moved(&mut self, batch: Batch, left: &[usize]) {
-        for moved in batch.records.iter() {
-            if left.contains(&self.log.slot_of(moved.loc.entry())) {
-                continue;
-            }
+        for moved in batch.records.iter().filter(|moved| !left.contains(&self.log.slot_of(moved.loc.entry()))) {
             self.index.forget(moved.color, moved.number, moved.loc);
         }
         for (slot, spans) in batch.held {

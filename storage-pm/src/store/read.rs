@@ -4,7 +4,6 @@ use std::borrow::Cow;
 use std::io;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use flexlog_protocol::media::{Device, Query, ReadError, Reading};
 use flexlog_protocol::{Append, Color, Record, SeqNum, Tag, Token};
 
@@ -12,7 +11,7 @@ use super::Store;
 use crate::codec::{self, STAGED_META, StagedMeta, decode_record};
 use crate::device::prefetch;
 use crate::index::{ColorIndex, Loc};
-use crate::layout::{ENTRY_HEADER, HEAD_BYTES, Header, Kind};
+use crate::layout::{self, ENTRY_HEADER, Header, Kind};
 use crate::tiers::{Cache, Tiers};
 
 /// How much is read at once where reading takes a system call: a small record with all that stands before it.
@@ -196,7 +195,7 @@ impl<D: Device> Store<D> {
     pub(super) fn load(&self, color: Color, loc: Loc) -> io::Result<Option<Record>> {
         let at = loc.entry();
         let slot = self.log.slot_of(at);
-        let end = HEAD_BYTES + (slot as u64 + 1) * self.log.segment_bytes();
+        let end = layout::start_of(slot + 1, self.log.segment_bytes());
         let within = (end - at) as usize;
         let bytes = self.bytes(at, ENTRY_HEADER + STAGED_META, within)?;
         if let Cow::Borrowed(bytes) = bytes {
@@ -230,16 +229,12 @@ impl<D: Device> Store<D> {
         if from > to || to > within - records {
             return Ok(None);
         }
-        let encoded = match fetch(records + from, to - from)? {
-            Cow::Borrowed(bytes) => Bytes::copy_from_slice(bytes),
-            Cow::Owned(bytes) => Bytes::from(bytes),
-        };
-        Ok(decode_record(encoded, crc))
+        Ok(decode_record(fetch(records + from, to - from)?.into_owned().into(), crc))
     }
 
     pub(super) fn load_staged(&self, token: Token, at: u64) -> io::Result<Option<Append>> {
         let slot = self.log.slot_of(at);
-        let end = HEAD_BYTES + (slot as u64 + 1) * self.log.segment_bytes();
+        let end = layout::start_of(slot + 1, self.log.segment_bytes());
         let head = self.bytes(at, ENTRY_HEADER, ENTRY_HEADER)?;
         let header = Header::peek(&head).filter(|header| {
             header.kind == Kind::Staged
@@ -248,10 +243,7 @@ impl<D: Device> Store<D> {
         });
         let Some(header) = header else { return Ok(None) };
         let len = header.body_len as usize;
-        let body = match self.bytes(at + ENTRY_HEADER as u64, len, len)? {
-            Cow::Borrowed(bytes) => Bytes::copy_from_slice(bytes),
-            Cow::Owned(bytes) => Bytes::from(bytes),
-        };
+        let body = self.bytes(at + ENTRY_HEADER as u64, len, len)?.into_owned().into();
         Ok(codec::decode_append(body).filter(|append| append.token() == token))
     }
 }

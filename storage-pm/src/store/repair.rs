@@ -49,7 +49,7 @@ impl<D: Device> Store<D> {
         let entry = self.put_append(Kind::Repaired, &append)?;
         let slot = self.log.slot_of(entry);
         if let Some(damaged) = self.index.replace(color, number, Loc::new(entry, 0)) {
-            let old = self.log.segments.get_mut(self.log.slot_of(damaged.entry()));
+            let old = self.log.segment_of(damaged.entry());
             // It was this record that kept the others from moving, or there is another one that does.
             old.stuck = false;
             let generation = old.generation;
@@ -71,12 +71,8 @@ impl<D: Device> Store<D> {
         if let Some(loc) = self.index.find(color, number) {
             return matches!(self.load(color, loc), Ok(Some(_)));
         }
-        let mut found = Vec::new();
-        let read = |tiers: &crate::tiers::Tiers| {
-            tiers.tier.read(Query::new(color, number..number.above()).limit(1, usize::MAX), &mut found).is_ok()
-                && !found.is_empty()
-        };
-        self.tiers.as_ref().is_some_and(read)
+        let (query, mut found) = (Query::new(color, number..number.above()).limit(1, usize::MAX), Vec::new());
+        self.tiers.as_ref().is_some_and(|tiers| tiers.tier.read(query, &mut found).is_ok()) && !found.is_empty()
     }
 }
 

@@ -36,8 +36,7 @@ impl<D: Device> Store<D> {
             let Some(number) = first.plus(at) else { break };
             record.tags().iter().for_each(|tag| self.index.tag(color, number, tag));
         }
-        let slot = self.log.slot_of(entry);
-        self.log.segments.get_mut(slot).own.add(color, Span::new(first, append.count()));
+        self.log.segment_of(entry).own.add(color, Span::new(first, append.count()));
         if before != self.log.head() {
             self.since.segments += 1;
             self.consider();
