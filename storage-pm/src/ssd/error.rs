@@ -73,16 +73,6 @@ pub enum SsdError {
     },
 }
 
-impl SsdError {
-    /// The same for these numbers: those before are whole elsewhere, and up to the end there are others that are not.
-    pub(crate) fn of_numbers(mut self, low: SeqNum, upto: SeqNum) -> Self {
-        if let Self::Io { number, end, .. } | Self::Damaged { number, end, .. } = &mut self {
-            (*number, *end) = (low, upto);
-        }
-        self
-    }
-}
-
 /// Why a tier, or a file of it, is refused. Nothing was changed.
 #[derive(Debug, thiserror::Error)]
 pub enum Refusal {

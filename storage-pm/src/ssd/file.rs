@@ -28,6 +28,7 @@ use crate::codec::decode_record;
 use crate::layout::{is_zero, u32_at};
 
 const PAGE: u64 = 4096;
+const BAD_TAGS: &str = "its tag index's checksum does not match";
 
 /// A color's trim point; `None` where it was never trimmed.
 pub(crate) type Trims<'a> = &'a dyn Fn(Color) -> Option<SeqNum>;
@@ -193,8 +194,8 @@ impl SsdFile {
         Refusal::Damaged { file: self.name.clone(), offset, what }
     }
 
-    /// Reads `region` and checks it.
-    fn region(&self, bytes: &[u8], region: Region, what: &'static str) -> Result<(), Refusal> {
+    /// Whether `bytes` are those of `region`; `what` says that they are not.
+    fn check(&self, bytes: &[u8], region: Region, what: &'static str) -> Result<(), Refusal> {
         if crc32c_append(self.seed, bytes) == region.crc { Ok(()) } else { Err(self.damaged(region.offset, what)) }
     }
 
@@ -206,6 +207,12 @@ impl SsdFile {
         Ok(bytes)
     }
 
+    /// Reads `region` and checks it.
+    fn region(&self, region: Region, what: &'static str) -> Result<Vec<u8>, Refusal> {
+        let bytes = self.load(region.offset, region.len)?;
+        self.check(&bytes, region, what).map(|()| bytes)
+    }
+
     /// Reads the indexes.
     ///
     /// # Errors
@@ -215,9 +222,9 @@ impl SsdFile {
         let bytes = self.load(colors.offset, filter.end() - colors.offset)?;
         let (color_bytes, rest) = bytes.split_at(colors.len as usize);
         let (block_bytes, filter_bytes) = rest.split_at(blocks.len as usize);
-        self.region(color_bytes, colors, "its color table's checksum does not match")?;
-        self.region(block_bytes, blocks, "its block index's checksum does not match")?;
-        self.region(filter_bytes, filter, "its filter's checksum does not match")?;
+        self.check(color_bytes, colors, "its color table's checksum does not match")?;
+        self.check(block_bytes, blocks, "its block index's checksum does not match")?;
+        self.check(filter_bytes, filter, "its filter's checksum does not match")?;
         let index = FileIndex {
             colors: color_bytes.chunks_exact(COLOR_ROW).map(ColorRow::decode).collect(),
             blocks: block_bytes.chunks_exact(BLOCK_ROW).map(BlockRow::decode).collect(),
@@ -265,23 +272,14 @@ impl SsdFile {
 
     /// Where the parts of its tag index begin. Reads all of that.
     pub(super) fn tag_parts(&self) -> Result<Arc<TagParts>, SsdError> {
-        let parts = TagParts::of(&self.tag_bytes()?, self.seed);
+        let parts = TagParts::of(&self.region(self.footer.tags, BAD_TAGS)?, self.seed);
         Ok(Arc::new(parts.ok_or_else(|| self.damaged(self.footer.tags.offset, "this is no tag index"))?))
     }
 
     /// The bytes of a part of its tag index.
     pub(super) fn tag_part(&self, part: &Part) -> Result<Vec<u8>, SsdError> {
         let offset = self.footer.tags.offset + part.bytes.start as u64;
-        let bytes = self.load(offset, part.bytes.len() as u64)?;
-        let is_good = crc32c_append(self.seed, &bytes) == part.crc;
-        if is_good { Ok(bytes) } else { Err(self.damaged(offset, "its tag index's checksum does not match").into()) }
-    }
-
-    fn tag_bytes(&self) -> Result<Vec<u8>, Refusal> {
-        let tags = self.footer.tags;
-        let bytes = self.load(tags.offset, tags.len)?;
-        self.region(&bytes, tags, "its tag index's checksum does not match")?;
-        Ok(bytes)
+        Ok(self.region(Region { offset, len: part.bytes.len() as u64, crc: part.crc }, BAD_TAGS)?)
     }
 
     /// Reads all of the file and says what is not as it should be. A block may be gone where all its numbers are at or
@@ -313,15 +311,12 @@ impl SsdFile {
         if missing {
             faults.push(Fault::new(self.footer.filter.offset, "the filter lacks a color"));
         }
-        self.verify_tags(tags, all && faults.is_empty(), &mut faults);
+        let wrong = self.verify_tags(tags, all && faults.is_empty()).err();
+        faults.extend(wrong.map(|what| Fault::new(self.footer.tags.offset, what)));
         let sources = self.footer.sources;
-        let listed = self.load(sources.offset, sources.len).and_then(|bytes| {
-            self.region(&bytes, sources, "its sources' checksum does not match")?;
-            Ok(bytes.chunks_exact(4).map(|source| u32_at(source, 0)).eq(self.meta.sources.iter().copied()))
-        });
-        match listed {
-            Ok(true) => {}
-            Ok(false) => faults.push(Fault::new(sources.offset, "the sources are not the manifest's")),
+        match self.region(sources, "its sources' checksum does not match") {
+            Ok(bytes) if bytes.chunks_exact(4).map(|word| u32_at(word, 0)).eq(self.meta.sources.iter().copied()) => {}
+            Ok(_) => faults.push(Fault::new(sources.offset, "the sources are not the manifest's")),
             Err(error) => faults.push(Fault::new(sources.offset, error.to_string())),
         }
         faults
@@ -369,14 +364,7 @@ impl SsdFile {
                         return true;
                     };
                     keys.push(key);
-                    if found.last().is_none_or(|last| last.color != key.0) {
-                        found.push(ColorRow { color: key.0, first: key.1, last: key.1, records: 0, bytes: 0 });
-                    }
-                    if let Some(color) = found.last_mut() {
-                        color.last = key.1;
-                        color.records += 1;
-                        color.bytes += u64::from(header.len);
-                    }
+                    ColorRow::count(found, key.0, key.1, header.len);
                     for tag in record.tags() {
                         tags.push((key.0, tag.as_bytes().to_vec(), key.1));
                     }
@@ -398,26 +386,18 @@ impl SsdFile {
     }
 
     /// `whole`: all records of the file are in `tags`.
-    fn verify_tags(&self, mut tags: Vec<(Color, Vec<u8>, SeqNum)>, whole: bool, faults: &mut Vec<Fault>) {
-        let offset = self.footer.tags.offset;
-        let bytes = match self.tag_bytes() {
-            Ok(bytes) => bytes,
-            Err(error) => return faults.push(Fault::new(offset, error.to_string())),
-        };
+    fn verify_tags(&self, mut tags: Vec<(Color, Vec<u8>, SeqNum)>, whole: bool) -> Result<(), String> {
+        let bytes = self.region(self.footer.tags, BAD_TAGS).map_err(|error| error.to_string())?;
         let mut listed = Vec::new();
         for entry in TagEntries(&bytes) {
-            let Some(entry) = entry else {
-                return faults.push(Fault::new(offset, "this is no tag index"));
-            };
+            let entry = entry.ok_or("this is no tag index")?;
             listed.extend(entry.numbers().map(|number| (entry.color, entry.tag.to_vec(), number)));
         }
         tags.sort_unstable();
         tags.dedup();
         let sound = listed.is_sorted_by(|a, b| a < b)
             && if whole { listed == tags } else { tags.iter().all(|tag| listed.binary_search(tag).is_ok()) };
-        if !sound {
-            faults.push(Fault::new(offset, "the tag index is wrong"));
-        }
+        if sound { Ok(()) } else { Err("the tag index is wrong".to_owned()) }
     }
 
     /// Whether none of the file's records is needed any more.
@@ -481,14 +461,9 @@ impl SsdFile {
     #[must_use]
     pub fn resident_bytes(&self) -> u64 {
         let gone = self.gone.lock();
-        let filter = self.filter.get().map_or(0, Filter::bytes);
-        let sources = self.meta.sources.capacity() * 4;
-        (size_of::<Self>()
-            + self.name.capacity()
-            + filter
-            + sources
-            + gone.blocks.capacity()
-            + gone.pages.capacity() * 16) as u64
+        let of_file =
+            self.name.capacity() + self.filter.get().map_or(0, Filter::bytes) + self.meta.sources.capacity() * 4;
+        (size_of::<Self>() + of_file + gone.blocks.capacity() + gone.pages.capacity() * 16) as u64
     }
 }
 

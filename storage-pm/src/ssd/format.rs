@@ -246,6 +246,15 @@ pub struct ColorRow {
 }
 
 impl ColorRow {
+    /// Counts a record of `len` bytes into the rows of those before it.
+    pub(crate) fn count(rows: &mut Vec<Self>, color: Color, number: SeqNum, len: u32) {
+        let bytes = u64::from(len);
+        match rows.last_mut().filter(|row| row.color == color) {
+            Some(row) => *row = Self { last: number, records: row.records + 1, bytes: row.bytes + bytes, ..*row },
+            None => rows.push(Self { color, first: number, last: number, records: 1, bytes }),
+        }
+    }
+
     pub(crate) fn put(&self, into: &mut Vec<u8>) {
         let words = [self.color.0, self.first.to_raw(), self.last.to_raw(), self.records, self.bytes];
         words.iter().for_each(|word| into.extend_from_slice(&word.to_le_bytes()));

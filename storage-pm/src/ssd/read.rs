@@ -57,39 +57,17 @@ pub(crate) fn walk(block: &[u8], row: &BlockRow, seed: u32, mut each: impl FnMut
     }
 }
 
+/// Numbers that cannot be read: some from `number` on, below `end`; that one, if there is no other.
+struct Lost {
+    number: SeqNum,
+    end: SeqNum,
+    offset: u64,
+    /// Why their block cannot be read. `None`: it can, and they are damaged.
+    source: Option<io::Error>,
+}
+
 /// What reading comes upon at some number.
-enum Item {
-    Record(SeqNum, Record),
-    /// Damage: of some numbers from this one on, below `end`; of this one, if there is no other.
-    Damaged {
-        number: SeqNum,
-        end: SeqNum,
-        offset: u64,
-    },
-    /// The block that may have such numbers cannot be read.
-    Io {
-        number: SeqNum,
-        end: SeqNum,
-        offset: u64,
-        source: io::Error,
-    },
-}
-
-impl Item {
-    /// Exclusive: it is of no number from here on.
-    fn end(&self) -> SeqNum {
-        match self {
-            Self::Record(number, _) => number.above(),
-            Self::Damaged { end, .. } | Self::Io { end, .. } => *end,
-        }
-    }
-
-    fn number(&self) -> SeqNum {
-        match self {
-            Self::Record(number, _) | Self::Damaged { number, .. } | Self::Io { number, .. } => *number,
-        }
-    }
-}
+type Item = Result<(SeqNum, Record), Lost>;
 
 /// Which of a color's records are asked for.
 pub(crate) enum Wanted {
@@ -165,7 +143,8 @@ impl Cursor {
             let row = self.index.blocks.get(self.blocks.clone().next()?)?;
             Some(if row.first.0 == self.color { row.first.1.max(self.from) } else { self.from })
         };
-        self.items.front().map(Item::number).or_else(of_block)
+        let number = |item: &Item| item.as_ref().map_or_else(|lost| lost.number, |(number, _)| *number);
+        self.items.front().map(number).or_else(of_block)
     }
 
     /// Reads a block.
@@ -181,9 +160,8 @@ impl Cursor {
             // All of it is trimmed.
             Ok(None) => {}
             Err(source) => {
-                let number = if row.first.0 == self.color { row.first.1.max(self.from) } else { self.from };
-                let end = if row.last.0 == self.color { row.last.1.above().min(self.upto) } else { self.upto };
-                self.items.push_back(Item::Io { number, end, offset: row.offset, source });
+                let (number, end) = (low.max(self.from), end.min(self.upto));
+                self.items.push_back(Err(Lost { number, end, offset: row.offset, source: Some(source) }));
             }
         }
     }
@@ -196,6 +174,7 @@ impl Cursor {
         // Everything up to here was seen: the last good record, or what is before the block.
         let mut seen: Option<(Color, SeqNum)> = None;
         let mut gap: Option<usize> = None;
+        let damaged = |number, end, at: usize| Err(Lost { number, end, offset: row.offset + at as u64, source: None });
         let close = |seen: Option<(Color, SeqNum)>, gap: Option<usize>, next: Option<(Color, SeqNum)>| {
             let at = gap?;
             let low = match seen {
@@ -213,9 +192,8 @@ impl Cursor {
                 _ => SeqNum::MAX,
             };
             let (low, high) = (low.max(from), high.min(upto));
-            (low < high && wanted.any(low, high)).then_some((low, high, row.offset + at as u64))
+            (low < high && wanted.any(low, high)).then(|| damaged(low, high, at))
         };
-        let mut found = Vec::new();
         walk(block, row, self.file.seed, |spot| match spot {
             Spot::Gap { at } => {
                 gap = gap.or(Some(at));
@@ -223,9 +201,7 @@ impl Cursor {
             }
             Spot::Record { at, header, encoded } => {
                 let key = (header.color, header.number);
-                if let Some((number, end, offset)) = close(seen, gap.take(), Some(key)) {
-                    found.push(Item::Damaged { number, end, offset });
-                }
+                items.extend(close(seen, gap.take(), Some(key)));
                 seen = Some(key);
                 let number = header.number;
                 if header.color == color && (from..upto).contains(&number) && wanted.any(number, number.above()) {
@@ -234,19 +210,14 @@ impl Cursor {
                         if row.records == 1 { block.slice(encoded) } else { Bytes::copy_from_slice(&block[encoded]) };
                     match decode_record(bytes, header.crc) {
                         Some(record) if !wanted.is_it(&record) => {}
-                        Some(record) => found.push(Item::Record(number, record)),
-                        None => {
-                            found.push(Item::Damaged { number, end: number.above(), offset: row.offset + at as u64 });
-                        }
+                        Some(record) => items.push_back(Ok((number, record))),
+                        None => items.push_back(damaged(number, number.above(), at)),
                     }
                 }
                 key < (color, upto)
             }
         });
-        if let Some((number, end, offset)) = close(seen, gap, None) {
-            found.push(Item::Damaged { number, end, offset });
-        }
-        items.extend(found);
+        items.extend(close(seen, gap, None));
     }
 
     /// No number that is left is above this. `None`: there is none.
@@ -256,12 +227,11 @@ impl Cursor {
         Some(if row.last.0 == self.color { row.last.1.min(below) } else { below })
     }
 
-    fn error(&self, item: Item) -> Option<SsdError> {
+    fn error(&self, Lost { number, end, offset, source }: Lost) -> SsdError {
         let (file, color) = (self.file.name.clone(), self.color);
-        match item {
-            Item::Record(..) => None,
-            Item::Damaged { number, end, offset } => Some(SsdError::Damaged { file, offset, color, number, end }),
-            Item::Io { number, end, offset, source } => Some(SsdError::Io { file, offset, color, number, end, source }),
+        match source {
+            None => SsdError::Damaged { file, offset, color, number, end },
+            Some(source) => SsdError::Io { file, offset, color, number, end, source },
         }
     }
 }
@@ -282,11 +252,11 @@ pub(crate) fn merge(
         cursors.iter().enumerate().filter_map(|(nth, cursor)| Some(Reverse((cursor.bound()?, nth)))).collect();
     let (mut count, mut bytes) = (0, 0);
     let mut last = None;
-    // Damaged numbers that another file may have, each of them: from, and up to but not including.
-    let mut bad: Option<(SeqNum, SeqNum, SsdError)> = None;
+    // Numbers that one file lost and another may have, each of them; and which file.
+    let mut bad: Option<(usize, Lost)> = None;
     while let Some(Reverse((bound, nth))) = heap.pop() {
-        if let Some((low, end, error)) = bad.take_if(|(low, ..)| *low < bound) {
-            return Err(error.of_numbers(low, end));
+        if bad.as_ref().is_some_and(|(_, lost)| lost.number < bound) {
+            break;
         }
         let cursor = &mut cursors[nth];
         match cursor.items.pop_front() {
@@ -295,14 +265,14 @@ pub(crate) fn merge(
                     cursor.load(nth);
                 }
             }
-            Some(Item::Record(number, record)) if last.is_none_or(|last| last < number) => {
+            Some(Ok((number, record))) if last.is_none_or(|last| last < number) => {
                 if count > 0 && bytes + record.payload().len() > max_bytes {
                     return Ok(number);
                 }
-                if let Some((low, ..)) = &mut bad {
-                    *low = number.above();
+                if let Some((_, lost)) = &mut bad {
+                    lost.number = number.above();
                 }
-                bad.take_if(|(low, end, _)| *low >= *end);
+                bad.take_if(|(_, lost)| lost.number >= lost.end);
                 last = Some(number);
                 count += 1;
                 bytes += record.payload().len();
@@ -312,22 +282,19 @@ pub(crate) fn merge(
                 }
             }
             // It was given out already.
-            Some(Item::Record(..)) => {}
-            Some(item) => {
-                let (low, end) = (last.map_or(item.number(), |last| last.above().max(item.number())), item.end());
-                if let Some(error) = cursor.error(item).filter(|_| low < end) {
-                    let end = bad.take().map_or(end, |(_, other, _)| other.max(end));
-                    bad = Some((low, end, error));
+            Some(Ok(_)) => {}
+            Some(Err(lost)) => {
+                let number = last.map_or(lost.number, |last| last.above().max(lost.number));
+                if number < lost.end {
+                    let end = bad.take().map_or(lost.end, |(_, other)| other.end.max(lost.end));
+                    bad = Some((nth, Lost { number, end, ..lost }));
                 }
             }
         }
         let next = cursors[nth].bound();
         heap.extend(next.map(|next| Reverse((next, nth))));
     }
-    match bad {
-        Some((low, end, error)) => Err(error.of_numbers(low, end)),
-        None => Ok(upto.max(from)),
-    }
+    bad.map_or(Ok(upto.max(from)), |(nth, lost)| Err(cursors[nth].error(lost)))
 }
 
 /// Reads the last of the records that the cursors have.
@@ -351,25 +318,19 @@ pub(crate) fn last(mut cursors: Vec<Cursor>) -> Result<Option<(SeqNum, Record)>,
         cursor.load(block);
         match cursor.items.pop_back() {
             // Its records are before `from`, or trimmed.
-            None => {}
-            Some(Item::Record(number, record)) => {
+            None => heap.extend(cursor.highest().map(|next| (next, nth))),
+            Some(Ok((number, record))) => {
                 if best.as_ref().is_none_or(|(best, _)| *best < number) {
                     best = Some((number, record));
                 }
-                continue;
             }
-            Some(item) => {
-                let upper = SeqNum::from_raw(item.end().to_raw().saturating_sub(1)).min(highest).max(item.number());
-                if bad.as_ref().is_none_or(|(number, _)| *number < upper)
-                    && let Some(error) = cursor.error(item)
-                {
-                    bad = Some((upper, error));
+            Some(Err(lost)) => {
+                let upper = SeqNum::from_raw(lost.end.to_raw().saturating_sub(1)).min(highest).max(lost.number);
+                if bad.as_ref().is_none_or(|(number, _)| *number < upper) {
+                    bad = Some((upper, cursor.error(lost)));
                 }
-                continue;
             }
         }
-        let next = cursors[nth].highest();
-        heap.extend(next.map(|next| (next, nth)));
     }
     match (best, bad) {
         (Some((number, _)), Some((upper, error))) if number < upper => Err(error),

@@ -192,7 +192,10 @@ impl Tier {
     /// # Errors
     /// `Full`, and `Failed`.
     pub fn begin(&self) -> Result<(), SsdError> {
-        let mut changes = self.0.changes.lock();
+        self.list(&mut self.0.changes.lock())
+    }
+
+    fn list(&self, changes: &mut Changes) -> Result<(), SsdError> {
         if !changes.listed {
             self.manifest(changes.next_id, &[]).save(&*self.0.folder)?;
             changes.listed = true;
@@ -271,68 +274,47 @@ impl Tier {
         upto: Lsn,
         sources: Vec<u32>,
     ) -> Result<FileMeta, SsdError> {
-        let mut changes = self.0.changes.lock();
-        let done = self.try_add(&mut changes, records, upto, sources);
-        self.note_failure(&mut changes, &done);
-        done
-    }
-
-    fn note_failure<T>(&self, changes: &mut Changes, done: &Result<T, SsdError>) {
-        if let Err(error @ SsdError::Failed { .. }) = done {
-            changes.failed.get_or_insert_with(|| error.to_string());
-        }
-    }
-
-    fn check(&self, changes: &Changes) -> Result<(), SsdError> {
-        match &changes.failed {
-            None => Ok(()),
-            Some(why) => {
-                Err(SsdError::Failed { what: self.0.folder.describe(), source: io::Error::other(why.clone()) })
-            }
-        }
-    }
-
-    fn try_add<'a>(
-        &self,
-        changes: &mut Changes,
-        records: &mut dyn Iterator<Item = io::Result<Moved<'a>>>,
-        upto: Lsn,
-        sources: Vec<u32>,
-    ) -> Result<FileMeta, SsdError> {
-        self.check(changes)?;
         let folder = &self.0.folder;
-        if !changes.listed {
+        self.change(|changes| {
             // Before the first file, so that files without a manifest are always a sign of loss.
-            self.manifest(changes.next_id, &[]).save(&**folder)?;
-            changes.listed = true;
-        }
-        self.put_spare(changes);
-        let id = changes.next_id;
-        let written = self.write(id, records, upto, sources, changes.bug);
-        let file = written.and_then(|meta| {
-            let file = Arc::new(SsdFile::open(&**folder, self.0.store, meta)?);
-            let index = file.index()?;
-            let mut files = self.snapshot().to_vec();
-            files.push(file.clone());
-            self.manifest(id + 1, &files).save(&**folder)?;
-            Ok((file, index, files))
-        });
-        let (file, index, files) = match file {
-            Ok(file) => file,
-            Err(error) => {
+            self.list(changes)?;
+            self.put_spare(changes);
+            let id = changes.next_id;
+            let written = self.write(id, records, upto, sources, changes.bug);
+            let file = written.and_then(|meta| {
+                let file = Arc::new(SsdFile::open(&**folder, self.0.store, meta)?);
+                let index = file.index()?;
+                let mut files = self.snapshot().to_vec();
+                files.push(file.clone());
+                self.manifest(id + 1, &files).save(&**folder)?;
+                Ok((file, index, files))
+            });
+            let (file, index, files) = file.inspect_err(|error| {
                 // After a failure for good the manifest on the disk may list the file.
                 if !matches!(error, SsdError::Failed { .. }) {
                     let _ = folder.remove(&temporary(id));
                     let _ = folder.remove(&file_name(id));
                 }
-                return Err(error);
-            }
-        };
-        changes.next_id = id + 1;
-        raise(&mut self.0.highest.write(), &index);
-        self.0.indexes.insert(id, index);
-        *self.0.files.write() = Arc::new(files);
-        Ok(file.meta().clone())
+            })?;
+            changes.next_id = id + 1;
+            raise(&mut self.0.highest.write(), &index);
+            self.0.indexes.insert(id, index);
+            *self.0.files.write() = Arc::new(files);
+            Ok(file.meta().clone())
+        })
+    }
+
+    /// Runs the one job that may change the tier, unless an earlier one failed for good.
+    fn change<T>(&self, job: impl FnOnce(&mut Changes) -> Result<T, SsdError>) -> Result<T, SsdError> {
+        let mut changes = self.0.changes.lock();
+        if let Some(why) = changes.failed.clone() {
+            return Err(SsdError::Failed { what: self.0.folder.describe(), source: io::Error::other(why) });
+        }
+        let done = job(&mut changes);
+        if let Err(error @ SsdError::Failed { .. }) = &done {
+            changes.failed = Some(error.to_string());
+        }
+        done
     }
 
     fn manifest(&self, next_id: u64, files: &[Arc<SsdFile>]) -> Manifest {
@@ -394,14 +376,10 @@ impl Tier {
     /// # Errors
     /// `Full`: the disk is full and there was no spare file either; blocks may be given back already. `Failed` is final.
     pub fn trim(&self, trim: &dyn Fn(Color) -> Option<SeqNum>) -> Result<Reclaimed, SsdError> {
-        let mut changes = self.0.changes.lock();
-        let done = self.try_trim(&mut changes, trim);
-        self.note_failure(&mut changes, &done);
-        done
+        self.change(|changes| self.try_trim(changes, trim))
     }
 
     fn try_trim(&self, changes: &mut Changes, trim: Trims<'_>) -> Result<Reclaimed, SsdError> {
-        self.check(changes)?;
         let (mut live, mut dead) = (Vec::new(), Vec::new());
         let mut reclaimed = Reclaimed::default();
         for file in self.snapshot().iter() {

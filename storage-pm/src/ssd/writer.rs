@@ -102,13 +102,8 @@ impl Writer {
         }
         if self.colors.last().is_none_or(|row| row.color != color) {
             self.end_color();
-            self.colors.push(ColorRow { color, first: number, last: number, records: 0, bytes: 0 });
         }
-        if let Some(row) = self.colors.last_mut() {
-            row.last = number;
-            row.records += 1;
-            row.bytes += encoded.len() as u64;
-        }
+        ColorRow::count(&mut self.colors, color, number, head.len);
         for tag in tags {
             match self.color_tags.get_mut(tag) {
                 // A record may carry a tag twice.
