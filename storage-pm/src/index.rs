@@ -165,6 +165,13 @@ impl Index {
         }
     }
 
+    /// The records with the numbers from `first` on have these tags: which of them, and the tag.
+    pub(crate) fn tag_all(&mut self, color: Color, first: SeqNum, tags: &[(u32, Tag)]) {
+        for (nth, tag) in tags {
+            first.plus(*nth).into_iter().for_each(|number| self.tag(color, number, tag));
+        }
+    }
+
     /// The tags of the record that a number names.
     pub(crate) fn tags_of(&self, color: Color, number: SeqNum) -> impl Iterator<Item = Tag> {
         self.get(color).and_then(ColorIndex::tagged).into_iter().flat_map(move |tagged| tagged.tags_of(number))
@@ -179,18 +186,14 @@ impl Index {
             if let Some(held) = index.held(number) {
                 held.0 |= GONE;
             }
-            index.untag(number);
+            index.untag(|tagged| tagged.forget(number));
         }
     }
 
     /// The records up to `upto` are gone under this tag. Returns whether any is gone under all of its tags now.
     pub(crate) fn trim_tag(&mut self, color: Color, tag: &Tag, upto: SeqNum) -> bool {
         let index = self.color(color);
-        let Some(tagged) = &mut index.tagged else { return false };
-        let gone = tagged.trim_tag(tag, upto);
-        if tagged.is_empty() {
-            index.tagged = None;
-        }
+        let gone = index.untag(|tagged| tagged.trim_tag(tag, upto));
         for number in &gone {
             if let Some(held) = index.held(*number) {
                 held.0 |= GONE;
@@ -216,12 +219,7 @@ impl Index {
             }
             index.runs.pop_front();
         }
-        if let Some(tagged) = &mut index.tagged {
-            tagged.trim(upto);
-            if tagged.is_empty() {
-                index.tagged = None;
-            }
-        }
+        index.untag(|tagged| tagged.trim(upto));
         self.records -= removed as u64;
         true
     }
@@ -229,19 +227,19 @@ impl Index {
     /// Forgets a number, if it still names what is at `loc`.
     pub(crate) fn forget(&mut self, color: Color, number: SeqNum, loc: Loc) {
         let index = self.color(color);
-        let after = index.runs.partition_point(|run| run.first <= number);
-        let Some(place) = after.checked_sub(1) else { return };
+        let Some((place, offset)) = index.locate(number) else { return };
         let run = &mut index.runs[place];
-        let held = run.offset(number).filter(|offset| *offset >= run.gone).and_then(|offset| run.locs.get_mut(offset));
-        let Some(held) = held.filter(|held| held.is(loc)) else { return };
-        *held = NONE;
+        if !run.locs[offset].is(loc) {
+            return;
+        }
+        run.locs[offset] = NONE;
         while run.locs.get(run.gone) == Some(&NONE) {
             run.gone += 1;
         }
         if run.gone == run.locs.len() {
             index.runs.remove(place);
         }
-        index.untag(number);
+        index.untag(|tagged| tagged.forget(number));
         self.records -= 1;
     }
 
@@ -275,16 +273,6 @@ impl Index {
                 (low..high.max(low)).map(|i| (run.number(i), run.locs[i])).filter(|(_, loc)| *loc != NONE)
             },
         )
-    }
-
-    /// The last record of `color` at or before `upto` that is not gone.
-    pub(crate) fn prev(&self, color: Color, upto: SeqNum) -> Option<(SeqNum, Loc)> {
-        let runs = &self.get(color)?.runs;
-        let after = runs.partition_point(|run| run.first <= upto);
-        runs.range(..after).rev().find_map(|run| {
-            let named = run.gone..run.below_or_at(upto).max(run.gone);
-            named.rev().map(|i| (run.number(i), run.locs[i])).find(|(_, loc)| *loc != NONE && !loc.is_gone())
-        })
     }
 
     /// All that the area has and that is not gone.
@@ -327,26 +315,52 @@ impl ColorIndex {
 
     /// Where the record of a number is.
     pub(crate) fn find(&self, number: SeqNum) -> Option<Loc> {
-        let run = &self.runs[self.runs.partition_point(|run| run.first <= number).checked_sub(1)?];
+        self.locate(number).map(|(place, offset)| self.runs[place].locs[offset])
+    }
+
+    /// The run of a number that names a record, and its place in that.
+    #[inline]
+    fn locate(&self, number: SeqNum) -> Option<(usize, usize)> {
+        let place = self.runs.partition_point(|run| run.first <= number).checked_sub(1)?;
+        let run = &self.runs[place];
         let offset = run.offset(number).filter(|offset| *offset >= run.gone)?;
-        run.locs.get(offset).copied().filter(|loc| *loc != NONE)
+        (*run.locs.get(offset)? != NONE).then_some((place, offset))
+    }
+
+    /// The records with `tag` from `from` up to but not including `upto`, in order.
+    pub(crate) fn range_tagged(&self, tag: &Tag, from: SeqNum, upto: SeqNum) -> impl Iterator<Item = (SeqNum, Loc)> {
+        let numbers = self.tagged.iter().flat_map(move |tagged| tagged.range(tag, from, upto));
+        numbers.filter_map(|number| self.find_tagged(number))
+    }
+
+    /// The last record at or before `upto` that is not gone; with a `tag`, the last that carries it.
+    pub(crate) fn prev(&self, tag: Option<&Tag>, upto: SeqNum) -> Option<(SeqNum, Loc)> {
+        if let Some(tag) = tag {
+            return self.find_tagged(self.tagged()?.prev(tag, upto)?);
+        }
+        let after = self.runs.partition_point(|run| run.first <= upto);
+        self.runs.range(..after).rev().find_map(|run| {
+            let named = run.gone..run.below_or_at(upto).max(run.gone);
+            named.rev().map(|i| (run.number(i), run.locs[i])).find(|(_, loc)| *loc != NONE && !loc.is_gone())
+        })
+    }
+
+    fn find_tagged(&self, number: SeqNum) -> Option<(SeqNum, Loc)> {
+        let loc = self.find(number);
+        debug_assert!(loc.is_some(), "{number} has a tag and is not there");
+        Some((number, loc?))
     }
 
     /// What a number names.
     fn held(&mut self, number: SeqNum) -> Option<&mut Loc> {
-        let place = self.runs.partition_point(|run| run.first <= number).checked_sub(1)?;
-        let run = &mut self.runs[place];
-        let offset = run.offset(number).filter(|offset| *offset >= run.gone)?;
-        run.locs.get_mut(offset).filter(|held| **held != NONE)
+        self.locate(number).map(|(place, offset)| &mut self.runs[place].locs[offset])
     }
 
-    fn untag(&mut self, number: SeqNum) {
-        if let Some(tagged) = &mut self.tagged {
-            tagged.forget(number);
-            if tagged.is_empty() {
-                self.tagged = None;
-            }
-        }
+    /// Has `forget` take some of the tags out, if there are any. With the last one their memory is given back.
+    fn untag<T: Default>(&mut self, forget: impl FnOnce(&mut Tagged) -> T) -> T {
+        let forgotten = self.tagged.as_deref_mut().map(forget);
+        self.tagged.take_if(|tagged| tagged.is_empty());
+        forgotten.unwrap_or_default()
     }
 
     /// Returns whether the number named nothing before.
@@ -457,7 +471,7 @@ mod tests {
         assert!(!index.any(C, n(1, 83), n(1, 83)) && index.any(C, n(1, 84), n(1, 84)));
         assert!(index.find(C, n(1, 83)).is_some_and(Loc::is_gone), "it can be read");
         index.void(C, n(1, 84), 2);
-        assert_eq!(index.prev(C, n(1, 85)).map(|(number, _)| number), Some(n(1, 82)));
+        assert_eq!(index.get(C).unwrap().prev(None, n(1, 85)).map(|(number, _)| number), Some(n(1, 82)));
         assert!(!index.any(C, n(1, 83), n(1, 85)) && index.any(C, n(1, 83), n(1, 86)));
         index.trim(C, n(1, 99));
         assert!(index.get(C).unwrap().tagged().is_none() && index.bytes() < full / 2);
@@ -505,7 +519,7 @@ mod tests {
                 prop_assert_eq!(index.any(C, from, upto), any);
             }
             prop_assert_eq!(found, expected);
-            let last = index.prev(C, upto).map(|(n, l)| (n, (l.entry(), l.index())));
+            let last = index.get(C).and_then(|of| of.prev(None, upto)).map(|(n, l)| (n, (l.entry(), l.index())));
             prop_assert_eq!(last, model.range(..=upto).next_back().map(|(n, l)| (*n, *l)));
         }
     }

@@ -9,8 +9,9 @@ use std::io;
 use flexlog_protocol::media::{Device, FenceId, StoreError};
 
 use crate::codec::{CONTINUE, Continue};
+use crate::device::Failure;
 use crate::layout::{self, ENTRY_HEADER, HEAD_BYTES, Kind, LINE, Place, ZEROS, padded};
-use crate::segments::Segments;
+use crate::segments::{Segment, Segments};
 use crate::superblock::Superblock;
 
 /// Bytes of the first entry of a segment.
@@ -51,7 +52,7 @@ pub(crate) struct Log<D> {
     renewing: Option<Option<FenceId>>,
     /// The area is so many segments long, and that is durable.
     durable_segments: u32,
-    failed: Option<(io::ErrorKind, String)>,
+    failed: Failure,
     /// The medium refused to give more; asked again when there is need.
     medium_full: bool,
     /// Free segments that entries other than staged ones leave alone.
@@ -110,7 +111,7 @@ impl<D: Device> Log<D> {
             generation_limit: superblock.generation_limit,
             renewing: None,
             durable_segments: superblock.segments,
-            failed: None,
+            failed: Failure::default(),
             medium_full: false,
             keep: 1,
             buffer: Vec::new(),
@@ -120,20 +121,16 @@ impl<D: Device> Log<D> {
         match resume.head {
             Some(head) => {
                 log.head = head;
-                log.base = HEAD_BYTES + head as u64 * superblock.segment_bytes;
+                log.base = layout::start_of(head, superblock.segment_bytes);
                 log.buffered_at = log.next_at();
             }
-            None => {
-                if log.segments.free() == 0 && log.segments.len() >= log.max_segments {
-                    // Crash after crash while the area was full: rather a segment beyond the limit than no store.
-                    log.max_segments = log.segments.len() + 1;
-                    let rolled = log.roll();
-                    log.max_segments -= 1;
-                    rolled?;
-                } else {
-                    log.roll()?;
-                }
+            None if log.segments.free() == 0 && log.segments.len() >= log.max_segments => {
+                // Crash after crash while the area was full: rather a segment beyond the limit than no store.
+                log.max_segments = log.segments.len() + 1;
+                log.roll()?;
+                log.max_segments -= 1;
             }
+            None => log.roll()?,
         }
         Ok(log)
     }
@@ -194,32 +191,30 @@ impl<D: Device> Log<D> {
     /// The slot of a byte of the area.
     #[inline]
     pub(crate) fn slot_of(&self, at: u64) -> usize {
-        ((at - HEAD_BYTES) / u64::from(self.segment_bytes)) as usize
+        layout::slot_of(at, self.segment_bytes())
+    }
+
+    /// The segment that a byte of the area is in.
+    #[inline]
+    pub(crate) fn segment_of(&mut self, at: u64) -> &mut Segment {
+        self.segments.get_mut(self.slot_of(at))
     }
 
     /// The place of a byte of the area.
     pub(crate) fn place_of(&self, at: u64) -> Place {
         let slot = self.slot_of(at);
-        let offset = at - HEAD_BYTES - slot as u64 * self.segment_bytes();
+        let offset = at - layout::start_of(slot, self.segment_bytes());
         Place::new(self.segments.get(slot).generation, offset as u32)
     }
 
     #[inline]
     pub(crate) fn check(&self) -> Result<(), StoreError> {
-        if self.failed.is_none() { Ok(()) } else { Err(self.failure()) }
-    }
-
-    #[cold]
-    fn failure(&self) -> StoreError {
-        let (kind, said) = self.failed.clone().unwrap_or((io::ErrorKind::Other, String::new()));
-        StoreError::Failed { what: self.what.clone(), source: io::Error::new(kind, said) }
+        self.failed.check().map_err(|source| StoreError::Failed { what: self.what.clone(), source })
     }
 
     #[cold]
     pub(crate) fn fail(&mut self, error: &io::Error) -> StoreError {
-        // The first error is the one that the operator needs.
-        self.failed.get_or_insert_with(|| (error.kind(), error.to_string()));
-        self.failure()
+        StoreError::Failed { what: self.what.clone(), source: self.failed.note(error.kind(), error.to_string()) }
     }
 
     #[cold]
@@ -333,7 +328,7 @@ impl<D: Device> Log<D> {
         let before = std::mem::replace(&mut self.next, Place::new(generation, 0));
         self.before = before;
         self.head = slot;
-        self.base = HEAD_BYTES + slot as u64 * self.segment_bytes();
+        self.base = layout::start_of(slot, self.segment_bytes());
         self.buffered_at = self.base;
         Continue { slot: slot as u32, before }.put(self.begin());
         self.finish(Kind::Continue)
@@ -388,9 +383,7 @@ impl<D: Device> Log<D> {
     fn renew_superblock(&mut self) -> Result<(), StoreError> {
         self.superblock.sequence += 1;
         let bytes = self.superblock.encode();
-        if let Err(error) = self.device.write(self.superblock.offset(), &[&bytes]) {
-            return Err(self.fail(&error));
-        }
+        self.device.write(self.superblock.offset(), &[&bytes]).map_err(|error| self.fail(&error))?;
         self.renewing = Some(None);
         Ok(())
     }
@@ -494,17 +487,13 @@ impl<D: Device> Log<D> {
             self.renew_superblock()?;
         }
         let started = self.device.fence().and_then(|fence| Ok((fence, self.device.fenced()?)));
-        match started {
-            Ok((fence, done)) => {
-                if let Some(covered) = &mut self.renewing {
-                    covered.get_or_insert(fence);
-                }
-                self.under_way = Some((fence, self.next, self.head));
-                self.done(done);
-                Ok(fence)
-            }
-            Err(error) => Err(self.fail(&error)),
+        let (fence, done) = started.map_err(|error| self.fail(&error))?;
+        if let Some(covered) = &mut self.renewing {
+            covered.get_or_insert(fence);
         }
+        self.under_way = Some((fence, self.next, self.head));
+        self.done(done);
+        Ok(fence)
     }
 
     #[inline]
@@ -529,21 +518,15 @@ impl<D: Device> Log<D> {
     #[inline]
     pub(crate) fn fenced(&mut self) -> Result<FenceId, StoreError> {
         self.check()?;
-        match self.device.fenced() {
-            Ok(done) => {
-                self.done(done);
-                Ok(done)
-            }
-            Err(error) => Err(self.fail(&error)),
-        }
+        let done = self.device.fenced().map_err(|error| self.fail(&error))?;
+        self.done(done);
+        Ok(done)
     }
 
     pub(crate) fn wait(&mut self, fence: FenceId) -> Result<(), StoreError> {
         self.check()?;
-        match self.device.wait(fence) {
-            Ok(()) => self.fenced().map(|_| ()),
-            Err(error) => Err(self.fail(&error)),
-        }
+        self.device.wait(fence).map_err(|error| self.fail(&error))?;
+        self.fenced().map(|_| ())
     }
 }
 

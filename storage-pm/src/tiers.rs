@@ -9,19 +9,20 @@
 use std::borrow::Cow;
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
-use std::sync::mpsc::{Receiver, SyncSender, TryRecvError, sync_channel};
+use std::sync::mpsc::{Receiver, TryRecvError, sync_channel};
 
 use flexlog_protocol::checksum::crc32c;
-use flexlog_protocol::media::{AreaReader, Background, Late, LaterRead, ReadError};
+use flexlog_protocol::media::{AreaReader, Background, Late, LaterRead, Query, ReadError};
 use flexlog_protocol::{Color, Lsn, Record, SeqNum, Tag, Time};
 use quick_cache::Weighter;
 use quick_cache::sync::Cache as QuickCache;
 use rustc_hash::FxHashMap;
 
-use crate::codec::{self, StagedMeta};
+use crate::codec::StagedMeta;
 use crate::index::Loc;
-use crate::layout::{ENTRY_HEADER, HEAD_BYTES, Header, Place};
+use crate::layout::{self, ENTRY_HEADER, HEAD_BYTES, Header, Place};
 use crate::segments::Spans;
 use crate::ssd::{self, SsdError, Tier};
 
@@ -93,8 +94,8 @@ pub(crate) struct Source {
     pub(crate) end: u32,
 }
 
-/// What is on the move, and what held each segment before.
-#[derive(Debug)]
+/// What is on the move, and what held each segment before. Nothing, where space is given back.
+#[derive(Debug, Default)]
 pub(crate) struct Batch {
     pub(crate) records: Arc<Vec<Moved>>,
     pub(crate) held: Vec<(usize, Spans)>,
@@ -115,23 +116,12 @@ pub(crate) enum Outcome {
     Failed(String),
 }
 
-#[derive(Debug)]
-enum Work {
-    Move(Batch),
-    Reclaim,
-}
-
-#[derive(Debug)]
-struct Running {
-    work: Work,
-    done: Receiver<Outcome>,
-}
-
 /// See the module.
 #[derive(Debug)]
 pub(crate) struct Tiers {
     pub(crate) tier: Tier,
-    running: Option<Running>,
+    /// The work under way, and where its outcome arrives.
+    running: Option<(Batch, Receiver<Outcome>)>,
     /// The trim points that are durable, by color, and those that may not be yet, each with the end of the log when it was
     /// told: what is given back is gone, whatever becomes of the entry that said so.
     trims: FxHashMap<Color, SeqNum>,
@@ -144,12 +134,6 @@ pub(crate) struct Tiers {
     pause_until: Option<Time>,
     /// Why it did, until one does not, or space was given back.
     refusal: Option<String>,
-}
-
-/// What ended.
-pub(crate) enum Ended {
-    Move(Batch, Outcome),
-    Reclaim(Outcome),
 }
 
 impl Tiers {
@@ -211,16 +195,15 @@ impl Tiers {
     }
 
     /// What the work that was under way came to, if it has ended.
-    pub(crate) fn ended(&mut self, now: Time) -> Option<Ended> {
-        let running = self.running.as_ref()?;
-        let outcome = match running.done.try_recv() {
+    pub(crate) fn ended(&mut self, now: Time) -> Option<(Batch, Outcome)> {
+        let outcome = match self.running.as_ref()?.1.try_recv() {
             Ok(outcome) => outcome,
             Err(TryRecvError::Empty) => return None,
             Err(TryRecvError::Disconnected) => {
                 Outcome::Failed("work on the SSD files ended without saying how".to_owned())
             }
         };
-        let work = self.running.take()?.work;
+        let (batch, _) = self.running.take()?;
         match &outcome {
             Outcome::Full(why) | Outcome::GivenUp(why) => {
                 self.pause_until = Some(now.after(PAUSE_MICROS));
@@ -230,15 +213,12 @@ impl Tiers {
             Outcome::Reclaimed { bytes } if *bytes > 0 => (self.pause_until, self.refusal) = (None, None),
             Outcome::Reclaimed { .. } | Outcome::Failed(_) => {}
         }
-        Some(match work {
-            Work::Move(batch) => Ended::Move(batch, outcome),
-            Work::Reclaim => Ended::Reclaim(outcome),
-        })
+        Some((batch, outcome))
     }
 
-    fn start(&mut self, work: Work, run: impl FnOnce() -> Outcome + Send + 'static) -> Background {
-        let (tell, done): (SyncSender<Outcome>, _) = sync_channel(1);
-        self.running = Some(Running { work, done });
+    fn start(&mut self, batch: Batch, run: impl FnOnce() -> Outcome + Send + 'static) -> Background {
+        let (tell, done) = sync_channel(1);
+        self.running = Some((batch, done));
         Box::new(move || {
             // Where the store is gone there is no receiver any more.
             let _ = tell.send(run());
@@ -255,7 +235,7 @@ impl Tiers {
         upto: Lsn,
     ) -> Background {
         let (tier, records) = (self.tier.clone(), Arc::clone(&batch.records));
-        self.start(Work::Move(batch), move || {
+        self.start(batch, move || {
             let (segments, left) = read_segments(&*area, segment_bytes, &sources, &records);
             let goes = |moved: &&Moved| !is_left_out(&segments, segment_bytes, moved);
             let found = |moved: &Moved| {
@@ -286,109 +266,55 @@ impl Tiers {
             return None;
         }
         let (tier, trims) = (self.tier.clone(), self.trims.clone());
-        Some(self.start(Work::Reclaim, move || match tier.trim(&|color| trims.get(&color).copied()) {
+        Some(self.start(Batch::default(), move || match tier.trim(&|color| trims.get(&color).copied()) {
             Ok(reclaimed) => Outcome::Reclaimed { bytes: reclaimed.bytes },
             Err(error) => failed(error),
         }))
     }
 
     /// A read of SSD files.
-    pub(crate) fn read(
-        &self,
-        cache: Option<Arc<Cache>>,
-        color: Color,
-        from: SeqNum,
-        upto: SeqNum,
-        max_records: usize,
-        max_bytes: usize,
-    ) -> LaterRead {
-        let tier = self.tier.clone();
+    pub(crate) fn read(&self, query: Query<'_>, cache: Option<Arc<Cache>>) -> LaterRead {
+        let (tier, tag, query) = (self.tier.clone(), query.tag.cloned(), query.with_tag(None));
         Box::new(move || {
             let mut records = Vec::new();
-            let result = tier.read(color, from, upto, max_records, max_bytes, &mut records);
+            let result = tier.read(query.with_tag(tag.as_ref()), &mut records);
             if let (Some(cache), [(number, record)]) = (cache, records.as_slice()) {
                 // A record alone was asked for by its number, and may be again. Its bytes are part of a block: the cache
                 // keeps a copy of its own. What comes in a row is on its way through.
-                cache.put(color, *number, &record.detached());
+                cache.put(query.color, *number, &record.detached());
             }
-            late(color, from, records, result)
+            match result {
+                Ok(covered) => Late { records, covered, error: None },
+                Err(error) => {
+                    // Behind an error it is not known what the files have.
+                    let covered = records.last().map_or(query.from, |(last, _)| last.above());
+                    Late { records, covered, error: Some(error.into_read(query.color, covered)) }
+                }
+            }
         })
     }
 
-    /// A read of SSD files for records with a tag.
-    pub(crate) fn read_tagged(
-        &self,
-        color: Color,
-        tag: Tag,
-        range: (SeqNum, SeqNum),
-        max_records: usize,
-        max_bytes: usize,
-    ) -> LaterRead {
-        let tier = self.tier.clone();
-        Box::new(move || {
-            let mut records = Vec::new();
-            let result = tier.read_tagged(color, &tag, range, (max_records, max_bytes), &mut records);
-            late(color, range.0, records, result)
-        })
-    }
-
-    /// A read of the last record with a tag in `range`, both ends included, in SSD files. Where they have none, it is `here`.
-    pub(crate) fn last_tagged(
-        &self,
-        color: Color,
-        tag: Tag,
-        (from, upto): (SeqNum, SeqNum),
-        here: Option<Result<(SeqNum, Record), ReadError>>,
-    ) -> LaterRead {
-        let tier = self.tier.clone();
-        Box::new(move || {
-            let found = tier.last_tagged(color, &tag, from, upto.above());
-            late_last(found.map_err(|error| error.into_read(color, upto)), here)
-        })
-    }
-
-    /// A read of the last record from `from` on, up to and including `upto`, in SSD files. Where they have none, it is
-    /// `here`.
+    /// A read of the last record among `numbers` in SSD files. Where they have none, it is `here`.
     pub(crate) fn last(
         &self,
-        cache: Option<Arc<Cache>>,
         color: Color,
-        from: SeqNum,
-        upto: SeqNum,
+        tag: Option<Tag>,
+        numbers: RangeInclusive<SeqNum>,
         here: Option<Result<(SeqNum, Record), ReadError>>,
+        cache: Option<Arc<Cache>>,
     ) -> LaterRead {
-        let tier = self.tier.clone();
+        let (tier, (from, upto)) = (self.tier.clone(), numbers.into_inner());
         Box::new(move || {
-            let found = tier.last(color, from, upto.above());
+            let found = tier.last(color, tag.as_ref(), from, upto.above());
             if let (Some(cache), Ok(Some((number, record)))) = (cache, &found) {
                 cache.put(color, *number, &record.detached());
             }
-            late_last(found.map_err(|error| error.into_read(color, upto)), here)
+            match found.map_err(|error| error.into_read(color, upto)).transpose().or(here).transpose() {
+                Ok(found) => Late { records: found.into_iter().collect(), covered: SeqNum::MAX, error: None },
+                Err(error) => Late { records: Vec::new(), covered: SeqNum::MAX, error: Some(error) },
+            }
         })
     }
-}
-
-/// What the files have from `from` on. Behind an error it is not known.
-fn late(color: Color, from: SeqNum, records: Vec<(SeqNum, Record)>, result: Result<SeqNum, SsdError>) -> Late {
-    match result {
-        Ok(covered) => Late { records, covered, error: None },
-        Err(error) => {
-            let covered = records.last().map_or(from, |(last, _)| last.above());
-            Late { records, covered, error: Some(error.into_read(color, covered)) }
-        }
-    }
-}
-
-/// What the files have; where they have nothing, it is `here`.
-fn late_last(
-    found: Result<Option<(SeqNum, Record)>, ReadError>,
-    here: Option<Result<(SeqNum, Record), ReadError>>,
-) -> Late {
-    let (found, error) = match found.and_then(|found| found.map_or_else(|| here.transpose(), |found| Ok(Some(found)))) {
-        Ok(found) => (found, None),
-        Err(error) => (None, Some(error)),
-    };
-    Late { records: found.into_iter().collect(), covered: SeqNum::MAX, error }
 }
 
 fn failed(error: SsdError) -> Outcome {
@@ -416,7 +342,7 @@ fn read_segments(
     let mut left = Vec::new();
     for source in sources {
         let mut bytes = vec![0; source.end as usize];
-        match area.read(HEAD_BYTES + source.slot as u64 * segment_bytes, &mut bytes) {
+        match area.read(layout::start_of(source.slot, segment_bytes), &mut bytes) {
             Ok(()) => {
                 segments.insert(source.slot, (source.generation, bytes));
             }
@@ -427,9 +353,9 @@ fn read_segments(
         }
     }
     for moved in records {
-        let slot = ((moved.loc.entry() - HEAD_BYTES) / segment_bytes) as usize;
+        let slot = layout::slot_of(moved.loc.entry(), segment_bytes);
         let is_needed = segments.contains_key(&slot) && !is_left_out(&segments, segment_bytes, moved);
-        if is_needed && !is_good(find(&segments, segment_bytes, moved)) {
+        if is_needed && find(&segments, segment_bytes, moved).is_none_or(|(crc, encoded)| crc32c(encoded) != crc) {
             let Moved { color, number, .. } = moved;
             tracing::error!(
                 slot,
@@ -448,22 +374,11 @@ fn is_left_out(segments: &Segments, segment_bytes: u64, moved: &Moved) -> bool {
     moved.loc.is_gone() && meta_of(segments, segment_bytes, moved).is_none_or(|(meta, _)| meta.is_marked())
 }
 
-fn is_good(record: Option<(u32, &[u8])>) -> bool {
-    record.is_some_and(|(crc, encoded)| crc32c(encoded) == crc)
-}
-
 /// A record's checksum and encoded bytes.
 fn find<'a>(segments: &'a Segments, segment_bytes: u64, moved: &Moved) -> Option<(u32, &'a [u8])> {
     let (meta, body) = meta_of(segments, segment_bytes, moved)?;
-    let index = moved.loc.index() as usize;
-    if meta.staged.color != moved.color || index >= meta.staged.records as usize {
-        return None;
-    }
-    let table = body.get(meta.table_at()..meta.records_at())?;
-    let from = if index == 0 { 0 } else { codec::row(table, index - 1)?.0 as usize };
-    let (to, crc) = codec::row(table, index)?;
-    let encoded = body.get(meta.records_at()..)?.get(from..to as usize)?;
-    Some((crc, encoded))
+    let (range, crc) = meta.record(body, moved.loc.index()).filter(|_| meta.staged.color == moved.color)?;
+    Some((crc, &body[range]))
 }
 
 /// What stands before the records of the entry that a record is in, and the entry's body.

@@ -11,7 +11,7 @@ use std::borrow::Cow;
 use std::io;
 use std::sync::Arc;
 
-use flexlog_protocol::{Color, Lsn, Record, SeqNum, StoreId, Tag};
+use flexlog_protocol::{Color, Lsn, SeqNum, StoreId};
 use parking_lot::{Mutex, RwLock};
 use quick_cache::{DefaultHashBuilder, OptionsBuilder, Weighter, sync::Cache, sync::DefaultLifecycle};
 use rustc_hash::FxHashMap;
@@ -22,7 +22,6 @@ use super::file::{Fault, FileIndex, SsdFile, Trims};
 use super::folder::Folder;
 use super::format::{file_id, file_name};
 use super::manifest::{FileMeta, MANIFEST, Manifest, path};
-use super::read::{self, Cursor, merge};
 use super::tags::TagParts;
 use super::writer::{Writer, temporary};
 
@@ -193,7 +192,10 @@ impl Tier {
     /// # Errors
     /// `Full`, and `Failed`.
     pub fn begin(&self) -> Result<(), SsdError> {
-        let mut changes = self.0.changes.lock();
+        self.list(&mut self.0.changes.lock())
+    }
+
+    fn list(&self, changes: &mut Changes) -> Result<(), SsdError> {
         if !changes.listed {
             self.manifest(changes.next_id, &[]).save(&*self.0.folder)?;
             changes.listed = true;
@@ -272,68 +274,47 @@ impl Tier {
         upto: Lsn,
         sources: Vec<u32>,
     ) -> Result<FileMeta, SsdError> {
-        let mut changes = self.0.changes.lock();
-        let done = self.try_add(&mut changes, records, upto, sources);
-        self.note_failure(&mut changes, &done);
-        done
-    }
-
-    fn note_failure<T>(&self, changes: &mut Changes, done: &Result<T, SsdError>) {
-        if let Err(error @ SsdError::Failed { .. }) = done {
-            changes.failed.get_or_insert_with(|| error.to_string());
-        }
-    }
-
-    fn check(&self, changes: &Changes) -> Result<(), SsdError> {
-        match &changes.failed {
-            None => Ok(()),
-            Some(why) => {
-                Err(SsdError::Failed { what: self.0.folder.describe(), source: io::Error::other(why.clone()) })
-            }
-        }
-    }
-
-    fn try_add<'a>(
-        &self,
-        changes: &mut Changes,
-        records: &mut dyn Iterator<Item = io::Result<Moved<'a>>>,
-        upto: Lsn,
-        sources: Vec<u32>,
-    ) -> Result<FileMeta, SsdError> {
-        self.check(changes)?;
         let folder = &self.0.folder;
-        if !changes.listed {
+        self.change(|changes| {
             // Before the first file, so that files without a manifest are always a sign of loss.
-            self.manifest(changes.next_id, &[]).save(&**folder)?;
-            changes.listed = true;
-        }
-        self.put_spare(changes);
-        let id = changes.next_id;
-        let written = self.write(id, records, upto, sources, changes.bug);
-        let file = written.and_then(|meta| {
-            let file = Arc::new(SsdFile::open(&**folder, self.0.store, meta)?);
-            let index = file.index()?;
-            let mut files = self.snapshot().to_vec();
-            files.push(file.clone());
-            self.manifest(id + 1, &files).save(&**folder)?;
-            Ok((file, index, files))
-        });
-        let (file, index, files) = match file {
-            Ok(file) => file,
-            Err(error) => {
+            self.list(changes)?;
+            self.put_spare(changes);
+            let id = changes.next_id;
+            let written = self.write(id, records, upto, sources, changes.bug);
+            let file = written.and_then(|meta| {
+                let file = Arc::new(SsdFile::open(&**folder, self.0.store, meta)?);
+                let index = file.index()?;
+                let mut files = self.snapshot().to_vec();
+                files.push(file.clone());
+                self.manifest(id + 1, &files).save(&**folder)?;
+                Ok((file, index, files))
+            });
+            let (file, index, files) = file.inspect_err(|error| {
                 // After a failure for good the manifest on the disk may list the file.
                 if !matches!(error, SsdError::Failed { .. }) {
                     let _ = folder.remove(&temporary(id));
                     let _ = folder.remove(&file_name(id));
                 }
-                return Err(error);
-            }
-        };
-        changes.next_id = id + 1;
-        raise(&mut self.0.highest.write(), &index);
-        self.0.indexes.insert(id, index);
-        *self.0.files.write() = Arc::new(files);
-        Ok(file.meta().clone())
+            })?;
+            changes.next_id = id + 1;
+            raise(&mut self.0.highest.write(), &index);
+            self.0.indexes.insert(id, index);
+            *self.0.files.write() = Arc::new(files);
+            Ok(file.meta().clone())
+        })
+    }
+
+    /// Runs the one job that may change the tier, unless an earlier one failed for good.
+    fn change<T>(&self, job: impl FnOnce(&mut Changes) -> Result<T, SsdError>) -> Result<T, SsdError> {
+        let mut changes = self.0.changes.lock();
+        if let Some(why) = changes.failed.clone() {
+            return Err(SsdError::Failed { what: self.0.folder.describe(), source: io::Error::other(why) });
+        }
+        let done = job(&mut changes);
+        if let Err(error @ SsdError::Failed { .. }) = &done {
+            changes.failed = Some(error.to_string());
+        }
+        done
     }
 
     fn manifest(&self, next_id: u64, files: &[Arc<SsdFile>]) -> Manifest {
@@ -389,75 +370,16 @@ impl Tier {
         writer.end(upto, sources, bug != Some(PlantedBug::ManifestBeforeData)).map_err(failed)
     }
 
-    /// Reads the records of `color` from `from` on, up to but not including `upto`, in order, passing by numbers that are
-    /// not here. Stops after `max_records`, or when `max_bytes` of payload are reached, but not before one record.
-    /// Returns the bound up to which all was looked at, exclusive: `upto` when there is no more.
-    ///
-    /// Trimmed numbers may be given out or not; callers know what is trimmed.
-    ///
-    /// # Errors
-    /// Those of the first record that could not be read (`Io`, `Damaged`), what came before it is in `into`; `Refused`:
-    /// the indexes of a file that may have such records cannot be read.
-    pub fn read(
-        &self,
-        color: Color,
-        from: SeqNum,
-        upto: SeqNum,
-        max_records: usize,
-        max_bytes: usize,
-        into: &mut Vec<(SeqNum, Record)>,
-    ) -> Result<SeqNum, SsdError> {
-        merge(self.cursors(color, from, upto)?, from, upto, max_records, max_bytes, into)
-    }
-
-    /// The last record of `color` from `from` on, up to but not including `upto`; trimmed or not.
-    ///
-    /// # Errors
-    /// `Io`, `Damaged`: it could not be read, or what may have been one behind it; `Refused` as in [`Tier::read`].
-    pub fn last(&self, color: Color, from: SeqNum, upto: SeqNum) -> Result<Option<(SeqNum, Record)>, SsdError> {
-        read::last(self.cursors(color, from, upto)?)
-    }
-
-    /// One for each file that has numbers of `color` in `from..upto`.
-    fn cursors(&self, color: Color, from: SeqNum, upto: SeqNum) -> Result<Vec<Cursor>, SsdError> {
-        if self.highest(color).is_none_or(|highest| highest < from) {
-            return Ok(Vec::new());
-        }
-        let files = self.files_with(color, from, upto)?.into_iter();
-        Ok(files.map(|(file, index)| Cursor::new(file, index, color, from, upto)).collect())
-    }
-
-    /// The numbers of `color` that carry `tag`, ascending; trimmed ones may be among them. Reads the tag index of each
-    /// file that has the color.
-    ///
-    /// # Errors
-    /// `Refused`: an index cannot be read.
-    pub fn tags(&self, color: Color, tag: &Tag) -> Result<Vec<SeqNum>, SsdError> {
-        let mut numbers = Vec::new();
-        for file in self.snapshot().iter().filter(|file| file.may_have(color)) {
-            if self.index(file)?.color(color).is_some() {
-                numbers.extend(file.tags(color, tag)?);
-            }
-        }
-        numbers.sort_unstable();
-        numbers.dedup();
-        Ok(numbers)
-    }
-
     /// Gives back what is at or below its color's trim point: files as a whole where nothing else is in them, else the
     /// blocks. Works on a full disk, by the space that punching gives and that of the spare file.
     ///
     /// # Errors
     /// `Full`: the disk is full and there was no spare file either; blocks may be given back already. `Failed` is final.
     pub fn trim(&self, trim: &dyn Fn(Color) -> Option<SeqNum>) -> Result<Reclaimed, SsdError> {
-        let mut changes = self.0.changes.lock();
-        let done = self.try_trim(&mut changes, trim);
-        self.note_failure(&mut changes, &done);
-        done
+        self.change(|changes| self.try_trim(changes, trim))
     }
 
     fn try_trim(&self, changes: &mut Changes, trim: Trims<'_>) -> Result<Reclaimed, SsdError> {
-        self.check(changes)?;
         let (mut live, mut dead) = (Vec::new(), Vec::new());
         let mut reclaimed = Reclaimed::default();
         for file in self.snapshot().iter() {

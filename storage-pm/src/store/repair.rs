@@ -7,7 +7,7 @@
 
 #[cfg(doc)]
 use flexlog_protocol::media::LogStore;
-use flexlog_protocol::media::{Device, ReadError, StoreError};
+use flexlog_protocol::media::{Device, Query, ReadError, StoreError};
 use flexlog_protocol::{Append, Color, Record, SeqNum};
 
 use super::Store;
@@ -49,7 +49,7 @@ impl<D: Device> Store<D> {
         let entry = self.put_append(Kind::Repaired, &append)?;
         let slot = self.log.slot_of(entry);
         if let Some(damaged) = self.index.replace(color, number, Loc::new(entry, 0)) {
-            let old = self.log.segments.get_mut(self.log.slot_of(damaged.entry()));
+            let old = self.log.segment_of(damaged.entry());
             // It was this record that kept the others from moving, or there is another one that does.
             old.stuck = false;
             let generation = old.generation;
@@ -71,11 +71,8 @@ impl<D: Device> Store<D> {
         if let Some(loc) = self.index.find(color, number) {
             return matches!(self.load(color, loc), Ok(Some(_)));
         }
-        let mut found = Vec::new();
-        let read = |tiers: &crate::tiers::Tiers| {
-            tiers.tier.read(color, number, number.above(), 1, usize::MAX, &mut found).is_ok() && !found.is_empty()
-        };
-        self.tiers.as_ref().is_some_and(read)
+        let (query, mut found) = (Query::new(color, number..number.above()).limit(1, usize::MAX), Vec::new());
+        self.tiers.as_ref().is_some_and(|tiers| tiers.tier.read(query, &mut found).is_ok()) && !found.is_empty()
     }
 }
 
@@ -133,7 +130,10 @@ mod tests {
         };
         assert_eq!(damaged(&store), [n(1), n(2)]);
         let mut found = Vec::new();
-        assert!(store.read_through(C, n(0), SeqNum::MAX, 9, 99, &mut found).is_err(), "what it lacks is not passed by");
+        assert!(
+            store.read_through(Query::new(C, n(0)..SeqNum::MAX).limit(9, 99), &mut found).is_err(),
+            "what it lacks is not passed by"
+        );
         assert_eq!(found, [(n(0), record("a"))]);
         for (number, text) in [(n(1), "b"), (n(2), "c")] {
             assert!(store.repair(C, number, &record(text)).unwrap());
@@ -144,7 +144,7 @@ mod tests {
         let store = open(&media);
         assert_eq!(damaged(&store), []);
         found.clear();
-        store.read_through(C, n(0), SeqNum::MAX, 9, 99, &mut found).unwrap();
+        store.read_through(Query::new(C, n(0)..SeqNum::MAX).limit(9, 99), &mut found).unwrap();
         assert_eq!(found, [(n(0), record("a")), (n(1), record("b")), (n(2), record("c"))]);
     }
 }

@@ -36,9 +36,7 @@ impl<D: Device> Store<D> {
             let Some(number) = first.plus(at) else { break };
             record.tags().iter().for_each(|tag| self.index.tag(color, number, tag));
         }
-        let high = StagedAt { entry, color, records: append.count() }.last(first);
-        let slot = self.log.slot_of(entry);
-        self.log.segments.get_mut(slot).own.add(color, Span { low: first, high });
+        self.log.segment_of(entry).own.add(color, Span::new(first, append.count()));
         if before != self.log.head() {
             self.since.segments += 1;
             self.consider();
@@ -128,7 +126,7 @@ impl<D: Device> Store<D> {
 
 #[cfg(test)]
 mod tests {
-    use flexlog_protocol::media::LogStore;
+    use flexlog_protocol::media::{LogStore, Query};
     use flexlog_protocol::{ClusterId, Epoch, ReplicaId, StoreId, Time};
     use uuid::Uuid;
 
@@ -180,7 +178,7 @@ mod tests {
         sync(&mut store);
         let read = |store: Store<SimDevice>| {
             let mut found = Vec::new();
-            store.read_through(COLOR, SeqNum::MIN, SeqNum::MAX, 99, usize::MAX, &mut found).unwrap();
+            store.read_through(Query::new(COLOR, SeqNum::MIN..SeqNum::MAX).limit(99, usize::MAX), &mut found).unwrap();
             found
         };
         assert_eq!(read(store), records);
