@@ -276,7 +276,9 @@ impl SimMedia {
     fn step<T>(&self, change: impl FnOnce(&mut State) -> io::Result<T>) -> io::Result<T> {
         let done = change(&mut self.state())?;
         let step = self.state().step.clone();
-        step.inspect(|step| step());
+        if let Some(step) = step {
+            step();
+        }
         Ok(done)
     }
 
