@@ -1,3 +1,4 @@
+use flexlog_protocol::ShardId;
 use proptest::prelude::*;
 
 use super::*;

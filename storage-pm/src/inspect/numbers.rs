@@ -68,14 +68,14 @@ impl RunSet {
     }
 
     /// The runs that end at `number` or behind it.
-    fn from(&self, color: Color, number: SeqNum) -> &[Run] {
+    fn runs_from(&self, color: Color, number: SeqNum) -> &[Run] {
         self.0.get(&color).map_or(&[], |runs| &runs[runs.partition_point(|held| held.last < number)..])
     }
 
     /// The first number of `run` that is not in here. Both are sorted.
     pub(super) fn lacks(&self, color: Color, run: Run) -> Option<SeqNum> {
         let mut next = run.first;
-        for held in self.from(color, next) {
+        for held in self.runs_from(color, next) {
             if held.first > next {
                 break;
             }
@@ -89,13 +89,13 @@ impl RunSet {
 
     /// Whether a number is in here.
     pub(super) fn has(&self, color: Color, number: SeqNum) -> bool {
-        self.from(color, number).first().is_some_and(|held| held.first <= number)
+        self.runs_from(color, number).first().is_some_and(|held| held.first <= number)
     }
 
     /// The runs of numbers that are in both.
     pub(super) fn shared<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = (Color, Run)> {
         self.each().flat_map(|(color, run)| {
-            let both = other.from(color, run.first).iter().take_while(move |held| held.first <= run.last);
+            let both = other.runs_from(color, run.first).iter().take_while(move |held| held.first <= run.last);
             both.map(move |held| {
                 (color, Run { first: held.first.max(run.first), last: held.last.min(run.last), ..run })
             })
