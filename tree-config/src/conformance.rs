@@ -513,7 +513,7 @@ pub async fn color_limit(fixture: &mut dyn Fixture) {
     assert_eq!(operations::create_color(store, &name("a"), &on(&[1])).await, Ok(last));
 }
 
-/// A replica's store is opened in steps, each of which may be repeated; a stranger is refused and changes nothing.
+/// A replica's store is opened in steps, each of which may be repeated; another store is refused and changes nothing.
 pub async fn store_opening(fixture: &mut dyn Fixture) {
     cluster(fixture.store()).await;
     let (replica, id) = (ReplicaId(2), StoreId(Uuid::from_u128(5)));

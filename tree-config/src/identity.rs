@@ -35,7 +35,7 @@ pub enum IdentityRefusal {
     /// The folder holds a new store, while the cluster knows an old one: it was wiped, or is the wrong folder.
     #[error(
         "replica {replica}: its folder holds a new store ({found}), but the cluster knows store {known}, opened {opened} \
-         times: the folder was wiped or is another one. It is a stranger and cannot come back as replica {replica}: put \
+         times: the folder was wiped or is another one, so it cannot serve as replica {replica}: put \
          the right folder back, or {GIVE_UP}"
     )]
     Wiped {
@@ -51,8 +51,8 @@ pub enum IdentityRefusal {
     /// The folder holds a store with a past of its own.
     #[error(
         "replica {replica}: its folder holds store {found} (opened {found_opened} times), but the cluster knows store \
-         {known} (opened {opened} times): the folder is another replica's. It is a stranger here: put the right folder \
-         back, or {GIVE_UP}"
+         {known} (opened {opened} times): the folder is another replica's, so it cannot serve as replica {replica}: put \
+         the right folder back, or {GIVE_UP}"
     )]
     OtherStore {
         /// The replica.
@@ -69,7 +69,7 @@ pub enum IdentityRefusal {
     /// The folder is the replica's as it once was.
     #[error(
         "replica {replica}: its folder holds store {store} as it was after {found_opened} openings, but the cluster has \
-         seen {opened}: it is an older image or a copy, and lacks what came since. It is a stranger and cannot come back \
+         seen {opened}: it is an older image or a copy and lacks what came since, so it cannot serve \
          as replica {replica}: put the newest folder back, or {GIVE_UP}"
     )]
     OlderImage {
@@ -85,8 +85,8 @@ pub enum IdentityRefusal {
     /// Another copy of the folder is being opened, or was when it stopped.
     #[error(
         "replica {replica}: an opening of store {store} is under way that this folder knows nothing of (opened {n} times; \
-         the cluster expects nonce {known}, the folder has {found}): the folder is a copy, and the other copy went on. It \
-         is a stranger and cannot come back as replica {replica}: start the other copy, or {GIVE_UP}"
+         the cluster expects nonce {known}, the folder has {found}): the folder is a copy and the other copy went on, so \
+         it cannot serve as replica {replica}: start the other copy, or {GIVE_UP}"
     )]
     CopiedFolder {
         /// The replica.
@@ -245,16 +245,17 @@ mod tests {
     }
 
     #[test]
-    fn a_wiped_folder_is_a_stranger() {
+    fn a_wiped_folder_is_refused() {
         let refusal = begin(REPLICA, &opened(4), seen(9, 0, 7)).unwrap_err();
         assert_eq!(refusal, IdentityRefusal::Wiped { replica: REPLICA, found: id(9), known: id(1), opened: 4 });
         let text = refusal.to_string();
-        assert!(text.contains("replica 2") && text.contains("opened 4 times") && text.contains("stranger"), "{text}");
+        assert!(text.contains("replica 2") && text.contains("opened 4 times"), "{text}");
+        assert!(text.contains("cannot serve as replica 2: put the right folder back"), "{text}");
         assert!(matches!(begin(REPLICA, &opening(4, 1), seen(9, 0, 7)), Err(IdentityRefusal::Wiped { .. })));
     }
 
     #[test]
-    fn another_replicas_folder_is_a_stranger() {
+    fn another_replicas_folder_is_refused() {
         assert!(matches!(
             begin(REPLICA, &opened(4), seen(9, 3, 7)),
             Err(IdentityRefusal::OtherStore { found_opened: 3, opened: 4, .. })
@@ -263,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn an_older_image_is_a_stranger() {
+    fn an_older_image_is_refused() {
         assert!(matches!(
             begin(REPLICA, &opened(4), seen(1, 3, 7)),
             Err(IdentityRefusal::OlderImage { found_opened: 3, opened: 4, .. })
@@ -278,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn a_copied_folder_is_a_stranger_once_the_other_copy_went_on() {
+    fn a_copied_folder_is_refused_once_the_other_copy_went_on() {
         let expected =
             IdentityRefusal::CopiedFolder { replica: REPLICA, store: id(1), n: 4, found: nonce(8), known: nonce(7) };
         assert_eq!(begin(REPLICA, &opening(4, 7), seen(1, 4, 8)), Err(expected.clone()));
