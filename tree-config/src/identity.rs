@@ -142,41 +142,22 @@ pub enum Step {
     Done,
 }
 
-/// The refusal of a store that is not the one known.
-fn stranger(replica: ReplicaId, found: StoreId, n: u64, known: StoreId, opened: u64) -> IdentityRefusal {
-    if n == 0 {
-        IdentityRefusal::Wiped { replica, found, known, opened }
-    } else {
-        IdentityRefusal::OtherStore { replica, found, found_opened: n, known, opened }
-    }
-}
-
 /// Judges step 2.
 ///
 /// # Errors
 /// Why the store is not the replica's.
 pub fn begin(replica: ReplicaId, known: &StoreState, seen: Opening) -> Result<Step, IdentityRefusal> {
     let Opening { store, n, nonce } = seen;
-    let write = Ok(Step::Write(StoreState::Opening { store, n, nonce }));
-    let behind = |opened| IdentityRefusal::MetadataBehind { replica, store, found_opened: n, opened };
-    let older = |opened| IdentityRefusal::OlderImage { replica, store, found_opened: n, opened };
+    let before = StoreState::Opened { store, n };
+    let after = StoreState::Opening { store, n, nonce };
     match *known {
-        StoreState::Fresh if n == 0 => write,
-        StoreState::Fresh => Err(behind(0)),
-        StoreState::Opened { store: s, n: m } if s != store => Err(stranger(replica, store, n, s, m)),
-        StoreState::Opening { store: s, n: m, .. } if s != store => Err(stranger(replica, store, n, s, m)),
-        StoreState::Opened { n: m, .. } if n == m => write,
-        StoreState::Opened { n: m, .. } if n < m => Err(older(m)),
-        StoreState::Opened { n: m, .. } => Err(behind(m)),
-        StoreState::Opening { n: m, nonce: k, .. } if n == m && nonce == k => Ok(Step::Done),
-        StoreState::Opening { n: m, nonce: k, .. } if n == m => {
-            Err(IdentityRefusal::CopiedFolder { replica, store, n, found: nonce, known: k })
+        StoreState::Fresh if n == 0 => Ok(Step::Write(after)),
+        state if state == before => Ok(Step::Write(after)),
+        state if state == after => Ok(Step::Done),
+        StoreState::Opening { store: s, n: m, nonce } if s == store && m.checked_add(1) == Some(n) => {
+            Err(IdentityRefusal::Unfinished { replica, store, n: m, nonce })
         }
-        StoreState::Opening { n: m, .. } if n < m => Err(older(m.saturating_add(1))),
-        StoreState::Opening { n: m, nonce: k, .. } if m.checked_add(1) == Some(n) => {
-            Err(IdentityRefusal::Unfinished { replica, store, n: m, nonce: k })
-        }
-        StoreState::Opening { n: m, .. } => Err(behind(m)),
+        state => Err(refusal(replica, state, seen, n)),
     }
 }
 
@@ -187,23 +168,38 @@ pub fn begin(replica: ReplicaId, known: &StoreState, seen: Opening) -> Result<St
 pub fn finish(replica: ReplicaId, known: &StoreState, seen: Opening) -> Result<Step, IdentityRefusal> {
     let Opening { store, n, nonce } = seen;
     let reached = n.saturating_add(1);
-    let behind = |opened| IdentityRefusal::MetadataBehind { replica, store, found_opened: reached, opened };
-    let older = |opened| IdentityRefusal::OlderImage { replica, store, found_opened: reached, opened };
+    let before = StoreState::Opening { store, n, nonce };
+    let after = StoreState::Opened { store, n: reached };
     match *known {
-        StoreState::Fresh => Err(behind(0)),
-        StoreState::Opened { store: s, n: m } if s != store => Err(stranger(replica, store, reached, s, m)),
-        StoreState::Opening { store: s, n: m, .. } if s != store => Err(stranger(replica, store, reached, s, m)),
-        StoreState::Opened { n: m, .. } if m == reached => Ok(Step::Done),
-        StoreState::Opened { n: m, .. } if m > reached => Err(older(m)),
-        StoreState::Opened { n: m, .. } => Err(behind(m)),
-        StoreState::Opening { n: m, nonce: k, .. } if m == n && k == nonce => {
-            Ok(Step::Write(StoreState::Opened { store, n: reached }))
+        state if state == before => Ok(Step::Write(after)),
+        state if state == after => Ok(Step::Done),
+        state => Err(refusal(replica, state, seen, reached)),
+    }
+}
+
+/// Why a store that counts `found_opened` openings does not fit what the metadata knows.
+fn refusal(replica: ReplicaId, known: StoreState, seen: Opening, found_opened: u64) -> IdentityRefusal {
+    let Opening { store, n, nonce } = seen;
+    let behind = |opened| IdentityRefusal::MetadataBehind { replica, store, found_opened, opened };
+    let older = |opened| IdentityRefusal::OlderImage { replica, store, found_opened, opened };
+    let (StoreState::Opened { store: expected, n: opened } | StoreState::Opening { store: expected, n: opened, .. }) =
+        known
+    else {
+        return behind(0);
+    };
+    match known {
+        _ if expected != store && found_opened == 0 => {
+            IdentityRefusal::Wiped { replica, found: store, known: expected, opened }
         }
-        StoreState::Opening { n: m, nonce: k, .. } if m == n => {
-            Err(IdentityRefusal::CopiedFolder { replica, store, n, found: nonce, known: k })
+        _ if expected != store => {
+            IdentityRefusal::OtherStore { replica, found: store, found_opened, known: expected, opened }
         }
-        StoreState::Opening { n: m, .. } if m > n => Err(older(m.saturating_add(1))),
-        StoreState::Opening { n: m, .. } => Err(behind(m)),
+        StoreState::Opened { .. } if opened > found_opened => older(opened),
+        StoreState::Opening { .. } if opened > n => older(opened.saturating_add(1)),
+        StoreState::Opening { nonce: known, .. } if opened == n => {
+            IdentityRefusal::CopiedFolder { replica, store, n, found: nonce, known }
+        }
+        _ => behind(opened),
     }
 }
 
