@@ -60,7 +60,7 @@ mod tests;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use flexlog_protocol::{Position, ReplicaId, ShardId, limits};
 
@@ -258,14 +258,6 @@ impl fmt::Display for Problems {
 impl std::error::Error for Problems {}
 
 impl Topology {
-    /// Takes the text of a file apart. `file` is for messages, and for the folders that are relative to it.
-    ///
-    /// # Errors
-    /// Everything that is wrong with it.
-    pub fn parse(file: &Path, text: &str) -> Result<Self, Problems> {
-        parse::parse(file, text)
-    }
-
     /// All sequencers, in the order of the file.
     #[must_use]
     pub fn sequencers(&self) -> &[Sequencer] {

@@ -4,7 +4,7 @@
 //! all the same. A topology with such a part is never returned.
 
 use core::net::Ipv4Addr;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use flexlog_protocol::{ReplicaId, ShardId, limits};
 use toml::de::DeTable;
@@ -43,7 +43,10 @@ pub fn is_segment(bytes: u64) -> bool {
 const MAX_AREA_BYTES: u64 = 8 << 40;
 const ADDRESS_EXAMPLE: &str = "\"127.0.0.1:7400\"";
 /// The next replica of the cluster must have a number too.
-const LAST_REPLICA: u64 = u32::MAX as u64 - 1;
+const LAST_REPLICA: u32 = u32::MAX - 1;
+
+/// A sequencer, and where its keys are in the file.
+pub(super) type ParsedSequencer<'d> = (Section<'d>, Sequencer);
 
 /// A shard, and where its parts are in the file.
 pub(super) struct ParsedShard<'d> {
@@ -53,72 +56,57 @@ pub(super) struct ParsedShard<'d> {
     pub(super) replicas: Vec<Section<'d>>,
 }
 
-pub(super) fn parse(file: &Path, text: &str) -> Result<Topology, Problems> {
-    let mut report = Report::new(text);
-    let (document, errors) = DeTable::parse_recoverable(text);
-    for error in &errors {
-        let line = error.span().map_or(1, |span| report.line_of(&span));
-        let hint = misspelled(text.lines().nth(line - 1).unwrap_or_default());
-        report.add(line, format!("this is no TOML: {}{hint}", error.message()));
-    }
-    // What else is said of a file that is torn would be about what is not in it.
-    if !errors.is_empty() {
-        return Err(problems(file, report));
-    }
-    let all = Section::open("the file", 1, document.get_ref(), FILE_KEYS, &mut report);
-    let folder = file.parent().unwrap_or(Path::new(""));
+impl Topology {
+    /// Takes the text of a file apart. `file` is for messages, and for the folders that are relative to it.
+    ///
+    /// # Errors
+    /// Everything that is wrong with it.
+    pub fn parse(file: &Path, text: &str) -> Result<Self, Problems> {
+        let report = Report::new(text);
+        let (document, errors) = DeTable::parse_recoverable(text);
+        for error in &errors {
+            let line = error.span().map_or(1, |span| report.line_of(&span));
+            let hint = misspelled(text.lines().nth(line - 1).unwrap_or_default());
+            report.add(line, format!("this is no TOML: {}{hint}", error.message()));
+        }
+        // What else is said of a file that is torn would be about what is not in it.
+        report.result(file)?;
+        let all = Section::open("the file", 1, document.get_ref(), FILE_KEYS, &report);
+        let folder = file.parent().unwrap_or(Path::new(""));
 
-    let cluster = all.text("cluster", "\"demo\"", &mut report).map(str::to_owned);
-    if let Some(name) = cluster.as_deref().filter(|name| !is_word(name)) {
-        report.add(all.line_of("cluster"), no_word("cluster", name));
-    }
-    let data = path(&all, "data", DEFAULT_DATA, &mut report).unwrap_or_else(|| DEFAULT_DATA.into());
-    let metadata = metadata(&all, cluster.as_deref().unwrap_or("default"), &mut report);
-    let storage = storage(&all, &mut report);
-    let failover = all.table("failover", "[failover]", FAILOVER_KEYS, &mut report);
-    let mut wait =
-        |key, bounds, example| failover.as_ref().and_then(|section| section.number(key, bounds, example, &mut report));
-    let detect_ms = wait("detect_ms", DETECT_MS, "300");
-    let replica_timeout_ms = wait("replica_timeout_ms", REPLICA_TIMEOUT_MS, "1000");
-    let transport = transport(&all, folder, &mut report);
+        let cluster = all.text("cluster", "\"demo\"");
+        if let Some(name) = cluster.filter(|name| !is_word(name)) {
+            all.report("cluster", no_word("cluster", name));
+        }
+        let data = folder.join(path(&all, "data", DEFAULT_DATA).unwrap_or(DEFAULT_DATA));
+        let metadata = metadata(&all, cluster.unwrap_or("default")).unwrap_or(MetadataPlace::Embedded);
+        let storage = storage(&all).unwrap_or_default();
+        let failover = all.table("failover", "[failover]", FAILOVER_KEYS);
+        let wait = |key, bounds, default: u64| {
+            failover.as_ref().and_then(|section| section.number(key, bounds, &default.to_string())).unwrap_or(default)
+        };
+        let detect_ms = wait("detect_ms", DETECT_MS, DEFAULT_DETECT_MS);
+        let replica_timeout_ms = wait("replica_timeout_ms", REPLICA_TIMEOUT_MS, DEFAULT_REPLICA_TIMEOUT_MS);
+        let transport = transport(&all, folder);
+        let sequencers: Vec<_> =
+            all.tables("sequencer", "[[sequencer]]", SEQUENCER_KEYS).into_iter().map(sequencer).collect();
+        let shards: Vec<_> = all.tables("shard", "[[shard]]", SHARD_KEYS).into_iter().map(shard).collect();
+        check(&all, &sequencers, &shards, &metadata);
 
-    let sequencers: Vec<(Section<'_>, Sequencer)> = all
-        .tables("sequencer", "[[sequencer]]", SEQUENCER_KEYS, &mut report)
-        .into_iter()
-        .map(|section| {
-            let sequencer = sequencer(&section, &mut report);
-            (section, sequencer)
+        report.result(file)?;
+        Ok(Self {
+            file: file.to_owned(),
+            cluster: cluster.map(str::to_owned),
+            transport,
+            data,
+            metadata,
+            storage,
+            detect_ms,
+            replica_timeout_ms,
+            sequencers: sequencers.into_iter().map(|(_, sequencer)| sequencer).collect(),
+            shards: shards.into_iter().map(|parsed| parsed.shard).collect(),
         })
-        .collect();
-    let shards: Vec<ParsedShard<'_>> = all
-        .tables("shard", "[[shard]]", SHARD_KEYS, &mut report)
-        .into_iter()
-        .map(|section| shard(section, &mut report))
-        .collect();
-    check(&sequencers, &shards, &metadata, &mut report);
-
-    if !report.problems.is_empty() {
-        return Err(problems(file, report));
     }
-    Ok(Topology {
-        file: file.to_owned(),
-        cluster,
-        transport,
-        data: folder.join(data),
-        metadata,
-        storage,
-        detect_ms: detect_ms.unwrap_or(DEFAULT_DETECT_MS),
-        replica_timeout_ms: replica_timeout_ms.unwrap_or(DEFAULT_REPLICA_TIMEOUT_MS),
-        sequencers: sequencers.into_iter().map(|(_, sequencer)| sequencer).collect(),
-        shards: shards.into_iter().map(|parsed| parsed.shard).collect(),
-    })
-}
-
-fn problems(file: &Path, report: Report) -> Problems {
-    let mut problems = report.problems;
-    problems.sort();
-    problems.dedup();
-    Problems { file: file.to_owned(), problems }
 }
 
 /// What to do about a line that TOML does not know, as far as it shows. The library's own words are about the character that
@@ -144,82 +132,64 @@ fn no_word(key: &str, name: &str) -> String {
 }
 
 /// One of a few words, in either case.
-fn choice<T: Copy>(section: &Section<'_>, key: &str, words: &[(&str, T)], report: &mut Report) -> Option<T> {
+fn choice<T: Copy>(section: &Section<'_>, key: &str, words: &[(&str, T)]) -> Option<T> {
     let all = words.iter().map(|(word, _)| format!("{key} = \"{word}\"")).collect::<Vec<_>>().join(" or ");
-    let text = section.text(key, &format!("\"{}\"", words.first()?.0), report)?;
+    let text = section.text(key, &format!("\"{}\"", words.first()?.0))?;
     let found = words.iter().find(|(word, _)| word.eq_ignore_ascii_case(text.trim())).map(|(_, meant)| *meant);
     if found.is_none() {
         let guess = nearest(text, words.iter().map(|(word, _)| *word));
         let guess = guess.map(|guess| format!(" (did you mean {guess}?)")).unwrap_or_default();
-        report.add(section.line_of(key), format!("{key} = '{text}' is not known{guess}: write {all}"));
+        section.report(key, format!("{key} = '{text}' is not known{guess}: write {all}"));
     }
     found
 }
 
 /// A folder, not the empty text.
-fn path(section: &Section<'_>, key: &str, example: &str, report: &mut Report) -> Option<PathBuf> {
+fn path<'d>(section: &Section<'d>, key: &str, example: &str) -> Option<&'d str> {
     let example = format!("\"{example}\"");
-    let text = section.text(key, &example, report)?;
+    let text = section.text(key, &example)?;
     if text.is_empty() {
-        report.add(section.line_of(key), format!("{key} is empty: write the name of a folder, {key} = {example}"));
+        section.report(key, format!("{key} is empty: write the name of a folder, {key} = {example}"));
     }
-    Some(text.into())
+    Some(text)
 }
 
-fn transport(all: &Section<'_>, folder: &Path, report: &mut Report) -> Transport {
-    #[derive(Clone, Copy)]
-    enum Word {
-        Tcp,
-        Quic,
+fn transport(all: &Section<'_>, folder: &Path) -> Transport {
+    let directory = all.table("certificates", "[certificates]", &["directory"]).and_then(|section| {
+        section.must_have("directory", "\"certs\"");
+        path(&section, "directory", "certs")
+    });
+    if choice(all, "transport", &[("tcp", false), ("quic", true)]) != Some(true) {
+        return Transport::Tcp;
     }
-    let word = choice(all, "transport", &[("tcp", Word::Tcp), ("quic", Word::Quic)], report);
-    let section = all.table("certificates", "[certificates]", &["directory"], report);
-    if let Some(section) = &section {
-        section.must_have("directory", "\"certs\"", report);
+    if !all.has("certificates") {
+        all.report(
+            "transport",
+            "transport = \"quic\" needs certificates: write [certificates] with directory = \"certs\", a folder with \
+             ca.pem, and NAME.pem and NAME.key of each process",
+        );
     }
-    let directory = section.and_then(|section| path(&section, "directory", "certs", report));
-    match word {
-        None | Some(Word::Tcp) => Transport::Tcp,
-        Some(Word::Quic) => {
-            if !all.has("certificates") {
-                report.add(
-                    all.line_of("transport"),
-                    "transport = \"quic\" needs certificates: write [certificates] with directory = \"certs\", a folder with \
-                     ca.pem, and NAME.pem and NAME.key of each process",
-                );
-            }
-            Transport::Quic { certificates: folder.join(directory.unwrap_or_default()) }
-        }
-    }
+    Transport::Quic { certificates: folder.join(directory.unwrap_or_default()) }
 }
 
-fn metadata(all: &Section<'_>, cluster: &str, report: &mut Report) -> MetadataPlace {
-    let Some(section) = all.table("metadata", "[metadata]", METADATA_KEYS, report) else {
-        return MetadataPlace::Embedded;
-    };
-    let is_etcd = choice(&section, "backend", &[("embedded", false), ("etcd", true)], report);
-    let endpoints = section.texts("endpoints", "[\"http://127.0.0.1:2379\"]", report);
-    let prefix = section.text("prefix", "\"flexlog/demo\"", report).map(str::to_owned);
-    match is_etcd {
-        Some(true) => {}
-        Some(false) | None => {
-            // A backend that is not known was reported; its other keys may be right.
-            for key in ["endpoints", "prefix"].into_iter().filter(|key| section.has(key)) {
-                if is_etcd.is_some() || !section.has("backend") {
-                    report.add(
-                        section.line_of(key),
-                        format!("{key} is for etcd alone: write backend = \"etcd\", or leave {key} out"),
-                    );
-                }
-            }
-            return MetadataPlace::Embedded;
+/// `None` where the file names no backend that is known.
+fn metadata(all: &Section<'_>, cluster: &str) -> Option<MetadataPlace> {
+    let section = all.table("metadata", "[metadata]", METADATA_KEYS)?;
+    let endpoints = section.texts("endpoints", "[\"http://127.0.0.1:2379\"]");
+    let prefix = section.text("prefix", "\"flexlog/demo\"");
+    // A backend that is not known is reported; its other keys may be right.
+    let is_etcd = section.has("backend") && choice(&section, "backend", &[("embedded", false), ("etcd", true)])?;
+    if !is_etcd {
+        for key in ["endpoints", "prefix"].into_iter().filter(|key| section.has(key)) {
+            section.report(key, format!("{key} is for etcd alone: write backend = \"etcd\", or leave {key} out"));
         }
+        return Some(MetadataPlace::Embedded);
     }
     let example = "endpoints = [\"http://127.0.0.1:2379\"]";
     if !section.has("endpoints") {
-        report.add(section.line_of("backend"), format!("backend = \"etcd\" needs its servers: write {example}"));
-    } else if endpoints.is_empty() && !report.problems.iter().any(|p| p.line == section.line_of("endpoints")) {
-        report.add(section.line_of("endpoints"), format!("endpoints names no server: write {example}"));
+        section.report("backend", format!("backend = \"etcd\" needs its servers: write {example}"));
+    } else if endpoints.is_empty() && !section.is_reported("endpoints") {
+        section.report("endpoints", format!("endpoints names no server: write {example}"));
     }
     for endpoint in &endpoints {
         let server = match (endpoint.strip_prefix("http://"), endpoint.starts_with("https://")) {
@@ -228,147 +198,123 @@ fn metadata(all: &Section<'_>, cluster: &str, report: &mut Report) -> MetadataPl
             (None, false) => Err("it does not begin with http://".to_owned()),
         };
         if let Err(why) = server.and_then(address) {
-            let message = format!("endpoint '{endpoint}' is no address of etcd, {why}: write {example}");
-            report.add(section.line_of("endpoints"), message);
+            section.report("endpoints", format!("endpoint '{endpoint}' is no address of etcd, {why}: write {example}"));
         }
     }
-    let prefix = prefix.unwrap_or_else(|| format!("flexlog/{cluster}"));
+    let prefix = prefix.map_or_else(|| format!("flexlog/{cluster}"), str::to_owned);
     if !prefix.split('/').all(is_word) || prefix.len() > MAX_PREFIX_BYTES {
-        report.add(
-            section.line_of("prefix"),
-            format!(
-                "prefix = '{prefix}' cannot begin a key: write words with / between them, at most {MAX_PREFIX_BYTES} bytes, \
-                 prefix = \"flexlog/demo\""
-            ),
+        let message = format!(
+            "prefix = '{prefix}' cannot begin a key: write words with / between them, at most {MAX_PREFIX_BYTES} bytes, \
+             prefix = \"flexlog/demo\""
         );
+        section.report("prefix", message);
     }
-    MetadataPlace::Etcd { endpoints, prefix }
+    Some(MetadataPlace::Etcd { endpoints, prefix })
 }
 
-fn storage(all: &Section<'_>, report: &mut Report) -> Storage {
-    let Some(section) = all.table("storage", "[storage]", STORAGE_KEYS, report) else {
-        return Storage::default();
-    };
+fn storage(all: &Section<'_>) -> Option<Storage> {
+    let section = all.table("storage", "[storage]", STORAGE_KEYS)?;
     let devices = [("mmap", Device::Mmap), ("file", Device::File), ("pmem2", Device::Pmem2)];
-    let segment = section.size("segment", "\"16MiB\"", report, bytes);
+    let segment = section.size("segment", "\"16MiB\"", bytes);
     if segment.is_some_and(|bytes| !is_segment(bytes)) {
-        let line = section.line_of("segment");
-        report.add(line, "segment must be a multiple of 4KiB from 8MiB to 1GiB: write segment = \"16MiB\"");
+        section.report("segment", "segment must be a multiple of 4KiB from 8MiB to 1GiB: write segment = \"16MiB\"");
     }
-    let area_limit = section.size("area_limit", "\"1GiB\"", report, bytes);
+    let area_limit = section.size("area_limit", "\"1GiB\"", bytes);
     let least = limits::AREA_HEAD_BYTES + limits::MIN_AREA_SEGMENTS * segment.unwrap_or(limits::SEGMENT_BYTES);
     if area_limit.is_some_and(|bytes| !(least..=MAX_AREA_BYTES).contains(&bytes)) {
         let (count, mib) = (limits::MIN_AREA_SEGMENTS, least.div_ceil(1 << 20));
         let message = format!(
             "area_limit must be from {mib}MiB, which have room for {count} segments, to 8TiB: write area_limit = \"1GiB\""
         );
-        report.add(section.line_of("area_limit"), message);
+        section.report("area_limit", message);
     }
-    Storage {
+    Some(Storage {
         area_limit,
         segment,
-        device: choice(&section, "device", &devices, report),
-        high_mark: section.number("high_mark", (1, 99), "75", report).and_then(|percent| percent.try_into().ok()),
-        cache: section.size("cache", "\"64MiB\"", report, memory),
-        aux: section.size("aux", "\"8MiB\"", report, memory),
-        ssd: section.flag("ssd", report),
-        scrub_mib_s: section.number("scrub_mib_s", (0, 100_000), "8", report).and_then(|rate| rate.try_into().ok()),
-    }
+        device: choice(&section, "device", &devices),
+        high_mark: section.number("high_mark", (1, 99), "75"),
+        cache: section.size("cache", "\"64MiB\"", memory),
+        aux: section.size("aux", "\"8MiB\"", memory),
+        ssd: section.flag("ssd"),
+        scrub_mib_s: section.number("scrub_mib_s", (0, 100_000), "8"),
+    })
 }
 
-fn sequencer(section: &Section<'_>, report: &mut Report) -> Sequencer {
-    section.must_have("name", "\"root\"", report);
-    let name = section.text("name", "\"root\"", report);
-    if let Some(name) = name {
-        if !is_word(name) {
-            report.add(section.line_of("name"), no_word("name", name));
-        } else if name.strip_prefix("replica-").is_some_and(|id| id.bytes().all(|b| b.is_ascii_digit())) {
-            let message = format!("name = '{name}' is what the folder of a replica is called: write another name");
-            report.add(section.line_of("name"), message);
-        } else if name.rsplit_once("-standby-").is_some_and(|(_, number)| number.bytes().all(|b| b.is_ascii_digit())) {
-            let message = format!("name = '{name}' is what the folder of a standby is called: write another name");
-            report.add(section.line_of("name"), message);
-        }
+fn sequencer(section: Section<'_>) -> ParsedSequencer<'_> {
+    let given = section.required_text("name", "\"root\"");
+    if let Some(name) = given.filter(|name| !is_word(name)) {
+        section.report("name", no_word("name", name));
+    } else if let Some((name, process)) = given.zip(given.and_then(reserved_for)) {
+        let message = format!("name = '{name}' is what the folder of a {process} is called: write another name");
+        section.report("name", message);
     }
+    let name = given.unwrap_or_default();
     // One that cannot be read is a parent all the same: its child is not the root.
-    let parent = section.text("parent", "\"root\"", report).or_else(|| section.has("parent").then_some(""));
-    Sequencer {
+    let parent = section.text("parent", "\"root\"").or_else(|| section.has("parent").then_some(""));
+    let sequencer = Sequencer {
         line: section.line,
-        name: name.unwrap_or_default().to_owned(),
+        name: name.to_owned(),
         parent: parent.map(str::to_owned),
-        address: listen_address(section, report),
-        standbys: standbys(section, name.unwrap_or_default(), report),
-        linger_micros: section.number("linger_micros", (0, MAX_LINGER_MICROS), "50", report).unwrap_or(0),
-    }
+        address: listen_address(&section),
+        standbys: standbys(&section, name),
+        linger_micros: section.number("linger_micros", (0, MAX_LINGER_MICROS), "50").unwrap_or(0),
+    };
+    (section, sequencer)
+}
+
+/// The kind of process whose folders have names of this form.
+fn reserved_for(name: &str) -> Option<&'static str> {
+    let (stem, _) = name.rsplit_once('-').filter(|(_, number)| number.bytes().all(|b| b.is_ascii_digit()))?;
+    if stem == "replica" { Some("replica") } else { stem.ends_with("-standby").then_some("standby") }
 }
 
 /// Where the standbys of a sequencer listen.
-fn standbys(section: &Section<'_>, name: &str, report: &mut Report) -> Vec<String> {
+fn standbys(section: &Section<'_>, name: &str) -> Vec<String> {
     let example = format!("[{ADDRESS_EXAMPLE}]");
-    let standbys = section.texts("standbys", &example, report);
-    let line = section.line_of("standbys");
+    let standbys = section.texts("standbys", &example);
     for text in &standbys {
         if let Err(why) = address(text) {
-            report.add(line, format!("standbys: '{text}' is no address, {why}: write standbys = {example}"));
+            section.report("standbys", format!("standbys: '{text}' is no address, {why}: write standbys = {example}"));
         }
     }
     if standbys.len() > MAX_STANDBYS {
         let message = format!("standbys names {}, and there may be {MAX_STANDBYS}: leave some out", standbys.len());
-        report.add(line, message);
+        section.report("standbys", message);
     }
     let longest = MAX_POSITION_NAME_BYTES - Topology::standby_name("", MAX_STANDBYS).len();
     if !standbys.is_empty() && is_word(name) && name.len() > longest {
         let message =
             format!("name = '{name}' is too long for one with standbys: write at most {longest} letters and digits");
-        report.add(section.line_of("name"), message);
+        section.report("name", message);
     }
     standbys
 }
 
-fn shard<'d>(section: Section<'d>, report: &mut Report) -> ParsedShard<'d> {
-    section.must_have("id", "1", report);
-    section.must_have("leaf", "\"left\"", report);
-    let replicas = section.tables("replica", "[[shard.replica]]", REPLICA_KEYS, report);
-    let most = u64::from(u32::MAX);
-    let members: Vec<Replica> = replicas
-        .iter()
-        .map(|of| {
-            of.must_have("id", "1", report);
-            let id = of.number("id", (1, LAST_REPLICA), "1", report);
-            let address = listen_address(of, report);
-            Replica { line: of.line, id: ReplicaId(id_of(id)), address }
-        })
-        .collect();
+fn shard(section: Section<'_>) -> ParsedShard<'_> {
+    let id = |section: &Section<'_>, last: u32| {
+        section.must_have("id", "1");
+        section.number("id", (1, last), "1").unwrap_or(0)
+    };
+    let replica =
+        |of: &Section<'_>| Replica { line: of.line, id: ReplicaId(id(of, LAST_REPLICA)), address: listen_address(of) };
+    let replicas = section.tables("replica", "[[shard.replica]]", REPLICA_KEYS);
     let shard = Shard {
         line: section.line,
-        id: ShardId(id_of(section.number("id", (1, most), "1", report))),
-        leaf: section.text("leaf", "\"left\"", report).unwrap_or_default().to_owned(),
+        id: ShardId(id(&section, u32::MAX)),
+        leaf: section.required_text("leaf", "\"left\"").unwrap_or_default().to_owned(),
         // More than its replicas is reported where they are counted.
-        min_view: match section.number("min_view", (1, most), "2", report) {
-            None => members.len().min(2) as u32,
-            given => id_of(given),
-        },
-        replicas: members,
+        min_view: section.number("min_view", (1, u32::MAX), "2").unwrap_or(replicas.len().min(2) as u32),
+        replicas: replicas.iter().map(replica).collect(),
     };
     ParsedShard { section, shard, replicas }
 }
 
-fn id_of(number: Option<u64>) -> u32 {
-    number.and_then(|number| number.try_into().ok()).unwrap_or(0)
-}
-
 /// Where a process listens.
-fn listen_address(section: &Section<'_>, report: &mut Report) -> String {
-    section.must_have("address", ADDRESS_EXAMPLE, report);
-    let Some(text) = section.text("address", ADDRESS_EXAMPLE, report) else { return String::new() };
-    match address(text) {
-        Ok(()) => text.to_owned(),
-        Err(why) => {
-            let line = section.line_of("address");
-            report.add(line, format!("address = '{text}' is no address, {why}: write address = {ADDRESS_EXAMPLE}"));
-            String::new()
-        }
-    }
+fn listen_address(section: &Section<'_>) -> String {
+    let Some(text) = section.required_text("address", ADDRESS_EXAMPLE) else { return String::new() };
+    let Err(why) = address(text) else { return text.to_owned() };
+    section.report("address", format!("address = '{text}' is no address, {why}: write address = {ADDRESS_EXAMPLE}"));
+    String::new()
 }
 
 /// Whether a text is `host:port`, and else why not.

@@ -1,43 +1,54 @@
 //! Tables of a TOML file, taken apart key by key. What is wrong is reported with its line, and reading goes on.
 
-use std::collections::BTreeMap;
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Display;
 use std::ops::Range;
+use std::path::Path;
 
-use toml::Spanned;
-use toml::de::{DeTable, DeValue};
+use toml::de::{DeInteger, DeTable, DeValue};
 
-use super::Problem;
+use super::{Problem, Problems};
 use crate::{amount, nearest};
 
-/// What is wrong so far.
+/// What is wrong so far. All sections of a file add to it.
 pub(super) struct Report {
     /// Where each line begins, in bytes.
     lines: Vec<usize>,
-    pub(super) problems: Vec<Problem>,
+    problems: RefCell<BTreeSet<Problem>>,
 }
 
 impl Report {
     pub(super) fn new(text: &str) -> Self {
-        let breaks = text.bytes().enumerate().filter(|(_, byte)| *byte == b'\n').map(|(at, _)| at + 1);
-        Self { lines: std::iter::once(0).chain(breaks).collect(), problems: Vec::new() }
+        let breaks = text.match_indices('\n').map(|(at, _)| at + 1);
+        Self { lines: std::iter::once(0).chain(breaks).collect(), problems: RefCell::default() }
     }
 
     pub(super) fn line_of(&self, span: &Range<usize>) -> usize {
         self.lines.partition_point(|start| *start <= span.start).max(1)
     }
 
-    pub(super) fn add(&mut self, line: usize, message: impl Into<String>) {
-        self.problems.push(Problem { line, message: message.into() });
+    pub(super) fn add(&self, line: usize, message: impl Into<String>) {
+        self.problems.borrow_mut().insert(Problem { line, message: message.into() });
+    }
+
+    /// Fails with all that was reported of `file`, if anything was.
+    pub(super) fn result(&self, file: &Path) -> Result<(), Problems> {
+        let problems = Vec::from_iter(self.problems.take());
+        if problems.is_empty() { Ok(()) } else { Err(Problems { file: file.to_owned(), problems }) }
     }
 }
 
 /// A table of the file.
+///
+/// Values are asked for by key, with an `example` for the message. One that is wrong is reported, and taken as not there.
 pub(super) struct Section<'d> {
     /// As the file writes it: `[storage]`.
     what: &'static str,
     /// Where it begins.
     pub(super) line: usize,
-    values: BTreeMap<&'d str, (usize, &'d Spanned<DeValue<'d>>)>,
+    values: BTreeMap<&'d str, (usize, &'d DeValue<'d>)>,
+    report: &'d Report,
 }
 
 impl<'d> Section<'d> {
@@ -47,18 +58,18 @@ impl<'d> Section<'d> {
         line: usize,
         table: &'d DeTable<'d>,
         known: &[&str],
-        report: &mut Report,
+        report: &'d Report,
     ) -> Self {
         let mut values = BTreeMap::new();
         for (key, value) in table {
             let (name, line) = (key.get_ref().as_ref(), report.line_of(&key.span()));
             if known.contains(&name) {
-                values.insert(name, (line, value));
+                values.insert(name, (line, value.get_ref()));
             } else {
                 report.add(line, unknown(what, name, known));
             }
         }
-        Self { what, line, values }
+        Self { what, line, values, report }
     }
 
     /// The line of a key, or of the table where it is not there.
@@ -66,137 +77,128 @@ impl<'d> Section<'d> {
         self.values.get(key).map_or(self.line, |(line, _)| *line)
     }
 
+    fn value(&self, key: &str) -> Option<&'d DeValue<'d>> {
+        self.values.get(key).map(|(_, value)| *value)
+    }
+
     pub(super) fn has(&self, key: &str) -> bool {
         self.values.contains_key(key)
     }
 
-    /// Reports where a key that must be there is not. `example` is a value for it.
-    pub(super) fn must_have(&self, key: &str, example: &str, report: &mut Report) {
+    /// Reports a problem in the line of `key`.
+    pub(super) fn report(&self, key: &str, message: impl Into<String>) {
+        self.report.add(self.line_of(key), message);
+    }
+
+    /// Reports a problem of the table as a whole.
+    pub(super) fn report_table(&self, message: impl Into<String>) {
+        self.report.add(self.line, message);
+    }
+
+    /// Whether the line of `key` has a problem already.
+    pub(super) fn is_reported(&self, key: &str) -> bool {
+        self.report.problems.borrow().iter().any(|problem| problem.line == self.line_of(key))
+    }
+
+    /// Reports where a key that must be there is not.
+    pub(super) fn must_have(&self, key: &str, example: &str) {
         if !self.has(key) {
-            report.add(self.line, format!("{} has no {key}: write {key} = {example}", self.what));
+            self.report_table(format!("{} has no {key}: write {key} = {example}", self.what));
         }
     }
 
-    /// A value of one type; what is of another is reported, and taken as not there.
-    fn typed<T>(
-        &self,
-        key: &str,
-        wanted: &str,
-        example: &str,
-        report: &mut Report,
-        take: impl FnOnce(&'d DeValue<'d>) -> Option<T>,
-    ) -> Option<T> {
-        let (line, value) = self.values.get(key)?;
-        let taken = take(value.get_ref());
-        if taken.is_none() {
-            let is = with_article(value.get_ref().type_str());
-            report.add(*line, format!("{key} is {is}, and must be {wanted}: write {key} = {example}"));
-        }
-        taken
+    /// Reports a value that is `found` instead of `wanted`.
+    fn mismatch<T>(&self, key: &str, found: &str, wanted: &str, example: &str) -> Option<T> {
+        self.report(key, format!("{key} is {found}, and must be {wanted}: write {key} = {example}"));
+        None
     }
 
-    pub(super) fn text(&self, key: &str, example: &str, report: &mut Report) -> Option<&'d str> {
-        self.typed(key, "a string", example, report, |value| value.as_str())
+    /// A value of the type that `take` accepts.
+    fn typed<T>(&self, key: &str, wanted: &str, example: &str, take: fn(&'d DeValue<'d>) -> Option<T>) -> Option<T> {
+        let value = self.value(key)?;
+        take(value).or_else(|| self.mismatch(key, &type_of(value), wanted, example))
     }
 
-    pub(super) fn flag(&self, key: &str, report: &mut Report) -> Option<bool> {
-        let read = |value: &'d DeValue<'d>| value.as_bool().or_else(|| amount::flag(value.as_str()?));
-        self.typed(key, "a boolean", "true", report, read)
+    pub(super) fn text(&self, key: &str, example: &str) -> Option<&'d str> {
+        self.typed(key, "a string", example, DeValue::as_str)
+    }
+
+    pub(super) fn required_text(&self, key: &str, example: &str) -> Option<&'d str> {
+        self.must_have(key, example);
+        self.text(key, example)
+    }
+
+    pub(super) fn flag(&self, key: &str) -> Option<bool> {
+        self.typed(key, "a boolean", "true", |value| value.as_bool().or_else(|| amount::flag(value.as_str()?)))
     }
 
     /// A whole number in these bounds, the ends included.
-    pub(super) fn number(&self, key: &str, bounds: (u64, u64), example: &str, report: &mut Report) -> Option<u64> {
-        let (least, most) = bounds;
-        let integer = self.typed(key, "an integer", example, report, DeValue::as_integer)?;
-        match u64::from_str_radix(integer.as_str(), integer.radix()) {
-            Ok(number) if (least..=most).contains(&number) => Some(number),
-            _ => {
-                let text = integer.to_string();
-                report.add(
-                    self.line_of(key),
-                    format!("{key} is {text}, and must be {least} to {most}: write {key} = {example}"),
-                );
-                None
-            }
-        }
+    pub(super) fn number<T>(&self, key: &str, (least, most): (T, T), example: &str) -> Option<T>
+    where
+        T: TryFrom<u64> + Copy + Ord + Display,
+    {
+        let integer = self.typed(key, "an integer", example, DeValue::as_integer)?;
+        let number = unsigned(integer).ok().and_then(|number| T::try_from(number).ok());
+        let number = number.filter(|number| (least..=most).contains(number));
+        number.or_else(|| self.mismatch(key, &integer.to_string(), &format!("{least} to {most}"), example))
     }
 
     /// A size, which `read` reads: text, or a whole number of bytes.
-    pub(super) fn size(
-        &self,
-        key: &str,
-        example: &str,
-        report: &mut Report,
-        read: fn(&str) -> Result<u64, String>,
-    ) -> Option<u64> {
-        let (line, value) = self.values.get(key)?;
-        let (found, size) = match value.get_ref() {
+    pub(super) fn size(&self, key: &str, example: &str, read: fn(&str) -> Result<u64, String>) -> Option<u64> {
+        let (found, size) = match self.value(key)? {
             DeValue::String(text) => (format!("'{text}'"), read(text)),
-            DeValue::Integer(integer) => {
-                let bytes = u64::from_str_radix(integer.as_str(), integer.radix()).map_err(|error| error.to_string());
-                (integer.to_string(), bytes.and_then(|bytes| read(&bytes.to_string())))
-            }
-            other => (with_article(other.type_str()), Err("text with a unit, or a whole number of bytes".to_owned())),
+            DeValue::Integer(integer) => (integer.to_string(), unsigned(integer).and_then(|n| read(&n.to_string()))),
+            other => (type_of(other), Err("text with a unit, or a whole number of bytes".to_owned())),
         };
-        let must = |why| format!("{key} is {found}, and must be a size ({why}): write {key} = {example}");
-        size.map_err(|why| report.add(*line, must(why))).ok()
+        size.map_or_else(|why| self.mismatch(key, &found, &format!("a size ({why})"), example), Some)
     }
 
-    /// A list of texts; one that is none is reported.
-    pub(super) fn texts(&self, key: &str, example: &str, report: &mut Report) -> Vec<String> {
+    pub(super) fn texts(&self, key: &str, example: &str) -> Vec<String> {
         let all = |value: &'d DeValue<'d>| {
             value.as_array()?.iter().map(|item| item.get_ref().as_str().map(str::to_owned)).collect::<Option<Vec<_>>>()
         };
-        self.typed(key, "an array of strings", example, report, all).unwrap_or_default()
+        self.typed(key, "an array of strings", example, all).unwrap_or_default()
     }
 
     /// A table below this one.
-    pub(super) fn table(
-        &self,
-        key: &str,
-        what: &'static str,
-        known: &[&str],
-        report: &mut Report,
-    ) -> Option<Section<'d>> {
-        let (line, value) = self.values.get(key)?;
-        match value.get_ref().as_table() {
-            Some(table) => Some(Section::open(what, *line, table, known, report)),
-            None => {
-                report.add(*line, format!("{key} is {}: write {what}", with_article(value.get_ref().type_str())));
-                None
-            }
-        }
+    pub(super) fn table(&self, key: &str, what: &'static str, known: &[&str]) -> Option<Self> {
+        self.below(&format!("{key} is"), self.line_of(key), self.value(key)?, what, known)
     }
 
     /// The tables of an array of them.
-    pub(super) fn tables(
+    pub(super) fn tables(&self, key: &str, what: &'static str, known: &[&str]) -> Vec<Self> {
+        let Some(value) = self.value(key) else { return Vec::new() };
+        let Some(items) = value.as_array() else {
+            self.report(key, format!("{key} is {}: write {what}, with two brackets on each side", type_of(value)));
+            return Vec::new();
+        };
+        let items = items.iter().map(|item| (self.report.line_of(&item.span()), item.get_ref()));
+        items.filter_map(|(line, item)| self.below(&format!("{key} holds"), line, item, what, known)).collect()
+    }
+
+    /// Opens a value that must be a table; `subject` begins the message where it is none.
+    fn below(
         &self,
-        key: &str,
+        subject: &str,
+        line: usize,
+        value: &'d DeValue<'d>,
         what: &'static str,
         known: &[&str],
-        report: &mut Report,
-    ) -> Vec<Section<'d>> {
-        let Some((line, value)) = self.values.get(key) else { return Vec::new() };
-        let mut sections = Vec::new();
-        let Some(items) = value.get_ref().as_array() else {
-            let is = with_article(value.get_ref().type_str());
-            report.add(*line, format!("{key} is {is}: write {what}, with two brackets on each side"));
-            return sections;
-        };
-        for item in items {
-            let line = report.line_of(&item.span());
-            match item.get_ref().as_table() {
-                Some(table) => sections.push(Section::open(what, line, table, known, report)),
-                None => {
-                    report.add(line, format!("{key} holds {}: write {what}", with_article(item.get_ref().type_str())))
-                }
-            }
+    ) -> Option<Self> {
+        if value.as_table().is_none() {
+            self.report.add(line, format!("{subject} {}: write {what}", type_of(value)));
         }
-        sections
+        Some(Self::open(what, line, value.as_table()?, known, self.report))
     }
 }
 
-fn with_article(kind: &str) -> String {
+fn unsigned(integer: &DeInteger<'_>) -> Result<u64, String> {
+    u64::from_str_radix(integer.as_str(), integer.radix()).map_err(|error| error.to_string())
+}
+
+/// The type of a value, with its article.
+fn type_of(value: &DeValue<'_>) -> String {
+    let kind = value.type_str();
     let article = if kind.starts_with(['a', 'e', 'i', 'o', 'u']) { "an" } else { "a" };
     format!("{article} {kind}")
 }
