@@ -45,15 +45,6 @@ const SPANS: [(&[&str], u64); 7] = [
 /// Memory below this many bytes is of no use, so a number below it that has no unit was not meant in bytes.
 const MIN_MEMORY_BYTES: u64 = 64 << 10;
 
-/// Digits and one of `units` right behind them, in either case; `None` for anything else, for 0, and above a u64.
-#[must_use]
-pub fn parse(text: &str, units: &[(&str, u64)]) -> Option<NonZeroU64> {
-    let digits = text.bytes().take_while(u8::is_ascii_digit).count();
-    let (number, unit) = text.split_at(digits);
-    let (_, each) = units.iter().find(|(name, _)| name.eq_ignore_ascii_case(unit))?;
-    number.parse::<u64>().ok()?.checked_mul(*each).and_then(NonZeroU64::new)
-}
-
 /// So many bytes: a number and a unit, or a number alone.
 ///
 /// # Errors
@@ -212,22 +203,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn amounts_are_read() {
-        for (text, bytes) in [("1B", 1), ("64kib", 65_536), ("3MB", 3_000_000), ("2TiB", 2 << 40)] {
-            assert_eq!(parse(text, &SIZES), NonZeroU64::new(bytes), "{text}");
-        }
-        for text in ["", "10", "GiB", "0B", "-1B", "+1B", "1.5GiB", "1 GiB", "1h", "18446744073709551615KiB"] {
-            assert_eq!(parse(text, &SIZES), None, "{text}");
-        }
-    }
-
-    #[test]
     fn sizes_are_read_as_people_spell_them() {
         for (text, bytes_of) in [
             ("1B", 1),
             ("64KiB", 65_536),
             ("64kib", 65_536),
             ("3MB", 3_000_000),
+            ("2TiB", 2 << 40),
             ("1G", 1 << 30),
             ("1 GiB", 1 << 30),
             ("1\u{a0}GiB ", 1 << 30),

@@ -318,6 +318,16 @@ async fn cluster(store: &dyn Metadata) -> ClusterRecord {
     operations::create_cluster(store, ClusterId(Uuid::from_u128(77)), &layout).await.unwrap()
 }
 
+/// Claims a position from whichever process holds it.
+pub async fn claim(store: &dyn Metadata, at: Position, uuid: Uuid, address: &str) -> Result<Epoch, OperationError> {
+    loop {
+        let from = operations::position(store, at).await?.holder.map(|holder| holder.epoch);
+        if let Some(epoch) = operations::take_over(store, at, from, uuid, address).await? {
+            return Ok(epoch);
+        }
+    }
+}
+
 fn on(shards: &[u32]) -> Placement {
     Placement { owner: Position(0), shards: shards.iter().copied().map(ShardId).collect() }
 }
@@ -331,7 +341,7 @@ pub async fn clusters(fixture: &mut dyn Fixture) {
     let store = fixture.store();
     assert_eq!(operations::cluster(store).await, Ok(None));
     let missing = |key| Err(OperationError::Missing(key));
-    assert_eq!(operations::claim(store, Position(0), Uuid::nil(), "").await, missing(Key::Position(Position(0))));
+    assert_eq!(claim(store, Position(0), Uuid::nil(), "").await, missing(Key::Position(Position(0))));
     let no_cluster = operations::create_color(store, &name("a"), &on(&[1])).await;
     assert_eq!(no_cluster, Err(OperationError::Missing(Key::Cluster)));
     let layout = Layout::single(3, 2);
@@ -363,7 +373,7 @@ pub async fn claims(fixture: &mut dyn Fixture) {
             let mut epochs = Vec::new();
             for _ in 0..3 {
                 let uuid = Uuid::from_u128((round * 8 + i).into());
-                epochs.push(operations::claim(store, Position(i % 2), uuid, "host:1").await.unwrap());
+                epochs.push(claim(store, Position(i % 2), uuid, "host:1").await.unwrap());
             }
             epochs
         }))
@@ -379,7 +389,7 @@ pub async fn claims(fixture: &mut dyn Fixture) {
     fixture.reopen().await;
     let store = fixture.store();
     let uuid = Uuid::from_u128(4711);
-    let epoch = operations::claim(store, Position(1), uuid, "here:2").await.unwrap();
+    let epoch = claim(store, Position(1), uuid, "here:2").await.unwrap();
     assert!(epoch > last);
     let found = store.get(&Key::Position(Position(1))).await.unwrap().unwrap();
     let holder = PositionRecord::try_from(found.value).unwrap().holder.unwrap();
@@ -402,7 +412,7 @@ pub async fn claims(fixture: &mut dyn Fixture) {
     let cluster = operations::cluster(store).await.unwrap().unwrap();
     let exhausted = ClusterRecord { next_epoch: Epoch(u32::MAX), ..cluster };
     store.commit(Transaction::new().put(Key::Cluster, exhausted)).await.unwrap();
-    let refused = operations::claim(store, Position(1), uuid, "").await;
+    let refused = claim(store, Position(1), uuid, "").await;
     assert_eq!(refused, Err(OperationError::EpochsExhausted(Position(1))));
 }
 
@@ -421,10 +431,13 @@ pub async fn colors(fixture: &mut dyn Fixture) {
     }
     assert_eq!(ids.values().copied().collect::<BTreeSet<_>>(), (1..=3).map(Color).collect());
 
-    // Many at once, some known, some twice, over several transactions.
+    // Enough for several pages, some known, some twice.
     let mut many: Vec<ColorName> = (0..150).map(|i| name(&format!("many/{i:03}"))).collect();
     many.extend([name("many/000"), name("x"), name("many/149"), name("many/149")]);
-    let records = operations::create_colors(store, &many, &on(&[1])).await.unwrap();
+    let mut records = Vec::new();
+    for name in &many {
+        records.push(operations::create_color(store, name, &place).await.unwrap());
+    }
     assert!(records.iter().map(|r| &r.name).eq(&many));
     assert_eq!((records[150].color, records[152].color), (records[0].color, records[149].color));
     assert_eq!(operations::cluster(store).await.unwrap().unwrap().colors(), 153);
@@ -504,12 +517,10 @@ pub async fn color_limit(fixture: &mut dyn Fixture) {
     let record = cluster(store).await;
     let almost = ClusterRecord { next_color: Color(MAX_COLORS as u64), ..record };
     store.commit(Transaction::new().put(Key::Cluster, almost)).await.unwrap();
-    let full = |n| Err(OperationError::TooManyColors(n));
-    let two = operations::create_colors(store, &[name("a"), name("b")], &on(&[1])).await;
-    assert_eq!(two.map(|_| ()), full(MAX_COLORS as u64 - 1));
     let last = operations::create_color(store, &name("a"), &on(&[1])).await.unwrap();
     assert_eq!(last.color, Color(MAX_COLORS as u64));
-    assert_eq!(operations::create_color(store, &name("b"), &on(&[1])).await.map(|_| ()), full(MAX_COLORS as u64));
+    let full = Err(OperationError::TooManyColors(MAX_COLORS as u64));
+    assert_eq!(operations::create_color(store, &name("b"), &on(&[1])).await, full);
     assert_eq!(operations::create_color(store, &name("a"), &on(&[1])).await, Ok(last));
 }
 

@@ -22,7 +22,7 @@ pub use self::adopt::{adopt, agree};
 pub use self::layout::{Layout, create_cluster};
 pub use self::rebuild::{name_lost_color, trust_store, trust_view};
 pub use self::replace::replace_replica;
-pub use self::tree::{Tree, place, tree};
+pub use self::tree::{Tree, tree};
 pub use self::view::{ViewChange, change_view};
 
 use crate::identity::{self, IdentityRefusal, Opening, Step};
@@ -30,7 +30,7 @@ use crate::key::{Key, Kind, Value};
 use crate::metadata::{CommitError, MAX_PAGE, Metadata, ReadError, Revision};
 use crate::name::ColorName;
 use crate::record::{ClusterRecord, ColorRecord, Holder, MAX_WIDTH, PositionRecord, ReplicaRecord, ShardRecord};
-use crate::transaction::{MAX_OPERATIONS, Transaction};
+use crate::transaction::Transaction;
 
 /// An operation on the metadata was not done.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -124,17 +124,17 @@ trait Stored: TryFrom<Value> + Into<Value> + Clone + PartialEq {
 impl<T: TryFrom<Value> + Into<Value> + Clone + PartialEq> Stored for T {}
 
 /// The record under `key`, if there is one, with its version.
-async fn find<T: Stored>(store: &(impl Metadata + ?Sized), key: &Key) -> Result<Option<(Revision, T)>, OperationError> {
+async fn find<T: Stored>(store: &dyn Metadata, key: &Key) -> Result<Option<(Revision, T)>, OperationError> {
     store.get(key).await?.map(|found| Ok((found.version, T::found(key, found.value)?))).transpose()
 }
 
 /// The record under `key`, which must be there.
-async fn read<T: Stored>(store: &(impl Metadata + ?Sized), key: &Key) -> Result<(Revision, T), OperationError> {
+async fn read<T: Stored>(store: &dyn Metadata, key: &Key) -> Result<(Revision, T), OperationError> {
     find(store, key).await?.ok_or_else(|| OperationError::Missing(key.clone()))
 }
 
 /// Commits; `false` after a conflict.
-async fn try_commit(store: &(impl Metadata + ?Sized), transaction: Transaction) -> Result<bool, OperationError> {
+async fn try_commit(store: &dyn Metadata, transaction: Transaction) -> Result<bool, OperationError> {
     match store.commit(transaction).await {
         Ok(_) => Ok(true),
         Err(CommitError::Conflict { .. }) => Ok(false),
@@ -145,14 +145,14 @@ async fn try_commit(store: &(impl Metadata + ?Sized), transaction: Transaction) 
 /// Read-modify-write of one record, repeated after a conflict. Returns the record as it is then. A change that changes nothing
 /// writes nothing.
 async fn update<T: Stored>(
-    store: &(impl Metadata + ?Sized),
+    store: &dyn Metadata,
     key: Key,
     change: impl Fn(T) -> Result<T, OperationError>,
 ) -> Result<T, OperationError> {
     loop {
         let (version, before) = read::<T>(store, &key).await?;
         let after = change(before.clone())?;
-        let transaction = Transaction::new().when(key.clone(), version).put(key.clone(), after.clone());
+        let transaction = Transaction::new().replace(key.clone(), version, after.clone());
         if after == before || try_commit(store, transaction).await? {
             return Ok(after);
         }
@@ -160,11 +160,7 @@ async fn update<T: Stored>(
 }
 
 /// The records of a kind that are `wanted`, in order of their keys. Read page by page, so not all of one moment.
-async fn list<T: Stored>(
-    store: &(impl Metadata + ?Sized),
-    kind: Kind,
-    wanted: fn(&T) -> bool,
-) -> Result<Vec<T>, OperationError> {
+async fn list<T: Stored>(store: &dyn Metadata, kind: Kind, wanted: fn(&T) -> bool) -> Result<Vec<T>, OperationError> {
     let (mut records, mut after) = (Vec::new(), None);
     loop {
         let page = store.list(kind, after.as_ref(), MAX_PAGE).await?;
@@ -180,7 +176,7 @@ async fn list<T: Stored>(
 ///
 /// # Errors
 /// Those of reading.
-pub async fn cluster(store: &(impl Metadata + ?Sized)) -> Result<Option<ClusterRecord>, OperationError> {
+pub async fn cluster(store: &dyn Metadata) -> Result<Option<ClusterRecord>, OperationError> {
     Ok(find(store, &Key::Cluster).await?.map(|(_, record)| record))
 }
 
@@ -188,7 +184,7 @@ pub async fn cluster(store: &(impl Metadata + ?Sized)) -> Result<Option<ClusterR
 ///
 /// # Errors
 /// [`OperationError::Missing`], and those of reading.
-pub async fn replica(store: &(impl Metadata + ?Sized), replica: ReplicaId) -> Result<ReplicaRecord, OperationError> {
+pub async fn replica(store: &dyn Metadata, replica: ReplicaId) -> Result<ReplicaRecord, OperationError> {
     Ok(read(store, &Key::Replica(replica)).await?.1)
 }
 
@@ -196,43 +192,23 @@ pub async fn replica(store: &(impl Metadata + ?Sized), replica: ReplicaId) -> Re
 ///
 /// # Errors
 /// [`OperationError::Missing`], and those of reading.
-pub async fn shard(store: &(impl Metadata + ?Sized), shard: ShardId) -> Result<ShardRecord, OperationError> {
+pub async fn shard(store: &dyn Metadata, shard: ShardId) -> Result<ShardRecord, OperationError> {
     Ok(read(store, &Key::Shard(shard)).await?.1)
 }
 
-/// Claims a position for a process, from any holder: takes a fresh epoch and names the holder, in one transaction.
+/// Claims a position for a process, from the holder of the epoch `from`, or without `from` if it was never claimed: takes a
+/// fresh epoch and names the holder, in one transaction. `None` where another one holds it meanwhile.
 ///
-/// Epochs of one position strictly grow, and no two claims of a cluster are given the same one. Called again after a
-/// commit in doubt it claims again, with a higher epoch.
-///
-/// # Errors
-/// [`OperationError::Missing`] without the cluster or the position, [`OperationError::EpochsExhausted`], those of
-/// reading and committing.
-pub async fn claim(
-    store: &(impl Metadata + ?Sized),
-    position: Position,
-    uuid: Uuid,
-    address: &str,
-) -> Result<Epoch, OperationError> {
-    let key = Key::Position(position);
-    loop {
-        let place = read(store, &key).await?;
-        if let Some(epoch) = try_claim(store, place, uuid, address).await? {
-            return Ok(epoch);
-        }
-    }
-}
-
-/// As [`claim`], but only from the holder of the epoch `from`, or without `from` if it was never claimed: `None` where
-/// another one holds it meanwhile.
+/// Epochs of one position strictly grow, and no two claims of a cluster are given the same one.
 ///
 /// May be called again after a commit in doubt, with the same `uuid` and the same `from`, and does not claim twice then. So
 /// a process that claims more than once may draw its uuid once: epochs tell its claims apart.
 ///
 /// # Errors
-/// As [`claim`].
+/// [`OperationError::Missing`] without the cluster or the position, [`OperationError::EpochsExhausted`], those of
+/// reading and committing.
 pub async fn take_over(
-    store: &(impl Metadata + ?Sized),
+    store: &dyn Metadata,
     position: Position,
     from: Option<Epoch>,
     uuid: Uuid,
@@ -240,44 +216,31 @@ pub async fn take_over(
 ) -> Result<Option<Epoch>, OperationError> {
     let key = Key::Position(position);
     loop {
-        let (place_version, place): (_, PositionRecord) = read(store, &key).await?;
+        let (version, place): (_, PositionRecord) = read(store, &key).await?;
         match &place.holder {
             // A commit that was in doubt was made.
             Some(holder) if holder.uuid == uuid && Some(holder.epoch) > from => return Ok(Some(holder.epoch)),
             holder if holder.as_ref().map(|holder| holder.epoch) != from => return Ok(None),
             _ => {}
         }
-        if let Some(epoch) = try_claim(store, (place_version, place), uuid, address).await? {
+        let (cluster_version, cluster): (_, ClusterRecord) = read(store, &Key::Cluster).await?;
+        let epoch = cluster.next_epoch;
+        let next_epoch = epoch.next().ok_or(OperationError::EpochsExhausted(position))?;
+        let holder = Holder { epoch, uuid, address: address.to_owned() };
+        let transaction = Transaction::new()
+            .replace(Key::Cluster, cluster_version, ClusterRecord { next_epoch, ..cluster })
+            .replace(key.clone(), version, PositionRecord { holder: Some(holder), ..place });
+        if try_commit(store, transaction).await? {
             return Ok(Some(epoch));
         }
     }
-}
-
-/// Claims a position that is as it was read. `None` after a conflict.
-async fn try_claim(
-    store: &(impl Metadata + ?Sized),
-    (version, place): (Revision, PositionRecord),
-    uuid: Uuid,
-    address: &str,
-) -> Result<Option<Epoch>, OperationError> {
-    let key = Key::Position(place.position);
-    let (cluster_version, cluster): (_, ClusterRecord) = read(store, &Key::Cluster).await?;
-    let epoch = cluster.next_epoch;
-    let next_epoch = epoch.next().ok_or(OperationError::EpochsExhausted(place.position))?;
-    let holder = Holder { epoch, uuid, address: address.to_owned() };
-    let transaction = Transaction::new()
-        .when(Key::Cluster, cluster_version)
-        .when(key.clone(), version)
-        .put(Key::Cluster, ClusterRecord { next_epoch, ..cluster })
-        .put(key, PositionRecord { holder: Some(holder), ..place });
-    Ok(try_commit(store, transaction).await?.then_some(epoch))
 }
 
 /// The position.
 ///
 /// # Errors
 /// [`OperationError::Missing`], and those of reading.
-pub async fn position(store: &(impl Metadata + ?Sized), position: Position) -> Result<PositionRecord, OperationError> {
+pub async fn position(store: &dyn Metadata, position: Position) -> Result<PositionRecord, OperationError> {
     Ok(read(store, &Key::Position(position)).await?.1)
 }
 
@@ -285,21 +248,11 @@ pub async fn position(store: &(impl Metadata + ?Sized), position: Position) -> R
 ///
 /// # Errors
 /// Those of reading.
-pub async fn find_color(
-    store: &(impl Metadata + ?Sized),
-    name: &ColorName,
-) -> Result<Option<ColorRecord>, OperationError> {
-    match find_id(store, name).await? {
-        // Name and record are written in one transaction, and neither is ever deleted.
-        Some(color) => Ok(Some(read(store, &Key::Color(color)).await?.1)),
-        None => Ok(None),
-    }
-}
-
-async fn find_id(store: &(impl Metadata + ?Sized), name: &ColorName) -> Result<Option<Color>, OperationError> {
+pub async fn find_color(store: &dyn Metadata, name: &ColorName) -> Result<Option<ColorRecord>, OperationError> {
     for form in name.forms() {
         if let Some((_, color)) = find::<Color>(store, &Key::ColorName(form)).await? {
-            return Ok(Some(color));
+            // Name and record are written in one transaction, and neither is ever deleted.
+            return Ok(Some(read(store, &Key::Color(color)).await?.1));
         }
     }
     Ok(None)
@@ -309,7 +262,7 @@ async fn find_id(store: &(impl Metadata + ?Sized), name: &ColorName) -> Result<O
 ///
 /// # Errors
 /// Those of reading.
-pub async fn color(store: &(impl Metadata + ?Sized), color: Color) -> Result<Option<ColorRecord>, OperationError> {
+pub async fn color(store: &dyn Metadata, color: Color) -> Result<Option<ColorRecord>, OperationError> {
     Ok(find(store, &Key::Color(color)).await?.map(|(_, record)| record))
 }
 
@@ -318,7 +271,7 @@ pub async fn color(store: &(impl Metadata + ?Sized), color: Color) -> Result<Opt
 /// # Errors
 /// Those of reading.
 pub async fn colors_by_name(
-    store: &(impl Metadata + ?Sized),
+    store: &dyn Metadata,
     after: Option<&ColorName>,
     limit: usize,
 ) -> Result<Vec<ColorRecord>, OperationError> {
@@ -332,7 +285,7 @@ pub async fn colors_by_name(
     Ok(colors)
 }
 
-/// Where new colors go. [`place`] and [`Tree::place`] choose the shards.
+/// Where new colors go. [`Tree::place`] chooses the shards.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Placement {
     /// The position that counts for them.
@@ -341,61 +294,62 @@ pub struct Placement {
     pub shards: Vec<ShardId>,
 }
 
-/// How many colors one transaction creates: the cluster record, and two records each.
-pub const COLORS_PER_TRANSACTION: usize = (MAX_OPERATIONS - 1) / 2;
-const _: () = assert!(2 * COLORS_PER_TRANSACTION < MAX_OPERATIONS);
-
 /// The color of this name; creates it there where there is none.
 ///
 /// However many call this at once for one name, all get the same color, and it is created once. May be called again
 /// after a commit in doubt. The placement counts for a new color alone.
 ///
 /// # Errors
-/// As [`create_colors`].
+/// [`OperationError::Missing`] without the cluster, the owner or a shard, [`OperationError::NotBelow`],
+/// [`OperationError::TooManyColors`], those of reading and committing.
 pub async fn create_color(
-    store: &(impl Metadata + ?Sized),
+    store: &dyn Metadata,
     name: &ColorName,
     placement: &Placement,
 ) -> Result<ColorRecord, OperationError> {
-    let colors = create_colors(store, std::slice::from_ref(name), placement).await?;
-    colors.into_iter().next().ok_or_else(|| OperationError::Missing(Key::ColorName(name.clone())))
-}
-
-/// As [`create_color`] for many names, in their order, with one commit for each [`COLORS_PER_TRANSACTION`] of those
-/// that are new. On an error some of them may have been created.
-///
-/// # Errors
-/// [`OperationError::Missing`] without the cluster, the owner or a shard, [`OperationError::NotBelow`],
-/// [`OperationError::TooManyColors`], those of reading and committing.
-pub async fn create_colors(
-    store: &(impl Metadata + ?Sized),
-    names: &[ColorName],
-    placement: &Placement,
-) -> Result<Vec<ColorRecord>, OperationError> {
-    let mut colors = Vec::with_capacity(names.len());
     let mut is_checked = false;
-    for chunk in names.chunks(COLORS_PER_TRANSACTION) {
-        create_some(store, chunk, placement, &mut is_checked).await?;
-        for name in chunk {
-            let color = find_color(store, name).await?;
-            colors.push(color.ok_or_else(|| OperationError::Missing(Key::ColorName(name.clone())))?);
+    loop {
+        let (version, cluster): (_, ClusterRecord) = read(store, &Key::Cluster).await?;
+        if let Some(record) = find_color(store, name).await? {
+            return Ok(record);
+        }
+        if cluster.colors() >= MAX_COLORS as u64 {
+            return Err(OperationError::TooManyColors(cluster.colors()));
+        }
+        // The tree is fixed, so it is looked at once, and no condition on it is needed.
+        if !is_checked {
+            check_placement(store, placement).await?;
+            is_checked = true;
+        }
+        let tenure = tenure_mark(&position(store, Position(0)).await?);
+        let serial = cluster.next_color.0;
+        let color = Color::new(placement.owner, placement.shards.len() > 1, (tenure << COUNT_BITS) + serial);
+        let color = color.ok_or(OperationError::Owner(placement.owner))?;
+        // Another client that creates it at the same time in another form writes the same name.
+        let record = ColorRecord::new(color, name.composed(), placement.shards.clone());
+        let named = Key::ColorName(record.name.clone());
+        let transaction = Transaction::new()
+            .when_absent(named.clone())
+            .put(named, color)
+            .put(Key::Color(color), record.clone())
+            .replace(Key::Cluster, version, ClusterRecord { next_color: Color(serial + 1), ..cluster });
+        if try_commit(store, transaction).await? {
+            return Ok(record);
         }
     }
-    Ok(colors)
 }
 
 /// Checks that the shards of a placement are there, below its owner.
-async fn check_placement(store: &(impl Metadata + ?Sized), placement: &Placement) -> Result<(), OperationError> {
+async fn check_placement(store: &dyn Metadata, placement: &Placement) -> Result<(), OperationError> {
     let owner = placement.owner;
-    read::<PositionRecord>(store, &Key::Position(owner)).await?;
+    position(store, owner).await?;
     let mut below = BTreeSet::from([owner]);
     for shard in &placement.shards {
         let mut at = read::<ShardRecord>(store, &Key::Shard(*shard)).await?.1.leaf;
         let mut path = Vec::new();
         while !below.contains(&at) {
             path.push(at);
-            let above = read::<PositionRecord>(store, &Key::Position(at)).await?.1.parent;
-            at = above.ok_or(OperationError::NotBelow { shard: *shard, owner })?;
+            at = position(store, at).await?.parent.ok_or(OperationError::NotBelow { shard: *shard, owner })?;
         }
         below.extend(path);
     }
@@ -418,51 +372,6 @@ fn tenure_mark(root: &PositionRecord) -> u64 {
     }
 }
 
-/// Creates those of `names` that are not there, in one transaction.
-async fn create_some(
-    store: &(impl Metadata + ?Sized),
-    names: &[ColorName],
-    placement: &Placement,
-    is_checked: &mut bool,
-) -> Result<(), OperationError> {
-    loop {
-        let (version, mut cluster): (_, ClusterRecord) = read(store, &Key::Cluster).await?;
-        let mut new: Vec<ColorName> = Vec::new();
-        for name in names {
-            // Another client that creates it at the same time in another form writes the same name.
-            let composed = name.composed();
-            if !new.contains(&composed) && find_id(store, name).await?.is_none() {
-                new.push(composed);
-            }
-        }
-        if new.is_empty() {
-            return Ok(());
-        }
-        if cluster.colors_left() < new.len() as u64 {
-            return Err(OperationError::TooManyColors(cluster.colors()));
-        }
-        // The tree is fixed, so it is looked at once, and no condition on it is needed.
-        if !*is_checked {
-            check_placement(store, placement).await?;
-            *is_checked = true;
-        }
-        let tenure = tenure_mark(&read(store, &Key::Position(Position(0))).await?.1);
-        let mut transaction = Transaction::new().when(Key::Cluster, version);
-        for name in new {
-            let serial = cluster.next_color.0;
-            let color = Color::new(placement.owner, placement.shards.len() > 1, (tenure << COUNT_BITS) + serial);
-            let color = color.ok_or(OperationError::Owner(placement.owner))?;
-            cluster.next_color = Color(serial + 1);
-            let record = ColorRecord::new(color, name.clone(), placement.shards.clone());
-            let key = Key::ColorName(name);
-            transaction = transaction.when_absent(key.clone()).put(key, color).put(Key::Color(color), record);
-        }
-        if try_commit(store, transaction.put(Key::Cluster, cluster)).await? {
-            return Ok(());
-        }
-    }
-}
-
 /// Changes how long a color's records are kept, and answers with the color as it is then. A change that changes nothing
 /// writes nothing.
 ///
@@ -471,7 +380,7 @@ async fn create_some(
 /// # Errors
 /// [`OperationError::Missing`] without the color; those of reading and committing.
 pub async fn set_retention(
-    store: &(impl Metadata + ?Sized),
+    store: &dyn Metadata,
     color: Color,
     change: RetentionChange,
 ) -> Result<ColorRecord, OperationError> {
@@ -483,7 +392,7 @@ pub async fn set_retention(
 ///
 /// # Errors
 /// Those of reading.
-pub async fn retentions(store: &(impl Metadata + ?Sized)) -> Result<Vec<ColorRecord>, OperationError> {
+pub async fn retentions(store: &dyn Metadata) -> Result<Vec<ColorRecord>, OperationError> {
     list(store, Kind::Color, |record: &ColorRecord| !record.retention.is_unlimited()).await
 }
 
@@ -496,7 +405,7 @@ pub async fn retentions(store: &(impl Metadata + ?Sized)) -> Result<Vec<ColorRec
 /// [`OperationError::Refused`]: the store must not be used. [`OperationError::Missing`] without the replica; those of
 /// reading and committing.
 pub async fn begin_open(
-    store: &(impl Metadata + ?Sized),
+    store: &dyn Metadata,
     replica: ReplicaId,
     id: StoreId,
     n: u64,
@@ -513,7 +422,7 @@ pub async fn begin_open(
 /// # Errors
 /// As [`begin_open`].
 pub async fn finish_open(
-    store: &(impl Metadata + ?Sized),
+    store: &dyn Metadata,
     replica: ReplicaId,
     id: StoreId,
     n: u64,
@@ -523,7 +432,7 @@ pub async fn finish_open(
 }
 
 async fn open_step(
-    store: &(impl Metadata + ?Sized),
+    store: &dyn Metadata,
     replica: ReplicaId,
     seen: Opening,
     next_step: fn(ReplicaId, &crate::StoreState, Opening) -> Result<Step, IdentityRefusal>,

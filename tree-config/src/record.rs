@@ -6,7 +6,6 @@
 use std::collections::BTreeMap;
 
 pub use flexlog_protocol::api::Retention;
-use flexlog_protocol::limits::MAX_COLORS;
 pub use flexlog_protocol::limits::MAX_VIEW_MEMBERS;
 use flexlog_protocol::{
     ClusterId, Color, Epoch, Position, ReplicaId, ShardId, StoreId, UnknownVersion, Versions, View, ViewNumber,
@@ -279,12 +278,6 @@ impl ClusterRecord {
     #[must_use]
     pub fn colors(&self) -> u64 {
         self.next_color.0.saturating_sub(1)
-    }
-
-    /// How many more colors it may have.
-    #[must_use]
-    pub fn colors_left(&self) -> u64 {
-        (MAX_COLORS as u64).saturating_sub(self.colors())
     }
 }
 

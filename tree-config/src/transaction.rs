@@ -83,6 +83,12 @@ impl Transaction {
         self
     }
 
+    /// Keep `value` under `key`, only if that is still at `version`.
+    #[must_use]
+    pub fn replace(self, key: Key, version: Revision, value: impl Into<Value>) -> Self {
+        self.when(key.clone(), version).put(key, value)
+    }
+
     /// Forget what is under `key`.
     #[must_use]
     pub fn delete(mut self, key: Key) -> Self {

@@ -5,7 +5,7 @@ use std::path::Path;
 use flexlog_protocol::{ClusterId, Color, Position, ReplicaId, ShardId, StoreId};
 use uuid::Uuid;
 
-use super::{Fixture, join, name, on, position};
+use super::{Fixture, claim, join, name, on, position};
 use crate::metadata::{CommitError, Metadata};
 use crate::operations::{self, OperationError, Placement, Tree};
 use crate::topology::Topology;
@@ -61,12 +61,12 @@ pub async fn large_trees(fixture: &mut dyn Fixture) {
     assert_eq!(cluster.next_replica, ReplicaId(141));
     assert_eq!(operations::adopt(store, id(9), &file).await, Ok(cluster));
     // A color that is as wide as any can be.
-    let shards = operations::place(store, Position(0), 64, Color(1)).await.unwrap();
+    let shards = written.place(Position(0), 64, Color(1)).unwrap();
     let placement = Placement { owner: Position(0), shards };
     let color = operations::create_color(store, &name("wide"), &placement).await.unwrap();
     assert_eq!((color.width, color.shards), (64, placement.shards));
     let too_wide = OperationError::TooWide { owner: "leaf-1".into(), shards: 1, width: 2 };
-    assert_eq!(operations::place(store, Position(1), 2, Color(1)).await, Err(too_wide));
+    assert_eq!(written.place(Position(1), 2, Color(1)), Err(too_wide));
     let not_below = OperationError::NotBelow { shard: ShardId(1), owner: Position(2) };
     let elsewhere = Placement { owner: Position(2), ..on(&[1]) };
     assert_eq!(operations::create_color(store, &name("x"), &elsewhere).await, Err(not_below));
@@ -80,7 +80,7 @@ pub async fn adoption(fixture: &mut dyn Fixture) {
     let adopted = join((1..=4).map(|n| operations::adopt(store, id(n), &file))).await;
     let first = adopted[0].clone().unwrap();
     assert!(adopted.iter().all(|cluster| cluster.as_ref() == Ok(&first)), "{adopted:?}");
-    operations::claim(store, Position(2), Uuid::from_u128(5), "h:9").await.unwrap();
+    claim(store, Position(2), Uuid::from_u128(5), "h:9").await.unwrap();
     operations::begin_open(store, ReplicaId(3), StoreId(Uuid::from_u128(6)), 0, Uuid::nil()).await.unwrap();
     let before = operations::tree(store).await.unwrap();
     adopt(store, &text).await.unwrap();

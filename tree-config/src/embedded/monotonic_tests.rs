@@ -114,7 +114,7 @@ async fn what_went_back_is_asked_nothing_until_it_is_the_newest_again() {
     ] {
         behind.open(folder.path());
         // Claims move it on, so that its revisions alone say nothing.
-        let claimed = operations::claim(&*behind.now(), Position(0), Uuid::new_v4(), "").await;
+        let claimed = conformance::claim(&*behind.now(), Position(0), Uuid::new_v4(), "").await;
         assert_eq!(claimed.is_ok(), folder.path() != empty.path());
         let error = create(&store, "invoices").await.unwrap_err().to_string();
         assert!(error.contains(says) && error.contains("put the newest copy back"), "{error}");
@@ -141,7 +141,7 @@ async fn a_watch_tells_nothing_of_another_history() {
     behind.open(older.path());
     let mut watched = store.watch(revision).await.unwrap();
     for name in ["a", "b"] {
-        operations::claim(&*behind, Position(0), Uuid::new_v4(), name).await.unwrap();
+        conformance::claim(&*behind, Position(0), Uuid::new_v4(), name).await.unwrap();
     }
     let told = watched.next().await.unwrap_err().to_string();
     assert!(told.contains("it knows 0 colors, and knew 1"), "{told}");
@@ -193,7 +193,7 @@ fn create_and_go_back(acts: Vec<Act>) -> Result<(), TestCaseError> {
         let mut processes = [process(), process(), process()];
         behind.open(folder.path());
         operations::create_cluster(&*behind, ClusterId(Uuid::new_v4()), &Layout::single(3, 2)).await.unwrap();
-        operations::claim(&*behind, Position(0), Uuid::new_v4(), "").await.unwrap();
+        conformance::claim(&*behind, Position(0), Uuid::new_v4(), "").await.unwrap();
         let journal = || std::fs::read(folder.path().join("journal")).unwrap();
         let mut copies = vec![(journal(), 0)];
         let mut given = std::collections::BTreeSet::new();
@@ -221,7 +221,7 @@ fn create_and_go_back(acts: Vec<Act>) -> Result<(), TestCaseError> {
                     std::fs::write(folder.path().join("journal"), copy).unwrap();
                     behind.open(folder.path());
                     count = *colors;
-                    operations::claim(&*behind, Position(0), Uuid::new_v4(), "").await.unwrap();
+                    conformance::claim(&*behind, Position(0), Uuid::new_v4(), "").await.unwrap();
                 }
             }
         }

@@ -5,7 +5,7 @@ use std::fs;
 use std::path::Path;
 
 use flexlog_protocol::checksum::crc32c;
-use flexlog_protocol::{ClusterId, Color, Epoch, Position};
+use flexlog_protocol::{ClusterId, Color, Epoch, Position, ShardId};
 use proptest::prelude::*;
 use tempfile::TempDir;
 use uuid::Uuid;
@@ -15,7 +15,8 @@ use super::*;
 use crate::conformance::{self, Factory, Fixture, join};
 use crate::key::Value;
 use crate::operations::{self, Layout, Placement};
-use crate::record::{Holder, PositionRecord};
+use crate::record::{ClusterRecord, ColorRecord, Holder, PositionRecord};
+use crate::transaction::MAX_OPERATIONS;
 use crate::{ColorName, TransactionError};
 
 struct Kept {
@@ -491,9 +492,9 @@ fn metadata_that_went_back_gives_no_id_again() {
         let folder = tempfile::tempdir().unwrap();
         let open = || Embedded::open(folder.path()).unwrap();
         let claim = async |store: &Embedded| {
-            operations::claim(store, Position(0), Uuid::new_v4(), "").await.unwrap();
+            conformance::claim(store, Position(0), Uuid::new_v4(), "").await.unwrap();
         };
-        let place = Placement { owner: Position(0), shards: vec![flexlog_protocol::ShardId(1)] };
+        let place = Placement { owner: Position(0), shards: vec![ShardId(1)] };
         let create = async |store: &Embedded, name: &str| {
             operations::create_color(store, &ColorName::new(name).unwrap(), &place).await.unwrap().color
         };
@@ -524,14 +525,25 @@ fn a_hundred_thousand_colors() {
         let folder = tempfile::tempdir().unwrap();
         let store = Embedded::open(folder.path()).unwrap();
         let id = ClusterId(Uuid::from_u128(1));
-        operations::create_cluster(&store, id, &Layout::single(3, 2)).await.unwrap();
-        let names: Vec<ColorName> = (0..100_000).map(|i| ColorName::new(format!("color/{i}")).unwrap()).collect();
-        let place = Placement { owner: Position(0), shards: vec![flexlog_protocol::ShardId(1)] };
-        let records = operations::create_colors(&store, &names, &place).await.unwrap();
-        assert_eq!(records.last().unwrap().color, Color(100_000));
+        let cluster = operations::create_cluster(&store, id, &Layout::single(3, 2)).await.unwrap();
+        let record = |i| ColorRecord::new(Color(i), ColorName::new(format!("color/{i}")).unwrap(), vec![ShardId(1)]);
+        let records: Vec<ColorRecord> = (1..100_000).map(record).collect();
+        // Many in a transaction: one each would wait for the disk too often.
+        for part in records.chunks(MAX_OPERATIONS / 2) {
+            let both = |all: Transaction, record: &ColorRecord| {
+                all.put(Key::ColorName(record.name.clone()), record.color).put(Key::Color(record.color), record.clone())
+            };
+            store.commit(part.iter().fold(Transaction::new(), both)).await.unwrap();
+        }
+        let counted = ClusterRecord { next_color: Color(100_000), ..cluster };
+        store.commit(Transaction::new().put(Key::Cluster, counted)).await.unwrap();
+        let (last, place) = (record(100_000), Placement { owner: Position(0), shards: vec![ShardId(1)] });
+        assert_eq!(operations::create_color(&store, &last.name, &place).await.as_ref(), Ok(&last));
         drop(store);
         let store = Embedded::open(folder.path()).unwrap();
-        assert_eq!(operations::find_color(&store, &names[99_999]).await.unwrap().as_ref(), records.last());
+        for record in [&records[0], &last] {
+            assert_eq!(operations::find_color(&store, &record.name).await.unwrap().as_ref(), Some(record));
+        }
     });
 }
 

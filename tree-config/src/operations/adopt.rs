@@ -19,11 +19,7 @@ use crate::topology::Topology;
 /// # Errors
 /// [`OperationError::Differs`] with every difference, before anything is changed; those of [`create_cluster`], reading
 /// and committing.
-pub async fn adopt(
-    store: &(impl Metadata + ?Sized),
-    id: ClusterId,
-    topology: &Topology,
-) -> Result<ClusterRecord, OperationError> {
+pub async fn adopt(store: &dyn Metadata, id: ClusterId, topology: &Topology) -> Result<ClusterRecord, OperationError> {
     loop {
         if let Some(cluster) = cluster(store).await? {
             let tree = tree(store).await?;
@@ -48,11 +44,7 @@ pub fn agree(tree: &Tree, topology: &Topology) -> Result<(), OperationError> {
     if differences.is_empty() { Ok(()) } else { Err(OperationError::Differs { file: file(), differences }) }
 }
 
-async fn move_addresses(
-    store: &(impl Metadata + ?Sized),
-    tree: &Tree,
-    topology: &Topology,
-) -> Result<(), OperationError> {
+async fn move_addresses(store: &dyn Metadata, tree: &Tree, topology: &Topology) -> Result<(), OperationError> {
     for record in &tree.positions {
         if let Some(wanted) = topology.sequencer(&record.name).filter(|wanted| wanted.address != record.address) {
             let moved = |record| Ok(PositionRecord { address: wanted.address.clone(), ..record });

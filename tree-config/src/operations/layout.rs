@@ -57,12 +57,10 @@ impl Layout {
             }
             let mut at = record;
             for _ in 0..self.positions.len() {
-                match at.parent {
-                    None => break,
-                    Some(parent) => match position(parent) {
-                        Some(above) => at = above,
-                        None => return wrong(format!("position {}: its parent {parent} is not there", at.position)),
-                    },
+                let Some(parent) = at.parent else { break };
+                match position(parent) {
+                    Some(above) => at = above,
+                    None => return wrong(format!("position {}: its parent {parent} is not there", at.position)),
                 }
             }
             if at.parent.is_some() {
@@ -91,7 +89,7 @@ impl Layout {
 /// [`OperationError::Layout`]; [`OperationError::BeingCreated`] where another process began later; a [`CommitError::Conflict`] on [`Key::Cluster`] where there is a cluster already (after
 /// a commit in doubt: it was done); those of committing.
 pub async fn create_cluster(
-    store: &(impl Metadata + ?Sized),
+    store: &dyn Metadata,
     id: ClusterId,
     layout: &Layout,
 ) -> Result<ClusterRecord, OperationError> {
@@ -123,7 +121,7 @@ const ROOT: Key = Key::Position(Position(0));
 /// Writes the root, which stops any other process that is creating the cluster, then all else, and the cluster record
 /// last: before that there is no cluster. Everything is written on the condition that the root was not written again.
 async fn create_in_parts(
-    store: &(impl Metadata + ?Sized),
+    store: &dyn Metadata,
     cluster: ClusterRecord,
     records: Vec<(Key, Value)>,
 ) -> Result<ClusterRecord, OperationError> {

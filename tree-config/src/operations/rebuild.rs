@@ -17,7 +17,7 @@ use crate::transaction::Transaction;
 /// # Errors
 /// Those of reading and committing.
 pub async fn trust_store(
-    store: &(impl Metadata + ?Sized),
+    store: &dyn Metadata,
     replica: ReplicaId,
     id: StoreId,
     opened: u64,
@@ -39,7 +39,7 @@ pub async fn trust_store(
 ///
 /// # Errors
 /// Those of reading and committing.
-pub async fn trust_view(store: &(impl Metadata + ?Sized), shard: ShardId, view: &View) -> Result<(), OperationError> {
+pub async fn trust_view(store: &dyn Metadata, shard: ShardId, view: &View) -> Result<(), OperationError> {
     let trusted = |record: ShardRecord| {
         Ok(if record.view.number < view.number { ShardRecord { view: view.clone(), ..record } } else { record })
     };
@@ -50,11 +50,7 @@ pub async fn trust_view(store: &(impl Metadata + ?Sized), shard: ShardId, view: 
 ///
 /// # Errors
 /// Those of reading and committing.
-pub async fn name_lost_color(
-    store: &(impl Metadata + ?Sized),
-    color: Color,
-    shard: ShardId,
-) -> Result<(), OperationError> {
+pub async fn name_lost_color(store: &dyn Metadata, color: Color, shard: ShardId) -> Result<(), OperationError> {
     let key = Key::Color(color);
     loop {
         let (cluster_version, cluster): (_, ClusterRecord) = read(store, &Key::Cluster).await?;

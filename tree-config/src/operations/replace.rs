@@ -18,7 +18,7 @@ use crate::transaction::Transaction;
 /// one could copy from, [`OperationError::Taken`] where `new` is another shard's replica or was one
 /// before; those of reading and committing.
 pub async fn replace_replica(
-    store: &(impl Metadata + ?Sized),
+    store: &dyn Metadata,
     old: ReplicaId,
     new: ReplicaId,
     addresses: Vec<String>,
@@ -48,11 +48,10 @@ pub async fn replace_replica(
         let record = ReplicaRecord::new(new, gone.shard, addresses.clone());
         let next_replica = ReplicaId(new.0.saturating_add(1));
         let transaction = Transaction::new()
-            .when(Key::Cluster, cluster_version)
             .when(old_key.clone(), old_version)
             .when(shard_key, shard_version)
             .when_absent(new_key.clone())
-            .put(Key::Cluster, ClusterRecord { next_replica, ..facts })
+            .replace(Key::Cluster, cluster_version, ClusterRecord { next_replica, ..facts })
             .put(new_key.clone(), record.clone())
             .delete(old_key.clone());
         if try_commit(store, transaction).await? {

@@ -155,25 +155,12 @@ fn mix(n: u64) -> u64 {
 ///
 /// # Errors
 /// Those of reading.
-pub async fn tree(store: &(impl Metadata + ?Sized)) -> Result<Tree, OperationError> {
+pub async fn tree(store: &dyn Metadata) -> Result<Tree, OperationError> {
     Ok(Tree {
         positions: list(store, Kind::Position, |_| true).await?,
         shards: list(store, Kind::Shard, |_| true).await?,
         replicas: list(store, Kind::Replica, |_| true).await?,
     })
-}
-
-/// As [`Tree::place`], of the tree as it is in the store. To place many colors, read the tree once instead.
-///
-/// # Errors
-/// Those of [`Tree::place`] and of reading.
-pub async fn place(
-    store: &(impl Metadata + ?Sized),
-    owner: Position,
-    width: u32,
-    color: Color,
-) -> Result<Vec<ShardId>, OperationError> {
-    tree(store).await?.place(owner, width, color)
 }
 
 #[cfg(test)]

@@ -25,7 +25,7 @@ pub enum ViewChange {
 /// # Errors
 /// Those of reading and committing; [`OperationError::Missing`] without the shard or the position.
 pub async fn change_view(
-    store: &(impl Metadata + ?Sized),
+    store: &dyn Metadata,
     by: Incarnation,
     shard: ShardId,
     from: &View,
@@ -45,10 +45,11 @@ pub async fn change_view(
         if record.view != *from {
             return Ok(ViewChange::Refused);
         }
-        let transaction = Transaction::new()
-            .when(place_key.clone(), place_version)
-            .when(shard_key.clone(), shard_version)
-            .put(shard_key.clone(), ShardRecord { view: to.clone(), ..record });
+        let transaction = Transaction::new().when(place_key.clone(), place_version).replace(
+            shard_key.clone(),
+            shard_version,
+            ShardRecord { view: to.clone(), ..record },
+        );
         if try_commit(store, transaction).await? {
             return Ok(ViewChange::Applied);
         }
