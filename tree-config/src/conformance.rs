@@ -1,15 +1,14 @@
 //! What every backend must do, as checks that run against any of them.
 //!
-//! A backend gives a [`Factory`]; [`all`] runs every check, each on a store of its own. Checks panic with what they
-//! found. They need no runtime but the one that polls them.
-#![allow(clippy::unwrap_used, clippy::expect_used, reason = "this is test code that other crates' tests run")]
+//! A backend gives a [`Fixture`]; [`all`] runs every check, each on a store of its own. Checks panic with what they found.
 
-pub mod trees;
+mod trees;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::{Future, poll_fn};
 use std::num::NonZeroU64;
 use std::pin::{Pin, pin};
+use std::sync::Arc;
 use std::task::Poll;
 
 use async_trait::async_trait;
@@ -18,17 +17,10 @@ use flexlog_protocol::limits::MAX_COLORS;
 use flexlog_protocol::{ClusterId, Color, Epoch, Position, ReplicaId, ShardId, StoreId};
 use uuid::Uuid;
 
-use crate::metadata::{CommitError, Event, Metadata, Revision, Watch};
+use crate::metadata::{Change, Changes, CommitError, Event, Metadata, Revision, Watch};
 use crate::operations::{self, Layout, OperationError, Placement};
-use crate::record::{ClusterRecord, ColorRecord, PositionRecord, ReplicaRecord, StoreState};
+use crate::record::{ClusterRecord, ColorRecord, PositionRecord, StoreState};
 use crate::{ColorName, IdentityRefusal, Key, Kind, Transaction, Value};
-
-/// Makes stores to check.
-#[async_trait]
-pub trait Factory: Send + Sync {
-    /// A store of its own, with nothing in it.
-    async fn create(&self) -> Box<dyn Fixture>;
-}
 
 /// A store that is being checked.
 #[async_trait]
@@ -40,28 +32,26 @@ pub trait Fixture: Send + Sync {
     async fn reopen(&mut self);
 }
 
-/// Runs every check.
-pub async fn all(factory: &dyn Factory) {
-    versions(&mut *factory.create().await).await;
-    conditions(&mut *factory.create().await).await;
-    refusals(&mut *factory.create().await).await;
-    listings(&mut *factory.create().await).await;
-    durability(&mut *factory.create().await).await;
-    races(&mut *factory.create().await).await;
-    watch_order(&mut *factory.create().await).await;
-    watch_waits(&mut *factory.create().await).await;
-    watch_lag(&mut *factory.create().await).await;
-    clusters(&mut *factory.create().await).await;
-    claims(&mut *factory.create().await).await;
-    colors(&mut *factory.create().await).await;
-    color_limit(&mut *factory.create().await).await;
-    color_retention(&mut *factory.create().await).await;
-    store_opening(&mut *factory.create().await).await;
-    trees::large_trees(&mut *factory.create().await).await;
-    trees::adoption(&mut *factory.create().await).await;
+/// Runs every check. `create` makes a store with nothing in it.
+pub async fn all<F: Fixture>(create: impl AsyncFn() -> F) {
+    versions(create().await.store()).await;
+    conditions(create().await.store()).await;
+    refusals(create().await.store()).await;
+    listings(create().await.store()).await;
+    durability(&mut create().await).await;
+    races(create().await.store()).await;
+    watch_order(create().await.store()).await;
+    watch_waits(create().await.store()).await;
+    watch_lag(create().await.store()).await;
+    clusters(&mut create().await).await;
+    claims(&mut create().await).await;
+    colors(&mut create().await).await;
+    color_limit(create().await.store()).await;
+    color_retention(&mut create().await).await;
+    store_opening(&mut create().await).await;
+    trees::large_trees(&mut create().await).await;
+    trees::adoption(&mut create().await).await;
 }
-
-type Boxed<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// Polls all of them to their ends, in one task.
 pub async fn join<T>(futures: impl IntoIterator<Item = impl Future<Output = T>>) -> Vec<T> {
@@ -82,12 +72,13 @@ fn name(text: &str) -> ColorName {
     ColorName::new(text).unwrap()
 }
 
-fn key(text: &str) -> Key {
+/// The key of a color's name.
+pub fn key(text: &str) -> Key {
     Key::ColorName(name(text))
 }
 
 /// Puts a number under a name; the checks use these as variables.
-fn set(text: &str, n: u64) -> Transaction {
+pub fn set(text: &str, n: u64) -> Transaction {
     Transaction::new().put(key(text), Color(n))
 }
 
@@ -96,28 +87,27 @@ async fn value(store: &dyn Metadata, text: &str) -> Option<u64> {
     Some(Color::try_from(found.value).unwrap().0)
 }
 
-async fn version(store: &dyn Metadata, text: &str) -> Option<Revision> {
-    version_of(store, &key(text)).await
+async fn version(store: &dyn Metadata, key: &Key) -> Option<Revision> {
+    store.get(key).await.unwrap().map(|found| found.version)
 }
 
 /// A put moves a key's version to the revision of its transaction, and no version ever comes again.
-pub async fn versions(fixture: &mut dyn Fixture) {
-    let store = fixture.store();
+async fn versions(store: &dyn Metadata) {
+    let versions = async || (version(store, &key("a")).await, version(store, &key("b")).await);
     assert_eq!(store.get(&key("a")).await, Ok(None));
     let first = store.commit(set("a", 1).put(key("b"), Color(1))).await.unwrap();
-    assert_eq!((version(store, "a").await, version(store, "b").await), (Some(first), Some(first)));
+    assert_eq!(versions().await, (Some(first), Some(first)));
     let second = store.commit(set("a", 1)).await.unwrap();
     assert!(second > first);
-    assert_eq!((version(store, "a").await, version(store, "b").await), (Some(second), Some(first)));
+    assert_eq!(versions().await, (Some(second), Some(first)));
     let third = store.commit(Transaction::new().delete(key("a")).delete(key("never there"))).await.unwrap();
     assert_eq!((third > second, store.get(&key("a")).await), (true, Ok(None)));
     let fourth = store.commit(set("a", 1)).await.unwrap();
-    assert_eq!((fourth > third, version(store, "a").await), (true, Some(fourth)));
+    assert_eq!((fourth > third, version(store, &key("a")).await), (true, Some(fourth)));
 }
 
 /// Changes are made only where all conditions hold, and then all.
-pub async fn conditions(fixture: &mut dyn Fixture) {
-    let store = fixture.store();
+async fn conditions(store: &dyn Metadata) {
     let conflict = |text: &str| Err(CommitError::Conflict { key: key(text) });
     let v1 = store.commit(set("a", 1).when_absent(key("a"))).await.unwrap();
     assert_eq!(store.commit(set("a", 2).when_absent(key("a"))).await, conflict("a"));
@@ -145,8 +135,7 @@ pub async fn conditions(fixture: &mut dyn Fixture) {
 }
 
 /// A transaction that breaks a rule changes nothing.
-pub async fn refusals(fixture: &mut dyn Fixture) {
-    let store = fixture.store();
+async fn refusals(store: &dyn Metadata) {
     let orphan = position(3, None);
     for transaction in [
         Transaction::new().when_absent(key("a")),
@@ -161,16 +150,14 @@ pub async fn refusals(fixture: &mut dyn Fixture) {
 }
 
 /// Listings are in order, within one kind, and can be paged.
-pub async fn listings(fixture: &mut dyn Fixture) {
-    let store = fixture.store();
+async fn listings(store: &dyn Metadata) {
     let empty = store.list(Kind::ColorName, None, 10).await.unwrap();
     assert!(empty.entries.is_empty());
     let names = ["b", "a", "ab", "z", "é", "a/b"];
-    let mut transaction = Transaction::new();
-    for (i, text) in (1..).zip(names) {
-        transaction = transaction.put(key(text), Color(i));
-    }
-    store.commit(transaction).await.unwrap();
+    store
+        .commit((1..).zip(names).fold(Transaction::new(), |all, (i, text)| all.put(key(text), Color(i))))
+        .await
+        .unwrap();
     for id in [0u32, 1, 9, 10, 300] {
         let record = position(id, (id > 0).then_some(0));
         store.commit(Transaction::new().put(Key::Position(Position(id)), record)).await.unwrap();
@@ -198,7 +185,7 @@ pub async fn listings(fixture: &mut dyn Fixture) {
 }
 
 /// What was answered is there after the store was opened again, versions included.
-pub async fn durability(fixture: &mut dyn Fixture) {
+async fn durability(fixture: &mut dyn Fixture) {
     let store = fixture.store();
     let first = store.commit(set("a", 1).put(key("b"), Color(1))).await.unwrap();
     let second = store.commit(set("b", 2)).await.unwrap();
@@ -206,17 +193,16 @@ pub async fn durability(fixture: &mut dyn Fixture) {
     fixture.reopen().await;
     let store = fixture.store();
     assert_eq!((value(store, "a").await, value(store, "b").await), (None, Some(2)));
-    assert_eq!(version(store, "b").await, Some(second));
+    assert_eq!(version(store, &key("b")).await, Some(second));
     assert!(store.commit(set("b", 3).when(key("b"), first)).await.is_err());
     let third = store.commit(set("b", 3).when(key("b"), second)).await.unwrap();
     assert!(third > second.next(), "the delete's revision was given again");
 }
 
 /// Of many that compare and set the same version one wins, so that counting up by it counts right.
-pub async fn races(fixture: &mut dyn Fixture) {
+async fn races(store: &dyn Metadata) {
     const TASKS: u64 = 16;
     const EACH: u64 = 10;
-    let store = fixture.store();
     let start = store.commit(set("n", 1)).await.unwrap();
     let once = join((0..TASKS).map(|_| store.commit(set("n", 1).when(key("n"), start)))).await;
     assert_eq!(once.iter().filter(|result| result.is_ok()).count(), 1);
@@ -238,84 +224,73 @@ pub async fn races(fixture: &mut dyn Fixture) {
 }
 
 /// The next event, which must be of a transaction.
-async fn changes(watch: &mut Box<dyn Watch>) -> (Revision, Vec<(Key, Option<Value>)>) {
+async fn changes(watch: &mut Box<dyn Watch>) -> Changes {
     match watch.next().await.unwrap() {
-        Event::Changes(changes) => {
-            (changes.revision, changes.changes.iter().map(|c| (c.key.clone(), c.value.clone())).collect())
-        }
+        Event::Changes(changes) => Arc::unwrap_or_clone(changes),
         Event::Lagged { revision } => panic!("lagged at {revision}"),
     }
 }
 
+/// What a watch tells of [`set`].
+fn put(text: &str, n: u64) -> Change {
+    Change { key: key(text), value: Some(Color(n).into()) }
+}
+
 /// A watch tells of all transactions behind its start, in order, with what each changed.
-pub async fn watch_order(fixture: &mut dyn Fixture) {
-    let store = fixture.store();
+async fn watch_order(store: &dyn Metadata) {
     let start = store.commit(set("a", 1)).await.unwrap();
-    let mut early = store.watch(start).await.unwrap();
-    let put = |text: &str, n| (key(text), Some(Value::ColorName(Color(n))));
-    let mut expected = Vec::new();
-    expected.push((store.commit(set("a", 2).put(key("b"), Color(2))).await.unwrap(), vec![put("a", 2), put("b", 2)]));
+    let early = store.watch(start).await.unwrap();
+    let commit = async |transaction, changes| Changes { revision: store.commit(transaction).await.unwrap(), changes };
+    let mut expected = vec![commit(set("a", 2).put(key("b"), Color(2)), vec![put("a", 2), put("b", 2)]).await];
     assert!(store.commit(set("a", 3).when(key("a"), start)).await.is_err());
     let removal = set("c", 3).delete(key("a")).delete(key("never there"));
-    expected.push((store.commit(removal).await.unwrap(), vec![put("c", 3), (key("a"), None)]));
-    let revisions = join((10..40).map(|n| store.commit(set("d", n)))).await;
-    for (revision, n) in revisions.into_iter().zip(10..) {
-        expected.push((revision.unwrap(), vec![put("d", n)]));
-    }
-    expected.sort_by_key(|(revision, _)| *revision);
-    let mut late = store.watch(start).await.unwrap();
-    let mut middle = store.watch(expected[0].0).await.unwrap();
-    for (i, (revision, what)) in expected.iter().enumerate() {
-        assert_eq!(changes(&mut early).await, (*revision, what.clone()));
-        assert_eq!(changes(&mut late).await, (*revision, what.clone()));
-        if i > 0 {
-            assert_eq!(changes(&mut middle).await, (*revision, what.clone()));
+    expected.push(commit(removal, vec![put("c", 3), Change { key: key("a"), value: None }]).await);
+    expected.extend(join((10..40).map(|n| commit(set("d", n), vec![put("d", n)]))).await);
+    expected.sort_by_key(|changes| changes.revision);
+    let late = store.watch(start).await.unwrap();
+    let middle = store.watch(expected[0].revision).await.unwrap();
+    for (mut watch, from) in [(early, 0), (late, 0), (middle, 1)] {
+        for expected in &expected[from..] {
+            assert_eq!(changes(&mut watch).await, *expected);
         }
     }
 }
 
 /// A watch with nothing to tell waits, loses nothing when its future is dropped, and wakes.
-pub async fn watch_waits(fixture: &mut dyn Fixture) {
-    let store = fixture.store();
+async fn watch_waits(store: &dyn Metadata) {
     let start = store.commit(set("a", 1)).await.unwrap();
     let mut watch = store.watch(start).await.unwrap();
-    {
-        let mut dropped = pin!(watch.next());
-        let now = poll_fn(|context| Poll::Ready(dropped.as_mut().poll(context))).await;
-        assert!(now.is_pending(), "told of something that nobody did");
-    }
+    let now = poll_fn(|context| Poll::Ready(watch.next().as_mut().poll(context))).await;
+    assert!(now.is_pending(), "told of something that nobody did");
+    let reads = async {
+        for n in 2..=20 {
+            assert_eq!(changes(&mut watch).await.changes, [put("a", n)]);
+        }
+    };
     let writes = async {
         for n in 2..=20 {
             store.commit(set("a", n)).await.unwrap();
         }
-        Vec::new()
     };
-    let reads = async {
-        let mut seen = Vec::new();
-        while seen.last() != Some(&Some(Value::ColorName(Color(20)))) {
-            seen.push(changes(&mut watch).await.1[0].1.clone());
-        }
-        seen
-    };
-    let both: Vec<Boxed<'_, Vec<Option<Value>>>> = vec![Box::pin(reads), Box::pin(writes)];
-    let seen = join(both).await.remove(0);
-    assert_eq!(seen, (2..=20).map(|n| Some(Value::ColorName(Color(n)))).collect::<Vec<_>>());
+    join([pin!(reads) as Pin<&mut dyn Future<Output = ()>>, pin!(writes)]).await;
 }
 
 /// A watch that cannot be told everything is told so, and goes on from there.
-pub async fn watch_lag(fixture: &mut dyn Fixture) {
-    let store = fixture.store();
+async fn watch_lag(store: &dyn Metadata) {
     let now = store.commit(set("a", 1)).await.unwrap();
     // A place that the store never reached: as after metadata went back.
     let mut ahead = store.watch(Revision(now.0 + 1000)).await.unwrap();
     assert_eq!(ahead.next().await, Ok(Event::Lagged { revision: now }));
     let next = store.commit(set("a", 2)).await.unwrap();
-    assert_eq!(changes(&mut ahead).await.0, next);
+    assert_eq!(changes(&mut ahead).await.revision, next);
+}
+
+fn id(n: u128) -> ClusterId {
+    ClusterId(Uuid::from_u128(n))
 }
 
 async fn cluster(store: &dyn Metadata) -> ClusterRecord {
-    let layout = Layout::single(3, 2);
-    operations::create_cluster(store, ClusterId(Uuid::from_u128(77)), &layout).await.unwrap()
+    operations::create_cluster(store, id(77), &Layout::single(3, 2)).await.unwrap()
 }
 
 /// Claims a position from whichever process holds it.
@@ -337,7 +312,7 @@ fn position(position: u32, parent: Option<u32>) -> PositionRecord {
 }
 
 /// A cluster is created once, with all that it starts with.
-pub async fn clusters(fixture: &mut dyn Fixture) {
+async fn clusters(fixture: &mut dyn Fixture) {
     let store = fixture.store();
     assert_eq!(operations::cluster(store).await, Ok(None));
     let missing = |key| Err(OperationError::Missing(key));
@@ -345,8 +320,7 @@ pub async fn clusters(fixture: &mut dyn Fixture) {
     let no_cluster = operations::create_color(store, &name("a"), &on(&[1])).await;
     assert_eq!(no_cluster, Err(OperationError::Missing(Key::Cluster)));
     let layout = Layout::single(3, 2);
-    let created =
-        join((1..=4).map(|i| operations::create_cluster(store, ClusterId(Uuid::from_u128(i)), &layout))).await;
+    let created = join((1..=4).map(|i| operations::create_cluster(store, id(i), &layout))).await;
     let mut winners = created.iter().filter_map(|result| result.as_ref().ok());
     let winner = winners.next().unwrap();
     assert_eq!(winners.next(), None);
@@ -361,7 +335,7 @@ pub async fn clusters(fixture: &mut dyn Fixture) {
 }
 
 /// Claims are given epochs that grow, each once, in any interleaving of claims.
-pub async fn claims(fixture: &mut dyn Fixture) {
+async fn claims(fixture: &mut dyn Fixture) {
     let store = fixture.store();
     cluster(store).await;
     let child = position(1, Some(0));
@@ -391,8 +365,7 @@ pub async fn claims(fixture: &mut dyn Fixture) {
     let uuid = Uuid::from_u128(4711);
     let epoch = claim(store, Position(1), uuid, "here:2").await.unwrap();
     assert!(epoch > last);
-    let found = store.get(&Key::Position(Position(1))).await.unwrap().unwrap();
-    let holder = PositionRecord::try_from(found.value).unwrap().holder.unwrap();
+    let holder = operations::position(store, Position(1)).await.unwrap().holder.unwrap();
     assert_eq!((holder.epoch, holder.uuid, holder.address.as_str()), (epoch, uuid, "here:2"));
 
     // Of all that take over from one holder, one does; asked again, as after a commit in doubt, it claims nothing more.
@@ -417,7 +390,7 @@ pub async fn claims(fixture: &mut dyn Fixture) {
 }
 
 /// A name names one color for all callers, however many create it at once.
-pub async fn colors(fixture: &mut dyn Fixture) {
+async fn colors(fixture: &mut dyn Fixture) {
     let store = fixture.store();
     cluster(store).await;
     assert_eq!(operations::find_color(store, &name("x")).await, Ok(None));
@@ -475,7 +448,7 @@ pub async fn colors(fixture: &mut dyn Fixture) {
 }
 
 /// Each bound of a retention is set on its own, however many set some at once; the rest of the color stays.
-pub async fn color_retention(fixture: &mut dyn Fixture) {
+async fn color_retention(fixture: &mut dyn Fixture) {
     let store = fixture.store();
     cluster(store).await;
     let [x, y] = ["x", "y"].map(name);
@@ -497,9 +470,9 @@ pub async fn color_retention(fixture: &mut dyn Fixture) {
     let store = fixture.store();
     assert_eq!(operations::retentions(store).await.unwrap(), [ColorRecord { retention: both, ..before.clone() }]);
     let key = Key::Color(before.color);
-    let unchanged = version_of(store, &key).await;
+    let unchanged = version(store, &key).await;
     operations::set_retention(store, before.color, by_age).await.unwrap();
-    assert_eq!(version_of(store, &key).await, unchanged, "nothing changed, nothing is written");
+    assert_eq!(version(store, &key).await, unchanged, "nothing changed, nothing is written");
     let none = RetentionChange { max_age_secs: BoundChange::Remove, max_bytes: BoundChange::Remove };
     assert_eq!(operations::set_retention(store, before.color, none).await.unwrap(), before);
     assert_eq!(operations::retentions(store).await.unwrap(), []);
@@ -507,13 +480,8 @@ pub async fn color_retention(fixture: &mut dyn Fixture) {
     assert_eq!(operations::set_retention(store, Color(9), none).await, missing);
 }
 
-async fn version_of(store: &dyn Metadata, key: &Key) -> Option<Revision> {
-    store.get(key).await.unwrap().map(|found| found.version)
-}
-
 /// A cluster that has all its colors says so, and still finds them.
-pub async fn color_limit(fixture: &mut dyn Fixture) {
-    let store = fixture.store();
+async fn color_limit(store: &dyn Metadata) {
     let record = cluster(store).await;
     let almost = ClusterRecord { next_color: Color(MAX_COLORS as u64), ..record };
     store.commit(Transaction::new().put(Key::Cluster, almost)).await.unwrap();
@@ -525,7 +493,7 @@ pub async fn color_limit(fixture: &mut dyn Fixture) {
 }
 
 /// A replica's store is opened in steps, each of which may be repeated; another store is refused and changes nothing.
-pub async fn store_opening(fixture: &mut dyn Fixture) {
+async fn store_opening(fixture: &mut dyn Fixture) {
     cluster(fixture.store()).await;
     let (replica, id) = (ReplicaId(2), StoreId(Uuid::from_u128(5)));
     let nonce = |n: u64| Uuid::from_u128(100 + u128::from(n));
@@ -564,8 +532,7 @@ pub async fn store_opening(fixture: &mut dyn Fixture) {
     let loser = copies.into_iter().find(Result::is_err).unwrap();
     assert!(matches!(refused(loser), IdentityRefusal::CopiedFolder { .. }));
     // The others are as they were.
-    let untouched = ReplicaRecord::try_from(store.get(&Key::Replica(ReplicaId(1))).await.unwrap().unwrap().value);
-    assert_eq!(untouched.unwrap().store, StoreState::Fresh);
+    assert_eq!(operations::replica(store, ReplicaId(1)).await.unwrap().store, StoreState::Fresh);
     let missing = operations::begin_open(store, ReplicaId(9), id, 0, nonce(9)).await;
     assert_eq!(missing, Err(OperationError::Missing(Key::Replica(ReplicaId(9)))));
 }

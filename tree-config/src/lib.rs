@@ -12,7 +12,7 @@
 //! backend passes the same suite, `conformance`.
 
 pub mod amount;
-#[cfg(any(test, feature = "conformance"))]
+#[cfg(test)]
 pub mod conformance;
 #[cfg(feature = "embedded")]
 pub mod embedded;

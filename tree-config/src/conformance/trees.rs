@@ -2,10 +2,10 @@
 
 use std::path::Path;
 
-use flexlog_protocol::{ClusterId, Color, Position, ReplicaId, ShardId, StoreId};
+use flexlog_protocol::{Color, Position, ReplicaId, ShardId, StoreId};
 use uuid::Uuid;
 
-use super::{Fixture, claim, join, name, on, position};
+use super::{Fixture, claim, id, join, name, on, position};
 use crate::metadata::{CommitError, Metadata};
 use crate::operations::{self, OperationError, Placement, Tree};
 use crate::topology::Topology;
@@ -29,16 +29,12 @@ fn topology(text: &str) -> Topology {
     Topology::parse(Path::new("c.toml"), text).unwrap()
 }
 
-fn id(n: u128) -> ClusterId {
-    ClusterId(Uuid::from_u128(n))
-}
-
 async fn adopt(store: &dyn Metadata, text: &str) -> Result<(), OperationError> {
     operations::adopt(store, id(99), &topology(text)).await.map(|_| ())
 }
 
 /// A tree of any size is created as a whole, once, and read as it was written.
-pub async fn large_trees(fixture: &mut dyn Fixture) {
+pub(super) async fn large_trees(fixture: &mut dyn Fixture) {
     let store = fixture.store();
     // More than one transaction takes; an earlier creation got as far as its root and two positions more.
     let file = topology(&wide(70));
@@ -73,7 +69,7 @@ pub async fn large_trees(fixture: &mut dyn Fixture) {
 }
 
 /// A cluster is created from its file by the first process; afterwards the file may move addresses and nothing else.
-pub async fn adoption(fixture: &mut dyn Fixture) {
+pub(super) async fn adoption(fixture: &mut dyn Fixture) {
     let store = fixture.store();
     let text = wide(2);
     let file = topology(&text);

@@ -9,7 +9,7 @@ use proptest::prelude::*;
 use tempfile::TempDir;
 use uuid::Uuid;
 
-use crate::conformance::{self, Factory, Fixture};
+use crate::conformance::{self, Fixture};
 use crate::metadata::{CommitError, Page, ReadError, Revision, Versioned, Watch};
 use crate::operations::{self, Layout, OperationError, Placement};
 use crate::{ColorName, Embedded, Key, Kind, Metadata, Monotonic, Transaction};
@@ -65,21 +65,16 @@ impl Fixture for Kept {
     }
 }
 
-struct Folders;
-
-#[async_trait]
-impl Factory for Folders {
-    async fn create(&self) -> Box<dyn Fixture> {
-        let (folder, behind) = (tempfile::tempdir().unwrap(), Arc::new(Behind(Mutex::default())));
-        behind.open(folder.path());
-        let store = Monotonic::new(Arc::clone(&behind) as Arc<dyn Metadata>, "put it back".to_owned());
-        Box::new(Kept { _folder: folder, store, behind })
-    }
+async fn kept() -> Kept {
+    let (folder, behind) = (tempfile::tempdir().unwrap(), Arc::new(Behind(Mutex::default())));
+    behind.open(folder.path());
+    let store = Monotonic::new(Arc::clone(&behind) as Arc<dyn Metadata>, "put it back".to_owned());
+    Kept { _folder: folder, store, behind }
 }
 
 #[tokio::test]
 async fn the_common_suite() {
-    conformance::all(&Folders).await;
+    conformance::all(kept).await;
 }
 
 async fn create(store: &dyn Metadata, name: &str) -> Result<(), OperationError> {

@@ -12,7 +12,7 @@ use uuid::Uuid;
 
 use super::journal::Fault;
 use super::*;
-use crate::conformance::{self, Factory, Fixture, join};
+use crate::conformance::{self, Fixture, join, key, set};
 use crate::key::Value;
 use crate::operations::{self, Layout, Placement};
 use crate::record::{ClusterRecord, ColorRecord, Holder, PositionRecord};
@@ -36,15 +36,10 @@ impl Fixture for Kept {
     }
 }
 
-struct Folders;
-
-#[async_trait]
-impl Factory for Folders {
-    async fn create(&self) -> Box<dyn Fixture> {
-        let folder = tempfile::tempdir().unwrap();
-        let store = Some(Embedded::open(folder.path()).unwrap());
-        Box::new(Kept { folder, store })
-    }
+async fn kept() -> Kept {
+    let folder = tempfile::tempdir().unwrap();
+    let store = Some(Embedded::open(folder.path()).unwrap());
+    Kept { folder, store }
 }
 
 fn block_on<T>(future: impl Future<Output = T>) -> T {
@@ -53,15 +48,7 @@ fn block_on<T>(future: impl Future<Output = T>) -> T {
 
 #[test]
 fn the_common_suite() {
-    block_on(conformance::all(&Folders));
-}
-
-fn key(text: &str) -> Key {
-    Key::ColorName(ColorName::new(text).unwrap())
-}
-
-fn set(text: &str, n: u64) -> Transaction {
-    Transaction::new().put(key(text), Color(n))
+    block_on(conformance::all(kept));
 }
 
 /// What a store holds: numbers and their versions, by name.

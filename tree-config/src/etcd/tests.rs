@@ -10,8 +10,8 @@ use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
 use tempfile::TempDir;
 
 use super::*;
-use crate::conformance::{self, Factory, Fixture};
-use crate::{ColorName, Event};
+use crate::Event;
+use crate::conformance::{self, Fixture, key, set};
 
 /// An etcd of one member. Killed when dropped.
 struct Server {
@@ -140,31 +140,17 @@ impl Fixture for Kept {
     }
 }
 
-/// A prefix of its own for each.
-struct Prefixes<'a>(&'a Server, AtomicU64);
-
-#[async_trait]
-impl Factory for Prefixes<'_> {
-    async fn create(&self) -> Box<dyn Fixture> {
-        let options = self.0.options(&format!("flexlog/{}", self.1.fetch_add(1, Ordering::SeqCst)));
-        Box::new(Kept { store: Etcd::open(options.clone()).await.unwrap(), options })
-    }
-}
-
 #[test]
 fn the_common_suite() {
     with_etcd(async {
         let server = Server::start().await;
-        conformance::all(&Prefixes(&server, AtomicU64::new(0))).await;
+        let prefixes = AtomicU64::new(0);
+        let kept = async || {
+            let options = server.options(&format!("flexlog/{}", prefixes.fetch_add(1, Ordering::SeqCst)));
+            Kept { store: Etcd::open(options.clone()).await.unwrap(), options }
+        };
+        conformance::all(kept).await;
     });
-}
-
-fn key(text: &str) -> Key {
-    Key::ColorName(ColorName::new(text).unwrap())
-}
-
-fn set(text: &str, n: u64) -> Transaction {
-    Transaction::new().put(key(text), Color(n))
 }
 
 fn number(found: &Versioned) -> u64 {

@@ -19,7 +19,7 @@ use tokio::task::JoinSet;
 
 use super::message::{Question, Reply};
 use super::*;
-use crate::conformance::{self, Factory, Fixture};
+use crate::conformance::{self, Fixture, key, set};
 use crate::embedded::{Embedded, OpenError};
 use crate::{
     ColorName, CommitError, Event, Key, Kind, Metadata, Page, ReadError, Revision, Transaction, Value, Versioned, Watch,
@@ -193,15 +193,6 @@ impl Fixture for Behind {
     }
 }
 
-struct OverTcp;
-
-#[async_trait]
-impl Factory for OverTcp {
-    async fn create(&self) -> Box<dyn Fixture> {
-        Box::new(Behind::create().await)
-    }
-}
-
 /// An embedded store within this process; a new `Remote` each time.
 struct Beside {
     folder: TempDir,
@@ -221,15 +212,10 @@ impl Fixture for Beside {
     }
 }
 
-struct InProcess;
-
-#[async_trait]
-impl Factory for InProcess {
-    async fn create(&self) -> Box<dyn Fixture> {
-        let folder = tempfile::tempdir().unwrap();
-        let (remote, server) = local(reopened(&folder).await, PATIENCE);
-        Box::new(Beside { folder, server, remote })
-    }
+async fn beside() -> Beside {
+    let folder = tempfile::tempdir().unwrap();
+    let (remote, server) = local(reopened(&folder).await, PATIENCE);
+    Beside { folder, server, remote }
 }
 
 fn block_on<T>(future: impl Future<Output = T>) -> T {
@@ -238,20 +224,12 @@ fn block_on<T>(future: impl Future<Output = T>) -> T {
 
 #[test]
 fn the_common_suite_over_tcp() {
-    block_on(conformance::all(&OverTcp));
+    block_on(conformance::all(Behind::create));
 }
 
 #[test]
 fn the_common_suite_in_one_process() {
-    block_on(conformance::all(&InProcess));
-}
-
-fn key(text: &str) -> Key {
-    Key::ColorName(ColorName::new(text).unwrap())
-}
-
-fn set(text: &str, n: u64) -> Transaction {
-    Transaction::new().put(key(text), Color(n))
+    block_on(conformance::all(beside));
 }
 
 /// A store whose commits wait until they are let through, and that answers reads from what was committed.
