@@ -6,32 +6,27 @@
 //! | `journal.new` | the next journal, before it is whole; of no meaning after a crash |
 //! | `lock` | empty; locked by the process that has the folder |
 
-use std::fs::{self, File, OpenOptions};
-use std::io::{self, Write};
+use std::fs::{self, File, OpenOptions, TryLockError};
+use std::io;
 use std::path::{Path, PathBuf};
 
 use flexlog_protocol::disk;
-use rustix::fs::{FlockOperation, flock};
 
 use super::error::OpenError;
-use super::journal::{self, Journal, ScanError};
+use super::journal::{self, Journal};
 use super::state::State;
 
 /// A folder that this process has for itself.
 #[derive(Debug)]
 pub(super) struct Folder {
     path: PathBuf,
-    _lock: Lock,
+    lock: File,
 }
 
-/// The file that is locked.
-#[derive(Debug)]
-struct Lock(File);
-
-impl Drop for Lock {
+impl Drop for Folder {
     fn drop(&mut self) {
         // A child that this process has just forked has the file too, until it runs its own program: closing is not enough.
-        let _ = flock(&self.0, FlockOperation::Unlock);
+        let _ = self.lock.unlock();
     }
 }
 
@@ -47,19 +42,14 @@ impl Folder {
             .write(true)
             .open(&file)
             .map_err(|e| OpenError::writing("open", path, &file, e))?;
-        match flock(&lock, FlockOperation::NonBlockingLockExclusive) {
-            Ok(()) => Ok(Self { path: path.to_owned(), _lock: Lock(lock) }),
-            Err(rustix::io::Errno::WOULDBLOCK) => Err(OpenError::Locked { folder: path.to_owned() }),
-            Err(e) => Err(OpenError::io("lock", &file, e.into())),
+        match lock.try_lock() {
+            Ok(()) => Ok(Self { path: path.to_owned(), lock }),
+            Err(TryLockError::WouldBlock) => Err(OpenError::Locked { folder: path.to_owned() }),
+            Err(TryLockError::Error(e)) => Err(OpenError::io("lock", &file, e)),
         }
     }
 
-    pub(super) fn path(&self) -> &Path {
-        &self.path
-    }
-
-    /// Where the journal is.
-    pub(super) fn journal(&self) -> PathBuf {
+    fn journal(&self) -> PathBuf {
         self.path.join("journal")
     }
 
@@ -67,67 +57,46 @@ impl Folder {
         self.path.join("journal.new")
     }
 
-    /// Reads the journal, or begins one. Also answers how many bytes of it a crash had left half written.
-    pub(super) fn open_journal(&self) -> Result<(Journal, State, u64), OpenError> {
+    /// Reads the journal, or begins one. What a crash left half written is cut off.
+    pub(super) fn open_journal(&self) -> Result<(Journal, State), OpenError> {
         let path = self.journal();
         // Only what is durable counts: after a sync that failed, the journal can be read as it was written, and the disk has less.
         let bytes = match disk::read(&path) {
             Ok(bytes) => bytes,
             Err(e) if e.kind() == io::ErrorKind::NotFound => {
                 let state = State::default();
-                let journal = self
-                    .replace_journal(&state)
-                    .map_err(|e| OpenError::writing("begin a journal in", &self.path, &self.path, e))?;
-                return Ok((journal, state, 0));
+                let begun = self.write_next(&state).and_then(|journal| self.install().map(|()| (journal, state)));
+                return begun.map_err(|e| OpenError::writing("begin a journal in", &self.path, &self.path, e));
             }
             Err(e) => return Err(OpenError::io("read", &path, e)),
         };
-        let scanned = journal::scan(&bytes).map_err(|e| match e {
-            ScanError::Format(source) => OpenError::UnknownFormat { file: path.clone(), source },
-            ScanError::Damage { line, why } => OpenError::Damaged { file: path.clone(), line, why },
-        })?;
-        let dropped = bytes.len() as u64 - scanned.good;
+        let (state, good) = journal::scan(&path, &bytes)?;
         let file =
             OpenOptions::new().write(true).open(&path).map_err(|e| OpenError::writing("open", &self.path, &path, e))?;
-        if dropped > 0 {
-            file.set_len(scanned.good).map_err(|e| OpenError::io("shorten", &path, e))?;
+        if good < bytes.len() as u64 {
+            file.set_len(good).map_err(|e| OpenError::io("shorten", &path, e))?;
         }
         // It is shown from now on, so it must be there, and under this name.
         let synced = file.sync_all().and_then(|()| disk::sync_folder(&self.path));
         synced.map_err(|e| OpenError::io("make durable", &path, e))?;
         match fs::remove_file(self.next_journal()) {
-            Ok(()) => {}
-            Err(e) if e.kind() == io::ErrorKind::NotFound => {}
-            Err(e) => return Err(OpenError::io("remove", &self.next_journal(), e)),
+            Err(e) if e.kind() != io::ErrorKind::NotFound => Err(OpenError::io("remove", &self.next_journal(), e)),
+            _ => Ok((Journal::new(file, good), state)),
         }
-        Ok((Journal::new(file, scanned.good), scanned.state, dropped))
     }
 
-    /// Puts a journal of `state` alone in place of the one that is there: whole, or not at all.
-    ///
-    /// Until it is in place an error leaves the old journal in force, see [`Folder::install`].
-    pub(super) fn replace_journal(&self, state: &State) -> io::Result<Journal> {
-        let journal = self.write_next(state)?;
-        self.install()?;
-        Ok(journal)
-    }
-
-    /// Writes the next journal beside the one in force, durable.
+    /// Writes the next journal beside the one in force, durable. An error leaves that one in force.
     pub(super) fn write_next(&self, state: &State) -> io::Result<Journal> {
         let path = self.next_journal();
-        let written = (|| {
-            let mut file = io::BufWriter::with_capacity(1 << 16, File::create(&path)?);
+        let written = File::create(&path).and_then(|file| {
+            let mut file = io::BufWriter::with_capacity(1 << 16, file);
             let size = journal::write_snapshot(state, &mut file)?;
-            file.flush()?;
-            let file = file.into_inner().map_err(|e| e.into_error())?;
+            let file = file.into_inner()?;
             file.sync_all()?;
             Ok(Journal::new(file, size))
-        })();
-        if written.is_err() {
-            // It holds space that the disk may be short of; it means nothing where it stays.
-            let _ = fs::remove_file(&path);
-        }
-        written
+        });
+        // It holds space that the disk may be short of; it means nothing where it stays.
+        written.inspect_err(|_| drop(fs::remove_file(&path)))
     }
 
     /// Puts what [`Folder::write_next`] wrote in force. After an error it is not known which of the two a crash leaves.

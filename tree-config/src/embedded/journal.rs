@@ -18,11 +18,12 @@
 use std::fs::File;
 use std::io::{self, Write};
 use std::os::unix::fs::FileExt;
+use std::path::Path;
 
-use flexlog_protocol::UnknownVersion;
 use flexlog_protocol::checksum::crc32c;
 use serde::{Deserialize, Serialize};
 
+use super::error::OpenError;
 use super::state::State;
 use crate::key::{Key, Value};
 use crate::metadata::Revision;
@@ -82,7 +83,9 @@ fn json(line: &[u8]) -> Result<&[u8], String> {
     }
 }
 
-fn parse<'a, T: Deserialize<'a>>(line: &'a [u8]) -> Result<T, String> {
+/// What a line with its end says, or what is wrong with it.
+fn parse<'a, T: Deserialize<'a>>(piece: &'a [u8]) -> Result<T, String> {
+    let line = piece.strip_suffix(b"\n").ok_or("it has no end")?;
     serde_json::from_slice(json(line)?).map_err(|e| format!("its checksum is right, but it cannot be read: {e}"))
 }
 
@@ -120,88 +123,52 @@ pub(super) fn write_snapshot(state: &State, to: &mut impl Write) -> io::Result<u
     Ok(size)
 }
 
-/// What a journal says.
-#[derive(Debug)]
-pub(super) struct Scanned {
-    pub(super) state: State,
-    /// How many bytes of it are good; what follows is to be dropped.
-    pub(super) good: u64,
-}
-
-/// Why a journal cannot be read.
-#[derive(Debug, PartialEq, Eq)]
-pub(super) enum ScanError {
-    /// It has a format that this program does not know.
-    Format(UnknownVersion),
-    /// It is damaged.
-    Damage { line: usize, why: String },
-}
-
-/// Reads a journal.
-pub(super) fn scan(bytes: &[u8]) -> Result<Scanned, ScanError> {
+/// Reads the bytes of the journal `file`: its state, and how many of them are good. What follows those is to be dropped.
+pub(super) fn scan(file: &Path, bytes: &[u8]) -> Result<(State, u64), OpenError> {
+    let damage = |line, why| OpenError::Damaged { file: file.to_owned(), line, why };
     // Pieces with their line end, but for a last one that lacks it.
-    let mut lines = bytes.split_inclusive(|b| *b == b'\n').zip(1..);
-    let mut next = |need: &str| match lines.next() {
-        Some((piece, number)) => Ok((piece, number, whole(piece))),
-        None => Err(need.to_owned()),
-    };
-    let damage = |line, why| ScanError::Damage { line, why };
+    let mut pieces = bytes.split_inclusive(|b| *b == b'\n');
+    let mut good = 0;
+    let mut required = || pieces.next().inspect(|piece| good += piece.len()).ok_or_else(|| "it is missing".to_owned());
 
-    let (piece, _, line) = next("it is missing").map_err(|why| damage(1, why))?;
-    let mut good = piece.len() as u64;
-    let first = line.and_then(parse::<serde_json::Value>).map_err(|why| damage(1, why))?;
+    let first: serde_json::Value = required().and_then(parse).map_err(|why| damage(1, why))?;
     // The version first: a later one may have anything else in this line.
-    match first.get("flexlog-metadata").and_then(serde_json::Value::as_u64) {
-        Some(found) => FORMATS.check(u32::try_from(found).unwrap_or(u32::MAX)).map_err(ScanError::Format)?,
-        None => return Err(damage(1, "it is not the first line of a metadata journal".to_owned())),
-    }
+    let format = first.get("flexlog-metadata").and_then(serde_json::Value::as_u64);
+    let format = format.ok_or_else(|| damage(1, "it is not the first line of a metadata journal".to_owned()))?;
+    let known = FORMATS.check(u32::try_from(format).unwrap_or(u32::MAX));
+    known.map_err(|source| OpenError::UnknownFormat { file: file.to_owned(), source })?;
     let header: Header = serde_json::from_value(first).map_err(|e| damage(1, e.to_string()))?;
 
     let mut state = State::at(header.revision);
-    for i in 0..header.entries {
-        let (piece, number, line) = next("it is missing").map_err(|why| damage(i + 2, why))?;
-        let (key, version, value): (Key, Revision, Value) = line.and_then(parse).map_err(|why| damage(number, why))?;
+    for number in (2..).take(header.entries) {
+        let (key, version, value): (Key, Revision, Value) =
+            required().and_then(parse).map_err(|why| damage(number, why))?;
         if !value.belongs_under(&key) || version > header.revision {
             return Err(damage(number, format!("it holds a record that does not belong under {key}")));
         }
         value.check().map_err(|why| damage(number, why.to_string()))?;
         state.restore(key, version, value);
-        good += piece.len() as u64;
     }
     if state.len() != header.entries {
         return Err(damage(1, format!("it announces {} entries, and some are there twice", header.entries)));
     }
 
-    // The first bad line: where it begins, which it is, what is wrong.
-    let mut bad: Option<(u64, usize, String)> = None;
-    let mut at = good;
-    while let Ok((piece, number, line)) = next("") {
-        let relied_on = match line.and_then(parse::<Line<Key, Value>>) {
-            Ok(line) if bad.is_none() => {
-                apply(&mut state, line).map_err(|why| damage(number, why))?;
-                good = at + piece.len() as u64;
-                0
+    for (number, piece) in (header.entries + 2..).zip(pieces) {
+        match parse(piece) {
+            Ok(line) => apply(&mut state, line).map_err(|why| damage(number, why))?,
+            Err(why) if durable(&bytes[good..]) > good as u64 => {
+                return Err(damage(number, format!("{why} (byte {good}, and later lines rely on it)")));
             }
-            Ok(line) => line.durable,
+            Err(_) if is_torn(piece, good) => break,
             Err(why) => {
-                bad.get_or_insert((at, number, why));
-                swallowed(piece)
+                let why =
+                    format!("{why} (byte {good}); it was written to its end, and others may rely on what it says");
+                return Err(damage(number, why));
             }
-        };
-        if let Some((place, number, why)) = bad.as_ref().filter(|(place, ..)| relied_on > *place) {
-            return Err(damage(*number, format!("{why} (byte {place}, and later lines rely on it)")));
         }
-        at += piece.len() as u64;
+        good += piece.len();
     }
-    if let Some((place, number, why)) = bad {
-        let rest = &bytes[place as usize..];
-        let piece = rest.split_inclusive(|b| *b == b'\n').next().unwrap_or(rest);
-        if !is_torn(piece, place as usize) {
-            let why = format!("{why} (byte {place}); it was written to its end, and others may rely on what it says");
-            return Err(damage(number, why));
-        }
-    }
-    Ok(Scanned { state, good })
+    Ok((state, good as u64))
 }
 
 /// Whether a bad piece that begins at the byte `at` can be what a crash left of a line. It lacks its end then, or cells.
@@ -214,17 +181,17 @@ fn is_torn(piece: &[u8], at: usize) -> bool {
     lacks_cells || (piece.last() != Some(&b'\n') && !is_whole)
 }
 
-/// The highest `durable` of the good lines inside of a piece that is not one: damage to the end of a line joins it with
-/// the next.
-fn swallowed(piece: &[u8]) -> u64 {
-    let start = b"{\"revision\":";
-    let candidates = piece.windows(start.len()).enumerate().filter(|(at, window)| *at >= 9 && window == start);
-    let lines = candidates.filter_map(|(at, _)| parse::<Line<Key, Value>>(whole(&piece[at - 9..]).ok()?).ok());
-    lines.map(|line| line.durable).max().unwrap_or(0)
-}
-
-fn whole(piece: &[u8]) -> Result<&[u8], String> {
-    piece.strip_suffix(b"\n").ok_or_else(|| "it has no end".to_owned())
+/// The highest `durable` of the good lines in `rest`.
+fn durable(rest: &[u8]) -> u64 {
+    let of_line = |piece: &[u8]| parse::<Line<Key, Value>>(piece).ok().map(|line| line.durable);
+    // Damage to the end of a line joins it with the next, so lines are looked for inside of a bad piece too.
+    let swallowed = |piece: &[u8]| {
+        let start = b"{\"revision\":";
+        let candidates = piece.windows(start.len()).enumerate().filter(|(at, window)| *at >= 9 && window == start);
+        candidates.filter_map(|(at, _)| of_line(&piece[at - 9..])).max()
+    };
+    let pieces = rest.split_inclusive(|b| *b == b'\n');
+    pieces.filter_map(|piece| of_line(piece).or_else(|| swallowed(piece))).max().unwrap_or(0)
 }
 
 fn apply(state: &mut State, line: Line<Key, Value>) -> Result<(), String> {

@@ -31,7 +31,6 @@ pub use error::OpenError;
 use crate::key::{Key, Kind};
 use crate::metadata::{Changes, CommitError, Event, MAX_PAGE, Metadata, Page, ReadError, Revision, Versioned, Watch};
 use crate::transaction::Transaction;
-use folder::Folder;
 use state::State;
 use worker::{Job, Worker};
 
@@ -52,7 +51,6 @@ pub struct Embedded {
     /// `None` only while it is being dropped.
     jobs: Option<mpsc::Sender<Job>>,
     worker: Option<JoinHandle<()>>,
-    dropped_bytes: u64,
 }
 
 /// What the store's thread writes and everyone reads.
@@ -107,33 +105,20 @@ impl Shared {
 impl Embedded {
     /// Opens the store in `folder`, and creates both where they are not there.
     ///
-    /// Blocks on the disk: for when a process starts. What a crash left half written is dropped, see
-    /// [`Embedded::dropped_bytes`].
+    /// Blocks on the disk: for when a process starts. What a crash left half written is dropped: it was never
+    /// acknowledged.
     ///
     /// # Errors
     /// Any [`OpenError`]. The journal is then as it was.
     pub fn open(folder: impl AsRef<Path>) -> Result<Self, OpenError> {
-        let folder = Folder::lock(folder.as_ref())?;
-        let (journal, state, dropped_bytes) = folder.open_journal()?;
-        let shared = Arc::new(Shared {
-            path: folder.path().to_owned(),
-            inner: RwLock::new(Inner { state, history: VecDeque::new(), stopped: None }),
-            wake: watch::Sender::new(()),
-        });
+        let worker = Worker::open(folder.as_ref())?;
+        let shared = Arc::clone(&worker.shared);
         let (jobs, waiting) = mpsc::channel(MAX_WAITING);
-        let worker = Worker::new(folder, journal, Arc::clone(&shared));
         let thread = std::thread::Builder::new()
             .name("metadata".to_owned())
             .spawn(move || worker.run(waiting))
             .map_err(|source| OpenError::io("start the thread for", &shared.path, source))?;
-        Ok(Self { shared, jobs: Some(jobs), worker: Some(thread), dropped_bytes })
-    }
-
-    /// How many bytes of transactions were dropped when this was opened, because a crash had left them half written.
-    /// They were never acknowledged.
-    #[must_use]
-    pub fn dropped_bytes(&self) -> u64 {
-        self.dropped_bytes
+        Ok(Self { shared, jobs: Some(jobs), worker: Some(thread) })
     }
 }
 

@@ -106,13 +106,13 @@ fn a_crash_at_any_byte_of_a_transaction_leaves_all_of_it_or_nothing() {
             _ => (&one, lengths[1]),
         };
         assert_eq!(contents(&store), *expected, "cut at {end}");
-        assert_eq!(store.dropped_bytes(), (end - good) as u64, "cut at {end}");
+        assert_eq!(journal_of(folder.path()), journal[..good], "cut at {end}");
         // It goes on as if nothing had been, and what it writes then is kept.
         block_on(store.commit(set("z", 9).when_absent(key("z")))).unwrap();
-        let expected = contents(&store);
+        let expected = (contents(&store), journal_of(folder.path()));
         drop(store);
         let store = Embedded::open(folder.path()).unwrap();
-        assert_eq!((contents(&store), store.dropped_bytes()), (expected, 0), "cut at {end}");
+        assert_eq!((contents(&store), journal_of(folder.path())), expected, "cut at {end}");
     }
 }
 
@@ -317,14 +317,9 @@ fn a_journal_is_replaced_when_most_of_it_is_history() {
 
 /// A store whose thread is the test.
 fn by_hand(folder: &Path) -> (Worker, Arc<Shared>) {
-    let folder = Folder::lock(folder).unwrap();
-    let (journal, state, _) = folder.open_journal().unwrap();
-    let shared = Arc::new(Shared {
-        path: folder.path().to_owned(),
-        inner: RwLock::new(Inner { state, history: VecDeque::new(), stopped: None }),
-        wake: watch::Sender::new(()),
-    });
-    (Worker::new(folder, journal, Arc::clone(&shared)), shared)
+    let worker = Worker::open(folder).unwrap();
+    let shared = Arc::clone(&worker.shared);
+    (worker, shared)
 }
 
 /// Commits all of these with one wait for the disk.
@@ -345,7 +340,7 @@ fn a_new_journal_that_was_not_put_in_place_means_nothing() {
     let folder = tempfile::tempdir().unwrap();
     let (mut worker, shared) = by_hand(folder.path());
     commit(&mut worker, vec![set("a", 1)]).remove(0).unwrap();
-    worker.folder().write_next(&shared.read().state).unwrap();
+    worker.folder.write_next(&shared.read().state).unwrap();
     // The crash comes here, or after any byte of the new journal.
     let next = fs::read(folder.path().join("journal.new")).unwrap();
     drop(worker);

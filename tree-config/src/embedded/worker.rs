@@ -1,13 +1,14 @@
 //! The store's thread: takes what waits, writes it, makes it durable once for all, then publishes and answers it.
 
-use std::collections::HashMap;
-use std::sync::Arc;
+use std::collections::{HashMap, VecDeque};
+use std::path::Path;
+use std::sync::{Arc, RwLock};
 
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot, watch};
 
 use super::folder::Folder;
 use super::journal::{AppendError, Journal, push_transaction};
-use super::{GONE, HISTORY, Shared};
+use super::{GONE, HISTORY, Inner, OpenError, Shared};
 use crate::key::Key;
 use crate::metadata::{CommitError, Revision};
 use crate::transaction::Transaction;
@@ -18,7 +19,6 @@ const MAX_BATCH: usize = 256;
 const MIN_COMPACTION_BYTES: u64 = 64 << 10;
 
 type Answer = Result<Revision, CommitError>;
-type Accepted = (Transaction, oneshot::Sender<Answer>);
 type Refused = (oneshot::Sender<Answer>, CommitError);
 
 /// A transaction that a caller waits for.
@@ -28,22 +28,22 @@ pub(super) struct Job {
 }
 
 pub(super) struct Worker {
-    folder: Folder,
+    pub(super) folder: Folder,
     pub(super) journal: Journal,
-    shared: Arc<Shared>,
+    pub(super) shared: Arc<Shared>,
     /// The journal is replaced when it is longer than this.
     compact_above: u64,
 }
 
 impl Worker {
-    pub(super) fn new(folder: Folder, journal: Journal, shared: Arc<Shared>) -> Self {
-        let compact_above = compaction_bound(shared.read().state.live_bytes());
-        Self { folder, journal, shared, compact_above }
-    }
-
-    #[cfg(test)]
-    pub(super) fn folder(&self) -> &Folder {
-        &self.folder
+    /// Locks the folder and reads its journal.
+    pub(super) fn open(path: &Path) -> Result<Self, OpenError> {
+        let folder = Folder::lock(path)?;
+        let (journal, state) = folder.open_journal()?;
+        let compact_above = compaction_bound(state.live_bytes());
+        let inner = RwLock::new(Inner { state, history: VecDeque::new(), stopped: None });
+        let shared = Arc::new(Shared { path: path.to_owned(), inner, wake: watch::Sender::new(()) });
+        Ok(Self { folder, journal, shared, compact_above })
     }
 
     pub(super) fn run(mut self, mut waiting: mpsc::Receiver<Job>) {
@@ -57,10 +57,7 @@ impl Worker {
     /// Writes, makes durable, publishes and answers these transactions, each as if it came alone and in this order.
     pub(super) fn commit(&mut self, batch: Vec<Job>) {
         if let Some(why) = self.shared.read().stopped.clone() {
-            for job in batch {
-                let _ = job.answer.send(Err(CommitError::Unavailable { what: self.shared.what(), why: why.clone() }));
-            }
-            return;
+            return fail(batch, &CommitError::Unavailable { what: self.shared.what(), why });
         }
         let (lines, accepted, refused) = self.validate(batch);
         let outcome = if lines.is_empty() { Ok(()) } else { self.journal.append(&lines) };
@@ -68,16 +65,12 @@ impl Worker {
             Ok(()) => self.publish(accepted),
             Err(AppendError::Undone(error)) => {
                 let why = format!("{error}. Make room on its disk, or repair it, and try again");
-                for (_, answer) in accepted {
-                    let _ = answer.send(Err(CommitError::Refused { what: self.shared.what(), why: why.clone() }));
-                }
+                fail(accepted, &CommitError::Refused { what: self.shared.what(), why });
             }
             Err(AppendError::InDoubt(error)) => {
                 let why = format!("its disk failed: {error}. Check the disk, then restart the process");
                 self.shared.stop(&why);
-                for (_, answer) in accepted {
-                    let _ = answer.send(Err(CommitError::Unknown { what: self.shared.what(), why: why.clone() }));
-                }
+                fail(accepted, &CommitError::Unknown { what: self.shared.what(), why });
             }
         }
         // After the others were published: a caller that reads after such an answer sees what it ran into.
@@ -87,7 +80,7 @@ impl Worker {
     }
 
     /// Looks at the conditions, each as if what was accepted before it had been done, and writes the accepted down.
-    fn validate(&self, batch: Vec<Job>) -> (Vec<u8>, Vec<Accepted>, Vec<Refused>) {
+    fn validate(&self, batch: Vec<Job>) -> (Vec<u8>, Vec<Job>, Vec<Refused>) {
         let (mut lines, mut accepted, mut refused) = (Vec::new(), Vec::new(), Vec::new());
         let inner = self.shared.read();
         let mut revision = inner.state.revision();
@@ -108,16 +101,16 @@ impl Worker {
             revision = revision.next();
             changed.extend(transaction.puts.iter().map(|(key, _)| (key.clone(), Some(revision))));
             changed.extend(transaction.deletes.iter().map(|key| (key.clone(), None)));
-            accepted.push((transaction, answer));
+            accepted.push(Job { transaction, answer });
         }
         (lines, accepted, refused)
     }
 
     /// Makes the changes visible, all of them durable, then answers.
-    fn publish(&self, accepted: Vec<Accepted>) {
+    fn publish(&self, accepted: Vec<Job>) {
         let mut answers = Vec::with_capacity(accepted.len());
         let mut inner = self.shared.write();
-        for (transaction, answer) in accepted {
+        for Job { transaction, answer } in accepted {
             let changes = inner.state.apply(transaction);
             answers.push((answer, changes.revision));
             if inner.history.len() == HISTORY {
@@ -139,9 +132,8 @@ impl Worker {
             return;
         }
         let inner = self.shared.read();
-        let live = inner.state.live_bytes();
-        if inner.stopped.is_some() || self.journal.size() <= compaction_bound(live) {
-            self.compact_above = compaction_bound(live);
+        self.compact_above = compaction_bound(inner.state.live_bytes());
+        if inner.stopped.is_some() || self.journal.size() <= self.compact_above {
             return;
         }
         // Other readers go on meanwhile: no one but this thread writes.
@@ -149,10 +141,7 @@ impl Worker {
         drop(inner);
         match next {
             Ok(journal) => match self.folder.install() {
-                Ok(()) => {
-                    self.compact_above = compaction_bound(live);
-                    self.journal = journal;
-                }
+                Ok(()) => self.journal = journal,
                 // The old journal may be back after a crash, without what would go to the new one.
                 Err(error) => self.shared.stop(&format!(
                     "its new journal could not be put in place: {error}. Check the disk, then restart the process"
@@ -168,6 +157,12 @@ impl Drop for Worker {
     fn drop(&mut self) {
         // However it ended: watchers must not wait for what never comes.
         self.shared.stop(GONE);
+    }
+}
+
+fn fail(jobs: Vec<Job>, error: &CommitError) {
+    for job in jobs {
+        let _ = job.answer.send(Err(error.clone()));
     }
 }
 
