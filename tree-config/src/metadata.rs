@@ -214,6 +214,12 @@ pub trait Metadata: Send + Sync {
     async fn dispute(&self) {}
 }
 
+/// The pause after a failure that `tries` others came before: 20 ms at first, twice as long each time, at most 500 ms.
+#[cfg(any(feature = "etcd", feature = "served"))]
+pub(crate) fn backoff(tries: u32) -> std::time::Duration {
+    std::time::Duration::from_millis((20 << tries.min(8)).min(500))
+}
+
 /// The most entries of a [`Page`].
 pub const MAX_PAGE: usize = 4096;
 

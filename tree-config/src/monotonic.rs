@@ -19,31 +19,20 @@ use crate::metadata::{Changes, CommitError, Event, Metadata, Page, ReadError, Re
 use crate::transaction::Transaction;
 
 /// A store that answers only as long as it knows what it knew. See the module.
+#[derive(Clone)]
 pub struct Monotonic {
-    shared: Arc<Shared>,
-}
-
-struct Shared {
     store: Arc<dyn Metadata>,
     /// How the store is brought back.
     advice: String,
-    seen: Mutex<Seen>,
+    /// Shared with its watches.
+    seen: Arc<Mutex<Seen>>,
 }
 
-#[derive(Clone, Default)]
+#[derive(Default)]
 struct Seen {
     facts: BTreeMap<Key, Versioned>,
-    /// What the store forgot, as long as it does not know it again.
-    lost: Option<String>,
-}
-
-impl Monotonic {
-    /// Holds `store` to what it says from now on. `advice` says how to bring back what it forgot: the end of a sentence,
-    /// such as `put the newest copy of /var/flexlog back`.
-    #[must_use]
-    pub fn new(store: Arc<dyn Metadata>, advice: String) -> Self {
-        Self { shared: Arc::new(Shared { store, advice, seen: Mutex::default() }) }
-    }
+    /// Whether the store forgot something, and does not know it again yet.
+    is_behind: bool,
 }
 
 /// What `found` lacks of what was known, human-readable.
@@ -69,42 +58,41 @@ fn lacks(known: &Value, found: &Value) -> Option<String> {
     }
 }
 
-impl Shared {
+impl Monotonic {
+    /// Holds `store` to what it says from now on. `advice` says how to bring back what it forgot: the end of a sentence,
+    /// such as `put the newest copy of /var/flexlog back`.
+    #[must_use]
+    pub fn new(store: Arc<dyn Metadata>, advice: String) -> Self {
+        Self { store, advice, seen: Arc::default() }
+    }
+
     fn seen(&self) -> MutexGuard<'_, Seen> {
         // Nothing panics between two changes that belong together.
         self.seen.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn unavailable(&self, lost: &str) -> ReadError {
+    /// The store forgot something.
+    async fn lost(&self, lost: &str) -> Result<(), ReadError> {
+        let was_behind = std::mem::replace(&mut self.seen().is_behind, true);
+        if !was_behind {
+            self.store.dispute().await;
+        }
         let why = format!(
             "it went back: {lost}. Nothing is asked of it until it is the newest again: {}. What is known goes on",
             self.advice
         );
-        ReadError::Unavailable { what: self.store.describe(), why }
-    }
-
-    /// The store forgot something.
-    async fn lost<T>(&self, lost: String) -> Result<T, ReadError> {
-        let error = self.unavailable(&lost);
-        let is_news = self.seen().lost.replace(lost).is_none();
-        if is_news {
-            self.store.dispute().await;
-        }
-        Err(error)
+        Err(ReadError::Unavailable { what: self.store.describe(), why })
     }
 
     /// Takes in what the store says under `key`, which was `known` when it was asked.
     async fn take(&self, key: &Key, known: Option<&Versioned>, found: Option<&Versioned>) -> Result<(), ReadError> {
-        let lost = match (known, found) {
-            (Some(_), None) => Some(format!("it has no record of {key} any more")),
-            (Some(known), Some(found)) => lacks(&known.value, &found.value),
-            (None, _) => None,
-        };
-        if let Some(lost) = lost {
-            return self.lost(lost).await;
-        }
-        if let Some(found) = found {
-            self.remember(key, found);
+        match (known, found) {
+            (None, None) => {}
+            (Some(_), None) => self.lost(&format!("it has no record of {key} any more")).await?,
+            (_, Some(found)) => match known.and_then(|known| lacks(&known.value, &found.value)) {
+                Some(lost) => self.lost(&lost).await?,
+                None => self.remember(key, found),
+            },
         }
         Ok(())
     }
@@ -130,7 +118,7 @@ impl Shared {
             match &change.value {
                 // These are never deleted, and all else that goes with them is no news of the cluster.
                 None if matches!(change.key, Key::Cluster | Key::Shard(_) | Key::Position(_)) => {
-                    return self.lost(format!("it has no record of {} any more", change.key)).await;
+                    return self.lost(&format!("it has no record of {} any more", change.key)).await;
                 }
                 None => {}
                 Some(value) => {
@@ -144,11 +132,10 @@ impl Shared {
 
     /// Where the store had forgotten something: whether it knows it again.
     async fn check(&self) -> Result<(), ReadError> {
-        if self.seen().lost.is_none() {
-            return Ok(());
+        if self.seen().is_behind {
+            self.compare().await?;
+            self.seen().is_behind = false;
         }
-        self.compare().await?;
-        self.seen().lost = None;
         Ok(())
     }
 
@@ -166,55 +153,52 @@ impl Shared {
 #[async_trait]
 impl Metadata for Monotonic {
     fn describe(&self) -> String {
-        self.shared.store.describe()
+        self.store.describe()
     }
 
     async fn get(&self, key: &Key) -> Result<Option<Versioned>, ReadError> {
-        self.shared.check().await?;
-        let known = self.shared.seen().facts.get(key).cloned();
-        let found = self.shared.store.get(key).await?;
-        self.shared.take(key, known.as_ref(), found.as_ref()).await?;
+        self.check().await?;
+        let known = self.seen().facts.get(key).cloned();
+        let found = self.store.get(key).await?;
+        self.take(key, known.as_ref(), found.as_ref()).await?;
         Ok(found)
     }
 
     async fn list(&self, kind: Kind, after: Option<&Key>, limit: usize) -> Result<Page, ReadError> {
-        self.shared.check().await?;
-        let known = if matches!(kind, Kind::Cluster | Kind::Shard) {
-            self.shared.seen().facts.clone()
-        } else {
-            BTreeMap::new()
-        };
-        let page = self.shared.store.list(kind, after, limit).await?;
+        self.check().await?;
+        let known =
+            if matches!(kind, Kind::Cluster | Kind::Shard) { self.seen().facts.clone() } else { BTreeMap::new() };
+        let page = self.store.list(kind, after, limit).await?;
         for (key, found) in &page.entries {
-            self.shared.take(key, known.get(key), Some(found)).await?;
+            self.take(key, known.get(key), Some(found)).await?;
         }
         Ok(page)
     }
 
     async fn commit(&self, transaction: Transaction) -> Result<Revision, CommitError> {
-        self.shared.check().await.map_err(ReadError::of_commit)?;
+        self.check().await.map_err(ReadError::of_commit)?;
         let kept = transaction.puts.iter().filter(|(key, _)| matches!(key, Key::Cluster | Key::Shard(_)));
         let kept: Vec<(Key, Value)> = kept.cloned().collect();
-        let version = self.shared.store.commit(transaction).await?;
+        let version = self.store.commit(transaction).await?;
         for (key, value) in kept {
-            self.shared.remember(&key, &Versioned { version, value });
+            self.remember(&key, &Versioned { version, value });
         }
         Ok(version)
     }
 
     async fn watch(&self, after: Revision) -> Result<Box<dyn Watch>, ReadError> {
-        self.shared.check().await?;
-        let watch = self.shared.store.watch(after).await?;
-        Ok(Box::new(Watched { shared: Arc::clone(&self.shared), watch, next: None }))
+        self.check().await?;
+        let watch = self.store.watch(after).await?;
+        Ok(Box::new(Watched { store: self.clone(), watch, next: None }))
     }
 
     async fn dispute(&self) {
-        self.shared.store.dispute().await;
+        self.store.dispute().await;
     }
 }
 
 struct Watched {
-    shared: Arc<Shared>,
+    store: Monotonic,
     watch: Box<dyn Watch>,
     /// Kept until it was looked at, should the caller stop waiting.
     next: Option<Event>,
@@ -227,11 +211,12 @@ impl Watch for Watched {
             Some(event) => event,
             None => self.watch.next().await?,
         };
-        match self.next.insert(event) {
-            Event::Changes(changes) => self.shared.follow(changes).await?,
+        match self.next.insert(event.clone()) {
+            Event::Changes(changes) => self.store.follow(changes).await?,
             // As after a place that the store never reached.
-            Event::Lagged { .. } => self.shared.compare().await?,
+            Event::Lagged { .. } => self.store.compare().await?,
         }
-        self.next.take().ok_or_else(|| self.shared.unavailable("it says nothing"))
+        self.next = None;
+        Ok(event)
     }
 }

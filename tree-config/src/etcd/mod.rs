@@ -28,7 +28,7 @@ use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use etcd_client::{Compare, CompareOp, GetOptions, Txn, TxnOp, TxnOpResponse};
+use etcd_client::{Compare, CompareOp, GetOptions, KeyValue, Txn, TxnOp, TxnOpResponse, TxnResponse};
 use tokio::sync::{Mutex, Semaphore};
 use tokio::time::Instant;
 
@@ -129,12 +129,6 @@ impl Etcd {
     }
 }
 
-/// What was read at one revision, the gate looked at.
-struct Reading {
-    entries: Vec<(Key, Versioned)>,
-    revision: Revision,
-}
-
 /// A commit whose outcome is not known unless this is told otherwise: an error on the way, or a caller that stopped
 /// waiting, leave it so.
 struct Doubt<'a> {
@@ -154,14 +148,22 @@ fn revision(header: Option<&etcd_client::ResponseHeader>) -> i64 {
     header.map_or(0, etcd_client::ResponseHeader::revision)
 }
 
+/// What an operation of a transaction has read.
+fn kvs(answer: &TxnOpResponse) -> &[KeyValue] {
+    match answer {
+        TxnOpResponse::Get(found) => found.kvs(),
+        _ => &[],
+    }
+}
+
 fn to_revision(raw: i64) -> Revision {
     // etcd counts from 1 up; never below 0.
     Revision(u64::try_from(raw).unwrap_or(0))
 }
 
 impl Shared {
-    fn unavailable(&self, why: impl Into<String>) -> ReadError {
-        ReadError::Unavailable { what: self.what.clone(), why: why.into() }
+    fn unavailable(&self, why: impl ToString) -> ReadError {
+        ReadError::Unavailable { what: self.what.clone(), why: why.to_string() }
     }
 
     fn deadline(&self) -> Instant {
@@ -175,32 +177,30 @@ impl Shared {
     /// Looks at the gate, and puts it up where there is none.
     async fn begin(&self) -> Result<(), ReadError> {
         let gate = self.keys.gate();
-        let again = |fault: &Fault| fault.may_go_well_later();
-        let failed = |fault: Fault| self.unavailable(fault.to_string());
-        let look = Txn::new().and_then([TxnOp::get(gate.clone(), None)]);
-        let found = self.rpc.txn(look, self.deadline(), again).await.map_err(failed)?;
-        let is_there = |answer: &TxnOpResponse| matches!(answer, TxnOpResponse::Get(found) if !found.kvs().is_empty());
-        if !found.op_responses().iter().any(is_there) {
+        let found = self.repeat(Txn::new().and_then([TxnOp::get(gate.clone(), None)]), self.deadline()).await?;
+        if found.op_responses().iter().all(|answer| kvs(answer).is_empty()) {
             let is_absent = [Compare::mod_revision(gate.clone(), CompareOp::Equal, 0)];
             let put = Txn::new().when(is_absent).and_then([TxnOp::put(gate, Self::format(), None)]);
             // May be done twice: the second time there is a gate.
-            self.rpc.txn(put, self.deadline(), again).await.map_err(failed)?;
+            self.repeat(put, self.deadline()).await?;
         }
-        self.read(Vec::new()).await?;
-        Ok(())
+        self.newest().await.map(drop)
+    }
+
+    /// Sends a transaction that may be done twice until it is answered.
+    async fn repeat(&self, txn: Txn, deadline: Instant) -> Result<TxnResponse, ReadError> {
+        self.rpc.txn(txn, deadline, Fault::may_go_well_later).await.map_err(|fault| self.unavailable(fault))
     }
 
     /// Looks at the gate as it was read.
-    fn check_gate(&self, kvs: &[etcd_client::KeyValue]) -> Result<(), ReadError> {
+    fn check_gate(&self, kvs: &[KeyValue]) -> Result<(), ReadError> {
         let Some(kv) = kvs.first() else {
             return Err(self.unavailable(
                 "its format mark is gone: was it deleted, or is etcd another one than before? Put a backup back, or start anew",
             ));
         };
         let found = kv.value_str().ok().and_then(|text| text.parse().ok());
-        let Some(found) = found else {
-            return Err(self.unavailable("its format mark is none: put a backup back"));
-        };
+        let found = found.ok_or_else(|| self.unavailable("its format mark is none: put a backup back"))?;
         FORMATS.check(found).map_err(|unknown| self.unavailable(format!("its records have {unknown}")))?;
         // Whatever was seen last will do: a transaction that has an old one is told the new one.
         self.gate.store(kv.mod_revision(), Ordering::SeqCst);
@@ -242,15 +242,12 @@ impl Shared {
         Ok(None)
     }
 
-    /// Reads the gate and these ranges, all at one revision.
-    async fn read(&self, ranges: Vec<TxnOp>) -> Result<Reading, ReadError> {
+    /// Reads the gate, and a key or a range at the same revision.
+    async fn read(&self, range: Option<TxnOp>) -> Result<Page, ReadError> {
         let deadline = self.deadline();
         self.settle(deadline).await?;
-        let mut operations = vec![TxnOp::get(self.keys.gate(), None)];
-        operations.extend(ranges);
-        let txn = Txn::new().and_then(operations);
-        let response = self.rpc.txn(txn, deadline, Fault::may_go_well_later).await;
-        let response = response.map_err(|fault| self.unavailable(fault.to_string()))?;
+        let operations: Vec<_> = [TxnOp::get(self.keys.gate(), None)].into_iter().chain(range).collect();
+        let response = self.repeat(Txn::new().and_then(operations), deadline).await?;
         let mut entries = Vec::new();
         for (i, answer) in response.op_responses().into_iter().enumerate() {
             let TxnOpResponse::Get(found) = answer else {
@@ -264,7 +261,16 @@ impl Shared {
                 entries.push((self.key(kv.key())?, self.versioned(kv)?));
             }
         }
-        Ok(Reading { entries, revision: to_revision(revision(response.header())) })
+        Ok(Page { entries, revision: to_revision(revision(response.header())) })
+    }
+
+    async fn newest(&self) -> Result<Revision, ReadError> {
+        Ok(self.read(None).await?.revision)
+    }
+
+    async fn get(&self, key: &Key) -> Result<Option<Versioned>, ReadError> {
+        let mut page = self.read(Some(TxnOp::get(self.keys.of(key), None))).await?;
+        Ok(page.entries.pop().map(|(_, found)| found))
     }
 
     /// Whether a transaction that etcd has ended with may have been done. It was not where something that it would have
@@ -273,8 +279,7 @@ impl Shared {
         let written =
             |key: &Key| transaction.puts.iter().any(|(put, _)| put == key) || transaction.deletes.contains(key);
         let Some((key, wanted)) = transaction.conditions.iter().find(|(key, _)| written(key)) else { return true };
-        let found = self.read(vec![TxnOp::get(self.keys.of(key), None)]).await;
-        !found.is_ok_and(|found| found.entries.first().map(|(_, found)| found.version) == *wanted)
+        !self.get(key).await.is_ok_and(|found| found.map(|found| found.version) == *wanted)
     }
 
     fn key(&self, name: &[u8]) -> Result<Key, ReadError> {
@@ -286,7 +291,7 @@ impl Shared {
         })
     }
 
-    fn versioned(&self, kv: &etcd_client::KeyValue) -> Result<Versioned, ReadError> {
+    fn versioned(&self, kv: &KeyValue) -> Result<Versioned, ReadError> {
         let key = self.key(kv.key())?;
         let bad = |why: String| {
             self.unavailable(format!("what is there under {key} cannot be used ({why}): put a backup back"))
@@ -320,9 +325,7 @@ impl Shared {
             let json = serde_json::to_vec(value).map_err(|e| format!("{key} cannot be written down: {e}"))?;
             operations.push(TxnOp::put(self.keys.of(key), json, None));
         }
-        for key in &transaction.deletes {
-            operations.push(TxnOp::delete(self.keys.of(key), None));
-        }
+        operations.extend(transaction.deletes.iter().map(|key| TxnOp::delete(self.keys.of(key), None)));
         if transaction.puts.is_empty() {
             // Deletes of absent keys are no change to etcd, and have no place in its order.
             operations.push(TxnOp::put(self.keys.place(), "", None));
@@ -338,60 +341,51 @@ impl Metadata for Etcd {
     }
 
     async fn get(&self, key: &Key) -> Result<Option<Versioned>, ReadError> {
-        let reading = self.shared.read(vec![TxnOp::get(self.shared.keys.of(key), None)]).await?;
-        Ok(reading.entries.into_iter().next().map(|(_, found)| found))
+        self.shared.get(key).await
     }
 
     async fn list(&self, kind: Kind, after: Option<&Key>, limit: usize) -> Result<Page, ReadError> {
         let (from, to) = self.shared.keys.range(kind, after);
         // To etcd a limit of 0 is none, and an empty range is a single key.
-        let ranges = if limit == 0 || from >= to {
-            Vec::new()
-        } else {
-            let limit = i64::try_from(limit.min(MAX_PAGE)).unwrap_or(i64::MAX);
-            vec![TxnOp::get(from, Some(GetOptions::new().with_range(to).with_limit(limit)))]
-        };
-        let Reading { entries, revision } = self.shared.read(ranges).await?;
-        Ok(Page { entries, revision })
+        let is_empty = limit == 0 || from >= to;
+        let options = GetOptions::new().with_range(to).with_limit(limit.min(MAX_PAGE) as i64);
+        self.shared.read((!is_empty).then(|| TxnOp::get(from, Some(options)))).await
     }
 
     async fn commit(&self, transaction: Transaction) -> Result<Revision, CommitError> {
         transaction.check()?;
         let shared = &*self.shared;
         let what = || shared.what.clone();
+        let refused = |why| CommitError::Refused { what: what(), why };
         let deadline = shared.deadline();
         loop {
             // Or what is in doubt could come behind this one.
             if let Some(full) = shared.settle(deadline).await.map_err(ReadError::of_commit)? {
-                return Err(CommitError::Refused { what: what(), why: full.to_string() });
+                return Err(refused(full.to_string()));
             }
-            let txn = shared.txn(&transaction, shared.gate.load(Ordering::SeqCst));
-            let txn = txn.map_err(|why| CommitError::Refused { what: what(), why })?;
+            let txn = shared.txn(&transaction, shared.gate.load(Ordering::SeqCst)).map_err(refused)?;
             let mut doubt = Doubt { shared, is_over: false };
             let outcome = shared.rpc.txn(txn, deadline, Fault::was_not_sent).await;
             doubt.is_over = !matches!(outcome, Err(Fault::InDoubt(_)));
             drop(doubt);
-            let is_full = matches!(outcome, Err(Fault::Full(_)));
-            let response = outcome.map_err(|fault| match fault {
-                Fault::NotSent(_) => CommitError::Unavailable { what: what(), why: fault.to_string() },
-                Fault::Refused(_) => CommitError::Refused { what: what(), why: fault.to_string() },
-                Fault::InDoubt(_) | Fault::Full(_) => CommitError::Unknown { what: what(), why: fault.to_string() },
-            });
-            let response = match response {
-                Err(CommitError::Unknown { what, why }) if is_full && !shared.was_done(&transaction).await => {
-                    return Err(CommitError::Refused { what, why });
+            let response = match outcome {
+                Ok(response) => response,
+                Err(fault) => {
+                    let why = fault.to_string();
+                    return Err(match fault {
+                        Fault::NotSent(_) => CommitError::Unavailable { what: what(), why },
+                        Fault::Refused(_) => refused(why),
+                        Fault::Full(_) if !shared.was_done(&transaction).await => refused(why),
+                        Fault::InDoubt(_) | Fault::Full(_) => CommitError::Unknown { what: what(), why },
+                    });
                 }
-                other => other?,
             };
             if response.succeeded() {
                 return Ok(to_revision(revision(response.header())));
             }
             // The order of the answers is that of the conditions, the gate first.
             let answers = response.op_responses();
-            let mut found = answers.iter().map(|answer| match answer {
-                TxnOpResponse::Get(found) => found.kvs(),
-                _ => &[],
-            });
+            let mut found = answers.iter().map(kvs);
             let before = shared.gate.load(Ordering::SeqCst);
             shared.check_gate(found.next().unwrap_or(&[])).map_err(ReadError::of_commit)?;
             for ((key, wanted), found) in transaction.conditions.iter().zip(found) {
@@ -404,7 +398,7 @@ impl Metadata for Etcd {
                 let why = format!(
                     "its format mark moves all the time (it was at {before}): does something else write there?"
                 );
-                return Err(CommitError::Refused { what: what(), why });
+                return Err(refused(why));
             }
         }
     }
@@ -413,7 +407,7 @@ impl Metadata for Etcd {
         let Ok(place) = Arc::clone(&self.shared.watchers).try_acquire_owned() else {
             return Err(ReadError::TooManyWatchers { what: self.describe(), limit: MAX_WATCHERS });
         };
-        let newest = self.shared.read(Vec::new()).await?.revision;
+        let newest = self.shared.newest().await?;
         Ok(Box::new(Watcher::new(Arc::clone(&self.shared), place, after, newest)))
     }
 }

@@ -1,32 +1,37 @@
 //! One request to etcd: how long it may take, when it is tried again, and what its failure means.
 
 use std::error::Error as _;
-use std::fmt;
 use std::time::Duration;
 
-use etcd_client::{Client, ConnectOptions, Error, KvClient, Txn, TxnResponse, WatchClient};
+use etcd_client::{Client, ConnectOptions, Error, Txn, TxnResponse, WatchOptions, WatchStream};
 use tokio::time::{Instant, sleep, timeout};
+use tonic::Code;
 
 use super::Options;
+use crate::metadata::backoff;
 
 /// How long an answer may be: a page of the largest records there are.
 const MAX_ANSWER_BYTES: usize = 64 << 20;
-/// The pause after a failure: this long at first, twice as long each time, never longer than the other.
-const FIRST_PAUSE: Duration = Duration::from_millis(20);
-const LONGEST_PAUSE: Duration = Duration::from_millis(500);
 /// After this long without a sign of life etcd is asked for one. It refuses to be asked more than every 5 s.
 const KEEP_ALIVE: Duration = Duration::from_secs(10);
 
 /// Why a request was not done, or may not have been.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub(super) enum Fault {
     /// No etcd was reached.
+    #[error("no etcd answers there ({0}): check that it runs, and the endpoints")]
     NotSent(String),
     /// etcd took it and refused it. Nothing was changed.
+    #[error("etcd refuses it ({0}): check how etcd is set up")]
     Refused(String),
     /// etcd takes no changes now. It may have taken this one, but has ended with it: nothing comes later.
+    #[error(
+        "etcd takes no changes ({0}): free space (`etcdctl compact`, then `etcdctl defrag`) or give it a higher \
+         --quota-backend-bytes, then `etcdctl alarm disarm`"
+    )]
     Full(String),
     /// Anything else: it may have been done.
+    #[error("etcd did not say what became of it ({0}): check that etcd is healthy, then read again")]
     InDoubt(String),
 }
 
@@ -39,23 +44,6 @@ impl Fault {
     /// Whether a request that may not be done twice can be tried again.
     pub(super) fn was_not_sent(&self) -> bool {
         matches!(self, Self::NotSent(_))
-    }
-}
-
-impl fmt::Display for Fault {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::NotSent(why) => write!(f, "no etcd answers there ({why}): check that it runs, and the endpoints"),
-            Self::Refused(why) => write!(f, "etcd refuses it ({why}): check how etcd is set up"),
-            Self::Full(why) => write!(
-                f,
-                "etcd takes no changes ({why}): free space (`etcdctl compact`, then `etcdctl defrag`) or give it a higher \
-                 --quota-backend-bytes, then `etcdctl alarm disarm`"
-            ),
-            Self::InDoubt(why) => {
-                write!(f, "etcd did not say what became of it ({why}): check that etcd is healthy, then read again")
-            }
-        }
     }
 }
 
@@ -74,11 +62,11 @@ pub(super) fn judge(error: &Error) -> Fault {
         }
         source = cause.source();
     }
-    match status.code() as i32 {
-        // InvalidArgument, PermissionDenied and Unauthenticated are said before anything is done.
-        3 | 7 | 16 => Fault::Refused(why),
-        // ResourceExhausted: a database that is full may have taken the transaction that filled it.
-        8 => Fault::Full(why),
+    match status.code() {
+        // These are said before anything is done.
+        Code::InvalidArgument | Code::PermissionDenied | Code::Unauthenticated => Fault::Refused(why),
+        // A database that is full may have taken the transaction that filled it.
+        Code::ResourceExhausted => Fault::Full(why),
         _ => Fault::InDoubt(why),
     }
 }
@@ -111,12 +99,10 @@ impl Rpc {
         Ok(Self { client, timeout: options.timeout, patience: options.patience })
     }
 
-    fn kv(&self) -> KvClient {
-        self.client.kv_client().max_decoding_message_size(MAX_ANSWER_BYTES)
-    }
-
-    pub(super) fn watches(&self) -> WatchClient {
-        self.client.watch_client().max_decoding_message_size(MAX_ANSWER_BYTES)
+    /// Starts a stream of the changes from the key `from` on.
+    pub(super) async fn watch(&self, from: Vec<u8>, options: WatchOptions) -> Result<WatchStream, Fault> {
+        let mut watches = self.client.watch_client().max_decoding_message_size(MAX_ANSWER_BYTES);
+        within(self.timeout, watches.watch(from, Some(options))).await
     }
 
     /// Sends a transaction, and again after a fault that `again` accepts, until the deadline.
@@ -124,35 +110,26 @@ impl Rpc {
         &self,
         txn: Txn,
         deadline: Instant,
-        again: impl Fn(&Fault) -> bool,
+        again: fn(&Fault) -> bool,
     ) -> Result<TxnResponse, Fault> {
-        let mut pause = FIRST_PAUSE;
+        let mut kv = self.client.kv_client().max_decoding_message_size(MAX_ANSWER_BYTES);
+        let mut tries = 0;
         loop {
             let left = self.timeout.min(deadline.saturating_duration_since(Instant::now()));
-            let mut kv = self.kv();
-            let fault = match timeout(left, kv.txn(txn.clone())).await {
-                Ok(Ok(response)) => return Ok(response),
-                Ok(Err(error)) => judge(&error),
-                Err(_) => Fault::InDoubt(format!("no answer within {} ms", left.as_millis())),
-            };
-            if !again(&fault) || Instant::now() + pause >= deadline {
-                return Err(fault);
+            let pause = backoff(tries);
+            match within(left, kv.txn(txn.clone())).await {
+                Err(fault) if again(&fault) && Instant::now() + pause < deadline => sleep(pause).await,
+                outcome => return outcome,
             }
-            sleep(pause).await;
-            pause = (2 * pause).min(LONGEST_PAUSE);
+            tries += 1;
         }
     }
+}
 
-    /// Waits before the next try; how long depends on how many there were.
-    pub(super) async fn pause(tries: u32) {
-        sleep((FIRST_PAUSE * 2u32.saturating_pow(tries.min(8))).min(LONGEST_PAUSE)).await;
-    }
-
-    /// What is awaited, within the time of a request.
-    pub(super) async fn within<T>(&self, what: impl Future<Output = Result<T, Error>>) -> Result<T, Fault> {
-        match timeout(self.timeout, what).await {
-            Ok(done) => done.map_err(|error| judge(&error)),
-            Err(_) => Err(Fault::InDoubt(format!("no answer within {} ms", self.timeout.as_millis()))),
-        }
+/// The outcome of a request that may take this long.
+async fn within<T>(time: Duration, request: impl Future<Output = Result<T, Error>>) -> Result<T, Fault> {
+    match timeout(time, request).await {
+        Ok(done) => done.map_err(|error| judge(&error)),
+        Err(_) => Err(Fault::InDoubt(format!("no answer within {} ms", time.as_millis()))),
     }
 }

@@ -4,13 +4,14 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use etcd_client::{EventType, WatchOptions, WatchResponse, WatchStream};
+use etcd_client::{Error, EventType, WatchOptions, WatchResponse, WatchStream};
 use tokio::sync::OwnedSemaphorePermit;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
+use tonic::Code;
 
-use super::rpc::{Rpc, judge};
+use super::rpc::judge;
 use super::{Shared, revision, to_revision};
-use crate::metadata::{Change, Changes, Event, ReadError, Revision, Watch};
+use crate::metadata::{Change, Changes, Event, ReadError, Revision, Watch, backoff};
 
 /// A place in the order of changes, and the stream that tells what follows.
 pub(super) struct Watcher {
@@ -46,9 +47,16 @@ impl Watcher {
         self.stream = None;
     }
 
+    async fn skip_to_newest(&mut self) -> Result<(), ReadError> {
+        self.stream = None;
+        let newest = self.shared.newest().await?;
+        self.lag(newest);
+        Ok(())
+    }
+
     /// Starts the stream behind what was told. Does nothing where that is not possible any more: then `ready` says so.
     async fn connect(&mut self) -> Result<(), ReadError> {
-        let newest = self.shared.read(Vec::new()).await?.revision;
+        let newest = self.shared.newest().await?;
         self.look_ahead(newest);
         if !self.ready.is_empty() {
             return Ok(());
@@ -56,9 +64,8 @@ impl Watcher {
         let (from, to) = self.shared.keys.all();
         let start = i64::try_from(self.seen.next().0).unwrap_or(i64::MAX);
         let options = WatchOptions::new().with_range(to).with_start_revision(start).with_progress_notify();
-        let mut watches = self.shared.rpc.watches();
-        let stream = self.shared.rpc.within(watches.watch(from, Some(options))).await;
-        self.stream = Some(stream.map_err(|fault| self.shared.unavailable(fault.to_string()))?);
+        let stream = self.shared.rpc.watch(from, options).await;
+        self.stream = Some(stream.map_err(|fault| self.shared.unavailable(fault))?);
         Ok(())
     }
 
@@ -66,37 +73,22 @@ impl Watcher {
     async fn take(&mut self, response: &WatchResponse) -> Result<(), ReadError> {
         if response.compact_revision() > 0 || response.canceled() {
             // What followed is forgotten there, or cannot be told.
-            self.stream = None;
-            let newest = self.shared.read(Vec::new()).await?.revision;
-            self.lag(newest);
-            return Ok(());
+            return self.skip_to_newest().await;
         }
-        let mut open: Option<Changes> = None;
-        for event in response.events() {
-            let Some(kv) = event.kv() else { continue };
-            let at = to_revision(kv.mod_revision());
-            if at <= self.seen || kv.key() == self.shared.keys.gate() {
-                continue;
-            }
-            if open.as_ref().is_some_and(|open| open.revision != at)
-                && let Some(whole) = open.take()
-            {
-                self.ready.push_back(Event::Changes(Arc::new(whole)));
-            }
-            let open = open.get_or_insert_with(|| Changes { revision: at, changes: Vec::new() });
-            if kv.key() == self.shared.keys.place() {
-                continue;
-            }
-            let key = self.shared.key(kv.key())?;
-            let value = match event.event_type() {
-                EventType::Put => Some(self.shared.versioned(kv)?.value),
-                EventType::Delete => None,
-            };
-            open.changes.push(Change { key, value });
-        }
+        let (gate, place) = (self.shared.keys.gate(), self.shared.keys.place());
+        let events = response.events().iter().filter_map(|event| Some((event.kv()?, event.event_type())));
+        let news: Vec<_> =
+            events.filter(|(kv, _)| to_revision(kv.mod_revision()) > self.seen && kv.key() != gate).collect();
         // All of a revision comes in one answer.
-        if let Some(whole) = open {
-            self.ready.push_back(Event::Changes(Arc::new(whole)));
+        for transaction in news.chunk_by(|(a, _), (b, _)| a.mod_revision() == b.mod_revision()) {
+            let mut changes = Vec::new();
+            for (kv, kind) in transaction.iter().filter(|(kv, _)| kv.key() != place) {
+                let key = self.shared.key(kv.key())?;
+                let value = if *kind == EventType::Put { Some(self.shared.versioned(kv)?.value) } else { None };
+                changes.push(Change { key, value });
+            }
+            let revision = to_revision(transaction[0].0.mod_revision());
+            self.ready.push_back(Event::Changes(Arc::new(Changes { revision, changes })));
         }
         // An answer without events tells how far all was told, and one with events is complete up to its last.
         let told = match response.events().last().and_then(etcd_client::Event::kv) {
@@ -119,40 +111,34 @@ impl Watch for Watcher {
             if let Some(event) = self.ready.pop_front() {
                 return Ok(event);
             }
-            let Some(stream) = &mut self.stream else {
-                let since = *broken.get_or_insert_with(Instant::now);
-                match self.connect().await {
-                    Ok(()) => {}
-                    Err(error) if since.elapsed() >= self.shared.rpc.patience => return Err(error),
-                    Err(_) => {
-                        Rpc::pause(tries).await;
-                        tries += 1;
-                    }
+            let failure = match &mut self.stream {
+                None => {
+                    broken.get_or_insert_with(Instant::now);
+                    self.connect().await.err()
                 }
-                continue;
-            };
-            match stream.message().await {
-                Ok(Some(response)) => {
-                    broken = None;
-                    self.take(&response).await?;
-                }
-                Ok(None) => self.stream = None,
-                Err(error) => {
-                    self.stream = None;
-                    // OutOfRange: more at once than is taken. What it was has to be read.
-                    if matches!(&error, etcd_client::Error::GRpcStatus(status) if status.code() as i32 == 11) {
-                        let newest = self.shared.read(Vec::new()).await?.revision;
-                        self.lag(newest);
+                Some(stream) => match stream.message().await {
+                    Ok(Some(response)) => {
+                        broken = None;
+                        self.take(&response).await?;
                         continue;
                     }
-                    let since = *broken.get_or_insert_with(Instant::now);
-                    if since.elapsed() >= self.shared.rpc.patience {
-                        return Err(self.shared.unavailable(judge(&error).to_string()));
+                    // More at once than is taken. What it was has to be read.
+                    Err(Error::GRpcStatus(status)) if status.code() == Code::OutOfRange => {
+                        self.skip_to_newest().await?;
+                        continue;
                     }
-                    Rpc::pause(tries).await;
-                    tries += 1;
-                }
+                    ended => {
+                        self.stream = None;
+                        ended.err().map(|error| self.shared.unavailable(judge(&error)))
+                    }
+                },
+            };
+            let Some(error) = failure else { continue };
+            if broken.get_or_insert_with(Instant::now).elapsed() >= self.shared.rpc.patience {
+                return Err(error);
             }
+            sleep(backoff(tries)).await;
+            tries += 1;
         }
     }
 }

@@ -27,14 +27,6 @@ pub(super) enum Lost {
     InDoubt(String),
 }
 
-impl Lost {
-    pub(super) fn why(self) -> String {
-        match self {
-            Self::NotSent(why) | Self::InDoubt(why) => why,
-        }
-    }
-}
-
 /// The client's half. The connection ends when the last one is dropped.
 #[derive(Debug)]
 pub(super) struct Link {
@@ -133,7 +125,7 @@ impl Link {
         self.next_id.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// Sends a request. Dropping the future before it is done sends nothing.
+    /// Sends a request; after a break there is no answer. Dropping the future before it is done sends nothing.
     pub(super) async fn ask(&self, id: u64, question: Question) -> Result<oneshot::Receiver<Reply>, Lost> {
         let permit = self.outbox.reserve().await.map_err(|_| Lost::NotSent(self.shared.why()))?;
         let (caller, answer) = oneshot::channel();
@@ -145,23 +137,18 @@ impl Link {
         Ok(answer)
     }
 
-    /// Waits for the answer to a request; there is none after a break.
-    pub(super) async fn answer(&self, answer: &mut oneshot::Receiver<Reply>) -> Result<Reply, Lost> {
-        answer.await.map_err(|_| Lost::InDoubt(self.shared.why()))
-    }
-
     /// Sends a request and waits for its answer.
     pub(super) async fn call(&self, id: u64, question: Question, deadline: Instant) -> Result<Reply, Lost> {
         let late = || "it did not answer in time".to_owned();
         let asked = timeout_at(deadline, self.ask(id, question)).await;
-        let mut answer = asked.unwrap_or_else(|_| Err(Lost::NotSent(late())))?;
-        let answered = timeout_at(deadline, self.answer(&mut answer)).await;
-        if answered.is_err()
-            && let State::Open(waiting) = &mut *self.shared.state()
-        {
-            waiting.remove(&id);
-        }
-        answered.unwrap_or_else(|_| Err(Lost::InDoubt(late())))
+        let answer = asked.unwrap_or_else(|_| Err(Lost::NotSent(late())))?;
+        let Ok(answered) = timeout_at(deadline, answer).await else {
+            if let State::Open(waiting) = &mut *self.shared.state() {
+                waiting.remove(&id);
+            }
+            return Err(Lost::InDoubt(late()));
+        };
+        answered.map_err(|_| Lost::InDoubt(self.shared.why()))
     }
 
     /// Sends what needs no answer, if the connection is there at all.

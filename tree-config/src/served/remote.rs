@@ -13,14 +13,11 @@ use super::link::{Link, Lost};
 use super::message::{Question, Reply};
 use super::{AskingConnection, MAX_IN_FLIGHT, NEVER_REACHED};
 use crate::key::{Key, Kind};
-use crate::metadata::{CommitError, Event, MAX_PAGE, Metadata, Page, ReadError, Revision, Versioned, Watch};
+use crate::metadata::{CommitError, Event, MAX_PAGE, Metadata, Page, ReadError, Revision, Versioned, Watch, backoff};
 use crate::transaction::Transaction;
 
 /// How long a [`Remote`] tries to get an answer unless it is told otherwise.
 pub const PATIENCE: Duration = Duration::from_secs(5);
-/// How long it waits after a dial that failed: this long at first, twice as long each time, never longer than the other.
-const MIN_BACKOFF: Duration = Duration::from_millis(20);
-const MAX_BACKOFF: Duration = Duration::from_millis(500);
 
 /// Connects to the process that keeps the metadata, as often as asked.
 #[async_trait]
@@ -57,11 +54,11 @@ struct Dialed {
     link: Option<Arc<Link>>,
 }
 
-/// There is no connection.
-struct NoLink {
-    why: String,
-    /// Trying again would not help.
-    is_final: bool,
+/// Why there is no connection.
+enum NoLink {
+    /// Trying again would not help. It brings its own advice.
+    Refused(String),
+    Failed(String),
 }
 
 impl Remote {
@@ -69,15 +66,8 @@ impl Remote {
     /// take `patience`, connecting included.
     #[must_use]
     pub fn new(dial: impl Dial, patience: Duration) -> Self {
-        Self {
-            shared: Arc::new(Shared {
-                dial: Box::new(dial),
-                client: Uuid::new_v4(),
-                patience,
-                dialed: Mutex::default(),
-                permits: Semaphore::new(MAX_IN_FLIGHT),
-            }),
-        }
+        let (dial, permits) = (Box::new(dial), Semaphore::new(MAX_IN_FLIGHT));
+        Self { shared: Arc::new(Shared { dial, client: Uuid::new_v4(), patience, dialed: Mutex::default(), permits }) }
     }
 }
 
@@ -91,21 +81,13 @@ impl Shared {
     }
 
     /// The reason, with the next step.
-    fn advice(&self, why: &str) -> String {
-        format!(
+    fn unavailable(&self, why: &str) -> ReadError {
+        let why = format!(
             "{why} (tried for {} ms). See that this process runs (`flexlog sequencer` with the name of the root), and is not \
              overloaded",
             self.patience.as_millis(),
-        )
-    }
-
-    fn unavailable(&self, why: &str) -> ReadError {
-        ReadError::Unavailable { what: self.what(), why: self.advice(why) }
-    }
-
-    /// As [`Shared::unavailable`], where there is no connection. A refusal brings its own advice.
-    fn unreachable(&self, NoLink { why, is_final }: NoLink) -> ReadError {
-        if is_final { ReadError::Unavailable { what: self.what(), why } } else { self.unavailable(&why) }
+        );
+        ReadError::Unavailable { what: self.what(), why }
     }
 
     /// The error for a reply that does not answer its request.
@@ -116,22 +98,21 @@ impl Shared {
     }
 
     /// The connection in use, or a new one.
-    async fn link(&self, deadline: Instant) -> Result<Arc<Link>, NoLink> {
-        let mut backoff = MIN_BACKOFF;
-        let mut last = NoLink { why: "it did not answer in time".to_owned(), is_final: false };
-        loop {
+    async fn link(&self, deadline: Instant) -> Result<Arc<Link>, ReadError> {
+        let mut last = "it did not answer in time".to_owned();
+        for pause in (0..).map(backoff) {
             match timeout_at(deadline, self.link_once()).await {
                 Ok(Ok(link)) => return Ok(link),
-                Ok(Err(refused @ NoLink { is_final: true, .. })) => return Err(refused),
-                Ok(Err(failed)) => last = failed,
-                Err(_) => return Err(last),
+                Ok(Err(NoLink::Refused(why))) => return Err(ReadError::Unavailable { what: self.what(), why }),
+                Ok(Err(NoLink::Failed(why))) => last = why,
+                Err(_) => break,
             }
-            if Instant::now() + backoff >= deadline {
-                return Err(last);
+            if Instant::now() + pause >= deadline {
+                break;
             }
-            sleep(backoff).await;
-            backoff = (2 * backoff).min(MAX_BACKOFF);
+            sleep(pause).await;
         }
+        Err(self.unavailable(&last))
     }
 
     async fn link_once(&self) -> Result<Arc<Link>, NoLink> {
@@ -142,38 +123,44 @@ impl Shared {
         }
         dialed.link = None;
         dialed.dials += 1;
-        let connection = self.dial.dial().await.map_err(|error| NoLink {
+        let connection = self.dial.dial().await.map_err(|error| match error {
             // The address and the advice are added later.
-            why: match &error {
-                ConnectError::Unreachable { source, .. } => source.to_string(),
-                error => error.to_string(),
-            },
-            is_final: matches!(error, ConnectError::Refused { .. }),
+            ConnectError::Unreachable { source, .. } => NoLink::Failed(source.to_string()),
+            ConnectError::Refused { .. } => NoLink::Refused(error.to_string()),
+            _ => NoLink::Failed(error.to_string()),
         })?;
         let link = Link::begin(connection, self.client, dialed.dials, self.patience).await;
-        let link = Arc::new(link.map_err(|error| NoLink { why: error.to_string(), is_final: false })?);
+        let link = Arc::new(link.map_err(|error| NoLink::Failed(error.to_string()))?);
         dialed.link = Some(Arc::clone(&link));
         Ok(link)
     }
 
-    async fn permit(&self, deadline: Instant) -> Result<SemaphorePermit<'_>, String> {
-        match timeout_at(deadline, self.permits.acquire()).await {
-            Ok(Ok(permit)) => Ok(permit),
-            // It is never closed.
-            Ok(Err(_)) | Err(_) => Err(format!("{MAX_IN_FLIGHT} requests are under way, and none was answered")),
-        }
+    async fn permit(&self, deadline: Instant) -> Result<SemaphorePermit<'_>, ReadError> {
+        // It is never closed.
+        let permit = timeout_at(deadline, self.permits.acquire()).await.ok().and_then(Result::ok);
+        permit
+            .ok_or_else(|| self.unavailable(&format!("{MAX_IN_FLIGHT} requests are under way, and none was answered")))
     }
 
-    /// Asks until there is an answer: for what may be asked twice.
-    async fn read(&self, question: Question) -> Result<(Arc<Link>, Reply), ReadError> {
+    /// Asks until there is an answer: for what may be asked twice. Returns the connection and the id that it came by.
+    async fn ask(&self, question: Question) -> Result<(Arc<Link>, u64, Reply), ReadError> {
         let deadline = self.deadline();
-        let _permit = self.permit(deadline).await.map_err(|why| self.unavailable(&why))?;
+        // Watches have a bound of their own.
+        let is_watch = matches!(question, Question::Watch { .. });
+        let _permit = if is_watch { None } else { Some(self.permit(deadline).await?) };
         loop {
-            let link = self.link(deadline).await.map_err(|failed| self.unreachable(failed))?;
-            match link.call(link.fresh_id(), question.clone(), deadline).await {
+            let link = self.link(deadline).await?;
+            let id = link.fresh_id();
+            match link.call(id, question.clone(), deadline).await {
                 Ok(Reply::NotRead(error)) => return Err(error),
-                Ok(reply) => return Ok((link, reply)),
-                Err(lost) if Instant::now() >= deadline => return Err(self.unavailable(&lost.why())),
+                Ok(reply) => return Ok((link, id, reply)),
+                Err(Lost::NotSent(why) | Lost::InDoubt(why)) if Instant::now() >= deadline => {
+                    if is_watch {
+                        // It may have been started all the same.
+                        link.notify(Question::Leave { watch: id });
+                    }
+                    return Err(self.unavailable(&why));
+                }
                 // The link is closed, so the next turn dials.
                 Err(_) => {}
             }
@@ -182,21 +169,9 @@ impl Shared {
 
     /// Starts a watch behind `after`.
     async fn watch(&self, after: Revision) -> Result<(Arc<Link>, u64), ReadError> {
-        let deadline = self.deadline();
-        loop {
-            let link = self.link(deadline).await.map_err(|failed| self.unreachable(failed))?;
-            let id = link.fresh_id();
-            match link.call(id, Question::Watch { after }, deadline).await {
-                Ok(Reply::Watching) => return Ok((link, id)),
-                Ok(Reply::NotRead(error)) => return Err(error),
-                Ok(reply) => return Err(self.unexpected(&link, &reply)),
-                Err(lost) if Instant::now() >= deadline => {
-                    // It may have been started all the same.
-                    link.notify(Question::Leave { watch: id });
-                    return Err(self.unavailable(&lost.why()));
-                }
-                Err(_) => {}
-            }
+        match self.ask(Question::Watch { after }).await? {
+            (link, id, Reply::Watching) => Ok((link, id)),
+            (link, _, other) => Err(self.unexpected(&link, &other)),
         }
     }
 }
@@ -208,37 +183,38 @@ impl Metadata for Remote {
     }
 
     async fn get(&self, key: &Key) -> Result<Option<Versioned>, ReadError> {
-        match self.shared.read(Question::Get(key.clone())).await? {
-            (_, Reply::Found(found)) => Ok(found),
-            (link, other) => Err(self.shared.unexpected(&link, &other)),
+        match self.shared.ask(Question::Get(key.clone())).await? {
+            (.., Reply::Found(found)) => Ok(found),
+            (link, _, other) => Err(self.shared.unexpected(&link, &other)),
         }
     }
 
     async fn list(&self, kind: Kind, after: Option<&Key>, limit: usize) -> Result<Page, ReadError> {
         let question = Question::List { kind, after: after.cloned(), limit: limit.min(MAX_PAGE) };
-        match self.shared.read(question).await? {
-            (_, Reply::Page(page)) => Ok(page),
-            (link, other) => Err(self.shared.unexpected(&link, &other)),
+        match self.shared.ask(question).await? {
+            (.., Reply::Page(page)) => Ok(page),
+            (link, _, other) => Err(self.shared.unexpected(&link, &other)),
         }
     }
 
     async fn commit(&self, transaction: Transaction) -> Result<Revision, CommitError> {
         transaction.check()?;
         let shared = &self.shared;
-        let unavailable = |why: &str| CommitError::Unavailable { what: shared.what(), why: shared.advice(why) };
         let unknown = |why: String| CommitError::Unknown {
             what: shared.what(),
             why: format!("{why}. Read what it was to change once {} answers again", shared.dial.address()),
         };
         let deadline = shared.deadline();
-        let _permit = shared.permit(deadline).await.map_err(|why| unavailable(&why))?;
+        let _permit = shared.permit(deadline).await.map_err(ReadError::of_commit)?;
         loop {
-            let link = shared.link(deadline).await.map_err(|failed| shared.unreachable(failed).of_commit())?;
+            let link = shared.link(deadline).await.map_err(ReadError::of_commit)?;
             match link.call(link.fresh_id(), Question::Commit(transaction.clone()), deadline).await {
                 Ok(Reply::Committed(revision)) => return Ok(revision),
                 Ok(Reply::NotCommitted(error)) => return Err(error),
                 Ok(reply) => return Err(unknown(shared.unexpected(&link, &reply).to_string())),
-                Err(Lost::NotSent(why)) if Instant::now() >= deadline => return Err(unavailable(&why)),
+                Err(Lost::NotSent(why)) if Instant::now() >= deadline => {
+                    return Err(shared.unavailable(&why).of_commit());
+                }
                 Err(Lost::NotSent(_)) => {}
                 Err(Lost::InDoubt(why)) => {
                     // Reads go by a connection that is made later, which begins behind this commit.
@@ -296,7 +272,7 @@ impl Watch for RemoteWatch {
                 self.asked = link.ask(link.fresh_id(), Question::Next { watch: *watch }).await.ok();
             }
             let reply = match &mut self.asked {
-                Some(asked) => link.answer(asked).await.ok(),
+                Some(asked) => asked.await.ok(),
                 None => None,
             };
             self.asked = None;
