@@ -103,11 +103,6 @@ impl fmt::Display for Key {
     }
 }
 
-/// The fact is not of the kind that was expected.
-#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("a record of another kind is stored there")]
-pub struct WrongKind;
-
 macro_rules! value {
     ($($variant:ident($record:ty)),+) => {
         $(
@@ -118,12 +113,13 @@ macro_rules! value {
             }
 
             impl TryFrom<Value> for $record {
-                type Error = WrongKind;
+                /// A fact of another kind.
+                type Error = Value;
 
-                fn try_from(value: Value) -> Result<Self, WrongKind> {
+                fn try_from(value: Value) -> Result<Self, Value> {
                     match value {
                         Value::$variant(record) => Ok(record),
-                        _ => Err(WrongKind),
+                        other => Err(other),
                     }
                 }
             }
@@ -201,6 +197,6 @@ mod tests {
         assert!(!value.belongs_under(&Key::Position(Position(1))));
         assert!(!value.belongs_under(&Key::Shard(ShardId(0))));
         assert_eq!(PositionRecord::try_from(value.clone()), Ok(root));
-        assert_eq!(Color::try_from(value), Err(WrongKind));
+        assert_eq!(Color::try_from(value.clone()), Err(value));
     }
 }

@@ -156,14 +156,6 @@ pub enum CommitError {
     },
 }
 
-impl CommitError {
-    /// Whether nothing was changed, for sure.
-    #[must_use]
-    pub fn is_certain(&self) -> bool {
-        !matches!(self, Self::Unknown { .. })
-    }
-}
-
 /// A store of the cluster's metadata.
 ///
 /// All methods are linearizable: one that starts after another has returned sees what that one saw or did.

@@ -263,11 +263,7 @@ impl ClusterRecord {
         }
     }
 
-    /// Checks the rules of this record.
-    ///
-    /// # Errors
-    /// The first rule that it breaks.
-    pub fn check(&self) -> Result<(), RecordError> {
+    pub(crate) fn check(&self) -> Result<(), RecordError> {
         FORMATS.check(self.format)?;
         from_one("the next epoch", self.next_epoch.0.into())?;
         from_one("the next color", self.next_color.0)?;
@@ -287,11 +283,7 @@ impl PositionRecord {
         Self { position, parent, name: name.to_owned(), address: address.to_owned(), holder: None, more: More::new() }
     }
 
-    /// Checks the rules of this record.
-    ///
-    /// # Errors
-    /// The first rule that it breaks.
-    pub fn check(&self) -> Result<(), RecordError> {
+    pub(crate) fn check(&self) -> Result<(), RecordError> {
         if self.parent == Some(self.position) {
             return Err(RecordError::OwnParent(self.position));
         }
@@ -302,13 +294,9 @@ impl PositionRecord {
             return Err(RecordError::Name { position: self.position, name: self.name.clone() });
         }
         address(&self.address)?;
-        match &self.holder {
-            Some(holder) => {
-                from_one("the holder's epoch", holder.epoch.0.into())?;
-                address(&holder.address)
-            }
-            None => Ok(()),
-        }
+        let Some(holder) = &self.holder else { return Ok(()) };
+        from_one("the holder's epoch", holder.epoch.0.into())?;
+        address(&holder.address)
     }
 }
 
@@ -319,10 +307,7 @@ impl ShardRecord {
     }
 
     /// Checks the rules of this record: views count from 1, their members ascend and are at least `min_view`.
-    ///
-    /// # Errors
-    /// The first rule that it breaks.
-    pub fn check(&self) -> Result<(), RecordError> {
+    pub(crate) fn check(&self) -> Result<(), RecordError> {
         from_one("the view number", self.view.number.0.into())?;
         from_one("min_view", self.min_view.into())?;
         let members = &self.view.members;
@@ -332,10 +317,7 @@ impl ShardRecord {
         if members.len() < self.min_view as usize || members.len() > MAX_VIEW_MEMBERS {
             return Err(RecordError::ViewSize { shard: self.shard, members: members.len(), min_view: self.min_view });
         }
-        match members.first() {
-            Some(lowest) => from_one("a member's replica id", lowest.0.into()),
-            None => Ok(()),
-        }
+        members.iter().try_for_each(|member| from_one("a member's replica id", member.0.into()))
     }
 
     /// The first view of a shard with these members, put in order.
@@ -352,11 +334,7 @@ impl ReplicaRecord {
         Self { replica, shard, addresses, store: StoreState::Fresh, more: More::new() }
     }
 
-    /// Checks the rules of this record.
-    ///
-    /// # Errors
-    /// The first rule that it breaks.
-    pub fn check(&self) -> Result<(), RecordError> {
+    pub(crate) fn check(&self) -> Result<(), RecordError> {
         from_one("the replica id", self.replica.0.into())?;
         if self.addresses.len() > MAX_ADDRESSES {
             return Err(RecordError::TooManyAddresses { replica: self.replica, count: self.addresses.len() });
@@ -382,10 +360,7 @@ impl ColorRecord {
     }
 
     /// Checks the rules of this record; its name was checked when it was made.
-    ///
-    /// # Errors
-    /// The first rule that it breaks.
-    pub fn check(&self) -> Result<(), RecordError> {
+    pub(crate) fn check(&self) -> Result<(), RecordError> {
         from_one("the color id", self.color.0)?;
         let fits = (1..=MAX_WIDTH).contains(&self.width) && self.shards.len() == self.width as usize;
         if !fits || !self.shards.is_sorted_by(|a, b| a < b) {

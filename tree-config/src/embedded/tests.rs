@@ -395,7 +395,6 @@ fn a_full_disk_refuses_and_the_store_goes_on() {
         worker.journal.fault = Some(Fault::Full(bytes));
         let refused = commit(&mut worker, vec![one.clone()]).remove(0);
         assert!(matches!(refused, Err(CommitError::Refused { .. })), "{refused:?}");
-        assert!(refused.unwrap_err().is_certain());
         assert_eq!(shared.readable().unwrap().state.len(), 0);
         assert_eq!(commit(&mut worker, vec![set("b", 2)]), [Ok(Revision(1))]);
         drop(worker);
@@ -413,7 +412,6 @@ fn after_a_failed_fdatasync_nothing_is_said_until_it_is_opened_again() {
     worker.journal.fault = Some(Fault::Sync);
     let answers = commit(&mut worker, vec![set("a", 2), set("b", 2).when(key("b"), Revision(1))]);
     assert!(matches!(answers[0], Err(CommitError::Unknown { .. })), "{answers:?}");
-    assert!(!answers[0].as_ref().unwrap_err().is_certain());
     // This one was not done, whatever became of the other.
     assert_eq!(answers[1], Err(CommitError::Conflict { key: key("b") }));
     // The old value may be wrong by now, so it is not shown either.

@@ -153,6 +153,11 @@ fn the_common_suite() {
     });
 }
 
+/// Whether nothing was changed, for sure.
+fn is_certain(error: &CommitError) -> bool {
+    !matches!(error, CommitError::Unknown { .. })
+}
+
 fn number(found: &Versioned) -> u64 {
     Color::try_from(found.value.clone()).unwrap().0
 }
@@ -199,7 +204,7 @@ fn killed_in_the_middle_it_keeps_what_it_answered_and_watches_go_on() {
         server.start_again().await;
 
         let found = number(&patient_get(&store, "n").await.unwrap());
-        let possible = if error.is_certain() { answered..=answered } else { answered..=answered + 1 };
+        let possible = if is_certain(&error) { answered..=answered } else { answered..=answered + 1 };
         assert!(possible.contains(&found), "{found} is there, {answered} were answered, then {error}");
         // The same watch tells all of it, over the break.
         for n in 1..=found {
@@ -323,7 +328,7 @@ fn another_format_is_refused_whatever_is_asked() {
             assert!(said.contains(&words) && said.contains(&server.endpoint()), "{said}");
         }
         let refused = store.commit(set("a", 2)).await.unwrap_err();
-        assert!(refused.is_certain() && refused.to_string().contains(&words), "{refused}");
+        assert!(is_certain(&refused) && refused.to_string().contains(&words), "{refused}");
         // A doubt does not write over it.
         drop(Doubt { shared: &store.shared, is_over: false });
         assert!(store.get(&key("a")).await.is_err());

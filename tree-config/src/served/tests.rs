@@ -311,7 +311,7 @@ fn a_commit_without_an_answer_is_in_doubt_and_nothing_is_read_before_it_is_over(
                 error => break error,
             }
         };
-        assert!(matches!(&error, CommitError::Unknown { .. }) && !error.is_certain(), "{error}");
+        assert!(matches!(&error, CommitError::Unknown { .. }), "{error}");
         assert!(error.to_string().contains("this process"), "{error}");
         // The store would answer; but the commit is still under way there.
         let error = remote.get(&key("a")).await.unwrap_err();
