@@ -74,7 +74,8 @@ pub fn check(files: &[SourceFile]) -> Vec<Finding> {
 }
 
 fn check_file(file: &SourceFile, findings: &mut Vec<Finding>) {
-    let tokens = tokens(&file.text);
+    // What is no Rust is found by `files::check`.
+    let tokens = tokens(&file.text).unwrap_or_default();
     for path in paths(&tokens) {
         if let Some((name, why)) = forbidden(&path) {
             findings.push(Finding::new(&file.path, path.line, format!("a protocol core must not use {name}: {why}")));

@@ -1,7 +1,7 @@
 //! What no file may hold, wherever it is.
 
 use crate::Finding;
-use crate::tokens::{Token, in_test_modules, tokens};
+use crate::tokens::{Token, starts_with, tokens};
 use crate::tree::SourceFile;
 
 /// Longer files are about more than one thing, unless a program wrote them.
@@ -25,7 +25,10 @@ pub fn check(files: &[SourceFile], allowed: Allowed<'_>) -> Vec<Finding> {
         check_paths(file, &mut findings);
         if file.path.ends_with(".rs") {
             check_length(file, &mut findings);
-            let code = tokens(&file.text);
+            let code = tokens(&file.text).unwrap_or_else(|error| {
+                findings.push(Finding::new(&file.path, error.span().start().line, "it is no Rust: mend it"));
+                Vec::new()
+            });
             check_unfinished(file, &code, &mut findings);
             check_sleep(file, &code, allowed, &mut findings);
             if check_unsafe(file, &code, allowed, &mut findings) {
@@ -65,9 +68,7 @@ fn check_unsafe(file: &SourceFile, code: &[Token], allowed: Allowed<'_>, finding
 }
 
 fn check_unfinished(file: &SourceFile, code: &[Token], findings: &mut Vec<Finding>) {
-    let is = |at: usize, words: &[&str]| {
-        code[at..].iter().map(|token| token.text.as_str()).take(words.len()).eq(words.iter().copied())
-    };
+    let is = |at: usize, words: &[&str]| starts_with(&code[at..], words);
     for (at, token) in code.iter().enumerate() {
         let what = if is(at, &["todo", "!"]) || is(at, &["unimplemented", "!"]) {
             "unfinished code is not kept: finish it, or refuse with an error"
@@ -89,10 +90,9 @@ fn check_sleep(file: &SourceFile, code: &[Token], allowed: Allowed<'_>, findings
     if allowed.sleeping_tests.iter().any(|(path, _)| *path == file.path) {
         return;
     }
-    let inside = in_test_modules(code);
-    for (at, token) in code.iter().enumerate() {
+    for token in code {
         let sleeps = matches!(token.text.as_str(), "sleep" | "sleep_ms" | "sleep_until");
-        if sleeps && (inside[at] || is_test_file(&file.path)) {
+        if sleeps && (token.in_tests || is_test_file(&file.path)) {
             let what = "a test must not sleep to wait for something: wait for the thing itself";
             findings.push(Finding::new(&file.path, token.line, what));
         }

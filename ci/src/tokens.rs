@@ -1,5 +1,7 @@
 //! Just enough of Rust's grammar to tell code from comments and strings, and to see which paths the code names.
 
+use proc_macro2::{Delimiter, LexError, Spacing, Span, TokenStream, TokenTree};
+
 /// A piece of code: an identifier, `::`, or any other single character.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Token {
@@ -7,6 +9,8 @@ pub struct Token {
     pub text: String,
     /// Its line, from 1.
     pub line: usize,
+    /// Whether it is inside of a `#[cfg(test)]` module.
+    pub in_tests: bool,
 }
 
 impl Token {
@@ -17,99 +21,54 @@ impl Token {
     }
 }
 
-/// The code of a file, without comments, strings, characters and lifetimes.
+/// The code of a file, without comments, literals and lifetimes. Doc comments are `#[doc =]`.
+///
+/// # Errors
+/// Brackets or quotes that do not close.
+pub fn tokens(text: &str) -> Result<Vec<Token>, LexError> {
+    let mut tokens = Vec::new();
+    flatten(text.parse()?, false, &mut tokens);
+    Ok(tokens)
+}
+
+fn flatten(code: TokenStream, in_tests: bool, tokens: &mut Vec<Token>) {
+    let token = |text: &str, span: Span| Token { text: text.to_owned(), line: span.start().line, in_tests };
+    // Where the item begins that the next token is of.
+    let mut item = tokens.len();
+    let mut code = code.into_iter().peekable();
+    while let Some(tree) = code.next() {
+        match tree {
+            TokenTree::Literal(_) => {}
+            TokenTree::Ident(word) => tokens.push(token(word.to_string().trim_start_matches("r#"), word.span())),
+            TokenTree::Punct(mark) if mark.as_char() == '\'' => drop(code.next()),
+            TokenTree::Punct(mark) => {
+                let is_open = mark.as_char() == ':' && mark.spacing() == Spacing::Joint;
+                let is_path = is_open && code.next_if(|next| next.to_string() == ":").is_some();
+                tokens.push(token(&if is_path { "::".to_owned() } else { mark.to_string() }, mark.span()));
+            }
+            TokenTree::Group(group) => {
+                let (open, close) = match group.delimiter() {
+                    Delimiter::Brace => ("{", "}"),
+                    Delimiter::Bracket => ("[", "]"),
+                    Delimiter::Parenthesis | Delimiter::None => ("(", ")"),
+                };
+                let has = |words| (item..tokens.len()).any(|at| starts_with(&tokens[at..], words));
+                let is_tests = open == "{" && has(&["mod"][..]) && has(&["[", "cfg", "(", "test", ")"][..]);
+                tokens.push(token(open, group.span_open()));
+                flatten(group.stream(), in_tests || is_tests, tokens);
+                tokens.push(token(close, group.span_close()));
+            }
+        }
+        if tokens.last().is_some_and(|last| last.text == ";" || last.text == "}") {
+            item = tokens.len();
+        }
+    }
+}
+
+/// Whether some code begins with these tokens.
 #[must_use]
-pub fn tokens(text: &str) -> Vec<Token> {
-    let chars: Vec<char> = text.chars().collect();
-    let (mut tokens, mut at, mut line) = (Vec::new(), 0, 1);
-    while let Some(&c) = chars.get(at) {
-        let start = at;
-        let next = chars.get(at + 1).copied();
-        match c {
-            '/' if next == Some('/') => at = find(&chars, at, |c| c == '\n'),
-            '/' if next == Some('*') => at = block_comment(&chars, at),
-            '"' => at = string(&chars, at),
-            '\'' => at = character_or_lifetime(&chars, at),
-            _ if c.is_alphabetic() || c == '_' => {
-                at = find(&chars, at, |c| !(c.is_alphanumeric() || c == '_'));
-                let word: String = chars[start..at].iter().collect();
-                match (word.as_str(), chars.get(at)) {
-                    ("r" | "br" | "cr", Some('"' | '#')) if raw_string(&chars, at).is_some() => {
-                        at = raw_string(&chars, at).unwrap_or(at);
-                    }
-                    ("b" | "c", Some('"')) => at = string(&chars, at),
-                    ("b", Some('\'')) => at = character_or_lifetime(&chars, at),
-                    ("r", Some('#')) => at += 1,
-                    _ => tokens.push(Token { text: word, line }),
-                }
-            }
-            ':' if next == Some(':') => {
-                at += 2;
-                tokens.push(Token { text: "::".to_owned(), line });
-            }
-            _ => {
-                at += 1;
-                if !c.is_whitespace() {
-                    tokens.push(Token { text: c.to_string(), line });
-                }
-            }
-        }
-        line += chars[start..at.min(chars.len())].iter().filter(|c| **c == '\n').count();
-    }
-    tokens
-}
-
-/// The first place from `at` on where `stop` holds, or the end.
-fn find(chars: &[char], at: usize, stop: impl Fn(char) -> bool) -> usize {
-    chars[at..].iter().position(|c| stop(*c)).map_or(chars.len(), |n| at + n)
-}
-
-fn block_comment(chars: &[char], mut at: usize) -> usize {
-    let mut depth = 0;
-    while at < chars.len() {
-        match chars[at..] {
-            ['/', '*', ..] => (depth, at) = (depth + 1, at + 2),
-            ['*', '/', ..] => (depth, at) = (depth - 1, at + 2),
-            _ => at += 1,
-        }
-        if depth == 0 {
-            break;
-        }
-    }
-    at
-}
-
-/// The end of the string whose quote is at `at`.
-fn string(chars: &[char], at: usize) -> usize {
-    let mut end = at + 1;
-    while let Some(c) = chars.get(end) {
-        match c {
-            '\\' => end += 2,
-            '"' => return end + 1,
-            _ => end += 1,
-        }
-    }
-    chars.len()
-}
-
-/// The end of the raw string whose `#`s or quote are at `at`; `None` where there is none.
-fn raw_string(chars: &[char], at: usize) -> Option<usize> {
-    let quote = find(chars, at, |c| c != '#');
-    let hashes = quote - at;
-    if chars.get(quote) != Some(&'"') {
-        return None;
-    }
-    let closes =
-        |end: usize| chars[end] == '"' && chars[end + 1..].iter().take(hashes).filter(|c| **c == '#').count() == hashes;
-    Some((quote + 1..chars.len()).find(|end| closes(*end)).map_or(chars.len(), |end| end + 1 + hashes))
-}
-
-fn character_or_lifetime(chars: &[char], at: usize) -> usize {
-    match chars[at + 1..] {
-        ['\\', ..] => find(chars, at + 3, |c| c == '\'') + 1,
-        [_, '\'', ..] => at + 3,
-        _ => find(chars, at + 1, |c| !(c.is_alphanumeric() || c == '_')),
-    }
+pub fn starts_with(code: &[Token], words: &[&str]) -> bool {
+    code.iter().map(|token| token.text.as_str()).take(words.len()).eq(words.iter().copied())
 }
 
 /// A path that the code names, groups taken apart: `use a::{b, c::d}` names `a::b` and `a::c::d`.
@@ -181,51 +140,16 @@ fn group(tokens: &[Token], mut at: usize, prefix: &[String], paths: &mut Vec<Pat
     at
 }
 
-/// For each token, whether it is in a `#[cfg(test)]` module.
-#[must_use]
-pub fn in_test_modules(tokens: &[Token]) -> Vec<bool> {
-    let mut inside = vec![false; tokens.len()];
-    let opening = ["#", "[", "cfg", "(", "test", ")", "]"];
-    let mut at = 0;
-    while at < tokens.len() {
-        if !tokens[at..].iter().map(|t| t.text.as_str()).take(opening.len()).eq(opening) {
-            at += 1;
-            continue;
-        }
-        let is_module = tokens[at..].iter().skip(opening.len()).take(3).any(|t| t.text == "mod");
-        let open = tokens[at..].iter().position(|t| t.text == "{" || t.text == ";").map(|n| at + n);
-        match open.filter(|open| is_module && tokens[*open].text == "{") {
-            Some(open) => {
-                let mut depth = 0;
-                while at < tokens.len() {
-                    inside[at] = true;
-                    match tokens[at].text.as_str() {
-                        "{" => depth += 1,
-                        "}" => depth -= 1,
-                        _ => {}
-                    }
-                    at += 1;
-                    if depth == 0 && at > open {
-                        break;
-                    }
-                }
-            }
-            None => at += opening.len(),
-        }
-    }
-    inside
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     fn words(text: &str) -> String {
-        tokens(text).into_iter().map(|token| token.text).collect::<Vec<_>>().join(" ")
+        tokens(text).unwrap().into_iter().map(|token| token.text).collect::<Vec<_>>().join(" ")
     }
 
     fn named(text: &str) -> Vec<String> {
-        paths(&tokens(text)).into_iter().map(|path| path.parts.join("::")).collect()
+        paths(&tokens(text).unwrap()).into_iter().map(|path| path.parts.join("::")).collect()
     }
 
     #[test]
@@ -235,13 +159,14 @@ mod tests {
         assert_eq!(words(r"a 'b' c '\'' d '\u{61}' e b'f' g"), "a c d e g");
         assert_eq!(words("fn f<'a>(x: &'a str) {}"), "fn f < > ( x : & str ) { }");
         assert_eq!(words("r#type"), "type");
-        assert_eq!(words("\"never closed"), "");
-        assert_eq!(words("/* never closed"), "");
+        assert!(tokens("\"never closed").is_err());
+        assert!(tokens("/* never closed").is_err());
     }
 
     #[test]
     fn lines_are_counted_through_comments_and_strings() {
-        let lines: Vec<usize> = tokens("a\n/*\n*/ b \"\n\" c\nd").into_iter().map(|token| token.line).collect();
+        let lines: Vec<usize> =
+            tokens("a\n/*\n*/ b \"\n\" c\nd").unwrap().into_iter().map(|token| token.line).collect();
         assert_eq!(lines, [1, 3, 4, 5]);
     }
 
@@ -257,10 +182,10 @@ mod tests {
 
     #[test]
     fn test_modules_are_seen_to_their_ends() {
-        let code = tokens("a #[cfg(test)] mod t { b { c } } d #[cfg(test)] use e; f {} #[cfg(test)] mod u; g {}");
-        let inside = in_test_modules(&code);
-        let seen: Vec<&str> =
-            code.iter().zip(&inside).filter(|(t, i)| **i && t.is_word()).map(|(t, _)| t.text.as_str()).collect();
-        assert_eq!(seen, ["cfg", "test", "mod", "t", "b", "c"]);
+        let code =
+            tokens("a #[cfg(test)] mod t { b { c } } d #[cfg(test)] use e; mod f { x } #[cfg(test)] mod u; g { y }")
+                .unwrap();
+        let seen: Vec<&str> = code.iter().filter(|t| t.in_tests && t.is_word()).map(|t| t.text.as_str()).collect();
+        assert_eq!(seen, ["b", "c"]);
     }
 }

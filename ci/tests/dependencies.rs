@@ -273,6 +273,7 @@ fn planted_faults_in_files_are_caught() {
         ("node/src/a.rs", "fn f() { unsafe { g() } }".to_owned()),
         ("node/src/a.rs", "unsafe impl Send for X {}".to_owned()),
         ("node/src/a.rs", "fn f() { todo!() }".to_owned()),
+        ("node/src/a.rs", "fn f() { todo!()".to_owned()),
         ("node/tests/a.rs", "fn f() { unimplemented!(\"later\") }".to_owned()),
         ("node/src/a.rs", "#[test]\n#[ignore]\nfn f() {}".to_owned()),
         ("node/src/a.rs", "#[ignore = \"slow\"]\nfn f() {}".to_owned()),
