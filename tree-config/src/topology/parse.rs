@@ -220,7 +220,9 @@ fn storage(all: &Section<'_>) -> Option<Storage> {
         section.report("segment", "segment must be a multiple of 4KiB from 8MiB to 1GiB: write segment = \"16MiB\"");
     }
     let area_limit = section.size("area_limit", "\"1GiB\"", bytes);
-    let least = limits::AREA_HEAD_BYTES + limits::MIN_AREA_SEGMENTS * segment.unwrap_or(limits::SEGMENT_BYTES);
+    // Capped, or a huge segment, which was reported, would overflow.
+    let segment_bytes = segment.unwrap_or(limits::SEGMENT_BYTES).min(MAX_AREA_BYTES);
+    let least = limits::AREA_HEAD_BYTES + limits::MIN_AREA_SEGMENTS * segment_bytes;
     if area_limit.is_some_and(|bytes| !(least..=MAX_AREA_BYTES).contains(&bytes)) {
         let (count, mib) = (limits::MIN_AREA_SEGMENTS, least.div_ceil(1 << 20));
         let message = format!(

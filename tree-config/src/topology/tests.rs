@@ -171,6 +171,7 @@ fn values_out_of_bounds_are_refused() {
     let storage = |line: &str| format!("{SMALL}[storage]\n{line}\n");
     one(&storage("high_mark = 100"), 11, &["high_mark is 100", "1 to 99"]);
     one(&storage("segment = \"1MiB\""), 11, &["segment", "from 8MiB to 1GiB"]);
+    one(&storage("segment = \"16000000TiB\""), 11, &["segment", "from 8MiB to 1GiB"]);
     one(&storage("segment = 8388609"), 11, &["multiple of 4KiB"]);
     one(&storage("device = \"pmem\""), 11, &["'pmem' is not known", "pmem2?", "device = \"file\""]);
     one(&with("\"h:1\"", "\"h:1\"\nlinger_micros = 10001"), 4, &["linger_micros is 10001", "0 to 10000"]);
