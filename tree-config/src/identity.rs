@@ -35,7 +35,7 @@ pub enum IdentityRefusal {
     /// The folder holds a new store, while the cluster knows an old one: it was wiped, or is the wrong folder.
     #[error(
         "replica {replica}: its folder holds a new store ({found}), but the cluster knows store {known}, opened {opened} \
-         times: the folder was wiped or is another one. It is a stranger and cannot come back as replica {replica}: put \
+         times: the folder was wiped or is another one, so it cannot serve as replica {replica}: put \
          the right folder back, or {GIVE_UP}"
     )]
     Wiped {
@@ -51,8 +51,8 @@ pub enum IdentityRefusal {
     /// The folder holds a store with a past of its own.
     #[error(
         "replica {replica}: its folder holds store {found} (opened {found_opened} times), but the cluster knows store \
-         {known} (opened {opened} times): the folder is another replica's. It is a stranger here: put the right folder \
-         back, or {GIVE_UP}"
+         {known} (opened {opened} times): the folder is another replica's, so it cannot serve as replica {replica}: put \
+         the right folder back, or {GIVE_UP}"
     )]
     OtherStore {
         /// The replica.
@@ -69,7 +69,7 @@ pub enum IdentityRefusal {
     /// The folder is the replica's as it once was.
     #[error(
         "replica {replica}: its folder holds store {store} as it was after {found_opened} openings, but the cluster has \
-         seen {opened}: it is an older image or a copy, and lacks what came since. It is a stranger and cannot come back \
+         seen {opened}: it is an older image or a copy and lacks what came since, so it cannot serve \
          as replica {replica}: put the newest folder back, or {GIVE_UP}"
     )]
     OlderImage {
@@ -85,8 +85,8 @@ pub enum IdentityRefusal {
     /// Another copy of the folder is being opened, or was when it stopped.
     #[error(
         "replica {replica}: an opening of store {store} is under way that this folder knows nothing of (opened {n} times; \
-         the cluster expects nonce {known}, the folder has {found}): the folder is a copy, and the other copy went on. It \
-         is a stranger and cannot come back as replica {replica}: start the other copy, or {GIVE_UP}"
+         the cluster expects nonce {known}, the folder has {found}): the folder is a copy and the other copy went on, so \
+         it cannot serve as replica {replica}: start the other copy, or {GIVE_UP}"
     )]
     CopiedFolder {
         /// The replica.
@@ -142,41 +142,22 @@ pub enum Step {
     Done,
 }
 
-/// The refusal of a store that is not the one known.
-fn stranger(replica: ReplicaId, found: StoreId, n: u64, known: StoreId, opened: u64) -> IdentityRefusal {
-    if n == 0 {
-        IdentityRefusal::Wiped { replica, found, known, opened }
-    } else {
-        IdentityRefusal::OtherStore { replica, found, found_opened: n, known, opened }
-    }
-}
-
 /// Judges step 2.
 ///
 /// # Errors
 /// Why the store is not the replica's.
 pub fn begin(replica: ReplicaId, known: &StoreState, seen: Opening) -> Result<Step, IdentityRefusal> {
     let Opening { store, n, nonce } = seen;
-    let write = Ok(Step::Write(StoreState::Opening { store, n, nonce }));
-    let behind = |opened| IdentityRefusal::MetadataBehind { replica, store, found_opened: n, opened };
-    let older = |opened| IdentityRefusal::OlderImage { replica, store, found_opened: n, opened };
+    let before = StoreState::Opened { store, n };
+    let after = StoreState::Opening { store, n, nonce };
     match *known {
-        StoreState::Fresh if n == 0 => write,
-        StoreState::Fresh => Err(behind(0)),
-        StoreState::Opened { store: s, n: m } if s != store => Err(stranger(replica, store, n, s, m)),
-        StoreState::Opening { store: s, n: m, .. } if s != store => Err(stranger(replica, store, n, s, m)),
-        StoreState::Opened { n: m, .. } if n == m => write,
-        StoreState::Opened { n: m, .. } if n < m => Err(older(m)),
-        StoreState::Opened { n: m, .. } => Err(behind(m)),
-        StoreState::Opening { n: m, nonce: k, .. } if n == m && nonce == k => Ok(Step::Done),
-        StoreState::Opening { n: m, nonce: k, .. } if n == m => {
-            Err(IdentityRefusal::CopiedFolder { replica, store, n, found: nonce, known: k })
+        StoreState::Fresh if n == 0 => Ok(Step::Write(after)),
+        state if state == before => Ok(Step::Write(after)),
+        state if state == after => Ok(Step::Done),
+        StoreState::Opening { store: s, n: m, nonce } if s == store && m.checked_add(1) == Some(n) => {
+            Err(IdentityRefusal::Unfinished { replica, store, n: m, nonce })
         }
-        StoreState::Opening { n: m, .. } if n < m => Err(older(m.saturating_add(1))),
-        StoreState::Opening { n: m, nonce: k, .. } if m.checked_add(1) == Some(n) => {
-            Err(IdentityRefusal::Unfinished { replica, store, n: m, nonce: k })
-        }
-        StoreState::Opening { n: m, .. } => Err(behind(m)),
+        state => Err(refusal(replica, state, seen, n)),
     }
 }
 
@@ -187,23 +168,38 @@ pub fn begin(replica: ReplicaId, known: &StoreState, seen: Opening) -> Result<St
 pub fn finish(replica: ReplicaId, known: &StoreState, seen: Opening) -> Result<Step, IdentityRefusal> {
     let Opening { store, n, nonce } = seen;
     let reached = n.saturating_add(1);
-    let behind = |opened| IdentityRefusal::MetadataBehind { replica, store, found_opened: reached, opened };
-    let older = |opened| IdentityRefusal::OlderImage { replica, store, found_opened: reached, opened };
+    let before = StoreState::Opening { store, n, nonce };
+    let after = StoreState::Opened { store, n: reached };
     match *known {
-        StoreState::Fresh => Err(behind(0)),
-        StoreState::Opened { store: s, n: m } if s != store => Err(stranger(replica, store, reached, s, m)),
-        StoreState::Opening { store: s, n: m, .. } if s != store => Err(stranger(replica, store, reached, s, m)),
-        StoreState::Opened { n: m, .. } if m == reached => Ok(Step::Done),
-        StoreState::Opened { n: m, .. } if m > reached => Err(older(m)),
-        StoreState::Opened { n: m, .. } => Err(behind(m)),
-        StoreState::Opening { n: m, nonce: k, .. } if m == n && k == nonce => {
-            Ok(Step::Write(StoreState::Opened { store, n: reached }))
+        state if state == before => Ok(Step::Write(after)),
+        state if state == after => Ok(Step::Done),
+        state => Err(refusal(replica, state, seen, reached)),
+    }
+}
+
+/// Why a store that counts `found_opened` openings does not fit what the metadata knows.
+fn refusal(replica: ReplicaId, known: StoreState, seen: Opening, found_opened: u64) -> IdentityRefusal {
+    let Opening { store, n, nonce } = seen;
+    let behind = |opened| IdentityRefusal::MetadataBehind { replica, store, found_opened, opened };
+    let older = |opened| IdentityRefusal::OlderImage { replica, store, found_opened, opened };
+    let (StoreState::Opened { store: expected, n: opened } | StoreState::Opening { store: expected, n: opened, .. }) =
+        known
+    else {
+        return behind(0);
+    };
+    match known {
+        _ if expected != store && found_opened == 0 => {
+            IdentityRefusal::Wiped { replica, found: store, known: expected, opened }
         }
-        StoreState::Opening { n: m, nonce: k, .. } if m == n => {
-            Err(IdentityRefusal::CopiedFolder { replica, store, n, found: nonce, known: k })
+        _ if expected != store => {
+            IdentityRefusal::OtherStore { replica, found: store, found_opened, known: expected, opened }
         }
-        StoreState::Opening { n: m, .. } if m > n => Err(older(m.saturating_add(1))),
-        StoreState::Opening { n: m, .. } => Err(behind(m)),
+        StoreState::Opened { .. } if opened > found_opened => older(opened),
+        StoreState::Opening { .. } if opened > n => older(opened.saturating_add(1)),
+        StoreState::Opening { nonce: known, .. } if opened == n => {
+            IdentityRefusal::CopiedFolder { replica, store, n, found: nonce, known }
+        }
+        _ => behind(opened),
     }
 }
 
@@ -245,16 +241,17 @@ mod tests {
     }
 
     #[test]
-    fn a_wiped_folder_is_a_stranger() {
+    fn a_wiped_folder_is_refused() {
         let refusal = begin(REPLICA, &opened(4), seen(9, 0, 7)).unwrap_err();
         assert_eq!(refusal, IdentityRefusal::Wiped { replica: REPLICA, found: id(9), known: id(1), opened: 4 });
         let text = refusal.to_string();
-        assert!(text.contains("replica 2") && text.contains("opened 4 times") && text.contains("stranger"), "{text}");
+        assert!(text.contains("replica 2") && text.contains("opened 4 times"), "{text}");
+        assert!(text.contains("cannot serve as replica 2: put the right folder back"), "{text}");
         assert!(matches!(begin(REPLICA, &opening(4, 1), seen(9, 0, 7)), Err(IdentityRefusal::Wiped { .. })));
     }
 
     #[test]
-    fn another_replicas_folder_is_a_stranger() {
+    fn another_replicas_folder_is_refused() {
         assert!(matches!(
             begin(REPLICA, &opened(4), seen(9, 3, 7)),
             Err(IdentityRefusal::OtherStore { found_opened: 3, opened: 4, .. })
@@ -263,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn an_older_image_is_a_stranger() {
+    fn an_older_image_is_refused() {
         assert!(matches!(
             begin(REPLICA, &opened(4), seen(1, 3, 7)),
             Err(IdentityRefusal::OlderImage { found_opened: 3, opened: 4, .. })
@@ -278,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn a_copied_folder_is_a_stranger_once_the_other_copy_went_on() {
+    fn a_copied_folder_is_refused_once_the_other_copy_went_on() {
         let expected =
             IdentityRefusal::CopiedFolder { replica: REPLICA, store: id(1), n: 4, found: nonce(8), known: nonce(7) };
         assert_eq!(begin(REPLICA, &opening(4, 7), seen(1, 4, 8)), Err(expected.clone()));

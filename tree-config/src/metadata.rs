@@ -156,14 +156,6 @@ pub enum CommitError {
     },
 }
 
-impl CommitError {
-    /// Whether nothing was changed, for sure.
-    #[must_use]
-    pub fn is_certain(&self) -> bool {
-        !matches!(self, Self::Unknown { .. })
-    }
-}
-
 /// A store of the cluster's metadata.
 ///
 /// All methods are linearizable: one that starts after another has returned sees what that one saw or did.
@@ -212,6 +204,12 @@ pub trait Metadata: Send + Sync {
 
     /// Tells the store's server, where there is one, that the store knows less than it did. It may stop answering then.
     async fn dispute(&self) {}
+}
+
+/// The pause after a failure that `tries` others came before: 20 ms at first, twice as long each time, at most 500 ms.
+#[cfg(any(feature = "etcd", feature = "served"))]
+pub(crate) fn backoff(tries: u32) -> std::time::Duration {
+    std::time::Duration::from_millis((20 << tries.min(8)).min(500))
 }
 
 /// The most entries of a [`Page`].

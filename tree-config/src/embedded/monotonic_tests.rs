@@ -9,7 +9,7 @@ use proptest::prelude::*;
 use tempfile::TempDir;
 use uuid::Uuid;
 
-use crate::conformance::{self, Factory, Fixture};
+use crate::conformance::{self, Fixture};
 use crate::metadata::{CommitError, Page, ReadError, Revision, Versioned, Watch};
 use crate::operations::{self, Layout, OperationError, Placement};
 use crate::{ColorName, Embedded, Key, Kind, Metadata, Monotonic, Transaction};
@@ -65,21 +65,16 @@ impl Fixture for Kept {
     }
 }
 
-struct Folders;
-
-#[async_trait]
-impl Factory for Folders {
-    async fn create(&self) -> Box<dyn Fixture> {
-        let (folder, behind) = (tempfile::tempdir().unwrap(), Arc::new(Behind(Mutex::default())));
-        behind.open(folder.path());
-        let store = Monotonic::new(Arc::clone(&behind) as Arc<dyn Metadata>, "put it back".to_owned());
-        Box::new(Kept { _folder: folder, store, behind })
-    }
+async fn kept() -> Kept {
+    let (folder, behind) = (tempfile::tempdir().unwrap(), Arc::new(Behind(Mutex::default())));
+    behind.open(folder.path());
+    let store = Monotonic::new(Arc::clone(&behind) as Arc<dyn Metadata>, "put it back".to_owned());
+    Kept { _folder: folder, store, behind }
 }
 
 #[tokio::test]
 async fn the_common_suite() {
-    conformance::all(&Folders).await;
+    conformance::all(kept).await;
 }
 
 async fn create(store: &dyn Metadata, name: &str) -> Result<(), OperationError> {
@@ -114,7 +109,7 @@ async fn what_went_back_is_asked_nothing_until_it_is_the_newest_again() {
     ] {
         behind.open(folder.path());
         // Claims move it on, so that its revisions alone say nothing.
-        let claimed = operations::claim(&*behind.now(), Position(0), Uuid::new_v4(), "").await;
+        let claimed = conformance::claim(&*behind.now(), Position(0), Uuid::new_v4(), "").await;
         assert_eq!(claimed.is_ok(), folder.path() != empty.path());
         let error = create(&store, "invoices").await.unwrap_err().to_string();
         assert!(error.contains(says) && error.contains("put the newest copy back"), "{error}");
@@ -141,7 +136,7 @@ async fn a_watch_tells_nothing_of_another_history() {
     behind.open(older.path());
     let mut watched = store.watch(revision).await.unwrap();
     for name in ["a", "b"] {
-        operations::claim(&*behind, Position(0), Uuid::new_v4(), name).await.unwrap();
+        conformance::claim(&*behind, Position(0), Uuid::new_v4(), name).await.unwrap();
     }
     let told = watched.next().await.unwrap_err().to_string();
     assert!(told.contains("it knows 0 colors, and knew 1"), "{told}");
@@ -193,7 +188,7 @@ fn create_and_go_back(acts: Vec<Act>) -> Result<(), TestCaseError> {
         let mut processes = [process(), process(), process()];
         behind.open(folder.path());
         operations::create_cluster(&*behind, ClusterId(Uuid::new_v4()), &Layout::single(3, 2)).await.unwrap();
-        operations::claim(&*behind, Position(0), Uuid::new_v4(), "").await.unwrap();
+        conformance::claim(&*behind, Position(0), Uuid::new_v4(), "").await.unwrap();
         let journal = || std::fs::read(folder.path().join("journal")).unwrap();
         let mut copies = vec![(journal(), 0)];
         let mut given = std::collections::BTreeSet::new();
@@ -221,7 +216,7 @@ fn create_and_go_back(acts: Vec<Act>) -> Result<(), TestCaseError> {
                     std::fs::write(folder.path().join("journal"), copy).unwrap();
                     behind.open(folder.path());
                     count = *colors;
-                    operations::claim(&*behind, Position(0), Uuid::new_v4(), "").await.unwrap();
+                    conformance::claim(&*behind, Position(0), Uuid::new_v4(), "").await.unwrap();
                 }
             }
         }

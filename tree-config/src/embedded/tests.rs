@@ -5,17 +5,18 @@ use std::fs;
 use std::path::Path;
 
 use flexlog_protocol::checksum::crc32c;
-use flexlog_protocol::{ClusterId, Color, Epoch, Position};
+use flexlog_protocol::{ClusterId, Color, Epoch, Position, ShardId};
 use proptest::prelude::*;
 use tempfile::TempDir;
 use uuid::Uuid;
 
 use super::journal::Fault;
 use super::*;
-use crate::conformance::{self, Factory, Fixture, join};
+use crate::conformance::{self, Fixture, join, key, set};
 use crate::key::Value;
 use crate::operations::{self, Layout, Placement};
-use crate::record::{Holder, PositionRecord};
+use crate::record::{ClusterRecord, ColorRecord, Holder, PositionRecord};
+use crate::transaction::MAX_OPERATIONS;
 use crate::{ColorName, TransactionError};
 
 struct Kept {
@@ -35,15 +36,10 @@ impl Fixture for Kept {
     }
 }
 
-struct Folders;
-
-#[async_trait]
-impl Factory for Folders {
-    async fn create(&self) -> Box<dyn Fixture> {
-        let folder = tempfile::tempdir().unwrap();
-        let store = Some(Embedded::open(folder.path()).unwrap());
-        Box::new(Kept { folder, store })
-    }
+async fn kept() -> Kept {
+    let folder = tempfile::tempdir().unwrap();
+    let store = Some(Embedded::open(folder.path()).unwrap());
+    Kept { folder, store }
 }
 
 fn block_on<T>(future: impl Future<Output = T>) -> T {
@@ -52,15 +48,7 @@ fn block_on<T>(future: impl Future<Output = T>) -> T {
 
 #[test]
 fn the_common_suite() {
-    block_on(conformance::all(&Folders));
-}
-
-fn key(text: &str) -> Key {
-    Key::ColorName(ColorName::new(text).unwrap())
-}
-
-fn set(text: &str, n: u64) -> Transaction {
-    Transaction::new().put(key(text), Color(n))
+    block_on(conformance::all(kept));
 }
 
 /// What a store holds: numbers and their versions, by name.
@@ -118,13 +106,13 @@ fn a_crash_at_any_byte_of_a_transaction_leaves_all_of_it_or_nothing() {
             _ => (&one, lengths[1]),
         };
         assert_eq!(contents(&store), *expected, "cut at {end}");
-        assert_eq!(store.dropped_bytes(), (end - good) as u64, "cut at {end}");
+        assert_eq!(journal_of(folder.path()), journal[..good], "cut at {end}");
         // It goes on as if nothing had been, and what it writes then is kept.
         block_on(store.commit(set("z", 9).when_absent(key("z")))).unwrap();
-        let expected = contents(&store);
+        let expected = (contents(&store), journal_of(folder.path()));
         drop(store);
         let store = Embedded::open(folder.path()).unwrap();
-        assert_eq!((contents(&store), store.dropped_bytes()), (expected, 0), "cut at {end}");
+        assert_eq!((contents(&store), journal_of(folder.path())), expected, "cut at {end}");
     }
 }
 
@@ -329,14 +317,9 @@ fn a_journal_is_replaced_when_most_of_it_is_history() {
 
 /// A store whose thread is the test.
 fn by_hand(folder: &Path) -> (Worker, Arc<Shared>) {
-    let folder = Folder::lock(folder).unwrap();
-    let (journal, state, _) = folder.open_journal().unwrap();
-    let shared = Arc::new(Shared {
-        path: folder.path().to_owned(),
-        inner: RwLock::new(Inner { state, history: VecDeque::new(), stopped: None }),
-        wake: watch::Sender::new(()),
-    });
-    (Worker::new(folder, journal, Arc::clone(&shared)), shared)
+    let worker = Worker::open(folder).unwrap();
+    let shared = Arc::clone(&worker.shared);
+    (worker, shared)
 }
 
 /// Commits all of these with one wait for the disk.
@@ -357,7 +340,7 @@ fn a_new_journal_that_was_not_put_in_place_means_nothing() {
     let folder = tempfile::tempdir().unwrap();
     let (mut worker, shared) = by_hand(folder.path());
     commit(&mut worker, vec![set("a", 1)]).remove(0).unwrap();
-    worker.folder().write_next(&shared.read().state).unwrap();
+    worker.folder.write_next(&shared.read().state).unwrap();
     // The crash comes here, or after any byte of the new journal.
     let next = fs::read(folder.path().join("journal.new")).unwrap();
     drop(worker);
@@ -412,7 +395,6 @@ fn a_full_disk_refuses_and_the_store_goes_on() {
         worker.journal.fault = Some(Fault::Full(bytes));
         let refused = commit(&mut worker, vec![one.clone()]).remove(0);
         assert!(matches!(refused, Err(CommitError::Refused { .. })), "{refused:?}");
-        assert!(refused.unwrap_err().is_certain());
         assert_eq!(shared.readable().unwrap().state.len(), 0);
         assert_eq!(commit(&mut worker, vec![set("b", 2)]), [Ok(Revision(1))]);
         drop(worker);
@@ -430,7 +412,6 @@ fn after_a_failed_fdatasync_nothing_is_said_until_it_is_opened_again() {
     worker.journal.fault = Some(Fault::Sync);
     let answers = commit(&mut worker, vec![set("a", 2), set("b", 2).when(key("b"), Revision(1))]);
     assert!(matches!(answers[0], Err(CommitError::Unknown { .. })), "{answers:?}");
-    assert!(!answers[0].as_ref().unwrap_err().is_certain());
     // This one was not done, whatever became of the other.
     assert_eq!(answers[1], Err(CommitError::Conflict { key: key("b") }));
     // The old value may be wrong by now, so it is not shown either.
@@ -491,9 +472,9 @@ fn metadata_that_went_back_gives_no_id_again() {
         let folder = tempfile::tempdir().unwrap();
         let open = || Embedded::open(folder.path()).unwrap();
         let claim = async |store: &Embedded| {
-            operations::claim(store, Position(0), Uuid::new_v4(), "").await.unwrap();
+            conformance::claim(store, Position(0), Uuid::new_v4(), "").await.unwrap();
         };
-        let place = Placement { owner: Position(0), shards: vec![flexlog_protocol::ShardId(1)] };
+        let place = Placement { owner: Position(0), shards: vec![ShardId(1)] };
         let create = async |store: &Embedded, name: &str| {
             operations::create_color(store, &ColorName::new(name).unwrap(), &place).await.unwrap().color
         };
@@ -524,14 +505,25 @@ fn a_hundred_thousand_colors() {
         let folder = tempfile::tempdir().unwrap();
         let store = Embedded::open(folder.path()).unwrap();
         let id = ClusterId(Uuid::from_u128(1));
-        operations::create_cluster(&store, id, &Layout::single(3, 2)).await.unwrap();
-        let names: Vec<ColorName> = (0..100_000).map(|i| ColorName::new(format!("color/{i}")).unwrap()).collect();
-        let place = Placement { owner: Position(0), shards: vec![flexlog_protocol::ShardId(1)] };
-        let records = operations::create_colors(&store, &names, &place).await.unwrap();
-        assert_eq!(records.last().unwrap().color, Color(100_000));
+        let cluster = operations::create_cluster(&store, id, &Layout::single(3, 2)).await.unwrap();
+        let record = |i| ColorRecord::new(Color(i), ColorName::new(format!("color/{i}")).unwrap(), vec![ShardId(1)]);
+        let records: Vec<ColorRecord> = (1..100_000).map(record).collect();
+        // Many in a transaction: one each would wait for the disk too often.
+        for part in records.chunks(MAX_OPERATIONS / 2) {
+            let both = |all: Transaction, record: &ColorRecord| {
+                all.put(Key::ColorName(record.name.clone()), record.color).put(Key::Color(record.color), record.clone())
+            };
+            store.commit(part.iter().fold(Transaction::new(), both)).await.unwrap();
+        }
+        let counted = ClusterRecord { next_color: Color(100_000), ..cluster };
+        store.commit(Transaction::new().put(Key::Cluster, counted)).await.unwrap();
+        let (last, place) = (record(100_000), Placement { owner: Position(0), shards: vec![ShardId(1)] });
+        assert_eq!(operations::create_color(&store, &last.name, &place).await.as_ref(), Ok(&last));
         drop(store);
         let store = Embedded::open(folder.path()).unwrap();
-        assert_eq!(operations::find_color(&store, &names[99_999]).await.unwrap().as_ref(), records.last());
+        for record in [&records[0], &last] {
+            assert_eq!(operations::find_color(&store, &record.name).await.unwrap().as_ref(), Some(record));
+        }
     });
 }
 

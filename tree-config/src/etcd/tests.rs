@@ -10,8 +10,8 @@ use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
 use tempfile::TempDir;
 
 use super::*;
-use crate::conformance::{self, Factory, Fixture};
-use crate::{ColorName, Event};
+use crate::Event;
+use crate::conformance::{self, Fixture, key, set};
 
 /// An etcd of one member. Killed when dropped.
 struct Server {
@@ -140,31 +140,22 @@ impl Fixture for Kept {
     }
 }
 
-/// A prefix of its own for each.
-struct Prefixes<'a>(&'a Server, AtomicU64);
-
-#[async_trait]
-impl Factory for Prefixes<'_> {
-    async fn create(&self) -> Box<dyn Fixture> {
-        let options = self.0.options(&format!("flexlog/{}", self.1.fetch_add(1, Ordering::SeqCst)));
-        Box::new(Kept { store: Etcd::open(options.clone()).await.unwrap(), options })
-    }
-}
-
 #[test]
 fn the_common_suite() {
     with_etcd(async {
         let server = Server::start().await;
-        conformance::all(&Prefixes(&server, AtomicU64::new(0))).await;
+        let prefixes = AtomicU64::new(0);
+        let kept = async || {
+            let options = server.options(&format!("flexlog/{}", prefixes.fetch_add(1, Ordering::SeqCst)));
+            Kept { store: Etcd::open(options.clone()).await.unwrap(), options }
+        };
+        conformance::all(kept).await;
     });
 }
 
-fn key(text: &str) -> Key {
-    Key::ColorName(ColorName::new(text).unwrap())
-}
-
-fn set(text: &str, n: u64) -> Transaction {
-    Transaction::new().put(key(text), Color(n))
+/// Whether nothing was changed, for sure.
+fn is_certain(error: &CommitError) -> bool {
+    !matches!(error, CommitError::Unknown { .. })
 }
 
 fn number(found: &Versioned) -> u64 {
@@ -213,7 +204,7 @@ fn killed_in_the_middle_it_keeps_what_it_answered_and_watches_go_on() {
         server.start_again().await;
 
         let found = number(&patient_get(&store, "n").await.unwrap());
-        let possible = if error.is_certain() { answered..=answered } else { answered..=answered + 1 };
+        let possible = if is_certain(&error) { answered..=answered } else { answered..=answered + 1 };
         assert!(possible.contains(&found), "{found} is there, {answered} were answered, then {error}");
         // The same watch tells all of it, over the break.
         for n in 1..=found {
@@ -337,7 +328,7 @@ fn another_format_is_refused_whatever_is_asked() {
             assert!(said.contains(&words) && said.contains(&server.endpoint()), "{said}");
         }
         let refused = store.commit(set("a", 2)).await.unwrap_err();
-        assert!(refused.is_certain() && refused.to_string().contains(&words), "{refused}");
+        assert!(is_certain(&refused) && refused.to_string().contains(&words), "{refused}");
         // A doubt does not write over it.
         drop(Doubt { shared: &store.shared, is_over: false });
         assert!(store.get(&key("a")).await.is_err());
