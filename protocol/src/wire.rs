@@ -17,29 +17,25 @@ mod convert;
 
 mod answer;
 mod append;
-mod filter;
+mod auxiliary;
 mod hello;
 mod link;
 mod node;
 mod note;
 mod request;
 mod scan;
-mod spent;
 mod status;
 mod values;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use crate::api::{Answer, Request};
 use crate::limits::MAX_FRAME_BYTES;
 use crate::record::RecordError;
 use crate::version::Versions;
 
-pub use answer::{decode_answers, encode_answers};
 pub use hello::{decode_hello, decode_welcome, encode_hello, encode_welcome, mismatch, not_a_client};
 pub use link::{LinkFrame, MAX_PEER_NAME_BYTES, Parcel};
 pub use node::{decode_node_messages, encode_node_messages};
-pub use request::{decode_requests, encode_requests};
 
 /// The versions of the protocol that this crate speaks. A connection has the newest that both sides know: it is in the
 /// peer's decoded hello ([`Hello::version`](crate::api::Hello::version)). What only some of them have is sent where
@@ -131,26 +127,6 @@ pub trait Message: Sized + Send + 'static {
     fn decode(frame: Bytes, into: &mut Vec<Self>) -> Result<(), WireError>;
 }
 
-impl Message for Request {
-    fn encode(batch: &[Self], out: &mut BytesMut) -> Result<(), WireError> {
-        encode_requests(batch, out)
-    }
-
-    fn decode(frame: Bytes, into: &mut Vec<Self>) -> Result<(), WireError> {
-        request::decode_into(&frame, into)
-    }
-}
-
-impl Message for Answer {
-    fn encode(batch: &[Self], out: &mut BytesMut) -> Result<(), WireError> {
-        encode_answers(batch, out)
-    }
-
-    fn decode(frame: Bytes, into: &mut Vec<Self>) -> Result<(), WireError> {
-        answer::decode_into(frame, into)
-    }
-}
-
 /// Takes one frame, its header off, from the front of `buffer`; `None` while it is not there as a whole.
 ///
 /// # Errors
@@ -231,7 +207,7 @@ impl<'a> Frames<'a> {
 
     /// A message whose encoding, `len` bytes, `write` puts at the end of the buffer.
     fn message(&mut self, len: usize, write: impl FnOnce(&mut BytesMut)) -> Result<(), WireError> {
-        let with_key = 1 + scan::varint_len(len as u64) + len;
+        let with_key = scan::field_bytes_len(len);
         if with_key > MAX_FRAME_BYTES {
             self.discard();
             return Err(WireError::MessageTooLarge { bytes: len });
@@ -249,8 +225,7 @@ impl<'a> Frames<'a> {
             (start, 0)
         });
         self.open = Some((start, count + 1));
-        self.out.put_u8(scan::key_len(1));
-        scan::put_varint(self.out, len as u64);
+        scan::put_field_head(self.out, 1, len);
         let body = self.out.len();
         write(self.out);
         debug_assert_eq!(self.out.len() - body, len, "a message has the length that it announced");

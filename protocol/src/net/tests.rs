@@ -276,7 +276,8 @@ async fn offend(bytes: &[u8], end: bool) -> (WireError, String) {
     stream.read_to_end(&mut said).await.unwrap();
     drop(stream);
     closing.await.unwrap();
-    let answers = wire::decode_answers(said[4..].to_vec().into()).unwrap();
+    let mut answers = Vec::new();
+    <Answer as wire::Message>::decode(said[4..].to_vec().into(), &mut answers).unwrap();
     let [Answer::Closing { reason }] = answers.as_slice() else { panic!("{answers:?}") };
     (source, reason.clone())
 }

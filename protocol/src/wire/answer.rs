@@ -6,31 +6,41 @@ use prost::Message as _;
 use super::convert::{Wire, ensure};
 use super::proto::{self, answer::Kind};
 use super::values::{ascend_below, check_assign};
-use super::{Frames, MAX_MEMBERS, MAX_MESSAGES_PER_FRAME, TARGET_FRAME_BYTES, WireError, for_each_message, scan};
+use super::{
+    Frames, MAX_MEMBERS, MAX_MESSAGES_PER_FRAME, Message, TARGET_FRAME_BYTES, WireError, for_each_message, scan,
+};
 use crate::api::{Answer, AppendRefusal, Appended, ColorInfo, Failure, Retention, ShardInfo};
 use crate::entry::Assign;
 use crate::ids::{SeqNum, Token};
 use crate::record::Record;
 
-/// Puts answers, as one or several whole frames, at the end of `out`. Large deliveries are split.
-///
-/// # Errors
-/// `MessageTooLarge`; `out` is then as it was.
-pub fn encode_answers(answers: &[Answer], out: &mut BytesMut) -> Result<(), WireError> {
-    let mut frames = Frames::new(out);
-    let mut put = |(id, kind)| frames.put(&proto::Answer { id, kind: Some(kind) });
-    for answer in answers {
-        if let Answer::Delivered { id, records, upto } = answer {
-            for (records, upto) in deliveries(records, *upto) {
-                let records = records.iter().map(Wire::to_wire).collect();
-                put((*id, Kind::Delivered(proto::Delivered { records, upto: upto.to_raw() })))?;
+impl Message for Answer {
+    /// Large deliveries are split.
+    fn encode(answers: &[Self], out: &mut BytesMut) -> Result<(), WireError> {
+        let mut frames = Frames::new(out);
+        let mut put = |(id, kind)| frames.put(&proto::Answer { id, kind: Some(kind) });
+        for answer in answers {
+            if let Self::Delivered { id, records, upto } = answer {
+                for (records, upto) in deliveries(records, *upto) {
+                    let records = records.iter().map(Wire::to_wire).collect();
+                    put((*id, Kind::Delivered(proto::Delivered { records, upto: upto.to_raw() })))?;
+                }
+            } else {
+                put(answer.to_wire())?;
             }
-        } else {
-            put(answer.to_wire())?;
         }
+        frames.close();
+        Ok(())
     }
-    frames.close();
-    Ok(())
+
+    fn decode(frame: Bytes, into: &mut Vec<Self>) -> Result<(), WireError> {
+        for_each_message(&frame, MAX_MESSAGES_PER_FRAME, |message| {
+            let proto::Answer { id, kind } = proto::Answer::decode(scan::share(&frame, message))?;
+            let kind = kind.ok_or(WireError::Malformed("an answer is of no kind that this program knows"))?;
+            into.push(Self::from_wire((id, kind))?);
+            Ok(())
+        })
+    }
 }
 
 /// Cuts a delivery into pieces of about [`TARGET_FRAME_BYTES`]; each ends where the next one begins.
@@ -50,25 +60,6 @@ fn deliveries(records: &[(SeqNum, Record)], upto: SeqNum) -> impl Iterator<Item 
         let end = behind.first().map(|(number, _)| *number);
         rest = end.map(|_| behind);
         Some((piece, end.unwrap_or(upto)))
-    })
-}
-
-/// The answers of one frame, its header taken off.
-///
-/// # Errors
-/// Everything that [`WireError`] names but `FrameTooLarge` and `MessageTooLarge`.
-pub fn decode_answers(frame: Bytes) -> Result<Vec<Answer>, WireError> {
-    let mut answers = Vec::new();
-    decode_into(frame, &mut answers)?;
-    Ok(answers)
-}
-
-pub(super) fn decode_into(frame: Bytes, into: &mut Vec<Answer>) -> Result<(), WireError> {
-    for_each_message(&frame, MAX_MESSAGES_PER_FRAME, |message| {
-        let proto::Answer { id, kind } = proto::Answer::decode(scan::share(&frame, message))?;
-        let kind = kind.ok_or(WireError::Malformed("an answer is of no kind that this program knows"))?;
-        into.push(Answer::from_wire((id, kind))?);
-        Ok(())
     })
 }
 

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
+use super::convert::ensure;
 use super::scan::{self, Fields};
 use super::{MAX_MEMBERS, MAX_SEQ, WireError};
 use crate::api::AppendRequest;
@@ -84,13 +85,11 @@ fn put_one(append: &Append, out: &mut BytesMut) {
     scan::put_field_varint(out, 1, append.token().seq);
     scan::put_field_varint(out, 2, append.color().0);
     for record in append.records() {
-        out.put_u8(scan::key_len(3));
-        scan::put_varint(out, record_len(record) as u64);
+        scan::put_field_head(out, 3, record_len(record));
         put_record(record, out);
     }
     if let Some(condition) = append.guard() {
-        out.put_u8(scan::key_len(4));
-        scan::put_varint(out, condition_len(condition) as u64);
+        scan::put_field_head(out, 4, condition_len(condition));
         let (kind, number, tag) = condition_parts(condition);
         if !tag.is_empty() {
             scan::put_field_bytes(out, 1, &tag);
@@ -153,21 +152,18 @@ impl Part<'_> {
     pub(super) fn put(&self, out: &mut BytesMut) {
         let session = self.head.session;
         scan::put_field_varint(out, 1, u64::from(self.head.shard.0));
-        out.put_u8(scan::key_len(2));
-        scan::put_varint(out, session_len(session) as u64);
+        scan::put_field_head(out, 2, session_len(session));
         scan::put_field_varint(out, 1, u64::from(session.epoch.0));
         scan::put_field_varint(out, 2, session.lsn.0);
         scan::put_field_varint(out, 3, self.head.low);
         if !self.head.members.is_empty() {
-            out.put_u8(scan::key_len(4));
-            scan::put_varint(out, self.members_len() as u64);
+            scan::put_field_head(out, 4, self.members_len());
             for member in &self.head.members {
                 scan::put_varint(out, u64::from(member.0));
             }
         }
         for append in self.appends {
-            out.put_u8(scan::key_len(5));
-            scan::put_varint(out, one_len(append) as u64);
+            scan::put_field_head(out, 5, one_len(append));
             put_one(append, out);
         }
     }
@@ -228,9 +224,7 @@ fn one(frame: &Bytes, message: &[u8], shard: ShardId, session: SessionId) -> Res
             _ => {}
         }
     }
-    if seq == 0 || seq > MAX_SEQ {
-        return Err(WireError::Malformed("an append's seq is from 1 to 2^63 - 1"));
-    }
+    ensure((1..=MAX_SEQ).contains(&seq), "an append's seq is from 1 to 2^63 - 1")?;
     Ok(Append::guarded(Token { shard, session, seq }, Color(color), guard, records)?)
 }
 
@@ -267,12 +261,8 @@ pub(super) fn decode(frame: &Bytes, message: &[u8]) -> Result<AppendRequest, Wir
         }
     }
     let session = session_id.ok_or(WireError::Malformed("an append names no session"))?;
-    if low > MAX_SEQ {
-        return Err(WireError::Malformed("a low mark is at most 2^63 - 1"));
-    }
-    if count > TOKEN_WINDOW {
-        return Err(WireError::Malformed("a message has more appends than a session may have open"));
-    }
+    ensure(low <= MAX_SEQ, "a low mark is at most 2^63 - 1")?;
+    ensure(count <= TOKEN_WINDOW, "a message has more appends than a session may have open")?;
     let members = replicas(members)?;
     let mut appends: Vec<Arc<Append>> = Vec::with_capacity(count as usize);
     let mut fields = Fields::new(message);
@@ -289,9 +279,7 @@ pub(super) fn decode(frame: &Bytes, message: &[u8]) -> Result<AppendRequest, Wir
 }
 
 fn replicas(raw: Vec<u64>) -> Result<Vec<ReplicaId>, WireError> {
-    if raw.len() > MAX_MEMBERS {
-        return Err(WireError::Malformed("a message names more replicas than a view may have"));
-    }
+    ensure(raw.len() <= MAX_MEMBERS, "a message names more replicas than a view may have")?;
     raw.into_iter()
         .map(|id| u32::try_from(id).map(ReplicaId).map_err(|_| WireError::Malformed("a replica is named by 32 bits")))
         .collect()

@@ -17,12 +17,15 @@ fn spoken(known: Versions, newest: u32) -> Versions {
     Versions::new(if known.has(newest) { known.oldest } else { newest }, newest)
 }
 
+wire! {
+    Role as proto::Role, refuse: Proto::Unspecified => "the opening words name no role";
+    Self::Client <=> Proto::Client;
+    Self::Node <=> Proto::Node;
+    Self::Metadata <=> Proto::Metadata;
+}
+
 fn to_proto(hello: &Hello, spoken: Versions) -> proto::Hello {
-    let role = match hello.role {
-        Role::Client => proto::Role::Client,
-        Role::Node => proto::Role::Node,
-        Role::Metadata => proto::Role::Metadata,
-    };
+    let role: proto::Role = hello.role.to_wire();
     // Left out where it says nothing: then this is the hello of the first release.
     let newest = if spoken.newest == spoken.oldest { 0 } else { spoken.newest };
     proto::Hello { version: spoken.oldest, newest, cluster: hello.cluster.to_wire(), role: role.into() }
@@ -30,12 +33,7 @@ fn to_proto(hello: &Hello, spoken: Versions) -> proto::Hello {
 
 /// The peer's hello. Its version is the newest that both know; if there is none, the one that is closest.
 fn from_proto(hello: &proto::Hello, known: Versions) -> Result<Hello, WireError> {
-    let role = match hello.role() {
-        proto::Role::Client => Role::Client,
-        proto::Role::Node => Role::Node,
-        proto::Role::Metadata => Role::Metadata,
-        proto::Role::Unspecified => return Err(WireError::Malformed("the opening words name no role")),
-    };
+    let role = Role::from_wire(hello.role())?;
     let theirs = Versions::new(hello.version, hello.newest.max(hello.version));
     let closest = if theirs.oldest > known.newest { theirs.oldest } else { theirs.newest };
     let cluster = ClusterId::from_wire(hello.cluster.clone())?;

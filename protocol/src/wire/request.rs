@@ -8,56 +8,44 @@ use prost::Message as _;
 use super::convert::{Wire, ensure};
 use super::proto::{self, request::Kind};
 use super::scan::{Fields, Value};
-use super::{Frames, MAX_MESSAGES_PER_FRAME, TARGET_FRAME_BYTES, WireError, append, for_each_message, scan};
+use super::{Frames, MAX_MESSAGES_PER_FRAME, Message, TARGET_FRAME_BYTES, WireError, append, for_each_message, scan};
 use crate::api::{BoundChange, Placement, Request, RetentionChange};
 use crate::limits::MAX_AUX_BYTES;
 
-/// Puts requests, as one or several whole frames, at the end of `out`. Large appends are split.
-///
-/// # Errors
-/// `MessageTooLarge`; `out` is then as it was.
-pub fn encode_requests(requests: &[Request], out: &mut BytesMut) -> Result<(), WireError> {
-    let mut frames = Frames::new(out);
-    for request in requests {
-        if let Request::Append(append) = request {
-            for part in append::parts(append, TARGET_FRAME_BYTES) {
-                let len = part.len();
-                frames.message(scan::field_bytes_len(len), |out| {
-                    out.extend_from_slice(&[scan::key_len(2)]);
-                    scan::put_varint(out, len as u64);
-                    part.put(out);
-                })?;
+impl Message for Request {
+    /// Large appends are split.
+    fn encode(requests: &[Self], out: &mut BytesMut) -> Result<(), WireError> {
+        let mut frames = Frames::new(out);
+        for request in requests {
+            if let Self::Append(append) = request {
+                for part in append::parts(append, TARGET_FRAME_BYTES) {
+                    let len = part.len();
+                    frames.message(scan::field_bytes_len(len), |out| {
+                        scan::put_field_head(out, 2, len);
+                        part.put(out);
+                    })?;
+                }
+            } else {
+                let (id, kind) = request.to_wire();
+                frames.put(&proto::Request { id, kind: Some(kind) })?;
             }
-        } else {
-            let (id, kind) = request.to_wire();
-            frames.put(&proto::Request { id, kind: Some(kind) })?;
         }
-    }
-    frames.close();
-    Ok(())
-}
-
-/// The requests of one frame, its header taken off.
-///
-/// # Errors
-/// Everything that [`WireError`] names but `FrameTooLarge` and `MessageTooLarge`.
-pub fn decode_requests(frame: Bytes) -> Result<Vec<Request>, WireError> {
-    let mut requests = Vec::new();
-    decode_into(&frame, &mut requests)?;
-    Ok(requests)
-}
-
-pub(super) fn decode_into(frame: &Bytes, into: &mut Vec<Request>) -> Result<(), WireError> {
-    for_each_message(frame, MAX_MESSAGES_PER_FRAME, |message| {
-        if let Some(append) = append_in(message)? {
-            into.push(Request::Append(append::decode(frame, append)?.into()));
-        } else {
-            let proto::Request { id, kind } = proto::Request::decode(scan::share(frame, message))?;
-            let kind = kind.ok_or(WireError::Malformed("a request is of no kind that this program knows"))?;
-            into.push(Request::from_wire((id, kind))?);
-        }
+        frames.close();
         Ok(())
-    })
+    }
+
+    fn decode(frame: Bytes, into: &mut Vec<Self>) -> Result<(), WireError> {
+        for_each_message(&frame, MAX_MESSAGES_PER_FRAME, |message| {
+            if let Some(append) = append_in(message)? {
+                into.push(Self::Append(append::decode(&frame, append)?.into()));
+            } else {
+                let proto::Request { id, kind } = proto::Request::decode(scan::share(&frame, message))?;
+                let kind = kind.ok_or(WireError::Malformed("a request is of no kind that this program knows"))?;
+                into.push(Self::from_wire((id, kind))?);
+            }
+            Ok(())
+        })
+    }
 }
 
 /// Where the `Append` of a request is, if that is its kind.

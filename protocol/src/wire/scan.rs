@@ -60,9 +60,15 @@ pub(super) fn put_field_varint(out: &mut BytesMut, field: u8, value: u64) {
     }
 }
 
-pub(super) fn put_field_bytes(out: &mut BytesMut, field: u8, bytes: &[u8]) {
+/// Begins a length-delimited field; its `len` bytes are to follow.
+#[inline]
+pub(super) fn put_field_head(out: &mut BytesMut, field: u8, len: usize) {
     out.put_u8(key_len(field));
-    put_varint(out, bytes.len() as u64);
+    put_varint(out, len as u64);
+}
+
+pub(super) fn put_field_bytes(out: &mut BytesMut, field: u8, bytes: &[u8]) {
+    put_field_head(out, field, bytes.len());
     out.put_slice(bytes);
 }
 

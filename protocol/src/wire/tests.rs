@@ -13,9 +13,9 @@ use uuid::Uuid;
 
 use super::*;
 use crate::api::{
-    AppendRefusal, AppendRequest, Appended, BoundChange, ColorInfo, Failure, LinkStatus, Placement, PositionInfo,
-    PositionStatus, ReplicaInfo, ReplicaStatus, Retention, RetentionChange, ShardInfo, ShardPlace, ShardStatus, Status,
-    TreeInfo,
+    Answer, AppendRefusal, AppendRequest, Appended, BoundChange, ColorInfo, Failure, LinkStatus, Placement,
+    PositionInfo, PositionStatus, ReplicaInfo, ReplicaStatus, Request, Retention, RetentionChange, ShardInfo,
+    ShardPlace, ShardStatus, Status, TreeInfo,
 };
 use crate::entry::Assign;
 use crate::ids::{
@@ -23,6 +23,12 @@ use crate::ids::{
 };
 use crate::peer::{Child, Peer};
 use crate::record::{Append, Condition, Record, Tag};
+
+/// The messages of one frame, its header taken off.
+fn decoded<M: Message>(frame: Bytes) -> Result<Vec<M>, WireError> {
+    let mut messages = Vec::new();
+    M::decode(frame, &mut messages).map(|()| messages)
+}
 
 fn number() -> impl Strategy<Value = SeqNum> {
     any::<u64>().prop_map(SeqNum::from_raw)
@@ -377,14 +383,14 @@ proptest! {
     #[test]
     fn requests_round_trip(requests in vec(request(), 0..8)) {
         let mut out = BytesMut::new();
-        encode_requests(&requests, &mut out).unwrap();
+        Request::encode(&requests, &mut out).unwrap();
         prop_assert_eq!(decode_all::<Request>(out), requests);
     }
 
     #[test]
     fn answers_round_trip(answers in vec(answer(), 0..8)) {
         let mut out = BytesMut::new();
-        encode_answers(&answers, &mut out).unwrap();
+        Answer::encode(&answers, &mut out).unwrap();
         prop_assert_eq!(decode_all::<Answer>(out), answers);
     }
 
@@ -392,7 +398,7 @@ proptest! {
     #[test]
     fn appends_are_encoded_as_published(append in append_request()) {
         let mut out = BytesMut::new();
-        encode_requests(&[Request::Append(Arc::new(append))], &mut out).unwrap();
+        Request::encode(&[Request::Append(Arc::new(append))], &mut out).unwrap();
         let body = &out[HEADER_BYTES..];
         let generated = proto::Requests::decode(body).unwrap();
         prop_assert_eq!(generated.encode_to_vec(), body);
@@ -401,8 +407,8 @@ proptest! {
 
     #[test]
     fn garbage_is_refused_or_harmless(bytes in vec(any::<u8>(), 0..200)) {
-        let _ = decode_requests(Bytes::from(bytes.clone()));
-        let _ = decode_answers(Bytes::from(bytes.clone()));
+        let _ = decoded::<Request>(Bytes::from(bytes.clone()));
+        let _ = decoded::<Answer>(Bytes::from(bytes.clone()));
         let _ = decode_hello(Bytes::from(bytes.clone()));
         let _ = decode_welcome(Bytes::from(bytes));
     }
@@ -411,10 +417,10 @@ proptest! {
     #[test]
     fn damage_to_a_payload_shows(append in append_request(), at: proptest::sample::Index, bit in 0_u8..8) {
         let mut out = BytesMut::new();
-        encode_requests(&[Request::Append(Arc::new(append.clone()))], &mut out).unwrap();
+        Request::encode(&[Request::Append(Arc::new(append.clone()))], &mut out).unwrap();
         let at = HEADER_BYTES + at.index(out.len() - HEADER_BYTES);
         out[at] ^= 1 << bit;
-        if let Ok(requests) = decode_requests(Bytes::copy_from_slice(&out[HEADER_BYTES..])) {
+        if let Ok(requests) = decoded::<Request>(Bytes::copy_from_slice(&out[HEADER_BYTES..])) {
             let made: Vec<_> = append.appends.iter().flat_map(|append| append.records()).collect();
             for request in &requests {
                 if let Request::Append(got) = request {
@@ -446,12 +452,12 @@ fn appends_of(count: u64, bytes: usize) -> AppendRequest {
 fn large_appends_and_deliveries_are_split() {
     let request = appends_of(20, 100_000);
     let mut out = BytesMut::new();
-    encode_requests(&[Request::Append(Arc::new(request.clone()))], &mut out).unwrap();
+    Request::encode(&[Request::Append(Arc::new(request.clone()))], &mut out).unwrap();
     let (mut frames, mut appends) = (0, Vec::new());
     while let Some(frame) = split_frame(&mut out, MAX_FRAME_BYTES).unwrap() {
         assert!(frame.len() <= TARGET_FRAME_BYTES + 100_000, "{}", frame.len());
         frames += 1;
-        for part in decode_requests(frame).unwrap() {
+        for part in decoded::<Request>(frame).unwrap() {
             let Request::Append(part) = part else { panic!("{part:?}") };
             assert_eq!((part.low, &part.members), (request.low, &request.members));
             appends.extend(part.appends.iter().cloned());
@@ -462,7 +468,7 @@ fn large_appends_and_deliveries_are_split() {
 
     let records: Vec<_> = (0..20).map(|i| (SeqNum::from_raw(10 * i), Record::new(vec![1; 100_000]).unwrap())).collect();
     let upto = SeqNum::from_raw(1000);
-    encode_answers(&[Answer::Delivered { id: 4, records: records.clone(), upto }], &mut out).unwrap();
+    Answer::encode(&[Answer::Delivered { id: 4, records: records.clone(), upto }], &mut out).unwrap();
     let (mut got, mut end) = (Vec::new(), SeqNum::MIN);
     for answer in decode_all::<Answer>(out) {
         let Answer::Delivered { records, upto, .. } = answer else { panic!("{answer:?}") };
@@ -479,7 +485,7 @@ fn the_largest_append_fits_into_a_frame() {
     let append = Append::new(token_of(1), Color(1), None, records).unwrap();
     let request = AppendRequest { appends: vec![Arc::new(append)], ..appends_of(0, 0) };
     let mut out = BytesMut::new();
-    encode_requests(&[Request::Append(Arc::new(request.clone()))], &mut out).unwrap();
+    Request::encode(&[Request::Append(Arc::new(request.clone()))], &mut out).unwrap();
     assert_eq!(decode_all::<Request>(out), [Request::Append(Arc::new(request))]);
 }
 
@@ -488,7 +494,7 @@ fn a_message_beyond_a_frame_is_refused_before_it_is_sent() {
     let mut out = BytesMut::from(&b"before"[..]);
     let status = Answer::Closing { reason: "x".into() };
     let large = Answer::Closing { reason: "x".repeat(MAX_FRAME_BYTES) };
-    let error = encode_answers(&[status, large], &mut out).unwrap_err();
+    let error = Answer::encode(&[status, large], &mut out).unwrap_err();
     assert!(matches!(error, WireError::MessageTooLarge { .. }));
     assert_eq!(&out[..], b"before");
 }
@@ -513,9 +519,9 @@ fn hostile_requests_are_refused_in_words() {
     let one = |seq| proto::OneAppend { seq, color: 1, records: vec![record.clone()], condition: None };
     let session = Some(proto::Session { epoch: 1, lsn: 1 });
     let good = proto::Append { shard: 0, session, low: 1, members: vec![1], appends: vec![one(1)] };
-    assert!(decode_requests(encode(good.clone())).is_ok());
+    assert!(decoded::<Request>(encode(good.clone())).is_ok());
     let refused = |append: proto::Append, word: &str| {
-        let error = decode_requests(encode(append)).unwrap_err().to_string();
+        let error = decoded::<Request>(encode(append)).unwrap_err().to_string();
         assert!(error.contains(word), "{error}");
     };
     refused(proto::Append { session: None, ..good.clone() }, "no session");
@@ -538,11 +544,11 @@ fn hostile_requests_are_refused_in_words() {
 
     // Two bytes a message: 8 MiB of them would become hundreds of megabytes.
     let many = vec![proto::Request { id: 1, kind: None }; MAX_MESSAGES_PER_FRAME + 1];
-    let error = decode_requests(proto::Requests { requests: many }.encode_to_vec().into()).unwrap_err();
+    let error = decoded::<Request>(proto::Requests { requests: many }.encode_to_vec().into()).unwrap_err();
     assert_eq!(error, WireError::Malformed("a request is of no kind that this program knows"));
     let kind = Some(Kind::Status(proto::StatusAsk {}));
     let many = vec![proto::Request { id: 1, kind }; MAX_MESSAGES_PER_FRAME + 1];
-    let error = decode_requests(proto::Requests { requests: many }.encode_to_vec().into()).unwrap_err();
+    let error = decoded::<Request>(proto::Requests { requests: many }.encode_to_vec().into()).unwrap_err();
     assert_eq!(error, WireError::Malformed("a frame has too many messages"));
 }
 
@@ -551,7 +557,7 @@ fn hostile_requests_are_refused_in_words() {
 fn fields_of_later_versions_are_passed_over() {
     let request = appends_of(2, 10);
     let mut out = BytesMut::new();
-    encode_requests(&[Request::Append(Arc::new(request.clone()))], &mut out).unwrap();
+    Request::encode(&[Request::Append(Arc::new(request.clone()))], &mut out).unwrap();
     let generated = proto::Requests::decode(&out[HEADER_BYTES..]).unwrap();
     let Some(proto::request::Kind::Append(append)) = &generated.requests[0].kind else { panic!() };
     // The appends first, then an unknown field 100 of two bytes, then the head.
@@ -564,17 +570,17 @@ fn fields_of_later_versions_are_passed_over() {
     scan::put_field_bytes(&mut message, 2, &body);
     let mut frame = BytesMut::new();
     scan::put_field_bytes(&mut frame, 1, &message);
-    assert_eq!(decode_requests(frame.freeze()).unwrap(), [Request::Append(Arc::new(request))]);
+    assert_eq!(decoded::<Request>(frame.freeze()).unwrap(), [Request::Append(Arc::new(request))]);
 }
 
 /// Payloads are parts of their frame, not copies.
 #[test]
 fn payloads_share_their_frame() {
     let mut out = BytesMut::new();
-    encode_requests(&[Request::Append(Arc::new(appends_of(3, 100)))], &mut out).unwrap();
+    Request::encode(&[Request::Append(Arc::new(appends_of(3, 100)))], &mut out).unwrap();
     let frame = split_frame(&mut out, MAX_FRAME_BYTES).unwrap().unwrap();
     let range = frame.as_ptr_range();
-    for request in decode_requests(frame.clone()).unwrap() {
+    for request in decoded::<Request>(frame.clone()).unwrap() {
         let Request::Append(append) = request else { panic!() };
         assert!(append.appends.iter().all(|append| range.contains(&append.records()[0].payload().as_ptr())));
     }
@@ -586,7 +592,7 @@ fn a_creation_is_these_bytes() {
     let create = Some(Placement { owner: Some("eu".into()), width: 3 });
     let request = Request::Lookup { id: 7, name: "c".into(), create, retention: RetentionChange::default() };
     let mut out = BytesMut::new();
-    encode_requests(&[request], &mut out).unwrap();
+    Request::encode(&[request], &mut out).unwrap();
     let lookup = [0x0a, 1, b'c', 0x22, 6, 0x0a, 2, b'e', b'u', 0x10, 3];
     let mut message = vec![0x08, 7, 0x1a, lookup.len() as u8];
     message.extend(lookup);
@@ -601,7 +607,7 @@ fn a_creation_is_these_bytes() {
         retention: Retention::default(),
     };
     let mut out = BytesMut::new();
-    encode_answers(&[Answer::Color { id: 7, info }], &mut out).unwrap();
+    Answer::encode(&[Answer::Color { id: 7, info }], &mut out).unwrap();
     let color = [0x08, 9, 0x12, 1, b'c', 0x2a, 2, b'e', b'u'];
     let mut message = vec![0x08, 7, 0x22, color.len() as u8];
     message.extend(color);
