@@ -4,7 +4,6 @@ use std::fmt;
 
 #[cfg(feature = "quic")]
 use super::quic::QuicHalves;
-use super::stream::Carrier as _;
 use super::tcp::TcpHalves;
 use super::{Connection, Hello};
 use crate::wire::Message;
@@ -12,26 +11,18 @@ use crate::wire::Message;
 /// A connection whose handshake is done, from the side that accepted it. The other side's role says which messages
 /// belong on it; what goes with which role is for the caller to know.
 pub struct Accepted {
-    hello: Hello,
-    halves: Kind,
+    pub(super) hello: Hello,
+    pub(super) stream: Stream,
 }
 
-enum Kind {
+pub(super) enum Stream {
     Tcp(TcpHalves),
+    /// With the name in the peer's certificate.
     #[cfg(feature = "quic")]
     Quic(QuicHalves, String),
 }
 
 impl Accepted {
-    pub(super) fn over_tcp(hello: Hello, halves: TcpHalves) -> Self {
-        Self { hello, halves: Kind::Tcp(halves) }
-    }
-
-    #[cfg(feature = "quic")]
-    pub(super) fn over_quic(hello: Hello, halves: QuicHalves, certificate_name: String) -> Self {
-        Self { hello, halves: Kind::Quic(halves, certificate_name) }
-    }
-
     /// The hello of the side that dialed.
     #[must_use]
     pub fn hello(&self) -> &Hello {
@@ -41,10 +32,10 @@ impl Accepted {
     /// Its address, human-readable.
     #[must_use]
     pub fn peer(&self) -> &str {
-        match &self.halves {
-            Kind::Tcp(halves) => halves.carrier().peer(),
+        match &self.stream {
+            Stream::Tcp(halves) => halves.peer(),
             #[cfg(feature = "quic")]
-            Kind::Quic(halves, _) => halves.carrier().peer(),
+            Stream::Quic(halves, _) => halves.peer(),
         }
     }
 
@@ -52,20 +43,20 @@ impl Accepted {
     /// authenticate.
     #[must_use]
     pub fn certificate_name(&self) -> Option<&str> {
-        match &self.halves {
-            Kind::Tcp(_) => None,
+        match &self.stream {
+            Stream::Tcp(_) => None,
             #[cfg(feature = "quic")]
-            Kind::Quic(_, name) => Some(name),
+            Stream::Quic(_, name) => Some(name),
         }
     }
 
     /// The connection, for the messages that go with the other side's role.
     #[must_use]
     pub fn into_connection<Out: Message, In: Message>(self) -> Connection<Out, In> {
-        match self.halves {
-            Kind::Tcp(halves) => halves.connection(self.hello),
+        match self.stream {
+            Stream::Tcp(halves) => halves.connection(self.hello),
             #[cfg(feature = "quic")]
-            Kind::Quic(halves, _) => halves.connection(self.hello),
+            Stream::Quic(halves, _) => halves.connection(self.hello),
         }
     }
 }

@@ -14,24 +14,14 @@ const READ_BYTES: usize = 64 << 10;
 const KEEP_BYTES: usize = 1 << 20;
 
 /// What can go wrong with frames, before anyone says whose they are.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum FrameError {
     /// The stream failed.
-    Io(io::Error),
+    #[error(transparent)]
+    Io(#[from] io::Error),
     /// It is not the protocol.
-    Wire(WireError),
-}
-
-impl From<io::Error> for FrameError {
-    fn from(error: io::Error) -> Self {
-        Self::Io(error)
-    }
-}
-
-impl From<WireError> for FrameError {
-    fn from(error: WireError) -> Self {
-        Self::Wire(error)
-    }
+    #[error(transparent)]
+    Wire(#[from] WireError),
 }
 
 /// Reads frames from a stream, as many at a time as have come.

@@ -30,8 +30,8 @@ use tokio::time::timeout;
 
 use self::certificate::Certificate;
 pub use self::credentials::{Credentials, CredentialsError};
-use super::frame::FrameError;
-use super::stream::{Carrier, Halves};
+use super::accepted::Stream;
+use super::stream::{Halves, within};
 use super::{
     Accepted, CLOSING_TIME, ClientConnection, Connect, ConnectError, Connection, NetError, NodeConnection, tcp,
 };
@@ -110,15 +110,15 @@ pub async fn connect_as<Out: Message, In: Message>(
     // The last part is for finding out why there is no answer.
     let spare = (patience / 4).min(Duration::from_secs(1));
     let greet = async {
-        let (connection, carrier) = dial(address, credentials).await?;
+        let connection = dial(address, credentials).await?;
         let spoken = async {
-            let (write, read) = connection.open_bi().await.map_err(|error| carrier.lost(&error))?;
-            let mut halves = Halves::new(read, Lingering::new(write), carrier.clone());
+            let stream = connection.open_bi().await.map_err(|error| trouble(address, credentials, &error))?;
+            let mut halves = halves(stream, address, connection.clone());
             let theirs = halves.dial(hello).await?;
             Ok(halves.connection(theirs))
         };
         // This side may be refused only now.
-        spoken.await.map_err(|error| carrier.why().unwrap_or(error))
+        spoken.await.map_err(|error| refusal(address, credentials, connection.close_reason().as_ref()).unwrap_or(error))
     };
     match timeout(patience - spare, greet).await {
         Ok(done) => done,
@@ -150,7 +150,7 @@ fn host(address: &str) -> &str {
 }
 
 /// The first of the addresses behind `address` that shows a good certificate.
-async fn dial(address: &str, credentials: &Credentials) -> Result<(quinn::Connection, Quic), ConnectError> {
+async fn dial(address: &str, credentials: &Credentials) -> Result<quinn::Connection, ConnectError> {
     let unreachable = |source| ConnectError::Unreachable { address: address.to_owned(), source };
     let found = tokio::net::lookup_host(address).await.map_err(unreachable)?;
     let mut attempts = JoinSet::new();
@@ -162,15 +162,9 @@ async fn dial(address: &str, credentials: &Credentials) -> Result<(quinn::Connec
             let unreachable = |source| ConnectError::Unreachable { address: peer.clone(), source };
             let endpoint = Endpoint::client(unspecified(socket)).map_err(unreachable)?;
             let connecting = endpoint
-                .connect_with(credentials.client(), socket, &host)
+                .connect_with(credentials.parts.client.clone(), socket, &host)
                 .map_err(|error| unreachable(io::Error::new(io::ErrorKind::InvalidInput, error.to_string())))?;
-            match connecting.await {
-                Ok(connection) => {
-                    let carrier = Quic { peer, credentials, connection: connection.clone() };
-                    Ok((connection, carrier))
-                }
-                Err(error) => Err(trouble(&peer, &credentials, &error)),
-            }
+            connecting.await.map_err(|error| trouble(&peer, &credentials, &error))
         });
     }
     let nowhere = || unreachable(io::Error::new(io::ErrorKind::NotFound, "the name has no address"));
@@ -227,7 +221,7 @@ impl Listener {
         // Port 0 is any port, but one that is free by TCP too: the system looks at UDP only when it offers one.
         let mut offers = if wanted.port() == 0 { OFFERS } else { 1 };
         loop {
-            let endpoint = Endpoint::server(credentials.server(), wanted).map_err(cannot)?;
+            let endpoint = Endpoint::server(credentials.parts.server.clone(), wanted).map_err(cannot)?;
             let local = endpoint.local_addr().map_err(cannot)?;
             let signpost = TcpListener::bind(local).await.ok();
             offers -= 1;
@@ -297,22 +291,21 @@ pub async fn accept_if(
     let peer = incoming.remote_address().to_string();
     let greet = async {
         // As the files are now: those that the endpoint was made with may have been renewed.
-        let server = Arc::new(credentials.server());
+        let server = Arc::new(credentials.parts.server.clone());
         let connected = async { incoming.accept_with(server)?.await }.await;
         let connection = connected.map_err(|error| trouble(&peer, &credentials, &error))?;
         let name = name_of(&peer, &connection)?;
-        let carrier = Quic { peer: peer.clone(), credentials, connection: connection.clone() };
-        let (write, read) = connection.accept_bi().await.map_err(|error| carrier.lost(&error))?;
-        let mut halves = Halves::new(read, Lingering::new(write), carrier.clone());
+        let stream = connection.accept_bi().await.map_err(|error| trouble(&peer, &credentials, &error))?;
+        let mut halves = halves(stream, &peer, connection.clone());
         let theirs = halves.welcome(hello, judge).await.map_err(|error| match error {
-            ConnectError::Broken(error) => carrier.why().unwrap_or(ConnectError::Broken(error)),
+            ConnectError::Broken(_) => {
+                refusal(&peer, &credentials, connection.close_reason().as_ref()).unwrap_or(error)
+            }
             other => other,
         })?;
-        Ok(Accepted::over_quic(theirs, halves, name))
+        Ok(Accepted { hello: theirs, stream: Stream::Quic(halves, name) })
     };
-    timeout(patience, greet)
-        .await
-        .unwrap_or_else(|_| Err(ConnectError::TimedOut { address: peer.clone(), after: patience }))
+    within(patience, &peer, greet).await
 }
 
 /// As [`accept`] where only clients are served.
@@ -346,10 +339,13 @@ fn name_of(peer: &str, connection: &quinn::Connection) -> Result<String, Connect
 
 /// Why there is no connection, by what QUIC says.
 fn trouble(peer: &str, credentials: &Credentials, error: &ConnectionError) -> ConnectError {
-    match verify::refusal(error, credentials.certificate(), credentials.trust()) {
-        Some(reason) => ConnectError::Refused { address: peer.to_owned(), reason },
-        None => lost(peer, error).into(),
-    }
+    refusal(peer, credentials, Some(error)).unwrap_or_else(|| lost(peer, error).into())
+}
+
+/// Why a connection has `ended`, if it has, and for a certificate.
+fn refusal(peer: &str, credentials: &Credentials, ended: Option<&ConnectionError>) -> Option<ConnectError> {
+    let reason = verify::refusal(ended?, credentials.certificate(), &credentials.parts.trust)?;
+    Some(ConnectError::Refused { address: peer.to_owned(), reason })
 }
 
 /// What QUIC says of a connection that is at its end.
@@ -367,58 +363,21 @@ fn lost(peer: &str, error: &ConnectionError) -> NetError {
 }
 
 /// Both directions of the stream.
-pub(super) type QuicHalves = Halves<RecvStream, Lingering, Quic>;
+pub(super) type QuicHalves = Halves<RecvStream, Lingering>;
 
-/// How the stream fails.
-#[derive(Debug, Clone)]
-pub(super) struct Quic {
-    peer: String,
-    credentials: Credentials,
-    connection: quinn::Connection,
-}
-
-impl Quic {
-    fn lost(&self, error: &ConnectionError) -> ConnectError {
-        trouble(&self.peer, &self.credentials, error)
-    }
-
-    /// Why the connection ended, if it was for a certificate.
-    fn why(&self) -> Option<ConnectError> {
-        let error = self.connection.close_reason()?;
-        let reason = verify::refusal(&error, self.credentials.certificate(), self.credentials.trust())?;
-        Some(ConnectError::Refused { address: self.peer.clone(), reason })
-    }
-}
-
-impl Carrier for Quic {
-    fn peer(&self) -> &str {
-        &self.peer
-    }
-
-    fn blame(&self, error: FrameError) -> NetError {
-        let peer = self.peer.clone();
-        match error {
-            FrameError::Wire(source) => NetError::Wire { peer, source },
-            FrameError::Io(source) => match self.connection.close_reason() {
-                Some(reason) => lost(&self.peer, &reason),
-                // The other side has let go of the stream.
-                None if source.kind() == io::ErrorKind::ConnectionReset => NetError::Closed { peer },
-                None => NetError::Io { peer, source },
-            },
-        }
-    }
+fn halves((write, read): (SendStream, RecvStream), peer: &str, connection: quinn::Connection) -> QuicHalves {
+    Halves::new(read, Lingering(write), peer, move |peer, source| match connection.close_reason() {
+        Some(reason) => lost(&peer, &reason),
+        // The other side has let go of the stream.
+        None if source.kind() == io::ErrorKind::ConnectionReset => NetError::Closed { peer },
+        None => NetError::Io { peer, source },
+    })
 }
 
 /// The half to write to. When it is dropped, what was written still goes out for a while, as it does by TCP: without
 /// that, QUIC would throw it away together with the connection.
 #[derive(Debug)]
 pub(super) struct Lingering(SendStream);
-
-impl Lingering {
-    fn new(stream: SendStream) -> Self {
-        Self(stream)
-    }
-}
 
 impl AsyncWrite for Lingering {
     fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {

@@ -1,7 +1,9 @@
 //! What transports over a stream of bytes share: the handshake and the two halves of a connection. What is a
-//! stream's own is how it fails, and [`Carrier`] says that.
+//! stream's own is how it fails, and the transport says that to [`Halves::new`].
 
-use std::marker::PhantomData;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -12,34 +14,55 @@ use super::{CLOSING_TIME, ConnectError, Connection, NetError, Receiver, Sender};
 use crate::api::{Hello, Role, Welcome};
 use crate::wire::{self, MAX_HANDSHAKE_BYTES, Message};
 
-/// Whose stream it is, and what its errors mean.
-pub(super) trait Carrier: Clone + Send + Sync + 'static {
-    /// The other side's address, human-readable.
-    fn peer(&self) -> &str;
+/// Gives up on a handshake with `address` after `patience`.
+pub(super) async fn within<T>(
+    patience: Duration,
+    address: &str,
+    handshake: impl Future<Output = Result<T, ConnectError>>,
+) -> Result<T, ConnectError> {
+    let timed_out = |_| ConnectError::TimedOut { address: address.to_owned(), after: patience };
+    timeout(patience, handshake).await.map_err(timed_out)?
+}
 
+/// Whose stream it is, and what its errors mean.
+#[derive(Clone)]
+struct Carrier {
+    peer: String,
+    broken: Arc<dyn Fn(String, io::Error) -> NetError + Send + Sync>,
+}
+
+impl Carrier {
     /// An error of the stream as an error of the connection.
-    fn blame(&self, error: FrameError) -> NetError;
+    fn blame(&self, error: impl Into<FrameError>) -> NetError {
+        match error.into() {
+            FrameError::Io(source) => (self.broken)(self.peer.clone(), source),
+            FrameError::Wire(source) => NetError::Wire { peer: self.peer.clone(), source },
+        }
+    }
 }
 
 /// Both directions of a stream.
-pub(super) struct Halves<R, W, C> {
+pub(super) struct Halves<R, W> {
     reader: FrameReader<R>,
     writer: FrameWriter<W>,
-    carrier: C,
+    carrier: Carrier,
 }
 
-impl<R, W, C> Halves<R, W, C>
-where
-    R: AsyncRead + Unpin + Send + 'static,
-    W: AsyncWrite + Unpin + Send + 'static,
-    C: Carrier,
-{
-    pub(super) fn new(read: R, write: W, carrier: C) -> Self {
+impl<R: AsyncRead + Unpin + Send + 'static, W: AsyncWrite + Unpin + Send + 'static> Halves<R, W> {
+    /// `broken` is given the peer and an error of the stream, and says what that means for the connection.
+    pub(super) fn new(
+        read: R,
+        write: W,
+        peer: &str,
+        broken: impl Fn(String, io::Error) -> NetError + Send + Sync + 'static,
+    ) -> Self {
+        let carrier = Carrier { peer: peer.to_owned(), broken: Arc::new(broken) };
         Self { reader: FrameReader::new(read, MAX_HANDSHAKE_BYTES), writer: FrameWriter::new(write), carrier }
     }
 
-    pub(super) fn carrier(&self) -> &C {
-        &self.carrier
+    /// The other side's address, human-readable.
+    pub(super) fn peer(&self) -> &str {
+        &self.carrier.peer
     }
 
     /// The dialing side's handshake; returns the peer's hello.
@@ -47,8 +70,8 @@ where
         wire::encode_hello(hello, self.writer.buffer());
         self.flush().await?;
         let frame = self.frame().await?;
-        let refused = |reason| Err(ConnectError::Refused { address: self.carrier.peer().to_owned(), reason });
-        match wire::decode_welcome(frame).map_err(|source| self.wire(source))? {
+        let refused = |reason| Err(ConnectError::Refused { address: self.peer().to_owned(), reason });
+        match wire::decode_welcome(frame).map_err(|source| self.carrier.blame(source))? {
             Welcome::Refused(reason) => refused(reason),
             Welcome::Accepted(theirs) => match wire::mismatch(hello, &theirs) {
                 Some(reason) => refused(reason),
@@ -67,11 +90,8 @@ where
         hello: &Hello,
         judge: impl Fn(&Hello) -> Option<String>,
     ) -> Result<Hello, ConnectError> {
-        let said = match self.frame().await {
-            Ok(frame) => wire::decode_hello(frame).map_err(|source| self.wire(source)),
-            Err(error) => Err(error),
-        };
-        match said {
+        let frame = self.frame().await;
+        match frame.and_then(|frame| wire::decode_hello(frame).map_err(|source| self.carrier.blame(source))) {
             Ok(theirs) => match wire::mismatch(hello, &theirs).or_else(|| judge(&theirs)) {
                 None => {
                     let chosen = Hello { version: theirs.version, ..hello.clone() };
@@ -81,7 +101,7 @@ where
                 }
                 Some(reason) => {
                     self.refuse(reason.clone()).await?;
-                    Err(ConnectError::Refused { address: self.carrier.peer().to_owned(), reason })
+                    Err(ConnectError::Refused { address: self.peer().to_owned(), reason })
                 }
             },
             // It may be a FlexLog process all the same, which can read the refusal.
@@ -103,43 +123,35 @@ where
         Ok(())
     }
 
-    fn wire(&self, source: wire::WireError) -> NetError {
-        NetError::Wire { peer: self.carrier.peer().to_owned(), source }
-    }
-
     async fn flush(&mut self) -> Result<(), NetError> {
         self.writer.flush().await.map_err(|error| self.carrier.blame(error))
     }
 
     async fn frame(&mut self) -> Result<bytes::Bytes, NetError> {
         let frame = self.reader.next().await.map_err(|error| self.carrier.blame(error))?;
-        frame.ok_or_else(|| NetError::Closed { peer: self.carrier.peer().to_owned() })
+        frame.ok_or_else(|| NetError::Closed { peer: self.peer().to_owned() })
     }
 
     /// The handshake is done; `hello` is the peer's.
     pub(super) fn connection<Out: Message, In: Message>(mut self, hello: Hello) -> Connection<Out, In> {
         self.reader.lift_limit();
-        let peer = self.carrier.peer().to_owned();
+        let peer = self.peer().to_owned();
         Connection {
             sender: Box::new(StreamSender { writer: self.writer, carrier: self.carrier.clone() }),
-            receiver: Box::new(StreamReceiver {
-                reader: self.reader,
-                carrier: self.carrier,
-                what: PhantomData::<fn() -> In>,
-            }),
+            receiver: Box::new(StreamReceiver { reader: self.reader, carrier: self.carrier }),
             hello,
             peer,
         }
     }
 }
 
-struct StreamSender<W, C> {
+struct StreamSender<W> {
     writer: FrameWriter<W>,
-    carrier: C,
+    carrier: Carrier,
 }
 
 #[async_trait]
-impl<M: Message, W: AsyncWrite + Unpin + Send, C: Carrier> Sender<M> for StreamSender<W, C> {
+impl<M: Message, W: AsyncWrite + Unpin + Send> Sender<M> for StreamSender<W> {
     async fn send(&mut self, batch: &mut Vec<M>) -> Result<(), NetError> {
         self.writer.send(batch).await.map_err(|error| self.carrier.blame(error))
     }
@@ -149,14 +161,13 @@ impl<M: Message, W: AsyncWrite + Unpin + Send, C: Carrier> Sender<M> for StreamS
     }
 }
 
-struct StreamReceiver<R, C, M> {
+struct StreamReceiver<R> {
     reader: FrameReader<R>,
-    carrier: C,
-    what: PhantomData<fn() -> M>,
+    carrier: Carrier,
 }
 
 #[async_trait]
-impl<M: Message, R: AsyncRead + Unpin + Send, C: Carrier> Receiver<M> for StreamReceiver<R, C, M> {
+impl<M: Message, R: AsyncRead + Unpin + Send> Receiver<M> for StreamReceiver<R> {
     async fn recv(&mut self, into: &mut Vec<M>) -> Result<bool, NetError> {
         let before = into.len();
         while into.len() == before {
@@ -166,7 +177,7 @@ impl<M: Message, R: AsyncRead + Unpin + Send, C: Carrier> Receiver<M> for Stream
             let mut next = Some(frame);
             while let Some(frame) = next {
                 let took = M::decode(frame, into).and_then(|()| self.reader.ready());
-                next = took.map_err(|source| self.carrier.blame(source.into()))?;
+                next = took.map_err(|source| self.carrier.blame(source))?;
             }
         }
         Ok(true)

@@ -7,11 +7,10 @@ use std::time::Duration;
 use async_trait::async_trait;
 use tokio::net::TcpStream;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
-use tokio::time::timeout;
 
-use super::frame::FrameError;
+use super::accepted::Stream;
 use super::presence::{Watched, watch};
-use super::stream::{Carrier, Halves};
+use super::stream::{Halves, within};
 use super::{Accepted, ClientConnection, Connect, ConnectError, Connection, NetError, NodeConnection};
 use crate::api::Hello;
 use crate::wire::{self, Message};
@@ -63,13 +62,11 @@ pub async fn connect_as<Out: Message, In: Message>(
         let stream = TcpStream::connect(address)
             .await
             .map_err(|source| ConnectError::Unreachable { address: address.to_owned(), source })?;
-        let mut halves = halves(stream, address.to_owned())?;
+        let mut halves = halves(stream, address)?;
         let theirs = halves.dial(hello).await?;
         Ok(halves.connection(theirs))
     };
-    timeout(patience, greet)
-        .await
-        .unwrap_or_else(|_| Err(ConnectError::TimedOut { address: address.to_owned(), after: patience }))
+    within(patience, address, greet).await
 }
 
 /// Does the handshake on an accepted socket within `patience`. A peer that is refused is told why.
@@ -90,15 +87,13 @@ pub async fn accept_if(
     patience: Duration,
     judge: impl Fn(&Hello) -> Option<String>,
 ) -> Result<Accepted, ConnectError> {
-    let peer = peer_of(&stream);
+    let peer = stream.peer_addr().map_or_else(|_| "a client".to_owned(), |address| address.to_string());
     let greet = async {
-        let mut halves = halves(stream, peer.clone())?;
+        let mut halves = halves(stream, &peer)?;
         let theirs = halves.welcome(hello, judge).await?;
-        Ok(Accepted::over_tcp(theirs, halves))
+        Ok(Accepted { hello: theirs, stream: Stream::Tcp(halves) })
     };
-    timeout(patience, greet)
-        .await
-        .unwrap_or_else(|_| Err(ConnectError::TimedOut { address: peer.clone(), after: patience }))
+    within(patience, &peer, greet).await
 }
 
 /// As [`accept`] where only clients are served.
@@ -113,44 +108,16 @@ pub async fn accept_client(
     Ok(accept_if(stream, hello, patience, wire::not_a_client).await?.into_connection())
 }
 
-fn peer_of(stream: &TcpStream) -> String {
-    stream.peer_addr().map_or_else(|_| "a client".to_owned(), |address| address.to_string())
-}
-
 /// Both directions of a socket.
-pub(super) type TcpHalves = Halves<Watched<OwnedReadHalf>, Watched<OwnedWriteHalf>, Tcp>;
+pub(super) type TcpHalves = Halves<Watched<OwnedReadHalf>, Watched<OwnedWriteHalf>>;
 
-fn halves(stream: TcpStream, peer: String) -> Result<TcpHalves, NetError> {
-    stream
-        .set_nodelay(true)
-        .and_then(|()| watch(&stream))
-        .map_err(|source| NetError::Io { peer: peer.clone(), source })?;
+fn halves(stream: TcpStream, peer: &str) -> Result<TcpHalves, NetError> {
+    let set_up = stream.set_nodelay(true).and_then(|()| watch(&stream));
+    set_up.map_err(|source| NetError::Io { peer: peer.to_owned(), source })?;
     let (read, write) = stream.into_split();
-    Ok(Halves::new(Watched::new(read), Watched::new(write), Tcp { peer }))
-}
-
-/// How a socket fails.
-#[derive(Debug, Clone)]
-pub(super) struct Tcp {
-    peer: String,
-}
-
-impl Carrier for Tcp {
-    fn peer(&self) -> &str {
-        &self.peer
-    }
-
-    fn blame(&self, error: FrameError) -> NetError {
-        let peer = self.peer.clone();
-        match error {
-            // A reset is how TCP says that the other side is gone.
-            FrameError::Io(source)
-                if matches!(source.kind(), io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe) =>
-            {
-                NetError::Closed { peer }
-            }
-            FrameError::Io(source) => NetError::Io { peer, source },
-            FrameError::Wire(source) => NetError::Wire { peer, source },
-        }
-    }
+    Ok(Halves::new(Watched::new(read), Watched::new(write), peer, |peer, source| match source.kind() {
+        // A reset is how TCP says that the other side is gone.
+        io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe => NetError::Closed { peer },
+        _ => NetError::Io { peer, source },
+    }))
 }

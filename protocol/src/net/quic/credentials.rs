@@ -10,7 +10,7 @@ use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use rustls::client::Resumption;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::NoServerSessionStorage;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::version::TLS13;
@@ -136,15 +136,15 @@ pub struct Credentials {
 pub(super) struct Parts {
     own: Certificate,
     cas: Vec<Certificate>,
-    trust: Trust,
-    client: quinn::ClientConfig,
-    server: quinn::ServerConfig,
+    pub(super) trust: Arc<Trust>,
+    pub(super) client: quinn::ClientConfig,
+    pub(super) server: quinn::ServerConfig,
 }
 
 impl fmt::Debug for Credentials {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Parts { own, trust, .. } = &*self.parts;
-        f.debug_struct("Credentials").field("own", own).field("trust", trust).finish_non_exhaustive()
+        f.debug_struct("Credentials").field("own", own).field("trust", &trust.to_string()).finish_non_exhaustive()
     }
 }
 
@@ -247,9 +247,7 @@ impl Credentials {
             check_ca(&ca, certificate)?;
         }
         let files = Files { directory, name };
-        let mut chain = files.certificates()?;
-        let own = chain[0].1.clone();
-        let chain: Vec<_> = chain.drain(..).map(|(der, _)| der).collect();
+        let (chain, mut parsed): (Vec<_>, Vec<_>) = files.certificates()?.into_iter().unzip();
         let bytes = read(&files.key(), files.renew())?;
         let no_pem =
             |reason| CredentialsError::NoPem { path: files.key(), what: "private key", reason, next: files.renew() };
@@ -266,20 +264,11 @@ impl Credentials {
                 next: files.renew(),
             },
         })?;
-        let material = Material { cas, chain, own, key };
         let tls = |source| CredentialsError::Tls { directory: directory.to_owned(), source, next: files.renew() };
-        let trust = Trust::new(&material.cas).map_err(tls)?;
-        let own = material.chain[0].clone();
-        if let Err(error) =
-            trust.of_clients().map_err(tls)?.webpki().verify_client_cert(&own, &material.chain[1..], UnixTime::now())
-        {
-            let why = match error {
-                Error::InvalidCertificate(error) => trust.explain(&own, &error),
-                other => other.to_string(),
-            };
-            return Err(CredentialsError::Useless { path: files.certificate(), why });
-        }
-        Self::new(material).map_err(tls)
+        let read = Self::new(Material { cas, chain: chain.clone(), own: parsed.swap_remove(0), key }).map_err(tls)?;
+        let useless = |why| CredentialsError::Useless { path: files.certificate(), why };
+        read.parts.trust.check(&chain[0], &chain[1..]).map_err(useless)?;
+        Ok(read)
     }
 
     /// Takes `material` as it is; the peer's verifier will say what is wrong with it.
@@ -292,14 +281,14 @@ impl Credentials {
 
         let client = ClientConfig::builder_with_provider(Arc::clone(&provider)).with_protocol_versions(&[&TLS13])?;
         // The verifier is the ordinary one, and gives a readable reason against a certificate.
-        let client = client.dangerous().with_custom_certificate_verifier(trust.of_servers()?);
+        let client = client.dangerous().with_custom_certificate_verifier(Arc::clone(&trust) as _);
         let mut client = client.with_client_cert_resolver(Arc::clone(&key) as _);
         client.alpn_protocols = vec![ALPN.to_vec()];
         // A resumed session would not be asked for a certificate, which may have expired since.
         client.resumption = Resumption::disabled();
 
         let server = ServerConfig::builder_with_provider(provider).with_protocol_versions(&[&TLS13])?;
-        let server = server.with_client_cert_verifier(trust.of_clients()?);
+        let server = server.with_client_cert_verifier(Arc::clone(&trust) as _);
         let mut server = server.with_cert_resolver(key);
         server.alpn_protocols = vec![ALPN.to_vec()];
         server.send_tls13_tickets = 0;
@@ -327,18 +316,6 @@ impl Credentials {
     #[must_use]
     pub fn cas(&self) -> &[Certificate] {
         &self.parts.cas
-    }
-
-    pub(super) fn trust(&self) -> &Trust {
-        &self.parts.trust
-    }
-
-    pub(super) fn client(&self) -> quinn::ClientConfig {
-        self.parts.client.clone()
-    }
-
-    pub(super) fn server(&self) -> quinn::ServerConfig {
-        self.parts.server.clone()
     }
 }
 

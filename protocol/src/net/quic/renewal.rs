@@ -81,9 +81,12 @@ impl Watched {
                 found.fault = None;
             }
             Err(error) => {
-                let why = format!("{error}. Until then connections go on with {}", found.good.certificate());
+                let good = found.good.certificate();
+                let why = format!(
+                    "the certificate that is there now is not taken: {error}. Until then connections go on with {good}"
+                );
                 if found.fault.as_ref().is_none_or(|(before, _)| *before != why) {
-                    tracing::warn!("the certificate that is there now is not taken: {why}");
+                    tracing::warn!("{why}");
                 }
                 found.fault = Some((why, Instant::now()));
             }
@@ -107,11 +110,7 @@ impl Credentials {
     #[must_use]
     pub fn warnings(&self) -> Vec<String> {
         let fault = self.files.as_ref().and_then(|files| files.look().1);
-        fault
-            .map(|why| format!("the certificate that is there now is not taken: {why}"))
-            .into_iter()
-            .chain(self.due())
-            .collect()
+        fault.into_iter().chain(self.due()).collect()
     }
 
     /// The certificates that expire soon and what to do, human-readable.

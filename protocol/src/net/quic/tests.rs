@@ -236,7 +236,7 @@ async fn who_shows_no_certificate_or_speaks_something_else_is_refused() {
         let listener = Listener::bind("127.0.0.1:0", node.clone()).await.unwrap();
         let tls = rustls::ClientConfig::builder_with_provider(credentials::provider());
         let tls = tls.with_protocol_versions(&[&rustls::version::TLS13]).unwrap().dangerous();
-        let mut tls = tls.with_custom_certificate_verifier(trust.of_servers().unwrap()).with_no_client_auth();
+        let mut tls = tls.with_custom_certificate_verifier(trust.clone()).with_no_client_auth();
         tls.alpn_protocols = vec![protocol.to_vec()];
         let tls = quinn::crypto::rustls::QuicClientConfig::try_from(tls).unwrap();
         let endpoint = Endpoint::client("127.0.0.1:0".parse().unwrap()).unwrap();
@@ -323,7 +323,7 @@ async fn a_side_that_says_nothing_does_not_hold_the_port() {
     let listener = Listener::bind("127.0.0.1:0", ca.credentials("b")).await.unwrap();
     let patience = Duration::from_millis(100);
     let endpoint = Endpoint::client("127.0.0.1:0".parse().unwrap()).unwrap();
-    let silent = ca.credentials("a").client();
+    let silent = ca.credentials("a").parts.client.clone();
     let connecting = endpoint.connect_with(silent, listener.local_addr(), "127.0.0.1").unwrap();
     let accept = async { accept(listener.accept().await.unwrap(), &hello(), patience).await.unwrap_err() };
     let (connected, error) = tokio::join!(connecting, accept);

@@ -11,8 +11,8 @@ use quinn::{ConnectionError, TransportErrorCode};
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use rustls::server::{VerifierBuilderError, WebPkiClientVerifier};
 use rustls::{
     CertificateError, DigitallySignedStruct, DistinguishedName, Error, OtherError, RootCertStore, SignatureScheme,
 };
@@ -27,10 +27,11 @@ const MAX_WORDS: usize = 800;
 /// Hosts of a certificate that are named.
 const MAX_HOSTS: usize = 8;
 
-/// The CAs that a side believes, and how they are called.
-#[derive(Debug, Clone)]
+/// The CAs that a side believes: its verifier, whether it dials or accepts. A side that dials has to show a certificate too.
+#[derive(Debug)]
 pub(super) struct Trust {
-    roots: Arc<RootCertStore>,
+    servers: Arc<WebPkiServerVerifier>,
+    clients: Arc<dyn ClientCertVerifier>,
     name: String,
 }
 
@@ -42,29 +43,30 @@ impl fmt::Display for Trust {
 
 impl Trust {
     /// Trusts certificates that one of `cas` has signed.
-    pub(super) fn new(cas: &[(CertificateDer<'static>, Certificate)]) -> Result<Self, Error> {
+    pub(super) fn new(cas: &[(CertificateDer<'static>, Certificate)]) -> Result<Arc<Self>, Error> {
         let mut roots = RootCertStore::empty();
         for (der, _) in cas {
             roots.add(der.clone())?;
         }
+        let roots = Arc::new(roots);
+        let unfit = |error: VerifierBuilderError| Error::General(error.to_string());
+        let servers = WebPkiServerVerifier::builder_with_provider(roots.clone(), provider()).build().map_err(unfit)?;
+        let clients = WebPkiClientVerifier::builder_with_provider(roots, provider()).build().map_err(unfit)?;
         let names: Vec<_> = cas.iter().map(|(_, ca)| format!("'{}' (SHA-256 {}…)", ca.name, ca.fingerprint)).collect();
-        Ok(Self { roots: Arc::new(roots), name: names.join(", ") })
+        Ok(Arc::new(Self { servers, clients, name: names.join(", ") }))
     }
 
-    pub(super) fn of_servers(&self) -> Result<Arc<ServerVerifier>, Error> {
-        let inner = WebPkiServerVerifier::builder_with_provider(Arc::clone(&self.roots), provider()).build();
-        let inner = inner.map_err(|error| Error::General(error.to_string()))?;
-        Ok(Arc::new(ServerVerifier { inner, trust: self.clone() }))
-    }
-
-    pub(super) fn of_clients(&self) -> Result<Arc<ClientVerifier>, Error> {
-        let inner = WebPkiClientVerifier::builder_with_provider(Arc::clone(&self.roots), provider()).build();
-        let inner = inner.map_err(|error| Error::General(error.to_string()))?;
-        Ok(Arc::new(ClientVerifier { inner, trust: self.clone() }))
+    /// Checks this side's own certificate as a peer would. The error says why it would be refused.
+    pub(super) fn check(&self, own: &CertificateDer<'_>, intermediates: &[CertificateDer<'_>]) -> Result<(), String> {
+        match self.clients.verify_client_cert(own, intermediates, UnixTime::now()) {
+            Ok(_) => Ok(()),
+            Err(Error::InvalidCertificate(error)) => Err(self.explain(own, &error)),
+            Err(other) => Err(other.to_string()),
+        }
     }
 
     /// Why `der` is not good, worded for the presenting and the verifying side alike.
-    pub(super) fn explain(&self, der: &[u8], error: &CertificateError) -> String {
+    fn explain(&self, der: &[u8], error: &CertificateError) -> String {
         let shown = match Certificate::parse(der) {
             Ok(shown) => shown,
             Err(fault) => return format!("the certificate that was shown cannot be used: {fault}"),
@@ -137,14 +139,9 @@ impl fmt::Debug for Words {
 
 impl std::error::Error for Words {}
 
-/// Looks at the certificate of the side that was dialed.
-#[derive(Debug)]
-pub(super) struct ServerVerifier {
-    inner: Arc<WebPkiServerVerifier>,
-    trust: Trust,
-}
+type Valid = Result<HandshakeSignatureValid, Error>;
 
-impl ServerCertVerifier for ServerVerifier {
+impl ServerCertVerifier for Trust {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -153,58 +150,30 @@ impl ServerCertVerifier for ServerVerifier {
         ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let verified = self.inner.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now);
-        verified.map_err(|error| self.trust.in_words(end_entity, error))
+        let verified = self.servers.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now);
+        verified.map_err(|error| self.in_words(end_entity, error))
     }
 
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.inner.verify_tls12_signature(message, cert, dss)
+    fn verify_tls12_signature(&self, message: &[u8], cert: &CertificateDer<'_>, dss: &DigitallySignedStruct) -> Valid {
+        self.servers.verify_tls12_signature(message, cert, dss)
     }
 
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.inner.verify_tls13_signature(message, cert, dss)
+    fn verify_tls13_signature(&self, message: &[u8], cert: &CertificateDer<'_>, dss: &DigitallySignedStruct) -> Valid {
+        self.servers.verify_tls13_signature(message, cert, dss)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.inner.supported_verify_schemes()
+        self.servers.supported_verify_schemes()
     }
 }
 
-/// Looks at the certificate of the side that dialed; there has to be one.
-#[derive(Debug)]
-pub(super) struct ClientVerifier {
-    inner: Arc<dyn ClientCertVerifier>,
-    trust: Trust,
-}
-
-impl ClientVerifier {
-    /// The same check, its errors as webpki has them.
-    pub(super) fn webpki(&self) -> &dyn ClientCertVerifier {
-        &*self.inner
-    }
-}
-
-impl ClientCertVerifier for ClientVerifier {
-    fn offer_client_auth(&self) -> bool {
-        true
-    }
-
+impl ClientCertVerifier for Trust {
     fn client_auth_mandatory(&self) -> bool {
         true
     }
 
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        self.inner.root_hint_subjects()
+        self.clients.root_hint_subjects()
     }
 
     fn verify_client_cert(
@@ -213,30 +182,20 @@ impl ClientCertVerifier for ClientVerifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        let verified = self.inner.verify_client_cert(end_entity, intermediates, now);
-        verified.map_err(|error| self.trust.in_words(end_entity, error))
+        let verified = self.clients.verify_client_cert(end_entity, intermediates, now);
+        verified.map_err(|error| self.in_words(end_entity, error))
     }
 
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.inner.verify_tls12_signature(message, cert, dss)
+    fn verify_tls12_signature(&self, message: &[u8], cert: &CertificateDer<'_>, dss: &DigitallySignedStruct) -> Valid {
+        self.clients.verify_tls12_signature(message, cert, dss)
     }
 
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.inner.verify_tls13_signature(message, cert, dss)
+    fn verify_tls13_signature(&self, message: &[u8], cert: &CertificateDer<'_>, dss: &DigitallySignedStruct) -> Valid {
+        self.clients.verify_tls13_signature(message, cert, dss)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.inner.supported_verify_schemes()
+        self.clients.supported_verify_schemes()
     }
 }
 
@@ -249,12 +208,8 @@ fn alert(code: TransportErrorCode) -> Option<u8> {
 /// The words of a FlexLog node in a reason.
 fn marked(reason: &str) -> Option<String> {
     let (_, words) = reason.split_once(MARK)?;
-    // What is left of the wrapping around them.
-    Some(printable_words(words.trim_end_matches("))")))
-}
-
-fn printable_words(text: &str) -> String {
-    text.chars().filter(|c| !c.is_control()).take(MAX_WORDS).collect()
+    // The brackets are what is left of the wrapping around them.
+    Some(words.trim_end_matches("))").chars().filter(|c| !c.is_control()).take(MAX_WORDS).collect())
 }
 
 // TLS alerts, RFC 8446 section 6.
