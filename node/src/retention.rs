@@ -128,12 +128,6 @@ impl Planner {
         self.colors.get(&color).map_or(0, |track| track.bytes)
     }
 
-    /// The highest time told so far.
-    #[cfg(test)]
-    pub(crate) fn time(&self) -> u64 {
-        self.now
-    }
-
     /// It is `now`; `last` is a settled number of `color`, the last one or a little below, and `bytes` were appended so
     /// far. Returns whether a sample was taken, or given up.
     pub(crate) fn observe(&mut self, now: u64, color: Color, last: SeqNum, bytes: u64) -> bool {
@@ -205,13 +199,8 @@ impl Track {
 
     /// Leaves out every second sample: its records are taken to be as new as those of the next one.
     fn merge(&mut self) {
-        let newest = self.samples.len() - 1;
-        let mut place = 0;
-        self.samples.retain(|_| {
-            place += 1;
-            // The newest stays, so that what it covers is not taken for newer than it is.
-            (newest + 1 - place).is_multiple_of(2)
-        });
+        // Counted from the newest, which stays, so that what it covers is not taken for newer than it is.
+        self.samples = self.samples.iter().rev().step_by(2).rev().copied().collect();
     }
 }
 

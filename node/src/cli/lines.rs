@@ -3,7 +3,7 @@
 use flexlog_client::AppendError;
 use flexlog_protocol::SeqNum;
 
-/// What fate of a line.
+/// Whether a line is in the log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Outcome {
     In,
@@ -11,7 +11,7 @@ enum Outcome {
     Unknown,
 }
 
-/// What fate of the lines so far, in their order.
+/// The outcomes of the lines so far, in their order.
 #[derive(Debug, Default)]
 pub(super) struct Lines {
     /// Neighbours that had the same fate: the first and the last.

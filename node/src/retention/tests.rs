@@ -232,7 +232,7 @@ impl World {
                 self.forget(upto);
             }
         }
-        self.saved = (self.planner.time(), all_samples(&self.planner));
+        self.saved = (self.planner.now, all_samples(&self.planner));
         Ok(())
     }
 
@@ -321,7 +321,7 @@ proptest! {
         }
         // Once the clock has caught up, nothing is left that is older than the bound, and what a look may come late by.
         if let Some(age) = world.bounds.max_age_secs {
-            world.clock = world.clock.max(world.planner.time());
+            world.clock = world.clock.max(world.planner.now);
             let until = world.truth + 2 * age.get() + 2 * (age.get() / PARTS).max(1) + 2;
             while world.truth < until {
                 world.look(true)?;
