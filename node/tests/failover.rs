@@ -9,152 +9,62 @@
 mod support;
 
 use std::cell::{Cell, RefCell};
-use std::fmt::Write as _;
-use std::fs;
-use std::io::{BufRead, BufReader, Read};
 use std::num::NonZeroU32;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
 use std::rc::Rc;
-use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use flexlog_client::{Client, ColorSpec, ReadOutcome};
 use flexlog_protocol::SeqNum;
-use flexlog_protocol::net::quic::Credentials;
 use rustix::process::Signal;
 use serde_json::Value;
-use support::history::{ByQuic, ByTcp, Done, PATIENCE, check, flexlog, missing, read_all};
-use support::{BINARY, On, folder, free_addresses, json_lines, run, text, turn};
+use support::cluster::{self, ClusterFile, Plan};
+use support::history::{Done, PATIENCE, check, missing, read_all};
+use support::{On, folder, json_lines, turn};
 use tokio::sync::Notify;
 use tokio::task::{LocalSet, spawn_local};
 use tokio::time::MissedTickBehavior;
 
 const SEQUENCERS: [(&str, Option<&str>); 4] =
     [("root", None), ("inner", Some("root")), ("leaf-1", Some("inner")), ("leaf-2", Some("inner"))];
-const LEAVES: [&str; 2] = ["leaf-1", "leaf-2"];
-const REPLICAS: usize = 3;
+/// Over TCP, with the metadata in the root's process. `detect_ms` is long enough that a holder which has to wait for one of two
+/// cores is not taken for dead.
+const PLAN: Plan = Plan {
+    sequencers: &SEQUENCERS,
+    with_standby: &["leaf-1", "inner"],
+    replicas: 3,
+    is_quic: false,
+    etcd: None,
+    settings: "ssd = false\n[failover]\ndetect_ms = 1000",
+};
 
 /// What is written to: name, owner, width.
 const COLORS: [(&str, &str, u32); 4] =
     [("of-leaf", "leaf-1", 1), ("of-inner", "inner", 1), ("of-root", "root", 1), ("wide", "inner", 2)];
-/// Long enough that a holder which has to wait for one of two cores is not taken for dead.
-const DETECT_MS: u64 = 1000;
 /// Of each color.
 const WRITERS: usize = 2;
 /// Between two appends of a writer: two cores run all processes.
 const PACE: Duration = Duration::from_millis(10);
 
-/// How the processes of a cluster reach one another, where its metadata is, and which positions have a standby.
-struct Plan<'a> {
-    is_quic: bool,
-    /// Where etcd is; else the root's process keeps the metadata.
-    etcd: Option<&'a str>,
-    with_standby: &'a [&'a str],
-}
-
 struct Cluster {
-    child: Child,
-    /// Of the replicas.
-    addresses: Vec<String>,
-    certificates: Option<std::path::PathBuf>,
-    said: Option<JoinHandle<String>>,
-}
-
-fn topology(plan: &Plan<'_>, addresses: &[String]) -> String {
-    let mut addresses = addresses.iter();
-    let mut address = || addresses.next().unwrap();
-    let mut replicas = String::new();
-    for (shard, leaf) in LEAVES.iter().enumerate() {
-        write!(replicas, "[[shard]]\nid = {}\nleaf = \"{leaf}\"\n", shard + 1).unwrap();
-        for replica in (1..).skip(shard * REPLICAS).take(REPLICAS) {
-            write!(replicas, "[[shard.replica]]\nid = {replica}\naddress = \"{}\"\n", address()).unwrap();
-        }
-    }
-    let mut text = String::from("cluster = \"failover\"\n");
-    if plan.is_quic {
-        text += "transport = \"quic\"\n[certificates]\ndirectory = \"certs\"\n";
-    }
-    if let Some(etcd) = plan.etcd {
-        writeln!(text, "[metadata]\nbackend = \"etcd\"\nendpoints = [\"{etcd}\"]\nprefix = \"flexlog/failover\"")
-            .unwrap();
-    }
-    writeln!(text, "[failover]\ndetect_ms = {DETECT_MS}").unwrap();
-    text += "[storage]\narea_limit = \"64MiB\"\nsegment = \"8MiB\"\nssd = false\n";
-    for (name, parent) in SEQUENCERS {
-        write!(text, "[[sequencer]]\nname = \"{name}\"\naddress = \"{}\"\n", address()).unwrap();
-        if let Some(parent) = parent {
-            writeln!(text, "parent = \"{parent}\"").unwrap();
-        }
-        if plan.with_standby.contains(&name) {
-            writeln!(text, "standbys = [\"{}\"]", address()).unwrap();
-        }
-    }
-    text + &replicas
+    file: ClusterFile,
+    running: cluster::Cluster,
 }
 
 impl Cluster {
     fn start(folder: &Path, plan: &Plan<'_>) -> Self {
-        let count = LEAVES.len() * REPLICAS + SEQUENCERS.len() + plan.with_standby.len();
-        let addresses = free_addresses(count);
-        let file = folder.join("cluster.toml");
-        fs::write(&file, topology(plan, &addresses)).unwrap();
-        let certificates = plan.is_quic.then(|| {
-            flexlog(&["cert", "init", "--dir", "certs"], folder);
-            let replicas = (1..=LEAVES.len() * REPLICAS).map(|id| format!("replica-{id}"));
-            let standbys = plan.with_standby.iter().map(|name| format!("{name}-standby-1"));
-            let names: Vec<String> = replicas.chain(standbys).collect();
-            let mut words = vec!["cert", "issue", "--dir", "certs", "client"];
-            words.extend(SEQUENCERS.iter().map(|(name, _)| *name));
-            words.extend(names.iter().map(String::as_str));
-            flexlog(&words, folder);
-            folder.join("certs")
-        });
-        let mut child = Command::new(BINARY)
-            .args(["cluster", "up"])
-            .arg(file)
-            .env("FLEXLOG_LOG", "flexlog_node::server::position=info,warn")
-            .stdin(Stdio::null())
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped())
-            .spawn()
-            .unwrap();
-        let mut errors = child.stderr.take().unwrap();
-        let said = std::thread::spawn(move || {
-            let mut text = String::new();
-            let _ = errors.read_to_string(&mut text);
-            text
-        });
-        let mut lines = BufReader::new(child.stdout.take().unwrap());
-        let mut line = String::new();
-        lines.read_line(&mut line).unwrap();
-        let cluster = Self { child, addresses, certificates, said: Some(said) };
-        assert!(line.starts_with("ready"), "the cluster did not start: {line}");
+        let file = plan.write(folder);
+        file.make_certificates();
+        let mut up = file.up();
+        up.env("FLEXLOG_LOG", "flexlog_node::server::position=info,warn");
+        let running = cluster::Cluster::start(up);
         let expected = format!("4 sequencers, {} standby", plan.with_standby.len());
-        assert!(line.contains(&expected), "{line}");
-        // The rest is human-readable output; it must be drained, or the cluster blocks.
-        std::thread::spawn(move || std::io::copy(&mut lines, &mut std::io::sink()));
-        cluster
-    }
-
-    async fn client(&self, at: usize) -> Client {
-        let builder = Client::builder().append_timeout(PATIENCE).request_timeout(PATIENCE).connect_timeout(PATIENCE);
-        let builder = match &self.certificates {
-            Some(folder) => builder.dialer(ByQuic(Credentials::load(folder, "client").unwrap())),
-            None => builder.dialer(ByTcp),
-        };
-        builder.connect(self.addresses[at].clone()).await.unwrap()
+        assert!(running.said().contains(&expected), "{}", running.said());
+        Self { file, running }
     }
 
     fn status(&self) -> Value {
-        let mut command = Command::new(BINARY);
-        command.args(["status", "--json", "--interval", "0", "--cluster", &self.addresses[0]]);
-        if let Some(folder) = &self.certificates {
-            command.arg("--certs").arg(folder);
-        }
-        let output = run(command, b"");
-        assert!(output.status.success(), "{}", text(&output.stderr));
-        json_lines(&text(&output.stdout)).remove(0)
+        json_lines(&self.file.run("replica-1", &["status", "--json", "--interval", "0"], "")).remove(0)
     }
 
     fn status_of(&self, position: &str) -> Value {
@@ -175,52 +85,12 @@ impl Cluster {
         }
     }
 
-    /// The process of this name.
-    fn pid(&self, name: &str) -> rustix::process::Pid {
-        let standby = name.split_once("-standby-");
-        let words = match standby {
-            Some((of, number)) => vec!["sequencer", of, "--standby", number, "--config"],
-            None => vec!["sequencer", name, "--config"],
-        };
-        let pid = self.child.id();
-        let children = fs::read_to_string(format!("/proc/{pid}/task/{pid}/children")).unwrap();
-        let is_it = |pid: &&str| {
-            let line = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-            let found: Vec<&[u8]> = line.split(|byte| *byte == 0).skip(1).take(words.len()).collect();
-            found == words.iter().map(|word| word.as_bytes()).collect::<Vec<_>>()
-        };
-        let pid = children.split_whitespace().find(is_it).unwrap_or_else(|| panic!("{name} does not run"));
-        rustix::process::Pid::from_raw(pid.parse().unwrap()).unwrap()
-    }
-
     /// The process that holds a position: its name, and its pid.
     fn holder(&self, position: &str) -> (String, rustix::process::Pid) {
         let status = self.until(position, |status| status["serving"] == true);
         let name = status["holder"].as_str().unwrap().to_owned();
-        let pid = self.pid(&name);
+        let pid = self.running.pid(&name);
         (name, pid)
-    }
-
-    /// Ends all; gives what they said.
-    fn stop(mut self) -> String {
-        let pid = rustix::process::Pid::from_child(&self.child);
-        rustix::process::kill_process(pid, Signal::TERM).unwrap();
-        assert!(self.child.wait().unwrap().success());
-        self.said.take().unwrap().join().unwrap()
-    }
-}
-
-impl Drop for Cluster {
-    fn drop(&mut self) {
-        // After a test that failed: the process that started the others has to end them.
-        if let Ok(None) = self.child.try_wait() {
-            let pid = rustix::process::Pid::from_child(&self.child);
-            let _ = rustix::process::kill_process(pid, Signal::TERM);
-            let _ = self.child.wait();
-        }
-        if let Some(said) = self.said.take() {
-            eprintln!("the cluster said:\n{}", said.join().unwrap_or_default());
-        }
     }
 }
 
@@ -313,7 +183,7 @@ fn histories_pass<F: Future<Output = ()>>(plan: &Plan<'_>, faults: impl FnOnce(R
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let local = LocalSet::new();
     local.block_on(&runtime, async {
-        let first = cluster.client(0).await;
+        let first = cluster.file.client(0).await;
         for (name, owner, width) in COLORS {
             let spec = ColorSpec::new(name).owner(owner).width(NonZeroU32::new(width));
             first.ensure_color(spec).await.unwrap();
@@ -321,7 +191,7 @@ fn histories_pass<F: Future<Output = ()>>(plan: &Plan<'_>, faults: impl FnOnce(R
         let writing = Rc::new(Writing::default());
         let mut writers = Vec::new();
         for writer in 0..WRITERS {
-            let client = cluster.client(3 * writer + 1).await;
+            let client = cluster.file.client(3 * writer + 1).await;
             for color in 0..COLORS.len() {
                 writers.push(spawn_local(Rc::clone(&writing).write(client.clone(), color, writer)));
             }
@@ -336,7 +206,7 @@ fn histories_pass<F: Future<Output = ()>>(plan: &Plan<'_>, faults: impl FnOnce(R
         for (at, done) in writing.done.take().into_iter().enumerate() {
             let name = COLORS[at].0;
             let done: Vec<Done> = done.into_iter().map(|(done, _)| done).collect();
-            let reader = cluster.client(2).await;
+            let reader = cluster.file.client(2).await;
             let read = read_all(&reader, name).await;
             let log = reader.existing_color(name).await.unwrap();
             let mut holes = Vec::new();
@@ -352,7 +222,7 @@ fn histories_pass<F: Future<Output = ()>>(plan: &Plan<'_>, faults: impl FnOnce(R
     });
     drop(local);
     let Ok(cluster) = Rc::try_unwrap(cluster) else { panic!("somebody uses the cluster still") };
-    cluster.stop();
+    cluster.running.stop();
 }
 
 /// Kills the holder of a position, and waits for the color that it counts for to go on.
@@ -375,7 +245,7 @@ async fn kill(cluster: &Cluster, writing: &Writing, position: &str, of: &str) {
 }
 
 fn leaf_and_inner_are_killed(is_quic: bool) {
-    let plan = Plan { is_quic, etcd: None, with_standby: &["leaf-1", "inner"] };
+    let plan = Plan { is_quic, ..PLAN };
     histories_pass(&plan, |cluster, writing| async move {
         kill(&cluster, &writing, "leaf-1", "of-leaf").await;
         kill(&cluster, &writing, "inner", "of-inner").await;
@@ -396,8 +266,7 @@ fn standbys_take_over_from_a_leaf_and_an_inner_position_over_quic() {
 
 #[test]
 fn a_holder_that_was_stopped_changes_nothing_becomes_a_standby_and_takes_over_again() {
-    let plan = Plan { is_quic: false, etcd: None, with_standby: &["leaf-1", "inner"] };
-    histories_pass(&plan, |cluster, writing| async move {
+    histories_pass(&PLAN, |cluster, writing| async move {
         for (position, of) in [("leaf-1", "of-leaf"), ("inner", "of-inner")] {
             let color = color(of);
             let (old, pid) = cluster.holder(position);
@@ -433,7 +302,7 @@ fn a_holder_that_was_stopped_changes_nothing_becomes_a_standby_and_takes_over_ag
 fn a_standby_takes_over_from_the_root_with_the_metadata_in_etcd() {
     let Some(data) = folder(On::Tmpfs) else { return };
     let Some(etcd) = support::history::Etcd::start(data.path()) else { return };
-    let plan = Plan { is_quic: false, etcd: Some(&etcd.address), with_standby: &["root", "leaf-1"] };
+    let plan = Plan { etcd: Some(&etcd.address), with_standby: &["root", "leaf-1"], ..PLAN };
     histories_pass(&plan, |cluster, writing| async move {
         kill(&cluster, &writing, "root", "of-root").await;
         kill(&cluster, &writing, "leaf-1", "of-leaf").await;

@@ -7,21 +7,16 @@
 mod support;
 
 use std::collections::BTreeMap;
-use std::fmt::Write as _;
-use std::fs;
-use std::io::{BufRead, BufReader, Read};
 use std::num::NonZeroU32;
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use flexlog_client::{Client, ColorSpec, ReadOutcome, Record};
 use flexlog_protocol::SeqNum;
-use flexlog_protocol::net::quic::Credentials;
+use support::cluster::{Cluster, ClusterFile, Plan};
 #[cfg(feature = "etcd")]
 use support::history::Etcd;
-use support::history::{ByQuic, ByTcp, Done, PATIENCE, check, epochs, flexlog, join_all, missing, read_all};
-use support::{BINARY, On, folder, free_addresses};
+use support::history::{Done, check, epochs, join_all, missing, read_all};
+use support::{On, folder};
 
 /// Appends of one writer: half of them one after the other, half at once.
 const APPENDS: u64 = 60;
@@ -38,7 +33,15 @@ const SEQUENCERS: [(&str, Option<&str>); 7] = [
     ("leaf-3", Some("east")),
     ("leaf-4", Some("east")),
 ];
-const REPLICAS: usize = 3;
+/// Over TCP, with the metadata in the root's process.
+const PLAN: Plan = Plan {
+    sequencers: &SEQUENCERS,
+    with_standby: &[],
+    replicas: 3,
+    is_quic: false,
+    etcd: None,
+    settings: "ssd = false",
+};
 
 /// What is written to: name, owner, width.
 const COLORS: [(&str, &str, u32); 7] = [
@@ -50,120 +53,6 @@ const COLORS: [(&str, &str, u32); 7] = [
     ("wide-root", "root", 4),
     ("wide-three", "root", 3),
 ];
-
-struct Cluster {
-    child: Child,
-    /// Of the replicas.
-    addresses: Vec<String>,
-    credentials: Option<Credentials>,
-}
-
-/// How the processes of a cluster reach one another, and where its metadata is.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum By<'a> {
-    Tcp,
-    Quic,
-    /// TCP, with the metadata in etcd at this address.
-    #[cfg_attr(not(feature = "etcd"), expect(dead_code, reason = "its test is not built"))]
-    Etcd(&'a str),
-}
-
-fn topology(folder: &Path, by: By) -> (PathBuf, Vec<String>) {
-    let leaves: Vec<&str> = SEQUENCERS.iter().map(|(name, _)| *name).filter(|name| name.starts_with("leaf")).collect();
-    let mut addresses = free_addresses(SEQUENCERS.len() + leaves.len() * REPLICAS);
-    let replicas = addresses.split_off(SEQUENCERS.len());
-    let mut text = String::from("cluster = \"order\"\n");
-    match by {
-        By::Tcp => {}
-        By::Quic => text += "transport = \"quic\"\n[certificates]\ndirectory = \"certs\"\n",
-        By::Etcd(address) => {
-            writeln!(text, "[metadata]\nbackend = \"etcd\"\nendpoints = [\"{address}\"]\nprefix = \"flexlog/order\"")
-                .unwrap();
-        }
-    }
-    text += "[storage]\narea_limit = \"64MiB\"\nsegment = \"8MiB\"\nssd = false\n";
-    for ((name, parent), address) in SEQUENCERS.iter().zip(&addresses) {
-        write!(text, "[[sequencer]]\nname = \"{name}\"\naddress = \"{address}\"\n").unwrap();
-        if let Some(parent) = parent {
-            writeln!(text, "parent = \"{parent}\"").unwrap();
-        }
-    }
-    for (shard, leaf) in leaves.iter().enumerate() {
-        write!(text, "[[shard]]\nid = {}\nleaf = \"{leaf}\"\n", shard + 1).unwrap();
-        for (replica, address) in (1..).zip(&replicas).skip(shard * REPLICAS).take(REPLICAS) {
-            write!(text, "[[shard.replica]]\nid = {replica}\naddress = \"{address}\"\n").unwrap();
-        }
-    }
-    let file = folder.join("cluster.toml");
-    fs::write(&file, text).unwrap();
-    (file, replicas)
-}
-
-impl Cluster {
-    fn start(folder: &Path, by: By) -> Self {
-        let (file, addresses) = topology(folder, by);
-        let credentials = (by == By::Quic).then(|| {
-            flexlog(&["cert", "init", "--dir", "certs"], folder);
-            let replicas: Vec<String> = (1..=addresses.len()).map(|id| format!("replica-{id}")).collect();
-            let mut words = vec!["cert", "issue", "--dir", "certs", "client"];
-            words.extend(SEQUENCERS.iter().map(|(name, _)| *name));
-            words.extend(replicas.iter().map(String::as_str));
-            flexlog(&words, folder);
-            Credentials::load(&folder.join("certs"), "client").unwrap()
-        });
-        let mut child = Command::new(BINARY)
-            .args(["cluster", "up", "--numbers-per-epoch", &NUMBERS_PER_EPOCH.to_string()])
-            .arg(file)
-            .stdin(Stdio::null())
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped())
-            .spawn()
-            .unwrap();
-        let mut errors = child.stderr.take().unwrap();
-        let said = std::thread::spawn(move || {
-            let mut text = String::new();
-            let _ = errors.read_to_string(&mut text);
-            text
-        });
-        let mut lines = BufReader::new(child.stdout.take().unwrap());
-        let mut line = String::new();
-        lines.read_line(&mut line).unwrap();
-        if !line.starts_with("ready") {
-            let _ = child.kill();
-            panic!("the cluster did not start: {line}{}", said.join().unwrap());
-        }
-        // The rest is human-readable output; it must be drained, or the cluster blocks.
-        std::thread::spawn(move || std::io::copy(&mut lines, &mut std::io::sink()));
-        std::thread::spawn(move || said.join().map(|text| eprint!("{text}")));
-        Self { child, addresses, credentials }
-    }
-
-    async fn client(&self, at: usize) -> Client {
-        let builder = Client::builder().append_timeout(PATIENCE).request_timeout(PATIENCE).connect_timeout(PATIENCE);
-        let builder = match &self.credentials {
-            Some(credentials) => builder.dialer(ByQuic(credentials.clone())),
-            None => builder.dialer(ByTcp),
-        };
-        builder.connect(self.addresses[at % self.addresses.len()].clone()).await.unwrap()
-    }
-
-    fn stop(mut self) {
-        let pid = rustix::process::Pid::from_child(&self.child);
-        rustix::process::kill_process(pid, rustix::process::Signal::TERM).unwrap();
-        assert!(self.child.wait().unwrap().success());
-    }
-}
-
-impl Drop for Cluster {
-    fn drop(&mut self) {
-        // After a test that failed: the process that started the others has to end them.
-        if let Ok(None) = self.child.try_wait() {
-            let pid = rustix::process::Pid::from_child(&self.child);
-            let _ = rustix::process::kill_process(pid, rustix::process::Signal::TERM);
-            let _ = self.child.wait();
-        }
-    }
-}
 
 async fn write(client: &Client, color: &str, writer: u64, clock: &AtomicU64) -> Vec<Done> {
     let tick = || clock.fetch_add(1, Ordering::SeqCst);
@@ -186,7 +75,7 @@ async fn write(client: &Client, color: &str, writer: u64, clock: &AtomicU64) -> 
     done
 }
 
-async fn run(cluster: &Cluster) -> Result<(), String> {
+async fn run(cluster: &ClusterFile) -> Result<(), String> {
     let clock = AtomicU64::new(0);
     let first = cluster.client(0).await;
     for (name, owner, width) in COLORS {
@@ -239,24 +128,28 @@ async fn run(cluster: &Cluster) -> Result<(), String> {
     Ok(())
 }
 
-fn histories_pass(by: By) {
+fn histories_pass(plan: &Plan<'_>) {
     let Some(folder) = folder(On::Tmpfs) else { return };
-    let cluster = Cluster::start(folder.path(), by);
+    let file = plan.write(folder.path());
+    file.make_certificates();
+    let mut up = file.up();
+    up.args(["--numbers-per-epoch", &NUMBERS_PER_EPOCH.to_string()]);
+    let cluster = Cluster::start(up);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    if let Err(violation) = runtime.block_on(run(&cluster)) {
+    if let Err(violation) = runtime.block_on(run(&file)) {
         panic!("{violation}");
     }
-    cluster.stop();
+    eprint!("{}", cluster.stop());
 }
 
 #[test]
 fn every_colors_history_is_in_order_over_tcp() {
-    histories_pass(By::Tcp);
+    histories_pass(&PLAN);
 }
 
 #[test]
 fn every_colors_history_is_in_order_over_quic() {
-    histories_pass(By::Quic);
+    histories_pass(&Plan { is_quic: true, ..PLAN });
 }
 
 #[cfg(feature = "etcd")]
@@ -264,7 +157,7 @@ fn every_colors_history_is_in_order_over_quic() {
 fn every_colors_history_is_in_order_with_the_metadata_in_etcd() {
     let Some(data) = folder(On::Tmpfs) else { return };
     if let Some(etcd) = Etcd::start(data.path()) {
-        histories_pass(By::Etcd(&etcd.address));
+        histories_pass(&Plan { etcd: Some(&etcd.address), ..PLAN });
     }
 }
 

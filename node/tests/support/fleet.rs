@@ -9,14 +9,13 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
-use flexlog_client::{Client, Dialer};
-use flexlog_protocol::net::quic::{self, Credentials};
-use flexlog_protocol::net::{Connect, tcp};
+use flexlog_client::Client;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use super::history::{Etcd, flexlog};
+use super::cluster::{make_certificates, words};
+use super::history::{Dial, Etcd};
 use super::net::Net;
 use super::{BINARY, On, folder, free_addresses, json_lines, text};
 
@@ -46,7 +45,6 @@ struct Place {
     /// Of its namespace.
     name: String,
     address: String,
-    words: Vec<String>,
     child: Option<Child>,
     /// Of a replica: its number, and whether its folder is on a disk.
     replica: Option<u32>,
@@ -60,25 +58,13 @@ pub struct Fleet {
     next_replica: Cell<u32>,
     /// One is replaced at a time: each time there is a new file.
     replacing: tokio::sync::Mutex<()>,
-    credentials: Option<Credentials>,
+    dial: Dial,
     etcd: Option<Etcd>,
     pub net: Option<Net>,
     /// How many times as long as usual things take on this machine now.
     pub slowness: u32,
     disk: TempDir,
     folder: TempDir,
-}
-
-#[derive(Clone, Debug)]
-struct Dial(Option<Credentials>);
-
-impl Dialer for Dial {
-    fn dial(&self, address: &str) -> Box<dyn Connect> {
-        match &self.0 {
-            Some(credentials) => Box::new(quic::Connector::new(address, credentials.clone(), CONNECT)),
-            None => Box::new(tcp::Connector::new(address, CONNECT)),
-        }
-    }
 }
 
 impl Fleet {
@@ -105,7 +91,6 @@ impl Fleet {
             Place {
                 name: name.clone(),
                 address: address.clone(),
-                words: words(name, replica),
                 child: None,
                 replica,
                 // The last of each shard.
@@ -113,14 +98,14 @@ impl Fleet {
             }
         };
         let places: Vec<Place> = names.iter().zip(&addresses).enumerate().map(place).collect();
-        let credentials = plan.is_quic.then(|| certificates(folder.path(), &names[..sequencers], net.as_ref()));
+        let certificates = plan.is_quic.then(|| certificates(folder.path(), &names[..sequencers], net.as_ref()));
+        let dial = Dial::new(certificates.as_deref(), CONNECT);
         let file = folder.path().join("cluster.toml");
         let next_replica = Cell::new((SHARDS * REPLICAS) as u32 + 1);
         let places = RefCell::new(places);
         let replacing = tokio::sync::Mutex::default();
         let slowness = slowness();
-        let fleet =
-            Self { plan, file, places, next_replica, replacing, credentials, etcd, net, slowness, disk, folder };
+        let fleet = Self { plan, file, places, next_replica, replacing, dial, etcd, net, slowness, disk, folder };
         fs::create_dir(fleet.folder.path().join("said")).unwrap();
         fs::create_dir(fleet.folder.path().join("data")).unwrap();
         fleet.write(&fleet.file);
@@ -222,7 +207,7 @@ impl Fleet {
         let said = self.folder.path().join("said").join(self.name(at));
         let said = File::options().create(true).append(true).open(said).unwrap();
         let mut command = self.command(at, BINARY);
-        command.args(&self.places.borrow()[at].words).arg("--config").arg(&self.file);
+        command.args(words(&self.name(at))).arg(&self.file);
         command.env("FLEXLOG_LOG", std::env::var("FLEXLOG_LOG").unwrap_or_else(|_| "info".into()));
         command.stdin(Stdio::null()).stdout(said.try_clone().unwrap()).stderr(said);
         let child = command.spawn().unwrap();
@@ -279,11 +264,7 @@ impl Fleet {
         assert!(new <= MAX_REPLICAS, "no more certificates");
         self.next_replica.set(new + 1);
         fs::remove_dir_all(self.data(at)).unwrap();
-        {
-            let place = &mut self.places.borrow_mut()[at];
-            place.replica = Some(new);
-            place.words = words(&place.name, place.replica);
-        }
+        self.places.borrow_mut()[at].replica = Some(new);
         // Others go by it once the metadata has it: before that it would be refused.
         let next = self.file.with_extension("next");
         self.write(&next);
@@ -319,7 +300,7 @@ impl Fleet {
         let begun = Instant::now();
         loop {
             let builder = Client::builder().append_timeout(patience).request_timeout(patience).connect_timeout(CONNECT);
-            match builder.dialer(Dial(self.credentials.clone())).connect(self.addresses(first)).await {
+            match builder.dialer(self.dial.clone()).connect(self.addresses(first)).await {
                 Ok(client) => return client,
                 Err(error) => assert!(begun.elapsed() < Duration::from_secs(60), "no client: {error}"),
             }
@@ -411,14 +392,6 @@ fn slowness() -> u32 {
     (0..8).map(|_| look()).max().unwrap_or_default().clamp(1, 10) as u32
 }
 
-fn words(name: &str, replica: Option<u32>) -> Vec<String> {
-    match (replica, name.split_once("-standby-")) {
-        (Some(replica), _) => vec!["replica".to_owned(), replica.to_string()],
-        (None, Some((of, number))) => ["sequencer", of, "--standby", number].map(str::to_owned).to_vec(),
-        (None, None) => ["sequencer", name].map(str::to_owned).to_vec(),
-    }
-}
-
 fn start_etcd(net: Option<&Net>, data: &Path) -> Option<Etcd> {
     match net {
         None => Etcd::start(data),
@@ -429,15 +402,11 @@ fn start_etcd(net: Option<&Net>, data: &Path) -> Option<Etcd> {
     }
 }
 
-/// Makes all that are needed; gives the client's.
-fn certificates(folder: &Path, sequencers: &[String], net: Option<&Net>) -> Credentials {
-    flexlog(&["cert", "init", "--dir", "certs"], folder);
-    let replicas: Vec<String> = (1..=MAX_REPLICAS).map(|id| format!("replica-{id}")).collect();
-    let mut words = vec!["cert", "issue", "--dir", "certs", "client"];
-    words.extend(sequencers.iter().map(String::as_str));
-    words.extend(replicas.iter().map(String::as_str));
-    let hosts = net.map(Net::hosts).unwrap_or_default();
-    words.extend(hosts.iter().flat_map(|host| ["--host", host.as_str()]));
-    flexlog(&words, folder);
-    Credentials::load(&folder.join("certs"), "client").unwrap()
+/// Makes all that are needed; gives their folder.
+fn certificates(folder: &Path, sequencers: &[String], net: Option<&Net>) -> PathBuf {
+    let replicas = (1..=MAX_REPLICAS).map(|id| format!("replica-{id}"));
+    let names: Vec<String> = sequencers.iter().cloned().chain(replicas).collect();
+    let certificates = folder.join("certs");
+    make_certificates(&certificates, &names, &net.map(Net::hosts).unwrap_or_default());
+    certificates
 }

@@ -11,32 +11,32 @@ use flexlog_protocol::SeqNum;
 use flexlog_protocol::net::quic::{self, Credentials};
 use flexlog_protocol::net::{Connect, tcp};
 
-use super::{BINARY, free_addresses};
+use super::free_addresses;
 
 /// How long anything may take.
 pub const PATIENCE: Duration = Duration::from_secs(60);
 
+/// Connects by QUIC where there are certificates, else by TCP.
 #[derive(Clone, Debug)]
-pub struct ByQuic(pub Credentials);
+pub struct Dial {
+    credentials: Option<Credentials>,
+    timeout: Duration,
+}
 
-impl Dialer for ByQuic {
-    fn dial(&self, address: &str) -> Box<dyn Connect> {
-        Box::new(quic::Connector::new(address, self.0.clone(), PATIENCE))
+impl Dial {
+    /// Shows the certificate of "client" in this folder, if there is one.
+    pub fn new(certificates: Option<&Path>, timeout: Duration) -> Self {
+        Self { credentials: certificates.map(|folder| Credentials::load(folder, "client").unwrap()), timeout }
     }
 }
 
-#[derive(Clone, Debug)]
-pub struct ByTcp;
-
-impl Dialer for ByTcp {
+impl Dialer for Dial {
     fn dial(&self, address: &str) -> Box<dyn Connect> {
-        Box::new(tcp::Connector::new(address, PATIENCE))
+        match &self.credentials {
+            Some(credentials) => Box::new(quic::Connector::new(address, credentials.clone(), self.timeout)),
+            None => Box::new(tcp::Connector::new(address, self.timeout)),
+        }
     }
-}
-
-pub fn flexlog(words: &[&str], folder: &Path) {
-    let output = Command::new(BINARY).args(words).current_dir(folder).output().unwrap();
-    assert!(output.status.success(), "{words:?}: {}", String::from_utf8_lossy(&output.stderr));
 }
 
 /// An append that was acknowledged, and when it was sent and acknowledged: ticks of one clock of the test.

@@ -2,6 +2,7 @@
 
 #![allow(dead_code, reason = "each test file uses its own part")]
 
+pub mod cluster;
 #[cfg(feature = "quic")]
 pub mod fleet;
 #[cfg(feature = "quic")]
@@ -9,21 +10,24 @@ pub mod history;
 #[cfg(feature = "quic")]
 pub mod load;
 pub mod net;
+mod process;
 
 use std::fmt::Write as _;
 use std::fs;
-use std::io::{BufRead, BufReader, Read, Write};
+use std::io::Write;
 use std::net::{TcpListener, UdpSocket};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Output, Stdio};
+use std::process::{Command, Output, Stdio};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::thread::JoinHandle;
 
 use flexlog_storage_pm::device::SplitMix;
 use flexlog_storage_pm::inspect;
+use rustix::process::{Signal, kill_process};
 use tempfile::TempDir;
+
+use self::process::{Ended, Process};
 
 pub const BINARY: &str = env!("CARGO_BIN_EXE_flexlog");
 
@@ -105,9 +109,8 @@ pub fn lose_end(folder: &Path, lost: Lost) {
 
 /// A running `flexlog up`.
 pub struct Server {
-    child: Child,
+    process: Process,
     pub address: String,
-    errors: Option<JoinHandle<String>>,
 }
 
 impl Server {
@@ -122,62 +125,39 @@ impl Server {
     }
 
     /// Starts `command`, which must be an `up`, and waits until it is ready; else gives how it ended and what it said.
-    pub fn spawn(mut command: Command) -> Result<Self, (ExitStatus, String)> {
-        let mut child = command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-        let mut stderr = child.stderr.take().unwrap();
-        let errors = std::thread::spawn(move || {
-            let mut text = String::new();
-            let _ = stderr.read_to_string(&mut text);
-            text
-        });
-        let mut lines = BufReader::new(child.stdout.take().unwrap());
-        let mut line = String::new();
-        lines.read_line(&mut line).unwrap();
-        let Some(address) = line.trim_end().strip_prefix("ready ").map(str::to_owned) else {
-            let status = child.wait().unwrap();
-            return Err((status, errors.join().unwrap()));
-        };
-        // The rest is human-readable output; it must be drained, or the server blocks.
-        std::thread::spawn(move || std::io::copy(&mut lines, &mut std::io::sink()));
-        Ok(Self { child, address, errors: Some(errors) })
+    pub fn spawn(command: Command) -> Result<Self, Ended> {
+        let process = Process::spawn(command, 1)?;
+        let address = process.said.trim_end().strip_prefix("ready ").unwrap().to_owned();
+        Ok(Self { process, address })
     }
 
     pub fn pid(&self) -> u32 {
-        self.child.id()
+        self.process.id()
     }
 
     /// `kill -9`.
-    pub fn kill(mut self) {
-        self.child.kill().unwrap();
-        self.child.wait().unwrap();
+    pub fn kill(self) {
+        drop(self);
     }
 
     /// SIGTERM; gives how it ended.
-    pub fn terminate(self) -> (ExitStatus, String) {
-        let pid = rustix::process::Pid::from_child(&self.child);
-        rustix::process::kill_process(pid, rustix::process::Signal::TERM).unwrap();
-        self.wait()
+    pub fn terminate(mut self) -> Ended {
+        self.process.end(Signal::TERM)
     }
 
     /// Waits until it ends by itself; gives how it did.
-    pub fn wait(mut self) -> (ExitStatus, String) {
-        let status = self.child.wait().unwrap();
-        (status, self.errors.take().unwrap().join().unwrap())
+    pub fn wait(mut self) -> Ended {
+        self.process.wait()
     }
 
     /// As [`Server::terminate`] for a server that a tracer started: the tracer ends with it.
-    pub fn terminate_child(mut self) -> (ExitStatus, String) {
-        let pid = self.child.id();
-        let children = fs::read_to_string(format!("/proc/{pid}/task/{pid}/children")).unwrap();
-        let child = children.split_whitespace().next().unwrap().parse().unwrap();
-        let child = rustix::process::Pid::from_raw(child).unwrap();
-        rustix::process::kill_process(child, rustix::process::Signal::TERM).unwrap();
-        let status = self.child.wait().unwrap();
-        (status, self.errors.take().unwrap().join().unwrap())
+    pub fn terminate_child(self) -> Ended {
+        kill_process(self.process.children()[0], Signal::TERM).unwrap();
+        self.wait()
     }
 
     pub fn is_running(&mut self) -> bool {
-        self.child.try_wait().unwrap().is_none()
+        self.process.is_running()
     }
 
     /// A command for this cluster.
@@ -204,13 +184,6 @@ impl Server {
         let output = run(self.command(args), input);
         assert_eq!(output.status.code(), Some(code), "{args:?}: {}", text(&output.stderr));
         text(&output.stderr)
-    }
-}
-
-impl Drop for Server {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }
 
