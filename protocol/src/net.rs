@@ -93,6 +93,24 @@ pub enum ConnectError {
     Broken(#[from] NetError),
 }
 
+impl ConnectError {
+    /// Whether a later attempt may succeed: not where one side refuses the other, or does not speak the protocol.
+    #[must_use]
+    pub fn is_retryable(&self) -> bool {
+        match self {
+            Self::Refused { .. } => false,
+            Self::Broken(NetError::Wire { source, .. }) => matches!(source, WireError::Truncated { .. }),
+            Self::Unreachable { .. } | Self::TimedOut { .. } | Self::Broken(_) => true,
+        }
+    }
+
+    /// Never: connecting changes nothing.
+    #[must_use]
+    pub fn is_outcome_unknown(&self) -> bool {
+        false
+    }
+}
+
 /// The half of a connection that messages go out by.
 #[async_trait]
 pub trait Sender<M>: Send {

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use flexlog_client::transport::{Answer, Connection, NetError, Receiver, Request, Role, Sender};
+use flexlog_client::transport::{Answer, Connection, NetError, Receiver, Request, Role, Sender, WireError};
 use flexlog_client::{
-    AppendError, AppendRefusal, AtomicAppendError, Client, ClientConnection, ColorError, ColorSpec, Connect,
+    AppendError, AppendRefusal, AtomicAppendError, AuxError, Client, ClientConnection, ColorError, ColorSpec, Connect,
     ConnectError, CursorError, Failure, Hello, NoAnswer, ReadError, Record, SaveError, SeqNum, StatusError,
     SubscribeError, TrimError, status,
 };
@@ -102,15 +102,26 @@ fn errors_say_whether_to_retry_and_whether_the_outcome_is_known() {
     let append = || AppendError::OutcomeUnknown { color: color(), source: source() };
     let trim = |why| TrimError::Failed { color: color(), upto, address: address(), why };
     let refused = |why| AtomicAppendError::Refused { color: color(), address: address(), why };
+    let garbled = |source| ConnectError::Broken(NetError::Wire { peer: address(), source });
 
     check!(true, false:
+        ConnectError::Unreachable { address: address(), source: std::io::ErrorKind::ConnectionRefused.into() },
+        ConnectError::TimedOut { address: address(), after: Duration::ZERO },
+        ConnectError::Broken(NetError::Closed { peer: address() }),
+        garbled(WireError::Truncated { got: 1, want: 9 }),
+        AppendError::NotSent { color: color(), source: source() },
         read(),
         CursorError::Read(read()),
         refused(AppendRefusal::Busy),
         AtomicAppendError::Aborted { address: address() },
         SubscribeError::Failed { color: color(), address: address(), why: Failure::TooMany("subscriptions".into()) }
     );
-    check!(true, true: TrimError::NoAnswer { color: color(), upto, source: source() }, SaveError::Append(append()));
+    check!(true, true:
+        TrimError::NoAnswer { color: color(), upto, source: source() },
+        ColorError::NoAnswer { color: color(), source: source() },
+        AuxError::NoAnswer { color: color(), number: upto, source: source() },
+        SaveError::Append(append())
+    );
     check!(false, true:
         append(),
         trim(Failure::StorageFailed("x".into())),
@@ -118,6 +129,8 @@ fn errors_say_whether_to_retry_and_whether_the_outcome_is_known() {
         SaveError::Append(AppendError::Stopped { address: address() })
     );
     check!(false, false:
+        ConnectError::Refused { address: address(), reason: "another cluster".into() },
+        garbled(WireError::NotProtobuf("HTTP/1.1".into())),
         trim(Failure::TrimBeyondTail { upto, tail: upto }),
         refused(AppendRefusal::Full),
         StatusError::Stopped { address: address() },
