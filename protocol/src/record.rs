@@ -204,6 +204,7 @@ pub enum Condition {
     Tail(SeqNum),
     /// It is not known yet: the append is one of several, in other colors, that count together, and waits for this decision.
     /// Its numbers name its records once it is noted that they count. Colors on one shard only.
+    #[doc(hidden)]
     Decided(Token),
 }
 
