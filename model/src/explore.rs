@@ -10,18 +10,7 @@ use std::time::{Duration, Instant};
 
 use stateright::{Checker, Expectation, HasDiscoveries, Model};
 
-/// A model, and the words to speak of it.
-pub trait Explorable: Model + Clone + Send + Sync + 'static
-where
-    Self::State: Clone + fmt::Debug + Hash + PartialEq + Send + Sync,
-    Self::Action: Clone + fmt::Debug + PartialEq,
-{
-    /// What it is called.
-    fn name(&self) -> &'static str;
-
-    /// How far it goes, in one line.
-    fn bounds(&self) -> String;
-}
+use crate::cases::Case;
 
 /// A way to a state that must not be, or the lack of one to a state that must.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -33,12 +22,10 @@ pub struct Failure {
 }
 
 /// What an exploration found.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, Debug)]
 pub struct Report {
-    /// The model's name.
-    pub name: &'static str,
-    /// How far it went.
-    pub bounds: String,
+    /// What was explored.
+    pub case: Case,
     /// Different states.
     pub states: usize,
     /// Steps between them.
@@ -64,15 +51,15 @@ pub enum Until {
     Counterexample,
 }
 
-/// Explores a model on so many threads.
-pub fn explore<M>(model: &M, threads: usize, until: Until) -> Report
+/// Explores the model of a case on so many threads.
+pub(crate) fn explore<M>(case: Case, model: M, threads: usize, until: Until) -> Report
 where
-    M: Explorable,
+    M: Model + Send + Sync + 'static,
     M::State: Clone + fmt::Debug + Hash + PartialEq + Send + Sync,
     M::Action: Clone + fmt::Debug + PartialEq + Send + Sync,
 {
     let started = Instant::now();
-    let builder = model.clone().checker().threads(threads);
+    let builder = model.checker().threads(threads);
     // Always-properties that fail and sometimes-properties that are met are both "discoveries": only the former stop it.
     let builder = match until {
         Until::AllStates => builder.finish_when(HasDiscoveries::AllFailures),
@@ -82,7 +69,7 @@ where
     let time = started.elapsed();
     let found = checker.discoveries();
     let (mut held, mut reached, mut failures) = (Vec::new(), Vec::new(), Vec::new());
-    for property in model.properties() {
+    for property in checker.model().properties() {
         match (property.expectation, found.get(property.name)) {
             (Expectation::Sometimes, Some(_)) => reached.push(property.name),
             (Expectation::Sometimes, None) if until == Until::AllStates => {
@@ -92,33 +79,21 @@ where
             (_, None) => held.push(property.name),
             (_, Some(path)) => {
                 let steps = path.clone().into_vec();
-                let mut path: Vec<String> = steps
-                    .iter()
-                    .filter_map(|(_, action)| action.as_ref())
-                    .map(|action| format!("{action:?}"))
-                    .collect();
+                let actions = steps.iter().filter_map(|(_, action)| action.as_ref());
+                let mut path: Vec<_> = actions.map(|action| format!("{action:?}")).collect();
                 path.extend(steps.last().map(|(state, _)| format!("{state:#?}")));
                 failures.push(Failure { property: property.name, path });
             }
         }
     }
-    Report {
-        name: model.name(),
-        bounds: model.bounds(),
-        states: checker.unique_state_count(),
-        steps: checker.state_count(),
-        depth: checker.max_depth(),
-        time,
-        held,
-        reached,
-        failures,
-    }
+    let (states, steps, depth) = (checker.unique_state_count(), checker.state_count(), checker.max_depth());
+    Report { case, states, steps, depth, time, held, reached, failures }
 }
 
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(f, "{}", self.name)?;
-        writeln!(f, "  bounds: {}", self.bounds)?;
+        let (name, bounds) = self.case.describe();
+        writeln!(f, "{name}\n  bounds: {bounds}")?;
         let seconds = self.time.as_secs_f64();
         writeln!(f, "  {} states, {} steps, depth {}, {seconds:.1} s", self.states, self.steps, self.depth)?;
         self.held.iter().try_for_each(|property| writeln!(f, "  holds    {property}"))?;

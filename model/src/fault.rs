@@ -1,7 +1,7 @@
 //! Faults to plant: each breaks one rule of the protocol, and the checker must find what comes of it.
 
 /// A rule that is broken on purpose.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, clap::ValueEnum)]
 pub enum Fault {
     // ---- shard ----
     /// A number is asked for when all members but one have the record.
@@ -58,36 +58,4 @@ pub enum Fault {
     OldParentTaken,
     /// A parent takes the report of a child that is older than the one in the metadata when the parent claimed its place.
     OldChildTaken,
-}
-
-impl Fault {
-    /// All of them.
-    pub const ALL: [Self; 26] = [
-        Self::NumberWithoutAll,
-        Self::CommitWithoutAll,
-        Self::AckWithoutRecord,
-        Self::ReportBeforeFence,
-        Self::FenceForgotten,
-        Self::ShortestLog,
-        Self::AssignBeforeNewView,
-        Self::LearnerNotTruncated,
-        Self::LearnerNotFenced,
-        Self::LearnerAddedEarly,
-        Self::DoubtIgnored,
-        Self::DoubtTakenForNo,
-        Self::TailByOneMember,
-        Self::StaleViewAccepted,
-        Self::EpochReused,
-        Self::NeededLogLeftOut,
-        Self::OldGrantCounts,
-        Self::HoleOverRecord,
-        Self::TwoEnds,
-        Self::OwnerEpochReused,
-        Self::OwnerStartsEarly,
-        Self::SealNotPassed,
-        Self::InnerAnswersEarly,
-        Self::GrantForLater,
-        Self::OldParentTaken,
-        Self::OldChildTaken,
-    ];
 }

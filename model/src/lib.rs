@@ -1,7 +1,7 @@
 //! The ordering and failover protocol as small models, explored in full.
 //!
-//! [`shard`] is one shard: leaves that take over from one another, members that are dropped, restart and come back as
-//! learners, changes of view in doubt. [`tree`] is what stands above: a root, perhaps an inner position, and two leaves,
+//! `shard` is one shard: leaves that take over from one another, members that are dropped, restart and come back as
+//! learners, changes of view in doubt. `tree` is what stands above: a root, perhaps an inner position, and two leaves,
 //! any of which is replaced. Both are written from the protocol's description and share no code with the cores: what is
 //! checked is the protocol, not its implementation, which the simulator runs. `docs/MODEL.md` says what is modelled and
 //! what is left out.
@@ -12,11 +12,10 @@
 mod cases;
 mod explore;
 mod fault;
-mod list;
-pub mod shard;
-pub mod tree;
+mod shard;
+mod tree;
 mod words;
 
 pub use cases::{Case, full, planted, quick};
-pub use explore::{Explorable, Failure, Report, Until, explore};
+pub use explore::{Failure, Report, Until};
 pub use fault::Fault;

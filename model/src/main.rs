@@ -56,7 +56,7 @@ fn faults(arguments: &Arguments, out: &mut impl Write) -> io::Result<usize> {
     let mut missed = 0;
     for case in &cases {
         let report = case.explore(1, Until::Counterexample);
-        let fault = case.fault().map_or(String::new(), |fault| format!("{fault:?}"));
+        let fault = case.fault.map_or(String::new(), |fault| format!("{fault:?}"));
         match report.failures.first() {
             Some(failure) => {
                 let steps = failure.path.len() - 1;

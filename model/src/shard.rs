@@ -14,11 +14,12 @@ mod properties;
 mod state;
 mod steps;
 
+use std::fmt;
+
 use stateright::{Model, Property};
 
 use crate::fault::Fault;
-pub use state::State;
-use state::{Cas, Leaf, Member, Meta, Phase, REPLICAS, Set, View};
+use state::{Cas, Leaf, Member, Meta, Phase, REPLICAS, Set, State, View};
 
 /// How far the model goes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -57,100 +58,37 @@ pub struct Shard {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Action {
     /// A member takes a token's record and persists it.
-    Stage {
-        /// The member.
-        member: u8,
-        /// The token.
-        token: u8,
-    },
+    Stage { member: u8, token: u8 },
     /// A member takes the next entry of the leaf that it follows.
-    Take {
-        /// The member.
-        member: u8,
-    },
+    Take { member: u8 },
     /// The next that a member has accepted becomes durable: an entry, or its fence, with which it reports.
-    Persist {
-        /// The member.
-        member: u8,
-    },
+    Persist { member: u8 },
     /// A member crashes and comes back with what is durable, following no leaf.
-    Restart {
-        /// The member.
-        member: u8,
-    },
+    Restart { member: u8 },
     /// A member comes back without the last entry of its log, and whatever it wrote behind that.
-    Lose {
-        /// The member.
-        member: u8,
-    },
+    Lose { member: u8 },
     /// A new leaf claims the position, and reads the view.
     Claim,
     /// A leaf's seal reaches a member, which takes nothing from older ones any more.
-    Seal {
-        /// The leaf.
-        leaf: u8,
-        /// The member.
-        member: u8,
-    },
+    Seal { leaf: u8, member: u8 },
     /// A leaf numbers a complete token.
-    Assign {
-        /// The leaf.
-        leaf: u8,
-        /// The token.
-        token: u8,
-    },
+    Assign { leaf: u8, token: u8 },
     /// A leaf asks the metadata to drop a member.
-    Drop {
-        /// The leaf.
-        leaf: u8,
-        /// The member.
-        member: u8,
-    },
-    /// A leaf begins to add a learner, which truncates what the leaf does not have.
-    Learn {
-        /// The leaf.
-        leaf: u8,
-        /// The learner.
-        member: u8,
-    },
+    Drop { leaf: u8, member: u8 },
+    /// A leaf begins to add a member as a learner, which truncates what the leaf does not have.
+    Learn { leaf: u8, member: u8 },
     /// A leaf asks the metadata to add the learner, which has everything.
-    Add {
-        /// The leaf.
-        leaf: u8,
-    },
+    Add { leaf: u8 },
     /// A leaf gives up an addition that it has not asked the metadata for.
-    GiveUp {
-        /// The leaf.
-        leaf: u8,
-    },
+    GiveUp { leaf: u8 },
     /// A change of view reaches the metadata.
-    Change {
-        /// The leaf.
-        leaf: u8,
-    },
+    Change { leaf: u8 },
     /// A leaf learns what became of its change.
-    Known {
-        /// The leaf.
-        leaf: u8,
-    },
+    Known { leaf: u8 },
     /// A client asks for the tail at a leaf that knows less than was acknowledged already.
-    Ask {
-        /// The leaf.
-        leaf: u8,
-    },
+    Ask { leaf: u8 },
     /// A member confirms that it follows the leaf.
-    Confirm {
-        /// The leaf.
-        leaf: u8,
-        /// The member.
-        member: u8,
-    },
-}
-
-impl Shard {
-    pub(crate) fn has(&self, fault: Fault) -> bool {
-        self.fault == Some(fault)
-    }
+    Confirm { leaf: u8, member: u8 },
 }
 
 impl Model for Shard {
@@ -168,17 +106,7 @@ impl Model for Shard {
             all[member] = Member { log: leaf.log, durable: 1, fence: 1, sealing: 1, follows: 1, ..Member::default() };
             leaf.acked[member] = 1;
         }
-        let mut state = State {
-            meta: Meta { epoch: 1, view },
-            leaves: crate::list::List::default(),
-            members: all,
-            history: state::History::default(),
-            changes: 0,
-            restarts: 0,
-            asks: 0,
-            cuts: 0,
-            short: Set::default(),
-        };
+        let mut state = State { meta: Meta { epoch: 1, view }, members: all, ..State::default() };
         state.history.settled = leaf.log;
         state.leaves.push(leaf);
         vec![state]
@@ -203,6 +131,10 @@ impl Model for Shard {
 }
 
 impl Shard {
+    fn has(&self, fault: Fault) -> bool {
+        self.fault == Some(fault)
+    }
+
     fn member_steps(&self, state: &State, actions: &mut Vec<Action>) {
         let Bounds { replicas, min_view, tokens, restarts, cuts, .. } = self.bounds;
         for (place, member) in state.members.iter().enumerate().take(replicas) {
@@ -303,15 +235,12 @@ impl Shard {
     }
 }
 
-impl crate::explore::Explorable for Shard {
-    fn name(&self) -> &'static str {
-        "shard"
-    }
-
-    fn bounds(&self) -> String {
-        let Bounds { members, replicas, min_view, leaves, tokens, changes, restarts, asks, cuts } = self.bounds;
+impl fmt::Display for Bounds {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { members, replicas, min_view, leaves, tokens, changes, restarts, asks, cuts } = *self;
         let cuts = if cuts > 0 { format!(", {cuts} logs that lose their end") } else { String::new() };
-        format!(
+        write!(
+            f,
             "{members} members of {replicas} replicas, views of {min_view} or more, {leaves} leaves, {tokens} tokens, \
              {changes} changes of view, {restarts} restarts, {asks} tail questions{cuts}"
         )

@@ -14,12 +14,13 @@ mod properties;
 mod state;
 mod steps;
 
+use std::fmt;
+
 use stateright::{Model, Property};
 
-use crate::explore::Explorable;
 use crate::fault::Fault;
-pub use state::State;
-use state::{INNER, LEAF, Leaf, Link, Node, Position, Question, ROOT, SHARDS, Up, number_of};
+use crate::words::Set;
+use state::{INNER, LEAF, Leaf, Link, Node, Position, Question, ROOT, SHARDS, State, Up, number_of};
 
 /// How far the model goes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -50,78 +51,27 @@ pub struct Tree {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Action {
     /// A token is complete: all members of its shard have it.
-    Arrive {
-        /// The token.
-        token: u8,
-    },
+    Arrive { token: u8 },
     /// A leaf asks for numbers for all complete tokens that no request counts.
-    Request {
-        /// The leaf.
-        leaf: Name,
-    },
+    Request { leaf: Node },
     /// An inner position makes one request of all that wait.
-    Merge {
-        /// The position.
-        inner: Name,
-    },
+    Merge { inner: Node },
     /// A position's seal reaches a child, which from then on takes nothing from older ones, and answers.
-    Seal {
-        /// The position.
-        parent: Name,
-        /// The child.
-        child: Name,
-    },
+    Seal { parent: Node, child: Node },
     /// The next message that a child has sent reaches its parent.
-    Up {
-        /// The child.
-        child: Name,
-        /// The parent.
-        parent: Name,
-    },
+    Up { child: Node, parent: Node },
     /// The next message that a parent has sent reaches its child.
-    Down {
-        /// The parent.
-        parent: Name,
-        /// The child.
-        child: Name,
-    },
+    Down { parent: Node, child: Node },
     /// A shard commits all that its leaf has written.
-    Commit {
-        /// The leaf.
-        leaf: Name,
-    },
+    Commit { leaf: Node },
     /// A new process claims the root or the inner position.
-    Claim {
-        /// The new process.
-        node: Name,
-    },
+    Claim { node: Node },
     /// A new process claims a leaf, and recovers so many entries of its shard's log.
-    Recover {
-        /// The new leaf.
-        leaf: Name,
-        /// How many entries were found.
-        entries: u8,
-    },
+    Recover { leaf: Node, entries: u8 },
     /// A client asks at a leaf for the tail.
-    Ask {
-        /// The leaf.
-        leaf: Name,
-    },
+    Ask { leaf: Node },
     /// All members of a shard confirm that they follow this leaf.
-    Confirm {
-        /// The leaf.
-        leaf: Name,
-    },
-}
-
-/// A process in an action, printed as its position and its place among those that held it: R1, P1, X2.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub struct Name(Node);
-
-impl std::fmt::Debug for Name {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        self.0.fmt(f)
-    }
+    Confirm { leaf: Node },
 }
 
 impl Tree {
@@ -185,12 +135,12 @@ impl Model for Tree {
         for (tenure, inner) in state.inners.iter().enumerate() {
             let waits = inner.parts.iter().any(|part| part.asked == 0);
             if inner.ready && waits {
-                actions.push(Action::Merge { inner: Name(Node { place: INNER, tenure: tenure as u8 }) });
+                actions.push(Action::Merge { inner: Node { place: INNER, tenure: tenure as u8 } });
             }
         }
         self.seals(state, actions);
         for link in state.links.iter() {
-            let (parent, child) = (Name(link.parent), Name(link.child));
+            let (parent, child) = (link.parent, link.child);
             if let Some(message) = link.up.first() {
                 // What needs numbers waits until the position serves.
                 let above = if link.parent.place == ROOT { &*state.roots } else { &*state.inners };
@@ -205,7 +155,7 @@ impl Model for Tree {
         for place in [ROOT, INNER] {
             let tenure = state.tenures(place);
             if tenure > 0 && tenure < self.bounds.tenures[usize::from(place)] {
-                actions.push(Action::Claim { node: Name(Node { place, tenure }) });
+                actions.push(Action::Claim { node: Node { place, tenure } });
             }
         }
     }
@@ -229,10 +179,10 @@ impl Tree {
             for (tenure, leaf) in state.leaves[shard].iter().enumerate() {
                 let node = Node { place, tenure: tenure as u8 };
                 if leaf.parent.is_some() && !self.uncounted(state, node).is_empty() {
-                    actions.push(Action::Request { leaf: Name(node) });
+                    actions.push(Action::Request { leaf: node });
                 }
                 if state.is_holder(node) && leaf.log.len() > state.settled[shard].len() {
-                    actions.push(Action::Commit { leaf: Name(node) });
+                    actions.push(Action::Commit { leaf: node });
                 }
                 // A color's tail is asked for where the color is.
                 let has_color = self.bounds.wide || shard == 0;
@@ -241,15 +191,15 @@ impl Tree {
                     && leaf.parent.is_some()
                     && leaf.question == Question::None
                 {
-                    actions.push(Action::Ask { leaf: Name(node) });
+                    actions.push(Action::Ask { leaf: node });
                 }
                 if leaf.question == Question::Low && state.is_holder(node) {
-                    actions.push(Action::Confirm { leaf: Name(node) });
+                    actions.push(Action::Confirm { leaf: node });
                 }
             }
             let tenure = state.tenures(place);
             if tenure < self.bounds.tenures[usize::from(place)] {
-                let leaf = Name(Node { place, tenure });
+                let leaf = Node { place, tenure };
                 let written = state.leaves[shard].last().map_or(0, |leaf| leaf.log.len());
                 for entries in state.settled[shard].len()..=written {
                     actions.push(Action::Recover { leaf, entries: entries as u8 });
@@ -259,13 +209,13 @@ impl Tree {
     }
 
     /// The complete tokens of a leaf that have no number and no request.
-    fn uncounted(&self, state: &State, node: Node) -> crate::words::Set {
+    fn uncounted(&self, state: &State, node: Node) -> Set {
         let leaf = &state.leaves[node.shard()][node.at()];
         let mine = state.arrived.iter().filter(|token| self.shard_of(*token) == node.shard());
         let counted = |token: &usize| {
             number_of(&leaf.log, *token).is_some() || leaf.requests.iter().any(|request| request.tokens.has(*token))
         };
-        mine.filter(|token| !counted(token)).fold(crate::words::Set::default(), crate::words::Set::with)
+        mine.filter(|token| !counted(token)).fold(Set::default(), Set::with)
     }
 
     /// A position seals a child that it does not know yet; a child takes the seal of a newer parent than its own. Neither
@@ -295,7 +245,7 @@ impl Tree {
                         let may = (self.has(Fault::OldParentTaken) || tenure >= known[usize::from(place)])
                             && (self.has(Fault::OldChildTaken) || child.tenure >= of.known[usize::from(child.place)]);
                         if new_to_child && new_to_parent && may && !gone {
-                            actions.push(Action::Seal { parent: Name(parent), child: Name(child) });
+                            actions.push(Action::Seal { parent, child });
                         }
                     }
                 }
@@ -304,23 +254,22 @@ impl Tree {
     }
 }
 
-impl Explorable for Tree {
-    fn name(&self) -> &'static str {
-        match (self.bounds.inner, self.bounds.wide) {
+impl Bounds {
+    /// What the model is called.
+    pub fn name(self) -> &'static str {
+        match (self.inner, self.wide) {
             (false, false) => "root and two leaves, a color on one shard",
             (false, true) => "root and two leaves, a color on both shards",
             (true, false) => "root, inner position and two leaves, a color on one shard",
             (true, true) => "root, inner position and two leaves, a color on both shards",
         }
     }
+}
 
-    fn bounds(&self) -> String {
-        let Bounds { inner, tokens, tenures, asks, .. } = self.bounds;
-        let [root, position, x, y] = tenures;
+impl fmt::Display for Bounds {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { inner, tokens: [first, second], tenures: [root, position, x, y], asks, .. } = *self;
         let inner = if inner { format!("{position} inner positions, ") } else { String::new() };
-        format!(
-            "{root} roots, {inner}{x} and {y} leaves, {} and {} tokens, {asks} tail questions",
-            tokens[0], tokens[1]
-        )
+        write!(f, "{root} roots, {inner}{x} and {y} leaves, {first} and {second} tokens, {asks} tail questions")
     }
 }

@@ -2,6 +2,10 @@
 
 use std::fmt;
 
+/// At most `N` items, copied as one piece, so that copying a state allocates nothing. To push more panics: a model's bounds are
+/// too large for its lists then.
+pub(crate) type List<T, const N: usize> = tinyvec::ArrayVec<[T; N]>;
+
 /// A set of replicas or tokens, a bit each.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub(crate) struct Set(pub(crate) u8);

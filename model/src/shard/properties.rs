@@ -3,8 +3,7 @@
 use stateright::Property;
 
 use super::Shard;
-use super::state::{Body, Cas, Entry, Number, Phase, State, number_of};
-use crate::list::common_prefix;
+use super::state::{Body, Cas, Entry, Number, Phase, State, assigned, common_prefix, number_of};
 
 pub(super) fn all() -> Vec<Property<Shard>> {
     vec![
@@ -77,13 +76,6 @@ pub(super) fn all() -> Vec<Property<Shard>> {
     ]
 }
 
-fn assigned(log: &[Entry]) -> impl Iterator<Item = (u8, Number)> {
-    log.iter().filter_map(|entry| match entry.body {
-        Body::Assign { token, number } => Some((token, number)),
-        _ => None,
-    })
-}
-
 fn i1(s: &State) -> bool {
     let log = &s.history.settled;
     let twice = assigned(log).enumerate().any(|(place, (token, number))| {
@@ -98,17 +90,16 @@ fn i2(s: &State) -> bool {
 }
 
 fn i3(s: &State) -> bool {
-    let acked = s.history.acked.iter().enumerate().filter(|(_, number)| **number != Number::NONE);
-    acked.into_iter().all(|(token, number)| {
+    s.told().all(|(token, number)| {
         s.whole().all(|member| {
             let of = &s.members[member];
-            of.records.has(token) && number_of(of.durable_log(), token) == Some(*number)
+            of.records.has(token) && number_of(of.durable_log(), token) == Some(number)
         })
     })
 }
 
 fn i4(s: &State) -> bool {
-    assigned(&s.history.settled).all(|(token, number)| number > s.history.floors[usize::from(token)])
+    assigned(&s.history.settled).all(|(token, number)| number > s.history.floors[token])
 }
 
 fn i5(s: &State) -> bool {
@@ -117,9 +108,8 @@ fn i5(s: &State) -> bool {
         return true;
     }
     let settled = &s.history.settled;
-    let acked = s.history.acked.iter().enumerate().filter(|(_, number)| **number != Number::NONE);
     common_prefix(settled, &leaf.log) == settled.len()
-        && acked.into_iter().all(|(token, number)| number_of(&leaf.log, token) == Some(*number))
+        && s.told().all(|(token, number)| number_of(&leaf.log, token) == Some(number))
 }
 
 /// Within an epoch numbers go up from 0 without gaps; an epoch that is ended has as many as its end says, none later.
@@ -153,11 +143,10 @@ fn survives(s: &State) -> bool {
 
 fn lost(s: &State) -> bool {
     let leaf = s.last_leaf();
-    let gone =
-        |token: u8, number: Number| number_of(&leaf.log, usize::from(token)).is_some_and(|other| other != number);
+    let gone = |(token, number)| number_of(&leaf.log, token).is_some_and(|other| other != number);
     s.leaves.len() > 1
         && matches!(leaf.phase, Phase::Serving)
-        && s.members.iter().any(|member| assigned(&member.log).any(|(token, number)| gone(token, number)))
+        && s.members.iter().any(|member| assigned(&member.log).any(gone))
 }
 
 /// Whether a view follows one of another size in the committed log.

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::hash::{Hash, Hasher};
 
-use crate::list::{List, common_prefix};
+use crate::words::List;
 pub(crate) use crate::words::{Number, Set};
 
 /// Replicas A, B and C.
@@ -71,6 +71,19 @@ impl fmt::Debug for Entry {
 
 pub(crate) type Log = List<Entry, 12>;
 
+/// How many entries two logs have in common from the front.
+pub(crate) fn common_prefix(one: &[Entry], other: &[Entry]) -> usize {
+    one.iter().zip(other).take_while(|(a, b)| a == b).count()
+}
+
+/// The tokens that a log numbers, and their numbers.
+pub(crate) fn assigned(log: &[Entry]) -> impl Iterator<Item = (usize, Number)> {
+    log.iter().filter_map(|entry| match entry.body {
+        Body::Assign { token, number } => Some((usize::from(token), number)),
+        _ => None,
+    })
+}
+
 /// The view in force at the entry at `place` of a log.
 pub(crate) fn view_at(log: &[Entry], place: usize) -> Option<View> {
     log[..=place].iter().rev().find_map(|entry| if let Body::NewView(view) = entry.body { Some(view) } else { None })
@@ -78,10 +91,7 @@ pub(crate) fn view_at(log: &[Entry], place: usize) -> Option<View> {
 
 /// The number that a log gives to a token.
 pub(crate) fn number_of(log: &[Entry], token: usize) -> Option<Number> {
-    log.iter().find_map(|entry| match entry.body {
-        Body::Assign { token: other, number } if usize::from(other) == token => Some(number),
-        _ => None,
-    })
+    assigned(log).find(|(other, _)| *other == token).map(|(_, number)| number)
 }
 
 /// A replica. What it has accepted and not persisted is lost when it restarts.
@@ -158,7 +168,7 @@ impl Leaf {
 }
 
 /// The metadata: the shard's leader, and its view.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Default, Debug)]
 pub(crate) struct Meta {
     pub(crate) epoch: u8,
     pub(crate) view: View,
@@ -195,7 +205,7 @@ pub(crate) struct Broken {
 }
 
 /// A state of the model.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Default, Debug)]
 pub struct State {
     pub(crate) meta: Meta,
     pub(crate) leaves: List<Leaf, MAX_LEAVES>,
@@ -221,13 +231,10 @@ impl State {
         let settled = &self.history.settled;
         for member in self.short.iter() {
             let of = &self.members[member];
-            let token = |entry: &Entry| if let Body::Assign { token, .. } = entry.body { Some(token) } else { None };
-            let has_records = settled.iter().filter_map(token).all(|token| of.records.has(usize::from(token)));
+            let has_records = assigned(settled).all(|(token, _)| of.records.has(token));
             let has_settled = common_prefix(of.durable_log(), settled) == settled.len();
             let is_counted = |leaf: usize| usize::from(self.leaves[leaf].acked[member]) > self.place(leaf, member).1;
-            let is_told = |token: usize| self.history.acked[token] != Number::NONE;
-            let has = |token: usize| number_of(of.durable_log(), token) == Some(self.history.acked[token]);
-            let has_told = (0..MAX_TOKENS).filter(|token| is_told(*token)).all(has);
+            let has_told = self.told().all(|(token, number)| number_of(of.durable_log(), token) == Some(number));
             if has_records && has_settled && has_told && !(0..self.leaves.len()).any(is_counted) {
                 self.short = self.short.without(member);
             }
@@ -237,6 +244,11 @@ impl State {
     /// The members of the view in the metadata that lost nothing.
     pub(crate) fn whole(&self) -> impl Iterator<Item = usize> {
         self.meta.view.members.iter().filter(|member| !self.short.has(*member))
+    }
+
+    /// The tokens whose clients were told a number, and that number.
+    pub(crate) fn told(&self) -> impl Iterator<Item = (usize, Number)> + use<> {
+        self.history.acked.into_iter().enumerate().filter(|(_, number)| *number != Number::NONE)
     }
 
     /// The highest number that any client was told.

@@ -1,9 +1,10 @@
 //! What each step of the shard model does. [`Shard::actions`](super::Shard) says when it may be taken.
 
-use super::state::{Body, Cas, Entry, Leaf, Number, Phase, Set, State, View, number_of, view_at};
+use super::state::{
+    Body, Cas, Entry, Leaf, Number, Phase, Set, State, View, assigned, common_prefix, number_of, view_at,
+};
 use super::{Action, Shard};
 use crate::fault::Fault;
-use crate::list::common_prefix;
 
 impl Shard {
     /// Changes `state` by a step that is enabled in it.
@@ -425,12 +426,6 @@ fn settle(state: &mut State, log: &[Entry]) {
     if common_prefix(&known, log) < known.len().min(log.len()) {
         state.history.broken.forked = true;
     }
-    for entry in log.iter().skip(known.len()) {
-        state.history.settled.push(*entry);
-    }
-    for entry in log {
-        if let Body::Assign { token, number } = entry.body {
-            acknowledged(state, usize::from(token), number);
-        }
-    }
+    state.history.settled.extend(log.iter().skip(known.len()).copied());
+    assigned(log).for_each(|(token, number)| acknowledged(state, token, number));
 }

@@ -3,15 +3,14 @@
 use std::fmt;
 use std::hash::{Hash, Hasher};
 
-use crate::list::List;
-use crate::words::{Number, Set};
+use crate::words::{List, Number, Set};
 
 pub(crate) const SHARDS: usize = 2;
 pub(crate) const MAX_TOKENS: usize = 3;
 
-/// A process: its position, and its place among the processes that have held that, from 0 on.
+/// A process: its position, and its place among the processes that have held that, from 0 on. Printed as R1, P1, X2.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
-pub(crate) struct Node {
+pub struct Node {
     pub(crate) place: u8,
     pub(crate) tenure: u8,
 }

@@ -1,9 +1,9 @@
 //! What each step of the tree model does. [`Tree::actions`](super::Tree) says when it may be taken.
 
 use super::state::{
-    Down, Entry, INNER, LEAF, Leaf, Link, Log, Node, Part, Position, Question, ROOT, Request, State, Up, end_of,
+    Down, Entry, INNER, LEAF, Leaf, Link, Log, Node, Part, Position, Question, ROOT, Request, SHARDS, State, Up, end_of,
 };
-use super::{Action, Name, Tree};
+use super::{Action, Tree};
 use crate::fault::Fault;
 use crate::words::{Number, Set};
 
@@ -16,7 +16,7 @@ impl Tree {
                 state.arrived = state.arrived.with(token);
                 state.history.floors[token] = state.highest_acked();
             }
-            Action::Request { leaf: Name(leaf) } => {
+            Action::Request { leaf } => {
                 let tokens = self.uncounted(state, leaf);
                 let of = state.leaf(leaf);
                 of.batches += 1;
@@ -24,7 +24,7 @@ impl Tree {
                 of.requests.push(request);
                 self.say_up(state, leaf, Up::Order { batch: request.batch, count: tokens.len() as u8 });
             }
-            Action::Merge { inner: Name(inner) } => {
+            Action::Merge { inner } => {
                 let of = state.position(inner);
                 of.batches += 1;
                 let batch = of.batches;
@@ -32,21 +32,21 @@ impl Tree {
                 let count = of.parts.iter().filter(|part| part.asked == batch).map(|part| part.count).sum();
                 self.say_up(state, inner, Up::Order { batch, count });
             }
-            Action::Seal { parent: Name(parent), child: Name(child) } => self.seal(state, parent, child),
-            Action::Up { child: Name(child), parent: Name(parent) } => {
-                let message = state.link(parent, child).and_then(|link| state.links[link].up.pop_front());
-                if let Some(message) = message {
+            Action::Seal { parent, child } => self.seal(state, parent, child),
+            Action::Up { child, parent } => {
+                if let Some(link) = state.link(parent, child) {
+                    let message = state.links[link].up.remove(0);
                     self.take_up(state, parent, child, message);
                 }
             }
-            Action::Down { parent: Name(parent), child: Name(child) } => {
-                let message = state.link(parent, child).and_then(|link| state.links[link].down.pop_front());
-                if let Some(message) = message {
+            Action::Down { parent, child } => {
+                if let Some(link) = state.link(parent, child) {
+                    let message = state.links[link].down.remove(0);
                     self.take_down(state, parent, child, message);
                 }
             }
-            Action::Commit { leaf: Name(leaf) } => commit(state, leaf),
-            Action::Claim { node: Name(node) } => {
+            Action::Commit { leaf } => commit(state, leaf),
+            Action::Claim { node } => {
                 let position = Position { known: self.known(state, node), ..Position::default() };
                 if node.place == ROOT {
                     state.roots.push(position);
@@ -54,20 +54,20 @@ impl Tree {
                     state.inners.push(position);
                 }
             }
-            Action::Recover { leaf: Name(leaf), entries } => {
+            Action::Recover { leaf, entries } => {
                 let known = self.known(state, leaf);
                 let mut log: Log = state.leaves[leaf.shard()].last().map_or(Log::default(), |last| last.log);
                 log.truncate(usize::from(entries));
                 state.leaves[leaf.shard()].push(Leaf { known, log, ..Leaf::default() });
                 commit(state, leaf);
             }
-            Action::Ask { leaf: Name(leaf) } => {
+            Action::Ask { leaf } => {
                 state.asks += 1;
                 state.history.asked_at = state.highest_acked();
                 state.leaf(leaf).question = Question::Asked;
                 self.say_up(state, leaf, Up::Ask);
             }
-            Action::Confirm { leaf: Name(leaf) } => {
+            Action::Confirm { leaf } => {
                 state.leaf(leaf).question = Question::None;
                 state.history.tail_low = true;
             }
@@ -113,6 +113,15 @@ impl Tree {
         }
     }
 
+    /// From an inner position to the leaf whose report counts at this index, if there is one.
+    fn hand_down(&self, state: &mut State, inner: Node, index: Option<u8>, message: Down) {
+        if let Some(index) = index
+            && let Some(tenure) = state.position(inner).children[usize::from(index)].reported
+        {
+            self.say_down(state, inner, Node { place: LEAF + index, tenure }, message);
+        }
+    }
+
     /// The index of a child among its parent's.
     fn index(&self, child: Node) -> usize {
         if child.place == INNER { 0 } else { child.shard() }
@@ -125,19 +134,17 @@ impl Tree {
         let mut links = state.links;
         for link in links.iter_mut() {
             if self.parent_of(state, link.child) != Some(link.parent) && !keeps_old {
-                link.down.truncate(0);
+                link.down.clear();
             }
             let reported = state.position(link.parent).children[self.index(link.child)].reported;
             if reported.is_some_and(|reported| reported > link.child.tenure) {
-                link.up.truncate(0);
+                link.up.clear();
             }
         }
         let mut seals = Vec::new();
         self.seals(state, &mut seals);
         let may_seal = |node: Node| {
-            seals
-                .iter()
-                .any(|seal| matches!(seal, Action::Seal { parent, child } if parent.0 == node || child.0 == node))
+            seals.iter().any(|seal| matches!(seal, Action::Seal { parent, child } if *parent == node || *child == node))
         };
         for place in [ROOT, INNER, LEAF, LEAF + 1] {
             for tenure in 0..state.tenures(place).saturating_sub(1) {
@@ -186,16 +193,11 @@ impl Tree {
         of.parent = Some(parent.tenure);
         of.ready = false;
         of.children.iter_mut().for_each(|child| child.answered = None);
-        let children = of.children;
         if self.has(Fault::SealNotPassed) {
             of.children.iter_mut().for_each(|child| child.answered = Some(child.end));
             return self.answer_seal(state, child);
         }
-        for (index, below) in self.below(INNER).iter().enumerate() {
-            if let Some(tenure) = children[index].reported {
-                self.say_down(state, child, Node { place: *below, tenure }, Down::Seal(parent));
-            }
-        }
+        (0..SHARDS as u8).for_each(|index| self.hand_down(state, child, Some(index), Down::Seal(parent)));
     }
 
     /// With the last answer of its children a position answers its own parent.
@@ -314,27 +316,18 @@ impl Tree {
         }
         match message {
             Down::Seal(_) => {}
-            Down::Grant { batch, first, end } => {
+            Down::Grant { batch, mut first, end } => {
                 let parts = state.position(child).parts;
-                let mut first = first;
                 for part in parts.iter().filter(|part| part.asked == batch) {
                     state.history.old_counted |= old;
-                    let reported =
-                        part.child.and_then(|index| state.position(child).children[usize::from(index)].reported);
-                    if let (Some(index), Some(tenure)) = (part.child, reported) {
-                        let to = Node { place: LEAF + index, tenure };
-                        self.say_down(state, child, to, Down::Grant { batch: part.batch, first, end });
-                    }
+                    self.hand_down(state, child, part.child, Down::Grant { batch: part.batch, first, end });
                     first.counter += part.count;
                 }
                 state.position(child).parts.retain(|part| part.asked != batch);
             }
             Down::Tail { .. } => {
                 let asks = state.position(child).asks.take();
-                let tenure = asks.and_then(|index| state.position(child).children[usize::from(index)].reported);
-                if let (Some(index), Some(tenure)) = (asks, tenure) {
-                    self.say_down(state, child, Node { place: LEAF + index, tenure }, message);
-                }
+                self.hand_down(state, child, asks, message);
             }
         }
     }
@@ -359,7 +352,7 @@ impl Tree {
                 if of.requests.first().is_none_or(|request| request.batch != batch) {
                     return;
                 }
-                let Some(mut request) = of.requests.pop_front() else { return };
+                let mut request = of.requests.remove(0);
                 if request.tokens.len() == later.len() {
                     request.tokens = later;
                 }
