@@ -13,12 +13,16 @@ pub(super) fn version((at, count): (SeqNum, u32)) -> String {
 }
 
 pub(super) fn read_number(text: &str) -> Result<SeqNum, String> {
-    text.parse().map_err(|error| format!("its data is damaged ({error}): put a backup back"))
+    text.parse().map_err(damaged)
 }
 
 pub(super) fn read_version(text: &str) -> Result<(SeqNum, u32), String> {
     let (number, count) = text.rsplit_once('.').unwrap_or((text, ""));
-    let count =
-        count.parse().map_err(|_| format!("its data is damaged ('{text}' is no version): put a backup back"))?;
+    let count = count.parse().map_err(|_| damaged(format!("'{text}' is no version")))?;
     Ok((read_number(number)?, count))
+}
+
+/// What the server says is none of ours.
+pub(super) fn damaged(why: impl std::fmt::Display) -> String {
+    format!("its data is damaged ({why}): put a backup back")
 }

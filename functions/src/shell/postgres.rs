@@ -18,8 +18,8 @@ use tokio_postgres::error::SqlState;
 use tokio_postgres::types::ToSql;
 use tokio_postgres::{NoTls, Row};
 
-use super::host;
-use super::ordered;
+use super::ordered::{self, damaged};
+use super::{host, other_format};
 use crate::core::{Cell, Store, StoreError};
 
 const FORMAT: i32 = 1;
@@ -27,6 +27,7 @@ const FORMAT: i32 = 1;
 const CONNECTIONS: usize = 8;
 /// After this time a call has failed: its server may be gone without a word.
 const PATIENCE: Duration = Duration::from_secs(30);
+const LATE: &str = "no answer in time: is the server overloaded, or cut off?";
 /// Cells in one statement; each may have 1 MiB.
 const BATCH: usize = 128;
 
@@ -135,9 +136,7 @@ impl Postgres {
         let made = tokio::time::timeout(PATIENCE, store.make(&client)).await;
         let format: i32 = store.end(client, made)?;
         if format != FORMAT {
-            return Err(store.failed(format!(
-                "it has format {format}, and this program knows {FORMAT}: use a release of FlexLog as new as the one that wrote it"
-            )));
+            return Err(store.failed(other_format(format, FORMAT)));
         }
         Ok(store)
     }
@@ -174,7 +173,7 @@ impl Postgres {
             Ok(Err(PoolError::PostCreateHook(HookError::Backend(error)))) => Err(self.failed(explain(&error))),
             Ok(Err(PoolError::PostCreateHook(HookError::Message(why)))) => Err(self.failed(why.into_owned())),
             Ok(Err(error)) => Err(self.failed(error.to_string())),
-            Err(_) => Err(self.failed(late())),
+            Err(_) => Err(self.failed(LATE.to_owned())),
         }
     }
 
@@ -187,13 +186,13 @@ impl Postgres {
         let why = match done {
             Ok(Ok(done)) => return Ok(done),
             Ok(Err(error)) => explain(&error),
-            Err(_) => late(),
+            Err(_) => LATE.to_owned(),
         };
         drop(Object::take(client));
         Err(self.failed(why))
     }
 
-    /// One statement; its first parameters are the application and the format.
+    /// One statement; its first parameters are the application and the format. Gives one row at least.
     async fn query(&self, sql: &str, more: Params<'_>) -> Result<Vec<Row>, StoreError> {
         let client = self.client().await?;
         let params: Vec<&(dyn ToSql + Sync)> =
@@ -202,29 +201,6 @@ impl Postgres {
         let done = tokio::time::timeout(PATIENCE, query).await;
         let rows = self.end(client, done)?;
         if rows.is_empty() { Err(self.is_gone()) } else { Ok(rows) }
-    }
-
-    /// The cells of rows as GET and LIST have them, and the floor.
-    fn read(&self, rows: &[Row]) -> Result<(Vec<(String, Cell)>, SeqNum), StoreError> {
-        let Some(first) = rows.first() else { return Err(self.is_gone()) };
-        let damaged = |error: tokio_postgres::Error| {
-            self.failed(format!("its data is damaged ({}): put a backup back", chain(&error)))
-        };
-        let text = |bytes: Vec<u8>| {
-            String::from_utf8(bytes)
-                .map_err(|error| self.failed(format!("its data is damaged ({error}): put a backup back")))
-        };
-        let floor = ordered::read_number(first.try_get(0).map_err(damaged)?).map_err(|why| self.failed(why))?;
-        let mut cells = Vec::with_capacity(rows.len());
-        for row in rows {
-            // Where there is no cell, there is still the floor.
-            let Some(key) = row.try_get(1).map_err(damaged)? else { break };
-            let value: Option<Vec<u8>> = row.try_get(2).map_err(damaged)?;
-            let version = ordered::read_version(row.try_get(3).map_err(damaged)?).map_err(|why| self.failed(why))?;
-            let expires = row.try_get::<_, i64>(4).map_err(damaged)?.cast_unsigned();
-            cells.push((text(key)?, Cell { value: value.map(text).transpose()?, version, expires }));
-        }
-        Ok((cells, floor))
     }
 
     async fn try_advance(
@@ -256,6 +232,23 @@ impl Postgres {
         transaction.commit().await?;
         Ok(Some(true))
     }
+}
+
+/// The cells of rows as GET and LIST have them, and the floor. There is one row at least.
+fn read(rows: &[Row]) -> Result<(Vec<(String, Cell)>, SeqNum), String> {
+    let bad_column = |error: tokio_postgres::Error| damaged(chain(&error));
+    let text = |bytes| String::from_utf8(bytes).map_err(damaged);
+    let floor = ordered::read_number(rows[0].try_get(0).map_err(bad_column)?)?;
+    let mut cells = Vec::with_capacity(rows.len());
+    for row in rows {
+        // Where there is no cell, there is still the floor.
+        let Some(key) = row.try_get(1).map_err(bad_column)? else { break };
+        let value: Option<Vec<u8>> = row.try_get(2).map_err(bad_column)?;
+        let version = ordered::read_version(row.try_get(3).map_err(bad_column)?)?;
+        let expires = row.try_get::<_, i64>(4).map_err(bad_column)?.cast_unsigned();
+        cells.push((text(key)?, Cell { value: value.map(text).transpose()?, version, expires }));
+    }
+    Ok((cells, floor))
 }
 
 /// A time as the database has it; what is further away than its times go is never.
@@ -297,10 +290,6 @@ fn place(config: &Config) -> String {
     place
 }
 
-fn late() -> String {
-    "no answer in time: is the server overloaded, or cut off?".to_owned()
-}
-
 /// An error and what caused it.
 fn chain(error: &dyn Error) -> String {
     let mut text = error.to_string();
@@ -336,14 +325,14 @@ fn explain(error: &tokio_postgres::Error) -> String {
 impl Store for Postgres {
     async fn get(&self, table: &str, key: &str) -> Result<(Option<Cell>, SeqNum), StoreError> {
         let rows = self.query(GET, &[&table.as_bytes(), &key.as_bytes()]).await?;
-        let (cells, floor) = self.read(&rows)?;
+        let (cells, floor) = read(&rows).map_err(|why| self.failed(why))?;
         Ok((cells.into_iter().next().map(|(_, cell)| cell), floor))
     }
 
     async fn list(&self, table: &str, after: &str, limit: usize) -> Result<(Vec<(String, Cell)>, SeqNum), StoreError> {
         let limit = i64::try_from(limit).unwrap_or(i64::MAX);
         let rows = self.query(LIST, &[&table.as_bytes(), &after.as_bytes(), &limit]).await?;
-        self.read(&rows)
+        read(&rows).map_err(|why| self.failed(why))
     }
 
     async fn put(&self, table: &str, key: &str, cell: Cell) -> Result<bool, StoreError> {

@@ -9,7 +9,7 @@ use async_trait::async_trait;
 use flexlog_protocol::{SeqNum, disk};
 use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition};
 
-use super::host;
+use super::{host, other_format};
 use crate::core::{Cell, Store, StoreError};
 
 const FORMAT: u64 = 1;
@@ -50,18 +50,8 @@ impl Redb {
     /// It cannot be opened, another process has it, or it is none of these stores: it is left as it is.
     pub fn open(path: &Path) -> Result<Self, StoreError> {
         let what: Arc<str> = path.display().to_string().into();
-        let opened = || -> Result<Database, Failed> {
-            if fs::metadata(path).map_or(true, |file| file.len() == 0) {
-                make(path)?;
-            }
-            let database = Database::open(path)?;
-            check(&database)?;
-            Ok(database)
-        };
-        match opened() {
-            Ok(database) => Ok(Self { database: Arc::new(database), what }),
-            Err(Failed(why)) => Err(StoreError { store: what.to_string(), why }),
-        }
+        let database = open(path).map_err(|Failed(why)| StoreError { store: what.to_string(), why })?;
+        Ok(Self { database: Arc::new(database), what })
     }
 
     /// Works on the file without blocking other tasks.
@@ -96,19 +86,20 @@ fn make(path: &Path) -> Result<(), Failed> {
     disk::sync_folder(path.parent().unwrap_or(Path::new(""))).map_err(failed)
 }
 
-/// Refuses what others made, without a change to it.
-fn check(database: &Database) -> Result<(), Failed> {
-    let read = database.begin_read()?;
-    let format = match read.open_table(ABOUT) {
+/// Makes the file where there is none. Refuses what others made, without a change to it.
+fn open(path: &Path) -> Result<Database, Failed> {
+    if fs::metadata(path).map_or(true, |file| file.len() == 0) {
+        make(path)?;
+    }
+    let database = Database::open(path)?;
+    let format = match database.begin_read()?.open_table(ABOUT) {
         Ok(about) => about.get("format")?.map(|format| format.value()),
         Err(redb::TableError::Storage(error)) => return Err(error.into()),
         Err(_) => None,
     };
     match format {
-        Some(FORMAT) => Ok(()),
-        Some(other) => Err(Failed(format!(
-            "it has format {other}, and this program knows {FORMAT}: use a release of FlexLog as new as the one that wrote it"
-        ))),
+        Some(FORMAT) => Ok(database),
+        Some(other) => Err(Failed(other_format(other, FORMAT))),
         None => Err(Failed("it is a database of another program: name another file".to_owned())),
     }
 }

@@ -13,8 +13,8 @@ use redis::aio::MultiplexedConnection;
 use redis::{AsyncConnectionConfig, Client, FromRedisValue, RedisError, Script, ScriptInvocation};
 use tokio::sync::Mutex;
 
-use super::host;
-use super::ordered;
+use super::ordered::{self, damaged};
+use super::{host, other_format};
 use crate::core::{Cell, Store, StoreError};
 
 const FORMAT: u32 = 1;
@@ -143,24 +143,15 @@ impl Valkey {
         let what = format!("the store of '{application}' in Valkey at {}", client.get_connection_info().addr());
         let keys = ["about", "cells", "order", "leftovers"].map(|key| format!("{{flexlog:{application}}}:{key}"));
         let store = Self { client, connection: Arc::default(), keys, what };
-        let mut open = SCRIPTS.open.prepare_invoke();
-        open.key(&store.keys).arg(FORMAT).arg(ordered::number(SeqNum::MIN));
-        let format: String = store.run(&open).await?;
+        let format: String = store.run(store.call(&SCRIPTS.open).arg(ordered::number(SeqNum::MIN))).await?;
         if format != FORMAT.to_string() {
-            return Err(store.failed(format!(
-                "it has format {format}, and this program knows {FORMAT}: use a release of FlexLog as new as the one that wrote it"
-            )));
+            return Err(store.failed(other_format(format, FORMAT)));
         }
         Ok(store)
     }
 
     fn failed(&self, why: String) -> StoreError {
         StoreError { store: self.what.clone(), why }
-    }
-
-    /// What the server says is none of ours.
-    fn damaged(&self, why: &dyn std::fmt::Display) -> StoreError {
-        self.failed(format!("its data is damaged ({why}): put a backup back"))
     }
 
     /// The connection that all calls share. A new one looks at the server's settings: it may have started with others.
@@ -223,20 +214,9 @@ impl Valkey {
         Ok((first, answer.collect()))
     }
 
-    fn decode(&self, bytes: &[u8]) -> Result<Cell, StoreError> {
-        let text = str::from_utf8(bytes).map_err(|error| self.damaged(&error))?;
-        let parts = text.split_at_checked(32).and_then(|(version, rest)| Some((version, rest.split_at_checked(20)?)));
-        let Some((version, (expires, value))) = parts else { return Err(self.damaged(&"a cell is cut off")) };
-        Ok(Cell {
-            value: value.strip_prefix('=').map(str::to_owned),
-            version: ordered::read_version(version).map_err(|why| self.failed(why))?,
-            expires: expires.parse().map_err(|error| self.damaged(&error))?,
-        })
-    }
-
-    fn floor(&self, bytes: &[u8]) -> Result<SeqNum, StoreError> {
-        let text = str::from_utf8(bytes).map_err(|error| self.damaged(&error))?;
-        ordered::read_number(text).map_err(|why| self.failed(why))
+    /// What a read has found, and the floor that came with it.
+    fn with_floor<T>(&self, found: Result<T, String>, floor: &[u8]) -> Result<(T, SeqNum), StoreError> {
+        found.and_then(|found| Ok((found, ordered::read_number(text(floor)?)?))).map_err(|why| self.failed(why))
     }
 }
 
@@ -252,6 +232,18 @@ fn field(table: &str, key: &str) -> String {
 fn encode(cell: &Cell) -> String {
     let value = cell.value.as_ref().map_or(("-", ""), |value| ("=", value));
     format!("{}{:020}{}{}", ordered::version(cell.version), cell.expires, value.0, value.1)
+}
+
+fn text(bytes: &[u8]) -> Result<&str, String> {
+    str::from_utf8(bytes).map_err(damaged)
+}
+
+fn decode(bytes: &[u8]) -> Result<Cell, String> {
+    let parts =
+        text(bytes)?.split_at_checked(32).and_then(|(version, rest)| Some((version, rest.split_at_checked(20)?)));
+    let (version, (expires, value)) = parts.ok_or_else(|| damaged("a cell is cut off"))?;
+    let value = value.strip_prefix('=').map(str::to_owned);
+    Ok(Cell { value, version: ordered::read_version(version)?, expires: expires.parse().map_err(damaged)? })
 }
 
 /// What the server or the connection says, and what to do.
@@ -273,8 +265,8 @@ fn explain(error: &RedisError) -> String {
 impl Store for Valkey {
     async fn get(&self, table: &str, key: &str) -> Result<(Option<Cell>, SeqNum), StoreError> {
         let (floor, cells) = self.ask::<Option<Vec<u8>>>(self.call(&SCRIPTS.get).arg(field(table, key))).await?;
-        let cell = cells.into_iter().flatten().next().map(|bytes| self.decode(&bytes)).transpose()?;
-        Ok((cell, self.floor(&floor.unwrap_or_default())?))
+        let cell = cells.into_iter().flatten().next().map(|bytes| decode(&bytes)).transpose();
+        self.with_floor(cell, &floor.unwrap_or_default())
     }
 
     async fn list(&self, table: &str, after: &str, limit: usize) -> Result<(Vec<(String, Cell)>, SeqNum), StoreError> {
@@ -284,11 +276,8 @@ impl Store for Valkey {
         call.arg(prefix(table)).arg(format!("{from}{}", field(table, after))).arg(limit);
         let (floor, found) = self.ask::<Vec<u8>>(&call).await?;
         let (entries, _) = found.as_chunks();
-        let cells = entries.iter().map(|[key, cell]| {
-            let key = str::from_utf8(key).map_err(|error| self.damaged(&error))?;
-            Ok((key.to_owned(), self.decode(cell)?))
-        });
-        Ok((cells.collect::<Result<_, _>>()?, self.floor(&floor)?))
+        let cells = entries.iter().map(|[key, cell]| Ok((text(key)?.to_owned(), decode(cell)?)));
+        self.with_floor(cells.collect(), &floor)
     }
 
     async fn put(&self, table: &str, key: &str, cell: Cell) -> Result<bool, StoreError> {
