@@ -191,63 +191,26 @@ async fn keys(place: &impl Place) {
     let longer: String =
         (0u32..10_000).map(|n| char::from(b'a' + (n.wrapping_mul(2_654_435_761) >> 27) as u8 % 26)).collect();
     let (longer_0, longer_1) = (format!("{longer}0"), format!("{longer}1"));
-    let mut keys = [
-        "",
-        " ",
-        "\0",
-        "\0\0",
-        "a",
-        "a\0",
-        "a\0b",
-        "A",
-        "ab",
-        "b",
-        "é",
-        "e\u{301}",
-        "z",
-        "Z",
-        "10",
-        "9",
-        "%",
-        "%s%n",
-        "_",
-        "'",
-        "''",
-        "\"",
-        "\\",
-        "\\x00",
-        "'; DROP TABLE x; --",
-        "$1",
-        "{a}",
-        ":",
-        "1:a",
-        "/",
-        "\n",
-        "\r\n",
-        "\u{7f}",
-        "\u{80}",
-        "\u{ffff}",
-        "🦀",
-        "\u{10ffff}",
-        &long,
-        &longer,
-        &longer_1,
-        &longer_0,
-    ];
+    let order = ["", " ", "\0", "\0\0", "a", "a\0", "a\0b", "A", "ab", "b", "é", "e\u{301}", "z", "Z", "10", "9"];
+    let syntax =
+        ["%", "%s%n", "_", "'", "''", "\"", "\\", "\\x00", "'; DROP TABLE x; --", "$1", "{a}", ":", "1:a", "/"];
+    let encoding = ["\n", "\r\n", "\u{7f}", "\u{80}", "\u{ffff}", "🦀", "\u{10ffff}"];
+    let mut keys = [&order[..], &syntax, &encoding, &[&long, &longer, &longer_1, &longer_0]].concat();
     let tables = ["", "t", "t\0", "t%", "T", "tt", "1:t", "'\"", "🦀", &long];
     let value = |table, key| cell(format!("{:?}", (table, key)), 1, 0);
-    for key in keys {
+    for &key in &keys {
         assert_eq!(store.put("t", key, value("t", key)).await, Ok(true), "{key:?}");
     }
     let others = tables.iter().filter(|table| **table != "t");
-    let others = others.flat_map(|table| keys.map(|key| ((*table).to_owned(), key.to_owned(), value(table, key))));
+    let others =
+        others.flat_map(|&table| keys.iter().map(move |&key| (table.to_owned(), key.to_owned(), value(table, key))));
     assert_eq!(store.advance(at(0), at(1), others.collect()).await, Ok(true));
     keys.sort_unstable();
     for table in tables {
-        for key in keys {
+        for &key in &keys {
             assert_eq!(found(&*store, table, key).await, value(table, key));
         }
-        let all = keys.map(|key| (key.to_owned(), value(table, key)));
+        let all: Vec<_> = keys.iter().map(|&key| (key.to_owned(), value(table, key))).collect();
         for limit in [2, 3, keys.len(), 1000] {
             assert_eq!(listed(&*store, table, limit).await, all, "{table:?}, {limit} at a time");
         }

@@ -22,4 +22,9 @@ impl Error {
     pub fn failed(why: impl Into<String>) -> Self {
         Self::Failed(why.into())
     }
+
+    /// Another error, in its own words.
+    pub(crate) fn of(error: impl ToString) -> Self {
+        Self::Failed(error.to_string())
+    }
 }

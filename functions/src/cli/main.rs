@@ -3,13 +3,13 @@
 
 mod serve;
 
-use std::io::Write;
+use std::io::{self, Write};
 use std::process::ExitCode;
 
 use axum::http::{Method, Request, header};
 use bytes::Bytes;
 use clap::{Parser, Subcommand};
-use flexlog_functions::{CallInfo, Error, Id, JournalInfo, Stuck};
+use flexlog_functions::{CallInfo, Error, Id, JournalInfo, OperationInfo, Stuck};
 use http_body_util::{BodyExt, Full};
 use hyper_util::client::legacy::Client;
 use hyper_util::rt::TokioExecutor;
@@ -77,7 +77,7 @@ enum Command {
 /// Prints a line. Users' text in it cannot steer the terminal.
 fn say(line: &str) -> Outcome<()> {
     let plain = |char: char| if char.is_control() { char.escape_default().to_string() } else { char.to_string() };
-    Ok(writeln!(std::io::stdout(), "{}", line.chars().map(plain).collect::<String>())?)
+    Ok(writeln!(io::stdout(), "{}", line.chars().map(plain).collect::<String>())?)
 }
 
 fn describe(call: &CallInfo) -> String {
@@ -91,13 +91,8 @@ fn show(journal: JournalInfo) -> Vec<String> {
     let text = |answer: Result<String, Error>| answer.unwrap_or_else(|error| format!("failed: {error}"));
     let mut lines: Vec<_> = journal.call.iter().map(describe).collect();
     lines.extend(journal.input.map(|input| format!(" input  {input}")));
-    for operation in journal.operations {
-        lines.push(format!(
-            "{:>6}  {}: {}",
-            operation.position,
-            operation.what,
-            operation.answer.map_or_else(|| "open".to_owned(), text)
-        ));
+    for OperationInfo { position, what, answer, .. } in journal.operations {
+        lines.push(format!("{position:>6}  {what}: {}", answer.map_or_else(|| "open".to_owned(), text)));
     }
     lines.extend(journal.result.map(|result| format!("result  {}", text(result))));
     lines
@@ -118,13 +113,8 @@ impl Cli {
         if status.is_success() {
             return Ok(body);
         }
-        Err(body["error"]
-            .as_str()
-            .map_or_else(
-                || format!("{worker} answers {status}, and is no worker: name one with --worker ADDRESS"),
-                str::to_owned,
-            )
-            .into())
+        let no_worker = format!("{worker} answers {status}, and is no worker: name one with --worker ADDRESS");
+        Err(body["error"].as_str().unwrap_or(&no_worker).into())
     }
 
     async fn run(&self) -> Outcome<()> {
@@ -148,7 +138,7 @@ impl Cli {
         let answer = self.ask(method, &path, body).await?;
         let count = answer.as_array().map_or(0, Vec::len);
         if self.json {
-            writeln!(std::io::stdout(), "{answer}")?;
+            writeln!(io::stdout(), "{answer}")?;
         } else {
             self.lines(answer)?.iter().try_for_each(|line| say(line))?;
         }
@@ -185,11 +175,7 @@ impl Cli {
 #[expect(clippy::print_stderr, reason = "this is where the program speaks to its user")]
 async fn main() -> ExitCode {
     match Cli::parse().run().await {
-        Err(error)
-            if error
-                .downcast_ref::<std::io::Error>()
-                .is_none_or(|error| error.kind() != std::io::ErrorKind::BrokenPipe) =>
-        {
+        Err(error) if error.downcast_ref().map(io::Error::kind) != Some(io::ErrorKind::BrokenPipe) => {
             eprintln!("flexlog-functions: {error}");
             ExitCode::FAILURE
         }

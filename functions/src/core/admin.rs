@@ -9,7 +9,7 @@ use futures::channel::mpsc;
 use futures::future::{Either, select};
 use serde::{Deserialize, Serialize};
 
-use super::attempt::{Attempt, Line, Status};
+use super::attempt::{Attempt, Status};
 use super::calling::CallError;
 use super::engine::{Engine, State};
 use super::index::Call;
@@ -94,7 +94,8 @@ pub struct OperationInfo {
     pub answer: Option<Result<String, Error>>,
 }
 
-mod as_text {
+/// An id as JSON has it for users.
+pub(crate) mod as_text {
     use serde::{Deserialize, Deserializer, Serializer};
 
     use super::Id;
@@ -142,22 +143,15 @@ impl Engine {
         };
         let mut calls: Vec<_> = state.index.calls().filter(|(_, call)| is_wanted(call)).collect();
         calls.sort_unstable_by_key(|(_, call)| (call.stuck.is_none(), call.number));
-        Ok(calls
-            .into_iter()
-            .take(filter.limit.unwrap_or(usize::MAX))
-            .map(|(id, call)| info(&state, *id, call))
-            .collect())
+        calls.truncate(filter.limit.unwrap_or(usize::MAX));
+        Ok(calls.into_iter().map(|(id, call)| info(&state, *id, call)).collect())
     }
 
     pub async fn journal(self: &Arc<Self>, id: Id) -> Result<JournalInfo, CallError> {
         self.catch_up().await?;
         let Some(Journal { body, ended, is_lost, .. }) = Journal::load(self, id).await else {
-            return Ok(JournalInfo {
-                call: None,
-                input: None,
-                operations: Vec::new(),
-                result: self.ended_with(id).await?,
-            });
+            let result = self.ended_with(id).await?;
+            return Ok(JournalInfo { call: None, input: None, operations: Vec::new(), result });
         };
         let mut answers: BTreeMap<_, _> = body.asked.keys().map(|position| (*position, None)).collect();
         for step in body.steps() {
@@ -239,11 +233,7 @@ impl Engine {
                 && self.with_index(|index| index.server(id, &function, version)).is_some();
             while !is_elsewhere && let Ok(mut journal) = self.unfinished(id).await {
                 journal.head.init.version = version;
-                let attempt = Attempt::new(
-                    Arc::clone(self),
-                    journal,
-                    Line { news: mpsc::unbounded().1, status: Status::default() },
-                );
+                let attempt = Attempt::new(journal, mpsc::unbounded().1, Status::default());
                 let why = match select(attempt.check().boxed(), self.host.sleep(CHECK_TIME)).await {
                     // It has gone on meanwhile.
                     Either::Left((Err(Stop::Taken), _)) => continue,

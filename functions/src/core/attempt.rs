@@ -76,17 +76,12 @@ pub(super) enum News {
 /// What an attempt waits for, and whether the other workers were told.
 pub(super) type Status = Arc<Mutex<(Waiting, bool)>>;
 
-/// What an attempt has of its worker.
-pub(super) struct Line {
-    pub news: mpsc::UnboundedReceiver<News>,
-    pub status: Status,
-}
-
 /// See the module.
 pub(super) struct Attempt {
     engine: Arc<Engine>,
     journal: Journal,
-    line: Line,
+    news: mpsc::UnboundedReceiver<News>,
+    status: Status,
     modes: Arc<Modes>,
     has_turn: bool,
     /// An older one with its key ended behind its anchor.
@@ -131,7 +126,7 @@ fn misfit(how: std::fmt::Arguments<'_>) -> Stop {
 }
 
 impl Attempt {
-    pub fn new(engine: Arc<Engine>, journal: Journal, line: Line) -> Self {
+    pub fn new(journal: Journal, news: mpsc::UnboundedReceiver<News>, status: Status) -> Self {
         let position = |step: &Step| if let Given::Answer(position, _) = step.given { Some(position) } else { None };
         Self {
             modes: Arc::default(),
@@ -154,11 +149,12 @@ impl Attempt {
             cancels: Vec::new(),
             effects: FuturesUnordered::new(),
             outgoing: VecDeque::new(),
-            pinned_at: Some(engine.host.now()),
+            pinned_at: Some(journal.engine.host.now()),
             is_dry: false,
-            engine,
+            engine: Arc::clone(&journal.engine),
             journal,
-            line,
+            news,
+            status,
         }
     }
 
@@ -198,7 +194,7 @@ impl Attempt {
                 self.begin().await?;
                 self.progress().await?;
             }
-            while let Ok(news) = self.line.news.try_recv() {
+            while let Ok(news) = self.news.try_recv() {
                 self.hear(news)?;
             }
             self.give_all().await?;
@@ -244,11 +240,8 @@ impl Attempt {
     }
 
     fn marker(&self, position: u32, what: &str) -> Entry {
-        self.journal.entry(Event::Step {
-            position,
-            asked: Asked { what: what.to_owned(), arguments: 0 },
-            answer: null(),
-        })
+        let asked = Asked { what: what.to_owned(), arguments: 0 };
+        self.journal.entry(Event::Step { position, asked, answer: null() })
     }
 
     fn give_turn(&mut self) -> Result<(), Stop> {
@@ -419,7 +412,7 @@ impl Attempt {
         let mut answers = all_of(answers);
         // It may be killed or taken over meanwhile.
         let answers = std::future::poll_fn(|context| {
-            while let Poll::Ready(Some(news)) = self.line.news.poll_next_unpin(context) {
+            while let Poll::Ready(Some(news)) = self.news.poll_next_unpin(context) {
                 self.hear(news)?;
             }
             answers.poll_unpin(context)
@@ -493,12 +486,11 @@ impl Attempt {
         for (position, Operation { request, asked, at }) in std::mem::take(&mut self.later) {
             match request {
                 Request::Read { table, key } => {
-                    let step = move |value: Option<String>| Event::Step {
-                        position,
-                        asked,
-                        answer: value.map_or_else(null, Ok),
+                    let step = async move {
+                        let answer = engine.read_now(table, &key).await?.map_or_else(null, Ok);
+                        Ok(Event::Step { position, asked, answer })
                     };
-                    reads.push(async move { engine.read_now(table, &key).await.map(step) }.boxed());
+                    reads.push(step.boxed());
                 }
                 Request::Write { table, key, value } => {
                     self.log(Event::Write { position, asked, table: table.to_owned(), key, value })
@@ -596,7 +588,7 @@ impl Attempt {
     }
 
     fn show(&self, what: String, since: u64) {
-        *self.line.status.lock() = (Waiting { what, since }, false);
+        *self.status.lock() = (Waiting { what, since }, false);
     }
 
     /// Waits for an effect, for news, or until a pin is due.
@@ -608,7 +600,7 @@ impl Attempt {
                 self.done(done);
                 return Poll::Ready(Ok(()));
             }
-            if let Poll::Ready(news) = self.line.news.poll_next_unpin(context) {
+            if let Poll::Ready(news) = self.news.poll_next_unpin(context) {
                 return Poll::Ready(self.hear(news.ok_or(Stop::Taken)?));
             }
             pin.poll_unpin(context).map(Ok)

@@ -71,8 +71,7 @@ struct After {
 }
 
 pub(super) async fn after(ctx: Ctx, input: String) -> Answer {
-    let After { millis, function, key, input } =
-        serde_json::from_str(&input).map_err(|error| Error::Failed(error.to_string()))?;
+    let After { millis, function, key, input } = serde_json::from_str(&input).map_err(Error::of)?;
     ctx.sleep(Duration::from_millis(millis)).await?;
     let answer: Box<RawValue> = ctx.call(Target::named(function, key), &input).await?;
     Ok(answer.get().to_owned())
@@ -118,15 +117,13 @@ impl Engine {
         };
         let here =
             if function == AFTER { Some(self.version()) } else { self.newest(&function).map(|(version, _)| *version) };
-        let (version, owner) = here.map_or_else(
-            || {
-                self.with_index(|index| {
-                    let version = index.newest(&function).unwrap_or_else(|| self.version());
-                    (version, index.server(id, &function, version).unwrap_or(WorkerId::NOBODY))
-                })
-            },
-            |version| (version, self.me),
-        );
+        let (version, owner) = match here {
+            Some(version) => (version, self.me),
+            None => self.with_index(|index| {
+                let version = index.newest(&function).unwrap_or_else(|| self.version());
+                (version, index.server(id, &function, version).unwrap_or(WorkerId::NOBODY))
+            }),
+        };
         if owner == WorkerId::NOBODY {
             tracing::warn!(%id, function, "a call waits until a worker serves its function");
         }

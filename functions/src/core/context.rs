@@ -6,13 +6,12 @@
 
 use std::collections::HashMap;
 use std::future::Future;
-use std::marker::PhantomData;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, SystemTime};
 
-use futures::future::BoxFuture;
+use futures::future::{self, BoxFuture};
 use parking_lot::Mutex;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -207,11 +206,8 @@ impl Ctx {
 
     /// Sets the value of a key in shared state. It is done, whether it is awaited or not, before the function ends.
     pub fn write<T: Serialize>(&self, table: &Table<T>, key: &str, value: &T) -> Op<()> {
-        let value = to_json(value);
-        self.op(
-            value.map(|value| Request::Write { table: table.name, key: key.to_owned(), value: Some(value) }),
-            nothing,
-        )
+        let write = |value| Request::Write { table: table.name, key: key.to_owned(), value: Some(value) };
+        self.op(to_json(value).map(write), nothing)
     }
 
     /// Removes a key from shared state.
@@ -236,14 +232,7 @@ impl Ctx {
                 }
             })
         });
-        Run {
-            name: name.to_owned(),
-            effect,
-            retry: Retry::default(),
-            ctx: self.clone(),
-            begun: None,
-            types: PhantomData,
-        }
+        Run { name: name.to_owned(), effect, retry: Retry::default(), ctx: self.clone(), begun: None }
     }
 
     /// Calls another function. What is awaited is its result.
@@ -366,7 +355,6 @@ pub struct Run<T> {
     retry: Retry,
     ctx: Ctx,
     begun: Option<Op<T>>,
-    types: PhantomData<fn() -> T>,
 }
 
 impl<T> Run<T> {
@@ -412,23 +400,15 @@ impl<O: DeserializeOwned> Call<O> {
 
     /// Begins it, and does not wait for its end.
     pub fn send(self) -> Op<Id> {
-        self.ctx.op(self.request(false), |id| {
-            from_json::<String>(id)?.parse().map_err(|error| Error::Failed(format!("{error}")))
-        })
+        self.ctx.op(self.request(false), |id| from_json::<String>(id)?.parse().map_err(Error::of))
     }
 }
 
 impl<O: DeserializeOwned> Future for Call<O> {
     type Output = Result<O, Error>;
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        let this = &mut *self;
-        if this.begun.is_none() {
-            this.begun = Some(this.ctx.op(this.request(true), from_json));
-        }
-        match &mut this.begun {
-            Some(op) => Pin::new(op).poll(context),
-            None => Poll::Pending,
-        }
+        let op = self.begun.take().unwrap_or_else(|| self.ctx.op(self.request(true), from_json));
+        Pin::new(self.begun.insert(op)).poll(context)
     }
 }
 
@@ -444,12 +424,9 @@ pub enum Either<A, B> {
 /// Waits for either, and lets go of the other. Where both are there it is `a`, always: what ends by chance, as `select!` does, may
 /// end otherwise in a repeat.
 pub async fn first<A: Future, B: Future>(a: A, b: B) -> Either<A::Output, B::Output> {
-    let (mut a, mut b) = (std::pin::pin!(a), std::pin::pin!(b));
-    std::future::poll_fn(|context| {
-        if let Poll::Ready(output) = a.as_mut().poll(context) {
-            return Poll::Ready(Either::First(output));
-        }
-        b.as_mut().poll(context).map(Either::Second)
-    })
-    .await
+    let (a, b) = (std::pin::pin!(a), std::pin::pin!(b));
+    match future::select(a, b).await {
+        future::Either::Left((output, _)) => Either::First(output),
+        future::Either::Right((output, _)) => Either::Second(output),
+    }
 }

@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use tracing::Instrument;
 
 use super::admin::Stuck;
-use super::attempt::{Attempt, Line, News, Status};
+use super::attempt::{Attempt, News, Status};
 use super::calling::{AFTER, CallError, after, key_misfit};
 use super::collect::Collector;
 use super::context::Ctx;
@@ -145,20 +145,10 @@ impl Engine {
         config: Config,
         pace: Pace,
     ) -> Result<Arc<Self>, Error> {
-        let metrics = Metrics::new().map_err(|error| Error::Failed(error.to_string()))?;
+        let metrics = Metrics::new().map_err(Error::of)?;
         let (me, state) = (WorkerId(host.random()), Mutex::new(State { lacks_upto: Some(1), ..State::default() }));
-        Ok(Arc::new(Self {
-            me,
-            host,
-            log,
-            store,
-            pace,
-            config,
-            metrics,
-            state,
-            outage: Mutex::default(),
-            floor: AtomicU64::new(0),
-        }))
+        let (outage, floor) = Default::default();
+        Ok(Arc::new(Self { me, host, log, store, pace, config, metrics, state, outage, floor }))
     }
 
     /// Begins. Returns once the worker knows all that the log had.
@@ -387,9 +377,8 @@ impl Engine {
                 Some(journal) => Ok(journal),
                 None => engine.take_over(id, &status).boxed().await,
             };
-            let line = Line { news, status: Arc::clone(&status) };
             let stop = match journal {
-                Ok(journal) => Attempt::new(Arc::clone(&engine), journal, line).run().await,
+                Ok(journal) => Attempt::new(journal, news, Arc::clone(&status)).run().await,
                 Err(_) => Stop::Taken,
             };
             engine.ended(id, &status, (function, began), stop);
@@ -431,10 +420,8 @@ impl Engine {
                 let outcome = if answer.is_ok() { "done" } else { "failed" };
                 tracing::debug!(outcome, "ended");
                 self.metrics.ended.with_label_values(&[&function, outcome]).inc();
-                self.metrics
-                    .seconds
-                    .with_label_values(&[&function])
-                    .observe(self.host.now().saturating_sub(began) as f64 / 1000.0);
+                let seconds = self.host.now().saturating_sub(began) as f64 / 1000.0;
+                self.metrics.seconds.with_label_values(&[&function]).observe(seconds);
                 self.state.lock().tell_end(id, &answer);
             }
             Stop::Stuck(why) => {

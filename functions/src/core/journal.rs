@@ -117,7 +117,7 @@ impl Snapshot {
 
 /// See the module.
 pub(super) struct Journal {
-    engine: Arc<Engine>,
+    pub engine: Arc<Engine>,
     pub id: Id,
     /// What a pin would say now.
     pub head: Pin,

@@ -72,16 +72,9 @@ impl<O> Start<O> {
         let Self { engine, function, key, input, once, after, .. } = self;
         let input = input.map_err(|why| CallError::Input { function: function.clone(), why })?;
         let is_new = once.is_none();
-        let id = match once {
-            Some(once) => Id(hash(&[
-                "call",
-                &function,
-                if key.is_some() { "for" } else { "" },
-                key.as_deref().unwrap_or(""),
-                &once,
-            ])),
-            None => Id(engine.host.random()),
-        };
+        let (has_key, key_text) = key.as_deref().map_or(("", ""), |key| ("for", key));
+        let id =
+            Id(once.map_or_else(|| engine.host.random(), |once| hash(&["call", &function, has_key, key_text, &once])));
         let mut listener = engine.listen(id);
         listener.began_since = engine.call((id, is_new), &function, key, input, after).await?;
         Ok(listener)

@@ -92,6 +92,7 @@ struct How {
 }
 
 type Words = Result<Query<Vec<(String, String)>>, QueryRejection>;
+type Parts<T> = Result<Path<T>, PathRejection>;
 
 impl How {
     fn read(words: Words, known: &[&str]) -> Result<Self, Refusal> {
@@ -273,31 +274,28 @@ impl Functions {
     ///
     /// They have a fallback, for paths that are none: a router with one of its own takes these in after [`Router::reset_fallback`].
     pub fn routes(&self) -> Router {
-        let plain =
-            async |State(functions): State<Self>, path: Result<Path<_>, PathRejection>, words, headers, body| {
-                functions.call_by_http((path?.0, None), words, headers, body).await
-            };
-        let keyed =
-            async |State(functions): State<Self>, path: Result<Path<_>, PathRejection>, words, headers, body| {
-                let Path((function, key)) = path?;
-                functions.call_by_http((function, Some(key)), words, headers, body).await
-            };
+        let plain = async |State(functions): State<Self>, path: Parts<_>, words, headers, body| {
+            functions.call_by_http((path?.0, None), words, headers, body).await
+        };
+        let keyed = async |State(functions): State<Self>, path: Parts<_>, words, headers, body| {
+            let Path((function, key)) = path?;
+            functions.call_by_http((function, Some(key)), words, headers, body).await
+        };
         // Functions may have these names, too.
-        let calls =
-            async |State(functions): State<Self>, path: Result<Path<_>, PathRejection>, words, headers, body| {
-                functions.call_by_http(("calls".to_owned(), Some(path?.0)), words, headers, body).await
-            };
+        let calls = async |State(functions): State<Self>, path: Parts<_>, words, headers, body| {
+            functions.call_by_http(("calls".to_owned(), Some(path?.0)), words, headers, body).await
+        };
         let openapi = async |State(functions): State<Self>, words, headers, body| {
             functions.call_by_http(("openapi.json".to_owned(), None), words, headers, body).await
         };
-        let ended = async |State(functions): State<Self>, path: Result<Path<String>, PathRejection>, words| {
+        let ended = async |State(functions): State<Self>, path: Parts<String>, words| {
             let id: Id = path?.0.parse().map_err(bad)?;
             if !How::read(words, &["wait"])?.waits && functions.engine.ended_with(id).await?.is_none() {
                 return Ok(begun(id));
             }
             functions.end_by_http(functions.engine.listen(id)).await
         };
-        let promised = async |State(functions): State<Self>, path: Result<Path<String>, PathRejection>, body| {
+        let promised = async |State(functions): State<Self>, path: Parts<String>, body| {
             whole(functions.answer_by_http(path?.0.parse().map_err(bad)?, body)).await
         };
         let described = async |State(functions): State<Self>| {
@@ -346,8 +344,8 @@ impl Functions {
         let listener = listener.tap_io(|stream| _ = stream.set_nodelay(true));
         // Clients may wait for months, so nothing is waited for here.
         tokio::select! {
-            served = axum::serve(listener, routes).into_future() => served.map_err(|error| Error::Failed(error.to_string())),
-            stopped = self.engine.reach(SeqNum::MAX) => stopped.map_err(|error| Error::Failed(error.to_string())),
+            served = axum::serve(listener, routes).into_future() => served.map_err(Error::of),
+            stopped = self.engine.reach(SeqNum::MAX) => stopped.map_err(Error::of),
             _ = tokio::signal::ctrl_c() => Ok(()),
         }
     }

@@ -53,11 +53,7 @@ impl Log for Color {
                 Some(condition) => self.log.submit_if(records.clone(), condition.clone()).await,
                 None => self.log.submit_batch(records.clone()).await,
             };
-            let appended = match submitted {
-                Ok(pending) => pending.await,
-                Err(error) => Err(error),
-            };
-            match appended {
+            match async { submitted?.await }.await {
                 Ok(first) => return Ok(first),
                 Err(AppendError::ConditionFailed { .. }) => return Err(NotAppended::Moved),
                 Err(error @ (AppendError::Invalid { .. } | AppendError::Stopped { .. })) => {

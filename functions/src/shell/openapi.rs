@@ -8,6 +8,13 @@ use super::http::part;
 
 /// Describes functions, by name, and whether they have keys.
 pub(super) fn describe(functions: &BTreeMap<&str, bool>, version: u32) -> Value {
+    let error = refer("responses", "Error");
+    let results = json!({
+        "200": { "description": "Its result.", "content": any() },
+        "202": refer("responses", "Begun"),
+        "4XX": error,
+        "5XX": error,
+    });
     let mut paths = Map::new();
     for (name, is_keyed) in functions {
         // Where the path is that of a call's result, its parameter has the same name.
@@ -24,12 +31,7 @@ pub(super) fn describe(functions: &BTreeMap<&str, bool>, version: u32) -> Value 
             "summary": format!("Runs {name} exactly once."),
             "parameters": parameters,
             "requestBody": { "description": "Its input; null if left out.", "content": any() },
-            "responses": {
-                "200": { "description": "Its result.", "content": any() },
-                "202": refer("responses", "Begun"),
-                "4XX": refer("responses", "Error"),
-                "5XX": refer("responses", "Error"),
-            },
+            "responses": results,
         });
         paths.insert(path, json!({ "post": call }));
     }
@@ -37,12 +39,7 @@ pub(super) fn describe(functions: &BTreeMap<&str, bool>, version: u32) -> Value 
     paths.entry("/calls/{id}").or_insert(json!({}))["get"] = json!({
         "summary": "The result of a call, once it has ended.",
         "parameters": [id, refer("parameters", "Wait")],
-        "responses": {
-            "200": { "description": "Its result.", "content": any() },
-            "202": refer("responses", "Begun"),
-            "4XX": refer("responses", "Error"),
-            "5XX": refer("responses", "Error"),
-        },
+        "responses": results,
     });
     let promise = json!({ "type": "string", "pattern": "^[0-9a-fA-F]{32}-[0-9]{1,9}$" });
     paths.insert("/promises/{id}".to_owned(), json!({ "post": {
@@ -52,11 +49,7 @@ pub(super) fn describe(functions: &BTreeMap<&str, bool>, version: u32) -> Value 
             { "type": "object", "properties": { "done": {} }, "required": ["done"], "additionalProperties": false },
             { "type": "object", "properties": { "fail": { "type": "string" } }, "required": ["fail"], "additionalProperties": false },
         ] })) },
-        "responses": {
-            "204": { "description": "The function has the answer." },
-            "4XX": refer("responses", "Error"),
-            "5XX": refer("responses", "Error"),
-        },
+        "responses": { "204": { "description": "The function has the answer." }, "4XX": error, "5XX": error },
     } }));
     json!({
         "openapi": "3.1.0",

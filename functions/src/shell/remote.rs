@@ -22,12 +22,13 @@ use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioExecutor;
 use parking_lot::Mutex;
 use rustls::{ClientConfig, RootCertStore};
-use serde::de::{DeserializeOwned, Error as _};
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize, Serializer};
 use serde_json::value::{RawValue, to_raw_value};
 
 use super::http::Ended;
 use super::worker::{Worker, fits};
+use crate::core::admin::as_text;
 use crate::core::context::{Ctx, Retry};
 use crate::core::record::{Answer, Id};
 use crate::{Error, Named, Table, Target};
@@ -145,31 +146,14 @@ enum Reply {
 #[derive(Deserialize)]
 #[serde(rename_all = "lowercase", deny_unknown_fields)]
 enum Operation {
-    Read {
-        #[serde(deserialize_with = "table")]
-        table: Table<Json>,
-        key: String,
-    },
-    Write {
-        #[serde(deserialize_with = "table")]
-        table: Table<Json>,
-        key: String,
-        value: Json,
-    },
-    Delete {
-        #[serde(deserialize_with = "table")]
-        table: Table<Json>,
-        key: String,
-    },
+    Read { table: TableName, key: String },
+    Write { table: TableName, key: String, value: Json },
+    Delete { table: TableName, key: String },
     Call(Callee),
     Send(Callee),
-    Run {
-        name: String,
-        tries: Option<u32>,
-        timeout: Option<Span>,
-    },
+    Run { name: String, tries: Option<u32>, timeout: Option<Span> },
     Sleep(Span),
-    Cancel(#[serde(deserialize_with = "id")] Id),
+    Cancel(#[serde(with = "as_text")] Id),
     Sync,
 }
 
@@ -205,24 +189,24 @@ impl TryFrom<Written> for Span {
     }
 }
 
-fn id<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Id, D::Error> {
-    String::deserialize(deserializer)?.parse().map_err(D::Error::custom)
-}
-
 /// A table by a name that is known only now.
-fn table<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Table<Json>, D::Error> {
-    static NAMES: Mutex<BTreeSet<&'static str>> = Mutex::new(BTreeSet::new());
-    let name = String::deserialize(deserializer)?;
-    let mut names = NAMES.lock();
-    let known = names.get(&*name).copied();
-    if known.is_none() && names.len() >= MAX_TABLES {
-        return Err(D::Error::custom(format!(
-            "'{name}' is one table too many: what there are many of belongs into keys"
-        )));
+#[derive(Deserialize)]
+#[serde(try_from = "String")]
+struct TableName(Table<Json>);
+
+impl TryFrom<String> for TableName {
+    type Error = String;
+    fn try_from(name: String) -> Result<Self, String> {
+        static NAMES: Mutex<BTreeSet<&'static str>> = Mutex::new(BTreeSet::new());
+        let mut names = NAMES.lock();
+        let known = names.get(&*name).copied();
+        if known.is_none() && names.len() >= MAX_TABLES {
+            return Err(format!("'{name}' is one table too many: what there are many of belongs into keys"));
+        }
+        let name = known.unwrap_or_else(|| name.leak());
+        names.insert(name);
+        Ok(Self(Table::new(name)))
     }
-    let name = known.unwrap_or_else(|| name.leak());
-    names.insert(name);
-    Ok(Table::new(name))
 }
 
 /// An operation without answer.
@@ -272,19 +256,17 @@ impl Code {
 
     /// Runs the function.
     pub async fn run(self: Arc<Self>, ctx: Ctx, input: String) -> Answer {
-        let input = RawValue::from_string(input).map_err(|error| Error::Failed(error.to_string()))?;
+        let input = RawValue::from_string(input).map_err(Error::of)?;
         let key = self.is_keyed.then(|| ctx.key().to_owned());
         let mut given = Given { id: ctx.id().to_string(), key, input, answers: Vec::new(), run: None };
         let (mut open, mut made): (Vec<Open>, u32) = (Vec::new(), 0);
         loop {
             let reply = ctx.ask_elsewhere(Arc::clone(&self).ask(given.clone()).boxed()).await?;
-            let operations = match serde_json::from_str(&reply) {
-                Ok(Reply::Done(result)) => return Ok(result.get().to_owned()),
-                Ok(Reply::Fail(why)) => return Err(given.failure(why)),
-                Ok(Reply::Do(operations)) => operations,
-                Err(error) => return Err(Error::Failed(error.to_string())),
+            let mut operations = match serde_json::from_str(&reply).map_err(Error::of)? {
+                Reply::Done(result) => return Ok(result.get().to_owned()),
+                Reply::Fail(why) => return Err(given.failure(why)),
+                Reply::Do(operations) => operations.into_iter(),
             };
-            let mut operations = operations.into_iter();
             for Open { op, text, .. } in &open {
                 let again = operations.next();
                 let again = again.as_ref().map_or("nothing", |again| again.get());
@@ -359,16 +341,16 @@ impl Code {
 
     /// Begins an operation.
     fn begin(self: &Arc<Self>, ctx: &Ctx, given: &Given, op: u32, text: Json) -> Result<Open, Error> {
-        let operation = serde_json::from_str(text.get()).map_err(|error| Error::Failed(error.to_string()))?;
+        let operation = serde_json::from_str(text.get()).map_err(Error::of)?;
         let is_read = matches!(operation, Operation::Read { .. });
         let call = |Callee { function, key, input, after }| {
             let call = ctx.call(Target::<Option<Json>, Json>::named(function, key), &input);
             if let Some(Span(after)) = after { call.after(after) } else { call }
         };
         let answer = match operation {
-            Operation::Read { table, key } => json(ctx.read(&table, &key)),
-            Operation::Write { table, key, value } => json(ctx.write(&table, &key, &value)),
-            Operation::Delete { table, key } => json(ctx.delete(&table, &key)),
+            Operation::Read { table, key } => json(ctx.read(&table.0, &key)),
+            Operation::Write { table, key, value } => json(ctx.write(&table.0, &key, &value)),
+            Operation::Delete { table, key } => json(ctx.delete(&table.0, &key)),
             Operation::Call(callee) => json(call(callee)),
             Operation::Send(callee) => json(call(callee).send().map_ok(|id| id.to_string())),
             Operation::Sleep(Span(duration)) => json(ctx.sleep(duration)),
@@ -409,8 +391,8 @@ impl Code {
 impl Given {
     /// A failure that the function hands on stays what it was.
     fn failure(&self, why: String) -> Error {
-        let given = self.answers.iter().filter_map(|answer| answer.fail.as_ref());
-        given.clone().find(|error| error.to_string() == why).cloned().unwrap_or(Error::Failed(why))
+        let mut given = self.answers.iter().filter_map(|answer| answer.fail.as_ref());
+        given.find(|error| error.to_string() == why).cloned().unwrap_or(Error::Failed(why))
     }
 
     /// Waits for the next answers. Those of reads come at once, and all together.
@@ -434,7 +416,7 @@ impl Given {
 fn json<T: Serialize>(
     operation: impl Future<Output = Result<T, Error>> + Send + 'static,
 ) -> BoxFuture<'static, Result<Json, Error>> {
-    operation.map(|done| to_raw_value(&done?).map_err(|error| Error::Failed(error.to_string()))).boxed()
+    operation.map(|done| to_raw_value(&done?).map_err(Error::of)).boxed()
 }
 
 /// An error with all that lies behind it.

@@ -143,20 +143,19 @@ impl Worker {
         if let Some(why) = self.refused {
             return Err(Error::Failed(why));
         }
-        let failed = |error: &dyn std::fmt::Display| Error::Failed(error.to_string());
         let (client, application, store, held) = match self.place {
             Place::Cluster { client, application, store } => (client, application, store, None),
             #[cfg(feature = "local")]
             Place::Folder(folder) => {
-                let (client, store, cluster) = super::local::open(folder).await.map_err(|error| failed(&error))?;
+                let (client, store, cluster) = super::local::open(folder).await.map_err(Error::of)?;
                 (client, "functions".to_owned(), store, Some(cluster))
             }
         };
-        let log = client.color(&application).await.map_err(|error| failed(&error))?;
+        let log = client.color(&application).await.map_err(Error::of)?;
         let world = (Arc::new(System::new()) as _, Arc::new(Color::new(log, self.delay)) as _, store);
         let engine = Engine::new(world, Config { alone: held.is_some(), ..self.config }, Pace::default())?;
         let functions = Functions::new(engine, held);
-        functions.engine.go().await.map_err(|error| failed(&error))?;
+        functions.engine.go().await.map_err(Error::of)?;
         Ok(functions)
     }
 
