@@ -11,7 +11,7 @@ use flexlog_protocol::{
 use prost::Message;
 use uuid::Uuid;
 
-use crate::color::{ColorState, Colors, Narrow, Span, Wide};
+use crate::color::{ColorState, Colors, Narrow, Settled, Span, Wide};
 use crate::decisions::{Decisions, Undecided};
 use crate::log::ShardLog;
 use crate::message::RestoreError;
@@ -282,18 +282,18 @@ fn tag_of(bytes: Bytes) -> Result<Tag, RestoreError> {
 }
 
 fn color_bytes(color: Color, state: &ColorState) -> ColorBytes {
-    let (holes, hole_counts) = state.holes().iter().map(|(first, count)| (first.to_raw(), *count)).unzip();
+    let (holes, hole_counts) = state.settled().holes.iter().map(|(first, count)| (first.to_raw(), *count)).unzip();
     let (stable, trim) = (state.stable().to_raw(), state.trim_point().map(SeqNum::to_raw));
     let bytes = ColorBytes { color: color.0, stable, trim, holes, hole_counts, ..ColorBytes::default() };
     match state {
         ColorState::Narrow(state) => {
-            let spans = state.spans().iter().flat_map(|s| [s.epoch.0, s.end, u32::from(s.closed)]).collect();
+            let spans = state.spans.iter().flat_map(|s| [s.epoch.0, s.end, u32::from(s.closed)]).collect();
             ColorBytes { spans, ..bytes }
         }
         ColorState::Wide(state) => {
-            let (ends, nexts) = state.ends().iter().map(|(end, next)| (end.to_raw(), next.0)).unzip();
+            let (ends, nexts) = state.ends.iter().map(|(end, next)| (end.to_raw(), next.0)).unzip();
             let (own, own_counts) = state.own().map(|range| (range.first.to_raw(), range.count)).unzip();
-            let (end, closed) = state.end().map_or((None, false), |(end, closed)| (Some(end.to_raw()), closed));
+            let (end, closed) = state.last.map_or((None, false), |(end, closed)| (Some(end.to_raw()), closed));
             ColorBytes { ends, nexts, end, closed, own, own_counts, ..bytes }
         }
     }
@@ -308,15 +308,15 @@ fn color_of(bytes: ColorBytes) -> Result<ColorState, RestoreError> {
         return Err(RestoreError(format!("its checkpoint of color {} is incomplete", bytes.color)));
     }
     let holes = bytes.holes.into_iter().map(SeqNum::from_raw).zip(bytes.hole_counts).collect();
-    let (stable, trim) = (SeqNum::from_raw(bytes.stable), bytes.trim.map(SeqNum::from_raw));
+    let settled = Settled { stable: SeqNum::from_raw(bytes.stable), trim: bytes.trim.map(SeqNum::from_raw), holes };
     if Color(bytes.color).is_wide() {
         let ends = bytes.ends.into_iter().map(SeqNum::from_raw).zip(bytes.nexts.into_iter().map(Epoch)).collect();
         let own = bytes.own.into_iter().map(SeqNum::from_raw).zip(bytes.own_counts).collect();
         let last = bytes.end.map(|end| (SeqNum::from_raw(end), bytes.closed));
-        return Ok(ColorState::Wide(Wide::restore((stable, trim), last, own, holes, ends)));
+        return Ok(ColorState::Wide(Wide { settled, ends, last, own, assigned: SeqNum::MIN }));
     }
     let spans = spans.iter().map(|[epoch, end, closed]| Span { epoch: Epoch(*epoch), end: *end, closed: *closed == 1 });
-    Ok(ColorState::Narrow(Narrow::restore(spans.collect(), stable, trim, holes)))
+    Ok(ColorState::Narrow(Narrow { spans: spans.collect(), settled }))
 }
 
 /// The state that was written for `upto`.
@@ -390,13 +390,16 @@ mod tests {
         wide.settle(n(1, 4));
         wide.trim(n(1, 2));
         let Ok(ColorState::Wide(found)) = color_of(color_bytes(color, &state)) else { panic!("it is wide") };
-        assert_eq!((found.stable(), found.trim_point(), found.end()), (n(1, 4), Some(n(1, 2)), Some((n(3, 6), false))));
+        assert_eq!(
+            (found.settled.stable, found.settled.trim, found.last),
+            (n(1, 4), Some(n(1, 2)), Some((n(3, 6), false)))
+        );
         assert_eq!(
             found.own().map(|r| (r.first, r.count)).collect::<Vec<_>>(),
             [(n(1, 4), 1), (n(1, 8), 2), (n(3, 4), 2)]
         );
-        assert_eq!(found.holes().iter().collect::<Vec<_>>(), [(&n(1, 8), &2)]);
-        assert_eq!(found.ends().iter().collect::<Vec<_>>(), [(&n(1, 12), &Epoch(3))]);
+        assert_eq!(found.settled.holes.iter().collect::<Vec<_>>(), [(&n(1, 8), &2)]);
+        assert_eq!(found.ends.iter().collect::<Vec<_>>(), [(&n(1, 12), &Epoch(3))]);
         let cut = ColorBytes { nexts: vec![], ..color_bytes(color, &state) };
         assert!(color_of(cut).is_err());
     }

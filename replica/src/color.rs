@@ -49,6 +49,40 @@ pub(crate) fn before(n: SeqNum) -> SeqNum {
     n.below().unwrap_or(SeqNum::MIN)
 }
 
+/// Adds `count` numbers from `first` on to ranges that are kept by their first numbers. Neighbours become one.
+fn insert_joined(ranges: &mut BTreeMap<SeqNum, u32>, first: SeqNum, count: u32) {
+    let behind = first.plus(count).and_then(|end| ranges.remove(&end)).unwrap_or(0);
+    match ranges.range_mut(..first).next_back() {
+        Some((before, so_many)) if before.plus(*so_many) == Some(first) => *so_many += count + behind,
+        _ => _ = ranges.insert(first, count + behind),
+    }
+}
+
+/// What is known of a color of either width.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub(crate) struct Settled {
+    /// Everything below is settled, on whichever shard.
+    pub(crate) stable: SeqNum,
+    /// Everything at or below is gone.
+    pub(crate) trim: Option<SeqNum>,
+    /// Numbers of this log that name no record: first number and count, apart. What is trimmed may be missing.
+    pub(crate) holes: BTreeMap<SeqNum, u32>,
+}
+
+impl Settled {
+    /// What `n` is, if it does not lie between the trim point and stable.
+    fn outside(&self, n: SeqNum) -> Option<Place> {
+        self.trim.filter(|trim| n <= *trim).map(Place::Trimmed).or((n >= self.stable).then_some(Place::Beyond))
+    }
+
+    /// Returns whether the trim point moves.
+    fn raise_trim(&mut self, upto: SeqNum) -> bool {
+        let before = self.trim;
+        self.trim = before.max(Some(upto));
+        self.trim > before
+    }
+}
+
 /// One color.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum ColorState {
@@ -66,18 +100,20 @@ impl ColorState {
 
     /// What is known where it is on this shard alone.
     pub(crate) fn narrow(&self) -> Option<&Narrow> {
-        match self {
-            Self::Narrow(state) => Some(state),
-            Self::Wide(_) => None,
-        }
+        if let Self::Narrow(state) = self { Some(state) } else { None }
     }
 
-    /// Everything below this number is settled.
+    pub(crate) fn settled(&self) -> &Settled {
+        let (Self::Narrow(Narrow { settled, .. }) | Self::Wide(Wide { settled, .. })) = self;
+        settled
+    }
+
     pub(crate) fn stable(&self) -> SeqNum {
-        match self {
-            Self::Narrow(state) => state.stable(),
-            Self::Wide(state) => state.stable(),
-        }
+        self.settled().stable
+    }
+
+    pub(crate) fn trim_point(&self) -> Option<SeqNum> {
+        self.settled().trim
     }
 
     /// What `n` is.
@@ -100,22 +136,7 @@ impl ColorState {
     pub(crate) fn end(&self) -> Option<(SeqNum, bool)> {
         match self {
             Self::Narrow(state) => state.end(),
-            Self::Wide(state) => state.end(),
-        }
-    }
-
-    pub(crate) fn trim_point(&self) -> Option<SeqNum> {
-        match self {
-            Self::Narrow(state) => state.trim_point(),
-            Self::Wide(state) => state.trim_point(),
-        }
-    }
-
-    /// Numbers that name no record, from each on so many; what is trimmed may be missing.
-    pub(crate) fn holes(&self) -> &BTreeMap<SeqNum, u32> {
-        match self {
-            Self::Narrow(state) => state.holes(),
-            Self::Wide(state) => state.holes(),
+            Self::Wide(state) => state.last,
         }
     }
 
@@ -193,7 +214,7 @@ impl Colors {
     /// Whether an append may turn out to be void: its hole stays until it is trimmed.
     pub(crate) fn has_room_for_holes(&mut self) -> bool {
         self.max_holes.take_if(|holes| *holes >= limits::MAX_HOLES);
-        let count = || self.all.values().map(|color| color.holes().len()).sum();
+        let count = || self.all.values().map(|color| color.settled().holes.len()).sum();
         *self.max_holes.get_or_insert_with(count) < limits::MAX_HOLES
     }
 

@@ -377,7 +377,7 @@ impl Replica {
     pub fn numbered_colors(&self) -> impl Iterator<Item = Color> {
         // Not those that it was only asked about. Of a wide one that cannot be told.
         let numbered = self.state.colors.iter().filter(|(_, state)| {
-            state.narrow().is_none_or(|narrow| !narrow.spans().is_empty() || narrow.trim_point().is_some())
+            state.narrow().is_none_or(|narrow| !narrow.spans.is_empty() || narrow.settled.trim.is_some())
         });
         numbered
             .map(|(color, _)| color)

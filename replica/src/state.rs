@@ -258,7 +258,7 @@ impl State {
     /// Tells the store all holes and trims of tags: it does not remember them.
     pub(crate) fn announce_gone(&self, io: &mut Io) {
         for (color, state) in self.colors.iter() {
-            io.out.extend(state.holes().iter().map(|(&first, &count)| Output::Void { color, first, count }));
+            io.out.extend(state.settled().holes.iter().map(|(&first, &count)| Output::Void { color, first, count }));
         }
         let trims = self.tags.trim_points().into_iter();
         io.out.extend(trims.map(|(color, tag, upto)| Output::TrimTag { color, tag, upto }));

@@ -2,11 +2,9 @@
 //!
 //! Only committed entries change it, in the order of the shard log, so it is alike on all members (I6).
 
-use std::collections::BTreeMap;
-
 use flexlog_protocol::{Epoch, SeqNum};
 
-use super::{OutOfOrder, Place};
+use super::{OutOfOrder, Place, Settled, insert_joined};
 
 /// The numbers of one epoch: counters from 0 up to but not including `end`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -20,54 +18,27 @@ pub(crate) struct Span {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Narrow {
     /// Epochs that have numbers above the trim point, in order; at most the last is not closed.
-    spans: Vec<Span>,
-    stable: SeqNum,
-    trim: Option<SeqNum>,
-    /// First number and count.
-    holes: BTreeMap<SeqNum, u32>,
+    pub(crate) spans: Vec<Span>,
+    pub(crate) settled: Settled,
 }
 
 impl Narrow {
-    pub(crate) fn restore(
-        spans: Vec<Span>,
-        stable: SeqNum,
-        trim: Option<SeqNum>,
-        holes: BTreeMap<SeqNum, u32>,
-    ) -> Self {
-        Self { spans, stable, trim, holes }
-    }
-
-    pub(crate) fn spans(&self) -> &[Span] {
-        &self.spans
-    }
-
-    pub(crate) fn holes(&self) -> &BTreeMap<SeqNum, u32> {
-        &self.holes
-    }
-
-    /// Everything below this number is settled.
-    pub(crate) fn stable(&self) -> SeqNum {
-        self.stable
-    }
-
-    pub(crate) fn trim_point(&self) -> Option<SeqNum> {
-        self.trim
-    }
-
     /// `count` numbers from `first` on are given to records.
     pub(crate) fn assign(&mut self, first: SeqNum, count: u32) -> Result<(), OutOfOrder> {
         let end = match self.spans.last() {
             Some(span) if span.epoch == first.epoch() && !span.closed => SeqNum::new(span.epoch, span.end),
-            Some(span) if span.epoch >= first.epoch() => return Err(OutOfOrder::NotNext { first, end: self.stable }),
+            Some(span) if span.epoch >= first.epoch() => {
+                return Err(OutOfOrder::NotNext { first, end: self.settled.stable });
+            }
             _ => SeqNum::first_of(first.epoch()),
         };
-        let after = first.plus(count).filter(|_| first == end && first >= self.stable);
+        let after = first.plus(count).filter(|_| first == end && first >= self.settled.stable);
         let Some(after) = after else { return Err(OutOfOrder::NotNext { first, end }) };
         match self.spans.last_mut() {
             Some(span) if span.epoch == first.epoch() => span.end = after.counter(),
             _ => self.spans.push(Span { epoch: first.epoch(), end: after.counter(), closed: false }),
         }
-        self.stable = after;
+        self.settled.stable = after;
         Ok(())
     }
 
@@ -80,17 +51,8 @@ impl Narrow {
 
     /// `count` numbers from `first` on, which were given to records, name none after all.
     pub(crate) fn void(&mut self, first: SeqNum, count: u32) {
-        let (mut first, mut count) = (first, count);
-        // Neighbours become one: of many that want the same, all but one fail.
-        if let Some((before, so_many)) = self.holes.range(..first).next_back().map(|(before, count)| (*before, *count))
-            && before.plus(so_many) == Some(first)
-        {
-            (first, count) = (before, so_many + count);
-        }
-        if let Some(behind) = first.plus(count).and_then(|end| self.holes.remove(&end)) {
-            count += behind;
-        }
-        self.holes.insert(first, count);
+        // Of many appends that want the same, all but one fail: their holes are neighbours.
+        insert_joined(&mut self.settled.holes, first, count);
     }
 
     /// The epoch of `end` has no number from `end` on, and the color goes on in `next`.
@@ -104,37 +66,33 @@ impl Narrow {
             }
             _ => {}
         }
-        self.stable = self.stable.max(SeqNum::first_of(next));
+        self.settled.stable = self.settled.stable.max(SeqNum::first_of(next));
         Ok(())
     }
 
     /// The color's owner counts in `epoch`, and every earlier epoch with numbers has its end in the committed log.
     pub(crate) fn advance_to(&mut self, epoch: Epoch) {
         if self.spans.last().is_none_or(|span| span.closed || span.epoch >= epoch) {
-            self.stable = self.stable.max(SeqNum::first_of(epoch));
+            self.settled.stable = self.settled.stable.max(SeqNum::first_of(epoch));
         }
     }
 
     /// Everything at or below `upto` is gone. Returns whether that is news.
     pub(crate) fn trim(&mut self, upto: SeqNum) -> bool {
-        if self.trim.is_some_and(|trim| trim >= upto) {
+        if !self.settled.raise_trim(upto) {
             return false;
         }
-        self.trim = Some(upto);
         // The last span stays: it tells where the next number must be.
         let gone = self.spans.partition_point(|span| span.closed && SeqNum::new(span.epoch, span.end) <= upto);
         self.spans.drain(..gone.min(self.spans.len().saturating_sub(1)));
-        self.holes.retain(|first, count| first.plus(*count).is_none_or(|end| end > upto));
+        self.settled.holes.retain(|first, count| first.plus(*count).is_none_or(|end| end > upto));
         true
     }
 
     /// What `n` is.
     pub(crate) fn place(&self, n: SeqNum) -> Place {
-        if let Some(trim) = self.trim.filter(|trim| n <= *trim) {
-            return Place::Trimmed(trim);
-        }
-        if n >= self.stable {
-            return Place::Beyond;
+        if let Some(place) = self.settled.outside(n) {
+            return place;
         }
         let named = self.spans.iter().rev().any(|span| span.epoch == n.epoch() && n.counter() < span.end);
         if named && self.hole_at(n).is_none() { Place::Record } else { Place::Hole }
@@ -142,14 +100,14 @@ impl Narrow {
 
     /// The hole that `n` is in: first number and exclusive end.
     fn hole_at(&self, n: SeqNum) -> Option<(SeqNum, SeqNum)> {
-        let (first, count) = self.holes.range(..=n).next_back()?;
+        let (first, count) = self.settled.holes.range(..=n).next_back()?;
         let end = first.plus(*count)?;
         (n < end).then_some((*first, end))
     }
 
     /// The first record at or after `from` that is settled and not trimmed.
     pub(crate) fn next_record(&self, from: SeqNum) -> Option<SeqNum> {
-        let from = match self.trim {
+        let from = match self.settled.trim {
             Some(trim) if trim >= from => trim.above(),
             _ => from,
         };
@@ -173,7 +131,7 @@ impl Narrow {
             let first = SeqNum::first_of(span.epoch);
             let mut n = upto.min(last);
             loop {
-                if n < first || self.trim.is_some_and(|trim| n <= trim) {
+                if n < first || self.settled.trim.is_some_and(|trim| n <= trim) {
                     break;
                 }
                 match self.hole_at(n) {
@@ -196,6 +154,7 @@ impl Narrow {
 mod tests {
     use super::*;
     use proptest::prelude::*;
+    use std::collections::BTreeMap;
 
     fn n(epoch: u32, counter: u32) -> SeqNum {
         SeqNum::new(Epoch(epoch), counter)
@@ -213,7 +172,7 @@ mod tests {
         assert!(color.assign(n(2, 3), 1).is_err(), "a closed epoch stays closed");
         assert!(color.assign(n(3, 0), 1).is_err(), "an epoch that was passed over stays empty");
         color.assign(n(4, 0), 1).unwrap();
-        assert_eq!(color.stable(), n(4, 1));
+        assert_eq!(color.settled.stable, n(4, 1));
     }
 
     #[test]
@@ -223,7 +182,7 @@ mod tests {
         assert!(color.clone().end_epoch(n(1, 2), Epoch(2)).is_err());
         assert!(color.clone().end_epoch(n(1, 4), Epoch(2)).is_err());
         color.end_epoch(n(1, 3), Epoch(2)).unwrap();
-        assert_eq!(color.stable(), n(2, 0));
+        assert_eq!(color.settled.stable, n(2, 0));
         assert_eq!(color.place(n(1, 3)), Place::Hole);
         assert_eq!(color.place(n(2, 0)), Place::Beyond);
     }
@@ -233,10 +192,10 @@ mod tests {
         let mut color = Narrow::default();
         color.assign(n(1, 0), 3).unwrap();
         color.advance_to(Epoch(2));
-        assert_eq!(color.stable(), n(1, 3));
+        assert_eq!(color.settled.stable, n(1, 3));
         let mut never_used = Narrow::default();
         never_used.advance_to(Epoch(2));
-        assert_eq!((never_used.stable(), never_used.place(n(1, 7))), (n(2, 0), Place::Hole));
+        assert_eq!((never_used.settled.stable, never_used.place(n(1, 7))), (n(2, 0), Place::Hole));
     }
 
     #[test]
@@ -249,7 +208,7 @@ mod tests {
         assert!(!color.trim(n(1, 1)), "trim never goes back");
         assert_eq!(color.place(n(1, 1)), Place::Trimmed(n(2, 0)));
         assert_eq!(color.place(n(2, 1)), Place::Record);
-        assert_eq!(color.spans().len(), 1);
+        assert_eq!(color.spans.len(), 1);
         assert_eq!((color.next_record(SeqNum::MIN), color.prev_record(SeqNum::MAX)), (Some(n(2, 1)), Some(n(2, 1))));
         assert!(color.trim(n(2, 1)));
         assert_eq!(color.next_record(SeqNum::MIN), None);
@@ -263,10 +222,10 @@ mod tests {
         color.assign(n(1, 2), 5).unwrap();
         color.hole(n(1, 7), 1).unwrap();
         color.void(n(1, 5), 2);
-        assert_eq!(color.holes(), &BTreeMap::from([(n(1, 0), 2), (n(1, 5), 3)]));
+        assert_eq!(color.settled.holes, BTreeMap::from([(n(1, 0), 2), (n(1, 5), 3)]));
         color.void(n(1, 2), 1);
         color.void(n(1, 3), 2);
-        assert_eq!(color.holes(), &BTreeMap::from([(n(1, 0), 8)]));
+        assert_eq!(color.settled.holes, BTreeMap::from([(n(1, 0), 8)]));
     }
 
     #[derive(Clone, Debug)]
@@ -318,15 +277,15 @@ mod tests {
                 }
             }
             let kept: Vec<SeqNum> =
-                records.iter().copied().filter(|r| color.trim_point().is_none_or(|t| *r > t)).collect();
+                records.iter().copied().filter(|r| color.settled.trim.is_none_or(|t| *r > t)).collect();
             for epoch in 0..=epoch + 1 {
                 for counter in 0..40 {
                     let at = n(epoch, counter);
                     prop_assert_eq!(color.next_record(at), kept.iter().copied().find(|r| *r >= at));
                     prop_assert_eq!(color.prev_record(at), kept.iter().copied().rfind(|r| *r <= at));
-                    let want = match color.trim_point() {
+                    let want = match color.settled.trim {
                         Some(trim) if at <= trim => Place::Trimmed(trim),
-                        _ if at >= color.stable() => Place::Beyond,
+                        _ if at >= color.settled.stable => Place::Beyond,
                         _ if kept.contains(&at) => Place::Record,
                         _ => Place::Hole,
                     };

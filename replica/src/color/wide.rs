@@ -9,58 +9,24 @@ use std::collections::BTreeMap;
 use flexlog_protocol::peer::Range;
 use flexlog_protocol::{Epoch, SeqNum};
 
-use super::{OutOfOrder, Place, before};
+use super::{OutOfOrder, Place, Settled, before, insert_joined};
 
 /// What a member knows of one such color.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Wide {
-    /// Everything below is settled, on whichever shard; the least number where the leader has not said any.
-    stable: SeqNum,
-    trim: Option<SeqNum>,
-    /// Numbers of this log that name no record, not all trimmed: first number and count, apart.
-    holes: BTreeMap<SeqNum, u32>,
+    /// Its stable is the least number where the leader has not said any.
+    pub(crate) settled: Settled,
     /// Known ends of epochs, exclusive, and the epoch in which the color went on; not where all is trimmed.
-    ends: BTreeMap<SeqNum, Epoch>,
+    pub(crate) ends: BTreeMap<SeqNum, Epoch>,
     /// The exclusive end of the last epoch with a number or an end here, and whether it is closed.
-    last: Option<(SeqNum, bool)>,
+    pub(crate) last: Option<(SeqNum, bool)>,
     /// The numbers of this log at or above `stable`, holes included: first number and count, apart.
-    own: BTreeMap<SeqNum, u32>,
+    pub(crate) own: BTreeMap<SeqNum, u32>,
     /// The exclusive end of what was given to records. Not in checkpoints: what it guards against comes from a leader.
-    assigned: SeqNum,
+    pub(crate) assigned: SeqNum,
 }
 
 impl Wide {
-    pub(crate) fn restore(
-        (stable, trim): (SeqNum, Option<SeqNum>),
-        last: Option<(SeqNum, bool)>,
-        own: BTreeMap<SeqNum, u32>,
-        holes: BTreeMap<SeqNum, u32>,
-        ends: BTreeMap<SeqNum, Epoch>,
-    ) -> Self {
-        Self { stable, trim, holes, ends, last, own, assigned: SeqNum::MIN }
-    }
-
-    pub(crate) fn stable(&self) -> SeqNum {
-        self.stable
-    }
-
-    pub(crate) fn trim_point(&self) -> Option<SeqNum> {
-        self.trim
-    }
-
-    pub(crate) fn holes(&self) -> &BTreeMap<SeqNum, u32> {
-        &self.holes
-    }
-
-    pub(crate) fn ends(&self) -> &BTreeMap<SeqNum, Epoch> {
-        &self.ends
-    }
-
-    /// The exclusive end of the last epoch with a number or an end here, and whether it is closed.
-    pub(crate) fn end(&self) -> Option<(SeqNum, bool)> {
-        self.last
-    }
-
     /// The numbers of this log at or above stable, ascending and apart.
     pub(crate) fn own(&self) -> impl Iterator<Item = Range> {
         self.own.iter().map(|(first, count)| Range { first: *first, count: *count })
@@ -83,25 +49,17 @@ impl Wide {
     /// shard's leader lost is made a hole wherever there is a log.
     pub(crate) fn hole(&mut self, first: SeqNum, count: u32) -> Result<(), OutOfOrder> {
         self.take(first, count)?;
-        if self.trim.is_none_or(|trim| trim < last_of(first, count)) {
-            self.holes.insert(first, count);
+        if self.settled.trim.is_none_or(|trim| trim < last_of(first, count)) {
+            self.settled.holes.insert(first, count);
         }
         Ok(())
     }
 
     /// Makes numbers this log's own. Returns their exclusive end.
     fn take(&mut self, first: SeqNum, count: u32) -> Result<SeqNum, OutOfOrder> {
-        let end = first.plus(count).filter(|end| first >= self.stable && self.is_free(first, *end));
+        let end = first.plus(count).filter(|end| first >= self.settled.stable && self.is_free(first, *end));
         let end = end.ok_or(OutOfOrder::NotFree { first })?;
-        let mut range = (first, count);
-        let before = self.own.range(..first).next_back().map(|(at, count)| (*at, *count));
-        if let Some((at, held)) = before.filter(|(at, held)| at.plus(*held) == Some(first)) {
-            range = (at, held + count);
-        }
-        if let Some(held) = self.own.remove(&end) {
-            range.1 += held;
-        }
-        self.own.insert(range.0, range.1);
+        insert_joined(&mut self.own, first, count);
         self.last = match self.last {
             Some((last, closed)) if last >= end => Some((last, closed)),
             _ => Some((end, false)),
@@ -127,7 +85,7 @@ impl Wide {
         if passed {
             return Err(OutOfOrder::OtherEnd { end });
         }
-        if self.trim.is_none_or(|trim| trim < before(SeqNum::first_of(next))) {
+        if self.settled.trim.is_none_or(|trim| trim < before(SeqNum::first_of(next))) {
             self.ends.insert(end, next);
         }
         if self.last.is_none_or(|(last, _)| last <= end) {
@@ -139,10 +97,10 @@ impl Wide {
     /// Everything below `upto` is settled on all shards, and what of it is in this log is committed. Returns whether that
     /// is news.
     pub(crate) fn settle(&mut self, upto: SeqNum) -> bool {
-        if upto <= self.stable {
+        if upto <= self.settled.stable {
             return false;
         }
-        self.stable = upto;
+        self.settled.stable = upto;
         while let Some(range) = self.own.first_entry().filter(|range| *range.key() < upto) {
             let (first, count) = range.remove_entry();
             // What is left of it begins at `upto`, which is then of the same epoch.
@@ -155,27 +113,23 @@ impl Wide {
 
     /// Everything at or below `upto` is gone. Returns whether that is news.
     pub(crate) fn trim(&mut self, upto: SeqNum) -> bool {
-        if self.trim.is_some_and(|trim| trim >= upto) {
+        if !self.settled.raise_trim(upto) {
             return false;
         }
-        self.trim = Some(upto);
-        self.holes.retain(|first, count| last_of(*first, *count) > upto);
+        self.settled.holes.retain(|first, count| last_of(*first, *count) > upto);
         self.ends.retain(|_, next| before(SeqNum::first_of(*next)) > upto);
         true
     }
 
     /// Whether this log says that `n` names no record.
     pub(crate) fn is_hole(&self, n: SeqNum) -> bool {
-        self.holes.range(..=n).next_back().is_some_and(|(first, count)| n <= last_of(*first, *count))
+        self.settled.holes.range(..=n).next_back().is_some_and(|(first, count)| n <= last_of(*first, *count))
     }
 
     /// What `n` is.
     pub(crate) fn place(&self, n: SeqNum) -> Place {
-        if let Some(trim) = self.trim.filter(|trim| n <= *trim) {
-            return Place::Trimmed(trim);
-        }
-        if n >= self.stable {
-            return Place::Beyond;
+        if let Some(place) = self.settled.outside(n) {
+            return place;
         }
         let ended = self.ends.range(..=n).next_back().is_some_and(|(_, next)| n < SeqNum::first_of(*next));
         if self.is_hole(n) || ended { Place::Hole } else { Place::Settled }
@@ -209,7 +163,7 @@ mod tests {
         wide.assign(n(1, 20), 1).unwrap();
         wide.assign(n(3, 4), 2).unwrap();
         assert_eq!(own(&wide), [(n(1, 5), 3), (n(1, 20), 1), (n(3, 4), 2)], "neighbours are one range");
-        assert_eq!(wide.end(), Some((n(3, 6), false)));
+        assert_eq!(wide.last, Some((n(3, 6), false)));
         assert!(wide.clone().assign(n(1, 30), 1).is_err(), "an earlier epoch is over");
         assert!(wide.assign(n(3, u32::MAX), 1).is_err(), "an epoch has no such number");
     }
@@ -226,7 +180,7 @@ mod tests {
         wide.hole(n(1, 20), 3).unwrap();
         assert_eq!(own(&wide), [(n(1, 5), 7), (n(1, 20), 3)]);
         wide.assign(n(1, 15), 1).unwrap();
-        assert_eq!(wide.end(), Some((n(1, 23), false)));
+        assert_eq!(wide.last, Some((n(1, 23), false)));
         wide.settle(n(1, 23));
         assert_eq!(
             (wide.place(n(1, 9)), wide.place(n(1, 10)), wide.place(n(1, 22))),
@@ -241,10 +195,10 @@ mod tests {
         wide.assign(n(1, 5), 4).unwrap();
         wide.end_epoch(n(1, 9), Epoch(2)).unwrap();
         wide.assign(n(2, 0), 1).unwrap();
-        assert_eq!((wide.stable(), wide.place(n(1, 5))), (SeqNum::MIN, Place::Beyond));
+        assert_eq!((wide.settled.stable, wide.place(n(1, 5))), (SeqNum::MIN, Place::Beyond));
         assert!(wide.settle(n(1, 7)));
         assert!(!wide.settle(n(1, 6)) && !wide.settle(n(1, 7)));
-        assert_eq!((wide.stable(), own(&wide)), (n(1, 7), vec![(n(1, 7), 2), (n(2, 0), 1)]));
+        assert_eq!((wide.settled.stable, own(&wide)), (n(1, 7), vec![(n(1, 7), 2), (n(2, 0), 1)]));
         assert!(wide.settle(n(2, 0)));
         assert_eq!(own(&wide), [(n(2, 0), 1)]);
     }
@@ -263,7 +217,7 @@ mod tests {
         wide.end_epoch(n(2, 9), Epoch(4)).unwrap();
         wide.end_epoch(n(2, 9), Epoch(4)).unwrap();
         assert!(wide.clone().end_epoch(n(2, 8), Epoch(4)).is_err());
-        assert_eq!(wide.end(), Some((n(2, 9), true)));
+        assert_eq!(wide.last, Some((n(2, 9), true)));
         assert!(wide.clone().assign(n(2, 9), 1).is_err() && wide.clone().assign(n(2, 8), 2).is_err(), "closed");
         assert!(wide.clone().hole(n(3, 0), 1).is_err(), "passed over");
         wide.hole(n(2, 7), 2).unwrap();
@@ -286,12 +240,12 @@ mod tests {
         wide.settle(n(2, 5));
         assert!(wide.trim(n(1, 5)));
         assert!(!wide.trim(n(1, 5)) && !wide.trim(n(1, 0)), "trim never goes back");
-        assert_eq!((wide.holes().len(), wide.ends().len()), (1, 1));
+        assert_eq!((wide.settled.holes.len(), wide.ends.len()), (1, 1));
         assert_eq!((wide.place(n(1, 5)), wide.place(n(1, 6))), (Place::Trimmed(n(1, 5)), Place::Hole));
         assert!(wide.trim(n(1, 6)));
-        assert_eq!((wide.holes().len(), wide.ends().len(), wide.place(n(1, 9))), (0, 1, Place::Hole));
+        assert_eq!((wide.settled.holes.len(), wide.ends.len(), wide.place(n(1, 9))), (0, 1, Place::Hole));
         assert!(wide.trim(n(2, 0)));
-        assert_eq!((wide.ends().len(), wide.end()), (0, Some((n(1, 7), true))));
+        assert_eq!((wide.ends.len(), wide.last), (0, Some((n(1, 7), true))));
         assert_eq!(wide.place(n(2, 1)), Place::Settled);
     }
 }
