@@ -267,7 +267,7 @@ impl Sequencer {
             awaited: self.children.awaited().collect(),
             parent: self.parent.incarnation().map(|parent| parent.epoch),
             colors: self.owner().map_or(0, Owner::colors),
-            granted: self.owner().map_or(0, Owner::granted),
+            granted: self.owner().map_or(0, |owner| owner.granted),
             under_way: self.requests.in_flight().len(),
             ignored: self.ignored.total(),
         }
@@ -290,7 +290,7 @@ impl Sequencer {
         let has_asked = self.requests.has_sent() || self.rounds.in_flight().is_some();
         ensure(parent.is_some() || !has_asked, "nothing is requested before a parent has sealed")?;
         if let Some(owner) = self.owner() {
-            ensure(self.reclaim_requested || !owner.is_full(), "a full epoch is reported")?;
+            ensure(self.reclaim_requested || !owner.is_full, "a full epoch is reported")?;
         } else {
             let waits = self.children.len() == 0 || self.children.awaited().next().is_some();
             ensure(waits || self.reclaim_requested, "recovery ends with the last report")?;
@@ -445,7 +445,7 @@ impl Sequencer {
     fn grant(&mut self, origin: Origin, color: Color, count: u32, out: &mut Vec<Output>) {
         let (numbers, is_full) = match &mut self.role {
             Role::Recovering(recovery) => return recovery.deferred.push((origin, color, count)),
-            Role::Serving(owner) => (owner.grant(color, count), owner.is_full()),
+            Role::Serving(owner) => (owner.grant(color, count), owner.is_full),
         };
         if let Some(Numbers { first, ends }) = numbers {
             self.send_grant(origin, color, Range { first, count }, ends, out);

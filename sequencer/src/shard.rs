@@ -242,7 +242,7 @@ impl ShardLeader {
     /// When to call with [`Input::Tick`], if no input comes before; right after a flush. `None`: not at all.
     #[must_use]
     pub fn next_deadline(&self) -> Option<Time> {
-        let check = self.cx.detector.next_check();
+        let check = self.cx.detector.next_check;
         match &self.role {
             Role::Sealing(_) => check,
             Role::Leading(leading) => leading.next_deadline().into_iter().chain(check).min(),

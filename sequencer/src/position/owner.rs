@@ -23,11 +23,13 @@ pub(super) struct Owner {
     limit: u32,
     threshold: u32,
     colors: FxHashMap<Color, State>,
-    granted: u64,
-    full: bool,
+    /// How many numbers were given, of all colors.
+    pub(super) granted: u64,
+    /// Some color has used up its epoch, or nearly so.
+    pub(super) is_full: bool,
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 struct State {
     /// The next number's counter in the own epoch.
     next: u32,
@@ -45,15 +47,15 @@ impl Owner {
         let state = |end: SeqNum| State { next: 0, ends: (end > SeqNum::MIN).then_some(end), full: false };
         let colors = ends.into_iter().map(|(color, end)| (color, state(end))).collect();
         // Early enough that the last numbers of the epoch are still there for what comes while the next one begins.
-        Self { epoch, limit, threshold: limit - limit / 64, colors, granted: 0, full: false }
+        Self { epoch, limit, threshold: limit - limit / 64, colors, granted: 0, is_full: false }
     }
 
     /// The next `count` numbers of `color`, or `None` where the epoch has not as many left.
     pub(super) fn grant(&mut self, color: Color, count: u32) -> Option<Numbers> {
-        let state = self.colors.entry(color).or_insert(State { next: 0, ends: None, full: false });
+        let state = self.colors.entry(color).or_default();
         let end = state.next.checked_add(count).filter(|end| *end <= self.limit && !state.full);
         state.full |= end.is_none();
-        self.full |= end.is_none_or(|end| end > self.threshold);
+        self.is_full |= end.is_none_or(|end| end > self.threshold);
         let first = SeqNum::new(self.epoch, state.next);
         state.next = end?;
         self.granted += u64::from(count);
@@ -62,25 +64,13 @@ impl Owner {
 
     /// The next number. A query leaves no state behind: colors without numbers cost nothing.
     pub(super) fn tail(&self, color: Color) -> Numbers {
-        match self.colors.get(&color) {
-            Some(state) => Numbers { first: SeqNum::new(self.epoch, state.next), ends: state.ends },
-            None => Numbers { first: SeqNum::first_of(self.epoch), ends: None },
-        }
-    }
-
-    /// Whether some color has used up its epoch, or nearly so.
-    pub(super) fn is_full(&self) -> bool {
-        self.full
+        let State { next, ends, .. } = self.colors.get(&color).copied().unwrap_or_default();
+        Numbers { first: SeqNum::new(self.epoch, next), ends }
     }
 
     /// How many colors have numbers.
     pub(super) fn colors(&self) -> usize {
         self.colors.len()
-    }
-
-    /// How many numbers were given, of all colors.
-    pub(super) fn granted(&self) -> u64 {
-        self.granted
     }
 }
 
@@ -106,7 +96,7 @@ mod tests {
         assert_eq!(owner.grant(BLUE, 2), Some(numbers(n(7, 0), None)));
         assert_eq!(owner.grant(RED, 1), Some(numbers(n(7, 3), None)));
         assert_eq!((owner.tail(RED), owner.tail(BLUE)), (numbers(n(7, 4), None), numbers(n(7, 2), None)));
-        assert_eq!((owner.colors(), owner.granted()), (2, 6));
+        assert_eq!((owner.colors(), owner.granted), (2, 6));
     }
 
     #[test]
@@ -128,9 +118,9 @@ mod tests {
     fn what_does_not_fit_is_not_given_and_neither_is_what_comes_behind_it() {
         let mut owner = Owner::new(Epoch(7), 128, []);
         assert_eq!(owner.grant(RED, 126).map(|n| n.first), Some(n(7, 0)));
-        assert!(!owner.is_full());
+        assert!(!owner.is_full);
         assert_eq!(owner.grant(RED, 3), None);
-        assert!(owner.is_full());
+        assert!(owner.is_full);
         assert_eq!(owner.grant(RED, 1), None, "not before the one that did not fit");
         assert_eq!(owner.grant(BLUE, 1).map(|n| n.first), Some(n(7, 0)));
         assert_eq!(owner.tail(RED).first, n(7, 126));
@@ -139,8 +129,8 @@ mod tests {
     #[test]
     fn a_new_epoch_is_asked_for_shortly_before_the_last_number() {
         let mut owner = Owner::new(Epoch(7), 128, []);
-        assert!(owner.grant(RED, 126).is_some() && !owner.is_full());
-        assert!(owner.grant(RED, 1).is_some() && owner.is_full());
+        assert!(owner.grant(RED, 126).is_some() && !owner.is_full);
+        assert!(owner.grant(RED, 1).is_some() && owner.is_full);
         assert!(owner.grant(RED, 1).is_some(), "the rest is still given");
         let mut owner = Owner::new(Epoch(7), u32::MAX, []);
         assert_eq!(owner.grant(RED, u32::MAX).map(|n| n.first), Some(n(7, 0)));

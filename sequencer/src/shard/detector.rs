@@ -20,9 +20,9 @@ pub(super) struct Detector {
     /// By slot: the timer for what a member is to make durable, and the one for confirmations. A member whose store has
     /// failed still confirms, so that is no progress with the store.
     timers: [[Timer; 2]; MAX_MEMBERS],
-    next_check: Option<Time>,
+    pub(super) next_check: Option<Time>,
     /// The result of the last check.
-    stalled: MemberSet,
+    pub(super) stalled: MemberSet,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -62,10 +62,6 @@ impl Detector {
         }
     }
 
-    pub(super) fn next_check(&self) -> Option<Time> {
-        self.next_check
-    }
-
     /// Whether a check is due. The next one has to be armed again.
     pub(super) fn take_due_check(&mut self, now: Time) -> bool {
         let Some(at) = self.next_check.take_if(|at| *at <= now) else { return false };
@@ -99,10 +95,6 @@ impl Detector {
             }
         }
         self.stalled = self.expired(now, self.timeout);
-        self.stalled
-    }
-
-    pub(super) fn stalled(&self) -> MemberSet {
         self.stalled
     }
 

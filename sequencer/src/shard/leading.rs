@@ -116,7 +116,7 @@ impl Leading {
         }
         ensure(in_force == members || cx.views.writes_paused(), "writes are paused while a learner joins")?;
         ensure(cx.views.learner().is_none_or(|slot| !members.contains(slot)), "the learner is no member")?;
-        let has_asked = self.numbering.has_requested() || self.tails.rounds.in_flight().is_some();
+        let has_asked = self.numbering.requests.has_sent() || self.tails.rounds.in_flight().is_some();
         ensure(self.stage == Stage::Attached || !has_asked, "nothing is requested before a seal is answered")?;
         if let Stage::Recovering(new_view) = self.stage {
             ensure(self.log.commit() < new_view && new_view <= self.log.last(), "recovery ends when NewView commits")?;
@@ -148,7 +148,8 @@ impl Leading {
         if self.stage == Stage::Attached {
             cx.out.extend(self.numbering.settle(self.log.take_settled()).map(Output::Parent));
             if !self.log.is_full() && !cx.views.writes_paused() {
-                self.numbering.request(|order| cx.out.push(Output::Parent(order)));
+                // No limit is needed: members stage far fewer records than an epoch has numbers.
+                self.numbering.requests.merge(u32::MAX, |order| cx.out.push(Output::Parent(order)));
             }
             if let Some((round, colors)) = self.tails.rounds.begin(|_| true) {
                 cx.out.push(Output::Parent(ToParent::Tails { round, colors }));

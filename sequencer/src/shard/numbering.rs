@@ -19,7 +19,7 @@ use crate::requests::Requests;
 #[derive(Debug)]
 pub(super) struct Numbering {
     colors: FxHashMap<Color, ColorState>,
-    requests: Requests<Token>,
+    pub(super) requests: Requests<Token>,
     /// The highest trim of each color that has no entry yet.
     trims: BTreeMap<Color, SeqNum>,
     /// The stable of wide colors, until it is sent to the members.
@@ -54,20 +54,6 @@ impl Numbering {
             self.follow(run[0].color);
             self.requests.push(run[0].color, run.iter().map(|staged| (staged.token, staged.records)));
         }
-    }
-
-    /// Takes back the tokens that are in no request yet.
-    pub(super) fn take_waiting(&mut self) -> Vec<Token> {
-        self.requests.take_waiting()
-    }
-
-    /// Sends one request a color. It needs no limit: members stage far fewer records than an epoch has numbers.
-    pub(super) fn request(&mut self, send: impl FnMut(ToParent)) {
-        self.requests.merge(u32::MAX, send);
-    }
-
-    pub(super) fn has_requested(&self) -> bool {
-        self.requests.has_sent()
     }
 
     /// Writes the granted numbers for the tokens of their request; one whose session was closed meanwhile leaves a hole.

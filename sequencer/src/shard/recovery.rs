@@ -12,7 +12,6 @@
 //! other. Nothing was written by then.
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::sync::Arc;
 
 use flexlog_protocol::peer::{ColorEnd, Range, SealReport, Staged};
@@ -22,11 +21,16 @@ use rustc_hash::FxHashSet;
 use super::log::{ranges, runs};
 
 /// Why a leader cannot lead its shard. The members are as they were; a new leader would find the same.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum StopReason {
     /// The view has no members, or more than a leader can lead.
+    #[error("the shard's view has {0} members: it must have 1 to {max}", max = crate::MAX_MEMBERS)]
     ViewSize(usize),
     /// A member lacks entries that another one knows to be committed.
+    #[error(
+        "replica {member} has the shard log up to {last} only, but {commit} is committed: its store lost the end of \
+         its log"
+    )]
     Lost {
         /// The member that lacks them.
         member: ReplicaId,
@@ -36,6 +40,7 @@ pub enum StopReason {
         commit: Lsn,
     },
     /// The entries that a member reported are not its log above its commit, without gaps.
+    #[error("the shard log of replica {member} has no entry at {at} where one must be: its store is damaged")]
     Gap {
         /// The member with the longest log.
         member: ReplicaId,
@@ -43,6 +48,10 @@ pub enum StopReason {
         at: Lsn,
     },
     /// Two members have different entries at one LSN.
+    #[error(
+        "replica {member} has another entry at {at} of the shard log than the longest log: its store is not of this \
+         history"
+    )]
     Diverged {
         /// The member whose log is not a part of the longest.
         member: ReplicaId,
@@ -50,52 +59,26 @@ pub enum StopReason {
         at: Lsn,
     },
     /// The log has entries of this leader's epoch or a later one.
+    #[error(
+        "the shard log has entries of epoch {log}, which this leaf's epoch is not above: the metadata is older than \
+         the log; restore the metadata"
+    )]
     OldEpoch {
         /// The latest epoch in the log.
         log: Epoch,
     },
     /// The log is under a later view than the one in the metadata, or another one of the same number.
+    #[error(
+        "the shard log is under view {log}, which is not the metadata's view: the metadata is older than the log; \
+         restore the metadata"
+    )]
     OldView {
         /// The view's number in the log.
         log: ViewNumber,
     },
     /// Another process holds the position by now.
+    #[error("another process holds the position now")]
     Deposed,
-}
-
-impl fmt::Display for StopReason {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::ViewSize(n) => {
-                write!(f, "the shard's view has {n} members: it must have 1 to {}", crate::MAX_MEMBERS)
-            }
-            Self::Lost { member, last, commit } => write!(
-                f,
-                "replica {member} has the shard log up to {last} only, but {commit} is committed: its store lost the \
-                 end of its log"
-            ),
-            Self::Gap { member, at } => write!(
-                f,
-                "the shard log of replica {member} has no entry at {at} where one must be: its store is damaged"
-            ),
-            Self::Diverged { member, at } => write!(
-                f,
-                "replica {member} has another entry at {at} of the shard log than the longest log: its store is not of \
-                 this history"
-            ),
-            Self::OldEpoch { log } => write!(
-                f,
-                "the shard log has entries of epoch {log}, which this leaf's epoch is not above: the metadata is older \
-                 than the log; restore the metadata"
-            ),
-            Self::OldView { log } => write!(
-                f,
-                "the shard log is under view {log}, which is not the metadata's view: the metadata is older than the \
-                 log; restore the metadata"
-            ),
-            Self::Deposed => f.write_str("another process holds the position now"),
-        }
-    }
 }
 
 /// Why a log is not recovered from these reports.

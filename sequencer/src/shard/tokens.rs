@@ -31,7 +31,7 @@ const DELAYS_PER_RETRY: u32 = 10;
 /// With fewer queues in a session, pruning them is not worth the time.
 const MIN_QUEUES_TO_PRUNE: usize = 64;
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Tokens {
     shard: ShardId,
     /// The members that a token needs.
@@ -49,7 +49,7 @@ pub(super) struct Tokens {
     next_expiry: Option<Time>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Session {
     nonce: Option<Uuid>,
     last_used: Time,
@@ -79,7 +79,7 @@ struct Queue {
     watermark: u64,
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 struct Pending {
     color: Color,
     records: u32,
@@ -174,8 +174,7 @@ pub(super) struct Late {
 
 impl Tokens {
     pub(super) fn new(shard: ShardId, needed: MemberSet) -> Self {
-        let (sessions, numbered, nonces, incomplete) = Default::default();
-        Self { shard, needed, sessions, numbered, nonces, incomplete, next_expiry: None }
+        Self { shard, needed, ..Self::default() }
     }
 
     pub(super) fn needed(&self) -> MemberSet {
@@ -223,16 +222,7 @@ impl Tokens {
                         Entry::Vacant(free) => {
                             self.incomplete.push_back((now.after(COMPLETION_DELAY_MICROS), token));
                             queue.insert(token.seq);
-                            let (have, differ) = Default::default();
-                            free.insert(Pending {
-                                color,
-                                records,
-                                digest,
-                                have,
-                                differ,
-                                complete: false,
-                                times_late: 0,
-                            })
+                            free.insert(Pending { color, records, digest, ..Pending::default() })
                         }
                     };
                     if (known.color, known.records, known.digest) != (color, records, digest) {
@@ -396,8 +386,7 @@ impl Tokens {
 
     /// A session begins, or was found by recovery, and then without its nonce.
     pub(super) fn open(&mut self, now: Time, id: SessionId, nonce: Option<Uuid>) {
-        let (pending, queues) = Default::default();
-        self.sessions.insert(id, Session { nonce, last_used: now, pending, queues });
+        self.sessions.insert(id, Session { nonce, last_used: now, ..Session::default() });
         self.nonces.extend(nonce);
         self.next_expiry.get_or_insert(now.after(SESSION_IDLE_MICROS));
     }

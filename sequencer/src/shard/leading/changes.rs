@@ -21,7 +21,7 @@ impl Leading {
         let members = cx.views.members();
         // Before the flush, that all members lag is the leader's own doing.
         let lagging = members.iter().filter(|slot| self.log.is_sent() && self.log.acked(*slot) < self.log.last());
-        let writes = (self.tokens.lacking(cx.detector.stalled()) & members) | lagging.collect();
+        let writes = (self.tokens.lacking(cx.detector.stalled) & members) | lagging.collect();
         let confirmations = self.tails.lacking(members);
         let stalled = cx.detector.check(cx.now, writes, confirmations);
         let gone = if self.serves() { stalled | cx.views.retired() } else { stalled };
@@ -72,7 +72,7 @@ impl Leading {
         }
         let members = cx.views.in_force();
         // Tokens that are in no request yet need a new member too.
-        self.numbering.take_waiting().into_iter().for_each(|token| self.tokens.requeue(token));
+        self.numbering.requests.take_waiting().into_iter().for_each(|token| self.tokens.requeue(token));
         self.numbering.enqueue(&self.tokens.set_needed(cx.now, members));
         let committed = self.log.set_needed(members);
         self.on_commit(cx, &committed);
