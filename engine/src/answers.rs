@@ -7,8 +7,7 @@ use flexlog_protocol::media::LogStore;
 use flexlog_replica::{ConnId, Input};
 use rustc_hash::{FxHashMap, FxHashSet};
 
-use crate::Mark;
-use crate::{Engine, Message};
+use crate::{Engine, Mark, Message};
 
 /// A client that has more to take is full. As much again may be said to it by then.
 pub const FULL_BYTES: usize = MAX_OUTBOUND_BYTES / 2;

@@ -38,7 +38,7 @@ impl<S: LogStore> Engine<S> {
     #[must_use]
     pub fn trouble(&self) -> Option<String> {
         let whole = self.members.iter().filter(|member| member.failed.is_none());
-        let least = |cores: &PositionCores| cores.shards().map(|shard| cores.min_view(shard)).max();
+        let least = |cores: &PositionCores| cores.config.shards.iter().map(|led| led.min_view as usize).max();
         let is_enough = self.cores.as_ref().and_then(least).is_some_and(|least| whole.count() >= least);
         self.stopped.clone().or_else(|| self.failed().filter(|_| !is_enough))
     }

@@ -26,7 +26,7 @@ use flexlog_protocol::api::{Answer, AppendRequest, Failure, ReplicaStatus, Reque
 use flexlog_protocol::media::{Background, LogStore, Room};
 use flexlog_protocol::peer::{NodeMessage, Peer, ToLeaf};
 use flexlog_protocol::{Color, Incarnation, Position, ReplicaId, SeqNum, ShardId, Time, View};
-use flexlog_replica::{ConnId, Input};
+use flexlog_replica::{ConnId, Fetch, Input};
 use flexlog_sequencer::{Sequencer, ShardLeader, ViewOutcome, tree};
 
 mod answers;
@@ -104,7 +104,7 @@ pub struct Engine<S> {
     reads: Vec<SlowRead>,
     work: Vec<(StoreAt, Background)>,
     /// Searches by tag that wait for the next call, with the members that want them; and how many this one has done.
-    searches: VecDeque<(usize, flexlog_replica::Output)>,
+    searches: VecDeque<(usize, Fetch)>,
     searched: usize,
     /// Appends that wait for room, oldest first, and their bytes.
     held: VecDeque<(ConnId, Arc<AppendRequest>)>,
@@ -191,14 +191,13 @@ impl<S: LogStore> Engine<S> {
     /// The position's sequencer, while this process holds it.
     #[must_use]
     pub fn sequencer(&self) -> Option<&Sequencer> {
-        Some(self.cores.as_ref()?.held()?.0)
+        self.cores.as_ref()?.held.as_ref().map(|(_, sequencer)| sequencer)
     }
 
     /// The leader of a shard, while this process holds its position.
     #[must_use]
     pub fn leader(&self, shard: ShardId) -> Option<&ShardLeader> {
-        let (_, leaders) = self.cores.as_ref()?.held()?;
-        leaders.iter().find(|(of, _)| *of == shard).map(|(_, leader)| leader)
+        self.cores.as_ref()?.leader(shard)
     }
 
     /// Holds the position as `incarnation`, in place of the one before, with what metadata had once that was claimed.
@@ -236,8 +235,10 @@ impl<S: LogStore> Engine<S> {
         self.reached.clone().into_iter().for_each(|replica| self.present(replica));
     }
 
+    /// Tells the leader of its shard of a replica, if there is a connection to it.
     fn present(&mut self, replica: ReplicaId) {
-        if let Some(shard) = self.cores.as_ref().and_then(|cores| cores.shard_of(replica)) {
+        let shard = self.cores.as_ref().and_then(|cores| cores.shard_of(replica));
+        if let Some(shard) = shard.filter(|_| self.reached.contains(&replica)) {
             self.queue.push_back(Message::Leader(shard, flexlog_sequencer::Input::Present(replica)));
         }
     }
@@ -248,11 +249,7 @@ impl<S: LogStore> Engine<S> {
             cores.set_replicas(shard, replicas.clone());
         }
         self.queue.push_back(Message::Leader(shard, flexlog_sequencer::Input::Replicas(replicas.clone())));
-        for replica in replicas {
-            if self.reached.contains(&replica) {
-                self.present(replica);
-            }
-        }
+        replicas.into_iter().for_each(|replica| self.present(replica));
     }
 
     /// What became of an [`Event::ChangeView`]. [`Engine::run`] comes next.
@@ -280,7 +277,7 @@ impl<S: LogStore> Engine<S> {
     /// Has every leader do something, and passes on what it says.
     fn each_leader(&mut self, what: impl Fn(&mut ShardLeader, &mut Vec<flexlog_sequencer::Output>)) {
         let mut at = 0;
-        while let Some((shard, leader)) = self.cores.as_mut().and_then(|cores| cores.leader_at(at)) {
+        while let Some(&mut (shard, ref mut leader)) = self.cores.as_mut().and_then(|cores| cores.leaders.get_mut(at)) {
             what(leader, &mut self.leader_out);
             self.route_leader(shard);
             at += 1;
@@ -318,31 +315,28 @@ impl<S: LogStore> Engine<S> {
     }
 
     fn holds(&self, position: Position) -> bool {
-        self.cores.as_ref().is_some_and(|cores| cores.position() == position)
+        self.cores.as_ref().is_some_and(|cores| cores.config.position == position)
     }
 
     /// The process of a peer is another one than before, or lost what was said to it: what it is to know must be said
     /// anew.
     pub fn replaced(&mut self, peer: Peer) {
-        let led = |cores: &PositionCores, replica| cores.shard_of(replica);
         match (peer, &self.cores) {
-            (Peer::Replica(replica), Some(cores)) if led(cores, replica).is_some() => {
-                if let Some(shard) = led(cores, replica) {
+            (Peer::Replica(replica), cores) => match cores.as_ref().and_then(|cores| cores.shard_of(replica)) {
+                Some(shard) => {
                     self.queue.push_back(Message::Leader(shard, flexlog_sequencer::Input::Lost(replica)));
-                    // It is still there, and may be taken in anew.
-                    if self.reached.contains(&replica) {
-                        self.queue.push_back(Message::Leader(shard, flexlog_sequencer::Input::Present(replica)));
-                    }
+                    // It may still be there, and be taken in anew.
+                    self.present(replica);
                 }
-            }
-            (Peer::Position(position), Some(cores)) if cores.parent() == Some(position) => {
+                None => self.tell_members(|| Input::PeerReplaced(replica)),
+            },
+            (Peer::Position(position), Some(cores)) if cores.config.parent == Some(position) => {
                 self.queue.push_back(Message::Sequencer(tree::Input::ParentReplaced));
             }
             (Peer::Position(position), Some(_)) => {
                 self.queue.push_back(Message::Sequencer(tree::Input::ChildReplaced(position)));
             }
             (Peer::Position(position), None) => self.tell_members(|| Input::LeafReplaced(position)),
-            (Peer::Replica(replica), _) => self.tell_members(|| Input::PeerReplaced(replica)),
         }
     }
 
@@ -392,11 +386,7 @@ impl<S: LogStore> Engine<S> {
             Request::Credit { .. } | Request::Unsubscribe { .. } => {
                 self.tell_members(|| Input::Request { from, request: request.clone() });
             }
-            request => {
-                let member = self.reader_of(from);
-                let input = Input::Request { from, request };
-                self.queue.push_back(Message::Member(member, input));
-            }
+            request => self.queue.push_back(Message::Member(self.reader_of(from), Input::Request { from, request })),
         }
     }
 
@@ -410,18 +400,11 @@ impl<S: LogStore> Engine<S> {
         self.queue.extend((0..self.members.len()).map(|at| Message::Member(at, input())));
     }
 
-    /// Some store's fence may be done.
-    pub fn fenced(&mut self) {
-        for at in 0..self.members.len() {
-            self.poll_fence(at);
-        }
-    }
-
     /// The deadline has come.
     pub fn tick(&mut self) {
         self.tell_members(|| Input::Tick);
-        let shards: Vec<ShardId> = self.cores.iter().flat_map(PositionCores::shards).collect();
-        self.queue.extend(shards.into_iter().map(|shard| Message::Leader(shard, flexlog_sequencer::Input::Tick)));
+        let shards = self.cores.iter().flat_map(PositionCores::shards);
+        self.queue.extend(shards.map(|shard| Message::Leader(shard, flexlog_sequencer::Input::Tick)));
     }
 
     /// When to call [`Engine::tick`], if nothing else happens before.
@@ -430,7 +413,7 @@ impl<S: LogStore> Engine<S> {
         let members = self.members.iter().filter_map(|member| member.replica.next_deadline());
         let stores = self.members.iter().filter(|member| !member.working && member.failed.is_none());
         let stores = stores.filter_map(|member| member.store.background_at());
-        let leaders = self.cores.as_ref().and_then(PositionCores::next_deadline);
+        let leaders = self.cores.iter().flat_map(|cores| &cores.leaders).filter_map(|(_, it)| it.next_deadline());
         let scrubs = self.members.iter().filter_map(Member::scrub_at);
         let copies = self.members.iter().filter_map(Member::copy_at);
         members.chain(stores).chain(scrubs).chain(copies).chain(leaders).chain(self.flush_due).min()
@@ -475,9 +458,8 @@ impl<S: LogStore> Engine<S> {
     pub fn idle(&mut self, now: Time) {
         self.now = now;
         self.each_leader(ShardLeader::flush);
-        if self.may_flush_sequencer(now)
-            && let Some(sequencer) = self.cores.as_mut().and_then(PositionCores::sequencer)
-        {
+        let has_lingered = self.linger_micros == 0 || self.flush_due.is_some_and(|due| due <= now);
+        if has_lingered && let Some(sequencer) = self.cores.as_mut().and_then(PositionCores::sequencer) {
             self.flush_due = None;
             sequencer.flush(&mut self.sequencer_out);
             self.route_sequencer();
@@ -500,11 +482,6 @@ impl<S: LogStore> Engine<S> {
         if self.queue.is_empty() {
             self.scrub(now);
         }
-    }
-
-    /// Whether what goes up the tree has waited for as long as it is to.
-    fn may_flush_sequencer(&self, now: Time) -> bool {
-        self.linger_micros == 0 || self.flush_due.is_some_and(|due| due <= now)
     }
 
     /// Has what goes up the tree wait so long for more of its kind.

@@ -7,8 +7,8 @@ use flexlog_protocol::media::{
     FenceId, Late, LaterRead, LogStore, Query, ReadError, Reading, Recovered, Room, StoreError,
 };
 use flexlog_protocol::peer::PeerMessage;
-use flexlog_protocol::{Append, Body, Color, Record, ReplicaId, SeqNum, ShardId, Tag, Time, limits};
-use flexlog_replica::{Damage, FetchId, Input, Output, Persist, Refusing, Replica, RestoreError};
+use flexlog_protocol::{Append, Body, Color, Record, ReplicaId, SeqNum, ShardId, Time, limits};
+use flexlog_replica::{Damage, Fetch, FetchId, Input, Output, Persist, Refusing, Replica, RestoreError};
 
 use crate::position::PositionCores;
 use crate::room::Told;
@@ -18,38 +18,31 @@ use crate::{Engine, MAX_SEARCHES, Message, OWN};
 /// How long what a member copies waits for room in its store.
 const HOLD_MICROS: u64 = 100_000;
 
-/// What a member wants from its store.
-#[derive(Clone, Debug)]
-pub(crate) struct Wanted {
-    /// `None`: it is the engine's own, see `scrub`.
-    pub(crate) fetch: Option<FetchId>,
-    pub(crate) color: Color,
-    pub(crate) tag: Option<Tag>,
-    pub(crate) from: SeqNum,
-    pub(crate) upto: SeqNum,
-    pub(crate) max_records: usize,
-    pub(crate) max_bytes: usize,
+/// What a store is read for.
+pub(crate) enum Purpose {
+    Fetch(Fetch),
+    Scrub(Color),
 }
 
 /// A read that may wait for a disk.
 pub struct SlowRead {
     pub(crate) at: usize,
-    pub(crate) wanted: Wanted,
+    pub(crate) purpose: Purpose,
     pub(crate) read: LaterRead,
 }
 
 /// What a [`SlowRead`] came to.
 pub struct ReadDone {
-    pub(crate) at: usize,
-    pub(crate) wanted: Wanted,
-    pub(crate) late: Late,
+    at: usize,
+    purpose: Purpose,
+    late: Late,
 }
 
 impl SlowRead {
     /// Reads. To be called on another thread.
     #[must_use]
     pub fn run(self) -> ReadDone {
-        ReadDone { at: self.at, wanted: self.wanted, late: (self.read)() }
+        ReadDone { at: self.at, purpose: self.purpose, late: (self.read)() }
     }
 }
 
@@ -68,16 +61,20 @@ pub fn restore(
     recovered: Recovered,
 ) -> Result<Replica, RestoreError> {
     let (replica, outputs) = Replica::restore(id, shard, recovered)?;
-    for output in outputs {
-        match output {
-            Output::Trim { color, upto } => store.trim(color, upto),
-            Output::TrimTag { color, tag, upto } => store.trim_tag(color, &tag, upto),
-            Output::Void { color, first, count } => store.void(color, first, count),
-            Output::DropStaged(tokens) => store.drop_staged(&tokens),
-            other => tracing::error!(?other, "a replica wants more than its store when it starts"),
-        }
-    }
+    outputs.into_iter().for_each(|output| discard(store, output));
     Ok(replica)
+}
+
+/// Tells a store what is gone.
+pub(crate) fn discard(store: &mut impl LogStore, output: Output) {
+    match output {
+        Output::Trim { color, upto } => store.trim(color, upto),
+        Output::TrimTag { color, tag, upto } => store.trim_tag(color, &tag, upto),
+        Output::Void { color, first, count } => store.void(color, first, count),
+        Output::DropStaged(tokens) => store.drop_staged(&tokens),
+        // Only `restore` passes on whatever it gets.
+        other => tracing::error!(?other, "a replica wants more than its store when it starts"),
+    }
 }
 
 /// A member and its store.
@@ -96,8 +93,8 @@ pub struct Member<S> {
     pub(crate) refusing: Refusing,
     /// Writes that a fence was started for.
     pub(crate) covered: u64,
-    /// The fence under way, and how many writes it covers.
-    pub(crate) fence: Option<(FenceId, u64)>,
+    /// The fence under way, which covers them.
+    pub(crate) fence: Option<FenceId>,
     /// The last checkpoint had no room: the next is tried once more was given up.
     pub(crate) checkpoint_blocked: bool,
     /// Records that it copies from another replica, until its store has room, or this time has come.
@@ -269,21 +266,17 @@ impl<S: LogStore> Engine<S> {
     }
 
     /// A read has ended. [`Engine::run`] comes next.
-    pub fn read_done(&mut self, done: ReadDone) {
-        let ReadDone { at, wanted, late } = done;
-        let Some(fetch) = wanted.fetch else { return self.scrub_read(at, wanted.color, late) };
-        let Late { records, covered, error } = late;
-        let result = match error {
-            Some(error) if records.is_empty() => Err(Damage::from(error)),
-            // What was read goes out; the one that cannot be read is met again, first, by the next fetch.
-            Some(_) => Ok(records),
-            None if records.is_empty() && covered < wanted.upto => {
-                return self.fetch(at, Wanted { from: covered, ..wanted });
+    pub fn read_done(&mut self, ReadDone { at, purpose, late }: ReadDone) {
+        match purpose {
+            Purpose::Scrub(color) => self.scrub_read(at, color, late),
+            Purpose::Fetch(mut fetch)
+                if late.error.is_none() && late.records.is_empty() && late.covered < fetch.query.upto =>
+            {
+                fetch.query.from = late.covered;
+                self.read(at, fetch);
             }
-            None => Ok(records),
-        };
-        let input = Input::Fetched { fetch, result };
-        self.queue.push_back(Message::Member(at, input));
+            Purpose::Fetch(fetch) => self.fetched(at, fetch.id, late.records, late.error),
+        }
     }
 
     /// Work of a store has ended. [`Engine::run`] comes next.
@@ -327,8 +320,7 @@ impl<S: LogStore> Engine<S> {
         self.searched = 0;
         for _ in 0..self.searches.len().min(MAX_SEARCHES) {
             let Some((at, search)) = self.searches.pop_front() else { break };
-            self.member_out.push(search);
-            self.route_member(at);
+            self.fetch(at, search);
         }
     }
 
@@ -338,53 +330,39 @@ impl<S: LogStore> Engine<S> {
         !self.searches.is_empty()
     }
 
-    pub(crate) fn fetch(&mut self, at: usize, wanted: Wanted) {
-        let Wanted { color, mut from, upto, max_records, max_bytes, .. } = wanted;
-        let store = &self.members[at].store;
-        let mut records = Vec::new();
-        let tag = wanted.tag.as_ref();
-        let read = loop {
-            self.searched += usize::from(tag.is_some());
-            match store.read(Query { color, tag, from, upto, max_records, max_bytes }, &mut records) {
-                Ok(Reading::Done { covered })
-                    if tag.is_some() && records.is_empty() && covered > from && covered < upto =>
-                {
-                    from = covered;
-                    if self.searched >= MAX_SEARCHES {
-                        return self.search_later(at, Wanted { from, ..wanted });
-                    }
-                }
-                read => break read,
-            }
-        };
-        self.fetched(at, wanted, read, records);
+    /// Begins a read, or keeps it for the next call of [`Engine::run`] if it is one search too many for this one.
+    pub(crate) fn fetch(&mut self, at: usize, fetch: Fetch) {
+        if fetch.tag.is_some() && self.searched >= MAX_SEARCHES {
+            self.searches.push_back((at, fetch));
+        } else {
+            self.read(at, fetch);
+        }
     }
 
-    fn search_later(&mut self, at: usize, wanted: Wanted) {
-        let Wanted { fetch, color, tag, from, upto, max_records, max_bytes } = wanted;
-        // What has no name is the engine's own, and asks for no tag.
-        let Some(fetch) = fetch else { return };
-        self.searches.push_back((at, Output::Fetch { fetch, color, tag, from, upto, max_records, max_bytes }));
-    }
-
-    pub(crate) fn fetch_prev(&mut self, at: usize, fetch: FetchId, color: Color, tag: Option<Tag>, upto: SeqNum) {
-        let store = &self.members[at].store;
-        let mut records = Vec::new();
+    fn read(&mut self, at: usize, mut fetch: Fetch) {
+        let (store, mut records) = (&self.members[at].store, Vec::new());
+        let query @ Query { color, tag, from, upto, .. } = fetch.query.with_tag(fetch.tag.as_ref());
         self.searched += usize::from(tag.is_some());
-        let read = store.prev(color, tag.as_ref(), upto, &mut records);
-        // What comes of it is all that there is: nothing is read on.
-        let wanted = Wanted { fetch: Some(fetch), color, tag, from: upto, upto, max_records: 1, max_bytes: 1 };
-        self.fetched(at, wanted, read, records);
+        let read = if fetch.is_backward {
+            store.prev(color, tag, upto.below().unwrap_or(SeqNum::MIN), &mut records)
+        } else {
+            store.read(query, &mut records)
+        };
+        let is_unfinished = tag.is_some() && !fetch.is_backward && records.is_empty();
+        match read {
+            // No deeper than `MAX_SEARCHES`.
+            Ok(Reading::Done { covered }) if is_unfinished && from < covered && covered < upto => {
+                fetch.query.from = covered;
+                self.fetch(at, fetch);
+            }
+            Ok(Reading::Later(read)) => self.reads.push(SlowRead { at, purpose: Purpose::Fetch(fetch), read }),
+            read => self.fetched(at, fetch.id, records, read.err()),
+        }
     }
 
-    fn fetched(&mut self, at: usize, wanted: Wanted, read: Result<Reading, ReadError>, records: Vec<(SeqNum, Record)>) {
-        let Some(fetch) = wanted.fetch else { return };
-        let result = match read {
-            Ok(Reading::Later(read)) => return self.reads.push(SlowRead { at, wanted, read }),
-            Err(error) if records.is_empty() => Err(Damage::from(error)),
-            // As in `read_done`.
-            _ => Ok(records),
-        };
+    fn fetched(&mut self, at: usize, fetch: FetchId, records: Vec<(SeqNum, Record)>, error: Option<ReadError>) {
+        // What was read goes out; the one that cannot be read is met again, first, by the next fetch.
+        let result = error.filter(|_| records.is_empty()).map_or(Ok(records), |error| Err(Damage::from(error)));
         self.queue.push_back(Message::Member(at, Input::Fetched { fetch, result }));
     }
 
@@ -494,10 +472,7 @@ impl<S: LogStore> Engine<S> {
                 continue;
             }
             match member.store.fence() {
-                Ok(id) => {
-                    member.covered = member.written;
-                    member.fence = Some((id, member.written));
-                }
+                Ok(id) => (member.fence, member.covered) = (Some(id), member.written),
                 Err(error) => self.fail(at, &error.to_string()),
             }
         }
@@ -525,18 +500,21 @@ impl<S: LogStore> Engine<S> {
         }
     }
 
-    pub(crate) fn poll_fence(&mut self, at: usize) {
-        let member = &mut self.members[at];
-        let Some((id, upto)) = member.fence else { return };
-        match member.store.fenced() {
-            Ok(done) if done >= id => {
-                member.fence = None;
-                self.queue.push_back(Message::Member(at, Input::Durable { upto }));
-            }
-            Ok(_) => {}
-            Err(error) => {
-                member.fence = None;
-                self.fail(at, &error.to_string());
+    /// Some store's fence may be done.
+    pub fn fenced(&mut self) {
+        for at in 0..self.members.len() {
+            let member = &mut self.members[at];
+            let Some(id) = member.fence else { continue };
+            match member.store.fenced() {
+                Ok(done) if done >= id => {
+                    member.fence = None;
+                    self.queue.push_back(Message::Member(at, Input::Durable { upto: member.covered }));
+                }
+                Ok(_) => {}
+                Err(error) => {
+                    member.fence = None;
+                    self.fail(at, &error.to_string());
+                }
             }
         }
     }

@@ -2,7 +2,7 @@
 
 use flexlog_protocol::api::PositionStatus;
 use flexlog_protocol::peer::Child;
-use flexlog_protocol::{Epoch, Incarnation, Position, ReplicaId, ShardId, Time, View};
+use flexlog_protocol::{Epoch, Incarnation, Position, ReplicaId, ShardId, View};
 use flexlog_sequencer::{LeaderPhase, Sequencer, ShardLeader, StopReason, tree};
 use flexlog_tree_config::operations::Tree;
 use flexlog_tree_config::record::{PositionRecord, ShardRecord};
@@ -71,28 +71,24 @@ impl ShardConfig {
 }
 
 pub(crate) struct PositionCores {
-    config: PositionConfig,
-    held: Option<Held>,
+    pub(crate) config: PositionConfig,
+    /// The incarnation that holds it, and its sequencer.
+    pub(crate) held: Option<(Incarnation, Sequencer)>,
+    /// Of the same incarnation; none while it is not held.
+    pub(crate) leaders: Vec<(ShardId, ShardLeader)>,
     /// Numbers that incarnations before granted.
     granted: u64,
 }
 
-/// The cores of one incarnation.
-struct Held {
-    me: Incarnation,
-    sequencer: Sequencer,
-    leaders: Vec<(ShardId, ShardLeader)>,
-}
-
 impl PositionCores {
     pub(crate) fn new(config: PositionConfig) -> Self {
-        Self { config, held: None, granted: 0 }
+        Self { config, held: None, leaders: Vec::new(), granted: 0 }
     }
 
     /// Starts the sequencer of a new incarnation, in place of all cores before; its leaders are to be started next.
     pub(crate) fn lead(&mut self, me: Incarnation, claimed: Claimed, out: &mut Vec<tree::Output>) {
+        self.depose();
         self.config.shards = claimed.shards;
-        self.granted += self.held.as_ref().map_or(0, |held| held.sequencer.status().granted);
         let PositionConfig { parent, children, shards, numbers_per_epoch, replica_timeout, .. } = &self.config;
         let below = children.iter().copied().map(Child::Position);
         let below: Vec<Child> = below.chain(shards.iter().map(|led| Child::Shard(led.shard))).collect();
@@ -104,39 +100,31 @@ impl PositionCores {
             let leader = ShardLeader::new(me, led.shard, led.view.clone());
             (led.shard, leader.with_views(led.min_view, *replica_timeout))
         };
-        let leaders = shards.iter().map(leader).collect();
-        self.held = Some(Held { me, sequencer, leaders });
+        self.leaders = shards.iter().map(leader).collect();
+        self.held = Some((me, sequencer));
     }
 
     /// Drops the cores of the incarnation that held it.
     pub(crate) fn depose(&mut self) {
-        if let Some(held) = self.held.take() {
-            self.granted += held.sequencer.status().granted;
-        }
+        self.granted += self.held.take().map_or(0, |(_, sequencer)| sequencer.status().granted);
+        self.leaders.clear();
     }
 
     /// Members are given no longer than this from now on.
     pub(crate) fn drop_after(&mut self, timeout_micros: u64) {
         self.config.replica_timeout = self.config.replica_timeout.min(timeout_micros);
-        self.held
-            .iter_mut()
-            .flat_map(|held| &mut held.leaders)
-            .for_each(|(_, leader)| leader.drop_after(timeout_micros));
+        self.leaders.iter_mut().for_each(|(_, leader)| leader.drop_after(timeout_micros));
     }
 
     /// Whether a shard can do without these members of its view.
     pub(crate) fn can_do_without(&self, shard: ShardId, members: &[ReplicaId]) -> bool {
-        let min_view = self.config.shards.iter().find(|led| led.shard == shard).map_or(u32::MAX, |led| led.min_view);
+        let min_view = self.shard(shard).map_or(u32::MAX, |led| led.min_view);
         let left = |view: &View| view.members.iter().filter(|member| !members.contains(member)).count();
         self.view(shard).is_some_and(|view| left(view) >= min_view as usize)
     }
 
-    pub(crate) fn position(&self) -> Position {
-        self.config.position
-    }
-
-    pub(crate) fn parent(&self) -> Option<Position> {
-        self.config.parent
+    fn shard(&self, shard: ShardId) -> Option<&ShardConfig> {
+        self.config.shards.iter().find(|led| led.shard == shard)
     }
 
     pub(crate) fn shards(&self) -> impl Iterator<Item = ShardId> + use<'_> {
@@ -145,14 +133,7 @@ impl PositionCores {
 
     /// The view in which a shard is led.
     pub(crate) fn view(&self, shard: ShardId) -> Option<&View> {
-        let led = self.held.iter().flat_map(|held| &held.leaders).find(|(other, _)| *other == shard);
-        let known = || self.config.shards.iter().find(|led| led.shard == shard).map(|led| &led.view);
-        led.map(|(_, leader)| leader.view()).or_else(known)
-    }
-
-    /// The fewest members that the view of a shard may have.
-    pub(crate) fn min_view(&self, shard: ShardId) -> usize {
-        self.config.shards.iter().find(|led| led.shard == shard).map_or(1, |led| led.min_view as usize)
+        self.leader(shard).map(ShardLeader::view).or_else(|| Some(&self.shard(shard)?.view))
     }
 
     /// The shard of its own that a replica holds.
@@ -169,32 +150,28 @@ impl PositionCores {
 
     /// The incarnation that holds it.
     pub(crate) fn incarnation(&self) -> Option<Incarnation> {
-        self.held.as_ref().map(|held| held.me)
+        self.held.as_ref().map(|(me, _)| *me)
     }
 
     pub(crate) fn sequencer(&mut self) -> Option<&mut Sequencer> {
-        self.held.as_mut().map(|held| &mut held.sequencer)
+        self.held.as_mut().map(|(_, sequencer)| sequencer)
+    }
+
+    pub(crate) fn leader(&self, shard: ShardId) -> Option<&ShardLeader> {
+        self.leaders.iter().find(|(other, _)| *other == shard).map(|(_, leader)| leader)
     }
 
     pub(crate) fn leader_mut(&mut self, shard: ShardId) -> Option<&mut ShardLeader> {
-        self.held.as_mut()?.leaders.iter_mut().find(|(other, _)| *other == shard).map(|(_, leader)| leader)
-    }
-
-    pub(crate) fn leader_at(&mut self, at: usize) -> Option<(ShardId, &mut ShardLeader)> {
-        self.held.as_mut()?.leaders.get_mut(at).map(|(shard, leader)| (*shard, leader))
-    }
-
-    pub(crate) fn held(&self) -> Option<(&Sequencer, &[(ShardId, ShardLeader)])> {
-        self.held.as_ref().map(|held| (&held.sequencer, &held.leaders[..]))
+        self.leaders.iter_mut().find(|(other, _)| *other == shard).map(|(_, leader)| leader)
     }
 
     /// Human-readable. The name is the caller's to know.
     pub(crate) fn status(&self) -> PositionStatus {
         let position = self.config.position;
-        let Some(held) = &self.held else {
+        let Some((_, sequencer)) = &self.held else {
             return PositionStatus { position, granted: self.granted, ..PositionStatus::default() };
         };
-        let tree::Status { epoch, awaited, parent, colors, granted, under_way, ignored } = held.sequencer.status();
+        let tree::Status { epoch, awaited, parent, colors, granted, under_way, ignored } = sequencer.status();
         PositionStatus {
             position,
             name: String::new(),
@@ -212,14 +189,8 @@ impl PositionCores {
 
     /// Whether all below has reported, and every shard is led.
     pub(crate) fn serves(&self) -> bool {
-        self.held.as_ref().is_some_and(|held| {
-            held.sequencer.serves()
-                && held.leaders.iter().all(|(_, leader)| leader.status().phase == LeaderPhase::Serving)
-        })
-    }
-
-    pub(crate) fn next_deadline(&self) -> Option<Time> {
-        self.held.iter().flat_map(|held| &held.leaders).filter_map(|(_, leader)| leader.next_deadline()).min()
+        self.held.as_ref().is_some_and(|(_, sequencer)| sequencer.serves())
+            && self.leaders.iter().all(|(_, leader)| leader.status().phase == LeaderPhase::Serving)
     }
 }
 

@@ -7,11 +7,12 @@ use std::sync::Arc;
 use flexlog_protocol::media::LogStore;
 use flexlog_protocol::peer::{LeaderEnvelope, NodeMessage, Peer, PeerMessage, ToLeaf, ToMember};
 use flexlog_protocol::{ReplicaId, ShardId};
+use flexlog_replica::Input;
 use flexlog_sequencer::{ShardLeader, StopReason, tree};
 
-use crate::members::Wanted;
+use crate::members::discard;
 use crate::position::{PositionCores, with_advice};
-use crate::{Engine, Event, MAX_SEARCHES, Mark, Message};
+use crate::{Engine, Event, Mark, Message};
 
 impl<S: LogStore> Engine<S> {
     pub(crate) fn route_sequencer(&mut self) {
@@ -19,14 +20,12 @@ impl<S: LogStore> Engine<S> {
         let Some(cores) = &self.cores else { return };
         for output in self.sequencer_out.drain(..) {
             match output {
-                Output::Child { to, message } => {
-                    tell(&mut self.remote, NodeMessage::Down { to, message });
-                }
+                Output::Child { to, message } => tell(&mut self.remote, NodeMessage::Down { to, message }),
                 Output::Shard { to, message } => {
                     self.queue.push_back(Message::Leader(to, flexlog_sequencer::Input::Parent(message)));
                 }
                 Output::Parent(message) => {
-                    if let Some(to) = cores.parent() {
+                    if let Some(to) = cores.config.parent {
                         tell(&mut self.remote, NodeMessage::Up { to, message });
                     }
                 }
@@ -77,7 +76,7 @@ impl<S: LogStore> Engine<S> {
             self.trace(Mark::Assigned);
         }
         match self.members.iter().position(|member| member.id == to) {
-            Some(at) => self.queue.push_back(Message::Member(at, flexlog_replica::Input::Leaf(message))),
+            Some(at) => self.queue.push_back(Message::Member(at, Input::Leaf(message))),
             None => tell(&mut self.remote, NodeMessage::ToMember { shard, to, message }),
         }
     }
@@ -102,15 +101,7 @@ impl<S: LogStore> Engine<S> {
         for output in outputs.drain(..) {
             match output {
                 Output::Persist(what) => self.write(at, what),
-                Output::Fetch { tag: Some(_), .. } | Output::FetchPrev { tag: Some(_), .. }
-                    if self.searched >= MAX_SEARCHES =>
-                {
-                    self.searches.push_back((at, output));
-                }
-                Output::Fetch { fetch, color, tag, from, upto, max_records, max_bytes } => {
-                    self.fetch(at, Wanted { fetch: Some(fetch), color, tag, from, upto, max_records, max_bytes });
-                }
-                Output::FetchPrev { fetch, color, tag, upto } => self.fetch_prev(at, fetch, color, tag, upto),
+                Output::Fetch(fetch) => self.fetch(at, fetch),
                 Output::FetchStaged { token, to } => {
                     let message = match self.members[at].store.read_staged(token) {
                         Ok(Some(append)) => PeerMessage::Pulled(Arc::new(append)),
@@ -122,23 +113,12 @@ impl<S: LogStore> Engine<S> {
                     };
                     self.send_to_peer(from, to, message);
                 }
-                Output::Trim { color, upto } => {
-                    self.members[at].store.trim(color, upto);
+                Output::Void { .. } => discard(&mut self.members[at].store, output),
+                Output::Trim { .. } | Output::TrimTag { .. } | Output::DropStaged(_) => {
+                    discard(&mut self.members[at].store, output);
                     self.members[at].checkpoint_blocked = false;
                 }
-                Output::TrimTag { color, tag, upto } => {
-                    self.members[at].store.trim_tag(color, &tag, upto);
-                    self.members[at].checkpoint_blocked = false;
-                }
-                Output::Void { color, first, count } => self.members[at].store.void(color, first, count),
-                Output::DropStaged(tokens) => {
-                    self.members[at].store.drop_staged(&tokens);
-                    self.members[at].checkpoint_blocked = false;
-                }
-                Output::ToLeaf(message) => {
-                    let shard = self.members[at].replica.shard();
-                    self.send_to_leader(shard, from, message);
-                }
+                Output::ToLeaf(message) => self.send_to_leader(self.members[at].replica.shard(), from, message),
                 Output::ToPeer { to, message } => self.send_to_peer(from, to, message),
                 Output::Answer { to, answer } => self.answer(to, answer),
                 Output::Damaged(damage) => {
@@ -160,10 +140,7 @@ impl<S: LogStore> Engine<S> {
 
     pub(crate) fn send_to_peer(&mut self, from: ReplicaId, to: ReplicaId, message: PeerMessage) {
         match self.members.iter().position(|member| member.id == to) {
-            Some(at) => {
-                let input = flexlog_replica::Input::Peer { from, message };
-                self.queue.push_back(Message::Member(at, input));
-            }
+            Some(at) => self.queue.push_back(Message::Member(at, Input::Peer { from, message })),
             None => {
                 // Only members speak to members, and those of a process are all of one shard.
                 let Some(shard) = self.members.first().map(|member| member.replica.shard()) else { return };

@@ -8,7 +8,7 @@ use flexlog_protocol::media::{Late, LogStore, Query, ReadError, Reading};
 use flexlog_protocol::{Color, Record, SeqNum, Time};
 use flexlog_replica::{Damage, FetchId, Input};
 
-use crate::members::{Member, SlowRead, Wanted};
+use crate::members::{Member, Purpose, SlowRead};
 use crate::{Engine, Message};
 
 /// Bytes that are read at a time.
@@ -83,11 +83,6 @@ impl<S: LogStore> Member<S> {
     }
 }
 
-/// The number after this one; `None` where there is none.
-fn after(number: SeqNum) -> Option<SeqNum> {
-    number.to_raw().checked_add(1).map(SeqNum::from_raw)
-}
-
 impl<S: LogStore> Engine<S> {
     /// Reads on where it is time.
     pub(crate) fn scrub(&mut self, now: Time) {
@@ -104,20 +99,16 @@ impl<S: LogStore> Engine<S> {
                 };
                 let before = member.scrub.bytes;
                 let mut records = Vec::new();
-                let max_bytes = budget as usize;
                 member.scrub.since = member.replica.newest_fetch();
-                let query = Query::new(color, from..SeqNum::MAX).limit(PIECE_RECORDS, max_bytes);
-                let read = member.store.scrub(query, &mut records);
-                match read {
+                let query = Query::new(color, from..SeqNum::MAX).limit(PIECE_RECORDS, budget as usize);
+                match member.store.scrub(query, &mut records) {
                     Ok(Reading::Later(read)) => {
                         member.scrub.reading = true;
-                        let (upto, max_records) = (SeqNum::MAX, PIECE_RECORDS);
-                        let wanted = Wanted { fetch: None, color, tag: None, from, upto, max_records, max_bytes };
-                        self.reads.push(SlowRead { at, wanted, read });
+                        self.reads.push(SlowRead { at, purpose: Purpose::Scrub(color), read });
                         break;
                     }
                     Ok(Reading::Done { .. }) => {
-                        let next = records.last().and_then(|(last, _)| after(*last));
+                        let next = records.last().filter(|(last, _)| *last < SeqNum::MAX).map(|(last, _)| last.above());
                         member.scrubbed(now, &records, color, next);
                     }
                     Err(error) => self.scrub_found(now, at, color, &records, error),
@@ -143,7 +134,7 @@ impl<S: LogStore> Engine<S> {
 
     fn scrub_found(&mut self, now: Time, at: usize, color: Color, records: &[(SeqNum, Record)], error: ReadError) {
         let damage = Damage::from(error);
-        let next = after(damage.number).map(|next| next.max(damage.end)).filter(|next| *next < SeqNum::MAX);
+        let next = Some(damage.number.above().max(damage.end)).filter(|next| *next < SeqNum::MAX);
         self.members[at].scrubbed(now, records, color, next);
         let since = self.members[at].scrub.since;
         self.queue.push_back(Message::Member(at, Input::Damaged { damage, since }));

@@ -205,18 +205,14 @@ impl Standby {
                 }
                 _ => {}
             },
-            Input::Again => {
-                if let Phase::Holding { epoch, claim } = &mut self.phase {
-                    match claim {
-                        Claim::None => {
-                            *claim = Claim::UnderWay { again: false };
-                            out.push(Output::Claim(Some(*epoch)));
-                        }
-                        Claim::UnderWay { again } => *again = true,
-                        Claim::At(_) => {}
-                    }
+            Input::Again => match &mut self.phase {
+                Phase::Holding { epoch, claim: claim @ Claim::None } => {
+                    *claim = Claim::UnderWay { again: false };
+                    out.push(Output::Claim(Some(*epoch)));
                 }
-            }
+                Phase::Holding { claim: Claim::UnderWay { again }, .. } => *again = true,
+                _ => {}
+            },
             Input::Tick => self.tick(now, &mut out),
         }
         out

@@ -187,7 +187,7 @@ pub enum ReadError {
 }
 
 /// Which records a read asks for, and how many at most.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Query<'a> {
     /// The log.
     pub color: Color,

@@ -12,4 +12,4 @@ pub(crate) mod learner;
 pub(crate) mod pull;
 
 /// The most records, and bytes of them, in one message of a copy.
-const COPY_LIMIT: (usize, usize) = (flexlog_protocol::limits::MAX_RECORDS_PER_TOKEN, 1 << 20);
+const COPY_LIMIT: crate::io::Limit = (flexlog_protocol::limits::MAX_RECORDS_PER_TOKEN, 1 << 20);

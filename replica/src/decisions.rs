@@ -39,9 +39,9 @@ pub(crate) struct Undecided {
 
 impl Undecided {
     pub(crate) fn restore(list: impl IntoIterator<Item = (Color, SeqNum, u32, Token)>) -> Self {
-        let of =
-            |(color, first, count, decision)| ((color, first), Waits { count, decision, since: None, is_late: false });
-        Self { all: list.into_iter().map(of).collect(), has_new: true }
+        let mut undecided = Self { has_new: true, ..Self::default() };
+        list.into_iter().for_each(|(color, first, count, decision)| undecided.add(color, first, count, decision));
+        undecided
     }
 
     pub(crate) fn list(&self) -> impl Iterator<Item = (Color, SeqNum, u32, Token)> {
@@ -80,21 +80,15 @@ impl Undecided {
 
     /// What of `color` waits for this decision does not any more. Returns the numbers: first, and how many.
     pub(crate) fn resolve(&mut self, color: Color, decision: Token) -> Vec<(SeqNum, u32)> {
-        let of_color = self.all.range((color, SeqNum::MIN)..=(color, SeqNum::MAX));
-        let found = of_color.filter(|(_, waits)| waits.decision == decision);
-        let found: Vec<(SeqNum, u32)> = found.map(|((_, first), waits)| (*first, waits.count)).collect();
-        for (first, _) in &found {
-            self.all.remove(&(color, *first));
-        }
-        found
+        let of_color = (color, SeqNum::MIN)..=(color, SeqNum::MAX);
+        let resolved = self.all.extract_if(of_color, |_, waits| waits.decision == decision);
+        resolved.map(|((_, first), waits)| (first, waits.count)).collect()
     }
 
     /// The numbers of `color` at or below `upto` are trimmed.
     pub(crate) fn trim(&mut self, color: Color, upto: SeqNum) {
-        let gone: Vec<SeqNum> =
-            self.all.range((color, SeqNum::MIN)..=(color, upto)).map(|((_, first), _)| *first).collect();
-        for first in gone {
-            let Some(waits) = self.all.remove(&(color, first)) else { continue };
+        let gone: Vec<_> = self.all.extract_if((color, SeqNum::MIN)..=(color, upto), |_, _| true).collect();
+        for ((_, first), waits) in gone {
             // A trim may cut an append in two.
             let rest = first.plus(waits.count).map_or(0, |end| end.to_raw().saturating_sub(upto.above().to_raw()));
             if rest > 0 && rest < u64::from(waits.count) {
@@ -141,14 +135,7 @@ impl Decisions {
 
     /// It is noted whether the records count. Returns what stands. `is_open`: the session that the decision is named by is.
     pub(crate) fn decide(&mut self, decision: Token, commit: bool, is_open: bool) -> bool {
-        match self.0.get(&decision) {
-            Some(stands) => *stands,
-            None if is_open => {
-                self.0.insert(decision, commit);
-                commit
-            }
-            None => false,
-        }
+        if is_open { *self.0.entry(decision).or_insert(commit) } else { self.0.get(&decision) == Some(&true) }
     }
 
     /// All colors have noted that the records count. That they do not is not forgotten while their client may still say that

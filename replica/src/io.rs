@@ -4,12 +4,13 @@ use std::collections::VecDeque;
 use std::ops::Range;
 
 use flexlog_protocol::api::{Answer, AppendRefusal, Failure, RequestId};
+use flexlog_protocol::media::Query;
 use flexlog_protocol::peer::{LeaderEnvelope, PeerMessage, ToLeaf};
 use flexlog_protocol::{Color, Incarnation, Lsn, ReplicaId, SeqNum, ShardId, Tag, Time, Token};
 use rustc_hash::FxHashSet;
 
 use crate::color::Colors;
-use crate::message::{ConnId, CopyPurpose, FetchId, Output, Persist};
+use crate::message::{ConnId, CopyPurpose, Fetch, FetchId, Output, Persist};
 
 /// The id of a tail request that no query waits for: it only has the leader watch the color.
 const NO_QUERY: u64 = 0;
@@ -18,6 +19,8 @@ const MAX_WATCHED: usize = 4096;
 
 /// A client's request, as the address of its answer.
 pub(crate) type Caller = (ConnId, RequestId);
+/// Where a read stops: after so many records, or so many bytes.
+pub(crate) type Limit = (usize, usize);
 
 /// Where a replica stands with the newest leader that asked for a seal. Older ones are ignored (I9).
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -143,17 +146,19 @@ impl Io {
         }
     }
 
-    /// Reads records, up to `limit`: so many records, so many bytes.
-    pub(crate) fn fetch(
-        &mut self,
-        color: Color,
-        tag: Option<Tag>,
-        range: Range<SeqNum>,
-        limit: (usize, usize),
-    ) -> FetchId {
-        let (fetch, (max_records, max_bytes)) = (self.next_fetch(), limit);
-        self.out.push(Output::Fetch { fetch, color, tag, from: range.start, upto: range.end, max_records, max_bytes });
-        fetch
+    pub(crate) fn fetch(&mut self, color: Color, tag: Option<Tag>, range: Range<SeqNum>, limit: Limit) -> FetchId {
+        self.start_fetch(Query::new(color, range).limit(limit.0, limit.1), tag, false)
+    }
+
+    /// Reads the last record below `end`.
+    pub(crate) fn fetch_prev(&mut self, color: Color, tag: Option<Tag>, end: SeqNum) -> FetchId {
+        self.start_fetch(Query::new(color, SeqNum::MIN..end), tag, true)
+    }
+
+    fn start_fetch(&mut self, query: Query<'static>, tag: Option<Tag>, is_backward: bool) -> FetchId {
+        let id = self.next_fetch();
+        self.out.push(Output::Fetch(Fetch { id, query, tag, is_backward }));
+        id
     }
 
     pub(crate) fn next_fetch(&mut self) -> FetchId {

@@ -35,9 +35,9 @@ mod sessions;
 mod state;
 mod tags;
 #[cfg(test)]
-mod wide_tests;
+mod tests;
 
-pub use message::{ConnId, CopyPurpose, Damage, FetchId, Input, Output, Persist, RestoreError, Summary};
+pub use message::{ConnId, CopyPurpose, Damage, Fetch, FetchId, Input, Output, Persist, RestoreError, Summary};
 pub use refusing::Refusing;
 pub use replica::Replica;
 

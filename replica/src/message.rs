@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use flexlog_protocol::api::{Answer, AppendRequest, Request};
-use flexlog_protocol::media::{ReadError, Room};
+use flexlog_protocol::media::{Query, ReadError, Room};
 use flexlog_protocol::peer::{LeaderEnvelope, PeerMessage, ToLeaf, ToMember};
 use flexlog_protocol::{
     Append, Color, Entry, Epoch, Incarnation, Lsn, Position, Record, ReplicaId, SeqNum, Tag, Token, ViewNumber,
@@ -17,6 +17,19 @@ pub struct ConnId(pub u64);
 /// Names a fetch.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 pub struct FetchId(pub(crate) u64);
+
+/// A read of the store. If it finds no record, there is none in its whole range.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Fetch {
+    /// Names it in [`Input::Fetched`].
+    pub id: FetchId,
+    /// Which records, and how many; but for the tag, which a query can only borrow.
+    pub query: Query<'static>,
+    /// Only records with this tag.
+    pub tag: Option<Tag>,
+    /// Only the last record below the end of the range; see `LogStore::prev`.
+    pub is_backward: bool,
+}
 
 /// Records with their numbers, in order.
 pub(crate) type Records = Vec<(SeqNum, Record)>;
@@ -132,7 +145,7 @@ pub enum Input {
     StoreFailed(String),
     /// The shard goes on without this member, which will not hear of it: others serve its readers.
     LeftOut,
-    /// What an [`Output::Fetch`] or [`Output::FetchPrev`] found; the records in order, or why one cannot be read.
+    /// What an [`Output::Fetch`] found; the records in order, or why one cannot be read.
     Fetched {
         /// Which.
         fetch: FetchId,
@@ -200,34 +213,8 @@ pub enum Persist {
 pub enum Output {
     /// Write this, after what was said before.
     Persist(Persist),
-    /// Read records; see `LogStore::read` and `LogStore::read_tagged`. If none is found, there is none in the whole range.
-    Fetch {
-        /// Names it.
-        fetch: FetchId,
-        /// The log.
-        color: Color,
-        /// Only records with this tag.
-        tag: Option<Tag>,
-        /// Inclusive.
-        from: SeqNum,
-        /// Exclusive.
-        upto: SeqNum,
-        /// At most this many records.
-        max_records: usize,
-        /// No further record once this many bytes are reached.
-        max_bytes: usize,
-    },
-    /// Read one record; see `LogStore::prev` and `LogStore::prev_tagged`.
-    FetchPrev {
-        /// Names it.
-        fetch: FetchId,
-        /// The log.
-        color: Color,
-        /// Only a record with this tag.
-        tag: Option<Tag>,
-        /// Inclusive.
-        upto: SeqNum,
-    },
+    /// Read records.
+    Fetch(Fetch),
     /// Read a staged append, and send it to `to` as [`PeerMessage::Pulled`], or [`PeerMessage::NotHere`].
     FetchStaged {
         /// The append.

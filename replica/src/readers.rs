@@ -15,9 +15,8 @@ use flexlog_protocol::api::Failure;
 use flexlog_protocol::{Color, SeqNum, Tag, Time};
 use rustc_hash::FxHashMap;
 
-use crate::color::before;
 use crate::io::{Caller, Io};
-use crate::message::{ConnId, Damage, FetchId, Output, Records};
+use crate::message::{ConnId, Damage, FetchId, Records};
 use crate::state::State;
 use notes::Notes;
 pub(crate) use query::Kind;
@@ -146,24 +145,6 @@ impl ReadHandler<'_> {
         }
     }
 
-    fn fetch(
-        &mut self,
-        read: ClientFetch,
-        color: Color,
-        tag: Option<Tag>,
-        range: Range<SeqNum>,
-        limit: (usize, usize),
-    ) {
-        self.readers.start_fetch(self.io.fetch(color, tag, range, limit), read);
-    }
-
-    /// Reads the last record below `end`.
-    fn fetch_prev(&mut self, read: ClientFetch, color: Color, tag: Option<Tag>, end: SeqNum) {
-        let fetch = self.io.next_fetch();
-        self.io.out.push(Output::FetchPrev { fetch, color, tag, upto: before(end) });
-        self.readers.start_fetch(fetch, read);
-    }
-
     /// What a read found, here or on another member.
     pub(crate) fn on_found(&mut self, read: ClientFetch, records: Records) {
         match read {
@@ -203,7 +184,7 @@ impl ReadHandler<'_> {
         let tag = self.readers.tag_of(&read);
         let (color, upto, limit) = match read {
             ClientFetch::Search { query: Query { kind: Kind::Prev(_), color, .. }, .. } => {
-                return self.fetch_prev(read, color, tag, gap.start);
+                return self.readers.start_fetch(self.io.fetch_prev(color, tag, gap.start), read);
             }
             ClientFetch::Search { ref query, upto } => (query.color, upto, (1, 1)),
             ClientFetch::Record { ref query, number, .. } => (query.color, number.above(), (1, 1)),
@@ -212,7 +193,7 @@ impl ReadHandler<'_> {
                 (subscription.color, upto, DELIVERY_LIMIT)
             }
         };
-        self.fetch(read, color, tag, gap.end.min(upto)..upto, limit);
+        self.readers.start_fetch(self.io.fetch(color, tag, gap.end.min(upto)..upto, limit), read);
     }
 
     pub(crate) fn fail(&mut self, read: &ClientFetch, why: Failure) {

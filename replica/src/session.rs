@@ -26,18 +26,7 @@ const MAX_REFUSED: usize = 2 * TOKEN_WINDOW as usize;
 pub(crate) struct Refusals(BTreeMap<(Color, u64), AppendRefusal>);
 
 impl Refusals {
-    /// See [`Session::refused_before`]. The appends below `base` their client has given up.
-    fn refused_before(&mut self, base: u64, color: Color, seq: u64) -> Option<AppendRefusal> {
-        while let Some((first, why)) = self.0.range((color, 0)..(color, seq)).next().map(|(at, why)| (*at, *why)) {
-            if first.1 >= base {
-                return Some(why);
-            }
-            self.0.remove(&first);
-        }
-        None
-    }
-
-    /// An append was refused for a while.
+    /// An append was refused for a while. The appends below `base` their client has given up.
     pub(crate) fn add(&mut self, base: u64, color: Color, seq: u64, why: AppendRefusal) {
         if self.0.len() >= MAX_REFUSED {
             self.0.retain(|(_, seq), _| *seq >= base);
@@ -126,7 +115,7 @@ pub(crate) struct Session {
     behind: BTreeMap<u64, Slot>,
     /// Of those that have marks.
     marked: BTreeMap<u64, Marked>,
-    refused: Refusals,
+    pub(crate) refused: Refusals,
     /// As of each entry that may be truncated, and of the one before those.
     latest: VecDeque<(Lsn, Latest)>,
 }
@@ -160,12 +149,10 @@ impl Session {
     /// The client cares no more about seqs below `low`.
     pub(crate) fn forget_below(&mut self, low: u64) {
         self.drop_below(low);
-        while let Some(seq) = self.marked.first_key_value().map(|(seq, _)| *seq).filter(|seq| *seq < self.base) {
-            // What is staged behind the ring comes first here, and keeps the rest.
-            if self.behind.contains_key(&seq) {
-                break;
-            }
-            self.marked.remove(&seq);
+        // What is staged behind the ring comes first here, and keeps the rest.
+        let is_over = |seq: &u64| *seq < self.base && !self.behind.contains_key(seq);
+        while let Some(first) = self.marked.first_entry().filter(|first| is_over(first.key())) {
+            first.remove();
         }
     }
 
@@ -176,9 +163,7 @@ impl Session {
                     self.base = low;
                     return;
                 }
-                Some(Some(slot)) if !slot.is_numbered() => {
-                    self.behind.insert(self.base, slot);
-                }
+                Some(Some(slot)) if !slot.is_numbered() => _ = self.behind.insert(self.base, slot),
                 Some(_) => {}
             }
             self.base += 1;
@@ -192,15 +177,19 @@ impl Session {
         if seq - self.base >= TOKEN_WINDOW {
             return Lookup::WindowFull;
         }
-        match self.ring.get((seq - self.base) as usize) {
-            Some(Some(slot)) => Lookup::Known(*slot),
-            _ => Lookup::Free,
-        }
+        self.get(seq).map_or(Lookup::Free, Lookup::Known)
     }
 
     /// Why an append to `color` cannot be taken at `seq`: an earlier one was refused like this, and would come behind it.
     pub(crate) fn refused_before(&mut self, color: Color, seq: u64) -> Option<AppendRefusal> {
-        self.refused.refused_before(self.base, color, seq)
+        while let Some((&first, &why)) = self.refused.0.range((color, 0)..(color, seq)).next() {
+            if first.1 >= self.base {
+                return Some(why);
+            }
+            // Its client has given it up.
+            self.refused.0.remove(&first);
+        }
+        None
     }
 
     /// An append is refused for a while. Returns `why`.
@@ -216,10 +205,6 @@ impl Session {
                 self.refuse(color, seq, why);
             }
         }
-    }
-
-    pub(crate) fn take_refusals(&mut self) -> Refusals {
-        std::mem::take(&mut self.refused)
     }
 
     /// The last append to each color that has a number. What has none before it will not get one: the leader gives them in
@@ -280,9 +265,7 @@ impl Session {
                     *slot = None;
                 }
             }
-            None => {
-                self.behind.remove(&seq);
-            }
+            None => _ = self.behind.remove(&seq),
         }
     }
 

@@ -143,7 +143,7 @@ impl Sessions {
                 dropped.extend(old.unnumbered().map(|(seq, _)| token(seq)));
                 continue;
             };
-            session.adopt_refusals(old.take_refusals());
+            session.adopt_refusals(std::mem::take(&mut old.refused));
             let numbered = session.numbered();
             for (seq, slot) in old.unnumbered() {
                 if session.get(seq).is_none() && seq >= session.base() && !is_overtaken(&numbered, slot.color, seq) {

@@ -270,10 +270,8 @@ impl Tags {
 
     /// The trim points of tags, in order.
     pub(crate) fn trim_points(&self) -> Vec<(Color, Tag, SeqNum)> {
-        let of = |(color, tags): (&Color, &BTreeMap<Tag, SeqNum>)| {
-            tags.iter().map(|(tag, upto)| (*color, tag.clone(), *upto)).collect::<Vec<_>>()
-        };
-        let mut list: Vec<(Color, Tag, SeqNum)> = self.trims.iter().flat_map(of).collect();
+        let all = self.trims.iter().flat_map(|(color, tags)| tags.iter().map(|(tag, at)| (*color, tag.clone(), *at)));
+        let mut list: Vec<_> = all.collect();
         list.sort_unstable();
         list
     }

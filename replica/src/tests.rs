@@ -1,38 +1,30 @@
 //! One rule of a member a test, as lists of what it does. The leaf and the store are played by hand.
 
-#![allow(clippy::unwrap_used, clippy::expect_used, clippy::print_stderr, reason = "a test that panics has failed")]
-
-use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
 use flexlog_protocol::api::{Answer, AppendRefusal, AppendRequest, Appended, Failure, Request};
 use flexlog_protocol::limits::{MAX_STAGED_BYTES, TOKEN_WINDOW};
-use flexlog_protocol::media::Recovered;
+use flexlog_protocol::media::{Query, Recovered};
 use flexlog_protocol::peer::{LeaderEnvelope, PeerMessage, SealReport, Staged, ToLeaf, ToMember};
 use flexlog_protocol::{
     Append, Assign, Body, Color, Condition, Entry, Epoch, Incarnation, Lsn, Position, Record, ReplicaId, SeqNum,
     SessionId, ShardId, Tag, Time, Token, View, ViewNumber,
 };
-use flexlog_replica::{ConnId, Damage, FetchId, Input, Output, Persist, Replica};
 use uuid::Uuid;
 
-#[path = "member/arbitrary.rs"]
+use crate::{ConnId, Damage, Fetch, Input, Output, Persist, Replica};
+
 mod arbitrary;
-#[path = "member/conditions.rs"]
 mod conditions;
-#[path = "member/deciding.rs"]
 mod deciding;
-#[path = "member/gone.rs"]
 mod gone;
-#[path = "member/learning.rs"]
 mod learning;
-#[path = "member/order.rs"]
 mod order;
-#[path = "member/repair.rs"]
 mod repair;
-#[path = "member/turns.rs"]
 mod turns;
+mod wide;
 
 const ME: ReplicaId = ReplicaId(2);
 const SHARD: ShardId = ShardId(1);
@@ -59,17 +51,14 @@ struct Bench {
     /// Writes that were asked for and are not durable.
     written: Vec<Persist>,
     durable: u64,
-    staged: HashMap<Token, Arc<Append>>,
+    staged: BTreeMap<Token, Arc<Append>>,
     records: BTreeMap<(Color, SeqNum), Record>,
     /// Those of them that cannot be read.
     damaged: BTreeSet<(Color, SeqNum)>,
-    fetches: Vec<(FetchId, Color, SeqNum, SeqNum, usize, usize)>,
-    /// Of those the ones by tag, and the ones for the last record.
-    tagged: HashMap<FetchId, Tag>,
-    prevs: HashSet<FetchId>,
+    fetches: Vec<Fetch>,
     /// The store keeps what is gone under all of its tags, or void. Else it gives that up at once: nobody may notice.
     keeps: bool,
-    tag_trims: HashMap<(Color, Tag), SeqNum>,
+    tag_trims: BTreeMap<(Color, Tag), SeqNum>,
     /// All that was ever staged.
     appends: BTreeMap<Token, Arc<Append>>,
     entries: Vec<Arc<Entry>>,
@@ -89,7 +78,7 @@ impl Bench {
 
     fn over(recovered: Recovered) -> Self {
         let entries: Vec<Arc<Entry>> = recovered.entries.iter().cloned().map(Arc::new).collect();
-        let fence = recovered.fence;
+        let (fence, committed) = (recovered.fence, recovered.committed);
         let checkpoint = recovered.checkpoint.clone();
         let lsn = entries.last().map_or(checkpoint.as_ref().map_or(0, |(lsn, _)| lsn.0), |entry| entry.lsn.0);
         let (replica, outputs) = Replica::restore(ME, SHARD, recovered).unwrap();
@@ -104,16 +93,14 @@ impl Bench {
             now: Time(0),
             written: vec![],
             durable: 0,
-            staged: HashMap::new(),
+            staged: BTreeMap::new(),
             records: BTreeMap::new(),
             damaged: BTreeSet::new(),
             fetches: vec![],
-            tagged: HashMap::new(),
-            prevs: HashSet::new(),
             appends: BTreeMap::new(),
             entries,
             checkpoint,
-            committed: Lsn(0),
+            committed,
             fence,
             epoch: 0,
             lsn,
@@ -136,16 +123,7 @@ impl Bench {
         for output in all {
             match output {
                 Output::Persist(what) => self.written.push(what),
-                Output::Fetch { fetch, color, tag, from, upto, max_records, max_bytes } => {
-                    self.tagged.extend(tag.map(|tag| (fetch, tag)));
-                    self.fetches.push((fetch, color, from, upto, max_records, max_bytes));
-                }
-                Output::FetchPrev { fetch, color, tag, upto } => {
-                    self.tagged.extend(tag.map(|tag| (fetch, tag)));
-                    self.prevs.insert(fetch);
-                    let upto = SeqNum::from_raw(upto.to_raw() + 1);
-                    self.fetches.push((fetch, color, n(0, 0), upto, usize::MAX, usize::MAX));
-                }
+                Output::Fetch(fetch) => self.fetches.push(fetch),
                 Output::TrimTag { color, tag, upto } => {
                     self.tag_trims.insert((color, tag), upto);
                     self.give_up();
@@ -228,34 +206,37 @@ impl Bench {
         self.step(Input::Durable { upto })
     }
 
+    /// What the store has for a fetch now.
+    fn look(&self, Fetch { id, query, tag, is_backward }: &Fetch) -> Input {
+        let Query { color, from, upto, max_records, max_bytes, .. } = *query;
+        let mut bytes = 0;
+        let here = self.records.range((color, from)..(color, upto.max(from)));
+        let here = here.filter(|(_, record)| tag.as_ref().is_none_or(|tag| record.has_tag(tag))).take(max_records);
+        let bad = here.clone().next().map(|(at, _)| *at).filter(|at| self.damaged.contains(at));
+        let here = here.take_while(|(at, _)| !self.damaged.contains(at));
+        let found = here.take_while(|(_, record)| {
+            let fits = bytes == 0 || bytes < max_bytes;
+            bytes += record.payload().len().max(1);
+            fits
+        });
+        let mut found: Vec<_> = found.map(|((_, number), record)| (*number, record.clone())).collect();
+        if *is_backward {
+            found.drain(..found.len().saturating_sub(1));
+        }
+        Input::Fetched { fetch: *id, result: bad.map_or(Ok(found), |at| Err(damage(at))) }
+    }
+
     /// Answers every fetch, and those that follow from it.
     fn fetch(&mut self) -> Vec<Output> {
         let mut all = Vec::new();
-        while let Some((fetch, color, from, upto, max_records, max_bytes)) = self.fetches.pop() {
-            let mut bytes = 0;
-            let tag = self.tagged.remove(&fetch);
-            let here = self.records.range((color, from)..(color, upto));
-            let here = here.filter(|(_, record)| tag.as_ref().is_none_or(|tag| record.has_tag(tag))).take(max_records);
-            let bad = here.clone().next().map(|(at, _)| *at).filter(|at| self.damaged.contains(at));
-            let here = here.take_while(|(at, _)| !self.damaged.contains(at));
-            let found = here.take_while(|(_, record)| {
-                let fits = bytes == 0 || bytes < max_bytes;
-                bytes += record.payload().len().max(1);
-                fits
-            });
-            let mut found: Vec<_> = found.map(|((_, number), record)| (*number, record.clone())).collect();
-            if self.prevs.remove(&fetch) {
-                found.drain(..found.len().saturating_sub(1));
-            }
-            let result = bad.map_or(Ok(found), |at| Err(damage(at)));
-            all.extend(self.step(Input::Fetched { fetch, result }));
+        while let Some(fetch) = self.fetches.pop() {
+            all.extend(self.step(self.look(&fetch)));
         }
         all
     }
 
     fn leaf(&mut self, message: ToMember) -> Vec<Output> {
-        let leaf = leaf(self.epoch);
-        self.step(Input::Leaf(LeaderEnvelope { leaf, message }))
+        self.step(Input::Leaf(LeaderEnvelope { leaf: leaf(self.epoch), message }))
     }
 
     fn seal(&mut self, epoch: u32) -> SealReport {
@@ -339,8 +320,7 @@ impl Bench {
     fn restart(self) -> Self {
         let upto = self.checkpoint.as_ref().map_or(Lsn(0), |(lsn, _)| *lsn);
         let entries = self.entries.iter().filter(|entry| entry.lsn > upto).map(|entry| (**entry).clone()).collect();
-        let mut staged: Vec<Staged> = self.staged.values().map(|append| staged_of(append)).collect();
-        staged.sort_by_key(|staged| staged.token);
+        let staged = self.staged.values().map(|append| staged_of(append)).collect();
         let marks = self.appends.iter().map(|(token, append)| (*token, append.marks()));
         let marks = marks.filter(|(_, marks)| !marks.is_empty()).collect();
         let recovered = Recovered {

@@ -126,8 +126,8 @@ impl ReadHandler<'_> {
     }
 
     fn fetch_record(&mut self, query: Query, number: SeqNum, is_retry: bool) {
-        let color = query.color;
-        self.fetch(ClientFetch::Record { query, number, is_retry }, color, None, number..number.above(), (1, 1));
+        let fetch = self.io.fetch(query.color, None, number..number.above(), (1, 1));
+        self.readers.start_fetch(fetch, ClientFetch::Record { query, number, is_retry });
     }
 
     /// What [`Self::fetch_record`] found.
@@ -172,14 +172,15 @@ impl ReadHandler<'_> {
     fn search(&mut self, mut query: Query, from: SeqNum, upto: SeqNum) {
         // An answer of the leader would not find it any more.
         query.requested = None;
-        let (color, tag, kind) = (query.color, query.tag.clone(), query.kind);
+        let (color, tag) = (query.color, query.tag.clone());
         let trim = tag.as_ref().and_then(|tag| self.state.tags.trim_point(color, tag));
         let from = trim.map_or(from, |trim| from.max(trim.above())).min(upto);
         let limit = if query.skips == 0 { (1, 1) } else { (1 << query.skips.min(8), SKIP_BYTES) };
-        match kind {
-            Kind::Prev(_) => self.fetch_prev(ClientFetch::Search { query, upto }, color, tag, upto),
-            _ => self.fetch(ClientFetch::Search { query, upto }, color, tag, from..upto, limit),
-        }
+        let fetch = match query.kind {
+            Kind::Prev(_) => self.io.fetch_prev(color, tag, upto),
+            _ => self.io.fetch(color, tag, from..upto, limit),
+        };
+        self.readers.start_fetch(fetch, ClientFetch::Search { query, upto });
     }
 
     /// What [`Self::search`] found.

@@ -10,11 +10,11 @@ use super::by_color::ByColor;
 use super::turns::Turn;
 use super::{ClientFetch, ReadHandler};
 use crate::color::ColorState;
-use crate::io::{Caller, Io};
+use crate::io::{Caller, Io, Limit};
 use crate::message::{ConnId, Records};
 
 /// The most records, and bytes of them, in one delivery.
-pub(super) const DELIVERY_LIMIT: (usize, usize) = (4096, 256 << 10);
+pub(super) const DELIVERY_LIMIT: Limit = (4096, 256 << 10);
 /// Numbers without a record of its tag that a subscriber is told of at once.
 const STRETCH: u64 = 4096;
 
@@ -143,8 +143,8 @@ impl ReadHandler<'_> {
                 let credit = subscription.credit as usize;
                 // The smallest record costs 32: small ones alone must not run far over the credit.
                 let limit = (DELIVERY_LIMIT.0.min(credit.div_ceil(32)), DELIVERY_LIMIT.1.min(credit));
-                let (color, tag) = (subscription.color, subscription.tag.clone());
-                return self.fetch(ClientFetch::Subscription { caller, upto }, color, tag, first..upto, limit);
+                let fetch = self.io.fetch(subscription.color, subscription.tag.clone(), first..upto, limit);
+                return self.readers.start_fetch(fetch, ClientFetch::Subscription { caller, upto });
             }
             subscription.send(caller, Vec::new(), upto, self.io);
         }

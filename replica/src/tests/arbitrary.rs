@@ -2,9 +2,9 @@
 
 use flexlog_protocol::Note;
 use flexlog_protocol::media::Room;
-use flexlog_replica::Summary;
 
 use super::*;
+use crate::Summary;
 
 const WIDE: Color = Color::new(Position(0), true, 9).unwrap();
 
@@ -186,12 +186,14 @@ impl Walk {
     fn answer(&mut self) -> Option<Input> {
         let at = self.below(self.open.len().max(1) as u64) as usize;
         Some(match (at < self.open.len()).then(|| self.open.remove(at))? {
-            Output::Fetch { fetch, color, from, .. } if self.one_in(6) => {
-                Input::Fetched { fetch, result: Err(damage((color, from))) }
-            }
-            Output::Fetch { fetch, from, upto, .. } => Input::Fetched { fetch, result: Ok(self.records(from, upto)) },
-            Output::FetchPrev { fetch, upto, .. } => {
-                Input::Fetched { fetch, result: Ok(self.records(upto, upto.above())) }
+            Output::Fetch(Fetch { id: fetch, query: Query { color, from, upto, .. }, is_backward, .. }) => {
+                let last = crate::color::before(upto);
+                let result = match is_backward {
+                    true => Ok(self.records(last, last.above())),
+                    false if self.one_in(6) => Err(damage((color, from))),
+                    false => Ok(self.records(from, upto)),
+                };
+                Input::Fetched { fetch, result }
             }
             Output::ToPeer { to, message } => Input::Peer { from: to, message: self.reply(message)? },
             Output::ToLeaf(LeaderEnvelope { leaf, message: ToLeaf::TailAsk { ask, color } }) => {

@@ -259,7 +259,7 @@ fn trims_of_tags_take_room_only_where_they_hide_something() {
         assert_eq!(note(&mut bench, &trim), [noted(true)]);
     }
     // The record of the first is gone with the color's trim.
-    assert_eq!(bench.tag_trims, HashMap::from([((COLOR, Tag::new("b").unwrap()), n(1, 1))]));
+    assert_eq!(bench.tag_trims, BTreeMap::from([((COLOR, Tag::new("b").unwrap()), n(1, 1))]));
 }
 
 #[test]

@@ -79,7 +79,7 @@ fn what_was_repaired_since_it_was_read_is_read_again() {
     let (mut bench, _) = three();
     bench.damaged.insert((COLOR, n(1, 1)));
     assert_eq!(bench.ask(Request::Read { id: 9, color: COLOR, number: n(1, 1), wait_micros: 0 }), []);
-    let (fetch, ..) = bench.fetches.pop().unwrap();
+    let fetch = bench.fetches.pop().unwrap().id;
     let (copy, ..) = asked(&bench.read(n(1, 1)));
     bench.step(from(OTHER, copied(copy, 1, "p1")));
     bench.fence();
@@ -255,7 +255,7 @@ fn one_that_was_trimmed_since_it_was_read_is_answered_as_such() {
     for (request, upto) in [read, subscribe].into_iter().flat_map(|request| [(request.clone(), 1), (request, 2)]) {
         let (mut bench, _) = three();
         assert_eq!(bench.ask(request), []);
-        let (fetch, ..) = bench.fetches.pop().unwrap();
+        let fetch = bench.fetches.pop().unwrap().id;
         bench.commit(Body::Trim { color: COLOR, upto: n(1, upto) });
         let outputs = bench.step(Input::Fetched { fetch, result: Err(damage(1)) });
         assert!(outputs.contains(&answer(Answer::Trimmed { id: 9, point: n(1, upto) })), "{outputs:?}");
@@ -355,7 +355,9 @@ fn blurred() -> Damage {
 
 /// What the store finds for the only fetch is `blurred`.
 fn fetch_blurred(bench: &mut Bench) -> Vec<Output> {
-    let [(fetch, WIDE, ..)] = bench.fetches[..] else { panic!("{:?}", bench.fetches) };
+    let [Fetch { id: fetch, query: Query { color: WIDE, .. }, .. }] = bench.fetches[..] else {
+        panic!("{:?}", bench.fetches)
+    };
     bench.fetches.clear();
     bench.step(Input::Fetched { fetch, result: Err(blurred()) })
 }

@@ -1,27 +1,15 @@
 //! Members of several shards of one wide color, under an owner and leaves that are played by hand, beside a model of the
 //! whole log: whatever the members answer, and the client makes of it, is what the model says.
-#![allow(clippy::unwrap_used, clippy::expect_used, reason = "a test that panics has failed")]
 
-use std::collections::{BTreeMap, VecDeque};
-use std::sync::Arc;
+use std::collections::VecDeque;
 
-use bytes::Bytes;
-use flexlog_protocol::api::{Answer, AppendRequest, Request, RequestId};
-use flexlog_protocol::media::Recovered;
-use flexlog_protocol::peer::{LeaderEnvelope, SealReport, Staged, ToLeaf, ToMember};
-use flexlog_protocol::{
-    Append, Assign, Body, Color, Entry, Epoch, Incarnation, Lsn, Position, Record, ReplicaId, SeqNum, SessionId,
-    ShardId, Time, Token, View, ViewNumber,
-};
+use flexlog_protocol::api::RequestId;
 use proptest::prelude::*;
-use rustc_hash::FxHashMap;
-use uuid::Uuid;
 
+use super::*;
 use crate::planted::{Bug, plant};
-use crate::{ConnId, FetchId, Input, Output, Persist, Replica};
 
 const COLOR: Color = Color::new(Position(5), true, 9).unwrap();
-const CLIENT: ConnId = ConnId(1);
 const SUBSCRIPTION: RequestId = 1;
 const TRIM: RequestId = 2;
 const LONG: u64 = 1_000_000_000;
@@ -43,22 +31,15 @@ struct Given {
     settled: bool,
 }
 
-enum Fetch {
-    Next { fetch: FetchId, from: SeqNum, upto: SeqNum, max: usize },
-    Prev { fetch: FetchId, upto: SeqNum },
+/// The store looks when it is asked, or when it answers.
+enum Read {
+    Asked(Fetch),
     Found(Input),
 }
 
+/// Shards know nothing of each other, so all have the names of [`Bench`].
 struct Shard {
-    replica: Replica,
-    written: Vec<Persist>,
-    durable: u64,
-    staged: FxHashMap<Token, Arc<Append>>,
-    records: BTreeMap<SeqNum, Record>,
-    kept: Vec<Arc<Entry>>,
-    checkpoint: Option<(Lsn, Bytes)>,
-    committed: Lsn,
-    fence: Option<Incarnation>,
+    member: Bench,
     // Its leaf.
     epoch: u32,
     log: Vec<Arc<Entry>>,
@@ -69,7 +50,7 @@ struct Shard {
     // Its client.
     session: SessionId,
     seq: u64,
-    fetches: VecDeque<Fetch>,
+    fetches: VecDeque<Read>,
     tails: Vec<u64>,
     delivered: SeqNum,
     got: Vec<SeqNum>,
@@ -102,27 +83,10 @@ struct World {
     draw: u64,
 }
 
-fn leaf(epoch: u32) -> Incarnation {
-    Incarnation { position: Position(0), epoch: Epoch(epoch), uuid: Uuid::from_u128(epoch.into()) }
-}
-
-fn me(shard: usize) -> ReplicaId {
-    ReplicaId(shard as u32 + 1)
-}
-
 impl Shard {
-    fn new(at: usize) -> Self {
-        let (replica, _) = Replica::restore(me(at), ShardId(at as u32), Recovered::default()).unwrap();
+    fn new() -> Self {
         Self {
-            replica,
-            written: vec![],
-            durable: 0,
-            staged: FxHashMap::default(),
-            records: BTreeMap::new(),
-            kept: vec![],
-            checkpoint: None,
-            committed: Lsn(0),
-            fence: None,
+            member: Bench::fresh(),
             epoch: 0,
             log: vec![],
             queue: VecDeque::new(),
@@ -137,26 +101,12 @@ impl Shard {
             got: vec![],
         }
     }
-
-    fn look(&self, fetch: &Fetch) -> Input {
-        let range = |from: SeqNum, upto: SeqNum| self.records.range(from..upto.max(from)).map(|(n, r)| (*n, r.clone()));
-        match fetch {
-            Fetch::Next { fetch, from, upto, max } => {
-                Input::Fetched { fetch: *fetch, result: Ok(range(*from, *upto).take(*max).collect()) }
-            }
-            Fetch::Prev { fetch, upto } => {
-                let last = range(SeqNum::MIN, upto.above()).last();
-                Input::Fetched { fetch: *fetch, result: Ok(last.into_iter().collect()) }
-            }
-            Fetch::Found(input) => input.clone(),
-        }
-    }
 }
 
 impl World {
     fn new(shards: usize, draw: u64) -> Self {
         let mut world = Self {
-            shards: (0..shards).map(Shard::new).collect(),
+            shards: (0..shards).map(|_| Shard::new()).collect(),
             given: BTreeMap::new(),
             tail: SeqNum::first_of(Epoch(1)),
             ends: vec![],
@@ -192,78 +142,47 @@ impl World {
     }
 
     fn tell(&mut self, at: usize, input: Input) {
-        let mut out = Vec::new();
-        self.shards[at].replica.handle(Time(0), input, &mut out);
-        for output in out {
+        let outputs = self.shards[at].member.step(input);
+        self.carry_out(at, outputs);
+    }
+
+    fn carry_out(&mut self, at: usize, outputs: Vec<Output>) {
+        for mut fetch in std::mem::take(&mut self.shards[at].member.fetches) {
+            if !fetch.is_backward {
+                fetch.query.max_records = fetch.query.max_records.min(3);
+            }
             let at_once = self.draw().is_multiple_of(2);
             let shard = &mut self.shards[at];
-            let fetch = match output {
-                Output::Persist(what) => {
-                    shard.written.push(what);
-                    continue;
-                }
-                Output::Void { .. } => continue,
-                Output::Trim { upto, .. } => {
-                    shard.records.retain(|n, _| *n > upto);
-                    continue;
-                }
-                Output::ToLeaf(LeaderEnvelope { message, .. }) => {
-                    match message {
-                        ToLeaf::TailAsk { ask, .. } => shard.tails.push(ask),
-                        ToLeaf::Trim { upto, .. } => shard.trims.push(upto),
-                        ToLeaf::Sealed(report) => shard.report = Some(*report),
-                        _ => {}
-                    }
-                    continue;
-                }
-                Output::Answer { answer, .. } => {
-                    self.answered(at, answer);
-                    continue;
-                }
-                Output::Fetch { fetch, from, upto, max_records, .. } => {
-                    Fetch::Next { fetch, from, upto, max: max_records.min(3) }
-                }
-                Output::FetchPrev { fetch, upto, .. } => Fetch::Prev { fetch, upto },
+            shard.fetches.push_back(if at_once { Read::Found(shard.member.look(&fetch)) } else { Read::Asked(fetch) });
+        }
+        for output in outputs {
+            let shard = &mut self.shards[at];
+            match output {
+                Output::Trim { upto, .. } => shard.member.records.retain(|(_, n), _| *n > upto),
+                Output::ToLeaf(LeaderEnvelope { message, .. }) => match message {
+                    ToLeaf::TailAsk { ask, .. } => shard.tails.push(ask),
+                    ToLeaf::Trim { upto, .. } => shard.trims.push(upto),
+                    ToLeaf::Sealed(report) => shard.report = Some(*report),
+                    _ => {}
+                },
+                Output::Answer { answer, .. } => self.answered(at, answer),
                 other => panic!("{other:?}"),
-            };
-            let fetch = if at_once { Fetch::Found(shard.look(&fetch)) } else { fetch };
-            shard.fetches.push_back(fetch);
+            }
         }
     }
 
     fn leaf(&mut self, at: usize, message: ToMember) {
-        let leaf = leaf(self.shards[at].epoch);
-        self.tell(at, Input::Leaf(LeaderEnvelope { leaf, message }));
+        self.tell(at, Input::Leaf(LeaderEnvelope { leaf: leaf(self.shards[at].epoch), message }));
     }
 
     /// Makes what a member wrote durable.
     fn fence(&mut self, at: usize) {
-        let shard = &mut self.shards[at];
-        for what in std::mem::take(&mut shard.written) {
-            shard.durable += 1;
-            match what {
-                Persist::Stage(append) => _ = shard.staged.insert(append.token(), append),
-                Persist::Entry(entry) => {
-                    if let Body::Assign(assigns) = &entry.body {
-                        for (token, first) in assigns.iter().flat_map(Assign::each) {
-                            let append = shard.staged.remove(&token).unwrap();
-                            for (i, record) in append.records().iter().enumerate() {
-                                shard.records.insert(first.plus(i as u32).unwrap(), record.clone());
-                            }
-                        }
-                    }
-                    shard.kept.push(entry);
-                }
-                Persist::Fence(incarnation) => shard.fence = Some(incarnation),
-                Persist::Copy { .. } | Persist::Repair { .. } | Persist::Truncate { .. } => {
-                    panic!("nobody has to catch up here")
-                }
-                Persist::Commit(upto) => shard.committed = upto,
-                Persist::Checkpoint { upto, state } => shard.checkpoint = Some((upto, state)),
-            }
-        }
-        let upto = shard.durable;
-        self.tell(at, Input::Durable { upto });
+        let member = &mut self.shards[at].member;
+        let mends =
+            |it: &Persist| matches!(it, Persist::Copy { .. } | Persist::Repair { .. } | Persist::Truncate { .. });
+        assert!(!member.written.iter().any(mends), "nobody has to catch up here");
+        let outputs = member.fence();
+        self.carry_out(at, outputs);
     }
 
     fn write(&mut self, at: usize, body: Body) {
@@ -308,7 +227,7 @@ impl World {
         }
         let commit = Lsn(self.shards[at].log.len() as u64);
         self.leaf(at, ToMember::Entries { entries: vec![], commit });
-        assert_eq!(self.shards[at].replica.commit(), commit);
+        assert_eq!(self.shards[at].member.replica.commit(), commit);
     }
 
     fn give(&mut self, at: usize, token: Option<Token>, records: Vec<Option<Record>>) {
@@ -324,11 +243,10 @@ impl World {
         let shard = &mut self.shards[at];
         shard.seq += 1;
         let (session, seq) = (shard.session, shard.seq);
-        let token = Token { shard: ShardId(at as u32), session, seq };
+        let token = Token { shard: SHARD, session, seq };
         let records: Vec<_> = (0..count).map(|i| Record::new(format!("{at}/{seq}/{i}")).unwrap()).collect();
         let append = Arc::new(Append::new(token, COLOR, None, records.clone()).unwrap());
-        let request =
-            AppendRequest { shard: token.shard, session, low: 1, members: vec![me(at)], appends: vec![append] };
+        let request = AppendRequest { shard: token.shard, session, low: 1, members: vec![ME], appends: vec![append] };
         self.tell(at, Input::Append { from: CLIENT, request: Arc::new(request) });
         self.fence(at);
         self.give(at, Some(token), records.into_iter().map(Some).collect());
@@ -354,9 +272,10 @@ impl World {
     }
 
     fn fetch(&mut self, at: usize) {
-        if let Some(fetch) = self.shards[at].fetches.pop_front() {
-            let input = self.shards[at].look(&fetch);
-            self.tell(at, input);
+        match self.shards[at].fetches.pop_front() {
+            Some(Read::Asked(fetch)) => self.tell(at, self.shards[at].member.look(&fetch)),
+            Some(Read::Found(input)) => self.tell(at, input),
+            None => {}
         }
     }
 
@@ -408,28 +327,10 @@ impl World {
     /// The member's process ends, and what is not durable is lost; another one follows a new leaf.
     fn restart(&mut self, at: usize) {
         let shard = &mut self.shards[at];
-        let upto = shard.checkpoint.as_ref().map_or(Lsn(0), |(lsn, _)| *lsn);
-        let entries = shard.kept.iter().filter(|entry| entry.lsn > upto).map(|entry| (**entry).clone()).collect();
-        let staged_of = |append: &Arc<Append>| {
-            let (token, color) = (append.token(), append.color());
-            Staged { token, color, records: append.count(), digest: append.digest() }
-        };
-        let staged = shard.staged.values().map(staged_of).collect();
-        let recovered = Recovered {
-            fence: shard.fence,
-            checkpoint: shard.checkpoint.clone(),
-            entries,
-            committed: shard.committed,
-            staged,
-            marks: Vec::new(),
-        };
-        let (replica, _) = Replica::restore(me(at), ShardId(at as u32), recovered).unwrap();
-        shard.replica = replica;
-        shard.written.clear();
-        shard.durable = 0;
+        shard.member = std::mem::replace(&mut shard.member, Bench::fresh()).restart();
         shard.fetches.clear();
         shard.tails.clear();
-        let lost = shard.log.split_off(shard.kept.len());
+        let lost = shard.log.split_off(shard.member.entries.len());
         self.take_over(at);
         for entry in lost {
             self.write(at, entry.body.clone());
@@ -462,7 +363,7 @@ impl World {
             let own = end.own.iter().flat_map(|range| (0..range.count).map(|i| range.first.plus(i).unwrap()));
             assert_eq!(own.collect::<Vec<_>>(), numbers);
         }
-        let members = vec![me(at)];
+        let members = vec![ME];
         self.write(at, Body::NewView(View { number: ViewNumber(1), members }));
     }
 
@@ -677,10 +578,6 @@ fn planted_mistakes_are_noticed() {
     }
 }
 
-fn n(epoch: u32, counter: u32) -> SeqNum {
-    SeqNum::new(Epoch(epoch), counter)
-}
-
 #[test]
 fn a_leaf_is_asked_once_to_follow_a_color_that_is_subscribed_to_or_appended_to() {
     let mut world = World::new(1, 0);
@@ -719,9 +616,9 @@ fn stable_waits_for_what_was_told_to_be_committed_before() {
     world.given.values_mut().for_each(|given| given.settled = true);
     world.leaf(0, ToMember::Entries { entries: vec![], commit });
     world.settle(0);
-    assert_eq!(world.shards[0].replica.stable(COLOR), SeqNum::MIN, "the entry is not durable here");
+    assert_eq!(world.shards[0].member.replica.stable(COLOR), SeqNum::MIN, "the entry is not durable here");
     world.commit(0);
-    assert_eq!(world.shards[0].replica.stable(COLOR), n(1, 1));
+    assert_eq!(world.shards[0].member.replica.stable(COLOR), n(1, 1));
 }
 
 #[test]
