@@ -1,4 +1,4 @@
-//! One rule of a member a test, as lists of what it does. The leaf and the store are played by hand.
+//! One rule of a member a test, as lists of what it does. The leader and the store are played by hand.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -32,7 +32,7 @@ const COLOR: Color = Color(1);
 const CLIENT: ConnId = ConnId(7);
 const SECOND: u64 = 1_000_000;
 
-fn leaf(epoch: u32) -> Incarnation {
+fn leader(epoch: u32) -> Incarnation {
     Incarnation { position: Position(0), epoch: Epoch(epoch), uuid: Uuid::from_u128(epoch.into()) }
 }
 
@@ -44,7 +44,7 @@ fn n(epoch: u32, counter: u32) -> SeqNum {
     SeqNum::new(Epoch(epoch), counter)
 }
 
-/// A member, its store, and the leaf that it follows.
+/// A member, its store, and the leader that it follows.
 struct Bench {
     replica: Replica,
     now: Time,
@@ -71,7 +71,7 @@ struct Bench {
 }
 
 impl Bench {
-    /// A fresh member without a leaf.
+    /// A fresh member without a leader.
     fn fresh() -> Self {
         Self::over(Recovered::default())
     }
@@ -107,7 +107,7 @@ impl Bench {
         }
     }
 
-    /// A member that follows the leaf of epoch 1, in a committed view, with a session opened by `CLIENT`.
+    /// A member that follows the leader of epoch 1, in a committed view, with a session opened by `CLIENT`.
     fn serving() -> (Self, SessionId) {
         let mut bench = Self::fresh();
         bench.seal(1);
@@ -235,13 +235,13 @@ impl Bench {
         all
     }
 
-    fn leaf(&mut self, message: ToMember) -> Vec<Output> {
-        self.step(Input::Leaf(LeaderEnvelope { leaf: leaf(self.epoch), message }))
+    fn leader(&mut self, message: ToMember) -> Vec<Output> {
+        self.step(Input::Leaf(LeaderEnvelope { leaf: leader(self.epoch), message }))
     }
 
     fn seal(&mut self, epoch: u32) -> SealReport {
         self.epoch = epoch;
-        assert_eq!(self.leaf(ToMember::Seal), []);
+        assert_eq!(self.leader(ToMember::Seal), []);
         let outputs = self.fence();
         let report = outputs.into_iter().find_map(|output| match output {
             Output::ToLeaf(LeaderEnvelope { message: ToLeaf::Sealed(report), .. }) => Some(*report),
@@ -250,19 +250,19 @@ impl Bench {
         report.expect("a sealed member reports")
     }
 
-    /// The leaf writes an entry; it is not persisted yet.
+    /// The leader writes an entry; it is not persisted yet.
     fn write(&mut self, body: Body) -> Vec<Output> {
         self.lsn += 1;
         let entry = Arc::new(Entry { lsn: Lsn(self.lsn), epoch: Epoch(self.epoch), body });
-        self.leaf(ToMember::Entries { entries: vec![entry], commit: Lsn(0) })
+        self.leader(ToMember::Entries { entries: vec![entry], commit: Lsn(0) })
     }
 
     fn commit_all(&mut self) -> Vec<Output> {
         let commit = Lsn(self.lsn);
-        self.leaf(ToMember::Entries { entries: vec![], commit })
+        self.leader(ToMember::Entries { entries: vec![], commit })
     }
 
-    /// The leaf writes an entry and commits it.
+    /// The leader writes an entry and commits it.
     fn commit(&mut self, body: Body) -> Vec<Output> {
         self.write(body);
         self.fence();
@@ -304,14 +304,14 @@ impl Bench {
         outputs
     }
 
-    /// The leaf's answer to the only tail question in `outputs`.
+    /// The leader's answer to the only tail question in `outputs`.
     fn tail(&mut self, outputs: &[Output], tail: SeqNum) -> Vec<Output> {
         let ask = outputs.iter().find_map(|output| match output {
             Output::ToLeaf(LeaderEnvelope { message: ToLeaf::TailAsk { ask, .. }, .. }) => Some(*ask),
             _ => None,
         });
         let ask = ask.unwrap_or_else(|| panic!("no tail question in {outputs:?}"));
-        let mut outputs = self.leaf(ToMember::Tail { ask, tail, after: Lsn(0) });
+        let mut outputs = self.leader(ToMember::Tail { ask, tail, after: Lsn(0) });
         outputs.extend(self.fetch());
         outputs
     }
@@ -361,8 +361,8 @@ fn answer(answer: Answer) -> Output {
     Output::Answer { to: CLIENT, answer }
 }
 
-fn to_leaf(epoch: u32, message: ToLeaf) -> Output {
-    Output::ToLeaf(LeaderEnvelope { leaf: leaf(epoch), message })
+fn to_leader(epoch: u32, message: ToLeaf) -> Output {
+    Output::ToLeaf(LeaderEnvelope { leaf: leader(epoch), message })
 }
 
 fn appended(session: SessionId, seq: u64, first: SeqNum, settled: bool) -> Output {
@@ -384,7 +384,7 @@ fn a_record_is_reported_once_it_is_durable() {
     let (mut bench, session) = Bench::serving();
     assert_eq!(bench.append(session, 1, "a"), []);
     let staged = staged_of(&make(session, 1, &["a"]));
-    assert_eq!(bench.fence(), [to_leaf(1, ToLeaf::Persisted(vec![staged]))]);
+    assert_eq!(bench.fence(), [to_leader(1, ToLeaf::Persisted(vec![staged]))]);
 }
 
 #[test]
@@ -394,7 +394,7 @@ fn a_number_is_told_once_its_entry_is_durable_and_shown_to_readers_once_it_is_co
     bench.fence();
     assert_eq!(bench.write(assign(session, 1, n(1, 0))), []);
     let lsn = Lsn(bench.lsn);
-    assert_eq!(bench.fence(), [to_leaf(1, ToLeaf::Acked(lsn)), appended(session, 1, n(1, 0), false)]);
+    assert_eq!(bench.fence(), [to_leader(1, ToLeaf::Acked(lsn)), appended(session, 1, n(1, 0), false)]);
     let asked = bench.read(n(1, 0));
     assert!(!asked.contains(&record(n(1, 0), "a")), "not settled");
     assert_eq!(bench.tail(&asked, n(1, 1)), [], "given, so the reader waits");
@@ -465,7 +465,7 @@ fn a_full_store_leaves_nothing_of_the_append() {
     assert_eq!(bench.fence(), [], "there is nothing to report");
     assert_eq!(bench.append(session, 1, "a"), []);
     let staged = staged_of(&make(session, 1, &["a"]));
-    assert_eq!(bench.fence(), [to_leaf(1, ToLeaf::Persisted(vec![staged]))]);
+    assert_eq!(bench.fence(), [to_leader(1, ToLeaf::Persisted(vec![staged]))]);
 }
 
 #[test]
@@ -485,34 +485,34 @@ fn staged_bytes_stay_below_the_share_of_a_small_store() {
 }
 
 #[test]
-fn an_old_leaf_changes_nothing() {
+fn an_old_leader_changes_nothing() {
     let (mut bench, session) = Bench::serving();
     bench.append(session, 1, "a");
     bench.fence();
     bench.seal(2);
     bench.epoch = 1;
     assert_eq!(bench.write(assign(session, 1, n(1, 0))), []);
-    assert_eq!(bench.leaf(ToMember::Confirm { round: 1 }), []);
+    assert_eq!(bench.leader(ToMember::Confirm { round: 1 }), []);
     // It is told that there is a newer one.
-    match bench.leaf(ToMember::Seal).as_slice() {
-        [Output::ToLeaf(LeaderEnvelope { leaf, message: ToLeaf::Sealed(report) })] => {
-            assert_eq!((leaf.epoch, report.last.0), (Epoch(1), Epoch(2)));
+    match bench.leader(ToMember::Seal).as_slice() {
+        [Output::ToLeaf(LeaderEnvelope { leaf: leader, message: ToLeaf::Sealed(report) })] => {
+            assert_eq!((leader.epoch, report.last.0), (Epoch(1), Epoch(2)));
         }
         other => panic!("{other:?}"),
     }
     assert!(bench.written.is_empty());
     bench.epoch = 2;
-    assert_eq!(bench.leaf(ToMember::Confirm { round: 1 }), [to_leaf(2, ToLeaf::Confirmed { round: 1 })]);
+    assert_eq!(bench.leader(ToMember::Confirm { round: 1 }), [to_leader(2, ToLeaf::Confirmed { round: 1 })]);
 }
 
 #[test]
-fn between_the_seal_and_its_fence_neither_leaf_is_heeded() {
+fn between_the_seal_and_its_fence_neither_leader_is_heeded() {
     let (mut bench, _) = Bench::serving();
     bench.epoch = 2;
-    bench.leaf(ToMember::Seal);
+    bench.leader(ToMember::Seal);
     for epoch in [1, 2] {
         bench.epoch = epoch;
-        assert_eq!(bench.leaf(ToMember::Confirm { round: 1 }), []);
+        assert_eq!(bench.leader(ToMember::Confirm { round: 1 }), []);
     }
 }
 
@@ -539,12 +539,12 @@ fn a_missing_record_is_pulled_from_a_member_that_has_it() {
     let token = Token { shard: SHARD, session, seq: 1 };
     let from = ReplicaId(1);
     let pull = Output::ToPeer { to: from, message: PeerMessage::Pull { token } };
-    assert_eq!(bench.leaf(ToMember::Complete { token, from }), [pull]);
+    assert_eq!(bench.leader(ToMember::Complete { token, from }), [pull]);
     let append = Arc::new(make(session, 1, &["a"]));
     bench.step(Input::Peer { from, message: PeerMessage::Pulled(Arc::clone(&append)) });
-    let report = to_leaf(1, ToLeaf::Persisted(vec![staged_of(&append)]));
+    let report = to_leader(1, ToLeaf::Persisted(vec![staged_of(&append)]));
     assert_eq!(bench.fence(), std::slice::from_ref(&report));
-    assert_eq!(bench.leaf(ToMember::Complete { token, from }), [report], "told again, it reports again");
+    assert_eq!(bench.leader(ToMember::Complete { token, from }), [report], "told again, it reports again");
     let outputs = bench.step(Input::Peer { from, message: PeerMessage::Pull { token } });
     assert_eq!(outputs, [Output::FetchStaged { token, to: from }]);
     let unknown = Token { seq: 2, ..token };
@@ -560,7 +560,7 @@ fn a_nonce_names_one_session_which_is_told_once_committed() {
     bench.commit(Body::NewView(view(1)));
     let nonce = Uuid::from_u128(5);
     let open = Request::OpenSession { id: 1, shard: SHARD, nonce };
-    assert_eq!(bench.ask(open.clone()), [to_leaf(1, ToLeaf::OpenSession { nonce })]);
+    assert_eq!(bench.ask(open.clone()), [to_leader(1, ToLeaf::OpenSession { nonce })]);
     bench.write(Body::OpenSession { nonce });
     bench.fence();
     let session = SessionId { epoch: Epoch(1), lsn: Lsn(bench.lsn) };
@@ -577,7 +577,7 @@ fn a_client_may_close_a_session_that_is_open_here() {
     let close = |shard, session| Request::CloseSession { shard, session };
     assert_eq!(bench.ask(close(ShardId(9), session)), []);
     assert_eq!(bench.ask(close(SHARD, SessionId { lsn: Lsn(99), ..session })), []);
-    assert_eq!(bench.ask(close(SHARD, session)), [to_leaf(1, ToLeaf::CloseSession { session })]);
+    assert_eq!(bench.ask(close(SHARD, session)), [to_leader(1, ToLeaf::CloseSession { session })]);
     bench.commit(Body::CloseSession(session));
     assert_eq!(bench.ask(close(SHARD, session)), []);
 }
@@ -647,12 +647,12 @@ fn a_previous_record_is_looked_for_below_the_tail() {
 }
 
 #[test]
-fn a_trim_is_written_by_the_leaf_and_takes_effect_when_committed() {
+fn a_trim_is_written_by_the_leader_and_takes_effect_when_committed() {
     let (mut bench, session) = Bench::serving();
     bench.settle(session, 1, "a", n(1, 0));
     bench.settle(session, 2, "b", n(1, 1));
     let trim = Request::Trim { id: 9, color: COLOR, upto: n(1, 0) };
-    assert_eq!(bench.ask(trim.clone()), [to_leaf(1, ToLeaf::Trim { color: COLOR, upto: n(1, 0) })]);
+    assert_eq!(bench.ask(trim.clone()), [to_leader(1, ToLeaf::Trim { color: COLOR, upto: n(1, 0) })]);
     assert_eq!(bench.read(n(1, 0)), [record(n(1, 0), "a")]);
     let done = answer(Answer::TrimDone { id: 9, point: n(1, 0) });
     let outputs = bench.commit(Body::Trim { color: COLOR, upto: n(1, 0) });
@@ -721,18 +721,18 @@ fn a_client_that_is_gone_is_forgotten() {
     assert_eq!(bench.replica.next_deadline(), None);
     bench.fence();
     bench.write(assign(session, 1, n(1, 0)));
-    let acked = to_leaf(1, ToLeaf::Acked(Lsn(bench.lsn)));
+    let acked = to_leader(1, ToLeaf::Acked(Lsn(bench.lsn)));
     assert_eq!(bench.fence(), [acked], "its append goes on, with nobody to tell");
     assert_eq!(bench.commit_all(), []);
 }
 
 #[test]
-fn questions_are_asked_again_of_a_new_leaf() {
+fn questions_are_asked_again_of_a_new_leader() {
     let (mut bench, _) = Bench::serving();
     let asked = bench.read(n(1, 0));
     assert!(matches!(asked[..], [Output::ToLeaf(LeaderEnvelope { message: ToLeaf::TailAsk { .. }, .. })]));
     bench.epoch = 2;
-    bench.leaf(ToMember::Seal);
+    bench.leader(ToMember::Seal);
     let outputs = bench.fence();
     let again = bench.tail(&outputs, n(2, 0));
     assert_eq!(again, [answer(Answer::Hole { id: 9 })], "epoch 1 gave no number");
@@ -783,9 +783,9 @@ fn how_far_the_log_is_committed_is_written_before_anything_is_given_up() {
     bench.write(trim);
     bench.fence();
     let mut outputs = Vec::new();
-    let (leaf, commit) = (leaf(1), Lsn(bench.lsn));
+    let (leader, commit) = (leader(1), Lsn(bench.lsn));
     let message = ToMember::Entries { entries: vec![], commit };
-    bench.replica.handle(bench.now, Input::Leaf(LeaderEnvelope { leaf, message }), &mut outputs);
+    bench.replica.handle(bench.now, Input::Leaf(LeaderEnvelope { leaf: leader, message }), &mut outputs);
     assert_eq!(outputs, [Output::Persist(Persist::Commit(commit)), trimmed.clone()]);
 
     bench.committed = commit;

@@ -196,9 +196,9 @@ impl Walk {
                 Input::Fetched { fetch, result }
             }
             Output::ToPeer { to, message } => Input::Peer { from: to, message: self.reply(message)? },
-            Output::ToLeaf(LeaderEnvelope { leaf, message: ToLeaf::TailAsk { ask, color } }) => {
+            Output::ToLeaf(LeaderEnvelope { leaf: leader, message: ToLeaf::TailAsk { ask, color } }) => {
                 let message = ToMember::Tail { ask, tail: self.number(color), after: Lsn(self.lsn) };
-                Input::Leaf(LeaderEnvelope { leaf, message })
+                Input::Leaf(LeaderEnvelope { leaf: leader, message })
             }
             _ => return None,
         })
@@ -230,7 +230,7 @@ impl Walk {
         Some(match self.below(100) {
             0..=19 => {
                 let message = self.of_leader();
-                Input::Leaf(LeaderEnvelope { leaf: leaf(self.epoch - u32::from(self.one_in(200))), message })
+                Input::Leaf(LeaderEnvelope { leaf: leader(self.epoch - u32::from(self.one_in(200))), message })
             }
             20..=34 => Input::Durable { upto: (self.writes + 1).saturating_sub(self.below(3)) },
             35..=42 => {
@@ -286,7 +286,7 @@ fn walk(seeds: u64, mut look: impl FnMut(&Replica, Vec<Output>)) {
         let (replica, _) = Replica::restore(ME, SHARD, Recovered::default()).unwrap();
         let (now, next, session, seqs, open) = Default::default();
         let mut walk = Walk { replica, seed, now, epoch: 1, writes: 0, lsn: 0, next, session, seqs, snapshots, open };
-        walk.step(Input::Leaf(LeaderEnvelope { leaf: leaf(1), message: ToMember::Seal }));
+        walk.step(Input::Leaf(LeaderEnvelope { leaf: leader(1), message: ToMember::Seal }));
         walk.step(Input::Durable { upto: 1 });
         for _ in 0..1000 {
             if let Some(input) = walk.input() {

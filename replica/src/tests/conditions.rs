@@ -179,7 +179,7 @@ fn what_is_taken_back_is_looked_at_anew_when_it_is_numbered_again() {
     member.seal(2);
     member.commit(Body::NewView(view(2)));
     learner.seal(2);
-    let told = learner.leaf(ToMember::Learn { from: OTHER, behind: Lsn(member.lsn) });
+    let told = learner.leader(ToMember::Learn { from: OTHER, behind: Lsn(member.lsn) });
     copy(&mut learner, &mut member, told);
     learner.fence();
     learner.lsn = member.lsn;
@@ -199,7 +199,7 @@ fn a_learner_knows_the_last_numbers_of_tags_and_what_came_of_appends() {
     member.commit_all();
     let mut learner = Bench::fresh();
     learner.seal(1);
-    let told = learner.leaf(ToMember::Learn { from: OTHER, behind: Lsn(member.lsn) });
+    let told = learner.leader(ToMember::Learn { from: OTHER, behind: Lsn(member.lsn) });
     copy(&mut learner, &mut member, told);
     learner.fence();
     learner.fence();

@@ -55,17 +55,17 @@ fn a_fresh_replica_copies_what_is_settled_and_serves_once_it_is_in_the_view() {
 
     let mut learner = Bench::fresh();
     learner.seal(1);
-    let said = learner.leaf(ToMember::Learn { from: OTHER, behind: upto });
+    let said = learner.leader(ToMember::Learn { from: OTHER, behind: upto });
     // Clients that append meanwhile are to come again.
     let (token, why) = (Token { shard: SHARD, session, seq: 9 }, AppendRefusal::NotReady);
     assert_eq!(learner.append(session, 9, "x"), [answer(Answer::AppendRefused { token, member: ME, why })]);
     let rest = copy(&mut learner, &mut member, said);
-    assert!(rest.iter().all(|output| *output == to_leaf(1, ToLeaf::Learning)), "{rest:?}");
+    assert!(rest.iter().all(|output| *output == to_leader(1, ToLeaf::Learning)), "{rest:?}");
     learner.fence();
     let told = learner.fence();
-    assert!(told.contains(&to_leaf(1, ToLeaf::Learned { upto })), "{told:?}");
+    assert!(told.contains(&to_leader(1, ToLeaf::Learned { upto })), "{told:?}");
     assert_eq!((learner.records.len(), &learner.records), (5, &member.records));
-    // It may be the only one that has everything when the next leaf has somebody copy.
+    // It may be the only one that has everything when the next leader has somebody copy.
     let ask = PeerMessage::CopyFrom { copy: 1, behind: upto, runs: vec![] };
     let taught = learner.step(peer(ask));
     assert!(matches!(&taught[..], [Output::ToPeer { message: PeerMessage::CopyState { .. }, .. }]), "{taught:?}");
@@ -128,14 +128,14 @@ fn what_differs_is_taken_back_and_staged_again() {
 
     let report = learner.seal(2);
     assert_eq!(report.last, (Epoch(1), same.next()));
-    let said = learner.leaf(ToMember::Learn { from: OTHER, behind: Lsn(member.lsn) });
+    let said = learner.leader(ToMember::Learn { from: OTHER, behind: Lsn(member.lsn) });
     copy(&mut learner, &mut member, said);
     let truncated = learner.written.iter().any(|what| matches!(what, Persist::Truncate { upto, .. } if *upto == same));
     assert!(truncated, "{:?}", learner.written);
     learner.fence();
     let told = learner.fence();
     let upto = Lsn(member.lsn);
-    assert!(told.contains(&to_leaf(2, ToLeaf::Learned { upto })), "{told:?}");
+    assert!(told.contains(&to_leader(2, ToLeaf::Learned { upto })), "{told:?}");
     assert_eq!(learner.records, member.records);
 
     // After a crash it is as far. What it had staged was passed over by a later append of its session.
@@ -155,7 +155,7 @@ fn only_what_is_missing_is_copied_and_what_was_trimmed_is_not() {
         learner.settle(session, u64::from(counter) + 1, &format!("p{counter}"), n(1, counter));
     }
     member.commit(Body::Trim { color: COLOR, upto: n(1, 3) });
-    let said = learner.leaf(ToMember::Learn { from: OTHER, behind: Lsn(member.lsn) });
+    let said = learner.leader(ToMember::Learn { from: OTHER, behind: Lsn(member.lsn) });
     let rest = copy(&mut learner, &mut member, said);
     let copies: Vec<_> = learner
         .written
@@ -176,7 +176,7 @@ fn a_log_of_another_history_is_not_followed() {
     let mut learner = Bench::fresh();
     learner.seal(7);
     learner.commit(Body::NewView(view(1)));
-    let said = learner.leaf(ToMember::Learn { from: OTHER, behind: Lsn(member.lsn) });
+    let said = learner.leader(ToMember::Learn { from: OTHER, behind: Lsn(member.lsn) });
     let rest = copy(&mut learner, &mut member, said);
     let stopped = |output: &Output| matches!(output, Output::Stopped(why) if why.contains("not of this history"));
     assert!(rest.iter().any(stopped), "{rest:?}");
@@ -214,7 +214,7 @@ fn an_entry_waits_for_the_records_that_it_numbers() {
     assert_eq!(bench.written.len(), 1, "the store may refuse them yet");
     bench.fence();
     let told = bench.fence();
-    assert!(told.contains(&to_leaf(1, ToLeaf::Acked(Lsn(bench.lsn)))), "{told:?}");
+    assert!(told.contains(&to_leader(1, ToLeaf::Acked(Lsn(bench.lsn)))), "{told:?}");
     assert!(matches!(bench.entries.last().map(|entry| &entry.body), Some(Body::CloseSession(_))));
     assert_eq!(bench.replica.next_deadline(), None);
 }
@@ -239,7 +239,7 @@ fn an_entry_is_not_taken_where_the_store_refuses_its_records() {
     bench.step(peer(PeerMessage::Pulled(append)));
     bench.fence();
     let told = bench.fence();
-    assert!(told.contains(&to_leaf(1, ToLeaf::Acked(Lsn(bench.lsn)))), "{told:?}");
+    assert!(told.contains(&to_leader(1, ToLeaf::Acked(Lsn(bench.lsn)))), "{told:?}");
 }
 
 #[test]
@@ -275,7 +275,7 @@ fn a_new_view_says_again_what_is_settled() {
     let run = Assign::one(Token { shard: SHARD, session, seq: 1 }, COLOR, n(1, 0), 1);
     let settled = Appended { members: vec![ME], view: view(2), settled: true, runs: vec![run], voids: vec![] };
     assert_eq!(bench.commit(Body::NewView(view(2))), [answer(Answer::Appended(settled))]);
-    assert_eq!(bench.commit(Body::NewView(view(2))), [], "the same view under another leaf");
+    assert_eq!(bench.commit(Body::NewView(view(2))), [], "the same view under another leader");
 }
 
 #[test]
@@ -285,13 +285,13 @@ fn a_report_that_is_asked_for_again_counts_only_what_is_durable() {
     bench.fence();
     let durable = Lsn(bench.lsn);
     bench.write(assign(session, 1, n(1, 0)));
-    let told = bench.leaf(ToMember::Seal);
+    let told = bench.leader(ToMember::Seal);
     let [Output::ToLeaf(LeaderEnvelope { message: ToLeaf::Sealed(report), .. })] = &told[..] else {
         panic!("{told:?}")
     };
     assert_eq!((report.last, &report.entries[..]), ((Epoch(1), durable), &[][..]));
-    assert!(bench.fence().contains(&to_leaf(1, ToLeaf::Acked(durable.next()))));
-    let told = bench.leaf(ToMember::Seal);
+    assert!(bench.fence().contains(&to_leader(1, ToLeaf::Acked(durable.next()))));
+    let told = bench.leader(ToMember::Seal);
     let [Output::ToLeaf(LeaderEnvelope { message: ToLeaf::Sealed(report), .. })] = &told[..] else {
         panic!("{told:?}")
     };
@@ -305,7 +305,7 @@ fn what_the_store_had_no_room_for_is_asked_for_again_after_a_moment() {
     let upto = Lsn(member.lsn);
     let mut learner = Bench::fresh();
     learner.seal(1);
-    let said = learner.leaf(ToMember::Learn { from: OTHER, behind: upto });
+    let said = learner.leader(ToMember::Learn { from: OTHER, behind: upto });
     copy(&mut learner, &mut member, said);
     for what in &mut learner.written {
         if let Persist::Copy { records, .. } = what {
@@ -314,14 +314,14 @@ fn what_the_store_had_no_room_for_is_asked_for_again_after_a_moment() {
     }
     learner.step(Input::CopyRefused);
     let told = [learner.fence(), learner.fence()].concat();
-    assert!(!told.contains(&to_leaf(1, ToLeaf::Learned { upto })) && learner.checkpoint.is_none(), "{told:?}");
+    assert!(!told.contains(&to_leader(1, ToLeaf::Learned { upto })) && learner.checkpoint.is_none(), "{told:?}");
 
     assert_eq!(learner.step(Input::Tick), []);
     learner.now = learner.replica.next_deadline().unwrap();
     let said = learner.step(Input::Tick);
     copy(&mut learner, &mut member, said);
     let told = [learner.fence(), learner.fence()].concat();
-    assert!(told.contains(&to_leaf(1, ToLeaf::Learned { upto })), "{told:?}");
+    assert!(told.contains(&to_leader(1, ToLeaf::Learned { upto })), "{told:?}");
     assert_eq!(learner.records, member.records);
 }
 
@@ -333,8 +333,8 @@ fn what_an_earlier_copy_left_here_is_not_written_again() {
     learner.seal(1);
     let mut copies = Vec::new();
     for epoch in [2, 3] {
-        // The records are there, and what says so is not: another leaf had it begin again.
-        let said = learner.leaf(ToMember::Learn { from: OTHER, behind: Lsn(member.lsn) });
+        // The records are there, and what says so is not: another leader had it begin again.
+        let said = learner.leader(ToMember::Learn { from: OTHER, behind: Lsn(member.lsn) });
         copy(&mut learner, &mut member, said);
         copies.push(learner.written.iter().filter(|what| matches!(what, Persist::Copy { .. })).count());
         learner.written.retain(|what| !matches!(what, Persist::Checkpoint { .. }));
@@ -357,7 +357,7 @@ fn a_learner_without_room_for_its_state_stops() {
     let mut learner = Bench::fresh();
     learner.seal(1);
     assert_eq!(learner.step(Input::CheckpointRefused), [], "any other is tried again");
-    let said = learner.leaf(ToMember::Learn { from: OTHER, behind: upto });
+    let said = learner.leader(ToMember::Learn { from: OTHER, behind: upto });
     copy(&mut learner, &mut member, said);
     learner.fence();
     let told = learner.step(Input::CheckpointRefused);
@@ -371,7 +371,7 @@ fn a_checkpoint_of_before_is_not_taken_for_the_copied_one() {
     member.commit(Body::CloseSession(session));
     let upto = Lsn(member.lsn);
     learner.step(Input::CheckpointWanted);
-    let said = learner.leaf(ToMember::Learn { from: OTHER, behind: upto });
+    let said = learner.leader(ToMember::Learn { from: OTHER, behind: upto });
     copy(&mut learner, &mut member, said);
     assert_eq!(learner.written.len(), 2);
     // The first of them alone.
@@ -379,7 +379,7 @@ fn a_checkpoint_of_before_is_not_taken_for_the_copied_one() {
     let first = learner.durable;
     learner.written.remove(0);
     assert_eq!(learner.step(Input::Durable { upto: first }), []);
-    assert_eq!(learner.fence(), [to_leaf(1, ToLeaf::Learned { upto })]);
+    assert_eq!(learner.fence(), [to_leader(1, ToLeaf::Learned { upto })]);
 }
 
 #[test]
@@ -394,11 +394,11 @@ fn what_is_taken_back_after_a_restart_is_dropped_as_its_digest_is_not_known() {
     member.seal(2);
     member.commit(Body::NewView(view(2)));
     learner.seal(2);
-    let said = learner.leaf(ToMember::Learn { from: OTHER, behind: Lsn(member.lsn) });
+    let said = learner.leader(ToMember::Learn { from: OTHER, behind: Lsn(member.lsn) });
     let rest = copy(&mut learner, &mut member, said);
     let token = Token { shard: SHARD, session, seq: 1 };
     assert!(rest.contains(&Output::DropStaged(vec![token])), "{rest:?}");
-    assert_eq!(learner.fence(), [to_leaf(2, ToLeaf::Learned { upto: Lsn(member.lsn) })]);
+    assert_eq!(learner.fence(), [to_leader(2, ToLeaf::Learned { upto: Lsn(member.lsn) })]);
 }
 
 #[test]
@@ -419,7 +419,7 @@ fn what_is_taken_back_before_it_is_durable_is_not_acknowledged() {
     let (mut member, session) = Bench::serving();
     let (mut learner, _) = Bench::serving();
     member.commit(Body::NewView(view(2)));
-    let said = learner.leaf(ToMember::Learn { from: OTHER, behind: Lsn(member.lsn) });
+    let said = learner.leader(ToMember::Learn { from: OTHER, behind: Lsn(member.lsn) });
     // It crossed with an entry that is not durable, and not the member's.
     learner.write(Body::CloseSession(session));
     learner.write(Body::CloseSession(session));
@@ -434,7 +434,7 @@ fn what_is_settled_on_all_shards_waits_for_the_entries_that_it_counts_on() {
     let wide = Color::new(Position(0), true, 1).unwrap();
     let (mut bench, session) = Bench::serving();
     let commit = Lsn(bench.lsn + 1);
-    bench.leaf(ToMember::Stable { upto: vec![(wide, n(1, 9))], commit });
+    bench.leader(ToMember::Stable { upto: vec![(wide, n(1, 9))], commit });
     assert_eq!(bench.replica.stable(wide), SeqNum::MIN);
     bench.commit(Body::CloseSession(session));
     assert_eq!(bench.replica.stable(wide), n(1, 9));
@@ -450,7 +450,7 @@ fn what_was_staged_in_a_session_that_is_taken_back_is_dropped() {
     let append = make(session, 1, &["a"]);
     learner.append(session, 1, "a");
     learner.fence();
-    let said = learner.leaf(ToMember::Learn { from: OTHER, behind: Lsn(member.lsn) });
+    let said = learner.leader(ToMember::Learn { from: OTHER, behind: Lsn(member.lsn) });
     let rest = copy(&mut learner, &mut member, said);
     assert!(rest.contains(&Output::DropStaged(vec![append.token()])), "{rest:?}");
 }
@@ -464,7 +464,7 @@ fn a_view_of_the_past_lets_nobody_in() {
     learner.fence();
     member.commit(Body::NewView(view(2)));
     member.commit(Body::CloseSession(session));
-    let said = learner.leaf(ToMember::Learn { from: OTHER, behind: Lsn(member.lsn) });
+    let said = learner.leader(ToMember::Learn { from: OTHER, behind: Lsn(member.lsn) });
     copy(&mut learner, &mut member, said);
     learner.fence();
     let not_ready = learner.read(n(1, 0));
@@ -513,13 +513,13 @@ fn one_that_learns_that_it_was_dropped_turns_away_who_waits() {
 }
 
 #[test]
-fn one_that_copied_what_a_newer_leaf_wrote_passes_by_what_the_old_one_says() {
+fn one_that_copied_what_a_newer_leader_wrote_passes_by_what_the_old_one_says() {
     let (mut member, session) = Bench::serving();
     member.seal(2);
     member.commit(Body::NewView(view(2)));
     let mut learner = Bench::fresh();
     learner.seal(1);
-    let said = learner.leaf(ToMember::Learn { from: OTHER, behind: Lsn(0) });
+    let said = learner.leader(ToMember::Learn { from: OTHER, behind: Lsn(0) });
     copy(&mut learner, &mut member, said);
     learner.fence();
     learner.fence();
@@ -535,15 +535,15 @@ fn what_is_taken_back_is_reported_once_it_is_durable() {
     member.commit(Body::NewView(view(2)));
     learner.append(session, 1, "mine");
     learner.write(assign(session, 1, n(1, 0)));
-    let said = learner.leaf(ToMember::Learn { from: OTHER, behind: Lsn(member.lsn) });
+    let said = learner.leader(ToMember::Learn { from: OTHER, behind: Lsn(member.lsn) });
     copy(&mut learner, &mut member, said);
-    let told = learner.leaf(ToMember::Seal);
+    let told = learner.leader(ToMember::Seal);
     let [Output::ToLeaf(LeaderEnvelope { message: ToLeaf::Sealed(report), .. })] = &told[..] else {
         panic!("{told:?}")
     };
     assert_eq!(report.staged, []);
     let mine = staged_of(&make(session, 1, &["mine"]));
-    assert!(learner.fence().contains(&to_leaf(1, ToLeaf::Persisted(vec![mine]))));
+    assert!(learner.fence().contains(&to_leader(1, ToLeaf::Persisted(vec![mine]))));
 }
 
 #[test]
@@ -551,7 +551,7 @@ fn a_session_that_is_closed_before_it_is_told_is_not_waited_for() {
     let (mut bench, _) = Bench::serving();
     let nonce = Uuid::from_u128(5);
     let ask = Request::OpenSession { id: 4, shard: SHARD, nonce };
-    let asked = to_leaf(1, ToLeaf::OpenSession { nonce });
+    let asked = to_leader(1, ToLeaf::OpenSession { nonce });
     assert_eq!(bench.ask(ask.clone()), std::slice::from_ref(&asked));
     bench.write(Body::OpenSession { nonce });
     let session = SessionId { epoch: Epoch(1), lsn: Lsn(bench.lsn) };

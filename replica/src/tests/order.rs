@@ -70,13 +70,13 @@ fn what_comes_behind_a_later_number_is_too_late() {
 }
 
 #[test]
-fn a_new_leaf_does_not_hear_of_what_was_passed_over() {
+fn a_new_leader_does_not_hear_of_what_was_passed_over() {
     let (mut bench, session) = Bench::serving();
     (1..=3).for_each(|seq| _ = bench.append(session, seq, "a"));
     bench.fence();
     bench.commit(assign(session, 2, n(1, 0)));
     bench.epoch = 2;
-    assert_eq!(bench.leaf(ToMember::Seal), []);
+    assert_eq!(bench.leader(ToMember::Seal), []);
     let outputs = bench.fence();
     let passed = Token { shard: SHARD, session, seq: 1 };
     assert_eq!(outputs.first(), Some(&Output::DropStaged(vec![passed])));
@@ -104,7 +104,7 @@ fn what_is_pulled_is_staged_in_its_order() {
     let (from, token) = (ReplicaId(1), |seq| Token { shard: SHARD, session, seq });
     let pulled = |seq| Input::Peer { from, message: PeerMessage::Pulled(blue(session, seq, "a")) };
     let pull = |seq| [Output::ToPeer { to: from, message: PeerMessage::Pull { token: token(seq) } }];
-    (1..=3).for_each(|seq| _ = bench.leaf(ToMember::Complete { token: token(seq), from }));
+    (1..=3).for_each(|seq| _ = bench.leader(ToMember::Complete { token: token(seq), from }));
     let written = bench.written.len();
     assert_eq!(bench.step(pulled(2)), pull(1), "the answer to the first was lost");
     assert_eq!(bench.written.len(), written);

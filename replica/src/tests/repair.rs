@@ -293,7 +293,7 @@ fn one_that_has_to_learn_gives_it_up() {
     let (mut bench, _) = three();
     bench.damaged.insert((COLOR, n(1, 1)));
     bench.read(n(1, 1));
-    let outputs = bench.leaf(ToMember::Learn { from: OTHER, behind: Lsn(1) });
+    let outputs = bench.leader(ToMember::Learn { from: OTHER, behind: Lsn(1) });
     let told = |output: &Output| {
         matches!(output, Output::Answer { answer: Answer::Failed { id: 9, why: Failure::NotReady(_) }, .. })
     };
@@ -323,7 +323,7 @@ fn wide() -> Bench {
 
 fn wide_stable(bench: &mut Bench, upto: u32) {
     let commit = Lsn(bench.lsn);
-    bench.leaf(ToMember::Stable { upto: vec![(WIDE, n(1, upto))], commit });
+    bench.leader(ToMember::Stable { upto: vec![(WIDE, n(1, upto))], commit });
 }
 
 fn wide_copied(copy: u64, counters: &[u32]) -> PeerMessage {
@@ -445,7 +445,7 @@ fn a_subscription_to_a_wide_color_goes_on_behind_what_was_repaired() {
 #[test]
 fn damage_of_a_wide_color_waits_until_it_is_known_how_far_that_is_settled() {
     let mut bench = wide();
-    // The leaf has not said yet how far it is settled: it is asked, and nothing is written.
+    // The leader has not said yet how far it is settled: it is asked, and nothing is written.
     let outputs = bench.step(found(&bench, blurred()));
     let follows = |output: &Output| {
         matches!(output, Output::ToLeaf(LeaderEnvelope { message: ToLeaf::TailAsk { color: WIDE, .. }, .. }))

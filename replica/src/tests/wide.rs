@@ -1,4 +1,4 @@
-//! Members of several shards of one wide color, under an owner and leaves that are played by hand, beside a model of the
+//! Members of several shards of one wide color, under an owner and leaders that are played by hand, beside a model of the
 //! whole log: whatever the members answer, and the client makes of it, is what the model says.
 
 use std::collections::VecDeque;
@@ -14,7 +14,7 @@ const SUBSCRIPTION: RequestId = 1;
 const TRIM: RequestId = 2;
 const LONG: u64 = 1_000_000_000;
 
-/// Numbers on their way to a leaf.
+/// Numbers on their way to a leader.
 #[derive(Clone, Copy)]
 struct Grant {
     first: SeqNum,
@@ -40,7 +40,7 @@ enum Read {
 /// Shards know nothing of each other, so all have the names of [`Bench`].
 struct Shard {
     member: Bench,
-    // Its leaf.
+    // Its leader.
     epoch: u32,
     log: Vec<Arc<Entry>>,
     queue: VecDeque<Grant>,
@@ -171,8 +171,8 @@ impl World {
         }
     }
 
-    fn leaf(&mut self, at: usize, message: ToMember) {
-        self.tell(at, Input::Leaf(LeaderEnvelope { leaf: leaf(self.shards[at].epoch), message }));
+    fn leader(&mut self, at: usize, message: ToMember) {
+        self.tell(at, Input::Leaf(LeaderEnvelope { leaf: leader(self.shards[at].epoch), message }));
     }
 
     /// Makes what a member wrote durable.
@@ -190,10 +190,10 @@ impl World {
         let entry = Entry { lsn: Lsn(shard.log.len() as u64 + 1), epoch: Epoch(shard.epoch), body };
         let entry = Arc::new(entry);
         shard.log.push(Arc::clone(&entry));
-        self.leaf(at, ToMember::Entries { entries: vec![entry], commit: Lsn(0) });
+        self.leader(at, ToMember::Entries { entries: vec![entry], commit: Lsn(0) });
     }
 
-    /// The leaf writes what it was granted, or asked to trim.
+    /// The leader writes what it was granted, or asked to trim.
     fn write_one(&mut self, at: usize) {
         if let Some(upto) = self.shards[at].trims.pop() {
             return self.write(at, Body::Trim { color: COLOR, upto });
@@ -226,7 +226,7 @@ impl World {
             }
         }
         let commit = Lsn(self.shards[at].log.len() as u64);
-        self.leaf(at, ToMember::Entries { entries: vec![], commit });
+        self.leader(at, ToMember::Entries { entries: vec![], commit });
         assert_eq!(self.shards[at].member.replica.commit(), commit);
     }
 
@@ -254,7 +254,7 @@ impl World {
 
     fn settle(&mut self, at: usize) {
         let upto = self.stable();
-        self.leaf(at, ToMember::Stable { upto: vec![(COLOR, upto)], commit: Lsn(0) });
+        self.leader(at, ToMember::Stable { upto: vec![(COLOR, upto)], commit: Lsn(0) });
     }
 
     fn new_epoch(&mut self, skip: u32) {
@@ -267,7 +267,7 @@ impl World {
         let after = Lsn(self.shards[at].log.len() as u64);
         for ask in std::mem::take(&mut self.shards[at].tails) {
             let tail = self.tail;
-            self.leaf(at, ToMember::Tail { ask, tail, after });
+            self.leader(at, ToMember::Tail { ask, tail, after });
         }
     }
 
@@ -324,7 +324,7 @@ impl World {
         }
     }
 
-    /// The member's process ends, and what is not durable is lost; another one follows a new leaf.
+    /// The member's process ends, and what is not durable is lost; another one follows a new leader.
     fn restart(&mut self, at: usize) {
         let shard = &mut self.shards[at];
         shard.member = std::mem::replace(&mut shard.member, Bench::fresh()).restart();
@@ -338,10 +338,10 @@ impl World {
         self.subscribe(at);
     }
 
-    /// A new leaf seals the member, and goes on from what it reports.
+    /// A new leader seals the member, and goes on from what it reports.
     fn take_over(&mut self, at: usize) {
         self.shards[at].epoch += 1;
-        self.leaf(at, ToMember::Seal);
+        self.leader(at, ToMember::Seal);
         self.fence(at);
         let report = self.shards[at].report.take().expect("a sealed member reports");
         let shard = &mut self.shards[at];
@@ -579,13 +579,13 @@ fn planted_mistakes_are_noticed() {
 }
 
 #[test]
-fn a_leaf_is_asked_once_to_follow_a_color_that_is_subscribed_to_or_appended_to() {
+fn a_leader_is_asked_once_to_follow_a_color_that_is_subscribed_to_or_appended_to() {
     let mut world = World::new(1, 0);
     assert_eq!(std::mem::take(&mut world.shards[0].tails), [0]);
     world.append(0, 1);
     assert_eq!(world.shards[0].tails, [], "it was asked");
     world.take_over(0);
-    assert_eq!(std::mem::take(&mut world.shards[0].tails), [0], "the new leaf does not know");
+    assert_eq!(std::mem::take(&mut world.shards[0].tails), [0], "the new leader does not know");
     world.commit(0);
     world.settle(0);
     world.append(0, 1);
@@ -600,7 +600,7 @@ fn a_color_that_is_followed_is_reported_without_numbers_too() {
     world.write_one(1);
     world.commit(1);
     world.settle(0);
-    world.leaf(0, ToMember::Seal);
+    world.leader(0, ToMember::Seal);
     let report = world.shards[0].report.take().unwrap();
     let end = &report.colors[0];
     assert_eq!((end.color, end.end, end.closed, end.stable), (COLOR, SeqNum::MIN, false, n(1, 2)));
@@ -614,7 +614,7 @@ fn stable_waits_for_what_was_told_to_be_committed_before() {
     world.write_one(0);
     let commit = Lsn(world.shards[0].log.len() as u64);
     world.given.values_mut().for_each(|given| given.settled = true);
-    world.leaf(0, ToMember::Entries { entries: vec![], commit });
+    world.leader(0, ToMember::Entries { entries: vec![], commit });
     world.settle(0);
     assert_eq!(world.shards[0].member.replica.stable(COLOR), SeqNum::MIN, "the entry is not durable here");
     world.commit(0);

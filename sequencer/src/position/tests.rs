@@ -9,7 +9,7 @@ use super::*;
 const ME: Position = Position(3);
 const ABOVE: Position = Position(1);
 const BELOW: Position = Position(7);
-const LEAF: Child = Child::Shard(ShardId(4));
+const LEADER: Child = Child::Shard(ShardId(4));
 const CHILD: Child = Child::Position(BELOW);
 
 fn someone(position: Position, epoch: u32) -> Incarnation {
@@ -70,7 +70,7 @@ fn seal_down_again(by: Incarnation, nth: u32) -> Output {
     Output::Child { to: BELOW, message: PositionEnvelope { from: me(), to: None, message } }
 }
 
-fn to_leaf(message: FromParent) -> Output {
+fn to_leader(message: FromParent) -> Output {
     Output::Shard { to: ShardId(4), message }
 }
 
@@ -82,11 +82,11 @@ struct Rig(Sequencer);
 
 impl Rig {
     fn new() -> Self {
-        let mut sequencer = Sequencer::new(me(), false, &[CHILD, LEAF]).with_limit(128);
+        let mut sequencer = Sequencer::new(me(), false, &[CHILD, LEADER]).with_limit(128);
         let mut out = Vec::new();
         sequencer.start(&mut out);
         let here = Output::Parent(PositionEnvelope { from: me(), to: None, message: ToParent::RequestSeal });
-        assert_eq!(out, [seal_down(me()), to_leaf(FromParent::Seal { by: me(), nth: 0 }), here]);
+        assert_eq!(out, [seal_down(me()), to_leader(FromParent::Seal { by: me(), nth: 0 }), here]);
         Self(sequencer)
     }
 
@@ -94,7 +94,7 @@ impl Rig {
     fn serving() -> Self {
         let mut rig = Self::new();
         assert_eq!(rig.child(sealed(me(), &[])), []);
-        assert_eq!(rig.leaf(sealed(me(), &[])), [Output::Serving]);
+        assert_eq!(rig.leader(sealed(me(), &[])), [Output::Serving]);
         rig
     }
 
@@ -108,7 +108,7 @@ impl Rig {
     fn attach(&mut self, parent: Incarnation) -> Vec<Output> {
         self.seal(parent, parent);
         self.child(sealed(parent, &[]));
-        self.leaf(sealed(parent, &[]))
+        self.leader(sealed(parent, &[]))
     }
 
     fn input(&mut self, input: Input) -> Vec<Output> {
@@ -117,7 +117,7 @@ impl Rig {
         out
     }
 
-    fn leaf(&mut self, message: ToParent) -> Vec<Output> {
+    fn leader(&mut self, message: ToParent) -> Vec<Output> {
         self.input(Input::Shard { from: ShardId(4), message })
     }
 
@@ -159,12 +159,12 @@ impl Rig {
 fn it_counts_when_all_below_have_reported_behind_what_they_know() {
     let own = color(ME, false);
     let mut rig = Rig::new();
-    rig.ignores(|rig| rig.leaf(order(1, own, 1)));
-    assert_eq!(rig.leaf(sealed(me(), &[ColorEnd::narrow(own, n(2, 9), false)])), []);
-    assert_eq!((rig.leaf(order(1, own, 2)), rig.0.serves()), (vec![], false), "held");
+    rig.ignores(|rig| rig.leader(order(1, own, 1)));
+    assert_eq!(rig.leader(sealed(me(), &[ColorEnd::narrow(own, n(2, 9), false)])), []);
+    assert_eq!((rig.leader(order(1, own, 2)), rig.0.serves()), (vec![], false), "held");
     assert_eq!(rig.0.status().awaited, [CHILD]);
     let granted = FromParent::Grant { batch: 1, color: own, first: n(5, 0), count: 2, ends: Some(n(2, 9)) };
-    assert_eq!(rig.child(sealed(me(), &[])), [Output::Serving, to_leaf(granted)]);
+    assert_eq!(rig.child(sealed(me(), &[])), [Output::Serving, to_leader(granted)]);
     rig.ignores(|rig| rig.child(sealed(me(), &[])));
 }
 
@@ -172,14 +172,14 @@ fn it_counts_when_all_below_have_reported_behind_what_they_know() {
 fn what_waits_together_goes_up_as_one_and_is_split_exactly() {
     let above = color(ABOVE, false);
     let mut rig = Rig::serving();
-    assert_eq!(rig.leaf(order(8, above, 3)), []);
+    assert_eq!(rig.leader(order(8, above, 3)), []);
     assert_eq!(rig.flush(), [], "no parent yet");
     rig.attach(parent());
     rig.child(order(2, above, 2));
     assert_eq!(rig.flush(), [up(parent(), order(1, above, 5))]);
     assert_eq!(rig.flush(), []);
     rig.ignores(|rig| rig.parent_as(parent(), grant(1, above, n(4, 10), 4)));
-    let split = [to_leaf(grant(8, above, n(4, 10), 3)), down(grant(2, above, n(4, 13), 2))];
+    let split = [to_leader(grant(8, above, n(4, 10), 3)), down(grant(2, above, n(4, 13), 2))];
     assert_eq!(rig.parent_as(parent(), grant(1, above, n(4, 10), 5)), split);
     rig.ignores(|rig| rig.parent_as(parent(), grant(1, above, n(4, 10), 5)));
 }
@@ -190,12 +190,14 @@ fn the_tails_of_own_colors_are_told_at_once_and_others_asked_for_together() {
     let mut rig = Rig::attached();
     let ask = |round, colors: &[Color]| ToParent::Tails { round, colors: colors.to_vec() };
     let tails = |round, tails: &[(Color, SeqNum, Option<SeqNum>)]| FromParent::Tails { round, tails: tails.to_vec() };
-    assert_eq!(rig.leaf(ask(3, &[own])), [to_leaf(tails(3, &[(own, n(5, 0), None)]))]);
-    assert_eq!(rig.leaf(ask(4, &[own, above])), []);
+    assert_eq!(rig.leader(ask(3, &[own])), [to_leader(tails(3, &[(own, n(5, 0), None)]))]);
+    assert_eq!(rig.leader(ask(4, &[own, above])), []);
     assert_eq!(rig.child(ask(9, &[above])), []);
     assert_eq!(rig.flush(), [up(parent(), ask(1, &[above]))]);
-    let answers =
-        [to_leaf(tails(4, &[(own, n(5, 0), None), (above, n(4, 7), None)])), down(tails(9, &[(above, n(4, 7), None)]))];
+    let answers = [
+        to_leader(tails(4, &[(own, n(5, 0), None), (above, n(4, 7), None)])),
+        down(tails(9, &[(above, n(4, 7), None)])),
+    ];
     assert_eq!(rig.parent_as(parent(), tails(1, &[(above, n(4, 7), None)])), answers);
 }
 
@@ -203,24 +205,24 @@ fn the_tails_of_own_colors_are_told_at_once_and_others_asked_for_together() {
 fn a_new_parent_is_told_what_all_below_know_and_asked_again() {
     let (own, above) = (color(ME, false), color(ABOVE, false));
     let mut rig = Rig::attached();
-    rig.leaf(order(8, above, 3));
+    rig.leader(order(8, above, 3));
     rig.flush();
-    rig.leaf(order(9, above, 1));
+    rig.leader(order(9, above, 1));
     rig.flush();
     let new = someone(ABOVE, 6);
-    assert_eq!(rig.seal(new, new), [seal_down(new), to_leaf(FromParent::Seal { by: new, nth: 0 })]);
+    assert_eq!(rig.seal(new, new), [seal_down(new), to_leader(FromParent::Seal { by: new, nth: 0 })]);
     rig.ignores(|rig| rig.seal(new, new));
     assert_eq!(rig.seal(parent(), parent()), [up(new, ToParent::RequestSeal)], "it is told who has replaced it");
     rig.ignores(|rig| rig.parent_as(parent(), grant(1, above, n(4, 0), 3)));
-    rig.leaf(order(10, above, 1));
+    rig.leader(order(10, above, 1));
     assert_eq!(rig.flush(), [], "nothing before the report");
     let (one, two) = (ColorEnd::narrow(above, n(4, 2), false), ColorEnd::narrow(above, n(4, 5), false));
     assert_eq!(rig.child(sealed(new, &[one])), []);
-    let told = rig.leaf(sealed(new, &[two.clone(), ColorEnd::narrow(own, n(2, 2), false)]));
+    let told = rig.leader(sealed(new, &[two.clone(), ColorEnd::narrow(own, n(2, 2), false)]));
     let again = [up(new, sealed(new, &[two])), up(new, order(1, above, 3)), up(new, order(2, above, 1))];
     assert_eq!(told, again, "colors of its own are its own affair");
     assert_eq!(rig.flush(), [up(new, order(3, above, 1))]);
-    assert_eq!(rig.parent_as(new, grant(1, above, n(6, 0), 3)), [to_leaf(grant(8, above, n(6, 0), 3))]);
+    assert_eq!(rig.parent_as(new, grant(1, above, n(6, 0), 3)), [to_leader(grant(8, above, n(6, 0), 3))]);
 }
 
 #[test]
@@ -229,12 +231,12 @@ fn a_seal_from_further_up_is_handed_down_and_the_parent_stays() {
     let mut rig = Rig::serving();
     rig.ignores(|rig| rig.seal(parent(), root));
     rig.attach(parent());
-    assert_eq!(rig.seal(parent(), root), [seal_down(root), to_leaf(FromParent::Seal { by: root, nth: 0 })]);
+    assert_eq!(rig.seal(parent(), root), [seal_down(root), to_leader(FromParent::Seal { by: root, nth: 0 })]);
     rig.ignores(|rig| rig.seal(parent(), root));
-    rig.leaf(order(8, color(ABOVE, false), 3));
+    rig.leader(order(8, color(ABOVE, false), 3));
     assert_eq!(rig.flush().len(), 1, "the parent has its report");
     rig.child(sealed(root, &[]));
-    assert_eq!(rig.leaf(sealed(root, &[])), [up(parent(), sealed(root, &[]))]);
+    assert_eq!(rig.leader(sealed(root, &[])), [up(parent(), sealed(root, &[]))]);
 }
 
 #[test]
@@ -263,17 +265,17 @@ fn a_new_child_is_sealed_anew_with_all_seals_in_their_order() {
 fn when_what_was_said_may_be_lost_the_parent_asks_again() {
     let above = color(ABOVE, false);
     let mut rig = Rig::attached();
-    rig.leaf(order(8, above, 3));
+    rig.leader(order(8, above, 3));
     rig.flush();
     let here = Output::Parent(PositionEnvelope { from: me(), to: None, message: ToParent::RequestSeal });
     assert_eq!(rig.input(Input::ParentReplaced), [here]);
-    rig.leaf(order(9, above, 1));
+    rig.leader(order(9, above, 1));
     assert_eq!(rig.flush(), [], "it would not count");
     rig.ignores(|rig| rig.seal(parent(), parent()));
     let again = |rig: &mut Rig, nth| {
         rig.seal_again(parent(), parent(), nth);
         rig.child(sealed(parent(), &[]));
-        rig.leaf(sealed(parent(), &[]))
+        rig.leader(sealed(parent(), &[]))
     };
     let told = |nth| [up(parent(), sealed_again(parent(), nth, &[])), up(parent(), order(1, above, 3))];
     assert_eq!(again(&mut rig, 1), told(1), "by the same one");
@@ -307,11 +309,11 @@ fn a_report_of_a_child_that_was_replaced_counts_for_nothing_of_the_new_ones() {
 fn a_parent_that_is_about_to_seal_again_has_one_answer() {
     let above = color(ABOVE, false);
     let mut rig = Rig::serving();
-    rig.leaf(order(8, above, 3));
+    rig.leader(order(8, above, 3));
     rig.seal(parent(), parent());
     rig.child(sealed(parent(), &[]));
     assert_eq!(rig.input(Input::ParentReplaced).len(), 1);
-    assert_eq!(rig.leaf(sealed(parent(), &[])), [], "it comes when the parent has heard");
+    assert_eq!(rig.leader(sealed(parent(), &[])), [], "it comes when the parent has heard");
     assert_eq!(rig.flush(), []);
     assert_eq!(rig.seal_again(parent(), parent(), 1), [up(parent(), sealed_again(parent(), 1, &[]))]);
     assert_eq!(rig.flush(), [up(parent(), order(1, above, 3))]);
@@ -322,13 +324,13 @@ fn what_a_replaced_child_waits_for_is_nobodys() {
     let above = color(ABOVE, true);
     let mut rig = Rig::attached();
     rig.child(order(1, above, 2));
-    rig.leaf(order(1, above, 3));
+    rig.leader(order(1, above, 3));
     rig.flush();
     rig.input(Input::ChildReplaced(BELOW));
     rig.child_as(someone(BELOW, 9), sealed(me(), &[]));
-    assert_eq!(rig.parent_as(parent(), grant(1, above, n(4, 0), 5)), [to_leaf(grant(1, above, n(4, 2), 3))]);
+    assert_eq!(rig.parent_as(parent(), grant(1, above, n(4, 0), 5)), [to_leader(grant(1, above, n(4, 2), 3))]);
     assert_eq!(rig.flush(), [up(parent(), ToParent::Settle(vec![(above, n(4, 2))]))], "lost, so it is not waited for");
-    rig.leaf(ToParent::Settle(vec![(above, n(4, 5))]));
+    rig.leader(ToParent::Settle(vec![(above, n(4, 5))]));
     assert_eq!(rig.flush(), [up(parent(), ToParent::Settle(vec![(above, n(4, 5))]))]);
 }
 
@@ -337,20 +339,20 @@ fn an_owner_tells_stable_to_those_that_follow() {
     let own = color(ME, true);
     let stable = |upto| FromParent::Stable(vec![(own, upto)]);
     let mut rig = Rig::serving();
-    rig.leaf(order(1, own, 2));
-    assert_eq!(rig.flush(), [to_leaf(stable(n(5, 0)))]);
+    rig.leader(order(1, own, 2));
+    assert_eq!(rig.flush(), [to_leader(stable(n(5, 0)))]);
     rig.child(order(1, own, 2));
     assert_eq!(rig.flush(), [down(stable(n(5, 0)))]);
     rig.child(ToParent::Settle(vec![(own, n(5, 4))]));
-    assert_eq!(rig.flush(), [], "the leaf has not settled");
-    rig.leaf(ToParent::Settle(vec![(own, n(5, 2))]));
-    assert_eq!(rig.flush(), [down(stable(n(5, 4))), to_leaf(stable(n(5, 4)))]);
+    assert_eq!(rig.flush(), [], "the leader has not settled");
+    rig.leader(ToParent::Settle(vec![(own, n(5, 2))]));
+    assert_eq!(rig.flush(), [down(stable(n(5, 4))), to_leader(stable(n(5, 4)))]);
     rig.child(order(2, own, 4));
     rig.input(Input::ChildReplaced(BELOW));
     let (new, kept) = (someone(BELOW, 9), Range { first: n(5, 5), count: 1 });
     rig.child_as(new, sealed_again(me(), 1, &[wide_end(own, &[kept])]));
     let message = PositionEnvelope { from: me(), to: Some(new), message: stable(n(5, 5)) };
-    let told = [Output::Child { to: BELOW, message }, to_leaf(stable(n(5, 5)))];
+    let told = [Output::Child { to: BELOW, message }, to_leader(stable(n(5, 5)))];
     assert_eq!(rig.flush(), told, "what it does not have is lost, what it has is waited for");
 }
 
@@ -368,9 +370,9 @@ fn stable_from_above_goes_to_those_that_follow_only() {
     let above = color(ABOVE, true);
     let stable = || FromParent::Stable(vec![(above, n(4, 6))]);
     let mut rig = Rig::attached();
-    rig.leaf(ToParent::Tails { round: 1, colors: vec![above] });
+    rig.leader(ToParent::Tails { round: 1, colors: vec![above] });
     rig.flush();
-    assert_eq!((rig.parent_as(parent(), stable()), rig.flush()), (vec![], vec![to_leaf(stable())]));
+    assert_eq!((rig.parent_as(parent(), stable()), rig.flush()), (vec![], vec![to_leader(stable())]));
     assert_eq!((rig.parent_as(parent(), stable()), rig.flush()), (vec![], vec![]), "once");
 }
 
@@ -380,33 +382,33 @@ fn stable_without_followers_is_kept_for_later_ones() {
     let mut rig = Rig::serving();
     rig.seal(parent(), parent());
     rig.child(sealed(parent(), &[]));
-    // A member asked its leaf meanwhile: the parent knows of it before this position does.
-    assert_eq!(rig.leaf(sealed(parent(), &[wide_end(above, &[])])).len(), 1);
+    // A member asked its leader meanwhile: the parent knows of it before this position does.
+    assert_eq!(rig.leader(sealed(parent(), &[wide_end(above, &[])])).len(), 1);
     let stable = || FromParent::Stable(vec![(above, n(4, 6))]);
     assert_eq!((rig.parent_as(parent(), stable()), rig.flush()), (vec![], vec![]));
-    rig.leaf(ToParent::Tails { round: 1, colors: vec![above] });
-    assert!(rig.flush().contains(&to_leaf(stable())));
+    rig.leader(ToParent::Tails { round: 1, colors: vec![above] });
+    assert!(rig.flush().contains(&to_leader(stable())));
 }
 
 #[test]
 fn a_full_epoch_is_told_once_and_shortly_before_its_end() {
     let own = color(ME, false);
     let mut rig = Rig::serving();
-    assert_eq!(rig.leaf(order(1, own, 126)).len(), 1);
-    assert_eq!(rig.leaf(order(2, own, 1)), [to_leaf(grant(2, own, n(5, 126), 1)), Output::EpochFull]);
-    assert_eq!(rig.leaf(order(3, own, 1)), [to_leaf(grant(3, own, n(5, 127), 1))]);
-    assert_eq!(rig.leaf(order(4, own, 1)), []);
+    assert_eq!(rig.leader(order(1, own, 126)).len(), 1);
+    assert_eq!(rig.leader(order(2, own, 1)), [to_leader(grant(2, own, n(5, 126), 1)), Output::EpochFull]);
+    assert_eq!(rig.leader(order(3, own, 1)), [to_leader(grant(3, own, n(5, 127), 1))]);
+    assert_eq!(rig.leader(order(4, own, 1)), []);
 }
 
 #[test]
 fn the_root_gives_no_numbers_of_a_color_without_an_owner() {
     let foreign = color(Position(6), false);
-    let mut rig = Rig(Sequencer::new(me(), true, &[LEAF]));
-    rig.leaf(sealed(me(), &[]));
-    rig.ignores(|rig| rig.leaf(order(1, foreign, 1)));
+    let mut rig = Rig(Sequencer::new(me(), true, &[LEADER]));
+    rig.leader(sealed(me(), &[]));
+    rig.ignores(|rig| rig.leader(order(1, foreign, 1)));
     rig.ignores(|rig| rig.seal(parent(), parent()));
     let tails = FromParent::Tails { round: 1, tails: vec![(foreign, SeqNum::MIN, None)] };
-    assert_eq!(rig.leaf(ToParent::Tails { round: 1, colors: vec![foreign] }), [to_leaf(tails)]);
+    assert_eq!(rig.leader(ToParent::Tails { round: 1, colors: vec![foreign] }), [to_leader(tails)]);
 }
 
 #[test]
@@ -434,14 +436,14 @@ fn a_position_that_is_not_above_what_came_before_claims_again() {
     let own = color(ME, false);
     for seen in [5, 6] {
         let mut rig = Rig::new();
-        assert_eq!(rig.leaf(sealed(me(), &[ColorEnd::narrow(own, n(seen, 9), false)])), []);
+        assert_eq!(rig.leader(sealed(me(), &[ColorEnd::narrow(own, n(seen, 9), false)])), []);
         assert_eq!(rig.child(sealed(me(), &[])), [Output::EpochFull]);
-        assert_eq!((rig.leaf(order(1, own, 2)), rig.0.serves()), (vec![], false), "numbers of {seen} were given");
+        assert_eq!((rig.leader(order(1, own, 2)), rig.0.serves()), (vec![], false), "numbers of {seen} were given");
     }
     // Readers were told that all is settled up to the epoch of another one, which gave no number.
     let told = ColorEnd { stable: n(5, 0), ..wide_end(color(ME, true), &[]) };
     let mut rig = Rig::new();
-    rig.leaf(sealed(me(), &[told]));
+    rig.leader(sealed(me(), &[told]));
     assert_eq!(rig.child(sealed(me(), &[])), [Output::EpochFull]);
     // A neighbour that knows a newer one says so, once is enough. It may know no more than the epoch.
     let newer = Incarnation { uuid: Uuid::from_u128(77), ..me() };
@@ -487,8 +489,8 @@ fn a_neighbour_that_was_replaced_is_told_by_whom() {
 fn an_owner_does_not_count_below_an_epoch_that_readers_of_a_color_without_numbers_were_told_of() {
     for (told, said) in [(4, Output::Serving), (6, Output::EpochFull)] {
         let end = ColorEnd { stable: n(told, 0), ..ColorEnd::narrow(color(ME, false), SeqNum::MIN, false) };
-        let mut rig = Rig(Sequencer::new(me(), true, &[LEAF]));
-        assert!(rig.leaf(sealed(me(), &[end])).contains(&said), "{told}");
+        let mut rig = Rig(Sequencer::new(me(), true, &[LEADER]));
+        assert!(rig.leader(sealed(me(), &[end])).contains(&said), "{told}");
     }
 }
 

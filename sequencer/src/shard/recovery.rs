@@ -350,7 +350,7 @@ mod tests {
     }
 
     #[test]
-    fn a_higher_leaf_epoch_is_longer_than_a_higher_lsn_claims() {
+    fn a_higher_leader_epoch_is_longer_than_a_higher_lsn_claims() {
         // Members that kept the rules never look like this: it must not be taken for a log that goes on.
         let mut odd = report(&[], vec![]);
         odd.last = (Epoch(1), Lsn(12));

@@ -1,4 +1,4 @@
-//! One test beside each rule of the leaf: inputs in, the list of outputs out.
+//! One test beside each rule of the leader: inputs in, the list of outputs out.
 
 use std::sync::Arc;
 
@@ -69,7 +69,7 @@ fn to_all(message: &ToMember) -> Vec<Output> {
     [A, B, C].map(|member| to(member, message.clone())).into()
 }
 
-/// What every member is sent when the leaf writes these bodies from `first` on.
+/// What every member is sent when the leader writes these bodies from `first` on.
 fn entries(first: u64, bodies: Vec<Body>, commit: u64) -> Vec<Output> {
     let entries = (first..).zip(bodies).map(|(lsn, body)| entry(lsn, 3, body)).collect();
     to_all(&ToMember::Entries { entries, commit: Lsn(commit) })
@@ -83,23 +83,23 @@ fn grant(batch: u64, color: Color, first: SeqNum, count: u32, ends: Option<SeqNu
     Input::Parent(FromParent::Grant { batch, color, first, count, ends })
 }
 
-/// What a leaf before this one was granted in epoch 2, and wrote nowhere.
+/// What a leader before this one was granted in epoch 2, and wrote nowhere.
 fn lost(counter: u32, count: u32) -> Body {
     Body::Hole { color: RED, first: n(2, counter), count }
 }
 
 struct Rig {
-    leaf: ShardLeader,
+    leader: ShardLeader,
     now: Time,
 }
 
 impl Rig {
     fn sealing() -> Self {
-        let mut leaf = ShardLeader::new(me(), ShardId(4), view());
+        let mut leader = ShardLeader::new(me(), ShardId(4), view());
         let mut out = Vec::new();
-        leaf.start(START, &mut out);
+        leader.start(START, &mut out);
         assert_eq!(out, to_all(&ToMember::Seal));
-        Self { leaf, now: START }
+        Self { leader, now: START }
     }
 
     /// Serves, with its `NewView` at 11 and nothing else in the log above 10.
@@ -122,7 +122,7 @@ impl Rig {
 
     fn input(&mut self, input: Input) -> Vec<Output> {
         let mut out = Vec::new();
-        self.leaf.handle(self.now, input, &mut out);
+        self.leader.handle(self.now, input, &mut out);
         out
     }
 
@@ -146,12 +146,12 @@ impl Rig {
 
     fn flush(&mut self) -> Vec<Output> {
         let mut out = Vec::new();
-        self.leaf.flush(&mut out);
+        self.leader.flush(&mut out);
         out
     }
 
     fn ignored(&self) -> u64 {
-        self.leaf.status().ignored
+        self.leader.status().ignored
     }
 }
 
@@ -164,13 +164,13 @@ fn recovery_completes_the_longest_log_before_anything_is_numbered() {
     assert_eq!(rig.say(A, sealed(report(&log[..1], &[staged(RED, 2, 1), staged(RED, 3, 1)]))), []);
     assert_eq!(rig.say(A, ToLeaf::Persisted(vec![staged(RED, 4, 1)])), [], "sealed members go on");
     assert_eq!(rig.say(B, sealed(report(&log, &[staged(RED, 3, 1)]))), []);
-    assert_eq!((rig.flush(), rig.leaf.status().phase), (vec![], LeaderPhase::Sealing));
+    assert_eq!((rig.flush(), rig.leader.status().phase), (vec![], LeaderPhase::Sealing));
 
     let lacks = |member, from: usize| to(member, ToMember::Entries { entries: log[from..].to_vec(), commit: Lsn(10) });
     assert_eq!(rig.say(C, sealed(report(&[], &[staged(RED, 3, 1)]))), [lacks(A, 1), lacks(C, 0)]);
     assert_eq!(rig.flush(), entries(13, vec![Body::NewView(view())], 10));
-    assert_eq!(rig.leaf.status().phase, LeaderPhase::Recovering);
-    assert_eq!(rig.leaf.status().pending, 2);
+    assert_eq!(rig.leader.status().phase, LeaderPhase::Recovering);
+    assert_eq!(rig.leader.status().pending, 2);
 
     // Complete tokens wait, and so do tails.
     rig.say(B, ToLeaf::Persisted(vec![staged(RED, 4, 1)]));
@@ -192,7 +192,7 @@ fn recovery_completes_the_longest_log_before_anything_is_numbered() {
 }
 
 #[test]
-fn a_leaf_that_cannot_lead_stops_and_says_why() {
+fn a_leader_that_cannot_lead_stops_and_says_why() {
     let mut rig = Rig::sealing();
     rig.say(A, ToLeaf::Sealed(Box::new(report(&[], &[]))));
     rig.say(B, ToLeaf::Sealed(Box::new(report(&[], &[]))));
@@ -200,8 +200,8 @@ fn a_leaf_that_cannot_lead_stops_and_says_why() {
     let ahead = SealReport { view: Some(later), ..report(&[], &[]) };
     let reason = StopReason::OldView { log: ViewNumber(9) };
     assert_eq!(rig.say(C, ToLeaf::Sealed(Box::new(ahead))), [Output::Stopped(reason)]);
-    assert_eq!((rig.ack_all(11), rig.flush(), rig.leaf.next_deadline()), (vec![], vec![], None));
-    assert_eq!(rig.leaf.status().phase, LeaderPhase::Stopped);
+    assert_eq!((rig.ack_all(11), rig.flush(), rig.leader.next_deadline()), (vec![], vec![], None));
+    assert_eq!(rig.leader.status().phase, LeaderPhase::Stopped);
 
     for members in [0, MAX_MEMBERS as u32 + 1] {
         let members: Vec<_> = (0..members).map(ReplicaId).collect();
@@ -216,10 +216,10 @@ fn a_leaf_that_cannot_lead_stops_and_says_why() {
 fn other_incarnations_and_strangers_change_nothing() {
     let mut rig = Rig::serving();
     let message = ToLeaf::Persisted(vec![staged(RED, 1, 1)]);
-    for leaf in [Incarnation { epoch: Epoch(2), ..me() }, Incarnation { uuid: Uuid::from_u128(4), ..me() }] {
+    for leader in [Incarnation { epoch: Epoch(2), ..me() }, Incarnation { uuid: Uuid::from_u128(4), ..me() }] {
         for from in [A, B, C] {
             assert_eq!(
-                rig.input(Input::Member { from, message: LeaderEnvelope { leaf, message: message.clone() } }),
+                rig.input(Input::Member { from, message: LeaderEnvelope { leaf: leader, message: message.clone() } }),
                 []
             );
         }
@@ -227,7 +227,7 @@ fn other_incarnations_and_strangers_change_nothing() {
     assert_eq!(rig.say(ReplicaId(99), message), []);
     let again = SealReport { last: (Epoch(3), Lsn(11)), ..report(&[], &[]) };
     assert_eq!(rig.say(A, ToLeaf::Sealed(Box::new(again))), [], "a second report");
-    assert_eq!((rig.flush(), rig.ignored(), rig.leaf.status().pending), (vec![], 7, 0));
+    assert_eq!((rig.flush(), rig.ignored(), rig.leader.status().pending), (vec![], 7, 0));
 }
 
 #[test]
@@ -260,9 +260,9 @@ fn grants_of_one_batch_share_an_entry_and_settle_when_all_have_it() {
     rig.say(A, ToLeaf::Acked(Lsn(12)));
     rig.say(B, ToLeaf::Acked(Lsn(12)));
     rig.say(C, ToLeaf::Persisted(vec![staged(RED, 1, 2)]));
-    assert_eq!((rig.flush(), rig.leaf.status().pending), (vec![], 4), "a repeated report changes nothing");
+    assert_eq!((rig.flush(), rig.leader.status().pending), (vec![], 4), "a repeated report changes nothing");
     rig.say(C, ToLeaf::Acked(Lsn(12)));
-    assert_eq!(rig.leaf.status().pending, 0);
+    assert_eq!(rig.leader.status().pending, 0);
     assert_eq!(rig.flush(), entries(13, vec![], 12));
     assert_eq!(rig.flush(), []);
 }
@@ -289,7 +289,7 @@ fn acknowledgements_out_of_turn_are_ignored() {
     rig.flush();
     rig.ack_all(13);
     rig.ack_all(10);
-    assert_eq!((rig.ignored(), rig.leaf.status().commit), (9, Lsn(11)));
+    assert_eq!((rig.ignored(), rig.leader.status().commit), (9, Lsn(11)));
 }
 
 #[test]
@@ -331,7 +331,7 @@ fn an_earlier_epochs_end_is_written_once_before_the_numbers() {
 }
 
 #[test]
-fn what_was_told_and_lost_with_a_leaf_is_holes_before_its_epoch_ends() {
+fn what_was_told_and_lost_with_a_leader_is_holes_before_its_epoch_ends() {
     let known = |end, closed| SealReport { colors: vec![ColorEnd::narrow(RED, end, closed)], ..report(&[], &[]) };
     let end = |end, next| Body::EpochEnd { color: RED, end, next: Epoch(next) };
     let cases = [
@@ -365,14 +365,14 @@ fn a_closed_sessions_numbers_become_holes() {
     rig.all_have(&[other(1)]);
     assert_eq!(rig.flush(), [order(1, RED, 7)]);
     rig.now = START.after(SESSION_IDLE_MICROS);
-    assert_eq!(rig.leaf.next_deadline(), Some(rig.now));
+    assert_eq!(rig.leader.next_deadline(), Some(rig.now));
     assert_eq!(rig.input(Input::Tick), []);
     assert_eq!(rig.flush(), entries(13, vec![Body::CloseSession(SESSION)], 11));
     rig.input(grant(1, RED, n(3, 0), 7, None));
     let hole = Body::Hole { color: RED, first: n(3, 0), count: 4 };
     let run = Body::Assign(vec![Assign::one(other(1).token, RED, n(3, 4), 3)]);
     assert_eq!(rig.flush(), entries(14, vec![hole, run], 11));
-    assert_eq!((rig.leaf.status().sessions, rig.leaf.status().pending), (1, 1));
+    assert_eq!((rig.leader.status().sessions, rig.leader.status().pending), (1, 1));
     // And no report of that session counts any more.
     rig.all_have(&[staged(RED, 3, 1)]);
     assert_eq!((rig.flush(), rig.ignored()), (vec![], 3));
@@ -393,7 +393,7 @@ fn a_session_is_closed_for_its_client_once_its_numbers_are_committed() {
     rig.say(A, close());
     rig.say(C, close());
     assert_eq!(rig.flush(), entries(13, vec![Body::CloseSession(SESSION)], 12), "once");
-    assert_eq!(rig.leaf.status().sessions, 0);
+    assert_eq!(rig.leader.status().sessions, 0);
     rig.all_have(&[staged(RED, 2, 1)]);
     assert_eq!((rig.flush(), rig.ignored()), (vec![], 3));
 }
@@ -404,11 +404,11 @@ fn the_longest_idle_session_makes_room_for_another() {
     for i in 2..=MAX_SESSIONS as u128 {
         rig.say(A, ToLeaf::OpenSession { nonce: Uuid::from_u128(i) });
         rig.flush();
-        let last = rig.leaf.status().last.0;
+        let last = rig.leader.status().last.0;
         rig.ack_all(last);
         rig.now = rig.now.after(1);
     }
-    let first = rig.leaf.status().last.0 - (MAX_SESSIONS as u64 - 2);
+    let first = rig.leader.status().last.0 - (MAX_SESSIONS as u64 - 2);
     let used = Staged {
         token: Token { session: SessionId { epoch: Epoch(3), lsn: Lsn(first) }, ..token(1) },
         ..staged(RED, 1, 1)
@@ -420,7 +420,7 @@ fn the_longest_idle_session_makes_room_for_another() {
     let refused = [to(B, ToMember::SessionRefused { nonce })];
     assert_eq!(rig.say(B, ToLeaf::OpenSession { nonce }), refused, "no session is idle for long enough");
     rig.now = rig.now.after(3);
-    let last = rig.leaf.status().last.0;
+    let last = rig.leader.status().last.0;
     assert_eq!(rig.say(B, ToLeaf::OpenSession { nonce }), []);
     let bodies = vec![Body::CloseSession(SESSION), Body::OpenSession { nonce }];
     assert_eq!(rig.flush(), entries(last + 1, bodies, last));
@@ -430,7 +430,7 @@ fn the_longest_idle_session_makes_room_for_another() {
     let bodies =
         vec![Body::CloseSession(SessionId { epoch: Epoch(3), lsn: Lsn(first + 1) }), Body::OpenSession { nonce }];
     assert_eq!(rig.flush(), entries(last + 3, bodies, last));
-    assert_eq!(rig.leaf.status().sessions, MAX_SESSIONS);
+    assert_eq!(rig.leader.status().sessions, MAX_SESSIONS);
 }
 
 #[test]
@@ -449,14 +449,14 @@ fn late_tokens_are_completed_from_a_member_that_has_them() {
     rig.say(B, ToLeaf::Persisted(vec![staged(RED, 1, 1)]));
     rig.flush();
     let due = START.after(COMPLETION_DELAY_MICROS);
-    assert_eq!(rig.leaf.next_deadline(), Some(due));
+    assert_eq!(rig.leader.next_deadline(), Some(due));
     rig.now = due;
     let pull = ToMember::Complete { token: token(1), from: B };
     assert_eq!(rig.input(Input::Tick), [to(A, pull.clone()), to(C, pull)]);
     rig.say(A, ToLeaf::Persisted(vec![staged(RED, 1, 1)]));
     rig.say(C, ToLeaf::Persisted(vec![staged(RED, 1, 1)]));
     assert_eq!(rig.flush(), [order(1, RED, 1)]);
-    assert_eq!(rig.leaf.next_deadline(), Some(START.after(SESSION_IDLE_MICROS)), "nothing is late");
+    assert_eq!(rig.leader.next_deadline(), Some(START.after(SESSION_IDLE_MICROS)), "nothing is late");
 }
 
 #[test]
@@ -467,18 +467,18 @@ fn a_nonce_names_one_session_and_sessions_are_bounded() {
     rig.say(B, ToLeaf::OpenSession { nonce: nonce(1) });
     let open = Body::OpenSession { nonce: nonce(1) };
     assert_eq!(rig.flush(), entries(12, vec![open.clone(), open.clone()], 11));
-    assert_eq!(rig.leaf.status().sessions, 2);
+    assert_eq!(rig.leader.status().sessions, 2);
     for i in 3..=MAX_SESSIONS as u128 {
         assert_eq!(rig.say(A, ToLeaf::OpenSession { nonce: nonce(i) }), []);
         rig.flush();
-        let last = rig.leaf.status().last.0;
+        let last = rig.leader.status().last.0;
         rig.ack_all(last);
     }
     let refused = [to(C, ToMember::SessionRefused { nonce: nonce(0) })];
     assert_eq!(rig.say(C, ToLeaf::OpenSession { nonce: nonce(0) }), refused);
     rig.flush();
     assert_eq!(rig.say(C, ToLeaf::OpenSession { nonce: nonce(1) }), [], "this one is open");
-    assert_eq!(rig.flush()[0], entries(rig.leaf.status().last.0, vec![open], rig.leaf.status().commit.0)[0]);
+    assert_eq!(rig.flush()[0], entries(rig.leader.status().last.0, vec![open], rig.leader.status().commit.0)[0]);
 }
 
 #[test]
@@ -553,7 +553,7 @@ fn with_too_much_uncommitted_numbers_wait() {
     let nonce = Uuid::from_u128(1);
     assert_eq!(rig.say(A, ToLeaf::OpenSession { nonce }), [to(A, ToMember::SessionRefused { nonce })]);
     rig.ack_all(13);
-    let last = rig.leaf.status().last.0;
+    let last = rig.leader.status().last.0;
     let mut expected = entries(last + 1, vec![Body::Trim { color: RED, upto: n(2, 5000) }], 13);
     expected.push(order(1, RED, 1));
     assert_eq!(rig.flush(), expected);
@@ -627,7 +627,7 @@ fn a_wide_color_that_is_asked_about_is_followed() {
 }
 
 #[test]
-fn a_new_leaf_knows_of_a_wide_color_what_any_member_knows() {
+fn a_new_leader_knows_of_a_wide_color_what_any_member_knows() {
     let mut rig = Rig::sealing();
     let end = |stable, own: &[(u32, u32)]| ColorEnd {
         stable,
@@ -648,11 +648,11 @@ fn a_new_leaf_knows_of_a_wide_color_what_any_member_knows() {
 
 /// Metadata that went back gives epochs out again.
 #[test]
-fn a_leaf_that_is_not_above_all_epochs_has_its_position_claimed_again() {
+fn a_leader_that_is_not_above_all_epochs_has_its_position_claimed_again() {
     for newest in [3, 4] {
         let mut rig = Rig::sealing();
         assert_eq!(rig.say(A, ToLeaf::Sealed(Box::new(report(&[], &[])))), []);
-        // As a member that follows a newer leaf says, or whose log has entries of one.
+        // As a member that follows a newer leader says, or whose log has entries of one.
         let newer = SealReport { last: (Epoch(newest), Lsn(10)), ..report(&[], &[]) };
         assert_eq!(rig.say(B, ToLeaf::Sealed(Box::new(newer.clone()))), [Output::ClaimAgain]);
         assert_eq!(rig.say(C, ToLeaf::Sealed(Box::new(newer))), [], "once");
@@ -663,8 +663,8 @@ fn a_leaf_that_is_not_above_all_epochs_has_its_position_claimed_again() {
 pub(super) fn serving_with_a_request() -> ShardLeader {
     let mut rig = Rig::serving();
     rig.all_have(&[staged(RED, 1, 1)]);
-    assert_eq!((rig.flush(), rig.leaf.validate()), (vec![order(1, RED, 1)], Ok(())));
-    rig.leaf
+    assert_eq!((rig.flush(), rig.leader.validate()), (vec![order(1, RED, 1)], Ok(())));
+    rig.leader
 }
 
 /// The leader breaks the invariant that has these words.
@@ -679,7 +679,7 @@ fn a_wrong_state_is_caught() {
         leader
     };
     let serving = |plant: &dyn Fn(&mut ShardLeader)| planted(serving_with_a_request(), plant);
-    let sealing = |plant: &dyn Fn(&mut ShardLeader)| planted(Rig::sealing().leaf, plant);
+    let sealing = |plant: &dyn Fn(&mut ShardLeader)| planted(Rig::sealing().leader, plant);
     let next = |number, members: &[ReplicaId]| View { number: ViewNumber(number), members: members.to_vec() };
     let add_learner = |leader: &mut ShardLeader| {
         leader.cx.views.mark_reachable(START, ReplicaId(14));
@@ -707,7 +707,7 @@ fn a_wrong_state_is_caught() {
 #[should_panic(expected = "answered all seals")]
 fn a_step_checks_the_invariants() {
     let mut rig = Rig::serving();
-    rig.leaf.cx.pending_seals.push(me());
+    rig.leader.cx.pending_seals.push(me());
     rig.input(Input::Tick);
 }
 
@@ -717,5 +717,5 @@ fn ignored_messages_are_counted_by_cause() {
     rig.say(ReplicaId(99), ToLeaf::Acked(Lsn(11)));
     rig.say(A, ToLeaf::Persisted(vec![staged(RED, 1, 0), staged(RED, 2, 0)]));
     rig.ack_all(12);
-    assert_eq!((rig.leaf.ignored(), rig.ignored()), (Ignored { stale: 1, malformed: 2, out_of_turn: 3 }, 6));
+    assert_eq!((rig.leader.ignored(), rig.ignored()), (Ignored { stale: 1, malformed: 2, out_of_turn: 3 }, 6));
 }

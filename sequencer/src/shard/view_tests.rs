@@ -65,17 +65,17 @@ fn change(from: View, next: View) -> Output {
 }
 
 struct Rig {
-    leaf: ShardLeader,
+    leader: ShardLeader,
     now: Time,
 }
 
 impl Rig {
     fn sealing(members: &[ReplicaId], min_view: u32) -> Self {
-        let leaf = ShardLeader::new(me(), ShardId(4), view(1, members));
-        let mut leaf = leaf.with_views(min_view, REPLICA_TIMEOUT_MICROS);
+        let leader = ShardLeader::new(me(), ShardId(4), view(1, members));
+        let mut leader = leader.with_views(min_view, REPLICA_TIMEOUT_MICROS);
         let mut out = Vec::new();
-        leaf.start(START, &mut out);
-        Self { leaf, now: START }
+        leader.start(START, &mut out);
+        Self { leader, now: START }
     }
 
     /// Serves with its `NewView` at 11, all acknowledged, under a parent that has sealed it.
@@ -93,7 +93,7 @@ impl Rig {
 
     fn input(&mut self, input: Input) -> Vec<Output> {
         let mut out = Vec::new();
-        self.leaf.handle(self.now, input, &mut out);
+        self.leader.handle(self.now, input, &mut out);
         out
     }
 
@@ -103,7 +103,7 @@ impl Rig {
 
     fn flush(&mut self) -> Vec<Output> {
         let mut out = Vec::new();
-        self.leaf.flush(&mut out);
+        self.leader.flush(&mut out);
         out
     }
 
@@ -111,7 +111,7 @@ impl Rig {
     fn wait(&mut self, micros: u64) -> Vec<Output> {
         let until = self.now.after(micros);
         let mut all = Vec::new();
-        while let Some(at) = self.leaf.next_deadline().filter(|at| *at <= until) {
+        while let Some(at) = self.leader.next_deadline().filter(|at| *at <= until) {
             self.now = self.now.max(at);
             all.extend(self.input(Input::Tick));
             all.extend(self.flush());
@@ -158,7 +158,7 @@ fn a_member_that_makes_no_progress_is_dropped_and_what_waited_goes_on() {
     let (old, new) = (view(1, &[A, B, C]), view(2, &[A, B]));
     assert_eq!(rig.wait(REPLICA_TIMEOUT_MICROS / 10), [change(old, new.clone())]);
     assert_eq!(
-        (rig.leaf.status().commit, rig.wait(5_000_000)),
+        (rig.leader.status().commit, rig.wait(5_000_000)),
         (Lsn(11), vec![]),
         "both views count until it is known"
     );
@@ -166,8 +166,8 @@ fn a_member_that_makes_no_progress_is_dropped_and_what_waited_goes_on() {
     assert_eq!(rig.input(Input::View(ViewOutcome::Applied)), []);
     let mut expected = entries(&[A, B], 13, vec![Body::NewView(new)], 12);
     expected.push(Output::Parent(ToParent::Order { batch: 2, color: RED, count: 1 }));
-    assert_eq!((rig.flush(), rig.leaf.status().commit), (expected, Lsn(12)));
-    assert_eq!((rig.say(C, ToLeaf::Acked(Lsn(13))), rig.leaf.status().ignored), (vec![], 1));
+    assert_eq!((rig.flush(), rig.leader.status().commit), (expected, Lsn(12)));
+    assert_eq!((rig.say(C, ToLeaf::Acked(Lsn(13))), rig.leader.status().ignored), (vec![], 1));
 }
 
 #[test]
@@ -208,7 +208,7 @@ fn one_that_confirms_tails_and_acknowledges_nothing_is_dropped() {
 #[test]
 fn a_view_keeps_its_least_and_an_idle_shard_drops_nobody() {
     let mut rig = Rig::serving(&[A, B, C], 2);
-    assert_eq!((rig.wait(10 * REPLICA_TIMEOUT_MICROS), rig.leaf.next_deadline().is_some()), (vec![], true));
+    assert_eq!((rig.wait(10 * REPLICA_TIMEOUT_MICROS), rig.leader.next_deadline().is_some()), (vec![], true));
     rig.order(1, &[A]);
     rig.flush();
     assert_eq!(rig.wait(10 * REPLICA_TIMEOUT_MICROS), [], "one of three is too few");
@@ -232,7 +232,7 @@ fn silent_members_are_dropped_before_the_log_is_recovered() {
 }
 
 #[test]
-fn a_change_that_was_refused_leaves_the_view_and_a_deposed_leaf_stops() {
+fn a_change_that_was_refused_leaves_the_view_and_a_deposed_leader_stops() {
     let mut rig = Rig::sealing(&[A, B, C], 2);
     rig.say(B, ToLeaf::Sealed(Box::new(report(10))));
     rig.say(C, ToLeaf::Sealed(Box::new(report(10))));
@@ -260,7 +260,7 @@ fn a_member_that_lost_what_it_was_sent_reports_and_goes_on() {
     assert_eq!(rig.flush(), [Output::Parent(ToParent::Order { batch: 3, color: RED, count: 1 })]);
     rig.say(C, ToLeaf::Acked(Lsn(13)));
     [A, B].iter().for_each(|member| _ = rig.say(*member, ToLeaf::Acked(Lsn(13))));
-    assert_eq!(rig.leaf.status().commit, Lsn(13));
+    assert_eq!(rig.leader.status().commit, Lsn(13));
 }
 
 #[test]
@@ -273,8 +273,8 @@ fn a_member_that_lost_what_was_committed_is_put_out() {
     let mut rig = Rig::serving(&[A], 1);
     rig.input(Input::Lost(A));
     let lost = StopReason::Lost { member: A, last: Lsn(10), commit: Lsn(11) };
-    assert_eq!(rig.say(A, ToLeaf::Sealed(Box::new(report(10)))), [Output::ClaimAgain], "a new leaf has it copy");
-    assert_eq!(rig.leaf.take_unfit(), [lost]);
+    assert_eq!(rig.say(A, ToLeaf::Sealed(Box::new(report(10)))), [Output::ClaimAgain], "a new leader has it copy");
+    assert_eq!(rig.leader.take_unfit(), [lost]);
     assert_eq!(rig.say(A, ToLeaf::Acked(Lsn(11))), [], "once, and it counts no more");
 }
 
@@ -314,9 +314,9 @@ fn a_learner_copies_follows_and_joins_behind_everything() {
     rig.say(D, ToLeaf::Persisted(vec![staged(3)]));
     assert_eq!(rig.flush(), [Output::Parent(ToParent::Order { batch: 3, color: RED, count: 1 })]);
     [A, B].iter().for_each(|member| _ = rig.say(*member, ToLeaf::Acked(Lsn(15))));
-    assert_eq!(rig.leaf.status().commit, Lsn(12));
+    assert_eq!(rig.leader.status().commit, Lsn(12));
     rig.say(D, ToLeaf::Acked(Lsn(15)));
-    assert_eq!(rig.leaf.status().commit, Lsn(15));
+    assert_eq!(rig.leader.status().commit, Lsn(15));
 }
 
 #[test]
@@ -340,7 +340,7 @@ fn a_member_that_was_slow_is_taken_in_again_without_being_announced() {
 }
 
 #[test]
-fn a_leaf_that_did_not_run_suspects_no_member() {
+fn a_leader_that_did_not_run_suspects_no_member() {
     let mut rig = Rig::serving(&[A, B, C], 2);
     rig.order(1, &[A, B]);
     rig.flush();
@@ -360,7 +360,7 @@ fn a_learner_that_does_not_catch_up_in_time_is_let_go_and_tried_again_later() {
     assert_eq!(rig.flush(), []);
     let held = entries(&[A, B], 13, vec![Body::OpenSession { nonce: Uuid::from_u128(8) }], 11);
     assert_eq!(rig.wait(REPLICA_TIMEOUT_MICROS + REPLICA_TIMEOUT_MICROS / 20), held);
-    assert_eq!(rig.leaf.status().learner, None);
+    assert_eq!(rig.leader.status().learner, None);
     [A, B].iter().for_each(|member| _ = rig.say(*member, ToLeaf::Acked(Lsn(13))));
     rig.flush();
     assert_eq!(rig.wait(ADD_PAUSE_MICROS * 2), [to(D, ToMember::Seal)]);
@@ -394,7 +394,7 @@ fn a_learner_that_copies_too_long_copies_again_and_one_that_is_silent_is_given_u
     assert_eq!(rig.wait(LEARNER_TIMEOUT_MICROS / 2), []);
     rig.say(D, ToLeaf::Learning);
     assert_eq!(rig.wait(LEARNER_TIMEOUT_MICROS - 100_000), []);
-    assert_eq!(rig.leaf.status().learner, Some(D));
+    assert_eq!(rig.leader.status().learner, Some(D));
     assert_eq!(rig.wait(400_000), [to(D, ToMember::Seal)], "given up, and tried anew");
 }
 
@@ -403,7 +403,7 @@ fn a_learner_that_restarts_begins_anew() {
     let mut rig = Rig::serving(&[A, B], 2);
     rig.learner_follows(11);
     assert_eq!(rig.input(Input::Lost(D)), []);
-    assert_eq!(rig.leaf.status().learner, None);
+    assert_eq!(rig.leader.status().learner, None);
     assert_eq!(rig.say(D, ToLeaf::Acked(Lsn(11))), []);
 }
 
@@ -435,7 +435,7 @@ fn a_learner_that_reports_while_a_drop_is_in_doubt_is_taught() {
     assert_eq!(told, [to(D, ToMember::Learn { from: A, behind: Lsn(11) })]);
     // One that begins anew is given up, and nothing is asked of it as of a member.
     assert_eq!(rig.input(Input::Lost(D)), []);
-    assert_eq!(rig.leaf.status().learner, None);
+    assert_eq!(rig.leader.status().learner, None);
 }
 
 #[test]
@@ -451,7 +451,7 @@ fn what_a_learner_has_staged_counts_once_it_has_joined() {
     rig.flush();
     [A, B].into_iter().for_each(|member| _ = rig.say(member, ToLeaf::Acked(Lsn(12))));
     rig.say(D, ToLeaf::Persisted(vec![staged(1)]));
-    assert_eq!((rig.leaf.status().pending, rig.leaf.status().learner), (0, Some(D)));
+    assert_eq!((rig.leader.status().pending, rig.leader.status().learner), (0, Some(D)));
 }
 
 #[test]
@@ -480,7 +480,7 @@ fn the_last_member_with_a_record_that_has_a_number_is_not_dropped() {
     rig.flush();
     rig.grant(1, 0);
     rig.flush();
-    // A is silent, and D lacks the record. A new leaf could do without both, should A be gone for good.
+    // A is silent, and D lacks the record. A new leader could do without both, should A be gone for good.
     rig.say(D, ToLeaf::Acked(Lsn(12)));
     assert_eq!(rig.wait(3 * REPLICA_TIMEOUT_MICROS), [Output::ClaimAgain]);
     rig.say(D, ToLeaf::Persisted(vec![staged(1)]));
@@ -489,7 +489,7 @@ fn the_last_member_with_a_record_that_has_a_number_is_not_dropped() {
     assert_eq!(rig.wait(3 * REPLICA_TIMEOUT_MICROS), [change(old, new)]);
 }
 
-/// What is committed is not known then, so this leaf adds no learner; a new one does, before it recovers the log.
+/// What is committed is not known then, so this leader adds no learner; a new one does, before it recovers the log.
 #[test]
 fn for_a_member_lost_while_the_log_is_completed_the_position_is_claimed_again() {
     let recovering = |others: &[ReplicaId]| {
@@ -507,7 +507,7 @@ fn for_a_member_lost_while_the_log_is_completed_the_position_is_claimed_again() 
     assert_eq!(rig.wait(REPLICA_TIMEOUT_MICROS / 2), [Output::ClaimAgain]);
     assert_eq!(rig.wait(5 * REPLICA_TIMEOUT_MICROS), [], "once");
     assert_eq!(rig.say(B, ToLeaf::Acked(Lsn(11))), [Output::Serving], "it was slow");
-    assert_eq!(recovering(&[]).wait(5 * REPLICA_TIMEOUT_MICROS), [], "a new leaf would wait for it, too");
+    assert_eq!(recovering(&[]).wait(5 * REPLICA_TIMEOUT_MICROS), [], "a new leader would wait for it, too");
 }
 
 #[test]
@@ -531,7 +531,7 @@ fn a_learner_that_reports_again_and_has_all_that_is_committed_is_left_alone_for_
     rig.learner_follows(11);
     let again = SealReport { last: (Epoch(3), Lsn(11)), ..report(11) };
     assert_eq!(rig.say(D, sealed(again)), []);
-    assert_eq!(rig.leaf.status().learner, None);
+    assert_eq!(rig.leader.status().learner, None);
     assert_eq!(rig.wait(ADD_PAUSE_MICROS * 2), [to(D, ToMember::Seal)]);
 }
 
@@ -652,8 +652,8 @@ fn a_silent_member_that_is_back_in_time_keeps_its_place() {
     rig.say(D, sealed(report(3)));
     rig.say(D, ToLeaf::Learned { upto: Lsn(10) });
     rig.say(B, sealed(SealReport { view: None, ..report(10) }));
-    assert_eq!(rig.leaf.status().phase, LeaderPhase::Recovering);
-    assert_eq!(rig.leaf.status().learner, None);
+    assert_eq!(rig.leader.status().phase, LeaderPhase::Recovering);
+    assert_eq!(rig.leader.status().learner, None);
     assert_eq!(rig.say(D, ToLeaf::Acked(Lsn(11))), []);
 }
 
@@ -684,10 +684,10 @@ fn a_member_that_lacks_what_a_newcomer_knows_to_be_committed_is_no_donor() {
     let mut rig = newcomer(&[A, B]);
     let lost = StopReason::Lost { member: A, last: Lsn(11), commit: Lsn(12) };
     assert_eq!(rig.say(D, sealed(report(12))), []);
-    assert_eq!(rig.leaf.take_unfit(), [lost]);
+    assert_eq!(rig.leader.take_unfit(), [lost]);
     // B has it, and A gets it from there.
     rig.say(B, sealed(SealReport { view: None, ..report(12) }));
-    assert_eq!(rig.leaf.take_unfit(), [lost]);
+    assert_eq!(rig.leader.take_unfit(), [lost]);
 }
 
 #[test]
@@ -707,11 +707,11 @@ fn a_newcomer_that_reports_again_is_left_alone_for_a_while() {
     rig.say(D, sealed(report(3)));
     rig.say(D, ToLeaf::Learned { upto: Lsn(10) });
     assert_eq!(rig.say(D, sealed(report(3))), []);
-    assert_eq!(rig.leaf.status().learner, None);
+    assert_eq!(rig.leader.status().learner, None);
     assert_eq!(rig.wait(ADD_PAUSE_MICROS * 2), [to(D, ToMember::Seal)]);
 }
 
-/// A leaf's log ends at 12, of which some member knows that 11 is committed.
+/// A leader's log ends at 12, of which some member knows that 11 is committed.
 fn whole() -> ToLeaf {
     let entry = Entry { lsn: Lsn(12), epoch: Epoch(2), body: Body::CloseSession(SESSION) };
     let (last, entries) = ((Epoch(2), Lsn(12)), vec![Arc::new(entry)]);
@@ -729,11 +729,11 @@ fn a_member_whose_log_lost_its_end_is_left_out_and_taken_in_again() {
     rig.say(B, whole());
     let put_out = change(view(1, &[A, B, C]), view(2, &[B, C]));
     assert_eq!(rig.say(C, whole()), [put_out], "at once");
-    assert_eq!(rig.leaf.take_unfit(), [StopReason::Lost { member: A, last: Lsn(10), commit: Lsn(11) }]);
+    assert_eq!(rig.leader.take_unfit(), [StopReason::Lost { member: A, last: Lsn(10), commit: Lsn(11) }]);
     assert_eq!(rig.input(Input::View(ViewOutcome::Applied)), []);
     assert_eq!(rig.flush(), entries(&[B, C], 13, vec![Body::NewView(view(2, &[B, C]))], 12));
     [B, C].iter().for_each(|member| _ = rig.say(*member, ToLeaf::Acked(Lsn(13))));
-    assert_eq!(rig.leaf.status().phase, LeaderPhase::Serving);
+    assert_eq!(rig.leader.status().phase, LeaderPhase::Serving);
     rig.flush();
     assert_eq!(rig.wait(ADD_PAUSE_MICROS * 2), [to(A, ToMember::Seal)]);
 }
@@ -769,13 +769,13 @@ fn a_member_that_copies_first_and_is_started_again_begins_anew() {
     // By now it has everything: its entries came to be durable after all.
     assert_eq!(rig.input(Input::Lost(A)), [to(A, ToMember::Seal)]);
     rig.say(A, whole());
-    assert_eq!(rig.leaf.status().phase, LeaderPhase::Recovering);
+    assert_eq!(rig.leader.status().phase, LeaderPhase::Recovering);
 }
 
 #[test]
 fn a_learner_whose_store_failed_during_the_seal_keeps_no_other_replica_out() {
     let mut rig = newcomer(&[A, B]);
-    rig.leaf.do_without(rig.now, D, &mut Vec::new());
+    rig.leader.do_without(rig.now, D, &mut Vec::new());
     rig.input(Input::Lost(D));
     rig.say(B, sealed(longer(10)));
     rig.flush();
@@ -783,5 +783,5 @@ fn a_learner_whose_store_failed_during_the_seal_keeps_no_other_replica_out() {
     rig.flush();
     rig.wait(ADD_PAUSE_MICROS * 2);
     rig.input(Input::Present(C));
-    assert_eq!((rig.wait(1), rig.leaf.status().learner), (vec![to(C, ToMember::Seal)], Some(C)));
+    assert_eq!((rig.wait(1), rig.leader.status().learner), (vec![to(C, ToMember::Seal)], Some(C)));
 }

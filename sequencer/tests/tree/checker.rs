@@ -1,4 +1,4 @@
-//! The invariants: on what settles in the shards' logs, on what owners give and leaves are given, on what is told.
+//! The invariants: on what settles in the shards' logs, on what owners give and leaders are given, on what is told.
 
 use std::collections::BTreeMap;
 
@@ -25,7 +25,7 @@ pub struct Checker {
     logs: BTreeMap<(usize, Color), (SeqNum, bool)>,
     sessions: BTreeMap<usize, Sessions>,
     epochs: BTreeMap<(Color, Epoch), SeqNum>,
-    /// What owners gave, and what leaves were given: exclusive end by first number.
+    /// What owners gave, and what leaders were given: exclusive end by first number.
     owned: BTreeMap<Color, BTreeMap<SeqNum, SeqNum>>,
     given: BTreeMap<Color, BTreeMap<SeqNum, SeqNum>>,
 }
@@ -51,7 +51,7 @@ impl Checker {
         Ok(())
     }
 
-    /// A leaf is given these numbers.
+    /// A leader is given these numbers.
     pub fn given(&mut self, color: Color, range: Range) -> Result<(), String> {
         let given = self.given.entry(color).or_default();
         if overlaps(given, range) {
@@ -65,7 +65,7 @@ impl Checker {
         }
     }
 
-    /// A leaf tells its members that everything below is settled.
+    /// A leader tells its members that everything below is settled.
     pub fn told_stable(&mut self, color: Color, upto: SeqNum) {
         raise(&mut self.stable, color, upto);
     }

@@ -1,7 +1,7 @@
 #![allow(clippy::unwrap_used, reason = "tests")]
-//! Whole trees of positions, leaves and model members, under any interleaving of messages: late, lost or from processes
+//! Whole trees of positions, leaders and model members, under any interleaving of messages: late, lost or from processes
 //! that were replaced and do not know it, with positions claimed again at any moment. A root with one shard is the case
-//! that tests a leaf most closely. Planted faults show that the checks can fail.
+//! that tests a leader most closely. Planted faults show that the checks can fail.
 
 mod checker;
 mod member;
@@ -101,7 +101,7 @@ fn numbering_a_token_twice_is_found() {
 
 #[test]
 fn grants_of_an_old_parent_taken_for_the_new_ones_are_found() {
-    // A child gives them to leaves once more, or they are written.
+    // A child gives them to leaders once more, or they are written.
     let is_it = |violation: &String| violation.starts_with('I') || violation.starts_with("a split gives");
     assert!(found(Plant::OldParentsGrants).as_ref().is_some_and(is_it));
 }

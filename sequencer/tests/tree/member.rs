@@ -1,4 +1,4 @@
-//! A replica as far as its leaf can tell: it persists at once, and knows nothing of readers.
+//! A replica as far as its leader can tell: it persists at once, and knows nothing of readers.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -69,13 +69,13 @@ impl Member {
         new
     }
 
-    /// A message to the leaf that it follows.
+    /// A message to the leader that it follows.
     pub fn say(&self, message: ToLeaf) -> Option<LeaderEnvelope<ToLeaf>> {
         Some(LeaderEnvelope { leaf: self.sealed?, message })
     }
 
-    pub fn seal(&mut self, leaf: Incarnation) -> ToLeaf {
-        self.sealed = Some(leaf);
+    pub fn seal(&mut self, leader: Incarnation) -> ToLeaf {
+        self.sealed = Some(leader);
         let committed = &self.log[..self.commit.0 as usize];
         let mut view = None;
         let followed = |(color, stable): (&Color, &SeqNum)| {

@@ -14,8 +14,8 @@ pub struct Process {
     pub position: usize,
     pub me: Incarnation,
     pub sequencer: Sequencer,
-    pub leaves: BTreeMap<usize, ShardLeader>,
-    pub to_leaf: BTreeMap<usize, VecDeque<FromParent>>,
+    pub leaders: BTreeMap<usize, ShardLeader>,
+    pub to_leader: BTreeMap<usize, VecDeque<FromParent>>,
     pub to_tree: BTreeMap<usize, VecDeque<ToParent>>,
     /// The processes that it takes for its neighbours, by their position.
     pub links: BTreeMap<usize, usize>,
@@ -37,13 +37,13 @@ impl Process {
         let children: Vec<Child> = positions.chain(shards).collect();
         let view =
             View { number: ViewNumber(1), members: (0..shape.members[position] as u32).map(ReplicaId).collect() };
-        let leaf = |shard: &usize| (*shard, ShardLeader::new(me, ShardId(*shard as u32), view.clone()));
+        let leader = |shard: &usize| (*shard, ShardLeader::new(me, ShardId(*shard as u32), view.clone()));
         Self {
             position,
             me,
             sequencer: Sequencer::new(me, place.parent.is_none(), &children).with_limit(shape.epoch_limit),
-            leaves: place.shards.iter().map(leaf).collect(),
-            to_leaf: BTreeMap::new(),
+            leaders: place.shards.iter().map(leader).collect(),
+            to_leader: BTreeMap::new(),
             to_tree: BTreeMap::new(),
             links: BTreeMap::new(),
             replaced: VecDeque::new(),

@@ -22,15 +22,15 @@ pub enum Plant {
     OldParentsGrants,
     /// What a child's predecessor was granted counts as if the child were.
     OldChildsGrants,
-    /// What a leaf is granted counts as settled at once.
+    /// What a leader is granted counts as settled at once.
     EarlySettle,
-    /// A leaf's part of a grant begins one number too early.
+    /// A leader's part of a grant begins one number too early.
     SplitOffByOne,
     /// Grants of an owner overtake each other.
     OutOfOrder,
-    /// A leaf takes one member's report for those of all.
+    /// A leader takes one member's report for those of all.
     ForgedReports,
-    /// A leaf takes one member's acknowledgement for those of all.
+    /// A leader takes one member's acknowledgement for those of all.
     ForgedAcks,
     /// Members report tokens again whose numbers they have acknowledged.
     LateReports,
@@ -236,13 +236,13 @@ impl World {
             if !process.sequencer.serves() || !status.awaited.is_empty() || status.under_way > 0 {
                 return still(format!("position {} is at {status:?}, of {}", process.position, self.all()));
             }
-            for (shard, leaf) in &process.leaves {
-                let (status, shard) = (leaf.status(), &self.shards[*shard]);
+            for (shard, leader) in &process.leaders {
+                let (status, shard) = (leader.status(), &self.shards[*shard]);
                 let staged = shard.members.iter().map(|member| member.staged.len());
                 let disputes = staged.max().filter(|_| shard.disputed).unwrap_or_default();
                 if status.phase != LeaderPhase::Serving || status.commit != status.last || status.pending > disputes {
                     return still(format!(
-                        "a leaf of position {} is at {status:?}, of {}",
+                        "a leader of position {} is at {status:?}, of {}",
                         process.position,
                         self.all()
                     ));
@@ -299,15 +299,15 @@ impl World {
         let process = &mut self.processes[at];
         let mut out = Vec::new();
         process.sequencer.start(&mut out);
-        let mut leaf_out = Vec::new();
-        for (shard, leaf) in &mut process.leaves {
+        let mut leader_out = Vec::new();
+        for (shard, leader) in &mut process.leaders {
             let mut out = Vec::new();
-            leaf.start(now, &mut out);
-            leaf_out.push((*shard, out));
+            leader.start(now, &mut out);
+            leader_out.push((*shard, out));
         }
         // None of these can fail a check.
         _ = self.tree_says(at, out);
-        leaf_out.into_iter().for_each(|(shard, out)| _ = self.leaf_says(at, shard, out));
+        leader_out.into_iter().for_each(|(shard, out)| _ = self.leader_says(at, shard, out));
     }
 
     fn count_replaced(&mut self, position: usize) {
@@ -411,7 +411,7 @@ impl World {
                 let senders = if is_forged { 0..self.shards[shard].members.len() } else { member..member + 1 };
                 senders
                     .map(|from| ReplicaId(from as u32))
-                    .try_for_each(|from| self.leaf_input(at, shard, Input::Member { from, message: message.clone() }))
+                    .try_for_each(|from| self.leader_input(at, shard, Input::Member { from, message: message.clone() }))
             }
             _ => Err("a message on the wrong stream".into()),
         }
@@ -454,13 +454,13 @@ impl World {
     fn deliver_inside(&mut self, a: usize) -> Result<(), String> {
         let alive: Vec<_> = (0..self.processes.len()).filter(|at| self.processes[*at].alive).collect();
         let at = alive[a % alive.len()];
-        let shards: Vec<_> = self.processes[at].leaves.keys().copied().collect();
+        let shards: Vec<_> = self.processes[at].leaders.keys().copied().collect();
         if shards.is_empty() {
             return self.take_replaced(at);
         }
         let shard = shards[a / alive.len() % shards.len()];
         self.deliver_to_tree(at, shard)?;
-        self.deliver_to_leaf(at, shard)
+        self.deliver_to_leader(at, shard)
     }
 
     fn deliver_to_tree(&mut self, at: usize, shard: usize) -> Result<(), String> {
@@ -469,14 +469,14 @@ impl World {
         message.map_or(Ok(()), |message| self.tree_input(at, tree::Input::Shard { from, message }))
     }
 
-    fn deliver_to_leaf(&mut self, at: usize, shard: usize) -> Result<(), String> {
-        let message = self.processes[at].to_leaf.get_mut(&shard).and_then(VecDeque::pop_front);
+    fn deliver_to_leader(&mut self, at: usize, shard: usize) -> Result<(), String> {
+        let message = self.processes[at].to_leader.get_mut(&shard).and_then(VecDeque::pop_front);
         let Some(message) = message else { return Ok(()) };
         if let (FromParent::Grant { color, first, count, .. }, Plant::EarlySettle) = (&message, self.plant) {
             let settled = ToParent::Settle(vec![(*color, Range { first: *first, count: *count }.end())]);
             self.processes[at].to_tree.entry(shard).or_default().push_back(settled);
         }
-        self.leaf_input(at, shard, Input::Parent(message))
+        self.leader_input(at, shard, Input::Parent(message))
     }
 
     fn flush(&mut self, a: usize) -> Result<(), String> {
@@ -484,13 +484,13 @@ impl World {
         if !self.processes[at].alive {
             return Ok(());
         }
-        let shards: Vec<_> = self.processes[at].leaves.keys().copied().collect();
+        let shards: Vec<_> = self.processes[at].leaders.keys().copied().collect();
         for shard in shards {
             let mut out = Vec::new();
-            if let Some(leaf) = self.processes[at].leaves.get_mut(&shard) {
-                leaf.flush(&mut out);
+            if let Some(leader) = self.processes[at].leaders.get_mut(&shard) {
+                leader.flush(&mut out);
             }
-            self.leaf_says(at, shard, out)?;
+            self.leader_says(at, shard, out)?;
         }
         let mut out = Vec::new();
         self.processes[at].sequencer.flush(&mut out);
@@ -508,8 +508,8 @@ impl World {
                 for _ in 0..waiting(self.processes[at].to_tree.get(&shard).map(VecDeque::len)) {
                     self.deliver_to_tree(at, shard)?;
                 }
-                for _ in 0..waiting(self.processes[at].to_leaf.get(&shard).map(VecDeque::len)) {
-                    self.deliver_to_leaf(at, shard)?;
+                for _ in 0..waiting(self.processes[at].to_leader.get(&shard).map(VecDeque::len)) {
+                    self.deliver_to_leader(at, shard)?;
                 }
             }
             self.flush(at)?;
@@ -529,15 +529,15 @@ impl World {
         Ok(())
     }
 
-    /// Time passes, and the leaves of one process get a tick if they have asked for it.
+    /// Time passes, and the leaders of one process get a tick if they have asked for it.
     fn tick(&mut self, a: usize, micros: u64) -> Result<(), String> {
         self.now = self.now.after(micros);
         let at = a % self.processes.len();
-        let leaves = self.processes[at].leaves.iter();
-        let due = leaves.filter(|(_, leaf)| leaf.next_deadline().is_some_and(|deadline| deadline <= self.now));
+        let leaders = self.processes[at].leaders.iter();
+        let due = leaders.filter(|(_, leader)| leader.next_deadline().is_some_and(|deadline| deadline <= self.now));
         let shards: Vec<_> = due.map(|(shard, _)| *shard).collect();
         if self.processes[at].alive {
-            shards.into_iter().try_for_each(|shard| self.leaf_input(at, shard, Input::Tick))?;
+            shards.into_iter().try_for_each(|shard| self.leader_input(at, shard, Input::Tick))?;
         }
         Ok(())
     }
@@ -554,13 +554,13 @@ impl World {
         self.tree_says(at, out)
     }
 
-    fn leaf_input(&mut self, at: usize, shard: usize, input: Input) -> Result<(), String> {
+    fn leader_input(&mut self, at: usize, shard: usize, input: Input) -> Result<(), String> {
         let mut out = Vec::new();
         let now = self.now;
-        if let Some(leaf) = self.processes[at].leaves.get_mut(&shard) {
-            leaf.handle(now, input, &mut out);
+        if let Some(leader) = self.processes[at].leaders.get_mut(&shard) {
+            leader.handle(now, input, &mut out);
         }
-        self.leaf_says(at, shard, out)
+        self.leader_says(at, shard, out)
     }
 
     fn tree_says(&mut self, at: usize, out: Vec<tree::Output>) -> Result<(), String> {
@@ -585,7 +585,7 @@ impl World {
                         }
                         self.checker.given(*color, Range { first: *first, count: *count })?;
                     }
-                    self.processes[at].to_leaf.entry(to.0 as usize).or_default().push_back(message);
+                    self.processes[at].to_leader.entry(to.0 as usize).or_default().push_back(message);
                 }
                 tree::Output::Parent(message) => {
                     let above = self.shape.places[position].parent.ok_or("the root speaks to a parent")?;
@@ -612,7 +612,7 @@ impl World {
         }
     }
 
-    fn leaf_says(&mut self, at: usize, shard: usize, out: Vec<Output>) -> Result<(), String> {
+    fn leader_says(&mut self, at: usize, shard: usize, out: Vec<Output>) -> Result<(), String> {
         for output in out {
             match output {
                 Output::Member { to, message } => {

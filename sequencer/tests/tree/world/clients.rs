@@ -17,7 +17,7 @@ impl Shard {
         self.sessions.iter().rev().take(1 + which % 2).next_back().copied()
     }
 
-    /// I2, by name: a token that a leaf numbers is on every member, and alike.
+    /// I2, by name: a token that a leader numbers is on every member, and alike.
     pub(super) fn check_entries(&self, sent: &LeaderEnvelope<ToMember>) -> Result<(), String> {
         let ToMember::Entries { entries, .. } = &sent.message else { return Ok(()) };
         for entry in entries.iter().filter(|entry| entry.epoch == sent.leaf.epoch) {
@@ -30,15 +30,15 @@ impl Shard {
         Ok(())
     }
 
-    /// I2, by count: a leaf requests no more numbers than complete tokens need.
-    pub(super) fn check_order(&mut self, leaf: Epoch, message: &ToParent) -> Result<(), String> {
+    /// I2, by count: a leader requests no more numbers than complete tokens need.
+    pub(super) fn check_order(&mut self, leader: Epoch, message: &ToParent) -> Result<(), String> {
         let ToParent::Order { color, count, .. } = message else { return Ok(()) };
         let was_numbered = |token: &Token| {
-            self.members.iter().any(|member| member.numbered.get(token).is_some_and(|(_, epoch)| *epoch < leaf))
+            self.members.iter().any(|member| member.numbered.get(token).is_some_and(|(_, epoch)| *epoch < leader))
         };
         let of_color = self.complete.values().filter(|staged| staged.color == *color && !was_numbered(&staged.token));
         let most: u32 = of_color.map(|staged| staged.records).sum();
-        let ordered = self.ordered.entry((leaf, *color)).or_default();
+        let ordered = self.ordered.entry((leader, *color)).or_default();
         *ordered += count;
         if *ordered > most {
             return Err(format!("I2: {ordered} numbers of {color} are requested, all members have {most} records"));
@@ -158,15 +158,15 @@ impl World {
         place: usize,
         message: LeaderEnvelope<ToMember>,
     ) -> Result<(), String> {
-        let LeaderEnvelope { leaf, message } = message;
+        let LeaderEnvelope { leaf: leader, message } = message;
         let sealed = self.shards[at].members[place].sealed;
         if let ToMember::Seal = message {
-            if sealed.is_none_or(|sealed| sealed.epoch < leaf.epoch) {
-                self.seal(at, place, leaf);
+            if sealed.is_none_or(|sealed| sealed.epoch < leader.epoch) {
+                self.seal(at, place, leader);
             }
             return Ok(());
         }
-        if sealed != Some(leaf) {
+        if sealed != Some(leader) {
             return Ok(());
         }
         let member = &mut self.shards[at].members[place];
@@ -225,9 +225,9 @@ impl World {
         Ok(())
     }
 
-    /// Reports to a new leaf; what was asked of the one before is asked again.
-    fn seal(&mut self, at: usize, place: usize, leaf: Incarnation) {
-        let report = self.shards[at].members[place].seal(leaf);
+    /// Reports to a new leader; what was asked of the one before is asked again.
+    fn seal(&mut self, at: usize, place: usize, leader: Incarnation) {
+        let report = self.shards[at].members[place].seal(leader);
         self.ask(at, place, report);
         if self.shards[at].sessions.is_empty() {
             self.ask(at, place, ToLeaf::OpenSession { nonce: Uuid::from_u128(at as u128) });
