@@ -2,19 +2,18 @@
 
 /// Messages and reports that changed nothing, by cause.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub struct Ignored {
+pub(crate) struct Ignored {
     /// From or for an incarnation, a member or a session that is gone. Normal after a failover.
-    pub stale: u64,
+    pub(crate) stale: u64,
     /// Such as no correct peer sends: an unknown child, a color without an owner, counts that do not fit.
-    pub malformed: u64,
+    pub(crate) malformed: u64,
     /// From the right peer, but not expected now: a duplicate, an answer without a request, a request before the seal.
-    pub out_of_turn: u64,
+    pub(crate) out_of_turn: u64,
 }
 
 impl Ignored {
     /// Of all causes.
-    #[must_use]
-    pub fn total(self) -> u64 {
+    pub(crate) fn total(self) -> u64 {
         self.stale + self.malformed + self.out_of_turn
     }
 }

@@ -16,9 +16,5 @@ mod requests;
 mod rounds;
 mod shard;
 
-pub use checks::Ignored;
 pub use position::{self as tree, Sequencer};
-pub use shard::{
-    Input, LeaderPhase, MAX_MEMBERS, MAX_RUNS_PER_ENTRY, MAX_UNCOMMITTED_ENTRIES, Output, ShardLeader, Status,
-    StopReason, ViewOutcome,
-};
+pub use shard::{Input, LeaderPhase, MAX_UNCOMMITTED_ENTRIES, Output, ShardLeader, Status, StopReason, ViewOutcome};

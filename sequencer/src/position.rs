@@ -124,7 +124,7 @@ pub struct Status {
     pub granted: u64,
     /// Requests in flight to the parent.
     pub under_way: usize,
-    /// Messages that changed nothing; [`Sequencer::ignored`] has the causes.
+    /// Messages that changed nothing.
     pub ignored: u64,
 }
 
@@ -271,12 +271,6 @@ impl Sequencer {
             under_way: self.requests.in_flight().len(),
             ignored: self.ignored.total(),
         }
-    }
-
-    /// [`Status::ignored`] by cause.
-    #[must_use]
-    pub fn ignored(&self) -> Ignored {
-        self.ignored
     }
 
     /// Checks the invariants that hold after every step, whatever the input; debug builds do so by themselves. It takes no

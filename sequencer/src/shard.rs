@@ -44,11 +44,11 @@ use std::collections::VecDeque;
 use flexlog_protocol::peer::{FromParent, LeaderEnvelope, ToLeaf, ToMember, ToParent};
 use flexlog_protocol::{Epoch, Incarnation, Lsn, ReplicaId, ShardId, Time, View};
 
-use crate::checks::{Ignored, ensure};
+use crate::checks::ensure;
 use context::Context;
 use leading::Leading;
-pub use log::{MAX_RUNS_PER_ENTRY, MAX_UNCOMMITTED_ENTRIES};
-pub use members::MAX_MEMBERS;
+pub use log::MAX_UNCOMMITTED_ENTRIES;
+use members::MAX_MEMBERS;
 pub use recovery::StopReason;
 use sealing::Sealing;
 pub use views::ViewOutcome;
@@ -146,7 +146,7 @@ pub struct Status {
     pub sessions: usize,
     /// Tokens that some member has reported and whose numbers are not committed yet.
     pub pending: usize,
-    /// Messages and reports that changed nothing; [`ShardLeader::ignored`] has the causes.
+    /// Messages and reports that changed nothing.
     pub ignored: u64,
     /// The replica that is joining the view.
     pub learner: Option<ReplicaId>,
@@ -263,12 +263,6 @@ impl ShardLeader {
             Role::Leading(leading) => leading.status(status),
             Role::Stopped(before) => Status { phase: LeaderPhase::Stopped, ignored, ..*before },
         }
-    }
-
-    /// [`Status::ignored`] by cause.
-    #[must_use]
-    pub fn ignored(&self) -> Ignored {
-        self.cx.ignored
     }
 
     /// The faults found in members' logs since the last call. The shard goes on without such a member, or has it copy what

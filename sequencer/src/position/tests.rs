@@ -538,5 +538,5 @@ fn ignored_messages_are_counted_by_cause() {
     rig.child_as(someone(BELOW, 2), order(1, red, 1));
     (0..2).for_each(|_| _ = rig.input(Input::Shard { from: ShardId(99), message: order(1, red, 1) }));
     (0..3).for_each(|_| _ = rig.parent_as(parent(), grant(1, red, n(4, 0), 1)));
-    assert_eq!((rig.0.ignored(), rig.0.status().ignored), (Ignored { stale: 1, malformed: 2, out_of_turn: 3 }, 6));
+    assert_eq!((rig.0.ignored, rig.0.status().ignored), (Ignored { stale: 1, malformed: 2, out_of_turn: 3 }, 6));
 }

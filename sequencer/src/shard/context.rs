@@ -6,7 +6,7 @@ use flexlog_protocol::{Incarnation, ReplicaId, ShardId, Time, View};
 use super::detector::Detector;
 use super::views::{ViewOutcome, Views};
 use super::{MAX_MEMBERS, Output, StopReason};
-use crate::Ignored;
+use crate::checks::Ignored;
 
 #[derive(Debug)]
 pub(super) struct Context {

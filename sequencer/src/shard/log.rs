@@ -16,7 +16,7 @@ use super::members::{MAX_MEMBERS, MemberSet};
 use crate::checks::ensure;
 
 /// The most runs of numbers in one `Assign` entry.
-pub const MAX_RUNS_PER_ENTRY: usize = 4096;
+const MAX_RUNS_PER_ENTRY: usize = 4096;
 /// The most committed entries that are retained for a learner; with more it copies again.
 const MAX_RETAINED_ENTRIES: usize = 1 << 16;
 /// The most entries that wait for their commit before the leader stops requesting numbers.

@@ -6,7 +6,7 @@
 use std::ops::{BitAnd, BitOr, Sub};
 
 /// The most members that a set of them holds.
-pub const MAX_MEMBERS: usize = 32;
+pub(super) const MAX_MEMBERS: usize = 32;
 const _: () = assert!(flexlog_protocol::limits::MAX_VIEW_MEMBERS <= MAX_MEMBERS);
 
 /// A set of slots, with `|`, `&` and `-` for union, intersection and difference.

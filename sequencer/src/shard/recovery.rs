@@ -24,7 +24,7 @@ use super::log::{ranges, runs};
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum StopReason {
     /// The view has no members, or more than a leader can lead.
-    #[error("the shard's view has {0} members: it must have 1 to {max}", max = crate::MAX_MEMBERS)]
+    #[error("the shard's view has {0} members: it must have 1 to {max}", max = super::MAX_MEMBERS)]
     ViewSize(usize),
     /// A member lacks entries that another one knows to be committed.
     #[error(

@@ -8,6 +8,7 @@ use flexlog_protocol::{Assign, Body, Color, Entry, Note, Position, SeqNum, Sessi
 use uuid::Uuid;
 
 use super::*;
+use crate::checks::Ignored;
 
 const START: Time = Time(5);
 const RED: Color = Color(1);
@@ -717,5 +718,5 @@ fn ignored_messages_are_counted_by_cause() {
     rig.say(ReplicaId(99), ToLeaf::Acked(Lsn(11)));
     rig.say(A, ToLeaf::Persisted(vec![staged(RED, 1, 0), staged(RED, 2, 0)]));
     rig.ack_all(12);
-    assert_eq!((rig.leader.ignored(), rig.ignored()), (Ignored { stale: 1, malformed: 2, out_of_turn: 3 }, 6));
+    assert_eq!((rig.leader.cx.ignored, rig.ignored()), (Ignored { stale: 1, malformed: 2, out_of_turn: 3 }, 6));
 }

@@ -22,7 +22,7 @@ use rustc_hash::{FxHashMap, FxHashSet};
 use uuid::Uuid;
 
 use super::members::MemberSet;
-use crate::Ignored;
+use crate::checks::Ignored;
 
 /// The most tokens that are scanned for lagging members: a token that a member lacks stays, so the oldest tell enough.
 const MAX_SCANNED: usize = 256;
