@@ -2,9 +2,9 @@
 
 use flexlog_protocol::Note;
 use flexlog_protocol::media::Room;
-use flexlog_replica::Summary;
 
 use super::*;
+use crate::Summary;
 
 const WIDE: Color = Color::new(Position(0), true, 9).unwrap();
 
@@ -186,17 +186,19 @@ impl Walk {
     fn answer(&mut self) -> Option<Input> {
         let at = self.below(self.open.len().max(1) as u64) as usize;
         Some(match (at < self.open.len()).then(|| self.open.remove(at))? {
-            Output::Fetch { fetch, color, from, .. } if self.one_in(6) => {
-                Input::Fetched { fetch, result: Err(damage((color, from))) }
-            }
-            Output::Fetch { fetch, from, upto, .. } => Input::Fetched { fetch, result: Ok(self.records(from, upto)) },
-            Output::FetchPrev { fetch, upto, .. } => {
-                Input::Fetched { fetch, result: Ok(self.records(upto, upto.above())) }
+            Output::Fetch(Fetch { id: fetch, query: Query { color, from, upto, .. }, is_backward, .. }) => {
+                let last = crate::color::before(upto);
+                let result = match is_backward {
+                    true => Ok(self.records(last, last.above())),
+                    false if self.one_in(6) => Err(damage((color, from))),
+                    false => Ok(self.records(from, upto)),
+                };
+                Input::Fetched { fetch, result }
             }
             Output::ToPeer { to, message } => Input::Peer { from: to, message: self.reply(message)? },
-            Output::ToLeaf(LeaderEnvelope { leaf, message: ToLeaf::TailAsk { ask, color } }) => {
+            Output::ToLeaf(LeaderEnvelope { leaf: leader, message: ToLeaf::TailAsk { ask, color } }) => {
                 let message = ToMember::Tail { ask, tail: self.number(color), after: Lsn(self.lsn) };
-                Input::Leaf(LeaderEnvelope { leaf, message })
+                Input::Leaf(LeaderEnvelope { leaf: leader, message })
             }
             _ => return None,
         })
@@ -228,7 +230,7 @@ impl Walk {
         Some(match self.below(100) {
             0..=19 => {
                 let message = self.of_leader();
-                Input::Leaf(LeaderEnvelope { leaf: leaf(self.epoch - u32::from(self.one_in(200))), message })
+                Input::Leaf(LeaderEnvelope { leaf: leader(self.epoch - u32::from(self.one_in(200))), message })
             }
             20..=34 => Input::Durable { upto: (self.writes + 1).saturating_sub(self.below(3)) },
             35..=42 => {
@@ -284,7 +286,7 @@ fn walk(seeds: u64, mut look: impl FnMut(&Replica, Vec<Output>)) {
         let (replica, _) = Replica::restore(ME, SHARD, Recovered::default()).unwrap();
         let (now, next, session, seqs, open) = Default::default();
         let mut walk = Walk { replica, seed, now, epoch: 1, writes: 0, lsn: 0, next, session, seqs, snapshots, open };
-        walk.step(Input::Leaf(LeaderEnvelope { leaf: leaf(1), message: ToMember::Seal }));
+        walk.step(Input::Leaf(LeaderEnvelope { leaf: leader(1), message: ToMember::Seal }));
         walk.step(Input::Durable { upto: 1 });
         for _ in 0..1000 {
             if let Some(input) = walk.input() {
