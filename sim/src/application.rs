@@ -11,7 +11,7 @@ use flexlog_replica::ConnId;
 use crate::bug::Bug;
 use crate::client::{draw_condition, draw_records};
 use crate::history::History;
-use crate::invariants::{Violation, liveness, outcomes};
+use crate::invariants::{Checked, liveness, outcomes};
 use crate::machine::member_of;
 use crate::net::{Packet, Stream};
 use crate::readers;
@@ -64,12 +64,10 @@ impl Application {
 
     /// A connection is gone. `told`: the core hears of that.
     pub(crate) fn disconnected(&mut self, conn: ConnId, told: bool) {
-        let node = self.connections.iter().find(|(_, connection)| connection.conn == conn).map(|(node, _)| *node);
-        if let Some(node) = node {
-            self.connections.remove(&node);
-            if told {
-                self.core.disconnected(node);
-            }
+        let Some((&node, _)) = self.connections.iter().find(|(_, connection)| connection.conn == conn) else { return };
+        self.connections.remove(&node);
+        if told {
+            self.core.disconnected(node);
         }
     }
 
@@ -93,7 +91,7 @@ impl Application {
         }
     }
 
-    fn takes(&mut self, delivery: Delivery, history: &mut History) -> Result<(), Violation> {
+    fn takes(&mut self, delivery: Delivery, history: &mut History) -> Checked {
         let Some((id, color, next)) = &mut self.follows else { return Ok(()) };
         match delivery {
             Delivery::Records { records, upto } => {
@@ -154,7 +152,7 @@ impl World {
     }
 
     /// An application does one thing of its choice.
-    pub(crate) fn application_acts(&mut self, at: usize) -> Result<(), Violation> {
+    pub(crate) fn application_acts(&mut self, at: usize) -> Checked {
         let (color, member) = self.outside().color_and_replica();
         if self.applications[at].follows.is_none() && self.chooser.one_in(8) {
             let shards: Vec<_> = self.color_info(color).shards.iter().map(|info| info.shard).collect();
@@ -173,24 +171,17 @@ impl World {
             return;
         };
         let mut records: Vec<Record> = [first].into_iter().chain(more.into_iter().skip(1)).collect();
-        let has_condition = self.kind.conditions > 0 && self.chooser.one_in(self.kind.conditions);
-        let condition = if has_condition { draw_condition(color, &mut records, &mut self.outside()) } else { None };
+        let condition = draw_condition(color, &mut records, &mut self.outside());
         let application = &mut self.applications[at];
         if application.core.has_room(shard_id(shard), open_cost(&records)) {
-            application.submitted.push(Submitted {
-                color,
-                shard,
-                records,
-                condition,
-                tokens: Vec::new(),
-                outcome: None,
-            });
+            let submitted = Submitted { color, shard, records, condition, tokens: Vec::new(), outcome: None };
+            application.submitted.push(submitted);
             application.submit(nth, self.now.after(micros));
         }
     }
 
     /// Does for a core what the client's shell does: tells it the time, drops silent connections, and makes those that it wants.
-    fn application_waits(&mut self, at: usize) -> Result<(), Violation> {
+    fn application_waits(&mut self, at: usize) -> Checked {
         let (now, application) = (self.now, &mut self.applications[at]);
         if application.core.next_deadline().is_some_and(|due| due <= now) {
             application.core.tick(now);
@@ -218,7 +209,7 @@ impl World {
         self.application_goes_on(at)
     }
 
-    pub(crate) fn application_hears(&mut self, at: usize, conn: ConnId, mut answer: Answer) -> Result<(), Violation> {
+    pub(crate) fn application_hears(&mut self, at: usize, conn: ConnId, mut answer: Answer) -> Checked {
         if let Answer::Appended(appended) = &mut answer {
             appended.settled |= self.is_bug(Bug::OneAnswerIsEnough);
         }
@@ -231,7 +222,7 @@ impl World {
     }
 
     /// Sends what the core has to send, and looks at what it has finished.
-    pub(crate) fn application_goes_on(&mut self, at: usize) -> Result<(), Violation> {
+    pub(crate) fn application_goes_on(&mut self, at: usize) -> Checked {
         let (application, history) = (&mut self.applications[at], &mut self.history);
         let (mut woken, mut requests, mut done) = (Vec::new(), Vec::new(), Outcomes::default());
         application.core.take_woken(&mut woken);
@@ -269,7 +260,7 @@ impl World {
     }
 
     /// With the faults over, each application gets an append into every color, and reads on to the end of the one that it follows.
-    pub(crate) fn finish_applications(&mut self) -> Result<(), Violation> {
+    pub(crate) fn finish_applications(&mut self) -> Checked {
         if self.applications.is_empty() {
             return Ok(());
         }
@@ -288,7 +279,7 @@ impl World {
         Ok(())
     }
 
-    fn until_applications_are_done(&mut self) -> Result<(), Violation> {
+    fn until_applications_are_done(&mut self) -> Checked {
         let mut waits = None;
         for round in 0..ROUNDS {
             for _ in 0..2 {
@@ -299,10 +290,7 @@ impl World {
             if waits.is_none() {
                 return Ok(());
             }
-            if round % 10 == 9 {
-                // A store without room.
-                self.trim_everything();
-            }
+            self.make_room(round);
             self.pass(if round < 5 { 60_000 } else { 1_000_000 })?;
         }
         Err(liveness::stuck(format!("an application waits for ever: {}", waits.unwrap_or_default())))
@@ -318,7 +306,7 @@ impl World {
     }
 
     /// At the very end: all that applications were told is still so.
-    pub(crate) fn judge_applications(&self) -> Result<(), Violation> {
+    pub(crate) fn judge_applications(&self) -> Checked {
         self.applications.iter().try_for_each(|application| outcomes::hold(&self.history, &application.submitted))
     }
 }

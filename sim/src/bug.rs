@@ -119,30 +119,3 @@ pub enum Bug {
     /// A holder that has claimed its position again starts new cores in the epoch before.
     LeadsAgainInTheSameEpoch,
 }
-
-impl Bug {
-    /// Whether it shows only where bits rot.
-    pub(crate) fn is_of_rot(self) -> bool {
-        use Bug::{EarlyDamageForgotten, LosesRepairs, MendsWithOtherBytes, RotNotLookedFor, RottenBytesShown};
-        let of_rot = [EarlyDamageForgotten, LosesRepairs, MendsWithOtherBytes, RotNotLookedFor, RottenBytesShown];
-        of_rot.contains(&self)
-    }
-
-    /// Whether it shows only where appends have conditions.
-    pub(crate) fn is_of_conditions(bug: Option<Self>) -> bool {
-        use Bug::{CheckpointLosesLasts, LastsNotTakenBack, LearnerLosesLasts, VoidShownByTag, VoidToldAsCounting};
-        let of_tags = [CheckpointLosesLasts, LastsNotTakenBack, LearnerLosesLasts, VoidShownByTag, VoidToldAsCounting];
-        bug.is_some_and(|bug| of_tags.contains(&bug))
-    }
-
-    /// Whether it shows only where appends to several colors are decided.
-    pub(crate) fn is_of_decisions(bug: Option<Self>) -> bool {
-        matches!(bug, Some(Self::DecidedAsWished | Self::PassesWhatWaits))
-    }
-
-    /// Whether it shows only where the client's own core runs.
-    pub(crate) fn is_of_the_client(bug: Option<Self>) -> bool {
-        use Bug::{LostConnectionNotTold, OneAnswerIsEnough, RepeatsWhatIsUnknown};
-        matches!(bug, Some(LostConnectionNotTold | OneAnswerIsEnough | RepeatsWhatIsUnknown))
-    }
-}

@@ -15,7 +15,9 @@ use uuid::Uuid;
 
 use crate::history::History;
 use crate::invariants::i07_conditions_alike::{self as i07, Told};
-use crate::invariants::{self, Violation, i12_bounds, i13_in_their_order as i13};
+use crate::invariants::{
+    Checked, i01_one_number_one_record as i01, i03_settled_before_shown as i03, i12_bounds, i13_in_their_order as i13,
+};
 use crate::machine::replica_id;
 use crate::model::Outcome;
 use crate::net::{Net, Packet, Stream};
@@ -38,10 +40,10 @@ impl Outside<'_> {
     /// Any color, and any replica of a shard that it is on.
     pub(crate) fn color_and_replica(&mut self) -> (Color, usize) {
         let shape = self.shape;
-        let (color, shards) = &shape.colors[self.chooser.below(shape.colors.len() as u64) as usize];
+        let (color, shards) = &shape.colors[self.chooser.index(shape.colors.len())];
         let shard = if shards.len() > 1 { self.chooser.pick(shards) } else { shards[0] };
         let replicas = &shape.shards[shard].replicas;
-        (*color, replicas.start + self.chooser.below(replicas.len() as u64) as usize)
+        (*color, replicas.start + self.chooser.index(replicas.len()))
     }
 
     /// Any color of a shard.
@@ -51,6 +53,13 @@ impl Outside<'_> {
 
     pub(crate) fn request(&mut self, conn: ConnId, member: usize, request: Request) {
         self.net.push(Stream::Request { conn, member }, Packet::Request(request));
+    }
+
+    /// Sends some appends of one session to a member.
+    pub(crate) fn append(&mut self, conn: ConnId, member: usize, low: u64, appends: Vec<Arc<Append>>) {
+        let Token { shard, session, .. } = appends[0].token();
+        let request = AppendRequest { shard, session, low, members: vec![replica_id(member)], appends };
+        self.request(conn, member, Request::Append(Arc::new(request)));
     }
 }
 
@@ -62,10 +71,14 @@ pub(crate) enum Wish {
     Disconnect,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 enum Session {
+    #[default]
     None,
-    Opening { nonce: Uuid, id: u64 },
+    Opening {
+        nonce: Uuid,
+        id: u64,
+    },
     Open(SessionId),
 }
 
@@ -79,7 +92,7 @@ struct Open {
 }
 
 /// See the module.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Client {
     pub(crate) alive: bool,
     pub(crate) conn: Option<ConnId>,
@@ -110,22 +123,7 @@ impl Client {
     }
 
     pub(crate) fn new(most_open: usize, liar: bool) -> Self {
-        Self {
-            alive: true,
-            conn: None,
-            shard: 0,
-            session: Session::None,
-            open: BTreeMap::new(),
-            next_seq: 1,
-            unsent: BTreeMap::new(),
-            next_id: 0,
-            most_open,
-            liar,
-            members: Vec::new(),
-            met_full: false,
-            refusals: 0,
-            is_led: false,
-        }
+        Self { alive: true, next_seq: 1, most_open, liar, ..Self::default() }
     }
 
     /// Its session, if one is open.
@@ -145,9 +143,8 @@ impl Client {
         let records = draw_records(world)?;
         let append = Append::new(token, color, Some(condition), records).ok().map(Arc::new)?;
         self.members = world.history.shards[self.shard].view.clone();
-        self.next_seq += 1;
         self.opens(&append, world);
-        self.send(conn, session, vec![append], None, world);
+        self.send(conn, &[append], None, world);
         Some(token)
     }
 
@@ -160,14 +157,14 @@ impl Client {
         match self.session {
             Session::None => self.open_session(conn, world),
             Session::Opening { .. } if world.chooser.one_in(4) => self.ask_for_session(conn, world),
-            Session::Opening { .. } => {}
-            Session::Open(session) if world.chooser.one_in(4) => self.retry(conn, session, world),
-            Session::Open(_) => {}
+            Session::Open(_) if world.chooser.one_in(4) => self.retry(conn, world),
+            _ => {}
         }
         if world.chooser.one_in(60) { Wish::Disconnect } else { Wish::Nothing }
     }
 
     fn opens(&mut self, append: &Arc<Append>, world: &mut Outside<'_>) {
+        self.next_seq += 1;
         world.history.sends(append);
         let open = Open { append: Arc::clone(append), votes: BTreeMap::new(), lie: false };
         self.open.insert(append.token().seq, open);
@@ -178,11 +175,6 @@ impl Client {
         self.alive && (!self.open.is_empty() || matches!(self.session, Session::Opening { .. }))
     }
 
-    /// Whether it was told of a session.
-    pub(crate) fn has_session(&self) -> bool {
-        matches!(self.session, Session::Open(_))
-    }
-
     /// Human-readable.
     pub(crate) fn state(&self) -> String {
         format!("{:?}, open: {:?}", self.session, self.open.keys().collect::<Vec<_>>())
@@ -190,8 +182,7 @@ impl Client {
 
     /// Whether a token is of its session.
     fn is_at(&self, token: Token) -> bool {
-        let here = token.shard == shard_id(self.shard);
-        matches!(self.session, Session::Open(session) if session == token.session && here)
+        token.shard == shard_id(self.shard) && self.session() == Some(token.session)
     }
 
     fn low(&self) -> u64 {
@@ -212,7 +203,7 @@ impl Client {
     pub(crate) fn act(&mut self, world: &mut Outside<'_>) -> Wish {
         let Some(conn) = self.conn else { return Wish::Connect };
         if matches!(self.session, Session::None) && world.shape.shards.len() > 1 {
-            self.shard = world.chooser.below(world.shape.shards.len() as u64) as usize;
+            self.shard = world.chooser.index(world.shape.shards.len());
             self.members.clear();
         }
         if self.members.is_empty() || world.chooser.one_in(10) {
@@ -232,72 +223,53 @@ impl Client {
             }
         };
         let room = u64::from(self.open.len() < self.most_open);
-        let list = [(0, 60 * room), (1, 12), (2, 2), (3, 2), (4, 1), (5, 1), (6, 1)];
-        match world.chooser.weighted(&list) {
-            Some(0) => {
-                self.append(conn, session, world);
-                Wish::Nothing
-            }
-            Some(1) => {
-                self.retry(conn, session, world);
-                Wish::Nothing
-            }
-            Some(2) => Wish::Disconnect,
-            Some(3) => {
-                // Does not care any more: for what it hears of these later, it is not there.
-                let keep = world.chooser.below(self.open.len() as u64 + 1);
-                while self.open.len() as u64 > keep {
-                    let given_up = self.open.pop_first();
-                    given_up.iter().for_each(|(_, open)| world.history.gives_up(open.append.token()));
-                }
-                Wish::Nothing
-            }
-            Some(4) => {
-                self.probe_window(conn, session, world);
-                Wish::Nothing
-            }
+        let choices = [(0, 60 * room), (1, 12), (2, 2), (3, 2), (4, 1), (5, 1), (6, 1)];
+        match world.chooser.weighted(&choices) {
+            Some(0) => self.append(conn, session, world),
+            Some(1) => self.retry(conn, world),
+            Some(2) => return Wish::Disconnect,
+            Some(3) => self.gives_up(world.chooser.index(self.open.len() + 1), world),
+            Some(4) => self.probe_window(conn, session, world),
             Some(5) if world.chooser.one_in(3) => {
                 // Another session comes next. What is open it will not hear of.
-                let member = self.member(world);
+                let member = world.chooser.pick(&self.members);
                 world.request(conn, member, Request::CloseSession { shard: shard_id(self.shard), session });
                 self.session = Session::None;
-                self.gives_up(world);
-                Wish::Nothing
+                self.gives_up(0, world);
             }
             Some(6) if world.chooser.one_in(6) => {
                 self.alive = false;
-                self.gives_up(world);
-                Wish::Disconnect
+                self.gives_up(0, world);
+                return Wish::Disconnect;
             }
-            _ => Wish::Nothing,
+            _ => {}
         }
+        Wish::Nothing
     }
 
-    /// It waits for nothing any more.
-    fn gives_up(&mut self, world: &mut Outside<'_>) {
-        let open = std::mem::take(&mut self.open);
-        open.values().for_each(|open| world.history.gives_up(open.append.token()));
+    /// It waits for the last `keep` appends only: for what it hears of the others later, it is not there.
+    fn gives_up(&mut self, keep: usize, world: &mut Outside<'_>) {
+        while self.open.len() > keep
+            && let Some((_, open)) = self.open.pop_first()
+        {
+            world.history.gives_up(open.append.token());
+        }
     }
 
     /// Sends everything that is open again, to all; opens a session where appends wait for one.
     pub(crate) fn retry_all(&mut self, world: &mut Outside<'_>) -> Wish {
         let Some(conn) = self.conn else { return Wish::Connect };
         self.members = world.history.shards[self.shard].view.clone();
-        match &self.session {
-            Session::Open(session) => {
-                let session = *session;
-                let appends = self.open.values().map(|open| Arc::clone(&open.append)).collect();
-                self.send(conn, session, appends, None, world);
-            }
-            Session::Opening { .. } => self.ask_for_session(conn, world),
-            Session::None => {}
+        match self.session {
+            Session::Open(_) => self.send(conn, &self.open_from(0), None, world),
+            _ => self.ask_for_session(conn, world),
         }
         Wish::Nothing
     }
 
-    /// One of the members.
-    fn member(&self, world: &mut Outside<'_>) -> usize {
-        world.chooser.pick(&self.members)
+    /// What is open, but for the first `skip`.
+    fn open_from(&self, skip: usize) -> Vec<Arc<Append>> {
+        self.open.values().skip(skip).map(|open| Arc::clone(&open.append)).collect()
     }
 
     fn open_session(&mut self, conn: ConnId, world: &mut Outside<'_>) {
@@ -308,7 +280,7 @@ impl Client {
 
     fn ask_for_session(&self, conn: ConnId, world: &mut Outside<'_>) {
         let Session::Opening { nonce, id } = self.session else { return };
-        let member = self.member(world);
+        let member = world.chooser.pick(&self.members);
         world.request(conn, member, Request::OpenSession { id, shard: shard_id(self.shard), nonce });
     }
 
@@ -319,23 +291,21 @@ impl Client {
             let token = Token { shard: shard_id(self.shard), session, seq: self.next_seq };
             let color = world.color_on(self.shard);
             let Some(append) = draw_append(token, color, world) else { return };
-            self.next_seq += 1;
             self.opens(&append, world);
             appends.push(append);
         }
         if self.liar && world.chooser.one_in(5) {
-            return self.lie(conn, session, &appends, world);
+            return self.lie(conn, &appends, world);
         }
-        let upto =
-            if world.chooser.one_in(12) { Some(world.chooser.below(self.members.len() as u64) as usize) } else { None };
-        self.send(conn, session, appends.clone(), upto, world);
+        let upto = world.chooser.one_in(12).then(|| world.chooser.index(self.members.len()));
+        self.send(conn, &appends, upto, world);
         if world.chooser.one_in(10) {
-            self.send(conn, session, appends, None, world);
+            self.send(conn, &appends, None, world);
         }
     }
 
     /// To the first members what it should send, to the others something else.
-    fn lie(&mut self, conn: ConnId, session: SessionId, appends: &[Arc<Append>], world: &mut Outside<'_>) {
+    fn lie(&mut self, conn: ConnId, appends: &[Arc<Append>], world: &mut Outside<'_>) {
         let mut others = Vec::new();
         for append in appends {
             let Some(other) = draw_append(append.token(), append.color(), world) else { return };
@@ -345,74 +315,41 @@ impl Client {
                 open.lie = true;
             }
         }
-        let first = world.chooser.below(self.members.len() as u64) as usize;
+        let first = world.chooser.index(self.members.len());
         for (nth, member) in self.members.clone().into_iter().enumerate() {
-            let appends = if nth < first { appends.to_vec() } else { others.clone() };
-            self.send_to(conn, session, appends, member, world);
+            self.send_to(conn, if nth < first { appends } else { &others }, member, world);
         }
     }
 
-    fn retry(&mut self, conn: ConnId, session: SessionId, world: &mut Outside<'_>) {
+    fn retry(&mut self, conn: ConnId, world: &mut Outside<'_>) {
         if self.open.is_empty() {
             return;
         }
-        let skip = world.chooser.below(self.open.len() as u64) as usize;
-        let appends: Vec<_> = self.open.values().skip(skip).map(|open| Arc::clone(&open.append)).collect();
+        let appends = self.open_from(world.chooser.index(self.open.len()));
         if world.chooser.one_in(3) {
-            let member = self.member(world);
-            self.send_to(conn, session, appends, member, world);
+            self.send_to(conn, &appends, world.chooser.pick(&self.members), world);
         } else {
-            self.send(conn, session, appends, None, world);
+            self.send(conn, &appends, None, world);
         }
     }
 
     /// Sends to all members, or to the first of them only: the others will have to get it from these.
-    fn send(
-        &mut self,
-        conn: ConnId,
-        session: SessionId,
-        appends: Vec<Arc<Append>>,
-        upto: Option<usize>,
-        world: &mut Outside<'_>,
-    ) {
-        let (from, count) = (world.chooser.below(self.members.len() as u64) as usize, self.members.len());
+    fn send(&mut self, conn: ConnId, appends: &[Arc<Append>], upto: Option<usize>, world: &mut Outside<'_>) {
+        let (from, count) = (world.chooser.index(self.members.len()), self.members.len());
         for nth in 0..upto.unwrap_or(count) {
-            let member = self.members[(from + nth) % count];
-            self.send_to(conn, session, appends.clone(), member, world);
+            self.send_to(conn, appends, self.members[(from + nth) % count], world);
         }
     }
 
     /// Sends to a member, behind what is open and was not sent there: nothing overtakes anything.
-    fn send_to(
-        &mut self,
-        conn: ConnId,
-        session: SessionId,
-        mut appends: Vec<Arc<Append>>,
-        member: usize,
-        world: &mut Outside<'_>,
-    ) {
+    fn send_to(&mut self, conn: ConnId, appends: &[Arc<Append>], member: usize, world: &mut Outside<'_>) {
         let (Some(first), Some(last)) = (appends.first(), appends.last()) else { return };
         let (first, last) = (first.token().seq, last.token().seq);
         let unsent = self.unsent.entry(member).or_default();
-        if *unsent < first {
-            let before = self.open.range(*unsent..first).map(|(_, open)| Arc::clone(&open.append));
-            appends = before.chain(appends).collect();
-        }
+        let before = self.open.range(first.min(*unsent)..first).map(|(_, open)| &open.append);
+        let appends = before.chain(appends).cloned().collect();
         *unsent = (*unsent).max(last + 1);
-        self.send_alone(conn, session, appends, member, world);
-    }
-
-    fn send_alone(
-        &self,
-        conn: ConnId,
-        session: SessionId,
-        appends: Vec<Arc<Append>>,
-        member: usize,
-        world: &mut Outside<'_>,
-    ) {
-        let (low, members) = (self.low(), vec![replica_id(member)]);
-        let request = AppendRequest { shard: shard_id(self.shard), session, low, members, appends };
-        world.net.push(Stream::Request { conn, member }, Packet::Request(Request::Append(Arc::new(request))));
+        world.append(conn, member, self.low(), appends);
     }
 
     /// A token beyond the window must be refused. It is so far up that no member takes it, whatever it hears meanwhile: what is
@@ -421,30 +358,26 @@ impl Client {
         let seq = self.next_seq + 2 * TOKEN_WINDOW + world.chooser.below(3);
         let token = Token { shard: shard_id(self.shard), session, seq };
         let color = world.color_on(self.shard);
-        let member = self.member(world);
+        let member = world.chooser.pick(&self.members);
         let Some(append) = draw_append(token, color, world) else { return };
         world.history.sends(&append);
-        self.send_alone(conn, session, vec![append], member, world);
+        world.append(conn, member, self.low(), vec![append]);
     }
 
     /// Takes an answer of a member.
-    pub(crate) fn answer(
-        &mut self,
-        answer: Answer,
-        broken_stores: bool,
-        history: &mut History,
-    ) -> Result<(), Violation> {
+    pub(crate) fn answer(&mut self, answer: Answer, broken_stores: bool, history: &mut History) -> Checked {
         match answer {
-            Answer::SessionOpened { id: of, session } => match self.session {
-                Session::Opening { nonce, id } if id == of => {
-                    invariants::i03_settled_before_shown::session_told(history, self.shard, nonce, session)?;
+            Answer::SessionOpened { id: of, session } => {
+                if let Session::Opening { nonce, id } = self.session
+                    && id == of
+                {
+                    i03::session_told(history, self.shard, nonce, session)?;
                     self.session = Session::Open(session);
                     self.next_seq = 1;
                     self.unsent.clear();
                     self.open.clear();
                 }
-                _ => {}
-            },
+            }
             Answer::Appended(appended) => self.appended(&appended, history)?,
             Answer::AppendRefused { token, why, .. } => self.refused(token, why, broken_stores, history)?,
             Answer::Failed { why: Failure::TooManySessions | Failure::NotReady(_), .. } => {}
@@ -455,8 +388,7 @@ impl Client {
         Ok(())
     }
 
-    fn appended(&mut self, appended: &Appended, history: &mut History) -> Result<(), Violation> {
-        use invariants::{i01_one_number_one_record as i01, i03_settled_before_shown as i03};
+    fn appended(&mut self, appended: &Appended, history: &mut History) -> Checked {
         for (token, first) in appended.runs.iter().flat_map(flexlog_protocol::Assign::each) {
             let told: Told = appended.voids.iter().find(|(of, _)| *of == token).map(|(_, met)| *met);
             if appended.settled {
@@ -483,20 +415,13 @@ impl Client {
                     i07::wins(history, &append)?;
                 }
                 history.acknowledges(token, append.color(), first, append.count());
-                history.acknowledged += 1;
                 self.open.remove(&token.seq);
             }
         }
         Ok(())
     }
 
-    fn refused(
-        &mut self,
-        token: Token,
-        why: AppendRefusal,
-        broken_stores: bool,
-        history: &History,
-    ) -> Result<(), Violation> {
+    fn refused(&mut self, token: Token, why: AppendRefusal, broken_stores: bool, history: &History) -> Checked {
         if !self.is_at(token) {
             return Ok(());
         }
@@ -506,21 +431,17 @@ impl Client {
             // The member has no room for it, or catches up with its shard.
             AppendRefusal::Busy | AppendRefusal::NotReady => self.refusals += 1,
             AppendRefusal::StorageFailed if broken_stores => {}
-            AppendRefusal::TooOld => match self.open.get(&token.seq) {
+            AppendRefusal::TooOld | AppendRefusal::Conflict => match self.open.get(&token.seq) {
                 // Members do not agree on it, and pass over it.
                 Some(open) if open.lie => _ = self.open.remove(&token.seq),
-                Some(_) => return Err(i13::passed_over(token)),
-                None => {}
-            },
-            AppendRefusal::WindowFull if token.seq >= self.next_seq => {}
-            AppendRefusal::Conflict => match self.open.get(&token.seq) {
-                Some(open) if open.lie => _ = self.open.remove(&token.seq),
+                Some(_) if why == AppendRefusal::TooOld => return Err(i13::passed_over(token)),
                 Some(_) => return wrong(),
                 None => {}
             },
+            AppendRefusal::WindowFull if token.seq >= self.next_seq => {}
             AppendRefusal::SessionExpired => {
                 // One that is not in the view any more may not know of it.
-                if !history.shards[self.shard].sessions.get(&token.session).is_some_and(|session| session.closed) {
+                if !history.is_closed(token) {
                     return Ok(());
                 }
                 // Whether what is open was appended it will never know.
@@ -535,11 +456,7 @@ impl Client {
 
 fn draw_append(token: Token, color: Color, world: &mut Outside<'_>) -> Option<Arc<Append>> {
     let mut records = draw_records(world)?;
-    let condition = if world.conditions > 0 && world.chooser.one_in(world.conditions) {
-        draw_condition(color, &mut records, world)
-    } else {
-        None
-    };
+    let condition = draw_condition(color, &mut records, world);
     let guard = condition.and_then(|condition| extend(condition, token, color, world));
     Append::guarded(token, color, guard, records).ok().map(Arc::new)
 }
@@ -556,8 +473,11 @@ fn extend(condition: Condition, token: Token, color: Color, world: &mut Outside<
     }
 }
 
-/// What the client believes to be last, which it may be or not.
+/// Now and then a condition: what the client believes to be last, which it may be or not.
 pub(crate) fn draw_condition(color: Color, records: &mut [Record], world: &mut Outside<'_>) -> Option<Condition> {
+    if world.conditions == 0 || !world.chooser.one_in(world.conditions) {
+        return None;
+    }
     let end = world.history.color(color).end.unwrap_or_default();
     if color.is_wide() || world.chooser.one_in(4) {
         let back = if world.chooser.one_in(4) { 1 } else { 0 };
@@ -599,12 +519,8 @@ pub(crate) fn draw_records(world: &mut Outside<'_>) -> Option<Vec<Record>> {
             payload.extend_from_slice(&world.chooser.draw().to_le_bytes());
         }
         payload.truncate(len as usize);
-        let tags = if world.chooser.one_in(6) {
-            (0..world.chooser.between(1, 3)).filter_map(nth_tag).collect()
-        } else {
-            Vec::new()
-        };
-        records.push(Record::with_tags(Bytes::from(payload), tags).ok()?);
+        let tags = if world.chooser.one_in(6) { world.chooser.between(1, 3) } else { 0 };
+        records.push(Record::with_tags(Bytes::from(payload), (0..tags).filter_map(nth_tag).collect()).ok()?);
     }
     Some(records)
 }

@@ -5,7 +5,7 @@ use flexlog_protocol::peer::NodeMessage;
 use flexlog_replica::ConnId;
 
 use crate::bug::Bug;
-use crate::invariants::Violation;
+use crate::invariants::Checked;
 use crate::machine::member_of;
 use crate::net::{Node, Packet, Stream};
 use crate::world::{Owner, World};
@@ -17,10 +17,13 @@ impl World {
     }
 
     /// Takes the next packet out of a stream.
-    pub(crate) fn deliver(&mut self, stream: Stream) -> Result<(), Violation> {
+    pub(crate) fn deliver(&mut self, stream: Stream) -> Checked {
         let Some(packet) = self.net.pop(stream) else { return Ok(()) };
         match (stream, packet) {
-            (Stream::Link { to: Node::Replica(at), .. }, Packet::Node(message)) => self.deliver_to_replica(at, message),
+            (Stream::Link { to: Node::Replica(at), .. }, Packet::Node(mut message)) => {
+                self.forge_copy(at, &mut message);
+                self.at_member(at, |engine| engine.remote(message))
+            }
             (Stream::Link { to: Node::Position(at), .. }, Packet::Node(message)) => match message {
                 NodeMessage::ToLeaf { from, message, .. } => self.deliver_to_leader(at, member_of(from), message),
                 NodeMessage::Up { message, .. } => self.deliver_up(at, message),
@@ -53,14 +56,7 @@ impl World {
         }
     }
 
-    fn deliver_to_replica(&mut self, at: usize, mut message: NodeMessage) -> Result<(), Violation> {
-        if let NodeMessage::Peer { message, .. } = &mut message {
-            self.forge_copy(at, message);
-        }
-        self.at_member(at, |engine| engine.remote(message))
-    }
-
-    fn deliver_request(&mut self, conn: ConnId, member: usize, request: Request) -> Result<(), Violation> {
+    fn deliver_request(&mut self, conn: ConnId, member: usize, request: Request) -> Checked {
         self.record(|| format!("         {request:?}"));
         if self.member(member).is_none() {
             // Nobody is there to talk to. A client has other members, and goes on.
@@ -86,7 +82,7 @@ impl World {
         })
     }
 
-    fn deliver_answer(&mut self, conn: ConnId, mut answer: Answer) -> Result<(), Violation> {
+    fn deliver_answer(&mut self, conn: ConnId, mut answer: Answer) -> Checked {
         if let Some(Owner::Application(at)) = self.conns.get(&conn) {
             return self.application_hears(*at, conn, answer);
         }

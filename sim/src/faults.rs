@@ -6,7 +6,7 @@ use flexlog_replica::ConnId;
 use flexlog_storage_pm::device::Fences;
 
 use crate::bug::Bug;
-use crate::invariants::Violation;
+use crate::invariants::Checked;
 use crate::net::Stream;
 use crate::schedule::Chooser;
 use crate::world::World;
@@ -122,11 +122,23 @@ impl Kind {
                 faults.extend(config.views.then_some((Fault::LogLosesEnd, 8)).filter(|_| apart.fork().one_in(2)));
             }
             Some(Bug::BelievesOlderMetadata) => faults.push((Fault::PowerCutAndEpochsAgain, 8)),
-            Some(bug) if bug.is_of_rot() => faults.push((Fault::BitsRot, 20)),
+            Some(
+                Bug::EarlyDamageForgotten
+                | Bug::LosesRepairs
+                | Bug::MendsWithOtherBytes
+                | Bug::RotNotLookedFor
+                | Bug::RottenBytesShown,
+            ) => faults.push((Fault::BitsRot, 20)),
             Some(Bug::NeededLogsLeftOut) => faults.push((Fault::LogLosesEnd, 40)),
             // It has its run for itself.
             Some(_) => {}
         }
+        // Some planted faults show only where appends have conditions, are decided, or come from the client's own core.
+        let is_any = |bugs: &[Bug]| config.bug.is_some_and(|bug| bugs.contains(&bug));
+        let of_lasts = is_any(&[Bug::CheckpointLosesLasts, Bug::LastsNotTakenBack, Bug::LearnerLosesLasts]);
+        let of_conditions = of_lasts || is_any(&[Bug::VoidShownByTag, Bug::VoidToldAsCounting]);
+        let of_decisions = is_any(&[Bug::DecidedAsWished, Bug::PassesWhatWaits]);
+        let of_client = is_any(&[Bug::LostConnectionNotTold, Bug::OneAnswerIsEnough, Bug::RepeatsWhatIsUnknown]);
         let members = config.members as u32;
         let fixed = chooser.one_in(5) || !config.views;
         let min_view = if fixed { members } else { chooser.pick(&[1, 2]).min(members) };
@@ -141,28 +153,24 @@ impl Kind {
             numbers_per_epoch: chooser.pick(&[20, 60, SeqNum::MAX_COUNT]),
             colors: chooser.between(1, 4),
             payload: chooser.pick(&[64, 200, 600]),
-            conditions: if Bug::is_of_conditions(config.bug) { 3 } else { chooser.pick(&[0, 3, 6]) },
-            initiators: if Bug::is_of_decisions(config.bug) { 2 } else { chooser.pick(&[0, 0, 1, 2]) },
-            applications: if Bug::is_of_the_client(config.bug) { 2 } else { chooser.pick(&[0, 1, 1, 2]) },
+            conditions: if of_conditions { 3 } else { chooser.pick(&[0, 3, 6]) },
+            initiators: if of_decisions { 2 } else { chooser.pick(&[0, 0, 1, 2]) },
+            applications: if of_client { 2 } else { chooser.pick(&[0, 1, 1, 2]) },
             // So many in a run, however long it is: a longer run is to go further in between.
             fault_every: chooser.pick(&[25, 60, 150, 400]) * (config.events / 3000).max(1),
             scrubs: if rots(&faults) { apart.pick(&[0, 0, 1, 2]) } else { 0 },
             faults,
         }
     }
-
-    /// Whether bits rot.
-    pub(crate) fn rots(&self) -> bool {
-        rots(&self.faults)
-    }
 }
 
-fn rots(faults: &[(Fault, u64)]) -> bool {
+/// Whether bits rot.
+pub(crate) fn rots(faults: &[(Fault, u64)]) -> bool {
     faults.iter().any(|(fault, _)| matches!(fault, Fault::BitsRot | Fault::PowerCutAndRot))
 }
 
 impl World {
-    pub(crate) fn fault(&mut self, fault: Fault) -> Result<(), Violation> {
+    pub(crate) fn fault(&mut self, fault: Fault) -> Checked {
         let number = self.drawn_faults;
         self.drawn_faults += 1;
         // Nothing takes those away that have what another one lost.
@@ -178,12 +186,12 @@ impl World {
             Fault::PowerCut => self.power_cut(),
             Fault::PowerCutAndOlderImage => {
                 self.power_cut();
-                let at = self.chooser.below(self.machines.len() as u64) as usize;
+                let at = self.chooser.index(self.machines.len());
                 self.machines[at].swap_in_image();
             }
             Fault::Kill => self.kill()?,
             Fault::PowerCutOne | Fault::KillOne => {
-                let at = self.chooser.below(self.machines.len() as u64) as usize;
+                let at = self.chooser.index(self.machines.len());
                 self.end_one(at, fault == Fault::KillOne)?;
                 // Long enough to be dropped from the view, or not.
                 let events = if self.chooser.one_in(2) { 40 } else { 1500 };
@@ -195,7 +203,7 @@ impl World {
                     let place = self.any_place();
                     self.sequencers[self.metadata.addresses[place]].still_until = until;
                 } else {
-                    let at = self.chooser.below(self.machines.len() as u64) as usize;
+                    let at = self.chooser.index(self.machines.len());
                     self.machines[at].still_until = until;
                 }
             }
@@ -233,7 +241,7 @@ impl World {
                 }
             }
             Fault::BreakMedium => {
-                let at = self.chooser.below(self.machines.len() as u64) as usize;
+                let at = self.chooser.index(self.machines.len());
                 if !self.machines[at].armed {
                     self.machines[at].armed = true;
                     let machine = &self.machines[at];
@@ -280,10 +288,8 @@ impl World {
 
     /// The power is gone everywhere: no process is left, and of what was not fenced any part.
     pub(crate) fn power_cut(&mut self) {
-        self.counts.crashes += 1;
         self.end_cluster();
         (0..self.machines.len()).for_each(|at| self.cut_power(at));
-        self.broken_stores = false;
     }
 
     fn cut_power(&mut self, at: usize) {
@@ -302,14 +308,12 @@ impl World {
     }
 
     /// `kill -9`: no process is left, the media are as written.
-    fn kill(&mut self) -> Result<(), Violation> {
-        self.counts.crashes += 1;
+    fn kill(&mut self) -> Checked {
         self.end_cluster();
-        self.broken_stores = false;
         (0..self.machines.len()).try_for_each(|at| self.kill_process(at))
     }
 
-    fn kill_process(&mut self, at: usize) -> Result<(), Violation> {
+    fn kill_process(&mut self, at: usize) -> Checked {
         if let Some(upto) = self.machines[at].kill() {
             self.history.durable_upto(at, upto)?;
         }
@@ -318,7 +322,7 @@ impl World {
     }
 
     /// One machine is gone for a while, and comes back.
-    pub(crate) fn end_one(&mut self, at: usize, kill: bool) -> Result<(), Violation> {
+    pub(crate) fn end_one(&mut self, at: usize, kill: bool) -> Checked {
         self.counts.crashes += 1;
         if kill {
             self.kill_process(at)?;
@@ -330,7 +334,17 @@ impl World {
         Ok(())
     }
 
+    /// A replica's process is gone, or its power, until somebody has it come back.
+    pub(crate) fn loses(&mut self, at: usize) -> Checked {
+        let kill = self.chooser.one_in(2);
+        self.end_one(at, kill)?;
+        self.machines[at].down_until = u64::MAX;
+        Ok(())
+    }
+
     fn end_cluster(&mut self) {
+        self.counts.crashes += 1;
+        self.broken_stores = false;
         self.links.clear();
         (0..self.sequencers.len()).for_each(|at| self.stop(at));
         // What metadata was asked for may still be done.

@@ -1,14 +1,13 @@
 //! The end of a run: no more faults, everything that is under way comes to rest, and then everything is looked at.
 
+use flexlog_protocol::media::LogStore;
 use flexlog_protocol::{Color, SeqNum, Token};
 use flexlog_sequencer::LeaderPhase;
 
-use crate::client::Client;
+use crate::faults;
 use crate::initiator::Initiator;
-use crate::invariants::{
-    Violation, i06_alike_below_stable as i06, i07_conditions_alike as i07, i10_recovery, liveness,
-};
-use crate::machine::replica_id;
+use crate::invariants::{Checked, i06_alike_below_stable as i06, i07_conditions_alike as i07, i10_recovery, liveness};
+use crate::machine::{Machine, replica_id};
 use crate::positions::Sequencer;
 use crate::readers::Reader;
 use crate::world::{Action, Owner, World};
@@ -28,10 +27,10 @@ const MEND_ROUNDS: usize = 3;
 const ROUND_MICROS: u64 = 60_000;
 
 impl World {
-    pub(crate) fn finale(&mut self) -> Result<(), Violation> {
+    pub(crate) fn finale(&mut self) -> Checked {
         self.record(|| "no more faults".to_owned());
         let faults = std::mem::take(&mut self.config.faults);
-        let rots = faults && self.kind.rots();
+        let rots = faults && faults::rots(&self.kind.faults);
         self.net.end_stalls();
         for machine in &mut self.machines {
             (machine.down_until, machine.still_until) = (0, 0);
@@ -64,7 +63,7 @@ impl World {
     }
 
     /// Looks at everything, and has mended what rotted, by readers or by the scrub, whichever comes first.
-    fn look(&mut self, rots: bool) -> Result<(), Violation> {
+    fn look(&mut self, rots: bool) -> Checked {
         (0..if rots { 4 } else { 0 }).for_each(|_| self.bits_rot());
         if rots && self.chooser.one_in(2) {
             self.audit()?;
@@ -76,17 +75,14 @@ impl World {
     }
 
     /// Lets everything that is under way happen, until there is nothing.
-    pub(crate) fn rest(&mut self) -> Result<(), Violation> {
+    pub(crate) fn rest(&mut self) -> Checked {
         let mut options = Vec::new();
         let latest = self.history.event + PATIENCE;
         loop {
             if self.history.event > latest {
                 return Err(liveness::stuck("the cluster does not come to rest"));
             }
-            options.clear();
-            self.inner_options(&mut options);
-            self.leave_held(&mut options);
-            if !options.is_empty() {
+            if self.is_busy(&mut options) {
                 self.leader_options(&mut options, 2, 2);
                 if let Some(action) = self.chooser.weighted(&options) {
                     self.act(action)?;
@@ -100,24 +96,27 @@ impl World {
                     self.act(Action::Flush(at))?;
                 }
             }
-            self.inner_options(&mut options);
-            self.leave_held(&mut options);
-            if options.is_empty() {
+            if !self.is_busy(&mut options) {
                 return Ok(());
             }
         }
     }
 
+    /// Whether the cluster has something to do by itself; `options` is that.
+    fn is_busy(&self, options: &mut Vec<(Action, u64)>) -> bool {
+        options.clear();
+        self.inner_options(options);
+        self.leave_held(options);
+        !options.is_empty()
+    }
+
     /// Has clients and readers stay until each has its answers.
-    fn resolve(&mut self) -> Result<(), Violation> {
+    fn resolve(&mut self) -> Checked {
         self.rest()?;
         self.join()?;
         for _ in 0..ROUNDS {
-            let waiting = self.readers.iter().any(|reader| reader.open() > 0);
-            let open = self.clients.iter().any(Client::waits);
             let pending = self.sequencers.iter().flat_map(Sequencer::statuses).any(|status| status.pending > 0);
-            let undecided = self.initiators.iter().any(Initiator::waits) || !self.history.open_decisions().is_empty();
-            if !waiting && !open && !pending && !undecided {
+            if !pending && self.unresolved().is_none() {
                 return Ok(());
             }
             self.pass(ROUND_MICROS)?;
@@ -133,7 +132,8 @@ impl World {
             }
             self.rest()?;
         }
-        self.unresolved()
+        // A token that members have different records for stays pending until its session ends.
+        self.unresolved().map_or(Ok(()), |what| Err(liveness::stuck(what)))
     }
 
     /// Each atomic append comes to an end, and what others have left is ended in their place.
@@ -162,7 +162,7 @@ impl World {
     }
 
     /// Lets time pass. A leaf that waits for it notices before anything else happens, as with a clock that does not jump.
-    pub(crate) fn pass(&mut self, micros: u64) -> Result<(), Violation> {
+    pub(crate) fn pass(&mut self, micros: u64) -> Checked {
         self.now = self.now.after(micros);
         for at in 0..self.sequencers.len() {
             if self.is_due(at) {
@@ -172,20 +172,29 @@ impl World {
         Ok(())
     }
 
+    /// Lets time pass, and everything come to rest.
+    pub(crate) fn wait(&mut self, micros: u64) -> Checked {
+        self.pass(micros)?;
+        self.rest()
+    }
+
+    /// In every tenth round of waiting: a store may have no room for what it is to write.
+    pub(crate) fn make_room(&mut self, round: usize) {
+        if round % 10 == 9 {
+            self.trim_everything();
+        }
+    }
+
     /// Lets time pass until all replicas are in the view.
-    fn join(&mut self) -> Result<(), Violation> {
+    fn join(&mut self) -> Checked {
         let mut last = String::new();
         for round in 0..JOIN_ROUNDS {
             match self.unjoined(&[]) {
                 None => return Ok(()),
                 Some(why) => last = why,
             }
-            if round % 10 == 9 {
-                // A store without room for what is to be copied.
-                self.trim_everything();
-            }
-            self.pass(JOIN_MICROS)?;
-            self.rest()?;
+            self.make_room(round);
+            self.wait(JOIN_MICROS)?;
         }
         Err(liveness::stuck(format!("with every replica there, not all are in the view: {last}")))
     }
@@ -203,22 +212,21 @@ impl World {
         })
     }
 
-    fn unresolved(&self) -> Result<(), Violation> {
+    /// The first of those that still wait, in words.
+    fn unresolved(&self) -> Option<String> {
         if let Some(client) = self.clients.iter().find(|client| client.waits()) {
-            let usage: Vec<_> = self.machines.iter().filter_map(|machine| machine.up()).map(usage).collect();
-            return Err(liveness::stuck(format!("a client never has its answer: {}; {usage:?}", client.state())));
+            let usage = self.machines.iter().filter_map(Machine::up).map(|member| member.store().usage());
+            let usage: Vec<_> = usage.map(|usage| (usage.segments, usage.staged_tokens, usage.records)).collect();
+            return Some(format!("a client never has its answer: {}; {usage:?}", client.state()));
         }
         if let Some(reader) = self.readers.iter().find(|reader| reader.open() > 0) {
-            return Err(liveness::stuck(format!("a reader never has its answer: {}", reader.state())));
+            return Some(format!("a reader never has its answer: {}", reader.state()));
         }
         if let Some(initiator) = self.initiators.iter().find(|initiator| initiator.waits()) {
-            return Err(liveness::stuck(format!("an append to several colors has no end: {}", initiator.state())));
+            return Some(format!("an append to several colors has no end: {}", initiator.state()));
         }
-        if let Some((color, decision)) = self.history.open_decisions().first() {
-            return Err(liveness::stuck(format!("records of color {color} wait for {decision} for ever")));
-        }
-        // A token that members have different records for stays until its session ends.
-        Ok(())
+        let (color, decision) = self.history.open_decisions().pop_first()?;
+        Some(format!("records of color {color} wait for {decision} for ever"))
     }
 
     pub(crate) fn auditor(&mut self) -> usize {
@@ -228,23 +236,20 @@ impl World {
         at
     }
 
-    /// A reader asks a member for a color's tail, or has it trim all.
-    pub(crate) fn ask_of(&mut self, at: usize, member: usize, color: Color, trim: bool) {
-        self.reader(at, |reader, outside| reader.ask_of(member, color, trim, outside));
+    /// A reader asks a member for the tail of each of its colors, or has it trim all.
+    pub(crate) fn ask_of_all(&mut self, at: usize, member: usize, trim: bool) {
+        for color in self.shape.shards[self.history.home(member)].colors.clone() {
+            self.reader(at, |reader, outside| reader.ask_of(member, color, trim, outside));
+        }
     }
 
     pub(crate) fn trim_everything(&mut self) {
         let at = self.auditor();
-        for shard in 0..self.shape.shards.len() {
-            let member = self.history.shards[shard].view[0];
-            for color in self.shape.shards[shard].colors.clone() {
-                self.ask_of(at, member, color, true);
-            }
-        }
+        (0..self.shape.shards.len()).for_each(|shard| self.ask_of_all(at, self.history.shards[shard].view[0], true));
     }
 
     /// Reads everything at every member, and compares.
-    fn audit(&mut self) -> Result<(), Violation> {
+    fn audit(&mut self) -> Checked {
         i10_recovery::committed_is_there(&self.history)?;
         let auditors: Vec<usize> = (0..self.machines.len()).map(|_| self.auditor()).collect();
         auditors.iter().for_each(|at| self.readers[*at].strict = true);
@@ -254,16 +259,13 @@ impl World {
                 if look {
                     self.reader(*at, |reader, outside| reader.audit(member, outside));
                 } else {
-                    for color in self.shape.shards[self.history.home(member)].colors.clone() {
-                        self.ask_of(*at, member, color, false);
-                    }
+                    self.ask_of_all(*at, member, false);
                 }
             }
             self.rest()?;
             for _ in 0..MEND_ROUNDS {
                 if auditors.iter().any(|at| self.readers[*at].open() > 0) {
-                    self.pass(JOIN_MICROS)?;
-                    self.rest()?;
+                    self.wait(JOIN_MICROS)?;
                 }
             }
         }
@@ -285,7 +287,7 @@ impl World {
     }
 
     /// What members of one shard say of a color is alike, and all of it is told.
-    fn compare(&mut self, auditors: &[usize], color: Color, stable: SeqNum) -> Result<(), Violation> {
+    fn compare(&mut self, auditors: &[usize], color: Color, stable: SeqNum) -> Checked {
         let mut by_tag: Vec<_> =
             auditors.iter().map(|at| self.readers[*at].heard_by_tag.remove(&color).unwrap_or_default()).collect();
         by_tag.iter_mut().for_each(|answers| answers.sort_unstable());
@@ -305,10 +307,4 @@ impl World {
         }
         Ok(())
     }
-}
-
-fn usage(member: &crate::machine::Member) -> (u64, u64, u64) {
-    use flexlog_protocol::media::LogStore;
-    let usage = member.store().usage();
-    (usage.segments, usage.staged_tokens, usage.records)
 }

@@ -3,19 +3,32 @@
 
 use bytes::Bytes;
 use flexlog_protocol::{Color, SeqNum, Tag};
+use prost::Message;
+use prost::encoding::{DecodeContext, decode_key, message, skip_field};
 
-/// The field with the last numbers of tags: each has a color, a tag and a number.
-const LASTS: u64 = 7;
+/// The field with the last numbers of tags.
+const LASTS: u32 = 7;
+
+#[derive(Message)]
+struct Last {
+    #[prost(uint64, tag = "1")]
+    color: u64,
+    #[prost(bytes = "vec", tag = "2")]
+    tag: Vec<u8>,
+    #[prost(fixed64, tag = "3")]
+    number: u64,
+}
 
 /// The same state, without a last number for any tag.
-pub(crate) fn without_lasts(state: &[u8]) -> Bytes {
-    let (mut rest, mut kept) = (state, Vec::with_capacity(state.len()));
-    while let Some((field, len)) = field_at(rest) {
-        let (this, behind) = rest.split_at(len.min(rest.len()));
+pub(crate) fn without_lasts(mut state: &[u8]) -> Bytes {
+    let (mut rest, mut kept) = (state, Vec::new());
+    while let Ok((field, wire_type)) = decode_key(&mut rest)
+        && skip_field(wire_type, field, &mut rest, DecodeContext::default()).is_ok()
+    {
         if field != LASTS {
-            kept.extend_from_slice(this);
+            kept.extend_from_slice(&state[..state.len() - rest.len()]);
         }
-        rest = behind;
+        state = rest;
     }
     kept.into()
 }
@@ -23,49 +36,11 @@ pub(crate) fn without_lasts(state: &[u8]) -> Bytes {
 /// The same state, with these last numbers in the place of those that it has for the same tags.
 pub(crate) fn with_lasts(state: &[u8], lasts: &[(Color, Tag, SeqNum)]) -> Bytes {
     let mut bytes = state.to_vec();
-    for (color, tag, last) in lasts {
-        let mut inner = vec![1 << 3];
-        put_varint(color.0, &mut inner);
-        inner.push(2 << 3 | 2);
-        put_varint(tag.as_bytes().len() as u64, &mut inner);
-        inner.extend_from_slice(tag.as_bytes());
-        inner.push(3 << 3 | 1);
-        inner.extend_from_slice(&last.to_raw().to_le_bytes());
-        put_varint(LASTS << 3 | 2, &mut bytes);
-        put_varint(inner.len() as u64, &mut bytes);
-        bytes.extend(inner);
+    for (color, tag, number) in lasts {
+        let last = Last { color: color.0, tag: tag.as_bytes().to_vec(), number: number.to_raw() };
+        message::encode(LASTS, &last, &mut bytes);
     }
     bytes.into()
-}
-
-fn put_varint(mut value: u64, into: &mut Vec<u8>) {
-    while value >= 0x80 {
-        into.push(value as u8 | 0x80);
-        value >>= 7;
-    }
-    into.push(value as u8);
-}
-
-/// A number at the beginning, and its length.
-fn varint(bytes: &[u8]) -> Option<(u64, usize)> {
-    let len = bytes.iter().position(|byte| byte & 0x80 == 0)? + 1;
-    let value = bytes[..len].iter().rev().fold(0, |value, byte| value << 7 | u64::from(byte & 0x7f));
-    Some((value, len))
-}
-
-/// The number of the first field, and how many bytes it takes.
-fn field_at(bytes: &[u8]) -> Option<(u64, usize)> {
-    let (key, head) = varint(bytes)?;
-    let len = match key & 7 {
-        0 => varint(&bytes[head..])?.1,
-        1 => 8,
-        5 => 4,
-        _ => {
-            let (len, prefix) = varint(&bytes[head..])?;
-            prefix + len as usize
-        }
-    };
-    Some((key >> 3, head + len))
 }
 
 #[cfg(test)]

@@ -14,13 +14,13 @@ use flexlog_protocol::{
 };
 use uuid::Uuid;
 
-use crate::invariants::{self, Violation};
-use crate::ledger::{Ledger, Write};
+use crate::invariants::{self, Checked};
+use crate::ledger::{Ledger, Write, assigned, numbers};
 use crate::model::{Model, Outcome};
 use crate::shape::{Shape, Shard, shard_of};
 
 /// An append that some client sent.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Sent {
     /// What was sent under this token: more than one only where the client breaks the rules.
     pub(crate) variants: Vec<Arc<Append>>,
@@ -85,6 +85,11 @@ impl ColorTruth {
         self.trim(shard).is_some_and(|trim| number <= trim)
     }
 
+    /// Whether a shard gave a number to a record, and has not forgotten it.
+    pub(crate) fn is_at(&self, shard: usize, number: SeqNum) -> bool {
+        self.home(number) == Some(shard) && !self.is_trimmed(shard, number)
+    }
+
     /// The trim point at a shard.
     pub(crate) fn trim(&self, shard: usize) -> Option<SeqNum> {
         self.parts_of.get(&shard)?.trim
@@ -101,19 +106,23 @@ impl ColorTruth {
     }
 }
 
-/// A session that is committed.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct SessionTruth {
-    pub(crate) closed: bool,
+/// The records that a reader asks a shard for.
+#[derive(Clone, Debug)]
+pub(crate) struct Scope {
+    pub(crate) shard: usize,
+    pub(crate) color: Color,
+    /// Only those with this tag.
+    pub(crate) tag: Option<Tag>,
 }
 
 /// What is settled of one shard.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct ShardTruth {
     /// The replicas in the view that metadata has.
     pub(crate) view: Vec<usize>,
     pub(crate) committed: Vec<Arc<Entry>>,
-    pub(crate) sessions: BTreeMap<SessionId, SessionTruth>,
+    /// The sessions that are committed, and whether each is open.
+    pub(crate) sessions: BTreeMap<SessionId, bool>,
     /// The sessions that each nonce named, the newest last.
     pub(crate) nonces: BTreeMap<Uuid, Vec<SessionId>>,
 }
@@ -153,12 +162,7 @@ pub(crate) struct History {
 impl History {
     /// Of so many shards, with as many replicas.
     pub(crate) fn new(shape: &Shape) -> Self {
-        let truth = |shard: &Shard| ShardTruth {
-            view: shard.replicas.clone().take(shard.members).collect(),
-            committed: Vec::new(),
-            sessions: BTreeMap::new(),
-            nonces: BTreeMap::new(),
-        };
+        let truth = |shard: &Shard| ShardTruth { view: shard.members.clone().collect(), ..ShardTruth::default() };
         Self {
             ledgers: (0..shape.replicas()).map(|_| Ledger::default()).collect(),
             homes: (0..shape.replicas()).map(|at| shape.shard_at(at)).collect(),
@@ -185,7 +189,7 @@ impl History {
     }
 
     /// Replicas that lost the end of their log are like the others once they have all that is committed.
-    pub(crate) fn look_at_short(&mut self, shard: usize) -> Result<(), Violation> {
+    pub(crate) fn look_at_short(&mut self, shard: usize) -> Checked {
         for at in 0..self.ledgers.len() {
             let (ledger, committed) = (&self.ledgers[at], &self.of(at).committed);
             let has_all = ledger.is_whole_again(committed.len() as u64);
@@ -197,13 +201,13 @@ impl History {
         Ok(())
     }
 
-    /// Entries that are committed, of all shards.
-    pub(crate) fn committed(&self) -> u64 {
-        self.shards.iter().map(|shard| shard.committed.len() as u64).sum()
+    /// Whether the session of a token was opened and closed.
+    pub(crate) fn is_closed(&self, token: Token) -> bool {
+        self.shards[shard_of(token.shard)].sessions.get(&token.session) == Some(&false)
     }
 
     /// Metadata has another view: what that takes in must have all that is committed.
-    pub(crate) fn set_view(&mut self, shard: usize, view: Vec<usize>) -> Result<(), Violation> {
+    pub(crate) fn set_view(&mut self, shard: usize, view: Vec<usize>) -> Checked {
         for member in &view {
             if !self.shards[shard].view.contains(member) {
                 invariants::i02_on_every_member::joins(self, *member)?;
@@ -215,7 +219,7 @@ impl History {
     }
 
     /// A replica's store takes a write.
-    pub(crate) fn writes(&mut self, member: usize, write: Write) -> Result<(), Violation> {
+    pub(crate) fn writes(&mut self, member: usize, write: Write) -> Checked {
         match &write {
             Write::Checkpoint(upto, _) => invariants::i02_on_every_member::copies(self, member, *upto)?,
             Write::Truncate(upto) => invariants::i02_on_every_member::takes_back(self, member, *upto)?,
@@ -251,15 +255,8 @@ impl History {
 
     /// A client sends this; for the first time, or again.
     pub(crate) fn sends(&mut self, append: &Arc<Append>) {
-        let floor = self.floor(append.color());
-        let sent = self.sent.entry(append.token()).or_insert(Sent {
-            variants: Vec::new(),
-            floor,
-            event: self.event,
-            is_acknowledged: false,
-            is_given_up: false,
-            is_resent: false,
-        });
+        let first = Sent { floor: self.floor(append.color()), event: self.event, ..Sent::default() };
+        let sent = self.sent.entry(append.token()).or_insert(first);
         if sent.variants.iter().all(|variant| variant.digest() != append.digest()) {
             sent.variants.push(Arc::clone(append));
         }
@@ -286,6 +283,12 @@ impl History {
         self.record(color, number).is_some_and(|record| self.model.shows(color, number, record, tag))
     }
 
+    /// Whether the record that got a number is among those that a reader asks for.
+    pub(crate) fn is_in(&self, Scope { shard, color, tag }: &Scope, number: SeqNum) -> bool {
+        self.colors.get(color).is_some_and(|truth| truth.is_at(*shard, number))
+            && self.would_show(*color, number, tag.as_ref())
+    }
+
     /// Whether a member of a shard need not have the record that got a number: it is trimmed, or names nothing.
     pub(crate) fn may_lack(&self, shard: usize, color: Color, number: SeqNum) -> bool {
         let Some(truth) = self.colors.get(&color) else { return false };
@@ -309,13 +312,10 @@ impl History {
 
     /// What is marked of the appends that a member's store has found.
     pub(crate) fn marks(&self, member: usize, found: &Recovered) -> Vec<(Token, Marks)> {
-        let runs =
-            found.entries.iter().flat_map(|entry| if let Body::Assign(runs) = &entry.body { &runs[..] } else { &[] });
-        let numbered = runs.flat_map(flexlog_protocol::Assign::each).map(|(token, _)| token);
+        let numbered = found.entries.iter().flat_map(assigned).map(|(token, _)| token);
         let tokens: BTreeSet<Token> = found.staged.iter().map(|staged| staged.token).chain(numbered).collect();
         let of = |token: Token| {
-            let ledger = &self.ledgers[member];
-            let written = ledger.staged.get(&token).or(ledger.over.get(&token)).map(|written| &written.append);
+            let written = self.ledgers[member].written(token).map(|written| &written.append);
             let marks = written.or(self.appends.get(&token))?.marks();
             (!marks.is_empty()).then_some((token, marks))
         };
@@ -335,8 +335,8 @@ impl History {
     /// An append is acknowledged, for the first time: its records count, are void, or wait for a decision.
     pub(crate) fn acknowledges(&mut self, token: Token, color: Color, first: SeqNum, count: u32) {
         let outcome = self.model.outcome(token);
-        for index in 0..count {
-            let number = SeqNum::new(first.epoch(), first.counter() + index);
+        self.acknowledged += 1;
+        for number in numbers(first, count) {
             if outcome == Outcome::Counts { self.shows(color, number) } else { self.given(color, number) }
         }
         let Some(sent) = self.sent.get_mut(&token).filter(|sent| !sent.is_acknowledged) else { return };
@@ -351,7 +351,7 @@ impl History {
     }
 
     /// Judges what clients saw, with nothing else known than that.
-    pub(crate) fn judge(&mut self) -> Result<(), Violation> {
+    pub(crate) fn judge(&mut self) -> Checked {
         for (token, sent) in self.sent.iter().filter(|(_, sent)| !sent.is_acknowledged) {
             // Where a client breaks the rules, any of what it sent.
             let Some(append) = self.appends.get(token).or(sent.variants.first()) else { continue };
@@ -367,19 +367,15 @@ impl History {
             let operation = if counts { Operation::Append { first, records } } else { Operation::Failed { records } };
             self.seen.entry(append.color()).or_default().push(2 * asked, 2 * event + 1, operation);
         }
-        for (color, seen) in &mut self.seen {
-            if let Some(truth) = self.colors.get(color) {
+        for (color, mut seen) in std::mem::take(&mut self.seen) {
+            if let Some(truth) = self.colors.get(&color) {
                 if let Some(trim) = truth.parts_of.values().filter_map(|part| part.trim).max() {
                     seen.trimmed(trim.to_raw());
                 }
-                for (number, (token, index)) in &truth.records {
-                    let record = self.appends.get(token).and_then(|append| append.records().get(*index as usize));
-                    if record.is_some_and(|record| !self.model.shows(*color, *number, record, None)) {
-                        seen.gone(number.to_raw());
-                    }
-                }
+                let is_gone = |number| self.record(color, number).is_some() && !self.would_show(color, number, None);
+                truth.records.keys().filter(|number| is_gone(**number)).for_each(|number| seen.gone(number.to_raw()));
             }
-            invariants::history::is_of_a_log(*color, seen)?;
+            invariants::history::is_of_a_log(color, &seen)?;
         }
         Ok(())
     }
@@ -399,7 +395,7 @@ impl History {
     }
 
     /// Writes of a member became durable.
-    pub(crate) fn durable_upto(&mut self, member: usize, upto: u64) -> Result<(), Violation> {
+    pub(crate) fn durable_upto(&mut self, member: usize, upto: u64) -> Checked {
         let news = self.ledgers[member].durable_upto(upto);
         for token in news.staged {
             self.staged_durably(member, token);
@@ -417,7 +413,7 @@ impl History {
     }
 
     /// Commits what is durable on every member of the view now.
-    pub(crate) fn advance(&mut self, shard: usize) -> Result<(), Violation> {
+    pub(crate) fn advance(&mut self, shard: usize) -> Checked {
         self.look_at_short(shard)?;
         let durable = self.members(shard).map(|(_, ledger)| ledger.durable).min().unwrap_or_default();
         while (self.shards[shard].committed.len() as u64) < durable {
@@ -430,38 +426,12 @@ impl History {
         Ok(())
     }
 
-    fn commit(&mut self, shard: usize, entry: &Entry) -> Result<(), Violation> {
+    fn commit(&mut self, shard: usize, entry: &Entry) -> Checked {
         match &entry.body {
             Body::Assign(runs) => {
                 for run in runs {
-                    for (token, first) in run.each() {
-                        invariants::i01_one_number_one_record::settles(self, token, run.color, first, run.records)?;
-                        invariants::i04_acknowledged_before_sent::numbered(self, token, run.color, first)?;
-                        invariants::i13_in_their_order::numbered(self, token, run.color)?;
-                        invariants::i06_alike_below_stable::goes_on(self, shard, run.color, first, run.records)?;
-                        self.tokens.insert(token, first);
-                        self.open.remove(&token);
-                        let written = self.members(shard).find_map(|(_, ledger)| ledger.staged.get(&token));
-                        let mut outcome = Outcome::Counts;
-                        if let Some(append) = written.map(|written| Arc::clone(&written.append)) {
-                            outcome = self.model.number(&append, first);
-                            self.appends.insert(token, append);
-                        }
-                        let event = self.event;
-                        let truth = self.color(run.color);
-                        for index in 0..run.records {
-                            let number = SeqNum::new(first.epoch(), first.counter() + index);
-                            let numbers = match outcome {
-                                Outcome::Counts => &mut truth.records,
-                                Outcome::Void(_) => &mut truth.voids,
-                                Outcome::Waits(decision) => {
-                                    truth.parts.insert(number, (decision, event));
-                                    &mut truth.waiting
-                                }
-                            };
-                            numbers.insert(number, (token, index));
-                        }
-                    }
+                    run.each()
+                        .try_for_each(|(token, first)| self.settles(shard, token, run.color, first, run.records))?;
                 }
             }
             Body::Hole { color, first, count } => {
@@ -478,16 +448,12 @@ impl History {
                 let id = SessionId { epoch: entry.epoch, lsn: entry.lsn };
                 let truth = &mut self.shards[shard];
                 let newest = truth.nonces.get(nonce).and_then(|ids| ids.last());
-                if newest.and_then(|id| truth.sessions.get(id)).is_none_or(|session| session.closed) {
+                if newest.and_then(|id| truth.sessions.get(id)) != Some(&true) {
                     truth.nonces.entry(*nonce).or_default().push(id);
-                    truth.sessions.insert(id, SessionTruth { closed: false });
+                    truth.sessions.insert(id, true);
                 }
             }
-            Body::CloseSession(id) => {
-                if let Some(session) = self.shards[shard].sessions.get_mut(id) {
-                    session.closed = true;
-                }
-            }
+            Body::CloseSession(id) => _ = self.shards[shard].sessions.entry(*id).and_modify(|is_open| *is_open = false),
             Body::Note(note) => self.notes(shard, note)?,
             Body::Trim { color, upto } => {
                 let truth = self.color(*color);
@@ -498,8 +464,36 @@ impl History {
         }
         Ok(())
     }
+
+    /// An append gets `count` numbers from `first` on, for good.
+    fn settles(&mut self, shard: usize, token: Token, color: Color, first: SeqNum, count: u32) -> Checked {
+        invariants::i01_one_number_one_record::settles(self, token, color, first, count)?;
+        invariants::i04_acknowledged_before_sent::numbered(self, token, color, first)?;
+        invariants::i13_in_their_order::numbered(self, token, color)?;
+        invariants::i06_alike_below_stable::goes_on(self, shard, color, first, count)?;
+        self.tokens.insert(token, first);
+        self.open.remove(&token);
+        let written = self.members(shard).find_map(|(_, ledger)| ledger.staged.get(&token));
+        let mut outcome = Outcome::Counts;
+        if let Some(append) = written.map(|written| Arc::clone(&written.append)) {
+            outcome = self.model.number(&append, first);
+            self.appends.insert(token, append);
+        }
+        let truth = self.colors.entry(color).or_default();
+        let named = match outcome {
+            Outcome::Counts => &mut truth.records,
+            Outcome::Void(_) => &mut truth.voids,
+            Outcome::Waits(decision) => {
+                truth.parts.extend(numbers(first, count).map(|number| (number, (decision, self.event))));
+                &mut truth.waiting
+            }
+        };
+        named.extend(numbers(first, count).zip((0..).map(|index| (token, index))));
+        Ok(())
+    }
+
     /// What of `color` waits for this decision counts, or is void.
-    fn resolve(&mut self, color: Color, decision: Token, commit: bool) -> Result<(), Violation> {
+    fn resolve(&mut self, color: Color, decision: Token, commit: bool) -> Checked {
         let truth = self.color(color);
         let waits = truth.waiting.keys().copied();
         let numbers: Vec<SeqNum> =
@@ -515,11 +509,11 @@ impl History {
         Ok(())
     }
 
-    fn notes(&mut self, shard: usize, note: &Note) -> Result<(), Violation> {
+    fn notes(&mut self, shard: usize, note: &Note) -> Checked {
         match note {
             Note::Decide { decision, commit } => {
-                let session = self.shards[shard].sessions.get(&decision.session);
-                let stands = self.model.decide(*decision, *commit, session.is_some_and(|session| !session.closed));
+                let is_open = self.shards[shard].sessions.get(&decision.session) == Some(&true);
+                let stands = self.model.decide(*decision, *commit, is_open);
                 // Each color with such a part is on one shard: those of this one know from here on.
                 let is_here =
                     |truth: &ColorTruth| truth.waiting.keys().any(|number| truth.home(*number) == Some(shard));

@@ -8,7 +8,7 @@ use flexlog_replica::ConnId;
 
 use crate::client::{Client, Outside, Wish};
 use crate::history::History;
-use crate::invariants::Violation;
+use crate::invariants::Checked;
 use crate::noting::Notes;
 use crate::shape::{shard_id, shard_of};
 
@@ -37,7 +37,7 @@ struct Multi {
 }
 
 /// See the module.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Initiator {
     pub(crate) conn: Option<ConnId>,
     /// Which of the clients append for it, by shard.
@@ -72,16 +72,7 @@ pub(crate) enum Who {
 impl Initiator {
     /// One for which these clients append, the first of them at the first shard.
     pub(crate) fn new(hands: Vec<usize>) -> Self {
-        Self {
-            conn: None,
-            hands,
-            decisions: 0,
-            multi: None,
-            notes: Notes::default(),
-            still_until: 0,
-            is_steady: false,
-            ends: false,
-        }
+        Self { hands, ..Self::default() }
     }
 
     /// Whether something is under way.
@@ -171,17 +162,12 @@ impl Initiator {
 
     /// Begins an append to some colors that are on one shard each; two parts may be of one color.
     fn begin(&mut self, clients: &mut [Client], world: &mut Outside<'_>) -> (Who, Wish) {
-        let narrow: Vec<(Color, usize)> = world
-            .shape
-            .colors
-            .iter()
-            .filter(|(color, _)| !color.is_wide())
-            .map(|(color, on)| (*color, on[0]))
-            .collect();
+        let narrow = world.shape.colors.iter().filter(|(color, _)| !color.is_wide());
+        let narrow: Vec<(Color, usize)> = narrow.map(|(color, on)| (*color, on[0])).collect();
         if narrow.is_empty() {
             return (Who::Itself, Wish::Nothing);
         }
-        let shard = world.chooser.below(self.hands.len() as u64) as usize;
+        let shard = world.chooser.index(self.hands.len());
         let hand = self.hands[shard];
         let Some(session) = clients[hand].session() else { return (Who::Client(hand), clients[hand].keep_on(world)) };
         let count = world.chooser.between(2, MOST);
@@ -210,12 +196,12 @@ impl Initiator {
     }
 
     /// Takes an answer of a member.
-    pub(crate) fn answer(&mut self, answer: &Answer, history: &mut History) -> Result<(), Violation> {
-        let Some(noted) = self.notes.answer(answer, history)? else { return Ok(()) };
+    pub(crate) fn answer(&mut self, answer: &Answer, history: &mut History) -> Checked {
+        let Some(commit) = self.notes.answer(answer, history)? else { return Ok(()) };
         let Some(multi) = &mut self.multi else { return Ok(()) };
         let decision = multi.decision;
         match multi.step {
-            Step::Deciding => self.resolve(noted.commit),
+            Step::Deciding => self.resolve(commit),
             // That they do not count is forgotten with the session: a part may be on its way still.
             Step::Resolving(true) if self.notes.open() == 0 => {
                 multi.step = Step::Forgetting;

@@ -8,23 +8,20 @@ use flexlog_sequencer::{LeaderPhase, ShardLeader, ViewOutcome};
 
 use crate::bug::Bug;
 use crate::invariants::{
-    Violation, i01_one_number_one_record as i01, i02_on_every_member as i02, i06_alike_below_stable as i06,
+    Checked, i01_one_number_one_record as i01, i02_on_every_member as i02, i06_alike_below_stable as i06,
 };
+use crate::ledger::{assigned, runs};
 use crate::machine::{member_of, replica_id};
 use crate::net::{Node, Packet, Stream};
 use crate::shape::shard_id;
 use crate::world::World;
 
 impl World {
-    pub(crate) fn deliver_to_leader(
-        &mut self,
-        sequencer: usize,
-        at: usize,
-        mut of: LeaderEnvelope<ToLeaf>,
-    ) -> Result<(), Violation> {
+    pub(crate) fn deliver_to_leader(&mut self, sequencer: usize, at: usize, mut of: LeaderEnvelope<ToLeaf>) -> Checked {
         let (from, shard, leaf) = (replica_id(at), self.history.home(at), of.leaf.epoch);
+        let sent = |from, message| NodeMessage::ToLeaf { shard: shard_id(shard), from, message };
         if of.leaf != self.sequencers[sequencer].incarnation {
-            return self.not_meant(sequencer, NodeMessage::ToLeaf { shard: shard_id(shard), from, message: of });
+            return self.not_meant(sequencer, sent(from, of));
         }
         if self.is_bug(Bug::NeededLogsLeftOut)
             && self.is_short()
@@ -35,26 +32,24 @@ impl World {
         }
         let replicas = self.shape.shards[shard].replicas.clone();
         if at == replicas.start + 1 && self.is_bug(Bug::ForgedReport) && matches!(of.message, ToLeaf::Persisted(_)) {
-            self.leaf_hears(sequencer, shard, replica_id(replicas.start + 2), of.clone())?;
+            self.at_position(sequencer, |engine| engine.remote(sent(replica_id(replicas.start + 2), of.clone())))?;
         }
         for from in self.forged(sequencer, shard, from, &of.message) {
-            self.leaf_hears(sequencer, shard, from, of.clone())?;
+            self.at_position(sequencer, |engine| engine.remote(sent(from, of.clone())))?;
         }
         if self.is_bug(Bug::ReportsCutShort)
             && let ToLeaf::Sealed(report) = &mut of.message
             && report.entries.pop().is_some()
         {
             let before = Lsn(report.last.1.0 - 1);
-            let ledger = &self.history.ledgers[at];
-            let epoch = before.0.checked_sub(1).and_then(|at| ledger.log.get(at as usize)).map(|entry| entry.epoch);
-            report.last = (epoch.unwrap_or_default(), before);
+            report.last = (self.history.ledgers[at].epoch_at(before.0), before);
         }
         if let ToLeaf::Sealed(report) = &mut of.message
             && self.is_bug(Bug::BelievesOlderMetadata)
         {
             report.last.0 = report.last.0.min(Epoch(leaf.0 - 1));
         }
-        self.leaf_hears(sequencer, shard, from, of)
+        self.at_position(sequencer, |engine| engine.remote(sent(from, of)))
     }
 
     /// Planted faults: as whose messages a leaf hears what a member says, besides.
@@ -76,16 +71,6 @@ impl World {
         members.into_iter().map(replica_id).filter(|member| *member != from).collect()
     }
 
-    fn leaf_hears(
-        &mut self,
-        at: usize,
-        shard: usize,
-        from: ReplicaId,
-        message: LeaderEnvelope<ToLeaf>,
-    ) -> Result<(), Violation> {
-        self.at_position(at, |engine| engine.remote(NodeMessage::ToLeaf { shard: shard_id(shard), from, message }))
-    }
-
     /// A leaf says something to a member.
     pub(crate) fn leaf_says(
         &mut self,
@@ -93,7 +78,7 @@ impl World {
         shard: usize,
         to: ReplicaId,
         message: LeaderEnvelope<ToMember>,
-    ) -> Result<(), Violation> {
+    ) -> Checked {
         let member = member_of(to);
         match &message.message {
             ToMember::Entries { entries, commit } => {
@@ -112,7 +97,7 @@ impl World {
     }
 
     /// A leaf says something to its sequencer.
-    pub(crate) fn leaf_asks(&mut self, at: usize, shard: usize, message: ToParent) -> Result<(), Violation> {
+    pub(crate) fn leaf_asks(&mut self, at: usize, shard: usize, message: ToParent) -> Checked {
         let members = self.sequencers[at].in_force(shard);
         if let ToParent::Order { color, count, .. } = &message
             && !self.is_deposed(at, shard)
@@ -142,14 +127,7 @@ impl World {
     }
 
     /// Metadata is asked to change the view. The process that asks does so again until it has an answer.
-    pub(crate) fn change_view(
-        &mut self,
-        at: usize,
-        shard: usize,
-        by: Incarnation,
-        from: View,
-        to: View,
-    ) -> Result<(), Violation> {
+    pub(crate) fn change_view(&mut self, at: usize, shard: usize, by: Incarnation, from: View, to: View) -> Checked {
         let (stream, packet) =
             (Stream::ToMetadata { at, shard: Some(shard) }, Packet::ChangeView(by, from.clone(), to.clone()));
         let asks = self.sequencers[at].incarnation.uuid == by.uuid;
@@ -173,13 +151,7 @@ impl World {
         Ok(())
     }
 
-    pub(crate) fn view_decided(
-        &mut self,
-        at: usize,
-        shard: usize,
-        by: Incarnation,
-        outcome: ViewOutcome,
-    ) -> Result<(), Violation> {
+    pub(crate) fn view_decided(&mut self, at: usize, shard: usize, by: Incarnation, outcome: ViewOutcome) -> Checked {
         let process = &mut self.sequencers[at];
         let before = process.leader(shard).filter(|_| process.incarnation == by).map(|leader| leader.view().clone());
         if let (Some(before), Some(led)) = (before, process.led_mut(shard))
@@ -199,7 +171,7 @@ impl World {
     }
 
     /// A leaf sends entries: looks at those that it wrote itself and sends for the first time.
-    fn leaf_writes(&mut self, at: usize, shard: usize, entries: &[Arc<Entry>]) -> Result<(), Violation> {
+    fn leaf_writes(&mut self, at: usize, shard: usize, entries: &[Arc<Entry>]) -> Checked {
         let deposed = self.is_deposed(at, shard);
         let epoch = self.sequencers[at].incarnation.epoch;
         let members = self.sequencers[at].in_force(shard);
@@ -211,25 +183,17 @@ impl World {
                 continue;
             }
             led.seen = entry.lsn;
-            match &entry.body {
-                Body::Assign(runs) => {
-                    for run in runs {
-                        for (token, first) in run.each() {
-                            if !deposed {
-                                i01::has_no_number(&self.history, &members, token, first)?;
-                            }
-                            i02::numbers(&self.history, &since, token)?;
-                            led.numbered.insert(token);
-                        }
-                        let outstanding = led.outstanding.entry(run.color).or_default();
-                        *outstanding = outstanding.saturating_sub(u64::from(run.count()));
-                    }
+            for (token, first) in assigned(entry) {
+                if !deposed {
+                    i01::has_no_number(&self.history, &members, token, first)?;
                 }
-                Body::Hole { color, count, .. } => {
-                    let outstanding = led.outstanding.entry(*color).or_default();
-                    *outstanding = outstanding.saturating_sub(u64::from(*count));
-                }
-                _ => {}
+                i02::numbers(&self.history, &since, token)?;
+                led.numbered.insert(token);
+            }
+            let hole = if let Body::Hole { color, count, .. } = entry.body { Some((color, count)) } else { None };
+            for (color, count) in runs(entry).iter().map(|run| (run.color, run.count())).chain(hole) {
+                let outstanding = led.outstanding.entry(color).or_default();
+                *outstanding = outstanding.saturating_sub(u64::from(count));
             }
         }
         Ok(())

@@ -8,7 +8,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use flexlog_protocol::{Append, Body, Color, Entry, Epoch, Incarnation, Lsn, SeqNum, Tag, Token};
+use flexlog_protocol::peer::Staged;
+use flexlog_protocol::{Append, Assign, Body, Color, Entry, Epoch, Incarnation, Lsn, SeqNum, Tag, Token};
 
 use crate::rot::Rot;
 
@@ -17,6 +18,14 @@ use crate::rot::Rot;
 pub(crate) struct Written {
     pub(crate) append: Arc<Append>,
     pub(crate) durable: bool,
+}
+
+impl Written {
+    /// As a member reports them.
+    pub(crate) fn staged(&self) -> Staged {
+        let append = &self.append;
+        Staged { token: append.token(), color: append.color(), records: append.count(), digest: append.digest() }
+    }
 }
 
 /// One write of a store.
@@ -128,8 +137,7 @@ impl Ledger {
                 Pending::Stage(token)
             }
             Write::Entry(entry) => {
-                self.assign(&entry);
-                self.log.push(entry);
+                self.push(entry);
                 Pending::Entry(self.log.len() as u64, true)
             }
             Write::Fence(incarnation) => {
@@ -141,13 +149,8 @@ impl Ledger {
                 let end = self.log.len() as u64;
                 if upto.0 > end {
                     for entry in &committed[end as usize..upto.0 as usize] {
-                        self.assign(entry);
-                        self.log.push(Arc::clone(entry));
-                        for token in tokens(entry) {
-                            if let Some(written) = self.staged.remove(&token) {
-                                self.over.insert(token, written);
-                            }
-                        }
+                        self.push(Arc::clone(entry));
+                        shift(assigned(entry).map(|(token, _)| token), &mut self.staged, &mut self.over);
                     }
                     self.jumped = upto.0;
                     Pending::Jump(end, upto.0)
@@ -176,11 +179,19 @@ impl Ledger {
         self.pending.push_back(pending);
     }
 
-    fn assign(&mut self, entry: &Entry) {
-        let Body::Assign(runs) = &entry.body else { return };
-        for (token, first) in runs.iter().flat_map(flexlog_protocol::Assign::each) {
-            self.assigned.insert(token, (first, entry.lsn));
-        }
+    fn push(&mut self, entry: Arc<Entry>) {
+        self.assigned.extend(assigned(&entry).map(|(token, first)| (token, (first, entry.lsn))));
+        self.log.push(entry);
+    }
+
+    /// What was staged under a token, and the store may have.
+    pub(crate) fn written(&self, token: Token) -> Option<&Written> {
+        self.staged.get(&token).or(self.over.get(&token))
+    }
+
+    /// The epoch of the entry at a place.
+    pub(crate) fn epoch_at(&self, lsn: u64) -> Epoch {
+        lsn.checked_sub(1).and_then(|at| self.log.get(at as usize)).map(|entry| entry.epoch).unwrap_or_default()
     }
 
     /// The first `upto` writes of this process are durable.
@@ -225,11 +236,7 @@ impl Ledger {
             Some(Pending::Truncate(gone)) => self.log.extend(gone),
             Some(Pending::Jump(end, _)) => {
                 for entry in self.log.split_off(end as usize) {
-                    for token in tokens(&entry) {
-                        if let Some(written) = self.over.remove(&token) {
-                            self.staged.insert(token, written);
-                        }
-                    }
+                    shift(assigned(&entry).map(|(token, _)| token), &mut self.over, &mut self.staged);
                 }
             }
             Some(Pending::Stage(_) | Pending::Fence(_) | Pending::Copy(_) | Pending::Commit(_) | Pending::Nothing) => {}
@@ -249,10 +256,7 @@ impl Ledger {
         self.durable = self.log.len() as u64;
         self.jumped = self.jumped.min(self.durable);
         self.assigned.clear();
-        for entry in std::mem::take(&mut self.log) {
-            self.assign(&entry);
-            self.log.push(entry);
-        }
+        std::mem::take(&mut self.log).into_iter().for_each(|entry| self.push(entry));
     }
 
     /// The store was opened, and found this staged: perhaps what was dropped, and not what came in its place.
@@ -276,8 +280,7 @@ impl Ledger {
     /// it lacked: it has an entry of a leaf that it has told since what it has, or had lost none.
     pub(crate) fn is_whole_again(&self, committed: u64) -> bool {
         let (before, epoch) = self.had;
-        let last = self.durable.checked_sub(1).and_then(|last| self.log.get(last as usize));
-        let counts = before == 0 || last.is_some_and(|last| last.epoch > epoch);
+        let counts = before == 0 || self.epoch_at(self.durable) > epoch;
         self.short == Some(Short::Lacks) && self.durable >= committed && counts
     }
 
@@ -293,19 +296,10 @@ impl Ledger {
         self.log = committed[..(from.0 as usize).min(committed.len())].to_vec();
         self.log.extend(found.iter().cloned().map(Arc::new));
         self.found();
-        for token in staged {
-            if let Some(written) = self.over.remove(token) {
-                self.staged.insert(*token, written);
-            }
-        }
-        let (assigned, forgotten) = (&self.assigned, &mut self.forgotten);
-        self.staged.retain(|token, _| {
-            let is_there = assigned.contains_key(token) || staged.contains(token);
-            if !is_there {
-                forgotten.insert(*token);
-            }
-            is_there
-        });
+        shift(staged.iter().copied(), &mut self.over, &mut self.staged);
+        let is_there = |token: &Token| self.assigned.contains_key(token) || staged.contains(token);
+        self.forgotten.extend(self.staged.keys().filter(|token| !is_there(token)));
+        self.staged.retain(|token, _| is_there(token));
         self.staged.values_mut().for_each(|written| written.durable = true);
         self.short = Some(Short::Lacks);
         if self.durable >= self.had.0 {
@@ -338,11 +332,7 @@ impl Ledger {
     pub(crate) fn lasts_above(&self, same: Lsn) -> Vec<(Color, Tag, SeqNum)> {
         let mut lasts = Vec::new();
         for (token, (first, _)) in self.assigned.iter().filter(|(_, (_, lsn))| *lsn > same) {
-            let Some(append) = self.staged.get(token).map(|written| &written.append) else { continue };
-            for (record, counter) in append.records().iter().zip(first.counter()..) {
-                let number = SeqNum::new(first.epoch(), counter);
-                lasts.extend(record.tags().iter().map(|tag| (append.color(), tag.clone(), number)));
-            }
+            lasts.extend(self.staged.get(token).into_iter().flat_map(|written| tagged(&written.append, *first)));
         }
         lasts.sort_unstable_by_key(|(_, _, number)| *number);
         lasts
@@ -358,7 +348,28 @@ impl Ledger {
     }
 }
 
-fn tokens(entry: &Entry) -> impl Iterator<Item = Token> + use<'_> {
-    let runs: &[flexlog_protocol::Assign] = if let Body::Assign(runs) = &entry.body { runs } else { &[] };
-    runs.iter().flat_map(flexlog_protocol::Assign::each).map(|(token, _)| token)
+/// The runs of numbers that an entry gives away.
+pub(crate) fn runs(entry: &Entry) -> &[Assign] {
+    if let Body::Assign(runs) = &entry.body { runs } else { &[] }
+}
+
+/// The appends that an entry numbers, each with its first number.
+pub(crate) fn assigned(entry: &Entry) -> impl Iterator<Item = (Token, SeqNum)> {
+    runs(entry).iter().flat_map(Assign::each)
+}
+
+/// So many numbers from `first` on.
+pub(crate) fn numbers(first: SeqNum, count: u32) -> impl Iterator<Item = SeqNum> {
+    (0..count).map(move |index| SeqNum::new(first.epoch(), first.counter() + index))
+}
+
+/// Each tag of each record of an append, with the number that the record gets.
+pub(crate) fn tagged(append: &Append, first: SeqNum) -> impl Iterator<Item = (Color, Tag, SeqNum)> {
+    let (color, records) = (append.color(), numbers(first, append.count()).zip(append.records()));
+    records.flat_map(move |(number, record)| record.tags().iter().map(move |tag| (color, tag.clone(), number)))
+}
+
+/// Moves the records of these tokens from one map to the other, where it has them.
+fn shift(tokens: impl Iterator<Item = Token>, from: &mut BTreeMap<Token, Written>, to: &mut BTreeMap<Token, Written>) {
+    to.extend(tokens.filter_map(|token| from.remove_entry(&token)));
 }

@@ -47,7 +47,6 @@ mod world;
 pub use bug::Bug;
 pub use invariants::{Invariant, Violation};
 pub use scenario::Scenario;
-pub use schedule::Chooser;
 pub use shrink::shrink;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -103,8 +102,6 @@ pub struct Report {
     pub events: u64,
     /// Appends that were acknowledged.
     pub acknowledged: u64,
-    /// Entries that were committed.
-    pub committed: u64,
     /// What else happened.
     pub counts: Counts,
     /// The faults that happened.
@@ -159,10 +156,6 @@ pub struct Counts {
     pub rotten: u64,
     /// Records that were written again for that.
     pub mended: u64,
-    /// Logs that came back without their end.
-    pub cuts: u64,
-    /// Those among them that their stores refused.
-    pub refused_cuts: u64,
     /// Appends that members refused for a while.
     pub refusals: u64,
     /// Appends of which the client's own core told the outcome.
@@ -184,8 +177,6 @@ impl std::ops::AddAssign for Counts {
         self.added += other.added;
         self.copies += other.copies;
         self.truncations += other.truncations;
-        self.cuts += other.cuts;
-        self.refused_cuts += other.refused_cuts;
         self.rotten += other.rotten;
         self.mended += other.mended;
         self.refusals += other.refusals;

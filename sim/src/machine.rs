@@ -11,14 +11,14 @@ use flexlog_protocol::{ClusterId, Incarnation, ReplicaId, ShardId, StoreId};
 use flexlog_replica::{Damage, Replica};
 use flexlog_storage_pm::device::{Fences, SimDevice, SimMedia};
 use flexlog_storage_pm::ssd::SimFolder;
-use flexlog_storage_pm::{Advanced, Closed, Intended, Mark, Options, Owner, Store};
+use flexlog_storage_pm::{Advanced, Closed, Intended, Mark, Options, Owner};
 use flexlog_tree_config::identity::{self, Opening};
 use uuid::Uuid;
 
 use crate::bug::Bug;
-use crate::metadata::Metadata;
+use crate::metadata::{Judge, Metadata};
 use crate::rot::Found;
-use crate::store::{Engine, Observed};
+use crate::store::{Engine, Observed, Store};
 
 const CLUSTER: ClusterId = ClusterId(Uuid::from_u128(0x5f10));
 /// Events of a medium after which nothing is broken any more.
@@ -63,7 +63,7 @@ impl Member {
         self.engine.members_mut()[0].store_mut()
     }
 
-    pub(crate) fn store(&self) -> &Store<SimDevice> {
+    pub(crate) fn store(&self) -> &Store {
         &self.observed().store
     }
 
@@ -77,9 +77,9 @@ impl Member {
     }
 }
 
-/// How far the opening of a store is.
-#[derive(Debug)]
-pub(crate) enum Stage {
+/// A replica's process, by how far the opening of its store is.
+pub(crate) enum Process {
+    Closed,
     Found(Closed<SimDevice>),
     /// The metadata knows of the end of the last opening.
     Told(Closed<SimDevice>),
@@ -87,11 +87,6 @@ pub(crate) enum Stage {
     Begun(Intended<SimDevice>),
     Advanced(Advanced<SimDevice>),
     Counted(Advanced<SimDevice>),
-}
-
-pub(crate) enum Process {
-    Closed,
-    Opening(Stage),
     Up(Box<Member>),
 }
 
@@ -101,13 +96,6 @@ pub(crate) enum OpenFailure {
     /// The store is not the replica's.
     Refused(String),
     Store(String),
-}
-
-/// What a step of an opening led to.
-pub(crate) enum Opened {
-    NotYet,
-    /// The store is open.
-    Store(Box<(Store<SimDevice>, Recovered)>),
 }
 
 /// The area's medium and the folder of SSD files.
@@ -145,13 +133,12 @@ impl Machine {
     pub(crate) fn new(member: usize, shard: ShardId, fences: Fences, options: Options, ssd: Option<SimFolder>) -> Self {
         let media = SimMedia::new(options.limit_bytes);
         media.set_fences(fences);
-        let process = Process::Closed;
         Self {
             member,
             shard,
             media,
             ssd,
-            process,
+            process: Process::Closed,
             armed: false,
             down_until: 0,
             still_until: 0,
@@ -238,60 +225,48 @@ impl Machine {
         true
     }
 
-    /// Takes the next step of opening the store. `believing`: without a look at its identity.
+    /// Takes the next step of opening the store. `believing`: without a look at its identity. The last step returns it.
     pub(crate) fn open_step(
         &mut self,
         metadata: &mut Metadata,
         nonce: Uuid,
         believing: bool,
-    ) -> Result<Opened, OpenFailure> {
+    ) -> Result<Option<(Store, Recovered)>, OpenFailure> {
         let member = self.member;
         let store = |error: flexlog_storage_pm::OpenError| OpenFailure::Store(error.to_string());
-        let stage = match std::mem::replace(&mut self.process, Process::Closed) {
-            Process::Up(up) => {
-                self.process = Process::Up(up);
-                return Ok(Opened::NotYet);
-            }
+        let mut tell = |judge: Judge, store, n, nonce| {
+            if believing { Ok(()) } else { metadata.step(member, judge, Opening { store, n, nonce }) }
+        };
+        self.process = match std::mem::replace(&mut self.process, Process::Closed) {
+            up @ Process::Up(_) => up,
             Process::Closed => {
                 let owner = Owner { cluster: CLUSTER, replica: replica_id(member) };
                 let what = format!("store {member}");
                 let device = self.media.device();
                 let closed = Closed::open(device, what, owner, StoreId(nonce), self.options).map_err(store)?;
-                Stage::Found(match &self.ssd {
+                Process::Found(match &self.ssd {
                     Some(ssd) => closed.with_ssd(Arc::new(ssd.clone())),
                     None => closed,
                 })
             }
-            Process::Opening(Stage::Found(closed)) => {
-                if let Mark::Opened { n, nonce: Some(nonce) } = closed.mark()
-                    && let Some(n) = n.checked_sub(1)
-                    && !believing
-                {
-                    let seen = Opening { store: closed.identity().id, n, nonce };
-                    metadata.step(member, |replica, known| identity::finish(replica, known, seen))?;
+            Process::Found(closed) => {
+                if let Mark::Opened { n: n @ 1.., nonce: Some(nonce) } = closed.mark() {
+                    tell(identity::finish, closed.identity().id, n - 1, nonce)?;
                 }
-                Stage::Told(closed)
+                Process::Told(closed)
             }
-            Process::Opening(Stage::Told(closed)) => Stage::Intended(closed.intend(nonce).map_err(store)?),
-            Process::Opening(Stage::Intended(intended)) => {
-                let identity = intended.identity();
-                let seen = Opening { store: identity.id, n: identity.opened, nonce: intended.nonce() };
-                if !believing {
-                    metadata.step(member, |replica, known| identity::begin(replica, known, seen))?;
-                }
-                Stage::Begun(intended)
+            Process::Told(closed) => Process::Intended(closed.intend(nonce).map_err(store)?),
+            Process::Intended(intended) => {
+                tell(identity::begin, intended.identity().id, intended.identity().opened, intended.nonce())?;
+                Process::Begun(intended)
             }
-            Process::Opening(Stage::Begun(intended)) => Stage::Advanced(intended.advance().map_err(store)?),
-            Process::Opening(Stage::Advanced(advanced)) => {
+            Process::Begun(intended) => Process::Advanced(intended.advance().map_err(store)?),
+            Process::Advanced(advanced) => {
                 let identity = advanced.identity();
-                let n = identity.opened.saturating_sub(1);
-                let seen = Opening { store: identity.id, n, nonce: advanced.nonce() };
-                if !believing {
-                    metadata.step(member, |replica, known| identity::finish(replica, known, seen))?;
-                }
-                Stage::Counted(advanced)
+                tell(identity::finish, identity.id, identity.opened.saturating_sub(1), advanced.nonce())?;
+                Process::Counted(advanced)
             }
-            Process::Opening(Stage::Counted(advanced)) => {
+            Process::Counted(advanced) => {
                 if self.aside.is_some() && !believing {
                     return Err(OpenFailure::Store("an older image was taken for the replica's store".to_owned()));
                 }
@@ -301,20 +276,14 @@ impl Machine {
                 if self.image.as_ref().is_none_or(|(n, _)| opened > n + 2) {
                     self.image = Some((opened, (self.media.copy(), self.ssd.as_ref().map(SimFolder::copy))));
                 }
-                return Ok(Opened::Store(Box::new((store, recovered))));
+                return Ok(Some((store, recovered)));
             }
         };
-        self.process = Process::Opening(stage);
-        Ok(Opened::NotYet)
+        Ok(None)
     }
 
     /// Starts the engine over the opened store.
-    pub(crate) fn start(
-        &mut self,
-        store: Store<SimDevice>,
-        recovered: Recovered,
-        bug: Option<Bug>,
-    ) -> Result<(), String> {
+    pub(crate) fn start(&mut self, store: Store, recovered: Recovered, bug: Option<Bug>) -> Result<(), String> {
         let (id, sealing) = (replica_id(self.member), recovered.fence);
         let mut store = Observed::new(store, bug);
         let replica =

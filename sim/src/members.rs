@@ -3,15 +3,15 @@
 use std::mem;
 
 use flexlog_engine::Message;
-use flexlog_protocol::Body;
 use flexlog_protocol::api::{Answer, AppendRefusal};
 use flexlog_protocol::media::LogStore;
 use flexlog_protocol::peer::{LeaderEnvelope, NodeMessage, SealReport, ToLeaf, ToMember};
+use flexlog_protocol::{Body, Incarnation};
 use flexlog_replica::{ConnId, Input};
 
 use crate::bug::Bug;
 use crate::invariants::{
-    Violation, i02_on_every_member as i02, i03_settled_before_shown as i03, i05_stays_readable as i05,
+    Checked, i02_on_every_member as i02, i03_settled_before_shown as i03, i05_stays_readable as i05,
     i09_old_incarnations as i09, i12_bounds, outside,
 };
 use crate::ledger::Write;
@@ -46,7 +46,7 @@ impl World {
     }
 
     /// Tells a replica's engine something. As in a node, more may arrive before it runs.
-    pub(crate) fn at_member(&mut self, at: usize, tell: impl FnOnce(&mut Engine)) -> Result<(), Violation> {
+    pub(crate) fn at_member(&mut self, at: usize, tell: impl FnOnce(&mut Engine)) -> Checked {
         let Some(member) = self.machines[at].up_mut() else { return Ok(()) };
         tell(&mut member.engine);
         member.is_stirred = true;
@@ -56,7 +56,7 @@ impl World {
     }
 
     /// The engine handles all messages that it has queued.
-    pub(crate) fn run_member(&mut self, at: usize) -> Result<(), Violation> {
+    pub(crate) fn run_member(&mut self, at: usize) -> Checked {
         while !self.power_fails
             && let Some(member) = self.machines[at].up_mut()
             && let Some(Message::Member(_, input)) = member.engine.next_message()
@@ -75,7 +75,7 @@ impl World {
     }
 
     /// The engine has nothing queued: it starts a fence, and looks after its store.
-    pub(crate) fn idle(&mut self, at: usize) -> Result<(), Violation> {
+    pub(crate) fn idle(&mut self, at: usize) -> Checked {
         let Some(member) = self.machines[at].up_mut() else { return Ok(()) };
         member.is_stirred = false;
         member.engine.search_on();
@@ -87,20 +87,20 @@ impl World {
         self.run_member(at)
     }
 
-    pub(crate) fn finish_fence(&mut self, at: usize) -> Result<(), Violation> {
+    pub(crate) fn finish_fence(&mut self, at: usize) -> Checked {
         self.machines[at].media.finish_fence();
         self.at_member(at, Engine::fenced)
     }
 
     /// A disk answers one of the reads that it was asked for.
-    pub(crate) fn read(&mut self, at: usize) -> Result<(), Violation> {
+    pub(crate) fn read(&mut self, at: usize) -> Checked {
         let Some(member) = self.machines[at].up_mut() else { return Ok(()) };
-        let done = member.reads.swap_remove(self.chooser.below(member.reads.len() as u64) as usize).run();
+        let done = member.reads.swap_remove(self.chooser.index(member.reads.len())).run();
         self.at_member(at, |engine| engine.read_done(done))
     }
 
     /// Another thread does what it has for a store.
-    pub(crate) fn work(&mut self, at: usize) -> Result<(), Violation> {
+    pub(crate) fn work(&mut self, at: usize) -> Checked {
         let Some(member) = self.machines[at].up_mut() else { return Ok(()) };
         let Some((store, work)) = member.job.take() else { return Ok(()) };
         let before = member.store().usage().ssd_records;
@@ -109,14 +109,14 @@ impl World {
         self.at_member(at, |engine| engine.work_done(store))
     }
 
-    fn step_member(&mut self, at: usize, input: Input) -> Result<Said, Violation> {
+    fn step_member(&mut self, at: usize, input: Input) -> Checked<Said> {
         if let Some(member) = self.machines[at].up_mut() {
             member.engine.step(self.now, Message::Member(0, input));
         }
         self.collect(at)
     }
 
-    fn hears(&mut self, at: usize, input: Input) -> Result<(), Violation> {
+    fn hears(&mut self, at: usize, input: Input) -> Checked {
         let request = if let Input::Append { request, .. } = &input { Some(request.clone()) } else { None };
         let mut said = self.step_member(at, input)?;
         if let Some(request) = request {
@@ -136,7 +136,7 @@ impl World {
         self.pass_on(at, said)
     }
 
-    fn hears_leaf(&mut self, at: usize, mut of: LeaderEnvelope<ToMember>) -> Result<(), Violation> {
+    fn hears_leaf(&mut self, at: usize, mut of: LeaderEnvelope<ToMember>) -> Checked {
         let Some(member) = self.machines[at].up_mut() else { return Ok(()) };
         let leaf = of.leaf;
         let heeded = if matches!(of.message, ToMember::Seal) {
@@ -172,12 +172,7 @@ impl World {
     }
 
     /// What a leaf says that a member does not follow changes nothing (I9); but it may be told that there is a newer one.
-    fn passes_over(
-        &mut self,
-        at: usize,
-        leaf: flexlog_protocol::Incarnation,
-        of: LeaderEnvelope<ToMember>,
-    ) -> Result<(), Violation> {
+    fn passes_over(&mut self, at: usize, leaf: Incarnation, of: LeaderEnvelope<ToMember>) -> Checked {
         let state = |world: &Self| {
             let member = world.member(at)?;
             Some((member.replica().summary(), member.observed().written, member.engine.queued().len()))
@@ -195,7 +190,7 @@ impl World {
     }
 
     /// Takes all that the engine has for others, and tells the ledger what happened to the store.
-    fn collect(&mut self, at: usize) -> Result<Said, Violation> {
+    fn collect(&mut self, at: usize) -> Checked<Said> {
         self.note_calls(at)?;
         let Some(member) = self.machines[at].up_mut() else { return Ok(Said::default()) };
         let engine = &mut member.engine;
@@ -218,7 +213,7 @@ impl World {
         Ok(said)
     }
 
-    pub(crate) fn note_calls(&mut self, at: usize) -> Result<(), Violation> {
+    pub(crate) fn note_calls(&mut self, at: usize) -> Checked {
         let Some(member) = self.machines[at].up_mut() else { return Ok(()) };
         if member.observed().scrubbed.take() {
             member.damage.read = self.history.event;
@@ -242,7 +237,8 @@ impl World {
                 Call::Durable(upto) => self.history.durable_upto(at, upto)?,
                 Call::RepairRefused => {
                     self.history.ledgers[at].rot.was_full = true;
-                    self.machines[at].up_mut().into_iter().for_each(|member| member.damage.forget());
+                    // It is told of everything again.
+                    self.machines[at].up_mut().into_iter().for_each(|member| member.damage.told.clear());
                 }
                 Call::Trim(color, upto) => _ = self.history.ledgers[at].trims.insert(color, upto),
                 Call::DropStaged(tokens) => self.history.ledgers[at].dropped.extend(tokens),
@@ -255,7 +251,7 @@ impl World {
         Ok(())
     }
 
-    fn store_failed(&mut self, at: usize, why: &str) -> Result<(), Violation> {
+    fn store_failed(&mut self, at: usize, why: &str) -> Checked {
         if !self.machines[at].armed {
             return self.stopped(&format!("the store of member {at}"), why);
         }
@@ -269,7 +265,7 @@ impl World {
     }
 
     /// Looks at what a member says, and puts it on its way.
-    fn pass_on(&mut self, at: usize, said: Said) -> Result<(), Violation> {
+    fn pass_on(&mut self, at: usize, said: Said) -> Checked {
         for message in said.messages {
             match message {
                 NodeMessage::ToLeaf { message, .. } => self.member_says(at, message)?,
@@ -292,7 +288,7 @@ impl World {
     }
 
     /// One that is outside serves nobody, and no member denies a session that is open.
-    fn check_answer(&mut self, at: usize, answer: &Answer) -> Result<(), Violation> {
+    fn check_answer(&mut self, at: usize, answer: &Answer) -> Checked {
         let Some(member) = self.machines[at].up() else { return Ok(()) };
         let (copied, upto) = (member.outside, member.replica().commit().0);
         let log = &self.history.ledgers[at].log;
@@ -315,13 +311,13 @@ impl World {
             && self.history.of(at).view.contains(&at)
             && shard_of(token.shard) == self.history.home(at)
         {
-            let closed = self.history.of(at).sessions.get(&token.session).is_none_or(|session| session.closed);
+            let closed = self.history.of(at).sessions.get(&token.session) != Some(&true);
             return outside::denies(at, *token, closed);
         }
         Ok(())
     }
 
-    fn member_says(&mut self, at: usize, of: LeaderEnvelope<ToLeaf>) -> Result<(), Violation> {
+    fn member_says(&mut self, at: usize, of: LeaderEnvelope<ToLeaf>) -> Checked {
         // It may say to a leaf that it follows a newer one.
         let says_so = |report: &SealReport| {
             let sealing = self.machines[at].up().and_then(|member| member.sealing);
@@ -355,7 +351,7 @@ impl World {
         self.send_to_leader(at, of)
     }
 
-    pub(crate) fn send_to_leader(&mut self, at: usize, message: LeaderEnvelope<ToLeaf>) -> Result<(), Violation> {
+    pub(crate) fn send_to_leader(&mut self, at: usize, message: LeaderEnvelope<ToLeaf>) -> Checked {
         let (shard, from) = (shard_id(self.history.home(at)), replica_id(at));
         self.send(Node::Replica(at), NodeMessage::ToLeaf { shard, from, message })
     }

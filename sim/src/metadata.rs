@@ -5,12 +5,15 @@
 
 use flexlog_protocol::{Epoch, Incarnation, ReplicaId, View};
 use flexlog_sequencer::ViewOutcome;
-use flexlog_tree_config::identity::{IdentityRefusal, Step};
+use flexlog_tree_config::identity::{IdentityRefusal, Opening, Step};
 use flexlog_tree_config::{Holder, StoreState};
 use uuid::Uuid;
 
 use crate::machine::{OpenFailure, replica_id};
 use crate::shape::{place_of, position_of};
+
+/// What the metadata is to do about a step of an opening.
+pub(crate) type Judge = fn(ReplicaId, &StoreState, Opening) -> Result<Step, IdentityRefusal>;
 
 /// See the module.
 #[derive(Debug)]
@@ -53,27 +56,21 @@ impl Metadata {
         always: bool,
     ) -> ViewOutcome {
         let view = &mut self.views[shard];
-        if *view == *to || always {
-            *view = to.clone();
-            return ViewOutcome::Applied;
-        }
-        if self.holders[place_of(by.position)] != Some(by) {
-            return ViewOutcome::Deposed;
-        }
-        if *view != *from {
-            return ViewOutcome::Refused;
+        if *view != *to && !always {
+            if self.holders[place_of(by.position)] != Some(by) {
+                return ViewOutcome::Deposed;
+            }
+            if *view != *from {
+                return ViewOutcome::Refused;
+            }
         }
         *view = to.clone();
         ViewOutcome::Applied
     }
 
     /// Takes a step of an opening of the store of `member`.
-    pub(crate) fn step(
-        &mut self,
-        member: usize,
-        judge: impl Fn(ReplicaId, &StoreState) -> Result<Step, IdentityRefusal>,
-    ) -> Result<(), OpenFailure> {
-        match judge(replica_id(member), &self.stores[member]) {
+    pub(crate) fn step(&mut self, member: usize, judge: Judge, seen: Opening) -> Result<(), OpenFailure> {
+        match judge(replica_id(member), &self.stores[member], seen) {
             Ok(Step::Write(state)) => self.stores[member] = state,
             Ok(Step::Done) => {}
             Err(refusal) => return Err(OpenFailure::Refused(refusal.to_string())),

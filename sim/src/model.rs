@@ -6,6 +6,8 @@ use std::collections::BTreeMap;
 
 use flexlog_protocol::{Append, Color, Condition, Extended, Guard, Record, SeqNum, SessionId, ShardId, Tag, Token};
 
+use crate::ledger::tagged;
+
 /// What an append came to when it was numbered.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Outcome {
@@ -71,10 +73,7 @@ impl Model {
             self.outcomes.insert(append.token(), outcome);
         }
         if !matches!(outcome, Outcome::Void(_)) && !color.is_wide() {
-            for (record, counter) in append.records().iter().zip(first.counter()..) {
-                let number = SeqNum::new(first.epoch(), counter);
-                self.lasts.extend(record.tags().iter().map(|tag| ((color, tag.clone()), number)));
-            }
+            self.lasts.extend(tagged(append, first).map(|(color, tag, number)| ((color, tag), number)));
         }
         outcome
     }

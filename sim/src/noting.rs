@@ -8,7 +8,7 @@ use flexlog_replica::ConnId;
 
 use crate::client::Outside;
 use crate::history::History;
-use crate::invariants::{Violation, i08_all_or_none as i08, i12_bounds};
+use crate::invariants::{Checked, i08_all_or_none as i08, i12_bounds};
 use crate::shape::{shard_id, shard_of};
 
 /// Requests for notes are named from here on, so that no other request has such a name.
@@ -31,13 +31,6 @@ pub(crate) struct Notes {
     last_id: RequestId,
     /// Decisions that are ended in the place of their clients: the colors that are to know of it.
     colors: BTreeMap<Token, Vec<(Color, usize)>>,
-}
-
-/// Something that is noted, and what stands.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Noted {
-    pub(crate) note: Note,
-    pub(crate) commit: bool,
 }
 
 impl Notes {
@@ -68,7 +61,7 @@ impl Notes {
     /// Asks for one of them, for the first time or again.
     pub(crate) fn ask(&mut self, conn: ConnId, world: &mut Outside<'_>) {
         let new = self.wanted.iter().position(|wanted| wanted.id.is_none());
-        let at = new.unwrap_or_else(|| world.chooser.below(self.wanted.len() as u64) as usize);
+        let at = new.unwrap_or_else(|| world.chooser.index(self.wanted.len()));
         let Some(wanted) = self.wanted.get_mut(at) else { return };
         self.last_id += 1;
         let id = FIRST + self.last_id;
@@ -81,8 +74,8 @@ impl Notes {
         world.request(conn, member, request);
     }
 
-    /// Takes an answer, if it is one to these. Returns what is noted.
-    pub(crate) fn answer(&mut self, answer: &Answer, history: &mut History) -> Result<Option<Noted>, Violation> {
+    /// Takes an answer, if it is one to these. Once something is noted, returns what stands.
+    pub(crate) fn answer(&mut self, answer: &Answer, history: &mut History) -> Checked<Option<bool>> {
         let (Answer::Noted { id, .. } | Answer::Failed { id, .. }) = answer else { return Ok(None) };
         let Some(at) = self.wanted.iter().position(|wanted| wanted.id == Some(*id)) else { return Ok(None) };
         let commit = match answer {
@@ -111,7 +104,7 @@ impl Notes {
                 self.want(Note::Resolve { color, decision: *decision, commit }, shard);
             }
         }
-        Ok(Some(Noted { note, commit }))
+        Ok(Some(commit))
     }
 }
 

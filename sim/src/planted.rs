@@ -5,14 +5,15 @@ use std::sync::Arc;
 use flexlog_engine::Message;
 use flexlog_protocol::api::{Answer, AppendRequest, Request};
 use flexlog_protocol::media::{LogStore, Query};
-use flexlog_protocol::peer::{LeaderEnvelope, PeerMessage, Staged, ToLeaf, ToMember};
+use flexlog_protocol::peer::{LeaderEnvelope, NodeMessage, PeerMessage, ToLeaf, ToMember};
 use flexlog_protocol::{Body, Note, Record};
 use flexlog_replica::{ConnId, CopyPurpose, Input};
 
 use crate::bug::Bug;
 use crate::forged;
-use crate::invariants::Violation;
+use crate::invariants::Checked;
 use crate::machine::replica_id;
+use crate::store::read_one;
 use crate::world::World;
 
 impl World {
@@ -59,10 +60,7 @@ impl World {
     pub(crate) fn answered_wrongly(&self, at: usize, request: &Request) -> Option<Answer> {
         match *request {
             Request::Read { id, color, number, .. } if self.is_bug(Bug::UncommittedRead) => {
-                let mut found = Vec::new();
-                let upto = number.plus(1)?;
-                self.member(at)?.store().read_through(Query::new(color, number..upto).limit(1, 1), &mut found).ok()?;
-                let (number, record) = found.pop()?;
+                let record = read_one(self.member(at)?.store(), color, number).ok()??;
                 Some(Answer::Record { id, number, record })
             }
             Request::OpenSession { id, nonce, .. } if self.is_bug(Bug::SessionToldEarly) => {
@@ -94,7 +92,8 @@ impl World {
     }
 
     /// Changes what a replica is sent of another one's records and state.
-    pub(crate) fn forge_copy(&self, at: usize, message: &mut PeerMessage) {
+    pub(crate) fn forge_copy(&self, at: usize, message: &mut NodeMessage) {
+        let NodeMessage::Peer { message, .. } = message else { return };
         match (self.config.bug, message) {
             (Some(Bug::MendsWithOtherBytes), PeerMessage::Copied { copy, records, .. }) => {
                 if let (CopyPurpose::Repair, Ok(other)) = (CopyPurpose::of(*copy), Record::new("another")) {
@@ -112,13 +111,11 @@ impl World {
     }
 
     /// Every member reports what it has numbered last once more.
-    pub(crate) fn report_again(&mut self) -> Result<(), Violation> {
+    pub(crate) fn report_again(&mut self) -> Checked {
         let Some(leaf) = self.metadata.holders[self.shape.shards[0].place] else { return Ok(()) };
         for at in self.shape.shards[0].replicas.clone() {
-            let Some((token, written)) = self.history.ledgers[at].staged.iter().next_back() else { continue };
-            let append = &written.append;
-            let (token, color, records, digest) = (*token, append.color(), append.count(), append.digest());
-            let message = ToLeaf::Persisted(vec![Staged { token, color, records, digest }]);
+            let Some(written) = self.history.ledgers[at].staged.values().next_back() else { continue };
+            let message = ToLeaf::Persisted(vec![written.staged()]);
             self.send_to_leader(at, LeaderEnvelope { leaf, message })?;
         }
         Ok(())

@@ -2,6 +2,7 @@
 //! hold every answer against what was acknowledged, read and committed before.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use flexlog_history::Operation;
 use flexlog_protocol::api::{Answer, Failure, Request, RequestId, delivered_cost};
@@ -9,9 +10,9 @@ use flexlog_protocol::{Color, Epoch, Note, Record, SeqNum, Tag, Token};
 use flexlog_replica::ConnId;
 
 use crate::client::{Outside, Wish, draw_tag, nth_tag};
-use crate::history::History;
+use crate::history::{History, Scope};
 use crate::invariants::{
-    Violation, i03_settled_before_shown as i03, i05_stays_readable as i05, i06_alike_below_stable as i06,
+    Checked, i03_settled_before_shown as i03, i05_stays_readable as i05, i06_alike_below_stable as i06,
     i07_conditions_alike as i07, i08_all_or_none as i08, i12_bounds, liveness,
 };
 use crate::noting::{Notes, trim_of_tag};
@@ -33,10 +34,7 @@ pub(crate) enum Question {
 
 #[derive(Clone, Debug)]
 struct Asked {
-    color: Color,
-    shard: usize,
-    /// Only records with this tag.
-    tag: Option<Tag>,
+    scope: Scope,
     question: Question,
     /// What was given away when it was asked, and when that was.
     floor: SeqNum,
@@ -47,9 +45,7 @@ struct Asked {
 
 #[derive(Clone, Debug)]
 struct Subscription {
-    color: Color,
-    shard: usize,
-    tag: Option<Tag>,
+    scope: Scope,
     member: usize,
     next: SeqNum,
     credit: i64,
@@ -146,20 +142,21 @@ impl Reader {
         let (color, member) = world.color_and_replica();
         let number = draw_number(color, member, world);
         let tag = if world.chooser.one_in(3) { draw_tag(world) } else { None };
+        let shard = world.history.home(member);
+        let (all, scope) = (Scope { shard, color, tag: None }, Scope { shard, color, tag });
         match world.chooser.below(22) {
-            0..=6 => self.ask(conn, member, color, (Question::Read(number), None), world),
-            7..=9 => self.ask(conn, member, color, (Question::Next(number), tag), world),
-            10..=12 => self.ask(conn, member, color, (Question::Prev(number), tag), world),
-            13..=15 => self.ask(conn, member, color, (Question::Tail, None), world),
-            16..=17 if number > SeqNum::MIN => self.ask(conn, member, color, (Question::Trim(number), None), world),
+            0..=6 => self.ask(conn, member, all, Question::Read(number), world),
+            7..=9 => self.ask(conn, member, scope, Question::Next(number), world),
+            10..=12 => self.ask(conn, member, scope, Question::Prev(number), world),
+            13..=15 => self.ask(conn, member, all, Question::Tail, world),
+            16..=17 if number > SeqNum::MIN => self.ask(conn, member, all, Question::Trim(number), world),
             20 => self.end_a_decision(world),
             21 if !color.is_wide() => {
-                let shard = world.history.home(member);
-                trim_of_tag(color, number, world).into_iter().for_each(|note| self.notes.want(note, shard));
+                trim_of_tag(color, number, world).into_iter().for_each(|note| self.want(note, shard))
             }
             _ => {
-                let credit = world.chooser.between(0, 2000);
-                self.subscribe(conn, member, (color, tag), number, credit, world);
+                let credit = world.chooser.between(0, 2000) as i64;
+                self.subscribe(conn, Subscription { scope, member, next: number, credit }, world);
             }
         }
         Wish::Nothing
@@ -177,17 +174,19 @@ impl Reader {
     /// Asks everything that can be asked of every color at one member.
     pub(crate) fn audit(&mut self, member: usize, world: &mut Outside<'_>) {
         let Some(conn) = self.conn else { return };
-        for color in world.shape.shards[world.history.home(member)].colors.clone() {
+        let shard = world.history.home(member);
+        for color in world.shape.shards[shard].colors.clone() {
             let truth = world.history.color(color);
             let mut numbers: Vec<SeqNum> = truth.records.keys().chain(truth.voids.keys()).copied().collect();
             numbers.extend(truth.holes.iter().map(|(first, _)| *first));
             for number in numbers {
-                self.ask(conn, member, color, (Question::Read(number), None), world);
+                self.ask(conn, member, Scope { shard, color, tag: None }, Question::Read(number), world);
             }
             for tag in [None, nth_tag(0), nth_tag(2)] {
-                self.ask(conn, member, color, (Question::Next(SeqNum::MIN), tag.clone()), world);
-                self.ask(conn, member, color, (Question::Prev(SeqNum::MAX), tag.clone()), world);
-                self.subscribe(conn, member, (color, tag), SeqNum::MIN, 1 << 20, world);
+                let scope = Scope { shard, color, tag };
+                self.ask(conn, member, scope.clone(), Question::Next(SeqNum::MIN), world);
+                self.ask(conn, member, scope.clone(), Question::Prev(SeqNum::MAX), world);
+                self.subscribe(conn, Subscription { scope, member, next: SeqNum::MIN, credit: 1 << 20 }, world);
             }
         }
     }
@@ -196,54 +195,35 @@ impl Reader {
     pub(crate) fn ask_of(&mut self, member: usize, color: Color, trim: bool, world: &mut Outside<'_>) {
         let Some(conn) = self.conn else { return };
         let last = world.history.color(color).records.keys().next_back().copied();
-        match last {
-            Some(last) if trim => self.ask(conn, member, color, (Question::Trim(last), None), world),
-            _ => self.ask(conn, member, color, (Question::Tail, None), world),
-        }
+        let question = last.filter(|_| trim).map_or(Question::Tail, Question::Trim);
+        self.ask(conn, member, Scope { shard: world.history.home(member), color, tag: None }, question, world);
     }
 
-    fn ask(
-        &mut self,
-        conn: ConnId,
-        member: usize,
-        color: Color,
-        (question, tag): (Question, Option<Tag>),
-        world: &mut Outside<'_>,
-    ) {
+    fn ask(&mut self, conn: ConnId, member: usize, scope: Scope, question: Question, world: &mut Outside<'_>) {
         self.next_id += 1;
-        let id = self.next_id;
+        let (id, color, tag) = (self.next_id, scope.color, scope.tag.clone());
         let wait_micros = if self.auditor { FOR_EVER } else { world.chooser.pick(&[0, 500, 50_000, FOR_EVER]) };
         let request = match question {
             Question::Read(number) => Request::Read { id, color, number, wait_micros },
-            Question::Next(from) => Request::ReadNext { id, color, tag: tag.clone(), from, wait_micros },
-            Question::Prev(upto) => Request::ReadPrev { id, color, tag: tag.clone(), upto, wait_micros },
+            Question::Next(from) => Request::ReadNext { id, color, tag, from, wait_micros },
+            Question::Prev(upto) => Request::ReadPrev { id, color, tag, upto, wait_micros },
             Question::Tail => Request::Tail { id, color },
             Question::Trim(upto) => Request::Trim { id, color, upto },
         };
-        let (floor, event, shard) = (world.history.floor(color), world.history.event, world.history.home(member));
-        self.asked.insert(id, Asked { color, shard, tag, question, floor, event, patient: wait_micros == FOR_EVER });
+        let (floor, event) = (world.history.floor(color), world.history.event);
+        self.asked.insert(id, Asked { scope, question, floor, event, patient: wait_micros == FOR_EVER });
         world.request(conn, member, request);
     }
 
-    fn subscribe(
-        &mut self,
-        conn: ConnId,
-        member: usize,
-        (color, tag): (Color, Option<Tag>),
-        from: SeqNum,
-        credit: u64,
-        world: &mut Outside<'_>,
-    ) {
+    fn subscribe(&mut self, conn: ConnId, subscription: Subscription, world: &mut Outside<'_>) {
         self.next_id += 1;
-        let id = self.next_id;
-        let shard = world.history.home(member);
-        let subscription = Subscription { color, shard, tag: tag.clone(), member, next: from, credit: credit as i64 };
-        self.subscriptions.insert(id, subscription);
-        world.request(conn, member, Request::Subscribe { id, color, tag, from, credit });
+        let Subscription { scope: Scope { color, tag, .. }, member, next: from, credit } = subscription.clone();
+        self.subscriptions.insert(self.next_id, subscription);
+        world.request(conn, member, Request::Subscribe { id: self.next_id, color, tag, from, credit: credit as u64 });
     }
 
     /// Takes an answer.
-    pub(crate) fn answer(&mut self, answer: Answer, history: &mut History) -> Result<(), Violation> {
+    pub(crate) fn answer(&mut self, answer: Answer, history: &mut History) -> Checked {
         self.notes.answer(&answer, history)?;
         let id = match &answer {
             Answer::Record { id, .. }
@@ -261,22 +241,22 @@ impl Reader {
             other => return Err(i12_bounds::wrong_refusal(format!("a reader is answered {other:?}"))),
         };
         if let Answer::Pending { number, decision, .. } = answer {
-            let of = self.subscriptions.get(&id).map(|subscription| (subscription.color, subscription.shard));
-            let asked = self.asked.remove(&id).map(|asked| (asked.color, asked.shard));
-            let Some((color, shard)) = of.or(asked) else { return Ok(()) };
+            let of = self.subscriptions.get(&id).map(|subscription| subscription.scope.clone());
+            let asked = self.asked.remove(&id).map(|asked| asked.scope);
+            let Some(Scope { color, shard, .. }) = of.or(asked) else { return Ok(()) };
             i08::told_to_wait(history, color, number, decision)?;
             self.notes.end(decision, color, shard);
             return Ok(());
         }
         if let Some(subscription) = self.subscriptions.get_mut(&id) {
-            let color = subscription.color;
+            let color = subscription.scope.color;
             if let Answer::Failed { why: Failure::NotReady(_), .. } = answer
                 && !self.strict
             {
                 self.subscriptions.remove(&id);
                 return Ok(());
             }
-            if self.auditor && subscription.tag.is_none() {
+            if self.auditor && subscription.scope.tag.is_none() {
                 self.heard.entry(color).or_default().push(format!("{answer:?}"));
             }
             return subscription.take(answer, history);
@@ -290,16 +270,16 @@ impl Reader {
                 return Err(liveness::stuck(format!("{asked:?} is answered: {why}")));
             }
             let words = strip_id(&answer);
-            let heard = if asked.tag.is_some() { &mut self.heard_by_tag } else { &mut self.heard };
-            heard.entry(asked.color).or_default().push(format!("{:?} {words}", asked.question));
+            let heard = if asked.scope.tag.is_some() { &mut self.heard_by_tag } else { &mut self.heard };
+            heard.entry(asked.scope.color).or_default().push(format!("{:?} {words}", asked.question));
         }
         asked.take(answer, history)
     }
 
     /// How far each subscription came; one by tag is told of that only now and then.
     pub(crate) fn subscribed_upto(&self) -> Vec<(Color, SeqNum)> {
-        let all = self.subscriptions.values().filter(|subscription| subscription.tag.is_none());
-        all.map(|subscription| (subscription.color, subscription.next)).collect()
+        let all = self.subscriptions.values().filter(|subscription| subscription.scope.tag.is_none());
+        all.map(|subscription| (subscription.scope.color, subscription.next)).collect()
     }
 }
 
@@ -324,7 +304,7 @@ pub(crate) fn shown(
     tag: Option<&Tag>,
     number: SeqNum,
     record: &Record,
-) -> Result<(), Violation> {
+) -> Checked {
     i08::shows(history, color, number)?;
     i07::shows(history, color, number, record, tag)?;
     i03::shows(history, color, number)?;
@@ -337,44 +317,42 @@ pub(crate) fn shown(
     Ok(())
 }
 
-/// A reader was given all records of these numbers.
-fn range(history: &mut History, color: Color, asked: u64, (from, upto): (SeqNum, SeqNum), numbers: &[SeqNum]) {
-    let named = |number: &SeqNum| Some((number.to_raw(), history.name(color, *number)?));
-    let records = numbers.iter().filter_map(named).collect();
-    history.saw(color, asked, Operation::Range { from: from.to_raw(), upto: upto.to_raw(), records });
-}
-
-/// A shard says that it has no record there.
-fn none(
-    history: &mut History,
-    at: (usize, Color),
-    tag: Option<&Tag>,
-    range: (SeqNum, SeqNum),
-    event: u64,
-) -> Result<(), Violation> {
-    i08::passes(history, at, tag, range, &[], event)?;
-    i05::none_shown(history, at, tag, range, event)
+/// A reader that asked at the event `asked` was given `numbers` as all records in a range.
+fn all(history: &mut History, scope: &Scope, range: Range<SeqNum>, numbers: &[SeqNum], asked: u64) -> Checked {
+    i08::passes(history, scope, &range, numbers, u64::MAX)?;
+    i06::told_all(history, scope, &range, numbers)?;
+    if !scope.color.is_wide() && scope.tag.is_none() {
+        let named = |number: &SeqNum| Some((number.to_raw(), history.name(scope.color, *number)?));
+        let (from, upto, records) =
+            (range.start.to_raw(), range.end.to_raw(), numbers.iter().filter_map(named).collect());
+        history.saw(scope.color, asked, Operation::Range { from, upto, records });
+    }
+    Ok(())
 }
 
 impl Asked {
-    fn tail(&self, tail: SeqNum, history: &mut History) -> Result<(), Violation> {
-        i05::tail(self.color, tail, self.floor)?;
-        let truth = history.color(self.color);
+    /// The shard says that it has no record there.
+    fn none(&self, range: Range<SeqNum>, history: &mut History) -> Checked {
+        i08::passes(history, &self.scope, &range, &[], self.event)?;
+        i05::none_shown(history, &self.scope, range, self.event)
+    }
+
+    fn tail(&self, tail: SeqNum, history: &mut History) -> Checked {
+        i05::tail(self.scope.color, tail, self.floor)?;
+        let truth = history.color(self.scope.color);
         truth.floor = truth.floor.max(tail);
-        history.saw(self.color, self.event, Operation::Tail { number: tail.to_raw() });
+        history.saw(self.scope.color, self.event, Operation::Tail { number: tail.to_raw() });
         Ok(())
     }
 
-    fn take(&self, answer: Answer, history: &mut History) -> Result<(), Violation> {
-        let (color, event) = (self.color, self.event);
-        let (at, tag) = ((self.shard, color), self.tag.as_ref());
-        let wrong = |answer: &Answer| Err(i12_bounds::wrong_refusal(format!("{self:?} is answered {answer:?}")));
+    fn take(&self, answer: Answer, history: &mut History) -> Checked {
+        let (scope, color, tag, event) = (&self.scope, self.scope.color, self.scope.tag.as_ref(), self.event);
         match (self.question, answer) {
             (Question::Read(n), Answer::Record { number, record, .. }) if n == number => {
                 shown(history, color, None, number, &record)
             }
             (Question::Read(n), Answer::Hole { .. }) => {
-                i08::passes(history, at, None, (n, n.above()), &[], u64::MAX)?;
+                i08::passes(history, scope, &(n..n.above()), &[], u64::MAX)?;
                 history.saw(color, event, Operation::Hole { number: n.to_raw() });
                 i06::told_hole(history, color, n)
             }
@@ -383,19 +361,14 @@ impl Asked {
             }
             (Question::Next(from), Answer::Record { number, record, .. }) if number >= from => {
                 shown(history, color, tag, number, &record)?;
-                let upto = number.above();
-                i08::passes(history, at, tag, (from, upto), &[number], u64::MAX)?;
-                i06::told_all(history, at, tag, from, upto, &[number])?;
+                all(history, scope, from..number.above(), &[number], event)?;
                 // Of a wide color other shards may yet settle numbers before this one.
                 if !color.is_wide() {
-                    i06::told_stable(history, color, upto);
-                    if tag.is_none() {
-                        range(history, color, event, (from, upto), &[number]);
-                    }
+                    i06::told_stable(history, color, number.above());
                 }
                 Ok(())
             }
-            (Question::Read(n), Answer::Elsewhere { .. }) => i06::told_elsewhere(history, self.shard, color, n),
+            (Question::Read(n), Answer::Elsewhere { .. }) => i06::told_elsewhere(history, self.scope.shard, color, n),
             (Question::Read(n), Answer::NotYet { tail, .. }) if tail <= n => {
                 history.saw(color, event, Operation::NotYet { number: n.to_raw() });
                 self.tail(tail, history)
@@ -403,22 +376,20 @@ impl Asked {
             (Question::Read(_) | Question::Prev(_), Answer::NotYet { tail, .. }) => self.tail(tail, history),
             // Who gives up says how far this shard has come with a wide color: that is no tail.
             (Question::Next(from), Answer::NotYet { tail, .. }) if color.is_wide() && !self.patient => {
-                i05::none_shown(history, at, tag, (from, tail), event)
+                i05::none_shown(history, scope, from..tail, event)
             }
             (Question::Next(from), Answer::NotYet { tail, .. }) => {
                 self.tail(tail, history)?;
-                if self.patient { none(history, at, tag, (from, tail), event) } else { Ok(()) }
+                if self.patient { self.none(from..tail, history) } else { Ok(()) }
             }
             (Question::Prev(upto), Answer::Record { number, record, .. }) if number <= upto => {
                 shown(history, color, tag, number, &record)?;
-                none(history, at, tag, (number.above(), upto.above()), event)
+                self.none(number.above()..upto.above(), history)
             }
-            (Question::Prev(upto), Answer::NothingBefore { .. }) => {
-                none(history, at, tag, (SeqNum::MIN, upto.above()), event)
-            }
+            (Question::Prev(upto), Answer::NothingBefore { .. }) => self.none(SeqNum::MIN..upto.above(), history),
             (Question::Prev(upto), Answer::Trimmed { point, .. }) => {
                 i06::told_trimmed(history, color, point)?;
-                none(history, at, tag, (SeqNum::MIN, upto.above()), event)
+                self.none(SeqNum::MIN..upto.above(), history)
             }
             (Question::Tail, Answer::Tail { tail, .. }) => self.tail(tail, history),
             (Question::Trim(upto), Answer::TrimDone { point, .. }) if upto <= point => {
@@ -431,33 +402,27 @@ impl Asked {
             }
             (_, Answer::Failed { why: Failure::NotReady(_), .. }) => Ok(()),
             (_, Answer::Failed { why: Failure::Unreadable(why), .. }) => Err(i05::unreadable(&why)),
-            (_, answer) => wrong(&answer),
+            (_, answer) => Err(i12_bounds::wrong_refusal(format!("{self:?} is answered {answer:?}"))),
         }
     }
 }
 
 impl Subscription {
-    fn take(&mut self, answer: Answer, history: &mut History) -> Result<(), Violation> {
+    fn take(&mut self, answer: Answer, history: &mut History) -> Checked {
         match answer {
             Answer::Trimmed { point, .. } => {
-                i06::told_trimmed(history, self.color, point)?;
+                i06::told_trimmed(history, self.scope.color, point)?;
                 self.next = self.next.max(point.above());
                 Ok(())
             }
             Answer::Delivered { records, upto, .. } => {
                 let numbers: Vec<SeqNum> = records.iter().map(|(number, _)| *number).collect();
                 for (number, record) in &records {
-                    shown(history, self.color, self.tag.as_ref(), *number, record)?;
+                    shown(history, self.scope.color, self.scope.tag.as_ref(), *number, record)?;
                     self.credit -= delivered_cost(record) as i64;
                 }
-                let (at, tag) = ((self.shard, self.color), self.tag.as_ref());
-                i08::passes(history, at, tag, (self.next, upto), &numbers, u64::MAX)?;
-                i06::told_all(history, at, tag, self.next, upto, &numbers)?;
-                i06::told_stable(history, self.color, upto);
-                if !self.color.is_wide() && tag.is_none() {
-                    let now = history.event;
-                    range(history, self.color, now, (self.next, upto), &numbers);
-                }
+                all(history, &self.scope, self.next..upto, &numbers, history.event)?;
+                i06::told_stable(history, self.scope.color, upto);
                 self.next = upto;
                 // What surrounds a record counts, but nothing is held back for it.
                 let last = records.last().map_or(0, |(_, record)| delivered_cost(record) as i64);
@@ -478,7 +443,7 @@ impl Subscription {
 fn draw_number(color: Color, member: usize, world: &mut Outside<'_>) -> SeqNum {
     let shard = world.history.home(member);
     let truth = world.history.color(color);
-    let count = truth.records.len() as u64;
+    let count = truth.records.len();
     let end = truth.end.unwrap_or_default();
     let (low, high) = (truth.trim(shard).unwrap_or_default(), truth.floor);
     match world.chooser.below(10) {
@@ -488,10 +453,7 @@ fn draw_number(color: Color, member: usize, world: &mut Outside<'_>) -> SeqNum {
         3 => low,
         4 => SeqNum::new(Epoch(end.epoch().0.saturating_sub(1)), world.chooser.below(40) as u32),
         5 => SeqNum::new(end.epoch(), end.counter().saturating_add(world.chooser.below(4) as u32)),
-        _ if count > 0 => {
-            let nth = world.chooser.below(count) as usize;
-            world.history.color(color).records.keys().nth(nth).copied().unwrap_or_default()
-        }
+        _ if count > 0 => truth.records.keys().nth(world.chooser.index(count)).copied().unwrap_or_default(),
         _ => end,
     }
 }

@@ -8,13 +8,13 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use flexlog_protocol::media::{LogStore, Query};
 use flexlog_protocol::{Color, Record, SeqNum, Token};
 use flexlog_replica::Damage;
 use flexlog_storage_pm::ssd::Folder;
 
-use crate::invariants::{Violation, mended};
+use crate::invariants::{Checked, mended};
 use crate::ledger::Write;
+use crate::store::read_one;
 use crate::world::{Action, World};
 
 /// What is shorter may look like another record's.
@@ -120,27 +120,16 @@ impl Rot {
 #[derive(Debug, Default)]
 pub(crate) struct Found {
     /// At which events it was told, and wrote a record again.
-    told: BTreeMap<(Color, SeqNum), u64>,
+    pub(crate) told: BTreeMap<(Color, SeqNum), u64>,
     mended: BTreeMap<(Color, SeqNum), u64>,
     /// At which event its store was opened, or a scrub read from it last.
     pub(crate) read: u64,
 }
 
-impl Found {
-    /// It is told of everything again: a repair had no room.
-    pub(crate) fn forget(&mut self) {
-        self.told.clear();
-    }
-}
-
-fn after(number: SeqNum) -> Option<SeqNum> {
-    number.to_raw().checked_add(1).map(SeqNum::from_raw)
-}
-
 impl World {
     /// Bits of some records change on one replica's media.
     pub(crate) fn bits_rot(&mut self) {
-        let at = self.chooser.below(self.machines.len() as u64) as usize;
+        let at = self.chooser.index(self.machines.len());
         // What lies in the place of a medium is not what it was written to.
         if self.machines[at].aside.is_some() {
             return;
@@ -172,7 +161,7 @@ impl World {
                 let key = (*color, *number);
                 let long =
                     self.history.record(*color, *number).is_some_and(|record| record.payload().len() >= SHORTEST);
-                let here = truth.home(*number) == Some(shard) && !truth.is_trimmed(shard, *number);
+                let here = truth.is_at(shard, *number);
                 // One that its store may still take for staged has no number there.
                 let numbered = ledger.has_numbered(*token, key) && ledger.rot.is_known(*token, key);
                 let others = replicas.clone().filter(|other| *other != at);
@@ -202,12 +191,12 @@ impl World {
             return;
         }
         if places.len() > 1 && self.chooser.one_in(3) {
-            let one = self.chooser.below(places.len() as u64) as usize;
+            let one = self.chooser.index(places.len());
             places = vec![places.swap_remove(one)];
         }
         for (file, place) in places {
             for _ in 0..self.chooser.between(1, 3) {
-                let byte = self.chooser.below(encoded.len() as u64) as usize;
+                let byte = self.chooser.index(encoded.len());
                 let changed = [encoded[byte] ^ (1 << self.chooser.below(8))];
                 match (&file, &ssd) {
                     (Some(name), Some(ssd)) => _ = ssd.damage(name, place + byte, &changed),
@@ -225,14 +214,8 @@ impl World {
     /// A store was opened: what can be read is durable.
     pub(crate) fn opened_with_rot(&mut self, at: usize) {
         let Some(member) = self.machines[at].up() else { return };
-        let is_whole = |color: Color, number: SeqNum| {
-            let mut found = Vec::new();
-            let upto = after(number).unwrap_or(SeqNum::MAX);
-            member.store().read_through(Query::new(color, number..upto).limit(1, 1), &mut found).is_ok()
-                && !found.is_empty()
-        };
         let rotten = &mut self.history.ledgers[at].rot.rotten;
-        rotten.retain(|(color, number)| !is_whole(*color, *number));
+        rotten.retain(|(color, number)| !matches!(read_one(member.store(), *color, *number), Ok(Some(_))));
     }
 
     /// Whether a member is to be told of this damage.
@@ -272,12 +255,12 @@ impl World {
     }
 
     /// A member's engine begins to read through its store, or goes on with that.
-    pub(crate) fn scrub(&mut self, at: usize) -> Result<(), Violation> {
+    pub(crate) fn scrub(&mut self, at: usize) -> Checked {
         self.at_member(at, |engine| engine.members_mut()[0].start_scrub(u64::MAX))
     }
 
     /// With faults at an end, everything that is damaged is found, and written again.
-    pub(crate) fn mend_everything(&mut self) -> Result<(), Violation> {
+    pub(crate) fn mend_everything(&mut self) -> Checked {
         for round in 0..ROUNDS {
             // What is left of a pass, and then a whole one.
             for _ in 0..2 {
@@ -288,18 +271,16 @@ impl World {
                 return Ok(());
             }
             let full = |ledger: &mut crate::ledger::Ledger| std::mem::take(&mut ledger.rot.was_full);
-            if self.history.ledgers.iter_mut().map(full).fold(false, |any, one| any | one) && round % 10 == 9 {
-                // A store without room for what is to be written again.
-                self.trim_everything();
+            if self.history.ledgers.iter_mut().map(full).fold(false, |any, one| any | one) {
+                self.make_room(round);
             }
-            self.pass(ROUND_MICROS)?;
-            self.rest()?;
+            self.wait(ROUND_MICROS)?;
         }
         mended::nothing_is_left(&self.damaged()?)
     }
 
     /// What each member cannot read, straight from its store; all else it has as it was appended.
-    fn damaged(&self) -> Result<Vec<(usize, Color, SeqNum)>, Violation> {
+    fn damaged(&self) -> Checked<Vec<(usize, Color, SeqNum)>> {
         let mut all = Vec::new();
         for at in 0..self.machines.len() {
             if let Some(member) = self.member(at) {

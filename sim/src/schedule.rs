@@ -7,26 +7,24 @@ use uuid::Uuid;
 
 /// Draws, and the hash of what was drawn.
 #[derive(Clone, Debug)]
-pub struct Chooser {
+pub(crate) struct Chooser {
     state: u64,
     trace: u64,
 }
 
 impl Chooser {
     /// The draws of `seed`.
-    #[must_use]
-    pub fn new(seed: u64) -> Self {
+    pub(crate) fn new(seed: u64) -> Self {
         Self { state: seed ^ 0x5f0f_a11e_d00d_1065, trace: 0xcbf2_9ce4_8422_2325 }
     }
 
     /// Another source, that this one determines and that leaves this one as it is.
-    #[must_use]
-    pub fn fork(&self) -> Self {
+    pub(crate) fn fork(&self) -> Self {
         Self::new(self.state.rotate_left(32))
     }
 
     /// The next number: SplitMix64 (Steele, Lea, Flood, OOPSLA 2014).
-    pub fn draw(&mut self) -> u64 {
+    pub(crate) fn draw(&mut self) -> u64 {
         self.state = self.state.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut z = self.state;
         z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -35,30 +33,35 @@ impl Chooser {
     }
 
     /// One of `0..bound`; 0 where that is empty.
-    pub fn below(&mut self, bound: u64) -> u64 {
+    pub(crate) fn below(&mut self, bound: u64) -> u64 {
         let drawn = if bound == 0 { 0 } else { self.draw() % bound };
         self.note(bound);
         self.note(drawn);
         drawn
     }
 
+    /// An index into so many.
+    pub(crate) fn index(&mut self, len: usize) -> usize {
+        self.below(len as u64) as usize
+    }
+
     /// One of `from..=upto`.
-    pub fn between(&mut self, from: u64, upto: u64) -> u64 {
+    pub(crate) fn between(&mut self, from: u64, upto: u64) -> u64 {
         from + self.below(upto.saturating_sub(from) + 1)
     }
 
     /// True once in `n` times.
-    pub fn one_in(&mut self, n: u64) -> bool {
+    pub(crate) fn one_in(&mut self, n: u64) -> bool {
         self.below(n) == 0
     }
 
     /// One of `list`, which has some.
-    pub fn pick<T: Copy>(&mut self, list: &[T]) -> T {
-        list[self.below(list.len() as u64) as usize]
+    pub(crate) fn pick<T: Copy>(&mut self, list: &[T]) -> T {
+        list[self.index(list.len())]
     }
 
     /// One of `list` by its weight; `None` where all weigh nothing.
-    pub fn weighted<T: Copy>(&mut self, list: &[(T, u64)]) -> Option<T> {
+    pub(crate) fn weighted<T: Copy>(&mut self, list: &[(T, u64)]) -> Option<T> {
         let mut left = self.below(list.iter().map(|(_, weight)| weight).sum());
         list.iter().find_map(|(item, weight)| {
             if left < *weight {
@@ -70,19 +73,19 @@ impl Chooser {
     }
 
     /// A name that was never drawn before.
-    pub fn uuid(&mut self) -> Uuid {
+    pub(crate) fn uuid(&mut self) -> Uuid {
         Uuid::from_u128(u128::from(self.draw()) << 64 | u128::from(self.draw()))
     }
 
     /// Takes something that happened into the trace.
-    pub fn note(&mut self, what: u64) {
+    pub(crate) fn note(&mut self, what: u64) {
         // FNV-1a's multiplier, a word at a time: this tells runs apart, it keeps nobody out.
         self.trace = (self.trace ^ what).wrapping_mul(0x0000_0100_0000_01b3);
         self.trace ^= self.trace >> 29;
     }
 
     /// Takes a line of text into the trace.
-    pub fn note_text(&mut self, text: &str) {
+    pub(crate) fn note_text(&mut self, text: &str) {
         for chunk in text.as_bytes().chunks(8) {
             let mut word = [0; 8];
             word[..chunk.len()].copy_from_slice(chunk);
@@ -91,8 +94,7 @@ impl Chooser {
     }
 
     /// The hash of everything so far.
-    #[must_use]
-    pub fn trace(&self) -> u64 {
+    pub(crate) fn trace(&self) -> u64 {
         self.trace
     }
 }

@@ -9,7 +9,7 @@ use flexlog_protocol::{Epoch, SeqNum};
 use flexlog_sequencer::{Input, Sequencer, tree};
 
 use crate::bug::Bug;
-use crate::invariants::{Violation, i01_one_number_one_record as i01, i09_old_incarnations as i09};
+use crate::invariants::{Checked, i01_one_number_one_record as i01, i09_old_incarnations as i09};
 use crate::net::{Node, Packet, Stream};
 use crate::shape::{place_of, shard_id, shard_of};
 use crate::store::Engine;
@@ -17,7 +17,7 @@ use crate::world::World;
 
 impl World {
     /// Tells a position's engine something, and has it handle what follows from that.
-    pub(crate) fn at_position(&mut self, at: usize, tell: impl FnOnce(&mut Engine)) -> Result<(), Violation> {
+    pub(crate) fn at_position(&mut self, at: usize, tell: impl FnOnce(&mut Engine)) -> Checked {
         tell(&mut self.sequencers[at].engine);
         loop {
             let engine = &mut self.sequencers[at].engine;
@@ -56,13 +56,13 @@ impl World {
     }
 
     /// Has leaves and sequencer send what has collected.
-    pub(crate) fn flush(&mut self, at: usize) -> Result<(), Violation> {
+    pub(crate) fn flush(&mut self, at: usize) -> Checked {
         let now = self.now;
         self.at_position(at, |engine| engine.idle(now))
     }
 
     /// What is for another incarnation changes nothing (I9).
-    pub(crate) fn not_meant(&mut self, at: usize, message: NodeMessage) -> Result<(), Violation> {
+    pub(crate) fn not_meant(&mut self, at: usize, message: NodeMessage) -> Checked {
         let state = |process: &mut crate::positions::Sequencer| {
             let sequencer =
                 process.engine.sequencer().map(|sequencer| tree::Status { ignored: 0, ..sequencer.status() });
@@ -78,7 +78,7 @@ impl World {
         i09::unchanged("a position", &before, &state(process))
     }
 
-    pub(crate) fn deliver_up(&mut self, at: usize, mut message: PositionEnvelope<ToParent>) -> Result<(), Violation> {
+    pub(crate) fn deliver_up(&mut self, at: usize, mut message: PositionEnvelope<ToParent>) -> Checked {
         let me = self.sequencers[at].incarnation;
         // A child that knows a newer one says so.
         let is_turned_away = message.message == ToParent::RequestSeal;
@@ -89,11 +89,7 @@ impl World {
         self.at_sequencer(at, |engine| engine.remote(NodeMessage::Up { to: me.position, message }))
     }
 
-    pub(crate) fn deliver_down(
-        &mut self,
-        at: usize,
-        mut message: PositionEnvelope<FromParent>,
-    ) -> Result<(), Violation> {
+    pub(crate) fn deliver_down(&mut self, at: usize, mut message: PositionEnvelope<FromParent>) -> Checked {
         self.change_ends(at / 2, &mut message.message);
         let process = &self.sequencers[at];
         let parent = process.engine.sequencer().map(Sequencer::status).and_then(|status| status.parent);
@@ -115,23 +111,13 @@ impl World {
         self.at_sequencer(at, |engine| engine.remote(NodeMessage::Down { to, message }))
     }
 
-    pub(crate) fn deliver_to_sequencer(
-        &mut self,
-        at: usize,
-        shard: usize,
-        mut message: ToParent,
-    ) -> Result<(), Violation> {
+    pub(crate) fn deliver_to_sequencer(&mut self, at: usize, shard: usize, mut message: ToParent) -> Checked {
         self.hide_later_epochs(self.sequencers[at].incarnation.epoch, &mut message);
         let (now, input) = (self.now, tree::Input::Shard { from: shard_id(shard), message });
         self.at_sequencer(at, |engine| engine.step(now, Message::Sequencer(input)))
     }
 
-    pub(crate) fn deliver_from_sequencer(
-        &mut self,
-        at: usize,
-        shard: usize,
-        mut message: FromParent,
-    ) -> Result<(), Violation> {
+    pub(crate) fn deliver_from_sequencer(&mut self, at: usize, shard: usize, mut message: FromParent) -> Checked {
         if let FromParent::Grant { ends: Some(end), .. } = &mut message
             && self.is_bug(Bug::WrongEpochEnd)
         {
@@ -142,7 +128,7 @@ impl World {
     }
 
     /// What a sequencer is told may wait for more, or go on at once.
-    fn at_sequencer(&mut self, at: usize, tell: impl FnOnce(&mut Engine)) -> Result<(), Violation> {
+    fn at_sequencer(&mut self, at: usize, tell: impl FnOnce(&mut Engine)) -> Checked {
         self.at_position(at, tell)?;
         if self.chooser.one_in(2) { self.flush(at) } else { Ok(()) }
     }
@@ -168,7 +154,7 @@ impl World {
     }
 
     /// Looks at what is for another process, and puts it on its way.
-    fn position_says(&mut self, at: usize, message: NodeMessage) -> Result<(), Violation> {
+    fn position_says(&mut self, at: usize, message: NodeMessage) -> Checked {
         match message {
             NodeMessage::ToMember { shard, to, message } => return self.leaf_says(at, shard_of(shard), to, message),
             NodeMessage::Down { ref message, .. } => self.owner_says(self.sequencers[at].place, &message.message)?,
@@ -177,7 +163,7 @@ impl World {
         self.send(Node::Position(at), message)
     }
 
-    fn sequencer_answers(&mut self, at: usize, shard: usize, mut message: FromParent) -> Result<(), Violation> {
+    fn sequencer_answers(&mut self, at: usize, shard: usize, mut message: FromParent) -> Checked {
         self.owner_says(self.sequencers[at].place, &message)?;
         if let FromParent::Grant { color, first, count, .. } = message {
             let range = Range { first, count };
@@ -192,7 +178,7 @@ impl World {
         Ok(())
     }
 
-    fn owner_says(&mut self, place: usize, message: &FromParent) -> Result<(), Violation> {
+    fn owner_says(&mut self, place: usize, message: &FromParent) -> Checked {
         match message {
             FromParent::Grant { color, first, count, .. } if place_of(color.owner()) == place => {
                 i01::grants(&mut self.history, *color, Range { first: *first, count: *count })

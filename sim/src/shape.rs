@@ -28,8 +28,8 @@ pub(crate) struct Shard {
     pub(crate) place: usize,
     /// Its replicas, members and others.
     pub(crate) replicas: Range<usize>,
-    /// So many of the first of them are in the first view.
-    pub(crate) members: usize,
+    /// Those in the first view.
+    pub(crate) members: Range<usize>,
     pub(crate) min_view: u32,
     pub(crate) colors: Vec<Color>,
 }
@@ -126,7 +126,7 @@ impl Shape {
         let min_view = if kind.fixed { members as u32 } else { kind.min_view.min(members as u32) };
         self.places[place].shards.push(self.shards.len());
         let replicas = first..first + members + outside;
-        self.shards.push(Shard { place, replicas, members, min_view, colors: Vec::new() });
+        self.shards.push(Shard { place, replicas, members: first..first + members, min_view, colors: Vec::new() });
     }
 
     pub(crate) fn add_color(&mut self, owner: usize, wide: bool, serial: u64, shards: Vec<usize>) {
@@ -146,7 +146,7 @@ impl Shape {
         for owner in 0..self.places.len() {
             let below: Vec<usize> = (0..self.shards.len()).filter(|shard| self.is_below(*shard, owner)).collect();
             if below.len() > 1 && !chooser.one_in(4) {
-                let without = chooser.below(below.len() as u64) as usize;
+                let without = chooser.index(below.len());
                 let some = below.iter().copied().filter(|shard| below.len() == 2 || *shard != below[without]);
                 let on = if chooser.one_in(2) { below.clone() } else { some.collect() };
                 self.add_color(owner, true, next(), on);

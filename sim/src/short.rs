@@ -9,7 +9,7 @@ use flexlog_storage_pm::inspect::{Depth, examine, list_entries};
 use flexlog_storage_pm::ssd::Folder;
 
 use crate::faults::Fault;
-use crate::invariants::Violation;
+use crate::invariants::Checked;
 use crate::world::World;
 
 impl World {
@@ -25,8 +25,8 @@ impl World {
     }
 
     /// A replica goes down, and the end of its log is gone when it is back; perhaps the leaf's process ends with it.
-    pub(crate) fn log_loses_end(&mut self) -> Result<(), Violation> {
-        let at = self.chooser.below(self.machines.len() as u64) as usize;
+    pub(crate) fn log_loses_end(&mut self) -> Checked {
+        let at = self.chooser.index(self.machines.len());
         let shard = self.history.home(at);
         let of = &self.shape.shards[shard];
         let others = of.replicas.clone().filter(|other| *other != at);
@@ -90,7 +90,6 @@ impl World {
         }
         self.machines[at].lost = lost;
         self.history.ledgers[at].loses_end();
-        self.counts.cuts += 1;
         let gone = starts.len() - first;
         self.record(|| format!("         the last {gone} entries of replica {at} are gone"));
     }

@@ -2,12 +2,12 @@
 //! the ledger, and with the mistakes that are planted between engine and store.
 
 use std::cell::Cell;
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use flexlog_protocol::media::{Background, FenceId, LogStore, Query, ReadError, Reading, Room, StoreError, Usage};
 use flexlog_protocol::{Append, Color, Entry, Incarnation, Lsn, Record, SeqNum, Tag, Time, Token};
-use flexlog_storage_pm::Store;
 use flexlog_storage_pm::device::SimDevice;
 
 use crate::bug::Bug;
@@ -17,6 +17,9 @@ use crate::ledger::Write;
 /// Bytes of records that are copied at once: segments are far smaller here than what a node lets one copy have.
 const COPIED_BYTES: usize = 2048;
 
+/// The engine of a process.
+pub(crate) type Engine = flexlog_engine::Engine<Observed>;
+pub(crate) type Store = flexlog_storage_pm::Store<SimDevice>;
 type Records = Vec<(SeqNum, Record)>;
 
 /// Something that happened to a store.
@@ -37,7 +40,7 @@ pub(crate) enum Call {
 /// See the module.
 #[derive(Debug)]
 pub(crate) struct Observed {
-    pub(crate) store: Store<SimDevice>,
+    pub(crate) store: Store,
     bug: Option<Bug>,
     /// What happened since these were taken last.
     pub(crate) calls: Vec<Call>,
@@ -53,7 +56,7 @@ pub(crate) struct Observed {
 }
 
 impl Observed {
-    pub(crate) fn new(store: Store<SimDevice>, bug: Option<Bug>) -> Self {
+    pub(crate) fn new(store: Store, bug: Option<Bug>) -> Self {
         let (calls, scrubbed) = (Vec::new(), Cell::new(false));
         Self { store, bug, calls, written: 0, covered: 0, fence: None, wants_checkpoint: None, scrubbed }
     }
@@ -63,7 +66,7 @@ impl Observed {
         &mut self,
         write: Write,
         lost_by: Option<Bug>,
-        make: impl FnOnce(&mut Store<SimDevice>) -> Result<(), StoreError>,
+        make: impl FnOnce(&mut Store) -> Result<(), StoreError>,
     ) -> Result<(), StoreError> {
         let is_lost = lost_by.is_some() && lost_by == self.bug;
         let result = if is_lost { Ok(()) } else { make(&mut self.store) };
@@ -220,5 +223,26 @@ impl LogStore for Observed {
     }
 }
 
-/// The engine of a process.
-pub(crate) type Engine = flexlog_engine::Engine<Observed>;
+/// The record with a number, straight from a store.
+pub(crate) fn read_one(store: &Store, color: Color, number: SeqNum) -> Result<Option<Record>, ReadError> {
+    let mut found = Vec::new();
+    store.read_through(Query::new(color, number..number.above()).limit(1, 1), &mut found)?;
+    Ok(found.pop().map(|(_, record)| record))
+}
+
+/// The records in a range, straight from a store; and where it is damaged.
+pub(crate) fn read_all(
+    store: &Store,
+    color: Color,
+    mut range: Range<SeqNum>,
+) -> (Records, Vec<(Range<SeqNum>, ReadError)>) {
+    let (mut found, mut damaged) = (Vec::new(), Vec::new());
+    while !range.is_empty()
+        && let Err(error) = store.read_through(Query::new(color, range.clone()), &mut found)
+    {
+        let (ReadError::Damaged { number, end, .. } | ReadError::Io { number, end, .. }) = error;
+        range.start = end.max(number.above());
+        damaged.push((number..end, error));
+    }
+    (found, damaged)
+}

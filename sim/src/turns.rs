@@ -3,7 +3,7 @@
 //! it recovers. Nothing that was acknowledged is lost, and the shard goes on by itself.
 
 use crate::finale::{JOIN_MICROS, JOIN_ROUNDS};
-use crate::invariants::{Violation, liveness};
+use crate::invariants::{Checked, liveness};
 use crate::world::{Owner, World};
 
 /// How often a leaf looks, in a quarter of the time that a member is given each, before much time passes.
@@ -11,29 +11,23 @@ const LOOKS: usize = 12;
 
 impl World {
     /// In each shard that has a third replica, two are lost in turns. Afterwards all are back.
-    pub(crate) fn lose_in_turns(&mut self) -> Result<(), Violation> {
+    pub(crate) fn lose_in_turns(&mut self) -> Checked {
         let mut turns = Vec::new();
         for shard in self.shape.shards.clone() {
-            let count = shard.replicas.len() as u64;
+            let count = shard.replicas.len();
             // What was trimmed is not mended, but a learner asks for it: with the others lost nobody has it whole.
             let whole = shard.replicas.clone().all(|at| self.history.ledgers[at].rot.is_none());
-            if whole && count >= 3 && count > u64::from(shard.min_view) {
-                let first = self.chooser.below(count);
-                let second = (first + 1 + self.chooser.below(count - 1)) % count;
-                turns.push((
-                    shard.place,
-                    shard.replicas.start + first as usize,
-                    shard.replicas.start + second as usize,
-                ));
+            if whole && count >= 3 && count > shard.min_view as usize {
+                let first = self.chooser.index(count);
+                let second = (first + 1 + self.chooser.index(count - 1)) % count;
+                turns.push((shard.place, shard.replicas.start + first, shard.replicas.start + second));
             }
         }
         if turns.is_empty() || self.kind.fixed {
             return Ok(());
         }
-        for (_, first, _) in &turns {
-            self.loses(*first)?;
-        }
         let away: Vec<usize> = turns.iter().map(|(_, first, _)| *first).collect();
+        away.iter().try_for_each(|first| self.loses_in_turn(*first))?;
         self.go_on_without(&away)?;
         let all = self.chooser.one_in(2);
         if all {
@@ -43,7 +37,7 @@ impl World {
             if !all {
                 self.position_dies(*place);
             }
-            self.loses(*second)?;
+            self.loses_in_turn(*second)?;
             self.machines[*first].down_until = 0;
         }
         let away: Vec<usize> = turns.iter().map(|(_, _, second)| *second).collect();
@@ -53,25 +47,18 @@ impl World {
         Ok(())
     }
 
-    fn loses(&mut self, at: usize) -> Result<(), Violation> {
+    fn loses_in_turn(&mut self, at: usize) -> Checked {
         self.record(|| format!("replica {at} is lost"));
-        let kill = self.chooser.one_in(2);
-        self.end_one(at, kill)?;
-        self.machines[at].down_until = u64::MAX;
-        Ok(())
+        self.loses(at)
     }
 
     /// Lets so much time pass that leaves find out who is gone. One that has not looked for long takes nobody for dead.
-    pub(crate) fn leaves_look(&mut self) -> Result<(), Violation> {
-        for _ in 0..LOOKS {
-            self.pass(self.kind.replica_timeout / 4)?;
-            self.rest()?;
-        }
-        Ok(())
+    pub(crate) fn leaves_look(&mut self) -> Checked {
+        (0..LOOKS).try_for_each(|_| self.wait(self.kind.replica_timeout / 4))
     }
 
     /// Lets time pass until every view has all replicas but these.
-    pub(crate) fn go_on_without(&mut self, away: &[usize]) -> Result<(), Violation> {
+    pub(crate) fn go_on_without(&mut self, away: &[usize]) -> Checked {
         let at = self.auditor();
         let mut last = None;
         for _ in 0..JOIN_ROUNDS {
@@ -81,15 +68,11 @@ impl World {
             }
             // A member that owes nothing is not missed: a tail needs a word of every member.
             for shard in self.shape.shards.clone() {
-                let up = shard.replicas.clone().find(|member| self.machines[*member].up().is_some());
-                for color in shard.colors {
-                    if let Some(member) = up {
-                        self.ask_of(at, member, color, false);
-                    }
+                if let Some(member) = shard.replicas.clone().find(|member| self.member(*member).is_some()) {
+                    self.ask_of_all(at, member, false);
                 }
             }
-            self.pass(JOIN_MICROS)?;
-            self.rest()?;
+            self.wait(JOIN_MICROS)?;
             self.leaves_look()?;
         }
         self.disconnect_all(|owner| owner == Owner::Reader(at));

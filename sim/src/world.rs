@@ -20,9 +20,9 @@ use crate::client::{Client, Outside, Wish};
 use crate::faults::{Fault, Kind};
 use crate::history::History;
 use crate::initiator::{Initiator, Who};
-use crate::invariants::{Violation, i10_recovery, i12_bounds, liveness};
+use crate::invariants::{Checked, Violation, i10_recovery, i12_bounds, liveness};
 use crate::links::Links;
-use crate::machine::{Machine, Member, OpenFailure, Opened, replica_id};
+use crate::machine::{Machine, Member, OpenFailure, replica_id};
 use crate::metadata::Metadata;
 use crate::net::{Net, Node, Packet, Stream};
 use crate::positions::Sequencer;
@@ -169,10 +169,8 @@ impl World {
         };
         let replicas = shape.replicas();
         let machines = (0..replicas).map(machine).collect();
-        let first = |shard: &Shard| {
-            let members = shard.replicas.clone().take(shard.members).map(replica_id).collect();
-            View { number: ViewNumber(1), members }
-        };
+        let first =
+            |shard: &Shard| View { number: ViewNumber(1), members: shard.members.clone().map(replica_id).collect() };
         let metadata = Metadata {
             epoch: 0,
             holders: vec![None; shape.places.len()],
@@ -223,7 +221,7 @@ impl World {
     }
 
     /// Runs to the end, faults first, then without.
-    pub(crate) fn run(&mut self) -> Result<(), Violation> {
+    pub(crate) fn run(&mut self) -> Checked {
         (0..self.kind.applications).for_each(|_| self.add_application());
         match self.config.scenario {
             Some(scenario) => scenario.play(self)?,
@@ -241,7 +239,6 @@ impl World {
             trace: self.chooser.trace(),
             events: self.history.event,
             acknowledged: self.history.acknowledged,
-            committed: self.history.committed(),
             counts: Counts { refusals: self.clients.iter().map(|client| client.refusals).sum(), ..self.counts },
             faults: self.faults.clone(),
             violation,
@@ -265,7 +262,7 @@ impl World {
         }
     }
 
-    pub(crate) fn step(&mut self) -> Result<(), Violation> {
+    pub(crate) fn step(&mut self) -> Checked {
         if self.config.faults
             && self.chooser.one_in(self.kind.fault_every)
             && let Some(fault) = self.chooser.weighted(&self.kind.faults)
@@ -336,7 +333,7 @@ impl World {
     }
 
     /// Lets one thing happen.
-    pub(crate) fn act(&mut self, action: Action) -> Result<(), Violation> {
+    pub(crate) fn act(&mut self, action: Action) -> Checked {
         self.history.event += 1;
         let event = self.history.event;
         self.record(|| format!("{event:6} {action:?}"));
@@ -359,12 +356,12 @@ impl World {
             Action::HangUp(node, peer) => self.hang_up(node, peer)?,
             Action::Restart(at) => self.end_one(at, true)?,
             Action::Scrub(at) => self.scrub(at)?,
-            Action::PassTime => {
-                let micros = self.chooser.between(1, 20_000);
-                self.now = self.now.after(micros);
-            }
+            Action::PassTime => self.now = self.now.after(self.chooser.between(1, 20_000)),
             Action::Client(at) => self.client_acts(at, false),
-            Action::Reader(at) => self.reader_acts(at),
+            Action::Reader(at) => {
+                let wish = self.reader(at, Reader::act);
+                self.grant(Owner::Reader(at), wish);
+            }
             Action::Initiator(at) => self.initiator_acts(at),
             Action::Application(at) => self.application_acts(at)?,
             Action::Fault(fault) => self.fault(fault)?,
@@ -404,11 +401,6 @@ impl World {
             (Who::Client(client), wish) => self.grant(Owner::Client(client), wish),
             (Who::Itself, wish) => self.grant(Owner::Initiator(at), wish),
         }
-    }
-
-    fn reader_acts(&mut self, at: usize) {
-        let wish = self.reader(at, Reader::act);
-        self.grant(Owner::Reader(at), wish);
     }
 
     fn grant(&mut self, owner: Owner, wish: Wish) {
@@ -462,14 +454,13 @@ impl World {
         conns.into_iter().for_each(|conn| self.disconnect(conn));
     }
 
-    fn open_step(&mut self, at: usize) -> Result<(), Violation> {
+    fn open_step(&mut self, at: usize) -> Checked {
         let nonce = self.chooser.uuid();
         let believing = self.is_bug(Bug::OlderImage);
         let machine = &mut self.machines[at];
         match machine.open_step(&mut self.metadata, nonce, believing) {
-            Ok(Opened::NotYet) => Ok(()),
-            Ok(Opened::Store(opened)) => {
-                let (store, recovered) = *opened;
+            Ok(None) => Ok(()),
+            Ok(Some((store, recovered))) => {
                 self.machines[at].lost.clear();
                 i10_recovery::recovered(&mut self.history, at, &recovered, &store)?;
                 let started = self.machines[at].start(store, recovered, self.config.bug);
@@ -493,7 +484,6 @@ impl World {
             Err(OpenFailure::Store(_)) if !machine.lost.is_empty() => {
                 machine.lost.drain(..).for_each(|(at, bytes)| machine.media.damage(at, &bytes));
                 self.history.ledgers[at].short = None;
-                self.counts.refused_cuts += 1;
                 Ok(())
             }
             Err(_) if machine.armed => {
@@ -505,7 +495,7 @@ impl World {
     }
 
     /// Looks at every count that has a bound.
-    pub(crate) fn check_bounds(&self) -> Result<(), Violation> {
+    pub(crate) fn check_bounds(&self) -> Checked {
         i12_bounds::queues(self.net.longest)?;
         for (at, machine) in self.machines.iter().enumerate() {
             if let Some(member) = machine.up() {
@@ -525,7 +515,7 @@ impl World {
     }
 
     /// A core stopped: only a broken medium explains that.
-    pub(crate) fn stopped(&self, who: &str, why: &str) -> Result<(), Violation> {
+    pub(crate) fn stopped(&self, who: &str, why: &str) -> Checked {
         if self.broken_stores { Ok(()) } else { Err(liveness::stuck(format!("{who} stopped: {why}"))) }
     }
 }

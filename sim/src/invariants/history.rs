@@ -6,9 +6,9 @@ use std::fmt::Debug;
 use flexlog_history::History;
 use flexlog_protocol::Color;
 
-use super::{Invariant, Violation};
+use super::{Checked, Invariant, Violation};
 
 /// The run is over.
-pub(crate) fn is_of_a_log<V: Clone + Ord + Debug>(color: Color, seen: &History<V>) -> Result<(), Violation> {
+pub(crate) fn is_of_a_log<V: Clone + Ord + Debug>(color: Color, seen: &History<V>) -> Checked {
     seen.check().map_err(|why| Violation { invariant: Invariant::History, what: format!("color {color}: {why}") })
 }

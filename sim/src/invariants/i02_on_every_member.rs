@@ -6,10 +6,11 @@
 use std::collections::BTreeSet;
 
 use flexlog_protocol::peer::Staged;
-use flexlog_protocol::{Body, Color, Lsn, SeqNum, ShardId, Token};
+use flexlog_protocol::{Color, Lsn, ShardId, Token};
 
-use super::{Invariant, Violation, check};
+use super::{Checked, Invariant, check};
 use crate::history::History;
+use crate::ledger::{self, runs};
 
 const I2: Invariant = Invariant::OnEveryMember;
 
@@ -25,17 +26,11 @@ fn had(history: &History, member: usize, token: Token) -> bool {
 }
 
 /// A member says that it has these persisted.
-pub(crate) fn reports_staged(history: &History, member: usize, list: &[Staged]) -> Result<(), Violation> {
+pub(crate) fn reports_staged(history: &History, member: usize, list: &[Staged]) -> Checked {
     for staged in list {
         // A learner may take a state that numbers it in the same step.
-        let ledger = &history.ledgers[member];
-        let written = ledger.staged.get(&staged.token).or(ledger.over.get(&staged.token));
-        let right = written.is_some_and(|written| {
-            written.durable
-                && written.append.digest() == staged.digest
-                && written.append.color() == staged.color
-                && written.append.count() == staged.records
-        });
+        let written = history.ledgers[member].written(staged.token);
+        let right = written.is_some_and(|written| written.durable && written.staged() == *staged);
         check(right, I2, || {
             format!("member {member} reports {} persisted, its medium does not have it", staged.token)
         })?;
@@ -44,7 +39,7 @@ pub(crate) fn reports_staged(history: &History, member: usize, list: &[Staged]) 
 }
 
 /// A member says that it has its log persisted up to `lsn`.
-pub(crate) fn acknowledges(history: &History, member: usize, lsn: Lsn) -> Result<(), Violation> {
+pub(crate) fn acknowledges(history: &History, member: usize, lsn: Lsn) -> Checked {
     let ledger = &history.ledgers[member];
     check(lsn.0 <= ledger.durable, I2, || {
         format!("member {member} acknowledges {lsn}, its medium has the log up to {}", ledger.durable)
@@ -60,7 +55,7 @@ pub(crate) fn asks(
     (shard, color): (ShardId, Color),
     (count, outstanding): (u32, u64),
     numbered: &BTreeSet<Token>,
-) -> Result<(), Violation> {
+) -> Checked {
     let records = |at: &[usize]| {
         let open = history.open.iter();
         let open = open.filter(|(token, (of, _))| *of == color && token.shard == shard && !numbered.contains(token));
@@ -77,22 +72,21 @@ pub(crate) fn asks(
 }
 
 /// A leaf gives a number to `token`, which these members have had since it was asked for.
-pub(crate) fn numbers(history: &History, members: &[usize], token: Token) -> Result<(), Violation> {
-    let lacks = |member: &usize| !had(history, *member, token);
-    let lacking = members.iter().find(|member| lacks(member));
+pub(crate) fn numbers(history: &History, members: &[usize], token: Token) -> Checked {
+    let lacking = members.iter().find(|member| !had(history, **member, token));
     check(lacking.is_none(), I2, || {
         format!("the leaf numbers {token}, the medium of member {lacking:?} does not have it")
     })
 }
 
 /// A leaf says that its log is committed up to `lsn`.
-pub(crate) fn commits(history: &History, shard: usize, lsn: Lsn) -> Result<(), Violation> {
+pub(crate) fn commits(history: &History, shard: usize, lsn: Lsn) -> Checked {
     let committed = history.shards[shard].committed.len() as u64;
     check(lsn.0 <= committed, I2, || format!("the leaf commits {lsn}, every medium has the log up to {committed} only"))
 }
 
 /// The entry at index `at` is durable on every member of the view.
-pub(crate) fn entry_is_the_same(history: &History, shard: usize, at: usize) -> Result<(), Violation> {
+pub(crate) fn entry_is_the_same(history: &History, shard: usize, at: usize) -> Checked {
     let Some((member, ledger)) = history.members(shard).next() else { return Ok(()) };
     let first = &ledger.log[at];
     let other = history.members(shard).find(|(_, ledger)| ledger.log[at] != *first);
@@ -102,7 +96,7 @@ pub(crate) fn entry_is_the_same(history: &History, shard: usize, at: usize) -> R
 }
 
 /// A replica writes a state as of `upto`: that is committed, and where its own log ends before, that is a part of it.
-pub(crate) fn copies(history: &History, member: usize, upto: Lsn) -> Result<(), Violation> {
+pub(crate) fn copies(history: &History, member: usize, upto: Lsn) -> Checked {
     let (log, committed) = (&history.ledgers[member].log, &history.of(member).committed);
     check(upto.0 <= committed.len() as u64, I2, || {
         format!("replica {member} writes a state as of {upto}, only {} is committed", committed.len())
@@ -114,7 +108,7 @@ pub(crate) fn copies(history: &History, member: usize, upto: Lsn) -> Result<(), 
 }
 
 /// A replica takes back its log above `upto`: none that is in the view does so.
-pub(crate) fn takes_back(history: &History, member: usize, upto: Lsn) -> Result<(), Violation> {
+pub(crate) fn takes_back(history: &History, member: usize, upto: Lsn) -> Checked {
     check(!history.of(member).view.contains(&member) || is_short(history, member), I2, || {
         format!("replica {member} is in the view and takes back its log above {upto}")
     })
@@ -122,7 +116,7 @@ pub(crate) fn takes_back(history: &History, member: usize, upto: Lsn) -> Result<
 
 /// A replica joins the view, or says that it can follow: the log up to `upto` is durable there, and so is each record that
 /// this numbers, unless it was trimmed.
-pub(crate) fn has_all(history: &History, member: usize, upto: Lsn) -> Result<(), Violation> {
+pub(crate) fn has_all(history: &History, member: usize, upto: Lsn) -> Checked {
     let ledger = &history.ledgers[member];
     let (shard, committed) = (history.home(member), &history.of(member).committed);
     let whole = committed.iter().zip(&ledger.log).take(upto.0 as usize).all(|(a, b)| a == b);
@@ -132,24 +126,19 @@ pub(crate) fn has_all(history: &History, member: usize, upto: Lsn) -> Result<(),
             ledger.durable
         )
     })?;
-    for entry in committed.iter().take(upto.0 as usize) {
-        let Body::Assign(runs) = &entry.body else { continue };
-        for run in runs {
-            for (_, first) in run.each().filter(|(token, _)| !ledger.is_staged_durably(*token)) {
-                for index in 0..run.records {
-                    let number = SeqNum::new(first.epoch(), first.counter() + index);
-                    let here = ledger.copied.get(&(run.color, number)).copied().unwrap_or_default();
-                    check(here || history.may_lack(shard, run.color, number), I2, || {
-                        format!("replica {member} has the log up to {upto} and not the record {}/{number}", run.color)
-                    })?;
-                }
-            }
+    for run in committed.iter().take(upto.0 as usize).flat_map(|entry| runs(entry)) {
+        let unstaged = run.each().filter(|(token, _)| !ledger.is_staged_durably(*token));
+        for number in unstaged.flat_map(|(_, first)| ledger::numbers(first, run.records)) {
+            let here = ledger.copied.get(&(run.color, number)).copied().unwrap_or_default();
+            check(here || history.may_lack(shard, run.color, number), I2, || {
+                format!("replica {member} has the log up to {upto} and not the record {}/{number}", run.color)
+            })?;
         }
     }
     Ok(())
 }
 
 /// A replica joins the view.
-pub(crate) fn joins(history: &History, member: usize) -> Result<(), Violation> {
+pub(crate) fn joins(history: &History, member: usize) -> Checked {
     has_all(history, member, Lsn(history.of(member).committed.len() as u64))
 }

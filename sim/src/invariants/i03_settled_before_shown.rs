@@ -3,24 +3,24 @@
 use flexlog_protocol::{Color, SeqNum, SessionId, Token};
 use uuid::Uuid;
 
-use super::{Invariant, Violation, check};
+use super::{Checked, Invariant, check};
 use crate::history::History;
 
 const I3: Invariant = Invariant::SettledBeforeShown;
 
 /// A reader is shown a record.
-pub(crate) fn shows(history: &History, color: Color, number: SeqNum) -> Result<(), Violation> {
+pub(crate) fn shows(history: &History, color: Color, number: SeqNum) -> Checked {
     let settled = history.colors.get(&color).is_some_and(|truth| truth.records.contains_key(&number));
     check(settled, I3, || format!("{color}/{number} is shown to a reader, and is not settled"))
 }
 
 /// A client may take its append for done, or was told that it is.
-pub(crate) fn acknowledged(history: &History, token: Token, first: SeqNum) -> Result<(), Violation> {
+pub(crate) fn acknowledged(history: &History, token: Token, first: SeqNum) -> Checked {
     check(history.tokens.contains_key(&token), I3, || format!("{token} is acknowledged as {first}, and is not settled"))
 }
 
 /// One member tells a client what its entry says: that entry must be durable there.
-pub(crate) fn member_tells(history: &History, member: usize, token: Token, first: SeqNum) -> Result<(), Violation> {
+pub(crate) fn member_tells(history: &History, member: usize, token: Token, first: SeqNum) -> Checked {
     let ledger = &history.ledgers[member];
     let holds = ledger.assigned.get(&token).is_some_and(|(number, lsn)| *number == first && lsn.0 <= ledger.durable);
     check(holds, I3, || {
@@ -29,7 +29,7 @@ pub(crate) fn member_tells(history: &History, member: usize, token: Token, first
 }
 
 /// A client is told its session.
-pub(crate) fn session_told(history: &History, shard: usize, nonce: Uuid, session: SessionId) -> Result<(), Violation> {
+pub(crate) fn session_told(history: &History, shard: usize, nonce: Uuid, session: SessionId) -> Checked {
     let known = history.shards[shard].nonces.get(&nonce);
     check(known.is_some_and(|known| known.contains(&session)), I3, || {
         format!("session {session} is told, and what is committed is {known:?}")

@@ -3,11 +3,11 @@
 
 use flexlog_protocol::{Color, SeqNum, Token};
 
-use super::{Invariant, Violation, check};
+use super::{Checked, Invariant, check};
 use crate::history::History;
 
 /// An append gets its number.
-pub(crate) fn numbered(history: &History, token: Token, color: Color, first: SeqNum) -> Result<(), Violation> {
+pub(crate) fn numbered(history: &History, token: Token, color: Color, first: SeqNum) -> Checked {
     let Some(sent) = history.sent.get(&token) else { return Ok(()) };
     check(first >= sent.floor, Invariant::AcknowledgedBeforeSent, || {
         format!("{token} gets {color}/{first}, and all below {} were given away before it was sent", sent.floor)

@@ -1,21 +1,17 @@
 //! I6: every number below stable is a record, a hole or trimmed, alike on all members; an epoch has one last number.
 
-use flexlog_protocol::{Color, Epoch, SeqNum, Tag};
+use std::ops::Range;
 
-use super::{Invariant, Violation, check};
-use crate::history::History;
+use flexlog_protocol::{Color, Epoch, SeqNum};
+
+use super::{Checked, Invariant, check};
+use crate::history::{History, Scope};
 
 const I6: Invariant = Invariant::AlikeBelowStable;
 
 /// `count` numbers from `first` on are settled on a shard: of a color that is on no other they are the next, of a wide one
 /// they come behind those that are there.
-pub(crate) fn goes_on(
-    history: &mut History,
-    shard: usize,
-    color: Color,
-    first: SeqNum,
-    count: u32,
-) -> Result<(), Violation> {
+pub(crate) fn goes_on(history: &mut History, shard: usize, color: Color, first: SeqNum, count: u32) -> Checked {
     let truth = history.color(color);
     let part = truth.parts_of.entry(shard).or_default();
     let fits = match part.end {
@@ -44,13 +40,7 @@ pub(crate) fn goes_on(
 }
 
 /// The epoch of `end` is over, as a shard has it.
-pub(crate) fn epoch_ends(
-    history: &mut History,
-    shard: usize,
-    color: Color,
-    end: SeqNum,
-    next: Epoch,
-) -> Result<(), Violation> {
+pub(crate) fn epoch_ends(history: &mut History, shard: usize, color: Color, end: SeqNum, next: Epoch) -> Checked {
     let truth = history.color(color);
     let before = truth.ends.get(&end.epoch());
     check(before.is_none_or(|before| *before == end), I6, || {
@@ -76,12 +66,7 @@ pub(crate) fn told_stable(history: &mut History, color: Color, upto: SeqNum) {
 }
 
 /// A shard says that a number below the color's stable is on another one.
-pub(crate) fn told_elsewhere(
-    history: &mut History,
-    shard: usize,
-    color: Color,
-    number: SeqNum,
-) -> Result<(), Violation> {
+pub(crate) fn told_elsewhere(history: &mut History, shard: usize, color: Color, number: SeqNum) -> Checked {
     let home = history.color(color).home(number);
     check(color.is_wide() && home != Some(shard), I6, || {
         format!("{color}/{number} is told to be on another shard than {shard}, and is on {home:?}")
@@ -91,7 +76,7 @@ pub(crate) fn told_elsewhere(
 }
 
 /// A reader is told that `number` names no record.
-pub(crate) fn told_hole(history: &mut History, color: Color, number: SeqNum) -> Result<(), Violation> {
+pub(crate) fn told_hole(history: &mut History, color: Color, number: SeqNum) -> Checked {
     let is_gone = !history.would_show(color, number, None);
     let truth = history.color(color);
     check(is_gone || !truth.records.contains_key(&number), I6, || {
@@ -102,39 +87,29 @@ pub(crate) fn told_hole(history: &mut History, color: Color, number: SeqNum) -> 
 }
 
 /// A reader is told that everything up to `point` is gone.
-pub(crate) fn told_trimmed(history: &History, color: Color, point: SeqNum) -> Result<(), Violation> {
+pub(crate) fn told_trimmed(history: &History, color: Color, point: SeqNum) -> Checked {
     let known = history.colors.get(&color).is_some_and(|truth| truth.trims.contains(&point));
     check(known, I6, || format!("color {color} is told to be trimmed up to {point}, and no committed entry says so"))
 }
 
-/// A reader got `numbers` from a shard and was told that they are all that this has, with `tag` if any, from `from` up to but
-/// not including `upto`.
-pub(crate) fn told_all(
-    history: &History,
-    (shard, color): (usize, Color),
-    tag: Option<&Tag>,
-    from: SeqNum,
-    upto: SeqNum,
-    numbers: &[SeqNum],
-) -> Result<(), Violation> {
+/// A reader got `numbers` from a shard and was told that they are all that this has in a range.
+pub(crate) fn told_all(history: &History, scope: &Scope, range: &Range<SeqNum>, numbers: &[SeqNum]) -> Checked {
+    let (color, from, upto) = (scope.color, range.start, range.end);
     let ascending = numbers.windows(2).all(|pair| pair[0] < pair[1]);
     let within = numbers.iter().all(|number| (from..upto).contains(number));
     check(ascending && within && from <= upto, I6, || {
         format!("{numbers:?} are told to be the records of color {color} from {from} up to {upto}")
     })?;
     let Some(truth) = history.colors.get(&color) else { return Ok(()) };
-    let missed = truth.records.range(from..upto).map(|(number, _)| *number).find(|number| {
-        let here = truth.home(*number) == Some(shard) && !truth.is_trimmed(shard, *number);
-        here && numbers.binary_search(number).is_err() && history.would_show(color, *number, tag)
-    });
+    let mut there = truth.records.range(from..upto).map(|(number, _)| *number);
+    let missed = there.find(|number| numbers.binary_search(number).is_err() && history.is_in(scope, *number));
     check(missed.is_none(), I6, || {
         format!("{color}/{missed:?} is passed by for one who reads on from {from} up to {upto}")
-    })?;
-    Ok(())
+    })
 }
 
 /// With nothing under way, a member's word on something is that of the first member.
-pub(crate) fn level<T: PartialEq + std::fmt::Debug>(what: &str, color: Color, all: &[T]) -> Result<(), Violation> {
+pub(crate) fn level<T: PartialEq + std::fmt::Debug>(what: &str, color: Color, all: &[T]) -> Checked {
     check(all.iter().all(|one| *one == all[0]), I6, || {
         format!("members differ in the {what} of color {color}: {all:?}")
     })

@@ -4,7 +4,7 @@
 
 use flexlog_protocol::{Append, Color, Condition, Record, SeqNum, Tag, Token};
 
-use super::{Invariant, Violation, check};
+use super::{Checked, Invariant, check};
 use crate::history::History;
 use crate::model::Outcome;
 
@@ -15,7 +15,7 @@ pub(crate) type Told = Option<Option<SeqNum>>;
 
 /// Somebody tells a client what came of an append that got its numbers from `first` on. It is as the model has it, if these
 /// are settled.
-pub(crate) fn told(history: &History, token: Token, first: SeqNum, told: Told) -> Result<(), Violation> {
+pub(crate) fn told(history: &History, token: Token, first: SeqNum, told: Told) -> Checked {
     if history.tokens.get(&token) != Some(&first) {
         return Ok(());
     }
@@ -34,7 +34,7 @@ pub(crate) fn told(history: &History, token: Token, first: SeqNum, told: Told) -
 }
 
 /// A client may take its append for one that counts: of those with its tag that name the same last number it is the only one.
-pub(crate) fn wins(history: &mut History, append: &Append) -> Result<(), Violation> {
+pub(crate) fn wins(history: &mut History, append: &Append) -> Checked {
     let Some(Condition::Tag { tag, last }) = append.condition() else { return Ok(()) };
     if !append.records().iter().any(|record| record.has_tag(tag)) {
         return Ok(());
@@ -52,13 +52,7 @@ pub(crate) fn wins(history: &mut History, append: &Append) -> Result<(), Violati
 }
 
 /// A reader who asked for records with `tag`, if any, is shown one.
-pub(crate) fn shows(
-    history: &History,
-    color: Color,
-    number: SeqNum,
-    record: &Record,
-    tag: Option<&Tag>,
-) -> Result<(), Violation> {
+pub(crate) fn shows(history: &History, color: Color, number: SeqNum, record: &Record, tag: Option<&Tag>) -> Checked {
     let is_void = history.colors.get(&color).is_some_and(|truth| truth.voids.contains_key(&number));
     check(!is_void, I7, || format!("{color}/{number} is shown, and is void"))?;
     check(tag.is_none_or(|tag| record.has_tag(tag)), I7, || {
@@ -67,7 +61,7 @@ pub(crate) fn shows(
 }
 
 /// With nothing under way all members say the same of a tag's records.
-pub(crate) fn level<T: PartialEq + std::fmt::Debug>(color: Color, all: &[T]) -> Result<(), Violation> {
+pub(crate) fn level<T: PartialEq + std::fmt::Debug>(color: Color, all: &[T]) -> Checked {
     check(all.iter().all(|one| *one == all[0]), I7, || {
         format!("members differ in what color {color} has under tags: {all:?}")
     })

@@ -5,18 +5,18 @@ use std::fmt::Debug;
 use flexlog_protocol::Incarnation;
 use flexlog_protocol::peer::SealReport;
 
-use super::{Invariant, Violation, check};
+use super::{Checked, Invariant, check};
 use crate::history::History;
 
 const I9: Invariant = Invariant::OldIncarnations;
 
 /// Someone took a message of an incarnation that it does not follow, or that is not meant.
-pub(crate) fn unchanged<S: PartialEq + Debug>(who: &str, before: &S, after: &S) -> Result<(), Violation> {
+pub(crate) fn unchanged<S: PartialEq + Debug>(who: &str, before: &S, after: &S) -> Checked {
     check(before == after, I9, || format!("{who} took a message of another incarnation: {before:?} became {after:?}"))
 }
 
 /// A member has sealed: its medium says so, and what it reports is on it.
-pub(crate) fn seals(history: &History, member: usize, leaf: Incarnation, report: &SealReport) -> Result<(), Violation> {
+pub(crate) fn seals(history: &History, member: usize, leaf: Incarnation, report: &SealReport) -> Checked {
     let ledger = &history.ledgers[member];
     check(ledger.fence == Some(leaf), I9, || {
         format!(
@@ -25,8 +25,7 @@ pub(crate) fn seals(history: &History, member: usize, leaf: Incarnation, report:
         )
     })?;
     let last = report.last.1.0;
-    let end = last.checked_sub(1).and_then(|at| ledger.log.get(at as usize)).map(|entry| entry.epoch);
-    check(last <= ledger.durable && end.unwrap_or_default() == report.last.0, I9, || {
+    check(last <= ledger.durable && ledger.epoch_at(last) == report.last.0, I9, || {
         format!("member {member} reports a log up to {:?}, its medium has {} entries", report.last, ledger.durable)
     })?;
     super::i02_on_every_member::reports_staged(history, member, &report.staged)

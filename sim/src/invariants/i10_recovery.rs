@@ -4,38 +4,41 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use flexlog_protocol::media::{LogStore, Query, ReadError, Recovered};
-use flexlog_protocol::{Body, Color, Entry, Lsn, Marks, SeqNum, Token};
+use flexlog_protocol::media::{LogStore, Recovered};
+use flexlog_protocol::{Color, Entry, Lsn, Marks, SeqNum, Token};
 
-use super::{Invariant, Violation, check};
+use super::{Checked, Invariant, Violation, check};
 use crate::history::History;
-use crate::ledger::{Short, Written};
+use crate::ledger::{Short, Written, numbers, runs};
+use crate::store::{Store, read_all, read_one};
 
 const I10: Invariant = Invariant::Recovery;
 
 /// A store was opened: compares what it found with what it was given, and takes that as the member's medium from here on.
 ///
 /// `Recovered` is looked at as the store gives it, before its replica has seen it.
-pub(crate) fn recovered(
-    history: &mut History,
-    member: usize,
-    found: &Recovered,
-    store: &impl LogStore,
-) -> Result<(), Violation> {
+pub(crate) fn recovered(history: &mut History, member: usize, found: &Recovered, store: &Store) -> Checked {
     if history.ledgers[member].short == Some(Short::Unread) {
-        return recovered_short(history, member, found, store);
+        recovered_short(history, member, found, store)?;
+    } else {
+        recovered_whole(history, member, found, store)?;
     }
+    let ledger = &mut history.ledgers[member];
+    (ledger.fence, ledger.fences) = (found.fence, found.fence.into_iter().collect());
+    ledger.staged.values_mut().for_each(|written| written.durable = true);
+    let there: Vec<Token> = ledger.staged.keys().copied().collect();
+    there.into_iter().for_each(|token| history.staged_durably(member, token));
+    history.advance(history.home(member))
+}
+
+/// All that was durable is due.
+fn recovered_whole(history: &mut History, member: usize, found: &Recovered, store: &Store) -> Checked {
     let broken = |what: String| Violation { invariant: I10, what: format!("member {member} recovers {what}") };
     let ledger = &mut history.ledgers[member];
 
-    let from = match &found.checkpoint {
-        None => Lsn(0),
-        Some((upto, state)) => {
-            let written = ledger.checkpoints.iter().any(|(at, bytes)| at == upto && bytes == state);
-            check(written, I10, || format!("member {member} recovers a checkpoint of {upto} that it never wrote"))?;
-            *upto
-        }
-    };
+    let from = found.checkpoint.as_ref().map_or(Lsn(0), |(upto, _)| *upto);
+    let written = found.checkpoint.as_ref().is_none_or(|checkpoint| ledger.checkpoints.contains(checkpoint));
+    check(written, I10, || format!("member {member} recovers a checkpoint of {from} that it never wrote"))?;
     // What was not fenced may be there or not: the found log is one that the store had on the way.
     let (written, durable) = (ledger.log.len(), ledger.durable);
     while !is_found(&ledger.log, from, found) {
@@ -62,13 +65,11 @@ pub(crate) fn recovered(
     if !known || due.is_some_and(|due| found.fence.is_none_or(|fence| fence.epoch < due.epoch)) {
         return Err(broken(format!("the fence {:?}, {due:?} is due", found.fence)));
     }
-    ledger.fence = found.fence;
-    ledger.fences = found.fence.into_iter().collect();
 
     for staged in &found.staged {
         ledger.found_staged(staged.token, staged.digest);
         let over = ledger.over.get(&staged.token);
-        let given = ledger.staged.get(&staged.token).filter(|_| over.is_none()).or(over);
+        let given = over.or(ledger.staged.get(&staged.token));
         let right = given.is_some_and(|given| given.append.digest() == staged.digest)
             && (over.is_some() || !ledger.assigned.contains_key(&staged.token));
         if !right {
@@ -81,21 +82,14 @@ pub(crate) fn recovered(
     }
     // What was dropped may come back with the process: the store has no word for that.
     found.staged.iter().for_each(|staged| _ = ledger.dropped.remove(&staged.token));
-    let is_there = |token: &Token| found.staged.iter().any(|staged| staged.token == *token);
-    let mut gone = Vec::new();
-    let mut there = Vec::new();
-    for (token, written) in &mut ledger.staged {
-        if ledger.assigned.contains_key(token) || is_there(token) {
-            written.durable = true;
-            there.push(*token);
-        } else {
-            if written.durable && !ledger.dropped.contains(token) {
-                return Err(broken(format!("no trace of {token}, which it had persisted")));
-            }
-            gone.push(*token);
-        }
+    let is_staged = |token: &Token| found.staged.iter().any(|staged| staged.token == *token);
+    let is_there = |token: &Token| ledger.assigned.contains_key(token) || is_staged(token);
+    let mut persisted =
+        ledger.staged.iter().filter(|(token, written)| written.durable && !ledger.dropped.contains(token));
+    if let Some((token, _)) = persisted.find(|(token, _)| !is_there(token)) {
+        return Err(broken(format!("no trace of {token}, which it had persisted")));
     }
-    gone.iter().for_each(|token| _ = ledger.staged.remove(token));
+    ledger.staged.retain(|token, _| is_there(token));
     let here = |token: &Token| found.marks.binary_search_by_key(token, |(token, _)| *token).is_ok();
     let due = history.marks(member, found);
     let missing = due.iter().find(|(token, _)| !here(token));
@@ -108,24 +102,17 @@ pub(crate) fn recovered(
     let invented = found.marks.iter().find(|(token, marks)| !was_sent(token, marks));
     check(missing.is_none() && invented.is_none(), I10, || {
         format!("member {member} recovers no marks of {missing:?}, and invents {invented:?}")
-    })?;
-    there.into_iter().for_each(|token| history.staged_durably(member, token));
-    history.advance(history.home(member))
+    })
 }
 
 /// The same of a store whose log lost its end: nothing is due, and nothing is invented.
-fn recovered_short(
-    history: &mut History,
-    member: usize,
-    found: &Recovered,
-    store: &impl LogStore,
-) -> Result<(), Violation> {
+fn recovered_short(history: &mut History, member: usize, found: &Recovered, store: &Store) -> Checked {
     let from = found.checkpoint.as_ref().map_or(Lsn(0), |(upto, _)| *upto);
     let committed = history.of(member).committed.clone();
     let ledger = &mut history.ledgers[member];
     for staged in &found.staged {
         ledger.found_staged(staged.token, staged.digest);
-        let given = ledger.staged.get(&staged.token).or(ledger.over.get(&staged.token));
+        let given = ledger.written(staged.token);
         let right = given.is_none_or(|given| given.append.digest() == staged.digest);
         check(right, I10, || format!("member {member} recovers {staged:?} as staged, and was given {given:?}"))?;
         // What it forgot when it was short before may be back, as the area was.
@@ -138,25 +125,17 @@ fn recovered_short(
     let staged: BTreeSet<Token> = found.staged.iter().map(|staged| staged.token).collect();
     ledger.found_short(from, &found.entries, &staged, &committed);
     ledger.committed = found.committed.max(from);
-    (ledger.fence, ledger.fences) = (found.fence, found.fence.into_iter().collect());
     // What is in SSD files has its number whatever the log says; a learner does not ask for it again.
-    for entry in &committed {
-        let Body::Assign(runs) = &entry.body else { continue };
-        for run in runs {
-            let numbers = (0..run.count()).filter_map(|at| Some((run.color, run.first.plus(at)?)));
-            ledger.copied.extend(numbers.map(|key| (key, true)));
-        }
+    for run in committed.iter().flat_map(|entry| runs(entry)) {
+        ledger.copied.extend(numbers(run.first, run.count()).map(|number| ((run.color, number), true)));
     }
     ledger.copied.retain(|(color, number), _| has_record(store, *color, *number));
-    let there: Vec<Token> = ledger.staged.keys().copied().collect();
-    there.into_iter().for_each(|token| history.staged_durably(member, token));
-    history.advance(history.home(member))
+    Ok(())
 }
 
 /// Whether a store has a record, damaged or not.
-fn has_record(store: &impl LogStore, color: Color, number: SeqNum) -> bool {
-    let mut read = Vec::new();
-    store.read_through(Query::new(color, number..number.above()).limit(1, 1), &mut read).is_err() || !read.is_empty()
+fn has_record(store: &Store, color: Color, number: SeqNum) -> bool {
+    !matches!(read_one(store, color, number), Ok(None))
 }
 
 /// Whether `log` is what was found: a checkpoint of `from` and entries behind it.
@@ -168,36 +147,24 @@ fn is_found(log: &[Arc<Entry>], from: Lsn, found: &Recovered) -> bool {
 }
 
 /// Reads everything that a member's log has numbered and that was not trimmed, straight from its store.
-pub(crate) fn reads_back(history: &History, member: usize, store: &impl LogStore) -> Result<(), Violation> {
+pub(crate) fn reads_back(history: &History, member: usize, store: &Store) -> Checked {
     let ledger = &history.ledgers[member];
-    for entry in &ledger.log {
-        let Body::Assign(runs) = &entry.body else { continue };
-        for run in runs {
-            let mut found = Vec::new();
-            let mut rotten = Vec::new();
-            let (mut from, upto) = (run.first, run.end());
-            while from < upto
-                && let Err(error) = store.read_through(Query::new(run.color, from..upto), &mut found)
-            {
-                let (ReadError::Damaged { number, end, .. } | ReadError::Io { number, end, .. }) = error;
-                // Where the place of one does not say which it is, some of those that it may be.
-                check(ledger.rot.is_any(run.color, number, end), I10, || format!("member {member}: {error}"))?;
-                from = end.max(number.above());
-                rotten.push(number..from);
-            }
-            for (token, first) in run.each() {
-                let staged = ledger.staged.get(&token).map(|written| &written.append);
-                let Some(append) = staged.or(history.appends.get(&token)) else { continue };
-                for (record, counter) in append.records().iter().zip(first.counter()..) {
-                    let number = SeqNum::new(first.epoch(), counter);
-                    let read = found.iter().find(|(n, _)| *n == number).map(|(_, record)| record);
-                    let is_there = read == Some(record)
-                        || read.is_none() && rotten.iter().any(|range| range.contains(&number))
-                        || (read.is_none() && history.may_lack(history.home(member), run.color, number));
-                    check(is_there, I10, || {
-                        format!("member {member} has {}/{number} as {read:?}, and was given {record:?}", run.color)
-                    })?;
-                }
+    for run in ledger.log.iter().flat_map(|entry| runs(entry)) {
+        let (found, damaged) = read_all(store, run.color, run.first..run.end());
+        for (range, error) in &damaged {
+            // Where the place of one does not say which it is, some of those that it may be.
+            check(ledger.rot.is_any(run.color, range.start, range.end), I10, || format!("member {member}: {error}"))?;
+        }
+        for (token, first) in run.each() {
+            let staged = ledger.staged.get(&token).map(|written| &written.append);
+            let Some(append) = staged.or(history.appends.get(&token)) else { continue };
+            for (number, record) in numbers(first, append.count()).zip(append.records()) {
+                let is_rotten = damaged.iter().any(|(range, _)| range.contains(&number));
+                let may_lack = || is_rotten || history.may_lack(history.home(member), run.color, number);
+                let read = found.iter().find(|(of, _)| *of == number).map(|(_, record)| record);
+                check(read.map_or_else(may_lack, |read| read == record), I10, || {
+                    format!("member {member} has {}/{number} as {read:?}, and was given {record:?}", run.color)
+                })?;
             }
         }
     }
@@ -210,7 +177,7 @@ pub(crate) fn opening(member: usize, why: &str) -> Violation {
 }
 
 /// What is committed is on every member of the view, whatever happened.
-pub(crate) fn committed_is_there(history: &History) -> Result<(), Violation> {
+pub(crate) fn committed_is_there(history: &History) -> Checked {
     for member in history.shards.iter().flat_map(|shard| shard.view.iter().copied()) {
         let ledger = &history.ledgers[member];
         let committed = &history.of(member).committed;

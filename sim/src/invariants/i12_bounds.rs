@@ -8,7 +8,7 @@ use flexlog_protocol::limits::{MAX_SESSIONS, MAX_STAGED_TOKENS};
 use flexlog_replica::{ConnId, Input, Summary};
 use flexlog_sequencer::{MAX_UNCOMMITTED_ENTRIES, Status};
 
-use super::{Invariant, Violation, check};
+use super::{Checked, Invariant, Violation, check};
 use crate::history::History;
 use crate::store::Engine;
 
@@ -25,7 +25,7 @@ pub(crate) fn told(
     request: &AppendRequest,
     answers: &[(ConnId, Answer)],
     engine: &Engine,
-) -> Result<(), Violation> {
+) -> Checked {
     for token in request.appends.iter().map(|append| append.token()) {
         let has_no_room = |message| matches!(message, &Message::Member(_, Input::StageRefused(of)) if of == token);
         let heard = history.ledgers[member].knows(token)
@@ -45,7 +45,7 @@ fn speaks_of(answer: &Answer, token: Token) -> bool {
 }
 
 /// A member's counts are within their bounds.
-pub(crate) fn member(member: usize, summary: &Summary) -> Result<(), Violation> {
+pub(crate) fn member(member: usize, summary: &Summary) -> Checked {
     check(summary.staged <= MAX_STAGED_TOKENS as u64, I12, || {
         format!("member {member} has {} staged", summary.staged)
     })?;
@@ -53,7 +53,7 @@ pub(crate) fn member(member: usize, summary: &Summary) -> Result<(), Violation> 
 }
 
 /// A leaf's counts are within their bounds.
-pub(crate) fn leaf(status: &Status) -> Result<(), Violation> {
+pub(crate) fn leaf(status: &Status) -> Checked {
     let uncommitted = status.last.0.saturating_sub(status.commit.0);
     check(uncommitted <= MAX_UNCOMMITTED_ENTRIES as u64 + BEYOND, I12, || {
         format!("the leaf of epoch {} has {uncommitted} entries uncommitted", status.epoch)
@@ -62,7 +62,7 @@ pub(crate) fn leaf(status: &Status) -> Result<(), Violation> {
 }
 
 /// No stream was ever longer than it may be.
-pub(crate) fn queues(longest: usize) -> Result<(), Violation> {
+pub(crate) fn queues(longest: usize) -> Checked {
     check(longest <= MAX_QUEUE, I12, || format!("{longest} messages waited in one stream"))
 }
 

@@ -2,29 +2,23 @@
 //! members refuse meanwhile; and nothing is numbered in the place of an append that its client still waits for. What its client
 //! has given up may come later: with a replica that was away, when a new leaf knows nothing of what was numbered meanwhile.
 
-use std::collections::btree_map::Entry;
-
 use flexlog_protocol::{Color, Token};
 
-use super::{Invariant, Violation, check};
+use super::{Checked, Invariant, Violation, check};
 use crate::history::History;
 
 /// An append gets its number.
-pub(crate) fn numbered(history: &mut History, token: Token, color: Color) -> Result<(), Violation> {
+pub(crate) fn numbered(history: &mut History, token: Token, color: Color) -> Checked {
     // What members disagree on others pass by, until some of them are gone.
     if history.sent.get(&token).is_some_and(|sent| sent.variants.len() > 1 || sent.is_given_up) {
         return Ok(());
     }
-    match history.last_of_session.entry((token.shard, token.session, color)) {
-        Entry::Vacant(free) => _ = free.insert(token.seq),
-        Entry::Occupied(mut last) => {
-            check(*last.get() < token.seq, Invariant::InTheirOrder, || {
-                format!("{token} gets its number in color {color} behind {} of its session", last.get())
-            })?;
-            last.insert(token.seq);
-        }
-    }
-    Ok(())
+    let Some(last) = history.last_of_session.insert((token.shard, token.session, color), token.seq) else {
+        return Ok(());
+    };
+    check(last < token.seq, Invariant::InTheirOrder, || {
+        format!("{token} gets its number in color {color} behind {last} of its session")
+    })
 }
 
 /// A client that keeps the rules is told that an append which it waits for comes too late.

@@ -1,11 +1,11 @@
 //! Bits that rot do not stay: with faults at an end, and all replicas there, the scrub leaves nothing damaged that another
 //! member has whole, and each store reads back every settled record as it was appended.
 
-use flexlog_protocol::media::{LogStore, Query, ReadError};
 use flexlog_protocol::{Color, SeqNum};
 
-use super::{Invariant, Violation, check};
+use super::{Checked, Invariant, check};
 use crate::history::History;
+use crate::store::{Store, read_all};
 
 /// Reads everything that is settled of `colors`, and was not trimmed, straight from a member's store. Returns what is
 /// damaged; all else is there, and as it was appended.
@@ -13,33 +13,20 @@ pub(crate) fn reads_back(
     history: &History,
     member: usize,
     colors: &[Color],
-    store: &impl LogStore,
-) -> Result<Vec<(Color, SeqNum)>, Violation> {
+    store: &Store,
+) -> Checked<Vec<(Color, SeqNum)>> {
     let shard = history.home(member);
     let mut all = Vec::new();
     for color in colors {
         let Some(truth) = history.colors.get(color) else { continue };
-        let (mut found, mut damaged) = (Vec::new(), Vec::<(SeqNum, SeqNum)>::new());
-        let mut from = SeqNum::MIN;
-        while from < SeqNum::MAX {
-            match store.read_through(Query::new(*color, from..SeqNum::MAX), &mut found) {
-                Ok(()) => break,
-                Err(ReadError::Damaged { number, end, .. } | ReadError::Io { number, end, .. }) => {
-                    from = end.max(number.above());
-                    damaged.push((number, from));
-                }
-            }
-        }
+        let (found, damaged) = read_all(store, *color, SeqNum::MIN..SeqNum::MAX);
         let mut found = found.iter().peekable();
-        for number in truth.records.keys() {
-            if truth.home(*number) != Some(shard) || truth.is_trimmed(shard, *number) {
-                continue;
-            }
+        for number in truth.records.keys().filter(|number| truth.is_at(shard, **number)) {
             while found.next_if(|(other, _)| other < number).is_some() {}
             let read = found.peek().filter(|(other, _)| other == number).map(|(_, record)| record);
             // Of what is gone nobody need have a copy that is whole.
             let is_gone = read.is_none() && history.may_lack(shard, *color, *number);
-            if read.is_none() && !is_gone && damaged.iter().any(|(low, high)| (low..high).contains(&number)) {
+            if read.is_none() && !is_gone && damaged.iter().any(|(range, _)| range.contains(number)) {
                 all.push((*color, *number));
                 continue;
             }
@@ -53,7 +40,7 @@ pub(crate) fn reads_back(
 }
 
 /// Nothing is damaged any more.
-pub(crate) fn nothing_is_left(damaged: &[(usize, Color, SeqNum)]) -> Result<(), Violation> {
+pub(crate) fn nothing_is_left(damaged: &[(usize, Color, SeqNum)]) -> Checked {
     check(damaged.is_empty(), Invariant::Mended, || {
         format!("after all was read and nothing is under way these are damaged (member, color, number): {damaged:?}")
     })

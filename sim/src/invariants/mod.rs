@@ -112,7 +112,10 @@ impl fmt::Display for Violation {
     }
 }
 
+/// What comes of something that invariants are checked on.
+pub(crate) type Checked<T = ()> = Result<T, Violation>;
+
 /// Fails unless `holds`; `what` says how.
-pub(crate) fn check(holds: bool, invariant: Invariant, what: impl FnOnce() -> String) -> Result<(), Violation> {
+pub(crate) fn check(holds: bool, invariant: Invariant, what: impl FnOnce() -> String) -> Checked {
     if holds { Ok(()) } else { Err(Violation { invariant, what: what() }) }
 }

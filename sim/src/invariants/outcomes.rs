@@ -8,7 +8,7 @@ use flexlog_client::core::AppendFailure;
 use flexlog_protocol::api::AppendRefusal;
 use flexlog_protocol::{Color, SeqNum, Token};
 
-use super::{Invariant, Violation, check, liveness};
+use super::{Checked, Invariant, check, liveness};
 use crate::application::Submitted;
 use crate::history::History;
 use crate::model::Outcome;
@@ -21,7 +21,7 @@ fn counting(history: &History, one: &Submitted) -> Vec<(Token, SeqNum)> {
     settled.filter(|(token, _)| history.model.outcome(*token) == Outcome::Counts).collect()
 }
 
-fn is_so(history: &History, one: &Submitted) -> Result<(), Violation> {
+fn is_so(history: &History, one: &Submitted) -> Checked {
     let counting = counting(history, one);
     let right = match &one.outcome {
         Some(Ok(first)) => matches!(counting[..], [(_, number)] if number == *first),
@@ -32,18 +32,17 @@ fn is_so(history: &History, one: &Submitted) -> Result<(), Violation> {
 }
 
 /// An application is told what became of an append.
-pub(crate) fn told(history: &mut History, one: &Submitted) -> Result<(), Violation> {
+pub(crate) fn told(history: &mut History, one: &Submitted) -> Checked {
     is_so(history, one)?;
     if let (Some(Ok(_)), [(token, first)]) = (&one.outcome, &counting(history, one)[..]) {
         let count = history.appends.get(token).map_or(0, |append| append.count());
         history.acknowledges(*token, one.color, *first, count);
-        history.acknowledged += 1;
     }
     Ok(())
 }
 
 /// All that an application was told is still so, and what it appended to a color at one shard is in its order.
-pub(crate) fn hold(history: &History, all: &[Submitted]) -> Result<(), Violation> {
+pub(crate) fn hold(history: &History, all: &[Submitted]) -> Checked {
     let mut last = BTreeMap::new();
     for one in all {
         is_so(history, one)?;
@@ -58,7 +57,7 @@ pub(crate) fn hold(history: &History, all: &[Submitted]) -> Result<(), Violation
 }
 
 /// An append that began after the last fault is done, unless its condition does not hold or there is no room.
-pub(crate) fn is_served(one: &Submitted) -> Result<(), Violation> {
+pub(crate) fn is_served(one: &Submitted) -> Checked {
     use AppendFailure::{ConditionFailed, Full, RefusedLater};
     match one.outcome {
         Some(Ok(_) | Err(ConditionFailed(_) | Full | RefusedLater(AppendRefusal::Full))) => Ok(()),
@@ -67,12 +66,7 @@ pub(crate) fn is_served(one: &Submitted) -> Result<(), Violation> {
 }
 
 /// A subscription brings these numbers as all that there is in a range.
-pub(crate) fn followed(
-    history: &History,
-    color: Color,
-    range: Range<SeqNum>,
-    numbers: &[SeqNum],
-) -> Result<(), Violation> {
+pub(crate) fn followed(history: &History, color: Color, range: Range<SeqNum>, numbers: &[SeqNum]) -> Checked {
     let in_order = numbers.is_sorted_by(|a, b| a < b) && numbers.iter().all(|number| range.contains(number));
     let Some(truth) = history.colors.get(&color) else { return Ok(()) };
     let is_due = |number: &&SeqNum| truth.home(**number).is_some_and(|shard| !history.may_lack(shard, color, **number));

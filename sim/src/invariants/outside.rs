@@ -4,10 +4,10 @@
 use flexlog_protocol::Token;
 use flexlog_protocol::api::Answer;
 
-use super::{Invariant, Violation, check};
+use super::{Checked, Invariant, check};
 
 /// A replica answers a client.
-pub(crate) fn answers(member: usize, outside: bool, answer: &Answer) -> Result<(), Violation> {
+pub(crate) fn answers(member: usize, outside: bool, answer: &Answer) -> Checked {
     let serves = match answer {
         Answer::Failed { .. } | Answer::AppendRefused { .. } => false,
         // What it says of its own log counts for nothing where it is not in the view; what is settled stays so.
@@ -20,7 +20,7 @@ pub(crate) fn answers(member: usize, outside: bool, answer: &Answer) -> Result<(
 }
 
 /// A member of the view says that a session is over.
-pub(crate) fn denies(member: usize, token: Token, closed: bool) -> Result<(), Violation> {
+pub(crate) fn denies(member: usize, token: Token, closed: bool) -> Checked {
     check(closed, Invariant::OutsideServesNobody, || {
         format!("member {member} takes the session of {token} for closed, and it is not")
     })

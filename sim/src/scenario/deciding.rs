@@ -1,10 +1,9 @@
 //! Executions of appends to several colors: who decides, who comes late, and who dies in between.
 
-use flexlog_protocol::limits::SESSION_IDLE_MICROS;
 use flexlog_protocol::peer::{NodeMessage, ToLeaf};
 use flexlog_protocol::{Body, Color, Note, Token};
 
-use super::{Cluster, Done, Play, Scenario};
+use super::{Checked, Cluster, Play, Scenario};
 use crate::faults::Kind;
 use crate::initiator::Phase;
 use crate::shape::{Shape, shard_of};
@@ -42,7 +41,7 @@ pub(super) const ALL: &[Scenario] = &[
     },
 ];
 
-fn decided_and_nobody_told(play: &mut Play<'_>) -> Done {
+fn decided_and_nobody_told(play: &mut Play<'_>) -> Checked {
     play.all_serve()?;
     play.world.initiators[0].is_steady = true;
     play.until("all parts are there", |w| is_at(w, Phase::Ready))?;
@@ -80,7 +79,7 @@ fn decided_and_nobody_told(play: &mut Play<'_>) -> Done {
     play.appends()
 }
 
-fn commits_what_was_given_up(play: &mut Play<'_>) -> Done {
+fn commits_what_was_given_up(play: &mut Play<'_>) -> Checked {
     play.all_serve()?;
     play.world.initiators[0].is_steady = true;
     play.hold(|w, action| matches!(action, Action::Initiator(_)) && is_at(w, Phase::Ready));
@@ -96,15 +95,8 @@ fn commits_what_was_given_up(play: &mut Play<'_>) -> Done {
             committed.iter().any(|entry| matches!(&entry.body, Body::Note(noted) if *noted == note))
         })?;
     } else {
-        play.hold(|_, action| matches!(action, Action::Client(_)));
-        for _ in 0..3 {
-            play.world.rest()?;
-            play.world.now = play.world.now.after(SESSION_IDLE_MICROS + 1_000_000);
-        }
-        play.until("it is forgotten with its session", move |w| {
-            let sessions = &w.history.shards[shard_of(decision.shard)].sessions;
-            sessions.get(&decision.session).is_some_and(|session| session.closed)
-        })?;
+        play.sessions_expire()?;
+        play.until("it is forgotten with its session", move |w| w.history.is_closed(decision))?;
     }
     play.release();
     play.until("who comes late has its answer", move |w| {
@@ -131,8 +123,7 @@ fn asks(w: &World, wanted: bool) -> bool {
 /// A reader that has waited for too long ends every decision that is open.
 fn ends(play: &mut Play<'_>) {
     let open: Vec<(Color, Token)> = play.world.history.open_decisions().into_iter().collect();
-    let World { readers, shape, .. } = &mut *play.world;
-    readers[0].end(&open, shape);
+    play.world.readers[0].end(&open, &play.world.shape);
 }
 
 /// The colors in which something waits for a decision.

@@ -15,6 +15,7 @@ mod tree;
 
 use std::fmt;
 
+use flexlog_protocol::limits::SESSION_IDLE_MICROS;
 use flexlog_protocol::peer::{NodeMessage, ToLeaf, ToMember};
 use flexlog_protocol::{Body, Color, Entry, Epoch};
 use flexlog_sequencer::LeaderPhase;
@@ -23,7 +24,7 @@ use flexlog_storage_pm::device::Fences;
 use crate::bug::Bug;
 use crate::client::Client;
 use crate::faults::Kind;
-use crate::invariants::{Invariant, Violation};
+use crate::invariants::{Checked, Invariant, Violation};
 use crate::machine::member_of;
 use crate::net::{Cut, Node, Sites, Stream};
 use crate::positions::Sequencer;
@@ -37,8 +38,6 @@ const PATIENCE: u64 = 40_000;
 const BREATH: u64 = 1500;
 /// Appends that are acknowledged before a script goes on.
 const SOME: u64 = 4;
-
-type Done = Result<(), Violation>;
 
 /// The cluster of a scenario.
 pub(crate) struct Cluster {
@@ -62,7 +61,7 @@ pub struct Scenario {
     /// One line about it.
     pub says: &'static str,
     cluster: Cluster,
-    script: fn(&mut Play<'_>) -> Done,
+    script: fn(&mut Play<'_>) -> Checked,
 }
 
 impl PartialEq for Scenario {
@@ -112,7 +111,7 @@ impl Scenario {
     }
 
     /// Plays the script.
-    pub(crate) fn play(&'static self, world: &mut World) -> Done {
+    pub(crate) fn play(&'static self, world: &mut World) -> Checked {
         world.config.faults = false;
         let clients = world.clients.len();
         for at in self.cluster.members..self.cluster.members + self.cluster.outside {
@@ -138,7 +137,7 @@ pub(crate) struct Play<'a> {
 
 impl Play<'_> {
     /// Lets things happen until something is so.
-    fn until(&mut self, what: &str, is_so: impl Fn(&World) -> bool) -> Done {
+    fn until(&mut self, what: &str, is_so: impl Fn(&World) -> bool) -> Checked {
         self.begins(what);
         let latest = self.world.history.event + PATIENCE;
         for n in 1.. {
@@ -166,7 +165,7 @@ impl Play<'_> {
     }
 
     /// Lets so much happen, and all the while something stays so.
-    fn stays(&mut self, events: u64, what: &str, is_so: impl Fn(&World) -> bool) -> Done {
+    fn stays(&mut self, events: u64, what: &str, is_so: impl Fn(&World) -> bool) -> Checked {
         self.begins(what);
         for _ in 0..events {
             self.happens()?;
@@ -179,10 +178,9 @@ impl Play<'_> {
 
     fn begins(&mut self, what: &str) {
         self.step += 1;
-        let step = self.step;
-        self.world.record(|| format!("step {step}: {what}"));
-        let event = self.world.history.event;
-        self.world.faults.push(Happened { number: u32::MAX, event, what: format!("step {step}: {what}") });
+        let what = format!("step {}: {what}", self.step);
+        self.world.record(|| what.clone());
+        self.world.faults.push(Happened { number: u32::MAX, event: self.world.history.event, what });
     }
 
     fn fails(&self, what: &str, how: &str) -> Violation {
@@ -192,7 +190,7 @@ impl Play<'_> {
 
     /// One thing happens. Clients that would be gone for good come back, and those that are held send again what they
     /// wait for.
-    fn happens(&mut self) -> Done {
+    fn happens(&mut self) -> Checked {
         if self.world.is_held(Action::Client(0)) && self.retries && self.world.chooser.one_in(20) {
             (0..self.clients).for_each(|at| self.world.client_acts(at, true));
         }
@@ -208,7 +206,7 @@ impl Play<'_> {
     }
 
     /// Every shard serves with all its replicas that are up, and something is appended at each.
-    fn all_serve(&mut self) -> Done {
+    fn all_serve(&mut self) -> Checked {
         self.until("every shard serves", |w| {
             (0..w.shape.shards.len()).all(|shard| w.serves(shard) && w.is_whole(shard))
         })?;
@@ -216,7 +214,7 @@ impl Play<'_> {
     }
 
     /// Each shard acknowledges some more appends.
-    fn appends(&mut self) -> Done {
+    fn appends(&mut self) -> Checked {
         let before: Vec<u64> = (0..self.world.shape.shards.len()).map(|shard| self.world.acknowledged(shard)).collect();
         self.until("each shard acknowledges some more", |w| {
             before.iter().enumerate().all(|(shard, before)| w.acknowledged(shard) >= before + SOME)
@@ -259,14 +257,7 @@ impl Play<'_> {
         self.world.net.cuts.extend(cuts);
     }
 
-    /// A replica's process is gone, or its power, until [`Play::returns`].
-    fn dies(&mut self, member: usize) -> Done {
-        let kill = self.world.chooser.one_in(2);
-        self.world.end_one(member, kill)?;
-        self.world.machines[member].down_until = u64::MAX;
-        Ok(())
-    }
-
+    /// A replica that was lost comes back.
     fn returns(&mut self, member: usize) {
         self.world.machines[member].down_until = 0;
     }
@@ -275,13 +266,12 @@ impl Play<'_> {
     fn position_dies(&mut self, place: usize) {
         let gone = self.world.address(place);
         self.world.position_dies(place);
-        self.world
-            .net
-            .drop_streams(|stream| matches!(stream, Stream::Link { from, to: Node::Replica(_) } if from == gone));
+        let is_lost = |stream| matches!(stream, Stream::Link { from, to: Node::Replica(_) } if from == gone);
+        self.world.net.drop_streams(is_lost);
     }
 
     /// Another process claims a position; the one that has it lives, and does not hear of it.
-    fn is_replaced(&mut self, place: usize) -> Done {
+    fn is_replaced(&mut self, place: usize) -> Checked {
         let old = self.world.metadata.addresses[place];
         self.hold(move |_, action| action == Action::Told(old));
         self.world.supplant(place)
@@ -297,13 +287,19 @@ impl Play<'_> {
     /// Somebody asks for a tail, or has all trimmed. Returns who.
     fn asks_of(&mut self, member: usize, color: Color, trim: bool) -> usize {
         let at = self.world.auditor();
-        self.world.ask_of(at, member, color, trim);
+        self.world.reader(at, |reader, outside| reader.ask_of(member, color, trim, outside));
         at
     }
 
-    /// The epoch of the process that holds a position.
-    fn epoch(&self, place: usize) -> Epoch {
-        self.world.process(place).map(|process| process.incarnation.epoch).unwrap_or_default()
+    /// Nobody says a word for longer than a session lasts.
+    fn sessions_expire(&mut self) -> Checked {
+        self.hold(|_, action| matches!(action, Action::Client(_)));
+        // One that waits for a member's report is looked at again after as long.
+        for _ in 0..3 {
+            self.world.rest()?;
+            self.world.now = self.world.now.after(SESSION_IDLE_MICROS + 1_000_000);
+        }
+        Ok(())
     }
 }
 
@@ -314,6 +310,22 @@ impl World {
         self.holder(place).map(|at| &self.sequencers[at])
     }
 
+    /// The epoch of the process that holds a position.
+    fn epoch(&self, place: usize) -> Option<Epoch> {
+        self.process(place).map(|process| process.incarnation.epoch)
+    }
+
+    /// Whether a position has sealed to the holder of another.
+    fn follows(&self, place: usize, parent: usize) -> bool {
+        let sequencer = self.process(place).and_then(|process| process.engine.sequencer());
+        sequencer.and_then(|sequencer| sequencer.status().parent) == self.epoch(parent)
+    }
+
+    /// Whether the newest leaf of a shard completes its log.
+    fn recovers(&self, shard: usize) -> bool {
+        self.leader(shard).is_some_and(|leaf| leaf.status().phase == LeaderPhase::Recovering)
+    }
+
     /// Whether the newest leaf of a shard gives out numbers.
     fn serves(&self, shard: usize) -> bool {
         self.leader(shard).is_some_and(|leaf| leaf.status().phase == LeaderPhase::Serving)
@@ -322,11 +334,6 @@ impl World {
     /// Whether the newest process of a position counts: all below have reported to it.
     fn counts_at(&self, place: usize) -> bool {
         self.process(place).and_then(|process| process.engine.sequencer()).is_some_and(|counter| counter.serves())
-    }
-
-    /// Whom a position's newest process has sealed to.
-    fn parent_of(&self, place: usize) -> Option<Epoch> {
-        self.process(place)?.engine.sequencer()?.status().parent
     }
 
     /// Appends that a shard acknowledged to their clients.

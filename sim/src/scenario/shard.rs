@@ -1,13 +1,14 @@
 //! Executions of one shard with one leaf: members die and return, learners join, leaves are replaced.
 
+use flexlog_protocol::media::LogStore;
 use flexlog_protocol::peer::{NodeMessage, PeerMessage, ToLeaf, ToMember};
-use flexlog_protocol::{Assign, Body, Color, Entry, Epoch, Lsn, Token};
-use flexlog_sequencer::LeaderPhase;
+use flexlog_protocol::{Assign, Body, Entry, Lsn};
 use flexlog_storage_pm::ssd::SimFolder;
 
-use super::{Cluster, Done, Play, Scenario, assigns, brings, entries, to_member};
+use super::{Checked, Cluster, Play, Scenario, assigns, brings, entries, to_member};
 use crate::client::Client;
-use crate::machine::member_of;
+use crate::ledger::{assigned, runs};
+use crate::machine::{member_of, replica_id};
 use crate::net::{Node, Stream};
 use crate::shape::Shape;
 use crate::world::{Action, World};
@@ -110,7 +111,7 @@ pub(super) const ALL: &[Scenario] = &[
     },
 ];
 
-fn the_other_side_goes_on(play: &mut Play<'_>) -> Done {
+fn the_other_side_goes_on(play: &mut Play<'_>) -> Checked {
     play.all_serve()?;
     // Replica 0 with the old leaf and what that wants of metadata; replica 1 with all that comes later.
     play.cut_off(Node::Replica(0).site() | Node::Position(0).site());
@@ -127,7 +128,7 @@ fn the_other_side_goes_on(play: &mut Play<'_>) -> Done {
     play.appends()
 }
 
-fn assignment_on_one_member(play: &mut Play<'_>, checkpoint: bool) -> Done {
+fn assignment_on_one_member(play: &mut Play<'_>, checkpoint: bool) -> Checked {
     play.all_serve()?;
     // With a checkpoint, one that has tags.
     let is_it = move |w: &World, entry: &Entry| if checkpoint { has_tags(w, entry) } else { assigns(entry) };
@@ -139,7 +140,8 @@ fn assignment_on_one_member(play: &mut Play<'_>, checkpoint: bool) -> Done {
     play.until("an assignment is durable on member 0 and on no other", move |w| {
         if checkpoint { moves_a_tag(w) } else { alone(w, assigns) }
     })?;
-    let (place, epoch) = last(&play.world.history.ledgers[0].log);
+    let place = play.world.history.ledgers[0].log.len();
+    let epoch = play.world.history.ledgers[0].epoch_at(place as u64);
     if checkpoint {
         let before = play.world.history.ledgers[0].checkpoints.len();
         play.wants_checkpoint(0, true);
@@ -162,11 +164,8 @@ fn assignment_on_one_member(play: &mut Play<'_>, checkpoint: bool) -> Done {
 
 /// Whether an entry numbers records that have tags.
 fn has_tags(w: &World, entry: &Entry) -> bool {
-    let Body::Assign(runs) = &entry.body else { return false };
-    let appends = runs.iter().flat_map(Assign::each).filter_map(|(token, _)| w.history.sent.get(&token));
-    appends
-        .flat_map(|sent| &sent.variants)
-        .any(|append| append.records().iter().any(|record| !record.tags().is_empty()))
+    let sent = assigned(entry).filter_map(|(token, _)| w.history.sent.get(&token));
+    sent.flat_map(|sent| &sent.variants).flat_map(|append| append.records()).any(|record| !record.tags().is_empty())
 }
 
 /// Whether an entry that only member 0 has gives a tag another last number.
@@ -177,44 +176,44 @@ fn moves_a_tag(w: &World) -> bool {
     is_durable && !ledgers[0].lasts_above(Lsn(others as u64)).is_empty()
 }
 
-fn seal_during_a_fence(play: &mut Play<'_>) -> Done {
+fn seal_during_a_fence(play: &mut Play<'_>) -> Checked {
     play.all_serve()?;
     play.hold(|w, action| action == Action::FinishFence(0) && fence_covers_an_assignment(w));
     play.hold_time();
     play.until("a fence that covers an assignment runs at member 0", fence_covers_an_assignment)?;
-    let old = play.epoch(0);
+    let old = play.world.epoch(0).unwrap_or_default();
     play.position_dies(0);
     play.until("member 0 is asked to seal to a new leaf", |w| {
         w.member(0).and_then(|m| m.sealing).is_some_and(|leaf| leaf.epoch > old)
     })?;
     play.stays(150, "it says nothing while the fence runs", |w| w.member(0).is_some_and(|m| m.follows.is_none()))?;
     if play.world.chooser.one_in(2) {
-        play.dies(0)?;
+        play.world.loses(0)?;
         play.returns(0);
     }
     play.release();
     play.all_serve()
 }
 
-fn learner_outlives_the_old_members(play: &mut Play<'_>) -> Done {
+fn learner_outlives_the_old_members(play: &mut Play<'_>) -> Checked {
     play.all_serve()?;
     play.hold_to_member(|member, message| member == 2 && brings(message, |_| true));
     play.returns(2);
-    play.until("replica 2 learns", |w| learner(w) == Some(2))?;
+    play.until("replica 2 learns", |w| w.leader(0).is_some_and(|leaf| leaf.status().learner == Some(replica_id(2))))?;
     play.hold_time();
     play.until("assignments are on their way to it", |w| w.on_the_way_to(2).any(|message| brings(message, assigns)))?;
     play.stays(200, "it does not join without them", |w| !w.view(0).contains(&2))?;
     play.release();
     play.until("it joins", |w| w.view(0) == [0, 1, 2])?;
     for (member, left) in [(0, &[1, 2][..]), (1, &[2])] {
-        play.dies(member)?;
+        play.world.loses(member)?;
         play.until("an old member is dropped", move |w| w.view(0) == left)?;
         play.appends()?;
     }
     Ok(())
 }
 
-fn new_leaf_reaches_one_member(play: &mut Play<'_>) -> Done {
+fn new_leaf_reaches_one_member(play: &mut Play<'_>) -> Checked {
     play.all_serve()?;
     play.position_dies(0);
     play.cut_off(Node::Position(0).site() | Node::Replica(0).site());
@@ -225,10 +224,12 @@ fn new_leaf_reaches_one_member(play: &mut Play<'_>) -> Done {
     play.all_serve()
 }
 
-fn tail_joins_no_round_under_way(play: &mut Play<'_>) -> Done {
+fn tail_joins_no_round_under_way(play: &mut Play<'_>) -> Checked {
     play.all_serve()?;
     // Nothing commits while the question waits: clients must have their sessions, and room for more appends.
-    play.until("two clients have sessions", |w| w.clients.iter().filter(|client| client.has_session()).count() > 1)?;
+    play.until("two clients have sessions", |w| {
+        w.clients.iter().filter(|client| client.session().is_some()).count() > 1
+    })?;
     play.only_retries();
     play.until("nothing is open", |w| !w.clients.iter().any(Client::waits))?;
     play.release();
@@ -240,9 +241,10 @@ fn tail_joins_no_round_under_way(play: &mut Play<'_>) -> Done {
     let first = play.asks_of(0, color, false);
     play.until("a round is under way, and the number of an append that its client waits for is behind it", |w| {
         let mut messages = w.on_the_way_to(1);
-        let waits = |token| w.clients.iter().any(|client| client.waits_for(token));
+        let waits = |(token, _)| w.clients.iter().any(|client| client.waits_for(token));
+        let is_awaited = |run: &Assign| run.color == color && run.each().any(waits);
         matches!(messages.next(), Some(ToMember::Confirm { .. }))
-            && messages.flat_map(|message| numbered(message, color)).any(waits)
+            && messages.flat_map(entries).flat_map(runs).any(is_awaited)
     })?;
     play.world.held.clear();
     play.hold_time();
@@ -259,14 +261,7 @@ fn tail_joins_no_round_under_way(play: &mut Play<'_>) -> Done {
     play.appends()
 }
 
-/// The appends to a color whose numbers a message brings to a member.
-fn numbered(message: &ToMember, color: Color) -> Vec<Token> {
-    let assigns =
-        entries(message).filter_map(|entry| if let Body::Assign(list) = &entry.body { Some(list) } else { None });
-    assigns.flatten().filter(|assign| assign.color == color).flat_map(Assign::each).map(|(token, _)| token).collect()
-}
-
-fn added_member_is_all_that_is_reached(play: &mut Play<'_>) -> Done {
+fn added_member_is_all_that_is_reached(play: &mut Play<'_>) -> Checked {
     play.all_serve()?;
     play.hold(|_, action| matches!(action, Action::Deliver(Stream::FromMetadata { .. })));
     play.returns(2);
@@ -282,17 +277,15 @@ fn added_member_is_all_that_is_reached(play: &mut Play<'_>) -> Done {
     play.appends()
 }
 
-fn no_number_before_the_new_view(play: &mut Play<'_>) -> Done {
+fn no_number_before_the_new_view(play: &mut Play<'_>) -> Checked {
     play.all_serve()?;
     play.position_dies(0);
     play.hold_to_member(|member, message| {
         member == 2 && brings(message, |entry| matches!(entry.body, Body::NewView(_)))
     });
     play.hold_time();
-    play.until("a new leaf's first entry is on its way", |w| {
-        w.leader(0).is_some_and(|leaf| leaf.status().phase == LeaderPhase::Recovering)
-    })?;
-    let epoch = play.epoch(0);
+    play.until("a new leaf's first entry is on its way", |w| w.recovers(0))?;
+    let epoch = play.world.epoch(0).unwrap_or_default();
     play.stays(400, "it numbers nothing", |w| {
         w.history.ledgers.iter().all(|ledger| !ledger.log.iter().any(|entry| entry.epoch == epoch && assigns(entry)))
     })?;
@@ -300,7 +293,7 @@ fn no_number_before_the_new_view(play: &mut Play<'_>) -> Done {
     play.all_serve()
 }
 
-fn assignment_before_its_record(play: &mut Play<'_>) -> Done {
+fn assignment_before_its_record(play: &mut Play<'_>) -> Checked {
     play.all_serve()?;
     let pulled = |message: &NodeMessage| match message {
         NodeMessage::Peer { to, message: PeerMessage::Pulled(append), .. } if member_of(*to) == 2 => {
@@ -310,7 +303,7 @@ fn assignment_before_its_record(play: &mut Play<'_>) -> Done {
     };
     play.hold(move |w, action| w.next_message(action).and_then(pulled).is_some());
     loop {
-        play.dies(2)?;
+        play.world.loses(2)?;
         play.until("member 2 is dropped", |w| w.view(0) == [0, 1])?;
         play.returns(2);
         play.until("it learns, and pulls a record, or joins without that", |w| {
@@ -325,13 +318,13 @@ fn assignment_before_its_record(play: &mut Play<'_>) -> Done {
     play.stays(200, "it does not join without that", |w| !w.view(0).contains(&2))?;
     play.release();
     play.until("it joins", |w| w.view(0).contains(&2))?;
-    play.dies(0)?;
-    play.dies(1)?;
+    play.world.loses(0)?;
+    play.world.loses(1)?;
     play.until("it is alone", |w| w.view(0) == [2])?;
     play.appends()
 }
 
-fn session_on_one_member(play: &mut Play<'_>) -> Done {
+fn session_on_one_member(play: &mut Play<'_>) -> Checked {
     let opens = |entry: &Entry| matches!(entry.body, Body::OpenSession { .. });
     play.hold(|_, action| matches!(action, Action::Client(_)));
     play.until("the shard serves", |w| w.serves(0))?;
@@ -339,13 +332,13 @@ fn session_on_one_member(play: &mut Play<'_>) -> Done {
     play.hold_to_member(move |member, message| member != 0 && brings(message, opens));
     play.hold_time();
     play.until("a session is durable on member 0 and on no other", |w| alone(w, opens))?;
-    play.stays(300, "nobody is told", |w| !w.clients.iter().any(|client| client.has_session()))?;
+    play.stays(300, "nobody is told", |w| !w.clients.iter().any(|client| client.session().is_some()))?;
     the_others_go_on_without_0(play)?;
     play.until("it returns", |w| w.view(0).len() == 3)?;
     play.appends()
 }
 
-fn trimmed_before_all_went_down(play: &mut Play<'_>) -> Done {
+fn trimmed_before_all_went_down(play: &mut Play<'_>) -> Checked {
     // Only what is in SSD files is given up without a checkpoint, which would say how far all is committed.
     for machine in &mut play.world.machines {
         (machine.ssd, machine.options.high_mark) = (Some(SimFolder::new()), 1);
@@ -358,7 +351,7 @@ fn trimmed_before_all_went_down(play: &mut Play<'_>) -> Done {
     play.world.trim_everything();
     play.until("it has given them up", move |w| ssd_records(w) < before)?;
     play.world.power_cut();
-    play.dies(1)?;
+    play.world.loses(1)?;
     play.returns(2);
     play.release();
     play.world.go_on_without(&[1])?;
@@ -366,18 +359,15 @@ fn trimmed_before_all_went_down(play: &mut Play<'_>) -> Done {
 }
 
 fn ssd_records(w: &World) -> u64 {
-    use flexlog_protocol::media::LogStore;
     w.member(0).map_or(0, |member| member.store().usage().ssd_records)
 }
 
-fn member_lost_while_the_log_is_completed(play: &mut Play<'_>) -> Done {
+fn member_lost_while_the_log_is_completed(play: &mut Play<'_>) -> Checked {
     play.all_serve()?;
     play.position_dies(0);
     play.hold_to_member(|member, message| member == 1 && brings(message, |_| true));
-    play.until("a new leaf completes the log", |w| {
-        w.leader(0).is_some_and(|leaf| leaf.status().phase == LeaderPhase::Recovering)
-    })?;
-    play.dies(1)?;
+    play.until("a new leaf completes the log", |w| w.recovers(0))?;
+    play.world.loses(1)?;
     play.returns(2);
     play.release();
     play.world.go_on_without(&[1])?;
@@ -385,8 +375,8 @@ fn member_lost_while_the_log_is_completed(play: &mut Play<'_>) -> Done {
 }
 
 /// Member 0 dies with the leaf, and returns when the two others have gone on without it.
-fn the_others_go_on_without_0(play: &mut Play<'_>) -> Done {
-    play.dies(0)?;
+fn the_others_go_on_without_0(play: &mut Play<'_>) -> Checked {
+    play.world.loses(0)?;
     play.position_dies(0);
     play.release();
     play.until("the others drop member 0", |w| w.view(0) == [1, 2])?;
@@ -408,13 +398,4 @@ fn alone(w: &World, what: fn(&Entry) -> bool) -> bool {
     let log = &ledgers[0].log;
     let is_last = log.last().is_some_and(|entry| what(entry)) && ledgers[0].durable == log.len() as u64;
     is_last && ledgers[1..].iter().all(|other| other.log.len() < log.len())
-}
-
-/// How many entries there are, and of which leaf the last one is.
-fn last(log: &[std::sync::Arc<Entry>]) -> (usize, Epoch) {
-    (log.len(), log.last().map(|entry| entry.epoch).unwrap_or_default())
-}
-
-fn learner(w: &World) -> Option<usize> {
-    w.leader(0)?.status().learner.map(member_of)
 }

@@ -2,18 +2,17 @@
 
 use std::sync::Arc;
 
-use flexlog_protocol::api::{AppendRequest, Request};
-use flexlog_protocol::limits::SESSION_IDLE_MICROS;
+use flexlog_protocol::Append;
+use flexlog_protocol::media::LogStore;
 use flexlog_protocol::peer::ToLeaf;
-use flexlog_protocol::{Append, Token};
 use uuid::Uuid;
 
 use super::shard::shard;
-use super::{Cluster, Done, Play, Scenario};
+use super::{Checked, Cluster, Play, Scenario};
 use crate::client::Client;
 use crate::faults::Kind;
-use crate::machine::{OpenFailure, Process, replica_id};
-use crate::net::{Packet, Stream};
+use crate::machine::{OpenFailure, Process};
+use crate::net::Stream;
 use crate::shape::{Shape, shard_of};
 use crate::world::{Action, Owner, World};
 
@@ -59,7 +58,7 @@ pub(super) const ALL: &[Scenario] = &[
     },
 ];
 
-fn token_comes_again(play: &mut Play<'_>) -> Done {
+fn token_comes_again(play: &mut Play<'_>) -> Checked {
     play.all_serve()?;
     let sent = play.world.history.sent.iter().rev();
     let mut done = sent.filter(|(token, sent)| sent.is_acknowledged && shard_of(token.shard) == 0);
@@ -79,52 +78,35 @@ fn token_comes_again(play: &mut Play<'_>) -> Done {
         (0..2).all(|member| w.history.ledgers[member].trims.get(&color).is_some_and(|upto| *upto >= number))
     })?;
     comes_again(play, &append, &[0, 1])?;
-    // Nobody says a word for longer than a session lasts.
-    play.hold(|_, action| matches!(action, Action::Client(_)));
-    // One that waits for a member's report is looked at again after as long.
-    for _ in 0..3 {
-        play.world.rest()?;
-        play.world.now = play.world.now.after(SESSION_IDLE_MICROS + 1_000_000);
-    }
-    play.until("its session is closed", |w| {
-        w.history.shards[0].sessions.get(&token.session).is_some_and(|session| session.closed)
-    })?;
+    play.sessions_expire()?;
+    play.until("its session is closed", |w| w.history.is_closed(token))?;
     comes_again(play, &append, &[0, 1])?;
     play.release();
     play.appends()?;
-    let stages = move |w: &World, at: usize| w.member(at).is_some_and(|member| is_staged(member, token));
+    let stages = move |w: &World, at: usize| {
+        w.member(at).is_some_and(|member| matches!(member.store().read_staged(token), Ok(Some(_))))
+    };
     play.stays(1, "it has its number, and waits nowhere for another", move |w| {
         w.history.tokens.get(&token) == Some(&number) && !(0..w.machines.len()).any(|at| stages(w, at))
     })
 }
 
 /// An append is sent once more, by one who does not listen, and each takes it.
-fn comes_again(play: &mut Play<'_>, append: &Arc<Append>, to: &[usize]) -> Done {
+fn comes_again(play: &mut Play<'_>, append: &Arc<Append>, to: &[usize]) -> Checked {
     let world = &mut *play.world;
     let at = world.clients.len();
     world.clients.push(Client::new(0, false));
     world.clients[at].alive = false;
     let conn = world.connect(Owner::Client(at));
     let token = append.token();
-    for member in to.iter().copied() {
-        let (session, low) = (token.session, token.seq);
-        let (members, appends) = (vec![replica_id(member)], vec![Arc::clone(append)]);
-        let request = AppendRequest { shard: token.shard, session, low, members, appends };
-        world.net.push(Stream::Request { conn, member }, Packet::Request(Request::Append(Arc::new(request))));
-    }
+    to.iter().for_each(|member| world.outside().append(conn, *member, token.seq, vec![Arc::clone(append)]));
     play.until("the token has come again", |w| {
         to.iter().all(|member| w.net.packets(Stream::Request { conn, member: *member }).next().is_none())
     })?;
     play.stays(30, "it keeps its number", |w| w.history.tokens.contains_key(&token))
 }
 
-/// Whether a member keeps records for a token that has no number there.
-fn is_staged(member: &crate::machine::Member, token: Token) -> bool {
-    use flexlog_protocol::media::LogStore;
-    matches!(member.store().read_staged(token), Ok(Some(_)))
-}
-
-fn torn_entry_and_a_whole_one_behind(play: &mut Play<'_>) -> Done {
+fn torn_entry_and_a_whole_one_behind(play: &mut Play<'_>) -> Checked {
     play.all_serve()?;
     for _ in 0..3 {
         play.hold(|_, action| matches!(action, Action::Idle(0) | Action::FinishFence(0)));
@@ -143,7 +125,7 @@ fn torn_entry_and_a_whole_one_behind(play: &mut Play<'_>) -> Done {
     Ok(())
 }
 
-fn image_of_yesterday(play: &mut Play<'_>) -> Done {
+fn image_of_yesterday(play: &mut Play<'_>) -> Checked {
     play.all_serve()?;
     let backup = play.world.metadata.stores.clone();
     play.world.power_cut();
@@ -155,23 +137,15 @@ fn image_of_yesterday(play: &mut Play<'_>) -> Done {
     play.world.power_cut();
     // Metadata that has gone back: the store is not opened, and nothing is written to it.
     let now = std::mem::replace(&mut play.world.metadata.stores, backup);
-    let mut refused = false;
-    for nonce in 1..10 {
-        let World { machines, metadata, .. } = &mut *play.world;
-        match machines[0].open_step(metadata, Uuid::from_u128(nonce), false) {
-            Ok(_) => {}
-            Err(failure) => {
-                refused = matches!(failure, OpenFailure::Refused(_));
-                break;
-            }
-        }
-    }
+    let World { machines, metadata, .. } = &mut *play.world;
+    let failure = (1..10).find_map(|nonce| machines[0].open_step(metadata, Uuid::from_u128(nonce), false).err());
+    let refused = matches!(failure, Some(OpenFailure::Refused(_)));
     play.world.metadata.stores = now;
     play.stays(1, "the store that is ahead of metadata was refused", |_| refused)?;
     play.all_serve()
 }
 
-fn power_fails_while_stores_open(play: &mut Play<'_>) -> Done {
+fn power_fails_while_stores_open(play: &mut Play<'_>) -> Checked {
     play.all_serve()?;
     for step in 1..=6 {
         play.world.power_cut();
@@ -188,15 +162,14 @@ fn power_fails_while_stores_open(play: &mut Play<'_>) -> Done {
 
 /// How many steps of the opening of its store a machine has taken.
 fn steps(w: &World, at: usize) -> u32 {
-    use crate::machine::Stage;
     match &w.machines[at].process {
         Process::Closed => 0,
-        Process::Opening(Stage::Found(_)) => 1,
-        Process::Opening(Stage::Told(_)) => 2,
-        Process::Opening(Stage::Intended(_)) => 3,
-        Process::Opening(Stage::Begun(_)) => 4,
-        Process::Opening(Stage::Advanced(_)) => 5,
-        Process::Opening(Stage::Counted(_)) => 6,
+        Process::Found(_) => 1,
+        Process::Told(_) => 2,
+        Process::Intended(_) => 3,
+        Process::Begun(_) => 4,
+        Process::Advanced(_) => 5,
+        Process::Counted(_) => 6,
         Process::Up(_) => 7,
     }
 }

@@ -1,11 +1,12 @@
 //! Executions of a tree: roots, inner positions and leaves are replaced while grants are under way.
 
 use flexlog_protocol::peer::{FromParent, NodeMessage, ToParent};
-use flexlog_protocol::{Body, Color, Entry, Epoch, SeqNum};
+use flexlog_protocol::{Body, Color, Epoch, SeqNum};
 
-use super::{Cluster, Done, Play, Scenario, assigns, brings, entries};
+use super::{Checked, Cluster, Play, Scenario, assigns, brings, entries};
 use crate::client::Client;
 use crate::faults::Kind;
+use crate::ledger::runs;
 use crate::net::{Node, Stream};
 use crate::shape::{Shape, place_of};
 use crate::world::{Action, World};
@@ -19,11 +20,8 @@ const OTHER: usize = 3;
 
 /// A root over an inner position over the leaf of shard 0. The leaf of shard 1 is beside it, or below the root.
 const fn tree(beside: bool) -> Cluster {
-    let shape = if beside {
-        |of: &Cluster, kind: &Kind| draw(of, kind, INNER)
-    } else {
-        |of: &Cluster, kind: &Kind| draw(of, kind, ROOT)
-    };
+    let shape: fn(&Cluster, &Kind) -> Shape =
+        if beside { |of, kind| draw(of, kind, INNER) } else { |of, kind| draw(of, kind, ROOT) };
     Cluster { shape, members: 2, outside: 0, min_view: 1, slow: false, initiators: 0 }
 }
 
@@ -89,9 +87,9 @@ pub(super) const ALL: &[Scenario] = &[
     },
 ];
 
-fn leaf_follows_the_old_inner_position(play: &mut Play<'_>) -> Done {
+fn leaf_follows_the_old_inner_position(play: &mut Play<'_>) -> Checked {
     play.all_serve()?;
-    let [old_root, old] = [ROOT, INNER].map(|place| play.epoch(place));
+    let [old_root, old] = [ROOT, INNER].map(|place| play.world.epoch(place));
     let before = [ROOT, INNER, LEAF].map(|place| play.world.address(place));
     // These three hear of no other process. (A position that hears of another child takes nothing from the old one any more.)
     play.hold(move |_, action| match action {
@@ -100,13 +98,9 @@ fn leaf_follows_the_old_inner_position(play: &mut Play<'_>) -> Done {
         _ => false,
     });
     play.is_replaced(INNER)?;
-    play.until("the other leaf follows a new inner position", |w| {
-        w.process(INNER).map(|of| of.incarnation.epoch) != Some(old) && w.parent_of(OTHER) == epoch(w, INNER)
-    })?;
+    play.until("the other leaf follows a new inner position", |w| w.epoch(INNER) != old && w.follows(OTHER, INNER))?;
     play.is_replaced(ROOT)?;
-    play.until("that is asked to seal by a new root", |w| {
-        epoch(w, ROOT) != Some(old_root) && w.parent_of(INNER) == epoch(w, ROOT)
-    })?;
+    play.until("that is asked to seal by a new root", |w| w.epoch(ROOT) != old_root && w.follows(INNER, ROOT))?;
     let before = play.world.numbered(0);
     play.until("the old root's numbers are settled in shard 0", |w| w.numbered(0) > before)?;
     play.stays(200, "the new root does not count", |w| !w.counts_at(ROOT))?;
@@ -114,7 +108,7 @@ fn leaf_follows_the_old_inner_position(play: &mut Play<'_>) -> Done {
     play.all_serve()
 }
 
-fn child_replaced_while_its_request_is_away(play: &mut Play<'_>) -> Done {
+fn child_replaced_while_its_request_is_away(play: &mut Play<'_>) -> Checked {
     play.all_serve()?;
     let color = play.world.shape.colors[0].0;
     for _ in 0..50 {
@@ -136,13 +130,13 @@ fn child_replaced_while_its_request_is_away(play: &mut Play<'_>) -> Done {
     play.until("the request of both is on its way", |w| is_merged(w, color))?;
     let before = granted(play.world, color);
     play.position_dies(LEAF);
-    play.until("its leaf is replaced, and follows", |w| w.serves(0) && w.parent_of(LEAF) == epoch(w, INNER))?;
+    play.until("its leaf is replaced, and follows", |w| w.serves(0) && w.follows(LEAF, INNER))?;
     play.release();
     play.until("some of what is granted is nobody's, and all of it is settled", |w| nobodys(w, color, before))?;
     play.appends()
 }
 
-fn positions_die_together(play: &mut Play<'_>) -> Done {
+fn positions_die_together(play: &mut Play<'_>) -> Checked {
     play.all_serve()?;
     for both in [[ROOT, INNER], [INNER, LEAF]] {
         both.into_iter().for_each(|place| play.position_dies(place));
@@ -152,7 +146,7 @@ fn positions_die_together(play: &mut Play<'_>) -> Done {
     Ok(())
 }
 
-fn shards_settle_apart(play: &mut Play<'_>) -> Done {
+fn shards_settle_apart(play: &mut Play<'_>) -> Checked {
     play.all_serve()?;
     let color = play.world.shape.colors[0].0;
     let dead = play.world.shape.shards[1].replicas.start + 1;
@@ -160,7 +154,7 @@ fn shards_settle_apart(play: &mut Play<'_>) -> Done {
     play.hold_time();
     play.until("a number of shard 1 is on its way to a member", move |w| under_way(w, dead, color).is_some())?;
     let number = under_way(play.world, dead, color).unwrap_or_default();
-    play.dies(dead)?;
+    play.world.loses(dead)?;
     play.world.held.clear();
     play.until("later ones are settled in shard 0", |w| {
         let later = w.history.colors.get(&color).map(|truth| truth.records.range(number..));
@@ -174,18 +168,16 @@ fn shards_settle_apart(play: &mut Play<'_>) -> Done {
     play.appends()
 }
 
-fn cut_off_with_grants(play: &mut Play<'_>) -> Done {
+fn cut_off_with_grants(play: &mut Play<'_>) -> Checked {
     play.all_serve()?;
     let color = play.world.shape.colors[0].0;
-    let old = play.epoch(ROOT);
+    let old = play.world.epoch(ROOT);
     play.hold(|w, action| w.next_message(action).is_some_and(is_grant_to_leaf));
     play.until("a grant is on its way to the leaf", |w| w.between(INNER, LEAF).next().is_some_and(is_grant_to_leaf))?;
     let side = play.world.address(ROOT).site() | play.world.sites_below(INNER);
     play.cut_off(side);
     play.is_replaced(ROOT)?;
-    play.until("a new root has sealed the other leaf", |w| {
-        epoch(w, ROOT) != Some(old) && w.parent_of(OTHER) == epoch(w, ROOT)
-    })?;
+    play.until("a new root has sealed the other leaf", |w| w.epoch(ROOT) != old && w.follows(OTHER, ROOT))?;
     play.world.held.clear();
     play.hold(|_, action| action == Action::Told(2 * ROOT));
     let before = play.world.numbered(0);
@@ -197,16 +189,14 @@ fn cut_off_with_grants(play: &mut Play<'_>) -> Done {
     play.all_serve()
 }
 
-fn second_seal_behind_a_grant(play: &mut Play<'_>) -> Done {
+fn second_seal_behind_a_grant(play: &mut Play<'_>) -> Checked {
     play.all_serve()?;
     play.hold(|w, action| w.next_message(action).is_some_and(is_grant_to_leaf));
     play.until("a grant is on its way to the leaf", |w| w.between(INNER, LEAF).next().is_some_and(is_grant_to_leaf))?;
     for _ in 0..2 {
-        let old = play.epoch(ROOT);
+        let old = play.world.epoch(ROOT);
         play.position_dies(ROOT);
-        play.until("a new root seals the inner position", |w| {
-            epoch(w, ROOT) != Some(old) && w.parent_of(INNER) == epoch(w, ROOT)
-        })?;
+        play.until("a new root seals the inner position", |w| w.epoch(ROOT) != old && w.follows(INNER, ROOT))?;
         play.stays(100, "it does not count before the leaf has answered", |w| !w.counts_at(ROOT))?;
     }
     play.release();
@@ -214,10 +204,10 @@ fn second_seal_behind_a_grant(play: &mut Play<'_>) -> Done {
     play.all_serve()
 }
 
-fn epoch_ends_twice(play: &mut Play<'_>) -> Done {
+fn epoch_ends_twice(play: &mut Play<'_>) -> Checked {
     play.all_serve()?;
     let color = play.world.shape.colors[0].0;
-    let old = play.epoch(ROOT);
+    let old = play.world.epoch(ROOT).unwrap_or_default();
     // Nobody wants a number, so nothing but a question has the epoch ended.
     play.only_retries();
     play.hold(|_, action| matches!(action, Action::Reader(_)));
@@ -228,17 +218,13 @@ fn epoch_ends_twice(play: &mut Play<'_>) -> Done {
     play.until("shard 0 has the end of the old root's epoch", |w| end(w, 0, color, old).is_some())?;
     play.stays(1, "shard 1 has not", |w| end(w, 1, color, old).is_none())?;
     play.position_dies(ROOT);
-    play.until("another root has sealed all", |w| w.counts_at(ROOT) && w.parent_of(OTHER) == epoch(w, ROOT))?;
+    play.until("another root has sealed all", |w| w.counts_at(ROOT) && w.follows(OTHER, ROOT))?;
     play.release();
     play.until("shard 1 has the same end", |w| {
         let (here, there) = (end(w, 0, color, old), end(w, 1, color, old));
         there.is_some() && here == there
     })?;
     play.appends()
-}
-
-fn epoch(w: &World, place: usize) -> Option<Epoch> {
-    w.process(place).map(|process| process.incarnation.epoch)
 }
 
 /// The place that a message asks for numbers, and for how many.
@@ -286,12 +272,7 @@ fn is_grant_to_leaf(message: &NodeMessage) -> bool {
 
 /// The first number of a color that is on its way to a member.
 fn under_way(w: &World, to: usize, color: Color) -> Option<SeqNum> {
-    w.on_the_way_to(to).flat_map(entries).find_map(|entry| first(entry, color))
-}
-
-fn first(entry: &Entry, color: Color) -> Option<SeqNum> {
-    let Body::Assign(runs) = &entry.body else { return None };
-    runs.iter().find(|run| run.color == color).map(|run| run.first)
+    w.on_the_way_to(to).flat_map(entries).flat_map(runs).find(|run| run.color == color).map(|run| run.first)
 }
 
 /// Where an epoch ends, as a shard's log has it.
