@@ -288,23 +288,17 @@ impl World {
 
     /// What members of one shard say of a color is alike, and all of it is told.
     fn compare(&mut self, auditors: &[usize], color: Color, stable: SeqNum) -> Checked {
-        let mut by_tag: Vec<_> =
-            auditors.iter().map(|at| self.readers[*at].heard_by_tag.remove(&color).unwrap_or_default()).collect();
-        by_tag.iter_mut().for_each(|answers| answers.sort_unstable());
-        i07::level(color, &by_tag)?;
-        let mut heard: Vec<_> =
-            auditors.iter().map(|at| self.readers[*at].heard.remove(&color).unwrap_or_default()).collect();
-        heard.iter_mut().for_each(|answers| {
-            answers.retain(|answer| !answer.starts_with("Delivered") && !answer.starts_with("Trimmed"));
-            answers.sort_unstable();
-        });
-        i06::level("answers", color, &heard)?;
-        for at in auditors {
-            let upto = self.readers[*at].subscribed_upto();
-            if let Some((_, upto)) = upto.iter().find(|(of, upto)| *of == color && *upto < stable) {
-                return Err(liveness::stuck(format!("a subscriber to color {color} stays at {upto} of {stable}")));
-            }
+        let mut heard = |by_tag: bool| {
+            let take = |at: &usize| self.readers[*at].heard.remove(&(color, by_tag)).unwrap_or_default();
+            let mut all: Vec<_> = auditors.iter().map(take).collect();
+            all.iter_mut().for_each(|answers| answers.sort_unstable());
+            all
+        };
+        i07::level(color, &heard(true))?;
+        i06::level("answers", color, &heard(false))?;
+        match auditors.iter().filter_map(|at| self.readers[*at].subscribed_upto(color)).find(|upto| *upto < stable) {
+            Some(upto) => Err(liveness::stuck(format!("a subscriber to color {color} stays at {upto} of {stable}"))),
+            None => Ok(()),
         }
-        Ok(())
     }
 }

@@ -63,12 +63,6 @@ pub(crate) enum Phase {
     Decided,
 }
 
-/// Who wishes something.
-pub(crate) enum Who {
-    Itself,
-    Client(usize),
-}
-
 impl Initiator {
     /// One for which these clients append, the first of them at the first shard.
     pub(crate) fn new(hands: Vec<usize>) -> Self {
@@ -98,10 +92,10 @@ impl Initiator {
         Some((multi.decision, phase))
     }
 
-    /// Does one thing: by itself, or by one of its clients.
-    pub(crate) fn act(&mut self, clients: &mut [Client], world: &mut Outside<'_>) -> (Who, Wish) {
-        let nothing = (Who::Itself, Wish::Nothing);
-        let Some(conn) = self.conn else { return (Who::Itself, Wish::Connect) };
+    /// Does one thing: by itself, or by one of its clients. Returns which of them, if any, and its wish.
+    pub(crate) fn act(&mut self, clients: &mut [Client], world: &mut Outside<'_>) -> (Option<usize>, Wish) {
+        let nothing = (None, Wish::Nothing);
+        let Some(conn) = self.conn else { return (None, Wish::Connect) };
         let event = world.history.event;
         if !self.is_steady {
             if self.still_until > event {
@@ -112,7 +106,7 @@ impl Initiator {
                 0 => {
                     self.multi = None;
                     self.notes.forget_all();
-                    return (Who::Itself, Wish::Disconnect);
+                    return (None, Wish::Disconnect);
                 }
                 1 => self.still_until = event + world.chooser.between(50, 1000),
                 _ => {}
@@ -129,7 +123,7 @@ impl Initiator {
                     let condition = Condition::Decided(multi.decision);
                     match clients[hand].append_one(color, condition, world) {
                         Some(part) => multi.parts.push(part),
-                        None => return (Who::Client(hand), clients[hand].keep_on(world)),
+                        None => return (Some(hand), clients[hand].keep_on(world)),
                     }
                     return nothing;
                 }
@@ -149,7 +143,7 @@ impl Initiator {
                     }
                     return nothing;
                 }
-                (Who::Client(hand), clients[hand].keep_on(world))
+                (Some(hand), clients[hand].keep_on(world))
             }
             Step::Deciding | Step::Resolving(_) | Step::Forgetting => {
                 if self.is_steady || world.chooser.one_in(3) {
@@ -161,21 +155,21 @@ impl Initiator {
     }
 
     /// Begins an append to some colors that are on one shard each; two parts may be of one color.
-    fn begin(&mut self, clients: &mut [Client], world: &mut Outside<'_>) -> (Who, Wish) {
+    fn begin(&mut self, clients: &mut [Client], world: &mut Outside<'_>) -> (Option<usize>, Wish) {
         let narrow = world.shape.colors.iter().filter(|(color, _)| !color.is_wide());
         let narrow: Vec<(Color, usize)> = narrow.map(|(color, on)| (*color, on[0])).collect();
         if narrow.is_empty() {
-            return (Who::Itself, Wish::Nothing);
+            return (None, Wish::Nothing);
         }
         let shard = world.chooser.index(self.hands.len());
         let hand = self.hands[shard];
-        let Some(session) = clients[hand].session() else { return (Who::Client(hand), clients[hand].keep_on(world)) };
+        let Some(session) = clients[hand].session() else { return (Some(hand), clients[hand].keep_on(world)) };
         let count = world.chooser.between(2, MOST);
         let colors = (0..count).map(|_| world.chooser.pick(&narrow)).collect();
         self.decisions += 1;
         let decision = Token { shard: shard_id(shard), session, seq: self.decisions };
         self.multi = Some(Multi { decision, colors, parts: Vec::new(), step: Step::Appending });
-        (Who::Itself, Wish::Nothing)
+        (None, Wish::Nothing)
     }
 
     fn decide(&mut self, commit: bool, world: &Outside<'_>) {

@@ -74,13 +74,12 @@ fn main() -> ExitCode {
     }
 }
 
-/// Says how to have a run of a scenario again, and how far that came.
-fn again(seed: u64, scenario: &Scenario, report: &Report, out: &mut impl Write) -> io::Result<()> {
-    for step in &report.faults {
-        writeln!(out, "    event {:6} {}", step.event, step.what)?;
+/// Says the faults of a run, or the steps of its script, and how to have it again.
+fn again(report: &Report, flags: &str, out: &mut impl Write) -> io::Result<()> {
+    for fault in &report.faults {
+        writeln!(out, "    event {:6} {}", fault.event, fault.what)?;
     }
-    let scenario = scenario.name;
-    writeln!(out, "  again: cargo run --release -p flexlog-sim -- --scenario {scenario} --seeds 1 --from {seed}")
+    writeln!(out, "  again: cargo run --release -p flexlog-sim -- {flags}")
 }
 
 /// Looks for a smaller run that fails in the same way, and says how to have it again.
@@ -88,25 +87,22 @@ fn smaller(seed: u64, config: Config, arguments: &Arguments, out: &mut impl Writ
     let Some((small, report)) = shrink(seed, config) else { return Ok(config) };
     let violation = report.violation.as_ref().map(ToString::to_string).unwrap_or_default();
     writeln!(out, "  smaller: {} events, {} faults: {violation}", report.events, report.faults.len())?;
-    for fault in &report.faults {
-        writeln!(out, "    event {:6} {}", fault.event, fault.what)?;
-    }
-    let mut again = format!("--seeds 1 --from {seed} --events {} --as-it-is", small.events);
+    let mut flags = format!("--seeds 1 --from {seed} --events {} --as-it-is", small.events);
     for (given, word) in [(arguments.calm, " --calm"), (arguments.fixed, " --fixed"), (arguments.one, " --one")] {
-        again.push_str(if given { word } else { "" });
+        flags.push_str(if given { word } else { "" });
     }
     if small.members != Config::default().members {
-        again.push_str(&format!(" --members {}", small.members));
+        flags.push_str(&format!(" --members {}", small.members));
     }
     if let Some(bug) = small.bug {
-        again.push_str(&format!(" --bug {bug:?}"));
+        flags.push_str(&format!(" --bug {bug:?}"));
     }
     let left_out: Vec<String> =
         (0..u128::BITS).filter(|number| small.left_out >> number & 1 == 1).map(|number| number.to_string()).collect();
     if !left_out.is_empty() {
-        again.push_str(&format!(" --without {}", left_out.join(",")));
+        flags.push_str(&format!(" --without {}", left_out.join(",")));
     }
-    writeln!(out, "  again: cargo run --release -p flexlog-sim -- {again}")?;
+    again(&report, &flags, out)?;
     Ok(small)
 }
 
@@ -134,7 +130,7 @@ fn series(arguments: &Arguments, out: &mut impl Write) -> io::Result<u64> {
         let Some(violation) = &report.violation else { continue };
         writeln!(out, "seed {seed}, event {}: {violation}", report.events)?;
         if let Some(scenario) = arguments.scenario {
-            again(seed, scenario, &report, out)?;
+            again(&report, &format!("--scenario {} --seeds 1 --from {seed}", scenario.name), out)?;
         }
         let as_it_is = arguments.as_it_is || arguments.scenario.is_some();
         let config = if as_it_is { config } else { smaller(seed, config, arguments, out)? };

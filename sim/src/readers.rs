@@ -6,7 +6,7 @@ use std::ops::Range;
 
 use flexlog_history::Operation;
 use flexlog_protocol::api::{Answer, Failure, Request, RequestId, delivered_cost};
-use flexlog_protocol::{Color, Epoch, Note, Record, SeqNum, Tag, Token};
+use flexlog_protocol::{Color, Epoch, Record, SeqNum, Tag, Token};
 use flexlog_replica::ConnId;
 
 use crate::client::{Outside, Wish, draw_tag, nth_tag};
@@ -59,15 +59,13 @@ pub(crate) struct Reader {
     subscriptions: BTreeMap<RequestId, Subscription>,
     next_id: RequestId,
     /// Decisions that it ends, and tags that it trims.
-    notes: Notes,
+    pub(crate) notes: Notes,
     /// It only does what it is told, and keeps the answers.
     pub(crate) auditor: bool,
     /// Every member is there: each must answer.
     pub(crate) strict: bool,
-    /// What an auditor heard: the answers in words, by color.
-    pub(crate) heard: BTreeMap<Color, Vec<String>>,
-    /// And to questions by tag.
-    pub(crate) heard_by_tag: BTreeMap<Color, Vec<String>>,
+    /// What an auditor heard: the answers in words, by color and by whether it asked by tag.
+    pub(crate) heard: BTreeMap<(Color, bool), Vec<String>>,
 }
 
 impl Reader {
@@ -84,11 +82,6 @@ impl Reader {
     /// Human-readable.
     pub(crate) fn state(&self) -> String {
         format!("{:?}, notes: {:?}", self.asked, self.notes)
-    }
-
-    /// Wants something noted.
-    pub(crate) fn want(&mut self, note: Note, shard: usize) {
-        self.notes.want(note, shard);
     }
 
     /// Wants these decisions to end.
@@ -152,7 +145,7 @@ impl Reader {
             16..=17 if number > SeqNum::MIN => self.ask(conn, member, all, Question::Trim(number), world),
             20 => self.end_a_decision(world),
             21 if !color.is_wide() => {
-                trim_of_tag(color, number, world).into_iter().for_each(|note| self.want(note, shard))
+                trim_of_tag(color, number, world).into_iter().for_each(|note| self.notes.want(note, shard))
             }
             _ => {
                 let credit = world.chooser.between(0, 2000) as i64;
@@ -249,15 +242,11 @@ impl Reader {
             return Ok(());
         }
         if let Some(subscription) = self.subscriptions.get_mut(&id) {
-            let color = subscription.scope.color;
             if let Answer::Failed { why: Failure::NotReady(_), .. } = answer
                 && !self.strict
             {
                 self.subscriptions.remove(&id);
                 return Ok(());
-            }
-            if self.auditor && subscription.scope.tag.is_none() {
-                self.heard.entry(color).or_default().push(format!("{answer:?}"));
             }
             return subscription.take(answer, history);
         }
@@ -269,17 +258,16 @@ impl Reader {
             {
                 return Err(liveness::stuck(format!("{asked:?} is answered: {why}")));
             }
-            let words = strip_id(&answer);
-            let heard = if asked.scope.tag.is_some() { &mut self.heard_by_tag } else { &mut self.heard };
-            heard.entry(asked.scope.color).or_default().push(format!("{:?} {words}", asked.question));
+            let heard = self.heard.entry((asked.scope.color, asked.scope.tag.is_some())).or_default();
+            heard.push(format!("{:?} {}", asked.question, strip_id(&answer)));
         }
         asked.take(answer, history)
     }
 
-    /// How far each subscription came; one by tag is told of that only now and then.
-    pub(crate) fn subscribed_upto(&self) -> Vec<(Color, SeqNum)> {
-        let all = self.subscriptions.values().filter(|subscription| subscription.scope.tag.is_none());
-        all.map(|subscription| (subscription.scope.color, subscription.next)).collect()
+    /// How far the slowest of its subscriptions to a color came; one by tag is told of that only now and then.
+    pub(crate) fn subscribed_upto(&self, color: Color) -> Option<SeqNum> {
+        let all = self.subscriptions.values().filter(|of| of.scope.color == color && of.scope.tag.is_none());
+        all.map(|subscription| subscription.next).min()
     }
 }
 

@@ -19,7 +19,7 @@ use crate::bug::Bug;
 use crate::client::{Client, Outside, Wish};
 use crate::faults::{Fault, Kind};
 use crate::history::History;
-use crate::initiator::{Initiator, Who};
+use crate::initiator::Initiator;
 use crate::invariants::{Checked, Violation, i10_recovery, i12_bounds, liveness};
 use crate::links::Links;
 use crate::machine::{Machine, Member, OpenFailure, replica_id};
@@ -139,10 +139,8 @@ impl World {
         };
         let segment_bytes = chooser.pick(&[8192, 16_384]);
         // Small enough to be full at times; more of it where more is to come.
-        let mut segments = chooser.pick(&[6, 8, 12, 64]) * (config.events / 3000).max(1);
-        if script.is_some() {
-            segments = 512;
-        }
+        let segments = chooser.pick(&[6, 8, 12, 64]) * (config.events / 3000).max(1);
+        let segments = if script.is_some() { 512 } else { segments };
         let options = Options {
             segment_bytes,
             limit_bytes: HEAD + segments * segment_bytes,
@@ -397,10 +395,8 @@ impl World {
 
     pub(crate) fn initiator_acts(&mut self, at: usize) {
         let (mut outside, clients, _, initiators) = self.users();
-        match initiators[at].act(clients, &mut outside) {
-            (Who::Client(client), wish) => self.grant(Owner::Client(client), wish),
-            (Who::Itself, wish) => self.grant(Owner::Initiator(at), wish),
-        }
+        let (client, wish) = initiators[at].act(clients, &mut outside);
+        self.grant(client.map_or(Owner::Initiator(at), Owner::Client), wish);
     }
 
     fn grant(&mut self, owner: Owner, wish: Wish) {

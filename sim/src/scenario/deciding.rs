@@ -89,7 +89,7 @@ fn commits_what_was_given_up(play: &mut Play<'_>) -> Checked {
     play.until("every color has noted that they do not count", move |w| waits(w, decision).is_empty())?;
     if play.world.chooser.one_in(2) {
         let note = Note::Forget { decision };
-        play.world.readers[0].want(note.clone(), shard_of(decision.shard));
+        play.world.readers[0].notes.want(note.clone(), shard_of(decision.shard));
         play.until("it is to be forgotten", move |w| {
             let committed = &w.history.shards[shard_of(decision.shard)].committed;
             committed.iter().any(|entry| matches!(&entry.body, Body::Note(noted) if *noted == note))
