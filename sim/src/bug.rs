@@ -12,9 +12,9 @@ pub enum Bug {
     SealWithoutFence,
     /// The medium says that fences are done, and does nothing.
     LyingFences,
-    /// What an old leaf says is delivered as if the new one had said it.
+    /// What an old leader says is delivered as if the new one had said it.
     OldLeafSpeaksAsNew,
-    /// The leaf hears the second member's reports as the third's, too.
+    /// The leader hears the second member's reports as the third's, too.
     ForgedReport,
     /// The members' reports of a token are sent again once its number is committed.
     ReportedAgain,
@@ -30,23 +30,23 @@ pub enum Bug {
     TrimsOneMore,
     /// An append that a member refuses is dropped, and nobody told.
     SilentRefusal,
-    /// What a leaf streams to its last member is lost now and then.
+    /// What a leader streams to its last member is lost now and then.
     LosesStream,
-    /// The leaf hears one member's reports as those of all: numbers are asked for when one has the record.
+    /// The leader hears one member's reports as those of all: numbers are asked for when one has the record.
     AskedAfterOne,
-    /// The leaf hears one member's acknowledgements as those of all: entries commit when one has them.
+    /// The leader hears one member's acknowledgements as those of all: entries commit when one has them.
     CommittedByOne,
-    /// The same as long as the leaf's first entry is not committed: it numbers before its `NewView` is there.
+    /// The same as long as the leader's first entry is not committed: it numbers before its `NewView` is there.
     NumbersBeforeNewView,
     /// What a learner copies is not written.
     LosesCopies,
     /// A learner's log is not cut where it differs.
     NotTruncated,
-    /// The leaf hears members' acknowledgements as the learner's, too: it joins before it has everything.
+    /// The leader hears members' acknowledgements as the learner's, too: it joins before it has everything.
     JoinsEarly,
     /// Metadata changes the view for any process, and from any view.
     ViewWithoutCondition,
-    /// A leaf is not told that what it sent to a member is lost.
+    /// A leader is not told that what it sent to a member is lost.
     LossNotTold,
     /// The last entry of each report of a member that seals is left out.
     ReportsCutShort,
@@ -66,7 +66,7 @@ pub enum Bug {
     LosesRepairs,
     /// A record whose checksum does not match is shown all the same.
     RottenBytesShown,
-    /// The leaf hears one member's confirmation of a tail's round as those of all.
+    /// The leader hears one member's confirmation of a tail's round as those of all.
     ConfirmedByOne,
     /// A member acknowledges entries when they arrive, whatever it has of them.
     AcksOnArrival,
@@ -84,7 +84,7 @@ pub enum Bug {
     LearnerLosesLasts,
     /// A learner's last numbers of tags are those of entries that it has taken back.
     LastsNotTakenBack,
-    /// Members that have everything are left out when a leaf begins, as long as one lacks the end of its log.
+    /// Members that have everything are left out when a leader begins, as long as one lacks the end of its log.
     NeededLogsLeftOut,
     /// Damage that is found before a member is led is forgotten.
     EarlyDamageForgotten,
@@ -98,7 +98,7 @@ pub enum Bug {
     TakesBehindRefused,
     /// The engine counts writes to a fence that were made while it was under way.
     FenceCoversLaterWrites,
-    /// The engine does not tell a leaf of the replicas that are within reach.
+    /// The engine does not tell a leader of the replicas that are within reach.
     ReachNotTold,
     /// The client takes one member's answer for that of the whole view.
     OneAnswerIsEnough,

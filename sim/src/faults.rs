@@ -147,7 +147,7 @@ impl Kind {
             standbys: config.views && chooser.one_in(3),
             outside: if fixed { 0 } else { chooser.pick(&[0, 0, 1, 1, 2]) },
             min_view,
-            // Longer than a leaf waits before it has a member get what that lacks.
+            // Longer than a leader waits before it has a member get what that lacks.
             replica_timeout: chooser.pick(&[70_000, 150_000, 400_000]),
             fences,
             numbers_per_epoch: chooser.pick(&[20, 60, SeqNum::MAX_COUNT]),

@@ -17,13 +17,13 @@ const PATIENCE: u64 = 200_000;
 /// How often clients send again what is not resolved.
 const ROUNDS: usize = 60;
 /// How often it is looked whether all replicas are in the view, and how much time passes in between: together longer
-/// than a leaf ever leaves a replica alone.
+/// than a leader ever leaves a replica alone.
 pub(crate) const JOIN_ROUNDS: usize = 80;
 pub(crate) const JOIN_MICROS: u64 = 1_000_000;
 /// As often as long a member may have to ask again for what is damaged before it answers: an earlier question may have come
 /// when the other did not know enough.
 const MEND_ROUNDS: usize = 3;
-/// Longer than a leaf waits for the last members to report a token.
+/// Longer than a leader waits for the last members to report a token.
 const ROUND_MICROS: u64 = 60_000;
 
 impl World {
@@ -161,7 +161,7 @@ impl World {
         }
     }
 
-    /// Lets time pass. A leaf that waits for it notices before anything else happens, as with a clock that does not jump.
+    /// Lets time pass. A leader that waits for it notices before anything else happens, as with a clock that does not jump.
     pub(crate) fn pass(&mut self, micros: u64) -> Checked {
         self.now = self.now.after(micros);
         for at in 0..self.sequencers.len() {
@@ -202,10 +202,10 @@ impl World {
     /// What keeps a shard from having all its replicas but these in its view, if anything does.
     pub(crate) fn unjoined(&self, away: &[usize]) -> Option<String> {
         self.shape.shards.iter().enumerate().find_map(|(shard, of)| {
-            let Some(leaf) = self.leader(shard) else {
+            let Some(leader) = self.leader(shard) else {
                 return Some(format!("shard {shard} has no leaf"));
             };
-            let (status, view) = (leaf.status(), leaf.view());
+            let (status, view) = (leader.status(), leader.view());
             let there = of.replicas.clone().filter(|at| !away.contains(at)).map(replica_id);
             let all = status.phase == LeaderPhase::Serving && there.eq(view.members.iter().copied());
             (!all).then(|| format!("shard {shard}: {status:?}, view {view:?}"))

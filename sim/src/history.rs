@@ -63,7 +63,7 @@ pub(crate) struct ColorTruth {
     pub(crate) passed: SeqNum,
     /// Someone was told that these name no record.
     pub(crate) told_holes: BTreeSet<SeqNum>,
-    /// What its owners gave away, and what leaves were given of it: exclusive end by first number.
+    /// What its owners gave away, and what leaders were given of it: exclusive end by first number.
     pub(crate) granted: BTreeMap<SeqNum, SeqNum>,
     pub(crate) given: BTreeMap<SeqNum, SeqNum>,
 }

@@ -1,4 +1,4 @@
-//! What leaves are told and what they say, with a look at everything on its way.
+//! What leaders are told and what they say, with a look at everything on its way.
 
 use std::sync::Arc;
 
@@ -18,7 +18,7 @@ use crate::world::World;
 
 impl World {
     pub(crate) fn deliver_to_leader(&mut self, sequencer: usize, at: usize, mut of: LeaderEnvelope<ToLeaf>) -> Checked {
-        let (from, shard, leaf) = (replica_id(at), self.history.home(at), of.leaf.epoch);
+        let (from, shard, leader) = (replica_id(at), self.history.home(at), of.leaf.epoch);
         let sent = |from, message| NodeMessage::ToLeaf { shard: shard_id(shard), from, message };
         if of.leaf != self.sequencers[sequencer].incarnation {
             return self.not_meant(sequencer, sent(from, of));
@@ -47,12 +47,12 @@ impl World {
         if let ToLeaf::Sealed(report) = &mut of.message
             && self.is_bug(Bug::BelievesOlderMetadata)
         {
-            report.last.0 = report.last.0.min(Epoch(leaf.0 - 1));
+            report.last.0 = report.last.0.min(Epoch(leader.0 - 1));
         }
         self.at_position(sequencer, |engine| engine.remote(sent(from, of)))
     }
 
-    /// Planted faults: as whose messages a leaf hears what a member says, besides.
+    /// Planted faults: as whose messages a leader hears what a member says, besides.
     fn forged(&self, at: usize, shard: usize, from: ReplicaId, message: &ToLeaf) -> Vec<ReplicaId> {
         let process = &self.sequencers[at];
         let Some(status) = process.leader(shard).map(ShardLeader::status) else { return Vec::new() };
@@ -71,8 +71,8 @@ impl World {
         members.into_iter().map(replica_id).filter(|member| *member != from).collect()
     }
 
-    /// A leaf says something to a member.
-    pub(crate) fn leaf_says(
+    /// A leader says something to a member.
+    pub(crate) fn leader_says(
         &mut self,
         at: usize,
         shard: usize,
@@ -82,7 +82,7 @@ impl World {
         let member = member_of(to);
         match &message.message {
             ToMember::Entries { entries, commit } => {
-                self.leaf_writes(at, shard, entries)?;
+                self.leader_writes(at, shard, entries)?;
                 i02::commits(&self.history, shard, *commit)?;
                 if self.is_bug(Bug::LosesStream) && member + 1 == self.machines.len() && self.chooser.one_in(20) {
                     return Ok(());
@@ -96,8 +96,8 @@ impl World {
         self.send(Node::Position(at), NodeMessage::ToMember { shard: shard_id(shard), to, message })
     }
 
-    /// A leaf says something to its sequencer.
-    pub(crate) fn leaf_asks(&mut self, at: usize, shard: usize, message: ToParent) -> Checked {
+    /// A leader says something to its sequencer.
+    pub(crate) fn leader_asks(&mut self, at: usize, shard: usize, message: ToParent) -> Checked {
         let members = self.sequencers[at].in_force(shard);
         if let ToParent::Order { color, count, .. } = &message
             && !self.is_deposed(at, shard)
@@ -113,7 +113,7 @@ impl World {
         Ok(())
     }
 
-    /// A leaf wants another view.
+    /// A leader wants another view.
     pub(crate) fn wants_view(&mut self, at: usize, by: Incarnation, shard: usize, from: View, to: View) {
         // Metadata is known to be away before it is asked. Scripts say themselves what it does.
         let only_adds = from.members.iter().all(|member| to.members.contains(member));
@@ -163,15 +163,15 @@ impl World {
         self.at_position(at, |engine| engine.view_decided(by, shard_id(shard), outcome))
     }
 
-    /// Whether some member refuses what this leaf says: then it gets nothing committed, whatever it does.
+    /// Whether some member refuses what this leader says: then it gets nothing committed, whatever it does.
     fn is_deposed(&self, at: usize, shard: usize) -> bool {
         let epoch = self.sequencers[at].incarnation.epoch;
         let ledgers = &self.history.ledgers[self.shape.shards[shard].replicas.clone()];
         ledgers.iter().any(|ledger| ledger.fence.is_some_and(|fence| fence.epoch > epoch))
     }
 
-    /// A leaf sends entries: looks at those that it wrote itself and sends for the first time.
-    fn leaf_writes(&mut self, at: usize, shard: usize, entries: &[Arc<Entry>]) -> Checked {
+    /// A leader sends entries: looks at those that it wrote itself and sends for the first time.
+    fn leader_writes(&mut self, at: usize, shard: usize, entries: &[Arc<Entry>]) -> Checked {
         let deposed = self.is_deposed(at, shard);
         let epoch = self.sequencers[at].incarnation.epoch;
         let members = self.sequencers[at].in_force(shard);

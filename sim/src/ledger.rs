@@ -113,9 +113,9 @@ pub(crate) struct Ledger {
     pub(crate) rot: Rot,
     /// What was durable here is not: it lost the end of its log, and did not get everything again.
     pub(crate) short: Option<Short>,
-    /// How much of its log was durable when it lost that, 0 if it has as much, and the newest leaf that it followed.
+    /// How much of its log was durable when it lost that, 0 if it has as much, and the newest leader that it followed.
     had: (u64, Epoch),
-    /// What was staged here when it lost that, and is not any more: its leaf may have heard of it.
+    /// What was staged here when it lost that, and is not any more: its leader may have heard of it.
     pub(crate) forgotten: BTreeSet<Token>,
     pending: VecDeque<Pending>,
     /// How many writes of this process are durable.
@@ -276,8 +276,8 @@ impl Ledger {
         self.rot.loses_repairs();
     }
 
-    /// Whether a log that lost its end has all that is committed, and no leaf counts it for more than it has, or has it copy what
-    /// it lacked: it has an entry of a leaf that it has told since what it has, or had lost none.
+    /// Whether a log that lost its end has all that is committed, and no leader counts it for more than it has, or has it copy what
+    /// it lacked: it has an entry of a leader that it has told since what it has, or had lost none.
     pub(crate) fn is_whole_again(&self, committed: u64) -> bool {
         let (before, epoch) = self.had;
         let counts = before == 0 || self.epoch_at(self.durable) > epoch;

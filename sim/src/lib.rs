@@ -65,7 +65,7 @@ pub struct Config {
     pub faults: bool,
     /// Whether views change; else the shard keeps its first one, whatever happens.
     pub views: bool,
-    /// Whether the tree is drawn: several positions and shards, wide colors. Else one leaf leads one shard.
+    /// Whether the tree is drawn: several positions and shards, wide colors. Else one position leads one shard.
     pub tree: bool,
     /// Keeps the last events in words, and hashes all of them: slower.
     pub record: bool,
@@ -144,7 +144,7 @@ pub struct Counts {
     pub added: u64,
     /// Shards that lost two replicas in turns after everything else, and went on.
     pub lost_in_turns: u64,
-    /// How often a position was to be claimed again: its epoch was used up, or a leaf could not do without a member.
+    /// How often a position was to be claimed again: its epoch was used up, or a leader could not do without a member.
     pub anew: u64,
     /// How often a position was led from its second address.
     pub takeovers: u64,

@@ -66,7 +66,7 @@ impl World {
                 continue;
             }
             match self.told_wrongly(at, input) {
-                Some(Input::Leaf(message)) => self.hears_leaf(at, message)?,
+                Some(Input::Leaf(message)) => self.hears_leader(at, message)?,
                 Some(input) => self.hears(at, input)?,
                 None => {}
             }
@@ -136,7 +136,7 @@ impl World {
         self.pass_on(at, said)
     }
 
-    fn hears_leaf(&mut self, at: usize, mut of: LeaderEnvelope<ToMember>) -> Checked {
+    fn hears_leader(&mut self, at: usize, mut of: LeaderEnvelope<ToMember>) -> Checked {
         let Some(member) = self.machines[at].up_mut() else { return Ok(()) };
         let leaf = of.leaf;
         let heeded = if matches!(of.message, ToMember::Seal) {
@@ -171,7 +171,7 @@ impl World {
         self.hears(at, Input::Leaf(of))
     }
 
-    /// What a leaf says that a member does not follow changes nothing (I9); but it may be told that there is a newer one.
+    /// What a leader says that a member does not follow changes nothing (I9); but it may be told that there is a newer one.
     fn passes_over(&mut self, at: usize, leaf: Incarnation, of: LeaderEnvelope<ToMember>) -> Checked {
         let state = |world: &Self| {
             let member = world.member(at)?;
@@ -318,7 +318,7 @@ impl World {
     }
 
     fn member_says(&mut self, at: usize, of: LeaderEnvelope<ToLeaf>) -> Checked {
-        // It may say to a leaf that it follows a newer one.
+        // It may say to a leader that it follows a newer one.
         let says_so = |report: &SealReport| {
             let sealing = self.machines[at].up().and_then(|member| member.sealing);
             sealing != Some(of.leaf) && report.last.0 >= of.leaf.epoch
@@ -328,7 +328,7 @@ impl World {
             ToLeaf::Sealed(report) => {
                 i09::seals(&self.history, at, of.leaf, report)?;
                 if let Some(member) = self.machines[at].up_mut() {
-                    // What was copied before another leaf sealed it is its log now, if it copies no more.
+                    // What was copied before another leader sealed it is its log now, if it copies no more.
                     let last = report.last.1.0;
                     member.outside = member.outside.map(|copied| if last > 0 { copied.min(last) } else { copied });
                     member.follows = Some(of.leaf);

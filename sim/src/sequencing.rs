@@ -1,5 +1,5 @@
 //! The process of a position: its engine is run a message at a time, and all that goes in and comes out is looked at. What
-//! its leaves and its sequencer say to each other takes its time here, in a stream each way.
+//! its leaders and its sequencer say to each other takes its time here, in a stream each way.
 
 use std::mem;
 
@@ -26,7 +26,7 @@ impl World {
             said.into_iter().try_for_each(|message| self.position_says(at, message))?;
             match self.sequencers[at].engine.next_message() {
                 Some(Message::Sequencer(tree::Input::Shard { from, message })) => {
-                    self.leaf_asks(at, shard_of(from), message)?;
+                    self.leader_asks(at, shard_of(from), message)?;
                 }
                 Some(Message::Leader(shard, Input::Parent(message))) => {
                     self.sequencer_answers(at, shard_of(shard), message)?;
@@ -55,7 +55,7 @@ impl World {
         }
     }
 
-    /// Has leaves and sequencer send what has collected.
+    /// Has leaders and sequencer send what has collected.
     pub(crate) fn flush(&mut self, at: usize) -> Checked {
         let now = self.now;
         self.at_position(at, |engine| engine.idle(now))
@@ -66,10 +66,10 @@ impl World {
         let state = |process: &mut crate::positions::Sequencer| {
             let sequencer =
                 process.engine.sequencer().map(|sequencer| tree::Status { ignored: 0, ..sequencer.status() });
-            let leaves = process.statuses().map(|status| flexlog_sequencer::Status { ignored: 0, ..status });
-            let leaves: Vec<_> = leaves.collect();
+            let leaders = process.statuses().map(|status| flexlog_sequencer::Status { ignored: 0, ..status });
+            let leaders: Vec<_> = leaders.collect();
             let engine = &mut process.engine;
-            (sequencer, leaves, engine.queued().len(), engine.remote_messages().count(), engine.take_events())
+            (sequencer, leaders, engine.queued().len(), engine.remote_messages().count(), engine.take_events())
         };
         let process = &mut self.sequencers[at];
         let before = state(process);
@@ -156,7 +156,7 @@ impl World {
     /// Looks at what is for another process, and puts it on its way.
     fn position_says(&mut self, at: usize, message: NodeMessage) -> Checked {
         match message {
-            NodeMessage::ToMember { shard, to, message } => return self.leaf_says(at, shard_of(shard), to, message),
+            NodeMessage::ToMember { shard, to, message } => return self.leader_says(at, shard_of(shard), to, message),
             NodeMessage::Down { ref message, .. } => self.owner_says(self.sequencers[at].place, &message.message)?,
             _ => {}
         }

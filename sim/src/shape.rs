@@ -64,7 +64,7 @@ pub(crate) fn shard_of(id: ShardId) -> usize {
 }
 
 impl Shape {
-    /// One leaf, one shard.
+    /// One position, one shard.
     pub(crate) fn one(members: usize, kind: &Kind) -> Self {
         let mut shape = Self::default();
         let root = shape.add_place(None);

@@ -24,7 +24,7 @@ impl World {
         matches!(fault, ClaimAgain | LeafDies | LogLosesEnd | LoseConnection | PositionsDie | Wait)
     }
 
-    /// A replica goes down, and the end of its log is gone when it is back; perhaps the leaf's process ends with it.
+    /// A replica goes down, and the end of its log is gone when it is back; perhaps the leader's process ends with it.
     pub(crate) fn log_loses_end(&mut self) -> Checked {
         let at = self.chooser.index(self.machines.len());
         let shard = self.history.home(at);

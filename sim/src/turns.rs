@@ -1,12 +1,12 @@
-//! Replicas that are lost one after another, for good as far as the others know: the view without the first, then a new leaf
-//! without one of those that are left. Where the view may not be smaller, the leaf has the first take the second's place before
+//! Replicas that are lost one after another, for good as far as the others know: the view without the first, then a new leader
+//! without one of those that are left. Where the view may not be smaller, the leader has the first take the second's place before
 //! it recovers. Nothing that was acknowledged is lost, and the shard goes on by itself.
 
 use crate::finale::{JOIN_MICROS, JOIN_ROUNDS};
 use crate::invariants::{Checked, liveness};
 use crate::world::{Owner, World};
 
-/// How often a leaf looks, in a quarter of the time that a member is given each, before much time passes.
+/// How often a leader looks, in a quarter of the time that a member is given each, before much time passes.
 const LOOKS: usize = 12;
 
 impl World {
@@ -52,8 +52,8 @@ impl World {
         self.loses(at)
     }
 
-    /// Lets so much time pass that leaves find out who is gone. One that has not looked for long takes nobody for dead.
-    pub(crate) fn leaves_look(&mut self) -> Checked {
+    /// Lets so much time pass that leaders find out who is gone. One that has not looked for long takes nobody for dead.
+    pub(crate) fn leaders_look(&mut self) -> Checked {
         (0..LOOKS).try_for_each(|_| self.wait(self.kind.replica_timeout / 4))
     }
 
@@ -73,7 +73,7 @@ impl World {
                 }
             }
             self.wait(JOIN_MICROS)?;
-            self.leaves_look()?;
+            self.leaders_look()?;
         }
         self.disconnect_all(|owner| owner == Owner::Reader(at));
         match last {

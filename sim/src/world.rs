@@ -1,4 +1,4 @@
-//! The cluster: machines, members, leaves with their counters, metadata; its clients and readers; and the scheduler that
+//! The cluster: machines, members, leaders with their sequencers, metadata; its clients and readers; and the scheduler that
 //! lets one thing happen at a time.
 //!
 //! Each process is the engine that a node runs. What a node does in one go (it empties the engine's queue, flushes, starts a
@@ -498,7 +498,7 @@ impl World {
                 i12_bounds::member(at, &member.replica().summary())?;
             }
         }
-        self.sequencers.iter().flat_map(Sequencer::statuses).try_for_each(|status| i12_bounds::leaf(&status))
+        self.sequencers.iter().flat_map(Sequencer::statuses).try_for_each(|status| i12_bounds::leader(&status))
     }
 
     pub(crate) fn member(&self, at: usize) -> Option<&Member> {

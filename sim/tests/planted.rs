@@ -73,7 +73,7 @@ fn broken_by(bug: Bug) -> &'static [Invariant] {
         Bug::BelievesOlderMetadata => &[I::OneNumberOneRecord, I::OldIncarnations, I::AlikeBelowStable, I::Liveness],
         Bug::DecidedAsWished | Bug::PassesWhatWaits => &[I::AllOrNone],
         Bug::TakesBehindRefused => &[I::InTheirOrder],
-        // What was committed is written over, or the members pass by what the new leaf writes in its place, or see
+        // What was committed is written over, or the members pass by what the new leader writes in its place, or see
         // what is missing in their log, and stop.
         Bug::ReportsCutShort => &[I::OnEveryMember, I::OneNumberOneRecord, I::OldIncarnations, I::Liveness],
     }

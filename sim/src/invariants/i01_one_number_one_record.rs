@@ -48,7 +48,7 @@ pub(crate) fn grants(history: &mut History, color: Color, range: Range) -> Check
     Ok(())
 }
 
-/// A leaf is granted numbers: no leaf was before, and the owner granted them in one piece.
+/// A leader is granted numbers: no leader was before, and the owner granted them in one piece.
 pub(crate) fn is_given(history: &mut History, color: Color, range: Range) -> Checked {
     let truth = history.color(color);
     check(!overlaps(&truth.given, range), I1, || {
@@ -62,7 +62,7 @@ pub(crate) fn is_given(history: &mut History, color: Color, range: Range) -> Che
     Ok(())
 }
 
-/// A leaf gives a number to `token`: no log of `members` may have given it one already, and it is not settled.
+/// A leader gives a number to `token`: no log of `members` may have given it one already, and it is not settled.
 pub(crate) fn has_no_number(history: &History, members: &[usize], token: Token, first: SeqNum) -> Checked {
     let given = members.iter().find_map(|member| history.ledgers[*member].assigned.get(&token));
     let known = history.tokens.get(&token).or(given.map(|(number, _)| number));

@@ -1,7 +1,7 @@
 //! I2: a number is asked for only when every member of the view at that time has persisted the record; an entry commits
 //! only when its bytes are on every member of the view in force; and who joins a view has all that is committed.
 //!
-//! Checked against the media: what members report, what the leaf asks for and gives out, and what it calls committed.
+//! Checked against the media: what members report, what the leader asks for and gives out, and what it calls committed.
 
 use std::collections::BTreeSet;
 
@@ -46,7 +46,7 @@ pub(crate) fn acknowledges(history: &History, member: usize, lsn: Lsn) -> Checke
     })
 }
 
-/// A leaf asks for `count` numbers, for tokens that are at all `members` of the views in force. With those it has asked for
+/// A leader asks for `count` numbers, for tokens that are at all `members` of the views in force. With those it has asked for
 /// and not given out that is `outstanding`, beyond `numbered`: of these, members that joined meanwhile may lack some, but
 /// not those that were there `since`.
 pub(crate) fn asks(
@@ -71,7 +71,7 @@ pub(crate) fn asks(
     })
 }
 
-/// A leaf gives a number to `token`, which these members have had since it was asked for.
+/// A leader gives a number to `token`, which these members have had since it was asked for.
 pub(crate) fn numbers(history: &History, members: &[usize], token: Token) -> Checked {
     let lacking = members.iter().find(|member| !had(history, **member, token));
     check(lacking.is_none(), I2, || {
@@ -79,7 +79,7 @@ pub(crate) fn numbers(history: &History, members: &[usize], token: Token) -> Che
     })
 }
 
-/// A leaf says that its log is committed up to `lsn`.
+/// A leader says that its log is committed up to `lsn`.
 pub(crate) fn commits(history: &History, shard: usize, lsn: Lsn) -> Checked {
     let committed = history.shards[shard].committed.len() as u64;
     check(lsn.0 <= committed, I2, || format!("the leaf commits {lsn}, every medium has the log up to {committed} only"))

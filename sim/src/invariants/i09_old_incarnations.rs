@@ -16,12 +16,12 @@ pub(crate) fn unchanged<S: PartialEq + Debug>(who: &str, before: &S, after: &S) 
 }
 
 /// A member has sealed: its medium says so, and what it reports is on it.
-pub(crate) fn seals(history: &History, member: usize, leaf: Incarnation, report: &SealReport) -> Checked {
+pub(crate) fn seals(history: &History, member: usize, leader: Incarnation, report: &SealReport) -> Checked {
     let ledger = &history.ledgers[member];
-    check(ledger.fence == Some(leaf), I9, || {
+    check(ledger.fence == Some(leader), I9, || {
         format!(
             "member {member} reports that it has sealed to epoch {}, its medium says {:?}",
-            leaf.epoch, ledger.fence
+            leader.epoch, ledger.fence
         )
     })?;
     let last = report.last.1.0;

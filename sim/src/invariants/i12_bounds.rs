@@ -13,9 +13,9 @@ use crate::history::History;
 use crate::store::Engine;
 
 const I12: Invariant = Invariant::Bounds;
-/// What a leaf may write beyond its bound: ends of epochs, holes, and closed sessions.
+/// What a leader may write beyond its bound: ends of epochs, holes, and closed sessions.
 const BEYOND: u64 = 256;
-/// The most messages that wait in one stream: what a leaf has uncommitted, and what its flushes and rounds add.
+/// The most messages that wait in one stream: what a leader has uncommitted, and what its flushes and rounds add.
 const MAX_QUEUE: usize = 4 * MAX_UNCOMMITTED_ENTRIES;
 
 /// A member took appends: each was staged, answered, refused, or is known to it from before.
@@ -52,8 +52,8 @@ pub(crate) fn member(member: usize, summary: &Summary) -> Checked {
     check(summary.sessions <= MAX_SESSIONS as u64, I12, || format!("member {member} has {} sessions", summary.sessions))
 }
 
-/// A leaf's counts are within their bounds.
-pub(crate) fn leaf(status: &Status) -> Checked {
+/// A leader's counts are within their bounds.
+pub(crate) fn leader(status: &Status) -> Checked {
     let uncommitted = status.last.0.saturating_sub(status.commit.0);
     check(uncommitted <= MAX_UNCOMMITTED_ENTRIES as u64 + BEYOND, I12, || {
         format!("the leaf of epoch {} has {uncommitted} entries uncommitted", status.epoch)

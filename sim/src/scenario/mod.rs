@@ -148,12 +148,12 @@ impl Play<'_> {
                 return Err(self.fails(what, "was not reached"));
             }
             if n % BREATH == 0 && !self.world.is_held(Action::PassTime) {
-                // A leaf that is busy all the time takes nobody in, and what was given up is tried again after seconds.
+                // A leader that is busy all the time takes nobody in, and what was given up is tried again after seconds.
                 for _ in 0..8 {
                     self.world.rest()?;
                     self.world.pass(1_000_000)?;
                 }
-                self.world.leaves_look()?;
+                self.world.leaders_look()?;
                 // A connection that gets nothing through for so long is given up, as a node's is.
                 let cuts = self.world.net.cuts.clone();
                 self.world.silence(|from, to| cuts.iter().any(|cut| cut.separates(from, to)));
@@ -231,13 +231,13 @@ impl Play<'_> {
         self.hold(|_, action| action == Action::PassTime);
     }
 
-    /// What is next for a replica from a leaf does not arrive while it is such.
+    /// What is next for a replica from a leader does not arrive while it is such.
     fn hold_to_member(&mut self, what: impl Fn(usize, &ToMember) -> bool + 'static) {
         self.hold(move |w, action| w.next_message(action).and_then(to_member).is_some_and(|(at, next)| what(at, next)));
     }
 
-    /// What is next for a leaf from a replica does not arrive while it is such.
-    fn hold_to_leaf(&mut self, what: impl Fn(usize, &ToLeaf) -> bool + 'static) {
+    /// What is next for a leader from a replica does not arrive while it is such.
+    fn hold_to_leader(&mut self, what: impl Fn(usize, &ToLeaf) -> bool + 'static) {
         self.hold(move |w, action| {
             matches!(w.next_message(action), Some(NodeMessage::ToLeaf { from, message, .. }) if what(member_of(*from), &message.message))
         });
@@ -321,14 +321,14 @@ impl World {
         sequencer.and_then(|sequencer| sequencer.status().parent) == self.epoch(parent)
     }
 
-    /// Whether the newest leaf of a shard completes its log.
+    /// Whether the newest leader of a shard completes its log.
     fn recovers(&self, shard: usize) -> bool {
-        self.leader(shard).is_some_and(|leaf| leaf.status().phase == LeaderPhase::Recovering)
+        self.leader(shard).is_some_and(|leader| leader.status().phase == LeaderPhase::Recovering)
     }
 
-    /// Whether the newest leaf of a shard gives out numbers.
+    /// Whether the newest leader of a shard gives out numbers.
     fn serves(&self, shard: usize) -> bool {
-        self.leader(shard).is_some_and(|leaf| leaf.status().phase == LeaderPhase::Serving)
+        self.leader(shard).is_some_and(|leader| leader.status().phase == LeaderPhase::Serving)
     }
 
     /// Whether the newest process of a position counts: all below have reported to it.

@@ -1,4 +1,4 @@
-//! Executions of one shard with one leaf: members die and return, learners join, leaves are replaced.
+//! Executions of one shard with one leader: members die and return, learners join, leaders are replaced.
 
 use flexlog_protocol::media::LogStore;
 use flexlog_protocol::peer::{NodeMessage, PeerMessage, ToLeaf, ToMember};
@@ -113,7 +113,7 @@ pub(super) const ALL: &[Scenario] = &[
 
 fn the_other_side_goes_on(play: &mut Play<'_>) -> Checked {
     play.all_serve()?;
-    // Replica 0 with the old leaf and what that wants of metadata; replica 1 with all that comes later.
+    // Replica 0 with the old leader and what that wants of metadata; replica 1 with all that comes later.
     play.cut_off(Node::Replica(0).site() | Node::Position(0).site());
     play.hold(|_, action| matches!(action, Action::Deliver(Stream::ToMetadata { at: 0, .. })));
     play.is_replaced(0)?;
@@ -184,7 +184,7 @@ fn seal_during_a_fence(play: &mut Play<'_>) -> Checked {
     let old = play.world.epoch(0).unwrap_or_default();
     play.position_dies(0);
     play.until("member 0 is asked to seal to a new leaf", |w| {
-        w.member(0).and_then(|m| m.sealing).is_some_and(|leaf| leaf.epoch > old)
+        w.member(0).and_then(|m| m.sealing).is_some_and(|leader| leader.epoch > old)
     })?;
     play.stays(150, "it says nothing while the fence runs", |w| w.member(0).is_some_and(|m| m.follows.is_none()))?;
     if play.world.chooser.one_in(2) {
@@ -199,7 +199,9 @@ fn learner_outlives_the_old_members(play: &mut Play<'_>) -> Checked {
     play.all_serve()?;
     play.hold_to_member(|member, message| member == 2 && brings(message, |_| true));
     play.returns(2);
-    play.until("replica 2 learns", |w| w.leader(0).is_some_and(|leaf| leaf.status().learner == Some(replica_id(2))))?;
+    play.until("replica 2 learns", |w| {
+        w.leader(0).is_some_and(|leader| leader.status().learner == Some(replica_id(2)))
+    })?;
     play.hold_time();
     play.until("assignments are on their way to it", |w| w.on_the_way_to(2).any(|message| brings(message, assigns)))?;
     play.stays(200, "it does not join without them", |w| !w.view(0).contains(&2))?;
@@ -249,7 +251,7 @@ fn tail_joins_no_round_under_way(play: &mut Play<'_>) -> Checked {
     play.world.held.clear();
     play.hold_time();
     play.hold(|_, action| matches!(action, Action::Reader(_)));
-    play.hold_to_leaf(|member, message| member == 1 && matches!(message, ToLeaf::Confirmed { .. }));
+    play.hold_to_leader(|member, message| member == 1 && matches!(message, ToLeaf::Confirmed { .. }));
     play.only_retries();
     let before = play.world.history.floor(color);
     play.until("the append is acknowledged", |w| w.history.floor(color) > before)?;
@@ -374,7 +376,7 @@ fn member_lost_while_the_log_is_completed(play: &mut Play<'_>) -> Checked {
     play.appends()
 }
 
-/// Member 0 dies with the leaf, and returns when the two others have gone on without it.
+/// Member 0 dies with the leader, and returns when the two others have gone on without it.
 fn the_others_go_on_without_0(play: &mut Play<'_>) -> Checked {
     play.world.loses(0)?;
     play.position_dies(0);

@@ -254,7 +254,7 @@ fn nobodys(w: &World, color: Color, from: SeqNum) -> bool {
     })
 }
 
-/// Numbers of a color that a shard's leaf has asked for and not given out.
+/// Numbers of a color that a shard's leader has asked for and not given out.
 fn wanted(w: &World, shard: usize, color: Color) -> u64 {
     let led = w.process(w.shape.shards[shard].place).and_then(|process| process.led(shard));
     led.and_then(|led| led.outstanding.get(&color)).copied().unwrap_or_default()
