@@ -20,7 +20,7 @@ pub(crate) enum Fault {
     Kill,
     PowerCutOne,
     KillOne,
-    LeafDies,
+    LeaderDies,
     /// Some positions' processes die together.
     PositionsDie,
     /// A process of a replica stands still for a while, and goes on.
@@ -86,7 +86,7 @@ impl Kind {
             (Fault::Kill, 3),
             (Fault::PowerCutOne, 4),
             (Fault::KillOne, 4),
-            (Fault::LeafDies, 2),
+            (Fault::LeaderDies, 2),
             (Fault::PositionsDie, if config.tree { 3 } else { 0 }),
             (Fault::StandStill, 4),
             (Fault::Partition, 6),
@@ -210,7 +210,7 @@ impl World {
             Fault::Partition => self.partition(),
             Fault::LoseStream => self.break_link(),
             Fault::MetadataAway => self.net.away_until = self.history.event + self.chooser.between(20, 600),
-            Fault::LeafDies => {
+            Fault::LeaderDies => {
                 let place = self.any_place();
                 self.position_dies(place);
             }

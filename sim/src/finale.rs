@@ -203,7 +203,7 @@ impl World {
     pub(crate) fn unjoined(&self, away: &[usize]) -> Option<String> {
         self.shape.shards.iter().enumerate().find_map(|(shard, of)| {
             let Some(leader) = self.leader(shard) else {
-                return Some(format!("shard {shard} has no leaf"));
+                return Some(format!("shard {shard} has no leader"));
             };
             let (status, view) = (leader.status(), leader.view());
             let there = of.replicas.clone().filter(|at| !away.contains(at)).map(replica_id);

@@ -20,8 +20,8 @@ impl World {
 
     /// Whether this may happen while some replica lacks what it had: it takes nobody away who has it.
     pub(crate) fn spares_the_whole(fault: Fault) -> bool {
-        use Fault::{ClaimAgain, LeafDies, LogLosesEnd, LoseConnection, PositionsDie, Wait};
-        matches!(fault, ClaimAgain | LeafDies | LogLosesEnd | LoseConnection | PositionsDie | Wait)
+        use Fault::{ClaimAgain, LeaderDies, LogLosesEnd, LoseConnection, PositionsDie, Wait};
+        matches!(fault, ClaimAgain | LeaderDies | LogLosesEnd | LoseConnection | PositionsDie | Wait)
     }
 
     /// A replica goes down, and the end of its log is gone when it is back; perhaps the leader's process ends with it.

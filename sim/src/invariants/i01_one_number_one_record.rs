@@ -52,11 +52,11 @@ pub(crate) fn grants(history: &mut History, color: Color, range: Range) -> Check
 pub(crate) fn is_given(history: &mut History, color: Color, range: Range) -> Checked {
     let truth = history.color(color);
     check(!overlaps(&truth.given, range), I1, || {
-        format!("a leaf is given {color}/{range:?}, and some leaf was before")
+        format!("a leader is given {color}/{range:?}, and some leader was before")
     })?;
     let piece = truth.granted.range(..=range.first).next_back();
     check(piece.is_some_and(|(_, end)| *end >= range.end()), I1, || {
-        format!("a leaf is given {color}/{range:?}, and the owner granted {piece:?} there")
+        format!("a leader is given {color}/{range:?}, and the owner granted {piece:?} there")
     })?;
     truth.given.insert(range.first, range.end());
     Ok(())
@@ -67,7 +67,7 @@ pub(crate) fn has_no_number(history: &History, members: &[usize], token: Token, 
     let given = members.iter().find_map(|member| history.ledgers[*member].assigned.get(&token));
     let known = history.tokens.get(&token).or(given.map(|(number, _)| number));
     check(known.is_none_or(|known| *known == first), I1, || {
-        format!("the leaf numbers {token} as {first}, and its number is {}", known.copied().unwrap_or_default())
+        format!("the leader numbers {token} as {first}, and its number is {}", known.copied().unwrap_or_default())
     })
 }
 

@@ -65,7 +65,7 @@ pub(crate) fn asks(
     let (now, before) = (records(members), records(since));
     check(u64::from(count) <= now && outstanding <= before, I2, || {
         format!(
-            "the leaf asks for {count} numbers of color {color}, {outstanding} in all; all of {members:?} have {now} \
+            "the leader asks for {count} numbers of color {color}, {outstanding} in all; all of {members:?} have {now} \
              records for them, all of {since:?} have {before}"
         )
     })
@@ -75,14 +75,16 @@ pub(crate) fn asks(
 pub(crate) fn numbers(history: &History, members: &[usize], token: Token) -> Checked {
     let lacking = members.iter().find(|member| !had(history, **member, token));
     check(lacking.is_none(), I2, || {
-        format!("the leaf numbers {token}, the medium of member {lacking:?} does not have it")
+        format!("the leader numbers {token}, the medium of member {lacking:?} does not have it")
     })
 }
 
 /// A leader says that its log is committed up to `lsn`.
 pub(crate) fn commits(history: &History, shard: usize, lsn: Lsn) -> Checked {
     let committed = history.shards[shard].committed.len() as u64;
-    check(lsn.0 <= committed, I2, || format!("the leaf commits {lsn}, every medium has the log up to {committed} only"))
+    check(lsn.0 <= committed, I2, || {
+        format!("the leader commits {lsn}, every medium has the log up to {committed} only")
+    })
 }
 
 /// The entry at index `at` is durable on every member of the view.

@@ -56,9 +56,9 @@ pub(crate) fn member(member: usize, summary: &Summary) -> Checked {
 pub(crate) fn leader(status: &Status) -> Checked {
     let uncommitted = status.last.0.saturating_sub(status.commit.0);
     check(uncommitted <= MAX_UNCOMMITTED_ENTRIES as u64 + BEYOND, I12, || {
-        format!("the leaf of epoch {} has {uncommitted} entries uncommitted", status.epoch)
+        format!("the leader of epoch {} has {uncommitted} entries uncommitted", status.epoch)
     })?;
-    check(status.sessions <= MAX_SESSIONS, I12, || format!("the leaf has {} sessions", status.sessions))
+    check(status.sessions <= MAX_SESSIONS, I12, || format!("the leader has {} sessions", status.sessions))
 }
 
 /// No stream was ever longer than it may be.

@@ -28,7 +28,7 @@ pub(super) const ALL: &[Scenario] = &[
     Scenario {
         name: "assignment-on-one-member",
         execution: 3,
-        says: "an assignment reaches one member, leaf and member die, the others go on, the member returns",
+        says: "an assignment reaches one member, leader and member die, the others go on, the member returns",
         cluster: shard(3, 0, 2),
         script: |play| assignment_on_one_member(play, false),
     },
@@ -49,7 +49,7 @@ pub(super) const ALL: &[Scenario] = &[
     Scenario {
         name: "new-leaf-reaches-one-member",
         execution: 7,
-        says: "a new leaf reaches metadata and one member of three, and evicts nobody",
+        says: "a new leader reaches metadata and one member of three, and evicts nobody",
         cluster: shard(3, 0, 2),
         script: new_leaf_reaches_one_member,
     },
@@ -63,14 +63,14 @@ pub(super) const ALL: &[Scenario] = &[
     Scenario {
         name: "added-member-is-all-that-is-reached",
         execution: 17,
-        says: "the change that adds a member is applied, its answer lost, the leaf dies; the next one reaches that member only",
+        says: "the change that adds a member is applied, its answer lost, the leader dies; the next one reaches that member only",
         cluster: shard(2, 1, 1),
         script: added_member_is_all_that_is_reached,
     },
     Scenario {
         name: "no-number-before-the-new-view",
         execution: 18,
-        says: "a new leaf's first entry is stuck on its way to one member",
+        says: "a new leader's first entry is stuck on its way to one member",
         cluster: shard(3, 0, 2),
         script: no_number_before_the_new_view,
     },
@@ -91,7 +91,7 @@ pub(super) const ALL: &[Scenario] = &[
     Scenario {
         name: "session-on-one-member",
         execution: 23,
-        says: "a session is opened on one member only, which dies with the leaf before anybody was told",
+        says: "a session is opened on one member only, which dies with the leader before anybody was told",
         cluster: shard(3, 0, 2),
         script: session_on_one_member,
     },
@@ -105,7 +105,7 @@ pub(super) const ALL: &[Scenario] = &[
     Scenario {
         name: "member-lost-while-the-log-is-completed",
         execution: 26,
-        says: "a member of the smallest view is lost while a new leaf completes the log: a third takes its place",
+        says: "a member of the smallest view is lost while a new leader completes the log: a third takes its place",
         cluster: shard(2, 1, 2),
         script: member_lost_while_the_log_is_completed,
     },
@@ -183,7 +183,7 @@ fn seal_during_a_fence(play: &mut Play<'_>) -> Checked {
     play.until("a fence that covers an assignment runs at member 0", fence_covers_an_assignment)?;
     let old = play.world.epoch(0).unwrap_or_default();
     play.position_dies(0);
-    play.until("member 0 is asked to seal to a new leaf", |w| {
+    play.until("member 0 is asked to seal to a new leader", |w| {
         w.member(0).and_then(|m| m.sealing).is_some_and(|leader| leader.epoch > old)
     })?;
     play.stays(150, "it says nothing while the fence runs", |w| w.member(0).is_some_and(|m| m.follows.is_none()))?;
@@ -220,7 +220,7 @@ fn new_leaf_reaches_one_member(play: &mut Play<'_>) -> Checked {
     play.position_dies(0);
     play.cut_off(Node::Position(0).site() | Node::Replica(0).site());
     let view = play.world.view(0).to_vec();
-    play.until("member 0 follows a new leaf", |w| w.member(0).is_some_and(|m| m.follows == w.metadata.holders[0]))?;
+    play.until("member 0 follows a new leader", |w| w.member(0).is_some_and(|m| m.follows == w.metadata.holders[0]))?;
     play.stays(800, "nobody is evicted", move |w| w.view(0) == view)?;
     play.release();
     play.all_serve()
@@ -268,11 +268,11 @@ fn added_member_is_all_that_is_reached(play: &mut Play<'_>) -> Checked {
     play.hold(|_, action| matches!(action, Action::Deliver(Stream::FromMetadata { .. })));
     play.returns(2);
     play.until("metadata has replica 2 in the view", |w| w.view(0) == [0, 1, 2])?;
-    play.stays(150, "the leaf does not know", |w| w.serves(0))?;
+    play.stays(150, "the leader does not know", |w| w.serves(0))?;
     play.position_dies(0);
     play.world.held.clear();
     play.cut_off(Node::Position(0).site() | Node::Replica(2).site());
-    play.until("the next leaf goes on with replica 2 alone", |w| w.view(0) == [2])?;
+    play.until("the next leader goes on with replica 2 alone", |w| w.view(0) == [2])?;
     play.appends()?;
     play.release();
     play.until("the others return", |w| w.view(0).len() == 3)?;
@@ -286,7 +286,7 @@ fn no_number_before_the_new_view(play: &mut Play<'_>) -> Checked {
         member == 2 && brings(message, |entry| matches!(entry.body, Body::NewView(_)))
     });
     play.hold_time();
-    play.until("a new leaf's first entry is on its way", |w| w.recovers(0))?;
+    play.until("a new leader's first entry is on its way", |w| w.recovers(0))?;
     let epoch = play.world.epoch(0).unwrap_or_default();
     play.stays(400, "it numbers nothing", |w| {
         w.history.ledgers.iter().all(|ledger| !ledger.log.iter().any(|entry| entry.epoch == epoch && assigns(entry)))
@@ -368,7 +368,7 @@ fn member_lost_while_the_log_is_completed(play: &mut Play<'_>) -> Checked {
     play.all_serve()?;
     play.position_dies(0);
     play.hold_to_member(|member, message| member == 1 && brings(message, |_| true));
-    play.until("a new leaf completes the log", |w| w.recovers(0))?;
+    play.until("a new leader completes the log", |w| w.recovers(0))?;
     play.world.loses(1)?;
     play.returns(2);
     play.release();
