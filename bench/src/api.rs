@@ -1,17 +1,14 @@
 //! `api`: what conditions, tags, several colors at once and subscriptions cost, beside a plain append or read in the same run.
 
-use std::collections::VecDeque;
 use std::time::Instant;
 
 use clap::Args;
 use flexlog_client::{Client, Event, Log, PrevOutcome, Record, SeqNum, Tag};
-use flexlog_protocol::limits::TOKEN_WINDOW;
 use serde_json::json;
 
-use crate::Outcome;
-use crate::append::{Placement, wait};
-use crate::measure::{self, Latencies, Output, Spread};
-use crate::servers::Process;
+use crate::measure::{Latencies, Output, Spread, columns, counted, folder_in, runtime};
+use crate::servers::{Placement, Process};
+use crate::{Outcome, appends};
 
 /// Arguments of `bench api`.
 #[derive(Args)]
@@ -53,22 +50,12 @@ struct Run {
 }
 
 pub(crate) fn run(args: &ApiArgs) -> Outcome<()> {
-    let folder = tempfile::Builder::new().prefix("flexlog-bench-").tempdir_in(&args.tmpfs)?;
-    let server = Process::cluster(folder.path())?;
-    Placement::TwoCores.apply(&[&server])?;
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let runs = runtime.block_on(async {
-        let bench = Bench::new(Client::connect(&server.address).await?, args).await?;
-        let mut runs = Vec::new();
-        for counted in 0..=args.runs {
-            let run = bench.run(args.delivered).await?;
-            // The first run warms everything up.
-            if counted > 0 {
-                runs.push(run);
-            }
-        }
-        Outcome::Ok(runs)
-    })?;
+    let folder = folder_in(&args.tmpfs)?;
+    let server = Process::up(folder.path())?;
+    Placement::TwoCores.apply([&server])?;
+    let runtime = runtime()?;
+    let bench = runtime.block_on(Bench::new(&server.address, args))?;
+    let runs = counted(args.runs, || runtime.block_on(bench.run(args.delivered)))?;
     args.output.tell(&object(args, &runs), || tables(args, &runs))
 }
 
@@ -80,7 +67,8 @@ struct Bench {
 }
 
 impl Bench {
-    async fn new(client: Client, args: &ApiArgs) -> Outcome<Self> {
+    async fn new(address: &str, args: &ApiArgs) -> Outcome<Self> {
+        let client = Client::connect(address).await?;
         let (log, other) = (client.color("one").await?, client.color("two").await?);
         Ok(Self { client, log, other, payload: vec![b'x'; args.size] })
     }
@@ -103,12 +91,7 @@ impl Bench {
     }
 
     async fn appends(&self, latencies: &mut Latencies) -> Outcome<()> {
-        for _ in 0..SLICE {
-            let start = Instant::now();
-            self.log.append(&self.payload[..]).await?;
-            latencies.add(start.elapsed());
-        }
-        Ok(())
+        appends::alone(&self.log, &self.payload, 0..SLICE, latencies).await
     }
 
     async fn on_condition(&self, latencies: &mut Latencies) -> Outcome<()> {
@@ -171,19 +154,7 @@ impl Bench {
     async fn delivered(&self, count: usize) -> Outcome<f64> {
         let log = self.client.color("small").await?;
         let from = log.tail().await?;
-        let payload = vec![b'x'; DELIVERED_BYTES];
-        let mut pending = VecDeque::new();
-        for _ in 0..count {
-            if pending.len() == TOKEN_WINDOW as usize
-                && let Some(oldest) = pending.pop_front()
-            {
-                wait(oldest).await?;
-            }
-            pending.push_back(log.submit(Record::new(payload.clone())?).await?);
-        }
-        for one in pending {
-            one.await?;
-        }
+        appends::pipelined(&log, &[b'x'; DELIVERED_BYTES], 0..count, appends::CLIENT_WINDOW).await?;
         let start = Instant::now();
         let mut events = log.subscribe(from);
         let mut left = count;
@@ -202,15 +173,15 @@ impl Bench {
 }
 
 fn ratio(runs: &[Run], kind: usize) -> Spread {
-    Spread::of(runs.iter().map(|run| run.pairs[kind].0 / run.pairs[kind].1))
+    Spread::over(runs, |run| run.pairs[kind].0 / run.pairs[kind].1)
 }
 
 fn object(args: &ApiArgs, runs: &[Run]) -> serde_json::Value {
     let kind = |(at, (what, beside, most)): (usize, &(&str, &str, f64))| {
         json!({
             "what": what, "beside": beside, "at_most": most,
-            "p50_us": Spread::of(runs.iter().map(|run| run.pairs[at].0)),
-            "beside_p50_us": Spread::of(runs.iter().map(|run| run.pairs[at].1)),
+            "p50_us": Spread::over(runs, |run| run.pairs[at].0),
+            "beside_p50_us": Spread::over(runs, |run| run.pairs[at].1),
             "ratio": ratio(runs, at),
         })
     };
@@ -218,28 +189,26 @@ fn object(args: &ApiArgs, runs: &[Run]) -> serde_json::Value {
         "size": args.size,
         "runs": args.runs,
         "kinds": KINDS.iter().enumerate().map(kind).collect::<Vec<_>>(),
-        "delivered_per_s": Spread::of(runs.iter().map(|run| run.delivered)),
+        "delivered_per_s": Spread::over(runs, |run| run.delivered),
         "delivered_size": DELIVERED_BYTES,
     })
 }
 
 fn tables(args: &ApiArgs, runs: &[Run]) {
-    let spread = Spread::text;
-    let row = |(at, (what, beside, most)): (usize, &(&str, &str, f64))| {
-        vec![
-            (*what).to_owned(),
-            spread(Spread::of(runs.iter().map(|run| run.pairs[at].0)), 1),
-            (*beside).to_owned(),
-            spread(Spread::of(runs.iter().map(|run| run.pairs[at].1)), 1),
-            spread(ratio(runs, at), 2),
-            most.to_string(),
+    let head = format!("{} B, one outstanding", args.size);
+    columns(KINDS.iter().enumerate().map(|(at, (what, beside, most))| {
+        [
+            (head.as_str(), (*what).to_owned()),
+            ("p50 µs", Spread::over(runs, |run| run.pairs[at].0).text(1)),
+            ("beside", (*beside).to_owned()),
+            ("p50 µs", Spread::over(runs, |run| run.pairs[at].1).text(1)),
+            ("times", ratio(runs, at).text(2)),
+            ("aim", most.to_string()),
         ]
-    };
-    let head = [&format!("{} B, one outstanding", args.size), "p50 µs", "beside", "p50 µs", "times", "aim"];
-    measure::table(&head, &KINDS.iter().enumerate().map(row).collect::<Vec<_>>());
-    let delivered = Spread::of(runs.iter().map(|run| run.delivered / 1e3));
-    measure::table(
-        &["to one subscriber", "thousand records/s", "aim"],
-        &[vec![format!("{DELIVERED_BYTES} B"), spread(delivered, 0), "500".to_owned()]],
-    );
+    }));
+    columns([[
+        ("to one subscriber", format!("{DELIVERED_BYTES} B")),
+        ("thousand records/s", Spread::over(runs, |run| run.delivered / 1e3).text(0)),
+        ("aim", "500".to_owned()),
+    ]]);
 }

@@ -7,29 +7,28 @@ use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use flexlog_client::{Client, Log, Record};
+use flexlog_client::{Client, Log};
 use serde_json::json;
-use tempfile::TempDir;
+use tokio::runtime::Runtime;
 
-use crate::Outcome;
 use crate::cluster::Transport;
-use crate::cluster_append;
-use crate::echo::{Echo, Kind};
-use crate::measure::{self, Latencies, Output, Spread};
-use crate::servers::{self, Process};
+use crate::echo::Echo;
+use crate::measure::{Latencies, Output, Spread, columns, counted, folder_in, runtime};
+use crate::servers::{Placement, Process, cpu_s};
+use crate::{Outcome, appends, cluster_append};
 
 /// Arguments of `bench append`.
 #[derive(Args)]
 pub(crate) struct AppendArgs {
     /// Bytes of a record where one is outstanding.
     #[arg(long, default_value_t = 1024)]
-    size: usize,
+    pub(crate) size: usize,
     /// Counted runs, each with appends and baselines in turn.
     #[arg(long, default_value_t = 5)]
-    runs: usize,
+    pub(crate) runs: usize,
     /// Where the folder on tmpfs is made.
     #[arg(long, default_value = "/dev/shm")]
-    tmpfs: String,
+    pub(crate) tmpfs: String,
     /// Where the folder on a disk is made.
     #[arg(long, default_value = "target")]
     disk: String,
@@ -41,12 +40,12 @@ pub(crate) struct AppendArgs {
     cluster: bool,
     /// How its processes and the client are connected.
     #[arg(long, value_enum, default_value_t = Transport::Tcp, requires = "cluster")]
-    transport: Transport,
+    pub(crate) transport: Transport,
     /// Two short runs: to see that everything works.
     #[arg(long, requires = "cluster")]
-    quick: bool,
+    pub(crate) quick: bool,
     #[command(flatten)]
-    output: Output,
+    pub(crate) output: Output,
 }
 
 /// Rounds of one slice: appends and baselines take turns that are this long.
@@ -61,41 +60,7 @@ const IDLE: Duration = Duration::from_secs(5);
 /// What the store writes around a staged record and for its assignment, about: for the fdatasync baseline.
 const OVERHEAD: usize = 128;
 
-/// Where client and servers run, appends and baselines alike.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Placement {
-    /// The client on one processor, the server on another: as between two machines, each wakes the other's.
-    TwoCores,
-    /// Both on the same processor: no core is woken from idle.
-    OneCore,
-    /// Wherever the scheduler likes, which changes from run to run.
-    Anywhere,
-}
-
-impl Placement {
-    fn name(self) -> &'static str {
-        match self {
-            Self::TwoCores => "two cores",
-            Self::OneCore => "one core",
-            Self::Anywhere => "unpinned",
-        }
-    }
-
-    /// Puts this thread and those servers in their places.
-    pub(crate) fn apply(self, servers: &[&Process]) -> Outcome<()> {
-        let all = servers::processors_at_start()?;
-        let (client, server) = match (self, &all[..]) {
-            (Self::TwoCores, [first, second, ..]) => (vec![*first], vec![*second]),
-            (Self::OneCore, [first, ..]) => (vec![*first], vec![*first]),
-            _ => (all.clone(), all.clone()),
-        };
-        servers::bind(&client)?;
-        servers.iter().try_for_each(|process| process.bind(&server))
-    }
-}
-
 /// One run with one append outstanding, in microseconds.
-#[derive(Clone, Copy)]
 struct Run {
     p50: f64,
     p99: f64,
@@ -122,106 +87,75 @@ impl Run {
 
 pub(crate) fn run(args: &AppendArgs) -> Outcome<()> {
     if args.cluster {
-        let &AppendArgs { size, quick, transport, ref tmpfs, .. } = args;
-        let runs = if quick { args.runs.min(2) } else { args.runs };
-        let wanted = cluster_append::Wanted { size, runs, quick, tmpfs, transport };
-        return cluster_append::run(&wanted, &args.output);
+        return cluster_append::run(args);
     }
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let tmpfs = tempfile::Builder::new().prefix("flexlog-bench-").tempdir_in(&args.tmpfs)?;
-    let memory = on_tmpfs(args, &runtime, &tmpfs)?;
-    let disk = match args.no_disk {
-        true => None,
-        false => Some(on_disk(args, &runtime)?),
-    };
+    let runtime = runtime()?;
+    let tmpfs = folder_in(&args.tmpfs)?;
+    let memory = on_tmpfs(args, &runtime, tmpfs.path())?;
+    let disk = (!args.no_disk).then(|| on_disk(args, &runtime)).transpose()?;
     args.output.tell(&object(args, &memory, disk.as_deref()), || tables(args, &memory, disk.as_deref()))
 }
 
-fn on_tmpfs(args: &AppendArgs, runtime: &tokio::runtime::Runtime, folder: &TempDir) -> Outcome<OnTmpfs> {
-    let server = Process::cluster(folder.path())?;
+fn on_tmpfs(args: &AppendArgs, runtime: &Runtime, folder: &Path) -> Outcome<OnTmpfs> {
+    let server = Process::up(folder)?;
     let log = runtime.block_on(connect(&server))?;
     let mut by_placement = Vec::new();
     for placement in [Placement::TwoCores, Placement::OneCore, Placement::Anywhere] {
         let mut echo = fastest_echo(args.size, placement)?;
-        placement.apply(&[&server, &echo.server])?;
-        let mut runs = Vec::new();
-        for counted in 0..=args.runs {
-            let run = one_outstanding(args.size, SLICES[0], runtime, &log, &mut echo, None)?;
-            // The first run warms everything up.
-            if counted > 0 {
-                runs.push(run);
-            }
-        }
+        placement.apply([&server])?;
+        let runs = counted(args.runs, || one_outstanding(args.size, SLICES[0], runtime, &log, &mut echo, None))?;
         by_placement.push((placement, runs));
     }
-    let mut pipelined = Vec::new();
-    for counted in 0..=args.runs {
-        let per_s = runtime.block_on(pipeline(&log))?;
-        if counted > 0 {
-            pipelined.push(per_s);
-        }
-    }
-    let (before, start) = (server.cpu_time()?, Instant::now());
+    let pipelined = counted(args.runs, || {
+        let start = Instant::now();
+        runtime.block_on(appends::pipelined(&log, &[b'x'; PIPELINED_BYTES], 0..PIPELINED, appends::CLIENT_WINDOW))?;
+        Ok(PIPELINED as f64 / start.elapsed().as_secs_f64())
+    })?;
+    let (before, start) = (cpu_s([&server])?, Instant::now());
     std::thread::sleep(IDLE);
-    let idle = (server.cpu_time()? - before).as_secs_f64() / start.elapsed().as_secs_f64() * 100.0;
+    let idle = (cpu_s([&server])? - before) / start.elapsed().as_secs_f64() * 100.0;
     Ok(OnTmpfs { by_placement, pipelined, idle })
 }
 
-fn on_disk(args: &AppendArgs, runtime: &tokio::runtime::Runtime) -> Outcome<Vec<Run>> {
+fn on_disk(args: &AppendArgs, runtime: &Runtime) -> Outcome<Vec<Run>> {
     std::fs::create_dir_all(&args.disk)?;
-    let folder = tempfile::Builder::new().prefix("flexlog-bench-").tempdir_in(&args.disk)?;
-    let server = Process::cluster(&folder.path().join("data"))?;
+    let folder = folder_in(&args.disk)?;
+    let server = Process::up(&folder.path().join("data"))?;
     let log = runtime.block_on(connect(&server))?;
     let mut echo = fastest_echo(args.size, Placement::Anywhere)?;
     let mut syncs = Syncs::start(folder.path(), args.size + OVERHEAD)?;
-    let mut runs = Vec::new();
-    for counted in 0..=args.runs {
-        let run = one_outstanding(args.size, SLICES[1], runtime, &log, &mut echo, Some(&mut syncs))?;
-        if counted > 0 {
-            runs.push(run);
-        }
-    }
-    Ok(runs)
+    counted(args.runs, || one_outstanding(args.size, SLICES[1], runtime, &log, &mut echo, Some(&mut syncs)))
 }
 
 async fn connect(server: &Process) -> Outcome<Log> {
     Ok(Client::connect(&server.address).await?.color("bench").await?)
 }
 
-/// The faster of a blocking echo and one on tokio, as measured now.
+/// The faster of a blocking echo and one on tokio, as measured now; it is in its place.
 fn fastest_echo(size: usize, placement: Placement) -> Outcome<Echo> {
-    let mut echoes = Vec::new();
-    for kind in [Kind::Blocking, Kind::Tokio] {
-        let mut echo = Echo::start(kind, size)?;
-        placement.apply(&[&echo.server])?;
+    let p50 = |mut echo: Echo| {
+        placement.apply(&echo.servers)?;
         echo.measure(SLICE, &mut Latencies::new())?;
         let mut latencies = Latencies::new();
         echo.measure(4 * SLICE, &mut latencies)?;
-        echoes.push((latencies.quantile(0.5), echo));
-    }
-    echoes.sort_by(|a, b| a.0.total_cmp(&b.0));
-    Ok(echoes.swap_remove(0).1)
+        Outcome::Ok((latencies.quantile(0.5), echo))
+    };
+    let (blocking, tokio) = (p50(Echo::blocking(1, size)?)?, p50(Echo::tokio(size)?)?);
+    Ok(if blocking.0 <= tokio.0 { blocking.1 } else { tokio.1 })
 }
 
 fn one_outstanding(
     size: usize,
     slices: usize,
-    runtime: &tokio::runtime::Runtime,
+    runtime: &Runtime,
     log: &Log,
     echo: &mut Echo,
     mut syncs: Option<&mut Syncs>,
 ) -> Outcome<Run> {
-    let (mut appends, mut echoes, mut rounds) = (Latencies::new(), Latencies::new(), Latencies::new());
+    let (mut ours, mut echoes, mut rounds) = (Latencies::new(), Latencies::new(), Latencies::new());
     let payload = vec![b'x'; size];
     for _ in 0..slices {
-        runtime.block_on(async {
-            for _ in 0..SLICE {
-                let start = Instant::now();
-                log.append(&payload[..]).await?;
-                appends.add(start.elapsed());
-            }
-            Outcome::Ok(())
-        })?;
+        runtime.block_on(appends::alone(log, &payload, 0..SLICE, &mut ours))?;
         echo.measure(SLICE, &mut echoes)?;
         if let Some(syncs) = &mut syncs {
             for _ in 0..SLICE {
@@ -230,37 +164,12 @@ fn one_outstanding(
         }
     }
     Ok(Run {
-        p50: appends.quantile(0.5),
-        p99: appends.quantile(0.99),
+        p50: ours.quantile(0.5),
+        p99: ours.quantile(0.99),
         echo: echoes.quantile(0.5),
         echo_p99: echoes.quantile(0.99),
         syncs: if syncs.is_some() { rounds.quantile(0.5) } else { 0.0 },
     })
-}
-
-/// Records per second with as many appends in flight as the client's window allows.
-async fn pipeline(log: &Log) -> Outcome<f64> {
-    let payload = vec![b'x'; PIPELINED_BYTES];
-    let start = Instant::now();
-    let mut pending = std::collections::VecDeque::new();
-    for _ in 0..PIPELINED {
-        if pending.len() == flexlog_protocol::limits::TOKEN_WINDOW as usize
-            && let Some(oldest) = pending.pop_front()
-        {
-            wait(oldest).await?;
-        }
-        pending.push_back(log.submit(Record::new(payload.clone())?).await?);
-    }
-    for one in pending {
-        wait(one).await?;
-    }
-    Ok(PIPELINED as f64 / start.elapsed().as_secs_f64())
-}
-
-/// What became of an append that was submitted before.
-pub(crate) async fn wait(pending: flexlog_client::Pending) -> Outcome<()> {
-    pending.await?;
-    Ok(())
 }
 
 /// Three files, each with a thread that writes to it and calls fdatasync, as a store on a disk does.
@@ -310,19 +219,15 @@ impl Syncs {
     }
 }
 
-fn figure(runs: &[Run], of: fn(&Run) -> f64) -> Spread {
-    Spread::of(runs.iter().map(of))
-}
-
 fn object(args: &AppendArgs, memory: &OnTmpfs, disk: Option<&[Run]>) -> serde_json::Value {
     let figures = |runs: &[Run]| {
         json!({
-            "p50_us": figure(runs, |run| run.p50).median,
-            "p99_us": figure(runs, |run| run.p99).median,
-            "tcp_echo_p50_us": figure(runs, |run| run.echo).median,
-            "tcp_echo_p99_us": figure(runs, |run| run.echo_p99).median,
-            "two_fdatasync_rounds_p50_us": figure(runs, |run| run.syncs).median,
-            "ratio": figure(runs, Run::ratio).median,
+            "p50_us": Spread::over(runs, |run| run.p50).median,
+            "p99_us": Spread::over(runs, |run| run.p99).median,
+            "tcp_echo_p50_us": Spread::over(runs, |run| run.echo).median,
+            "tcp_echo_p99_us": Spread::over(runs, |run| run.echo_p99).median,
+            "two_fdatasync_rounds_p50_us": Spread::over(runs, |run| run.syncs).median,
+            "ratio": Spread::over(runs, Run::ratio).median,
         })
     };
     // What is asked for first stands at the top: client and server on a core each.
@@ -342,38 +247,22 @@ fn object(args: &AppendArgs, memory: &OnTmpfs, disk: Option<&[Run]>) -> serde_js
 }
 
 fn tables(args: &AppendArgs, memory: &OnTmpfs, disk: Option<&[Run]>) {
-    let pipelined = Spread::of(memory.pipelined.iter().copied());
-    let spread = |s: Spread, digits: usize| format!("{:.digits$} ({:.digits$}–{:.digits$})", s.median, s.min, s.max);
-    let mut rows = Vec::new();
     let on_tmpfs =
         memory.by_placement.iter().map(|(placement, runs)| (format!("tmpfs, {}", placement.name()), &runs[..]));
-    let on_disk = disk.map(|runs| ("disk, unpinned".to_owned(), runs));
-    for (place, runs) in on_tmpfs.chain(on_disk) {
-        rows.push(vec![
-            format!("{} B, {place}", args.size),
-            spread(figure(runs, |run| run.p50), 1),
-            spread(figure(runs, |run| run.p99), 0),
-            spread(figure(runs, |run| run.echo), 1),
-            spread(figure(runs, |run| run.echo_p99), 0),
-            spread(figure(runs, |run| run.syncs), 1),
-            spread(figure(runs, Run::ratio), 2),
-        ]);
-    }
-    measure::table(
-        &[
-            "append, one outstanding",
-            "p50 µs",
-            "p99 µs",
-            "TCP echo p50 µs",
-            "TCP echo p99 µs",
-            "2 × 3 fdatasync p50 µs",
-            "p50 / limit",
-        ],
-        &rows,
-    );
-    let rate = spread(Spread { min: pipelined.min / 1e3, median: pipelined.median / 1e3, max: pipelined.max / 1e3 }, 0);
-    measure::table(
-        &["pipelined", "thousand records/s", "idle server, % of a core"],
-        &[vec![format!("{PIPELINED_BYTES} B on tmpfs, 4096 in flight"), rate, format!("{:.2}", memory.idle)]],
-    );
+    columns(on_tmpfs.chain(disk.map(|runs| ("disk, unpinned".to_owned(), runs))).map(|(place, runs)| {
+        [
+            ("append, one outstanding", format!("{} B, {place}", args.size)),
+            ("p50 µs", Spread::over(runs, |run| run.p50).text(1)),
+            ("p99 µs", Spread::over(runs, |run| run.p99).text(0)),
+            ("TCP echo p50 µs", Spread::over(runs, |run| run.echo).text(1)),
+            ("TCP echo p99 µs", Spread::over(runs, |run| run.echo_p99).text(0)),
+            ("2 × 3 fdatasync p50 µs", Spread::over(runs, |run| run.syncs).text(1)),
+            ("p50 / limit", Spread::over(runs, Run::ratio).text(2)),
+        ]
+    }));
+    columns([[
+        ("pipelined", format!("{PIPELINED_BYTES} B on tmpfs, 4096 in flight")),
+        ("thousand records/s", Spread::over(&memory.pipelined, |per_s| per_s / 1e3).text(0)),
+        ("idle server, % of a core", format!("{:.2}", memory.idle)),
+    ]]);
 }

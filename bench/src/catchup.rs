@@ -9,11 +9,12 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use flexlog_client::{Client, ColorSpec, Log, Record};
 use serde_json::json;
-use tokio::runtime::Builder;
 use tokio::task::LocalSet;
 
-use crate::failover::{Bed, quantile, words};
-use crate::measure::{self, Output, Spread};
+use crate::appends::Window;
+use crate::cluster::Cluster;
+use crate::failover::{cluster, is_whole_by, quantile};
+use crate::measure::{Output, Spread, columns, runtime};
 use crate::{Outcome, plot};
 
 /// Arguments of `bench catchup`.
@@ -56,40 +57,33 @@ struct Row {
 }
 
 pub(crate) fn run(args: &CatchupArgs) -> Outcome<()> {
-    let runtime = Builder::new_current_thread().enable_all().build()?;
+    let runtime = runtime()?;
     let local = LocalSet::new();
-    let mut bed = Bed::new(&args.tmpfs, (DETECT_MS, REPLICA_TIMEOUT_MS), false)?;
+    let mut cluster = cluster(&args.tmpfs, DETECT_MS, REPLICA_TIMEOUT_MS, None)?;
     let mut rows = Vec::new();
     for records in &args.records {
         let mut row = Row { records: *records, appended: Vec::new(), back: Vec::new(), meanwhile: Vec::new() };
         for nth in 0..args.runs {
-            local.block_on(&runtime, once(&mut bed, nth, args.size, &mut row))?;
+            local.block_on(&runtime, once(&mut cluster, nth, args.size, &mut row))?;
         }
         for list in [&mut row.appended, &mut row.back, &mut row.meanwhile] {
             list.sort_by(f64::total_cmp);
         }
         rows.push(row);
     }
-    if let Some(path) = &args.plot {
-        let points = |of: fn(&Row) -> &Vec<f64>| {
-            rows.iter().map(|row| (row.records as f64, Spread::of(of(row).iter().copied()))).collect::<Vec<_>>()
-        };
-        let picture = plot::lines(
-            "A replica comes back while others write",
-            ["records that it lacks", "seconds"],
-            &[
-                ("until it is in the view again", points(|row| &row.back)),
-                ("they were appended in", points(|row| &row.appended)),
-            ],
-        );
-        plot::write(path, &picture)?;
-    }
+    let points = |of: fn(&Row) -> &Vec<f64>| {
+        rows.iter().map(|row| (row.records as f64, Spread::of(of(row).iter().copied()))).collect::<Vec<_>>()
+    };
+    let back = ("until it is in the view again", points(|row| &row.back));
+    let lines = [back, ("they were appended in", points(|row| &row.appended))];
+    let title = "A replica comes back while others write";
+    plot::write(args.plot.as_deref(), title, ["records that it lacks", "seconds"], &lines)?;
     tell(args, &rows)
 }
 
-async fn once(bed: &mut Bed, nth: usize, size: usize, row: &mut Row) -> Outcome<()> {
+async fn once(cluster: &mut Cluster, nth: usize, size: usize, row: &mut Row) -> Outcome<()> {
     let record = Record::new(vec![7; size])?;
-    let client = Client::builder().append_timeout(PATIENCE).connect_any(&bed.replicas).await?;
+    let client = Client::builder().append_timeout(PATIENCE).connect_any(&cluster.replicas).await?;
     let spec = ColorSpec::new("catchup").owner("leaf");
     client.ensure_color(spec).await?;
     let log = client.existing_color("catchup").await?;
@@ -97,8 +91,8 @@ async fn once(bed: &mut Bed, nth: usize, size: usize, row: &mut Row) -> Outcome<
     let last = log.append_record(record.clone()).await?;
     log.trim(last).await?;
 
-    let victim = words(&format!("replica {}", nth % 3 + 1));
-    bed.kill(&victim)?;
+    let victim = format!("replica {}", nth % 3 + 1);
+    cluster.kill(&victim)?;
     log.append_record(record.clone()).await?;
     let begun = Instant::now();
     append_many(&log, &record, row.records).await?;
@@ -115,24 +109,16 @@ async fn once(bed: &mut Bed, nth: usize, size: usize, row: &mut Row) -> Outcome<
     };
     let back = async {
         // Until the process is ready this thread waits for it, the writer too.
-        bed.restart(victim)?;
-        loop {
-            let status = client.status().await?;
-            if status.tree.shards.iter().all(|shard| shard.view.members.len() == 3) {
-                over.set(true);
-                return Ok(());
-            }
-            if begun.elapsed() > PATIENCE {
-                over.set(true);
-                return Outcome::Err(
-                    format!("the replica was not in the view again in {} s", PATIENCE.as_secs()).into(),
-                );
-            }
-        }
+        cluster.start(victim)?;
+        let is_whole = is_whole_by(&client, begun + PATIENCE).await;
+        over.set(true);
+        is_whole
     };
     let (wrote, came) = tokio::join!(writer, back);
     wrote?;
-    came?;
+    if !came? {
+        return Err(format!("the replica was not in the view again in {} s", PATIENCE.as_secs()).into());
+    }
     let took = begun.elapsed().as_secs_f64();
     row.back.push(took);
     row.meanwhile.push(done.get() as f64 / took);
@@ -142,21 +128,11 @@ async fn once(bed: &mut Bed, nth: usize, size: usize, row: &mut Row) -> Outcome<
 
 /// Appends so many records, several batches at once.
 async fn append_many(log: &Log, record: &Record, count: usize) -> Outcome<()> {
-    let mut pending = std::collections::VecDeque::new();
-    let mut left = count;
-    while left > 0 {
-        let now = left.min(BATCH);
-        pending.push_back(log.submit_batch(vec![record.clone(); now]).await?);
-        left -= now;
-        if pending.len() >= UNDER_WAY
-            && let Some(oldest) = pending.pop_front()
-        {
-            oldest.await?;
-        }
+    let mut window = Window::new(UNDER_WAY);
+    for first in (0..count).step_by(BATCH) {
+        window.push(log.submit_batch(vec![record.clone(); BATCH.min(count - first)]).await?).await?;
     }
-    for each in pending {
-        each.await?;
-    }
+    window.finish().await?;
     Ok(())
 }
 
@@ -172,32 +148,20 @@ fn tell(args: &CatchupArgs, rows: &[Row]) -> Outcome<()> {
         })).collect::<Vec<_>>(),
     });
     args.output.tell(&value, || {
-        let head = [
-            "records",
-            "runs",
-            "appended s",
-            "back s: least",
-            "p50",
-            "most",
-            "records/s",
-            "MiB/s",
-            "appends/s meanwhile",
-        ];
-        let row = |row: &Row| {
+        columns(rows.iter().map(|row| {
             let back = quantile(&row.back, 0.5);
             let rate = row.records as f64 / back;
-            vec![
-                row.records.to_string(),
-                row.back.len().to_string(),
-                format!("{:.2}", quantile(&row.appended, 0.5)),
-                format!("{:.2}", quantile(&row.back, 0.0)),
-                format!("{back:.2}"),
-                format!("{:.2}", quantile(&row.back, 1.0)),
-                format!("{rate:.0}"),
-                format!("{:.1}", rate * args.size as f64 / f64::from(1 << 20)),
-                format!("{:.0}", quantile(&row.meanwhile, 0.5)),
+            [
+                ("records", row.records.to_string()),
+                ("runs", row.back.len().to_string()),
+                ("appended s", format!("{:.2}", quantile(&row.appended, 0.5))),
+                ("back s: least", format!("{:.2}", quantile(&row.back, 0.0))),
+                ("p50", format!("{back:.2}")),
+                ("most", format!("{:.2}", quantile(&row.back, 1.0))),
+                ("records/s", format!("{rate:.0}")),
+                ("MiB/s", format!("{:.1}", rate * args.size as f64 / f64::from(1 << 20))),
+                ("appends/s meanwhile", format!("{:.0}", quantile(&row.meanwhile, 0.5))),
             ]
-        };
-        measure::table(&head, &rows.iter().map(row).collect::<Vec<_>>());
+        }));
     })
 }

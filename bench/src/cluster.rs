@@ -4,16 +4,20 @@
 use std::fmt::Write as _;
 use std::net::TcpListener;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use clap::ValueEnum;
+use flexlog_client::{Client, Connect, Credentials, Dialer, Log, QuicConnector};
 use tempfile::TempDir;
 
 use crate::Outcome;
-use crate::servers::{Process, Starting};
+use crate::measure::{folder_in, utf8};
+use crate::servers::{self, Placement, Process, again};
 
 /// How processes and clients are connected.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, ValueEnum)]
 pub(crate) enum Transport {
+    #[default]
     Tcp,
     Quic,
 }
@@ -34,44 +38,46 @@ pub(crate) struct Place {
     pub(crate) replicas: usize,
     /// A stand-in takes its place: its process and its replicas are not started.
     pub(crate) stand_in: bool,
+    pub(crate) standby: bool,
 }
 
 impl Place {
     /// A position without a shard.
     pub(crate) fn position(name: &str, parent: Option<&str>) -> Self {
-        Self { name: name.to_owned(), parent: parent.map(str::to_owned), replicas: 0, stand_in: false }
+        Self { name: name.to_owned(), parent: parent.map(str::to_owned), replicas: 0, stand_in: false, standby: false }
     }
 
     /// A place below a position that the bench takes itself.
     pub(crate) fn stand_in(name: &str, parent: &str) -> Self {
         Self { replicas: 1, stand_in: true, ..Self::position(name, Some(parent)) }
     }
-
-    /// A root that leads a shard.
-    pub(crate) fn shard(replicas: usize) -> Self {
-        Self { replicas, ..Self::position("root", None) }
-    }
 }
 
-/// Processes that are starting.
-pub(crate) struct Launch {
-    starting: Vec<(String, Starting)>,
-    cluster: Cluster,
+/// What holds for a whole cluster.
+#[derive(Default)]
+pub(crate) struct Setup {
+    pub(crate) transport: Transport,
+    /// The processes note when appends pass.
+    pub(crate) traced: bool,
+    /// The fewest members of a view, if more than one.
+    pub(crate) min_view: Option<usize>,
+    /// More tables of the topology file.
+    pub(crate) tables: String,
 }
 
 /// A cluster. Its processes end, and its folder goes, with it.
 pub(crate) struct Cluster {
-    /// By name; replicas are `replica-ID`.
-    pub(crate) processes: Vec<(String, Process)>,
+    /// By the words that they were started with, such as `sequencer root` and `replica 1`.
+    processes: Vec<(String, Process)>,
     /// Of all positions, in the order of the places.
     pub(crate) addresses: Vec<String>,
     /// Of all replicas.
     pub(crate) replicas: Vec<String>,
     /// The certificates, with QUIC.
-    pub(crate) certificates: Option<PathBuf>,
-    /// Where the processes leave the times of appends.
-    pub(crate) traces: PathBuf,
-    _folder: TempDir,
+    certificates: Option<PathBuf>,
+    /// Where the processes leave the times of appends, if they do.
+    pub(crate) traces: Option<PathBuf>,
+    folder: TempDir,
 }
 
 /// Unused addresses on this machine.
@@ -81,98 +87,133 @@ pub(crate) fn free_addresses(count: usize) -> Outcome<Vec<String>> {
     listeners.iter().map(|listener| Ok(listener.local_addr()?.to_string())).collect()
 }
 
-impl Launch {
-    /// Starts the processes of `places` in a folder in `parent`; the root is the first. `traced`: they note when appends
-    /// pass.
-    pub(crate) fn start(parent: &str, places: &[Place], transport: Transport, traced: bool) -> Outcome<Self> {
-        let folder = tempfile::Builder::new().prefix("flexlog-bench-").tempdir_in(parent)?;
+impl Cluster {
+    /// A root that leads a shard of so many replicas, all of them serving.
+    pub(crate) fn shard(parent: &str, replicas: usize, transport: Transport, traced: bool) -> Outcome<Self> {
+        let root = Place { replicas, ..Place::position("root", None) };
+        Self::launch(parent, &[root], &Setup { transport, traced, ..Setup::default() })?.ready()
+    }
+
+    /// Starts the processes of `places`, except for standbys, in a folder in `parent`; the root is the first.
+    pub(crate) fn launch(parent: &str, places: &[Place], setup: &Setup) -> Outcome<Self> {
+        let folder = folder_in(parent)?;
         let count: usize = places.iter().map(|place| place.replicas).sum();
-        let mut addresses = free_addresses(places.len() + count)?;
-        let replicas = addresses.split_off(places.len());
-        let traces = folder.path().join("traces");
-        std::fs::create_dir(&traces)?;
-        let certificates = (transport == Transport::Quic).then(|| folder.path().join("certs"));
-        let mut text = format!("cluster = \"bench\"\ntransport = \"{}\"\ndata = \"data\"\n", transport.name());
+        let mut addresses = free_addresses(2 * places.len() + count)?;
+        let replicas = addresses.split_off(2 * places.len());
+        let standbys = addresses.split_off(places.len());
+        let traces = setup.traced.then(|| folder.path().join("traces"));
+        traces.iter().try_for_each(std::fs::create_dir)?;
+        let certificates = (setup.transport == Transport::Quic).then(|| folder.path().join("certs"));
+        let mut text = format!("cluster = \"bench\"\ntransport = \"{}\"\ndata = \"data\"\n", setup.transport.name());
         if certificates.is_some() {
             text.push_str("[certificates]\ndirectory = \"certs\"\n");
         }
-        text.push_str("[metadata]\nbackend = \"embedded\"\n[storage]\nssd = false\n");
-        // Writing to a String does not fail.
-        for (place, address) in places.iter().zip(&addresses) {
-            let _ = writeln!(text, "[[sequencer]]\nname = \"{}\"\naddress = \"{address}\"", place.name);
+        writeln!(text, "{}[storage]\nssd = false", setup.tables)?;
+        // The name in the certificate of each process, and the words that start it.
+        let mut names = Vec::new();
+        for ((place, address), standby) in places.iter().zip(&addresses).zip(standbys) {
+            writeln!(text, "[[sequencer]]\nname = \"{}\"\naddress = \"{address}\"", place.name)?;
             if let Some(parent) = &place.parent {
-                let _ = writeln!(text, "parent = \"{parent}\"");
+                writeln!(text, "parent = \"{parent}\"")?;
             }
+            if place.standby {
+                writeln!(text, "standbys = [\"{standby}\"]")?;
+            }
+            names.extend((!place.stand_in).then(|| (place.name.clone(), format!("sequencer {}", place.name))));
         }
-        let mut names: Vec<(String, [String; 2])> = places
-            .iter()
-            .filter(|place| !place.stand_in)
-            .map(|place| (place.name.clone(), ["sequencer".to_owned(), place.name.clone()]))
-            .collect();
-        let mut id = 0;
+        let (mut numbered, min_view) = ((1..).zip(&replicas), setup.min_view.unwrap_or(1));
         for (place, shard) in places.iter().filter(|place| place.replicas > 0).zip(1..) {
-            let _ = writeln!(text, "[[shard]]\nid = {shard}\nleaf = \"{}\"\nmin_view = 1", place.name);
-            for _ in 0..place.replicas {
-                let _ = writeln!(text, "[[shard.replica]]\nid = {}\naddress = \"{}\"", id + 1, replicas[id]);
-                id += 1;
-                if !place.stand_in {
-                    names.push((format!("replica-{id}"), ["replica".to_owned(), id.to_string()]));
-                }
+            writeln!(text, "[[shard]]\nid = {shard}\nleaf = \"{}\"\nmin_view = {min_view}", place.name)?;
+            for (id, address) in numbered.by_ref().take(place.replicas) {
+                writeln!(text, "[[shard.replica]]\nid = {id}\naddress = \"{address}\"")?;
+                names.extend((!place.stand_in).then(|| (format!("replica-{id}"), format!("replica {id}"))));
             }
         }
-        let file = folder.path().join("cluster.toml");
-        std::fs::write(&file, text)?;
+        std::fs::write(folder.path().join("cluster.toml"), text)?;
         if let Some(dir) = &certificates {
-            let dir = dir.to_str().ok_or("the folder's name is not UTF-8")?;
-            run(&["cert", "init", "--dir", dir])?;
-            let mut issue = vec!["cert", "issue", "client", "--dir", dir];
+            run(&["cert", "init", "--dir", utf8(dir)?])?;
+            let mut issue = vec!["cert", "issue", "client", "--dir", utf8(dir)?];
             issue.extend(names.iter().map(|(name, _)| name.as_str()));
             run(&issue)?;
         }
-        let file = file.to_str().ok_or("the folder's name is not UTF-8")?;
-        let variables = if traced { vec![("FLEXLOG_TRACE_APPENDS", traces.as_os_str())] } else { Vec::new() };
-        let mut starting = Vec::new();
-        for (name, [command, which]) in names {
-            let args = ["flexlog", &command, &which, "--config", file];
-            starting.push((name, Starting::with_env(&args, &variables)?));
+        let mut cluster = Self { processes: Vec::new(), addresses, replicas, certificates, traces, folder };
+        for (_, words) in names {
+            let process = cluster.spawn(&words)?;
+            cluster.processes.push((words, process));
         }
-        let cluster = Cluster { processes: Vec::new(), addresses, replicas, certificates, traces, _folder: folder };
-        Ok(Self { starting, cluster })
+        Ok(cluster)
     }
 
-    /// Where the positions are.
-    pub(crate) fn addresses(&self) -> &[String] {
-        &self.cluster.addresses
+    fn spawn(&self, words: &str) -> Outcome<Process> {
+        let mut command = again(&["flexlog"])?;
+        command.args(words.split(' ')).arg("--config").arg(self.folder.path().join("cluster.toml"));
+        Ok(Process::spawn(command.envs(self.traces.iter().map(|folder| ("FLEXLOG_TRACE_APPENDS", folder))))?)
     }
 
-    /// Waits until all of them serve.
-    pub(crate) fn ready(mut self) -> Outcome<Cluster> {
-        for (name, starting) in self.starting {
-            self.cluster.processes.push((name, starting.ready()?));
+    /// Waits until all that were launched serve.
+    pub(crate) fn ready(mut self) -> Outcome<Self> {
+        let ready = self.processes.drain(..).map(|(words, process)| Ok((words, process.ready()?)));
+        self.processes = ready.collect::<Outcome<_>>()?;
+        Ok(self)
+    }
+
+    /// Starts one more process with these words, and waits until it serves.
+    pub(crate) fn start(&mut self, words: String) -> Outcome<()> {
+        let process = self.spawn(&words)?.ready()?;
+        self.processes.push((words, process));
+        Ok(())
+    }
+
+    /// Kills the process that was started with these words, by SIGKILL.
+    pub(crate) fn kill(&mut self, words: &str) -> Outcome<()> {
+        let at = self.processes.iter().position(|(other, _)| other == words).ok_or("it does not run")?;
+        drop(self.processes.swap_remove(at));
+        Ok(())
+    }
+
+    pub(crate) fn processes(&self) -> impl Iterator<Item = &Process> {
+        self.processes.iter().map(|(_, process)| process)
+    }
+
+    /// Puts the sequencers of the positions `near` on the client's processor, and all others on the servers'.
+    pub(crate) fn place(&self, placement: Placement, near: &[&str]) -> Outcome<()> {
+        let [client, server] = placement.processors()?;
+        self.processes.iter().try_for_each(|(words, process)| {
+            let is_near = words.strip_prefix("sequencer ").is_some_and(|name| near.contains(&name));
+            servers::bind(process.id(), if is_near { &client } else { &server })
+        })
+    }
+
+    /// A color, by a client of its own.
+    pub(crate) async fn connect(&self) -> Outcome<Log> {
+        let mut builder = Client::builder();
+        if let Some(certificates) = &self.certificates {
+            builder = builder.dialer(ByQuic(Credentials::load(certificates, "client")?));
         }
-        Ok(self.cluster)
+        Ok(builder.connect_any(&self.replicas).await?.color("bench").await?)
+    }
+
+    /// Asks all processes to end, and waits until they have. The folder is kept until this is dropped.
+    pub(crate) fn stop(&mut self) -> Outcome<()> {
+        self.processes().try_for_each(Process::ask_to_end)?;
+        self.processes.drain(..).try_for_each(|(_, process)| process.ended())
     }
 }
 
 fn run(args: &[&str]) -> Outcome<()> {
-    let program = std::env::current_exe()?;
-    let output = std::process::Command::new(program).arg("flexlog").args(args).output()?;
+    let output = again(&["flexlog"])?.args(args).output()?;
     if output.status.success() {
         return Ok(());
     }
     Err(format!("`flexlog {}`: {}", args.join(" "), String::from_utf8_lossy(&output.stderr)).into())
 }
 
-impl Cluster {
-    /// The process of a position or a replica.
-    pub(crate) fn process(&self, name: &str) -> Outcome<&Process> {
-        let found = self.processes.iter().find(|(other, _)| other == name);
-        found.map(|(_, process)| process).ok_or_else(|| format!("there is no process {name}").into())
-    }
+/// Connects clients by QUIC.
+#[derive(Debug)]
+struct ByQuic(Credentials);
 
-    /// Asks all processes to end, and waits until they have. The folder is kept until this is dropped.
-    pub(crate) fn stop(&mut self) -> Outcome<()> {
-        self.processes.iter().try_for_each(|(_, process)| process.ask_to_end())?;
-        self.processes.drain(..).try_for_each(|(_, process)| process.ended())
+impl Dialer for ByQuic {
+    fn dial(&self, address: &str) -> Box<dyn Connect> {
+        Box::new(QuicConnector::new(address, self.0.clone(), Duration::from_secs(5)))
     }
 }

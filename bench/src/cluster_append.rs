@@ -7,26 +7,18 @@
 //! replicas are. The steps come from a second cluster, which traces appends.
 
 use std::path::Path;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{SystemTime, UNIX_EPOCH};
 
-use flexlog_client::{Client, Connect, Credentials, Dialer, Log, QuicConnector};
+use flexlog_client::Log;
 use serde_json::json;
 use tokio::runtime::Runtime;
 
-use crate::Outcome;
-use crate::cluster::{Cluster, Launch, Place, Transport};
-use crate::echo::{Echo, Fan, Kind};
-use crate::measure::{self, Latencies, Output, Spread};
-use crate::servers;
-
-/// What is wanted.
-pub(crate) struct Wanted<'a> {
-    pub(crate) size: usize,
-    pub(crate) runs: usize,
-    pub(crate) quick: bool,
-    pub(crate) tmpfs: &'a str,
-    pub(crate) transport: Transport,
-}
+use crate::append::AppendArgs;
+use crate::cluster::Cluster;
+use crate::echo::Echo;
+use crate::measure::{Latencies, Spread, columns, counted, runtime};
+use crate::servers::Placement;
+use crate::{Outcome, appends};
 
 /// Replicas of the shard.
 const REPLICAS: usize = 3;
@@ -36,62 +28,14 @@ const SLICES: usize = 12;
 /// Appends whose steps are noted.
 const TRACED: usize = 4000;
 
-/// Connects clients by QUIC.
-#[derive(Debug)]
-struct ByQuic(Credentials);
-
-impl Dialer for ByQuic {
-    fn dial(&self, address: &str) -> Box<dyn Connect> {
-        Box::new(QuicConnector::new(address, self.0.clone(), Duration::from_secs(5)))
-    }
-}
-
-/// A client of that cluster, and a color.
-pub(crate) async fn connect(cluster: &Cluster) -> Outcome<Log> {
-    let mut builder = Client::builder();
-    if let Some(certificates) = &cluster.certificates {
-        builder = builder.dialer(ByQuic(Credentials::load(certificates, "client")?));
-    }
-    Ok(builder.connect_any(&cluster.replicas).await?.color("bench").await?)
-}
-
-/// Which processors the processes run on.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Placement {
-    /// Client and sequencer on one processor, replicas on another: each message wakes a process on the other one, as
-    /// between machines. The echo likewise.
-    TwoCores,
-    /// Wherever the scheduler likes.
-    Anywhere,
-}
-
-impl Placement {
-    fn name(self) -> &'static str {
-        match self {
-            Self::TwoCores => "two cores",
-            Self::Anywhere => "unpinned",
-        }
-    }
-
-    /// Puts this thread, the cluster and the echoes in their places.
-    pub(crate) fn apply(self, cluster: &Cluster, echo: &Echo, fan: &Fan) -> Outcome<()> {
-        let all = servers::processors_at_start()?;
-        let (one, other) = match (self, &all[..]) {
-            (Self::TwoCores, [first, second, ..]) => (vec![*first], vec![*second]),
-            _ => (all.clone(), all.clone()),
-        };
-        servers::bind(&one)?;
-        echo.server.bind(&other)?;
-        fan.bind(&other)?;
-        for (name, process) in &cluster.processes {
-            process.bind(if name == "root" { &one } else { &other })?;
-        }
-        Ok(())
-    }
+/// Puts the sequencer with the client, and the replicas with the servers of the echoes: on two cores each message wakes
+/// a process on the other one, as between machines.
+pub(crate) fn place(placement: Placement, cluster: &Cluster, echo: &Echo, fan: &Echo) -> Outcome<()> {
+    placement.apply(echo.servers.iter().chain(&fan.servers))?;
+    cluster.place(placement, &["root"])
 }
 
 /// One run, in microseconds.
-#[derive(Clone, Copy)]
 struct Run {
     p50: f64,
     p99: f64,
@@ -121,53 +65,32 @@ const STEPS: [(&str, bool); 7] = [
     ("replicas to the client, last answer", true),
 ];
 
-pub(crate) fn run(wanted: &Wanted<'_>, output: &Output) -> Outcome<()> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+pub(crate) fn run(args: &AppendArgs) -> Outcome<()> {
+    let runtime = runtime()?;
+    let count = if args.quick { args.runs.min(2) } else { args.runs };
     let mut by_placement = Vec::new();
-    let mut echo = Echo::start(Kind::Blocking, wanted.size)?;
-    let mut fan = Fan::start(REPLICAS, wanted.size)?;
+    let (mut echo, mut fan) = (Echo::blocking(1, args.size)?, Echo::blocking(REPLICAS, args.size)?);
     {
-        let cluster = start(wanted, false)?;
-        let log = runtime.block_on(connect(&cluster))?;
+        let cluster = Cluster::shard(&args.tmpfs, REPLICAS, args.transport, false)?;
+        let log = runtime.block_on(cluster.connect())?;
         for placement in [Placement::TwoCores, Placement::Anywhere] {
-            placement.apply(&cluster, &echo, &fan)?;
-            let mut runs = Vec::new();
-            for counted in 0..=wanted.runs {
-                let run = one_run(wanted, &runtime, &log, &mut echo, &mut fan)?;
-                // The first run warms everything up.
-                if counted > 0 {
-                    runs.push(run);
-                }
-            }
-            by_placement.push((placement, runs));
+            place(placement, &cluster, &echo, &fan)?;
+            by_placement.push((placement, counted(count, || one_run(args, &runtime, &log, &mut echo, &mut fan))?));
         }
     }
-    let steps = steps(wanted, &runtime, &mut echo, &fan)?;
-    let object = object(wanted, &by_placement, &steps);
-    output.tell(&object, || tables(wanted, &by_placement, &steps))
+    let steps = steps(args, &runtime, &mut echo, &fan)?;
+    args.output.tell(&object(args, count, &by_placement, &steps), || tables(args, &by_placement, &steps))
 }
 
-fn start(wanted: &Wanted<'_>, traced: bool) -> Outcome<Cluster> {
-    Launch::start(wanted.tmpfs, &[Place::shard(REPLICAS)], wanted.transport, traced)?.ready()
-}
-
-fn one_run(wanted: &Wanted<'_>, runtime: &Runtime, log: &Log, echo: &mut Echo, fan: &mut Fan) -> Outcome<Run> {
-    let (mut appends, mut echoes, mut fans) = (Latencies::new(), Latencies::new(), Latencies::new());
-    let payload = vec![b'x'; wanted.size];
-    for _ in 0..if wanted.quick { 2 } else { SLICES } {
-        runtime.block_on(async {
-            for _ in 0..SLICE {
-                let start = Instant::now();
-                log.append(&payload[..]).await?;
-                appends.add(start.elapsed());
-            }
-            Outcome::Ok(())
-        })?;
+fn one_run(args: &AppendArgs, runtime: &Runtime, log: &Log, echo: &mut Echo, fan: &mut Echo) -> Outcome<Run> {
+    let (mut ours, mut echoes, mut fans) = (Latencies::new(), Latencies::new(), Latencies::new());
+    let payload = vec![b'x'; args.size];
+    for _ in 0..if args.quick { 2 } else { SLICES } {
+        runtime.block_on(appends::alone(log, &payload, 0..SLICE, &mut ours))?;
         echo.measure(SLICE, &mut echoes)?;
         fan.measure(SLICE, &mut fans)?;
     }
-    let (p50, p99) = (appends.quantile(0.5), appends.quantile(0.99));
-    Ok(Run { p50, p99, echo: echoes.quantile(0.5), fan: fans.quantile(0.5) })
+    Ok(Run { p50: ours.quantile(0.5), p99: ours.quantile(0.99), echo: echoes.quantile(0.5), fan: fans.quantile(0.5) })
 }
 
 /// How long the steps took, in microseconds.
@@ -183,13 +106,13 @@ fn now_nanos() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos() as u64
 }
 
-fn steps(wanted: &Wanted<'_>, runtime: &Runtime, echo: &mut Echo, fan: &Fan) -> Outcome<Steps> {
-    let mut cluster = start(wanted, true)?;
-    let log = runtime.block_on(connect(&cluster))?;
-    Placement::TwoCores.apply(&cluster, echo, fan)?;
-    let payload = vec![b'x'; wanted.size];
+fn steps(args: &AppendArgs, runtime: &Runtime, echo: &mut Echo, fan: &Echo) -> Outcome<Steps> {
+    let mut cluster = Cluster::shard(&args.tmpfs, REPLICAS, args.transport, true)?;
+    let log = runtime.block_on(cluster.connect())?;
+    place(Placement::TwoCores, &cluster, echo, fan)?;
+    let payload = vec![b'x'; args.size];
     let (mut client, mut echoes) = (Vec::new(), Latencies::new());
-    let appends = if wanted.quick { TRACED / 10 } else { TRACED };
+    let appends = if args.quick { TRACED / 10 } else { TRACED };
     for nth in 0..appends {
         let took = runtime.block_on(async {
             let start = now_nanos();
@@ -203,9 +126,10 @@ fn steps(wanted: &Wanted<'_>, runtime: &Runtime, echo: &mut Echo, fan: &Fan) -> 
     }
     drop(log);
     cluster.stop()?;
-    let sequencer = Marks::read(&cluster.traces.join("root"))?;
+    let traces = cluster.traces.as_ref().ok_or("the cluster is not traced")?;
+    let sequencer = Marks::read(&traces.join("root"))?;
     let replicas: Vec<Marks> =
-        (1..=REPLICAS).map(|id| Marks::read(&cluster.traces.join(format!("replica-{id}")))).collect::<Outcome<_>>()?;
+        (1..=REPLICAS).map(|id| Marks::read(&traces.join(format!("replica-{id}")))).collect::<Outcome<_>>()?;
     let mut found: Vec<Vec<f64>> = vec![Vec::new(); STEPS.len()];
     let mut totals = Vec::new();
     // The first ones open connections and sessions.
@@ -266,26 +190,22 @@ impl Marks {
     }
 }
 
-fn figure(runs: &[Run], of: fn(&Run) -> f64) -> Spread {
-    Spread::of(runs.iter().map(of))
-}
-
-fn object(wanted: &Wanted<'_>, by_placement: &[(Placement, Vec<Run>)], steps: &Steps) -> serde_json::Value {
+fn object(args: &AppendArgs, count: usize, by_placement: &[(Placement, Vec<Run>)], steps: &Steps) -> serde_json::Value {
     let figures = |runs: &[Run]| {
         json!({
-            "p50_us": figure(runs, |run| run.p50).median,
-            "p99_us": figure(runs, |run| run.p99).median,
-            "tcp_echo_p50_us": figure(runs, |run| run.echo).median,
-            "three_tcp_echoes_at_once_p50_us": figure(runs, |run| run.fan).median,
-            "ratio_to_three_at_once": figure(runs, Run::fan_ratio).median,
-            "ratio": figure(runs, Run::ratio).median,
-            "ratio_spread": figure(runs, Run::ratio),
+            "p50_us": Spread::over(runs, |run| run.p50).median,
+            "p99_us": Spread::over(runs, |run| run.p99).median,
+            "tcp_echo_p50_us": Spread::over(runs, |run| run.echo).median,
+            "three_tcp_echoes_at_once_p50_us": Spread::over(runs, |run| run.fan).median,
+            "ratio_to_three_at_once": Spread::over(runs, Run::fan_ratio).median,
+            "ratio": Spread::over(runs, Run::ratio).median,
+            "ratio_spread": Spread::over(runs, Run::ratio),
         })
     };
     let mut object = by_placement.first().map(|(_, runs)| figures(runs)).unwrap_or_default();
-    object["size"] = wanted.size.into();
-    object["runs"] = wanted.runs.into();
-    object["transport"] = wanted.transport.name().into();
+    object["size"] = args.size.into();
+    object["runs"] = count.into();
+    object["transport"] = args.transport.name().into();
     for (placement, runs) in by_placement {
         object[placement.name()] = figures(runs);
     }
@@ -301,60 +221,32 @@ fn object(wanted: &Wanted<'_>, by_placement: &[(Placement, Vec<Run>)], steps: &S
 }
 
 #[expect(clippy::print_stdout, reason = "this is what the program is for")]
-fn tables(wanted: &Wanted<'_>, by_placement: &[(Placement, Vec<Run>)], steps: &Steps) {
-    let spread = |s: Spread, digits: usize| format!("{:.digits$} ({:.digits$}–{:.digits$})", s.median, s.min, s.max);
-    let rows: Vec<_> = by_placement
-        .iter()
-        .map(|(placement, runs)| {
-            vec![
-                format!("{} B, {}, {}", wanted.size, wanted.transport.name(), placement.name()),
-                spread(figure(runs, |run| run.p50), 1),
-                spread(figure(runs, |run| run.p99), 0),
-                spread(figure(runs, |run| run.echo), 1),
-                spread(figure(runs, Run::ratio), 2),
-                spread(figure(runs, |run| run.fan), 1),
-                spread(figure(runs, Run::fan_ratio), 2),
-            ]
-        })
-        .collect();
-    measure::table(
-        &[
-            "append, cluster of 4 processes, one outstanding",
-            "p50 µs",
-            "p99 µs",
-            "TCP echo p50 µs",
-            "p50 / 2 echoes",
-            "3 echoes at once p50 µs",
-            "p50 / 2 of those",
-        ],
-        &rows,
-    );
+fn tables(args: &AppendArgs, by_placement: &[(Placement, Vec<Run>)], steps: &Steps) {
+    columns(by_placement.iter().map(|(placement, runs)| {
+        let name = format!("{} B, {}, {}", args.size, args.transport.name(), placement.name());
+        [
+            ("append, cluster of 4 processes, one outstanding", name),
+            ("p50 µs", Spread::over(runs, |run| run.p50).text(1)),
+            ("p99 µs", Spread::over(runs, |run| run.p99).text(0)),
+            ("TCP echo p50 µs", Spread::over(runs, |run| run.echo).text(1)),
+            ("p50 / 2 echoes", Spread::over(runs, Run::ratio).text(2)),
+            ("3 echoes at once p50 µs", Spread::over(runs, |run| run.fan).text(1)),
+            ("p50 / 2 of those", Spread::over(runs, Run::fan_ratio).text(2)),
+        ]
+    }));
     let way = steps.echo / 2.0;
-    let mut rows: Vec<_> = STEPS
-        .iter()
-        .zip(steps.medians.iter().zip(&steps.means))
-        .map(|((name, is_way), (p50, mean))| {
-            let limit = if *is_way { way } else { 0.0 };
-            vec![
-                (*name).to_owned(),
-                format!("{p50:.1}"),
-                format!("{mean:.1}"),
-                format!("{limit:.1}"),
-                format!("{:.1}", p50 - limit),
-            ]
-        })
-        .collect();
-    rows.push(vec![
-        "all".to_owned(),
-        format!("{:.1}", steps.p50),
-        format!("{:.1}", steps.means.iter().sum::<f64>()),
-        format!("{:.1}", 4.0 * way),
-        format!("{:.1}", steps.p50 - 4.0 * way),
-    ]);
-    measure::table(
-        &["where the time goes, two cores", "p50 µs", "mean µs", "half an echo µs", "more than that µs"],
-        &rows,
-    );
+    let row = |name: &str, p50: f64, mean: f64, limit: f64| {
+        [
+            ("where the time goes, two cores", name.to_owned()),
+            ("p50 µs", format!("{p50:.1}")),
+            ("mean µs", format!("{mean:.1}")),
+            ("half an echo µs", format!("{limit:.1}")),
+            ("more than that µs", format!("{:.1}", p50 - limit)),
+        ]
+    };
+    let each = STEPS.iter().zip(steps.medians.iter().zip(&steps.means));
+    let each = each.map(|((name, is_way), (p50, mean))| row(name, *p50, *mean, if *is_way { way } else { 0.0 }));
+    columns(each.chain([row("all", steps.p50, steps.means.iter().sum(), 4.0 * way)]));
     println!(
         "1.5 × two echoes are {:.1} µs: {:.1} µs would have to go.",
         1.5 * 4.0 * way,

@@ -8,7 +8,7 @@ use clap::{Args, ValueEnum};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::Outcome;
-use crate::measure::Latencies;
+use crate::measure::{Latencies, runtime};
 use crate::servers::{Process, ready};
 
 /// Arguments of the echo server.
@@ -19,25 +19,12 @@ pub(crate) struct EchoArgs {
 }
 
 /// How both ends wait for bytes.
-#[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
+#[derive(Clone, Copy, ValueEnum)]
 pub(crate) enum Kind {
     /// In a system call.
     Blocking,
     /// On a current-thread runtime.
     Tokio,
-}
-
-impl Kind {
-    fn name(self) -> &'static str {
-        match self {
-            Self::Blocking => "blocking",
-            Self::Tokio => "tokio",
-        }
-    }
-}
-
-fn runtime() -> Outcome<tokio::runtime::Runtime> {
-    Ok(tokio::runtime::Builder::new_current_thread().enable_all().build()?)
 }
 
 /// Serves one client until it leaves.
@@ -65,84 +52,59 @@ pub(crate) fn serve(args: &EchoArgs) -> Outcome<()> {
     }
 }
 
-/// A client of an echo server in another process.
+/// A client of echo servers in other processes.
 pub(crate) struct Echo {
-    pub(crate) server: Process,
+    pub(crate) servers: Vec<Process>,
     bytes: Vec<u8>,
-    blocking: Option<TcpStream>,
-    tokio: Option<(tokio::runtime::Runtime, tokio::net::TcpStream)>,
+    streams: Streams,
+}
+
+enum Streams {
+    Blocking(Vec<TcpStream>),
+    Tokio(tokio::runtime::Runtime, tokio::net::TcpStream),
+}
+
+fn connect(kind: &str, size: usize) -> Outcome<(Process, TcpStream)> {
+    let server = Process::start(&["echo", kind, &size.to_string()])?;
+    let stream = TcpStream::connect(&server.address)?;
+    stream.set_nodelay(true)?;
+    Ok((server, stream))
 }
 
 impl Echo {
-    pub(crate) fn start(kind: Kind, size: usize) -> Outcome<Self> {
-        let server = Process::start(&["echo", kind.name(), &size.to_string()])?;
-        let stream = TcpStream::connect(&server.address)?;
-        stream.set_nodelay(true)?;
-        let bytes = vec![7; size];
-        let (mut blocking, mut tokio) = (None, None);
-        match kind {
-            Kind::Blocking => blocking = Some(stream),
-            Kind::Tokio => {
-                stream.set_nonblocking(true)?;
-                let runtime = runtime()?;
-                let stream = runtime.block_on(async { tokio::net::TcpStream::from_std(stream) })?;
-                tokio = Some((runtime, stream));
-            }
-        }
-        Ok(Self { server, bytes, blocking, tokio })
+    /// So many servers that are asked at once: what waiting for as many replicas takes at the least.
+    pub(crate) fn blocking(servers: usize, size: usize) -> Outcome<Self> {
+        let (servers, streams) = (0..servers).map(|_| connect("blocking", size)).collect::<Outcome<_>>()?;
+        Ok(Self { servers, bytes: vec![7; size], streams: Streams::Blocking(streams) })
     }
 
-    /// Adds `rounds` round trips to `to`.
+    /// One server, with both ends on tokio.
+    pub(crate) fn tokio(size: usize) -> Outcome<Self> {
+        let ((server, stream), runtime) = (connect("tokio", size)?, runtime()?);
+        stream.set_nonblocking(true)?;
+        let stream = runtime.block_on(async { tokio::net::TcpStream::from_std(stream) })?;
+        Ok(Self { servers: vec![server], bytes: vec![7; size], streams: Streams::Tokio(runtime, stream) })
+    }
+
+    /// Adds `rounds` round trips to `to`: each sends to all servers and waits for all answers.
     pub(crate) fn measure(&mut self, rounds: usize, to: &mut Latencies) -> Outcome<()> {
         let bytes = &mut self.bytes;
-        if let Some(stream) = &mut self.blocking {
-            for _ in 0..rounds {
-                let start = Instant::now();
-                stream.write_all(bytes)?;
-                stream.read_exact(bytes)?;
-                to.add(start.elapsed());
-            }
-        }
-        if let Some((runtime, stream)) = &mut self.tokio {
-            runtime.block_on(async {
+        match &mut self.streams {
+            Streams::Blocking(streams) => (0..rounds).try_for_each(|_| {
+                to.time(|| {
+                    streams.iter_mut().try_for_each(|stream| stream.write_all(bytes))?;
+                    Ok(streams.iter_mut().try_for_each(|stream| stream.read_exact(bytes))?)
+                })
+            }),
+            Streams::Tokio(runtime, stream) => runtime.block_on(async {
                 for _ in 0..rounds {
                     let start = Instant::now();
                     stream.write_all(bytes).await?;
                     stream.read_exact(bytes).await?;
                     to.add(start.elapsed());
                 }
-                Ok::<(), std::io::Error>(())
-            })?;
+                Ok(())
+            }),
         }
-        Ok(())
-    }
-}
-
-/// Several echo servers that are asked at once: what waiting for several replicas takes at the least.
-pub(crate) struct Fan(Vec<Echo>);
-
-impl Fan {
-    pub(crate) fn start(servers: usize, size: usize) -> Outcome<Self> {
-        Ok(Self((0..servers).map(|_| Echo::start(Kind::Blocking, size)).collect::<Outcome<_>>()?))
-    }
-
-    /// Binds all servers to some processors.
-    pub(crate) fn bind(&self, cpus: &[usize]) -> Outcome<()> {
-        self.0.iter().try_for_each(|echo| echo.server.bind(cpus))
-    }
-
-    /// Adds `rounds` rounds to `to`: each sends to all servers and waits for all answers.
-    pub(crate) fn measure(&mut self, rounds: usize, to: &mut Latencies) -> Outcome<()> {
-        for _ in 0..rounds {
-            let start = Instant::now();
-            for Echo { bytes, blocking, .. } in &mut self.0 {
-                blocking.iter_mut().try_for_each(|stream| stream.write_all(bytes))?;
-            }
-            for Echo { bytes, blocking, .. } in &mut self.0 {
-                blocking.iter_mut().try_for_each(|stream| stream.read_exact(bytes))?;
-            }
-            to.add(start.elapsed());
-        }
-        Ok(())
     }
 }

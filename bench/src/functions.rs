@@ -19,7 +19,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use crate::Outcome;
-use crate::measure::{Latencies, Output, Spread, table};
+use crate::measure::{Latencies, Output, Spread, columns, folder_in, runtime, table};
 use crate::servers::{self, Process};
 
 /// Arguments of `bench functions`.
@@ -79,31 +79,26 @@ struct Row<'a> {
 
 pub(crate) fn run(args: &FunctionsArgs) -> Outcome<()> {
     std::fs::create_dir_all(&args.disk)?;
-    let folder = tempfile::Builder::new().prefix("flexlog-bench-").tempdir_in(&args.disk)?;
+    let folder = folder_in(&args.disk)?;
     let data = folder.path().to_string_lossy();
     let worker = Process::start(&["functions-worker", &data])?;
     let mut systems = vec![["FlexLog", &worker.address, "/steps/KEY", &data].map(str::to_owned)];
     systems.extend_from_slice(args.peer.as_chunks().0);
-    let rows = tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(compare(&systems, args))?;
+    let rows = runtime()?.block_on(compare(&systems, args))?;
     drop(worker);
     let ratios =
         if args.no_ratios { Vec::new() } else { tokio::runtime::Runtime::new()?.block_on(ratios::measure())? };
     args.output.tell(&json!({ "runs": args.runs, "calls": rows, "ratios": ratios }), || {
-        let row = |row: &Row<'_>| {
-            let bytes = row.bytes_a_call.map(|bytes| bytes.to_string()).unwrap_or_default();
-            vec![
-                row.name.to_owned(),
-                row.steps.to_string(),
-                row.p50_ms.text(2),
-                row.p99_ms.text(1),
-                row.calls_per_s.text(0),
-                bytes,
+        columns(rows.iter().map(|row| {
+            [
+                ("", row.name.to_owned()),
+                ("steps", row.steps.to_string()),
+                ("p50 ms", row.p50_ms.text(2)),
+                ("p99 ms", row.p99_ms.text(1)),
+                ("calls/s, 64 outstanding", row.calls_per_s.text(0)),
+                ("bytes a call", row.bytes_a_call.map(|bytes| bytes.to_string()).unwrap_or_default()),
             ]
-        };
-        table(
-            &["", "steps", "p50 ms", "p99 ms", "calls/s, 64 outstanding", "bytes a call"],
-            &rows.iter().map(row).collect::<Vec<_>>(),
-        );
+        }));
         let row = |it: &ratios::Figure| vec![it.what.clone(), format!("{:.2}", it.measured), it.at_most.to_string()];
         table(&["with the paper's delays", "measured", "aim"], &ratios.iter().map(row).collect::<Vec<_>>());
     })

@@ -6,10 +6,12 @@
 
 mod api;
 mod append;
+mod appends;
 mod catchup;
 mod cluster;
 mod cluster_append;
 mod echo;
+mod etcd;
 mod failover;
 mod functions;
 mod measure;

@@ -1,12 +1,52 @@
-//! Medians, and human-readable tables.
+//! What all measurements share: runs, medians, folders, and human-readable tables.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use clap::Args;
 use hdrhistogram::Histogram;
 
 use crate::Outcome;
+
+/// A runtime on the calling thread, as our servers have.
+pub(crate) fn runtime() -> std::io::Result<tokio::runtime::Runtime> {
+    tokio::runtime::Builder::new_current_thread().enable_all().build()
+}
+
+/// A folder that goes with its handle.
+pub(crate) fn folder_in(parent: impl AsRef<Path>) -> std::io::Result<tempfile::TempDir> {
+    tempfile::Builder::new().prefix("flexlog-bench-").tempdir_in(parent)
+}
+
+/// A path as an argument of a process.
+pub(crate) fn utf8(path: &Path) -> Outcome<&str> {
+    Ok(path.to_str().ok_or("the folder's name is not UTF-8")?)
+}
+
+/// What came of so many runs. One more comes first to warm everything up, and does not count.
+pub(crate) fn counted<T>(runs: usize, mut run: impl FnMut() -> Outcome<T>) -> Outcome<Vec<T>> {
+    run()?;
+    (0..runs).map(|_| run()).collect()
+}
+
+/// As [`counted`], for things that take turns within each run: what came of the runs of each.
+pub(crate) fn in_turns<S, T>(
+    runs: usize,
+    things: &mut [S],
+    mut turn: impl FnMut(&mut S) -> Outcome<T>,
+) -> Outcome<Vec<Vec<T>>> {
+    let mut of_each: Vec<Vec<T>> = things.iter().map(|_| Vec::new()).collect();
+    for run in counted(runs, || things.iter_mut().map(&mut turn).collect::<Outcome<Vec<T>>>())? {
+        of_each.iter_mut().zip(run).for_each(|(turns, turn)| turns.push(turn));
+    }
+    Ok(of_each)
+}
+
+/// Goes on for so long from now.
+pub(crate) fn during(time: Duration) -> impl Iterator<Item = ()> {
+    let begin = Instant::now();
+    std::iter::from_fn(move || (begin.elapsed() < time).then_some(()))
+}
 
 /// The middle one of some figures, and how far they are apart.
 #[derive(Clone, Copy, Debug, serde::Serialize)]
@@ -20,6 +60,11 @@ impl Spread {
     /// The median, then the lowest and the highest.
     pub(crate) fn text(self, digits: usize) -> String {
         format!("{:.digits$} ({:.digits$}–{:.digits$})", self.median, self.min, self.max)
+    }
+
+    /// Of one figure of each run.
+    pub(crate) fn over<T>(runs: &[T], figure: impl Fn(&T) -> f64) -> Self {
+        Self::of(runs.iter().map(figure))
     }
 
     /// Of at least one figure.
@@ -75,6 +120,15 @@ pub(crate) fn table(head: &[&str], rows: &[Vec<String>]) {
     line(&head.iter().map(|cell| (*cell).to_owned()).collect::<Vec<_>>());
     line(&widths.iter().map(|width| "-".repeat(*width)).collect::<Vec<_>>());
     rows.iter().for_each(|row| line(row));
+}
+
+/// Prints a table of at least one row, whose cells each come with the head of their column.
+pub(crate) fn columns<'a, const N: usize>(rows: impl IntoIterator<Item = [(&'a str, String); N]>) {
+    let split = |row: [(&'a str, String); N]| -> (Vec<&str>, Vec<String>) { row.into_iter().unzip() };
+    let (heads, rows): (Vec<_>, Vec<_>) = rows.into_iter().map(split).unzip();
+    if let Some(head) = heads.first() {
+        table(head, &rows);
+    }
 }
 
 /// How a benchmark tells its figures.

@@ -5,8 +5,9 @@ use flexlog_client::{Client, Record};
 use serde_json::json;
 
 use crate::Outcome;
-use crate::measure::{self, Output};
-use crate::servers::Process;
+use crate::appends::{CLIENT_WINDOW, Window};
+use crate::measure::{Output, columns, folder_in, runtime};
+use crate::servers::{Process, anonymous_bytes};
 
 /// Arguments of `bench memory`.
 #[derive(Args)]
@@ -22,10 +23,10 @@ pub(crate) struct MemoryArgs {
 }
 
 pub(crate) fn run(args: &MemoryArgs) -> Outcome<()> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let folder = tempfile::Builder::new().prefix("flexlog-bench-").tempdir_in(&args.tmpfs)?;
-    let server = Process::cluster(folder.path())?;
-    let before = server.anonymous_bytes()?;
+    let runtime = runtime()?;
+    let folder = folder_in(&args.tmpfs)?;
+    let server = Process::up(folder.path())?;
+    let before = anonymous_bytes(server.id())?;
     let (most, index) = runtime.block_on(write(args.records, &server))?;
     let object = json!({
         "records": args.records,
@@ -35,15 +36,12 @@ pub(crate) fn run(args: &MemoryArgs) -> Outcome<()> {
         "index_bytes_per_record_and_replica": index,
     });
     args.output.tell(&object, || {
-        measure::table(
-            &["records of 1 KiB", "anonymous MiB before", "at most", "index bytes a record and replica"],
-            &[vec![
-                args.records.to_string(),
-                (before >> 20).to_string(),
-                (most >> 20).to_string(),
-                format!("{index:.1}"),
-            ]],
-        );
+        columns([[
+            ("records of 1 KiB", args.records.to_string()),
+            ("anonymous MiB before", (before >> 20).to_string()),
+            ("at most", (most >> 20).to_string()),
+            ("index bytes a record and replica", format!("{index:.1}")),
+        ]]);
     })
 }
 
@@ -52,29 +50,16 @@ async fn write(records: u64, server: &Process) -> Outcome<(u64, f64)> {
     let client = Client::connect(&server.address).await?;
     let log = client.color("bench").await?;
     let record = Record::new(vec![b'x'; 1024])?;
-    let mut most = 0;
-    let mut pending = std::collections::VecDeque::new();
+    let (mut most, mut window) = (0, Window::new(CLIENT_WINDOW));
     for i in 0..records {
-        if pending.len() == flexlog_protocol::limits::TOKEN_WINDOW as usize
-            && let Some(oldest) = pending.pop_front()
-        {
-            wait(oldest).await?;
-        }
-        pending.push_back(log.submit(record.clone()).await?);
+        window.push(log.submit(record.clone()).await?).await?;
         if i % 4096 == 0 {
-            most = most.max(server.anonymous_bytes()?);
+            most = most.max(anonymous_bytes(server.id())?);
         }
     }
-    for one in pending {
-        wait(one).await?;
-    }
-    most = most.max(server.anonymous_bytes()?);
+    window.finish().await?;
+    most = most.max(anonymous_bytes(server.id())?);
     let status = client.status().await?;
     let replica = status.shards.first().and_then(|shard| shard.replicas.first()).ok_or("the cluster has no replica")?;
     Ok((most, replica.index_bytes as f64 / replica.records as f64))
-}
-
-async fn wait(pending: flexlog_client::Pending) -> Outcome<()> {
-    pending.await?;
-    Ok(())
 }

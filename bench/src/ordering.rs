@@ -16,13 +16,15 @@ mod trees;
 use std::time::Duration;
 
 use clap::Args;
+use flexlog_protocol::api::{Hello, Role};
+use flexlog_protocol::{ClusterId, wire};
 use serde_json::{Map, Value, json};
 
 use self::load::{Ask, Slice};
 use crate::Outcome;
-use crate::cluster::{Cluster, Launch, Place, Transport, free_addresses};
-use crate::measure::{self, Output, Spread};
-use crate::servers::{self, Starting, Worker};
+use crate::cluster::{Cluster, Place, Setup, free_addresses};
+use crate::measure::{Output, Spread, columns, counted, in_turns};
+use crate::servers::{self, Placement, Process, again};
 
 /// Arguments of `bench ordering`.
 #[derive(Args)]
@@ -72,153 +74,115 @@ impl OrderingArgs {
     fn ask(&self, outstanding: usize, owner: u32) -> Ask {
         Ask { outstanding, millis: self.millis(), owner }
     }
-}
 
-/// What some turns came to.
-#[derive(Clone, Default)]
-pub(super) struct Turns(Vec<Slice>);
-
-impl Turns {
-    fn add(&mut self, slice: Slice) {
-        self.0.push(slice);
-    }
-
-    fn per_s(&self) -> Spread {
-        Spread::of(self.0.iter().map(|slice| slice.per_s))
-    }
-
-    fn p50(&self) -> Spread {
-        Spread::of(self.0.iter().map(|slice| slice.p50))
-    }
-
-    fn p99(&self) -> Spread {
-        Spread::of(self.0.iter().map(|slice| slice.p99))
-    }
-
-    fn object(&self) -> Value {
-        json!({
-            "numbers_per_s": self.per_s().median,
-            "numbers_per_s_spread": self.per_s(),
-            "p50_us": self.p50().median,
-            "p50_us_spread": self.p50(),
-            "p99_us": self.p99().median,
-        })
+    /// One turn of a load process.
+    fn turn(&self, load: &mut Process, outstanding: usize, owner: u32) -> Outcome<Slice> {
+        load.begin(&self.ask(outstanding, owner))?;
+        load.end()
     }
 }
 
-/// A system that is compared, with what serves it.
-struct System {
-    name: &'static str,
-    worker: Worker,
-    /// By how much is outstanding.
-    turns: Vec<Turns>,
-    _servers: Vec<servers::Process>,
-    cluster: Option<Cluster>,
+fn hello(role: Role) -> Hello {
+    Hello { version: wire::VERSION, cluster: ClusterId::default(), role }
 }
 
-impl System {
-    fn new(name: &'static str, worker: Worker) -> Self {
-        let turns = vec![Turns::default(); OUTSTANDING.len()];
-        Self { name, worker, turns, _servers: Vec::new(), cluster: None }
+fn per_s(turns: &[Slice]) -> Spread {
+    Spread::over(turns, |slice| slice.per_s)
+}
+
+fn p50(turns: &[Slice]) -> Spread {
+    Spread::over(turns, |slice| slice.p50)
+}
+
+fn figures(turns: &[Slice]) -> Value {
+    json!({
+        "numbers_per_s": per_s(turns).median,
+        "numbers_per_s_spread": per_s(turns),
+        "p50_us": p50(turns).median,
+        "p50_us_spread": p50(turns),
+        "p99_us": Spread::over(turns, |slice| slice.p99).median,
+    })
+}
+
+/// Sequencers, and a load process for each stand-in among them.
+struct Tree {
+    loads: Vec<Process>,
+    cluster: Cluster,
+}
+
+impl Tree {
+    fn start(args: &OrderingArgs, places: &[Place]) -> Outcome<Self> {
+        let cluster = Cluster::launch(&args.tmpfs, places, &Setup::default())?;
+        let mut loads = Vec::new();
+        for (at, place) in places.iter().enumerate().filter(|(_, place)| place.stand_in) {
+            // Positions are counted from the root in the order of the file, which is that of the places.
+            let above = places.iter().position(|other| place.parent.as_ref() == Some(&other.name));
+            let above = above.ok_or("a load has a position above it")?;
+            let own = ["--position", &at.to_string(), "--listen", &cluster.addresses[at]];
+            let parent = ["--parent", &above.to_string(), "--parent-address", &cluster.addresses[above]];
+            loads.push(Process::worker(&[&["order-load", "child"][..], &own, &parent].concat())?);
+        }
+        let cluster = cluster.ready()?;
+        Ok(Self { loads: loads.into_iter().map(Process::ready).collect::<Outcome<_>>()?, cluster })
     }
 
-    fn turn(&mut self, ask: Ask) -> Outcome<Slice> {
-        self.worker.begin(&ask)?;
-        self.worker.end()
+    /// Puts the loads and the positions `near` on one processor, and all other positions on another.
+    fn pin(&self, near: &[&str]) -> Outcome<()> {
+        let [client, _] = Placement::TwoCores.processors()?;
+        self.loads.iter().try_for_each(|load| servers::bind(load.id(), &client))?;
+        self.cluster.place(Placement::TwoCores, near)
     }
 }
 
-/// A position in its process, and a load process that asks it.
-fn ours(args: &OrderingArgs) -> Outcome<System> {
-    let places = [Place::position("root", None), Place::stand_in("load", "root")];
-    let launch = Launch::start(&args.tmpfs, &places, Transport::Tcp, false)?;
-    let [root, own] = launch.addresses() else { return Err("two positions have two addresses".into()) };
-    let mut worker = child_of(own, 1, root, 0, 1)?;
-    let cluster = launch.ready()?;
-    worker.ready()?;
-    Ok(System { cluster: Some(cluster), ..System::new("flexlog", worker) })
-}
-
-/// A load process at a position below another one. It is not ready yet.
-fn child_of(own: &str, position: u32, parent_address: &str, parent: u32, serial: u64) -> Outcome<Worker> {
-    let (position, parent, serial) = (position.to_string(), parent.to_string(), serial.to_string());
-    let args = ["order-load", "child", "--listen", own, "--position", &position, "--parent", &parent];
-    Worker::start(&[&args[..], &["--parent-address", parent_address, "--serial", &serial]].concat())
-}
-
-fn omnipaxos() -> Outcome<System> {
+/// Three nodes, and a load process.
+fn omnipaxos() -> Outcome<(Vec<Process>, Process)> {
     let addresses = free_addresses(3)?;
-    let mut starting = Vec::new();
-    for node in ["1", "2", "3"] {
-        let mut args = vec!["omni-node", node];
-        args.extend(addresses.iter().map(String::as_str));
-        starting.push(Starting::new(&args)?);
-    }
+    let node = |node| Outcome::Ok(Process::spawn(again(&["omni-node", node])?.args(&addresses))?);
+    let (leader, second, third) = (node("1")?, node("2")?, node("3")?);
     // The followers never say that they take values: what counts is the node that clients speak to.
-    let mut starting = starting.into_iter();
-    let leader = starting.next().ok_or("there is no leader")?.ready()?;
-    let servers = starting.map(Starting::into_process).chain([leader]).collect();
-    let mut worker = Worker::start(&["order-load", "omni", &addresses[0]])?;
-    worker.ready()?;
-    Ok(System { _servers: servers, ..System::new("omnipaxos", worker) })
+    let nodes = vec![second, third, leader.ready()?];
+    Ok((nodes, Process::worker(&["order-load", "omni", &addresses[0]])?.ready()?))
 }
 
-fn libpaxos(args: &OrderingArgs, proposer: &str) -> Outcome<System> {
+fn libpaxos(args: &OrderingArgs, proposer: &str) -> Outcome<Process> {
     let mut words = vec!["order-load", "libpaxos", proposer];
     words.extend(args.libpaxos_acceptors.iter().map(String::as_str));
-    let mut worker = Worker::start(&words)?;
-    worker.ready()?;
-    Ok(System::new("libpaxos", worker))
+    Process::worker(&words)?.ready()
 }
 
-/// An echo of as many bytes as a request has.
-pub(super) struct EchoLoad {
-    worker: Worker,
+/// An echo of as many bytes as a request has, its client on one processor and its server on another.
+fn echo_load() -> Outcome<Process> {
+    let load = Process::worker(&["order-load", "echo", &child::request_bytes().to_string()])?.ready()?;
+    let [client, server] = Placement::TwoCores.processors()?;
+    servers::bind(load.address.parse()?, &server)?;
+    servers::bind(load.id(), &client)?;
+    Ok(load)
 }
 
-impl EchoLoad {
-    /// With its client on one processor and its server on another, where there are two.
-    fn start() -> Outcome<Self> {
-        // The runtime that our own processes have.
-        let mut worker = Worker::start(&["order-load", "echo", "tokio", &child::request_bytes().to_string()])?;
-        worker.ready()?;
-        let [client, server] = two_processors()?;
-        servers::bind_process(worker.process().address.parse()?, &[server])?;
-        worker.process().bind(&[client])?;
-        Ok(Self { worker })
-    }
-
-    fn turn(&mut self, ask: Ask) -> Outcome<Slice> {
-        self.worker.begin(&ask)?;
-        self.worker.end()
-    }
-}
-
-/// The first two processors, or the only one twice.
-pub(super) fn two_processors() -> Outcome<[usize; 2]> {
-    let all = servers::processors_at_start()?;
-    match &all[..] {
-        [first, second, ..] => Ok([*first, *second]),
-        [only] => Ok([*only; 2]),
-        [] => Err("this program may run on no processor".into()),
-    }
+/// A system that is compared.
+struct System {
+    name: &'static str,
+    /// By how much is outstanding.
+    turns: Vec<Vec<Slice>>,
 }
 
 /// One position and the baselines.
 struct Single {
+    /// Ours is the first.
     systems: Vec<System>,
     /// With one request outstanding, ours and the echo with both ends on processors of their own.
-    pinned: Turns,
-    echo: Turns,
+    pinned: Vec<Slice>,
+    echo: Vec<Slice>,
     ratio: Spread,
+    /// They go on running, idle, while the trees are measured.
+    _running: (Tree, Vec<Process>),
 }
 
 pub(crate) fn run(args: &OrderingArgs) -> Outcome<()> {
     let mut core = Vec::new();
     for batch in core::BATCHES {
         let time = Duration::from_millis(args.millis());
-        let runs: Outcome<Vec<f64>> = (0..=args.runs()).map(|_| core::numbers_per_s(batch, time)).collect();
-        core.push((batch, Spread::of(runs?.into_iter().skip(1))));
+        core.push((batch, Spread::of(counted(args.runs(), || core::numbers_per_s(batch, time))?)));
     }
     let single = single(args)?;
     let trees = if args.no_trees { None } else { Some(trees::run(args)?) };
@@ -227,54 +191,37 @@ pub(crate) fn run(args: &OrderingArgs) -> Outcome<()> {
 }
 
 fn single(args: &OrderingArgs) -> Outcome<Single> {
-    let mut systems = vec![ours(args)?, omnipaxos()?];
-    if let Some(proposer) = &args.libpaxos {
-        systems.push(libpaxos(args, proposer)?);
-    }
-    for counted in 0..=args.runs() {
-        for (at, outstanding) in OUTSTANDING.into_iter().enumerate() {
-            for system in &mut systems {
-                let slice = system.turn(args.ask(outstanding, 0))?;
-                // The first run warms everything up.
-                if counted > 0 {
-                    system.turns[at].add(slice);
-                }
-            }
-        }
-    }
-    let [client, server] = two_processors()?;
-    let mut echo_load = EchoLoad::start()?;
-    let ours = &mut systems[0];
-    ours.worker.process().bind(&[client])?;
-    if let Some(cluster) = &ours.cluster {
-        cluster.process("root")?.bind(&[server])?;
-    }
-    let (mut pinned, mut echo, mut ratios) = (Turns::default(), Turns::default(), Vec::new());
-    for counted in 0..=args.runs() {
-        let (own, other) = (ours.turn(args.ask(1, 0))?, echo_load.turn(args.ask(1, 0))?);
-        if counted > 0 {
-            pinned.add(own);
-            echo.add(other);
-            ratios.push(own.p50 / other.p50);
-        }
-    }
-    Ok(Single { systems, pinned, echo, ratio: Spread::of(ratios) })
+    let mut ours = Tree::start(args, &[Place::position("root", None), Place::stand_in("load", "root")])?;
+    let (mut others, mut omni) = omnipaxos()?;
+    let mut libpaxos = args.libpaxos.as_ref().map(|proposer| libpaxos(args, proposer)).transpose()?;
+    let mut loads = vec![("flexlog", &mut ours.loads[0]), ("omnipaxos", &mut omni)];
+    loads.extend(libpaxos.as_mut().map(|load| ("libpaxos", load)));
+    let turns = in_turns(args.runs(), &mut { OUTSTANDING }, |outstanding| {
+        loads.iter_mut().map(|(_, load)| args.turn(load, *outstanding, 0)).collect::<Outcome<Vec<_>>>()
+    })?;
+    let turns_of = |at: usize| turns.iter().map(|runs| runs.iter().map(|run| run[at]).collect()).collect();
+    let systems = loads.iter().enumerate().map(|(at, (name, _))| System { name, turns: turns_of(at) }).collect();
+    let mut echo = echo_load()?;
+    ours.pin(&[])?;
+    let pairs = counted(args.runs(), || Ok((args.turn(&mut ours.loads[0], 1, 0)?, args.turn(&mut echo, 1, 0)?)))?;
+    let ratio = Spread::over(&pairs, |(own, echo)| own.p50 / echo.p50);
+    let (pinned, echo) = pairs.into_iter().unzip();
+    others.extend([omni].into_iter().chain(libpaxos));
+    Ok(Single { systems, pinned, echo, ratio, _running: (ours, others) })
 }
 
 fn object(args: &OrderingArgs, core: &[(usize, Spread)], single: &Single, trees: Option<&trees::Trees>) -> Value {
     let by_outstanding = |system: &System| {
         let rows = OUTSTANDING.iter().zip(&system.turns);
         let mut object: Map<String, Value> =
-            rows.map(|(outstanding, turns)| (format!("outstanding_{outstanding}"), turns.object())).collect();
-        let most = system.turns.iter().map(|turns| turns.per_s().median).fold(0.0, f64::max);
+            rows.map(|(outstanding, turns)| (format!("outstanding_{outstanding}"), figures(turns))).collect();
+        let most = system.turns.iter().map(|turns| per_s(turns).median).fold(0.0, f64::max);
         object.insert("numbers_per_s".to_owned(), most.into());
         Value::Object(object)
     };
-    let mut baselines = Map::new();
-    for system in &single.systems[1..] {
-        baselines.insert(system.name.to_owned(), by_outstanding(system));
-    }
-    let most_outstanding = |system: &System| system.turns.last().map_or(f64::NAN, |turns| turns.per_s().median);
+    let baselines: Map<String, Value> =
+        single.systems[1..].iter().map(|system| (system.name.to_owned(), by_outstanding(system))).collect();
+    let most_outstanding = |system: &System| system.turns.last().map_or(f64::NAN, |turns| per_s(turns).median);
     let times: Map<String, Value> = single.systems[1..]
         .iter()
         .map(|other| (other.name.to_owned(), (most_outstanding(&single.systems[0]) / most_outstanding(other)).into()))
@@ -285,8 +232,8 @@ fn object(args: &OrderingArgs, core: &[(usize, Spread)], single: &Single, trees:
         "numbers_per_s": most_outstanding(&single.systems[0]),
         "latency_ratio": single.ratio.median,
         "latency_ratio_spread": single.ratio,
-        "latency_two_cores": single.pinned.object(),
-        "tcp_echo_two_cores": single.echo.object(),
+        "latency_two_cores": figures(&single.pinned),
+        "tcp_echo_two_cores": figures(&single.echo),
         "request_bytes": child::request_bytes(),
         "flexlog": by_outstanding(&single.systems[0]),
         "baselines": baselines,
@@ -299,37 +246,29 @@ fn object(args: &OrderingArgs, core: &[(usize, Spread)], single: &Single, trees:
     })
 }
 
-/// A figure and its spread, in units of `unit`.
-fn spread(spread: Spread, unit: f64, digits: usize) -> String {
-    let Spread { min, median, max } = spread;
-    format!("{:.digits$} ({:.digits$}–{:.digits$})", median / unit, min / unit, max / unit)
-}
-
 #[expect(clippy::print_stdout, reason = "this is what the program is for")]
 fn tables(args: &OrderingArgs, core: &[(usize, Spread)], single: &Single, trees: Option<&trees::Trees>) {
-    let rows: Vec<_> = core.iter().map(|(batch, per_s)| vec![batch.to_string(), spread(*per_s, 1e6, 1)]).collect();
-    measure::table(&["the core alone: requests in a batch", "million numbers/s"], &rows);
-    let mut rows = Vec::new();
-    for (at, outstanding) in OUTSTANDING.into_iter().enumerate() {
-        let ours = single.systems[0].turns[at].per_s().median;
-        for system in &single.systems {
-            let turns = &system.turns[at];
-            rows.push(vec![
-                outstanding.to_string(),
-                system.name.to_owned(),
-                spread(turns.per_s(), 1e3, 1),
-                spread(turns.p50(), 1.0, 0),
-                spread(turns.p99(), 1.0, 0),
-                format!("{:.1}", ours / turns.per_s().median),
-            ]);
-        }
-    }
-    measure::table(&["outstanding", "unpinned", "thousand numbers/s", "p50 µs", "p99 µs", "flexlog is times"], &rows);
-    let (own, echo) = (&single.pinned, &single.echo);
-    measure::table(
-        &["one outstanding, two cores: p50 µs", "TCP echo of as many bytes, p50 µs", "ratio"],
-        &[vec![spread(own.p50(), 1.0, 1), spread(echo.p50(), 1.0, 1), spread(single.ratio, 1.0, 2)]],
-    );
+    columns(core.iter().map(|(batch, per_s)| {
+        let millions = Spread::of([per_s.min, per_s.median, per_s.max].map(|per_s| per_s / 1e6));
+        [("the core alone: requests in a batch", batch.to_string()), ("million numbers/s", millions.text(1))]
+    }));
+    let row = |at: usize, system: &System| {
+        let (ours, turns) = (&single.systems[0].turns[at], &system.turns[at]);
+        [
+            ("outstanding", OUTSTANDING[at].to_string()),
+            ("unpinned", system.name.to_owned()),
+            ("thousand numbers/s", Spread::over(turns, |slice| slice.per_s / 1e3).text(1)),
+            ("p50 µs", p50(turns).text(0)),
+            ("p99 µs", Spread::over(turns, |slice| slice.p99).text(0)),
+            ("flexlog is times", format!("{:.1}", per_s(ours).median / per_s(turns).median)),
+        ]
+    };
+    columns((0..OUTSTANDING.len()).flat_map(|at| single.systems.iter().map(move |system| row(at, system))));
+    columns([[
+        ("one outstanding, two cores: p50 µs", p50(&single.pinned).text(1)),
+        ("TCP echo of as many bytes, p50 µs", p50(&single.echo).text(1)),
+        ("ratio", single.ratio.text(2)),
+    ]]);
     if let Some(trees) = trees {
         trees.tables();
     }

@@ -23,7 +23,7 @@ fn step(most: f64) -> f64 {
 }
 
 /// A picture of some lines, each with a name; both axes begin at 0.
-pub(crate) fn lines(title: &str, axes: [&str; 2], lines: &[(&str, Vec<(f64, Spread)>)]) -> String {
+fn lines(title: &str, axes: [&str; 2], lines: &[(&str, Vec<(f64, Spread)>)]) -> String {
     let points = || lines.iter().flat_map(|(_, points)| points);
     let most_x = points().map(|(x, _)| *x).fold(0.0, f64::max);
     let most_y = points().map(|(_, y)| y.max).fold(0.0, f64::max);
@@ -79,9 +79,16 @@ pub(crate) fn lines(title: &str, axes: [&str; 2], lines: &[(&str, Vec<(f64, Spre
     svg
 }
 
-/// Puts a picture into this file.
-pub(crate) fn write(path: &Path, picture: &str) -> Outcome<()> {
-    std::fs::write(path, picture).map_err(|error| format!("cannot write {}: {error}", path.display()).into())
+/// Puts such a picture into a file, if one is named.
+pub(crate) fn write(
+    path: Option<&Path>,
+    title: &str,
+    axes: [&str; 2],
+    named: &[(&str, Vec<(f64, Spread)>)],
+) -> Outcome<()> {
+    let Some(path) = path else { return Ok(()) };
+    std::fs::write(path, lines(title, axes, named))
+        .map_err(|error| format!("cannot write {}: {error}", path.display()).into())
 }
 
 /// A figure on an axis, without the rest of binary fractions.

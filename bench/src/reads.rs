@@ -6,7 +6,6 @@
 use std::hint::black_box;
 use std::path::PathBuf;
 
-use bytes::Bytes;
 use clap::Args;
 use flexlog_protocol::checksum::crc32c;
 use flexlog_protocol::media::{Device, LogStore};
@@ -16,8 +15,10 @@ use flexlog_storage_pm::device::{Mapping, MmapDevice, SplitMix};
 use serde_json::json;
 
 use crate::Outcome;
-use crate::measure::{Latencies, Output, Spread, table};
-use crate::stores::{AROUND_A_RECORD, Log, SEGMENT, memory_folder, number, open, open_tiered, payload, pool};
+use crate::measure::{Latencies, Output, Spread, columns, counted, folder_in};
+use crate::stores::{
+    AROUND_A_RECORD, Log, SEGMENT, memory_folder, number, open, open_tiered, payload, pool, prefaulted,
+};
 
 /// Reads of one source in one turn.
 const SLICE: usize = 20_000;
@@ -70,34 +71,24 @@ struct Row {
 
 pub(crate) fn run(args: &ReadsArgs) -> Outcome<()> {
     let dir = memory_folder(args.dir.as_deref())?;
-    let folder = tempfile::Builder::new().prefix("flexlog-bench-").tempdir_in(&dir)?;
+    let folder = folder_in(&dir)?;
     let (size, records) = (args.size, args.records);
 
     let segments = records * (size as u64 + AROUND_A_RECORD) / SEGMENT + 8;
-    let options = Options {
-        segment_bytes: SEGMENT,
-        limit_bytes: 8192 + segments * SEGMENT,
-        prefault: true,
-        cache_bytes: 0,
-        ..Options::default()
-    };
+    let options = Options { cache_bytes: 0, ..prefaulted(segments) };
     let mut log = Log::new(open(&folder.path().join("store"), options)?);
     let mut raw =
         MmapDevice::open(&folder.path().join("raw"), Mapping { limit: records * size as u64, prefault: true })?;
     raw.grow(records * size as u64)?;
     for first in (0..records).step_by(GROUP as usize) {
         let end = records.min(first + GROUP);
-        for record in first..end {
-            let payload = payload(pool(), record, size);
-            log.stage(COLOR, record, Bytes::from_static(payload))?;
-            raw.write(record * size as u64, &[payload])?;
-        }
-        log.assign(COLOR, first, (end - first) as u32)?;
+        log.put(COLOR, first, end - first, size)?;
+        (first..end).try_for_each(|record| raw.write(record * size as u64, &[payload(pool(), record, size)]))?;
         log.fence()?;
         log.checkpoint_if_wanted()?;
     }
 
-    let disk = tempfile::Builder::new().prefix("flexlog-bench-").tempdir_in(&args.disk)?;
+    let disk = folder_in(&args.disk)?;
     let small = Options { limit_bytes: 8192 + 12 * SEGMENT, high_mark: 10, ..options };
     let tiered = |name: &str, options: Options| -> Outcome<Log> {
         let ssd = disk.path().join(name);
@@ -130,23 +121,18 @@ pub(crate) fn run(args: &ReadsArgs) -> Outcome<()> {
     ];
     let rows = measure(&mut sources, records, args.runs)?;
     let object = json!({ "size": size, "records": records, "runs": args.runs, "rows": rows });
-    let cells = |row: &Row| {
-        let spread = |spread: &Spread| format!("{:.0} ({:.0}–{:.0})", spread.median, spread.min, spread.max);
-        vec![row.source.to_owned(), spread(&row.p50_ns), spread(&row.p99_ns)]
-    };
     args.output.tell(&object, || {
         let head = format!("reading {size} B");
-        table(&[&head, "p50 ns", "p99 ns"], &rows.iter().map(cells).collect::<Vec<_>>());
+        columns(rows.iter().map(|row| {
+            [(head.as_str(), row.source.to_owned()), ("p50 ns", row.p50_ns.text(0)), ("p99 ns", row.p99_ns.text(0))]
+        }));
     })
 }
 
 /// Puts so many records into a store, as a replica does it, its background work included.
 fn fill(log: &mut Log, records: u64, size: usize) -> Outcome<()> {
     for first in (0..records).step_by(GROUP as usize) {
-        for record in first..first + GROUP {
-            log.stage(COLOR, record, Bytes::from_static(payload(pool(), record, size)))?;
-        }
-        log.assign(COLOR, first, GROUP as u32)?;
+        log.put(COLOR, first, GROUP, size)?;
         log.fence()?;
         log.checkpoint_if_wanted()?;
         log.work()?;
@@ -166,8 +152,7 @@ fn read(log: &Log, record: u64, size: usize, found: &mut Vec<(SeqNum, Record)>) 
 
 fn measure(sources: &mut [Source<'_>], records: u64, runs: usize) -> Outcome<Vec<Row>> {
     let mut draw = SplitMix(1);
-    let mut figures = vec![Vec::new(); sources.len()];
-    for run in 0..=runs {
+    let runs = counted(runs, || {
         let mut latencies: Vec<Latencies> = sources.iter().map(|_| Latencies::new()).collect();
         for _ in 0..SLICES {
             for (source, latencies) in sources.iter_mut().zip(&mut latencies) {
@@ -177,17 +162,9 @@ fn measure(sources: &mut [Source<'_>], records: u64, runs: usize) -> Outcome<Vec
                 }
             }
         }
-        // The first run warms everything up.
-        if run > 0 {
-            for (figures, latencies) in figures.iter_mut().zip(&latencies) {
-                figures.push((latencies.quantile(0.5) * 1e3, latencies.quantile(0.99) * 1e3));
-            }
-        }
-    }
-    let row = |(source, figures): (&Source<'_>, &Vec<(f64, f64)>)| Row {
-        source: source.name,
-        p50_ns: Spread::of(figures.iter().map(|(p50, _)| *p50)),
-        p99_ns: Spread::of(figures.iter().map(|(_, p99)| *p99)),
-    };
-    Ok(sources.iter().zip(&figures).map(row).collect())
+        Ok(latencies)
+    })?;
+    let nanos = |at: usize, q: f64| Spread::over(&runs, |latencies| latencies[at].quantile(q) * 1e3);
+    let row = |at: usize| Row { source: sources[at].name, p50_ns: nanos(at, 0.5), p99_ns: nanos(at, 0.99) };
+    Ok((0..sources.len()).map(row).collect())
 }

@@ -8,7 +8,6 @@ use std::hint::black_box;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
-use bytes::Bytes;
 use clap::Args;
 use flexlog_protocol::checksum::crc32c;
 use flexlog_protocol::media::{Device, LogStore};
@@ -18,7 +17,7 @@ use flexlog_storage_pm::{Options, Store};
 use serde_json::json;
 use uuid::Uuid;
 
-use crate::measure::{Output, Spread, table};
+use crate::measure::{Output, Spread, columns, folder_in};
 use crate::stores::{Log, SEGMENT, closed, memory_folder, number, open, payload, pool};
 use crate::{Outcome, plot};
 
@@ -92,45 +91,27 @@ pub(crate) fn run(args: &RecoveryArgs) -> Outcome<()> {
     if !args.no_small {
         rows.push(measure(&dir, 1, 64, args.group, args.runs)?);
     }
-    if let Some(path) = &args.plot {
-        let points = |of: fn(&Row) -> Spread| {
-            rows.iter().filter(|row| row.record_bytes == 1024).map(|row| (row.gib(), of(row))).collect::<Vec<_>>()
-        };
-        let picture = plot::lines(
-            "Opening a store of 1 KiB records",
-            ["GiB", "seconds"],
-            &[("opening the store", points(|row| row.seconds)), ("reading its area", points(|row| row.limit_seconds))],
-        );
-        plot::write(path, &picture)?;
-    }
-    let cells = |row: &Row| {
-        vec![
-            row.record_bytes.to_string(),
-            format!("{:.2}", row.gib()),
-            format!("{:.2} M", row.records as f64 / 1e6),
-            format!("{:.3} ({:.3}–{:.3})", row.seconds.median, row.seconds.min, row.seconds.max),
-            format!("{:.3}", row.mapping_seconds.median),
-            format!("{:.2}", row.gib_per_s),
-            format!("{:.2} M", row.records_per_s / 1e6),
-            format!("{:.3}", row.limit_seconds.median),
-            format!("{:.2}", row.limit_gib_per_s),
-            format!("{:.2} ({:.2}–{:.2})", row.ratio.median, row.ratio.min, row.ratio.max),
-        ]
+    let points = |of: fn(&Row) -> Spread| {
+        rows.iter().filter(|row| row.record_bytes == 1024).map(|row| (row.gib(), of(row))).collect::<Vec<_>>()
     };
+    let lines =
+        [("opening the store", points(|row| row.seconds)), ("reading its area", points(|row| row.limit_seconds))];
+    plot::write(args.plot.as_deref(), "Opening a store of 1 KiB records", ["GiB", "seconds"], &lines)?;
     args.output.tell(&json!({ "group": args.group, "rows": rows }), || {
-        let head = [
-            "record B",
-            "GiB",
-            "records",
-            "opening s",
-            "mapping s",
-            "GiB/s",
-            "records/s",
-            "area read s",
-            "GiB/s",
-            "opening / read",
-        ];
-        table(&head, &rows.iter().map(cells).collect::<Vec<_>>());
+        columns(rows.iter().map(|row| {
+            [
+                ("record B", row.record_bytes.to_string()),
+                ("GiB", format!("{:.2}", row.gib())),
+                ("records", format!("{:.2} M", row.records as f64 / 1e6)),
+                ("opening s", row.seconds.text(3)),
+                ("mapping s", format!("{:.3}", row.mapping_seconds.median)),
+                ("GiB/s", format!("{:.2}", row.gib_per_s)),
+                ("records/s", format!("{:.2} M", row.records_per_s / 1e6)),
+                ("area read s", format!("{:.3}", row.limit_seconds.median)),
+                ("GiB/s", format!("{:.2}", row.limit_gib_per_s)),
+                ("opening / read", row.ratio.text(2)),
+            ]
+        }));
     })
 }
 
@@ -146,10 +127,7 @@ fn fill(folder: &Path, gib: u64, size: usize, group: u32) -> Outcome<u64> {
     let mut records = 0;
     while log.store.usage().used_bytes < gib << 30 {
         for _ in 0..FENCED.div_ceil(group) {
-            for record in records..records + group {
-                log.stage(COLOR, record, Bytes::from_static(payload(pool(), record, size)))?;
-            }
-            log.assign(COLOR, records, group as u32)?;
+            log.put(COLOR, records, group, size)?;
             records += group;
         }
         log.fence()?;
@@ -159,7 +137,7 @@ fn fill(folder: &Path, gib: u64, size: usize, group: u32) -> Outcome<u64> {
 }
 
 fn measure(dir: &Path, gib: u64, size: usize, group: u32, runs: usize) -> Outcome<Row> {
-    let folder = tempfile::Builder::new().prefix("flexlog-bench-").tempdir_in(dir)?;
+    let folder = folder_in(dir)?;
     let records = fill(folder.path(), gib, size, group)?;
     let area = folder.path().join("area");
     let (mut seconds, mut mapping, mut limit) = (Vec::new(), Vec::new(), Vec::new());

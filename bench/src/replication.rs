@@ -3,21 +3,20 @@
 //! processor, the replicas on another, and so are the servers of the baseline: two rounds of as many concurrent echoes
 //! as there are replicas, because a record goes to all replicas and comes back twice.
 
-use std::collections::VecDeque;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use flexlog_client::{Log, Record};
+use flexlog_client::Log;
 use serde_json::json;
 use tokio::runtime::Runtime;
 
-use crate::Outcome;
-use crate::cluster::{Cluster, Launch, Place, Transport};
-use crate::cluster_append::{Placement, connect};
-use crate::echo::{Echo, Fan, Kind};
-use crate::measure::{self, Latencies, Output, Spread};
-use crate::plot;
+use crate::cluster::{Cluster, Transport};
+use crate::cluster_append::place;
+use crate::echo::Echo;
+use crate::measure::{Latencies, Output, Spread, columns, counted, during, runtime};
+use crate::servers::{Placement, cpu_s};
+use crate::{Outcome, appends, plot};
 
 /// Arguments of `bench replication`.
 #[derive(Args)]
@@ -58,190 +57,122 @@ const OUTSTANDING: usize = 256;
 /// Echoes of one turn.
 const ECHOES: usize = 500;
 
-/// What was measured with so many replicas.
-struct Row {
-    replicas: usize,
+/// A cluster, its client, and as many echo servers as it has replicas.
+struct Shard {
     log: Log,
     cluster: Cluster,
-    fan: Fan,
+    fan: Echo,
+}
+
+/// One turn of a cluster; times are in microseconds.
+#[derive(Clone, Copy)]
+struct Turn {
+    p50: f64,
+    p99: f64,
     /// As many echoes at once as there are replicas, one round.
-    echoes: Vec<f64>,
-    ratio: Vec<f64>,
-    p50: Vec<f64>,
-    p99: Vec<f64>,
-    per_s: Vec<f64>,
-    /// Processor time of all servers for a record, in microseconds.
-    cpu: Vec<f64>,
+    echoes: f64,
+    per_s: f64,
+    /// Processor time of all servers for a record.
+    cpu: f64,
+}
+
+impl Turn {
+    fn ratio(&self) -> f64 {
+        self.p50 / (2.0 * self.echoes)
+    }
 }
 
 pub(crate) fn run(args: &ReplicationArgs) -> Outcome<()> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let (runs, slice) = if args.quick { (args.runs.min(2), 100) } else { (args.runs, args.slice_ms) };
-    let slice = Duration::from_millis(slice);
+    let runtime = runtime()?;
+    let (count, slice) = if args.quick { (args.runs.min(2), 100) } else { (args.runs, args.slice_ms) };
     let replicas = if args.quick { vec![1, 3] } else { args.replicas.clone() };
-    let mut rows = Vec::new();
-    let mut echo = Echo::start(Kind::Blocking, args.size)?;
-    for replicas in replicas {
-        let cluster = Launch::start(&args.tmpfs, &[Place::shard(replicas)], args.transport, false)?.ready()?;
-        let log = runtime.block_on(connect(&cluster))?;
-        let fan = Fan::start(replicas, args.size)?;
-        Placement::TwoCores.apply(&cluster, &echo, &fan)?;
-        let none = Vec::new;
-        let (echoes, ratio, p50, p99, per_s, cpu) = (none(), none(), none(), none(), none(), none());
-        rows.push(Row { replicas, log, cluster, fan, echoes, ratio, p50, p99, per_s, cpu });
+    let mut echo = Echo::blocking(1, args.size)?;
+    let mut shards = Vec::new();
+    for &replicas in &replicas {
+        let cluster = Cluster::shard(&args.tmpfs, replicas, args.transport, false)?;
+        let log = runtime.block_on(cluster.connect())?;
+        let fan = Echo::blocking(replicas, args.size)?;
+        place(Placement::TwoCores, &cluster, &echo, &fan)?;
+        shards.push(Shard { log, cluster, fan });
     }
-    let mut echoes = Vec::new();
-    for counted in 0..=runs {
-        let mut latencies = Latencies::new();
-        echo.measure(ECHOES, &mut latencies)?;
-        for row in &mut rows {
-            row.turn(args.size, slice, &runtime, counted > 0)?;
-            echo.measure(ECHOES, &mut latencies)?;
+    let runs = counted(count, || {
+        let (mut turns, mut echoes) = (Vec::new(), Latencies::new());
+        echo.measure(ECHOES, &mut echoes)?;
+        for shard in &mut shards {
+            turns.push(shard.turn(args.size, Duration::from_millis(slice), &runtime)?);
+            echo.measure(ECHOES, &mut echoes)?;
         }
-        // The first run warms everything up.
-        if counted > 0 {
-            echoes.push(latencies.quantile(0.5));
-        }
-    }
-    let echo = Spread::of(echoes);
-    if let Some(path) = &args.plot_latency {
-        let limit = rows.iter().map(|row| (row.replicas as f64, times(spread_of(&row.echoes), 2.0))).collect();
-        let ours = rows.iter().map(|row| (row.replicas as f64, spread_of(&row.p50))).collect();
-        let title = format!("An append of {} B, one outstanding", args.size);
-        let lines = [("append, p50", ours), ("two rounds of as many TCP echoes", limit)];
-        plot::write(path, &plot::lines(&title, ["replicas", "µs"], &lines))?;
-    }
-    if let Some(path) = &args.plot_throughput {
-        let ours = rows.iter().map(|row| (row.replicas as f64, times(spread_of(&row.per_s), 1e-3))).collect();
-        let title = format!("Appends of {} B, {OUTSTANDING} outstanding", args.size);
-        let lines = [("records", ours)];
-        plot::write(path, &plot::lines(&title, ["replicas", "thousand/s"], &lines))?;
-    }
-    let list: Vec<_> = rows.iter().map(Row::object).collect();
+        Ok((turns, echoes.quantile(0.5)))
+    })?;
+    let echo = Spread::over(&runs, |(_, echo)| *echo).median;
+    let turns_of = |at: usize| runs.iter().map(|(turns, _)| turns[at]).collect();
+    let rows: Vec<(usize, Vec<Turn>)> = replicas.iter().enumerate().map(|(at, count)| (*count, turns_of(at))).collect();
+    let points = |figure: fn(&Turn) -> f64| {
+        rows.iter().map(|(replicas, turns)| (*replicas as f64, Spread::over(turns, figure))).collect::<Vec<_>>()
+    };
+    let title = format!("An append of {} B, one outstanding", args.size);
+    let limit = ("two rounds of as many TCP echoes", points(|turn| 2.0 * turn.echoes));
+    let lines = [("append, p50", points(|turn| turn.p50)), limit];
+    plot::write(args.plot_latency.as_deref(), &title, ["replicas", "µs"], &lines)?;
+    let title = format!("Appends of {} B, {OUTSTANDING} outstanding", args.size);
+    let lines = [("records", points(|turn| turn.per_s / 1e3))];
+    plot::write(args.plot_throughput.as_deref(), &title, ["replicas", "thousand/s"], &lines)?;
     let object = json!({
         "size": args.size,
-        "runs": runs,
+        "runs": count,
         "transport": args.transport.name(),
         "outstanding": OUTSTANDING,
-        "tcp_echo_p50_us": echo.median,
-        "replicas": list,
+        "tcp_echo_p50_us": echo,
+        "replicas": rows.iter().map(|(replicas, turns)| object(*replicas, turns)).collect::<Vec<_>>(),
     });
-    args.output.tell(&object, || tables(args, &rows, echo))
+    args.output.tell(&object, || table(args, &rows, echo))
 }
 
-fn times(spread: Spread, by: f64) -> Spread {
-    Spread { min: spread.min * by, median: spread.median * by, max: spread.max * by }
-}
-
-fn spread_of(figures: &[f64]) -> Spread {
-    Spread::of(figures.iter().copied())
-}
-
-impl Row {
-    fn turn(&mut self, size: usize, slice: Duration, runtime: &Runtime, counts: bool) -> Outcome<()> {
+impl Shard {
+    fn turn(&mut self, size: usize, slice: Duration, runtime: &Runtime) -> Outcome<Turn> {
         let payload = vec![b'x'; size];
-        let mut latencies = Latencies::new();
-        let log = &self.log;
-        runtime.block_on(async {
-            let begin = Instant::now();
-            while begin.elapsed() < slice {
-                let start = Instant::now();
-                log.append(&payload[..]).await?;
-                latencies.add(start.elapsed());
-            }
-            Outcome::Ok(())
-        })?;
-        let mut echoes = Latencies::new();
+        let (mut ours, mut echoes) = (Latencies::new(), Latencies::new());
+        runtime.block_on(appends::alone(&self.log, &payload, during(slice), &mut ours))?;
         self.fan.measure(ECHOES, &mut echoes)?;
-        let before = self.cpu_s()?;
-        let (appended, per_s, last) = runtime.block_on(pipeline(log, &payload, slice))?;
-        let cpu_s = self.cpu_s()? - before;
+        let (before, begin) = (cpu_s(self.cluster.processes())?, Instant::now());
+        let (appended, last) = runtime.block_on(appends::pipelined(&self.log, &payload, during(slice), OUTSTANDING))?;
+        let per_s = appended as f64 / begin.elapsed().as_secs_f64();
+        let cpu = (cpu_s(self.cluster.processes())? - before) * 1e6 / appended as f64;
         // So that no area gets full, however long this goes on.
-        runtime.block_on(log.trim(last))?;
-        if counts {
-            self.echoes.push(echoes.quantile(0.5));
-            self.ratio.push(latencies.quantile(0.5) / (2.0 * echoes.quantile(0.5)));
-            self.p50.push(latencies.quantile(0.5));
-            self.p99.push(latencies.quantile(0.99));
-            self.per_s.push(per_s);
-            self.cpu.push(cpu_s * 1e6 / appended as f64);
-        }
-        Ok(())
-    }
-
-    fn cpu_s(&self) -> Outcome<f64> {
-        let times = self.cluster.processes.iter().map(|(_, process)| process.cpu_time());
-        Ok(times.collect::<Outcome<Vec<_>>>()?.iter().map(Duration::as_secs_f64).sum())
-    }
-
-    fn object(&self) -> serde_json::Value {
-        json!({
-            "replicas": self.replicas,
-            "p50_us": spread_of(&self.p50).median,
-            "p50_us_spread": spread_of(&self.p50),
-            "tcp_echoes_at_once_p50_us": spread_of(&self.echoes).median,
-            "ratio_to_two_rounds": spread_of(&self.ratio).median,
-            "ratio_spread": spread_of(&self.ratio),
-            "p99_us": spread_of(&self.p99).median,
-            "records_per_s": spread_of(&self.per_s).median,
-            "records_per_s_spread": spread_of(&self.per_s),
-            "server_cpu_us_a_record": spread_of(&self.cpu).median,
-        })
+        runtime.block_on(self.log.trim(last.ok_or("a turn was too short for one record")?))?;
+        Ok(Turn { p50: ours.quantile(0.5), p99: ours.quantile(0.99), echoes: echoes.quantile(0.5), per_s, cpu })
     }
 }
 
-/// How many records were appended, how many a second, and the number of the last.
-async fn pipeline(log: &Log, payload: &[u8], slice: Duration) -> Outcome<(u64, f64, flexlog_client::SeqNum)> {
-    let begin = Instant::now();
-    let mut pending = VecDeque::new();
-    let (mut appended, mut last) = (0, None);
-    while begin.elapsed() < slice {
-        while pending.len() < OUTSTANDING {
-            pending.push_back(log.submit(Record::new(payload.to_vec())?).await?);
-        }
-        if let Some(oldest) = pending.pop_front() {
-            last = Some(oldest.await?);
-            appended += 1;
-        }
-    }
-    for one in pending {
-        last = Some(one.await?);
-        appended += 1;
-    }
-    let last = last.ok_or("a turn was too short for one record")?;
-    Ok((appended, appended as f64 / begin.elapsed().as_secs_f64(), last))
+fn object(replicas: usize, turns: &[Turn]) -> serde_json::Value {
+    json!({
+        "replicas": replicas,
+        "p50_us": Spread::over(turns, |turn| turn.p50).median,
+        "p50_us_spread": Spread::over(turns, |turn| turn.p50),
+        "tcp_echoes_at_once_p50_us": Spread::over(turns, |turn| turn.echoes).median,
+        "ratio_to_two_rounds": Spread::over(turns, Turn::ratio).median,
+        "ratio_spread": Spread::over(turns, Turn::ratio),
+        "p99_us": Spread::over(turns, |turn| turn.p99).median,
+        "records_per_s": Spread::over(turns, |turn| turn.per_s).median,
+        "records_per_s_spread": Spread::over(turns, |turn| turn.per_s),
+        "server_cpu_us_a_record": Spread::over(turns, |turn| turn.cpu).median,
+    })
 }
 
-fn tables(args: &ReplicationArgs, rows: &[Row], echo: Spread) {
-    let spread = |s: Spread, digits: usize| format!("{:.digits$} ({:.digits$}–{:.digits$})", s.median, s.min, s.max);
-    let table: Vec<_> = rows
-        .iter()
-        .map(|row| {
-            vec![
-                row.replicas.to_string(),
-                spread(spread_of(&row.p50), 1),
-                spread(spread_of(&row.p99), 0),
-                format!("{:.2}", spread_of(&row.p50).median / (2.0 * echo.median)),
-                spread(spread_of(&row.echoes), 1),
-                spread(spread_of(&row.ratio), 2),
-                spread(times(spread_of(&row.per_s), 1e-3), 1),
-                spread(spread_of(&row.cpu), 1),
-            ]
-        })
-        .collect();
+fn table(args: &ReplicationArgs, rows: &[(usize, Vec<Turn>)], echo: f64) {
     let outstanding = format!("{OUTSTANDING} outstanding, thousand records/s");
     let size = format!("replicas, {} B, {}", args.size, args.transport.name());
-    measure::table(
-        &[
-            &size,
-            "one outstanding, p50 µs",
-            "p99 µs",
-            "p50 / 2 TCP echoes",
-            "as many echoes at once, p50 µs",
-            "p50 / 2 of those",
-            &outstanding,
-            "server CPU µs a record",
-        ],
-        &table,
-    );
+    columns(rows.iter().map(|(replicas, turns)| {
+        let p50 = Spread::over(turns, |turn| turn.p50);
+        [
+            (size.as_str(), replicas.to_string()),
+            ("one outstanding, p50 µs", p50.text(1)),
+            ("p99 µs", Spread::over(turns, |turn| turn.p99).text(0)),
+            ("p50 / 2 TCP echoes", format!("{:.2}", p50.median / (2.0 * echo))),
+            ("as many echoes at once, p50 µs", Spread::over(turns, |turn| turn.echoes).text(1)),
+            ("p50 / 2 of those", Spread::over(turns, Turn::ratio).text(2)),
+            (outstanding.as_str(), Spread::over(turns, |turn| turn.per_s / 1e3).text(1)),
+            ("server CPU µs a record", Spread::over(turns, |turn| turn.cpu).text(1)),
+        ]
+    }));
 }

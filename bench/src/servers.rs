@@ -1,46 +1,92 @@
-//! Processes that are measured: this program again, as a server.
+//! Processes that are measured, most of them this program again as a server, and the processors that they run on.
 
-use std::ffi::OsStr;
 use std::io::{BufRead, BufReader, Write};
-use std::path::Path;
-use std::process::{Child, ChildStdin, Command, Stdio};
+use std::process::{Child, Command, Stdio};
 use std::sync::OnceLock;
-use std::sync::mpsc::{Receiver, sync_channel};
+use std::sync::mpsc::{Receiver, channel};
 use std::time::{Duration, Instant};
 
 use rustix::thread::{CpuSet, Pid, sched_getaffinity, sched_setaffinity};
 
 use crate::Outcome;
 
-/// A server process that said `ready ADDRESS`.
-pub(crate) struct Process {
-    child: Child,
-    pub(crate) address: String,
+/// How long a process may take to serve, and a worker to answer.
+const PATIENCE: Duration = Duration::from_secs(60);
+/// How long it may take to end.
+const ENDING: Duration = Duration::from_secs(15);
+
+/// Where client and servers run, ours and baselines alike.
+#[derive(Clone, Copy)]
+pub(crate) enum Placement {
+    /// The client on one processor, the servers on another: as between two machines, each wakes the other's.
+    TwoCores,
+    /// All on the same processor: no core is woken from idle.
+    OneCore,
+    /// Wherever the scheduler likes, which changes from run to run.
+    Anywhere,
 }
 
-/// The processors that this program was started on, whatever it was bound to since.
-pub(crate) fn processors_at_start() -> Outcome<Vec<usize>> {
-    static FIRST: OnceLock<Vec<usize>> = OnceLock::new();
-    let allowed = sched_getaffinity(None)?;
-    Ok(FIRST.get_or_init(|| (0..CpuSet::MAX_CPU).filter(|cpu| allowed.is_set(*cpu)).collect()).clone())
-}
+impl Placement {
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::TwoCores => "two cores",
+            Self::OneCore => "one core",
+            Self::Anywhere => "unpinned",
+        }
+    }
 
-/// Binds the calling thread, and those that it starts, to some processors.
-pub(crate) fn bind(cpus: &[usize]) -> Outcome<()> {
-    let mut set = CpuSet::new();
-    cpus.iter().for_each(|cpu| set.set(*cpu));
-    Ok(sched_setaffinity(None, &set)?)
+    /// The processors of the client and of the servers, out of those that this program was started on.
+    pub(crate) fn processors(self) -> Outcome<[CpuSet; 2]> {
+        static AT_START: OnceLock<CpuSet> = OnceLock::new();
+        let now = sched_getaffinity(None)?;
+        let all = *AT_START.get_or_init(|| now);
+        let mut each = (0..CpuSet::MAX_CPU).filter(|cpu| all.is_set(*cpu)).map(|cpu| {
+            let mut one = CpuSet::new();
+            one.set(cpu);
+            one
+        });
+        Ok(match (self, each.next(), each.next()) {
+            (Self::TwoCores, Some(first), Some(second)) => [first, second],
+            (Self::OneCore, Some(first), _) => [first; 2],
+            _ => [all; 2],
+        })
+    }
+
+    /// Puts these servers in their place, and the calling thread, with all that it starts later, in the client's.
+    pub(crate) fn apply<'a>(self, servers: impl IntoIterator<Item = &'a Process>) -> Outcome<()> {
+        let [client, server] = self.processors()?;
+        sched_setaffinity(None, &client)?;
+        servers.into_iter().try_for_each(|process| bind(process.id(), &server))
+    }
 }
 
 /// Binds the threads of a process to some processors.
-pub(crate) fn bind_process(process: u32, cpus: &[usize]) -> Outcome<()> {
-    let mut set = CpuSet::new();
-    cpus.iter().for_each(|cpu| set.set(*cpu));
+pub(crate) fn bind(process: u32, processors: &CpuSet) -> Outcome<()> {
     for task in std::fs::read_dir(format!("/proc/{process}/task"))? {
         let id: i32 = task?.file_name().to_string_lossy().parse()?;
-        sched_setaffinity(Pid::from_raw(id), &set)?;
+        sched_setaffinity(Pid::from_raw(id), processors)?;
     }
     Ok(())
+}
+
+/// Bytes of memory that belong to a process alone.
+pub(crate) fn anonymous_bytes(process: u32) -> Outcome<u64> {
+    let status = std::fs::read_to_string(format!("/proc/{process}/status"))?;
+    let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:")).ok_or("no RssAnon in /proc")?;
+    let kib: u64 = line.trim().trim_end_matches("kB").trim().parse()?;
+    Ok(kib << 10)
+}
+
+/// Seconds of processor time that these have used.
+pub(crate) fn cpu_s<'a>(processes: impl IntoIterator<Item = &'a Process>) -> Outcome<f64> {
+    let mut ticks = 0;
+    for process in processes {
+        let stat = std::fs::read_to_string(format!("/proc/{}/stat", process.id()))?;
+        // Behind the name, which may hold anything, fields 14 and 15 of the whole are user and system ticks.
+        let fields = stat.rsplit_once(')').ok_or("no process in /proc")?.1;
+        ticks += fields.split_whitespace().skip(11).take(2).map(|field| field.parse().unwrap_or(0)).sum::<u64>();
+    }
+    Ok(ticks as f64 / rustix::param::clock_ticks_per_second() as f64)
 }
 
 /// Says that a server serves.
@@ -50,123 +96,79 @@ pub(crate) fn ready(address: &str) {
     let _ = writeln!(out, "ready {address}").and_then(|()| out.flush());
 }
 
-/// How long a process may take to serve, and a worker to answer.
-const PATIENCE: Duration = Duration::from_secs(60);
-
-/// How long it may take to end.
-const ENDING: Duration = Duration::from_secs(15);
-
-/// A process that has not said yet that it serves.
-pub(crate) struct Starting {
-    process: Process,
-    what: String,
-    lines: Receiver<String>,
+/// This program again, with these arguments.
+pub(crate) fn again(args: &[&str]) -> Outcome<Command> {
+    let mut command = Command::new(std::env::current_exe()?);
+    command.args(args);
+    Ok(command)
 }
 
-impl Starting {
-    /// Starts this program with `args`. It runs where the calling thread may run.
-    pub(crate) fn new(args: &[&str]) -> Outcome<Self> {
-        Self::with_env(args, &[])
-    }
+/// A process, killed with this. It starts where the calling thread may run.
+pub(crate) struct Process {
+    child: Child,
+    /// Its arguments, for errors.
+    what: String,
+    lines: Receiver<String>,
+    /// Known once it has said `ready ADDRESS`.
+    pub(crate) address: String,
+}
 
-    /// The same with more in its environment.
-    pub(crate) fn with_env(args: &[&str], variables: &[(&str, &OsStr)]) -> Outcome<Self> {
-        Self::of(args, Command::new(std::env::current_exe()?).args(args).envs(variables.iter().copied()))
-    }
-
-    fn of(args: &[&str], command: &mut Command) -> Outcome<Self> {
+impl Process {
+    /// Starts a process, without waiting for it.
+    pub(crate) fn spawn(command: &mut Command) -> std::io::Result<Self> {
         let mut child = command.stdout(Stdio::piped()).spawn()?;
-        let (say, lines) = sync_channel(64);
+        let (say, lines) = channel();
         if let Some(stdout) = child.stdout.take() {
             std::thread::spawn(move || {
-                for line in BufReader::new(stdout).lines().map_while(Result::ok) {
-                    // Output that is not needed any more is still read, so that the process does not block.
-                    let _ = say.send(line);
-                }
+                BufReader::new(stdout).lines().map_while(Result::ok).try_for_each(|line| say.send(line))
             });
         }
-        Ok(Self { process: Process { child, address: String::new() }, what: args.join(" "), lines })
+        let args: Vec<_> = command.get_args().map(|arg| arg.to_string_lossy()).collect();
+        Ok(Self { child, what: args.join(" "), lines, address: String::new() })
     }
 
-    fn wait(&mut self) -> Outcome<()> {
-        let line = self.lines.recv_timeout(PATIENCE).unwrap_or_default();
-        match line.trim_end().strip_prefix("ready ") {
-            // A process of a cluster says its name before the address.
-            Some(said) => {
-                said.rsplit(' ').next().unwrap_or_default().clone_into(&mut self.process.address);
-                Ok(())
-            }
-            None => {
-                let seconds = PATIENCE.as_secs();
-                let why = match self.process.child.try_wait()? {
-                    Some(status) => format!("it ended: {status}"),
-                    None => format!("it did not say so within {seconds} s; try again with FLEXLOG_LOG=info"),
-                };
-                Err(format!("`bench {}` does not serve: {why}", self.what).into())
-            }
-        }
+    /// Starts this program with `args` as a server, and waits until it serves.
+    pub(crate) fn start(args: &[&str]) -> Outcome<Self> {
+        Self::spawn(&mut again(args)?)?.ready()
     }
 
-    /// The process, without waiting.
-    pub(crate) fn into_process(self) -> Process {
-        self.process
+    /// Starts this program with `args` as a worker, which does what it is told, line by line. It is not ready yet.
+    pub(crate) fn worker(args: &[&str]) -> Outcome<Self> {
+        Ok(Self::spawn(again(args)?.stdin(Stdio::piped()))?)
+    }
+
+    /// Starts `flexlog up`, with three replicas in `folder`.
+    pub(crate) fn up(folder: &std::path::Path) -> Outcome<Self> {
+        Self::start(&["flexlog", "up", "--listen", "127.0.0.1:0", "--dir", crate::measure::utf8(folder)?])
     }
 
     /// Waits until it serves.
-    pub(crate) fn ready(mut self) -> Outcome<Process> {
-        self.wait()?;
-        Ok(self.process)
-    }
-}
-
-/// A process that does what it is told, line by line.
-pub(crate) struct Worker {
-    starting: Starting,
-    stdin: ChildStdin,
-}
-
-impl Worker {
-    /// Starts this program with `args`.
-    pub(crate) fn start(args: &[&str]) -> Outcome<Self> {
-        let mut starting = Starting::of(args, Command::new(std::env::current_exe()?).args(args).stdin(Stdio::piped()))?;
-        let stdin = starting.process.child.stdin.take().ok_or("a worker has no standard input")?;
-        Ok(Self { starting, stdin })
+    pub(crate) fn ready(mut self) -> Outcome<Self> {
+        let line = self.lines.recv_timeout(PATIENCE).unwrap_or_default();
+        let Some(said) = line.trim_end().strip_prefix("ready ") else {
+            let why = match self.child.try_wait()? {
+                Some(status) => format!("it ended: {status}"),
+                None => format!("it did not say so within {} s; try again with FLEXLOG_LOG=info", PATIENCE.as_secs()),
+            };
+            return Err(format!("`bench {}` does not serve: {why}", self.what).into());
+        };
+        // A process of a cluster says its name before the address.
+        said.rsplit(' ').next().unwrap_or_default().clone_into(&mut self.address);
+        Ok(self)
     }
 
-    /// Waits until it can be told something.
-    pub(crate) fn ready(&mut self) -> Outcome<()> {
-        self.starting.wait()
-    }
-
-    /// Has it begin something.
+    /// Has a worker begin something.
     pub(crate) fn begin(&mut self, what: &impl serde::Serialize) -> Outcome<()> {
-        Ok(writeln!(self.stdin, "{}", serde_json::to_string(what)?)?)
+        let stdin = self.child.stdin.as_mut().ok_or("a worker has no standard input")?;
+        Ok(writeln!(stdin, "{}", serde_json::to_string(what)?)?)
     }
 
     /// What came of it.
     pub(crate) fn end<T: serde::de::DeserializeOwned>(&mut self) -> Outcome<T> {
-        match self.starting.lines.recv_timeout(PATIENCE) {
+        match self.lines.recv_timeout(PATIENCE) {
             Ok(line) => Ok(serde_json::from_str(&line)?),
-            Err(_) => Err(format!("`bench {}` gave no answer: its words are above", self.starting.what).into()),
+            Err(_) => Err(format!("`bench {}` gave no answer: its words are above", self.what).into()),
         }
-    }
-
-    /// Its process.
-    pub(crate) fn process(&self) -> &Process {
-        &self.starting.process
-    }
-}
-
-impl Process {
-    /// Starts this program with `args`, and waits until it serves. It runs where the calling thread may run.
-    pub(crate) fn start(args: &[&str]) -> Outcome<Self> {
-        Starting::new(args)?.ready()
-    }
-
-    /// Starts a cluster with three replicas in `folder`.
-    pub(crate) fn cluster(folder: &Path) -> Outcome<Self> {
-        let folder = folder.to_str().ok_or("the folder's name is not UTF-8")?;
-        Self::start(&["flexlog", "up", "--listen", "127.0.0.1:0", "--dir", folder])
     }
 
     /// Its number in the system.
@@ -176,10 +178,7 @@ impl Process {
 
     /// Asks it to end.
     pub(crate) fn ask_to_end(&self) -> Outcome<()> {
-        if let Some(id) = Pid::from_raw(self.child.id().cast_signed()) {
-            rustix::process::kill_process(id, rustix::process::Signal::TERM)?;
-        }
-        Ok(())
+        Ok(rustix::process::kill_process(Pid::from_child(&self.child), rustix::process::Signal::TERM)?)
     }
 
     /// Waits until it has ended, as it was asked to.
@@ -187,35 +186,12 @@ impl Process {
         let begin = Instant::now();
         while self.child.try_wait()?.is_none() {
             if begin.elapsed() > ENDING {
-                return Err(
-                    format!("process {} did not end within {} s of SIGTERM", self.id(), ENDING.as_secs()).into()
-                );
+                let (id, seconds) = (self.id(), ENDING.as_secs());
+                return Err(format!("process {id} did not end within {seconds} s of SIGTERM").into());
             }
             std::thread::sleep(Duration::from_millis(5));
         }
         Ok(())
-    }
-
-    /// Binds the process's threads to some processors.
-    pub(crate) fn bind(&self, cpus: &[usize]) -> Outcome<()> {
-        bind_process(self.child.id(), cpus)
-    }
-
-    /// Bytes of memory that belong to the process alone.
-    pub(crate) fn anonymous_bytes(&self) -> Outcome<u64> {
-        let status = std::fs::read_to_string(format!("/proc/{}/status", self.child.id()))?;
-        let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:")).ok_or("no RssAnon in /proc")?;
-        let kib: u64 = line.trim().trim_end_matches("kB").trim().parse()?;
-        Ok(kib << 10)
-    }
-
-    /// Processor time that it has used.
-    pub(crate) fn cpu_time(&self) -> Outcome<Duration> {
-        let stat = std::fs::read_to_string(format!("/proc/{}/stat", self.child.id()))?;
-        // Behind the name, which may hold anything, fields 14 and 15 of the whole are user and system ticks.
-        let fields = stat.rsplit_once(')').ok_or("no process in /proc")?.1;
-        let ticks: u64 = fields.split_whitespace().skip(11).take(2).map(|field| field.parse().unwrap_or(0)).sum();
-        Ok(Duration::from_secs_f64(ticks as f64 / rustix::param::clock_ticks_per_second() as f64))
     }
 }
 

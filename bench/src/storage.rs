@@ -21,17 +21,16 @@ use flexlog_storage_pm::Options;
 use flexlog_storage_pm::device::{Mapping, MmapDevice};
 
 use crate::Outcome;
-use crate::measure::{Output, Spread, table};
-use crate::stores::{AROUND_A_RECORD, Log, SEGMENT, longest, memory_folder, number, open, payload, pool, together};
+use crate::measure::{Output, Spread, columns, counted};
+use crate::stores::{AROUND_A_RECORD, Log, SEGMENT, memory_folder, number, open, payload, pool, prefaulted, together};
 
 /// Bytes of the records; the limit's are copied in whole lines, so these are multiples of 64.
 const SIZES: [usize; 4] = [64, 256, 1024, 4096];
 const THREADS: [usize; 2] = [1, 2];
 /// Records that share a fence.
 const GROUPS: [u64; 2] = [1, 16];
-/// Slices of each kind that count, and those before them that do not.
+/// Slices of each kind that count.
 const RUNS: usize = 9;
-const WARM_UP: usize = 1;
 const COLOR: Color = Color(1);
 /// What the limit's records begin with where they have a head.
 const HEAD: usize = 64;
@@ -75,22 +74,19 @@ pub(crate) fn run(args: &StorageArgs) -> Outcome<()> {
             }
         }
     }
-    let cells = |row: &Row| {
-        vec![
-            row.size.to_string(),
-            row.threads.to_string(),
-            row.records_a_fence.to_string(),
-            format!("{:.2} M", row.per_s / 1e6),
-            format!("{:.2} M", row.limit_per_s / 1e6),
-            format!("{:.2}", row.ratio),
-            format!("{:.2} to {:.2}", row.ratios.min, row.ratios.max),
-            format!("{:.2}", row.against_one_thread),
-        ]
-    };
     args.output.tell(&serde_json::json!({ "shared": args.shared, "rows": rows }), || {
-        let head =
-            ["bytes", "threads", "a fence", "records/s", "raw copies/s", "ratio", "ratios", "against one thread"];
-        table(&head, &rows.iter().map(cells).collect::<Vec<_>>());
+        columns(rows.iter().map(|row| {
+            [
+                ("bytes", row.size.to_string()),
+                ("threads", row.threads.to_string()),
+                ("a fence", row.records_a_fence.to_string()),
+                ("records/s", format!("{:.2} M", row.per_s / 1e6)),
+                ("raw copies/s", format!("{:.2} M", row.limit_per_s / 1e6)),
+                ("ratio", format!("{:.2}", row.ratio)),
+                ("ratios", format!("{:.2} to {:.2}", row.ratios.min, row.ratios.max)),
+                ("against one thread", format!("{:.2}", row.against_one_thread)),
+            ]
+        }));
     })
 }
 
@@ -116,13 +112,7 @@ impl Worker {
     fn new(dir: &Path, name: usize, size: usize, group: u64, records: u64, shared: bool) -> Outcome<Self> {
         // What surrounds a record and its number in the log, generously, and what is left over of segments.
         let bytes = records * (size as u64 + AROUND_A_RECORD + 64);
-        let segments = bytes / SEGMENT + bytes / SEGMENT / 64 + 6;
-        let options = Options {
-            segment_bytes: SEGMENT,
-            limit_bytes: 8192 + segments * SEGMENT,
-            prefault: true,
-            ..Options::default()
-        };
+        let options = prefaulted(bytes / SEGMENT + bytes / SEGMENT / 64 + 6);
         let folder = dir.join(format!("store-{name}"));
         let raw_bytes = records * (size + if group > 1 { HEAD } else { 0 }) as u64;
         let mut raw = MmapDevice::open(&dir.join(format!("raw-{name}")), Mapping { limit: raw_bytes, prefault: true })?;
@@ -216,30 +206,26 @@ impl Worker {
 fn measure(dir: &Path, size: usize, threads: usize, group: u64, shared: bool) -> Outcome<Row> {
     let folder = tempfile::tempdir_in(dir)?;
     let slice = ((64 << 20) / (size as u64 + 256)).next_multiple_of(group);
-    let records = slice * (RUNS + WARM_UP) as u64;
+    // With the slice that warms up.
+    let records = slice * (RUNS + 1) as u64;
     let mut workers = (0..threads)
         .map(|name| Worker::new(folder.path(), name, size, group, records, shared))
         .collect::<Outcome<Vec<_>>>()?;
-    let (mut ours, mut raw) = (Vec::new(), Vec::new());
-    for run in 0..RUNS + WARM_UP {
-        let own = together(&mut workers, |worker| worker.run_ours(slice))?;
-        let limit = together(&mut workers, |worker| worker.run_raw(slice))?;
-        if run >= WARM_UP {
-            let done = (slice * threads as u64) as f64;
-            ours.push(done / longest(&own).as_secs_f64());
-            raw.push(done / longest(&limit).as_secs_f64());
-        }
-    }
-    for worker in &mut workers {
-        worker.check()?;
-    }
-    let ratios = Spread::of(ours.iter().zip(&raw).map(|(ours, raw)| ours / raw));
+    let per_s = |times: Vec<Duration>| {
+        (slice * threads as u64) as f64 / times.into_iter().max().unwrap_or_default().as_secs_f64()
+    };
+    let runs = counted(RUNS, || {
+        let ours = per_s(together(&mut workers, |worker| worker.run_ours(slice))?);
+        Ok((ours, per_s(together(&mut workers, |worker| worker.run_raw(slice))?)))
+    })?;
+    workers.iter_mut().try_for_each(Worker::check)?;
+    let ratios = Spread::over(&runs, |(ours, raw)| ours / raw);
     Ok(Row {
         size,
         threads,
         records_a_fence: group,
-        per_s: Spread::of(ours).median,
-        limit_per_s: Spread::of(raw).median,
+        per_s: Spread::over(&runs, |(ours, _)| *ours).median,
+        limit_per_s: Spread::over(&runs, |(_, raw)| *raw).median,
         ratio: ratios.median,
         ratios,
         against_one_thread: 1.0,

@@ -4,7 +4,7 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Barrier, LazyLock};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use bytes::Bytes;
 use flexlog_protocol::media::LogStore;
@@ -67,6 +67,11 @@ pub(crate) fn memory_folder(asked: Option<&Path>) -> Outcome<PathBuf> {
             .find(|dir| is_memory(dir) && tempfile::tempdir_in(dir).is_ok())
             .ok_or_else(|| "there is no tmpfs at /dev/shm: mount one, and give its folder with --dir".into()),
     }
+}
+
+/// Of an area of so many segments that is faulted in beforehand.
+pub(crate) fn prefaulted(segments: u64) -> Options {
+    Options { segment_bytes: SEGMENT, limit_bytes: 8192 + segments * SEGMENT, prefault: true, ..Options::default() }
 }
 
 /// A store that no metadata knows of, in the steps that opening it takes.
@@ -138,6 +143,14 @@ impl Log {
         Ok(self.store.append(&self.entry)?)
     }
 
+    /// Stages `count` records of `size` bytes, and gives them their numbers with one entry.
+    pub(crate) fn put(&mut self, color: Color, first: u64, count: u64, size: usize) -> Outcome<()> {
+        for record in first..first + count {
+            self.stage(color, record, Bytes::from_static(payload(pool(), record, size)))?;
+        }
+        self.assign(color, first, count as u32)
+    }
+
     /// Writes a checkpoint when a replica would.
     pub(crate) fn checkpoint_if_wanted(&mut self) -> Outcome<()> {
         if self.store.checkpoint_wanted() {
@@ -185,9 +198,4 @@ pub(crate) fn together<W: Send, T: Send>(
             .collect()
     });
     results.into_iter().map(|result| result.map_err(Into::into)).collect()
-}
-
-/// The longest of some times.
-pub(crate) fn longest(times: &[Duration]) -> Duration {
-    times.iter().copied().max().unwrap_or_default()
 }

@@ -4,7 +4,6 @@
 //! closed and opened again by another process, and that process's memory is measured.
 
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::time::Instant;
 
 use bytes::Bytes;
@@ -15,7 +14,8 @@ use flexlog_storage_pm::Options;
 use serde_json::json;
 
 use crate::Outcome;
-use crate::measure::{Output, table};
+use crate::measure::{Output, columns, folder_in};
+use crate::servers::{again, anonymous_bytes};
 use crate::stores::{Log, SEGMENT, memory_folder, open_tiered, payload, pool, token};
 
 /// Records of an append.
@@ -67,22 +67,14 @@ fn options() -> Options {
     Options { limit_bytes: 8192 + 16 * SEGMENT, high_mark: 25, ..Options::default() }
 }
 
-/// Anonymous memory of this process, in bytes.
-fn anonymous() -> Outcome<u64> {
-    let status = std::fs::read_to_string("/proc/self/status")?;
-    let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:"));
-    let kib: u64 = line.and_then(|line| line.trim().strip_suffix("kB")?.trim().parse().ok()).unwrap_or(0);
-    Ok(kib << 10)
-}
-
 /// Opens a store and says what that took.
 #[expect(clippy::print_stdout, reason = "the process that started this one reads it")]
 pub(crate) fn open_and_tell(args: &OpenArgs) -> Outcome<()> {
-    let before = anonymous()?;
+    let before = anonymous_bytes(std::process::id())?;
     let began = Instant::now();
     let store = open_tiered(&args.area, &args.ssd, options())?;
     let seconds = began.elapsed().as_secs_f64();
-    let (usage, after) = (store.usage(), anonymous()?);
+    let (usage, after) = (store.usage(), anonymous_bytes(std::process::id())?);
     println!(
         "{}",
         json!({ "seconds": seconds, "index_bytes": usage.index_bytes, "anonymous": after.saturating_sub(before),
@@ -93,25 +85,24 @@ pub(crate) fn open_and_tell(args: &OpenArgs) -> Outcome<()> {
 
 pub(crate) fn run(args: &TiersArgs) -> Outcome<()> {
     let dir = memory_folder(args.dir.as_deref())?;
-    let area = tempfile::Builder::new().prefix("flexlog-bench-").tempdir_in(&dir)?;
-    let disk = tempfile::Builder::new().prefix("flexlog-bench-").tempdir_in(&args.disk)?;
-    let mut log = Some(Log::new(open_tiered(area.path(), disk.path(), options())?));
+    let area = folder_in(&dir)?;
+    let disk = folder_in(&args.disk)?;
+    let mut log = Log::new(open_tiered(area.path(), disk.path(), options())?);
     let mut rows = Vec::new();
     let mut appends = 0;
     for millions in &args.millions {
-        let Some(mut filling) = log.take() else { break };
         while appends * BATCH < millions * 1_000_000 {
             for _ in 0..16 {
-                append(&mut filling, appends, args)?;
+                append(&mut log, appends, args)?;
                 appends += 1;
             }
-            filling.fence()?;
-            filling.checkpoint_if_wanted()?;
-            filling.work()?;
+            log.fence()?;
+            log.checkpoint_if_wanted()?;
+            log.work()?;
         }
-        let entry = filling.close();
+        let entry = log.close();
         rows.push(open_elsewhere(area.path(), disk.path(), args.size)?);
-        log = Some(Log::reopened(open_tiered(area.path(), disk.path(), options())?, entry));
+        log = Log::reopened(open_tiered(area.path(), disk.path(), options())?, entry);
     }
     let slope = match (rows.first(), rows.last()) {
         (Some(first), Some(last)) if last.records_on_ssd > first.records_on_ssd => {
@@ -121,22 +112,20 @@ pub(crate) fn run(args: &TiersArgs) -> Outcome<()> {
         _ => f64::NAN,
     };
     let object = json!({ "size": args.size, "colors": args.colors, "rows": rows, "anonymous_bytes_per_record": slope });
-    let cells = |row: &Row| {
-        vec![
-            format!("{:.2} M", row.records_on_ssd as f64 / 1e6),
-            row.ssd_files.to_string(),
-            format!("{:.0}", row.ssd_bytes as f64 / f64::from(1 << 20)),
-            format!("{:.3}", row.write_amplification),
-            format!("{:.2}", row.index_bytes as f64 / f64::from(1 << 20)),
-            format!("{:.2}", row.anonymous_bytes as f64 / f64::from(1 << 20)),
-            format!("{:.3}", row.opening_s),
-        ]
-    };
+    let mib = |bytes: u64| bytes as f64 / f64::from(1 << 20);
     args.output.tell(&object, || {
-        let head =
-            ["records on SSD", "files", "MiB", "bytes / record bytes", "index MiB", "anonymous MiB", "opening s"];
-        table(&head, &rows.iter().map(cells).collect::<Vec<_>>());
-        table(&["anonymous bytes for each more record"], &[vec![format!("{slope:.2}")]]);
+        columns(rows.iter().map(|row| {
+            [
+                ("records on SSD", format!("{:.2} M", row.records_on_ssd as f64 / 1e6)),
+                ("files", row.ssd_files.to_string()),
+                ("MiB", format!("{:.0}", mib(row.ssd_bytes))),
+                ("bytes / record bytes", format!("{:.3}", row.write_amplification)),
+                ("index MiB", format!("{:.2}", mib(row.index_bytes))),
+                ("anonymous MiB", format!("{:.2}", mib(row.anonymous_bytes))),
+                ("opening s", format!("{:.3}", row.opening_s)),
+            ]
+        }));
+        columns([[("anonymous bytes for each more record", format!("{slope:.2}"))]]);
     })
 }
 
@@ -150,7 +139,7 @@ fn append(log: &mut Log, nth: u64, args: &TiersArgs) -> Outcome<()> {
 }
 
 fn open_elsewhere(area: &Path, ssd: &Path, size: usize) -> Outcome<Row> {
-    let output = Command::new(std::env::current_exe()?).arg("open").arg(area).arg(ssd).output()?;
+    let output = again(&["open"])?.arg(area).arg(ssd).output()?;
     if !output.status.success() {
         return Err(String::from_utf8_lossy(&output.stderr).into_owned().into());
     }

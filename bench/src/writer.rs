@@ -1,6 +1,5 @@
 //! `writer`: the rate of an ordered writer, beside the same records without a condition.
 
-use std::collections::VecDeque;
 use std::time::Instant;
 
 use bytes::Bytes;
@@ -9,9 +8,9 @@ use flexlog_client::{Client, Tag};
 use serde_json::json;
 
 use crate::Outcome;
-use crate::append::Placement;
-use crate::measure::{Output, Spread, table};
-use crate::servers::Process;
+use crate::appends::Window;
+use crate::measure::{Output, Spread, folder_in, runtime, table};
+use crate::servers::{Placement, Process};
 
 /// Arguments of `bench writer`.
 #[derive(Args)]
@@ -35,11 +34,10 @@ pub(crate) struct WriterArgs {
 const RECORDS: u32 = 30_000;
 
 pub(crate) fn run(args: &WriterArgs) -> Outcome<()> {
-    let folder = tempfile::Builder::new().prefix("flexlog-bench-").tempdir_in(&args.tmpfs)?;
-    let server = Process::cluster(folder.path())?;
-    Placement::TwoCores.apply(&[&server])?;
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let runs = runtime.block_on(measure(&server.address, args))?;
+    let folder = folder_in(&args.tmpfs)?;
+    let server = Process::up(folder.path())?;
+    Placement::TwoCores.apply([&server])?;
+    let runs = runtime()?.block_on(measure(&server.address, args))?;
     // The first run warms everything up.
     let of = |figure: fn(&(f64, f64)) -> f64| Spread::of(runs.iter().skip(1).map(figure));
     let (plain, ordered, ratio) = (of(|run| run.0), of(|run| run.1), of(|run| run.0 / run.1));
@@ -58,16 +56,11 @@ async fn measure(address: &str, args: &WriterArgs) -> Outcome<Vec<(f64, f64)>> {
     let (payload, mut runs) = (Bytes::from(vec![b'x'; args.size]), Vec::new());
     let rate = |start: Instant| f64::from(RECORDS) / start.elapsed().as_secs_f64();
     for _ in 0..=args.runs {
-        let (start, mut open) = (Instant::now(), VecDeque::new());
+        let (start, mut window) = (Instant::now(), Window::new(args.outstanding));
         for _ in 0..RECORDS {
-            open.push_back(log.submit(plain.record(payload.clone())?).await?);
-            if open.len() >= args.outstanding
-                && let Some(oldest) = open.pop_front()
-            {
-                oldest.await?;
-            }
+            window.push(log.submit(plain.record(payload.clone())?).await?).await?;
         }
-        futures::future::try_join_all(open).await?;
+        window.finish().await?;
         let (beside, start) = (rate(start), Instant::now());
         for _ in 0..RECORDS {
             writer.submit(payload.clone()).await?;

@@ -13,7 +13,7 @@ use serde_json::Value;
 
 use super::applications::{self, DATA, NAMES, SETUP, State, Tables};
 use crate::Outcome;
-use crate::measure::Spread;
+use crate::measure::{Spread, folder_in};
 use crate::servers::Process;
 
 /// Microseconds.
@@ -107,8 +107,8 @@ async fn millis<T, E: std::error::Error + 'static>(work: impl IntoFuture<Output 
 }
 
 pub(super) async fn measure() -> Outcome<Vec<Figure>> {
-    let folder = tempfile::Builder::new().prefix("flexlog-bench-").tempdir_in("/dev/shm")?;
-    let log = Process::cluster(&folder.path().join("log"))?;
+    let folder = folder_in("/dev/shm")?;
+    let log = Process::up(&folder.path().join("log"))?;
     let store = |name| Redb::open(&folder.path().join(name)).map(Slow);
     let (ours, plain) = (start(&log.address, "ours", store("ours")?, Tables).await?, store("plain")?);
     let plain = start(&log.address, "plain", plain.clone(), plain).await?;

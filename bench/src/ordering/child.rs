@@ -5,15 +5,16 @@ use std::time::Duration;
 
 use clap::Args;
 use flexlog_node::links::{Dial, Event, Links, Peer};
-use flexlog_protocol::api::{Hello, Role};
+use flexlog_protocol::api::Role;
 use flexlog_protocol::net::tcp;
 use flexlog_protocol::peer::{FromParent, NodeMessage, PositionEnvelope, ToParent};
-use flexlog_protocol::{ClusterId, Color, Epoch, Incarnation, Position, wire};
+use flexlog_protocol::{Color, Epoch, Incarnation, Position, wire};
 use tokio::net::TcpListener;
 use tokio::task::spawn_local;
 use tokio::time::timeout;
 use uuid::Uuid;
 
+use super::hello;
 use super::load::{Ask, Target};
 use crate::Outcome;
 
@@ -32,9 +33,6 @@ pub(crate) struct ChildArgs {
     parent: u32,
     #[arg(long)]
     parent_address: String,
-    /// Of the colors that it asks for.
-    #[arg(long)]
-    serial: u64,
 }
 
 pub(super) struct Child {
@@ -43,14 +41,9 @@ pub(super) struct Child {
     parent: Position,
     /// The parent's holder, once it has asked to seal.
     above: Option<Incarnation>,
-    serial: u64,
     color: Color,
     /// Requests that go out next.
     batch: Vec<NodeMessage>,
-}
-
-fn hello() -> Hello {
-    Hello { version: wire::VERSION, cluster: ClusterId::default(), role: Role::Node }
 }
 
 /// One request as it goes over a link, in bytes, framing included.
@@ -73,7 +66,7 @@ impl Child {
         let listener = TcpListener::bind(&args.listen).await?;
         let (own, parent) = (Position(args.position), Position(args.parent));
         let dial: Dial = Box::new(|address| {
-            Box::pin(async move { tcp::connect_as(&address, &hello(), Duration::from_secs(5)).await })
+            Box::pin(async move { tcp::connect_as(&address, &hello(Role::Node), Duration::from_secs(5)).await })
         });
         let peers = [(Peer::Position(parent), args.parent_address)];
         let links = std::rc::Rc::new(Links::new(Uuid::new_v4(), [Peer::Position(own)], peers, dial));
@@ -81,14 +74,14 @@ impl Child {
         spawn_local(async move {
             while let Ok((stream, _)) = listener.accept().await {
                 // A peer whose handshake fails tries again.
-                if let Ok(accepted) = tcp::accept_if(stream, &hello(), Duration::from_secs(5), |_| None).await {
+                if let Ok(accepted) = tcp::accept_if(stream, &hello(Role::Node), Duration::from_secs(5), |_| None).await
+                {
                     accepting.incoming(accepted.into_connection());
                 }
             }
         });
         let me = Incarnation { position: own, epoch: Epoch(1), uuid: Uuid::new_v4() };
-        let mut child =
-            Self { links, me, parent, above: None, serial: args.serial, color: Color(1), batch: Vec::new() };
+        let mut child = Self { links, me, parent, above: None, color: Color(1), batch: Vec::new() };
         child.say(None, ToParent::RequestSeal)?;
         let mut none = Vec::new();
         timeout(PATIENCE, async {
@@ -133,7 +126,7 @@ impl Child {
 
 impl Target for Child {
     fn aim(&mut self, ask: Ask) -> Outcome<()> {
-        let color = Color::new(Position(ask.owner), false, self.serial);
+        let color = Color::new(Position(ask.owner), false, 1);
         self.color = color.ok_or("a position that can own no color")?;
         Ok(())
     }

@@ -15,8 +15,8 @@ use super::child::{Child, ChildArgs};
 use super::libpaxos::{Libpaxos, LibpaxosArgs};
 use super::omni::OmniClient;
 use crate::Outcome;
-use crate::echo::{Echo, Kind};
-use crate::measure::Latencies;
+use crate::echo::Echo;
+use crate::measure::{Latencies, runtime};
 use crate::servers::ready;
 
 /// How long any answer may take.
@@ -37,8 +37,8 @@ enum Of {
     Omni { address: String },
     /// A client of libpaxos.
     Libpaxos(LibpaxosArgs),
-    /// An echo, whose server it starts.
-    Echo { kind: Kind, size: usize },
+    /// An echo on tokio, the runtime of our own processes. It starts its server.
+    Echo { size: usize },
 }
 
 /// What a load process is told.
@@ -75,8 +75,8 @@ pub(super) trait Target {
 
 /// Serves until the parent process leaves.
 pub(crate) fn serve(args: LoadArgs) -> Outcome<()> {
-    if let Of::Echo { kind, size } = args.of {
-        return echo(kind, size);
+    if let Of::Echo { size } = args.of {
+        return echo(size);
     }
     let (say, heard) = mpsc::channel(1);
     std::thread::spawn(move || {
@@ -86,8 +86,7 @@ pub(crate) fn serve(args: LoadArgs) -> Outcome<()> {
             }
         }
     });
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    LocalSet::new().block_on(&runtime, async {
+    LocalSet::new().block_on(&runtime()?, async {
         match args.of {
             Of::Child(args) => obey(Child::start(args).await?, heard).await,
             Of::Omni { address } => obey(OmniClient::connect(&address).await?, heard).await,
@@ -103,10 +102,10 @@ fn tell(slice: Slice) -> Outcome<()> {
     Ok(out.flush()?)
 }
 
-fn echo(kind: Kind, size: usize) -> Outcome<()> {
-    let mut echo = Echo::start(kind, size)?;
+fn echo(size: usize) -> Outcome<()> {
+    let mut echo = Echo::tokio(size)?;
     // For the parent process, which pins both ends to processors.
-    ready(&echo.server.id().to_string());
+    ready(&echo.servers[0].id().to_string());
     for line in std::io::stdin().lock().lines() {
         let ask: Ask = serde_json::from_str(&line?)?;
         let begin = Instant::now();

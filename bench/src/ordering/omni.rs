@@ -8,10 +8,9 @@ use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use clap::Args;
-use flexlog_protocol::ClusterId;
-use flexlog_protocol::api::{Hello, Role};
+use flexlog_protocol::api::Role;
 use flexlog_protocol::net::{Connection, tcp};
-use flexlog_protocol::wire::{self, HEADER_BYTES, Message as Framed, TARGET_FRAME_BYTES, WireError};
+use flexlog_protocol::wire::{HEADER_BYTES, Message as Framed, TARGET_FRAME_BYTES, WireError};
 use omnipaxos::messages::Message;
 use omnipaxos::storage::{Entry, NoSnapshot};
 use omnipaxos::util::LogEntry;
@@ -23,8 +22,10 @@ use tokio::net::TcpListener;
 use tokio::sync::Notify;
 use tokio::task::{LocalSet, spawn_local};
 
+use super::hello;
 use super::load::Target;
 use crate::Outcome;
+use crate::measure::runtime;
 use crate::servers::ready;
 
 /// What a user would propose: 64 bytes, of which the first 8 name the request.
@@ -126,10 +127,6 @@ impl Framed for Word {
     }
 }
 
-fn hello(role: Role) -> Hello {
-    Hello { version: wire::VERSION, cluster: ClusterId::default(), role }
-}
-
 /// Arguments of a node.
 #[derive(Args)]
 pub(crate) struct OmniArgs {
@@ -165,8 +162,7 @@ impl Mailbox {
 
 /// Runs one node.
 pub(crate) fn serve(args: OmniArgs) -> Outcome<()> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    LocalSet::new().block_on(&runtime, node(args))
+    LocalSet::new().block_on(&runtime()?, node(args))
 }
 
 async fn read(connection: Connection<Word, Word>, inbox: Rc<Mailbox>, clients: Rc<RefCell<Vec<Rc<Mailbox>>>>) {
@@ -329,6 +325,8 @@ impl Target for OmniClient {
 
 #[cfg(test)]
 mod tests {
+    use flexlog_protocol::wire;
+
     use super::*;
 
     #[test]

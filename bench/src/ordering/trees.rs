@@ -8,11 +8,11 @@
 use serde_json::{Value, json};
 
 use super::load::Slice;
-use super::{EchoLoad, OrderingArgs, Turns, child_of, spread, two_processors};
+use super::{OrderingArgs, Tree, echo_load, p50};
 use crate::Outcome;
-use crate::cluster::{Cluster, Launch, Place, Transport};
-use crate::measure::{self, Spread};
-use crate::servers::Worker;
+use crate::cluster::Place;
+use crate::measure::{Spread, columns, counted, in_turns};
+use crate::servers::{Process, cpu_s};
 
 const LEAVES: [usize; 3] = [1, 2, 4];
 /// Requests of one load outstanding at once.
@@ -20,69 +20,45 @@ const OUTSTANDING: usize = 1000;
 /// Positions on the way from the load to the root, in a line.
 const HEIGHTS: [usize; 3] = [1, 2, 3];
 
-/// One kind of order in a tree.
-#[derive(Default)]
-struct Side {
-    per_s: Vec<f64>,
+/// One turn of all loads of a tree.
+struct Turn {
+    slices: Vec<Slice>,
+    per_s: f64,
     /// Numbers for each second of processor time of all sequencers together.
-    per_cpu_s: Vec<f64>,
-    turns: Turns,
+    per_cpu_s: f64,
 }
 
-impl Side {
-    fn object(&self) -> Value {
-        json!({
-            "numbers_per_s": Spread::of(self.per_s.iter().copied()).median,
-            "numbers_per_s_spread": Spread::of(self.per_s.iter().copied()),
-            "numbers_per_cpu_s": Spread::of(self.per_cpu_s.iter().copied()).median,
-            "p50_us": self.turns.p50().median,
-        })
+/// All loads at once, each of a color of the owner given.
+fn turn(args: &OrderingArgs, tree: &mut Tree, owner: impl Fn(usize) -> u32) -> Outcome<Turn> {
+    let before = cpu_s(tree.cluster.processes())?;
+    for (at, load) in tree.loads.iter_mut().enumerate() {
+        load.begin(&args.ask(OUTSTANDING, owner(at)))?;
     }
+    let slices: Vec<Slice> = tree.loads.iter_mut().map(Process::end).collect::<Outcome<_>>()?;
+    let used = cpu_s(tree.cluster.processes())? - before;
+    let per_s: f64 = slices.iter().map(|slice| slice.per_s).sum();
+    Ok(Turn { slices, per_s, per_cpu_s: per_s * args.millis() as f64 / 1e3 / used.max(0.01) })
+}
+
+/// The p50 of every load in every turn, in microseconds.
+fn latencies(turns: &[Turn]) -> impl Iterator<Item = f64> {
+    turns.iter().flat_map(|turn| &turn.slices).map(|slice| slice.p50)
+}
+
+fn figures(turns: &[Turn]) -> Value {
+    json!({
+        "numbers_per_s": Spread::over(turns, |turn| turn.per_s).median,
+        "numbers_per_s_spread": Spread::over(turns, |turn| turn.per_s),
+        "numbers_per_cpu_s": Spread::over(turns, |turn| turn.per_cpu_s).median,
+        "p50_us": Spread::of(latencies(turns)).median,
+    })
 }
 
 pub(super) struct Trees {
     /// Leaves, flexible, total.
-    by_leaves: Vec<(usize, Side, Side)>,
+    by_leaves: Vec<(usize, Vec<Turn>, Vec<Turn>)>,
     /// Height, latency, echo round trips for each level.
-    by_height: Vec<(usize, Turns, Spread)>,
-}
-
-/// Sequencers, and the loads below them.
-struct Tree {
-    loads: Vec<Worker>,
-    cluster: Cluster,
-}
-
-impl Tree {
-    fn start(args: &OrderingArgs, places: &[Place]) -> Outcome<Self> {
-        let launch = Launch::start(&args.tmpfs, places, Transport::Tcp, false)?;
-        let addresses = launch.addresses();
-        let mut loads = Vec::new();
-        for (at, place) in places.iter().enumerate().filter(|(_, place)| place.stand_in) {
-            // Positions are counted from the root in the order of the file, which is that of the places.
-            let above = places.iter().position(|other| place.parent.as_ref() == Some(&other.name));
-            let above = above.ok_or("a load has a position above it")?;
-            loads.push(child_of(&addresses[at], at as u32, &addresses[above], above as u32, 1)?);
-        }
-        let cluster = launch.ready()?;
-        loads.iter_mut().try_for_each(Worker::ready)?;
-        Ok(Self { loads, cluster })
-    }
-
-    fn cpu_s(&self) -> Outcome<f64> {
-        let times = self.cluster.processes.iter().map(|(_, process)| process.cpu_time());
-        Ok(times.collect::<Outcome<Vec<_>>>()?.iter().map(std::time::Duration::as_secs_f64).sum())
-    }
-
-    /// All loads at once, each of a color of the owner given.
-    fn turn(&mut self, args: &OrderingArgs, owner: impl Fn(usize) -> u32) -> Outcome<(Vec<Slice>, f64)> {
-        let before = self.cpu_s()?;
-        for (at, load) in self.loads.iter_mut().enumerate() {
-            load.begin(&args.ask(OUTSTANDING, owner(at)))?;
-        }
-        let slices = self.loads.iter_mut().map(Worker::end).collect::<Outcome<_>>()?;
-        Ok((slices, self.cpu_s()? - before))
-    }
+    by_height: Vec<(usize, Spread, Spread)>,
 }
 
 pub(super) fn run(args: &OrderingArgs) -> Outcome<Trees> {
@@ -92,26 +68,15 @@ pub(super) fn run(args: &OrderingArgs) -> Outcome<Trees> {
         places.extend((1..=leaves).map(|leaf| Place::position(&format!("leaf-{leaf}"), Some("root"))));
         places.extend((1..=leaves).map(|leaf| Place::stand_in(&format!("load-{leaf}"), &format!("leaf-{leaf}"))));
         let mut tree = Tree::start(args, &places)?;
-        let (mut flexible, mut total) = (Side::default(), Side::default());
-        for counted in 0..=args.runs() {
-            let owned_by_leaf = |at: usize| at as u32 + 1;
-            for (side, (slices, cpu_s)) in
-                [(&mut flexible, tree.turn(args, owned_by_leaf)?), (&mut total, tree.turn(args, |_| 0)?)]
-            {
-                if counted > 0 {
-                    let per_s: f64 = slices.iter().map(|slice| slice.per_s).sum();
-                    side.per_s.push(per_s);
-                    side.per_cpu_s.push(per_s * args.millis() as f64 / 1e3 / cpu_s.max(0.01));
-                    slices.into_iter().for_each(|slice| side.turns.add(slice));
-                }
-            }
-        }
+        let owned_by_leaf = |at: usize| at as u32 + 1;
+        let runs = counted(args.runs(), || Ok((turn(args, &mut tree, owned_by_leaf)?, turn(args, &mut tree, |_| 0)?)))?;
+        let (flexible, total) = runs.into_iter().unzip();
         by_leaves.push((leaves, flexible, total));
     }
     Ok(Trees { by_leaves, by_height: heights(args)? })
 }
 
-fn heights(args: &OrderingArgs) -> Outcome<Vec<(usize, Turns, Spread)>> {
+fn heights(args: &OrderingArgs) -> Outcome<Vec<(usize, Spread, Spread)>> {
     let places = [
         Place::position("root", None),
         Place::position("middle", Some("root")),
@@ -119,71 +84,56 @@ fn heights(args: &OrderingArgs) -> Outcome<Vec<(usize, Turns, Spread)>> {
         Place::stand_in("load", "leaf"),
     ];
     let mut tree = Tree::start(args, &places)?;
-    let [one, other] = two_processors()?;
     // Every message goes to another processor, as between machines.
-    tree.loads[0].process().bind(&[one])?;
-    for (name, processor) in [("leaf", other), ("middle", one), ("root", other)] {
-        tree.cluster.process(name)?.bind(&[processor])?;
-    }
-    let mut echo = EchoLoad::start()?;
-    let mut found: Vec<_> = HEIGHTS.into_iter().map(|height| (height, Turns::default(), Vec::new())).collect();
-    for counted in 0..=args.runs() {
-        for (height, turns, levels) in &mut found {
-            let baseline = echo.turn(args.ask(1, 0))?;
-            tree.loads[0].begin(&args.ask(1, (HEIGHTS.len() - *height) as u32))?;
-            let slice: Slice = tree.loads[0].end()?;
-            if counted > 0 {
-                turns.add(slice);
-                levels.push(slice.p50 / baseline.p50 / *height as f64);
-            }
-        }
-    }
-    Ok(found.into_iter().map(|(height, turns, levels)| (height, turns, Spread::of(levels))).collect())
+    tree.pin(&["middle"])?;
+    let mut echo = echo_load()?;
+    let turns = in_turns(args.runs(), &mut { HEIGHTS }, |height| {
+        let baseline = args.turn(&mut echo, 1, 0)?;
+        let slice = args.turn(&mut tree.loads[0], 1, (HEIGHTS.len() - *height) as u32)?;
+        Ok((slice, slice.p50 / baseline.p50 / *height as f64))
+    })?;
+    let row = |(height, turns): (usize, Vec<(Slice, f64)>)| {
+        let (slices, levels): (Vec<_>, Vec<_>) = turns.into_iter().unzip();
+        (height, p50(&slices), Spread::of(levels))
+    };
+    Ok(HEIGHTS.into_iter().zip(turns).map(row).collect())
 }
 
 impl Trees {
     pub(super) fn object(&self) -> Value {
-        let leaves: serde_json::Map<String, Value> = self
-            .by_leaves
-            .iter()
-            .map(|(leaves, flexible, total)| {
-                let both = json!({ "flexible": flexible.object(), "total": total.object() });
-                (format!("leaves_{leaves}"), both)
-            })
-            .collect();
-        let heights: serde_json::Map<String, Value> = self
-            .by_height
-            .iter()
-            .map(|(height, turns, level)| {
-                let found = json!({ "p50_us": turns.p50().median, "echoes_a_level": level.median, "spread": level });
-                (format!("height_{height}"), found)
-            })
-            .collect();
-        json!({ "by_leaves": leaves, "by_height": heights })
+        let mut object = json!({ "by_leaves": {}, "by_height": {} });
+        for (leaves, flexible, total) in &self.by_leaves {
+            object["by_leaves"][format!("leaves_{leaves}")] =
+                json!({ "flexible": figures(flexible), "total": figures(total) });
+        }
+        for (height, p50, level) in &self.by_height {
+            object["by_height"][format!("height_{height}")] =
+                json!({ "p50_us": p50.median, "echoes_a_level": level.median, "spread": level });
+        }
+        object
     }
 
     pub(super) fn tables(&self) {
-        let mut rows = Vec::new();
-        for (leaves, flexible, total) in &self.by_leaves {
-            for (name, side) in [("flexible", flexible), ("total", total)] {
-                rows.push(vec![
-                    leaves.to_string(),
-                    name.to_owned(),
-                    spread(Spread::of(side.per_s.iter().copied()), 1e3, 0),
-                    spread(Spread::of(side.per_cpu_s.iter().copied()), 1e3, 0),
-                    spread(side.turns.p50(), 1e3, 1),
-                ]);
-            }
-        }
-        measure::table(
-            &["leaves", "order", "thousand numbers/s", "thousand for a CPU second of sequencers", "p50 ms"],
-            &rows,
+        let row = |leaves: usize, order: &str, turns: &[Turn]| {
+            [
+                ("leaves", leaves.to_string()),
+                ("order", order.to_owned()),
+                ("thousand numbers/s", Spread::over(turns, |turn| turn.per_s / 1e3).text(0)),
+                ("thousand for a CPU second of sequencers", Spread::over(turns, |turn| turn.per_cpu_s / 1e3).text(0)),
+                ("p50 ms", Spread::of(latencies(turns).map(|p50| p50 / 1e3)).text(1)),
+            ]
+        };
+        columns(
+            self.by_leaves.iter().flat_map(|(leaves, flexible, total)| {
+                [row(*leaves, "flexible", flexible), row(*leaves, "total", total)]
+            }),
         );
-        let rows: Vec<_> = self
-            .by_height
-            .iter()
-            .map(|(height, turns, level)| vec![height.to_string(), spread(turns.p50(), 1.0, 0), spread(*level, 1.0, 2)])
-            .collect();
-        measure::table(&["levels up to the owner", "p50 µs, one outstanding", "TCP echoes for each level"], &rows);
+        columns(self.by_height.iter().map(|(height, p50, level)| {
+            [
+                ("levels up to the owner", height.to_string()),
+                ("p50 µs, one outstanding", p50.text(0)),
+                ("TCP echoes for each level", level.text(2)),
+            ]
+        }));
     }
 }
