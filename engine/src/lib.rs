@@ -24,7 +24,7 @@ use std::sync::Arc;
 
 use flexlog_protocol::api::{Answer, AppendRequest, Failure, ReplicaStatus, Request, SpentTags};
 use flexlog_protocol::media::{Background, LogStore, Room};
-use flexlog_protocol::peer::{NodeMessage, Peer, ToLeaf};
+use flexlog_protocol::peer::{NodeMessage, Peer, ToLeader};
 use flexlog_protocol::{Color, Incarnation, Position, ReplicaId, SeqNum, ShardId, Time, View};
 use flexlog_replica::{ConnId, Fetch, Input};
 use flexlog_sequencer::{Sequencer, ShardLeader, ViewOutcome, tree};
@@ -292,11 +292,11 @@ impl<S: LogStore> Engine<S> {
                     self.trace(Mark::Told);
                 }
                 if let Some(at) = self.members.iter().position(|member| member.id == to) {
-                    self.queue.push_back(Message::Member(at, Input::Leaf(message)));
+                    self.queue.push_back(Message::Member(at, Input::Leader(message)));
                 }
             }
-            NodeMessage::ToLeaf { shard, from, message } => {
-                if matches!(message.message, ToLeaf::Persisted(_)) {
+            NodeMessage::ToLeader { shard, from, message } => {
+                if matches!(message.message, ToLeader::Persisted(_)) {
                     self.trace(Mark::Heard);
                 }
                 self.queue.push_back(Message::Leader(shard, flexlog_sequencer::Input::Member { from, message }));
@@ -336,7 +336,7 @@ impl<S: LogStore> Engine<S> {
             (Peer::Position(position), Some(_)) => {
                 self.queue.push_back(Message::Sequencer(tree::Input::ChildReplaced(position)));
             }
-            (Peer::Position(position), None) => self.tell_members(|| Input::LeafReplaced(position)),
+            (Peer::Position(position), None) => self.tell_members(|| Input::LeaderReplaced(position)),
         }
     }
 

@@ -5,7 +5,7 @@ use std::mem;
 use std::sync::Arc;
 
 use flexlog_protocol::media::LogStore;
-use flexlog_protocol::peer::{LeaderEnvelope, NodeMessage, Peer, PeerMessage, ToLeaf, ToMember};
+use flexlog_protocol::peer::{LeaderEnvelope, NodeMessage, Peer, PeerMessage, ToLeader, ToMember};
 use flexlog_protocol::{ReplicaId, ShardId};
 use flexlog_replica::Input;
 use flexlog_sequencer::{ShardLeader, StopReason, tree};
@@ -76,21 +76,21 @@ impl<S: LogStore> Engine<S> {
             self.trace(Mark::Assigned);
         }
         match self.members.iter().position(|member| member.id == to) {
-            Some(at) => self.queue.push_back(Message::Member(at, Input::Leaf(message))),
+            Some(at) => self.queue.push_back(Message::Member(at, Input::Leader(message))),
             None => tell(&mut self.remote, NodeMessage::ToMember { shard, to, message }),
         }
     }
 
-    fn send_to_leader(&mut self, shard: ShardId, from: ReplicaId, message: LeaderEnvelope<ToLeaf>) {
+    fn send_to_leader(&mut self, shard: ShardId, from: ReplicaId, message: LeaderEnvelope<ToLeader>) {
         match message.message {
-            ToLeaf::Persisted(_) => self.trace(Mark::Staged),
-            ToLeaf::Acked(_) => self.trace(Mark::Acked),
+            ToLeader::Persisted(_) => self.trace(Mark::Staged),
+            ToLeader::Acked(_) => self.trace(Mark::Acked),
             _ => {}
         }
-        if self.holds(message.leaf.position) {
+        if self.holds(message.leader.position) {
             self.queue.push_back(Message::Leader(shard, flexlog_sequencer::Input::Member { from, message }));
         } else {
-            tell(&mut self.remote, NodeMessage::ToLeaf { shard, from, message });
+            tell(&mut self.remote, NodeMessage::ToLeader { shard, from, message });
         }
     }
 
@@ -118,7 +118,7 @@ impl<S: LogStore> Engine<S> {
                     discard(&mut self.members[at].store, output);
                     self.members[at].checkpoint_blocked = false;
                 }
-                Output::ToLeaf(message) => self.send_to_leader(self.members[at].replica.shard(), from, message),
+                Output::ToLeader(message) => self.send_to_leader(self.members[at].replica.shard(), from, message),
                 Output::ToPeer { to, message } => self.send_to_peer(from, to, message),
                 Output::Answer { to, answer } => self.answer(to, answer),
                 Output::Damaged(damage) => {

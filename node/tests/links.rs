@@ -10,7 +10,7 @@ use flexlog_node::links::{Dial, Event, LinkConnection, Links, Peer};
 use flexlog_protocol::api::Hello;
 use flexlog_protocol::net::link::LinkFrame;
 use flexlog_protocol::net::{ConnectError, Connection, FrameReader, FrameWriter, NetError, Receiver, Sender};
-use flexlog_protocol::peer::{LeaderEnvelope, NodeMessage, ToLeaf, ToMember};
+use flexlog_protocol::peer::{LeaderEnvelope, NodeMessage, ToLeader, ToMember};
 use flexlog_protocol::wire::Message as _;
 use flexlog_protocol::{ClusterId, Epoch, Incarnation, Position, ReplicaId, SeqNum, ShardId};
 use tokio::io::copy_bidirectional;
@@ -140,19 +140,21 @@ fn leaf() -> Incarnation {
 }
 
 fn confirm(round: u64) -> NodeMessage {
-    let message = LeaderEnvelope { leaf: leaf(), message: ToMember::Confirm { round } };
+    let message = LeaderEnvelope { leader: leaf(), message: ToMember::Confirm { round } };
     NodeMessage::ToMember { shard: ShardId(0), to: ReplicaId(1), message }
 }
 
 fn confirmed(round: u64) -> NodeMessage {
-    let message = LeaderEnvelope { leaf: leaf(), message: ToLeaf::Confirmed { round } };
-    NodeMessage::ToLeaf { shard: ShardId(0), from: ReplicaId(1), message }
+    let message = LeaderEnvelope { leader: leaf(), message: ToLeader::Confirmed { round } };
+    NodeMessage::ToLeader { shard: ShardId(0), from: ReplicaId(1), message }
 }
 
 fn round(message: &NodeMessage) -> u64 {
     match message {
         NodeMessage::ToMember { message: LeaderEnvelope { message: ToMember::Confirm { round }, .. }, .. }
-        | NodeMessage::ToLeaf { message: LeaderEnvelope { message: ToLeaf::Confirmed { round }, .. }, .. } => *round,
+        | NodeMessage::ToLeader { message: LeaderEnvelope { message: ToLeader::Confirmed { round }, .. }, .. } => {
+            *round
+        }
         message => panic!("{message:?}"),
     }
 }
@@ -272,7 +274,7 @@ fn a_large_message_crosses_a_connection_that_is_cut() {
         let list: Vec<_> =
             (0..1_000_000).map(|i| (flexlog_protocol::Color(u64::MAX - i), SeqNum::from_raw(i))).collect();
         let message_of = LeaderEnvelope {
-            leaf: self::leaf(),
+            leader: self::leaf(),
             message: ToMember::Stable { upto: list, commit: flexlog_protocol::Lsn(0) },
         };
         let large = NodeMessage::ToMember { shard: ShardId(0), to: ReplicaId(1), message: message_of };
@@ -329,7 +331,7 @@ fn too_much_that_waits_is_told_and_the_link_goes_on() {
         let nonce = Uuid::nil();
         let list = vec![(flexlog_protocol::Color(u64::MAX), SeqNum::MAX); 100_000];
         let message_of = LeaderEnvelope {
-            leaf: self::leaf(),
+            leader: self::leaf(),
             message: ToMember::Stable { upto: list, commit: flexlog_protocol::Lsn(0) },
         };
         let big = NodeMessage::ToMember { shard: ShardId(0), to: ReplicaId(1), message: message_of };
@@ -360,7 +362,7 @@ fn too_much_that_waits_is_told_and_the_link_goes_on() {
         leaf.send(REPLICA, &[confirm(5)]).unwrap();
         leaf.locate(REPLICA, address);
         assert_eq!(round(&wait(&replica, message).await), 5);
-        let refused = LeaderEnvelope { leaf: self::leaf(), message: ToMember::SessionRefused { nonce } };
+        let refused = LeaderEnvelope { leader: self::leaf(), message: ToMember::SessionRefused { nonce } };
         let refused = NodeMessage::ToMember { shard: ShardId(0), to: ReplicaId(1), message: refused };
         leaf.send(REPLICA, std::slice::from_ref(&refused)).unwrap();
         assert_eq!(wait(&replica, message).await, refused);

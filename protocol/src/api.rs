@@ -485,7 +485,7 @@ pub enum AppendRefusal {
     /// The member's storage failed; it takes nothing any more.
     #[error("the replica's storage failed: see its log")]
     StorageFailed,
-    /// The member follows no leaf yet.
+    /// The member follows no leader yet.
     #[error("the shard is starting: try again")]
     NotReady,
     /// There is no such color.

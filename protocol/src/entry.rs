@@ -1,4 +1,4 @@
-//! The shard log: what its leaf writes and every member keeps, in one order.
+//! The shard log: what its leader writes and every member keeps, in one order.
 
 use uuid::Uuid;
 
@@ -8,9 +8,9 @@ use crate::record::Tag;
 /// One entry of a shard log.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Entry {
-    /// Its place: contiguous from 1, also across leaf epochs.
+    /// Its place: contiguous from 1, also across leader epochs.
     pub lsn: Lsn,
-    /// The leaf incarnation that wrote it.
+    /// The leader incarnation that wrote it.
     pub epoch: Epoch,
     /// What it says.
     pub body: Body,
@@ -60,7 +60,7 @@ pub enum Body {
     Note(Note),
 }
 
-/// What a client has a shard note. A leaf writes it when a member asks, and does not look into it; members take it in when its
+/// What a client has a shard note. A leader writes it when a member asks, and does not look into it; members take it in when its
 /// entry is committed. Each of them may be written again and changes nothing then.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Note {

@@ -38,11 +38,11 @@ id!(
     Epoch(u32)
 );
 id!(
-    /// A place in a shard's log of entries, contiguous from 1 across leaf epochs; 0 is before the first.
+    /// A place in a shard's log of entries, contiguous from 1 across leader epochs; 0 is before the first.
     Lsn(u64)
 );
 id!(
-    /// A set of replicas that hold the same records, under one leaf.
+    /// A set of replicas that hold the same records, under one leader.
     ShardId(u32)
 );
 id!(
@@ -244,7 +244,7 @@ impl FromStr for SeqNum {
 /// A client's tenure at one shard: the place of the `OpenSession` entry that began it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct SessionId {
-    /// The leaf epoch in which the entry was written.
+    /// The leader epoch in which the entry was written.
     pub epoch: Epoch,
     /// The place of the entry in the shard log.
     pub lsn: Lsn,

@@ -353,7 +353,7 @@ pub enum Room {
 /// reserve is gone too.
 ///
 /// A member that comes back makes up for what it missed in this order: [`LogStore::truncate`], where its log differs from
-/// the leaf's; [`LogStore::copy`], as often as need be; [`LogStore::checkpoint`] at the place that the copies go up to;
+/// the leader's; [`LogStore::copy`], as often as need be; [`LogStore::checkpoint`] at the place that the copies go up to;
 /// then [`LogStore::append`] goes on right behind that place.
 pub trait LogStore {
     /// Writes the records of an append. Its token is not staged, and no entry assigned it.
@@ -553,5 +553,5 @@ pub struct StoreIdentity {
     pub opened: u64,
 }
 
-/// The epoch a leaf had at some place of its log; what two logs are compared by.
+/// The epoch a leader had at some place of its log; what two logs are compared by.
 pub type LogEnd = (Epoch, Lsn);

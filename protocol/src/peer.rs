@@ -1,7 +1,7 @@
-//! Messages between servers: members and their leaf, a leaf and the owner of a color, members among
+//! Messages between servers: members and their leader, a leader and the owner of a color, members among
 //! themselves.
 //!
-//! Every message between a member and a leaf names the leaf's incarnation; one that names an older one than the
+//! Every message between a member and a leader names the leader's incarnation; one that names an older one than the
 //! receiver has sealed to changes nothing (I9).
 
 use std::fmt;
@@ -29,9 +29,9 @@ pub struct Staged {
     pub digest: u64,
 }
 
-/// From a member to its leaf.
+/// From a member to its leader.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum ToLeaf {
+pub enum ToLeader {
     /// The `Fence` for this incarnation is durable here; older ones are refused from now on.
     Sealed(Box<SealReport>),
     /// These records are persisted here.
@@ -64,7 +64,7 @@ pub enum ToLeaf {
         /// The log that is asked about.
         color: Color,
     },
-    /// The member still follows the leaf that sent this round.
+    /// The member still follows the leader that sent this round.
     Confirmed {
         /// As in [`ToMember::Confirm`].
         round: u64,
@@ -81,7 +81,7 @@ pub enum ToLeaf {
 /// What a sealed member knows. Commit is as the member learned it, so a log above it may be settled already.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SealReport {
-    /// The leaf epoch and place of its last entry.
+    /// The leader epoch and place of its last entry.
     pub last: (Epoch, Lsn),
     /// The highest place that it knows to be committed.
     pub commit: Lsn,
@@ -139,7 +139,7 @@ impl ColorEnd {
     }
 }
 
-/// From a leaf to a member of its view.
+/// From a leader to a member of its view.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ToMember {
     /// Write a `Fence` for this incarnation behind everything accepted so far, then report.
@@ -163,7 +163,7 @@ pub enum ToMember {
         /// Counts up.
         round: u64,
     },
-    /// The answer to [`ToLeaf::TailAsk`].
+    /// The answer to [`ToLeader::TailAsk`].
     Tail {
         /// As asked.
         ask: u64,
@@ -178,7 +178,7 @@ pub enum ToMember {
         token: Token,
     },
     /// To a replica that is no member: copy what you lack from that member, up to `behind` at least, and say
-    /// [`ToLeaf::Learned`].
+    /// [`ToLeader::Learned`].
     Learn {
         /// A member.
         from: ReplicaId,
@@ -199,11 +199,11 @@ pub enum ToMember {
     },
 }
 
-/// A message of one leaf incarnation, to or from a member.
+/// A message of one leader incarnation, to or from a member.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LeaderEnvelope<M> {
-    /// The leaf incarnation that sends, or that is meant.
-    pub leaf: Incarnation,
+    /// The leader incarnation that sends, or that is meant.
+    pub leader: Incarnation,
     /// The message.
     pub message: M,
 }
@@ -229,7 +229,7 @@ pub enum PeerMessage {
         copy: u64,
         /// The state must cover this place.
         behind: Lsn,
-        /// The last place of each leaf epoch in the learner's log, ascending.
+        /// The last place of each leader epoch in the learner's log, ascending.
         runs: Vec<LogEnd>,
     },
     /// The answer: the learner's log is the member's up to `same`.
@@ -299,7 +299,7 @@ impl fmt::Display for Peer {
     }
 }
 
-/// A child of a position: another position, or the leaf of a shard, which is in the position's own process.
+/// A child of a position: another position, or the leader of a shard, which is in the position's own process.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Child {
     /// The position below.
@@ -395,7 +395,7 @@ pub struct PositionEnvelope<M> {
 /// From one process of a cluster to another.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum NodeMessage {
-    /// From the leaf of a shard to a member.
+    /// From the leader of a shard to a member.
     ToMember {
         /// The shard.
         shard: ShardId,
@@ -404,14 +404,14 @@ pub enum NodeMessage {
         /// The message.
         message: LeaderEnvelope<ToMember>,
     },
-    /// From a member to the leaf of its shard.
-    ToLeaf {
+    /// From a member to the leader of its shard.
+    ToLeader {
         /// The shard.
         shard: ShardId,
         /// The member.
         from: ReplicaId,
         /// The message.
-        message: LeaderEnvelope<ToLeaf>,
+        message: LeaderEnvelope<ToLeader>,
     },
     /// From a member to another of its shard.
     Peer {
@@ -446,7 +446,7 @@ impl NodeMessage {
     pub fn addressee(&self) -> Peer {
         match self {
             Self::ToMember { to, .. } | Self::Peer { to, .. } => Peer::Replica(*to),
-            Self::ToLeaf { message, .. } => Peer::Position(message.leaf.position),
+            Self::ToLeader { message, .. } => Peer::Position(message.leader.position),
             Self::Up { to, .. } | Self::Down { to, .. } => Peer::Position(*to),
         }
     }

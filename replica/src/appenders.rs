@@ -5,7 +5,7 @@ use std::sync::Arc;
 use flexlog_protocol::api::{Answer, AppendRefusal, AppendRequest, Appended, Failure};
 use flexlog_protocol::entry::push_assign;
 use flexlog_protocol::media::Room;
-use flexlog_protocol::peer::ToLeaf;
+use flexlog_protocol::peer::ToLeader;
 use flexlog_protocol::{Append, Assign, Guard, Lsn, SessionId, Token, View, limits};
 use rustc_hash::FxHashMap;
 use uuid::Uuid;
@@ -107,7 +107,7 @@ impl Appenders {
         }
         let waiting = self.opening.entry(nonce).or_default();
         if waiting.is_empty() {
-            io.send_leader(ToLeaf::OpenSession { nonce });
+            io.send_leader(ToLeader::OpenSession { nonce });
         }
         if !waiting.contains(&caller) {
             waiting.push(caller);
@@ -117,7 +117,7 @@ impl Appenders {
     /// Asks again for the sessions that an earlier leader did not open.
     pub(crate) fn resend(&self, io: &mut Io) {
         for nonce in self.opening.keys() {
-            io.send_leader(ToLeaf::OpenSession { nonce: *nonce });
+            io.send_leader(ToLeader::OpenSession { nonce: *nonce });
         }
     }
 

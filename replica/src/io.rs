@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use flexlog_protocol::api::{Answer, AppendRefusal, Failure, RequestId};
 use flexlog_protocol::media::Query;
-use flexlog_protocol::peer::{LeaderEnvelope, PeerMessage, ToLeaf};
+use flexlog_protocol::peer::{LeaderEnvelope, PeerMessage, ToLeader};
 use flexlog_protocol::{Color, Incarnation, Lsn, ReplicaId, SeqNum, ShardId, Tag, Time, Token};
 use rustc_hash::FxHashSet;
 
@@ -105,9 +105,9 @@ impl Io {
     }
 
     /// Returns whether there is a leader to send to.
-    pub(crate) fn send_leader(&mut self, message: ToLeaf) -> bool {
-        let Seal::Following(leaf) = self.seal else { return false };
-        self.out.push(Output::ToLeaf(LeaderEnvelope { leaf, message }));
+    pub(crate) fn send_leader(&mut self, message: ToLeader) -> bool {
+        let Seal::Following(leader) = self.seal else { return false };
+        self.out.push(Output::ToLeader(LeaderEnvelope { leader, message }));
         true
     }
 
@@ -116,7 +116,7 @@ impl Io {
         if !color.is_wide() || colors.stable(color) > SeqNum::MIN || self.watched.contains(&color) {
             return;
         }
-        if self.send_leader(ToLeaf::TailAsk { ask: NO_QUERY, color }) && self.watched.len() < MAX_WATCHED {
+        if self.send_leader(ToLeader::TailAsk { ask: NO_QUERY, color }) && self.watched.len() < MAX_WATCHED {
             self.watched.insert(color);
         }
     }

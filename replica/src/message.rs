@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use flexlog_protocol::api::{Answer, AppendRequest, Request};
 use flexlog_protocol::media::{Query, ReadError, Room};
-use flexlog_protocol::peer::{LeaderEnvelope, PeerMessage, ToLeaf, ToMember};
+use flexlog_protocol::peer::{LeaderEnvelope, PeerMessage, ToLeader, ToMember};
 use flexlog_protocol::{
     Append, Color, Entry, Epoch, Incarnation, Lsn, Position, Record, ReplicaId, SeqNum, Tag, Token, ViewNumber,
 };
@@ -112,9 +112,9 @@ pub enum Input {
     /// It has taken what there was.
     Taken(ConnId),
     /// The shard leader speaks.
-    Leaf(LeaderEnvelope<ToMember>),
+    Leader(LeaderEnvelope<ToMember>),
     /// The process at this position is another one than before, or does not have all that was said to it.
-    LeafReplaced(Position),
+    LeaderReplaced(Position),
     /// Another member speaks.
     Peer {
         /// The member.
@@ -250,7 +250,7 @@ pub enum Output {
     /// Forget these staged appends.
     DropStaged(Vec<Token>),
     /// To the shard leader.
-    ToLeaf(LeaderEnvelope<ToLeaf>),
+    ToLeader(LeaderEnvelope<ToLeader>),
     /// To another member.
     ToPeer {
         /// The member.

@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use flexlog_protocol::api::{AppendRefusal, AppendRequest, Failure, PayloadFilter, Request, SpentTags};
 use flexlog_protocol::media::Recovered;
-use flexlog_protocol::peer::{PeerMessage, ToLeaf};
+use flexlog_protocol::peer::{PeerMessage, ToLeader};
 use flexlog_protocol::{Color, Lsn, ReplicaId, SeqNum, ShardId, Time, View, limits};
 
 use crate::appenders::Appenders;
@@ -152,8 +152,8 @@ impl Replica {
                 self.readers.turns.set_full(conn, false);
                 self.reads().take_turns(conn);
             }
-            Input::Leaf(envelope) => self.on_leader(envelope.leaf, envelope.message),
-            Input::LeafReplaced(position) => self.on_leader_replaced(position),
+            Input::Leader(envelope) => self.on_leader(envelope.leader, envelope.message),
+            Input::LeaderReplaced(position) => self.on_leader_replaced(position),
             Input::Peer { from, message } => self.on_peer(from, message),
             Input::PeerReplaced(peer) => {
                 self.role.end_copy_if(|learner| learner.donor() == peer && learner.checkpoint().is_none());
@@ -213,7 +213,7 @@ impl Replica {
             }
             Request::CloseSession { shard, session } => {
                 if shard == self.io.shard && self.state.sessions.open.contains_key(&session) {
-                    self.io.send_leader(ToLeaf::CloseSession { session });
+                    self.io.send_leader(ToLeader::CloseSession { session });
                 }
             }
             Request::Read { id, color, number, wait_micros } => {

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use flexlog_protocol::api::{Answer, AppendRefusal, AppendRequest, Appended, Failure, Request};
 use flexlog_protocol::limits::{MAX_STAGED_BYTES, TOKEN_WINDOW};
 use flexlog_protocol::media::{Query, Recovered};
-use flexlog_protocol::peer::{LeaderEnvelope, PeerMessage, SealReport, Staged, ToLeaf, ToMember};
+use flexlog_protocol::peer::{LeaderEnvelope, PeerMessage, SealReport, Staged, ToLeader, ToMember};
 use flexlog_protocol::{
     Append, Assign, Body, Color, Condition, Entry, Epoch, Incarnation, Lsn, Position, Record, ReplicaId, SeqNum,
     SessionId, ShardId, Tag, Time, Token, View, ViewNumber,
@@ -236,7 +236,7 @@ impl Bench {
     }
 
     fn leader(&mut self, message: ToMember) -> Vec<Output> {
-        self.step(Input::Leaf(LeaderEnvelope { leaf: leader(self.epoch), message }))
+        self.step(Input::Leader(LeaderEnvelope { leader: leader(self.epoch), message }))
     }
 
     fn seal(&mut self, epoch: u32) -> SealReport {
@@ -244,7 +244,7 @@ impl Bench {
         assert_eq!(self.leader(ToMember::Seal), []);
         let outputs = self.fence();
         let report = outputs.into_iter().find_map(|output| match output {
-            Output::ToLeaf(LeaderEnvelope { message: ToLeaf::Sealed(report), .. }) => Some(*report),
+            Output::ToLeader(LeaderEnvelope { message: ToLeader::Sealed(report), .. }) => Some(*report),
             _ => None,
         });
         report.expect("a sealed member reports")
@@ -307,7 +307,7 @@ impl Bench {
     /// The leader's answer to the only tail question in `outputs`.
     fn tail(&mut self, outputs: &[Output], tail: SeqNum) -> Vec<Output> {
         let ask = outputs.iter().find_map(|output| match output {
-            Output::ToLeaf(LeaderEnvelope { message: ToLeaf::TailAsk { ask, .. }, .. }) => Some(*ask),
+            Output::ToLeader(LeaderEnvelope { message: ToLeader::TailAsk { ask, .. }, .. }) => Some(*ask),
             _ => None,
         });
         let ask = ask.unwrap_or_else(|| panic!("no tail question in {outputs:?}"));
@@ -361,8 +361,8 @@ fn answer(answer: Answer) -> Output {
     Output::Answer { to: CLIENT, answer }
 }
 
-fn to_leader(epoch: u32, message: ToLeaf) -> Output {
-    Output::ToLeaf(LeaderEnvelope { leaf: leader(epoch), message })
+fn to_leader(epoch: u32, message: ToLeader) -> Output {
+    Output::ToLeader(LeaderEnvelope { leader: leader(epoch), message })
 }
 
 fn appended(session: SessionId, seq: u64, first: SeqNum, settled: bool) -> Output {
@@ -384,7 +384,7 @@ fn a_record_is_reported_once_it_is_durable() {
     let (mut bench, session) = Bench::serving();
     assert_eq!(bench.append(session, 1, "a"), []);
     let staged = staged_of(&make(session, 1, &["a"]));
-    assert_eq!(bench.fence(), [to_leader(1, ToLeaf::Persisted(vec![staged]))]);
+    assert_eq!(bench.fence(), [to_leader(1, ToLeader::Persisted(vec![staged]))]);
 }
 
 #[test]
@@ -394,7 +394,7 @@ fn a_number_is_told_once_its_entry_is_durable_and_shown_to_readers_once_it_is_co
     bench.fence();
     assert_eq!(bench.write(assign(session, 1, n(1, 0))), []);
     let lsn = Lsn(bench.lsn);
-    assert_eq!(bench.fence(), [to_leader(1, ToLeaf::Acked(lsn)), appended(session, 1, n(1, 0), false)]);
+    assert_eq!(bench.fence(), [to_leader(1, ToLeader::Acked(lsn)), appended(session, 1, n(1, 0), false)]);
     let asked = bench.read(n(1, 0));
     assert!(!asked.contains(&record(n(1, 0), "a")), "not settled");
     assert_eq!(bench.tail(&asked, n(1, 1)), [], "given, so the reader waits");
@@ -465,7 +465,7 @@ fn a_full_store_leaves_nothing_of_the_append() {
     assert_eq!(bench.fence(), [], "there is nothing to report");
     assert_eq!(bench.append(session, 1, "a"), []);
     let staged = staged_of(&make(session, 1, &["a"]));
-    assert_eq!(bench.fence(), [to_leader(1, ToLeaf::Persisted(vec![staged]))]);
+    assert_eq!(bench.fence(), [to_leader(1, ToLeader::Persisted(vec![staged]))]);
 }
 
 #[test]
@@ -495,14 +495,14 @@ fn an_old_leader_changes_nothing() {
     assert_eq!(bench.leader(ToMember::Confirm { round: 1 }), []);
     // It is told that there is a newer one.
     match bench.leader(ToMember::Seal).as_slice() {
-        [Output::ToLeaf(LeaderEnvelope { leaf: leader, message: ToLeaf::Sealed(report) })] => {
+        [Output::ToLeader(LeaderEnvelope { leader, message: ToLeader::Sealed(report) })] => {
             assert_eq!((leader.epoch, report.last.0), (Epoch(1), Epoch(2)));
         }
         other => panic!("{other:?}"),
     }
     assert!(bench.written.is_empty());
     bench.epoch = 2;
-    assert_eq!(bench.leader(ToMember::Confirm { round: 1 }), [to_leader(2, ToLeaf::Confirmed { round: 1 })]);
+    assert_eq!(bench.leader(ToMember::Confirm { round: 1 }), [to_leader(2, ToLeader::Confirmed { round: 1 })]);
 }
 
 #[test]
@@ -542,7 +542,7 @@ fn a_missing_record_is_pulled_from_a_member_that_has_it() {
     assert_eq!(bench.leader(ToMember::Complete { token, from }), [pull]);
     let append = Arc::new(make(session, 1, &["a"]));
     bench.step(Input::Peer { from, message: PeerMessage::Pulled(Arc::clone(&append)) });
-    let report = to_leader(1, ToLeaf::Persisted(vec![staged_of(&append)]));
+    let report = to_leader(1, ToLeader::Persisted(vec![staged_of(&append)]));
     assert_eq!(bench.fence(), std::slice::from_ref(&report));
     assert_eq!(bench.leader(ToMember::Complete { token, from }), [report], "told again, it reports again");
     let outputs = bench.step(Input::Peer { from, message: PeerMessage::Pull { token } });
@@ -560,7 +560,7 @@ fn a_nonce_names_one_session_which_is_told_once_committed() {
     bench.commit(Body::NewView(view(1)));
     let nonce = Uuid::from_u128(5);
     let open = Request::OpenSession { id: 1, shard: SHARD, nonce };
-    assert_eq!(bench.ask(open.clone()), [to_leader(1, ToLeaf::OpenSession { nonce })]);
+    assert_eq!(bench.ask(open.clone()), [to_leader(1, ToLeader::OpenSession { nonce })]);
     bench.write(Body::OpenSession { nonce });
     bench.fence();
     let session = SessionId { epoch: Epoch(1), lsn: Lsn(bench.lsn) };
@@ -577,7 +577,7 @@ fn a_client_may_close_a_session_that_is_open_here() {
     let close = |shard, session| Request::CloseSession { shard, session };
     assert_eq!(bench.ask(close(ShardId(9), session)), []);
     assert_eq!(bench.ask(close(SHARD, SessionId { lsn: Lsn(99), ..session })), []);
-    assert_eq!(bench.ask(close(SHARD, session)), [to_leader(1, ToLeaf::CloseSession { session })]);
+    assert_eq!(bench.ask(close(SHARD, session)), [to_leader(1, ToLeader::CloseSession { session })]);
     bench.commit(Body::CloseSession(session));
     assert_eq!(bench.ask(close(SHARD, session)), []);
 }
@@ -652,7 +652,7 @@ fn a_trim_is_written_by_the_leader_and_takes_effect_when_committed() {
     bench.settle(session, 1, "a", n(1, 0));
     bench.settle(session, 2, "b", n(1, 1));
     let trim = Request::Trim { id: 9, color: COLOR, upto: n(1, 0) };
-    assert_eq!(bench.ask(trim.clone()), [to_leader(1, ToLeaf::Trim { color: COLOR, upto: n(1, 0) })]);
+    assert_eq!(bench.ask(trim.clone()), [to_leader(1, ToLeader::Trim { color: COLOR, upto: n(1, 0) })]);
     assert_eq!(bench.read(n(1, 0)), [record(n(1, 0), "a")]);
     let done = answer(Answer::TrimDone { id: 9, point: n(1, 0) });
     let outputs = bench.commit(Body::Trim { color: COLOR, upto: n(1, 0) });
@@ -721,7 +721,7 @@ fn a_client_that_is_gone_is_forgotten() {
     assert_eq!(bench.replica.next_deadline(), None);
     bench.fence();
     bench.write(assign(session, 1, n(1, 0)));
-    let acked = to_leader(1, ToLeaf::Acked(Lsn(bench.lsn)));
+    let acked = to_leader(1, ToLeader::Acked(Lsn(bench.lsn)));
     assert_eq!(bench.fence(), [acked], "its append goes on, with nobody to tell");
     assert_eq!(bench.commit_all(), []);
 }
@@ -730,7 +730,7 @@ fn a_client_that_is_gone_is_forgotten() {
 fn questions_are_asked_again_of_a_new_leader() {
     let (mut bench, _) = Bench::serving();
     let asked = bench.read(n(1, 0));
-    assert!(matches!(asked[..], [Output::ToLeaf(LeaderEnvelope { message: ToLeaf::TailAsk { .. }, .. })]));
+    assert!(matches!(asked[..], [Output::ToLeader(LeaderEnvelope { message: ToLeader::TailAsk { .. }, .. })]));
     bench.epoch = 2;
     bench.leader(ToMember::Seal);
     let outputs = bench.fence();
@@ -785,7 +785,7 @@ fn how_far_the_log_is_committed_is_written_before_anything_is_given_up() {
     let mut outputs = Vec::new();
     let (leader, commit) = (leader(1), Lsn(bench.lsn));
     let message = ToMember::Entries { entries: vec![], commit };
-    bench.replica.handle(bench.now, Input::Leaf(LeaderEnvelope { leaf: leader, message }), &mut outputs);
+    bench.replica.handle(bench.now, Input::Leader(LeaderEnvelope { leader, message }), &mut outputs);
     assert_eq!(outputs, [Output::Persist(Persist::Commit(commit)), trimmed.clone()]);
 
     bench.committed = commit;

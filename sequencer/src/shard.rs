@@ -41,7 +41,7 @@ mod view_tests;
 
 use std::collections::VecDeque;
 
-use flexlog_protocol::peer::{FromParent, LeaderEnvelope, ToLeaf, ToMember, ToParent};
+use flexlog_protocol::peer::{FromParent, LeaderEnvelope, ToLeader, ToMember, ToParent};
 use flexlog_protocol::{Epoch, Incarnation, Lsn, ReplicaId, ShardId, Time, View};
 
 use crate::checks::ensure;
@@ -61,7 +61,7 @@ pub enum Input {
         /// The sender.
         from: ReplicaId,
         /// The message.
-        message: LeaderEnvelope<ToLeaf>,
+        message: LeaderEnvelope<ToLeader>,
     },
     /// A message from this incarnation's position.
     Parent(FromParent),
@@ -301,7 +301,7 @@ impl ShardLeader {
         match (&mut self.role, input) {
             (Role::Stopped(_), _) => cx.ignored.stale += 1,
             (_, Input::Member { from, message }) => match cx.views.slot_of(from) {
-                Some(slot) if message.leaf == cx.me => self.on_member(slot, message.message),
+                Some(slot) if message.leader == cx.me => self.on_member(slot, message.message),
                 _ => cx.ignored.stale += 1,
             },
             (_, Input::Present(replica)) => {
@@ -338,12 +338,14 @@ impl ShardLeader {
     /// A report of an epoch that this leader is not above supersedes it: nothing that it writes could count. Before it has
     /// written, its own epoch is such a one too. Epochs are given out twice after the metadata was restored from an older
     /// state, and a new claim that is above them all mends that.
-    fn on_member(&mut self, slot: usize, message: ToLeaf) {
+    fn on_member(&mut self, slot: usize, message: ToLeader) {
         let cx = &mut self.cx;
         match (&mut self.role, message) {
-            (Role::Sealing(_), ToLeaf::Sealed(report)) if report.last.0 >= cx.me.epoch => self.stop(Output::ClaimAgain),
-            (_, ToLeaf::Sealed(report)) if report.last.0 > cx.me.epoch => self.stop(Output::ClaimAgain),
-            (Role::Sealing(sealing), ToLeaf::Sealed(report)) => {
+            (Role::Sealing(_), ToLeader::Sealed(report)) if report.last.0 >= cx.me.epoch => {
+                self.stop(Output::ClaimAgain)
+            }
+            (_, ToLeader::Sealed(report)) if report.last.0 > cx.me.epoch => self.stop(Output::ClaimAgain),
+            (Role::Sealing(sealing), ToLeader::Sealed(report)) => {
                 if sealing.on_report(cx, slot, *report) {
                     self.try_recover();
                 }
@@ -378,7 +380,7 @@ fn may_write(input: &Input) -> bool {
         Input::Parent(_) => true,
         Input::Member { message, .. } => matches!(
             message.message,
-            ToLeaf::OpenSession { .. } | ToLeaf::CloseSession { .. } | ToLeaf::Trim { .. } | ToLeaf::Note(_)
+            ToLeader::OpenSession { .. } | ToLeader::CloseSession { .. } | ToLeader::Trim { .. } | ToLeader::Note(_)
         ),
         Input::Present(_) | Input::Replicas(_) | Input::Lost(_) | Input::View(_) | Input::Tick => false,
     }

@@ -25,7 +25,7 @@ impl World {
                 self.at_member(at, |engine| engine.remote(message))
             }
             (Stream::Link { to: Node::Position(at), .. }, Packet::Node(message)) => match message {
-                NodeMessage::ToLeaf { from, message, .. } => self.deliver_to_leader(at, member_of(from), message),
+                NodeMessage::ToLeader { from, message, .. } => self.deliver_to_leader(at, member_of(from), message),
                 NodeMessage::Up { message, .. } => self.deliver_up(at, message),
                 NodeMessage::Down { message, .. } => self.deliver_down(at, message),
                 NodeMessage::ToMember { .. } | NodeMessage::Peer { .. } => Ok(()),

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use flexlog_protocol::peer::{LeaderEnvelope, NodeMessage, ToLeaf, ToMember, ToParent};
+use flexlog_protocol::peer::{LeaderEnvelope, NodeMessage, ToLeader, ToMember, ToParent};
 use flexlog_protocol::{Body, Entry, Epoch, Incarnation, Lsn, ReplicaId, View};
 use flexlog_sequencer::{LeaderPhase, ShardLeader, ViewOutcome};
 
@@ -17,34 +17,39 @@ use crate::shape::shard_id;
 use crate::world::World;
 
 impl World {
-    pub(crate) fn deliver_to_leader(&mut self, sequencer: usize, at: usize, mut of: LeaderEnvelope<ToLeaf>) -> Checked {
-        let (from, shard, leader) = (replica_id(at), self.history.home(at), of.leaf.epoch);
-        let sent = |from, message| NodeMessage::ToLeaf { shard: shard_id(shard), from, message };
-        if of.leaf != self.sequencers[sequencer].incarnation {
+    pub(crate) fn deliver_to_leader(
+        &mut self,
+        sequencer: usize,
+        at: usize,
+        mut of: LeaderEnvelope<ToLeader>,
+    ) -> Checked {
+        let (from, shard, leader) = (replica_id(at), self.history.home(at), of.leader.epoch);
+        let sent = |from, message| NodeMessage::ToLeader { shard: shard_id(shard), from, message };
+        if of.leader != self.sequencers[sequencer].incarnation {
             return self.not_meant(sequencer, sent(from, of));
         }
         if self.is_bug(Bug::NeededLogsLeftOut)
             && self.is_short()
             && self.history.ledgers[at].short.is_none()
-            && matches!(of.message, ToLeaf::Sealed(_))
+            && matches!(of.message, ToLeader::Sealed(_))
         {
             return Ok(());
         }
         let replicas = self.shape.shards[shard].replicas.clone();
-        if at == replicas.start + 1 && self.is_bug(Bug::ForgedReport) && matches!(of.message, ToLeaf::Persisted(_)) {
+        if at == replicas.start + 1 && self.is_bug(Bug::ForgedReport) && matches!(of.message, ToLeader::Persisted(_)) {
             self.at_position(sequencer, |engine| engine.remote(sent(replica_id(replicas.start + 2), of.clone())))?;
         }
         for from in self.forged(sequencer, shard, from, &of.message) {
             self.at_position(sequencer, |engine| engine.remote(sent(from, of.clone())))?;
         }
         if self.is_bug(Bug::ReportsCutShort)
-            && let ToLeaf::Sealed(report) = &mut of.message
+            && let ToLeader::Sealed(report) = &mut of.message
             && report.entries.pop().is_some()
         {
             let before = Lsn(report.last.1.0 - 1);
             report.last = (self.history.ledgers[at].epoch_at(before.0), before);
         }
-        if let ToLeaf::Sealed(report) = &mut of.message
+        if let ToLeader::Sealed(report) = &mut of.message
             && self.is_bug(Bug::BelievesOlderMetadata)
         {
             report.last.0 = report.last.0.min(Epoch(leader.0 - 1));
@@ -53,17 +58,17 @@ impl World {
     }
 
     /// Planted faults: as whose messages a leader hears what a member says, besides.
-    fn forged(&self, at: usize, shard: usize, from: ReplicaId, message: &ToLeaf) -> Vec<ReplicaId> {
+    fn forged(&self, at: usize, shard: usize, from: ReplicaId, message: &ToLeader) -> Vec<ReplicaId> {
         let process = &self.sequencers[at];
         let Some(status) = process.leader(shard).map(ShardLeader::status) else { return Vec::new() };
         let members = match message {
-            ToLeaf::Persisted(_) if self.is_bug(Bug::AskedAfterOne) => process.in_force(shard),
-            ToLeaf::Confirmed { .. } if self.is_bug(Bug::ConfirmedByOne) => process.in_force(shard),
-            ToLeaf::Acked(_) if self.is_bug(Bug::CommittedByOne) => process.in_force(shard),
-            ToLeaf::Acked(_) if self.is_bug(Bug::NumbersBeforeNewView) && status.phase == LeaderPhase::Recovering => {
+            ToLeader::Persisted(_) if self.is_bug(Bug::AskedAfterOne) => process.in_force(shard),
+            ToLeader::Confirmed { .. } if self.is_bug(Bug::ConfirmedByOne) => process.in_force(shard),
+            ToLeader::Acked(_) if self.is_bug(Bug::CommittedByOne) => process.in_force(shard),
+            ToLeader::Acked(_) if self.is_bug(Bug::NumbersBeforeNewView) && status.phase == LeaderPhase::Recovering => {
                 process.in_force(shard)
             }
-            ToLeaf::Acked(_) if self.is_bug(Bug::JoinsEarly) => {
+            ToLeader::Acked(_) if self.is_bug(Bug::JoinsEarly) => {
                 return status.learner.into_iter().filter(|learner| *learner != from).collect();
             }
             _ => Vec::new(),

@@ -5,7 +5,7 @@ use std::mem;
 use flexlog_engine::Message;
 use flexlog_protocol::api::{Answer, AppendRefusal};
 use flexlog_protocol::media::LogStore;
-use flexlog_protocol::peer::{LeaderEnvelope, NodeMessage, SealReport, ToLeaf, ToMember};
+use flexlog_protocol::peer::{LeaderEnvelope, NodeMessage, SealReport, ToLeader, ToMember};
 use flexlog_protocol::{Body, Incarnation};
 use flexlog_replica::{ConnId, Input};
 
@@ -66,7 +66,7 @@ impl World {
                 continue;
             }
             match self.told_wrongly(at, input) {
-                Some(Input::Leaf(message)) => self.hears_leader(at, message)?,
+                Some(Input::Leader(message)) => self.hears_leader(at, message)?,
                 Some(input) => self.hears(at, input)?,
                 None => {}
             }
@@ -138,25 +138,25 @@ impl World {
 
     fn hears_leader(&mut self, at: usize, mut of: LeaderEnvelope<ToMember>) -> Checked {
         let Some(member) = self.machines[at].up_mut() else { return Ok(()) };
-        let leaf = of.leaf;
+        let leader = of.leader;
         let heeded = if matches!(of.message, ToMember::Seal) {
-            let news = member.sealing.is_none_or(|newest| newest.epoch < leaf.epoch);
+            let news = member.sealing.is_none_or(|newest| newest.epoch < leader.epoch);
             // One that has stopped promises nothing any more.
             if news && member.replica().summary().stopped.is_none() {
-                member.sealing = Some(leaf);
+                member.sealing = Some(leader);
                 member.follows = None;
             }
-            news || member.sealing == Some(leaf)
+            news || member.sealing == Some(leader)
         } else {
-            member.follows == Some(leaf)
+            member.follows == Some(leader)
         };
         if let Some(follows) = member.follows
             && self.config.bug == Some(Bug::OldLeafSpeaksAsNew)
         {
-            of.leaf = follows;
+            of.leader = follows;
         }
         if !heeded {
-            return self.passes_over(at, leaf, of);
+            return self.passes_over(at, leader, of);
         }
         if matches!(&of.message, ToMember::Learn { from, .. } if *from != replica_id(at)) {
             member.outside = Some(u64::MAX);
@@ -165,23 +165,23 @@ impl World {
             && let Some(last) = entries.last()
             && self.is_bug(Bug::AcksOnArrival)
         {
-            let acked = LeaderEnvelope { leaf, message: ToLeaf::Acked(last.lsn) };
+            let acked = LeaderEnvelope { leader, message: ToLeader::Acked(last.lsn) };
             self.send_to_leader(at, acked)?;
         }
-        self.hears(at, Input::Leaf(of))
+        self.hears(at, Input::Leader(of))
     }
 
     /// What a leader says that a member does not follow changes nothing (I9); but it may be told that there is a newer one.
-    fn passes_over(&mut self, at: usize, leaf: Incarnation, of: LeaderEnvelope<ToMember>) -> Checked {
+    fn passes_over(&mut self, at: usize, leader: Incarnation, of: LeaderEnvelope<ToMember>) -> Checked {
         let state = |world: &Self| {
             let member = world.member(at)?;
             Some((member.replica().summary(), member.observed().written, member.engine.queued().len()))
         };
         let before = state(self);
-        let mut said = self.step_member(at, Input::Leaf(of))?;
-        if let [NodeMessage::ToLeaf { message, .. }] = said.messages.as_slice()
-            && message.leaf == leaf
-            && matches!(&message.message, ToLeaf::Sealed(report) if report.last.0 >= leaf.epoch)
+        let mut said = self.step_member(at, Input::Leader(of))?;
+        if let [NodeMessage::ToLeader { message, .. }] = said.messages.as_slice()
+            && message.leader == leader
+            && matches!(&message.message, ToLeader::Sealed(report) if report.last.0 >= leader.epoch)
         {
             self.send_to_leader(at, message.clone())?;
             said.messages.clear();
@@ -268,7 +268,7 @@ impl World {
     fn pass_on(&mut self, at: usize, said: Said) -> Checked {
         for message in said.messages {
             match message {
-                NodeMessage::ToLeaf { message, .. } => self.member_says(at, message)?,
+                NodeMessage::ToLeader { message, .. } => self.member_says(at, message)?,
                 message => self.send(Node::Replica(at), message)?,
             }
         }
@@ -317,43 +317,43 @@ impl World {
         Ok(())
     }
 
-    fn member_says(&mut self, at: usize, of: LeaderEnvelope<ToLeaf>) -> Checked {
+    fn member_says(&mut self, at: usize, of: LeaderEnvelope<ToLeader>) -> Checked {
         // It may say to a leader that it follows a newer one.
         let says_so = |report: &SealReport| {
             let sealing = self.machines[at].up().and_then(|member| member.sealing);
-            sealing != Some(of.leaf) && report.last.0 >= of.leaf.epoch
+            sealing != Some(of.leader) && report.last.0 >= of.leader.epoch
         };
         match &of.message {
-            ToLeaf::Sealed(report) if says_so(report) => {}
-            ToLeaf::Sealed(report) => {
-                i09::seals(&self.history, at, of.leaf, report)?;
+            ToLeader::Sealed(report) if says_so(report) => {}
+            ToLeader::Sealed(report) => {
+                i09::seals(&self.history, at, of.leader, report)?;
                 if let Some(member) = self.machines[at].up_mut() {
                     // What was copied before another leader sealed it is its log now, if it copies no more.
                     let last = report.last.1.0;
                     member.outside = member.outside.map(|copied| if last > 0 { copied.min(last) } else { copied });
-                    member.follows = Some(of.leaf);
+                    member.follows = Some(of.leader);
                 }
             }
-            ToLeaf::Persisted(list) => i02::reports_staged(&self.history, at, list)?,
-            ToLeaf::Acked(lsn) => i02::acknowledges(&self.history, at, *lsn)?,
-            ToLeaf::Learned { upto } => {
+            ToLeader::Persisted(list) => i02::reports_staged(&self.history, at, list)?,
+            ToLeader::Acked(lsn) => i02::acknowledges(&self.history, at, *lsn)?,
+            ToLeader::Learned { upto } => {
                 i02::has_all(&self.history, at, *upto)?;
                 self.machines[at].up_mut().into_iter().for_each(|member| member.outside = Some(upto.0));
             }
-            ToLeaf::OpenSession { .. }
-            | ToLeaf::CloseSession { .. }
-            | ToLeaf::Trim { .. }
-            | ToLeaf::Note(_)
-            | ToLeaf::TailAsk { .. }
-            | ToLeaf::Confirmed { .. }
-            | ToLeaf::Learning => {}
+            ToLeader::OpenSession { .. }
+            | ToLeader::CloseSession { .. }
+            | ToLeader::Trim { .. }
+            | ToLeader::Note(_)
+            | ToLeader::TailAsk { .. }
+            | ToLeader::Confirmed { .. }
+            | ToLeader::Learning => {}
         }
         self.send_to_leader(at, of)
     }
 
-    pub(crate) fn send_to_leader(&mut self, at: usize, message: LeaderEnvelope<ToLeaf>) -> Checked {
+    pub(crate) fn send_to_leader(&mut self, at: usize, message: LeaderEnvelope<ToLeader>) -> Checked {
         let (shard, from) = (shard_id(self.history.home(at)), replica_id(at));
-        self.send(Node::Replica(at), NodeMessage::ToLeaf { shard, from, message })
+        self.send(Node::Replica(at), NodeMessage::ToLeader { shard, from, message })
     }
 
     /// A replica's process has started. What clients sent to nobody is lost, and they know; so is what is left of

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use flexlog_engine::Message;
 use flexlog_protocol::api::{Answer, AppendRequest, Request};
 use flexlog_protocol::media::{LogStore, Query};
-use flexlog_protocol::peer::{LeaderEnvelope, NodeMessage, PeerMessage, ToLeaf, ToMember};
+use flexlog_protocol::peer::{LeaderEnvelope, NodeMessage, PeerMessage, ToLeader, ToMember};
 use flexlog_protocol::{Body, Note, Record};
 use flexlog_replica::{ConnId, CopyPurpose, Input};
 
@@ -43,11 +43,11 @@ impl World {
         let refused: Vec<_> = answers.iter().filter_map(refused).collect();
         let refused: Vec<_> = request.appends.iter().filter(|append| refused.contains(&append.token())).collect();
         let Some(member) = self.machines[at].up_mut() else { return };
-        let Some(leaf) = member.follows else { return };
+        let Some(leader) = member.follows else { return };
         for (nth, append) in refused.iter().enumerate() {
             if refused[..nth].iter().any(|first| first.color() == append.color()) {
                 let (token, from) = (append.token(), replica_id(at));
-                let complete = Input::Leaf(LeaderEnvelope { leaf, message: ToMember::Complete { token, from } });
+                let complete = Input::Leader(LeaderEnvelope { leader, message: ToMember::Complete { token, from } });
                 let pulled = Input::Peer { from, message: PeerMessage::Pulled(Arc::clone(append)) };
                 member.engine.step(self.now, Message::Member(0, complete));
                 // It has asked itself.
@@ -112,11 +112,11 @@ impl World {
 
     /// Every member reports what it has numbered last once more.
     pub(crate) fn report_again(&mut self) -> Checked {
-        let Some(leaf) = self.metadata.holders[self.shape.shards[0].place] else { return Ok(()) };
+        let Some(leader) = self.metadata.holders[self.shape.shards[0].place] else { return Ok(()) };
         for at in self.shape.shards[0].replicas.clone() {
             let Some(written) = self.history.ledgers[at].staged.values().next_back() else { continue };
-            let message = ToLeaf::Persisted(vec![written.staged()]);
-            self.send_to_leader(at, LeaderEnvelope { leaf, message })?;
+            let message = ToLeader::Persisted(vec![written.staged()]);
+            self.send_to_leader(at, LeaderEnvelope { leader, message })?;
         }
         Ok(())
     }

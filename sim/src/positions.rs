@@ -166,7 +166,7 @@ impl World {
             replica_timeout: self.kind.replica_timeout,
             numbers_per_epoch,
         };
-        let (address, is_first) = (at.to_string(), at % 2 == 0);
+        let (address, is_first) = (at.to_string(), at.is_multiple_of(2));
         let candidate = CandidateConfig { uuid, address, is_first, is_alone, detect_micros: DETECT_MICROS };
         let process = &mut self.sequencers[at];
         (process.incarnation.uuid, process.numbers_per_epoch) = (uuid, numbers_per_epoch);

@@ -77,7 +77,7 @@ fn nothing_is_lost_below_a_tree() {
         often(partitions, 1000) && often(lost_streams, 2000) && often(copies, 300) && often(counts.lost_in_turns, 70),
         "{counts:?}"
     );
-    assert!(often(counts.rotten, 300) && often(counts.mended, 300), "{counts:?}");
+    assert!(often(counts.rotten, 300) && often(counts.mended, 300) && often(counts.takeovers, 300), "{counts:?}");
 }
 
 /// The same where the shard keeps its first view, whatever happens.

@@ -129,12 +129,12 @@ pub struct ReplicaInfo {
     pub address: String,
 }
 
-/// How a shard is, as its leaf sees it.
+/// How a shard is, as its leader sees it.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ShardStatus {
     /// The shard.
     pub shard: ShardId,
-    /// The epoch of its leaf.
+    /// The epoch of its leader.
     pub epoch: Epoch,
     /// Which view is in force.
     pub view: u32,

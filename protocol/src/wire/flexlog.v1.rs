@@ -1013,9 +1013,9 @@ pub mod node_message {
     #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Kind {
         #[prost(message, tag = "1")]
-        ToMember(super::LeafToMember),
+        ToMember(super::LeaderToMember),
         #[prost(message, tag = "2")]
-        ToLeaf(super::MemberToLeaf),
+        ToLeader(super::MemberToLeader),
         #[prost(message, tag = "3")]
         Peer(super::MemberToMember),
         #[prost(message, tag = "4")]
@@ -1054,18 +1054,18 @@ pub struct Token {
     pub seq: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
-pub struct LeafToMember {
+pub struct LeaderToMember {
     #[prost(uint32, tag = "1")]
     pub shard: u32,
     #[prost(uint32, tag = "2")]
     pub to: u32,
     #[prost(message, optional, tag = "3")]
-    pub leaf: ::core::option::Option<Incarnation>,
-    #[prost(oneof = "leaf_to_member::Kind", tags = "4, 5, 6, 7, 8, 9, 10, 11, 12")]
-    pub kind: ::core::option::Option<leaf_to_member::Kind>,
+    pub leader: ::core::option::Option<Incarnation>,
+    #[prost(oneof = "leader_to_member::Kind", tags = "4, 5, 6, 7, 8, 9, 10, 11, 12")]
+    pub kind: ::core::option::Option<leader_to_member::Kind>,
 }
-/// Nested message and enum types in `LeafToMember`.
-pub mod leaf_to_member {
+/// Nested message and enum types in `LeaderToMember`.
+pub mod leader_to_member {
     #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Kind {
         #[prost(message, tag = "4")]
@@ -1178,21 +1178,21 @@ pub struct MemberTail {
     pub after: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
-pub struct MemberToLeaf {
+pub struct MemberToLeader {
     #[prost(uint32, tag = "1")]
     pub shard: u32,
     #[prost(uint32, tag = "2")]
     pub from: u32,
     #[prost(message, optional, tag = "3")]
-    pub leaf: ::core::option::Option<Incarnation>,
+    pub leader: ::core::option::Option<Incarnation>,
     #[prost(
-        oneof = "member_to_leaf::Kind",
+        oneof = "member_to_leader::Kind",
         tags = "4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14"
     )]
-    pub kind: ::core::option::Option<member_to_leaf::Kind>,
+    pub kind: ::core::option::Option<member_to_leader::Kind>,
 }
-/// Nested message and enum types in `MemberToLeaf`.
-pub mod member_to_leaf {
+/// Nested message and enum types in `MemberToLeader`.
+pub mod member_to_leader {
     #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Kind {
         #[prost(message, tag = "4")]

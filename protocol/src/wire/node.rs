@@ -25,7 +25,7 @@ use super::{WireError, for_each_message, scan};
 use crate::entry::{Body, Entry};
 use crate::ids::{Incarnation, Lsn, SeqNum, SessionId, Token};
 use crate::peer::{
-    FromParent, LeaderEnvelope, NodeMessage, PeerMessage, PositionEnvelope, Range, SealReport, ToLeaf, ToMember,
+    FromParent, LeaderEnvelope, NodeMessage, PeerMessage, PositionEnvelope, Range, SealReport, ToLeader, ToMember,
     ToParent,
 };
 use crate::record::{Append, Record};
@@ -77,10 +77,10 @@ fn check_addressee(message: &proto::NodeMessage) -> Result<(), WireError> {
 
 wire! {
     NodeMessage as Kind;
-    Self::ToMember { shard, to, message: LeaderEnvelope { leaf, message } }
-        <=> Proto::ToMember(proto::LeafToMember { shard, to, leaf, kind: message });
-    Self::ToLeaf { shard, from, message: LeaderEnvelope { leaf, message } }
-        <=> Proto::ToLeaf(proto::MemberToLeaf { shard, from, leaf, kind: message });
+    Self::ToMember { shard, to, message: LeaderEnvelope { leader, message } }
+        <=> Proto::ToMember(proto::LeaderToMember { shard, to, leader, kind: message });
+    Self::ToLeader { shard, from, message: LeaderEnvelope { leader, message } }
+        <=> Proto::ToLeader(proto::MemberToLeader { shard, from, leader, kind: message });
     Self::Peer { shard, from, to, message } <=> Proto::Peer(proto::MemberToMember { shard, from, to, kind: message });
     Self::Up { to, message: PositionEnvelope { from, to: addressed, message } }
         <=> Proto::Up(proto::ToParent { to, from, addressed, kind: message });
@@ -103,7 +103,7 @@ wire! {
 // Between a shard's leader and its members.
 
 wire! {
-    ToMember as proto::leaf_to_member::Kind, required: NO_KIND, check: check_to_member;
+    ToMember as proto::leader_to_member::Kind, required: NO_KIND, check: check_to_member;
     Self::Seal <=> Proto::Seal(proto::Nothing {});
     Self::Entries { entries, commit } <=> Proto::Entries(proto::Entries { entries, commit });
     Self::Complete { token, from } <=> Proto::Complete(proto::Complete { token, from });
@@ -121,7 +121,7 @@ fn check_to_member(message: &ToMember) -> Result<(), WireError> {
 }
 
 wire! {
-    ToLeaf as proto::member_to_leaf::Kind, required: NO_KIND;
+    ToLeader as proto::member_to_leader::Kind, required: NO_KIND;
     Self::Sealed(report) <=> Proto::Sealed(report);
     Self::Persisted(staged) <=> Proto::Persisted(proto::Numbers { numbers: staged });
     Self::Acked(upto) <=> Proto::Acked(upto);

@@ -5,7 +5,7 @@
 use std::collections::VecDeque;
 
 use bytes::{Bytes, BytesMut};
-use flexlog_protocol::peer::{PeerMessage, ToLeaf};
+use flexlog_protocol::peer::{PeerMessage, ToLeader};
 use flexlog_protocol::{Color, Lsn, Record, ReplicaId, SeqNum, Time, limits};
 
 use super::COPY_LIMIT;
@@ -117,7 +117,7 @@ impl Learner {
         let mut left: Vec<Span> = snapshot.state.colors.iter().filter_map(lacking).collect();
         left.sort_unstable();
         self.step = Step::Records(Box::new(Transfer { snapshot, left: left.into(), written: Vec::new(), batch: None }));
-        io.send_leader(ToLeaf::Learning);
+        io.send_leader(ToLeader::Learning);
         self.advance(io)
     }
 
@@ -194,7 +194,7 @@ impl Learner {
         let is_stored = |number: &SeqNum| stored.binary_search_by_key(number, |(number, _)| *number).is_ok();
         if batch.unchecked.front().is_some_and(|(first, _)| is_stored(first)) {
             // It is progress, though there is nothing to write.
-            io.send_leader(ToLeaf::Learning);
+            io.send_leader(ToLeader::Learning);
         }
         while let Some((number, record)) = batch.unchecked.pop_front_if(|(number, _)| *number <= last) {
             if !is_stored(&number) {

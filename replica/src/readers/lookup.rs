@@ -5,7 +5,7 @@
 //! come between: records that are trimmed, or about to be, the store may have given up or not.
 
 use flexlog_protocol::api::{Answer, Failure};
-use flexlog_protocol::peer::ToLeaf;
+use flexlog_protocol::peer::ToLeader;
 use flexlog_protocol::{Color, Note, SeqNum, ShardId, Tag, limits};
 
 use super::query::{Kind, Query, Requested, Verdict};
@@ -106,8 +106,8 @@ impl ReadHandler<'_> {
     fn ask_leader(&mut self, id: u64, verdict: Verdict) {
         let Some(query) = self.readers.queries.get_mut(id) else { return };
         let (request, message) = match verdict {
-            Verdict::NeedTail => (Requested::Tail, ToLeaf::TailAsk { ask: id, color: query.color }),
-            Verdict::Trim(upto) => (Requested::Trim, ToLeaf::Trim { color: query.color, upto }),
+            Verdict::NeedTail => (Requested::Tail, ToLeader::TailAsk { ask: id, color: query.color }),
+            Verdict::Trim(upto) => (Requested::Trim, ToLeader::Trim { color: query.color, upto }),
             Verdict::TrimTag(note) => {
                 self.readers.notes.request(query.caller, note, query.deadline, self.io);
                 self.readers.queries.remove(id);

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use flexlog_protocol::api::{Answer, Failure};
-use flexlog_protocol::peer::ToLeaf;
+use flexlog_protocol::peer::ToLeader;
 use flexlog_protocol::{Note, Time};
 
 use crate::io::{Caller, Io};
@@ -22,13 +22,13 @@ impl Notes {
         if self.0.values().map(Vec::len).sum::<usize>() >= MAX_WAITING {
             return io.fail(caller, Failure::TooMany("notes that wait".into()));
         }
-        io.send_leader(ToLeaf::Note(note.clone()));
+        io.send_leader(ToLeader::Note(note.clone()));
         self.0.entry(note).or_default().push((caller, deadline));
     }
 
     pub(super) fn resend(&self, io: &mut Io) {
         for note in self.0.keys() {
-            io.send_leader(ToLeaf::Note(note.clone()));
+            io.send_leader(ToLeader::Note(note.clone()));
         }
     }
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use flexlog_protocol::api::{AppendRefusal, Failure};
-use flexlog_protocol::peer::{LeaderEnvelope, SealReport, ToLeaf, ToMember};
+use flexlog_protocol::peer::{LeaderEnvelope, SealReport, ToLeader, ToMember};
 use flexlog_protocol::{Color, Entry, Epoch, Incarnation, Lsn, Position, ReplicaId, Token};
 
 use super::Replica;
@@ -25,7 +25,7 @@ impl Replica {
             ToMember::Entries { .. } if leader.epoch < self.state.log.last().0 => {}
             ToMember::Entries { entries, commit } => self.on_entries(&entries, commit),
             ToMember::Complete { token, from } => self.on_complete(token, from),
-            ToMember::Confirm { round } => _ = self.io.send_leader(ToLeaf::Confirmed { round }),
+            ToMember::Confirm { round } => _ = self.io.send_leader(ToLeader::Confirmed { round }),
             ToMember::Tail { ask: id, tail, after } => {
                 let Some(color) = self.readers.queries.set_tail(id, tail, after) else { return };
                 self.adopt_tail(id);
@@ -71,7 +71,7 @@ impl Replica {
         match session.get(token.seq) {
             None => self.puller.pull(token, peer, &mut self.io),
             Some(slot) if slot.state == SlotState::Staged => {
-                self.io.send_leader(ToLeaf::Persisted(vec![slot.report(token)]));
+                self.io.send_leader(ToLeader::Persisted(vec![slot.report(token)]));
             }
             Some(_) => {}
         }
@@ -128,7 +128,7 @@ impl Replica {
             colors: Vec::new(),
             sessions: Vec::new(),
         };
-        self.io.out.push(Output::ToLeaf(LeaderEnvelope { leaf: leader, message: ToLeaf::Sealed(Box::new(report)) }));
+        self.io.out.push(Output::ToLeader(LeaderEnvelope { leader, message: ToLeader::Sealed(Box::new(report)) }));
     }
 
     /// The process that leads from `position` now may have sealed this member already, and the answer be lost.
@@ -167,7 +167,7 @@ impl Replica {
         let mut in_use: Vec<Color> = report.staged.iter().map(|staged| staged.color).collect();
         in_use.extend(self.readers.subscriptions.by_color.colors());
         in_use.sort_unstable();
-        io.send_leader(ToLeaf::Sealed(Box::new(report)));
+        io.send_leader(ToLeader::Sealed(Box::new(report)));
         // All that an earlier leader left unanswered is asked again.
         io.watched.clear();
         in_use.into_iter().for_each(|color| io.watch(&state.colors, color));
@@ -200,14 +200,14 @@ impl Replica {
             }
         }
         if !staged.is_empty() {
-            self.io.send_leader(ToLeaf::Persisted(staged));
+            self.io.send_leader(ToLeader::Persisted(staged));
         }
         if let Some(lsn) = acked {
-            self.io.send_leader(ToLeaf::Acked(lsn));
+            self.io.send_leader(ToLeader::Acked(lsn));
         }
         answers.send(&self.state.sessions, &mut self.io);
         if has_copied {
-            self.io.send_leader(ToLeaf::Learning);
+            self.io.send_leader(ToLeader::Learning);
             self.learn(Learner::on_durable);
         }
         if let Some(upto) = checkpoint {

@@ -1,7 +1,7 @@
 //! The steps of a learner that change the replica: starting a copy, truncating the log, and installing the snapshot.
 
 use bytes::Bytes;
-use flexlog_protocol::peer::ToLeaf;
+use flexlog_protocol::peer::ToLeader;
 use flexlog_protocol::{Lsn, ReplicaId};
 
 use super::Replica;
@@ -23,7 +23,7 @@ impl Replica {
         if !self.is_learning() && commit >= behind && log.last().1 == commit {
             // It lacks nothing. When it is told to learn twice, the leader may take it in on its first answer, and it would drop
             // the entries that it is sent while it copies for nothing.
-            self.io.send_leader(ToLeaf::Learned { upto: commit });
+            self.io.send_leader(ToLeader::Learned { upto: commit });
         } else {
             self.role = Role::Learner(Learner::start(donor, behind, log, &mut self.io));
         }
@@ -79,7 +79,7 @@ impl Replica {
             self.puller.last_donor = self.role.learner().map(Learner::donor);
             self.role = Role::Outside;
             self.follower.is_synced = false;
-            self.io.send_leader(ToLeaf::Learned { upto });
+            self.io.send_leader(ToLeader::Learned { upto });
             self.send_snapshots();
         }
     }

@@ -9,7 +9,7 @@
 //!
 //! Two more things vary, in any role: the [`Seal`](crate::io::Seal) of its leader, and whether it is stopped.
 
-use flexlog_protocol::peer::ToLeaf;
+use flexlog_protocol::peer::ToLeader;
 use flexlog_protocol::{Lsn, View};
 
 use super::Replica;
@@ -56,7 +56,7 @@ impl Replica {
                 // No committed entry numbers these, so they are for the leader to know from now on.
                 let staged = self.state.sessions.staged(self.io.shard);
                 if !staged.is_empty() {
-                    self.io.send_leader(ToLeaf::Persisted(staged));
+                    self.io.send_leader(ToLeader::Persisted(staged));
                 }
             }
             (Role::Member, false) => self.leave(),

@@ -196,9 +196,9 @@ impl Walk {
                 Input::Fetched { fetch, result }
             }
             Output::ToPeer { to, message } => Input::Peer { from: to, message: self.reply(message)? },
-            Output::ToLeaf(LeaderEnvelope { leaf: leader, message: ToLeaf::TailAsk { ask, color } }) => {
+            Output::ToLeader(LeaderEnvelope { leader, message: ToLeader::TailAsk { ask, color } }) => {
                 let message = ToMember::Tail { ask, tail: self.number(color), after: Lsn(self.lsn) };
-                Input::Leaf(LeaderEnvelope { leaf: leader, message })
+                Input::Leader(LeaderEnvelope { leader, message })
             }
             _ => return None,
         })
@@ -210,7 +210,7 @@ impl Walk {
             0..=1 => Input::Disconnected(conn),
             2..=3 => Input::Full(conn),
             4..=11 => Input::Taken(conn),
-            12..=13 => Input::LeafReplaced(Position(0)),
+            12..=13 => Input::LeaderReplaced(Position(0)),
             14..=15 => Input::PeerReplaced(self.peer()),
             16..=19 => Input::Room(if self.one_in(5) { Room::Soon } else { Room::Enough }),
             20..=21 => Input::StageRefused(self.token()),
@@ -230,7 +230,7 @@ impl Walk {
         Some(match self.below(100) {
             0..=19 => {
                 let message = self.of_leader();
-                Input::Leaf(LeaderEnvelope { leaf: leader(self.epoch - u32::from(self.one_in(200))), message })
+                Input::Leader(LeaderEnvelope { leader: leader(self.epoch - u32::from(self.one_in(200))), message })
             }
             20..=34 => Input::Durable { upto: (self.writes + 1).saturating_sub(self.below(3)) },
             35..=42 => {
@@ -260,7 +260,9 @@ impl Walk {
             match output {
                 Output::Persist(Persist::Checkpoint { upto, state }) => self.snapshots.push((*upto, state.clone())),
                 // The leader goes on from what it hears.
-                Output::ToLeaf(LeaderEnvelope { message: ToLeaf::Learned { .. } | ToLeaf::Sealed(_), .. }) => {
+                Output::ToLeader(LeaderEnvelope {
+                    message: ToLeader::Learned { .. } | ToLeader::Sealed(_), ..
+                }) => {
                     let Summary { last, commit, .. } = self.replica.summary();
                     if std::mem::replace(&mut self.lsn, last.0) != last.0 && last == commit {
                         self.session = SessionId::default();
@@ -286,7 +288,7 @@ fn walk(seeds: u64, mut look: impl FnMut(&Replica, Vec<Output>)) {
         let (replica, _) = Replica::restore(ME, SHARD, Recovered::default()).unwrap();
         let (now, next, session, seqs, open) = Default::default();
         let mut walk = Walk { replica, seed, now, epoch: 1, writes: 0, lsn: 0, next, session, seqs, snapshots, open };
-        walk.step(Input::Leaf(LeaderEnvelope { leaf: leader(1), message: ToMember::Seal }));
+        walk.step(Input::Leader(LeaderEnvelope { leader: leader(1), message: ToMember::Seal }));
         walk.step(Input::Durable { upto: 1 });
         for _ in 0..1000 {
             if let Some(input) = walk.input() {

@@ -18,7 +18,7 @@ fn elsewhere(session: SessionId) -> Token {
 
 fn note(bench: &mut Bench, note: &Note) -> Vec<Output> {
     let asked = bench.ask(Request::Note { id: 5, shard: SHARD, note: note.clone() });
-    assert_eq!(asked, [to_leader(bench.epoch, ToLeaf::Note(note.clone()))]);
+    assert_eq!(asked, [to_leader(bench.epoch, ToLeader::Note(note.clone()))]);
     bench.commit(Body::Note(note.clone()))
 }
 
@@ -216,7 +216,7 @@ fn a_new_leader_is_asked_again_to_write_what_clients_wait_for() {
     bench.epoch = 2;
     bench.leader(ToMember::Seal);
     let told = bench.fence();
-    assert!(told.contains(&to_leader(2, ToLeaf::Note(wanted.clone()))), "{told:?}");
+    assert!(told.contains(&to_leader(2, ToLeader::Note(wanted.clone()))), "{told:?}");
     bench.commit(Body::NewView(view(1)));
     assert_eq!(bench.commit(Body::Note(wanted)), [noted(true)]);
 }
@@ -241,7 +241,7 @@ fn a_tag_is_trimmed_up_to_what_is_acknowledged_though_that_is_news_here() {
     let trim = Note::TrimTag { color: COLOR, tag: Tag::new("a").unwrap(), upto: n(1, 0), forget: true };
     let asked = bench.ask(Request::Note { id: 5, shard: SHARD, note: trim.clone() });
     assert_eq!(bench.tail(&asked, n(1, 1)), [], "it waits");
-    assert_eq!(bench.commit_all(), [to_leader(bench.epoch, ToLeaf::Note(trim.clone()))]);
+    assert_eq!(bench.commit_all(), [to_leader(bench.epoch, ToLeader::Note(trim.clone()))]);
     assert_eq!(bench.commit(Body::Note(trim)), [noted(true)]);
 }
 

@@ -60,10 +60,10 @@ fn a_fresh_replica_copies_what_is_settled_and_serves_once_it_is_in_the_view() {
     let (token, why) = (Token { shard: SHARD, session, seq: 9 }, AppendRefusal::NotReady);
     assert_eq!(learner.append(session, 9, "x"), [answer(Answer::AppendRefused { token, member: ME, why })]);
     let rest = copy(&mut learner, &mut member, said);
-    assert!(rest.iter().all(|output| *output == to_leader(1, ToLeaf::Learning)), "{rest:?}");
+    assert!(rest.iter().all(|output| *output == to_leader(1, ToLeader::Learning)), "{rest:?}");
     learner.fence();
     let told = learner.fence();
-    assert!(told.contains(&to_leader(1, ToLeaf::Learned { upto })), "{told:?}");
+    assert!(told.contains(&to_leader(1, ToLeader::Learned { upto })), "{told:?}");
     assert_eq!((learner.records.len(), &learner.records), (5, &member.records));
     // It may be the only one that has everything when the next leader has somebody copy.
     let ask = PeerMessage::CopyFrom { copy: 1, behind: upto, runs: vec![] };
@@ -135,7 +135,7 @@ fn what_differs_is_taken_back_and_staged_again() {
     learner.fence();
     let told = learner.fence();
     let upto = Lsn(member.lsn);
-    assert!(told.contains(&to_leader(2, ToLeaf::Learned { upto })), "{told:?}");
+    assert!(told.contains(&to_leader(2, ToLeader::Learned { upto })), "{told:?}");
     assert_eq!(learner.records, member.records);
 
     // After a crash it is as far. What it had staged was passed over by a later append of its session.
@@ -214,7 +214,7 @@ fn an_entry_waits_for_the_records_that_it_numbers() {
     assert_eq!(bench.written.len(), 1, "the store may refuse them yet");
     bench.fence();
     let told = bench.fence();
-    assert!(told.contains(&to_leader(1, ToLeaf::Acked(Lsn(bench.lsn)))), "{told:?}");
+    assert!(told.contains(&to_leader(1, ToLeader::Acked(Lsn(bench.lsn)))), "{told:?}");
     assert!(matches!(bench.entries.last().map(|entry| &entry.body), Some(Body::CloseSession(_))));
     assert_eq!(bench.replica.next_deadline(), None);
 }
@@ -239,7 +239,7 @@ fn an_entry_is_not_taken_where_the_store_refuses_its_records() {
     bench.step(peer(PeerMessage::Pulled(append)));
     bench.fence();
     let told = bench.fence();
-    assert!(told.contains(&to_leader(1, ToLeaf::Acked(Lsn(bench.lsn)))), "{told:?}");
+    assert!(told.contains(&to_leader(1, ToLeader::Acked(Lsn(bench.lsn)))), "{told:?}");
 }
 
 #[test]
@@ -286,13 +286,13 @@ fn a_report_that_is_asked_for_again_counts_only_what_is_durable() {
     let durable = Lsn(bench.lsn);
     bench.write(assign(session, 1, n(1, 0)));
     let told = bench.leader(ToMember::Seal);
-    let [Output::ToLeaf(LeaderEnvelope { message: ToLeaf::Sealed(report), .. })] = &told[..] else {
+    let [Output::ToLeader(LeaderEnvelope { message: ToLeader::Sealed(report), .. })] = &told[..] else {
         panic!("{told:?}")
     };
     assert_eq!((report.last, &report.entries[..]), ((Epoch(1), durable), &[][..]));
-    assert!(bench.fence().contains(&to_leader(1, ToLeaf::Acked(durable.next()))));
+    assert!(bench.fence().contains(&to_leader(1, ToLeader::Acked(durable.next()))));
     let told = bench.leader(ToMember::Seal);
-    let [Output::ToLeaf(LeaderEnvelope { message: ToLeaf::Sealed(report), .. })] = &told[..] else {
+    let [Output::ToLeader(LeaderEnvelope { message: ToLeader::Sealed(report), .. })] = &told[..] else {
         panic!("{told:?}")
     };
     assert_eq!((report.last, report.entries.len()), ((Epoch(1), durable.next()), 1));
@@ -314,14 +314,14 @@ fn what_the_store_had_no_room_for_is_asked_for_again_after_a_moment() {
     }
     learner.step(Input::CopyRefused);
     let told = [learner.fence(), learner.fence()].concat();
-    assert!(!told.contains(&to_leader(1, ToLeaf::Learned { upto })) && learner.checkpoint.is_none(), "{told:?}");
+    assert!(!told.contains(&to_leader(1, ToLeader::Learned { upto })) && learner.checkpoint.is_none(), "{told:?}");
 
     assert_eq!(learner.step(Input::Tick), []);
     learner.now = learner.replica.next_deadline().unwrap();
     let said = learner.step(Input::Tick);
     copy(&mut learner, &mut member, said);
     let told = [learner.fence(), learner.fence()].concat();
-    assert!(told.contains(&to_leader(1, ToLeaf::Learned { upto })), "{told:?}");
+    assert!(told.contains(&to_leader(1, ToLeader::Learned { upto })), "{told:?}");
     assert_eq!(learner.records, member.records);
 }
 
@@ -379,7 +379,7 @@ fn a_checkpoint_of_before_is_not_taken_for_the_copied_one() {
     let first = learner.durable;
     learner.written.remove(0);
     assert_eq!(learner.step(Input::Durable { upto: first }), []);
-    assert_eq!(learner.fence(), [to_leader(1, ToLeaf::Learned { upto })]);
+    assert_eq!(learner.fence(), [to_leader(1, ToLeader::Learned { upto })]);
 }
 
 #[test]
@@ -398,7 +398,7 @@ fn what_is_taken_back_after_a_restart_is_dropped_as_its_digest_is_not_known() {
     let rest = copy(&mut learner, &mut member, said);
     let token = Token { shard: SHARD, session, seq: 1 };
     assert!(rest.contains(&Output::DropStaged(vec![token])), "{rest:?}");
-    assert_eq!(learner.fence(), [to_leader(2, ToLeaf::Learned { upto: Lsn(member.lsn) })]);
+    assert_eq!(learner.fence(), [to_leader(2, ToLeader::Learned { upto: Lsn(member.lsn) })]);
 }
 
 #[test]
@@ -425,7 +425,8 @@ fn what_is_taken_back_before_it_is_durable_is_not_acknowledged() {
     learner.write(Body::CloseSession(session));
     copy(&mut learner, &mut member, said);
     let told = [learner.fence(), learner.fence()].concat();
-    let acked = |output: &Output| matches!(output, Output::ToLeaf(LeaderEnvelope { message: ToLeaf::Acked(_), .. }));
+    let acked =
+        |output: &Output| matches!(output, Output::ToLeader(LeaderEnvelope { message: ToLeader::Acked(_), .. }));
     assert!(!told.iter().any(acked), "{told:?}");
 }
 
@@ -538,12 +539,12 @@ fn what_is_taken_back_is_reported_once_it_is_durable() {
     let said = learner.leader(ToMember::Learn { from: OTHER, behind: Lsn(member.lsn) });
     copy(&mut learner, &mut member, said);
     let told = learner.leader(ToMember::Seal);
-    let [Output::ToLeaf(LeaderEnvelope { message: ToLeaf::Sealed(report), .. })] = &told[..] else {
+    let [Output::ToLeader(LeaderEnvelope { message: ToLeader::Sealed(report), .. })] = &told[..] else {
         panic!("{told:?}")
     };
     assert_eq!(report.staged, []);
     let mine = staged_of(&make(session, 1, &["mine"]));
-    assert!(learner.fence().contains(&to_leader(1, ToLeaf::Persisted(vec![mine]))));
+    assert!(learner.fence().contains(&to_leader(1, ToLeader::Persisted(vec![mine]))));
 }
 
 #[test]
@@ -551,7 +552,7 @@ fn a_session_that_is_closed_before_it_is_told_is_not_waited_for() {
     let (mut bench, _) = Bench::serving();
     let nonce = Uuid::from_u128(5);
     let ask = Request::OpenSession { id: 4, shard: SHARD, nonce };
-    let asked = to_leader(1, ToLeaf::OpenSession { nonce });
+    let asked = to_leader(1, ToLeader::OpenSession { nonce });
     assert_eq!(bench.ask(ask.clone()), std::slice::from_ref(&asked));
     bench.write(Body::OpenSession { nonce });
     let session = SessionId { epoch: Epoch(1), lsn: Lsn(bench.lsn) };

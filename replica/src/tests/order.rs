@@ -81,7 +81,7 @@ fn a_new_leader_does_not_hear_of_what_was_passed_over() {
     let passed = Token { shard: SHARD, session, seq: 1 };
     assert_eq!(outputs.first(), Some(&Output::DropStaged(vec![passed])));
     let report = outputs.into_iter().find_map(|output| match output {
-        Output::ToLeaf(LeaderEnvelope { message: ToLeaf::Sealed(report), .. }) => Some(report),
+        Output::ToLeader(LeaderEnvelope { message: ToLeader::Sealed(report), .. }) => Some(report),
         _ => None,
     });
     assert_eq!(report.unwrap().staged, [staged_of(&make(session, 3, &["a"]))]);

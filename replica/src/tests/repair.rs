@@ -448,7 +448,7 @@ fn damage_of_a_wide_color_waits_until_it_is_known_how_far_that_is_settled() {
     // The leader has not said yet how far it is settled: it is asked, and nothing is written.
     let outputs = bench.step(found(&bench, blurred()));
     let follows = |output: &Output| {
-        matches!(output, Output::ToLeaf(LeaderEnvelope { message: ToLeaf::TailAsk { color: WIDE, .. }, .. }))
+        matches!(output, Output::ToLeader(LeaderEnvelope { message: ToLeader::TailAsk { color: WIDE, .. }, .. }))
     };
     let peers = |output: &Output| matches!(output, Output::ToPeer { .. });
     assert!(!outputs.iter().any(peers), "{outputs:?}");

@@ -159,10 +159,10 @@ impl World {
             let shard = &mut self.shards[at];
             match output {
                 Output::Trim { upto, .. } => shard.member.records.retain(|(_, n), _| *n > upto),
-                Output::ToLeaf(LeaderEnvelope { message, .. }) => match message {
-                    ToLeaf::TailAsk { ask, .. } => shard.tails.push(ask),
-                    ToLeaf::Trim { upto, .. } => shard.trims.push(upto),
-                    ToLeaf::Sealed(report) => shard.report = Some(*report),
+                Output::ToLeader(LeaderEnvelope { message, .. }) => match message {
+                    ToLeader::TailAsk { ask, .. } => shard.tails.push(ask),
+                    ToLeader::Trim { upto, .. } => shard.trims.push(upto),
+                    ToLeader::Sealed(report) => shard.report = Some(*report),
                     _ => {}
                 },
                 Output::Answer { answer, .. } => self.answered(at, answer),
@@ -172,7 +172,7 @@ impl World {
     }
 
     fn leader(&mut self, at: usize, message: ToMember) {
-        self.tell(at, Input::Leaf(LeaderEnvelope { leaf: leader(self.shards[at].epoch), message }));
+        self.tell(at, Input::Leader(LeaderEnvelope { leader: leader(self.shards[at].epoch), message }));
     }
 
     /// Makes what a member wrote durable.

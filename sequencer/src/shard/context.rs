@@ -41,7 +41,7 @@ impl Context {
     }
 
     pub(super) fn send(&mut self, slot: usize, message: ToMember) {
-        self.out.push(Output::Member { to: self.views.id(slot), message: LeaderEnvelope { leaf: self.me, message } });
+        self.out.push(Output::Member { to: self.views.id(slot), message: LeaderEnvelope { leader: self.me, message } });
     }
 
     /// Sends to the replicas that get every entry.

@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use flexlog_protocol::limits::MAX_SESSIONS;
-use flexlog_protocol::peer::{FromParent, Range, Staged, ToLeaf, ToMember, ToParent};
+use flexlog_protocol::peer::{FromParent, Range, Staged, ToLeader, ToMember, ToParent};
 use flexlog_protocol::{Body, Entry, Incarnation, Lsn, Note, SessionId, Time};
 use uuid::Uuid;
 
@@ -77,7 +77,7 @@ impl Leading {
         // All that a member has staged, in one piece: an append's predecessors must be known before it is released.
         for (slot, mut staged) in slots.into_iter().zip(staged) {
             for (_, message) in early.iter().filter(|(from, _)| *from == slot) {
-                if let ToLeaf::Persisted(later) = message {
+                if let ToLeader::Persisted(later) = message {
                     staged.extend(later);
                 }
             }
@@ -86,7 +86,7 @@ impl Leading {
         }
         // A replica that has left the view sends its messages again when it joins.
         for (slot, message) in early {
-            if members.contains(slot) && !matches!(message, ToLeaf::Persisted(_)) {
+            if members.contains(slot) && !matches!(message, ToLeader::Persisted(_)) {
                 leading.on_member(cx, slot, message);
             }
         }
@@ -182,29 +182,29 @@ impl Leading {
 
     // ---- members ----
 
-    pub(super) fn on_member(&mut self, cx: &mut Context, slot: usize, message: ToLeaf) {
+    pub(super) fn on_member(&mut self, cx: &mut Context, slot: usize, message: ToLeader) {
         // A learner in the proposed view may be a member by now, and is treated as one.
         let is_learner = cx.views.learner() == Some(slot) && !cx.views.in_force().contains(slot);
         match message {
-            ToLeaf::Sealed(report) if is_learner => self.on_learner_report(cx, slot, &report),
-            ToLeaf::Sealed(report) => self.on_member_report(cx, slot, &report),
-            ToLeaf::Learning => cx.note_progress(slot),
-            ToLeaf::Learned { upto } if is_learner => self.on_learned(cx, slot, upto),
-            ToLeaf::Learned { .. } => cx.ignored.out_of_turn += 1,
+            ToLeader::Sealed(report) if is_learner => self.on_learner_report(cx, slot, &report),
+            ToLeader::Sealed(report) => self.on_member_report(cx, slot, &report),
+            ToLeader::Learning => cx.note_progress(slot),
+            ToLeader::Learned { upto } if is_learner => self.on_learned(cx, slot, upto),
+            ToLeader::Learned { .. } => cx.ignored.out_of_turn += 1,
             // Its tokens may be committed and forgotten here: it reports them again once it has joined.
-            ToLeaf::Persisted(_) if is_learner => cx.note_progress(slot),
-            ToLeaf::Persisted(reports) => self.on_persisted(cx, slot, &reports),
-            ToLeaf::Acked(lsn) => match self.log.ack(slot, lsn) {
+            ToLeader::Persisted(_) if is_learner => cx.note_progress(slot),
+            ToLeader::Persisted(reports) => self.on_persisted(cx, slot, &reports),
+            ToLeader::Acked(lsn) => match self.log.ack(slot, lsn) {
                 Some(committed) => {
                     cx.note_progress(slot);
                     self.on_commit(cx, &committed);
                 }
                 None => cx.ignored.out_of_turn += 1,
             },
-            ToLeaf::OpenSession { nonce } => self.open_session(cx, slot, nonce),
-            ToLeaf::CloseSession { session } => self.close_session(session),
-            ToLeaf::Trim { color, upto } => self.numbering.trim(color, upto),
-            ToLeaf::Note(note) => {
+            ToLeader::OpenSession { nonce } => self.open_session(cx, slot, nonce),
+            ToLeader::CloseSession { session } => self.close_session(session),
+            ToLeader::Trim { color, upto } => self.numbering.trim(color, upto),
+            ToLeader::Note(note) => {
                 if let Note::Decide { decision, .. } = &note {
                     self.tokens.touch(cx.now, decision.session);
                 }
@@ -213,12 +213,12 @@ impl Leading {
                 }
             }
             // From the member's previous process: the current one asks behind its report.
-            ToLeaf::TailAsk { .. } if cx.views.unsynced.contains(slot) => cx.ignored.stale += 1,
-            ToLeaf::TailAsk { ask, color } => {
+            ToLeader::TailAsk { .. } if cx.views.unsynced.contains(slot) => cx.ignored.stale += 1,
+            ToLeader::TailAsk { ask, color } => {
                 self.numbering.follow(color);
                 self.tails.rounds.push(Query { from: slot, id: ask, colors: [color] });
             }
-            ToLeaf::Confirmed { round } => {
+            ToLeader::Confirmed { round } => {
                 cx.detector.note_confirmation(cx.now, slot);
                 let answers = self.tails.confirm(slot, round, cx.views.in_force());
                 answers.into_iter().for_each(|(to, answer)| cx.send(to, answer));

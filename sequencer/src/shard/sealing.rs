@@ -13,7 +13,7 @@
 
 use std::collections::BTreeMap;
 
-use flexlog_protocol::peer::{SealReport, ToLeaf, ToMember};
+use flexlog_protocol::peer::{SealReport, ToLeader, ToMember};
 use flexlog_protocol::{Lsn, ReplicaId};
 
 use super::context::Context;
@@ -23,7 +23,7 @@ use super::views::{Step, ViewOutcome};
 use crate::checks::ensure;
 
 /// Messages that members sent behind their reports, with the senders' slots. The next role handles them.
-pub(super) type Early = Vec<(usize, ToLeaf)>;
+pub(super) type Early = Vec<(usize, ToLeader)>;
 
 #[derive(Debug, Default)]
 pub(super) struct Sealing {
@@ -58,12 +58,12 @@ impl Sealing {
     }
 
     /// Any message but a report.
-    pub(super) fn on_member(&mut self, cx: &mut Context, slot: usize, message: ToLeaf) {
+    pub(super) fn on_member(&mut self, cx: &mut Context, slot: usize, message: ToLeader) {
         match message {
             message if !self.is_learning(cx, slot) => self.early.push((slot, message)),
-            ToLeaf::Learning => cx.note_progress(slot),
-            ToLeaf::Learned { upto } => self.on_learned(cx, slot, upto),
-            ToLeaf::Acked(lsn) => self.on_learner_ack(cx, slot, lsn),
+            ToLeader::Learning => cx.note_progress(slot),
+            ToLeader::Learned { upto } => self.on_learned(cx, slot, upto),
+            ToLeader::Acked(lsn) => self.on_learner_ack(cx, slot, lsn),
             // It sends that again once it is a member.
             _ => {}
         }

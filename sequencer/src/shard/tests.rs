@@ -63,7 +63,7 @@ fn report(entries: &[Arc<Entry>], staged: &[Staged]) -> SealReport {
 }
 
 fn to(member: ReplicaId, message: ToMember) -> Output {
-    Output::Member { to: member, message: LeaderEnvelope { leaf: me(), message } }
+    Output::Member { to: member, message: LeaderEnvelope { leader: me(), message } }
 }
 
 fn to_all(message: &ToMember) -> Vec<Output> {
@@ -111,7 +111,7 @@ impl Rig {
     fn serving_after(report: &SealReport) -> Self {
         let mut rig = Self::sealing();
         for member in [A, B, C] {
-            assert_eq!(rig.say(member, ToLeaf::Sealed(Box::new(report.clone()))), []);
+            assert_eq!(rig.say(member, ToLeader::Sealed(Box::new(report.clone()))), []);
         }
         assert_eq!(rig.flush(), entries(11, vec![Body::NewView(view())], 10));
         rig.ack_all(11);
@@ -127,18 +127,18 @@ impl Rig {
         out
     }
 
-    fn say(&mut self, from: ReplicaId, message: ToLeaf) -> Vec<Output> {
-        self.input(Input::Member { from, message: LeaderEnvelope { leaf: me(), message } })
+    fn say(&mut self, from: ReplicaId, message: ToLeader) -> Vec<Output> {
+        self.input(Input::Member { from, message: LeaderEnvelope { leader: me(), message } })
     }
 
     fn all_have(&mut self, list: &[Staged]) {
         for member in [A, B, C] {
-            assert_eq!(self.say(member, ToLeaf::Persisted(list.to_vec())), []);
+            assert_eq!(self.say(member, ToLeader::Persisted(list.to_vec())), []);
         }
     }
 
     fn ack_all(&mut self, lsn: u64) -> Vec<Output> {
-        [A, B, C].map(|member| self.say(member, ToLeaf::Acked(Lsn(lsn)))).concat()
+        [A, B, C].map(|member| self.say(member, ToLeader::Acked(Lsn(lsn)))).concat()
     }
 
     fn seal(&mut self, epoch: u32) -> Vec<Output> {
@@ -161,9 +161,9 @@ fn recovery_completes_the_longest_log_before_anything_is_numbered() {
     let run = |seq, counter| Body::Assign(vec![Assign::one(token(seq), RED, n(2, counter), 1)]);
     let log = [entry(11, 2, run(1, 0)), entry(12, 2, run(2, 1))];
     let mut rig = Rig::sealing();
-    let sealed = |report| ToLeaf::Sealed(Box::new(report));
+    let sealed = |report| ToLeader::Sealed(Box::new(report));
     assert_eq!(rig.say(A, sealed(report(&log[..1], &[staged(RED, 2, 1), staged(RED, 3, 1)]))), []);
-    assert_eq!(rig.say(A, ToLeaf::Persisted(vec![staged(RED, 4, 1)])), [], "sealed members go on");
+    assert_eq!(rig.say(A, ToLeader::Persisted(vec![staged(RED, 4, 1)])), [], "sealed members go on");
     assert_eq!(rig.say(B, sealed(report(&log, &[staged(RED, 3, 1)]))), []);
     assert_eq!((rig.flush(), rig.leader.status().phase), (vec![], LeaderPhase::Sealing));
 
@@ -174,17 +174,17 @@ fn recovery_completes_the_longest_log_before_anything_is_numbered() {
     assert_eq!(rig.leader.status().pending, 2);
 
     // Complete tokens wait, and so do tails.
-    rig.say(B, ToLeaf::Persisted(vec![staged(RED, 4, 1)]));
-    rig.say(C, ToLeaf::Persisted(vec![staged(RED, 4, 1)]));
-    rig.say(C, ToLeaf::TailAsk { ask: 1, color: BLUE });
+    rig.say(B, ToLeader::Persisted(vec![staged(RED, 4, 1)]));
+    rig.say(C, ToLeader::Persisted(vec![staged(RED, 4, 1)]));
+    rig.say(C, ToLeader::TailAsk { ask: 1, color: BLUE });
     assert_eq!(rig.flush(), []);
-    assert_eq!((rig.say(A, ToLeaf::Acked(Lsn(13))), rig.say(B, ToLeaf::Acked(Lsn(13)))), (vec![], vec![]));
-    assert_eq!(rig.say(C, ToLeaf::Acked(Lsn(12))), []);
+    assert_eq!((rig.say(A, ToLeader::Acked(Lsn(13))), rig.say(B, ToLeader::Acked(Lsn(13)))), (vec![], vec![]));
+    assert_eq!(rig.say(C, ToLeader::Acked(Lsn(12))), []);
     assert_eq!(rig.seal(3), [], "not yet");
     assert_eq!(rig.seal(4), [], "in its place");
     let colors = vec![ColorEnd::narrow(RED, n(2, 2), false)];
     let sealed = Output::Parent(ToParent::Sealed { by: by(4), nth: 0, colors });
-    assert_eq!(rig.say(C, ToLeaf::Acked(Lsn(13))), [Output::Serving, sealed]);
+    assert_eq!(rig.say(C, ToLeader::Acked(Lsn(13))), [Output::Serving, sealed]);
     let mut expected = entries(14, vec![], 13);
     expected.push(order(1, RED, 2));
     expected.push(Output::Parent(ToParent::Tails { round: 1, colors: vec![BLUE] }));
@@ -195,12 +195,12 @@ fn recovery_completes_the_longest_log_before_anything_is_numbered() {
 #[test]
 fn a_leader_that_cannot_lead_stops_and_says_why() {
     let mut rig = Rig::sealing();
-    rig.say(A, ToLeaf::Sealed(Box::new(report(&[], &[]))));
-    rig.say(B, ToLeaf::Sealed(Box::new(report(&[], &[]))));
+    rig.say(A, ToLeader::Sealed(Box::new(report(&[], &[]))));
+    rig.say(B, ToLeader::Sealed(Box::new(report(&[], &[]))));
     let later = View { number: ViewNumber(9), members: vec![A] };
     let ahead = SealReport { view: Some(later), ..report(&[], &[]) };
     let reason = StopReason::OldView { log: ViewNumber(9) };
-    assert_eq!(rig.say(C, ToLeaf::Sealed(Box::new(ahead))), [Output::Stopped(reason)]);
+    assert_eq!(rig.say(C, ToLeader::Sealed(Box::new(ahead))), [Output::Stopped(reason)]);
     assert_eq!((rig.ack_all(11), rig.flush(), rig.leader.next_deadline()), (vec![], vec![], None));
     assert_eq!(rig.leader.status().phase, LeaderPhase::Stopped);
 
@@ -216,29 +216,29 @@ fn a_leader_that_cannot_lead_stops_and_says_why() {
 #[test]
 fn other_incarnations_and_strangers_change_nothing() {
     let mut rig = Rig::serving();
-    let message = ToLeaf::Persisted(vec![staged(RED, 1, 1)]);
+    let message = ToLeader::Persisted(vec![staged(RED, 1, 1)]);
     for leader in [Incarnation { epoch: Epoch(2), ..me() }, Incarnation { uuid: Uuid::from_u128(4), ..me() }] {
         for from in [A, B, C] {
             assert_eq!(
-                rig.input(Input::Member { from, message: LeaderEnvelope { leaf: leader, message: message.clone() } }),
+                rig.input(Input::Member { from, message: LeaderEnvelope { leader, message: message.clone() } }),
                 []
             );
         }
     }
     assert_eq!(rig.say(ReplicaId(99), message), []);
     let again = SealReport { last: (Epoch(3), Lsn(11)), ..report(&[], &[]) };
-    assert_eq!(rig.say(A, ToLeaf::Sealed(Box::new(again))), [], "a second report");
+    assert_eq!(rig.say(A, ToLeader::Sealed(Box::new(again))), [], "a second report");
     assert_eq!((rig.flush(), rig.ignored(), rig.leader.status().pending), (vec![], 7, 0));
 }
 
 #[test]
 fn numbers_are_asked_for_when_all_members_have_the_record() {
     let mut rig = Rig::serving();
-    rig.say(A, ToLeaf::Persisted(vec![staged(RED, 1, 2), staged(BLUE, 2, 1), staged(RED, 3, 5)]));
-    rig.say(B, ToLeaf::Persisted(vec![staged(RED, 3, 5), staged(RED, 1, 2), staged(BLUE, 2, 1)]));
+    rig.say(A, ToLeader::Persisted(vec![staged(RED, 1, 2), staged(BLUE, 2, 1), staged(RED, 3, 5)]));
+    rig.say(B, ToLeader::Persisted(vec![staged(RED, 3, 5), staged(RED, 1, 2), staged(BLUE, 2, 1)]));
     assert_eq!(rig.flush(), []);
-    rig.say(C, ToLeaf::Persisted(vec![staged(RED, 1, 2), staged(BLUE, 2, 1)]));
-    rig.say(C, ToLeaf::Persisted(vec![staged(RED, 3, 5)]));
+    rig.say(C, ToLeader::Persisted(vec![staged(RED, 1, 2), staged(BLUE, 2, 1)]));
+    rig.say(C, ToLeader::Persisted(vec![staged(RED, 3, 5)]));
     assert_eq!(rig.flush(), [order(1, RED, 7), order(2, BLUE, 1)], "one request a color");
     assert_eq!(rig.flush(), []);
     rig.all_have(&[staged(RED, 4, 1)]);
@@ -258,11 +258,11 @@ fn grants_of_one_batch_share_an_entry_and_settle_when_all_have_it() {
         Assign::one(token(3), BLUE, n(3, 0), 1),
     ];
     assert_eq!(rig.flush(), entries(12, vec![Body::Assign(runs)], 11));
-    rig.say(A, ToLeaf::Acked(Lsn(12)));
-    rig.say(B, ToLeaf::Acked(Lsn(12)));
-    rig.say(C, ToLeaf::Persisted(vec![staged(RED, 1, 2)]));
+    rig.say(A, ToLeader::Acked(Lsn(12)));
+    rig.say(B, ToLeader::Acked(Lsn(12)));
+    rig.say(C, ToLeader::Persisted(vec![staged(RED, 1, 2)]));
     assert_eq!((rig.flush(), rig.leader.status().pending), (vec![], 4), "a repeated report changes nothing");
-    rig.say(C, ToLeaf::Acked(Lsn(12)));
+    rig.say(C, ToLeader::Acked(Lsn(12)));
     assert_eq!(rig.leader.status().pending, 0);
     assert_eq!(rig.flush(), entries(13, vec![], 12));
     assert_eq!(rig.flush(), []);
@@ -276,7 +276,7 @@ fn commit_rides_on_the_next_entries() {
     rig.input(grant(1, RED, n(3, 0), 1, None));
     rig.flush();
     rig.ack_all(12);
-    rig.say(A, ToLeaf::Trim { color: RED, upto: n(3, 0) });
+    rig.say(A, ToLeader::Trim { color: RED, upto: n(3, 0) });
     let trim = Body::Trim { color: RED, upto: n(3, 0) };
     assert_eq!(rig.flush()[..3], entries(13, vec![trim], 12));
 }
@@ -284,7 +284,7 @@ fn commit_rides_on_the_next_entries() {
 #[test]
 fn acknowledgements_out_of_turn_are_ignored() {
     let mut rig = Rig::serving();
-    rig.say(A, ToLeaf::OpenSession { nonce: Uuid::from_u128(1) });
+    rig.say(A, ToLeader::OpenSession { nonce: Uuid::from_u128(1) });
     assert_eq!(rig.ack_all(12), [], "not sent yet");
     assert_eq!(rig.ignored(), 3);
     rig.flush();
@@ -355,7 +355,7 @@ fn what_was_told_and_lost_with_a_leader_is_holes_before_its_epoch_ends() {
 fn a_closed_sessions_numbers_become_holes() {
     let mut rig = Rig::serving();
     let nonce = Uuid::from_u128(1);
-    assert_eq!(rig.say(A, ToLeaf::OpenSession { nonce }), []);
+    assert_eq!(rig.say(A, ToLeader::OpenSession { nonce }), []);
     rig.flush();
     let other = |seq| Staged {
         token: Token { session: SessionId { epoch: Epoch(3), lsn: Lsn(12) }, ..token(seq) },
@@ -382,7 +382,7 @@ fn a_closed_sessions_numbers_become_holes() {
 #[test]
 fn a_session_is_closed_for_its_client_once_its_numbers_are_committed() {
     let mut rig = Rig::serving();
-    let close = || ToLeaf::CloseSession { session: SESSION };
+    let close = || ToLeader::CloseSession { session: SESSION };
     rig.all_have(&[staged(RED, 1, 1)]);
     rig.say(A, close());
     assert_eq!(rig.flush(), [order(1, RED, 1)]);
@@ -403,7 +403,7 @@ fn a_session_is_closed_for_its_client_once_its_numbers_are_committed() {
 fn the_longest_idle_session_makes_room_for_another() {
     let mut rig = Rig::serving();
     for i in 2..=MAX_SESSIONS as u128 {
-        rig.say(A, ToLeaf::OpenSession { nonce: Uuid::from_u128(i) });
+        rig.say(A, ToLeader::OpenSession { nonce: Uuid::from_u128(i) });
         rig.flush();
         let last = rig.leader.status().last.0;
         rig.ack_all(last);
@@ -414,20 +414,20 @@ fn the_longest_idle_session_makes_room_for_another() {
         token: Token { session: SessionId { epoch: Epoch(3), lsn: Lsn(first) }, ..token(1) },
         ..staged(RED, 1, 1)
     };
-    rig.say(A, ToLeaf::Persisted(vec![used]));
+    rig.say(A, ToLeader::Persisted(vec![used]));
     rig.flush();
     let nonce = Uuid::from_u128(u128::MAX);
     rig.now = Time(START.0 + SESSION_SPARE_MICROS - 1);
     let refused = [to(B, ToMember::SessionRefused { nonce })];
-    assert_eq!(rig.say(B, ToLeaf::OpenSession { nonce }), refused, "no session is idle for long enough");
+    assert_eq!(rig.say(B, ToLeader::OpenSession { nonce }), refused, "no session is idle for long enough");
     rig.now = rig.now.after(3);
     let last = rig.leader.status().last.0;
-    assert_eq!(rig.say(B, ToLeaf::OpenSession { nonce }), []);
+    assert_eq!(rig.say(B, ToLeader::OpenSession { nonce }), []);
     let bodies = vec![Body::CloseSession(SESSION), Body::OpenSession { nonce }];
     assert_eq!(rig.flush(), entries(last + 1, bodies, last));
     // The next one in age has something pending, so it is the one after it.
     let nonce = Uuid::from_u128(u128::MAX - 1);
-    rig.say(B, ToLeaf::OpenSession { nonce });
+    rig.say(B, ToLeader::OpenSession { nonce });
     let bodies =
         vec![Body::CloseSession(SessionId { epoch: Epoch(3), lsn: Lsn(first + 1) }), Body::OpenSession { nonce }];
     assert_eq!(rig.flush(), entries(last + 3, bodies, last));
@@ -437,25 +437,25 @@ fn the_longest_idle_session_makes_room_for_another() {
 #[test]
 fn members_that_disagree_are_told() {
     let mut rig = Rig::serving();
-    rig.say(A, ToLeaf::Persisted(vec![staged(RED, 1, 1)]));
+    rig.say(A, ToLeader::Persisted(vec![staged(RED, 1, 1)]));
     let other = Staged { digest: 99, ..staged(RED, 1, 1) };
-    assert_eq!(rig.say(B, ToLeaf::Persisted(vec![other])), [to(B, ToMember::Conflict { token: token(1) })]);
-    assert_eq!(rig.say(C, ToLeaf::Persisted(vec![staged(RED, 1, 1)])), []);
+    assert_eq!(rig.say(B, ToLeader::Persisted(vec![other])), [to(B, ToMember::Conflict { token: token(1) })]);
+    assert_eq!(rig.say(C, ToLeader::Persisted(vec![staged(RED, 1, 1)])), []);
     assert_eq!(rig.flush(), []);
 }
 
 #[test]
 fn late_tokens_are_completed_from_a_member_that_has_them() {
     let mut rig = Rig::serving();
-    rig.say(B, ToLeaf::Persisted(vec![staged(RED, 1, 1)]));
+    rig.say(B, ToLeader::Persisted(vec![staged(RED, 1, 1)]));
     rig.flush();
     let due = START.after(COMPLETION_DELAY_MICROS);
     assert_eq!(rig.leader.next_deadline(), Some(due));
     rig.now = due;
     let pull = ToMember::Complete { token: token(1), from: B };
     assert_eq!(rig.input(Input::Tick), [to(A, pull.clone()), to(C, pull)]);
-    rig.say(A, ToLeaf::Persisted(vec![staged(RED, 1, 1)]));
-    rig.say(C, ToLeaf::Persisted(vec![staged(RED, 1, 1)]));
+    rig.say(A, ToLeader::Persisted(vec![staged(RED, 1, 1)]));
+    rig.say(C, ToLeader::Persisted(vec![staged(RED, 1, 1)]));
     assert_eq!(rig.flush(), [order(1, RED, 1)]);
     assert_eq!(rig.leader.next_deadline(), Some(START.after(SESSION_IDLE_MICROS)), "nothing is late");
 }
@@ -464,28 +464,28 @@ fn late_tokens_are_completed_from_a_member_that_has_them() {
 fn a_nonce_names_one_session_and_sessions_are_bounded() {
     let mut rig = Rig::serving();
     let nonce = Uuid::from_u128;
-    rig.say(A, ToLeaf::OpenSession { nonce: nonce(1) });
-    rig.say(B, ToLeaf::OpenSession { nonce: nonce(1) });
+    rig.say(A, ToLeader::OpenSession { nonce: nonce(1) });
+    rig.say(B, ToLeader::OpenSession { nonce: nonce(1) });
     let open = Body::OpenSession { nonce: nonce(1) };
     assert_eq!(rig.flush(), entries(12, vec![open.clone(), open.clone()], 11));
     assert_eq!(rig.leader.status().sessions, 2);
     for i in 3..=MAX_SESSIONS as u128 {
-        assert_eq!(rig.say(A, ToLeaf::OpenSession { nonce: nonce(i) }), []);
+        assert_eq!(rig.say(A, ToLeader::OpenSession { nonce: nonce(i) }), []);
         rig.flush();
         let last = rig.leader.status().last.0;
         rig.ack_all(last);
     }
     let refused = [to(C, ToMember::SessionRefused { nonce: nonce(0) })];
-    assert_eq!(rig.say(C, ToLeaf::OpenSession { nonce: nonce(0) }), refused);
+    assert_eq!(rig.say(C, ToLeader::OpenSession { nonce: nonce(0) }), refused);
     rig.flush();
-    assert_eq!(rig.say(C, ToLeaf::OpenSession { nonce: nonce(1) }), [], "this one is open");
+    assert_eq!(rig.say(C, ToLeader::OpenSession { nonce: nonce(1) }), [], "this one is open");
     assert_eq!(rig.flush()[0], entries(rig.leader.status().last.0, vec![open], rig.leader.status().commit.0)[0]);
 }
 
 #[test]
 fn trims_are_written_once_and_only_forward() {
     let mut rig = Rig::serving();
-    let trim = |counter| ToLeaf::Trim { color: RED, upto: n(2, counter) };
+    let trim = |counter| ToLeader::Trim { color: RED, upto: n(2, counter) };
     rig.say(A, trim(5));
     rig.say(B, trim(7));
     rig.say(C, trim(6));
@@ -502,23 +502,23 @@ fn notes_are_written_as_they_are_asked_for_and_keep_a_session_in_use() {
     let mut rig = Rig::serving();
     let decision = Token { shard: ShardId(4), session: SESSION, seq: 9 };
     let note = Note::Decide { decision, commit: true };
-    rig.say(A, ToLeaf::Note(note.clone()));
-    rig.say(B, ToLeaf::Note(note.clone()));
+    rig.say(A, ToLeader::Note(note.clone()));
+    rig.say(B, ToLeader::Note(note.clone()));
     assert_eq!(rig.flush(), entries(12, vec![Body::Note(note.clone())], 11), "once for all who ask meanwhile");
-    rig.say(A, ToLeaf::Note(note.clone()));
+    rig.say(A, ToLeader::Note(note.clone()));
     assert_eq!(rig.flush(), entries(13, vec![Body::Note(note)], 11), "and again for who asks later");
 }
 
 #[test]
 fn a_tail_needs_the_owner_and_then_every_member() {
     let mut rig = Rig::serving();
-    rig.say(A, ToLeaf::TailAsk { ask: 7, color: RED });
-    rig.say(B, ToLeaf::TailAsk { ask: 8, color: BLUE });
+    rig.say(A, ToLeader::TailAsk { ask: 7, color: RED });
+    rig.say(B, ToLeader::TailAsk { ask: 8, color: BLUE });
     let asked = |round, colors| Output::Parent(ToParent::Tails { round, colors });
     assert_eq!(rig.flush(), [asked(1, vec![RED, BLUE])]);
-    rig.say(C, ToLeaf::TailAsk { ask: 9, color: RED });
+    rig.say(C, ToLeader::TailAsk { ask: 9, color: RED });
     for member in [A, B, C] {
-        assert_eq!(rig.say(member, ToLeaf::Confirmed { round: 1 }), [], "before the owner's answer");
+        assert_eq!(rig.say(member, ToLeader::Confirmed { round: 1 }), [], "before the owner's answer");
     }
     let tails = vec![(RED, n(3, 0), Some(n(2, 4))), (BLUE, n(3, 6), None)];
     let answer = FromParent::Tails { round: 1, tails };
@@ -528,16 +528,16 @@ fn a_tail_needs_the_owner_and_then_every_member() {
     // What was granted of the other one has not come, so that it was lost: no reader is to wait for it.
     let hole = Body::Hole { color: BLUE, first: n(3, 0), count: 6 };
     assert_eq!(rig.flush(), entries(12, vec![lost(0, 4), end, hole], 11), "one round at a time");
-    assert_eq!(rig.say(A, ToLeaf::Confirmed { round: 1 }), []);
-    assert_eq!(rig.say(C, ToLeaf::Confirmed { round: 1 }), []);
+    assert_eq!(rig.say(A, ToLeader::Confirmed { round: 1 }), []);
+    assert_eq!(rig.say(C, ToLeader::Confirmed { round: 1 }), []);
     let tail = |ask, tail, after| ToMember::Tail { ask, tail, after: Lsn(after) };
     let told = [to(A, tail(7, n(3, 0), 13)), to(B, tail(8, n(3, 6), 14))];
-    assert_eq!(rig.say(B, ToLeaf::Confirmed { round: 1 }), told);
+    assert_eq!(rig.say(B, ToLeader::Confirmed { round: 1 }), told);
     assert_eq!(rig.flush(), [asked(2, vec![RED])]);
     let tails = vec![(RED, n(3, 0), Some(n(2, 4)))];
     rig.input(Input::Parent(FromParent::Tails { round: 2, tails }));
     assert_eq!(rig.flush(), [], "the end is written already");
-    let told = [A, B, C].map(|member| rig.say(member, ToLeaf::Confirmed { round: 2 })).concat();
+    let told = [A, B, C].map(|member| rig.say(member, ToLeader::Confirmed { round: 2 })).concat();
     assert_eq!(told, [to(C, tail(9, n(3, 0), 13))]);
 }
 
@@ -545,14 +545,14 @@ fn a_tail_needs_the_owner_and_then_every_member() {
 fn with_too_much_uncommitted_numbers_wait() {
     let mut rig = Rig::serving();
     for i in 0..MAX_UNCOMMITTED_ENTRIES as u32 {
-        rig.say(A, ToLeaf::Trim { color: RED, upto: n(2, i) });
+        rig.say(A, ToLeader::Trim { color: RED, upto: n(2, i) });
         rig.flush();
     }
     rig.all_have(&[staged(RED, 1, 1)]);
-    rig.say(A, ToLeaf::Trim { color: RED, upto: n(2, 5000) });
+    rig.say(A, ToLeader::Trim { color: RED, upto: n(2, 5000) });
     assert_eq!(rig.flush(), []);
     let nonce = Uuid::from_u128(1);
-    assert_eq!(rig.say(A, ToLeaf::OpenSession { nonce }), [to(A, ToMember::SessionRefused { nonce })]);
+    assert_eq!(rig.say(A, ToLeader::OpenSession { nonce }), [to(A, ToMember::SessionRefused { nonce })]);
     rig.ack_all(13);
     let last = rig.leader.status().last.0;
     let mut expected = entries(last + 1, vec![Body::Trim { color: RED, upto: n(2, 5000) }], 13);
@@ -621,8 +621,8 @@ fn numbers_of_a_wide_color_are_settled_here_and_stable_everywhere() {
 #[test]
 fn a_wide_color_that_is_asked_about_is_followed() {
     let mut rig = Rig::serving();
-    rig.say(A, ToLeaf::TailAsk { ask: 1, color: RED });
-    rig.say(A, ToLeaf::TailAsk { ask: 2, color: WIDE });
+    rig.say(A, ToLeader::TailAsk { ask: 1, color: RED });
+    rig.say(A, ToLeader::TailAsk { ask: 2, color: WIDE });
     let followed = vec![ColorEnd::narrow(WIDE, SeqNum::MIN, false)];
     assert_eq!(rig.seal(9), [Output::Parent(ToParent::Sealed { by: by(9), nth: 0, colors: followed })]);
 }
@@ -636,7 +636,7 @@ fn a_new_leader_knows_of_a_wide_color_what_any_member_knows() {
         ..ColorEnd::narrow(WIDE, n(2, 9), false)
     };
     let log = [entry(11, 2, Body::Assign(vec![Assign::one(token(1), WIDE, n(2, 9), 2)]))];
-    let sealed = |report, end| ToLeaf::Sealed(Box::new(SealReport { colors: vec![end], ..report }));
+    let sealed = |report, end| ToLeader::Sealed(Box::new(SealReport { colors: vec![end], ..report }));
     rig.say(A, sealed(report(&log, &[]), end(n(2, 3), &[(3, 2), (7, 2)])));
     rig.say(B, sealed(report(&[], &[]), end(n(2, 6), &[(7, 2)])));
     rig.say(C, sealed(report(&[], &[]), end(n(2, 1), &[(1, 4), (7, 2)])));
@@ -652,11 +652,11 @@ fn a_new_leader_knows_of_a_wide_color_what_any_member_knows() {
 fn a_leader_that_is_not_above_all_epochs_has_its_position_claimed_again() {
     for newest in [3, 4] {
         let mut rig = Rig::sealing();
-        assert_eq!(rig.say(A, ToLeaf::Sealed(Box::new(report(&[], &[])))), []);
+        assert_eq!(rig.say(A, ToLeader::Sealed(Box::new(report(&[], &[])))), []);
         // As a member that follows a newer leader says, or whose log has entries of one.
         let newer = SealReport { last: (Epoch(newest), Lsn(10)), ..report(&[], &[]) };
-        assert_eq!(rig.say(B, ToLeaf::Sealed(Box::new(newer.clone()))), [Output::ClaimAgain]);
-        assert_eq!(rig.say(C, ToLeaf::Sealed(Box::new(newer))), [], "once");
+        assert_eq!(rig.say(B, ToLeader::Sealed(Box::new(newer.clone()))), [Output::ClaimAgain]);
+        assert_eq!(rig.say(C, ToLeader::Sealed(Box::new(newer))), [], "once");
     }
 }
 
@@ -715,8 +715,8 @@ fn a_step_checks_the_invariants() {
 #[test]
 fn ignored_messages_are_counted_by_cause() {
     let mut rig = Rig::serving();
-    rig.say(ReplicaId(99), ToLeaf::Acked(Lsn(11)));
-    rig.say(A, ToLeaf::Persisted(vec![staged(RED, 1, 0), staged(RED, 2, 0)]));
+    rig.say(ReplicaId(99), ToLeader::Acked(Lsn(11)));
+    rig.say(A, ToLeader::Persisted(vec![staged(RED, 1, 0), staged(RED, 2, 0)]));
     rig.ack_all(12);
     assert_eq!((rig.leader.cx.ignored, rig.ignored()), (Ignored { stale: 1, malformed: 2, out_of_turn: 3 }, 6));
 }

@@ -51,7 +51,7 @@ fn report(last: u64) -> SealReport {
 }
 
 fn to(member: ReplicaId, message: ToMember) -> Output {
-    Output::Member { to: member, message: LeaderEnvelope { leaf: me(), message } }
+    Output::Member { to: member, message: LeaderEnvelope { leader: me(), message } }
 }
 
 fn entries(members: &[ReplicaId], first: u64, bodies: Vec<Body>, commit: u64) -> Vec<Output> {
@@ -82,10 +82,10 @@ impl Rig {
     fn serving(members: &[ReplicaId], min_view: u32) -> Self {
         let mut rig = Self::sealing(members, min_view);
         for member in members {
-            rig.say(*member, ToLeaf::Sealed(Box::new(SealReport { view: None, ..report(10) })));
+            rig.say(*member, ToLeader::Sealed(Box::new(SealReport { view: None, ..report(10) })));
         }
         rig.flush();
-        members.iter().for_each(|member| _ = rig.say(*member, ToLeaf::Acked(Lsn(11))));
+        members.iter().for_each(|member| _ = rig.say(*member, ToLeader::Acked(Lsn(11))));
         rig.flush();
         rig.input(Input::Parent(FromParent::Seal { by: me(), nth: 0 }));
         rig
@@ -97,8 +97,8 @@ impl Rig {
         out
     }
 
-    fn say(&mut self, from: ReplicaId, message: ToLeaf) -> Vec<Output> {
-        self.input(Input::Member { from, message: LeaderEnvelope { leaf: me(), message } })
+    fn say(&mut self, from: ReplicaId, message: ToLeader) -> Vec<Output> {
+        self.input(Input::Member { from, message: LeaderEnvelope { leader: me(), message } })
     }
 
     fn flush(&mut self) -> Vec<Output> {
@@ -124,7 +124,7 @@ impl Rig {
     }
 
     fn order(&mut self, seq: u64, members: &[ReplicaId]) {
-        members.iter().for_each(|member| _ = self.say(*member, ToLeaf::Persisted(vec![staged(seq)])));
+        members.iter().for_each(|member| _ = self.say(*member, ToLeader::Persisted(vec![staged(seq)])));
     }
 
     fn grant(&mut self, batch: u64, counter: u32) -> Vec<Output> {
@@ -136,10 +136,10 @@ impl Rig {
         self.input(Input::Present(D));
         assert_eq!(self.wait(0), [to(D, ToMember::Seal)]);
         assert_eq!(
-            self.say(D, ToLeaf::Sealed(Box::new(report(3)))),
+            self.say(D, ToLeader::Sealed(Box::new(report(3)))),
             [to(D, ToMember::Learn { from: A, behind: Lsn(11) })]
         );
-        self.say(D, ToLeaf::Learned { upto: Lsn(upto) })
+        self.say(D, ToLeader::Learned { upto: Lsn(upto) })
     }
 }
 
@@ -150,8 +150,8 @@ fn a_member_that_makes_no_progress_is_dropped_and_what_waited_goes_on() {
     rig.flush();
     rig.grant(1, 0);
     assert_eq!(rig.flush(), entries(&[A, B, C], 12, vec![assign(1, 0)], 11));
-    rig.say(A, ToLeaf::Acked(Lsn(12)));
-    rig.say(B, ToLeaf::Acked(Lsn(12)));
+    rig.say(A, ToLeader::Acked(Lsn(12)));
+    rig.say(B, ToLeader::Acked(Lsn(12)));
     rig.order(2, &[A, B]);
     rig.flush();
     assert_eq!(rig.wait(REPLICA_TIMEOUT_MICROS - 1), []);
@@ -167,7 +167,7 @@ fn a_member_that_makes_no_progress_is_dropped_and_what_waited_goes_on() {
     let mut expected = entries(&[A, B], 13, vec![Body::NewView(new)], 12);
     expected.push(Output::Parent(ToParent::Order { batch: 2, color: RED, count: 1 }));
     assert_eq!((rig.flush(), rig.leader.status().commit), (expected, Lsn(12)));
-    assert_eq!((rig.say(C, ToLeaf::Acked(Lsn(13))), rig.leader.status().ignored), (vec![], 1));
+    assert_eq!((rig.say(C, ToLeader::Acked(Lsn(13))), rig.leader.status().ignored), (vec![], 1));
 }
 
 #[test]
@@ -178,8 +178,8 @@ fn progress_keeps_a_member() {
         rig.flush();
         rig.grant(seq, seq as u32 - 1);
         rig.flush();
-        [A, B].iter().for_each(|member| _ = rig.say(*member, ToLeaf::Acked(Lsn(11 + seq))));
-        rig.say(C, ToLeaf::Acked(Lsn(10 + seq)));
+        [A, B].iter().for_each(|member| _ = rig.say(*member, ToLeader::Acked(Lsn(11 + seq))));
+        rig.say(C, ToLeader::Acked(Lsn(10 + seq)));
         rig.flush();
         assert_eq!(rig.wait(REPLICA_TIMEOUT_MICROS / 3), [], "{seq}");
     }
@@ -192,14 +192,14 @@ fn one_that_confirms_tails_and_acknowledges_nothing_is_dropped() {
     rig.flush();
     rig.grant(1, 0);
     rig.flush();
-    [A, B].iter().for_each(|member| _ = rig.say(*member, ToLeaf::Acked(Lsn(12))));
+    [A, B].iter().for_each(|member| _ = rig.say(*member, ToLeader::Acked(Lsn(12))));
     // A reader asks all the time, and C, whose store has failed, answers.
     let (mut seen, dropped) = (Vec::new(), change(view(1, &[A, B, C]), view(2, &[A, B])));
     for round in 1..=8 {
-        rig.say(A, ToLeaf::TailAsk { ask: round, color: RED });
+        rig.say(A, ToLeader::TailAsk { ask: round, color: RED });
         rig.flush();
         rig.input(Input::Parent(FromParent::Tails { round, tails: vec![(RED, n(1), None)] }));
-        [A, B, C].iter().for_each(|member| _ = rig.say(*member, ToLeaf::Confirmed { round }));
+        [A, B, C].iter().for_each(|member| _ = rig.say(*member, ToLeader::Confirmed { round }));
         seen.extend(rig.wait(REPLICA_TIMEOUT_MICROS / 4));
     }
     assert_eq!(seen, [dropped]);
@@ -212,30 +212,30 @@ fn a_view_keeps_its_least_and_an_idle_shard_drops_nobody() {
     rig.order(1, &[A]);
     rig.flush();
     assert_eq!(rig.wait(10 * REPLICA_TIMEOUT_MICROS), [], "one of three is too few");
-    rig.say(B, ToLeaf::Persisted(vec![staged(1)]));
+    rig.say(B, ToLeader::Persisted(vec![staged(1)]));
     assert_eq!(rig.wait(REPLICA_TIMEOUT_MICROS / 10), [change(view(1, &[A, B, C]), view(2, &[A, B]))]);
 }
 
 #[test]
 fn silent_members_are_dropped_before_the_log_is_recovered() {
     let mut rig = Rig::sealing(&[A, B, C], 2);
-    rig.say(C, ToLeaf::Sealed(Box::new(report(10))));
+    rig.say(C, ToLeader::Sealed(Box::new(report(10))));
     assert_eq!(rig.wait(10 * REPLICA_TIMEOUT_MICROS), [], "one alone may not put out the others");
-    rig.say(B, ToLeaf::Sealed(Box::new(report(10))));
+    rig.say(B, ToLeader::Sealed(Box::new(report(10))));
     let (old, new) = (view(1, &[A, B, C]), view(2, &[B, C]));
     assert_eq!(rig.wait(REPLICA_TIMEOUT_MICROS / 10), [change(old, new.clone())]);
-    assert_eq!(rig.say(A, ToLeaf::Sealed(Box::new(report(10)))), [], "it is not known whether it is a member");
+    assert_eq!(rig.say(A, ToLeader::Sealed(Box::new(report(10)))), [], "it is not known whether it is a member");
     assert_eq!(rig.input(Input::View(ViewOutcome::Applied)), []);
     assert_eq!(rig.flush(), entries(&[B, C], 11, vec![Body::NewView(new)], 10));
-    rig.say(B, ToLeaf::Acked(Lsn(11)));
-    assert_eq!(rig.say(C, ToLeaf::Acked(Lsn(11))), [Output::Serving]);
+    rig.say(B, ToLeader::Acked(Lsn(11)));
+    assert_eq!(rig.say(C, ToLeader::Acked(Lsn(11))), [Output::Serving]);
 }
 
 #[test]
 fn a_change_that_was_refused_leaves_the_view_and_a_deposed_leader_stops() {
     let mut rig = Rig::sealing(&[A, B, C], 2);
-    rig.say(B, ToLeaf::Sealed(Box::new(report(10))));
-    rig.say(C, ToLeaf::Sealed(Box::new(report(10))));
+    rig.say(B, ToLeader::Sealed(Box::new(report(10))));
+    rig.say(C, ToLeader::Sealed(Box::new(report(10))));
     assert_eq!(rig.wait(2 * REPLICA_TIMEOUT_MICROS).len(), 1);
     rig.input(Input::View(ViewOutcome::Refused));
     assert_eq!(rig.wait(2 * REPLICA_TIMEOUT_MICROS).len(), 1, "it asks again");
@@ -256,10 +256,10 @@ fn a_member_that_lost_what_it_was_sent_reports_and_goes_on() {
     rig.grant(2, 1);
     assert_eq!(rig.flush(), entries(&[A, B], 13, vec![assign(2, 1)], 11), "nothing behind what is lost");
     let again = SealReport { last: (Epoch(3), Lsn(11)), staged: vec![staged(3)], ..report(11) };
-    assert_eq!(rig.say(C, ToLeaf::Sealed(Box::new(again))), entries(&[C], 12, vec![assign(1, 0), assign(2, 1)], 11));
+    assert_eq!(rig.say(C, ToLeader::Sealed(Box::new(again))), entries(&[C], 12, vec![assign(1, 0), assign(2, 1)], 11));
     assert_eq!(rig.flush(), [Output::Parent(ToParent::Order { batch: 3, color: RED, count: 1 })]);
-    rig.say(C, ToLeaf::Acked(Lsn(13)));
-    [A, B].iter().for_each(|member| _ = rig.say(*member, ToLeaf::Acked(Lsn(13))));
+    rig.say(C, ToLeader::Acked(Lsn(13)));
+    [A, B].iter().for_each(|member| _ = rig.say(*member, ToLeader::Acked(Lsn(13))));
     assert_eq!(rig.leader.status().commit, Lsn(13));
 }
 
@@ -268,14 +268,14 @@ fn a_member_that_lost_what_was_committed_is_put_out() {
     let mut rig = Rig::serving(&[A, B, C], 2);
     rig.input(Input::Lost(C));
     let put_out = change(view(1, &[A, B, C]), view(2, &[A, B]));
-    assert_eq!(rig.say(C, ToLeaf::Sealed(Box::new(report(10)))), [put_out]);
+    assert_eq!(rig.say(C, ToLeader::Sealed(Box::new(report(10)))), [put_out]);
 
     let mut rig = Rig::serving(&[A], 1);
     rig.input(Input::Lost(A));
     let lost = StopReason::Lost { member: A, last: Lsn(10), commit: Lsn(11) };
-    assert_eq!(rig.say(A, ToLeaf::Sealed(Box::new(report(10)))), [Output::ClaimAgain], "a new leader has it copy");
+    assert_eq!(rig.say(A, ToLeader::Sealed(Box::new(report(10)))), [Output::ClaimAgain], "a new leader has it copy");
     assert_eq!(rig.leader.take_unfit(), [lost]);
-    assert_eq!(rig.say(A, ToLeaf::Acked(Lsn(11))), [], "once, and it counts no more");
+    assert_eq!(rig.say(A, ToLeader::Acked(Lsn(11))), [], "once, and it counts no more");
 }
 
 #[test]
@@ -286,21 +286,21 @@ fn a_learner_copies_follows_and_joins_behind_everything() {
     rig.input(Input::Present(D));
     assert_eq!(rig.wait(0), [to(D, ToMember::Seal)]);
     let learn = to(D, ToMember::Learn { from: A, behind: Lsn(11) });
-    assert_eq!(rig.say(D, ToLeaf::Sealed(Box::new(report(3)))), [learn]);
+    assert_eq!(rig.say(D, ToLeader::Sealed(Box::new(report(3)))), [learn]);
     rig.grant(1, 0);
     assert_eq!(rig.flush(), entries(&[A, B], 12, vec![assign(1, 0)], 11), "it does not follow yet");
-    [A, B].iter().for_each(|member| _ = rig.say(*member, ToLeaf::Acked(Lsn(12))));
+    [A, B].iter().for_each(|member| _ = rig.say(*member, ToLeader::Acked(Lsn(12))));
     rig.flush();
-    assert_eq!(rig.say(D, ToLeaf::Learned { upto: Lsn(11) }), entries(&[D], 12, vec![assign(1, 0)], 12));
+    assert_eq!(rig.say(D, ToLeader::Learned { upto: Lsn(11) }), entries(&[D], 12, vec![assign(1, 0)], 12));
 
     // It is close: nothing is written until it has all.
     rig.order(2, &[A, B]);
     assert_eq!(rig.flush(), [Output::Parent(ToParent::Order { batch: 2, color: RED, count: 1 })]);
     assert_eq!(rig.grant(2, 1), []);
-    rig.say(A, ToLeaf::OpenSession { nonce: Uuid::from_u128(7) });
+    rig.say(A, ToLeader::OpenSession { nonce: Uuid::from_u128(7) });
     rig.order(3, &[A, B]);
     assert_eq!(rig.flush(), [], "neither entries nor requests");
-    rig.say(D, ToLeaf::Acked(Lsn(12)));
+    rig.say(D, ToLeader::Acked(Lsn(12)));
     let (old, new) = (view(1, &[A, B]), view(2, &[A, B, D]));
     assert_eq!(rig.flush(), [change(old, new.clone())]);
     assert_eq!((rig.flush(), rig.wait(10 * REPLICA_TIMEOUT_MICROS)), (vec![], vec![]));
@@ -311,11 +311,11 @@ fn a_learner_copies_follows_and_joins_behind_everything() {
     rig.now = rig.now.after(100_000);
     let complete = ToMember::Complete { token: staged(3).token, from: A };
     assert_eq!(rig.input(Input::Tick), [to(D, complete)]);
-    rig.say(D, ToLeaf::Persisted(vec![staged(3)]));
+    rig.say(D, ToLeader::Persisted(vec![staged(3)]));
     assert_eq!(rig.flush(), [Output::Parent(ToParent::Order { batch: 3, color: RED, count: 1 })]);
-    [A, B].iter().for_each(|member| _ = rig.say(*member, ToLeaf::Acked(Lsn(15))));
+    [A, B].iter().for_each(|member| _ = rig.say(*member, ToLeader::Acked(Lsn(15))));
     assert_eq!(rig.leader.status().commit, Lsn(12));
-    rig.say(D, ToLeaf::Acked(Lsn(15)));
+    rig.say(D, ToLeader::Acked(Lsn(15)));
     assert_eq!(rig.leader.status().commit, Lsn(15));
 }
 
@@ -354,14 +354,14 @@ fn a_leader_that_did_not_run_suspects_no_member() {
 fn a_learner_that_does_not_catch_up_in_time_is_let_go_and_tried_again_later() {
     let mut rig = Rig::serving(&[A, B], 2);
     assert_eq!(rig.learner_follows(11), entries(&[D], 0, vec![], 11));
-    rig.say(A, ToLeaf::OpenSession { nonce: Uuid::from_u128(7) });
+    rig.say(A, ToLeader::OpenSession { nonce: Uuid::from_u128(7) });
     assert_eq!(rig.flush(), entries(&[A, B, D], 12, vec![Body::OpenSession { nonce: Uuid::from_u128(7) }], 11));
-    rig.say(B, ToLeaf::OpenSession { nonce: Uuid::from_u128(8) });
+    rig.say(B, ToLeader::OpenSession { nonce: Uuid::from_u128(8) });
     assert_eq!(rig.flush(), []);
     let held = entries(&[A, B], 13, vec![Body::OpenSession { nonce: Uuid::from_u128(8) }], 11);
     assert_eq!(rig.wait(REPLICA_TIMEOUT_MICROS + REPLICA_TIMEOUT_MICROS / 20), held);
     assert_eq!(rig.leader.status().learner, None);
-    [A, B].iter().for_each(|member| _ = rig.say(*member, ToLeaf::Acked(Lsn(13))));
+    [A, B].iter().for_each(|member| _ = rig.say(*member, ToLeader::Acked(Lsn(13))));
     rig.flush();
     assert_eq!(rig.wait(ADD_PAUSE_MICROS * 2), [to(D, ToMember::Seal)]);
 }
@@ -378,7 +378,7 @@ fn where_metadata_is_away_the_shard_goes_on_and_the_learner_joins_later() {
     assert_eq!(rig.flush(), [Output::Parent(ToParent::Order { batch: 1, color: RED, count: 1 })]);
     rig.grant(1, 0);
     assert_eq!(rig.flush(), entries(&[A, B], 12, vec![assign(1, 0)], 11));
-    [A, B].iter().for_each(|member| _ = rig.say(*member, ToLeaf::Acked(Lsn(12))));
+    [A, B].iter().for_each(|member| _ = rig.say(*member, ToLeader::Acked(Lsn(12))));
     rig.flush();
     assert_eq!(rig.wait(ADD_PAUSE_MICROS * 2), [to(D, ToMember::Seal)]);
 }
@@ -392,7 +392,7 @@ fn a_learner_that_copies_too_long_copies_again_and_one_that_is_silent_is_given_u
         "10 is not here any more"
     );
     assert_eq!(rig.wait(LEARNER_TIMEOUT_MICROS / 2), []);
-    rig.say(D, ToLeaf::Learning);
+    rig.say(D, ToLeader::Learning);
     assert_eq!(rig.wait(LEARNER_TIMEOUT_MICROS - 100_000), []);
     assert_eq!(rig.leader.status().learner, Some(D));
     assert_eq!(rig.wait(400_000), [to(D, ToMember::Seal)], "given up, and tried anew");
@@ -404,17 +404,17 @@ fn a_learner_that_restarts_begins_anew() {
     rig.learner_follows(11);
     assert_eq!(rig.input(Input::Lost(D)), []);
     assert_eq!(rig.leader.status().learner, None);
-    assert_eq!(rig.say(D, ToLeaf::Acked(Lsn(11))), []);
+    assert_eq!(rig.say(D, ToLeader::Acked(Lsn(11))), []);
 }
 
 #[test]
 fn a_tail_round_goes_on_with_who_is_there() {
     let mut rig = Rig::serving(&[A, B, C], 2);
-    rig.say(A, ToLeaf::TailAsk { ask: 1, color: RED });
+    rig.say(A, ToLeader::TailAsk { ask: 1, color: RED });
     assert_eq!(rig.flush(), [Output::Parent(ToParent::Tails { round: 1, colors: vec![RED] })]);
     rig.input(Input::Parent(FromParent::Tails { round: 1, tails: vec![(RED, n(0), None)] }));
-    rig.say(A, ToLeaf::Confirmed { round: 1 });
-    rig.say(B, ToLeaf::Confirmed { round: 1 });
+    rig.say(A, ToLeader::Confirmed { round: 1 });
+    rig.say(B, ToLeader::Confirmed { round: 1 });
     rig.flush();
     let dropped = change(view(1, &[A, B, C]), view(2, &[A, B]));
     assert_eq!(rig.wait(REPLICA_TIMEOUT_MICROS + REPLICA_TIMEOUT_MICROS / 10), [dropped]);
@@ -431,7 +431,7 @@ fn a_learner_that_reports_while_a_drop_is_in_doubt_is_taught() {
     rig.flush();
     let dropped = view(2, &[A, B]);
     assert_eq!(rig.wait(2 * REPLICA_TIMEOUT_MICROS), [change(view(1, &[A, B, C]), dropped)]);
-    let told = rig.say(D, ToLeaf::Sealed(Box::new(report(3))));
+    let told = rig.say(D, ToLeader::Sealed(Box::new(report(3))));
     assert_eq!(told, [to(D, ToMember::Learn { from: A, behind: Lsn(11) })]);
     // One that begins anew is given up, and nothing is asked of it as of a member.
     assert_eq!(rig.input(Input::Lost(D)), []);
@@ -443,14 +443,14 @@ fn what_a_learner_has_staged_counts_once_it_has_joined() {
     let mut rig = Rig::serving(&[A, B], 1);
     rig.input(Input::Present(D));
     rig.wait(0);
-    rig.say(D, ToLeaf::Sealed(Box::new(report(3))));
+    rig.say(D, ToLeader::Sealed(Box::new(report(3))));
     // Numbered, committed and forgotten before the learner's report arrives.
     rig.order(1, &[A, B]);
     rig.flush();
     rig.grant(1, 0);
     rig.flush();
-    [A, B].into_iter().for_each(|member| _ = rig.say(member, ToLeaf::Acked(Lsn(12))));
-    rig.say(D, ToLeaf::Persisted(vec![staged(1)]));
+    [A, B].into_iter().for_each(|member| _ = rig.say(member, ToLeader::Acked(Lsn(12))));
+    rig.say(D, ToLeader::Persisted(vec![staged(1)]));
     assert_eq!((rig.leader.status().pending, rig.leader.status().learner), (0, Some(D)));
 }
 
@@ -459,7 +459,7 @@ fn a_member_that_was_lost_while_it_sealed_is_sent_entries() {
     let mut rig = Rig::sealing(&[A, B], 2);
     assert_eq!(rig.input(Input::Lost(B)), [to(B, ToMember::Seal)]);
     for member in [A, B] {
-        rig.say(member, ToLeaf::Sealed(Box::new(SealReport { view: None, ..report(10) })));
+        rig.say(member, ToLeader::Sealed(Box::new(SealReport { view: None, ..report(10) })));
     }
     assert_eq!(rig.flush(), entries(&[A, B], 11, vec![Body::NewView(view(1, &[A, B]))], 10));
 }
@@ -471,21 +471,21 @@ fn the_last_member_with_a_record_that_has_a_number_is_not_dropped() {
     rig.flush();
     rig.input(Input::Present(D));
     assert_eq!(rig.wait(0), [to(D, ToMember::Seal)]);
-    rig.say(D, ToLeaf::Sealed(Box::new(report(3))));
-    rig.say(D, ToLeaf::Learned { upto: Lsn(11) });
+    rig.say(D, ToLeader::Sealed(Box::new(report(3))));
+    rig.say(D, ToLeader::Learned { upto: Lsn(11) });
     rig.flush();
-    rig.say(D, ToLeaf::Acked(Lsn(11)));
+    rig.say(D, ToLeader::Acked(Lsn(11)));
     rig.flush();
     rig.input(Input::View(ViewOutcome::Applied));
     rig.flush();
     rig.grant(1, 0);
     rig.flush();
     // A is silent, and D lacks the record. A new leader could do without both, should A be gone for good.
-    rig.say(D, ToLeaf::Acked(Lsn(12)));
+    rig.say(D, ToLeader::Acked(Lsn(12)));
     assert_eq!(rig.wait(3 * REPLICA_TIMEOUT_MICROS), [Output::ClaimAgain]);
-    rig.say(D, ToLeaf::Persisted(vec![staged(1)]));
+    rig.say(D, ToLeader::Persisted(vec![staged(1)]));
     let (old, new) = (view(2, &[A, D]), view(3, &[D]));
-    rig.say(D, ToLeaf::Acked(Lsn(13)));
+    rig.say(D, ToLeader::Acked(Lsn(13)));
     assert_eq!(rig.wait(3 * REPLICA_TIMEOUT_MICROS), [change(old, new)]);
 }
 
@@ -499,14 +499,14 @@ fn for_a_member_lost_while_the_log_is_completed_the_position_is_claimed_again() 
             rig.say(member, sealed(SealReport { view: None, ..report(10) }));
         }
         rig.flush();
-        rig.say(A, ToLeaf::Acked(Lsn(11)));
+        rig.say(A, ToLeader::Acked(Lsn(11)));
         rig
     };
     let mut rig = recovering(&[D]);
     assert_eq!(rig.wait(2 * REPLICA_TIMEOUT_MICROS - 1), [], "it may be slow");
     assert_eq!(rig.wait(REPLICA_TIMEOUT_MICROS / 2), [Output::ClaimAgain]);
     assert_eq!(rig.wait(5 * REPLICA_TIMEOUT_MICROS), [], "once");
-    assert_eq!(rig.say(B, ToLeaf::Acked(Lsn(11))), [Output::Serving], "it was slow");
+    assert_eq!(rig.say(B, ToLeader::Acked(Lsn(11))), [Output::Serving], "it was slow");
     assert_eq!(recovering(&[]).wait(5 * REPLICA_TIMEOUT_MICROS), [], "a new leader would wait for it, too");
 }
 
@@ -517,12 +517,12 @@ fn a_member_that_reports_again_hears_how_far_all_is_committed() {
     rig.flush();
     rig.grant(1, 0);
     rig.flush();
-    rig.say(B, ToLeaf::Acked(Lsn(12)));
+    rig.say(B, ToLeader::Acked(Lsn(12)));
     rig.input(Input::Lost(B));
-    rig.say(A, ToLeaf::Acked(Lsn(12)));
+    rig.say(A, ToLeader::Acked(Lsn(12)));
     assert_eq!(rig.flush(), entries(&[A], 0, vec![], 12));
     let again = SealReport { last: (Epoch(3), Lsn(12)), ..report(11) };
-    assert_eq!(rig.say(B, ToLeaf::Sealed(Box::new(again))), entries(&[B], 0, vec![], 12));
+    assert_eq!(rig.say(B, ToLeader::Sealed(Box::new(again))), entries(&[B], 0, vec![], 12));
 }
 
 #[test]
@@ -540,9 +540,9 @@ fn a_learner_that_learns_twice_goes_on_from_the_second_time() {
     let mut rig = Rig::serving(&[A, B], 2);
     rig.learner_follows(11);
     let learn = to(D, ToMember::Learn { from: A, behind: Lsn(11) });
-    assert_eq!(rig.say(D, ToLeaf::Sealed(Box::new(report(3)))), [learn]);
+    assert_eq!(rig.say(D, ToLeader::Sealed(Box::new(report(3)))), [learn]);
     for _ in 0..2 {
-        assert_eq!(rig.say(D, ToLeaf::Learned { upto: Lsn(11) }), entries(&[D], 0, vec![], 11));
+        assert_eq!(rig.say(D, ToLeader::Learned { upto: Lsn(11) }), entries(&[D], 0, vec![], 11));
     }
 }
 
@@ -553,7 +553,7 @@ fn what_waited_for_a_learner_that_is_lost_comes_before_all_else() {
     rig.flush();
     rig.learner_follows(11);
     // It lacks this one, so that the change is not asked for yet.
-    rig.say(A, ToLeaf::OpenSession { nonce: Uuid::from_u128(7) });
+    rig.say(A, ToLeader::OpenSession { nonce: Uuid::from_u128(7) });
     rig.flush();
     assert_eq!(rig.grant(1, 0), [], "it waits");
     assert_eq!(rig.flush(), []);
@@ -571,13 +571,16 @@ fn a_member_that_was_lost_and_dropped_is_sent_entries_when_it_is_back() {
     assert_eq!(rig.wait(2 * REPLICA_TIMEOUT_MICROS), [change(view(1, &[A, B, C]), view(2, &[A, B]))]);
     rig.input(Input::View(ViewOutcome::Applied));
     rig.flush();
-    [A, B].iter().for_each(|member| _ = rig.say(*member, ToLeaf::Acked(Lsn(12))));
+    [A, B].iter().for_each(|member| _ = rig.say(*member, ToLeader::Acked(Lsn(12))));
     rig.flush();
     rig.input(Input::Present(C));
     rig.wait(ADD_PAUSE_MICROS);
-    assert_eq!(rig.say(C, ToLeaf::Sealed(Box::new(report(10)))), [to(C, ToMember::Learn { from: A, behind: Lsn(12) })]);
-    rig.say(C, ToLeaf::Learned { upto: Lsn(12) });
-    rig.say(A, ToLeaf::OpenSession { nonce: Uuid::from_u128(7) });
+    assert_eq!(
+        rig.say(C, ToLeader::Sealed(Box::new(report(10)))),
+        [to(C, ToMember::Learn { from: A, behind: Lsn(12) })]
+    );
+    rig.say(C, ToLeader::Learned { upto: Lsn(12) });
+    rig.say(A, ToLeader::OpenSession { nonce: Uuid::from_u128(7) });
     let body = Body::OpenSession { nonce: Uuid::from_u128(7) };
     assert_eq!(rig.flush()[..3], entries(&[A, B, C], 13, vec![body], 12));
 }
@@ -586,13 +589,13 @@ fn a_member_that_was_lost_and_dropped_is_sent_entries_when_it_is_back() {
 fn a_member_that_reports_again_is_told_how_far_wide_colors_are_settled() {
     let wide = Color::new(Position(0), true, 1).unwrap();
     let mut rig = Rig::serving(&[A, B], 1);
-    rig.say(A, ToLeaf::TailAsk { ask: 1, color: wide });
+    rig.say(A, ToLeader::TailAsk { ask: 1, color: wide });
     rig.input(Input::Parent(FromParent::Stable(vec![(wide, n(5))])));
     let stable = ToMember::Stable { upto: vec![(wide, n(5))], commit: Lsn(11) };
     assert!(rig.flush().contains(&to(B, stable.clone())));
     assert!(!rig.flush().contains(&to(B, stable.clone())), "once, as long as nothing is lost");
     rig.input(Input::Lost(B));
-    rig.say(B, ToLeaf::Sealed(Box::new(report(11))));
+    rig.say(B, ToLeader::Sealed(Box::new(report(11))));
     assert!(rig.flush().contains(&to(B, stable)));
 }
 
@@ -617,8 +620,8 @@ fn newcomer(members: &[ReplicaId]) -> Rig {
     rig
 }
 
-fn sealed(report: SealReport) -> ToLeaf {
-    ToLeaf::Sealed(Box::new(report))
+fn sealed(report: SealReport) -> ToLeader {
+    ToLeader::Sealed(Box::new(report))
 }
 
 #[test]
@@ -628,13 +631,13 @@ fn a_replica_takes_the_place_of_a_silent_member_before_the_log_is_recovered() {
     let hears = ToMember::Entries { entries: vec![], commit: Lsn(11) };
     let told = rig.say(D, sealed(SealReport { entries: vec![], ..longer(11) }));
     assert_eq!(told, [to(A, hears), to(D, ToMember::Learn { from: A, behind: Lsn(11) })]);
-    rig.say(D, ToLeaf::Learning);
+    rig.say(D, ToLeader::Learning);
     // As far as A had been told before.
     let rest = ToMember::Entries { entries: longer(10).entries, commit: Lsn(10) };
-    assert_eq!(rig.say(D, ToLeaf::Learned { upto: Lsn(10) }), [to(D, rest)]);
+    assert_eq!(rig.say(D, ToLeader::Learned { upto: Lsn(10) }), [to(D, rest)]);
     assert_eq!(rig.flush(), []);
     let asked = change(view(1, &[A, B]), view(2, &[A, D]));
-    assert_eq!(rig.say(D, ToLeaf::Acked(Lsn(11))), [asked]);
+    assert_eq!(rig.say(D, ToLeader::Acked(Lsn(11))), [asked]);
     // B is back, but it may be out of the view by now.
     assert_eq!(rig.say(B, sealed(longer(10))), []);
     assert_eq!(rig.input(Input::View(ViewOutcome::Applied)), [to(D, ToMember::Seal)]);
@@ -642,28 +645,28 @@ fn a_replica_takes_the_place_of_a_silent_member_before_the_log_is_recovered() {
     rig.say(D, sealed(longer(10)));
     let first = vec![Body::NewView(view(2, &[A, D]))];
     assert_eq!(rig.flush(), entries(&[A, D], 12, first, 11));
-    assert_eq!(rig.say(A, ToLeaf::Acked(Lsn(12))), []);
-    assert_eq!(rig.say(D, ToLeaf::Acked(Lsn(12))), [Output::Serving]);
+    assert_eq!(rig.say(A, ToLeader::Acked(Lsn(12))), []);
+    assert_eq!(rig.say(D, ToLeader::Acked(Lsn(12))), [Output::Serving]);
 }
 
 #[test]
 fn a_silent_member_that_is_back_in_time_keeps_its_place() {
     let mut rig = newcomer(&[A, B]);
     rig.say(D, sealed(report(3)));
-    rig.say(D, ToLeaf::Learned { upto: Lsn(10) });
+    rig.say(D, ToLeader::Learned { upto: Lsn(10) });
     rig.say(B, sealed(SealReport { view: None, ..report(10) }));
     assert_eq!(rig.leader.status().phase, LeaderPhase::Recovering);
     assert_eq!(rig.leader.status().learner, None);
-    assert_eq!(rig.say(D, ToLeaf::Acked(Lsn(11))), []);
+    assert_eq!(rig.say(D, ToLeader::Acked(Lsn(11))), []);
 }
 
 #[test]
 fn a_replica_whose_donor_is_lost_replaces_no_member() {
     let mut rig = newcomer(&[A, B]);
     rig.say(D, sealed(report(3)));
-    rig.say(D, ToLeaf::Learned { upto: Lsn(10) });
+    rig.say(D, ToLeader::Learned { upto: Lsn(10) });
     assert_eq!(rig.input(Input::Lost(A)), [to(A, ToMember::Seal)]);
-    assert_eq!(rig.say(D, ToLeaf::Acked(Lsn(11))), []);
+    assert_eq!(rig.say(D, ToLeader::Acked(Lsn(11))), []);
     // With A's report all begins anew.
     rig.say(A, sealed(longer(10)));
     assert_eq!(rig.wait(ADD_PAUSE_MICROS * 2), [to(D, ToMember::Seal)]);
@@ -673,10 +676,10 @@ fn a_replica_whose_donor_is_lost_replaces_no_member() {
 fn a_view_that_needs_a_silent_member_is_not_smaller_than_it_may_be() {
     let mut rig = newcomer(&[A, B, C]);
     rig.say(D, sealed(report(3)));
-    rig.say(D, ToLeaf::Learned { upto: Lsn(10) });
+    rig.say(D, ToLeader::Learned { upto: Lsn(10) });
     // One of the two that are gone stays until another replica takes its place.
     let asked = change(view(1, &[A, B, C]), view(2, &[A, B, D]));
-    assert_eq!(rig.say(D, ToLeaf::Acked(Lsn(11))), [asked]);
+    assert_eq!(rig.say(D, ToLeader::Acked(Lsn(11))), [asked]);
 }
 
 #[test]
@@ -705,20 +708,20 @@ fn a_learner_that_was_given_up_copies_from_another_member() {
 fn a_newcomer_that_reports_again_is_left_alone_for_a_while() {
     let mut rig = newcomer(&[A, B]);
     rig.say(D, sealed(report(3)));
-    rig.say(D, ToLeaf::Learned { upto: Lsn(10) });
+    rig.say(D, ToLeader::Learned { upto: Lsn(10) });
     assert_eq!(rig.say(D, sealed(report(3))), []);
     assert_eq!(rig.leader.status().learner, None);
     assert_eq!(rig.wait(ADD_PAUSE_MICROS * 2), [to(D, ToMember::Seal)]);
 }
 
 /// A leader's log ends at 12, of which some member knows that 11 is committed.
-fn whole() -> ToLeaf {
+fn whole() -> ToLeader {
     let entry = Entry { lsn: Lsn(12), epoch: Epoch(2), body: Body::CloseSession(SESSION) };
     let (last, entries) = ((Epoch(2), Lsn(12)), vec![Arc::new(entry)]);
     sealed(SealReport { last, entries, view: None, ..report(11) })
 }
 
-fn short() -> ToLeaf {
+fn short() -> ToLeader {
     sealed(SealReport { view: None, ..report(10) })
 }
 
@@ -732,7 +735,7 @@ fn a_member_whose_log_lost_its_end_is_left_out_and_taken_in_again() {
     assert_eq!(rig.leader.take_unfit(), [StopReason::Lost { member: A, last: Lsn(10), commit: Lsn(11) }]);
     assert_eq!(rig.input(Input::View(ViewOutcome::Applied)), []);
     assert_eq!(rig.flush(), entries(&[B, C], 13, vec![Body::NewView(view(2, &[B, C]))], 12));
-    [B, C].iter().for_each(|member| _ = rig.say(*member, ToLeaf::Acked(Lsn(13))));
+    [B, C].iter().for_each(|member| _ = rig.say(*member, ToLeader::Acked(Lsn(13))));
     assert_eq!(rig.leader.status().phase, LeaderPhase::Serving);
     rig.flush();
     assert_eq!(rig.wait(ADD_PAUSE_MICROS * 2), [to(A, ToMember::Seal)]);
@@ -747,10 +750,10 @@ fn members_whose_logs_lost_their_ends_copy_first_where_the_view_needs_them() {
     for member in [A, B] {
         let hears = ToMember::Entries { entries: vec![], commit: Lsn(11) };
         assert_eq!(rig.say(member, short()), [to(C, hears), to(member, ToMember::Learn { from: C, behind: Lsn(11) })]);
-        let ToLeaf::Sealed(donors) = whole() else { return };
+        let ToLeader::Sealed(donors) = whole() else { return };
         let rest = ToMember::Entries { entries: donors.entries, commit: Lsn(11) };
-        assert_eq!(rig.say(member, ToLeaf::Learned { upto: Lsn(11) }), [to(member, rest)]);
-        assert_eq!(rig.say(member, ToLeaf::Acked(Lsn(12))), [to(member, ToMember::Seal)]);
+        assert_eq!(rig.say(member, ToLeader::Learned { upto: Lsn(11) }), [to(member, rest)]);
+        assert_eq!(rig.say(member, ToLeader::Acked(Lsn(12))), [to(member, ToMember::Seal)]);
         let next = if member == A { vec![to(B, ToMember::Seal)] } else { vec![] };
         assert_eq!(rig.say(member, whole()), next);
     }
@@ -779,7 +782,7 @@ fn a_learner_whose_store_failed_during_the_seal_keeps_no_other_replica_out() {
     rig.input(Input::Lost(D));
     rig.say(B, sealed(longer(10)));
     rig.flush();
-    [A, B].iter().for_each(|member| _ = rig.say(*member, ToLeaf::Acked(Lsn(12))));
+    [A, B].iter().for_each(|member| _ = rig.say(*member, ToLeader::Acked(Lsn(12))));
     rig.flush();
     rig.wait(ADD_PAUSE_MICROS * 2);
     rig.input(Input::Present(C));

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use flexlog_protocol::peer::{ColorEnd, LeaderEnvelope, Range, SealReport, Staged, ToLeaf};
+use flexlog_protocol::peer::{ColorEnd, LeaderEnvelope, Range, SealReport, Staged, ToLeader};
 use flexlog_protocol::{Body, Color, Entry, Epoch, Incarnation, Lsn, SeqNum, SessionId, Token};
 use uuid::Uuid;
 
@@ -70,11 +70,11 @@ impl Member {
     }
 
     /// A message to the leader that it follows.
-    pub fn say(&self, message: ToLeaf) -> Option<LeaderEnvelope<ToLeaf>> {
-        Some(LeaderEnvelope { leaf: self.sealed?, message })
+    pub fn say(&self, message: ToLeader) -> Option<LeaderEnvelope<ToLeader>> {
+        Some(LeaderEnvelope { leader: self.sealed?, message })
     }
 
-    pub fn seal(&mut self, leader: Incarnation) -> ToLeaf {
+    pub fn seal(&mut self, leader: Incarnation) -> ToLeader {
         self.sealed = Some(leader);
         let committed = &self.log[..self.commit.0 as usize];
         let mut view = None;
@@ -105,7 +105,7 @@ impl Member {
                 Body::Trim { .. } | Body::Note(_) => {}
             }
         }
-        ToLeaf::Sealed(Box::new(SealReport {
+        ToLeader::Sealed(Box::new(SealReport {
             last: (self.log.last().map_or(Epoch(0), |entry| entry.epoch), self.last()),
             commit: self.commit,
             view,

@@ -3,7 +3,9 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use flexlog_protocol::limits::{COMPLETION_DELAY_MICROS, SESSION_IDLE_MICROS};
-use flexlog_protocol::peer::{FromParent, LeaderEnvelope, PositionEnvelope, Range, Staged, ToLeaf, ToMember, ToParent};
+use flexlog_protocol::peer::{
+    FromParent, LeaderEnvelope, PositionEnvelope, Range, Staged, ToLeader, ToMember, ToParent,
+};
 use flexlog_protocol::{Color, Epoch, Position, ReplicaId, SeqNum, SessionId, ShardId, Time, Token};
 use flexlog_sequencer::{Input, LeaderPhase, Output, tree};
 
@@ -75,7 +77,7 @@ enum Message {
     Up(PositionEnvelope<ToParent>),
     Down(PositionEnvelope<FromParent>),
     ToMember(LeaderEnvelope<ToMember>),
-    ToLeaf(LeaderEnvelope<ToLeaf>),
+    ToLeader(LeaderEnvelope<ToLeader>),
 }
 
 #[derive(Default)]
@@ -403,10 +405,10 @@ impl World {
                 self.tree_input(at, tree::Input::Parent(message))
             }
             (Message::ToMember(message), (_, End::Member(shard, member))) => self.member_takes(shard, member, message),
-            (Message::ToLeaf(message), (End::Member(shard, member), End::Process(at))) => {
+            (Message::ToLeader(message), (End::Member(shard, member), End::Process(at))) => {
                 let is_forged = matches!(
                     (&message.message, self.plant),
-                    (ToLeaf::Persisted(_), Plant::ForgedReports) | (ToLeaf::Acked(_), Plant::ForgedAcks)
+                    (ToLeader::Persisted(_), Plant::ForgedReports) | (ToLeader::Acked(_), Plant::ForgedAcks)
                 );
                 let senders = if is_forged { 0..self.shards[shard].members.len() } else { member..member + 1 };
                 senders
@@ -421,10 +423,10 @@ impl World {
     fn repeat(&mut self, a: usize) {
         let member = End::Member(0, a % self.shards[0].members.len());
         if let Some(stream) = self.streams.get_mut(&(member, End::Process(self.current[0])))
-            && let Some(Message::ToLeaf(next)) = stream.front()
-            && matches!(next.message, ToLeaf::Persisted(_) | ToLeaf::Acked(_))
+            && let Some(Message::ToLeader(next)) = stream.front()
+            && matches!(next.message, ToLeader::Persisted(_) | ToLeader::Acked(_))
         {
-            stream.push_front(Message::ToLeaf(next.clone()));
+            stream.push_front(Message::ToLeader(next.clone()));
         }
     }
 

@@ -1,6 +1,6 @@
 //! Executions of appends to several colors: who decides, who comes late, and who dies in between.
 
-use flexlog_protocol::peer::{NodeMessage, ToLeaf};
+use flexlog_protocol::peer::{NodeMessage, ToLeader};
 use flexlog_protocol::{Body, Color, Note, Token};
 
 use super::{Checked, Cluster, Play, Scenario};
@@ -46,7 +46,7 @@ fn decided_and_nobody_told(play: &mut Play<'_>) -> Checked {
     play.world.initiators[0].is_steady = true;
     play.until("all parts are there", |w| is_at(w, Phase::Ready))?;
     // Both the one who commits and another, who has waited for too long, ask before anything is decided.
-    play.hold_to_leader(|_, message| matches!(message, ToLeaf::Note(Note::Decide { .. })));
+    play.hold_to_leader(|_, message| matches!(message, ToLeader::Note(Note::Decide { .. })));
     play.hold_time();
     play.until("they are to count", |w| asks(w, true))?;
     let Some((decision, _)) = part_way(play.world) else { return Ok(()) };
@@ -116,8 +116,9 @@ fn is_at(w: &World, phase: Phase) -> bool {
 
 /// Whether a leader is about to hear that records are to count, or not to.
 fn asks(w: &World, wanted: bool) -> bool {
-    let is_it = |message: &ToLeaf| matches!(message, ToLeaf::Note(Note::Decide { commit, .. }) if *commit == wanted);
-    w.under_way().any(|message| matches!(message, NodeMessage::ToLeaf { message, .. } if is_it(&message.message)))
+    let is_it =
+        |message: &ToLeader| matches!(message, ToLeader::Note(Note::Decide { commit, .. }) if *commit == wanted);
+    w.under_way().any(|message| matches!(message, NodeMessage::ToLeader { message, .. } if is_it(&message.message)))
 }
 
 /// A reader that has waited for too long ends every decision that is open.

@@ -16,7 +16,7 @@ mod tree;
 use std::fmt;
 
 use flexlog_protocol::limits::SESSION_IDLE_MICROS;
-use flexlog_protocol::peer::{NodeMessage, ToLeaf, ToMember};
+use flexlog_protocol::peer::{NodeMessage, ToLeader, ToMember};
 use flexlog_protocol::{Body, Color, Entry, Epoch};
 use flexlog_sequencer::LeaderPhase;
 use flexlog_storage_pm::device::Fences;
@@ -237,9 +237,9 @@ impl Play<'_> {
     }
 
     /// What is next for a leader from a replica does not arrive while it is such.
-    fn hold_to_leader(&mut self, what: impl Fn(usize, &ToLeaf) -> bool + 'static) {
+    fn hold_to_leader(&mut self, what: impl Fn(usize, &ToLeader) -> bool + 'static) {
         self.hold(move |w, action| {
-            matches!(w.next_message(action), Some(NodeMessage::ToLeaf { from, message, .. }) if what(member_of(*from), &message.message))
+            matches!(w.next_message(action), Some(NodeMessage::ToLeader { from, message, .. }) if what(member_of(*from), &message.message))
         });
     }
 

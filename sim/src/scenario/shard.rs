@@ -1,7 +1,7 @@
 //! Executions of one shard with one leader: members die and return, learners join, leaders are replaced.
 
 use flexlog_protocol::media::LogStore;
-use flexlog_protocol::peer::{NodeMessage, PeerMessage, ToLeaf, ToMember};
+use flexlog_protocol::peer::{NodeMessage, PeerMessage, ToLeader, ToMember};
 use flexlog_protocol::{Assign, Body, Entry, Lsn};
 use flexlog_storage_pm::ssd::SimFolder;
 
@@ -251,7 +251,7 @@ fn tail_joins_no_round_under_way(play: &mut Play<'_>) -> Checked {
     play.world.held.clear();
     play.hold_time();
     play.hold(|_, action| matches!(action, Action::Reader(_)));
-    play.hold_to_leader(|member, message| member == 1 && matches!(message, ToLeaf::Confirmed { .. }));
+    play.hold_to_leader(|member, message| member == 1 && matches!(message, ToLeader::Confirmed { .. }));
     play.only_retries();
     let before = play.world.history.floor(color);
     play.until("the append is acknowledged", |w| w.history.floor(color) > before)?;

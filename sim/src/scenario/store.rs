@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use flexlog_protocol::Append;
 use flexlog_protocol::media::LogStore;
-use flexlog_protocol::peer::ToLeaf;
+use flexlog_protocol::peer::ToLeader;
 use uuid::Uuid;
 
 use super::shard::shard;
@@ -67,7 +67,7 @@ fn token_comes_again(play: &mut Play<'_>) -> Checked {
     let number = play.world.history.tokens[&token];
     let elsewhere = play.world.shape.shards[1].replicas.start;
     play.returns(2);
-    play.hold_to_leader(|member, message| member == 2 && matches!(message, ToLeaf::Learned { .. }));
+    play.hold_to_leader(|member, message| member == 2 && matches!(message, ToLeader::Learned { .. }));
     play.until("replica 2 learns", |w| w.member(2).is_some_and(|member| member.outside.is_some()))?;
     play.hold_time();
     comes_again(play, &append, &[2, elsewhere])?;

@@ -153,19 +153,19 @@ fn to_member() -> impl Strategy<Value = ToMember> {
     ]
 }
 
-fn to_leaf() -> impl Strategy<Value = ToLeaf> {
+fn to_leader() -> impl Strategy<Value = ToLeader> {
     prop_oneof![
-        report().prop_map(|report| ToLeaf::Sealed(Box::new(report))),
-        vec(staged(), 0..5).prop_map(ToLeaf::Persisted),
-        place().prop_map(ToLeaf::Acked),
-        uuid().prop_map(|nonce| ToLeaf::OpenSession { nonce }),
-        session().prop_map(|session| ToLeaf::CloseSession { session }),
-        (color(), number()).prop_map(|(color, upto)| ToLeaf::Trim { color, upto }),
-        note::tests::note().prop_map(ToLeaf::Note),
-        (any::<u64>(), color()).prop_map(|(ask, color)| ToLeaf::TailAsk { ask, color }),
-        any::<u64>().prop_map(|round| ToLeaf::Confirmed { round }),
-        Just(ToLeaf::Learning),
-        place().prop_map(|upto| ToLeaf::Learned { upto }),
+        report().prop_map(|report| ToLeader::Sealed(Box::new(report))),
+        vec(staged(), 0..5).prop_map(ToLeader::Persisted),
+        place().prop_map(ToLeader::Acked),
+        uuid().prop_map(|nonce| ToLeader::OpenSession { nonce }),
+        session().prop_map(|session| ToLeader::CloseSession { session }),
+        (color(), number()).prop_map(|(color, upto)| ToLeader::Trim { color, upto }),
+        note::tests::note().prop_map(ToLeader::Note),
+        (any::<u64>(), color()).prop_map(|(ask, color)| ToLeader::TailAsk { ask, color }),
+        any::<u64>().prop_map(|round| ToLeader::Confirmed { round }),
+        Just(ToLeader::Learning),
+        place().prop_map(|upto| ToLeader::Learned { upto }),
     ]
 }
 
@@ -264,11 +264,11 @@ fn message() -> impl Strategy<Value = NodeMessage> {
     let (id, member) = (any::<u32>(), any::<u32>().prop_map(ReplicaId));
     let shard = || any::<u32>().prop_map(ShardId);
     prop_oneof![
-        (shard(), member.clone(), incarnation(), to_member()).prop_map(|(shard, to, leaf, message)| {
-            NodeMessage::ToMember { shard, to, message: LeaderEnvelope { leaf, message } }
+        (shard(), member.clone(), incarnation(), to_member()).prop_map(|(shard, to, leader, message)| {
+            NodeMessage::ToMember { shard, to, message: LeaderEnvelope { leader, message } }
         }),
-        (shard(), member.clone(), incarnation(), to_leaf()).prop_map(|(shard, from, leaf, message)| {
-            NodeMessage::ToLeaf { shard, from, message: LeaderEnvelope { leaf, message } }
+        (shard(), member.clone(), incarnation(), to_leader()).prop_map(|(shard, from, leader, message)| {
+            NodeMessage::ToLeader { shard, from, message: LeaderEnvelope { leader, message } }
         }),
         (shard(), member.clone(), member, peer()).prop_map(|(shard, from, to, message)| NodeMessage::Peer {
             shard,
@@ -407,13 +407,13 @@ fn a_run_names_its_incarnations_once_and_is_bounded() {
     }
     let long: Vec<u64> = (0..4097).flat_map(|batch| [batch, 1, 1]).collect();
     let kind = Some(proto::to_parent::Kind::Orders(proto::Numbers { numbers: long }));
-    let (from, addressed) = (leaf().to_wire(), leaf().to_wire());
+    let (from, addressed) = (leader().to_wire(), leader().to_wire());
     let kind = Some(Kind::Up(proto::ToParent { to: 0, from, addressed, kind }));
     let long = proto::NodeMessages { messages: vec![proto::NodeMessage { kind }] };
     assert!(decoded(&long.encode_to_vec().into()).unwrap_err().to_string().contains("4096"));
 }
 
-fn leaf() -> Incarnation {
+fn leader() -> Incarnation {
     Incarnation { position: Position(1), epoch: Epoch(2), uuid: Uuid::from_u128(3) }
 }
 
@@ -422,19 +422,23 @@ fn a_token() -> Token {
 }
 
 fn to_a_member(message: ToMember) -> NodeMessage {
-    NodeMessage::ToMember { shard: ShardId(0), to: ReplicaId(1), message: LeaderEnvelope { leaf: leaf(), message } }
+    NodeMessage::ToMember { shard: ShardId(0), to: ReplicaId(1), message: LeaderEnvelope { leader: leader(), message } }
 }
 
-fn to_a_leaf(message: ToLeaf) -> NodeMessage {
-    NodeMessage::ToLeaf { shard: ShardId(0), from: ReplicaId(1), message: LeaderEnvelope { leaf: leaf(), message } }
+fn to_a_leaf(message: ToLeader) -> NodeMessage {
+    NodeMessage::ToLeader {
+        shard: ShardId(0),
+        from: ReplicaId(1),
+        message: LeaderEnvelope { leader: leader(), message },
+    }
 }
 
 fn up_from_here(message: ToParent) -> NodeMessage {
-    NodeMessage::Up { to: Position(0), message: PositionEnvelope { from: leaf(), to: Some(leaf()), message } }
+    NodeMessage::Up { to: Position(0), message: PositionEnvelope { from: leader(), to: Some(leader()), message } }
 }
 
 fn down_from_here(message: FromParent) -> NodeMessage {
-    NodeMessage::Down { to: Position(1), message: PositionEnvelope { from: leaf(), to: Some(leaf()), message } }
+    NodeMessage::Down { to: Position(1), message: PositionEnvelope { from: leader(), to: Some(leader()), message } }
 }
 
 /// What a process of another version, or with a damaged memory, could say.
@@ -452,7 +456,7 @@ fn values_out_of_their_bounds_are_refused_in_words() {
     };
     let staged = |seq, records| {
         let token = Token { seq, ..a_token() };
-        to_a_leaf(ToLeaf::Persisted(vec![Staged { token, color: Color(1), records, digest: 4 }]))
+        to_a_leaf(ToLeader::Persisted(vec![Staged { token, color: Color(1), records, digest: 4 }]))
     };
     let view = |members: Vec<u32>| {
         let members = members.into_iter().map(ReplicaId).collect();
@@ -466,14 +470,14 @@ fn values_out_of_their_bounds_are_refused_in_words() {
         let range = |(counter, count)| Range { first: SeqNum::new(Epoch(1), counter), count };
         let own = own.into_iter().map(range).collect();
         let end = ColorEnd { own, ..ColorEnd::narrow(Color(1), SeqNum::MAX, false) };
-        up_from_here(ToParent::Sealed { by: leaf(), nth: 0, colors: vec![end] })
+        up_from_here(ToParent::Sealed { by: leader(), nth: 0, colors: vec![end] })
     };
     let end = |next| {
         let end = SeqNum::new(Epoch(4), 9);
         entries(vec![(1, Body::EpochEnd { color: Color(1), end, next: Epoch(next) })])
     };
     let nobody =
-        |message| NodeMessage::Up { to: Position(0), message: PositionEnvelope { from: leaf(), to: None, message } };
+        |message| NodeMessage::Up { to: Position(0), message: PositionEnvelope { from: leader(), to: None, message } };
     let order = |count| ToParent::Order { batch: 1, color: Color(1), count };
 
     for good in [
@@ -502,7 +506,7 @@ fn values_out_of_their_bounds_are_refused_in_words() {
         (staged(u64::MAX, 1), "seq"),
         (staged(1, 0), "no records"),
         (staged(1, 4097), "no records"),
-        (to_a_leaf(ToLeaf::Acked(Lsn(u64::MAX))), "2^63"),
+        (to_a_leaf(ToLeader::Acked(Lsn(u64::MAX))), "2^63"),
         (view((0..65).collect()), "more members"),
         (view(vec![2, 1]), "ascending"),
         (grant(0, 0), "range"),
@@ -551,7 +555,7 @@ fn the_messages_of_an_append_are_small() {
     let entry = Arc::new(Entry { lsn: Lsn(100_000), epoch: Epoch(5), body: Body::Assign(vec![assign]) });
     let entries = to_a_member(ToMember::Entries { entries: vec![entry], commit: Lsn(99_999) });
     assert!(encoded(&[entries]).len() <= 80);
-    assert!(encoded(&[to_a_leaf(ToLeaf::Acked(Lsn(100_000)))]).len() <= 40);
+    assert!(encoded(&[to_a_leaf(ToLeader::Acked(Lsn(100_000)))]).len() <= 40);
     let staged = Staged { token: a_token(), color: assign.color, records: 1, digest: u64::MAX };
-    assert!(encoded(&[to_a_leaf(ToLeaf::Persisted(vec![staged]))]).len() <= 70);
+    assert!(encoded(&[to_a_leaf(ToLeader::Persisted(vec![staged]))]).len() <= 70);
 }

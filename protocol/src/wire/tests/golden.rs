@@ -105,7 +105,7 @@ fn to_members() -> Vec<ToMember> {
     ]
 }
 
-fn to_leaders() -> Vec<ToLeaf> {
+fn to_leaders() -> Vec<ToLeader> {
     let report = SealReport {
         last: (Epoch(4), Lsn(5)),
         commit: Lsn(6),
@@ -117,18 +117,18 @@ fn to_leaders() -> Vec<ToLeaf> {
     };
     let early = SealReport { view: None, entries: vec![], staged: vec![], colors: vec![], ..report.clone() };
     vec![
-        ToLeaf::Sealed(Box::new(report)),
-        ToLeaf::Sealed(Box::new(early)),
-        ToLeaf::Persisted(vec![STAGED, Staged { digest: 0, ..STAGED }]),
-        ToLeaf::Acked(Lsn(7)),
-        ToLeaf::OpenSession { nonce: NONCE },
-        ToLeaf::CloseSession { session: SESSION },
-        ToLeaf::Trim { color: COLOR, upto: LOW },
-        ToLeaf::Note(Note::Forget { decision: TOKEN }),
-        ToLeaf::TailAsk { ask: 8, color: COLOR },
-        ToLeaf::Confirmed { round: 9 },
-        ToLeaf::Learning,
-        ToLeaf::Learned { upto: Lsn(10) },
+        ToLeader::Sealed(Box::new(report)),
+        ToLeader::Sealed(Box::new(early)),
+        ToLeader::Persisted(vec![STAGED, Staged { digest: 0, ..STAGED }]),
+        ToLeader::Acked(Lsn(7)),
+        ToLeader::OpenSession { nonce: NONCE },
+        ToLeader::CloseSession { session: SESSION },
+        ToLeader::Trim { color: COLOR, upto: LOW },
+        ToLeader::Note(Note::Forget { decision: TOKEN }),
+        ToLeader::TailAsk { ask: 8, color: COLOR },
+        ToLeader::Confirmed { round: 9 },
+        ToLeader::Learning,
+        ToLeader::Learned { upto: Lsn(10) },
     ]
 }
 
@@ -151,13 +151,13 @@ fn between_members() -> Vec<PeerMessage> {
 
 /// Runs of messages between nodes; most have one message.
 fn node_runs() -> Vec<Vec<NodeMessage>> {
-    let (shard, leaf, from, to) = (ShardId(1), incarnation(30), ReplicaId(2), ReplicaId(3));
-    let to_member = |message| NodeMessage::ToMember { shard, to, message: LeaderEnvelope { leaf, message } };
-    let to_leader = |message| NodeMessage::ToLeaf { shard, from, message: LeaderEnvelope { leaf, message } };
+    let (shard, leader, from, to) = (ShardId(1), incarnation(30), ReplicaId(2), ReplicaId(3));
+    let to_member = |message| NodeMessage::ToMember { shard, to, message: LeaderEnvelope { leader, message } };
+    let to_leader = |message| NodeMessage::ToLeader { shard, from, message: LeaderEnvelope { leader, message } };
     let peer = |message| NodeMessage::Peer { shard, from, to, message };
-    let up = |to, message| NodeMessage::Up { to: Position(1), message: PositionEnvelope { from: leaf, to, message } };
+    let up = |to, message| NodeMessage::Up { to: Position(1), message: PositionEnvelope { from: leader, to, message } };
     let down =
-        |to, message| NodeMessage::Down { to: Position(2), message: PositionEnvelope { from: leaf, to, message } };
+        |to, message| NodeMessage::Down { to: Position(2), message: PositionEnvelope { from: leader, to, message } };
     let (to, by) = (Some(incarnation(40)), incarnation(50));
     let order = |batch| up(to, ToParent::Order { batch, color: COLOR, count: 3 });
     let grant = |batch, ends| down(to, FromParent::Grant { batch, color: COLOR, first: HIGH, count: 3, ends });

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use flexlog_protocol::peer::{LeaderEnvelope, Range, Staged, ToLeaf, ToMember, ToParent};
+use flexlog_protocol::peer::{LeaderEnvelope, Range, Staged, ToLeader, ToMember, ToParent};
 use flexlog_protocol::{Body, Color, Entry, Epoch, Incarnation, Lsn, SeqNum, SessionId, ShardId, Token};
 use uuid::Uuid;
 
@@ -20,7 +20,7 @@ impl Shard {
     /// I2, by name: a token that a leader numbers is on every member, and alike.
     pub(super) fn check_entries(&self, sent: &LeaderEnvelope<ToMember>) -> Result<(), String> {
         let ToMember::Entries { entries, .. } = &sent.message else { return Ok(()) };
-        for entry in entries.iter().filter(|entry| entry.epoch == sent.leaf.epoch) {
+        for entry in entries.iter().filter(|entry| entry.epoch == sent.leader.epoch) {
             let Body::Assign(runs) = &entry.body else { continue };
             let mut tokens = runs.iter().flat_map(|run| run.each()).map(|(token, _)| token);
             if let Some(token) = tokens.find(|token| !self.complete.contains_key(token)) {
@@ -78,24 +78,24 @@ impl World {
     }
 
     pub(super) fn open_session(&mut self, a: usize, b: usize) {
-        self.ask_first_shard(a, ToLeaf::OpenSession { nonce: Uuid::from_u128(b as u128 % 8) });
+        self.ask_first_shard(a, ToLeader::OpenSession { nonce: Uuid::from_u128(b as u128 % 8) });
     }
 
     /// A client is done with a session, though its appends may be under way.
     pub(super) fn close_session(&mut self, a: usize, b: usize) {
         if let Some(session) = self.shards[0].session(b) {
-            self.ask_first_shard(a, ToLeaf::CloseSession { session });
+            self.ask_first_shard(a, ToLeader::CloseSession { session });
         }
     }
 
     pub(super) fn trim(&mut self, a: usize, b: usize) {
         let colors = &self.shape.shards[0].1;
         if let Some(number) = self.checker.tokens.values().next_back() {
-            self.ask_first_shard(a, ToLeaf::Trim { color: colors[b % colors.len()], upto: *number });
+            self.ask_first_shard(a, ToLeader::Trim { color: colors[b % colors.len()], upto: *number });
         }
     }
 
-    fn ask_first_shard(&mut self, a: usize, message: ToLeaf) {
+    fn ask_first_shard(&mut self, a: usize, message: ToLeader) {
         self.ask(0, a % self.shards[0].members.len(), message);
     }
 
@@ -111,7 +111,7 @@ impl World {
         }
         if self.shards[at].members[member].stage(staged) {
             self.follow(at, member, staged.color);
-            self.ask(at, member, ToLeaf::Persisted(vec![staged]));
+            self.ask(at, member, ToLeader::Persisted(vec![staged]));
             let shard = &mut self.shards[at];
             if shard.members.iter().all(|other| other.has(staged.token) == Some(staged)) {
                 shard.complete.insert(staged.token, staged);
@@ -125,16 +125,16 @@ impl World {
             self.shards[at].members[member].wide.insert(color, SeqNum::MIN);
             self.names += 1;
             self.shards[at].asks.insert(self.names, (member, color, SeqNum::MIN));
-            self.ask(at, member, ToLeaf::TailAsk { ask: self.names, color });
+            self.ask(at, member, ToLeader::TailAsk { ask: self.names, color });
         }
     }
 
-    fn ask(&mut self, at: usize, member: usize, message: ToLeaf) {
+    fn ask(&mut self, at: usize, member: usize, message: ToLeader) {
         let Some(message) = self.shards[at].members[member].say(message) else { return };
         // The process that it is sealed to, or the one that has the position by now.
-        let holder = self.processes.iter().position(|process| process.me == message.leaf);
+        let holder = self.processes.iter().position(|process| process.me == message.leader);
         let to = holder.unwrap_or(self.current[self.shards[at].position]);
-        self.send(End::Member(at, member), End::Process(to), Message::ToLeaf(message));
+        self.send(End::Member(at, member), End::Process(to), Message::ToLeader(message));
     }
 
     pub(super) fn ask_tail(&mut self, a: usize, b: usize) {
@@ -147,7 +147,7 @@ impl World {
         let known = |map: &BTreeMap<Color, SeqNum>| map.get(&color).copied().unwrap_or_default();
         let least = known(&self.checker.acknowledged).max(known(&self.checker.tails));
         self.shards[at].asks.insert(self.names, (member, color, least));
-        self.ask(at, member, ToLeaf::TailAsk { ask: self.names, color });
+        self.ask(at, member, ToLeader::TailAsk { ask: self.names, color });
     }
 
     // ---- members ----
@@ -158,7 +158,7 @@ impl World {
         place: usize,
         message: LeaderEnvelope<ToMember>,
     ) -> Result<(), String> {
-        let LeaderEnvelope { leaf: leader, message } = message;
+        let LeaderEnvelope { leader, message } = message;
         let sealed = self.shards[at].members[place].sealed;
         if let ToMember::Seal = message {
             if sealed.is_none_or(|sealed| sealed.epoch < leader.epoch) {
@@ -178,7 +178,7 @@ impl World {
                 }
                 if !entries.is_empty() {
                     let last = self.shards[at].members[place].last();
-                    self.ask(at, place, ToLeaf::Acked(last));
+                    self.ask(at, place, ToLeader::Acked(last));
                 }
                 if self.shards[at].settled < commit.0 as usize {
                     return Err(format!("I2: {commit} is said to be committed, but some member lacks it"));
@@ -187,7 +187,7 @@ impl World {
                 member.commit = commit.max(member.commit);
                 if self.plant == Plant::LateReports {
                     let numbered = member.numbered.values().map(|(staged, _)| *staged).collect();
-                    self.ask(at, place, ToLeaf::Persisted(numbered));
+                    self.ask(at, place, ToLeader::Persisted(numbered));
                 }
             }
             ToMember::Stable { upto: colors, .. } => {
@@ -201,12 +201,12 @@ impl World {
             }
             ToMember::Complete { token, from } => {
                 if let Some(staged) = member.staged.get(&token).copied() {
-                    self.ask(at, place, ToLeaf::Persisted(vec![staged]));
+                    self.ask(at, place, ToLeader::Persisted(vec![staged]));
                 } else if let Some(staged) = self.shards[at].members[from.0 as usize].has(token) {
                     self.stage(at, place, staged);
                 }
             }
-            ToMember::Confirm { round } => self.ask(at, place, ToLeaf::Confirmed { round }),
+            ToMember::Confirm { round } => self.ask(at, place, ToLeader::Confirmed { round }),
             ToMember::Tail { ask, tail, .. } => {
                 let asked = self.shards[at].asks.remove(&ask).filter(|(member, ..)| *member == place);
                 let (_, color, least) = asked.ok_or("an answer to no question")?;
@@ -230,11 +230,11 @@ impl World {
         let report = self.shards[at].members[place].seal(leader);
         self.ask(at, place, report);
         if self.shards[at].sessions.is_empty() {
-            self.ask(at, place, ToLeaf::OpenSession { nonce: Uuid::from_u128(at as u128) });
+            self.ask(at, place, ToLeader::OpenSession { nonce: Uuid::from_u128(at as u128) });
         }
         let asks = self.shards[at].asks.iter().filter(|(_, (member, ..))| *member == place);
         let asks: Vec<_> = asks.map(|(ask, (_, color, _))| (*ask, *color)).collect();
-        asks.into_iter().for_each(|(ask, color)| self.ask(at, place, ToLeaf::TailAsk { ask, color }));
+        asks.into_iter().for_each(|(ask, color)| self.ask(at, place, ToLeader::TailAsk { ask, color }));
     }
 
     /// What all members have is settled, and its clients have their answers.
