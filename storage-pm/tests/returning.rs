@@ -68,11 +68,7 @@ fn copied_records_read_like_numbered_ones_on_every_device() {
         let check = |store: &dyn LogStore, when: &str| {
             assert!(read_all(store, 1) == one, "{name}, {when}");
             assert_eq!(read_all(store, 2), two, "{name}, {when}");
-            assert_eq!(
-                common::prev(&*store, Color(2), None, at(4, 9)).unwrap(),
-                two.first().cloned(),
-                "{name}, {when}"
-            );
+            assert_eq!(common::prev(store, Color(2), None, at(4, 9)).unwrap(), two.first().cloned(), "{name}, {when}");
             assert_eq!((store.usage().records, store.usage().staged_tokens), (307, 0), "{name}, {when}");
         };
         check(&*store, "before any fence");

@@ -98,7 +98,7 @@ proptest! {
             let (from, upto) = (number(draw.draw() % 6), keys.get(draw.draw() as usize % keys.len().max(1)));
             let Some((color, upto)) = upto else { break };
             let upto = number(upto.to_raw() + draw.draw() % 3);
-            let last = tier.last(*color, from, upto).unwrap();
+            let last = tier.last(*color, None, from, upto).unwrap();
             prop_assert_eq!(last, of_color(&model, *color, from, upto).pop());
         }
         for color in [1, 2, 3, 4, 500, u64::MAX] {
