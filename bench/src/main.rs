@@ -10,6 +10,8 @@ mod appends;
 mod catchup;
 mod cluster;
 mod cluster_append;
+#[cfg(feature = "peers")]
+mod consensus;
 mod echo;
 mod etcd;
 mod failover;
@@ -51,6 +53,18 @@ enum What {
     Api(api::ApiArgs),
     /// Appends over real sockets to an `up` process, beside a TCP echo (and fdatasync) of the same size.
     Append(append::AppendArgs),
+    /// Appends into three replicas as processes, beside NATS JetStream and etcd.
+    #[cfg(feature = "peers")]
+    Consensus(consensus::ConsensusArgs),
+    /// Appends into three replicas as processes, beside NATS JetStream and etcd: not in this build, see below.
+    ///
+    /// Their clients take long to build and need protoc (apt-get install protobuf-compiler libprotobuf-dev):
+    /// cargo run --release -p bench --features peers -- consensus
+    #[cfg(not(feature = "peers"))]
+    Consensus {
+        #[arg(trailing_var_arg = true, allow_hyphen_values = true, hide = true)]
+        args: Vec<String>,
+    },
     /// Appends and reads in one store, beside the same in RocksDB.
     #[cfg(feature = "rocksdb")]
     Rocksdb(rocks::RocksArgs),
@@ -112,6 +126,15 @@ fn main() -> ExitCode {
         What::Storage(args) => storage::run(&args),
         What::Api(args) => api::run(&args),
         What::Append(args) => append::run(&args),
+        #[cfg(feature = "peers")]
+        What::Consensus(args) => consensus::run(&args),
+        #[cfg(not(feature = "peers"))]
+        What::Consensus { args } => Err(format!(
+            "this program was built without the clients of NATS and etcd, which need protoc. Run: cargo run --release \
+             -p bench --features peers -- consensus {}",
+            args.join(" ")
+        )
+        .into()),
         #[cfg(feature = "rocksdb")]
         What::Rocksdb(args) => rocks::run(&args),
         #[cfg(not(feature = "rocksdb"))]

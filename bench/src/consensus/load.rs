@@ -1,0 +1,165 @@
+//! One turn of a system: a closed loop, or an open one at a fixed rate.
+
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use rustix::time::{Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, timerfd_create, timerfd_settime};
+use tokio::io::AsyncReadExt;
+use tokio::net::unix::pipe;
+use tokio::time::{sleep, timeout};
+
+use super::systems::System;
+use crate::Outcome;
+use crate::measure::{Latencies, during};
+use crate::servers::cpu_s;
+
+/// The most appends that are outstanding.
+pub(super) const OUTSTANDING: usize = 256;
+/// The least time between two ticks of an open loop. At higher rates several appends are due at each, so that the timer
+/// does not take the processor from the servers.
+const LEAST_TICK: Duration = Duration::from_micros(100);
+/// How long a turn may go on beyond its time.
+const PATIENCE: Duration = Duration::from_secs(60);
+/// After a turn, for the servers to finish what they do in the background.
+const REST: Duration = Duration::from_millis(50);
+
+#[derive(Clone, Copy)]
+pub(super) enum Load {
+    /// A closed loop: each acknowledgement is followed by the next append.
+    Outstanding(usize),
+    /// An open loop: appends are due at fixed times, whatever became of the earlier ones.
+    PerSecond(f64),
+}
+
+/// What came of a turn; times are in microseconds.
+pub(super) struct Turn {
+    pub(super) p50: f64,
+    pub(super) p99: f64,
+    pub(super) per_s: f64,
+    /// Processor time of all servers for an append.
+    pub(super) cpu: f64,
+}
+
+/// The number that an append was given, and its latency.
+type Ack = (u64, Duration);
+
+/// Appends for so long, checks the acknowledgements, and has the system forget the records.
+pub(super) async fn turn(system: &dyn System, payload: &Bytes, load: Load, time: Duration) -> Outcome<Turn> {
+    let append = |since: Instant| async move { Outcome::Ok((system.append(payload).await?, since.elapsed())) };
+    let (before, begin) = (cpu_s(system.servers())?, Instant::now());
+    let acks = timeout(time + PATIENCE, async {
+        match load {
+            Load::Outstanding(most) => closed(append, most, time).await,
+            Load::PerSecond(rate) => open(append, rate, time).await,
+        }
+    });
+    let acks = acks.await.map_err(|_| format!("appends got no answer within {} s", PATIENCE.as_secs()))??;
+    let (took, used) = (begin.elapsed(), cpu_s(system.servers())? - before);
+    let mut latencies = Latencies::new();
+    acks.iter().for_each(|(_, latency)| latencies.add(*latency));
+    system.forget(highest(&acks)?).await?;
+    sleep(REST).await;
+    let count = acks.len() as f64;
+    let (p50, p99) = (latencies.quantile(0.5), latencies.quantile(0.99));
+    Ok(Turn { p50, p99, per_s: count / took.as_secs_f64(), cpu: used * 1e6 / count })
+}
+
+/// The highest number. Nobody else appends, so the numbers must be neighbours: else an append was lost or made twice.
+fn highest(acks: &[Ack]) -> Outcome<u64> {
+    let mut numbers: Vec<u64> = acks.iter().map(|(number, _)| *number).collect();
+    numbers.sort_unstable();
+    if let Some([one, next]) = numbers.windows(2).find(|pair| pair[0] + 1 != pair[1]) {
+        return Err(format!("appends were acknowledged as {one} and {next}, which are not neighbours").into());
+    }
+    Ok(numbers.pop().ok_or("a turn was too short for one append")?)
+}
+
+async fn closed<F>(append: impl Fn(Instant) -> F, most: usize, time: Duration) -> Outcome<Vec<Ack>>
+where
+    F: Future<Output = Outcome<Ack>>,
+{
+    let (mut acks, mut open, mut clock) = (Vec::new(), FuturesUnordered::new(), during(time));
+    loop {
+        while open.len() < most && clock.next().is_some() {
+            open.push(append(Instant::now()));
+        }
+        let Some(ack) = open.next().await else { return Ok(acks) };
+        acks.push(ack?);
+    }
+}
+
+/// A latency counts from when the append was due, also where it had to wait for room: a stall shows in all the appends
+/// that it held up.
+async fn open<F>(append: impl Fn(Instant) -> F, rate: f64, time: Duration) -> Outcome<Vec<Ack>>
+where
+    F: Future<Output = Outcome<Ack>>,
+{
+    let each_tick = (rate * LEAST_TICK.as_secs_f64()).ceil() as usize;
+    let tick = Duration::from_secs_f64(each_tick as f64 / rate);
+    let total = time.div_duration_f64(tick).ceil() as usize * each_tick;
+    let (begin, mut timer) = Timer::every(tick)?;
+    let (mut acks, mut open, mut due) = (Vec::with_capacity(total), FuturesUnordered::new(), 0);
+    while acks.len() < total {
+        for nth in acks.len() + open.len()..due.min(acks.len() + OUTSTANDING) {
+            open.push(append(begin + tick * (nth / each_tick + 1) as u32));
+        }
+        tokio::select! {
+            biased;
+            ticks = timer.ticks(), if due < total => due = total.min(due + ticks? * each_tick),
+            Some(ack) = open.next() => acks.push(ack?),
+        }
+    }
+    Ok(acks)
+}
+
+/// A periodic timer of the kernel: those of tokio count whole milliseconds, which is more than an append takes.
+struct Timer(pipe::Receiver);
+
+impl Timer {
+    /// With the moment that its ticks count from.
+    fn every(tick: Duration) -> Outcome<(Instant, Self)> {
+        let timer = timerfd_create(TimerfdClockId::Monotonic, TimerfdFlags::NONBLOCK | TimerfdFlags::CLOEXEC)?;
+        let (tick, begin) = (tick.try_into()?, Instant::now());
+        timerfd_settime(&timer, TimerfdTimerFlags::empty(), &Itimerspec { it_interval: tick, it_value: tick })?;
+        // It is read as a pipe is, which needs no `unsafe`, unlike `AsyncFd`.
+        Ok((begin, Self(pipe::Receiver::from_owned_fd_unchecked(timer)?)))
+    }
+
+    /// Waits for a tick; gives how many there were since the last call. Loses nothing when dropped.
+    async fn ticks(&mut self) -> Outcome<usize> {
+        let mut count = [0; 8];
+        // A read gives all of the count, or nothing.
+        self.0.read_exact(&mut count).await?;
+        Ok(u64::from_ne_bytes(count) as usize)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::measure::runtime;
+
+    #[test]
+    fn numbers_must_be_neighbours() {
+        let of = |numbers: &[u64]| highest(&numbers.iter().map(|n| (*n, Duration::ZERO)).collect::<Vec<_>>()).ok();
+        assert_eq!(of(&[8, 7, 9]), Some(9));
+        assert_eq!([of(&[7, 7, 8]), of(&[7, 9]), of(&[])], [None; 3]);
+    }
+
+    #[test]
+    fn a_stall_counts_for_the_appends_that_waited_for_room() {
+        let (time, stall) = (Duration::from_millis(20), Duration::from_millis(100));
+        let acks = runtime().unwrap().block_on(async {
+            let over = tokio::time::Instant::now() + stall;
+            let append = |since: Instant| async move {
+                tokio::time::sleep_until(over).await;
+                Ok((0, since.elapsed()))
+            };
+            open(append, 50_000.0, time).await.unwrap()
+        });
+        assert!((1000..1020).contains(&acks.len()), "{}", acks.len());
+        assert!(acks.iter().all(|(_, latency)| *latency > stall / 2));
+    }
+}
