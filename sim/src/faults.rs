@@ -7,7 +7,7 @@ use flexlog_storage_pm::device::Fences;
 
 use crate::bug::Bug;
 use crate::invariants::Checked;
-use crate::net::Stream;
+use crate::net::{Node, Stream};
 use crate::schedule::Chooser;
 use crate::world::World;
 use crate::{Config, Happened};
@@ -230,7 +230,12 @@ impl World {
                 let place = self.any_place();
                 match self.holder(place).filter(|_| self.chooser.one_in(2)) {
                     Some(at) => self.drive_standby(at, standby::Input::Again)?,
-                    None => self.supplant(place)?,
+                    None => {
+                        // The holder, and some that follow it, go on for a while as if nothing had happened.
+                        let unaware = Node::Position(self.metadata.addresses[place]).site() | self.chooser.draw();
+                        self.net.lagging = (unaware, self.history.event + self.chooser.below(1000));
+                        self.supplant(place)?;
+                    }
                 }
             }
             Fault::Stall => {

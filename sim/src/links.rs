@@ -119,7 +119,7 @@ impl World {
                 }
             }
             let has_moved = |(place, at): &(&usize, &usize)| self.metadata.addresses[**place] != **at;
-            if self.net.away_until <= self.history.event && !self.is_bug(Bug::HolderNotFollowed) {
+            if self.net.follows_metadata(*node, self.history.event) && !self.is_bug(Bug::HolderNotFollowed) {
                 options.extend(links.located.iter().filter(has_moved).map(|(at, _)| (Action::Locate(*node, *at), 4)));
             }
         }

@@ -102,6 +102,8 @@ pub(crate) struct Net {
     pub(crate) cuts: Vec<Cut>,
     /// Metadata takes nothing before this event.
     pub(crate) away_until: u64,
+    /// These processes hear of no change in the metadata before this event.
+    pub(crate) lagging: (Sites, u64),
     /// The most messages that any stream ever held.
     pub(crate) longest: usize,
 }
@@ -135,6 +137,12 @@ impl Net {
         self.stalled.values().all(|until| *until <= event) && self.cuts.iter().all(|cut| cut.until <= event)
     }
 
+    /// Whether a process hears what changes in the metadata.
+    pub(crate) fn follows_metadata(&self, node: Node, event: u64) -> bool {
+        let (sites, until) = self.lagging;
+        self.away_until <= event && (sites & node.site() == 0 || until <= event)
+    }
+
     /// Whether a partition is in the way from one process to another.
     pub(crate) fn is_cut(&self, from: Node, to: Node, event: u64) -> bool {
         self.cuts.iter().any(|cut| cut.until > event && cut.separates(from, to))
@@ -163,7 +171,7 @@ impl Net {
     pub(crate) fn end_stalls(&mut self) {
         self.stalled.clear();
         self.cuts.clear();
-        self.away_until = 0;
+        (self.away_until, self.lagging) = (0, (0, 0));
     }
 
     /// Keeps only the first `keep` messages of a stream.

@@ -142,9 +142,10 @@ impl World {
             let is_wanted = (at % 2 == 0 || self.kind.standbys) && process.down_until <= self.history.event;
             let deadline = process.standby.as_ref().and_then(Standby::next_deadline);
             let runs = self.runs(Node::Position(at));
+            let follows = runs && self.net.follows_metadata(Node::Position(at), self.history.event);
             let may = [
                 (Action::Start(at), 4, has_metadata && is_wanted && process.standby.is_none()),
-                (Action::Told(at), 1, has_metadata && runs && process.told != self.metadata.holders[process.place]),
+                (Action::Told(at), 1, follows && process.told != self.metadata.holders[process.place]),
                 (Action::TickStandby(at), 4, runs && deadline.is_some_and(|due| due <= self.now)),
             ];
             options.extend(may.into_iter().filter(|(.., may)| *may).map(|(action, weight, _)| (action, weight)));

@@ -29,7 +29,7 @@ fn broken_by(bug: Bug) -> &'static [Invariant] {
         // Nor is a silent member noticed, which owes nothing but its confirmation of a tail.
         Bug::LocalTail => &[I::StaysReadable, I::AlikeBelowStable, I::Liveness],
         Bug::WrongEpochEnd => &[I::AlikeBelowStable],
-        Bug::TrimsOneMore => &[I::StaysReadable, I::AlikeBelowStable, I::OnEveryMember, I::Mended],
+        Bug::TrimsOneMore => &[I::StaysReadable, I::AlikeBelowStable, I::OnEveryMember, I::Mended, I::Recovery],
         Bug::ReachNotTold | Bug::HolderNotFollowed | Bug::ClaimAgainDropped => &[I::Liveness],
         Bug::AckedWhenWritten | Bug::ResentParcelPassedOver | Bug::ResentParcelTakenTwice => &[I::Links],
         // It gives numbers again, or those who know the epoch pass it by.

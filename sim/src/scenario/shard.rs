@@ -116,6 +116,7 @@ fn the_other_side_goes_on(play: &mut Play<'_>) -> Checked {
     // Replica 0 with the old leader and what that wants of metadata; replica 1 with all that comes later.
     play.cut_off(Node::Replica(0).site() | Node::Position(0).site());
     play.hold(|_, action| matches!(action, Action::Deliver(Stream::ToMetadata { at: 0, .. })));
+    play.hold(|_, action| matches!(action, Action::Locate(Node::Replica(0), _)));
     play.is_replaced(0)?;
     play.until("the new side has dropped member 0", |w| w.view(0) == [1])?;
     play.returns(2);
