@@ -499,7 +499,7 @@ impl Victim {
     }
 }
 
-/// Kills processes that work on the store in `folder`, until each class was met often enough.
+/// Kills processes that work on the store in `folder`, until each class was met often enough and something was trimmed.
 fn kills(medium: &str, folder: &Path, kind: DeviceKind, seed: u64) {
     std::fs::create_dir(folder.join("ssd")).unwrap();
     std::fs::create_dir(folder.join("replica")).unwrap();
@@ -507,10 +507,11 @@ fn kills(medium: &str, folder: &Path, kind: DeviceKind, seed: u64) {
     let mut draw = SplitMix(seed);
     let (mut told, mut met, mut elsewhere) = (Told::default(), [0; CLASSES.len()], 0);
     for kill in 0.. {
-        if kill >= KILLS && met.iter().all(|met| *met >= OF_EACH) {
+        // On a busy disk the processes append little before they die, and a color is trimmed only once it is long.
+        if kill >= KILLS && met.iter().all(|met| *met >= OF_EACH) && told.trimmed.iter().any(|trimmed| *trimmed > 0) {
             break;
         }
-        assert!(kill < MOST, "{medium}: {kill} kills, and only {met:?} of {CLASSES:?}");
+        assert!(kill < MOST, "{medium}: {kill} kills, and only {met:?} of {CLASSES:?}, or no trim: {told:?}");
         let class = CLASSES.into_iter().min_by_key(|class| met[*class as usize]).unwrap();
         let mut victim = Victim::start(folder, told, class, draw.draw());
         // The longest delay, as a power of 2 of a microsecond.
@@ -545,7 +546,6 @@ fn kills(medium: &str, folder: &Path, kind: DeviceKind, seed: u64) {
     let each: Vec<String> = CLASSES.iter().map(|class| format!("{} {}", met[*class as usize], class.name())).collect();
     let said = format!("kills on {medium}: {}, {elsewhere} elsewhere; at the end {told:?}\n", each.join(", "));
     io::stderr().write_all(said.as_bytes()).unwrap();
-    assert!(told.trimmed.iter().any(|trimmed| *trimmed > 0), "nothing was trimmed: {told:?}");
 }
 
 #[test]
