@@ -281,12 +281,7 @@ impl Appenders {
         if let Some(write) = io.writes.iter_mut().rfind(|write| **write == Write::Stage(token)) {
             *write = Write::Other;
         }
-        let Some(session) = sessions.open.get_mut(&token.session) else { return };
-        if let Some(slot) = session.get(token.seq) {
-            session.clear(token.seq);
-            session.refuse(slot.color, token.seq, AppendRefusal::Full);
-            sessions.usage.remove(slot);
-        }
+        sessions.unstage(token, AppendRefusal::Full);
         self.refuse(token, self.lack_of_room().unwrap_or(AppendRefusal::Full), io);
     }
 

@@ -164,7 +164,7 @@ impl Replica {
             Input::Durable { upto } => self.on_durable(upto),
             Input::Room(room) => self.appenders.room = room,
             Input::StageRefused(token) => self.appenders.on_stage_refused(token, &mut self.state.sessions, &mut self.io),
-            Input::CopyRefused => self.learn(Learner::on_refused),
+            Input::CopyRefused => self.on_copy_refused(),
             // The checkpoint that ends a copy must be there: the log goes on behind it.
             Input::CheckpointRefused if self.role.copied_upto().is_some() => self.io.stop(
                 "its store has no room for the state that it copied: give the replica a larger area, and start it again"

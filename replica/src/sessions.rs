@@ -1,5 +1,6 @@
 //! All open sessions, and the account of what is staged in them.
 
+use flexlog_protocol::api::AppendRefusal;
 use flexlog_protocol::peer::Staged;
 use flexlog_protocol::{Color, Lsn, SessionId, ShardId, Token};
 use rustc_hash::FxHashMap;
@@ -114,6 +115,29 @@ impl Sessions {
         }
         dropped.sort_unstable();
         io.drop_staged(dropped);
+    }
+
+    /// Drops all staged appends as if they had been refused, so that no later one overtakes them, and returns them. None while
+    /// one is on its way to the store: it would stay without those before it.
+    pub(crate) fn drop_staged(&mut self, io: &mut Io) -> Vec<Token> {
+        if io.writes.iter().any(|write| matches!(write, Write::Stage(_))) {
+            return Vec::new();
+        }
+        let tokens: Vec<Token> = self.staged(io.shard).iter().map(|staged| staged.token).collect();
+        tokens.iter().for_each(|token| self.unstage(*token, AppendRefusal::NotReady));
+        io.drop_staged(tokens.clone());
+        tokens
+    }
+
+    /// An append that was taken is refused after all.
+    pub(crate) fn unstage(&mut self, token: Token, why: AppendRefusal) {
+        if let Some(session) = self.open.get_mut(&token.session)
+            && let Some(slot) = session.get(token.seq)
+        {
+            session.clear(token.seq);
+            session.refuse(slot.color, token.seq, why);
+            self.usage.remove(slot);
+        }
     }
 
     /// The entry that numbered this append is truncated. Returns whether the append is staged again.

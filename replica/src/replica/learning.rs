@@ -1,6 +1,7 @@
 //! The steps of a learner that change the replica: starting a copy, truncating the log, and installing the snapshot.
 
 use bytes::Bytes;
+use flexlog_protocol::api::AppendRefusal;
 use flexlog_protocol::peer::ToLeader;
 use flexlog_protocol::{Lsn, ReplicaId};
 
@@ -59,6 +60,17 @@ impl Replica {
         {
             self.install(snapshot);
         }
+    }
+
+    /// The store has no room for copied records. Staged appends hold their segments until they have numbers, and a learner's
+    /// get none before the copy ends: so it gives them up. The leader counts none of them.
+    pub(super) fn on_copy_refused(&mut self) {
+        if self.is_learning() {
+            for token in self.state.sessions.drop_staged(&mut self.io) {
+                self.appenders.refuse(token, AppendRefusal::NotReady, &mut self.io);
+            }
+        }
+        self.learn(Learner::on_refused);
     }
 
     /// All records that the snapshot covers are durable here: it becomes this replica's state.

@@ -326,6 +326,23 @@ fn what_the_store_had_no_room_for_is_asked_for_again_after_a_moment() {
 }
 
 #[test]
+fn a_learner_without_room_gives_up_what_it_has_staged() {
+    let ((mut member, session), (mut learner, _)) = (Bench::serving(), Bench::serving());
+    settled(&mut member, session, 3);
+    learner.append(session, 4, "four");
+    learner.fence();
+    assert_eq!(learner.step(Input::CopyRefused), [], "a member keeps it");
+    learner.append(session, 5, "five");
+    learner.leader(ToMember::Learn { from: OTHER, behind: Lsn(member.lsn) });
+    assert_eq!(learner.step(Input::CopyRefused), [], "not while a later one is on its way");
+    learner.fence();
+    let dropped = Output::DropStaged([4, 5].map(|seq| make(session, seq, &["any"]).token()).into());
+    let [four, five] = [4, 5].map(|seq| refused(session, seq, AppendRefusal::NotReady));
+    assert_eq!(learner.step(Input::CopyRefused), [dropped, four, five]);
+    assert_eq!(learner.replica.summary().staged, 0);
+}
+
+#[test]
 fn what_an_earlier_copy_left_here_is_not_written_again() {
     let (mut member, session) = Bench::serving();
     settled(&mut member, session, 5);

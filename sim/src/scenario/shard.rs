@@ -1,5 +1,6 @@
 //! Executions of one shard with one leader: members die and return, learners join, leaders are replaced.
 
+use flexlog_protocol::limits::MIN_AREA_SEGMENTS;
 use flexlog_protocol::media::LogStore;
 use flexlog_protocol::peer::{NodeMessage, PeerMessage, ToLeader, ToMember};
 use flexlog_protocol::{Assign, Body, Entry, Lsn};
@@ -8,7 +9,7 @@ use flexlog_storage_pm::ssd::SimFolder;
 use super::{Checked, Cluster, Play, Scenario, assigns, brings, entries, to_member};
 use crate::client::Client;
 use crate::ledger::{assigned, runs};
-use crate::machine::{member_of, replica_id};
+use crate::machine::{Member, member_of, replica_id};
 use crate::net::{Node, Stream};
 use crate::shape::Shape;
 use crate::world::{Action, World};
@@ -108,6 +109,13 @@ pub(super) const ALL: &[Scenario] = &[
         says: "a member of the smallest view is lost while a new leader completes the log: a third takes its place",
         cluster: shard(2, 1, 2),
         script: member_lost_while_the_log_is_completed,
+    },
+    Scenario {
+        name: "staged-append-in-the-way-of-a-copy",
+        execution: 27,
+        says: "a member with the smallest area is lost with a staged append, and has more to copy than a segment holds",
+        cluster: shard(2, 0, 1),
+        script: staged_append_in_the_way_of_a_copy,
     },
 ];
 
@@ -375,6 +383,39 @@ fn member_lost_while_the_log_is_completed(play: &mut Play<'_>) -> Checked {
     play.release();
     play.world.go_on_without(&[1])?;
     play.appends()
+}
+
+fn staged_append_in_the_way_of_a_copy(play: &mut Play<'_>) -> Checked {
+    let machine = &mut play.world.machines[1];
+    let roomy = machine.options.limit_bytes;
+    (machine.ssd, machine.options.segment_bytes) = (Some(SimFolder::new()), 16_384);
+    machine.options.limit_bytes = (MIN_AREA_SEGMENTS + 1) * machine.options.segment_bytes - 1;
+    // They would trim what is to be copied.
+    let hold_readers = |play: &mut Play<'_>| play.hold(|_, action| matches!(action, Action::Reader(_)));
+    hold_readers(play);
+    play.all_serve()?;
+    play.hold_to_member(|member, message| member == 1 && brings(message, assigns));
+    play.hold_time();
+    play.until("member 1 has an append that is durable and has no number", |w| {
+        let is_durable = |m: &&Member| m.fence().is_none() && m.observed().written == m.observed().covered;
+        w.member(1).filter(is_durable).is_some_and(|member| member.store().usage().staged_tokens > 0)
+    })?;
+    play.world.loses(1)?;
+    play.release();
+    hold_readers(play);
+    let records =
+        |w: &World| w.member(0).map(|member| member.store().usage()).map_or(0, |it| it.records + it.ssd_records);
+    for some in [100, 200, 300] {
+        play.until("member 0 goes on alone", move |w| records(w) >= some)?;
+    }
+    play.only_retries();
+    play.returns(1);
+    play.until("member 1 joins", |w| w.view(0) == [0, 1])?;
+    // The end of a run has more under way than such an area takes.
+    play.world.loses(1)?;
+    play.world.machines[1].options.limit_bytes = roomy;
+    play.returns(1);
+    Ok(())
 }
 
 /// Member 0 dies with the leader, and returns when the two others have gone on without it.
