@@ -98,9 +98,9 @@ impl LogStore for Observed {
 
     fn copy(&mut self, color: Color, first: SeqNum, records: &[Record]) -> Result<(), StoreError> {
         let number = |at: usize| SeqNum::new(first.epoch(), first.counter() + at as u32);
-        let numbers = (0..records.len()).map(|at| (color, number(at))).collect();
-        self.write(Write::Copy(numbers), Some(Bug::LosesCopies), |store| {
-            let (mut from, mut bytes) = (0, 0);
+        let copy_of = |count: usize| Write::Copy((0..count).map(|at| (color, number(at))).collect());
+        let (mut from, mut bytes) = (0, 0);
+        let result = self.write(copy_of(records.len()), Some(Bug::LosesCopies), |store| {
             for (at, record) in records.iter().enumerate() {
                 bytes += record.payload().len();
                 if records.get(at + 1).is_none_or(|next| bytes + next.payload().len() > COPIED_BYTES) {
@@ -109,7 +109,12 @@ impl LogStore for Observed {
                 }
             }
             Ok(())
-        })
+        });
+        // The pieces before one that has no room stay, and the learner does not write them again.
+        if let (Err(StoreError::Full { .. }), 1.., Some(call)) = (&result, from, self.calls.last_mut()) {
+            *call = Call::Write(copy_of(from));
+        }
+        result
     }
 
     fn repair(&mut self, color: Color, number: SeqNum, record: &Record) -> Result<bool, StoreError> {
