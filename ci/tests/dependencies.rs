@@ -27,6 +27,7 @@ const SLEEPING_TESTS: &[(&str, &str)] = &[
     ("node/tests/support/load.rs", "the pace of clients whose load lasts as long as the faults"),
     ("functions/src/core/tests/rig.rs", "functions that sleep, by a simulated clock"),
     ("functions/tests/stores/chaos.rs", "how long faults last, and how far apart they are"),
+    ("bench/src/consensus/load.rs", "the stall that is to be measured"),
     ("functions/tests/transfer.rs", "how far apart kills are, and how soon people try again"),
 ];
 
