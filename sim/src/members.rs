@@ -329,8 +329,9 @@ impl World {
                 i09::seals(&self.history, at, of.leader, report)?;
                 if let Some(member) = self.machines[at].up_mut() {
                     // What was copied before another leader sealed it is its log now, if it copies no more.
-                    let last = report.last.1.0;
-                    member.outside = member.outside.map(|copied| if last > 0 { copied.min(last) } else { copied });
+                    if !member.replica().is_learning() {
+                        member.outside = member.outside.map(|copied| copied.min(report.last.1.0));
+                    }
                     member.follows = Some(of.leader);
                 }
             }

@@ -5,6 +5,7 @@ use flexlog_engine::Message;
 use flexlog_protocol::Token;
 use flexlog_protocol::api::{Answer, AppendRequest};
 use flexlog_protocol::limits::{MAX_SESSIONS, MAX_STAGED_TOKENS};
+use flexlog_protocol::media::LogStore;
 use flexlog_replica::{ConnId, Input, Summary};
 use flexlog_sequencer::{MAX_UNCOMMITTED_ENTRIES, Status};
 
@@ -29,6 +30,8 @@ pub(crate) fn told(
     for token in request.appends.iter().map(|append| append.token()) {
         let has_no_room = |message| matches!(message, &Message::Member(_, Input::StageRefused(of)) if of == token);
         let heard = history.ledgers[member].knows(token)
+            // A log that lost its end may have appends staged again.
+            || matches!(engine.members()[0].store().read_staged(token), Ok(Some(_)))
             || engine.queued().iter().any(has_no_room)
             || answers.iter().any(|(_, answer)| speaks_of(answer, token));
         check(heard, I12, || format!("member {member} dropped {token} and told nobody"))?;
