@@ -489,6 +489,19 @@ fn the_last_member_with_a_record_that_has_a_number_is_not_dropped() {
     assert_eq!(rig.wait(3 * REPLICA_TIMEOUT_MICROS), [change(old, new)]);
 }
 
+#[test]
+fn for_a_member_that_loses_a_recovered_entry_the_position_is_claimed_again() {
+    let mut rig = Rig::sealing(&[A, B], 2);
+    let short = SealReport { view: None, ..report(10) };
+    let body = Body::Trim { color: Color(1), upto: SeqNum::MIN };
+    let entries = vec![Arc::new(Entry { lsn: Lsn(11), epoch: Epoch(2), body })];
+    rig.say(A, sealed(SealReport { last: (Epoch(2), Lsn(11)), entries, ..short.clone() }));
+    rig.say(B, sealed(short.clone()));
+    rig.flush();
+    assert!(!rig.say(B, sealed(short.clone())).contains(&Output::ClaimAgain), "it never had it");
+    assert!(rig.say(A, sealed(short)).contains(&Output::ClaimAgain));
+}
+
 /// What is committed is not known then, so this leader adds no learner; a new one does, before it recovers the log.
 #[test]
 fn for_a_member_lost_while_the_log_is_completed_the_position_is_claimed_again() {

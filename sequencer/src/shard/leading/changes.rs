@@ -96,6 +96,10 @@ impl Leading {
         if !self.log.covers(epoch, last) {
             return self.expel(cx, slot, last);
         }
+        // It has lost recovered entries, perhaps with the only copy of their records: the next leader recovers without them.
+        if !self.serves() && last < self.log.acked(slot) {
+            self.request_reclaim(cx);
+        }
         let was_unsynced = cx.views.unsynced.contains(slot);
         cx.views.unsynced.remove(slot);
         self.log.set_acked(slot, last);
