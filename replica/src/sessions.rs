@@ -117,13 +117,15 @@ impl Sessions {
         io.drop_staged(dropped);
     }
 
-    /// Drops all staged appends as if they had been refused, so that no later one overtakes them, and returns them. None while
-    /// one is on its way to the store: it would stay without those before it.
+    /// Drops all appends without a number as if they had been refused, so that no later one overtakes them, and returns them.
     pub(crate) fn drop_staged(&mut self, io: &mut Io) -> Vec<Token> {
-        if io.writes.iter().any(|write| matches!(write, Write::Stage(_))) {
-            return Vec::new();
+        let mut tokens = Vec::new();
+        for (id, session) in &self.open {
+            tokens.extend(session.unnumbered().map(|(seq, _)| Token { shard: io.shard, session: *id, seq }));
         }
-        let tokens: Vec<Token> = self.staged(io.shard).iter().map(|staged| staged.token).collect();
+        tokens.sort_unstable();
+        // There is nothing to report of those that are on their way to the store.
+        io.writes.iter_mut().filter(|write| matches!(write, Write::Stage(_))).for_each(|write| *write = Write::Other);
         tokens.iter().for_each(|token| self.unstage(*token, AppendRefusal::NotReady));
         io.drop_staged(tokens.clone());
         tokens
@@ -158,15 +160,12 @@ impl Sessions {
         true
     }
 
-    /// These sessions come from a snapshot and replace `old`: its staged appends stay where they may still be numbered.
+    /// These sessions come from a snapshot and replace `old`, which has no others: its staged appends stay where they may still be numbered.
     pub(crate) fn keep_staged_of(&mut self, old: Self, io: &mut Io) {
         let mut dropped = Vec::new();
         for (id, mut old) in old.open {
             let token = |seq| Token { shard: io.shard, session: id, seq };
-            let Some(session) = self.open.get_mut(&id) else {
-                dropped.extend(old.unnumbered().map(|(seq, _)| token(seq)));
-                continue;
-            };
+            let Some(session) = self.open.get_mut(&id) else { continue };
             session.adopt_refusals(std::mem::take(&mut old.refused));
             let numbered = session.numbered();
             for (seq, slot) in old.unnumbered() {

@@ -134,10 +134,12 @@ impl State {
     }
 
     /// Undoes every entry above `upto`, which is not below the commit.
-    pub(crate) fn truncate(&mut self, upto: Lsn, io: &mut Io) {
+    ///
+    /// Returns whether all that they numbered is staged again.
+    pub(crate) fn truncate(&mut self, upto: Lsn, io: &mut Io) -> bool {
         let entries = self.log.truncate(upto);
         if entries.is_empty() {
-            return;
+            return true;
         }
         self.tags.truncate(upto);
         self.sessions.open.values_mut().for_each(|session| session.truncate(upto));
@@ -161,7 +163,9 @@ impl State {
             *write = Write::Other;
         }
         io.persist(Persist::Truncate { upto, entries });
+        let is_whole = dropped.is_empty();
         io.drop_staged(dropped);
+        is_whole
     }
 
     /// Settles the numbers of a committed run. `specials` is from [`Tags::commit`].

@@ -118,7 +118,7 @@ impl Replica {
         }
     }
 
-    fn close_session(&mut self, id: SessionId) {
+    pub(super) fn close_session(&mut self, id: SessionId) {
         let Some(dropped) = self.state.sessions.remove(self.io.shard, id) else { return };
         self.state.decisions.close(id);
         self.puller.cancel(Some(id));

@@ -1,5 +1,7 @@
 //! The steps of a learner that change the replica: starting a copy, truncating the log, and installing the snapshot.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use flexlog_protocol::api::AppendRefusal;
 use flexlog_protocol::peer::ToLeader;
@@ -43,7 +45,10 @@ impl Replica {
             Ok(state) => Snapshot { bytes, state },
             Err(error) => return self.io.stop(format!("the state of replica {donor}: {error}")),
         };
-        self.state.truncate(same, &mut self.io);
+        if !self.state.truncate(same, &mut self.io) {
+            // Later appends would be numbered before those that are gone (I13).
+            self.drop_staged();
+        }
         // What stays is the donor's history too, which has it committed.
         self.commit_upto(same);
         if let Role::Learner(learner) = &mut self.role
@@ -63,19 +68,27 @@ impl Replica {
     }
 
     /// The store has no room for copied records. Staged appends hold their segments until they have numbers, and a learner's
-    /// get none before the copy ends: so it gives them up. The leader counts none of them.
+    /// get none before the copy ends: so it gives them up.
     pub(super) fn on_copy_refused(&mut self) {
         if self.is_learning() {
-            for token in self.state.sessions.drop_staged(&mut self.io) {
-                self.appenders.refuse(token, AppendRefusal::NotReady, &mut self.io);
-            }
+            self.drop_staged();
         }
         self.learn(Learner::on_refused);
+    }
+
+    /// The leader counts none of a learner's staged appends.
+    fn drop_staged(&mut self) {
+        for token in self.state.sessions.drop_staged(&mut self.io) {
+            self.appenders.refuse(token, AppendRefusal::NotReady, &mut self.io);
+        }
     }
 
     /// All records that the snapshot covers are durable here: it becomes this replica's state.
     fn install(&mut self, Snapshot { bytes, state }: Snapshot) {
         let upto = state.log.commit();
+        // Their clients wait for this replica's word on what it has staged.
+        let closed = self.state.sessions.open.keys().filter(|id| !state.sessions.open.contains_key(id));
+        closed.copied().collect::<BTreeSet<_>>().into_iter().for_each(|id| self.close_session(id));
         self.state.install(state, &mut self.io);
         self.io.persist(Persist::Checkpoint { upto, state: bytes });
         self.io.watched.clear();

@@ -334,11 +334,39 @@ fn a_learner_without_room_gives_up_what_it_has_staged() {
     assert_eq!(learner.step(Input::CopyRefused), [], "a member keeps it");
     learner.append(session, 5, "five");
     learner.leader(ToMember::Learn { from: OTHER, behind: Lsn(member.lsn) });
-    assert_eq!(learner.step(Input::CopyRefused), [], "not while a later one is on its way");
-    learner.fence();
     let dropped = Output::DropStaged([4, 5].map(|seq| make(session, seq, &["any"]).token()).into());
     let [four, five] = [4, 5].map(|seq| refused(session, seq, AppendRefusal::NotReady));
     assert_eq!(learner.step(Input::CopyRefused), [dropped, four, five]);
+    assert_eq!(learner.replica.summary().staged, 0);
+    assert_eq!(learner.fence(), [], "the one that was on its way is not reported");
+}
+
+#[test]
+fn a_learner_tells_a_client_whose_session_was_closed_meanwhile() {
+    let ((mut member, session), (mut learner, _)) = (Bench::serving(), Bench::serving());
+    member.commit(Body::CloseSession(session));
+    learner.append(session, 1, "one");
+    learner.fence();
+    let said = learner.leader(ToMember::Learn { from: OTHER, behind: Lsn(member.lsn) });
+    let told = copy(&mut learner, &mut member, said);
+    assert!(told.contains(&refused(session, 1, AppendRefusal::SessionExpired)), "{told:?}");
+}
+
+#[test]
+fn no_append_stays_staged_behind_one_that_a_truncation_drops() {
+    let ((mut member, session), (mut learner, _)) = (Bench::serving(), Bench::serving());
+    learner.append(session, 1, "numbered here alone");
+    learner.append(session, 2, "behind it");
+    learner.fence();
+    learner.write(assign(session, 1, n(1, 0)));
+    learner.fence();
+    // With a restart the digest of the first is lost, so it cannot be staged again.
+    let mut learner = learner.restart();
+    member.seal(2);
+    member.commit(Body::NewView(view(2)));
+    assert_eq!(learner.seal(2).staged.len(), 1);
+    let said = learner.leader(ToMember::Learn { from: OTHER, behind: Lsn(member.lsn) });
+    copy(&mut learner, &mut member, said);
     assert_eq!(learner.replica.summary().staged, 0);
 }
 
