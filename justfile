@@ -48,6 +48,10 @@ docs-stores:
 test-stores:
     cargo test -p flexlog-functions --features postgres,valkey --test stores
 
+# The bench beside its peers: apt-get install protobuf-compiler libprotobuf-dev etcd-server nats-server
+test-peers:
+    cargo test -p bench --features peers --test consensus
+
 # The simulator, and the protocol's models in full.
 simulate seeds="30000":
     cargo run --release -p flexlog-sim -- --seeds {{seeds}}
