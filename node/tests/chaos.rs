@@ -256,10 +256,11 @@ impl Chaos {
     /// The shard gets so much that its records move to SSD files; one replica on a disk finds no space for its area meanwhile.
     /// A trim makes room again.
     async fn no_space(&self, shard: usize, at: usize) {
+        let client = self.fleet.client(at, Duration::from_secs(2)).await;
+        // Before the fault begins: this fails while the metadata is away, and the fault would never end.
+        let Ok(log) = client.existing_color(FILLERS[shard].0).await else { return };
         let fault = if self.fleet.is_on_disk(at) { self.trace(at, "fallocate:error=ENOSPC") } else { None };
         self.tell("fills up", at, if fault.is_some() { " and finds no space" } else { "" });
-        let client = self.fleet.client(at, Duration::from_secs(2)).await;
-        let Ok(log) = client.existing_color(FILLERS[shard].0).await else { return };
         let (mut last, begun) = (None, Instant::now());
         while begun.elapsed() < Duration::from_secs(4) {
             match log.append(vec![7; 512 << 10]).await {
