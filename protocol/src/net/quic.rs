@@ -14,14 +14,19 @@ pub(super) mod tests;
 mod verify;
 
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use quinn::{ConnectionError, Endpoint, RecvStream, SendStream, VarInt};
+use quinn::{
+    AckFrequencyConfig, ConnectionError, Endpoint, EndpointConfig, MtuDiscoveryConfig, RecvStream, SendStream,
+    TokioRuntime, VarInt,
+};
+use quinn_proto::HashedConnectionIdGenerator;
+use ring::hmac;
 use rustls::pki_types::CertificateDer;
 use tokio::io::AsyncWrite;
 use tokio::net::{TcpListener, TcpStream};
@@ -46,6 +51,14 @@ const WINDOW_BYTES: u32 = 4 << 20;
 const KEEP_ALIVE: Duration = Duration::from_secs(3);
 /// A side that was not heard for this long is gone.
 const IDLE: Duration = Duration::from_secs(10);
+/// A side acknowledges when it has more packets than this, or after this time. By default it does so for every second one, and
+/// on a link, whose messages all go one way, each acknowledgement is a packet and a wake-up of its own.
+const ACK_AFTER: (u32, Duration) = (7, Duration::from_millis(2));
+/// The largest datagram that a listener takes, where the path carries it. quinn hands ten at once to the system, which takes
+/// 64 KiB.
+const MAX_DATAGRAM_BYTES: u16 = 6500;
+/// The least time between two stateless resets. After a restart all peers need one at once.
+const RESET_INTERVAL: Duration = Duration::from_millis(1);
 /// Connections that may wait to be accepted.
 const BACKLOG: usize = 1024;
 /// Free ports that are tried before one is taken that another process has by TCP.
@@ -54,8 +67,13 @@ const OFFERS: usize = 16;
 const ADDRESSES: (usize, Duration) = (4, Duration::from_millis(100));
 
 fn transport() -> Arc<quinn::TransportConfig> {
+    let (mut acks, mut mtu) = (AckFrequencyConfig::default(), MtuDiscoveryConfig::default());
+    acks.ack_eliciting_threshold(VarInt::from_u32(ACK_AFTER.0)).max_ack_delay(Some(ACK_AFTER.1));
+    mtu.upper_bound(MAX_DATAGRAM_BYTES);
     let mut transport = quinn::TransportConfig::default();
     transport
+        .ack_frequency_config(Some(acks))
+        .mtu_discovery_config(Some(mtu))
         .max_concurrent_bidi_streams(VarInt::from_u32(1))
         .max_concurrent_uni_streams(VarInt::from_u32(0))
         .datagram_receive_buffer_size(None)
@@ -221,7 +239,7 @@ impl Listener {
         // Port 0 is any port, but one that is free by TCP too: the system looks at UDP only when it offers one.
         let mut offers = if wanted.port() == 0 { OFFERS } else { 1 };
         loop {
-            let endpoint = Endpoint::server(credentials.parts.server.clone(), wanted).map_err(cannot)?;
+            let endpoint = listen(wanted, &credentials).map_err(cannot)?;
             let local = endpoint.local_addr().map_err(cannot)?;
             let signpost = TcpListener::bind(local).await.ok();
             offers -= 1;
@@ -256,6 +274,20 @@ impl Listener {
             by_tcp = by_tcp => by_tcp.map(|(stream, _)| Incoming(Kind::Tcp(stream))),
         }
     }
+}
+
+/// An endpoint whose keys follow from the private key and the address. So after a restart it answers a packet of an earlier
+/// connection with a stateless reset (RFC 9000, section 10.3), and the peer need not wait for [`IDLE`].
+fn listen(address: SocketAddr, credentials: &Credentials) -> io::Result<Endpoint> {
+    let socket = UdpSocket::bind(address)?;
+    let local = socket.local_addr()?;
+    let derive = |purpose: &str| hmac::sign(&credentials.parts.secret, format!("{purpose} at {local}").as_bytes());
+    let reset_key = hmac::Key::new(hmac::HMAC_SHA256, derive("stateless resets").as_ref());
+    let id_key = derive("connection ids").as_ref().first_chunk().copied().map_or(0, u64::from_le_bytes);
+    let mut config = EndpointConfig::new(Arc::new(reset_key));
+    config.cid_generator(move || Box::new(HashedConnectionIdGenerator::from_key(id_key)));
+    config.min_reset_interval(RESET_INTERVAL).max_udp_payload_size(MAX_DATAGRAM_BYTES).map_err(io::Error::other)?;
+    Endpoint::new(config, Some(credentials.parts.server.clone()), socket, Arc::new(TokioRuntime))
 }
 
 /// Checks the peer's certificate and does the handshake, both within `patience`. A peer that is refused is told why.

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::{fs, io};
 
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
+use ring::hmac;
 use rustls::client::Resumption;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject as _;
@@ -139,6 +140,8 @@ pub(super) struct Parts {
     pub(super) trust: Arc<Trust>,
     pub(super) client: quinn::ClientConfig,
     pub(super) server: quinn::ServerConfig,
+    /// Made of the private key, for secrets that outlive the process.
+    pub(super) secret: hmac::Key,
 }
 
 impl fmt::Debug for Credentials {
@@ -276,6 +279,7 @@ impl Credentials {
         let Material { cas, chain, own, key } = material;
         let trust = Trust::new(&cas)?;
         let provider = provider();
+        let secret = hmac::Key::new(hmac::HMAC_SHA256, key.secret_der());
         let key =
             Arc::new(SingleCertAndKey::from(CertifiedKey::new(chain, provider.key_provider.load_private_key(key)?)));
 
@@ -303,7 +307,7 @@ impl Credentials {
         server.transport_config(transport());
         server.max_incoming(super::BACKLOG);
         let cas = cas.into_iter().map(|(_, ca)| ca).collect();
-        Ok(Self { parts: Arc::new(Parts { own, cas, trust, client, server }), files: None })
+        Ok(Self { parts: Arc::new(Parts { own, cas, trust, client, server, secret }), files: None })
     }
 
     /// The certificate that this side shows.

@@ -454,3 +454,34 @@ fn a_certificate_is_due_well_before_it_expires() {
         );
     }
 }
+
+#[test]
+fn a_listener_that_was_restarted_resets_its_earlier_connections() {
+    let runtime = || tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let (folder, ca) = (tempfile::tempdir().unwrap(), Ca::new("one"));
+    ca.write(folder.path(), "node", GOOD);
+    let load = || Credentials::load(folder.path(), "node").unwrap();
+    let (killed, dialing) = (runtime(), runtime());
+    let listener = killed.block_on(Listener::bind("127.0.0.1:0", load())).unwrap();
+    let address = listener.local_addr().to_string();
+    let (connected, is_connected) = tokio::sync::oneshot::channel();
+    let node = std::thread::spawn(move || {
+        let accepted = killed.block_on(async {
+            let accepted = accept(listener.accept().await.unwrap(), &hello(), PATIENCE).await.unwrap();
+            is_connected.await.unwrap();
+            accepted
+        });
+        // Without its tasks it says no goodbye.
+        drop(killed);
+        drop((accepted, listener));
+    });
+    dialing.block_on(async {
+        let mut connection = connect_as::<Request, Answer>(&address, &load(), &hello(), PATIENCE).await.unwrap();
+        connected.send(()).unwrap();
+        node.join().unwrap();
+        let _restarted = Listener::bind(&address, load()).await.unwrap();
+        connection.sender.send(&mut vec![Request::Ping { id: 1 }]).await.unwrap();
+        let error = connection.receiver.recv(&mut Vec::new()).await.unwrap_err();
+        assert!(matches!(error, NetError::Closed { .. }), "{error}");
+    });
+}
