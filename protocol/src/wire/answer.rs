@@ -7,7 +7,8 @@ use super::convert::{Wire, ensure};
 use super::proto::{self, answer::Kind};
 use super::values::{ascend_below, check_assign};
 use super::{
-    Frames, MAX_MEMBERS, MAX_MESSAGES_PER_FRAME, Message, TARGET_FRAME_BYTES, WireError, for_each_message, scan,
+    Frames, MAX_MEMBERS, MAX_MESSAGES_PER_FRAME, Message, TARGET_FRAME_BYTES, WireError, delivery, for_each_message,
+    scan,
 };
 use crate::api::{Answer, AppendRefusal, Appended, ColorInfo, Failure, Retention, ShardInfo};
 use crate::entry::Assign;
@@ -18,15 +19,14 @@ impl Message for Answer {
     /// Large deliveries are split.
     fn encode(answers: &[Self], out: &mut BytesMut) -> Result<(), WireError> {
         let mut frames = Frames::new(out);
-        let mut put = |(id, kind)| frames.put(&proto::Answer { id, kind: Some(kind) });
         for answer in answers {
             if let Self::Delivered { id, records, upto } = answer {
                 for (records, upto) in deliveries(records, *upto) {
-                    let records = records.iter().map(Wire::to_wire).collect();
-                    put((*id, Kind::Delivered(proto::Delivered { records, upto: upto.to_raw() })))?;
+                    delivery::put(&mut frames, *id, records, upto)?;
                 }
             } else {
-                put(answer.to_wire())?;
+                let (id, kind) = answer.to_wire();
+                frames.put(&proto::Answer { id, kind: Some(kind) })?;
             }
         }
         frames.close();
@@ -35,6 +35,9 @@ impl Message for Answer {
 
     fn decode(frame: Bytes, into: &mut Vec<Self>) -> Result<(), WireError> {
         for_each_message(&frame, MAX_MESSAGES_PER_FRAME, |message| {
+            if let Some(delivered) = delivery::decode(&frame, message)? {
+                return check_answer(&delivered).map(|()| into.push(delivered));
+            }
             let proto::Answer { id, kind } = proto::Answer::decode(scan::share(&frame, message))?;
             let kind = kind.ok_or(WireError::Malformed("an answer is of no kind that this program knows"))?;
             into.push(Self::from_wire((id, kind))?);

@@ -20,14 +20,14 @@ fn session_len(session: SessionId) -> usize {
     scan::field_varint_len(u64::from(session.epoch.0)) + scan::field_varint_len(session.lsn.0)
 }
 
-fn record_len(record: &Record) -> usize {
+pub(super) fn record_len(record: &Record) -> usize {
     let tags: usize = record.tags().iter().map(|tag| scan::field_bytes_len(tag.as_bytes().len())).sum();
     let payload = if record.payload().is_empty() { 0 } else { scan::field_bytes_len(record.payload().len()) };
     let crc = if record.crc() == 0 { 0 } else { 5 };
     payload + tags + crc
 }
 
-fn put_record(record: &Record, out: &mut BytesMut) {
+pub(super) fn put_record(record: &Record, out: &mut BytesMut) {
     if !record.payload().is_empty() {
         scan::put_field_bytes(out, 1, record.payload());
     }
@@ -169,7 +169,7 @@ impl Part<'_> {
     }
 }
 
-fn record(frame: &Bytes, message: &[u8]) -> Result<Record, WireError> {
+pub(super) fn record(frame: &Bytes, message: &[u8]) -> Result<Record, WireError> {
     let mut fields = Fields::new(message);
     let (mut payload, mut tags, mut crc): (&[u8], _, _) = (&[], Vec::new(), 0);
     while let Some((field, value)) = fields.next()? {

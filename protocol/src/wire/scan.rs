@@ -41,7 +41,15 @@ pub(super) const fn field_bytes_len(len: usize) -> usize {
     1 + varint_len(len as u64) + len
 }
 
-pub(super) fn put_varint(out: &mut BytesMut, mut value: u64) {
+#[inline]
+pub(super) fn put_varint(out: &mut BytesMut, value: u64) {
+    match u8::try_from(value) {
+        Ok(byte @ ..0x80) => out.extend_from_slice(&[byte]),
+        _ => put_long_varint(out, value),
+    }
+}
+
+fn put_long_varint(out: &mut BytesMut, mut value: u64) {
     let mut bytes = [0; 10];
     let mut len = 0;
     while value >= 0x80 {
