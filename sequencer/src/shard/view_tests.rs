@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
-use flexlog_protocol::limits::{ADD_PAUSE_MICROS, LEARNER_TIMEOUT_MICROS, REPLICA_TIMEOUT_MICROS};
+use flexlog_protocol::limits::{
+    ADD_PAUSE_MICROS, LEARNER_TIMEOUT_MICROS, MAX_ADD_PAUSE_MICROS, REPLICA_TIMEOUT_MICROS,
+};
 use flexlog_protocol::peer::{SealReport, Staged};
 use flexlog_protocol::{Assign, Body, Color, Entry, Position, SeqNum, SessionId, Token, ViewNumber};
 use uuid::Uuid;
@@ -381,6 +383,22 @@ fn where_metadata_is_away_the_shard_goes_on_and_the_learner_joins_later() {
     [A, B].iter().for_each(|member| _ = rig.say(*member, ToLeader::Acked(Lsn(12))));
     rig.flush();
     assert_eq!(rig.wait(ADD_PAUSE_MICROS * 2), [to(D, ToMember::Seal)]);
+}
+
+#[test]
+fn the_pause_grows_with_failures_and_begins_anew_long_after_the_last() {
+    let mut views = views::Views::new(view(1, &[A, B]));
+    views.mark_reachable(START, D);
+    // Gives the pause behind an attempt that fails at `now`.
+    let mut fail = |now: Time| {
+        views.start_learner(now, members::MemberSet::default());
+        views.abort_learner(now);
+        (1..)
+            .map(|pauses| pauses * ADD_PAUSE_MICROS)
+            .find(|pause| views.start_learner(now.after(*pause), members::MemberSet::default()).is_some())
+    };
+    let moments = [0, 1_000_000, 2_000_000, 2 * MAX_ADD_PAUSE_MICROS];
+    assert_eq!(moments.map(|at| fail(START.after(at))), [1, 2, 4, 1].map(|pauses| Some(pauses * ADD_PAUSE_MICROS)));
 }
 
 #[test]

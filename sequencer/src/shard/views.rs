@@ -60,6 +60,9 @@ pub(super) struct Views {
     pub(super) min_view: usize,
     /// By slot.
     ids: Vec<ReplicaId>,
+    /// The slots of the members of `view`, and of `proposed`.
+    members: MemberSet,
+    proposed_members: MemberSet,
     learner: Option<Learner>,
     /// Members that have lost messages: they are sent no entry until they have reported again.
     pub(super) unsynced: MemberSet,
@@ -75,6 +78,8 @@ impl Views {
     pub(super) fn new(view: View) -> Self {
         Self {
             ids: view.members.clone(),
+            members: (0..view.members.len().min(MAX_MEMBERS)).collect(),
+            proposed_members: MemberSet::default(),
             min_view: view.members.len(),
             view,
             proposed: None,
@@ -109,7 +114,7 @@ impl Views {
     }
 
     pub(super) fn members(&self) -> MemberSet {
-        self.set_of(&self.view.members)
+        self.members
     }
 
     /// The members' slots, in the order of the view.
@@ -118,7 +123,7 @@ impl Views {
     }
 
     pub(super) fn in_force(&self) -> MemberSet {
-        self.members() | self.set_of(self.proposed.as_ref().map_or(&[], |next| &next.members))
+        self.members | self.proposed_members
     }
 
     /// The replicas that are sent every entry.
@@ -162,12 +167,14 @@ impl Views {
     }
 
     pub(super) fn propose(&mut self, next: View) {
+        self.proposed_members = self.set_of(&next.members);
         self.proposed = Some(next);
     }
 
     /// Takes the outcome of the proposal. Returns whether the view has changed.
     pub(super) fn decide(&mut self, now: Time, applied: bool) -> bool {
         let Some(next) = self.proposed.take() else { return false };
+        let members = std::mem::take(&mut self.proposed_members);
         if !applied {
             if self.writes_paused() {
                 self.set_step(Step::Following);
@@ -181,7 +188,7 @@ impl Views {
                 self.back_off(now, id);
             }
         }
-        let members = self.members();
+        self.members = members;
         self.learner.take_if(|learner| members.contains(learner.slot));
         let is_registered = |id: &ReplicaId| self.registered.is_empty() || self.registered.contains(id);
         self.candidates.retain(|id| !self.view.members.contains(id) && is_registered(id));
@@ -257,6 +264,8 @@ impl Views {
     }
 
     fn back_off(&mut self, now: Time, id: ReplicaId) {
+        // Failures of long ago say nothing of the next attempt.
+        self.backoffs.retain(|_, backoff| now < backoff.until.after(MAX_ADD_PAUSE_MICROS));
         let backoff = self.backoffs.entry(id).or_insert(Backoff { until: now, next: ADD_PAUSE_MICROS });
         *backoff = Backoff { until: now.after(backoff.next), next: (backoff.next * 2).min(MAX_ADD_PAUSE_MICROS) };
     }
