@@ -231,7 +231,9 @@ impl<S: LogStore> Engine<S> {
         }
     }
 
-    fn present_all(&mut self) {
+    /// Tells the leaders of every replica that there is a connection to: one that waits out a pause is tried again soon.
+    /// [`Engine::run`] comes next.
+    pub fn present_all(&mut self) {
         self.reached.clone().into_iter().for_each(|replica| self.present(replica));
     }
 
@@ -388,6 +390,12 @@ impl<S: LogStore> Engine<S> {
             }
             request => self.queue.push_back(Message::Member(self.reader_of(from), Input::Request { from, request })),
         }
+    }
+
+    /// Acknowledgements and commits are about to be delayed: members whose readers wait for one ask for the tail, which ends
+    /// that. [`Engine::run`] comes next.
+    pub fn commits_delayed(&mut self) {
+        self.tell_members(|| Input::CommitsDelayed);
     }
 
     /// A client is gone. What it appended goes on.

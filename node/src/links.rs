@@ -129,6 +129,12 @@ struct Link {
     forgotten: Cell<bool>,
 }
 
+impl Link {
+    fn write(&self) {
+        self.writer.write_now(|batch| self.outgoing.borrow_mut().take(batch));
+    }
+}
+
 /// What waits for the engine.
 #[derive(Default)]
 struct Inbox {
@@ -236,14 +242,32 @@ impl Links {
     /// # Errors
     /// `NoAddress`; nothing is sent then.
     pub fn send(&self, peer: Peer, messages: &[NodeMessage]) -> Result<(), NoAddress> {
+        self.put(peer, messages).map(|link| link.iter().for_each(|link| link.write()))
+    }
+
+    /// As [`Links::send`], but the messages go out with the next ones to `peer`, or at [`Links::flush`].
+    ///
+    /// # Errors
+    /// `NoAddress`; nothing is sent then.
+    pub fn send_later(&self, peer: Peer, messages: &[NodeMessage]) -> Result<(), NoAddress> {
+        self.put(peer, messages).map(drop)
+    }
+
+    /// Writes all that was to be sent later.
+    pub fn flush(&self) {
+        self.shared.links.borrow().values().for_each(|link| link.write());
+    }
+
+    /// Puts messages into their stream. Gives its link, unless they are lost.
+    fn put(&self, peer: Peer, messages: &[NodeMessage]) -> Result<Option<Rc<Link>>, NoAddress> {
         let known = self.shared.links.borrow().get(&peer).cloned();
         let link = match known {
             Some(link) => link,
-            None if self.shared.forgotten.borrow().contains(&peer) => return Ok(()),
+            None if self.shared.forgotten.borrow().contains(&peer) => return Ok(None),
             None => self.link(peer)?,
         };
         if link.lost.get() {
-            return Ok(());
+            return Ok(None);
         }
         let mut rest = messages;
         while !rest.is_empty() {
@@ -253,12 +277,11 @@ impl Links {
                 link.outgoing.borrow_mut().restart(Uuid::new_v4());
                 link.cut.notify_one();
                 self.shared.lost(&link, Event::Overflowed(peer));
-                return Ok(());
+                return Ok(None);
             }
             rest = &rest[run..];
         }
-        link.writer.write_now(|batch| link.outgoing.borrow_mut().take(batch));
-        Ok(())
+        Ok(Some(link))
     }
 
     /// Has a connection to `peer` made, if its address is known, and kept. Must be called inside a `LocalSet`.

@@ -9,6 +9,8 @@ mod driver;
 mod follow;
 mod outbox;
 mod peers;
+mod piggyback;
+mod polling;
 mod position;
 mod requests;
 mod retention;
@@ -31,6 +33,7 @@ use self::catalog::Catalog;
 use self::connections::Connections;
 use self::driver::Driver;
 pub(crate) use self::follow::{address_of, revision};
+use self::peers::Delayed;
 pub(crate) use self::peers::Peers;
 pub(crate) use self::position::Candidacy;
 use self::position::PositionHolder;
@@ -85,6 +88,7 @@ pub(crate) struct Server {
     auxiliary: RefCell<Auxiliary>,
     holder: Option<PositionHolder>,
     peers: Option<Peers>,
+    delayed: Delayed,
     state: watch::Sender<State>,
     stopping: watch::Sender<bool>,
 }
@@ -115,6 +119,7 @@ impl Server {
             state: watch::Sender::new(if candidacy.is_some() { State::Starting } else { State::Ready }),
             holder: candidacy.map(PositionHolder::new),
             peers,
+            delayed: Delayed::default(),
             stopping: watch::Sender::new(false),
         });
         server.start_driver(stores.fenced);

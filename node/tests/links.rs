@@ -264,6 +264,24 @@ fn messages_are_taken_by_the_task_that_read_them_where_that_is_asked_for() {
 }
 
 #[test]
+fn what_is_sent_later_goes_before_the_next_message_or_at_a_flush() {
+    run(async {
+        let replica = links(REPLICA, &[]);
+        let (_slot, address) = place(Some(Rc::clone(&replica))).await;
+        let leaf = links(LEAF, &[(REPLICA, &address)]);
+        let next = async || round(&wait(&replica, message).await);
+        leaf.send(REPLICA, &[confirm(0)]).unwrap();
+        assert_eq!(next().await, 0);
+        leaf.send_later(REPLICA, &[confirm(1)]).unwrap();
+        leaf.send(REPLICA, &[confirm(2)]).unwrap();
+        leaf.send_later(REPLICA, &[confirm(3)]).unwrap();
+        assert_eq!((next().await, next().await, replica.next()), (1, 2, None));
+        leaf.flush();
+        assert_eq!(next().await, 3);
+    });
+}
+
+#[test]
 fn a_large_message_crosses_a_connection_that_is_cut() {
     run(async {
         let (slot, address) = place(None).await;

@@ -13,7 +13,7 @@ use crate::color::Colors;
 use crate::message::{ConnId, CopyPurpose, Fetch, FetchId, Output, Persist};
 
 /// The id of a tail request that no query waits for: it only has the leader watch the color.
-const NO_QUERY: u64 = 0;
+pub(crate) const NO_QUERY: u64 = 0;
 /// The most colors in [`Io::watched`]; for further ones the leader is asked repeatedly.
 const MAX_WATCHED: usize = 4096;
 

@@ -139,6 +139,8 @@ pub enum Input {
     CopyRefused,
     /// The store had no room for a [`Persist::Checkpoint`]: it is not there, and counts as done.
     CheckpointRefused,
+    /// Acknowledgements and commits are about to wait for other messages, unless a tail is asked for.
+    CommitsDelayed,
     /// A checkpoint would be of use.
     CheckpointWanted,
     /// The store failed and takes nothing any more.

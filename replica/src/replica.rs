@@ -161,6 +161,7 @@ impl Replica {
                 self.puller.on_peer_replaced(peer, &self.state, &mut self.io);
                 self.repair().tick(Some(peer));
             }
+            Input::CommitsDelayed => self.ask_for_commit(),
             Input::Durable { upto } => self.on_durable(upto),
             Input::Room(room) => self.appenders.room = room,
             Input::StageRefused(token) => self.appenders.on_stage_refused(token, &mut self.state.sessions, &mut self.io),

@@ -404,6 +404,22 @@ fn a_number_is_told_once_its_entry_is_durable_and_shown_to_readers_once_it_is_co
 }
 
 #[test]
+fn a_tail_is_asked_for_when_commits_are_delayed_that_a_subscriber_waits_for() {
+    let (mut bench, session) = Bench::serving();
+    bench.append(session, 1, "a");
+    bench.fence();
+    bench.write(assign(session, 1, n(1, 0)));
+    bench.fence();
+    let subscribe = |id, color| Request::Subscribe { id, color, tag: None, from: n(1, 0), credit: 1 << 20 };
+    bench.ask(subscribe(1, Color(COLOR.0 + 1)));
+    assert_eq!(bench.step(Input::CommitsDelayed), [], "of another color");
+    bench.ask(subscribe(2, COLOR));
+    assert_eq!(bench.step(Input::CommitsDelayed), [to_leader(1, ToLeader::TailAsk { ask: 0, color: COLOR })]);
+    bench.commit_all();
+    assert_eq!(bench.step(Input::CommitsDelayed), []);
+}
+
+#[test]
 fn a_retry_is_answered_with_the_number_it_has() {
     let (mut bench, session) = Bench::serving();
     bench.append(session, 1, "a");

@@ -12,6 +12,7 @@ use tokio::sync::{Notify, Semaphore};
 use tokio::task::{spawn_blocking, spawn_local};
 use tokio::time::{Interval, MissedTickBehavior};
 
+use super::polling::BusyPoll;
 use super::{Server, State};
 use crate::engine::{Engine, Event, SlowRead, StoreAt};
 
@@ -31,6 +32,7 @@ pub(super) struct Driver {
     readers: Semaphore,
     /// One store at a time works in the background: each holds the segments in memory that it moves.
     worker: Semaphore,
+    pub(super) busy_poll: Option<BusyPoll>,
 }
 
 impl Driver {
@@ -42,6 +44,7 @@ impl Driver {
             rearm: Notify::new(),
             readers: Semaphore::new(SLOW_READERS),
             worker: Semaphore::new(1),
+            busy_poll: BusyPoll::wanted(),
         }
     }
 
@@ -70,6 +73,7 @@ impl Server {
         spawn_local(Rc::clone(self).run_timer());
         spawn_local(Rc::clone(self).follow_fences(fenced));
         spawn_local(Rc::clone(self).resume());
+        spawn_local(Rc::clone(self).poll_busily());
         if self.engine.borrow().has_members() {
             spawn_local(Rc::clone(self).watch_stores());
         }
@@ -84,7 +88,9 @@ impl Server {
     /// Runs the engine, and carries out its outputs.
     pub(super) fn run(self: &Rc<Self>) {
         let (driver, mut engine) = (&self.driver, self.engine.borrow_mut());
-        if engine.run(driver.now()) {
+        let now = driver.now();
+        driver.busy_poll.iter().for_each(|poll| poll.extend(now));
+        if engine.run(now) {
             driver.unfinished.notify_one();
         }
         if engine.growth().has_marked() {
@@ -93,9 +99,7 @@ impl Server {
             driver.unfinished.notify_one();
         }
         self.connections.deliver(&mut engine, |answer| self.retention.enforcer().answered(answer));
-        if let Some(peers) = &self.peers {
-            peers.send(&mut engine, &self.catalog);
-        }
+        self.send_to_peers(now, &mut engine);
         for read in engine.take_reads() {
             spawn_local(Rc::clone(self).read_slowly(read));
         }

@@ -1,16 +1,19 @@
 //! The other processes of a cluster: the engine's messages go out over the links, and what arrives goes in.
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
+use std::time::Duration;
 
 use flexlog_engine::standby;
-use flexlog_protocol::{ReplicaId, ShardId};
+use flexlog_protocol::{ReplicaId, ShardId, Time};
 use flexlog_tree_config::{Revision, served};
+use tokio::sync::Notify;
 use tokio::task::spawn_local;
 
 use super::Server;
-use super::catalog::Catalog;
 use super::follow::follow;
+use super::piggyback::{MAX_DELAY_MICROS, Piggyback};
 use crate::engine::Engine;
 use crate::links::{Event, Links, Peer};
 use crate::transport::Transport;
@@ -32,16 +35,32 @@ pub(crate) struct Peers {
     pub(crate) standbys: BTreeMap<String, Vec<String>>,
 }
 
-impl Peers {
+/// Messages that wait for the next one to their peer.
+#[derive(Default)]
+pub(super) struct Delayed {
+    piggyback: RefCell<Piggyback>,
+    is_any: Notify,
+}
+
+impl Server {
     /// Sends the engine's messages.
-    pub(super) fn send(&self, engine: &mut Engine, catalog: &Catalog) {
+    pub(super) fn send_to_peers(&self, now: Time, engine: &mut Engine) {
+        let Some(Peers { links, .. }) = &self.peers else { return };
+        let mut piggyback = self.delayed.piggyback.borrow_mut();
         for (peer, messages) in engine.remote_messages() {
-            match (self.links.send(peer, messages), peer) {
+            messages.iter().for_each(|message| _ = piggyback.observe(now, message));
+            let sent = if piggyback.may_wait(now, messages) {
+                self.delayed.is_any.notify_one();
+                links.send_later(peer, messages)
+            } else {
+                links.send(peer, messages)
+            };
+            match (sent, peer) {
                 (Ok(()), _) => {}
                 // A replaced replica stays in the view until the new one has copied everything, and in logs for longer.
-                (Err(_), Peer::Replica(replica)) if catalog.tree().replica(replica).is_none() => {
+                (Err(_), Peer::Replica(replica)) if self.catalog.tree().replica(replica).is_none() => {
                     tracing::info!(%replica, "the cluster does not have it any more, or not yet: nothing is sent there");
-                    self.links.forget(peer);
+                    links.forget(peer);
                 }
                 (Err(error), _) => {
                     tracing::error!(%error, "messages were not sent: is the topology file of this process an old one?");
@@ -51,15 +70,24 @@ impl Peers {
             messages.shrink_to(KEEP_MESSAGES);
         }
     }
-}
 
-impl Server {
+    /// Sends what no other message has taken along in time.
+    async fn flush_delayed(self: Rc<Self>) {
+        let Some(peers) = &self.peers else { return };
+        loop {
+            self.delayed.is_any.notified().await;
+            tokio::time::sleep(Duration::from_micros(MAX_DELAY_MICROS)).await;
+            peers.links.flush();
+        }
+    }
+
     pub(super) fn start_peers(self: &Rc<Self>) {
         let Some(peers) = &self.peers else { return };
         spawn_local(peers.transport.clone().watch_certificates());
         let weak = Rc::downgrade(self);
         peers.links.on_arrival(move || weak.upgrade().iter().for_each(Self::take_link_events));
         spawn_local(Rc::clone(self).watch_links());
+        spawn_local(Rc::clone(self).flush_delayed());
         spawn_local(follow(Rc::clone(self)));
     }
 
@@ -74,9 +102,13 @@ impl Server {
 
     fn take_link_events(self: &Rc<Self>) {
         let Some(peers) = &self.peers else { return };
+        let (now, mut readers_must_ask) = (self.driver.now(), false);
         while let Some(event) = peers.links.next() {
             match event {
-                Event::Message(message) => self.engine.borrow_mut().remote(message),
+                Event::Message(message) => {
+                    readers_must_ask |= self.delayed.piggyback.borrow_mut().observe(now, &message);
+                    self.engine.borrow_mut().remote(message);
+                }
                 Event::Restarted(peer) => {
                     tracing::info!(%peer, "it was restarted, or lost messages");
                     self.engine.borrow_mut().replaced(peer);
@@ -97,6 +129,9 @@ impl Server {
                     self.engine.borrow_mut().unreached(peer);
                 }
             }
+        }
+        if readers_must_ask {
+            self.engine.borrow_mut().commits_delayed();
         }
         self.run();
     }

@@ -69,6 +69,8 @@ pub(super) struct PositionHolder {
     warned: Cell<bool>,
     /// View changes that shards wait for, and that could not be written to the metadata.
     pub(super) stuck_changes: Cell<u32>,
+    /// Replicas wait to be taken in until the metadata answers again.
+    pub(super) awaits_metadata: Cell<bool>,
     leadership: Cell<Leadership>,
     stalls: Throttle,
 }
@@ -107,6 +109,7 @@ impl PositionHolder {
             heartbeats: RefCell::default(),
             warned: Cell::new(false),
             stuck_changes: Cell::new(0),
+            awaits_metadata: Cell::new(false),
             leadership: Cell::new(Leadership::Sound),
             stalls: Throttle::default(),
         }

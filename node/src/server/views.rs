@@ -11,6 +11,7 @@ use flexlog_tree_config::{CommitError, Value};
 use tokio::time::timeout;
 
 use super::{Server, revision};
+use crate::engine::Engine;
 
 /// How long to wait before a change of a shard's view is tried, or asked for, again.
 const RETRY_AFTER: Duration = Duration::from_millis(100);
@@ -18,14 +19,27 @@ const RETRY_AFTER: Duration = Duration::from_millis(100);
 const JOIN_TIMEOUT: Duration = Duration::from_millis(500);
 
 impl Server {
+    async fn metadata_answers(&self) -> bool {
+        matches!(timeout(JOIN_TIMEOUT, revision(&*self.metadata)).await, Ok(Ok(_)))
+    }
+
     /// Changes a shard's view in metadata; tries until it is known what became of it.
     pub(super) async fn change_view(self: Rc<Self>, by: Incarnation, shard: ShardId, from: View, to: View) {
         let Some(holder) = &self.holder else { return };
         let adds_only = from.members.iter().all(|member| to.members.contains(member));
         // The shard stands still from when a learner has caught up until this is decided.
-        if adds_only && !matches!(timeout(JOIN_TIMEOUT, revision(&*self.metadata)).await, Ok(Ok(_))) {
+        if adds_only && !self.metadata_answers().await {
             tracing::info!(%shard, "the metadata does not answer: a replica is taken in later");
-            return self.step(|engine| engine.view_decided(by, shard, ViewOutcome::Away));
+            self.step(|engine| engine.view_decided(by, shard, ViewOutcome::Away));
+            // The learner's pause grows with each attempt, though none was its fault: the pause ends with the outage.
+            if !holder.awaits_metadata.replace(true) {
+                while !self.metadata_answers().await {
+                    tokio::time::sleep(RETRY_AFTER).await;
+                }
+                holder.awaits_metadata.set(false);
+                self.step(Engine::present_all);
+            }
+            return;
         }
         let is_in_doubt = |error: &OperationError| matches!(error, OperationError::Commit(CommitError::Unknown { .. }));
         let (stuck, mut is_stuck) = (&holder.stuck_changes, false);

@@ -9,9 +9,10 @@ use flexlog_protocol::{Color, Entry, Epoch, Incarnation, Lsn, Position, ReplicaI
 use super::Replica;
 use crate::appenders::Acknowledgements;
 use crate::catch_up::learner::Learner;
-use crate::io::{Seal, Write};
+use crate::io::{NO_QUERY, Seal, Write};
 use crate::message::{Output, Persist};
 use crate::session::SlotState;
+use crate::state::runs_of;
 
 impl Replica {
     pub(super) fn on_leader(&mut self, leader: Incarnation, message: ToMember) {
@@ -63,6 +64,14 @@ impl Replica {
         }
         self.follower.on_commit(commit);
         self.commit_upto(commit);
+    }
+
+    /// Asks for a tail if a reader waits for an entry to commit: a tail query reaches the leader and every member.
+    pub(super) fn ask_for_commit(&mut self) {
+        let mut colors = self.state.log.open().flat_map(|entry| runs_of(entry)).map(|run| run.color);
+        if let Some(color) = colors.find(|color| self.readers.wait_for(*color)) {
+            self.io.send_leader(ToLeader::TailAsk { ask: NO_QUERY, color });
+        }
     }
 
     /// The leader has not heard from here of an append that `peer` has.

@@ -1,0 +1,149 @@
+//! When acknowledgements and commits are piggybacked on the next message, which saves a third of an append's messages.
+//!
+//! Neither is on the way of an append's answer, but readers wait for them. So they are delayed only while appends follow each
+//! other closely and nothing else was said between leader and members of late. A reader that waits has the tail asked for,
+//! which the leader and every member hear. To the cores all this is the delay of a network: nothing that is safe depends on it.
+
+use flexlog_protocol::peer::{NodeMessage, ToLeader, ToMember};
+use flexlog_protocol::{Body, Entry, Time};
+
+/// How long a message waits for another one at most, in microseconds.
+pub(super) const MAX_DELAY_MICROS: u64 = 5_000;
+/// Entries that are further apart are not worth waiting for.
+const CLOSE_MICROS: u64 = 2_000;
+/// How long nothing is delayed after anything but plain appends.
+const PROMPT_MICROS: u64 = 100_000;
+
+/// See the module.
+#[derive(Default)]
+pub(super) struct Piggyback {
+    last_entries: Time,
+    /// The last entries came close behind those before.
+    is_busy: bool,
+    prompt_until: Time,
+}
+
+impl Piggyback {
+    /// Takes note of a message that this process sends or receives. Returns whether readers must ask now to keep their commits
+    /// prompt.
+    pub(super) fn observe(&mut self, now: Time, message: &NodeMessage) -> bool {
+        let is_plain = match message {
+            NodeMessage::ToLeader { message, .. } => {
+                matches!(message.message, ToLeader::Persisted(_) | ToLeader::Acked(_))
+            }
+            NodeMessage::ToMember { message, .. } => match &message.message {
+                ToMember::Entries { entries, .. } if entries.is_empty() => true,
+                ToMember::Entries { entries, .. } if entries.iter().all(|entry| is_plain(entry)) => {
+                    // A leader sends the same entries to each member, at the same time.
+                    if now > self.last_entries {
+                        self.is_busy = now <= self.last_entries.after(CLOSE_MICROS);
+                        self.last_entries = now;
+                    }
+                    return self.is_busy && self.prompt_until <= now.after(PROMPT_MICROS / 2);
+                }
+                _ => false,
+            },
+            NodeMessage::Peer { .. } | NodeMessage::Up { .. } | NodeMessage::Down { .. } => true,
+        };
+        if !is_plain {
+            self.prompt_until = now.after(PROMPT_MICROS);
+        }
+        false
+    }
+
+    /// Whether these messages to one peer may wait for the next.
+    pub(super) fn may_wait(&self, now: Time, messages: &[NodeMessage]) -> bool {
+        self.is_busy && self.prompt_until <= now && messages.iter().all(is_acknowledgement_or_commit)
+    }
+}
+
+/// Whether no client waits for the commit of an entry, readers aside. Those of a wide color may be at another shard.
+fn is_plain(entry: &Entry) -> bool {
+    matches!(&entry.body, Body::Assign(runs) if runs.iter().all(|run| !run.color.is_wide()))
+}
+
+fn is_acknowledgement_or_commit(message: &NodeMessage) -> bool {
+    match message {
+        NodeMessage::ToLeader { message, .. } => matches!(message.message, ToLeader::Acked(_)),
+        NodeMessage::ToMember { message, .. } => {
+            matches!(&message.message, ToMember::Entries { entries, .. } if entries.is_empty())
+        }
+        _ => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use flexlog_protocol::peer::LeaderEnvelope;
+    use flexlog_protocol::{
+        Assign, Color, Epoch, Incarnation, Lsn, Position, ReplicaId, SeqNum, SessionId, ShardId, Token,
+    };
+
+    use super::*;
+
+    const LEADER: Incarnation = Incarnation { position: Position(0), epoch: Epoch(1), uuid: uuid::Uuid::nil() };
+    const SHARD: ShardId = ShardId(1);
+    const NARROW: Color = Color(1);
+    const WIDE: Color = Color(1 << 63 | 1);
+
+    fn to_leader(message: ToLeader) -> NodeMessage {
+        NodeMessage::ToLeader { shard: SHARD, from: ReplicaId(1), message: LeaderEnvelope { leader: LEADER, message } }
+    }
+
+    fn to_member(message: ToMember) -> NodeMessage {
+        NodeMessage::ToMember { shard: SHARD, to: ReplicaId(1), message: LeaderEnvelope { leader: LEADER, message } }
+    }
+
+    fn entries(body: Option<Body>) -> NodeMessage {
+        let entries = body.into_iter().map(|body| Arc::new(Entry { lsn: Lsn(2), epoch: Epoch(1), body })).collect();
+        to_member(ToMember::Entries { entries, commit: Lsn(1) })
+    }
+
+    fn numbers(color: Color) -> NodeMessage {
+        let token = Token { shard: SHARD, session: SessionId::default(), seq: 1 };
+        entries(Some(Body::Assign(vec![Assign::one(token, color, SeqNum::MIN, 1)])))
+    }
+
+    /// Two entries close together, the second at `now`. Gives whether readers are to ask.
+    fn busy(piggyback: &mut Piggyback, now: Time) -> bool {
+        piggyback.observe(Time(now.0 - CLOSE_MICROS), &numbers(NARROW));
+        piggyback.observe(now, &numbers(NARROW))
+    }
+
+    #[test]
+    fn only_acknowledgements_and_commits_wait_and_only_between_close_appends() {
+        let (mut piggyback, now) = (Piggyback::default(), Time(1_000_000));
+        let (acked, commit) = (to_leader(ToLeader::Acked(Lsn(1))), entries(None));
+        let both = [acked.clone(), commit];
+        (0..3).for_each(|_| assert!(!piggyback.observe(Time(10_000), &numbers(NARROW))));
+        assert!(!piggyback.may_wait(Time(10_000), &both), "one entry for three members");
+        busy(&mut piggyback, now);
+        both.iter().for_each(|message| assert!(!piggyback.observe(now, message)));
+        assert!(piggyback.may_wait(now, &both));
+        assert!(!piggyback.may_wait(now, &[acked, to_leader(ToLeader::Persisted(Vec::new()))]));
+        assert!(!piggyback.may_wait(now, &[numbers(NARROW)]));
+        let later = now.after(CLOSE_MICROS + 1);
+        piggyback.observe(later, &numbers(NARROW));
+        assert!(!piggyback.may_wait(later, &both));
+    }
+
+    #[test]
+    fn nothing_waits_after_anything_else_and_readers_ask_before_that_ends() {
+        for other in [
+            to_leader(ToLeader::TailAsk { ask: 0, color: NARROW }),
+            to_member(ToMember::Confirm { round: 1 }),
+            entries(Some(Body::Trim { color: NARROW, upto: SeqNum::MIN })),
+            numbers(WIDE),
+        ] {
+            let (mut piggyback, start) = (Piggyback::default(), Time(1_000_000));
+            piggyback.observe(start, &other);
+            let asks_and_waits = [1, 3, 4].map(|quarters| {
+                let now = start.after(quarters * PROMPT_MICROS / 4);
+                (busy(&mut piggyback, now), piggyback.may_wait(now, &[entries(None)]))
+            });
+            assert_eq!(asks_and_waits, [(false, false), (true, false), (true, true)], "{other:?}");
+        }
+    }
+}
