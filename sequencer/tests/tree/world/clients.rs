@@ -106,7 +106,9 @@ impl World {
         let members = self.shards.iter().flat_map(|shard| &shard.members);
         let open: BTreeMap<_, _> = members.flat_map(Member::open).collect();
         let records: u32 = open.values().map(|staged| staged.records).sum();
-        if records + staged.records > self.shape.open_records && !open.contains_key(&staged.token) {
+        // As at a real member, no bound keeps out what another one has: the leader may wait for it.
+        let is_held = self.shards[at].members.iter().any(|other| other.has(staged.token).is_some());
+        if records + staged.records > self.shape.open_records && !is_held {
             return;
         }
         if self.shards[at].members[member].stage(staged) {
