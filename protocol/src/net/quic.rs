@@ -21,10 +21,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use quinn::{
-    AckFrequencyConfig, ConnectionError, Endpoint, EndpointConfig, MtuDiscoveryConfig, RecvStream, SendStream,
-    TokioRuntime, VarInt,
-};
+use quinn::{ConnectionError, Endpoint, EndpointConfig, RecvStream, SendStream, TokioRuntime, VarInt};
 use quinn_proto::HashedConnectionIdGenerator;
 use ring::hmac;
 use rustls::pki_types::CertificateDer;
@@ -51,12 +48,6 @@ const WINDOW_BYTES: u32 = 4 << 20;
 const KEEP_ALIVE: Duration = Duration::from_secs(3);
 /// A side that was not heard for this long is gone.
 const IDLE: Duration = Duration::from_secs(10);
-/// A side acknowledges when it has more packets than this, or after this time. By default it does so for every second one, and
-/// on a link, whose messages all go one way, each acknowledgement is a packet and a wake-up of its own.
-const ACK_AFTER: (u32, Duration) = (7, Duration::from_millis(2));
-/// The largest datagram that a listener takes, where the path carries it. quinn hands ten at once to the system, which takes
-/// 64 KiB.
-const MAX_DATAGRAM_BYTES: u16 = 6500;
 /// The least time between two stateless resets. After a restart all peers need one at once.
 const RESET_INTERVAL: Duration = Duration::from_millis(1);
 /// Connections that may wait to be accepted.
@@ -67,13 +58,8 @@ const OFFERS: usize = 16;
 const ADDRESSES: (usize, Duration) = (4, Duration::from_millis(100));
 
 fn transport() -> Arc<quinn::TransportConfig> {
-    let (mut acks, mut mtu) = (AckFrequencyConfig::default(), MtuDiscoveryConfig::default());
-    acks.ack_eliciting_threshold(VarInt::from_u32(ACK_AFTER.0)).max_ack_delay(Some(ACK_AFTER.1));
-    mtu.upper_bound(MAX_DATAGRAM_BYTES);
     let mut transport = quinn::TransportConfig::default();
     transport
-        .ack_frequency_config(Some(acks))
-        .mtu_discovery_config(Some(mtu))
         .max_concurrent_bidi_streams(VarInt::from_u32(1))
         .max_concurrent_uni_streams(VarInt::from_u32(0))
         .datagram_receive_buffer_size(None)
@@ -286,7 +272,7 @@ fn listen(address: SocketAddr, credentials: &Credentials) -> io::Result<Endpoint
     let id_key = derive("connection ids").as_ref().first_chunk().copied().map_or(0, u64::from_le_bytes);
     let mut config = EndpointConfig::new(Arc::new(reset_key));
     config.cid_generator(move || Box::new(HashedConnectionIdGenerator::from_key(id_key)));
-    config.min_reset_interval(RESET_INTERVAL).max_udp_payload_size(MAX_DATAGRAM_BYTES).map_err(io::Error::other)?;
+    config.min_reset_interval(RESET_INTERVAL);
     Endpoint::new(config, Some(credentials.parts.server.clone()), socket, Arc::new(TokioRuntime))
 }
 
