@@ -25,7 +25,9 @@ impl Replica {
         let (log, commit) = (&self.state.log, self.commit());
         if !self.is_learning() && commit >= behind && log.last().1 == commit {
             // It lacks nothing. When it is told to learn twice, the leader may take it in on its first answer, and it would drop
-            // the entries that it is sent while it copies for nothing.
+            // the entries that it is sent while it copies for nothing. Their records it pulls from this donor: an earlier one may have
+            // lost them.
+            self.puller.last_donor = Some(donor);
             self.io.send_leader(ToLeader::Learned { upto: commit });
         } else {
             self.role = Role::Learner(Learner::start(donor, behind, log, &mut self.io));

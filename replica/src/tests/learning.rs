@@ -618,3 +618,13 @@ fn of_a_long_backlog_only_the_start_is_asked_for_again() {
     let message = PeerMessage::CopyRead { copy: 0, color: COLOR, from: n(1, 3999), upto: n(1, 4000) };
     assert_eq!(said, [Output::ToPeer { to: OTHER, message }]);
 }
+
+#[test]
+fn one_that_has_nothing_to_copy_pulls_from_its_donor_too() {
+    let (mut bench, session) = Bench::serving();
+    let donor = ReplicaId(3);
+    bench.commit(Body::NewView(View { members: vec![ReplicaId(1), ME, donor], ..view(2) }));
+    bench.leader(ToMember::Learn { from: donor, behind: Lsn(bench.lsn) });
+    let message = PeerMessage::Pull { token: Token { shard: SHARD, session, seq: 1 } };
+    assert_eq!(bench.write(assign(session, 1, n(1, 0))), [Output::ToPeer { to: donor, message }]);
+}
