@@ -155,8 +155,9 @@ impl Server {
         };
         let resume_reads = async {
             loop {
-                outbox.emptied.notified().await;
+                // Before the first wait too: the outbox may have filled and emptied before this was first polled.
                 self.step(|engine| engine.set_full(conn, outbox.is_full()));
+                outbox.emptied.notified().await;
             }
         };
         let reason = tokio::select! {
