@@ -1,7 +1,8 @@
 //! CRC32C (Castagnoli), the one checksum of the system: on the wire, on the media and end to end.
 //!
-//! Long runs of bytes go through carry-less multiplication (`crc-fast`), whose set-up costs more than it gains below some
-//! hundred bytes; short ones through the processor's own CRC32C instruction, where it has one.
+//! Short runs of bytes go through the processor's own CRC32C instruction, long ones through carry-less multiplication.
+//! With AVX-512 that is done here: `crc-fast`, which serves all other processors, is made for far longer runs, and takes
+//! up to 450 bytes at their ends a word at a time.
 #![allow(unsafe_code)]
 
 use crc_fast::{CrcAlgorithm, Digest};
@@ -15,13 +16,21 @@ const SHORT: usize = 256;
 #[inline]
 pub fn crc32c_append(crc: u32, bytes: &[u8]) -> u32 {
     #[cfg(target_arch = "x86_64")]
-    if bytes.len() < SHORT && std::arch::is_x86_feature_detected!("sse4.2") {
-        // SAFETY: the processor has SSE 4.2.
-        return unsafe { short(crc, bytes) };
+    {
+        use std::arch::is_x86_feature_detected as has;
+        if bytes.len() < SHORT && has!("sse4.2") {
+            // SAFETY: the processor has SSE 4.2.
+            return unsafe { short(crc, bytes) };
+        }
+        if has!("avx512f") && has!("vpclmulqdq") {
+            // SAFETY: the processor has both.
+            return unsafe { wide(crc, bytes) };
+        }
     }
     long(crc, bytes)
 }
 
+#[inline(never)]
 fn long(crc: u32, bytes: &[u8]) -> u32 {
     let mut digest = Digest::new_with_init_state(CrcAlgorithm::Crc32Iscsi, u64::from(!crc));
     digest.update(bytes);
@@ -30,15 +39,16 @@ fn long(crc: u32, bytes: &[u8]) -> u32 {
 
 #[cfg(target_arch = "x86_64")]
 #[target_feature(enable = "sse4.2")]
+#[inline]
 fn short(crc: u32, bytes: &[u8]) -> u32 {
     use std::arch::x86_64::{_mm_crc32_u8, _mm_crc32_u32, _mm_crc32_u64};
 
     let (words, mut rest) = bytes.as_chunks::<8>();
-    let mut wide = u64::from(!crc);
+    let mut state = u64::from(!crc);
     for word in words {
-        wide = _mm_crc32_u64(wide, u64::from_le_bytes(*word));
+        state = _mm_crc32_u64(state, u64::from_le_bytes(*word));
     }
-    let mut crc = wide as u32;
+    let mut crc = state as u32;
     if let Some((half, tail)) = rest.split_first_chunk::<4>() {
         crc = _mm_crc32_u32(crc, u32::from_le_bytes(*half));
         rest = tail;
@@ -47,6 +57,57 @@ fn short(crc: u32, bytes: &[u8]) -> u32 {
         crc = _mm_crc32_u8(crc, *byte);
     }
     !crc
+}
+
+/// The factors that move the two halves of 16 bytes ahead by `bytes`: powers of x modulo the polynomial, bits reflected.
+#[cfg(target_arch = "x86_64")]
+const fn ahead(bytes: u32) -> [i64; 2] {
+    const fn power(mut exponent: u32) -> i64 {
+        let mut rest: u32 = 1 << 31;
+        while exponent > 0 {
+            rest = (rest >> 1) ^ (0x82f6_3b78 * (rest & 1));
+            exponent -= 1;
+        }
+        rest as i64
+    }
+    [power(8 * bytes + 31), power(8 * bytes - 33)]
+}
+
+/// Folding: a block is multiplied so that it stands for the same remainder further ahead, and is added to the block
+/// there. What is left in the end is 16 bytes with the checksum of all.
+#[cfg(target_arch = "x86_64")]
+#[target_feature(enable = "avx512f,vpclmulqdq")]
+fn wide(crc: u32, bytes: &[u8]) -> u32 {
+    use std::arch::x86_64::*;
+
+    // SAFETY: the block has the 64 bytes that are read, and they need not be aligned.
+    let load = |block: &[u8; 64]| unsafe { _mm512_loadu_si512(block.as_ptr().cast()) };
+    let fold = |from: __m512i, [low, high]: [i64; 2], onto: __m512i| {
+        let by = _mm512_set4_epi64(high, low, high, low);
+        let halves = (_mm512_clmulepi64_epi128::<0x00>(from, by), _mm512_clmulepi64_epi128::<0x11>(from, by));
+        _mm512_xor_si512(_mm512_xor_si512(halves.0, onto), halves.1)
+    };
+    let (blocks, tail) = bytes.as_chunks::<64>();
+    // Four at a time, since a multiplication takes longer than it occupies the processor.
+    let ([first, rows @ ..], blocks) = blocks.as_chunks::<4>() else { return short(crc, bytes) };
+    let mut sums = [load(&first[0]), load(&first[1]), load(&first[2]), load(&first[3])];
+    sums[0] = _mm512_xor_si512(sums[0], _mm512_zextsi128_si512(_mm_cvtsi32_si128(!crc as i32)));
+    for row in rows {
+        for (sum, block) in sums.iter_mut().zip(row) {
+            *sum = fold(*sum, const { ahead(256) }, load(block));
+        }
+    }
+    let [a, b, c, d] = sums;
+    let mut sum = fold(a, const { ahead(192) }, fold(b, const { ahead(128) }, fold(c, const { ahead(64) }, d)));
+    for block in blocks {
+        sum = fold(sum, const { ahead(64) }, load(block));
+    }
+    // The lower half onto the upper one, then the lower quarter of that onto the upper: only the lowest lanes count.
+    sum = fold(sum, const { ahead(32) }, _mm512_shuffle_i64x2::<0b1110>(sum, sum));
+    sum = fold(sum, const { ahead(16) }, _mm512_shuffle_i64x2::<0b01>(sum, sum));
+    let last = _mm512_castsi512_si128(sum);
+    let crc = _mm_crc32_u64(_mm_crc32_u64(0, _mm_cvtsi128_si64(last) as u64), _mm_extract_epi64::<1>(last) as u64);
+    short(!(crc as u32), tail)
 }
 
 /// CRC32C of `bytes`.
@@ -74,6 +135,16 @@ mod tests {
         !bytes.iter().fold(!crc, |crc, byte| {
             (0..8).fold(crc ^ u32::from(*byte), |crc, _| (crc >> 1) ^ (0x82f6_3b78 & (crc & 1).wrapping_neg()))
         })
+    }
+
+    #[test]
+    fn no_length_falls_between_two_ways() {
+        let bytes: Vec<u8> = (0..1100_u32).map(|at| (at.wrapping_mul(2_654_435_761) >> 24) as u8).collect();
+        let mut expected = 7;
+        for len in 1..=bytes.len() {
+            expected = plain(expected, &bytes[len - 1..len]);
+            assert_eq!(crc32c_append(7, &bytes[..len]), expected, "{len} bytes");
+        }
     }
 
     proptest! {

@@ -100,6 +100,7 @@ impl Record {
     ///
     /// # Errors
     /// `RecordTooLarge` above [`limits::MAX_RECORD_BYTES`].
+    #[inline]
     pub fn new(payload: impl Into<Bytes>) -> Result<Self, RecordError> {
         Self::with_tags(payload, Vec::new())
     }
@@ -108,6 +109,7 @@ impl Record {
     ///
     /// # Errors
     /// `RecordTooLarge` or `TooManyTags` above [`limits::MAX_RECORD_BYTES`] and [`limits::MAX_TAGS`].
+    #[inline]
     pub fn with_tags(payload: impl Into<Bytes>, tags: Vec<Tag>) -> Result<Self, RecordError> {
         let payload = payload.into();
         if payload.len() > limits::MAX_RECORD_BYTES {
@@ -130,13 +132,20 @@ impl Record {
     }
 
     /// CRC32C over the record's encoded form: the number of tags, each tag's length and bytes, then the payload.
+    #[inline]
     fn checksum(tags: &[Tag], payload: &[u8]) -> u32 {
+        /// That of the one byte 0.
+        const OF_NO_TAGS: u32 = 0x527d_5351;
+        crc32c_append(if tags.is_empty() { OF_NO_TAGS } else { Self::checksum_of_tags(tags) }, payload)
+    }
+
+    fn checksum_of_tags(tags: &[Tag]) -> u32 {
         let mut crc = crc32c_append(0, &[tags.len() as u8]);
         for tag in tags {
             crc = crc32c_append(crc, &[tag.0.len() as u8]);
             crc = crc32c_append(crc, &tag.0);
         }
-        crc32c_append(crc, payload)
+        crc
     }
 
     /// What the client wrote.
@@ -185,8 +194,15 @@ impl Record {
 
     /// Bytes of the encoded form: 1, then 1 + length for each tag, then the payload.
     #[must_use]
+    #[inline]
     pub fn encoded_len(&self) -> usize {
-        1 + self.tags.iter().map(|tag| 1 + tag.0.len()).sum::<usize>() + self.payload.len()
+        1 + if self.tags.is_empty() { 0 } else { self.tags_len() } + self.payload.len()
+    }
+
+    // Inlined, the vectorised sum would cost every record its set-up, though few have tags.
+    #[inline(never)]
+    fn tags_len(&self) -> usize {
+        self.tags.iter().map(|tag| 1 + tag.0.len()).sum()
     }
 }
 
@@ -254,6 +270,7 @@ impl Append {
     ///
     /// # Errors
     /// `RecordCount` or `AppendTooLarge` outside [`limits::MAX_RECORDS_PER_TOKEN`] and [`limits::MAX_TOKEN_BYTES`].
+    #[inline]
     pub fn new(
         token: Token,
         color: Color,
@@ -267,6 +284,7 @@ impl Append {
     ///
     /// # Errors
     /// As [`Append::new`].
+    #[inline(always)]
     pub fn guarded(
         token: Token,
         color: Color,
@@ -280,7 +298,9 @@ impl Append {
         if bytes > limits::MAX_TOKEN_BYTES {
             return Err(RecordError::AppendTooLarge { bytes });
         }
-        guard.iter().flat_map(Guard::conditions).try_for_each(Condition::check)?;
+        if let Some(guard) = &guard {
+            guard.conditions().iter().try_for_each(Condition::check)?;
+        }
         let digest = digest(color, guard.as_ref(), &records);
         Ok(Self { token, color, guard, records, digest })
     }
@@ -343,43 +363,48 @@ impl Append {
 
     /// Bytes of all its records in encoded form.
     #[must_use]
+    #[inline]
     pub fn encoded_len(&self) -> usize {
         self.records.iter().map(Record::encoded_len).sum()
     }
 }
 
+#[inline]
 fn digest(color: Color, guard: Option<&Guard>, records: &[Record]) -> u64 {
-    // The multiplier is that of the 64-bit FNV-1a hash, taken a word at a time: cheap, and this guards against
-    // mistakes, not against forgery.
-    let mut hash: u64 = 0xcbf2_9ce4_8422_2325;
-    let mut mix = |word: u64| {
-        hash = (hash ^ word).wrapping_mul(0x0000_0100_0000_01b3);
-        hash ^= hash >> 32;
-    };
-    mix(color.0);
+    let hash = mixed(0xcbf2_9ce4_8422_2325, color.0);
+    let hash = guard.map_or(hash, |guard| mixed_with_guard(hash, guard));
+    records.iter().fold(hash, |hash, record| mixed(hash, (record.encoded_len() as u64) << 32 | u64::from(record.crc)))
+}
+
+/// The multiplier is that of the 64-bit FNV-1a hash, taken a word at a time: cheap, and this guards against mistakes, not
+/// against forgery.
+#[inline]
+fn mixed(hash: u64, word: u64) -> u64 {
+    let hash = (hash ^ word).wrapping_mul(0x0000_0100_0000_01b3);
+    hash ^ hash >> 32
+}
+
+fn mixed_with_guard(mut hash: u64, guard: &Guard) -> u64 {
+    let mut mix = |word: u64| hash = mixed(hash, word);
     match guard {
-        None => {}
-        Some(Guard::Extended(guard)) => guard.for_each_part(|kind, number, tag| {
+        Guard::Extended(guard) => guard.for_each_part(|kind, number, tag| {
             mix(4 << 32 | u64::from(crc32c_append(kind.into(), tag)));
             mix(number.to_raw());
         }),
-        Some(Guard::One(Condition::Tag { tag, last })) => {
+        Guard::One(Condition::Tag { tag, last }) => {
             mix(u64::from(crc32c_append(1, tag.as_bytes())));
             mix(last.map_or(u64::MAX, SeqNum::to_raw));
         }
-        Some(Guard::One(Condition::Tail(number))) => {
+        Guard::One(Condition::Tail(number)) => {
             mix(2);
             mix(number.to_raw());
         }
-        Some(Guard::One(Condition::Decided(decision))) => {
+        Guard::One(Condition::Decided(decision)) => {
             mix(3 << 32 | u64::from(decision.shard.0));
             mix(u64::from(decision.session.epoch.0));
             mix(decision.session.lsn.0);
             mix(decision.seq);
         }
-    }
-    for record in records {
-        mix((record.encoded_len() as u64) << 32 | u64::from(record.crc));
     }
     hash
 }
@@ -420,6 +445,13 @@ mod tests {
         assert_eq!(Append::new(token(), Color(1), None, vec![]), Err(RecordError::RecordCount { records: 0 }));
         let big = Record::new(vec![0; limits::MAX_RECORD_BYTES]).unwrap();
         assert!(matches!(Append::new(token(), Color(1), None, vec![big; 4]), Err(RecordError::AppendTooLarge { .. })));
+    }
+
+    #[test]
+    fn the_checksum_is_that_of_the_encoded_form() {
+        assert_eq!(Record::new("ab").unwrap().crc(), crc32c_append(0, b"\0ab"));
+        let tagged = Record::with_tags("ab", vec![Tag::new("t").unwrap()]).unwrap();
+        assert_eq!(tagged.crc(), crc32c_append(0, b"\x01\x01tab"));
     }
 
     #[test]
