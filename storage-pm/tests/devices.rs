@@ -158,15 +158,21 @@ fn what_was_written_is_read_at_once_during_a_fence_and_after_reopening() {
             // Mostly forward as a log does, over the padding of the last write; now and then somewhere else.
             at = match draw.draw() % 8 {
                 0 => draw.draw() % (LIMIT - 70_000),
-                1..=3 => at / 64 * 64 + draw.draw() % 64,
+                1..=2 => at / 64 * 64 + draw.draw() % 64,
+                3..=4 => at.saturating_sub(draw.draw() % 64),
                 _ => at,
             };
-            let parts: Vec<Vec<u8>> = (0..1 + draw.draw() % 4)
+            let mut parts: Vec<Vec<u8>> = (0..1 + draw.draw() % 4)
                 .map(|_| {
                     let len = [0, 1, 7, 8, 63, 64, 65, 200, 1000, 9000][(draw.draw() % 10) as usize];
                     (0..len).map(|_| draw.draw() as u8).collect()
                 })
                 .collect();
+            if draw.draw().is_multiple_of(2) {
+                // To the end of a line, as a log writes.
+                let end = at + parts.concat().len() as u64;
+                parts.push(vec![step as u8; (end.next_multiple_of(64) - end) as usize]);
+            }
             let parts: Vec<&[u8]> = parts.iter().map(Vec::as_slice).collect();
             device.write(at, &parts).unwrap();
             let bytes = parts.concat();

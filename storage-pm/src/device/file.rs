@@ -2,7 +2,7 @@
 //!
 //! `write` only copies into a queue; `fence` hands the queue to the device's one worker, which writes it out in order,
 //! merges adjacent writes, and ends with one fdatasync. The caller never waits for the disk. Reads check the queue and
-//! the worker's current batch before the file.
+//! the worker's current batch before the file, which they reach through a mapping as long as that works.
 //!
 //! An error of the worker is final: after a failed fdatasync the disk's content is unknown. The exception is a disk
 //! without room for a write, allocated or not: the worker waits, and writes the whole batch again once there is room.
@@ -21,6 +21,7 @@ use flexlog_protocol::disk;
 use flexlog_protocol::media::{AreaReader, Device, FenceId};
 use rustix::fs::{FallocateFlags, fallocate};
 
+use super::mmap::ReadMap;
 use super::space::{allocate, fill_holes, write_in_place};
 use super::{AreaFile, Failure};
 use crate::log::is_full;
@@ -46,6 +47,8 @@ const ROOM_EVERY: Duration = Duration::from_millis(500);
 const AHEAD: u64 = 32 << 20;
 /// A queue that took more than this is not kept for the next batch.
 const KEPT_BYTES: usize = 16 << 20;
+/// Longer reads take a system call, which costs them less than the faults of a mapping would.
+const MAPPED_UPTO: usize = 64 << 10;
 
 impl Batch {
     fn push(&mut self, at: u64, parts: &[&[u8]]) {
@@ -109,12 +112,25 @@ struct Shared {
     /// The device's length, and the bytes of the file that are allocated.
     len: AtomicU64,
     allocated: AtomicU64,
+    /// `None` where the file cannot be mapped, and once the mapping was given up.
+    map: Mutex<Option<ReadMap>>,
 }
 
 impl Shared {
     fn desk(&self) -> MutexGuard<'_, Desk> {
         // No thread panics while it holds the desk.
         self.desk.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn map(&self) -> MutexGuard<'_, Option<ReadMap>> {
+        self.map.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Reads through the mapping, and returns whether it could. What is wrong otherwise, a system call can tell.
+    fn read_mapped(&self, at: u64, into: &mut [u8]) -> bool {
+        let mut map = self.map();
+        map.take_if(|map| !map.read(at, into));
+        map.is_some()
     }
 
     fn check(&self) -> io::Result<()> {
@@ -152,7 +168,8 @@ impl FileDevice {
         } else {
             fill_holes(&area.file, len)?;
         }
-        let shared = Arc::new(Shared { len: len.into(), allocated: len.into(), ..Shared::default() });
+        let map = Mutex::new(ReadMap::new(&area, limit).ok());
+        let shared = Arc::new(Shared { len: len.into(), allocated: len.into(), map, ..Shared::default() });
         let worker = {
             let (area, shared) = (area.clone(), Arc::clone(&shared));
             std::thread::Builder::new().name("flexlog-disk".to_owned()).spawn(move || work(area, &shared, limit))?
@@ -252,7 +269,9 @@ impl Device for FileDevice {
 
     fn read(&self, at: u64, into: &mut [u8]) -> io::Result<()> {
         self.area.check(at, into.len())?;
-        self.area.file.read_exact_at(into, at)?;
+        if into.len() > MAPPED_UPTO || !self.shared.read_mapped(at, into) {
+            self.area.file.read_exact_at(into, at)?;
+        }
         if let Some(batch) = &self.in_hand {
             batch.overlay(at, into);
         }
@@ -344,6 +363,8 @@ fn write_when_possible(file: &File, batch: &Batch, shared: &Shared, path: &Path)
             return result;
         }
         drop(shared.changed.wait_timeout(desk, ROOM_EVERY));
+        // Pages that are mapped would stay in the cache.
+        *shared.map() = None;
         // All of the batch again: some of it may be taken for written and is not.
         result = disk::drop_caches(file).and_then(|()| write_out(file, batch));
     }
@@ -359,6 +380,30 @@ fn write_out(file: &File, batch: &Batch) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// One that is full of sevens, durably.
+    fn filled(folder: &Path) -> FileDevice {
+        let mut device = FileDevice::open(&folder.join("area"), 1 << 20).unwrap();
+        device.grow(1 << 17).unwrap();
+        device.write(0, &[&[7; 1 << 17]]).unwrap();
+        let fence = device.fence().unwrap();
+        device.wait(fence).unwrap();
+        device.fenced().unwrap();
+        device
+    }
+
+    #[test]
+    fn a_page_that_cannot_be_mapped_is_an_error_and_is_read_once_it_is_back() {
+        let folder = tempfile::tempdir_in(env!("CARGO_MANIFEST_DIR")).unwrap();
+        let (device, mut read) = (filled(folder.path()), [0; 8]);
+        device.read(1 << 16, &mut read).unwrap();
+        assert_eq!((read, device.shared.map().is_some()), ([7; 8], true));
+        device.area.file.set_len(4096).unwrap();
+        assert_eq!(device.read(1 << 16, &mut read).unwrap_err().kind(), io::ErrorKind::UnexpectedEof);
+        device.area.file.write_all_at(&[8; 8], 1 << 16).unwrap();
+        device.read(1 << 16, &mut read).unwrap();
+        assert_eq!(read, [8; 8]);
+    }
 
     #[test]
     fn neighbours_are_one_write_and_padding_is_written_over() {

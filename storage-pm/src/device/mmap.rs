@@ -4,17 +4,21 @@
 //! machine. One mapping of the limit's length is made up front (address space, not memory), so that growing never moves
 //! it; what has not been allocated in the file is never touched, so a full tmpfs is an error and not a signal.
 //!
-//! Writes gather in one line: whole lines are streamed past the cache, and the last, begun one is kept beside so that
-//! the next write goes on in it without loading it.
+//! A write that ends with a line, as all of the log's do, is streamed past the cache however short it is. Its last line
+//! is kept beside, so that the next write can begin in it without loading it: a plain store to a line that was just
+//! streamed was measured to take 500 ns, where streaming it again takes 110. Other writes are copied and written back.
 //!
 //! Where lines are to be written back by msync (`FLEXLOG_FLUSH=msync`, and processors whose instructions are not known)
 //! a fence can fail. That is final: the device then refuses all but reads. So it does once a part of the area is gone
 //! (`guard.rs`).
+//!
+//! [`ReadMap`] is the mapping through which the `file` device reads.
 #![allow(unsafe_code)]
 
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{Ordering, compiler_fence};
 
 use flexlog_protocol::media::{AreaReader, Device, FenceId};
 use memmap2::{Advice, MmapOptions, MmapRaw};
@@ -26,10 +30,6 @@ use super::{AreaFile, Failure, FsKind, fs_kind};
 
 /// Pages are faulted in this much at a time, so that no write waits for long.
 const CHUNK: u64 = 256 << 10;
-
-/// Writes up to this many bytes are copied and written back, longer ones streamed. Measured on tmpfs, with a fence each:
-/// copying takes 160 to 210 ns for 1 to 5 lines where streaming takes 200 to 230, and twice as long as streaming for 18.
-const COPIED_UPTO: usize = 256;
 
 /// Address space behind the limit, for a store that cannot be opened without going beyond it.
 const BEYOND: u64 = 64 << 20;
@@ -100,8 +100,7 @@ impl MmapDevice {
         if len > 0 {
             fill_holes(&area.file, len)?;
         }
-        let limit = usize::try_from(options.limit.max(len) + BEYOND).map_err(|_| io::ErrorKind::OutOfMemory)?;
-        let map = MmapOptions::new().len(limit).map_raw(&*area.file)?;
+        let map = MmapOptions::new().len(address_space(&area, options.limit)?).map_raw(&*area.file)?;
         let guard = Guard::new(map.as_ptr(), map.len())?;
         let mut device = Self {
             area,
@@ -191,63 +190,51 @@ impl MmapDevice {
         self.chunk = chunk;
     }
 
-    /// Copies what the map holds at `from`, up to the end of that line, into the same place of the kept line.
-    fn load_line(&mut self, from: u64) {
-        let within = (from % LINE as u64) as usize;
-        // SAFETY: the caller checked that the line begins below `len`; the file and the mapping are whole pages.
-        let held = unsafe { std::slice::from_raw_parts(self.map.as_ptr().add(from as usize), LINE - within) };
-        self.line[within..].copy_from_slice(held);
+    /// Makes the line at `at` the kept one.
+    #[cold]
+    fn load_line(&mut self, at: u64) {
+        // SAFETY: the caller checked that the line is below `len`.
+        self.line.copy_from_slice(unsafe { std::slice::from_raw_parts(self.map.as_ptr().add(at as usize), LINE) });
     }
 
-    fn stream_line(&mut self, to: u64) {
-        // SAFETY: `to` is a multiple of 64, the line begins in the checked range, and the mapping is whole pages.
-        unsafe { self.persist.stream(self.map.as_mut_ptr().add(to as usize), self.line.as_ptr(), 1) };
-        self.line_at = to;
-    }
-
+    /// Writes `parts`, which end with a line.
     #[inline]
     fn write_streamed(&mut self, at: u64, parts: &[&[u8]]) {
         // Bytes of the kept line that are as they shall be, and where that line goes.
         let mut filled = (at % LINE as u64) as usize;
         let mut to = at - filled as u64;
-        // Whether the rest of the kept line is known too.
-        let mut whole = self.line_at == to;
-        if filled > 0 && !whole {
+        if filled > 0 && self.line_at != to {
             self.load_line(to);
-            whole = true;
         }
-        for part in parts {
-            let mut part = *part;
-            while !part.is_empty() {
-                if filled == 0 && part.len() >= LINE {
-                    let lines = part.len() / LINE;
-                    // SAFETY: `to` is a multiple of 64, the lines are within the checked range and within `part`, which
-                    // cannot overlap the mapping: slices of it end before `write` takes `&mut self`.
-                    unsafe { self.persist.stream(self.map.as_mut_ptr().add(to as usize), part.as_ptr(), lines) };
-                    to += (lines * LINE) as u64;
-                    part = &part[lines * LINE..];
-                    whole = false;
-                    self.line_at = NO_LINE;
+        let (persist, map) = (self.persist, self.map.as_mut_ptr());
+        let mut stream = |lines: &[[u8; LINE]]| {
+            // SAFETY: `to` is a multiple of 64 and the lines are within the checked range. They cannot overlap the
+            // mapping: slices of it end before `write` takes `&mut self`.
+            unsafe { persist.stream(map.add(to as usize), lines.as_ptr().cast(), lines.len()) };
+            to += size_of_val(lines) as u64;
+        };
+        for mut part in parts.iter().copied().filter(|part| !part.is_empty()) {
+            if filled > 0 {
+                let (head, rest) = part.split_at(part.len().min(LINE - filled));
+                self.line[filled..filled + head.len()].copy_from_slice(head);
+                filled += head.len();
+                if filled < LINE {
                     continue;
                 }
-                let n = part.len().min(LINE - filled);
-                self.line[filled..filled + n].copy_from_slice(&part[..n]);
-                filled += n;
-                part = &part[n..];
-                if filled == LINE {
-                    self.stream_line(to);
-                    to += LINE as u64;
-                    filled = 0;
-                    whole = false;
-                }
+                stream(std::slice::from_ref(&self.line));
+                part = rest;
+            }
+            let (lines, rest) = part.as_chunks();
+            if let Some(last) = lines.last() {
+                stream(lines);
+                self.line = *last;
+            }
+            filled = rest.len();
+            if filled > 0 {
+                self.line[..filled].copy_from_slice(rest);
             }
         }
-        if filled > 0 {
-            if !whole {
-                self.load_line(to + filled as u64);
-            }
-            self.stream_line(to);
-        }
+        self.line_at = to - LINE as u64;
     }
 
     fn write_copied(&mut self, at: u64, parts: &[&[u8]], total: usize) {
@@ -310,10 +297,10 @@ impl Device for MmapDevice {
         if self.persist.flush() == Flush::Msync {
             self.mark_dirty(at, end)?;
         }
-        if total <= COPIED_UPTO {
-            self.write_copied(at, parts, total);
-        } else {
+        if end.is_multiple_of(LINE as u64) {
             self.write_streamed(at, parts);
+        } else {
+            self.write_copied(at, parts, total);
         }
         self.check_pages()
     }
@@ -375,6 +362,41 @@ impl Device for MmapDevice {
         // The file and the mapping are the same pages, and reading the file needs no promise about concurrent writes.
         Ok(Arc::new(self.area.clone()))
     }
+}
+
+/// An area on a disk, mapped to be read: what the page cache has costs no system call.
+#[derive(Debug)]
+pub(super) struct ReadMap {
+    /// Goes before the mapping that it watches over.
+    guard: Guard,
+    map: MmapRaw,
+}
+
+impl ReadMap {
+    /// Maps an area that is to grow to `limit` bytes.
+    pub(super) fn new(area: &AreaFile, limit: u64) -> io::Result<Self> {
+        let map = MmapOptions::new().len(address_space(area, limit)?).map_raw_read_only(&*area.file)?;
+        Ok(Self { guard: Guard::new(map.as_ptr(), map.len())?, map })
+    }
+
+    /// Copies bytes from `at`, and returns whether they are the file's. If not, the mapping is of no more use: the area
+    /// has outgrown it, or a page could not be read and zeros stand in its place for good.
+    pub(super) fn read(&self, at: u64, into: &mut [u8]) -> bool {
+        if at.saturating_add(into.len() as u64) > self.map.len() as u64 {
+            return false;
+        }
+        // SAFETY: the range is within the mapping, where the guard stands in for pages that the file lacks. The kernel may
+        // write to it meanwhile, so no reference to it is made; any bytes are valid in `into`.
+        unsafe { std::ptr::copy_nonoverlapping(self.map.as_ptr().add(at as usize), into.as_mut_ptr(), into.len()) };
+        // The handler runs within the copy, which the compiler does not know.
+        compiler_fence(Ordering::SeqCst);
+        !self.guard.any_lost()
+    }
+}
+
+/// Bytes to map for an area that is to grow to `limit`.
+fn address_space(area: &AreaFile, limit: u64) -> io::Result<usize> {
+    usize::try_from(limit.max(area.len).saturating_add(BEYOND)).map_err(|_| io::ErrorKind::OutOfMemory.into())
 }
 
 #[cfg(test)]

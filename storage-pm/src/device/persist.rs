@@ -8,7 +8,10 @@
 use std::io;
 
 #[cfg(target_arch = "x86_64")]
-use std::arch::x86_64::{__cpuid, __cpuid_count, __m128i, _mm_loadu_si128, _mm_sfence, _mm_stream_si128};
+use std::arch::x86_64::{
+    __cpuid, __cpuid_count, __m128i, _mm_loadu_si128, _mm_sfence, _mm_stream_si128, _mm256_loadu_si256,
+    _mm256_stream_si256,
+};
 
 /// Bytes of a cache line.
 pub(super) const LINE: usize = 64;
@@ -131,7 +134,11 @@ impl Persist {
     /// overlap.
     #[inline]
     pub(super) unsafe fn stream(self, to: *mut u8, from: *const u8, lines: usize) {
-        // Wider stores were measured too: the line is what counts, and these need no asking for the processor's features.
+        #[cfg(target_arch = "x86_64")]
+        if lines > 1 && std::arch::is_x86_feature_detected!("avx") {
+            // SAFETY: the caller's promise, and the processor has AVX.
+            return unsafe { stream_wide(to, from, lines) };
+        }
         #[cfg(target_arch = "x86_64")]
         for part in 0..lines * (LINE / 16) {
             // SAFETY: the part is within what the caller promised; `to` is a multiple of 64, so of 16. Every x86_64
@@ -188,6 +195,19 @@ impl Persist {
         unsafe {
             _mm_sfence();
         }
+    }
+}
+
+/// [`Persist::stream`] in half as many stores. Whole lines at once (AVX-512) were measured too, and gain nothing more.
+///
+/// # Safety
+/// As [`Persist::stream`].
+#[cfg(target_arch = "x86_64")]
+#[target_feature(enable = "avx")]
+unsafe fn stream_wide(to: *mut u8, from: *const u8, lines: usize) {
+    for half in 0..lines * 2 {
+        // SAFETY: the half is within what the caller promised; `to` is a multiple of 64, so of 32.
+        unsafe { _mm256_stream_si256(to.add(half * 32).cast(), _mm256_loadu_si256(from.add(half * 32).cast())) };
     }
 }
 
