@@ -141,13 +141,22 @@ impl<'a> Cursor<'a> {
 }
 
 /// Bytes of the body of an append, records included.
+#[inline]
 pub(crate) fn staged_len(append: &Append) -> usize {
     staged_head_len(append) + append.encoded_len()
 }
 
 /// Bytes of the body of an append before its records: what the entry's checksum covers.
+#[inline]
 pub(crate) fn staged_head_len(append: &Append) -> usize {
-    STAGED_META + padded(condition_len(append)) + padded(tags_len(append)) + ROW * append.records().len()
+    let marks = if has_marks(append) { padded(condition_len(append)) + padded(tags_len(append)) } else { 0 };
+    STAGED_META + marks + ROW * append.records().len()
+}
+
+/// Whether an append has a condition, or a record with a tag.
+#[inline]
+pub(crate) fn has_marks(append: &Append) -> bool {
+    append.guard().is_some() || append.records().iter().any(|record| !record.tags().is_empty())
 }
 
 /// Bytes of the tags of an append's records before padding.
@@ -168,15 +177,30 @@ fn condition_len(append: &Append) -> usize {
 }
 
 /// Appends the body of an append up to its records.
+#[inline]
 pub(crate) fn put_staged_head(into: &mut Vec<u8>, append: &Append) {
     let mut meta = [0; STAGED_META];
     meta[..24].copy_from_slice(&append.token().to_bytes());
     meta[24..32].copy_from_slice(&append.color().0.to_le_bytes());
     meta[32..40].copy_from_slice(&append.digest().to_le_bytes());
-    let (condition_len, tags_len) = (condition_len(append), tags_len(append));
-    meta[40..44].copy_from_slice(&(append.count() | (condition_len as u32) << 16).to_le_bytes());
-    meta[44..48].copy_from_slice(&(tags_len as u32).to_le_bytes());
+    meta[40..].copy_from_slice(&u64::from(append.count()).to_le_bytes());
     into.extend_from_slice(&meta);
+    if has_marks(append) {
+        put_marks(into, append);
+    }
+    let mut end = 0;
+    for record in append.records() {
+        end += record.encoded_len() as u32;
+        into.extend_from_slice(&(u64::from(record.crc()) << 32 | u64::from(end)).to_le_bytes());
+    }
+}
+
+/// Appends the condition and the tags of an append, and fills in their lengths, which `into` ends with.
+fn put_marks(into: &mut Vec<u8>, append: &Append) {
+    let (condition_len, tags_len) = (condition_len(append), tags_len(append));
+    into.truncate(into.len() - 6);
+    into.extend_from_slice(&(condition_len as u16).to_le_bytes());
+    into.extend_from_slice(&(tags_len as u32).to_le_bytes());
     if let Some(condition) = append.guard() {
         let decision;
         let (kind, number, tag): (u64, _, &[u8]) = match condition {
@@ -206,14 +230,10 @@ pub(crate) fn put_staged_head(into: &mut Vec<u8>, append: &Append) {
         }
         into.resize(into.len() + padded(tags_len) - tags_len, 0);
     }
-    let mut end = 0;
-    for record in append.records() {
-        end += record.encoded_len() as u32;
-        into.extend_from_slice(&(u64::from(record.crc()) << 32 | u64::from(end)).to_le_bytes());
-    }
 }
 
 /// Appends what stands before a record's payload.
+#[inline]
 pub(crate) fn put_tags(into: &mut Vec<u8>, record: &Record) {
     into.push(record.tags().len() as u8);
     for tag in record.tags() {
@@ -344,10 +364,11 @@ pub(crate) fn damaged_records(body: &[u8]) -> Vec<u32> {
 }
 
 /// A record from its encoded form. `None`: its checksum does not match, or it is no record.
+#[inline]
 pub(crate) fn decode_record(encoded: Bytes, crc: u32) -> Option<Record> {
     let mut payload = encoded;
     let count = payload.try_get_u8().ok()?;
-    let mut tags = Vec::with_capacity(usize::from(count).min(limits::MAX_TAGS));
+    let mut tags = Vec::new();
     for _ in 0..count {
         let len = usize::from(payload.try_get_u8().ok()?);
         if len > payload.len() {
@@ -459,6 +480,7 @@ pub(crate) fn put_entry(into: &mut Vec<u8>, entry: &Entry) {
 }
 
 /// Notes in the body of an entry, the end of `into`, which of its `Assign`s number appends with marks.
+#[inline]
 pub(crate) fn mark_assigns(into: &mut [u8], marked: &[bool]) {
     let start = into.len() - ASSIGN * marked.len();
     for (assign, _) in into[start..].chunks_exact_mut(ASSIGN).zip(marked).filter(|(_, marked)| **marked) {

@@ -327,6 +327,17 @@ impl ColorIndex {
         (*run.locs.get(offset)? != NONE).then_some((place, offset))
     }
 
+    /// The first record from `from` up to but not including `upto`: the first of [`Index::range`], at less cost.
+    #[inline]
+    pub(crate) fn first(&self, from: SeqNum, upto: SeqNum) -> Option<(SeqNum, Loc)> {
+        let start = self.runs.partition_point(|run| run.first <= from).saturating_sub(1);
+        let runs = (start..self.runs.len()).map(|place| &self.runs[place]);
+        runs.take_while(|run| run.first < upto).find_map(|run| {
+            let offset = (run.below(from).max(run.gone)..run.below(upto)).find(|offset| run.locs[*offset] != NONE)?;
+            Some((run.number(offset), run.locs[offset]))
+        })
+    }
+
     /// The records with `tag` from `from` up to but not including `upto`, in order.
     pub(crate) fn range_tagged(&self, tag: &Tag, from: SeqNum, upto: SeqNum) -> impl Iterator<Item = (SeqNum, Loc)> {
         let numbers = self.tagged.iter().flat_map(move |tagged| tagged.range(tag, from, upto));
@@ -518,6 +529,8 @@ mod tests {
                 let any = model.range(from..=upto).next().is_some();
                 prop_assert_eq!(index.any(C, from, upto), any);
             }
+            let first = index.get(C).and_then(|of| of.first(from, upto)).map(|(n, l)| (n, (l.entry(), l.index())));
+            prop_assert_eq!(first.as_ref(), expected.first());
             prop_assert_eq!(found, expected);
             let last = index.get(C).and_then(|of| of.prev(None, upto)).map(|(n, l)| (n, (l.entry(), l.index())));
             prop_assert_eq!(last, model.range(..=upto).next_back().map(|(n, l)| (*n, *l)));

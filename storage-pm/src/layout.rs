@@ -161,7 +161,8 @@ pub(crate) fn uuid_at(bytes: &[u8], at: usize) -> Uuid {
 
 /// Whether there is nothing but zeros.
 pub(crate) fn is_zero(bytes: &[u8]) -> bool {
-    bytes.iter().all(|byte| *byte == 0)
+    // Without a branch for each byte the compiler takes many at once.
+    bytes.chunks(1024).all(|chunk| chunk.iter().fold(0, |any, byte| any | byte) == 0)
 }
 
 /// The byte of the area at which a segment begins.
@@ -182,6 +183,7 @@ pub(crate) fn seed(store: StoreId) -> u32 {
 }
 
 /// Writes the header into the first bytes of `head`, which are followed by what the checksum covers.
+#[inline]
 pub(crate) fn finish_head(
     head: &mut [u8],
     kind: Kind,

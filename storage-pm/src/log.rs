@@ -6,9 +6,10 @@
 
 use std::io;
 
+use flexlog_protocol::Record;
 use flexlog_protocol::media::{Device, FenceId, StoreError};
 
-use crate::codec::{CONTINUE, Continue};
+use crate::codec::{self, CONTINUE, Continue};
 use crate::device::Failure;
 use crate::layout::{self, ENTRY_HEADER, HEAD_BYTES, Kind, LINE, Place, ZEROS, padded};
 use crate::segments::{Segment, Segments};
@@ -21,6 +22,8 @@ pub(crate) const GENERATIONS: u32 = 256;
 
 /// The buffer is handed to the device when it has more than this.
 const BUFFERED: usize = 4096;
+/// Payloads up to this long are copied to the buffer, which costs less than a write of their own.
+const SMALL: usize = 512;
 /// The area grows by this part of a segment at a time.
 const STEPS: u32 = 64;
 
@@ -58,7 +61,8 @@ pub(crate) struct Log<D> {
     /// Free segments that entries other than staged ones leave alone.
     pub(crate) keep: usize,
     /// Entries that the device was not given yet, all that stand between `buffered_at` and `next`. Two writes that share
-    /// a line would have the second wait for the first, so small entries go along with what follows them.
+    /// a line would have the second wait for the first, so small entries go along with what follows them. A finished
+    /// entry is in it as a whole, or not at all.
     buffer: Vec<u8>,
     buffered_at: u64,
     /// Where in the buffer the entry begins that is being put together.
@@ -297,9 +301,12 @@ impl<D: Device> Log<D> {
     /// free. Allocating a whole segment at once would make one append wait for milliseconds.
     #[inline]
     pub(crate) fn grow_ahead(&mut self, len: usize, keep: usize) {
+        if self.segments.free() > keep || self.segments.len() >= self.max_segments {
+            return;
+        }
         let step = (self.segment_bytes / STEPS).max(4096);
         let steps = self.next.offset / step - self.next.offset.saturating_sub(padded(len) as u32) / step;
-        if steps > 0 && self.segments.free() <= keep && self.segments.len() < self.max_segments {
+        if steps > 0 {
             self.grow_by(u64::from(steps) * u64::from(step));
         }
     }
@@ -417,41 +424,46 @@ impl<D: Device> Log<D> {
     /// Ends an entry that is in the buffer as a whole.
     #[inline]
     pub(crate) fn finish(&mut self, kind: Kind) -> Result<(), StoreError> {
-        let len = self.begun();
-        self.seal(kind, len, len);
-        self.buffer.resize(self.begun + padded(len), 0);
-        self.advance(len);
-        if self.buffer.len() > BUFFERED { self.flush() } else { Ok(()) }
+        self.finish_with(kind, self.begun(), &[]).map(drop)
     }
 
-    /// Ends an entry of `len` bytes whose checksum covers the first `covered`, and whose last part is `rest`. Returns the
+    /// Ends an entry of `len` bytes with its records. Its head, which the checksum covers, is in the buffer. Returns the
     /// byte of the area that it begins at.
-    #[inline]
-    pub(crate) fn finish_with(
-        &mut self,
-        kind: Kind,
-        covered: usize,
-        len: usize,
-        rest: &[&[u8]],
-    ) -> Result<u64, StoreError> {
+    #[inline(always)]
+    pub(crate) fn finish_with(&mut self, kind: Kind, len: usize, records: &[Record]) -> Result<u64, StoreError> {
         let at = self.next_at();
-        self.seal(kind, covered, len);
-        self.advance(len);
-        self.hand_over(rest)?;
+        let head = &mut self.buffer[self.begun..];
+        layout::finish_head(head, kind, (len - ENTRY_HEADER) as u32, self.next, self.fenced, self.seed, head.len());
+        self.next.offset += padded(len) as u32;
+        self.segments.get_mut(self.head).end = self.next.offset;
+        for record in records {
+            codec::put_tags(&mut self.buffer, record);
+            let payload = record.payload();
+            if payload.len() <= SMALL && self.buffer.len() <= BUFFERED {
+                self.buffer.extend_from_slice(payload);
+            } else {
+                self.hand_over(payload)?;
+            }
+        }
+        if self.buffer.is_empty() {
+            // The zeros behind the last write are its padding.
+            self.buffered_at = self.next_at();
+            return Ok(at);
+        }
+        // Eight zeros and a cut, as a length that is not known beforehand would take a call.
+        self.buffer.extend_from_slice(&[0; 8]);
+        self.buffer.truncate((self.next_at() - self.buffered_at) as usize);
+        if self.buffered_at > at || self.buffer.len() > BUFFERED {
+            self.hand_over(&[])?;
+        }
         Ok(at)
     }
 
+    /// What is in the buffer from a byte of the area on, if that byte is: the device does not have it yet.
     #[inline]
-    fn seal(&mut self, kind: Kind, covered: usize, len: usize) {
-        let body_len = (len - ENTRY_HEADER) as u32;
-        let head = &mut self.buffer[self.begun..];
-        layout::finish_head(head, kind, body_len, self.next, self.fenced, self.seed, covered);
-    }
-
-    #[inline]
-    fn advance(&mut self, len: usize) {
-        self.next.offset += padded(len) as u32;
-        self.segments.get_mut(self.head).end = self.next.offset;
+    pub(crate) fn buffered(&self, at: u64) -> Option<&[u8]> {
+        let from = usize::try_from(at.checked_sub(self.buffered_at)?).ok()?;
+        self.buffer.get(from..).filter(|bytes| !bytes.is_empty())
     }
 
     /// Gives the device what is in the buffer.
@@ -461,21 +473,14 @@ impl<D: Device> Log<D> {
     }
 
     /// Gives the device what is in the buffer, `rest`, and zeros up to the next line, so that no write has to load the rest
-    /// of a line. The next write begins within the zeros.
-    #[inline]
-    fn hand_over(&mut self, rest: &[&[u8]]) -> Result<(), StoreError> {
-        let end = self.buffered_at + (self.buffer.len() + rest.iter().map(|part| part.len()).sum::<usize>()) as u64;
+    /// of a line. The next write begins within the zeros. Where it fails the buffer stays, to be read.
+    fn hand_over(&mut self, rest: &[u8]) -> Result<(), StoreError> {
+        let end = self.buffered_at + (self.buffer.len() + rest.len()) as u64;
         let pad = &ZEROS[..(end.next_multiple_of(LINE as u64) - end) as usize];
-        let written = if let [one] = rest {
-            self.device.write(self.buffered_at, &[&self.buffer, one, pad])
-        } else {
-            let own = self.buffer.as_slice();
-            let parts: Vec<&[u8]> = [own].into_iter().chain(rest.iter().copied()).chain([pad]).collect();
-            self.device.write(self.buffered_at, &parts)
-        };
+        self.device.write(self.buffered_at, &[&self.buffer, rest, pad]).map_err(|error| self.fail(&error))?;
         self.buffer.clear();
-        self.buffered_at = self.next_at();
-        written.map_err(|error| self.fail(&error))
+        self.buffered_at = end;
+        Ok(())
     }
 
     #[inline]

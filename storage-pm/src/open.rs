@@ -56,7 +56,7 @@ pub struct Options {
     /// Percent of the area, 1 to 99: when more of it is in use, the oldest records move to SSD files, if there is a place
     /// for them, see [`Closed::with_ssd`].
     pub high_mark: u8,
-    /// Bytes of memory for records that were read; 0 for none.
+    /// Bytes of memory for records that were read from SSD files; 0 for none.
     pub cache_bytes: u64,
     /// Bytes of memory for the indexes of SSD files.
     pub index_cache_bytes: u64,

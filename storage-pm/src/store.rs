@@ -11,6 +11,7 @@ mod read;
 mod repair;
 mod returning;
 mod room;
+mod staged;
 
 use std::cmp;
 use std::collections::VecDeque;
@@ -37,6 +38,8 @@ use crate::segments::Span;
 use crate::ssd::Tier;
 use crate::tiers::{Cache, Tiers};
 use gone::Gone;
+pub(crate) use staged::StagedAt;
+use staged::StagedMap;
 
 /// The most bytes of a checkpoint in one part.
 const PART_BYTES: usize = 1 << 20;
@@ -47,15 +50,6 @@ const RESERVE: usize = 2;
 const LONG: RangeInclusive<u64> = 3..=16;
 /// Entries after which it is looked again whether a checkpoint would free anything.
 const LOOK_AGAIN: u64 = 256;
-
-/// An append that waits for its numbers.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct StagedAt {
-    /// The byte of the area at which its entry begins.
-    pub(crate) entry: u64,
-    pub(crate) color: Color,
-    pub(crate) records: u32,
-}
 
 /// What happened since the last checkpoint.
 #[derive(Clone, Copy, Debug, Default)]
@@ -70,7 +64,7 @@ struct Since {
 pub struct Store<D> {
     log: Log<D>,
     index: Index,
-    staged: FxHashMap<Token, StagedAt>,
+    staged: StagedMap,
     /// The tags of those that have any, or a condition: which record, and the tag.
     marked: FxHashMap<Token, Vec<(u32, Tag)>>,
     /// Appends whose numbers named copied records before an entry gave them: that entry, and the byte of the area where they are.
@@ -99,10 +93,9 @@ pub struct Store<D> {
     tiers: Option<Tiers>,
     /// Percent of the area above which records move to SSD files.
     high_mark: u8,
+    /// Of records in SSD files. The area is memory or mapped: looking a record up and putting it here would cost about as
+    /// much as reading it.
     cache: Option<Arc<Cache>>,
-    /// Whether the area's records are worth caching: not where it is memory itself. Looking a record up and putting it there
-    /// costs about as much as reading it.
-    cache_area: bool,
     /// Held as long as the store is.
     _lock: Option<FolderLock>,
 }
@@ -124,7 +117,6 @@ impl<D: Device> Store<D> {
         let checkpoint = checkpoint.map(|(_, checkpoint)| (checkpoint.upto, checkpoint.state));
         let mut staged: Vec<_> = staged.into_values().collect();
         staged.sort_unstable_by_key(|(place, ..)| *place);
-        let cache = Cache::new(options.cache_bytes);
         let mut store = Self {
             staged: staged.iter().map(|(_, at, staged)| (staged.token, *at)).collect(),
             marked: waiting.iter().map(|(token, marks)| (*token, marks.tags.clone())).collect(),
@@ -143,8 +135,7 @@ impl<D: Device> Store<D> {
             told: false,
             tiers: tier.map(|tier| Tiers::new(tier, index.trims().collect())),
             high_mark: options.high_mark,
-            cache_area: cache.is_some() && log.device.slice(0, 1).is_none(),
-            cache,
+            cache: Cache::new(options.cache_bytes),
             log,
             index,
             _lock: lock,
@@ -233,7 +224,7 @@ impl<D: Device> Store<D> {
     #[inline]
     fn assign(&mut self, assign: &Assign, by: usize, lsn: Lsn) {
         for (token, first) in assign.each() {
-            let Some(staged) = self.staged.remove(&token) else {
+            let Some(staged) = self.staged.remove(token) else {
                 // What was written again, or had moved, stayed when the entry before this one was taken back.
                 let stayed = self.index.find(assign.color, first).is_some();
                 debug_assert!(stayed || self.may_have_moved(lsn), "{token} was given numbers and is not staged");
@@ -303,45 +294,15 @@ impl<D: Device> Store<D> {
     fn put_append(&mut self, kind: Kind, append: &Append) -> Result<u64, StoreError> {
         self.log.check()?;
         let len = ENTRY_HEADER + codec::staged_len(append);
-        if let Err(error) = self.log.make_room(len, self.reserve()) {
+        let reserve = self.reserve();
+        if let Err(error) = self.log.make_room(len, reserve) {
             self.consider();
             return Err(error);
         }
-        let entry = self.put_records(kind, append, len)?;
-        self.log.grow_ahead(len, self.reserve());
+        codec::put_staged_head(self.log.begin(), append);
+        let entry = self.log.finish_with(kind, len, append.records())?;
+        self.log.grow_ahead(len, reserve);
         Ok(entry)
-    }
-
-    /// Puts an append of `len` bytes as an entry, for which there is room.
-    #[inline]
-    fn put_records(&mut self, kind: Kind, append: &Append, len: usize) -> Result<u64, StoreError> {
-        let head = self.log.begin();
-        codec::put_staged_head(head, append);
-        match append.records() {
-            [record] => {
-                codec::put_tags(head, record);
-                // What stands before the record's payload is behind what the checksum of the entry covers.
-                let covered = self.log.begun() - (record.encoded_len() - record.payload().len());
-                self.log.finish_with(kind, covered, len, &[record.payload()])
-            }
-            records => {
-                let covered = self.log.begun();
-                let mut tags = Vec::with_capacity(2 * records.len());
-                let mut ends = Vec::with_capacity(records.len());
-                for record in records {
-                    codec::put_tags(&mut tags, record);
-                    ends.push(tags.len());
-                }
-                let mut parts: Vec<&[u8]> = Vec::with_capacity(2 * ends.len());
-                let mut from = 0;
-                for (record, end) in records.iter().zip(ends) {
-                    parts.push(&tags[from..end]);
-                    parts.push(record.payload());
-                    from = end;
-                }
-                self.log.finish_with(kind, covered, len, &parts)
-            }
-        }
     }
 
     fn write_checkpoint(&mut self, upto: Lsn, state: &[u8]) -> Result<(), StoreError> {
@@ -404,7 +365,7 @@ impl<D: Device> LogStore for Store<D> {
         let before = self.log.head();
         let entry = self.put_append(Kind::Staged, append)?;
         self.note_staged(append.token(), StagedAt { entry, color: append.color(), records: append.count() });
-        if append.guard().is_some() || append.records().iter().any(|record| !record.tags().is_empty()) {
+        if codec::has_marks(append) {
             self.marked.insert(append.token(), append.marks().tags);
         }
         if before != self.log.head() {
@@ -496,7 +457,7 @@ impl<D: Device> LogStore for Store<D> {
     fn drop_staged(&mut self, tokens: &[Token]) {
         for token in tokens {
             self.marked.remove(token);
-            if let Some(staged) = self.staged.remove(token) {
+            if let Some(staged) = self.staged.remove(*token) {
                 self.log.segment_of(staged.entry).staged -= 1;
                 self.since.trims += 1;
             }
@@ -608,7 +569,7 @@ impl<D: Device> LogStore for Store<D> {
     }
 
     fn read_staged(&self, token: Token) -> Result<Option<Append>, ReadError> {
-        let Some(staged) = self.staged.get(&token) else { return Ok(None) };
+        let Some(staged) = self.staged.get(token) else { return Ok(None) };
         // It has no number yet; the place says which it is.
         let (color, number, end, at) = (staged.color, SeqNum::MIN, SeqNum::MIN, staged.entry);
         match self.load_staged(token, at) {
@@ -620,8 +581,7 @@ impl<D: Device> LogStore for Store<D> {
 
     fn usage(&self) -> Usage {
         let segments = self.log.segments.used() as u64;
-        let staged = self.staged.capacity() * size_of::<(Token, StagedAt)>()
-            + self.marked.capacity() * size_of::<(Token, Vec<(u32, Tag)>)>();
+        let staged = self.staged.bytes() + self.marked.capacity() * size_of::<(Token, Vec<(u32, Tag)>)>();
         let ssd = self.tiers.as_ref().map(|tiers| tiers.tier.usage()).unwrap_or_default();
         Usage {
             device: self.log.device.describe(),

@@ -31,7 +31,7 @@ pub(crate) const PAUSE_MICROS: u64 = 1_000_000;
 /// What a cached record costs beside its bytes.
 const CACHED_OVERHEAD: u64 = 96;
 
-/// Records that were read, by color and number; bounded in bytes.
+/// Records that were read from SSD files, by color and number; bounded in bytes.
 pub(crate) struct Cache(QuickCache<(Color, SeqNum), Record, Bytes>);
 
 #[derive(Clone, Debug)]
@@ -64,10 +64,6 @@ impl Cache {
 
     pub(crate) fn put(&self, color: Color, number: SeqNum, record: &Record) {
         self.0.insert((color, number), record.clone());
-    }
-
-    pub(crate) fn forget(&self, color: Color, number: SeqNum) {
-        self.0.remove(&(color, number));
     }
 
     pub(crate) fn bytes(&self) -> u64 {

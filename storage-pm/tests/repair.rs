@@ -391,6 +391,29 @@ fn a_scrub_reads_on_behind_damage_and_asks_no_cache() {
     assert_eq!(found.len(), 2);
 }
 
+#[test]
+fn a_scrub_finds_damage_in_a_file_whose_record_is_cached() {
+    let (media, folder) = (SimMedia::new(1 << 20), SimFolder::new());
+    let (mut store, _) =
+        open_tiered(&media, &folder, Options { cache_bytes: 1 << 20, high_mark: 1, ..small() }).unwrap();
+    for nth in 0..2 {
+        store.copy(Color(1), n(nth), &[Record::new(vec![7; 3000]).unwrap()]).unwrap();
+    }
+    fence_any(&mut store);
+    while let Some(work) = store.background(Time(0), Lsn(0)).unwrap() {
+        work();
+    }
+    let (first, mut found) = (Query::new(Color(1), n(0)..n(1)), Vec::new());
+    store.read_through(first, &mut found).unwrap();
+    for name in folder.list().unwrap() {
+        let at = folder.contents(&name).unwrap().windows(3000).position(|window| window == [7; 3000]);
+        at.into_iter().for_each(|at| assert!(folder.damage(&name, at, &[9])));
+    }
+    store.read_through(first, &mut found).expect("the cache has it");
+    let error = store.scrub(first, &mut found).and_then(|reading| reading.wait(&mut found)).unwrap_err();
+    assert!(matches!(error, ReadError::Damaged { number, .. } if number == n(0)), "{error}");
+}
+
 /// A replica that does not know what is committed takes back settled entries too, and is given them again.
 #[test]
 fn what_was_written_again_stays_when_its_entry_is_taken_back_and_comes_again() {

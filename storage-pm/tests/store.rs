@@ -20,6 +20,13 @@ fn fence<D: Device>(store: &mut Store<D>) {
     assert!(store.fenced().unwrap() >= fence);
 }
 
+/// Ends a store whose medium was given all that it wrote, and made none of it durable.
+fn leave_unfenced(media: &SimMedia, mut store: Store<SimDevice>) {
+    media.set_fences(Fences::Lying);
+    store.fence().unwrap();
+    media.set_fences(Fences::AtOnce);
+}
+
 /// A medium with one store of small segments, and some records in it, all fenced.
 fn small_log() -> (SimMedia, Store<SimDevice>) {
     let media = SimMedia::new(1 << 20);
@@ -72,6 +79,26 @@ fn records_of_every_size_come_back_on_every_device() {
         let (store, recovered) = reopen();
         assert_eq!((recovered.entries.len(), recovered.staged.len()), (5, 0), "{name}");
         assert!(read_all(&*store, 1) == expected, "{name}");
+    });
+}
+
+#[test]
+fn small_and_large_records_in_any_order_are_read_before_their_fence() {
+    with_each(options(65536, 16), |name, reopen| {
+        let (mut store, _) = reopen();
+        let mut expected = Vec::new();
+        for seq in 1..=64 {
+            let payload = |nth: u64| vec![seq as u8; [0, 47, 512, 2000][(seq >> (2 * nth)) as usize % 4]];
+            let append = append(seq, 1, &[payload(0), payload(1), payload(2)]);
+            store.stage(&append).unwrap();
+            assert_eq!(store.read_staged(token(seq)).unwrap().as_ref(), Some(&append), "{name}");
+            store.append(&assign(seq, seq, 1, expected.len() as u32, 3)).unwrap();
+            expected.extend((expected.len() as u32..).map(n).zip(append.records().iter().cloned()));
+            assert!(read_all(&*store, 1) == expected, "{name}: {seq}");
+        }
+        fence_any(&mut *store);
+        drop(store);
+        assert!(read_all(&*reopen().0, 1) == expected, "{name}");
     });
 }
 
@@ -265,6 +292,7 @@ fn errors_of_the_medium_are_final() {
         break_it(&media);
         let first = store.stage(&append(7, 1, &[vec![]])).and_then(|()| store.fence().map(|_| ()));
         assert!(matches!(first, Err(StoreError::Failed { .. })), "{first:?}");
+        assert!(store.read_staged(token(7)).unwrap().is_some(), "what it took is not told as damaged");
         for result in [
             store.stage(&append(8, 1, &[vec![]])),
             store.append(&entry(6, Body::OpenSession { nonce: Uuid::nil() })),
@@ -378,7 +406,7 @@ fn a_torn_tail_ends_the_log_and_what_stood_behind_it_never_comes_back() {
     // Two entries after the last fence; of the first a word is lost.
     store.stage(&append(7, 1, &[vec![7; 40]])).unwrap();
     store.stage(&append(8, 1, &[vec![8; 40]])).unwrap();
-    drop(store);
+    leave_unfenced(&media, store);
     let torn = media.bytes().windows(40).position(|window| window == [7; 40]).unwrap() as u64;
     media.damage(torn, &[0; 8]);
     for round in 0..3 {
@@ -429,6 +457,7 @@ fn reopening_does_not_use_up_segments() {
         assert_eq!(recovered.staged.len(), round);
         store.stage(&append(round as u64 + 1, 1, &[vec![]])).unwrap();
         assert!(store.usage().segments < 8);
+        leave_unfenced(&media, store);
     }
 }
 

@@ -1,6 +1,7 @@
-//! Reading records, by number or by tag: from the cache, from the area, and, on another thread, from the SSD files.
+//! Reading records, by number or by tag: from the area, from the cache, and, on another thread, from the SSD files.
 
 use std::borrow::Cow;
+use std::cell::LazyCell;
 use std::io;
 use std::sync::Arc;
 
@@ -14,10 +15,8 @@ use crate::index::{ColorIndex, Loc};
 use crate::layout::{self, ENTRY_HEADER, Header, Kind};
 use crate::tiers::{Cache, Tiers};
 
-/// How much is read at once where reading takes a system call: a small record with all that stands before it.
-const READ_BYTES: usize = 4096;
-/// How much of an entry in a mapped area is called for before its header is looked at: a small record as a whole.
-const PREFETCH_BYTES: usize = 1024;
+/// How much of an entry is called for before its header is looked at: a small record with all that stands before it.
+const READ_BYTES: usize = 1024;
 
 impl<D: Device> Store<D> {
     /// The SSD files with their highest number of `color`, if they have any.
@@ -40,10 +39,10 @@ impl<D: Device> Store<D> {
             return Ok(Reading::Done { covered: query.from.min(query.upto) });
         }
         match query.tag {
-            None => self.read_numbers(query, cache, into),
+            None => self.read_numbers(query, of, cache, into),
             Some(tag) => {
                 let here = of.into_iter().flat_map(|of| of.range_tagged(tag, query.from, query.upto));
-                self.read_tagged(query, here, cache, into)
+                self.read_tagged(query, here, into)
             }
         }
     }
@@ -52,16 +51,19 @@ impl<D: Device> Store<D> {
     fn read_numbers(
         &self,
         query: Query<'_>,
+        of: Option<&ColorIndex>,
         cache: Option<&Arc<Cache>>,
         into: &mut Vec<(SeqNum, Record)>,
     ) -> Result<Reading, ReadError> {
         let Query { color, from, upto, max_records, max_bytes, .. } = query;
-        let files = self.files_of(color);
         let (mut next, mut bytes, mut count) = (from, 0, 0);
-        let mut here = self.index.range(color, from, upto).peekable();
+        // Asked for only where the area lacks a number: that takes a lock.
+        let files = LazyCell::new(|| self.files_of(color));
         while count < max_records && (count == 0 || bytes < max_bytes) && next < upto {
-            let first = here.peek().map(|(number, _)| *number);
-            let (number, record) = match files.filter(|(_, highest)| first != Some(next) && next <= *highest) {
+            let here = of.and_then(|of| of.first(next, upto));
+            let first = here.map(|(number, _)| number);
+            let files = if first == Some(next) { None } else { files.filter(|(_, highest)| next <= *highest) };
+            let (number, record) = match files {
                 Some((tiers, highest)) => match cache.and_then(|cache| cache.get(color, next)) {
                     Some(record) => (next, record),
                     None if count > 0 => break,
@@ -71,8 +73,8 @@ impl<D: Device> Store<D> {
                     }
                 },
                 None => {
-                    let Some((number, loc)) = here.next() else { return Ok(Reading::Done { covered: upto }) };
-                    (number, self.read_at(color, number, loc, cache)?)
+                    let Some((number, loc)) = here else { return Ok(Reading::Done { covered: upto }) };
+                    (number, self.read_at(color, number, loc)?)
                 }
             };
             bytes += record.payload().len();
@@ -94,7 +96,6 @@ impl<D: Device> Store<D> {
         &self,
         query: Query<'_>,
         here: impl Iterator<Item = (SeqNum, Loc)>,
-        cache: Option<&Arc<Cache>>,
         into: &mut Vec<(SeqNum, Record)>,
     ) -> Result<Reading, ReadError> {
         let Query { color, from, upto, max_records, max_bytes, .. } = query;
@@ -111,7 +112,7 @@ impl<D: Device> Store<D> {
             if next < number && may_be_on_ssd(next) {
                 return Ok(Reading::Done { covered: next });
             }
-            let record = self.read_at(color, number, loc, cache)?;
+            let record = self.read_at(color, number, loc)?;
             bytes += record.payload().len();
             if count > 0 && bytes > max_bytes {
                 return Ok(Reading::Done { covered: number });
@@ -137,7 +138,7 @@ impl<D: Device> Store<D> {
         let of = self.index.get(color);
         let from = of.and_then(ColorIndex::trim_point).map_or(SeqNum::MIN, SeqNum::above);
         let here = of.and_then(|of| of.prev(tag, upto)).filter(|(number, _)| *number >= from);
-        let read = |(number, loc)| Ok((number, self.read_at(color, number, loc, self.cache.as_ref())?));
+        let read = |(number, loc)| Ok((number, self.read_at(color, number, loc)?));
         let mut found = here.map(read);
         let from = here.map_or(from, |(number, _)| number.above());
         if from <= upto
@@ -156,33 +157,22 @@ impl<D: Device> Store<D> {
     }
 
     #[inline]
-    pub(super) fn read_at(
-        &self,
-        color: Color,
-        number: SeqNum,
-        loc: Loc,
-        cache: Option<&Arc<Cache>>,
-    ) -> Result<Record, ReadError> {
-        let cache = cache.filter(|_| self.cache_area);
-        if let Some(record) = cache.and_then(|cache| cache.get(color, number)) {
-            return Ok(record);
+    pub(super) fn read_at(&self, color: Color, number: SeqNum, loc: Loc) -> Result<Record, ReadError> {
+        let (what, end) = (|| self.log.what.clone(), number.above());
+        match self.load(color, loc) {
+            Ok(Some(record)) => Ok(record),
+            Ok(None) => Err(ReadError::Damaged { what: what(), color, number, end, at: loc.entry() }),
+            Err(source) => Err(ReadError::Io { what: what(), color, number, end, source }),
         }
-        let what = || self.log.what.clone();
-        let record = match self.load(color, loc) {
-            Ok(Some(record)) => record,
-            Ok(None) => {
-                return Err(ReadError::Damaged { what: what(), color, number, end: number.above(), at: loc.entry() });
-            }
-            Err(source) => return Err(ReadError::Io { what: what(), color, number, end: number.above(), source }),
-        };
-        if let Some(cache) = cache {
-            cache.put(color, number, &record);
-        }
-        Ok(record)
     }
 
-    /// The bytes of the area at `at`: all `len` of them, or as many as can be had cheaply, at least `least`.
+    /// The bytes of the area at `at`: all `len` of them, or as many as can be had cheaply, at least `least`. Only those of
+    /// the entry that `at` is in count.
+    #[inline]
     pub(super) fn bytes(&self, at: u64, least: usize, len: usize) -> io::Result<Cow<'_, [u8]>> {
+        if let Some(bytes) = self.log.buffered(at) {
+            return Ok(Cow::Borrowed(&bytes[..len.min(bytes.len())]));
+        }
         if let Some(bytes) = self.log.device.slice(at, len) {
             return Ok(Cow::Borrowed(bytes));
         }
@@ -200,7 +190,7 @@ impl<D: Device> Store<D> {
         let bytes = self.bytes(at, ENTRY_HEADER + STAGED_META, within)?;
         if let Cow::Borrowed(bytes) = bytes {
             // Where the record is follows from the header: without this its lines would be waited for after that one.
-            prefetch(&bytes[..bytes.len().min(PREFETCH_BYTES)]);
+            prefetch(&bytes[..bytes.len().min(READ_BYTES)]);
         }
         // The entry's own checksum would have to go over the whole table of a batch. What an old entry in this place
         // could have left is told by the generation, damage by the record's checksum.

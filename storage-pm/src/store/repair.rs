@@ -27,10 +27,7 @@ impl<D: Device> Store<D> {
             return Vec::new();
         }
         let in_spoiled = self.index.all().filter(|(_, _, loc)| self.spoiled.binary_search(&loc.entry()).is_ok());
-        in_spoiled
-            .filter_map(|(color, number, loc)| self.read_at(color, number, loc, None).err())
-            .take(MAX_NAMED)
-            .collect()
+        in_spoiled.filter_map(|(color, number, loc)| self.read_at(color, number, loc).err()).take(MAX_NAMED).collect()
     }
 
     /// See [`LogStore::repair`].

@@ -84,9 +84,6 @@ impl<D: Device> Store<D> {
             for (i, number) in (0..assign.records).filter_map(|i| Some((i, first.plus(i)?))) {
                 tags.extend(self.index.tags_of(assign.color, number).map(|tag| (i, tag)));
                 self.index.forget(assign.color, number, Loc::new(entry, i));
-                if let Some(cache) = &self.cache {
-                    cache.forget(assign.color, number);
-                }
             }
             self.note_staged(token, StagedAt { entry, color: assign.color, records: assign.records });
             if !tags.is_empty() || self.is_marked_at(entry) {

@@ -39,7 +39,7 @@ impl<D: Device> Store<D> {
             self.may_move() || segment.staged == 0 && !segment.own.iter().chain(segment.given.iter()).any(here)
         };
         // One free segment stays for the next opening.
-        let is_alone = segments.free() > 1 && segments.leaving() == 0 && !segments.may_give_way(head);
-        is_alone && self.is_tight() && gives_way()
+        let is_alone = || segments.free() > 1 && segments.leaving() == 0 && !segments.may_give_way(head);
+        self.is_tight() && is_alone() && gives_way()
     }
 }

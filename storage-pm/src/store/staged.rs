@@ -1,0 +1,137 @@
+//! The appends that wait for their numbers, by token.
+//!
+//! A session's appends are staged and numbered in the order of their tokens, so the newest run of consecutive tokens is
+//! a queue, which takes no hashing. All others are in a map.
+
+use std::collections::VecDeque;
+
+use flexlog_protocol::{Color, Token};
+use rustc_hash::FxHashMap;
+
+/// An append that waits for its numbers.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct StagedAt {
+    /// The byte of the area at which its entry begins.
+    pub(crate) entry: u64,
+    pub(crate) color: Color,
+    pub(crate) records: u32,
+}
+
+/// See the module.
+#[derive(Debug, Default)]
+pub(super) struct StagedMap {
+    /// The token of the run's front.
+    first: Token,
+    run: VecDeque<StagedAt>,
+    /// None of the run's tokens is in it.
+    rest: FxHashMap<Token, StagedAt>,
+}
+
+impl StagedMap {
+    /// The place that a token has in the run, or would have.
+    #[inline]
+    fn place(&self, token: Token) -> Option<usize> {
+        let same_session = (token.shard, token.session) == (self.first.shard, self.first.session);
+        usize::try_from(token.seq.wrapping_sub(self.first.seq)).ok().filter(|_| same_session)
+    }
+
+    /// Takes the front off the run.
+    #[inline]
+    fn pop(&mut self) -> Option<(Token, StagedAt)> {
+        let front = (self.first, self.run.pop_front()?);
+        self.first.seq = self.first.seq.wrapping_add(1);
+        Some(front)
+    }
+
+    /// Moves so many from the front of the run to the map.
+    fn spill(&mut self, count: usize) {
+        for _ in 0..count {
+            let Some((token, staged)) = self.pop() else { return };
+            self.rest.insert(token, staged);
+        }
+    }
+
+    /// Returns what was under the token before.
+    #[inline]
+    pub(super) fn insert(&mut self, token: Token, staged: StagedAt) -> Option<StagedAt> {
+        if self.place(token) != Some(self.run.len()) {
+            self.spill(self.run.len());
+            self.first = token;
+        }
+        self.run.push_back(staged);
+        if self.rest.is_empty() { None } else { self.rest.remove(&token) }
+    }
+
+    #[inline]
+    pub(super) fn remove(&mut self, token: Token) -> Option<StagedAt> {
+        let Some(place) = self.place(token).filter(|place| *place < self.run.len()) else {
+            return self.rest.remove(&token);
+        };
+        if place > 0 {
+            self.spill(place);
+        }
+        self.pop().map(|(_, staged)| staged)
+    }
+
+    pub(super) fn get(&self, token: Token) -> Option<&StagedAt> {
+        self.place(token).and_then(|place| self.run.get(place)).or_else(|| self.rest.get(&token))
+    }
+
+    #[inline]
+    pub(super) fn len(&self) -> usize {
+        self.run.len() + self.rest.len()
+    }
+
+    /// In no order.
+    pub(super) fn values(&self) -> impl Iterator<Item = &StagedAt> {
+        self.run.iter().chain(self.rest.values())
+    }
+
+    /// Bytes of memory that it takes, about.
+    pub(super) fn bytes(&self) -> usize {
+        self.run.capacity() * size_of::<StagedAt>() + self.rest.capacity() * size_of::<(Token, StagedAt)>()
+    }
+}
+
+impl FromIterator<(Token, StagedAt)> for StagedMap {
+    fn from_iter<I: IntoIterator<Item = (Token, StagedAt)>>(staged: I) -> Self {
+        Self { rest: staged.into_iter().collect(), ..Self::default() }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use flexlog_protocol::{Lsn, SessionId};
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn it_is_a_map(steps in proptest::collection::vec((any::<bool>(), 0u64..2, 0u64..8, 1u64..5), 1..40)) {
+            let (mut map, mut model) = (StagedMap::default(), BTreeMap::new());
+            // Around the end of the numbers, which a client may send.
+            let token = |session, seq: u64| {
+                let session = SessionId { lsn: Lsn(session), ..SessionId::default() };
+                Token { session, seq: seq.wrapping_sub(4), ..Token::default() }
+            };
+            for (step, (inserts, session, first, count)) in (0..).zip(steps) {
+                for seq in first..first + count {
+                    let token = token(session, seq);
+                    let staged = StagedAt { entry: 16 * step + seq, color: Color(1), records: 1 };
+                    if inserts {
+                        prop_assert_eq!(map.insert(token, staged), model.insert(token, staged));
+                    } else {
+                        prop_assert_eq!(map.remove(token), model.remove(&token));
+                    }
+                }
+                for token in (0..24).map(|nth| token(nth % 2, nth / 2)) {
+                    prop_assert_eq!(map.get(token), model.get(&token));
+                }
+                prop_assert_eq!((map.len(), map.values().count()), (model.len(), model.len()));
+            }
+        }
+    }
+}
