@@ -22,7 +22,9 @@ use flexlog_storage_pm::device::{Mapping, MmapDevice};
 
 use crate::Outcome;
 use crate::measure::{Output, Spread, columns, counted};
-use crate::stores::{AROUND_A_RECORD, Log, SEGMENT, memory_folder, number, open, payload, pool, prefaulted, together};
+use crate::stores::{
+    AROUND_A_RECORD, Log, SEGMENT, memory_folder, number, open, payload, pool, prefaulted, processors, together,
+};
 
 /// Bytes of the records; the limit's are copied in whole lines, so these are multiples of 64.
 const SIZES: [usize; 4] = [64, 256, 1024, 4096];
@@ -214,9 +216,11 @@ fn measure(dir: &Path, size: usize, threads: usize, group: u64, shared: bool) ->
     let per_s = |times: Vec<Duration>| {
         (slice * threads as u64) as f64 / times.into_iter().max().unwrap_or_default().as_secs_f64()
     };
+    // A slice takes milliseconds: less than the kernel may need to part two new threads that it put on one core.
+    let cores = if threads > 1 { processors()? } else { Vec::new() };
     let runs = counted(RUNS, || {
-        let ours = per_s(together(&mut workers, |worker| worker.run_ours(slice))?);
-        Ok((ours, per_s(together(&mut workers, |worker| worker.run_raw(slice))?)))
+        let ours = per_s(together(&mut workers, &cores, |worker| worker.run_ours(slice))?);
+        Ok((ours, per_s(together(&mut workers, &cores, |worker| worker.run_raw(slice))?)))
     })?;
     workers.iter_mut().try_for_each(Worker::check)?;
     let ratios = Spread::over(&runs, |(ours, raw)| ours / raw);

@@ -15,6 +15,7 @@ use flexlog_protocol::{
 use flexlog_storage_pm::device::{AnyDevice, DeviceKind, SplitMix, device_for};
 use flexlog_storage_pm::ssd::DirFolder;
 use flexlog_storage_pm::{Closed, Options, Owner, Store};
+use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 use uuid::Uuid;
 
 use crate::Outcome;
@@ -175,9 +176,16 @@ impl Log {
     }
 }
 
-/// Has all workers do this at the same time; returns what each said.
+/// The processors that this thread may run on.
+pub(crate) fn processors() -> Outcome<Vec<usize>> {
+    let allowed = sched_getaffinity(None)?;
+    Ok((0..CpuSet::MAX_CPU).filter(|cpu| allowed.is_set(*cpu)).collect())
+}
+
+/// Has all workers do this at the same time, the n-th on the n-th of `processors` if there is one; returns what each said.
 pub(crate) fn together<W: Send, T: Send>(
     workers: &mut [W],
+    processors: &[usize],
     work: impl Fn(&mut W) -> Outcome<T> + Sync,
 ) -> Outcome<Vec<T>> {
     let start = Barrier::new(workers.len());
@@ -185,9 +193,16 @@ pub(crate) fn together<W: Send, T: Send>(
         let (start, work) = (&start, &work);
         let threads: Vec<_> = workers
             .iter_mut()
-            .map(|worker| {
+            .enumerate()
+            .map(|(nth, worker)| {
                 scope.spawn(move || {
+                    let bound = processors.get(nth).map_or(Ok(()), |cpu| {
+                        let mut one = CpuSet::new();
+                        one.set(*cpu);
+                        sched_setaffinity(None, &one)
+                    });
                     start.wait();
+                    bound.map_err(|error| format!("cannot bind a thread to its processor: {error}"))?;
                     work(worker).map_err(|error| error.to_string())
                 })
             })

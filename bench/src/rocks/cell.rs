@@ -130,7 +130,7 @@ fn drive<C: Client>((client, draw): &mut (C, SplitMix), cell: Cell, time: Durati
 
 /// Operations per second of all threads, in one slice.
 fn slice<C: Client>(clients: &mut [(C, SplitMix)], cell: Cell, time: Duration) -> Outcome<f64> {
-    Ok(together(clients, |client| drive(client, cell, time))?.into_iter().sum())
+    Ok(together(clients, &[], |client| drive(client, cell, time))?.into_iter().sum())
 }
 
 fn compare<C: Client>(clients: &mut [(C, SplitMix)]) -> Outcome<()> {
