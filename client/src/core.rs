@@ -210,6 +210,14 @@ impl<A, C, S: Clone> Core<A, C, S> {
         }
     }
 
+    /// The same with a connection to each shard of a cluster of one process, which that shard's thread then serves. Several of
+    /// [`Core::wanted_nodes`] may have one address. Wide colors of such a cluster are read only this way.
+    #[must_use]
+    pub fn with_shard_connections(mut self) -> Self {
+        self.routing.splits_shards = true;
+        self
+    }
+
     /// Takes in where the shards of a color are, as `node` says. [`Core::answer`] does so by itself; appends and reads of
     /// a shard need it.
     pub fn learn(&mut self, node: NodeId, info: &ColorInfo) {
@@ -514,6 +522,7 @@ impl<A, C, S: Clone> Core<A, C, S> {
         if !self.routing.nodes.is_up(node) {
             return;
         }
+        into.extend(self.routing.nodes.take_binding(node).map(Request::bind));
         let before = into.len();
         for session in self.sessions.values_mut() {
             session.take_requests(now, node, &mut self.routing, into);

@@ -184,6 +184,24 @@ pub enum Request {
 }
 
 impl Request {
+    /// Binds a connection to one of several shards of a node: requests about wide colors, which name no shard, are for this one.
+    /// As the first request it also has the shard's own thread serve the connection. Not answered.
+    ///
+    /// It travels as the end of a session that no client has, which changes nothing at a node that does not know this.
+    #[must_use]
+    pub fn bind(shard: ShardId) -> Self {
+        Self::CloseSession { shard, session: SessionId::default() }
+    }
+
+    /// The shard of a [`Request::bind`].
+    #[must_use]
+    pub fn bound_shard(&self) -> Option<ShardId> {
+        match self {
+            Self::CloseSession { shard, session } if *session == SessionId::default() => Some(*shard),
+            _ => None,
+        }
+    }
+
     /// The name of a request that is answered by this name.
     #[must_use]
     pub fn awaited(&self) -> Option<RequestId> {

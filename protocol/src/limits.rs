@@ -32,6 +32,8 @@ pub const MAX_COLORS: usize = 1 << 20;
 /// The most members of a view, and so the most replicas of a shard. The metadata refuses more; the sequencer's sets of members
 /// and the wire have room for at least as many.
 pub const MAX_VIEW_MEMBERS: usize = 15;
+/// The most shards of a cluster of one process.
+pub const MAX_LOCAL_SHARDS: u32 = 64;
 /// The largest frame on the wire, header excluded: 8 MiB.
 pub const MAX_FRAME_BYTES: usize = 8 << 20;
 /// W: the most tokens that a session may have open at once.

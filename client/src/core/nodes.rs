@@ -5,6 +5,9 @@
 //! the last lookup of one of its colors. A [`Route`] is a list of nodes that can all answer the same, and a position in it:
 //! it stays there until that node is away or not ready. Nothing here knows a connection: the caller says when one came,
 //! went, or could not be made.
+//!
+//! A cluster of one process has all its shards at one address, each on a thread of its own. Each shard but the first may count as
+//! a node of its own at that address, so that it has its own connection.
 
 use rustc_hash::FxHashMap;
 use uuid::Uuid;
@@ -30,6 +33,8 @@ pub enum To {
     Shard(ShardId),
 }
 
+/// The shard that a cluster of one process serves on the thread that accepts connections.
+const FIRST_SHARD: ShardId = ShardId(1);
 /// A connection that nothing has needed for so long is dropped, in microseconds.
 const IDLE_MICROS: u64 = 60_000_000;
 /// How long a shard is not looked up again, and how long an answer to that is waited for, in microseconds.
@@ -53,6 +58,10 @@ struct Node {
     woken: bool,
     /// When something was last seen to need it.
     needed: Time,
+    /// The shard that its connections are bound to, where its address has several.
+    shard: Option<ShardId>,
+    /// Whether the current connection was.
+    is_bound: bool,
 }
 
 /// The nodes that are known.
@@ -73,6 +82,27 @@ impl Nodes {
         self.list.push(Node { address: address.to_owned(), ..Node::default() });
         self.by_address.insert(address.to_owned(), id);
         id
+    }
+
+    /// The node of a shard that is in the process of `from`.
+    fn of_shard(&mut self, from: NodeId, shard: ShardId) -> NodeId {
+        let Some(address) = self.address(from).map(str::to_owned) else { return from };
+        let first = self.id_of(&address);
+        if shard <= FIRST_SHARD {
+            return first;
+        }
+        self.list[first.0 as usize].shard = Some(FIRST_SHARD);
+        let known = self.list.iter().position(|node| node.shard == Some(shard) && node.address == address);
+        NodeId(known.unwrap_or_else(|| {
+            self.list.push(Node { address, shard: Some(shard), ..Node::default() });
+            self.list.len() - 1
+        }) as u32)
+    }
+
+    /// The shard that the connection to a node is to be bound to, before anything else is sent. Once for each connection.
+    pub(super) fn take_binding(&mut self, node: NodeId) -> Option<ShardId> {
+        let node = self.list.get_mut(node.0 as usize)?;
+        node.shard.filter(|_| !std::mem::replace(&mut node.is_bound, true))
     }
 
     fn link(&self, node: NodeId) -> Link {
@@ -108,6 +138,7 @@ impl Nodes {
     fn set(&mut self, node: NodeId, link: Link) {
         if let Some(node) = self.list.get_mut(node.0 as usize) {
             node.link = link;
+            node.is_bound = false;
             node.woken = true;
         }
     }
@@ -196,6 +227,8 @@ impl Location {
 #[derive(Debug)]
 pub(super) struct Routing {
     pub nodes: Nodes,
+    /// Whether the shards of one process are nodes of their own.
+    pub splits_shards: bool,
     seed_nodes: Route,
     locations: FxHashMap<ShardId, Location>,
     /// Whether some location may be stale.
@@ -217,6 +250,7 @@ impl Routing {
         }
         Self {
             nodes,
+            splits_shards: false,
             seed_nodes: Route::new(ids, 0),
             locations: FxHashMap::default(),
             stale: false,
@@ -231,6 +265,8 @@ impl Routing {
         if self.locations.get(&info.shard).is_some_and(|location| location.view.number > info.view.number) {
             return false;
         }
+        let moves = info.addresses.iter().any(|address| !address.is_empty());
+        let from = if self.splits_shards && !moves { self.nodes.of_shard(from, info.shard) } else { from };
         let mut lanes: Vec<Lane> = Vec::new();
         for (member, address) in info.view.members.iter().zip(&info.addresses) {
             let node = if address.is_empty() { from } else { self.nodes.id_of(address) };
@@ -258,7 +294,7 @@ impl Routing {
             lanes,
             route: Route::new(nodes, start),
             name: name.to_owned(),
-            moves: info.addresses.iter().any(|address| !address.is_empty()),
+            moves,
             heard: before.map_or(info.view.number, |location| location.heard),
             suspect: false,
             looked_up: before.and_then(|location| location.looked_up),
@@ -433,6 +469,24 @@ mod tests {
         assert_eq!(routing.location(ShardId(7)).unwrap().lanes.len(), 2);
         // Nobody is connected to before there is something to ask.
         assert_eq!(routing.nodes.wanted().map(|(id, _)| id.0).collect::<Vec<_>>(), [0]);
+    }
+
+    #[test]
+    fn shards_of_one_process_have_a_connection_each_which_is_bound_once() {
+        let mut routing = Routing { splits_shards: true, ..routing(&["a"]) };
+        let node_of = |routing: &mut Routing, from, shard| {
+            routing.learn(from, &ShardInfo { shard: ShardId(shard), ..info(1, &["", ""]) }, "x");
+            routing.pick(To::Shard(ShardId(shard)))
+        };
+        assert_eq!(node_of(&mut routing, NodeId::HOME, 1), NodeId::HOME);
+        assert_eq!(routing.nodes.take_binding(NodeId::HOME), None, "one shard needs none");
+        let second = node_of(&mut routing, NodeId::HOME, 2);
+        assert_eq!((second, routing.nodes.address(second)), (NodeId(1), Some("a")));
+        assert_eq!([1, 2, 3].map(|shard| node_of(&mut routing, second, shard).0), [0, 1, 2], "whoever says so");
+        for (node, shard) in [(NodeId::HOME, 1), (second, 2), (second, 2)] {
+            routing.connected(node);
+            assert_eq!([(); 2].map(|()| routing.nodes.take_binding(node)), [Some(ShardId(shard)), None]);
+        }
     }
 
     #[test]

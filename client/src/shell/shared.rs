@@ -128,7 +128,7 @@ impl Shared {
     /// Must be called on a tokio runtime. The seed nodes before `first` could not be reached.
     pub(super) fn new(config: Config, first: NodeId) -> Self {
         let addresses: Vec<_> = config.seed_nodes.iter().map(|node| node.address()).collect();
-        let mut core = Core::new(uuid::Uuid::new_v4(), &addresses);
+        let mut core = Core::new(uuid::Uuid::new_v4(), &addresses).with_shard_connections();
         (0..first.0).map(NodeId).for_each(|node| core.unreachable(node));
         let state = State {
             core,
@@ -175,7 +175,9 @@ impl Shared {
 
     pub(super) fn connector(&self, node: NodeId, address: &str) -> Arc<dyn Connect> {
         let Config { seed_nodes, dialer, .. } = &self.config;
-        seed_nodes.get(node.0 as usize).map_or_else(|| dialer.dial(address).into(), Arc::clone)
+        // A further shard of a seed node is reached as that is, also within this process.
+        let seed = seed_nodes.get(node.0 as usize).or_else(|| seed_nodes.iter().find(|seed| seed.address() == address));
+        seed.map_or_else(|| dialer.dial(address).into(), Arc::clone)
     }
 
     /// Notifies the tasks that may have something to do, but for that of `busy`, which looks anyway.

@@ -4,8 +4,8 @@ use std::fmt;
 
 #[cfg(feature = "quic")]
 use super::quic::QuicHalves;
-use super::tcp::TcpHalves;
-use super::{Connection, Hello};
+use super::tcp::{self, TcpHalves};
+use super::{Connection, Hello, NetError};
 use crate::wire::Message;
 
 /// A connection whose handshake is done, from the side that accepted it. The other side's role says which messages
@@ -47,6 +47,31 @@ impl Accepted {
             Stream::Tcp(_) => None,
             #[cfg(feature = "quic")]
             Stream::Quic(_, name) => Some(name),
+        }
+    }
+
+    /// Waits for the first message, which stays to be received. `None` where there is none: receiving says why.
+    pub async fn peek<In: Message>(&mut self) -> Option<In> {
+        let frame = match &mut self.stream {
+            Stream::Tcp(halves) => halves.peek().await,
+            #[cfg(feature = "quic")]
+            Stream::Quic(halves, _) => halves.peek().await,
+        };
+        let mut messages = Vec::new();
+        In::decode(frame?, &mut messages).ok()?;
+        messages.into_iter().next()
+    }
+
+    /// The same for the calling thread: its own runtime waits for the socket, and no longer the one that accepted it. By QUIC
+    /// the socket is the listener's, and stays there.
+    ///
+    /// # Errors
+    /// The runtime does not take the socket; the connection is closed then.
+    pub fn register_here(self) -> Result<Self, NetError> {
+        match self.stream {
+            Stream::Tcp(halves) => Ok(Self { stream: Stream::Tcp(tcp::register_here(halves)?), ..self }),
+            #[cfg(feature = "quic")]
+            Stream::Quic(..) => Ok(self),
         }
     }
 

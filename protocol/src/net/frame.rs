@@ -68,6 +68,26 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         wire::split_frame(&mut self.buffer, self.limit)
     }
 
+    /// A copy of the next frame, which stays to be read. `None` where there is none of at most `limit` bytes: reading says why.
+    pub(super) async fn peek(&mut self, limit: usize) -> Option<Bytes> {
+        loop {
+            let bytes = wire::announced(&self.buffer).unwrap_or(0);
+            if bytes > limit {
+                return None;
+            }
+            if let Some(frame) = self.buffer.get(HEADER_BYTES..HEADER_BYTES + bytes) {
+                return Some(Bytes::copy_from_slice(frame));
+            }
+            self.fill().await.ok().filter(|goes_on| *goes_on)?;
+        }
+    }
+
+    /// The stream, and what goes on reading from another handle of it.
+    pub(super) fn detach(self) -> (R, impl FnOnce(R) -> Self) {
+        let Self { stream, buffer, limit, received } = self;
+        (stream, move |stream| Self { stream, buffer, limit, received })
+    }
+
     /// Reads once. Returns whether the stream goes on.
     async fn fill(&mut self) -> Result<bool, FrameError> {
         let want = HEADER_BYTES + wire::announced(&self.buffer).unwrap_or(0);
@@ -123,6 +143,11 @@ impl<W: AsyncWrite + Unpin> FrameWriter<W> {
     /// Writes to `stream`.
     pub fn new(stream: W) -> Self {
         Self { stream, buffer: BytesMut::with_capacity(4096) }
+    }
+
+    /// The stream, once all is written.
+    pub(super) fn into_stream(self) -> W {
+        self.stream
     }
 
     /// What is to be written next; for the handshake.

@@ -90,6 +90,10 @@ impl<H: AsRef<TcpStream>> Watched<H> {
         Self { half, look: None }
     }
 
+    pub(super) fn into_half(self) -> H {
+        self.half
+    }
+
     /// Ready when the machine is gone.
     fn poll_gone(&mut self, cx: &mut Context<'_>) -> Poll<io::Error> {
         loop {

@@ -132,6 +132,18 @@ impl<R: AsyncRead + Unpin + Send + 'static, W: AsyncWrite + Unpin + Send + 'stat
         frame.ok_or_else(|| NetError::Closed { peer: self.peer().to_owned() })
     }
 
+    /// A copy of the next frame, if one comes.
+    pub(super) async fn peek(&mut self) -> Option<bytes::Bytes> {
+        self.reader.peek(crate::limits::MAX_FRAME_BYTES).await
+    }
+
+    /// The same over the handles of its stream that `renew` gives. Nothing may wait to be written.
+    pub(super) fn renewed(self, renew: impl FnOnce(R, W) -> io::Result<(R, W)>) -> Result<Self, NetError> {
+        let (read, reader) = self.reader.detach();
+        let (read, write) = renew(read, self.writer.into_stream()).map_err(|error| self.carrier.blame(error))?;
+        Ok(Self { reader: reader(read), writer: FrameWriter::new(write), carrier: self.carrier })
+    }
+
     /// The handshake is done; `hello` is the peer's.
     pub(super) fn connection<Out: Message, In: Message>(mut self, hello: Hello) -> Connection<Out, In> {
         self.reader.lift_limit();

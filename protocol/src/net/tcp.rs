@@ -121,3 +121,12 @@ fn halves(stream: TcpStream, peer: &str) -> Result<TcpHalves, NetError> {
         _ => NetError::Io { peer, source },
     }))
 }
+
+/// The same socket, registered with the runtime of the calling thread.
+pub(super) fn register_here(halves: TcpHalves) -> Result<TcpHalves, NetError> {
+    halves.renewed(|read, write| {
+        let stream = read.into_half().reunite(write.into_half()).map_err(io::Error::other)?;
+        let (read, write) = TcpStream::from_std(stream.into_std()?)?.into_split();
+        Ok((Watched::new(read), Watched::new(write)))
+    })
+}
