@@ -11,7 +11,7 @@ trap '[[ -z $server ]] || kill -9 "$server" 2>/dev/null || true; rm -rf "$folder
 start() {
     rm -f "$folder/says"
     mkfifo "$folder/says"
-    "$flexlog" up --dir "$folder/data" --listen 127.0.0.1:0 >"$folder/says" &
+    "$flexlog" up --shards 2 --dir "$folder/data" --listen 127.0.0.1:0 >"$folder/says" &
     server=$!
     exec 3<"$folder/says"
     read -r word address <&3

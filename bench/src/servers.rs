@@ -137,9 +137,15 @@ impl Process {
         Ok(Self::spawn(again(args)?.stdin(Stdio::piped()))?)
     }
 
-    /// Starts `flexlog up`, with three replicas in `folder`.
+    /// Starts `flexlog up`, with one shard of three replicas in `folder`.
     pub(crate) fn up(folder: &std::path::Path) -> Outcome<Self> {
-        Self::start(&["flexlog", "up", "--listen", "127.0.0.1:0", "--dir", crate::measure::utf8(folder)?])
+        Self::up_with(folder, 1)
+    }
+
+    /// The same with so many shards.
+    pub(crate) fn up_with(folder: &std::path::Path, shards: usize) -> Outcome<Self> {
+        let (shards, folder) = (shards.to_string(), crate::measure::utf8(folder)?);
+        Self::start(&["flexlog", "up", "--shards", &shards, "--listen", "127.0.0.1:0", "--dir", folder])
     }
 
     /// Waits until it serves.

@@ -97,7 +97,7 @@ enum Command {
     Verify(inspect::Folders),
     /// Run a position of the tree of a cluster, as its file describes it.
     Sequencer(process::SequencerArgs),
-    /// Run a replica of a cluster, as its file describes it.
+    /// Run a replica of a cluster, or several, as its file describes it.
     Replica(process::ReplicaArgs),
     /// Run a whole cluster as processes on this machine, for trying things.
     #[command(subcommand)]

@@ -1,40 +1,43 @@
-//! A cluster in one process: opening what is in a folder, in the order that keeps it safe, and serving it.
+//! A cluster in one process: what is in a folder, served by a thread for each shard.
 //!
-//! The order: lock and read the metadata; open each replica's store in the two steps that keep its identity, see
-//! [`flexlog_tree_config::identity`]; recover the stores, all at once; claim the position, which takes a fresh epoch; seal
-//! the members and recover the shard. Only then is anything served.
+//! The folder is opened first (`embedded/folder.rs`). Then each shard's thread claims its position, which takes a fresh epoch,
+//! seals the members and recovers the shard. Only then is anything served. The first shard is on the calling thread, with the
+//! root and the listener; `server/siblings.rs` says how the threads work together.
 
+mod folder;
+
+use std::cell::Cell;
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::sync::Arc;
-use std::{fs, thread};
+use std::thread;
 
 use flexlog_engine::standby::CandidateConfig;
 use flexlog_protocol::net::in_process::{self, Connector};
-use flexlog_protocol::{ClusterId, ReplicaId, ShardId, limits};
-use flexlog_storage_pm::{Owner, inspect};
-use flexlog_tree_config::operations::{self, Layout};
-use flexlog_tree_config::record::{ClusterRecord, MAX_VIEW_MEMBERS, ReplicaRecord, ShardRecord, StoreState};
-use flexlog_tree_config::topology::{DEFAULT_DETECT_MS, is_segment};
-use flexlog_tree_config::{Embedded as EmbeddedMetadata, Metadata};
-use tokio::sync::{Notify, oneshot};
+use flexlog_protocol::{ClusterId, ShardId, limits};
+use flexlog_tree_config::operations::{self, OperationError};
+use flexlog_tree_config::topology::DEFAULT_DETECT_MS;
+use flexlog_tree_config::{Key, Metadata};
+use tokio::sync::oneshot;
 use tokio::task::spawn_local;
 use uuid::Uuid;
 
+use self::folder::Folder;
 pub use crate::error::StartError;
+use crate::options::FIRST_SHARD;
 pub use crate::options::{MIN_SEGMENT_BYTES, Options, SsdPlace};
 pub use crate::retention::file::ReadError as AgesError;
-use crate::rollback::{Rollback, is_missing};
-use crate::server::{Candidacy, Opened, Server, bounds_of};
+use crate::rollback::Rollback;
+use crate::server::{self, Candidacy, Opened, Server, Siblings, bounds_of};
 use crate::start;
-use crate::stores::{self, Damaged, LocalReplicas, Stores, is_cleaned, replica_folder};
+use crate::stores::{self, Stores};
+use crate::threads::Threads;
 use crate::transport::Transport;
 
-/// The replicas of a new cluster unless told otherwise.
+/// The replicas of each shard of a new cluster unless told otherwise.
 pub const DEFAULT_REPLICAS: u32 = 3;
-/// The one shard of an embedded cluster.
-const SHARD: ShardId = ShardId(1);
+/// The most shards that [`suitable_shards`] gives: a cluster can grow, but never shrink.
+const MAX_SUITABLE_SHARDS: u64 = 8;
 
 /// A cluster that serves.
 #[derive(Clone, Debug)]
@@ -45,210 +48,152 @@ pub struct Ready {
     pub connector: Connector,
     /// What the replicas' devices are and promise.
     pub devices: Vec<String>,
+    /// How many shards it has.
+    pub shards: u32,
+}
+
+/// How many shards suit this machine, for [`Options::shards`]: half its cores, at most 8, and no more than the file system has
+/// room for when all areas are full. `None` where the folder has a cluster already.
+#[must_use]
+pub fn suitable_shards(options: &Options) -> Option<u32> {
+    let cores = thread::available_parallelism().map_or(1, |cores| cores.get() as u64);
+    // The folder may be yet to be made.
+    let there = std::path::absolute(&options.directory).ok()?;
+    let free_bytes = there.ancestors().find(|path| path.exists()).and_then(stores::free_bytes);
+    folder::is_new(&options.directory).then(|| shards_for(options, cores, free_bytes))
+}
+
+fn shards_for(options: &Options, cores: u64, free_bytes: Option<u64>) -> u32 {
+    let shard_bytes = options.area_limit.saturating_mul(options.replicas.unwrap_or(DEFAULT_REPLICAS).into());
+    let room = free_bytes.and_then(|free| free.checked_div(shard_bytes)).unwrap_or(u64::MAX);
+    // The other half is for clients, the kernel's part of the network, and the threads that write and read files.
+    (cores / 2).min(room).clamp(1, MAX_SUITABLE_SHARDS) as u32
 }
 
 /// Runs a cluster until `stopped` is done. Calls `ready` once it serves.
 ///
 /// # Errors
-/// [`StartError`], before `ready` was called.
+/// [`StartError`], before `ready` was called; afterwards only where the thread of a shard fails.
 pub async fn run(
     options: Options,
     ready: impl FnOnce(Ready),
     stopped: impl Future<Output = ()>,
 ) -> Result<(), StartError> {
-    let (mut rollback, serves) = (Rollback::default(), Notify::new());
-    let ready = |server: &Rc<Server>, address| {
+    let (mut rollback, mut threads) = (Rollback::default(), Threads::new(limits::MAX_LOCAL_SHARDS as usize));
+    let ((opened, further), (serves, first_ready)) = (oneshot::channel(), oneshot::channel());
+    let (has_served, mut supervised) = (Cell::new(false), Ok(()));
+    let open = async {
+        let mut shards = shards(folder::open(&options, &mut rollback).await?).await?.into_iter();
+        let first = shards.next().ok_or(OperationError::Missing(Key::Shard(FIRST_SHARD)))?;
+        // Both receivers live as long as the start.
+        let _ = opened.send(shards.collect());
+        first.open().await
+    };
+    let first_serves = |server: &Rc<Server>, address| {
+        has_served.set(true);
         let (connector, listener) = in_process::listen(options.directory.display().to_string(), server.hello());
         spawn_local(Rc::clone(server).listen_in_process(listener));
-        ready(Ready { address, connector, devices: server.devices() });
-        serves.notify_one();
+        let _ = serves.send(Ready { address, connector, devices: server.devices(), shards: 1 });
     };
-    // The start waits for no other process, so it is never cut short.
+    // The start waits for no other process, so only a failure cuts it short.
     let stopped = async {
-        serves.notified().await;
+        supervised = supervise(&options, &mut threads, further, first_ready, ready, stopped).await;
+        threads.stop();
+    };
+    let ended = start::run(&options, &Transport::Tcp, open, first_serves, stopped).await;
+    let ended = ended.and(supervised).and(threads.join().await);
+    if ended.is_err() && !has_served.get() {
+        rollback.undo(true);
+    }
+    ended
+}
+
+/// Starts a thread for each of the `further` shards, calls `ready` when they and the first one serve, and waits until `stopped` is
+/// done or one of them fails.
+async fn supervise(
+    options: &Options,
+    threads: &mut Threads<Vec<String>>,
+    further: oneshot::Receiver<Vec<Shard>>,
+    first: oneshot::Receiver<Ready>,
+    ready: impl FnOnce(Ready),
+    stopped: impl Future<Output = ()>,
+) -> Result<(), StartError> {
+    // A start that drops a sender says why itself, and drops this future.
+    let Ok(further) = further.await else { return std::future::pending().await };
+    let (count, mut devices) = (further.len() as u32, Vec::new());
+    for shard in further {
+        let options = Options { listen: None, ..options.clone() };
+        threads.spawn(format!("shard-{}", shard.id), async move |life| {
+            let serves = |server: &Rc<Server>, _| life.ready(server.devices());
+            start::run(&options, &Transport::Tcp, shard.open(), serves, life.stopped()).await
+        })?;
+    }
+    for _ in 0..count {
+        devices.extend(threads.next_ready().await?);
+    }
+    let serve = async {
+        let Ok(first) = first.await else { return std::future::pending().await };
+        ready(Ready { devices: [first.devices, devices].concat(), shards: 1 + count, ..first });
         stopped.await;
     };
-    let ended = start::run(&options, &Transport::Tcp, open(&options, &mut rollback), ready, stopped).await;
-    ended.inspect_err(|_| rollback.undo(true))
+    tokio::select! {
+        () = serve => Ok(()),
+        failed = threads.next_ready(), if count > 0 => failed.map(drop),
+    }
 }
 
-async fn open(options: &Options, rollback: &mut Rollback) -> Result<Opened, StartError> {
-    if !is_segment(options.segment_bytes) {
-        return Err(StartError::Segment(options.segment_bytes));
-    }
-    let directory = &options.directory;
-    let (metadata, cluster) = open_metadata(options, rollback).await?;
-    let shard = operations::shard(&*metadata, SHARD).await?;
-    let known = operations::tree(&*metadata).await?.replicas;
-    let count = known.len();
-    if let Some(asked) = options.replicas.filter(|asked| *asked as usize != count) {
-        return Err(StartError::Replicas(format!(
-            "the cluster in {} has {count} replicas, not {asked}: leave --replicas away, or choose another folder",
-            directory.display()
-        )));
-    }
-    let here = replicas(directory, &*metadata, known, &cluster, &shard).await?;
-    let in_view = here.iter().filter(|(replica, _)| shard.view.members.contains(replica)).count();
-    let local = LocalReplicas { cluster: cluster.id, shard: SHARD, members: count, here };
-    let mut stores = stores::open(options, &*metadata, local).await?;
-    check_enough(directory, &shard, &mut stores)?;
-    let (uuid, detect_micros) = (Uuid::new_v4(), DEFAULT_DETECT_MS * 1000);
-    let candidacy = Candidacy {
-        position: shard.leaf,
-        candidate: CandidateConfig { uuid, address: String::new(), is_first: true, is_alone: true, detect_micros },
-        // One process has them all: none is lost alone, but for one whose folder is gone. Then the view is to change.
-        replica_timeout: if in_view == count { u64::MAX } else { limits::REPLICA_TIMEOUT_MICROS },
-        linger_micros: 0,
-    };
-    Ok(Opened {
-        name: "root".to_owned(),
-        cluster: cluster.id,
-        tree: operations::tree(&*metadata).await?,
-        bounds: bounds_of(&*metadata, Some(SHARD)).await?,
-        metadata,
+/// A shard on its way to its thread.
+struct Shard {
+    id: ShardId,
+    cluster: ClusterId,
+    metadata: Arc<dyn Metadata>,
+    stores: Stores,
+    /// `None` if it is the only one.
+    siblings: Option<Siblings>,
+}
+
+/// The shards of a folder, in order.
+async fn shards(Folder { metadata, cluster, stores }: Folder) -> Result<Vec<Shard>, StartError> {
+    let mut siblings = Siblings::of(cluster, &operations::tree(&*metadata).await?).into_iter();
+    let are_several = stores.len() > 1;
+    let shard = |(id, stores)| Shard {
+        id,
+        cluster,
+        metadata: Arc::clone(&metadata),
         stores,
-        candidacy: Some(candidacy),
-        peers: None,
-    })
-}
-
-/// Opens the metadata and its cluster, which is created where there is none.
-async fn open_metadata(
-    options: &Options,
-    rollback: &mut Rollback,
-) -> Result<(Arc<dyn Metadata>, ClusterRecord), StartError> {
-    let directory = &options.directory;
-    let folder = directory.join("metadata");
-    let journal = folder.join("journal");
-    let refuse_records = || match stored_replicas(directory).into_iter().next() {
-        Some((replica, _)) => Err(StartError::NoMetadata { journal: journal.clone(), replica }),
-        None => Ok(()),
+        siblings: siblings.next().filter(|_| are_several),
     };
-    if is_missing(&journal) && !options.rebuild_metadata {
-        refuse_records()?;
-    }
-    rollback.create_folder(directory)?;
-    let new = [&folder, &journal].into_iter().find(|path| is_missing(path)).cloned();
-    let metadata: Arc<dyn Metadata> = Arc::new(EmbeddedMetadata::open(&folder)?);
-    if let Some(cluster) = operations::cluster(&*metadata).await? {
-        // Not a first start: whatever becomes of this one, all stays.
-        *rollback = Rollback::default();
-        return Ok((metadata, cluster));
-    }
-    let (id, layout) = match rebuilt_layout(directory).filter(|_| options.rebuild_metadata) {
-        Some(rebuilt) => rebuilt,
-        None => {
-            refuse_records()?;
-            let replicas = options.replicas.unwrap_or(DEFAULT_REPLICAS);
-            rollback.add(new.into_iter().chain(files(options, replicas).into_iter().filter(|path| is_missing(path))));
-            if !(1..=MAX_VIEW_MEMBERS as u32).contains(&replicas) {
-                let why = format!("a cluster has 1 to {MAX_VIEW_MEMBERS} replicas, not {replicas}");
-                return Err(StartError::Replicas(why));
-            }
-            if is_cleaned(directory) {
-                let directory = directory.display();
-                tracing::warn!("{directory} has no cluster: a new, empty one is made. If there was one, it is gone");
-            }
-            (ClusterId(Uuid::new_v4()), Layout::single(replicas, replicas.min(2)))
-        }
-    };
-    let cluster = operations::create_cluster(&*metadata, id, &layout).await?;
-    Ok((metadata, cluster))
+    Ok(stores.into_iter().map(shard).collect())
 }
 
-/// The folders of replicas that have a store, and their owners.
-fn stored_replicas(directory: &Path) -> Vec<(PathBuf, Owner)> {
-    let paths = fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path());
-    let replica = |path: PathBuf| {
-        let is_named = path.file_name()?.to_str()?.starts_with("replica-");
-        let owner = is_named.then(|| inspect::owner_of(&path).ok().flatten())??;
-        Some((path, owner))
-    };
-    let mut found: Vec<_> = paths.filter_map(replica).collect();
-    found.sort_by_key(|(_, owner)| owner.replica);
-    found
-}
-
-/// The cluster as far as the folders of its replicas describe it; `None` without any.
-fn rebuilt_layout(directory: &Path) -> Option<(ClusterId, Layout)> {
-    let found = stored_replicas(directory);
-    let cluster = found.first()?.1.cluster;
-    let members: Vec<ReplicaId> = found.iter().map(|(_, owner)| owner.replica).collect();
-    let count = members.len() as u32;
-    let mut layout = Layout::single(count, count.min(2));
-    layout.replicas.iter_mut().zip(&members).for_each(|(record, replica)| record.replica = *replica);
-    layout.shards.iter_mut().for_each(|record| record.view = ShardRecord::first_view(members.clone()));
-    Some((cluster, layout))
-}
-
-/// What a cluster stores beside its metadata.
-fn files(options: &Options, replicas: u32) -> Vec<PathBuf> {
-    let mut files = vec![options.retention_file()];
-    for replica in (1..=replicas).map(ReplicaId) {
-        files.push(replica_folder(&options.directory, replica));
-        if let SsdPlace::In(folder) = &options.ssd {
-            files.push(replica_folder(folder, replica));
-        }
+impl Shard {
+    /// What its server starts from. To be run on its thread.
+    async fn open(self) -> Result<Opened, StartError> {
+        let Self { id, cluster, metadata, stores, siblings } = self;
+        // Changes behind the revision are followed, so it is read first.
+        let revision = server::revision(&*metadata).await.map_err(OperationError::Read)?;
+        let (tree, shard) = (operations::tree(&*metadata).await?, operations::shard(&*metadata, id).await?);
+        let is_whole = tree.replicas_of(id).all(|record| shard.view.members.contains(&record.replica));
+        let (uuid, detect_micros) = (Uuid::new_v4(), DEFAULT_DETECT_MS * 1000);
+        let candidacy = Candidacy {
+            position: shard.leaf,
+            candidate: CandidateConfig { uuid, address: String::new(), is_first: true, is_alone: true, detect_micros },
+            // One process has them all: none is lost alone, but for one whose folder is gone. Then the view is to change.
+            replica_timeout: if is_whole { u64::MAX } else { limits::REPLICA_TIMEOUT_MICROS },
+            linger_micros: 0,
+        };
+        Ok(Opened {
+            name: operations::position(&*metadata, shard.leaf).await?.name,
+            cluster,
+            bounds: bounds_of(&*metadata, Some(id)).await?,
+            peers: siblings.as_ref().map(|siblings| siblings.peers(shard.leaf, &tree, revision, &stores)),
+            tree,
+            metadata,
+            stores,
+            candidacy: Some(candidacy),
+            siblings,
+        })
     }
-    files
-}
-
-/// The cluster starts without its damaged replicas as long as the others are enough for a view, and one of them is in the last
-/// view: each of those has all that was acknowledged.
-fn check_enough(directory: &Path, shard: &ShardRecord, stores: &mut Stores) -> Result<(), StartError> {
-    let Stores { members, damaged, .. } = stores;
-    let has_all = members.iter().any(|member| shard.view.members.contains(&member.id()));
-    if damaged.is_empty() || (members.len() >= shard.min_view as usize && has_all) {
-        for Damaged { replica, error, .. } in damaged {
-            tracing::error!(%replica, %error, "the cluster starts without this replica");
-        }
-        return Ok(());
-    }
-    if damaged.len() == 1 {
-        return Err(damaged.swap_remove(0).error);
-    }
-    let each = damaged.iter().map(|Damaged { replica, error, .. }| format!("replica {replica}: {error}"));
-    let why = format!("too few of its replicas are whole. {}", each.collect::<Vec<_>>().join(". "));
-    Err(StartError::Shard { path: directory.to_owned(), why })
-}
-
-/// The replicas and their folders. A replica whose folder is lost is replaced by one with a new number, which copies its data
-/// from the others.
-async fn replicas(
-    directory: &Path,
-    metadata: &dyn Metadata,
-    known: Vec<ReplicaRecord>,
-    cluster: &ClusterRecord,
-    shard: &ShardRecord,
-) -> Result<Vec<(ReplicaId, PathBuf)>, StartError> {
-    let folder = |replica| replica_folder(directory, replica);
-    let (mut here, mut lost) = (Vec::new(), Vec::new());
-    for record in known {
-        let path = folder(record.replica);
-        // Before anything is written: is the metadata that of these replicas?
-        if let Ok(Some(Owner { cluster: wanted, .. })) = inspect::owner_of(&path)
-            && wanted != cluster.id
-        {
-            return Err(StartError::OtherMetadata { metadata: metadata.describe(), found: cluster.id, path, wanted });
-        }
-        // A link to a disk that is not mounted is not missing.
-        let is_lost = record.store != StoreState::Fresh && is_missing(&path);
-        if is_lost { &mut lost } else { &mut here }.push(record.replica);
-    }
-    if !shard.view.members.iter().any(|member| here.contains(member)) {
-        let why =
-            format!("the folders of all its replicas are gone, such as {}", folder(shard.view.members[0]).display());
-        return Err(StartError::Shard { path: directory.to_owned(), why });
-    }
-    for (old, new) in lost.into_iter().zip((cluster.next_replica.0..).map(ReplicaId)) {
-        operations::replace_replica(metadata, old, new, Vec::new()).await?;
-        tracing::warn!(
-            "the folder {} is gone: replica {new} takes the place of replica {old}, and copies its data from the others",
-            folder(old).display()
-        );
-        here.push(new);
-    }
-    Ok(here.into_iter().map(|replica| (replica, folder(replica))).collect())
 }
 
 /// A cluster on a thread of its own, for programs that have it in their own process, and for tests.
@@ -305,5 +250,28 @@ impl Drop for Embedded {
         {
             tracing::error!(%error, "the cluster ended");
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_new_folder_gets_half_the_cores_as_far_as_there_is_room() {
+        let options = Options::new("data");
+        assert_eq!([1, 2, 3, 4, 16, 128].map(|cores| shards_for(&options, cores, None)), [1, 1, 1, 2, 8, 8]);
+        let with_gib = |options: &Options, gib: u64| shards_for(options, 16, Some(gib << 30));
+        assert_eq!([0, 23, 24, 50, 1000].map(|gib| with_gib(&options, gib)), [1, 1, 2, 4, 8]);
+        assert_eq!(with_gib(&Options { replicas: Some(1), area_limit: 1 << 30, ..options }, 5), 5);
+    }
+
+    #[test]
+    fn a_folder_with_a_cluster_gets_no_default() {
+        let folder = tempfile::tempdir().unwrap();
+        let options = Options { replicas: Some(1), ..Options::new(folder.path().join("data")) };
+        assert!(suitable_shards(&options).is_some());
+        assert_eq!(Embedded::start(options.clone()).unwrap().ready().shards, 1);
+        assert_eq!(suitable_shards(&options), None);
     }
 }

@@ -47,6 +47,9 @@ pub enum StartError {
     /// The number of replicas is not possible, or not the one that the cluster has.
     #[error("{0}")]
     Replicas(String),
+    /// The number of shards is not possible, or below the one that the cluster has.
+    #[error("{0}")]
+    Shards(String),
     /// An append would not fit into a segment, or an area cannot have such ones.
     #[error(
         "a segment of {0} bytes is not possible: it has a multiple of 4096 from {MIN_SEGMENT_BYTES} (8MiB) to 1GiB"

@@ -3,11 +3,14 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use flexlog_protocol::{SeqNum, limits};
+use flexlog_protocol::{SeqNum, ShardId, limits};
 use flexlog_storage_pm::device::DeviceKind;
 
 /// The smallest segment: the largest append and the largest entry fit into one.
 pub const MIN_SEGMENT_BYTES: u64 = 2 * limits::MAX_TOKEN_BYTES as u64;
+
+/// The shard that every cluster of one process has. The root leads it.
+pub(crate) const FIRST_SHARD: ShardId = ShardId(1);
 
 /// Where older records go when a replica's area fills.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -28,8 +31,11 @@ pub struct Options {
     pub directory: PathBuf,
     /// Where to listen for clients; within the process alone where it is `None`.
     pub listen: Option<String>,
-    /// How many replicas a new cluster has: 1 to 15. An existing one must have as many, where it is given.
+    /// How many replicas each shard of a new cluster has: 1 to 15. An existing one must have as many, where it is given.
     pub replicas: Option<u32>,
+    /// How many shards the cluster has, each on a thread of its own: 1 to 64. An existing one grows to as many, and is refused if
+    /// it has more. Where it is `None`, an existing one keeps its number and a new one has one shard.
+    pub shards: Option<u32>,
     /// Bytes that each replica's area may grow to.
     pub area_limit: u64,
     /// Bytes of a segment of a new replica's area: a multiple of 4096, at least [`MIN_SEGMENT_BYTES`].
@@ -42,7 +48,7 @@ pub struct Options {
     pub high_mark: u8,
     /// Bytes of memory in which each replica keeps records that were read.
     pub cache_bytes: u64,
-    /// Bytes of memory for what clients keep beside records; 0 for none.
+    /// Bytes of memory for what clients keep beside records, in equal parts for the shards; 0 for none.
     pub aux_bytes: u64,
     /// MiB a second that are read of each replica's records to find what is damaged; 0 for none.
     pub scrub_mib_s: u32,
@@ -63,6 +69,7 @@ impl Options {
             directory: directory.into(),
             listen: None,
             replicas: None,
+            shards: None,
             area_limit: limits::AREA_LIMIT_BYTES,
             segment_bytes: limits::SEGMENT_BYTES,
             device: None,
@@ -77,8 +84,11 @@ impl Options {
         }
     }
 
-    /// Where the ages of records are stored.
-    pub(crate) fn retention_file(&self) -> PathBuf {
-        self.directory.join("retention.json")
+    /// Where the ages of records are stored: those of a process of a larger cluster as those of the first shard.
+    pub(crate) fn retention_file(&self, shard: ShardId) -> PathBuf {
+        self.directory.join(match shard {
+            FIRST_SHARD => "retention.json".to_owned(),
+            _ => format!("retention-{shard}.json"),
+        })
     }
 }

@@ -5,7 +5,9 @@
 //! claim it and seal what is below, or stand by for the process that holds it. Processes may be started in any order: each
 //! waits for those that it needs. From then on each follows what changes in the metadata (`server/follow.rs`).
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::rc::Rc;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
@@ -31,6 +33,7 @@ use crate::rollback::{Rollback, is_missing};
 use crate::server::{self, Candidacy, Opened, Peers, Server, bounds_of, hello, trimmed_by};
 use crate::start;
 use crate::stores::{self, LocalReplicas, Stores};
+use crate::threads::Threads;
 use crate::transport::Transport;
 
 /// How long to wait before the metadata is asked again.
@@ -111,6 +114,45 @@ pub async fn run(
         )),
         other => other,
     })
+}
+
+/// Runs replicas of different shards in one process until `stopped` is done, each on a thread of its own as [`run`] runs it: at
+/// its own address, in its own folder. Calls `ready` for each of them. They end together.
+///
+/// # Errors
+/// [`StartError::Replicas`] where two are of one shard; else as [`run`], of the first that fails.
+pub async fn run_together(
+    all: Vec<Options>,
+    mut ready: impl FnMut(Ready),
+    stopped: impl Future<Output = ()>,
+) -> Result<(), StartError> {
+    let (mut names, mut shards) = (Vec::new(), BTreeMap::new());
+    for Options { topology, what, .. } in &all {
+        names.push(name_and_address(topology, what).map_err(StartError::Topology)?.0);
+        if let ProcessRole::Replica(id) = *what
+            && let Some((shard, _)) = topology.replica(id)
+            && let Some(other) = shards.insert(shard.id, id)
+        {
+            return Err(StartError::Replicas(format!(
+                "replicas {other} and {id} are both of shard {}, and would fail together: name one replica of each shard",
+                shard.id
+            )));
+        }
+    }
+    let (mut threads, mut stopped) = (Threads::new(all.len()), pin!(stopped));
+    for (name, options) in names.into_iter().zip(all) {
+        threads.spawn(name, async |life| run(options, |it| life.ready(it), life.stopped()).await)?;
+    }
+    let ended = loop {
+        tokio::select! {
+            next = threads.next_ready() => match next {
+                Ok(next) => ready(next),
+                Err(error) => break Err(error),
+            },
+            () = &mut stopped => break Ok(()),
+        }
+    };
+    ended.and(threads.join().await)
 }
 
 /// Puts `new`, which the topology has, in the place of `old`, which it has no more.
@@ -226,7 +268,17 @@ impl<'a> Process<'a> {
         let standbys = sequencers.map(|sequencer| (sequencer.name.clone(), sequencer.standbys.clone())).collect();
         let (links, transport) = (links(&tree, here, self.transport.clone(), cluster), self.transport.clone());
         let peers = Some(Peers { links, transport, metadata_server, revision, replica, standbys });
-        Ok(Opened { name: self.name.clone(), cluster, metadata, tree, stores, bounds, candidacy, peers })
+        Ok(Opened {
+            name: self.name.clone(),
+            cluster,
+            metadata,
+            tree,
+            stores,
+            bounds,
+            candidacy,
+            peers,
+            siblings: None,
+        })
     }
 
     /// The metadata, and its server if this process stores it. `known`: this process's cluster, once it has one.
@@ -302,7 +354,7 @@ impl<'a> Process<'a> {
         let opened = retry(async || {
             let (members, here) = (shard.view.members.len(), vec![(id, folder.clone())]);
             let local = LocalReplicas { cluster, shard: shard.shard, members, here };
-            let mut stores = stores::open(&self.settings, metadata, local).await?;
+            let mut stores = stores::open(&self.settings, metadata, &[local]).await?.pop().unwrap_or_default();
             stores.damaged.pop().map_or(Ok(stores), |damaged| Err(damaged.error))
         })
         .await;

@@ -2,6 +2,9 @@
 //!
 //! Everything is on one thread. Each task gives the engine its input and runs it on the spot ([`Server::run`]), so no message
 //! waits for another task. The parts of a [`Server`] own their state, each in its module.
+//!
+//! A process with several shards or replicas runs a server for each, on a thread of its own. To the others, and in these modules,
+//! each of them is a process.
 
 mod catalog;
 mod connections;
@@ -12,8 +15,10 @@ mod peers;
 mod piggyback;
 mod polling;
 mod position;
+mod relay;
 mod requests;
 mod retention;
+mod siblings;
 mod status;
 mod throttle;
 mod views;
@@ -39,10 +44,11 @@ pub(crate) use self::position::Candidacy;
 use self::position::PositionHolder;
 use self::retention::RetentionTask;
 pub(crate) use self::retention::{bounds_of, trimmed_by};
+pub(crate) use self::siblings::Siblings;
 use crate::auxiliary::Auxiliary;
 use crate::engine::Engine;
 use crate::error::StartError;
-use crate::options::Options;
+use crate::options::{FIRST_SHARD, Options};
 use crate::retention::enforcer::Enforcer;
 use crate::stores::{Damaged, Stores};
 use crate::trace::Trace;
@@ -70,8 +76,10 @@ pub(crate) struct Opened {
     pub(crate) bounds: Vec<(Color, Retention)>,
     /// `None` for a replica's process.
     pub(crate) candidacy: Option<Candidacy>,
-    /// `None` in a cluster of one process.
+    /// `None` in a cluster of one process with one shard.
     pub(crate) peers: Option<Peers>,
+    /// Only in a cluster of one process with several shards.
+    pub(crate) siblings: Option<Siblings>,
 }
 
 /// See the module.
@@ -89,6 +97,7 @@ pub(crate) struct Server {
     holder: Option<PositionHolder>,
     peers: Option<Peers>,
     delayed: Delayed,
+    siblings: Option<Siblings>,
     state: watch::Sender<State>,
     stopping: watch::Sender<bool>,
 }
@@ -96,14 +105,17 @@ pub(crate) struct Server {
 impl Server {
     /// Builds the engine and starts all tasks. Must run inside a `LocalSet`.
     pub(crate) fn start(options: &Options, opened: Opened, listener: Option<Listener>) -> Result<Rc<Self>, StartError> {
-        let Opened { name, cluster, metadata, tree, stores, bounds, candidacy, peers } = opened;
+        let Opened { name, cluster, metadata, tree, stores, bounds, candidacy, peers, siblings } = opened;
         let position = candidacy.as_ref().map(|candidacy| candidacy.config(&tree, options.numbers_per_epoch));
         let mut engine = Engine::new(stores.members, position)
             .with_unopened(stores.damaged.iter().map(Damaged::status).collect())
             .with_linger(candidacy.as_ref().map_or(0, |candidacy| candidacy.linger_micros));
         engine.set_tracer(peers.as_ref().and_then(|_| Trace::wanted(&name)));
-        let enforcer = Enforcer::open(&options.retention_file(), cluster, bounds, &mut engine)?;
-        let shard = peers.as_ref().and_then(|peers| peers.replica).map(|(_, shard)| shard);
+        let own = siblings.as_ref().map(Siblings::own);
+        let enforcer =
+            Enforcer::open(&options.retention_file(own.unwrap_or(FIRST_SHARD)), cluster, bounds, &mut engine)?;
+        let aux_bytes = options.aux_bytes / if siblings.is_some() { tree.shards.len() as u64 } else { 1 };
+        let shard = own.or_else(|| Some(peers.as_ref()?.replica?.1));
         let server = Rc::new(Self {
             name,
             cluster,
@@ -114,16 +126,18 @@ impl Server {
             catalog: Catalog::new(Arc::clone(&metadata), tree, shard),
             metadata,
             retention: RetentionTask::new(enforcer),
-            auxiliary: RefCell::new(Auxiliary::new(options.aux_bytes)),
+            auxiliary: RefCell::new(Auxiliary::new(aux_bytes)),
             // A replica needs no start of its own: it serves as soon as it is led.
             state: watch::Sender::new(if candidacy.is_some() { State::Starting } else { State::Ready }),
             holder: candidacy.map(PositionHolder::new),
             peers,
             delayed: Delayed::default(),
+            siblings,
             stopping: watch::Sender::new(false),
         });
         server.start_driver(stores.fenced);
         server.start_peers();
+        server.start_siblings();
         server.start_retention(options.sample_every);
         if let Some(listener) = listener {
             spawn_local(Rc::clone(&server).listen(listener));
@@ -175,6 +189,11 @@ impl Server {
             done = work => Some(done),
             () = self.stopping() => None,
         }
+    }
+
+    /// Whether this process is the whole cluster.
+    fn is_one_process(&self) -> bool {
+        self.peers.is_none() || self.siblings.is_some()
     }
 
     fn is_starting(&self) -> bool {

@@ -25,7 +25,7 @@ use crate::error::StartError;
 use crate::options::{MIN_SEGMENT_BYTES, Options, SsdPlace};
 use crate::rollback::check_folder;
 
-/// The replicas of this process, all of one shard.
+/// The replicas of one shard in this process.
 pub(crate) struct LocalReplicas {
     pub(crate) cluster: ClusterId,
     pub(crate) shard: ShardId,
@@ -35,7 +35,7 @@ pub(crate) struct LocalReplicas {
     pub(crate) here: Vec<(ReplicaId, PathBuf)>,
 }
 
-/// The opened stores of a process.
+/// The opened stores of one shard in this process.
 #[derive(Default)]
 pub(crate) struct Stores {
     pub(crate) members: Vec<Member>,
@@ -91,39 +91,42 @@ pub(crate) fn is_cleaned(folder: &Path) -> bool {
     there.is_some_and(|path| path.starts_with("/dev/shm"))
 }
 
-/// Opens and recovers the stores of the replicas that are here.
+/// Opens and recovers the stores of the replicas that are here, and gives those of each shard.
 ///
 /// # Errors
-/// [`StartError`], but for what is wrong with one store alone. Where the metadata is refused, no opening counts: the stores go
-/// with the newest metadata as before.
+/// [`StartError`], but for what is wrong with one store alone. Where the metadata is refused, no opening counts in any shard: the
+/// stores go with the newest metadata as before.
 pub(crate) async fn open(
     options: &Options,
     metadata: &dyn Metadata,
-    local: LocalReplicas,
-) -> Result<Stores, StartError> {
+    shards: &[LocalReplicas],
+) -> Result<Vec<Stores>, StartError> {
     if options.segment_bytes < MIN_SEGMENT_BYTES {
         return Err(StartError::Segment(options.segment_bytes));
     }
-    if let Some((_, folder)) = local.here.iter().find(|(_, folder)| is_cleaned(folder)) {
+    let each = || shards.iter().enumerate().flat_map(|(at, local)| local.here.iter().map(move |here| (at, here)));
+    if let Some((_, (_, folder))) = each().find(|(_, (_, folder))| is_cleaned(folder)) {
         tracing::warn!(
             "{} is in /dev/shm: systemd removes a user's files there at the last logout (RemoveIPC= in logind.conf; not those of \
              system users), and all is gone when the machine restarts. Choose a folder on a disk for records that are to stay",
             folder.display()
         );
     }
-    let (mut intended, mut damaged, fenced) = (Vec::new(), Vec::new(), Arc::default());
-    let mut set_aside = |replica, path, error| {
+    let mut all: Vec<Stores> = shards.iter().map(|_| Stores::default()).collect();
+    let fenced: Vec<_> = all.iter().map(|stores| Arc::clone(&stores.fenced)).collect();
+    let mut set_aside = |at: usize, replica, path: &PathBuf, error| {
         if !is_damage(&error) {
             return Err(error);
         }
-        damaged.push(Damaged { replica, path, error });
+        all[at].damaged.push(Damaged { replica, path: path.clone(), error });
         Ok(())
     };
     // All of them are known to the metadata before any counts an opening.
-    for (replica, path) in local.here {
-        let owner = Owner { cluster: local.cluster, replica };
-        match begin_opening(options, metadata, owner, &path).await {
-            Ok(store) => intended.push((replica, path, store)),
+    let mut intended = Vec::new();
+    for (at, &(replica, ref path)) in each() {
+        let owner = Owner { cluster: shards[at].cluster, replica };
+        match begin_opening(options, metadata, owner, path).await {
+            Ok(store) => intended.push((at, replica, path, store)),
             Err(StartError::Operation(OperationError::Refused(IdentityRefusal::MetadataBehind {
                 found_opened,
                 opened,
@@ -131,16 +134,16 @@ pub(crate) async fn open(
             }))) => {
                 metadata.dispute().await;
                 let lacks = format!("it has seen {opened} openings of a store that was opened {found_opened} times");
-                return Err(StartError::MetadataBehind { path, metadata: metadata.describe(), lacks });
+                return Err(StartError::MetadataBehind { path: path.clone(), metadata: metadata.describe(), lacks });
             }
-            Err(error) => set_aside(replica, path, error)?,
+            Err(error) => set_aside(at, replica, path, error)?,
         }
     }
     let mut advanced = Vec::new();
-    for (replica, path, store) in intended {
+    for (at, replica, path, store) in intended {
         match store.advance() {
-            Ok(store) => advanced.push(((replica, path, (store.identity(), store.nonce())), store)),
-            Err(error) => set_aside(replica, path, error.into())?,
+            Ok(store) => advanced.push(((at, replica, path, (store.identity(), store.nonce())), store)),
+            Err(error) => set_aside(at, replica, path, error.into())?,
         }
     }
     // Reading the logs takes the time, so all are read at once.
@@ -148,42 +151,45 @@ pub(crate) async fn open(
         let threads: Vec<_> = advanced.into_iter().map(|(of, store)| (of, scope.spawn(|| store.finish()))).collect();
         threads.into_iter().map(|(of, thread)| (of, thread.join())).collect()
     });
-    let staged_limit = options.area_limit / (2 * local.members.max(1) as u64);
     let mut opened = Vec::new();
-    for ((replica, path, opening), result) in recovered {
+    for ((at, replica, path, opening), result) in recovered {
+        let staged_limit = options.area_limit / (2 * shards[at].members.max(1) as u64);
         let panicked = |_| StartError::Thread(format!("the recovery of replica {replica} failed"));
         let member = result.map_err(panicked)?.map_err(StartError::from).and_then(|(mut store, recovered)| {
-            let core = member(replica, local.shard, &path, &mut store, recovered, &fenced)?;
+            let core = member(replica, shards[at].shard, path, &mut store, recovered, &fenced[at])?;
             Ok((core.with_staged_limit(staged_limit), store))
         });
         match member {
-            Ok((core, store)) => opened.push((replica, path, opening, core, store)),
-            Err(error) => set_aside(replica, path, error)?,
+            Ok((core, store)) => opened.push((at, replica, path, opening, core, store)),
+            Err(error) => set_aside(at, replica, path, error)?,
         }
     }
-    let logs: Vec<Log<'_>> = opened.iter().map(|(_, path, _, core, _)| (path.as_path(), core)).collect();
-    if options.rebuild_metadata {
-        rebuild(metadata, local.shard, &logs).await?;
+    for (at, local) in shards.iter().enumerate() {
+        let its = opened.iter().filter(|(of, ..)| *of == at);
+        let logs: Vec<Log<'_>> = its.map(|(_, _, path, _, core, _)| (path.as_path(), core)).collect();
+        if options.rebuild_metadata {
+            rebuild(metadata, local.shard, &logs).await?;
+        }
+        if let Some((path, lacks)) = lacking(metadata, local.shard, &logs).await? {
+            let (path, what) = (path.to_owned(), metadata.describe());
+            opened.into_iter().try_for_each(|(.., store)| store.retract()).map_err(OpenError::from)?;
+            metadata.dispute().await;
+            return Err(StartError::MetadataBehind { path, metadata: what, lacks });
+        }
     }
-    if let Some((path, lacks)) = lacking(metadata, local.shard, &logs).await? {
-        let (path, what) = (path.to_owned(), metadata.describe());
-        opened.into_iter().try_for_each(|(.., store)| store.retract()).map_err(OpenError::from)?;
-        metadata.dispute().await;
-        return Err(StartError::MetadataBehind { path, metadata: what, lacks });
-    }
-    let mut members = Vec::new();
-    for (replica, path, (StoreIdentity { id, opened }, nonce), core, store) in opened {
+    for (at, replica, path, (StoreIdentity { id, opened }, nonce), core, store) in opened {
         operations::finish_open(metadata, replica, id, opened.saturating_sub(1), nonce).await?;
         let core = core.opened(opened);
         let damage = store.damaged().into_iter().map(Damage::from).collect();
         let member = Member::new(replica, core, store, path.display().to_string(), opened).with_damage(damage);
-        members.push(member.with_free_bytes(free_bytes).with_scrub(u64::from(options.scrub_mib_s) << 20));
+        let member = member.with_free_bytes(|folder| free_bytes(Path::new(folder)));
+        all[at].members.push(member.with_scrub(u64::from(options.scrub_mib_s) << 20));
     }
-    Ok(Stores { members, damaged, fenced })
+    Ok(all)
 }
 
 /// Bytes that the file system of a folder can still give; `None` where it does not say.
-fn free_bytes(folder: &str) -> Option<u64> {
+pub(crate) fn free_bytes(folder: &Path) -> Option<u64> {
     let found = rustix::fs::statvfs(folder).ok().filter(|found| found.f_blocks > 0)?;
     Some(found.f_bavail * found.f_frsize)
 }

@@ -62,8 +62,19 @@ async fn ask(server: &Server, color: Color, requests: Vec<Request>) -> (usize, B
 
 #[tokio::test]
 async fn a_client_that_takes_nothing_costs_its_bound() {
+    costs_its_bound("1", "root").await;
+}
+
+#[tokio::test]
+async fn so_does_one_whose_requests_go_to_another_thread() {
+    costs_its_bound("2", "shard-2").await;
+}
+
+async fn costs_its_bound(shards: &str, owner: &str) {
     let Some(folder) = folder(On::Disk) else { return };
-    let server = Server::start_at(folder.path(), "127.0.0.1:0", &["--area-limit", "128MiB", "--replicas", "1"]);
+    let options = ["--area-limit", "128MiB", "--replicas", "1", "--shards", shards];
+    let server = Server::start_at(folder.path(), "127.0.0.1:0", &options);
+    server.run(&["color", "create", "large", "--owner", owner]);
     let log = Client::connect(server.address.clone()).await.unwrap().color("large").await.unwrap();
     let mut numbers = Vec::new();
     for _ in 0..RECORDS {

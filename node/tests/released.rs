@@ -103,6 +103,22 @@ fn a_folder_opens_whole() {
     }
 }
 
+#[test]
+fn a_folder_grows_by_a_shard() {
+    let _turn = turn();
+    let Some(folder) = folder(On::Disk) else { return };
+    if !unpack("up-killed.tar.zst", folder.path()) {
+        return;
+    }
+    let server = Server::start_at(&folder.path().join("data"), "127.0.0.1:0", &["--shards", "2"]);
+    assert_whole(&server.address, "up.expected.tsv");
+    assert!(server.run(&["color", "create", "new", "--owner", "shard-2"]).contains("shard 2"));
+    for color in ["orders", "new"] {
+        server.run_with(&["append", color], b"one more");
+        assert_eq!(server.run(&["tail", color, "--last", "1"]), "one more\n");
+    }
+}
+
 /// A server of another release.
 fn up(flexlog: &Path, data: &Path) -> Server {
     let mut command = Command::new(flexlog);
@@ -232,6 +248,34 @@ fn released_programs_work_with_this_server() {
     }
     work(&flexlog, Path::new(BINARY), &server.address);
     assert_eq!(ask(&flexlog, &server.address, &["tail", "lines", "--last", "1"], ""), "three\n");
+}
+
+#[test]
+fn released_programs_work_with_two_shards_in_one_process() {
+    let _turn = turn();
+    let Some(folder) = folder(On::Tmpfs) else { return };
+    let (Some(client), Some(flexlog)) = (program("client", folder.path()), program("flexlog", folder.path())) else {
+        return;
+    };
+    let server = Server::start_at(&folder.path().join("data"), "127.0.0.1:0", &["--shards", "2"]);
+    // The program names its colors by the time, and a name draws a shard.
+    let is_on_second = |line: &str| line.contains(r#""shards":[2]"#) && !line.contains("-other");
+    let has_met_second = (0..50).any(|_| {
+        let output = Command::new(&client).arg(&server.address).output().unwrap();
+        assert_eq!(text(&output.stdout).lines().last(), Some("ok"), "{}", text(&output.stderr));
+        server.run(&["colors", "--json"]).lines().any(is_on_second)
+    });
+    assert!(has_met_second);
+    server.run(&["color", "create", "lines", "--owner", "shard-2"]);
+    server.run(&["color", "create", "wide", "--width", "2"]);
+    work(&flexlog, &flexlog, &server.address);
+    assert!(ask(&flexlog, &server.address, &["status", "--check"], "").contains("shard 2"));
+
+    // Its reads of a wide color do not say which shard is meant.
+    ask(&flexlog, &server.address, &["append", "wide"], "one\n");
+    assert_eq!(server.run(&["read", "wide"]), "one\n");
+    let read = Command::new(&flexlog).args(["read", "wide", "--cluster", &server.address]).output().unwrap();
+    assert!(!read.status.success() && text(&read.stderr).contains("update the client"), "{read:?}");
 }
 
 #[test]

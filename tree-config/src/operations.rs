@@ -5,6 +5,7 @@
 //! ([`CommitError::Unknown`]) the operation says so and may be called again: each says what that does.
 
 mod adopt;
+mod grow;
 mod layout;
 mod rebuild;
 mod replace;
@@ -19,6 +20,7 @@ use flexlog_protocol::{Color, Epoch, Position, ReplicaId, ShardId, StoreId};
 use uuid::Uuid;
 
 pub use self::adopt::{adopt, agree};
+pub use self::grow::{add_shard, remove_shard};
 pub use self::layout::{Layout, create_cluster};
 pub use self::rebuild::{name_lost_color, trust_store, trust_view};
 pub use self::replace::replace_replica;
@@ -316,7 +318,7 @@ pub async fn create_color(
         if cluster.colors() >= MAX_COLORS as u64 {
             return Err(OperationError::TooManyColors(cluster.colors()));
         }
-        // The tree is fixed, so it is looked at once, and no condition on it is needed.
+        // The tree is fixed while a cluster serves, so it is looked at once, and no condition on it is needed.
         if !is_checked {
             check_placement(store, placement).await?;
             is_checked = true;

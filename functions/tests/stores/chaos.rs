@@ -109,7 +109,8 @@ fn applications_end_as_they_do_without_crashes() {
     // Below the ports that the system hands out, so that it is still free after a kill.
     let ports = (0..2000).map(|nth| format!("127.0.0.1:{}", 8000 + (std::process::id() + nth) % 2000));
     let address = ports.into_iter().find(|address| std::net::TcpListener::bind(address).is_ok()).unwrap();
-    let up = || Process::start(&["flexlog", "up", "--listen", &address, "--dir", folder.path().to_str().unwrap()]);
+    let data = folder.path().to_str().unwrap();
+    let up = || Process::start(&["flexlog", "up", "--shards", "1", "--listen", &address, "--dir", data]);
     let work = || Process::start(&["worker", &address, &database]);
     let (mut log, mut workers) = (up(), [work(), work()]);
     let set_up = async |worker: Worker| {

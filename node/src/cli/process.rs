@@ -42,9 +42,9 @@ pub(crate) struct SequencerArgs {
 pub(crate) struct ReplicaArgs {
     #[command(subcommand)]
     command: Option<ReplicaCommand>,
-    /// Its number in the file.
-    #[arg(required = true)]
-    id: Option<u32>,
+    /// Its number in the file. Several replicas, each of another shard, run on a thread each.
+    #[arg(required = true, value_name = "ID")]
+    ids: Vec<u32>,
     /// Go on with metadata that is an earlier copy, where no newer one is left. Colors whose names are lost are called `lost-`
     /// and their id.
     #[arg(long)]
@@ -72,31 +72,35 @@ pub(crate) async fn run_sequencer(args: SequencerArgs) -> Result<(), Stop> {
         None => ProcessRole::Sequencer(args.name),
         Some(number) => ProcessRole::Standby { of: args.name, number: number.into() },
     };
-    run(role, args.file, false).await
+    run(vec![role], args.file, false).await
 }
 
 pub(crate) async fn run_replica(args: ReplicaArgs) -> Result<(), Stop> {
-    match (args.command, args.id) {
-        (Some(ReplicaCommand::Replace { old, new, file }), _) => {
+    match args.command {
+        Some(ReplicaCommand::Replace { old, new, file }) => {
             log::start();
             let topology = Topology::load(&file.config)?;
             let record = process::replace(&topology, ReplicaId(old), ReplicaId(new)).await?;
             let shard = record.shard;
             Ok(writeln!(std::io::stdout(), "replica {new} is in the place of replica {old} in shard {shard}")?)
         }
-        (None, Some(id)) => run(ProcessRole::Replica(ReplicaId(id)), args.file, args.rebuild_metadata).await,
-        // The parser asks for one of them.
-        (None, None) => Ok(()),
+        None => {
+            let roles = args.ids.into_iter().map(|id| ProcessRole::Replica(ReplicaId(id)));
+            run(roles.collect(), args.file, args.rebuild_metadata).await
+        }
     }
 }
 
-async fn run(role: ProcessRole, file: FileArgs, rebuild_metadata: bool) -> Result<(), Stop> {
+async fn run(roles: Vec<ProcessRole>, file: FileArgs, rebuild_metadata: bool) -> Result<(), Stop> {
     log::start();
     let topology = Topology::load(&file.config)?;
     let numbers_per_epoch = file.numbers_per_epoch;
-    let options = Options { numbers_per_epoch, rebuild_metadata, ..Options::new(topology, role) };
+    let options = |role| Options { numbers_per_epoch, rebuild_metadata, ..Options::new(topology.clone(), role) };
     let ready = |Ready { name, address }| address.iter().for_each(|at| announce(&format!("ready {name} {at}")));
-    Ok(process::run(options, ready, stopped()?).await?)
+    Ok(match <[_; 1]>::try_from(roles) {
+        Ok([role]) => process::run(options(role), ready, stopped()?).await,
+        Err(roles) => process::run_together(roles.into_iter().map(options).collect(), ready, stopped()?).await,
+    }?)
 }
 
 /// Done when the process is asked to end. Until this is first polled, Ctrl-C ends the process at once.

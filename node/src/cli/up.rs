@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use clap::{Args, ValueEnum};
 use flexlog_protocol::limits::{
-    AREA_LIMIT_BYTES, AUX_CACHE_BYTES, CACHE_BYTES, DEFAULT_PORT, SCRUB_MIB_S, SEGMENT_BYTES,
+    AREA_LIMIT_BYTES, AUX_CACHE_BYTES, CACHE_BYTES, DEFAULT_PORT, MAX_LOCAL_SHARDS, SCRUB_MIB_S, SEGMENT_BYTES,
 };
 use flexlog_storage_pm::device::DeviceKind;
 
@@ -22,9 +22,13 @@ pub(crate) struct UpArgs {
     /// Where to listen for clients.
     #[arg(long, value_name = "ADDR", default_value_t = format!("127.0.0.1:{DEFAULT_PORT}"), value_parser = address)]
     listen: String,
-    /// How many replicas a new cluster has [default: 3]; an existing one keeps its number.
+    /// How many replicas each shard of a new cluster has [default: 3]; an existing one keeps its number.
     #[arg(long, value_name = "N", value_parser = amount::within::<u32>(0, u32::MAX.into()))]
     replicas: Option<u32>,
+    /// How many shards the cluster has, each on a thread of its own. An existing one keeps its number, or grows to this one
+    /// [default for a new one: half the cores, at most 8, and no more than there is room for].
+    #[arg(long, env = "FLEXLOG_SHARDS", value_name = "N", value_parser = amount::within::<u32>(1, MAX_LOCAL_SHARDS.into()))]
+    shards: Option<u32>,
     /// How large each replica's area may grow: bytes, or with a unit such as 4GiB.
     #[arg(long, value_name = "SIZE", default_value = amount::of_bytes(AREA_LIMIT_BYTES), value_parser = amount::bytes)]
     area_limit: u64,
@@ -43,7 +47,7 @@ pub(crate) struct UpArgs {
     /// Memory in which each replica keeps records that were read.
     #[arg(long, value_name = "SIZE", default_value = amount::of_bytes(CACHE_BYTES), value_parser = amount::memory)]
     cache: u64,
-    /// Memory for what clients keep beside records; 0 for none.
+    /// Memory for what clients keep beside records, of all shards together; 0 for none.
     #[arg(long, value_name = "SIZE", default_value = amount::of_bytes(AUX_CACHE_BYTES), value_parser = amount::memory)]
     aux: u64,
     /// MiB a second that are read of each replica's records to find what is damaged; 0 for none.
@@ -95,7 +99,7 @@ fn ssd_place(text: &str) -> Result<SsdPlace, String> {
 
 pub(crate) async fn run(args: UpArgs) -> Result<(), Stop> {
     log::start();
-    let options = Options {
+    let mut options = Options {
         listen: Some(args.listen),
         replicas: args.replicas,
         area_limit: args.area_limit,
@@ -109,13 +113,15 @@ pub(crate) async fn run(args: UpArgs) -> Result<(), Stop> {
         rebuild_metadata: args.rebuild_metadata,
         ..Options::new(absolute(&args.dir))
     };
+    options.shards = args.shards.or_else(|| embedded::suitable_shards(&options));
     let directory = options.directory.display().to_string();
     Ok(embedded::run(options, |ready| announce_ready(ready, &directory), stopped()?).await?)
 }
 
 fn announce_ready(ready: Ready, directory: &str) {
-    let Ready { address: Some(address), mut devices, .. } = ready else { return };
-    let replicas = count(devices.len(), "replica");
+    let Ready { address: Some(address), mut devices, shards, .. } = ready else { return };
+    let replicas =
+        count(devices.len(), "replica") + &if shards > 1 { format!(" in {shards} shards") } else { String::new() };
     devices.dedup();
     let is_default = address.to_string() == format!("127.0.0.1:{DEFAULT_PORT}");
     let next = things_to_try(&if is_default { String::new() } else { format!(" --cluster {address}") });

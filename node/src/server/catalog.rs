@@ -8,7 +8,7 @@ use flexlog_protocol::limits::MAX_COLORS;
 use flexlog_protocol::{Color, Position, ReplicaId, ShardId};
 use flexlog_tree_config::operations::{self, OperationError, Placement, Tree};
 use flexlog_tree_config::{ColorName, ColorRecord, Metadata};
-use rustc_hash::FxHashSet;
+use rustc_hash::{FxHashMap, FxHashSet};
 
 /// Colors in one page of the list.
 const COLORS_PER_PAGE: usize = 1000;
@@ -45,15 +45,17 @@ impl NotServed {
 pub(super) struct Catalog {
     metadata: Arc<dyn Metadata>,
     tree: RefCell<Tree>,
-    /// That of a replica's process; other processes have no records, or those of all colors.
+    /// That of a replica's process, or of a shard's thread; other processes have no records, or those of all colors.
     shard: Option<ShardId>,
     /// Colors that are known to be served here.
     served: RefCell<FxHashSet<Color>>,
+    /// The first shard of each color that it was asked for.
+    homes: RefCell<FxHashMap<Color, ShardId>>,
 }
 
 impl Catalog {
     pub(super) fn new(metadata: Arc<dyn Metadata>, tree: Tree, shard: Option<ShardId>) -> Self {
-        Self { metadata, tree: RefCell::new(tree), shard, served: RefCell::default() }
+        Self { metadata, tree: RefCell::new(tree), shard, served: RefCell::default(), homes: RefCell::default() }
     }
 
     /// Not to be held while the engine runs or a task waits.
@@ -77,6 +79,16 @@ impl Catalog {
             NotServed::Unknown(error)
         })?;
         self.admit(&found.ok_or(NotServed::NoSuchColor)?)
+    }
+
+    /// The first shard of a color. Where there is none, [`Catalog::check`] says why.
+    pub(super) async fn shard_of(&self, color: Color) -> Option<ShardId> {
+        if let Some(shard) = self.homes.borrow().get(&color) {
+            return Some(*shard);
+        }
+        let shard = *operations::color(&*self.metadata, color).await.ok()??.shards.first()?;
+        self.homes.borrow_mut().insert(color, shard);
+        Some(shard)
     }
 
     /// Remembers a color if it is served here.
@@ -150,6 +162,11 @@ fn place(tree: &Tree, name: &ColorName, asked: &api::Placement) -> Result<Placem
             Failure::Placement(format!("there is no position '{owner}': there are {}", known.join(", ")))
         })?,
     };
+    // In a cluster of one process each position has its own shard on its thread: any other would cost each append two hops.
+    let is_one_process = tree.positions.iter().all(|record| record.address.is_empty());
+    if let Some(own) = tree.led_by(top).next().filter(|_| is_one_process && asked.owner.is_some() && width == 1) {
+        return Ok(Placement { owner: top, shards: vec![own.shard] });
+    }
     // Any number that differs from color to color will do.
     let fnv = |hash: u64, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
     let draw = Color(name.as_str().bytes().fold(0xcbf2_9ce4_8422_2325, fnv));

@@ -8,7 +8,7 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use flexlog_engine::OWN;
-use flexlog_protocol::api::{Answer, Hello, Role};
+use flexlog_protocol::api::{Answer, Hello, Request, Role};
 use flexlog_protocol::limits::MAX_CONNECTIONS;
 use flexlog_protocol::net::{self, NodeConnection, in_process};
 use flexlog_replica::ConnId;
@@ -17,6 +17,7 @@ use tokio::task::spawn_local;
 
 use super::Server;
 use super::outbox::Outbox;
+use super::relay::Relays;
 use super::requests::Client;
 use super::throttle::Throttle;
 use crate::engine::Engine;
@@ -78,7 +79,7 @@ impl Server {
     /// Accepts clients and peers until the server stops.
     pub(super) async fn listen(self: Rc<Self>, listener: Listener) {
         // A position needs its peers in order to serve; a cluster of one process needs no connection for that.
-        if self.peers.is_none() && self.serves().await.is_err() {
+        if self.is_one_process() && self.serves().await.is_err() {
             return;
         }
         while let Some(accepted) = self.until_stopped(listener.accept()).await {
@@ -97,14 +98,14 @@ impl Server {
     /// Accepts clients of this process until the server stops.
     pub(crate) async fn listen_in_process(self: Rc<Self>, mut listener: in_process::Listener) {
         while let Some(Some(connection)) = self.until_stopped(listener.accept()).await {
-            spawn_local(Rc::clone(&self).serve(connection));
+            spawn_local(Rc::clone(&self).place_in_process(connection));
         }
     }
 
     async fn handshake(self: Rc<Self>, incoming: Incoming) {
         let refusal = |theirs: &Hello| match theirs.role {
             Role::Client => None,
-            Role::Node if self.peers.is_some() => None,
+            Role::Node if !self.is_one_process() => None,
             Role::Node => Some("this node is a cluster of its own: is the address right?".to_owned()),
             Role::Metadata if self.metadata_server().is_some() => None,
             Role::Metadata => Some("the metadata is not kept here: is the address that of the root?".to_owned()),
@@ -124,11 +125,12 @@ impl Server {
                     tracing::info!(peer, %error, "a connection for metadata ends");
                 }
             }
-            _ => self.serve(accepted.into_connection()).await,
+            _ => self.place(accepted).await,
         }
     }
 
-    async fn serve(self: Rc<Self>, connection: NodeConnection) {
+    /// Serves a client until it leaves; `requests` were received from it already.
+    pub(super) async fn serve(self: Rc<Self>, connection: NodeConnection, mut requests: Vec<Request>) {
         let NodeConnection { mut sender, mut receiver, peer, .. } = connection;
         let Some(client) = self.connections.add() else {
             let reason =
@@ -139,15 +141,19 @@ impl Server {
         outbox.writer.open(sender);
 
         let read = async {
-            let mut requests = Vec::new();
-            while receiver.recv(&mut requests).await? {
+            let mut relays = self.siblings.as_ref().map(|siblings| Relays::new(siblings, &self.catalog, &client));
+            while !requests.is_empty() || receiver.recv(&mut requests).await? {
                 let handled = async {
+                    if let Some(relays) = &mut relays {
+                        relays.pass_on(&mut requests).await?;
+                    }
                     self.handle(&client, &mut requests).await;
                     outbox.room().await;
+                    Ok::<(), net::NetError>(())
                 };
                 tokio::select! {
                     biased;
-                    () = handled => {}
+                    handled = handled => handled?,
                     never = outbox.keep_alive() => match never {},
                 }
             }

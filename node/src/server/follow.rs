@@ -94,7 +94,7 @@ impl Follower<'_> {
                 Event::Lagged { revision } => {
                     self.replace_tree(operations::tree(metadata).await?);
                     // Colors are many: only those with a retention are read.
-                    self.stale_bounds = self.peers.replica.is_some();
+                    self.stale_bounds = self.peers.replica.is_some() || server.siblings.is_some();
                     self.after = revision;
                 }
             }
@@ -125,6 +125,8 @@ impl Follower<'_> {
                 Some(holder) if holder.position() == record.position => {
                     server.drive_standby(Input::Told(record.holder))
                 }
+                // Threads of one process stay where they are.
+                _ if server.is_one_process() => {}
                 _ => links.locate(Peer::Position(record.position), address_of(&record)),
             },
             Value::Replica(record) => {
@@ -179,6 +181,9 @@ impl Follower<'_> {
 
     /// The shard whose retentions this process enforces.
     fn trimmed_shard(&self) -> Option<ShardId> {
-        trimmed_by(&self.server.catalog.tree(), self.peers.replica?)
+        match &self.server.siblings {
+            Some(siblings) => Some(siblings.own()),
+            None => trimmed_by(&self.server.catalog.tree(), self.peers.replica?),
+        }
     }
 }

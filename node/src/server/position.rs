@@ -232,7 +232,7 @@ impl Server {
             tracing::warn!(%position, %error, "the position cannot be claimed, or is not known to be: trying again");
         }
         // A store in this process that failed stays so until the process is started again.
-        let is_remote = self.peers.is_some() && self.metadata_server().is_none();
+        let is_remote = !self.is_one_process() && self.metadata_server().is_none();
         if self.is_starting() && !(is_transient(error) && is_remote) {
             self.state.send_replace(State::Failed(error.to_string()));
         }

@@ -128,7 +128,7 @@ impl Server {
         let decided = spawn_local(async move {
             let _turn = server.retention.changing.lock().await;
             let record = operations::set_retention(&*server.metadata, color, change).await?;
-            // In a cluster of several processes the enforcing replica follows the metadata.
+            // Where there are several servers, the enforcing one follows the metadata.
             if server.peers.is_none() {
                 server.change_bounds(|enforcer, engine| enforcer.set(engine, color, record.retention));
             }

@@ -14,7 +14,16 @@ use super::position::PositionHolder;
 const METADATA_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Server {
+    /// That of the whole process.
     pub(super) async fn status(&self) -> Status {
+        let own = self.own_status().await;
+        match &self.siblings {
+            Some(siblings) => siblings.status(own).await,
+            None => own,
+        }
+    }
+
+    pub(super) async fn own_status(&self) -> Status {
         let asked = async {
             let cluster = operations::cluster(&*self.metadata).await?;
             Ok::<_, OperationError>((cluster, operations::tree(&*self.metadata).await?))

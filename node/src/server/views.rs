@@ -63,7 +63,7 @@ impl Server {
         };
         stuck.set(stuck.get() - u32::from(is_stuck));
         let known = self.catalog.tree().shard(shard).cloned();
-        // A cluster of one process does not follow its metadata: what it changes itself is all.
+        // The only server of a cluster does not follow its metadata: what it changes itself is all.
         if let Some(known) = known.filter(|_| outcome == ViewOutcome::Applied && self.peers.is_none()) {
             self.catalog.update_tree(|tree| tree.take(&Value::from(ShardRecord { view: to.clone(), ..known })));
         }

@@ -10,7 +10,7 @@ pub mod history;
 #[cfg(feature = "quic")]
 pub mod load;
 pub mod net;
-mod process;
+pub mod process;
 
 use std::fmt::Write as _;
 use std::fs;
@@ -125,7 +125,12 @@ impl Server {
     }
 
     /// Starts `command`, which must be an `up`, and waits until it is ready; else gives how it ended and what it said.
-    pub fn spawn(command: Command) -> Result<Self, Ended> {
+    ///
+    /// It has one shard on any machine, unless the command gives `--shards`, or sets or removes the variable.
+    pub fn spawn(mut command: Command) -> Result<Self, Ended> {
+        if command.get_envs().all(|(name, _)| name != "FLEXLOG_SHARDS") {
+            command.env("FLEXLOG_SHARDS", "1");
+        }
         let process = Process::spawn(command, 1)?;
         let address = process.said.trim_end().strip_prefix("ready ").unwrap().to_owned();
         Ok(Self { process, address })

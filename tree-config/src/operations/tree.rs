@@ -150,7 +150,7 @@ fn mix(n: u64) -> u64 {
     n ^ (n >> 31)
 }
 
-/// Reads the whole tree. Its records are not all of one moment; but the tree itself is fixed once the cluster is there,
+/// Reads the whole tree. Its records are not all of one moment; but the tree itself is fixed while the cluster serves,
 /// so only holders, addresses, views and store states may be newer in one than in another.
 ///
 /// # Errors
