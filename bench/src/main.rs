@@ -26,6 +26,7 @@ mod replication;
 #[cfg(feature = "rocksdb")]
 mod rocks;
 mod servers;
+mod shards;
 mod storage;
 mod stores;
 mod tiers;
@@ -53,6 +54,8 @@ enum What {
     Api(api::ApiArgs),
     /// Appends over real sockets to an `up` process, beside a TCP echo (and fdatasync) of the same size.
     Append(append::AppendArgs),
+    /// Processor time a record and records a second of an `up` process with two shards on two cores, beside one on one.
+    Shards(shards::ShardsArgs),
     /// Appends into three replicas as processes, beside NATS JetStream and etcd.
     #[cfg(feature = "peers")]
     Consensus(consensus::ConsensusArgs),
@@ -126,6 +129,7 @@ fn main() -> ExitCode {
         What::Storage(args) => storage::run(&args),
         What::Api(args) => api::run(&args),
         What::Append(args) => append::run(&args),
+        What::Shards(args) => shards::run(&args),
         #[cfg(feature = "peers")]
         What::Consensus(args) => consensus::run(&args),
         #[cfg(not(feature = "peers"))]
