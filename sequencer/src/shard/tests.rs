@@ -352,30 +352,22 @@ fn what_was_told_and_lost_with_a_leader_is_holes_before_its_epoch_ends() {
 }
 
 #[test]
-fn a_closed_sessions_numbers_become_holes() {
+fn a_session_outlasts_the_wait_for_its_numbers() {
     let mut rig = Rig::serving();
-    let nonce = Uuid::from_u128(1);
-    assert_eq!(rig.say(A, ToLeader::OpenSession { nonce }), []);
-    rig.flush();
-    let other = |seq| Staged {
-        token: Token { session: SessionId { epoch: Epoch(3), lsn: Lsn(12) }, ..token(seq) },
-        ..staged(RED, seq, 3)
-    };
-    rig.all_have(&[staged(RED, 1, 2), staged(RED, 2, 2)]);
-    rig.now = Time(START.0 + 100);
-    rig.all_have(&[other(1)]);
-    assert_eq!(rig.flush(), [order(1, RED, 7)]);
+    rig.all_have(&[staged(RED, 1, 2)]);
+    assert_eq!(rig.flush(), [order(1, RED, 2)]);
     rig.now = START.after(SESSION_IDLE_MICROS);
     assert_eq!(rig.leader.next_deadline(), Some(rig.now));
+    assert_eq!((rig.input(Input::Tick), rig.flush()), (vec![], vec![]));
+    rig.input(grant(1, RED, n(3, 0), 2, None));
+    assert_eq!(rig.flush(), entries(12, vec![Body::Assign(vec![Assign::one(token(1), RED, n(3, 0), 2)])], 11));
+    rig.ack_all(12);
+    rig.now = rig.now.after(SESSION_IDLE_MICROS);
     assert_eq!(rig.input(Input::Tick), []);
-    assert_eq!(rig.flush(), entries(13, vec![Body::CloseSession(SESSION)], 11));
-    rig.input(grant(1, RED, n(3, 0), 7, None));
-    let hole = Body::Hole { color: RED, first: n(3, 0), count: 4 };
-    let run = Body::Assign(vec![Assign::one(other(1).token, RED, n(3, 4), 3)]);
-    assert_eq!(rig.flush(), entries(14, vec![hole, run], 11));
-    assert_eq!((rig.leader.status().sessions, rig.leader.status().pending), (1, 1));
+    assert_eq!(rig.flush(), entries(13, vec![Body::CloseSession(SESSION)], 12));
+    assert_eq!((rig.leader.status().sessions, rig.leader.status().pending), (0, 0));
     // And no report of that session counts any more.
-    rig.all_have(&[staged(RED, 3, 1)]);
+    rig.all_have(&[staged(RED, 2, 1)]);
     assert_eq!((rig.flush(), rig.ignored()), (vec![], 3));
 }
 

@@ -420,15 +420,16 @@ impl Tokens {
         is_done
     }
 
-    /// Closes the idle sessions and returns them. One with a token that waits for a member's report is not idle; tokens in
-    /// dispute, and complete ones that got no number in all that time, go with their session.
+    /// Closes the idle sessions and returns them. One with a token that waits for a member's report or for its number is
+    /// not idle: its client may have been told that it is durable (I14). Tokens in dispute go with their session.
     pub(super) fn close_idle(&mut self, now: Time) -> Vec<SessionId> {
         let mut idle = Vec::new();
         if self.next_expiry.is_some_and(|at| at <= now) {
             let expiry = |session: &Session| session.last_used.after(SESSION_IDLE_MICROS);
             for (id, session) in self.sessions.iter_mut().filter(|(_, session)| expiry(session) <= now) {
                 session.last_used = now;
-                if session.pending.values().all(|pending| pending.lacking(self.needed).is_empty()) {
+                if session.pending.values().all(|pending| !pending.complete && pending.lacking(self.needed).is_empty())
+                {
                     idle.push(*id);
                 }
             }
@@ -494,13 +495,14 @@ mod tests {
     }
 
     #[test]
-    fn what_a_closed_session_had_complete_is_so_no_more() {
+    fn a_session_is_not_idle_while_a_number_is_awaited() {
         let mut t = tokens();
         (0..3).for_each(|member| _ = report(&mut t, START, member, &[staged(1)]));
         t.requeue(staged(1).token);
         assert_eq!(t.set_needed(START, MemberSet::first(3)), [staged(1)]);
-        let idle = START.after(SESSION_IDLE_MICROS);
-        assert_eq!(t.close_idle(idle), [SESSION]);
+        assert_eq!(t.close_idle(START.after(SESSION_IDLE_MICROS)), []);
+        t.forget(&Assign::one(staged(1).token, Color(1), SeqNum::MIN, 2));
+        assert_eq!(t.close_idle(START.after(2 * SESSION_IDLE_MICROS)), [SESSION]);
         t.requeue(staged(1).token);
         assert_eq!(t.set_needed(START, MemberSet::first(3)), []);
     }
@@ -580,6 +582,7 @@ mod tests {
         let used = START.after(500);
         (0..3).for_each(|member| _ = report(&mut t, used, member, &[staged(1)]));
         assert_eq!(t.take_late(used.after(COMPLETION_DELAY_MICROS)), []);
+        t.forget(&Assign::one(staged(1).token, Color(1), SeqNum::MIN, 2));
         assert_eq!(t.close_idle(START.after(SESSION_IDLE_MICROS)), [], "it was used since");
         let idle = used.after(SESSION_IDLE_MICROS);
         assert_eq!(t.next_deadline(), Some(idle));

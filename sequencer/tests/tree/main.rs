@@ -167,5 +167,7 @@ fn runs_of_one_shard_are_not_idle() {
     let sum = reached(one_shard());
     let Reached { numbered, holes, ends, tails, full, replaced: [root, ..], .. } = sum;
     assert!(numbered > 1000 && ends > 100 && tails > 100 && root > 200, "{sum:?}");
-    assert!(holes > 0 && full > 0, "{sum:?}");
+    assert!(full > 0, "{sum:?}");
+    // No grant is lost within one process, and no session is closed while its tokens wait for one.
+    assert_eq!(holes, 0, "{sum:?}");
 }
