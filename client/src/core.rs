@@ -37,7 +37,7 @@ use rustc_hash::FxHashMap;
 use uuid::Uuid;
 
 use flexlog_protocol::api::{
-    Answer, AppendRefusal, ColorInfo, Failure, Request, RequestId, RetentionChange, ShardInfo,
+    Answer, AppendRefusal, ColorInfo, Failure, Request, RequestId, RetentionChange, ShardInfo, StagedReport,
 };
 use flexlog_protocol::{Color, Guard, Record, ReplicaId, SeqNum, ShardId, Tag, Time, Token};
 
@@ -103,6 +103,13 @@ impl AppendFailure {
             Self::NotSent | Self::Deadline | Self::SessionExpired | Self::RefusedLater(_) => Some(Self::NotSent),
         }
     }
+}
+
+/// Names an append that was submitted, under whatever token it is sent.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Ticket {
+    shard: ShardId,
+    index: u64,
 }
 
 /// Appends that are finished: whose, and the first number.
@@ -269,6 +276,23 @@ impl<A, C, S: Clone> Core<A, C, S> {
         session.advance(&mut self.ids, &mut self.routing);
     }
 
+    /// Names the append that was submitted to this shard last.
+    #[must_use]
+    pub fn last_ticket(&self, shard: ShardId) -> Option<Ticket> {
+        self.sessions.get(&shard).map(|session| Ticket { shard, index: session.submitted })
+    }
+
+    /// Has the members asked whether they hold an append, and returns its waiter: [`Core::take_durable`] shows it once all do, unless
+    /// the outcome comes first. `None`: only the outcome will tell, since it has a guard, is finished, or its session has expired.
+    pub fn want_durable(&mut self, Ticket { shard, index }: Ticket) -> Option<&mut A> {
+        self.sessions.get_mut(&shard)?.want_durable(index, &mut self.routing)
+    }
+
+    /// Shows the waiters of the open appends that have become durable since this was called last (I14).
+    pub fn take_durable(&mut self, mut each: impl FnMut(&mut A)) {
+        self.sessions.values_mut().for_each(|session| session.take_durable(&mut each));
+    }
+
     /// Names a decision by the session that is open at this shard. `None`: there is none, see [`Core::open_session`].
     pub fn decision(&mut self, shard: ShardId) -> Option<Token> {
         self.sessions.get_mut(&shard)?.decision()
@@ -284,10 +308,10 @@ impl<A, C, S: Clone> Core<A, C, S> {
         self.sessions.values_mut().for_each(|session| session.advance(&mut self.ids, &mut self.routing));
     }
 
-    /// How many appends are not finished.
+    /// How many appends have no outcome yet.
     #[must_use]
     pub fn open_appends(&self) -> usize {
-        self.sessions.values().map(ShardSession::open).sum()
+        self.sessions.values().map(ShardSession::awaited).sum()
     }
 
     /// Ends the sessions that have nothing open and a member at `node`: what to send there for that goes to the end of
@@ -410,8 +434,12 @@ impl<A, C, S: Clone> Core<A, C, S> {
                 }
             }
             answer => {
+                if let Some(report) = StagedReport::of(&answer) {
+                    if let Some(session) = self.sessions.get_mut(&report.shard) {
+                        session.staged(now, &report);
+                    }
                 // The end of a connection, which names no request, is the caller's business.
-                if let Some(id) = id_of(&answer) {
+                } else if let Some(id) = id_of(&answer) {
                     self.answer_to(now, node, id, answer);
                 }
             }
@@ -486,7 +514,8 @@ impl<A, C, S: Clone> Core<A, C, S> {
     #[must_use]
     pub fn next_deadline(&self) -> Option<Time> {
         let sessions = self.sessions.values().filter_map(ShardSession::next_deadline);
-        let waits = !self.calls.is_empty() || !self.subscriptions.is_empty() || self.open_appends() > 0;
+        let has_appends = self.sessions.values().any(|session| session.open() > 0);
+        let waits = !self.calls.is_empty() || !self.subscriptions.is_empty() || has_appends;
         let others = [
             self.calls.next_deadline(),
             self.subscriptions.streams.next_deadline(),

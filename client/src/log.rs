@@ -4,11 +4,12 @@ use std::ops::Range;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 
 use flexlog_protocol::api::Failure;
 use flexlog_protocol::limits::{MAX_RECORDS_PER_TOKEN, MAX_TOKEN_BYTES};
 use flexlog_protocol::{Color, Condition, Guard, Record, RecordError, SeqNum, ShardId, Time};
+use tokio::sync::oneshot;
 
 use crate::core::{AppendFailure, open_cost};
 use crate::error::AppendError;
@@ -133,7 +134,8 @@ impl Log {
     /// Submits one record, without waiting for its number: many can be under way at once.
     ///
     /// The first `await` waits for room: at most 4096 appends, and 32 MiB of records, are open at a time. The
-    /// [`Pending`] that it returns can be awaited later, or dropped: the append goes on.
+    /// [`Pending`] that it returns can be awaited later, or dropped: the append goes on. [`Pending::durable`] waits for less than
+    /// the number.
     ///
     /// What one client submits to a color on one shard is there in the order in which it was submitted. Where one fails because
     /// the color takes nothing, those submitted behind it fail too, as far as no replica has them, until the [`Pending`] of the
@@ -195,7 +197,7 @@ impl Log {
         let turn = inner.turn.fetch_add(1, Ordering::Relaxed);
         let append = Submission { color: inner.color, records, guard, deadline };
         match inner.handle.submit(&inner.shards, turn, append).await {
-            Some(Ok(submitted)) => Ok(Pending { submitted, log: self.clone() }),
+            Some(Ok(submitted)) => Ok(Pending { submitted, progress: Progress::Unasked, log: self.clone() }),
             Some(Err(why)) => Err(self.append_error(why, None)),
             None => Err(AppendError::Stopped { address: inner.handle.address() }),
         }
@@ -264,17 +266,76 @@ pub(crate) fn numbers_of(first: SeqNum, count: usize) -> Range<SeqNum> {
 #[must_use = "the append goes on, but its outcome is not learned"]
 pub struct Pending {
     submitted: Submitted,
+    progress: Progress,
     pub(crate) log: Log,
+}
+
+/// How far [`Pending::durable`] has come.
+#[derive(Debug)]
+enum Progress {
+    Unasked,
+    Asked(oneshot::Receiver<()>),
+    /// The replicas will not tell: the outcome has to.
+    Untold,
+    Durable,
+    /// The outcome has come.
+    Finished(Result<SeqNum, Box<AppendError>>),
+}
+
+impl Pending {
+    /// Waits until all replicas have persisted the append. That takes one round trip, and its number a second one: await the
+    /// `Pending` itself for that, or drop it. Loses nothing when cancelled.
+    ///
+    /// After `Ok` the records get their numbers and become readable even if this process and any sequencers die, as long as one of
+    /// those replicas keeps its store and stays in the shard's view until then. Do not append them again, even if waiting for the
+    /// number fails with an unknown outcome. They have no place in the order yet: a read may miss them, and what another client
+    /// appends later may come before them. `docs/API.md` has the promise in full.
+    ///
+    /// It waits for the number where the replicas cannot promise that: for a conditional append, while the shard changes its view
+    /// or its leader, after half a minute without an append to the shard, and with replicas of an earlier release.
+    ///
+    /// ```no_run
+    /// # async fn example(log: flexlog_client::Log) -> Result<(), Box<dyn std::error::Error>> {
+    /// let mut pending = log.submit(flexlog_client::Record::new("paid")?).await?;
+    /// pending.durable().await?;
+    /// println!("safe");
+    /// println!("and numbered {}", pending.await?);
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// As the `Pending` itself, which then gives the same error.
+    pub async fn durable(&mut self) -> Result<(), AppendError> {
+        loop {
+            self.progress = match &mut self.progress {
+                Progress::Unasked => match self.submitted.ticket.filter(|_| self.submitted.outcome.is_empty()) {
+                    Some(ticket) => Progress::Asked(self.log.handle().want_durable(ticket)),
+                    None => Progress::Untold,
+                },
+                Progress::Asked(told) => told.await.map_or(Progress::Untold, |()| Progress::Durable),
+                Progress::Untold => return (&mut *self).await.map(drop),
+                Progress::Durable | Progress::Finished(Ok(_)) => return Ok(()),
+                Progress::Finished(Err(error)) => return Err((**error).clone()),
+            };
+        }
+    }
 }
 
 impl Future for Pending {
     type Output = Result<SeqNum, AppendError>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        Pin::new(&mut self.submitted).poll(context).map(|outcome| match outcome {
+        if let Progress::Finished(outcome) = &self.progress {
+            return Poll::Ready(outcome.clone().map_err(|error| *error));
+        }
+        let outcome = match ready!(Pin::new(&mut self.submitted.outcome).poll(context)) {
             Ok(Ok(number)) => Ok(number),
             Ok(Err(Failed { why, cause, .. })) => Err(self.log.append_error(why, cause)),
             Err(_) => Err(AppendError::Stopped { address: self.log.handle().address() }),
-        })
+        };
+        // The channel tells once, and `durable` may be called after an `await` by reference.
+        self.progress = Progress::Finished(outcome.clone().map_err(Box::new));
+        Poll::Ready(outcome)
     }
 }

@@ -1,7 +1,7 @@
 //! What the cores say to clients, until it is handed over; and which clients have so much to take that nothing more is read
 //! for them.
 
-use flexlog_protocol::api::{Answer, Appended, delivered_cost};
+use flexlog_protocol::api::{Answer, Appended, StagedReport, delivered_cost};
 use flexlog_protocol::limits::MAX_OUTBOUND_BYTES;
 use flexlog_protocol::media::LogStore;
 use flexlog_replica::{ConnId, Input};
@@ -11,12 +11,23 @@ use crate::{Engine, Mark, Message};
 
 /// A client that has more to take is full. As much again may be said to it by then.
 pub const FULL_BYTES: usize = MAX_OUTBOUND_BYTES / 2;
+/// What an answer takes beside its payload, about.
+const ANSWER_BYTES: usize = 64;
 
 /// What is to be handed over to one client.
 #[derive(Default)]
 struct Waiting {
     answers: Vec<Answer>,
+    /// They become answers when they are handed over: until then other members may join in.
+    staged: Vec<StagedReport>,
     bytes: usize,
+}
+
+impl Waiting {
+    fn into_answers(mut self) -> Vec<Answer> {
+        self.answers.extend(self.staged.iter().map(StagedReport::to_answer));
+        self.answers
+    }
 }
 
 #[derive(Default)]
@@ -62,9 +73,26 @@ impl<S: LogStore> Engine<S> {
         }
     }
 
+    /// As [`Engine::answer`], for a report of what is staged.
+    pub(crate) fn report_staged(&mut self, to: ConnId, new: StagedReport) {
+        let waiting = self.answers.waiting.entry(to).or_default();
+        let same = |old: &&mut StagedReport| {
+            (old.shard, old.session, old.view.number, &old.seqs) == (new.shard, new.session, new.view.number, &new.seqs)
+        };
+        if let Some(old) = waiting.staged.iter_mut().rev().take(2).find(same) {
+            old.members.extend(new.members);
+            return;
+        }
+        waiting.bytes += ANSWER_BYTES + size_of_val(&new.seqs[..]);
+        waiting.staged.push(new);
+        if waiting.bytes > FULL_BYTES {
+            self.set_full(to, true);
+        }
+    }
+
     /// What to say to clients, by connection. The server hands it over, and calls [`Engine::set_full`] for each of them.
     pub fn take_answers(&mut self) -> impl Iterator<Item = (ConnId, Vec<Answer>)> + use<'_, S> {
-        self.answers.waiting.drain().map(|(to, waiting)| (to, waiting.answers))
+        self.answers.waiting.drain().map(|(to, waiting)| (to, waiting.into_answers()))
     }
 
     /// Whether a client has more to take than it should. While it has, nothing is read for it. [`Engine::run`] comes next.
@@ -96,5 +124,5 @@ pub fn cost(answer: &Answer) -> usize {
         Answer::Status { status, .. } => (status.tree.positions.len() + status.tree.shards.len()) * 128,
         _ => 0,
     };
-    64 + payload
+    ANSWER_BYTES + payload
 }

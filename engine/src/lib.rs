@@ -22,7 +22,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::mem;
 use std::sync::Arc;
 
-use flexlog_protocol::api::{Answer, AppendRequest, Failure, ReplicaStatus, Request, SpentTags};
+use flexlog_protocol::api::{Answer, AppendRequest, Failure, ReplicaStatus, Request, SpentTags, StagedQuery};
 use flexlog_protocol::media::{Background, LogStore, Room};
 use flexlog_protocol::peer::{NodeMessage, Peer, ToLeader};
 use flexlog_protocol::{Color, Incarnation, Position, ReplicaId, SeqNum, ShardId, Time, View};
@@ -384,8 +384,8 @@ impl<S: LogStore> Engine<S> {
                 self.answer(from, Answer::Failed { id, why });
             }
             // Another member may serve the connection than when it subscribed. Those that do not know the subscription pass
-            // over this.
-            Request::Credit { .. } | Request::Unsubscribe { .. } => {
+            // over this. Of what is staged each member speaks for itself.
+            Request::Credit { .. } | Request::Unsubscribe { .. } | Request::Aux { number: StagedQuery::NUMBER, .. } => {
                 self.tell_members(|| Input::Request { from, request: request.clone() });
             }
             request => self.queue.push_back(Message::Member(self.reader_of(from), Input::Request { from, request })),

@@ -121,6 +121,7 @@ impl<S: LogStore> Engine<S> {
                 Output::ToLeader(message) => self.send_to_leader(self.members[at].replica.shard(), from, message),
                 Output::ToPeer { to, message } => self.send_to_peer(from, to, message),
                 Output::Answer { to, answer } => self.answer(to, answer),
+                Output::Staged { to, report } => self.report_staged(to, report),
                 Output::Damaged(damage) => {
                     self.members[at].damaged += 1;
                     tracing::warn!(replica = %from, why = damage.why, "asks another replica for a damaged record");

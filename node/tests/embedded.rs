@@ -8,7 +8,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use flexlog_node::embedded::{Embedded, Options};
 use flexlog_protocol::api::{
-    Answer, AppendRequest, ColorInfo, Failure, Hello, Placement, Request, RetentionChange, Role,
+    Answer, AppendRequest, ColorInfo, Failure, Hello, Placement, Request, RetentionChange, Role, StagedQuery,
+    StagedReport,
 };
 use flexlog_protocol::net::{ClientConnection, Connect};
 use flexlog_protocol::{
@@ -126,6 +127,24 @@ fn on_tmpfs() -> tempfile::TempDir {
 
 fn on_disk() -> tempfile::TempDir {
     tempfile::Builder::new().prefix("flexlog-test-").tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap()
+}
+
+#[tokio::test]
+async fn members_of_one_process_report_a_staged_append_together_and_before_its_number() {
+    let folder = on_tmpfs();
+    let cluster = Embedded::start(Options::new(folder.path())).unwrap();
+    let mut talk = Talk::to(&cluster).await;
+    let info = talk.color("orders").await;
+    let (shard, view) = (info.shards[0].shard, info.shards[0].view.clone());
+    let (session, members) = (talk.session(shard, 1).await, view.members.clone());
+    talk.say(StagedQuery { shard, session, seqs: vec![1] }.to_request(info.color)).await;
+    let append = Append::new(Token { shard, session, seq: 1 }, info.color, None, vec![Record::new("a").unwrap()]);
+    let request =
+        AppendRequest { shard, session, low: 1, members: members.clone(), appends: vec![append.unwrap().into()] };
+    let first = talk.ask(Request::Append(Arc::new(request))).await;
+    assert_eq!(StagedReport::of(&first), Some(StagedReport { shard, session, seqs: vec![1], members, view }));
+    assert!(matches!(talk.hear().await, Answer::Appended(_)));
+    cluster.stop();
 }
 
 #[tokio::test]

@@ -11,7 +11,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-use flexlog_client::{Client, Condition, Event, FeedOptions, Tag};
+use flexlog_client::{Client, Condition, Event, FeedOptions, Record, Tag};
 use support::{BINARY, On, Server, example, folder, free_addresses, run, skipped, text, tool, turn};
 
 const RELEASED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/ae97ad9");
@@ -289,6 +289,21 @@ fn programs_of_now_work_with_the_released_server() {
     client.arg(&server.address);
     let output = run(client, b"");
     assert_eq!(text(&output.stdout).lines().last(), Some("ok"), "{}", text(&output.stderr));
+}
+
+#[test]
+fn with_the_released_server_an_append_is_durable_when_it_has_its_number() {
+    let _turn = turn();
+    let Some(folder) = folder(On::Tmpfs) else { return };
+    let Some(flexlog) = program("flexlog", folder.path()) else { return };
+    let server = up(&flexlog, &folder.path().join("data"));
+    tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
+        let log = Client::connect(&server.address).await.unwrap().color("c").await.unwrap();
+        let mut pending = log.submit(Record::new("paid").unwrap()).await.unwrap();
+        pending.durable().await.unwrap();
+        assert!(log.tail().await.unwrap() > pending.await.unwrap());
+    });
+    assert_eq!(server.run(&["read", "c"]), "paid\n");
 }
 
 #[test]

@@ -274,6 +274,35 @@ pub struct PayloadFilter {
     pub tags: Vec<Tag>,
 }
 
+/// Asks the members on a node for a [`StagedReport`] of some appends, now or once they are staged.
+///
+/// It travels as a [`Request::Aux`] about a number that no record has. A member owes no report, and a node that does not know this
+/// sends none: the client learns the numbers in any case.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct StagedQuery {
+    /// The shard.
+    pub shard: ShardId,
+    /// The session.
+    pub session: SessionId,
+    /// The appends, [`StagedQuery::MAX_SEQS`] at most.
+    pub seqs: Vec<u64>,
+}
+
+/// Appends that some members have persisted, and that have no numbers there yet. It travels as an [`Answer::Aux`] to no request.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct StagedReport {
+    /// The shard.
+    pub shard: ShardId,
+    /// The session.
+    pub session: SessionId,
+    /// The appends.
+    pub seqs: Vec<u64>,
+    /// The members that say so; each speaks for itself.
+    pub members: Vec<ReplicaId>,
+    /// The newest view that they know. It is committed.
+    pub view: View,
+}
+
 /// Where a color goes that is created. One that is there stays as it is.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Placement {

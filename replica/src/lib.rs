@@ -10,7 +10,7 @@
 //! | layer | modules |
 //! |---|---|
 //! | dispatch, roles, and steps that span several parts | `replica` |
-//! | parts, each with state of its own | `repair`, `readers`, `appenders`, `follower`, `catch_up` (learner, donor, pull) |
+//! | parts, each with state of its own | `repair`, `readers`, `appenders`, `durability`, `follower`, `catch_up` (learner, donor, pull) |
 //! | the replicated state | `checkpoint`, `state`, `sessions` |
 //! | outputs, and what is outstanding of them | `io` |
 //! | data structures | `log`, `session`, `color`, `tags`, `decisions`, `message` |
@@ -20,6 +20,7 @@ mod catch_up;
 mod checkpoint;
 mod color;
 mod decisions;
+mod durability;
 mod follower;
 mod io;
 mod log;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use flexlog_protocol::api::{Answer, AppendRequest, Request};
+use flexlog_protocol::api::{Answer, AppendRequest, Request, StagedReport};
 use flexlog_protocol::media::{Query, ReadError, Room};
 use flexlog_protocol::peer::{LeaderEnvelope, PeerMessage, ToLeader, ToMember};
 use flexlog_protocol::{
@@ -251,6 +251,13 @@ pub enum Output {
     },
     /// Forget these staged appends.
     DropStaged(Vec<Token>),
+    /// To a client that has asked for it. It is no [`Answer`] yet, so that those of several members can be merged.
+    Staged {
+        /// The client.
+        to: ConnId,
+        /// What is staged here.
+        report: StagedReport,
+    },
     /// To the shard leader.
     ToLeader(LeaderEnvelope<ToLeader>),
     /// To another member.

@@ -11,7 +11,7 @@ mod role;
 
 use std::sync::Arc;
 
-use flexlog_protocol::api::{AppendRefusal, AppendRequest, Failure, PayloadFilter, Request, SpentTags};
+use flexlog_protocol::api::{AppendRefusal, AppendRequest, Failure, PayloadFilter, Request, SpentTags, StagedQuery};
 use flexlog_protocol::media::Recovered;
 use flexlog_protocol::peer::{PeerMessage, ToLeader};
 use flexlog_protocol::{Color, Lsn, ReplicaId, SeqNum, ShardId, Time, View, limits};
@@ -20,6 +20,7 @@ use crate::appenders::Appenders;
 use crate::catch_up::donor::{CopyRequest, Donor, PeerFetch, SnapshotRequest};
 use crate::catch_up::learner::Learner;
 use crate::catch_up::pull::Puller;
+use crate::durability::{self, StagedQueries};
 use crate::follower::Follower;
 use crate::io::{Io, Seal};
 use crate::message::{ConnId, CopyPurpose, Damage, FetchId, Input, Output, Persist, Records, RestoreError, Summary};
@@ -39,6 +40,7 @@ pub struct Replica {
     state: State,
     follower: Follower,
     appenders: Appenders,
+    staged_queries: StagedQueries,
     readers: Readers,
     puller: Puller,
     donor: Donor,
@@ -59,6 +61,7 @@ impl Replica {
             state: state.unwrap_or_default(),
             follower: Follower::new(fence),
             appenders: Appenders::new(),
+            staged_queries: StagedQueries::default(),
             readers: Readers::default(),
             puller: Puller::default(),
             donor: Donor::default(),
@@ -145,6 +148,7 @@ impl Replica {
             Input::Append { from, request } => self.on_append(from, &request),
             Input::Disconnected(conn) => {
                 self.appenders.disconnect(conn);
+                self.staged_queries.disconnect(conn);
                 self.readers.disconnect(conn);
             }
             Input::Full(conn) => self.readers.turns.set_full(conn, true),
@@ -200,6 +204,9 @@ impl Replica {
                 subscription.omitted = filter.tags;
             }
             return;
+        }
+        if let Some(query) = StagedQuery::of(&request) {
+            return self.on_staged_query(from, query);
         }
         if let Some(id) = request.awaited().filter(|_| !self.role.is_member()) {
             return self.io.fail((from, id), self.io.catching_up());
@@ -262,6 +269,19 @@ impl Replica {
             None if !is_led => appenders.refuse_early(from, request, io),
             None => request.appends.iter().for_each(|it| io.refuse(from, it.token(), AppendRefusal::SessionExpired)),
         }
+    }
+
+    fn on_staged_query(&mut self, from: ConnId, query: StagedQuery) {
+        if query.shard == self.io.shard {
+            let (session, is_current) = (query.session, self.is_current_member());
+            let staged = self.staged_queries.ask(from, query, &self.state.sessions);
+            durability::report(from, session, staged, self.state.log.view().filter(|_| is_current), &mut self.io);
+        }
+    }
+
+    /// Whether it is a working member of its committed view, and has heard of no other: only then it reports what is staged.
+    fn is_current_member(&self) -> bool {
+        self.role.is_member() && self.is_led() && !self.io.is_stopped() && self.view() == self.state.log.view()
     }
 
     fn on_peer(&mut self, peer: ReplicaId, message: PeerMessage) {

@@ -19,6 +19,7 @@ use crate::{ConnId, Damage, Fetch, Input, Output, Persist, Replica};
 mod arbitrary;
 mod conditions;
 mod deciding;
+mod durability;
 mod gone;
 mod learning;
 mod order;

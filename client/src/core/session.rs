@@ -17,7 +17,7 @@ use std::sync::Arc;
 
 use uuid::Uuid;
 
-use flexlog_protocol::api::{Answer, AppendRefusal, Appended, Failure, Request, RequestId};
+use flexlog_protocol::api::{Answer, AppendRefusal, Appended, Failure, Request, RequestId, StagedReport};
 use flexlog_protocol::limits::TOKEN_WINDOW;
 use flexlog_protocol::{Append, Assign, Color, Guard, ReplicaId, SeqNum, ShardId, Time, Token};
 
@@ -43,6 +43,8 @@ enum State<A> {
         id: RequestId,
         nonce: Uuid,
         asked: Option<(NodeId, Time)>,
+        /// When it was asked for first.
+        since: Option<Time>,
     },
     Open(Window<A>),
 }
@@ -70,7 +72,7 @@ pub(super) struct ShardSession<A> {
     /// Appends without a token, in the order of submission.
     queued: VecDeque<Queued<A>>,
     /// How many appends were submitted.
-    submitted: u64,
+    pub submitted: u64,
     ledger: Ledger<A>,
     /// Colors whose appends were stopped by a failure, until the caller takes them.
     pub stopped: Vec<Color>,
@@ -129,6 +131,11 @@ impl<A> ShardSession<A> {
         self.queued.len() + self.windows().map(Window::open).sum::<usize>()
     }
 
+    /// How many of them have a waiter.
+    pub(super) fn awaited(&self) -> usize {
+        self.open() - self.windows().map(Window::orphans).sum::<usize>()
+    }
+
     /// Whether an open append waits for this node.
     pub(super) fn needs(&self, node: NodeId) -> bool {
         self.open() > 0 && self.lane_of(node).is_some()
@@ -148,7 +155,32 @@ impl<A> ShardSession<A> {
     pub(super) fn submit(&mut self, job: Job<A>, guard: Option<Guard>) {
         self.ledger.bytes += open_cost(&job.records);
         self.submitted += 1;
-        self.queued.push_back(Queued { index: self.submitted, job, guard });
+        self.queued.push_back(Queued { index: self.submitted, job, guard, wants_durable: false });
+    }
+
+    /// See [`Core::want_durable`](super::Core::want_durable).
+    pub(super) fn want_durable(&mut self, index: u64, routing: &mut Routing) -> Option<&mut A> {
+        if let Ok(at) = self.queued.binary_search_by_key(&index, |queued| queued.index) {
+            let queued = self.queued.get_mut(at).filter(|queued| queued.guard.is_none())?;
+            queued.wants_durable = true;
+            return Some(&mut queued.job.waiter);
+        }
+        let window = self.state.window_mut()?;
+        let seq = window.seq_of(index)?;
+        self.lanes.iter().for_each(|lane| routing.nodes.wake(lane.node));
+        window.want_durable(seq)
+    }
+
+    pub(super) fn staged(&mut self, now: Time, report: &StagedReport) {
+        if let Some(window) = self.state.window_mut() {
+            window.staged(now, report);
+        }
+    }
+
+    pub(super) fn take_durable(&mut self, each: &mut impl FnMut(&mut A)) {
+        if let Some(window) = self.state.window_mut() {
+            window.take_durable(each);
+        }
     }
 
     pub(super) fn take_outcomes(&mut self, into: &mut AppendOutcomes<A>) {
@@ -206,7 +238,7 @@ impl<A> ShardSession<A> {
     /// Begins to open a session if appends wait for one, and wakes the nodes that have something to be sent.
     pub(super) fn advance(&mut self, ids: &mut Ids, routing: &mut Routing) {
         if matches!(self.state, State::Closed) && !self.queued.is_empty() && self.retry_at.is_none() {
-            self.state = State::Opening { id: ids.request(), nonce: ids.nonce(), asked: None };
+            self.state = State::Opening { id: ids.request(), nonce: ids.nonce(), asked: None, since: None };
         }
         self.wake(routing);
     }
@@ -219,7 +251,7 @@ impl<A> ShardSession<A> {
         let window = self.state.window();
         let fresh = !self.queued.is_empty() && window.is_some_and(Window::has_room);
         for (index, lane) in self.lanes.iter().enumerate() {
-            let unsent = fresh || window.is_some_and(|window| window.has_unsent(index));
+            let unsent = fresh || window.is_some_and(|window| window.has_unsent(index) || window.has_unasked(index));
             let probe = self.probe.as_ref().is_some_and(|(_, lanes)| lanes.get(index) == Some(&true));
             if unsent || probe || self.retry_due.get(index) == Some(&true) {
                 routing.nodes.wake(lane.node);
@@ -258,7 +290,8 @@ impl<A> ShardSession<A> {
     pub(super) fn opening_answered(&mut self, now: Time, from: NodeId, answer: Answer, routing: &mut Routing) {
         match answer {
             Answer::SessionOpened { session, .. } => {
-                self.state = State::Open(Window::new(self.shard, session, self.lanes.len()));
+                let asked = if let State::Opening { since: Some(since), .. } = self.state { since } else { now };
+                self.state = State::Open(Window::new(self.shard, session, self.lanes.len(), asked));
                 self.backoff.reset();
                 for opener in self.take_queued(|queued| queued.job.records.is_empty()) {
                     self.ledger.finish(0, opener.job.waiter, Ok(SeqNum::MIN));
@@ -386,18 +419,19 @@ impl<A> ShardSession<A> {
         self.backoff.reset();
     }
 
-    /// The requests for `node`: the opening, retries, the probe, new appends.
+    /// The requests for `node`: the opening, retries, the probe, new appends, and queries about them.
     pub(super) fn take_requests(&mut self, now: Time, node: NodeId, routing: &mut Routing, into: &mut Vec<Request>) {
         let shard = self.shard;
-        if let State::Opening { id, nonce, asked: asked @ None } = &mut self.state
+        if let State::Opening { id, nonce, asked: asked @ None, since } = &mut self.state
             && self.retry_at.is_none()
             && routing.pick(To::Shard(shard)) == node
         {
             *asked = Some((node, if self.lanes.len() > 1 { now.after(OPENING_MICROS) } else { NEVER }));
+            since.get_or_insert(now);
             into.push(Request::OpenSession { id: *id, shard, nonce: *nonce });
         }
         let Some(lane) = self.lane_of(node) else { return };
-        self.assign_tokens();
+        self.assign_tokens(now);
         let (members, mut more) = (&self.lanes[lane].members, false);
         if self.retry_due.get_mut(lane).is_some_and(std::mem::take) {
             for window in self.old.iter_mut().chain(self.state.window_mut()) {
@@ -422,10 +456,11 @@ impl<A> ShardSession<A> {
             }
             into.push(window.request(members.clone(), appends));
         }
+        window.take_queries(lane, into);
     }
 
     /// Moves queued appends into the window, as far as it has room.
-    fn assign_tokens(&mut self) {
+    fn assign_tokens(&mut self, now: Time) {
         let Some(window) = self.state.window_mut() else { return };
         // Appends that are open in the expired session come before all others to their colors.
         let held = self.old.as_ref().map(Window::colors).unwrap_or_default();
@@ -438,7 +473,7 @@ impl<A> ShardSession<A> {
             if held.contains(&queued.job.color) {
                 waiting.push_back(queued);
             } else {
-                window.push(queued, &mut self.ledger);
+                window.push(now, queued, &mut self.ledger);
             }
         }
         waiting.into_iter().rev().for_each(|queued| self.queued.push_front(queued));

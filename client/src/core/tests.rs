@@ -10,6 +10,7 @@ use super::model::{color_info, shard_info};
 use super::*;
 use AppendRefusal::{Busy, Conflict, Full, NotReady, SessionExpired, StorageFailed, TooOld, Unsupported};
 
+mod durable;
 mod lookups;
 mod order;
 pub(super) mod planted;

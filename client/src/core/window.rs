@@ -10,6 +10,8 @@
 //! it never spans more than [`TOKEN_WINDOW`] seqs, that `base` (the low mark) only goes up, and that each waiter comes
 //! out once.
 
+mod durable;
+
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -19,12 +21,13 @@ use flexlog_protocol::api::{AppendRefusal, AppendRequest, Appended, Request};
 use flexlog_protocol::limits::TOKEN_WINDOW;
 use flexlog_protocol::{
     Append, Assign, Color, Condition, Extended, Guard, Record, ReplicaId, SeqNum, SessionId, ShardId, Time, Token,
-    ViewNumber,
+    View, ViewNumber,
 };
 
 use super::ledger::{Ledger, Stops};
 use super::nodes::Lane;
 use super::{AppendFailure, NEVER, open_cost};
+use durable::Durability;
 
 /// The most different votes that are kept of one token: the newest count.
 const MAX_VOTES: usize = 4;
@@ -54,6 +57,8 @@ pub(super) struct Queued<A> {
     pub job: Job<A>,
     /// Counts in place of the job's condition.
     pub guard: Option<Guard>,
+    /// Its user waits for it to be durable.
+    pub wants_durable: bool,
 }
 
 /// The same answer for a token from some members of a view.
@@ -75,8 +80,12 @@ type Met = Option<SeqNum>;
 struct Open<A> {
     append: Arc<Append>,
     index: u64,
-    waiter: A,
+    /// `None`: it is durable, and its user was told that the deadline has passed.
+    waiter: Option<A>,
     deadline: Time,
+    /// It was not sent before this.
+    entered: Time,
+    durability: Durability,
     /// It was sent before, over a connection that is gone or as a probe: no refusal proves any more that it was not appended.
     sent_earlier: bool,
     votes: Vec<Vote>,
@@ -102,6 +111,18 @@ pub(super) struct Window<A> {
     unsent: Vec<u64>,
     /// No open slot has a deadline before this.
     earliest: Time,
+    /// How many of the open ones have no waiter.
+    orphans: usize,
+    /// The low mark stays at or below this: the first durable append that has left the window after the session expired.
+    pinned: u64,
+    /// The leader has heard of the session at this time, or later.
+    heard_of: Time,
+    /// The index of the newest append, less its seq.
+    index_offset: u64,
+    /// For each lane the appends that it was not asked about over its current connection. Some may be finished.
+    unasked: Vec<Vec<u64>>,
+    /// Their waiters have not heard of it.
+    newly_durable: Vec<u64>,
 }
 
 /// What the session has to do after a refusal.
@@ -114,9 +135,24 @@ pub(super) enum Refused<A> {
 }
 
 impl<A> Window<A> {
-    pub(super) fn new(shard: ShardId, session: SessionId, lanes: usize) -> Self {
-        let (slots, unsent) = (VecDeque::new(), vec![1; lanes]);
-        Self { shard, session, is_expired: false, base: 1, slots, open: 0, unsent, earliest: NEVER }
+    /// Of a session that was first asked for at `asked`.
+    pub(super) fn new(shard: ShardId, session: SessionId, lanes: usize, asked: Time) -> Self {
+        Self {
+            shard,
+            session,
+            is_expired: false,
+            base: 1,
+            slots: VecDeque::new(),
+            open: 0,
+            unsent: vec![1; lanes],
+            earliest: NEVER,
+            orphans: 0,
+            pinned: u64::MAX,
+            heard_of: asked,
+            index_offset: 0,
+            unasked: vec![Vec::new(); lanes],
+            newly_durable: Vec::new(),
+        }
     }
 
     pub(super) fn token(&self, seq: u64) -> Token {
@@ -124,7 +160,7 @@ impl<A> Window<A> {
     }
 
     pub(super) fn request(&self, members: Vec<ReplicaId>, appends: Vec<Arc<Append>>) -> Request {
-        let (shard, session, low) = (self.shard, self.session, self.base);
+        let (shard, session, low) = (self.shard, self.session, self.base.min(self.pinned));
         Request::Append(Arc::new(AppendRequest { shard, session, low, members, appends }))
     }
 
@@ -139,6 +175,11 @@ impl<A> Window<A> {
 
     pub(super) fn open(&self) -> usize {
         self.open
+    }
+
+    /// How many of the open appends have no waiter any more.
+    pub(super) fn orphans(&self) -> usize {
+        self.orphans
     }
 
     /// How many seqs it spans.
@@ -160,11 +201,12 @@ impl<A> Window<A> {
     }
 
     /// Gives an append the next token.
-    pub(super) fn push(&mut self, Queued { index, job, guard }: Queued<A>, ledger: &mut Ledger<A>) {
+    pub(super) fn push(&mut self, now: Time, queued: Queued<A>, ledger: &mut Ledger<A>) {
         debug_assert!(self.has_room());
-        let cost = open_cost(&job.records);
+        let Queued { index, job, guard, wants_durable } = queued;
+        let (seq, cost) = (self.next_seq(), open_cost(&job.records));
         // The caller has checked the bounds; if not, dropping the waiter tells it.
-        let Ok(append) = Append::guarded(self.token(self.next_seq()), job.color, guard, job.records) else {
+        let Ok(append) = Append::guarded(self.token(seq), job.color, guard, job.records) else {
             ledger.bytes -= cost;
             return;
         };
@@ -173,13 +215,19 @@ impl<A> Window<A> {
         self.slots.push_back(Some(Box::new(Open {
             append: Arc::new(append),
             index,
-            waiter: job.waiter,
+            waiter: Some(job.waiter),
             deadline: job.deadline,
+            entered: now,
+            durability: Durability::Unwanted,
             sent_earlier: false,
             votes: Vec::new(),
             refused: Vec::new(),
             stopped: None,
         })));
+        self.index_offset = index.wrapping_sub(seq);
+        if wants_durable {
+            self.want_durable(seq);
+        }
     }
 
     /// The first open append, to be sent again over the same connections. `None` where it was not sent, or is stopped.
@@ -238,6 +286,7 @@ impl<A> Window<A> {
     pub(super) fn lane_lost(&mut self, lane: usize, members: &[ReplicaId], ledger: &mut Ledger<A>) {
         let Some(unsent) = self.unsent.get_mut(lane) else { return };
         let unsent = std::mem::replace(unsent, self.base);
+        self.unasked[lane] = self.awaited();
         #[cfg(test)]
         if super::Bug::OldRefusalsCount.is_planted() {
             return;
@@ -271,6 +320,7 @@ impl<A> Window<A> {
         }
         let unsent = |lane: &Option<usize>| lane.and_then(|lane| self.unsent.get(lane).copied()).unwrap_or(self.base);
         self.unsent = kept.iter().map(unsent).collect();
+        self.unasked = vec![self.awaited(); kept.len()];
     }
 
     /// Stops the appends behind failed ones of their colors, and fails those that no member has.
@@ -278,7 +328,7 @@ impl<A> Window<A> {
         let (reach, unsent) = (self.reach(), self.unsent.clone());
         self.fail_where(ledger, |seq, open| {
             let stop = stops.get(&open.append.color());
-            let stop = stop.filter(|stop| stop.index < open.index && open.stopped.is_none())?;
+            let stop = stop.filter(|stop| stop.index < open.index && open.stopped.is_none() && !open.is_durable())?;
             open.stopped = Some(stop.others.clone());
             open.refuse_where_unsent(lanes, &unsent, AppendRefusal::Busy);
             let is_sent = seq < reach || open.sent_earlier;
@@ -307,6 +357,7 @@ impl<A> Window<A> {
             }
             let offset = u32::try_from(seq - run.token.seq).ok().and_then(|nth| nth.checked_mul(run.records));
             let Some(first) = offset.and_then(|offset| run.first.plus(offset)) else { continue };
+            self.heard_of = self.heard_of.max(open.entered);
             let void = answer.voids.binary_search_by_key(&open.append.token(), |(void, _)| *void).ok();
             let void = void.and_then(|at| answer.voids.get(at)).map(|(_, met)| *met);
             #[cfg(test)]
@@ -371,6 +422,7 @@ impl<A> Window<A> {
             let outcome = match open.refused.last() {
                 _ if !open.sent_earlier && seq >= reach => AppendFailure::NotSent,
                 _ if is_expired => AppendFailure::SessionExpired,
+                _ if open.is_durable() => AppendFailure::Deadline,
                 Some((_, why)) if is_refused => AppendFailure::NotTaken(*why),
                 _ => AppendFailure::Deadline,
             };
@@ -385,9 +437,10 @@ impl<A> Window<A> {
     /// more than once fail, and the rest stays until its members have answered.
     pub(super) fn session_expired(&mut self, lanes: &[Lane], ledger: &mut Ledger<A>) -> Vec<Queued<A>> {
         let (reach, mut released) = (self.reach(), Vec::new());
+        self.is_expired = true;
         for (slot, seq) in (self.base..self.next_seq()).enumerate() {
             let Some(Some(open)) = self.slots.get_mut(slot) else { continue };
-            if open.sent_earlier {
+            if open.sent_earlier || open.waiter.is_none() {
                 self.finish(slot, Err(AppendFailure::SessionExpired), ledger);
             } else if seq >= reach {
                 released.extend(self.release(slot));
@@ -397,7 +450,6 @@ impl<A> Window<A> {
         }
         let next = self.next_seq();
         self.unsent.fill(next);
-        self.is_expired = true;
         self.raise_low_mark();
         released
     }
@@ -421,24 +473,42 @@ impl<A> Window<A> {
     }
 
     fn finish(&mut self, slot: usize, outcome: Result<SeqNum, AppendFailure>, ledger: &mut Ledger<A>) {
-        let Some(open) = self.slots.get_mut(slot).and_then(Option::take) else { return };
-        self.open -= 1;
-        if let (Err(why), None) = (&outcome, &open.stopped) {
+        let Some(Some(open)) = self.slots.get_mut(slot) else { return };
+        let waiter = open.waiter.take();
+        if let (Err(why), None, Some(_)) = (&outcome, &open.stopped, &waiter) {
             // Under the tokens of another session the rest of a chain would close the gap.
             let is_link = matches!(open.append.guard(), Some(Guard::Extended(Extended::Chained(_))));
             let why = if is_link && why.of_those_behind().is_none() { &AppendFailure::NotSent } else { why };
             ledger.stop(open.append.color(), open.index, why);
         }
-        ledger.finish(open.append.encoded_len() as u64, open.waiter, outcome);
+        if open.is_durable() && outcome == Err(AppendFailure::Deadline) {
+            open.deadline = NEVER;
+            self.orphans += 1;
+        } else {
+            ledger.bytes -= open.append.encoded_len() as u64;
+            self.orphans -= usize::from(waiter.is_none());
+            self.take(slot);
+        }
+        ledger.outcomes.extend(waiter.map(|waiter| (waiter, outcome)));
+    }
+
+    fn take(&mut self, slot: usize) -> Option<Box<Open<A>>> {
+        let open = self.slots.get_mut(slot).and_then(Option::take)?;
+        self.open -= 1;
+        // A former member may take a session for expired that is not, and retries are still sent in it.
+        if self.is_expired && open.is_durable() {
+            self.pinned = self.pinned.min(open.append.token().seq);
+        }
+        Some(open)
     }
 
     /// Takes an append's token away.
     fn release(&mut self, slot: usize) -> Option<Queued<A>> {
-        let open = self.slots.get_mut(slot).and_then(Option::take)?;
-        self.open -= 1;
+        let open = self.take(slot)?;
+        let wants_durable = matches!(open.durability, Durability::Awaited { .. });
         let (color, records) = (open.append.color(), open.append.records().to_vec());
-        let job = Job { color, records, condition: None, deadline: open.deadline, waiter: open.waiter };
-        Some(Queued { index: open.index, job, guard: open.append.guard().cloned() })
+        let job = Job { color, records, condition: None, deadline: open.deadline, waiter: open.waiter? };
+        Some(Queued { index: open.index, job, guard: open.append.guard().cloned(), wants_durable })
     }
 
     fn raise_low_mark(&mut self) {
@@ -475,12 +545,11 @@ impl<A> Open<A> {
     /// Counts an answer. Once all members of its view agree: whether the append is void, and what its condition met.
     fn vote(&mut self, answer: &Appended, first: SeqNum, void: Option<Met>) -> Option<Option<Met>> {
         let view = &answer.view;
-        let indexes = answer.members.iter().filter_map(|member| view.index_of(*member)).filter(|index| *index < 64);
-        let members = indexes.fold(0_u64, |members, index| members | 1 << index);
+        let members = bits_of(view, &answer.members);
         if members == 0 {
             return None;
         }
-        let everyone = u64::MAX >> (64 - view.members.len().clamp(1, 64));
+        let everyone = everyone(view);
         let same =
             |vote: &&mut Vote| vote.view == view.number && vote.first == first && vote.void.is_some() == void.is_some();
         if let Some(vote) = self.votes.iter_mut().find(same) {
@@ -495,4 +564,15 @@ impl<A> Open<A> {
         self.votes.push(Vote { view: view.number, first, void, members });
         (members == everyone).then_some(void)
     }
+}
+
+/// A bit for each of these members, by its index in the view.
+fn bits_of(view: &View, members: &[ReplicaId]) -> u64 {
+    let indexes = members.iter().filter_map(|member| view.index_of(*member)).filter(|index| *index < 64);
+    indexes.fold(0, |bits, index| bits | 1 << index)
+}
+
+/// The bits of all members of a view.
+fn everyone(view: &View) -> u64 {
+    u64::MAX >> (64 - view.members.len().clamp(1, 64))
 }

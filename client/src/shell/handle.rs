@@ -10,7 +10,7 @@ use flexlog_protocol::net::ClientConnection;
 use flexlog_protocol::{ClusterId, Color, Extended, Guard, Note, Record, ShardId, Tag, Time, Token};
 
 use super::shared::{AppendResult, AppendWaiter, Config, Settings, Shared, State};
-use crate::core::{AppendFailure, CallFailure, Job, NodeId, To, Wanted, open_cost};
+use crate::core::{AppendFailure, CallFailure, Job, NodeId, Ticket, To, Wanted, open_cost};
 use crate::error::{CallError, NoAnswer};
 use crate::subscription::Inbox;
 
@@ -25,8 +25,14 @@ pub(crate) struct Submission {
     pub deadline: Time,
 }
 
-/// Where the outcome of an append arrives.
-pub(crate) type Submitted = oneshot::Receiver<AppendResult>;
+/// An append that was taken.
+#[derive(Debug)]
+pub(crate) struct Submitted {
+    /// Where its outcome arrives.
+    pub outcome: oneshot::Receiver<AppendResult>,
+    /// `None`: it has failed at once.
+    pub ticket: Option<Ticket>,
+}
 
 /// The client's tasks end some time after the users' handle is dropped.
 pub(crate) struct Handle {
@@ -187,8 +193,8 @@ impl Handle {
         Submission { color, records, guard, deadline }: Submission,
     ) -> Option<Result<Submitted, AppendFailure>> {
         let (before, from) = shards.split_at(turn % shards.len().max(1));
-        let (bytes, (user, submitted)) = (open_cost(&records), oneshot::channel());
-        let mut append = Some((records, guard, user));
+        let (bytes, (user, outcome)) = (open_cost(&records), oneshot::channel());
+        let (mut append, mut ticket) = (Some((records, guard, user)), None);
         let is_taken = self.wait_for(Some(deadline), |state| {
             if self.is_closed(state) {
                 return Some(false);
@@ -198,13 +204,22 @@ impl Handle {
             }
             let shard = *from.iter().chain(before).find(|shard| state.core.has_room(**shard, bytes))?;
             let (records, guard, user) = append.take()?;
-            let waiter = AppendWaiter { user, shard, color };
+            let waiter = AppendWaiter { user, shard, color, durable: None };
             state.core.submit_guarded(shard, Job { color, records, condition: None, deadline, waiter }, guard);
+            ticket = state.core.last_ticket(shard);
             self.shared.notify(state, None);
             self.shared.tick_by(state, deadline);
             Some(true)
         });
-        is_taken.await.map_or(Some(Err(AppendFailure::NotSent)), |is_taken| is_taken.then_some(Ok(submitted)))
+        let Some(is_taken) = is_taken.await else { return Some(Err(AppendFailure::NotSent)) };
+        is_taken.then_some(Ok(Submitted { outcome, ticket }))
+    }
+
+    /// Where it is told that an append is durable. It is closed instead where only the outcome will tell.
+    pub(crate) fn want_durable(&self, ticket: Ticket) -> oneshot::Receiver<()> {
+        let (user, durable) = oneshot::channel();
+        self.input(|state| state.core.want_durable(ticket).map(|waiter| waiter.durable = Some(user)));
+        durable
     }
 
     /// Names a decision by a session at this shard, which is opened if there is none. `None`: the client is closed.
@@ -214,7 +229,8 @@ impl Handle {
             let decision = self.begin(|state| {
                 let decision = state.core.decision(shard);
                 if decision.is_none() {
-                    state.core.open_session(shard, deadline, AppendWaiter { user, shard, color: Color::default() });
+                    let waiter = AppendWaiter { user, shard, color: Color::default(), durable: None };
+                    state.core.open_session(shard, deadline, waiter);
                     self.shared.tick_by(state, deadline);
                 }
                 decision

@@ -26,6 +26,8 @@ pub(super) struct AppendWaiter {
     pub user: oneshot::Sender<AppendResult>,
     pub shard: ShardId,
     pub color: Color,
+    /// Of a user that waits for it to be durable. Dropped with the outcome, if that comes first.
+    pub durable: Option<oneshot::Sender<()>>,
 }
 
 /// Timeouts and sizes, as the user has set them.
@@ -213,6 +215,7 @@ impl Shared {
         let mut outcomes = Outcomes::default();
         let mut state = self.state.lock();
         input(&mut state);
+        state.core.take_durable(|waiter| _ = waiter.durable.take().map(|user| user.send(())));
         state.core.take_outcomes(&mut outcomes);
         // Under the lock: the next deliveries, from another task, must not overtake these.
         outcomes.deliveries.into_iter().for_each(|(inbox, delivery)| inbox.put(delivery));

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 
-use flexlog_protocol::api::{Answer, AppendRequest, Failure, PayloadFilter, Request};
+use flexlog_protocol::api::{Answer, AppendRequest, Failure, PayloadFilter, Request, StagedQuery};
 use flexlog_protocol::limits::MAX_AUX_BYTES;
 use flexlog_protocol::{Color, SeqNum};
 use flexlog_replica::ConnId;
@@ -117,6 +117,9 @@ impl Server {
             Request::Aux { id, set: Some(value), .. } if value.len() > MAX_AUX_BYTES => {
                 let why = Failure::Unsupported(format!("more than {MAX_AUX_BYTES} bytes beside a record"));
                 Answer::Failed { id, why }
+            }
+            request @ Request::Aux { id: 0, number: StagedQuery::NUMBER, .. } => {
+                return engine.request(client.conn, request);
             }
             Request::Aux { id, color, number: SeqNum::MAX, set: None } if engine.has_members() => {
                 Answer::Aux { id, value: engine.spent_tags(color).map(|spent| spent.to_bytes()) }

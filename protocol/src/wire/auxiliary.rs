@@ -1,11 +1,12 @@
-//! What travels as the auxiliary value of a number that no record has: [`SpentTags`] and [`PayloadFilter`].
+//! What travels as the auxiliary value of a number that no record has: [`SpentTags`], [`PayloadFilter`], [`StagedQuery`] and
+//! [`StagedReport`]. Programs match on all kinds of requests and answers, so there can be no new ones.
 
 use bytes::Bytes;
 use prost::Message as _;
 
 use super::convert::Wire;
 use super::{WireError, proto};
-use crate::api::{PayloadFilter, Request, SpentTags};
+use crate::api::{Answer, PayloadFilter, Request, RequestId, SpentTags, StagedQuery, StagedReport};
 use crate::ids::{Color, SeqNum};
 use crate::record::Tag;
 
@@ -51,9 +52,69 @@ impl PayloadFilter {
     }
 }
 
+wire! { StagedQuery { shard, session, seqs } }
+
+impl StagedQuery {
+    /// The number that its request is about.
+    pub const NUMBER: SeqNum = SeqNum::from_raw(u64::MAX - 2);
+    /// The most seqs of one: so many fit into a value beside a record.
+    pub const MAX_SEQS: usize = 400;
+
+    /// The request that carries it, with the color of one of the appends. No answer is awaited.
+    #[must_use]
+    pub fn to_request(&self, color: Color) -> Request {
+        Request::Aux { id: 0, color, number: Self::NUMBER, set: Some(self.to_wire().encode_to_vec().into()) }
+    }
+
+    /// The query that a request carries, if it does.
+    #[must_use]
+    pub fn of(request: &Request) -> Option<Self> {
+        let Request::Aux { id: 0, number: Self::NUMBER, set: Some(bytes), .. } = request else { return None };
+        Self::from_wire(proto::StagedQuery::decode(&bytes[..]).ok()?).ok()
+    }
+}
+
+wire! { StagedReport { shard, session, seqs, members, view } }
+
+impl StagedReport {
+    /// The id of its answer. Not that of the query, which a node that does not know it sends back.
+    const ID: RequestId = RequestId::MAX;
+
+    /// The answer that carries it.
+    #[must_use]
+    pub fn to_answer(&self) -> Answer {
+        Answer::Aux { id: Self::ID, value: Some(self.to_wire().encode_to_vec().into()) }
+    }
+
+    /// The report that an answer carries, if it does.
+    #[must_use]
+    pub fn of(answer: &Answer) -> Option<Self> {
+        let Answer::Aux { id: Self::ID, value: Some(bytes) } = answer else { return None };
+        Self::from_wire(proto::StagedReport::decode(&bytes[..]).ok()?).ok()
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::ids::{Epoch, Lsn, ReplicaId, SessionId, ShardId, View, ViewNumber};
+    use crate::limits::MAX_AUX_BYTES;
+    use crate::wire::MAX_SEQ;
+
+    #[test]
+    fn the_largest_query_fits_and_its_echo_is_no_report() {
+        let (shard, session) = (ShardId(u32::MAX), SessionId { epoch: Epoch(u32::MAX), lsn: Lsn(MAX_SEQ) });
+        let query = StagedQuery { shard, session, seqs: vec![MAX_SEQ; StagedQuery::MAX_SEQS] };
+        let request = query.to_request(Color(1));
+        assert_eq!(StagedQuery::of(&request), Some(query));
+        let Request::Aux { id, set: Some(value), .. } = request else { panic!("{request:?}") };
+        assert!(value.len() <= MAX_AUX_BYTES);
+        assert_eq!(StagedReport::of(&Answer::Aux { id, value: Some(value) }), None);
+
+        let view = View { number: ViewNumber(2), members: vec![ReplicaId(1), ReplicaId(3)] };
+        let report = StagedReport { shard, session, seqs: vec![4, 7], members: vec![ReplicaId(3)], view };
+        assert_eq!(StagedReport::of(&report.to_answer()), Some(report));
+    }
 
     #[test]
     fn what_was_written_is_read() {

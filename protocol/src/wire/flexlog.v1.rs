@@ -594,6 +594,31 @@ pub struct PayloadFilter {
     #[prost(bytes = "bytes", repeated, tag = "2")]
     pub tags: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
 }
+/// Set beside the number 2^64 - 3, with the id 0: each member on the node is to say when it has persisted these appends. None has to.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StagedQuery {
+    #[prost(uint32, tag = "1")]
+    pub shard: u32,
+    #[prost(message, optional, tag = "2")]
+    pub session: ::core::option::Option<Session>,
+    #[prost(uint64, repeated, tag = "3")]
+    pub seqs: ::prost::alloc::vec::Vec<u64>,
+}
+/// The value of an Aux answer with the id 2^64 - 1, sent only after a StagedQuery: these members have persisted the appends.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StagedReport {
+    #[prost(uint32, tag = "1")]
+    pub shard: u32,
+    #[prost(message, optional, tag = "2")]
+    pub session: ::core::option::Option<Session>,
+    #[prost(uint64, repeated, tag = "3")]
+    pub seqs: ::prost::alloc::vec::Vec<u64>,
+    #[prost(uint32, repeated, tag = "4")]
+    pub members: ::prost::alloc::vec::Vec<u32>,
+    /// the newest that they know
+    #[prost(message, optional, tag = "5")]
+    pub view: ::core::option::Option<View>,
+}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Status {
     #[prost(bytes = "bytes", tag = "1")]

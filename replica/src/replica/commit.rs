@@ -124,6 +124,7 @@ impl Replica {
         self.puller.cancel(Some(id));
         self.donor.pulled.retain(|token| token.session != id);
         self.appenders.on_session_closed(id, &dropped, &mut self.io);
+        self.staged_queries.on_session_closed(id);
         self.io.drop_staged(dropped);
     }
 

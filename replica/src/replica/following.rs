@@ -208,6 +208,10 @@ impl Replica {
                 Write::Other => {}
             }
         }
+        if !self.staged_queries.is_empty() {
+            let view = self.state.log.view().filter(|_| self.is_current_member());
+            self.staged_queries.on_staged(&staged, view, &mut self.io);
+        }
         if !staged.is_empty() {
             self.io.send_leader(ToLeader::Persisted(staged));
         }

@@ -1,0 +1,77 @@
+//! The clients that want to know when their appends are staged, which is a round trip before they have numbers.
+//!
+//! A report says only what holds here; what follows once all members have sent one is the client's business (I14). No report is
+//! owed, since the number says more: one that cannot be sent at its moment is not sent later.
+
+use std::collections::BTreeSet;
+
+use flexlog_protocol::api::{StagedQuery, StagedReport};
+use flexlog_protocol::peer::Staged;
+use flexlog_protocol::{SessionId, View};
+use rustc_hash::FxHashMap;
+
+use crate::io::Io;
+use crate::message::{ConnId, Output};
+use crate::session::{Lookup, Slot, SlotState};
+use crate::sessions::Sessions;
+
+/// The appends that were asked about and are not staged yet, by session: a window of seqs at most, and who asked last.
+#[derive(Debug, Default)]
+pub(crate) struct StagedQueries(FxHashMap<SessionId, (ConnId, BTreeSet<u64>)>);
+
+impl StagedQueries {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Returns the seqs that are staged already, and remembers those that may be later: a query can overtake appends that wait
+    /// for room.
+    pub(crate) fn ask(&mut self, from: ConnId, query: StagedQuery, sessions: &Sessions) -> Vec<u64> {
+        let Some(session) = sessions.open.get(&query.session) else { return Vec::new() };
+        let (conn, mut awaited) = self.0.remove(&query.session).unwrap_or((from, BTreeSet::new()));
+        while awaited.first().is_some_and(|seq| *seq < session.base()) {
+            awaited.pop_first();
+        }
+        let mut staged = Vec::new();
+        for seq in query.seqs {
+            match session.lookup(seq) {
+                Lookup::Known(Slot { state: SlotState::Staged, .. }) => staged.push(seq),
+                Lookup::Known(Slot { state: SlotState::Staging, .. }) | Lookup::Free => _ = awaited.insert(seq),
+                Lookup::Known(_) | Lookup::TooOld | Lookup::WindowFull => {}
+            }
+        }
+        if !awaited.is_empty() {
+            self.0.insert(query.session, (conn.max(from), awaited));
+        }
+        staged
+    }
+
+    /// Reports those of the newly staged appends that were asked about.
+    pub(crate) fn on_staged(&mut self, staged: &[Staged], view: Option<&View>, io: &mut Io) {
+        for of_session in staged.chunk_by(|one, next| one.token.session == next.token.session) {
+            let session = of_session[0].token.session;
+            let Some((to, awaited)) = self.0.get_mut(&session) else { continue };
+            let seqs = of_session.iter().map(|staged| staged.token.seq).filter(|seq| awaited.remove(seq));
+            report(*to, session, seqs.collect(), view, io);
+            if awaited.is_empty() {
+                self.0.remove(&session);
+            }
+        }
+    }
+
+    pub(crate) fn on_session_closed(&mut self, id: SessionId) {
+        self.0.remove(&id);
+    }
+
+    pub(crate) fn disconnect(&mut self, conn: ConnId) {
+        self.0.retain(|_, (other, _)| *other != conn);
+    }
+}
+
+/// Tells a client that these appends are staged here. Without a view to speak for it says nothing.
+pub(crate) fn report(to: ConnId, session: SessionId, seqs: Vec<u64>, view: Option<&View>, io: &mut Io) {
+    if let Some(view) = view.filter(|_| !seqs.is_empty()) {
+        let report = StagedReport { shard: io.shard, session, seqs, members: vec![io.id], view: view.clone() };
+        io.out.push(Output::Staged { to, report });
+    }
+}
