@@ -55,7 +55,8 @@ fn shard(of: [usize; 3], limits: [u8; 5]) -> Case {
     let [leaves, tokens, changes, restarts, asks] = limits;
     let (leaves, tokens) = (usize::from(leaves), usize::from(tokens));
     let min_view = min_view as u32;
-    let bounds = shard::Bounds { members, replicas, min_view, leaves, tokens, changes, restarts, asks, cuts: 0 };
+    let bounds =
+        shard::Bounds { members, replicas, min_view, leaves, tokens, changes, restarts, asks, cuts: 0, durable: false };
     Case { bounds: Bounds::Shard(bounds), fault: None }
 }
 
@@ -63,6 +64,14 @@ fn shard(of: [usize; 3], limits: [u8; 5]) -> Case {
 fn cut(cuts: u8, mut case: Case) -> Case {
     if let Bounds::Shard(bounds) = &mut case.bounds {
         bounds.cuts = cuts;
+    }
+    case
+}
+
+/// The same with tokens that are durable before they are numbered.
+fn durable(mut case: Case) -> Case {
+    if let Bounds::Shard(bounds) = &mut case.bounds {
+        bounds.durable = true;
     }
     case
 }
@@ -94,6 +103,8 @@ pub fn full() -> Vec<Case> {
         shard([2, 2, 1], [3, 2, 1, 1, 1]),
         shard([2, 3, 1], [2, 1, 2, 1, 1]),
         shard([3, 3, 2], [2, 2, 1, 0, 1]),
+        durable(shard([2, 2, 1], [2, 1, 2, 0, 0])),
+        durable(cut(1, shard([3, 3, 2], [2, 1, 0, 0, 0]))),
         tree(Flat, Narrow, [2, 0], [2, 1, 2, 1], 1),
         tree(Flat, Wide, [1, 1], [2, 1, 2, 1], 1),
         tree(Flat, Wide, [1, 1], [3, 1, 2, 1], 0),
@@ -114,6 +125,7 @@ pub fn quick() -> Vec<Case> {
         tree(Flat, Wide, [1, 1], [2, 1, 2, 1], 0),
         tree(Deep, Wide, [1, 1], [2, 1, 2, 1], 0),
         cut(1, shard([2, 2, 2], [2, 1, 0, 0, 0])),
+        durable(shard([2, 2, 1], [2, 1, 1, 0, 0])),
     ]
 }
 
@@ -136,6 +148,7 @@ fn bounds_for(fault: Fault) -> Case {
         Fault::FenceForgotten => shard([1, 2, 1], [2, 1, 2, 1, 0]),
         Fault::LearnerNotFenced => shard([1, 2, 1], [2, 1, 2, 0, 0]),
         Fault::NeededLogLeftOut => cut(1, shard([2, 2, 2], [2, 1, 1, 0, 0])),
+        Fault::DurableByOne | Fault::DurableGivenUp => durable(shard([2, 2, 1], [2, 1, 0, 0, 0])),
         Fault::ShortestLog => shard([2, 2, 1], [2, 1, 0, 0, 0]),
         Fault::LearnerNotTruncated => shard([2, 2, 1], [2, 1, 2, 0, 0]),
         Fault::TailByOneMember => shard([2, 2, 1], [2, 1, 1, 0, 1]),

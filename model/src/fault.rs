@@ -36,6 +36,10 @@ pub enum Fault {
     EpochReused,
     /// Members are left out although the one that stays may be one that lost the end of its log.
     NeededLogLeftOut,
+    /// A client is told that its token is durable when one member has the record.
+    DurableByOne,
+    /// A client lets its low mark pass a token that is durable and has no number.
+    DurableGivenUp,
 
     // ---- tree ----
     /// A grant of a parent that was replaced counts after a new seal.

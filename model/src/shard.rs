@@ -10,6 +10,7 @@
 //! just died. Reports, acknowledgements and confirmations count when they are sent; a delay of them is modelled as a
 //! delay of the leaf's next step.
 
+mod durable;
 mod properties;
 mod state;
 mod steps;
@@ -43,6 +44,8 @@ pub struct Bounds {
     /// Members that lose the end of their log, though it was durable. Fewer than `min_view` at a time, so that each view has one
     /// that did not.
     pub cuts: u8,
+    /// Clients are told that tokens are durable, or give them up; members drop staged records.
+    pub durable: bool,
 }
 
 /// The model of one shard.
@@ -59,6 +62,10 @@ pub struct Shard {
 pub enum Action {
     /// A member takes a token's record and persists it.
     Stage { member: u8, token: u8 },
+    /// A client is told that its token is durable.
+    Durable { token: u8 },
+    /// A client's low mark passes its token: members drop it when they report to a new leaf.
+    Abandon { token: u8 },
     /// A member takes the next entry of the leaf that it follows.
     Take { member: u8 },
     /// The next that a member has accepted becomes durable: an entry, or its fence, with which it reports.
@@ -115,11 +122,16 @@ impl Model for Shard {
     fn actions(&self, state: &State, actions: &mut Vec<Action>) {
         self.member_steps(state, actions);
         self.leaf_steps(state, actions);
+        if self.bounds.durable {
+            self.client_steps(state, actions);
+        }
     }
 
     fn next_state(&self, state: &State, action: Action) -> Option<State> {
         let mut next = *state;
         self.step(&mut next, action);
+        // In this order: one that lost only a staged record is whole again at once.
+        next.look_at_holders();
         next.look_at_short();
         self.retire(&mut next);
         Some(next)
@@ -143,7 +155,7 @@ impl Shard {
                 // Tokens are alike: the first to be sent is token 0.
                 let sent = state.history.sent;
                 let new = (0..tokens).find(|token| !sent.has(*token));
-                for token in sent.iter().chain(new) {
+                for token in sent.iter().chain(new).filter(|token| state.can_get(*token)) {
                     if !member.records.has(token) && state::number_of(&member.log, token).is_none() {
                         actions.push(Action::Stage { member: name, token: token as u8 });
                     }
@@ -237,12 +249,13 @@ impl Shard {
 
 impl fmt::Display for Bounds {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { members, replicas, min_view, leaves, tokens, changes, restarts, asks, cuts } = *self;
+        let Self { members, replicas, min_view, leaves, tokens, changes, restarts, asks, cuts, durable } = *self;
         let cuts = if cuts > 0 { format!(", {cuts} logs that lose their end") } else { String::new() };
+        let durable = if durable { ", durable before numbered" } else { "" };
         write!(
             f,
             "{members} members of {replicas} replicas, views of {min_view} or more, {leaves} leaves, {tokens} tokens, \
-             {changes} changes of view, {restarts} restarts, {asks} tail questions{cuts}"
+             {changes} changes of view, {restarts} restarts, {asks} tail questions{cuts}{durable}"
         )
     }
 }

@@ -1,21 +1,22 @@
 //! Applications: users of the client's own core, with a connection to each replica that it wants. They append, each with a
-//! timeout of its own, and follow a color. What the core tells them is held against what is settled.
+//! timeout of its own, and follow a color. Of some appends they ask when they are durable, and may die on hearing it. What the core
+//! tells them is held against what is settled.
 
 use std::collections::BTreeMap;
 
 use flexlog_client::core::{AppendFailure, Core, Delivery, Job, NodeId, Outcomes, SILENCE_MICROS, Wanted, open_cost};
-use flexlog_protocol::api::{Answer, ColorInfo, Failure, Request, RequestId, ShardInfo, delivered_cost};
+use flexlog_protocol::api::{Answer, ColorInfo, Failure, Request, RequestId, ShardInfo, StagedReport, delivered_cost};
 use flexlog_protocol::{Color, Condition, Record, SeqNum, Time, Token};
 use flexlog_replica::ConnId;
 
 use crate::bug::Bug;
 use crate::client::{draw_condition, draw_records};
 use crate::history::History;
-use crate::invariants::{Checked, liveness, outcomes};
+use crate::invariants::{Checked, i14_durable_gets_its_number as i14, liveness, outcomes};
 use crate::machine::member_of;
 use crate::net::{Packet, Stream};
 use crate::readers;
-use crate::shape::shard_id;
+use crate::shape::{shard_id, shard_of};
 use crate::world::{Owner, World};
 
 /// How long an append may take, in microseconds. The last is longer than the end of a run waits.
@@ -24,6 +25,8 @@ const TIMEOUTS: [u64; 3] = [30_000, 500_000, 200_000_000];
 const MAX_OPEN: usize = 6;
 /// How many seconds an application may need, once the faults are over.
 const ROUNDS: usize = 120;
+/// One in so many durable appends is the last thing that its application hears of.
+const DEATHS: u64 = 8;
 /// Bytes that a subscription may be sent ahead.
 const WINDOW: u64 = 1500;
 
@@ -77,6 +80,12 @@ impl Application {
         self.core.submit(shard_id(*shard), job);
     }
 
+    fn want_durable(&mut self, shard: usize) {
+        if let Some(ticket) = self.core.last_ticket(shard_id(shard)) {
+            self.core.want_durable(ticket);
+        }
+    }
+
     fn sends(&mut self, request: &Request, history: &mut History) {
         let Request::Append(request) = request else { return };
         for append in &request.appends {
@@ -111,11 +120,16 @@ impl Application {
 }
 
 impl World {
-    /// One more application, which has looked up all colors.
-    pub(crate) fn add_application(&mut self) {
+    /// A client that has looked up all colors.
+    fn new_core(&mut self) -> Core<usize, (), ()> {
         let seeds: Vec<String> = (0..self.machines.len()).map(|member| member.to_string()).collect();
         let mut core = Core::new(self.chooser.uuid(), &seeds);
         self.shape.colors.iter().for_each(|(color, _)| core.learn(NodeId::HOME, &self.color_info(*color)));
+        core
+    }
+
+    pub(crate) fn add_application(&mut self) {
+        let core = self.new_core();
         self.applications.push(Application {
             core,
             connections: BTreeMap::new(),
@@ -161,6 +175,9 @@ impl World {
             application.follows = Some((id, color, SeqNum::MIN));
         } else if self.applications[at].open().count() < MAX_OPEN && self.chooser.one_in(2) {
             self.application_appends(at, color, self.history.home(member), self.applications[at].timeout);
+        } else if self.kind.wants_durable && self.chooser.one_in(4) {
+            // Some time after it was sent.
+            self.applications[at].want_durable(self.history.home(member));
         }
         self.application_waits(at)
     }
@@ -177,6 +194,9 @@ impl World {
             let submitted = Submitted { color, shard, records, condition, tokens: Vec::new(), outcome: None };
             application.submitted.push(submitted);
             application.submit(nth, self.now.after(micros));
+            if self.kind.wants_durable && nth % 3 != 2 {
+                application.want_durable(shard);
+            }
         }
     }
 
@@ -213,12 +233,37 @@ impl World {
         if let Answer::Appended(appended) = &mut answer {
             appended.settled |= self.is_bug(Bug::OneAnswerIsEnough);
         }
+        if let Some(report) = StagedReport::of(&answer).filter(|_| self.is_bug(Bug::DurableByOne)) {
+            answer = StagedReport { members: report.view.members.clone(), ..report }.to_answer();
+        }
         let application = &mut self.applications[at];
         if let Some((node, connection)) = application.connections.iter_mut().find(|(_, of)| of.conn == conn) {
             connection.heard = self.now;
             application.core.answer(self.now, *node, answer);
         }
+        let mut durable = Vec::new();
+        application.core.take_durable(|nth| durable.extend(application.submitted[*nth].tokens.last().copied()));
+        self.counts.durable += durable.len() as u64;
+        durable.iter().try_for_each(|token| i14::promised(&mut self.history, *token))?;
+        if let Some(token) = durable.first().filter(|_| self.config.faults && self.chooser.one_in(DEATHS)) {
+            self.application_dies(at);
+            if self.chooser.one_in(2) {
+                self.position_dies(self.shape.shards[shard_of(token.shard)].place);
+            }
+        }
         self.application_goes_on(at)
+    }
+
+    /// Its process is gone, and another one takes its place that knows nothing of what was open.
+    fn application_dies(&mut self, at: usize) {
+        self.disconnect_all(|owner| owner == Owner::Application(at));
+        let core = self.new_core();
+        let application = &mut self.applications[at];
+        (application.core, application.follows) = (core, None);
+        for one in application.submitted.iter_mut().filter(|one| one.outcome.is_none()) {
+            one.tokens.iter().for_each(|token| self.history.gives_up(*token));
+            one.outcome = Some(Err(AppendFailure::Deadline));
+        }
     }
 
     /// Sends what the core has to send, and looks at what it has finished.

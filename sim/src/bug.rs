@@ -118,4 +118,8 @@ pub enum Bug {
     ClaimAgainDropped,
     /// A holder that has claimed its position again starts new cores in the epoch before.
     LeadsAgainInTheSameEpoch,
+    /// The client calls an append durable when one member has staged it.
+    DurableByOne,
+    /// A new leader does not hear of a durable append whose client is gone.
+    DurableDiesWithItsClient,
 }

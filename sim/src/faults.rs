@@ -74,6 +74,8 @@ pub(crate) struct Kind {
     pub(crate) initiators: u64,
     /// Users of the client's own core.
     pub(crate) applications: u64,
+    /// They ask when some of their appends are durable.
+    pub(crate) wants_durable: bool,
     /// How often stores are read through, beside the other things that happen: 0 for never before the end.
     pub(crate) scrubs: u64,
 }
@@ -138,7 +140,9 @@ impl Kind {
         let of_lasts = is_any(&[Bug::CheckpointLosesLasts, Bug::LastsNotTakenBack, Bug::LearnerLosesLasts]);
         let of_conditions = of_lasts || is_any(&[Bug::VoidShownByTag, Bug::VoidToldAsCounting]);
         let of_decisions = is_any(&[Bug::DecidedAsWished, Bug::PassesWhatWaits]);
-        let of_client = is_any(&[Bug::LostConnectionNotTold, Bug::OneAnswerIsEnough, Bug::RepeatsWhatIsUnknown]);
+        let of_durable = is_any(&[Bug::DurableByOne, Bug::DurableDiesWithItsClient]);
+        let of_client =
+            of_durable || is_any(&[Bug::LostConnectionNotTold, Bug::OneAnswerIsEnough, Bug::RepeatsWhatIsUnknown]);
         let members = config.members as u32;
         let fixed = chooser.one_in(5) || !config.views;
         let min_view = if fixed { members } else { chooser.pick(&[1, 2]).min(members) };
@@ -156,6 +160,7 @@ impl Kind {
             conditions: if of_conditions { 3 } else { chooser.pick(&[0, 3, 6]) },
             initiators: if of_decisions { 2 } else { chooser.pick(&[0, 0, 1, 2]) },
             applications: if of_client { 2 } else { chooser.pick(&[0, 1, 1, 2]) },
+            wants_durable: of_durable || config.bug.is_none() && config.scenario.is_none(),
             // So many in a run, however long it is: a longer run is to go further in between.
             fault_every: chooser.pick(&[25, 60, 150, 400]) * (config.events / 3000).max(1),
             scrubs: if rots(&faults) { apart.pick(&[0, 0, 1, 2]) } else { 0 },

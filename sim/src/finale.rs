@@ -6,7 +6,10 @@ use flexlog_sequencer::LeaderPhase;
 
 use crate::faults;
 use crate::initiator::Initiator;
-use crate::invariants::{Checked, i06_alike_below_stable as i06, i07_conditions_alike as i07, i10_recovery, liveness};
+use crate::invariants::{
+    Checked, i06_alike_below_stable as i06, i07_conditions_alike as i07, i10_recovery,
+    i14_durable_gets_its_number as i14, liveness,
+};
 use crate::machine::{Machine, replica_id};
 use crate::positions::Sequencer;
 use crate::readers::Reader;
@@ -45,6 +48,7 @@ impl World {
         self.join()?;
         self.finish_applications()?;
         self.resolve()?;
+        self.keep_promises()?;
         self.look(rots)?;
         if faults && self.config.views && self.chooser.one_in(3) {
             self.lose_in_turns()?;
@@ -134,6 +138,18 @@ impl World {
         }
         // A token that members have different records for stays pending until its session ends.
         self.unresolved().map_or(Ok(()), |what| Err(liveness::stuck(what)))
+    }
+
+    /// Lets time pass until what was called durable has its number. No client helps with that.
+    fn keep_promises(&mut self) -> Checked {
+        for round in 0..JOIN_ROUNDS {
+            if i14::unkept(&self.history).is_none() {
+                break;
+            }
+            self.make_room(round);
+            self.wait(JOIN_MICROS)?;
+        }
+        i14::unkept(&self.history).map_or(Ok(()), Err)
     }
 
     /// Each atomic append comes to an end, and what others have left is ended in their place.

@@ -10,10 +10,11 @@ use std::sync::Arc;
 use flexlog_history::Operation;
 use flexlog_protocol::media::Recovered;
 use flexlog_protocol::{
-    Append, Body, Color, Entry, Epoch, Marks, Note, Record, SeqNum, SessionId, ShardId, Tag, Token,
+    Append, Body, Color, Entry, Epoch, Marks, Note, Record, SeqNum, SessionId, ShardId, Tag, Time, Token,
 };
 use uuid::Uuid;
 
+use crate::invariants::i14_durable_gets_its_number::{self as i14, Reported};
 use crate::invariants::{self, Checked};
 use crate::ledger::{Ledger, Write, assigned, numbers};
 use crate::model::{Model, Outcome};
@@ -132,7 +133,11 @@ pub(crate) struct ShardTruth {
 pub(crate) struct History {
     /// Events so far.
     pub(crate) event: u64,
+    /// The time of the last one.
+    pub(crate) now: Time,
     pub(crate) sent: BTreeMap<Token, Sent>,
+    /// Appends that members have told their clients are staged.
+    pub(crate) reported: BTreeMap<Token, Reported>,
     /// One for each replica, and the shard that it is of.
     pub(crate) ledgers: Vec<Ledger>,
     homes: Vec<usize>,
@@ -214,7 +219,8 @@ impl History {
                 self.ledgers[*member].short = None;
             }
         }
-        self.shards[shard].view = view;
+        let before = std::mem::replace(&mut self.shards[shard].view, view.clone());
+        before.into_iter().filter(|member| !view.contains(member)).for_each(|member| i14::drops_out(self, member));
         self.advance(shard)
     }
 
@@ -265,6 +271,12 @@ impl History {
     /// Its client does not wait for it any more.
     pub(crate) fn gives_up(&mut self, token: Token) {
         self.sent.entry(token).and_modify(|sent| sent.is_given_up = true);
+    }
+
+    /// Whether a client has given up an append after it was told that it is durable.
+    pub(crate) fn is_orphan(&self, token: Token) -> bool {
+        self.reported.get(&token).is_some_and(|reported| reported.promised.is_some())
+            && self.sent.get(&token).is_some_and(|sent| sent.is_given_up)
     }
 
     /// What a settled number names.
@@ -453,7 +465,10 @@ impl History {
                     truth.sessions.insert(id, true);
                 }
             }
-            Body::CloseSession(id) => _ = self.shards[shard].sessions.entry(*id).and_modify(|is_open| *is_open = false),
+            Body::CloseSession(id) => {
+                i14::closes(self, shard, *id)?;
+                self.shards[shard].sessions.entry(*id).and_modify(|is_open| *is_open = false);
+            }
             Body::Note(note) => self.notes(shard, note)?,
             Body::Trim { color, upto } => {
                 let truth = self.color(*color);

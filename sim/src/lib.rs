@@ -160,6 +160,8 @@ pub struct Counts {
     pub refusals: u64,
     /// Appends of which the client's own core told the outcome.
     pub outcomes: u64,
+    /// Appends that it called durable before that.
+    pub durable: u64,
 }
 
 impl std::ops::AddAssign for Counts {
@@ -181,6 +183,7 @@ impl std::ops::AddAssign for Counts {
         self.mended += other.mended;
         self.refusals += other.refusals;
         self.outcomes += other.outcomes;
+        self.durable += other.durable;
     }
 }
 

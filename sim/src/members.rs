@@ -3,7 +3,7 @@
 use std::mem;
 
 use flexlog_engine::Message;
-use flexlog_protocol::api::{Answer, AppendRefusal};
+use flexlog_protocol::api::{Answer, AppendRefusal, StagedReport};
 use flexlog_protocol::media::LogStore;
 use flexlog_protocol::peer::{LeaderEnvelope, NodeMessage, SealReport, ToLeader, ToMember};
 use flexlog_protocol::{Body, Incarnation};
@@ -12,7 +12,7 @@ use flexlog_replica::{ConnId, Input};
 use crate::bug::Bug;
 use crate::invariants::{
     Checked, i02_on_every_member as i02, i03_settled_before_shown as i03, i05_stays_readable as i05,
-    i09_old_incarnations as i09, i12_bounds, outside,
+    i09_old_incarnations as i09, i12_bounds, i14_durable_gets_its_number as i14, outside,
 };
 use crate::ledger::Write;
 use crate::machine::replica_id;
@@ -160,6 +160,7 @@ impl World {
         }
         if matches!(&of.message, ToMember::Learn { from, .. } if *from != replica_id(at)) {
             member.outside = Some(u64::MAX);
+            i14::drops_out(&mut self.history, at);
         }
         if let ToMember::Entries { entries, .. } = &of.message
             && let Some(last) = entries.last()
@@ -300,6 +301,9 @@ impl World {
             |copied: u64| views.take(1).any(|(lsn, view)| lsn > copied && view.members.contains(&replica_id(at)));
         let is_outside = copied.is_some_and(|copied| !is_in(copied));
         outside::answers(at, is_outside, answer)?;
+        if let Some(report) = StagedReport::of(answer) {
+            return i14::reports(&mut self.history, at, &report);
+        }
         if let Answer::Appended(appended) = answer
             && !appended.settled
         {
@@ -317,7 +321,7 @@ impl World {
         Ok(())
     }
 
-    fn member_says(&mut self, at: usize, of: LeaderEnvelope<ToLeader>) -> Checked {
+    fn member_says(&mut self, at: usize, mut of: LeaderEnvelope<ToLeader>) -> Checked {
         // It may say to a leader that it follows a newer one.
         let says_so = |report: &SealReport| {
             let sealing = self.machines[at].up().and_then(|member| member.sealing);
@@ -348,6 +352,11 @@ impl World {
             | ToLeader::TailAsk { .. }
             | ToLeader::Confirmed { .. }
             | ToLeader::Learning => {}
+        }
+        if let ToLeader::Sealed(report) = &mut of.message
+            && self.is_bug(Bug::DurableDiesWithItsClient)
+        {
+            report.staged.retain(|staged| !self.history.is_orphan(staged.token));
         }
         self.send_to_leader(at, of)
     }

@@ -9,7 +9,7 @@ use flexlog_storage_pm::inspect::{Depth, examine, list_entries};
 use flexlog_storage_pm::ssd::Folder;
 
 use crate::faults::Fault;
-use crate::invariants::Checked;
+use crate::invariants::{Checked, i14_durable_gets_its_number as i14};
 use crate::world::World;
 
 impl World {
@@ -90,6 +90,7 @@ impl World {
         }
         self.machines[at].lost = lost;
         self.history.ledgers[at].loses_end();
+        i14::drops_out(&mut self.history, at);
         let gone = starts.len() - first;
         self.record(|| format!("         the last {gone} entries of replica {at} are gone"));
     }

@@ -333,6 +333,7 @@ impl World {
     /// Lets one thing happen.
     pub(crate) fn act(&mut self, action: Action) -> Checked {
         self.history.event += 1;
+        self.history.now = self.now;
         let event = self.history.event;
         self.record(|| format!("{event:6} {action:?}"));
         match action {

@@ -46,7 +46,7 @@ fn whole_log_survives_lost_lines() {
     // Runs in which nothing happens would survive too.
     let Counts { crashes, refused_images, partitions, lost_streams, views, added, copies, truncations, .. } = counts;
     let Counts { rotten, mended, refusals, .. } = counts;
-    assert!(often(refusals, 1000) && often(counts.outcomes, 2000), "{counts:?}");
+    assert!(often(refusals, 1000) && often(counts.outcomes, 2000) && often(counts.durable, 500), "{counts:?}");
     assert!(
         often(acknowledged, 3000) && often(crashes, 2000) && often(refused_images, 50),
         "{acknowledged} {counts:?}"

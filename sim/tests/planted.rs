@@ -72,6 +72,7 @@ fn broken_by(bug: Bug) -> &'static [Invariant] {
         // It gives numbers again, or members pass by what it says.
         Bug::BelievesOlderMetadata => &[I::OneNumberOneRecord, I::OldIncarnations, I::AlikeBelowStable, I::Liveness],
         Bug::DecidedAsWished | Bug::PassesWhatWaits => &[I::AllOrNone],
+        Bug::DurableByOne | Bug::DurableDiesWithItsClient => &[I::DurableGetsItsNumber],
         Bug::TakesBehindRefused => &[I::InTheirOrder],
         // What was committed is written over, or the members pass by what the new leader writes in its place, or see
         // what is missing in their log, and stop.

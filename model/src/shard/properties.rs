@@ -24,6 +24,11 @@ pub(super) fn all() -> Vec<Property<Shard>> {
         Property::always("I9: what an old incarnation says changes nothing", |_, s: &State| {
             !s.history.broken.old_counted
         }),
+        Property::always("I14: what is durable stays on the members that said so, until it is settled", |_, s| i14(s)),
+        Property::sometimes("a durable token is numbered by a later leaf, without its client", |model, s: &State| {
+            let is_late = |entry: &Entry| matches!(entry.body, Body::Assign { token, .. } if entry.leaf > 1 && s.history.durable.has(token.into()));
+            s.history.settled.iter().any(is_late) || !model.bounds.durable
+        }),
         Property::always("a tail is above all that was acknowledged before the question", |_, s: &State| {
             !s.history.broken.tail_low
         }),
@@ -110,6 +115,12 @@ fn i5(s: &State) -> bool {
     let settled = &s.history.settled;
     common_prefix(settled, &leaf.log) == settled.len()
         && s.told().all(|(token, number)| number_of(&leaf.log, token) == Some(number))
+}
+
+/// With the record on a member of its view, a serving leaf can have the others pull it, and number it.
+fn i14(s: &State) -> bool {
+    let is_held = |token: usize| s.history.holders[token].iter().all(|member| s.members[member].records.has(token));
+    s.history.durable.iter().all(is_held)
 }
 
 /// Within an epoch numbers go up from 0 without gaps; an epoch that is ended has as many as its end says, none later.

@@ -184,6 +184,11 @@ pub(crate) struct History {
     /// What had been acknowledged when the token was first sent.
     pub(crate) floors: [Number; MAX_TOKENS],
     pub(crate) sent: Set,
+    /// Tokens whose clients were told that they are durable, and those that their clients have given up.
+    pub(crate) durable: Set,
+    pub(crate) given_up: Set,
+    /// For each durable token that is not settled, the members of the view that said so, as far as they have stayed.
+    pub(crate) holders: [Set; MAX_TOKENS],
     pub(crate) broken: Broken,
 }
 

@@ -13,6 +13,8 @@ impl Shard {
         let at = |leaf: u8| usize::from(leaf) - 1;
         match action {
             Action::Stage { member, token } => stage(state, index(member), index(token)),
+            Action::Durable { token } => self.tell_durable(state, index(token)),
+            Action::Abandon { token } => state.history.given_up = state.history.given_up.with(index(token)),
             Action::Take { member } => self.take(state, index(member)),
             Action::Persist { member } => self.persist(state, index(member)),
             Action::Restart { member } => self.restart(state, index(member)),
@@ -160,6 +162,7 @@ impl Shard {
     fn report(&self, state: &mut State, member: usize) {
         let leaf = usize::from(state.members[member].sealing) - 1;
         state.members[member].follows = leaf as u8 + 1;
+        self.drop_staged(state, member, state.history.given_up);
         let log = state.members[member].log;
         let durable = &log[..usize::from(state.members[member].durable)];
         let key = |log: &[Entry]| (log.last().map_or(0, |entry| entry.leaf), log.len());
@@ -221,6 +224,8 @@ impl Shard {
             of.log.truncate(place);
             of.durable = durable as u8;
         }
+        // A learner may lack the room for them.
+        self.drop_staged(state, member, state.history.sent);
         let leaf = &mut state.leaves[leaf];
         leaf.acked[member] = durable as u8;
         leaf.adding = Some(member as u8);

@@ -17,6 +17,7 @@ pub(crate) mod i09_old_incarnations;
 pub(crate) mod i10_recovery;
 pub(crate) mod i12_bounds;
 pub(crate) mod i13_in_their_order;
+pub(crate) mod i14_durable_gets_its_number;
 pub(crate) mod links;
 pub(crate) mod liveness;
 pub(crate) mod mended;
@@ -52,6 +53,8 @@ pub enum Invariant {
     Bounds,
     /// I13: a session's appends to a color are numbered in their order.
     InTheirOrder,
+    /// I14: an append that its client was told is durable gets its number.
+    DurableGetsItsNumber,
     /// What clients of a color saw is the history of one log.
     History,
     /// What the client's core tells an application is so.
@@ -85,6 +88,7 @@ impl fmt::Display for Invariant {
             Self::Recovery => "I10 (recovery)",
             Self::Bounds => "I12 (bounds)",
             Self::InTheirOrder => "I13 (in their order)",
+            Self::DurableGetsItsNumber => "I14 (durable gets its number)",
             Self::ClientTellsTheTruth => "the client tells the truth",
             Self::Links => "links",
             Self::History => "history",
