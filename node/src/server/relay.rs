@@ -9,7 +9,7 @@ use std::mem;
 use std::rc::Rc;
 
 use flexlog_protocol::ShardId;
-use flexlog_protocol::api::{Answer, Failure, Request};
+use flexlog_protocol::api::{Answer, Failure, Request, StagedQuery};
 use flexlog_protocol::net::{Connection, NetError, Receiver, Sender};
 use tokio::task::JoinSet;
 
@@ -71,6 +71,9 @@ impl<'a> Relays<'a> {
 
     /// The shard that a request is for, if it is for one.
     async fn shard_of(&self, request: &Request) -> Result<Option<ShardId>, Failure> {
+        if let Some(query) = StagedQuery::of(request) {
+            return Ok(Some(query.shard));
+        }
         match (request, request.color()) {
             (Request::Append(append), _) => Ok(Some(append.shard)),
             (
