@@ -117,6 +117,16 @@ fn a_folder_grows_by_a_shard() {
         server.run_with(&["append", color], b"one more");
         assert_eq!(server.run(&["tail", color, "--last", "1"]), "one more\n");
     }
+    drop(server);
+
+    // The released program would serve the first shard alone.
+    let Some(flexlog) = program("flexlog", folder.path()) else { return };
+    let journal = || fs::read(folder.path().join("data/metadata/journal")).unwrap();
+    let (before, mut command) = (journal(), Command::new(flexlog));
+    command.args(["up", "--listen", "127.0.0.1:0", "--dir"]).arg(folder.path().join("data"));
+    let Err((_, errors)) = Server::spawn(command) else { panic!("it has started") };
+    assert!(errors.contains("format 4"), "{errors}");
+    assert_eq!(journal(), before);
 }
 
 /// A server of another release.

@@ -22,6 +22,11 @@ use crate::name::ColorName;
 pub const FORMATS: Versions = Versions::new(3, 3);
 /// The version that this program writes.
 pub const FORMAT_VERSION: u32 = FORMATS.newest;
+/// The version in the record of a cluster of one process that has several shards. Nothing else differs, but an earlier program
+/// would serve the first shard alone, and show the colors of the others as empty.
+pub const SHARDED_FORMAT: u32 = 4;
+/// The versions that a cluster's record may name.
+const CLUSTER_FORMATS: Versions = Versions::new(FORMATS.oldest, SHARDED_FORMAT);
 /// The longest address of a node, in bytes.
 pub const MAX_ADDRESS_BYTES: usize = 255;
 /// The most addresses of a replica.
@@ -40,7 +45,7 @@ pub type More = BTreeMap<String, serde_json::Value>;
 pub struct ClusterRecord {
     /// The cluster.
     pub id: ClusterId,
-    /// [`FORMAT_VERSION`] of its records.
+    /// [`FORMAT_VERSION`] of its records, or [`SHARDED_FORMAT`].
     pub format: u32,
     /// The epoch that the next claim of any position is given.
     pub next_epoch: Epoch,
@@ -264,7 +269,7 @@ impl ClusterRecord {
     }
 
     pub(crate) fn check(&self) -> Result<(), RecordError> {
-        FORMATS.check(self.format)?;
+        CLUSTER_FORMATS.check(self.format)?;
         from_one("the next epoch", self.next_epoch.0.into())?;
         from_one("the next color", self.next_color.0)?;
         from_one("the next replica", self.next_replica.0.into())
@@ -420,9 +425,9 @@ mod tests {
     fn an_unknown_format_is_refused() {
         let cluster = ClusterRecord::new(ClusterId(Uuid::from_u128(1)));
         assert_eq!(cluster.check(), Ok(()));
-        for found in [1, 2, 4] {
+        for found in [1, 2, 5] {
             let of_another = ClusterRecord { format: found, ..cluster.clone() };
-            assert_eq!(of_another.check(), Err(RecordError::Format(UnknownVersion { found, known: FORMATS })));
+            assert_eq!(of_another.check(), Err(RecordError::Format(UnknownVersion { found, known: CLUSTER_FORMATS })));
         }
     }
 
