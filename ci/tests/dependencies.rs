@@ -58,7 +58,7 @@ fn files_hold_only_what_they_may() {
 
 // From here on: the checks themselves.
 
-const MEMBERS: [&str; 13] = [
+const MEMBERS: [&str; 14] = [
     "protocol",
     "tree-config",
     "storage-pm",
@@ -66,6 +66,7 @@ const MEMBERS: [&str; 13] = [
     "replica",
     "engine",
     "client",
+    "http",
     "node",
     "history",
     "sim",
