@@ -1,1 +1,3 @@
 //! The HTTP API of a FlexLog node, and its web page.
+
+pub mod page;
