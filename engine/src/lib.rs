@@ -31,6 +31,7 @@ use flexlog_sequencer::{Sequencer, ShardLeader, ViewOutcome, tree};
 
 mod answers;
 mod appends;
+mod counts;
 mod growth;
 mod health;
 mod members;
@@ -43,6 +44,7 @@ mod trace;
 
 use answers::Answers;
 pub use answers::{FULL_BYTES, cost};
+pub use counts::{MemberState, Stopwatch, Written};
 pub use growth::Growth;
 pub use members::{Member, ReadDone, SlowRead, StoreAt, restore};
 use position::PositionCores;
@@ -122,6 +124,7 @@ pub struct Engine<S> {
     /// Replicas that there is a connection to.
     reached: BTreeSet<ReplicaId>,
     appends: u64,
+    written: Written,
     growth: Growth,
     tracer: Option<Tracer>,
     /// When [`Engine::run`] was called last.
@@ -160,6 +163,7 @@ impl<S: LogStore> Engine<S> {
             flush_due: None,
             reached,
             appends: 0,
+            written: Written::default(),
             growth: Growth::default(),
             tracer: None,
             now: Time::default(),

@@ -10,6 +10,7 @@ use flexlog_protocol::peer::PeerMessage;
 use flexlog_protocol::{Append, Body, Color, Record, ReplicaId, SeqNum, ShardId, Time, limits};
 use flexlog_replica::{Damage, Fetch, FetchId, Input, Output, Persist, Refusing, Replica, RestoreError};
 
+use crate::counts::Fences;
 use crate::position::PositionCores;
 use crate::room::Told;
 use crate::scrub::Scrub;
@@ -95,6 +96,7 @@ pub struct Member<S> {
     pub(crate) covered: u64,
     /// The fence under way, which covers them.
     pub(crate) fence: Option<FenceId>,
+    pub(crate) fences: Fences,
     /// The last checkpoint had no room: the next is tried once more was given up.
     pub(crate) checkpoint_blocked: bool,
     /// Records that it copies from another replica, until its store has room, or this time has come.
@@ -129,6 +131,7 @@ impl<S: LogStore> Member<S> {
             refusing: Refusing::default(),
             covered: 0,
             fence: None,
+            fences: Fences::default(),
             checkpoint_blocked: false,
             copied: None,
             copy_refused: false,
@@ -367,7 +370,8 @@ impl<S: LogStore> Engine<S> {
     }
 
     pub(crate) fn write(&mut self, at: usize, what: Persist) {
-        if at == self.reader_of(OWN) {
+        let is_counted = at == self.reader_of(OWN);
+        if is_counted {
             self.note_numbered(&what);
         }
         let member = &mut self.members[at];
@@ -391,6 +395,9 @@ impl<S: LogStore> Engine<S> {
             Persist::Commit(upto) => member.store.commit(*upto),
             Persist::Checkpoint { upto, state } => member.store.checkpoint(*upto, state),
         };
+        if is_counted && result.is_ok() && !member.replica.is_learning() {
+            self.written.add(&what);
+        }
         match (result, &what) {
             // Every member stages the same, so what one stages is counted.
             (Ok(()), Persist::Stage(append)) if at == 0 => self.growth.count(append),
@@ -471,6 +478,7 @@ impl<S: LogStore> Engine<S> {
             if member.fence.is_some() || member.written == member.covered || member.failed.is_some() {
                 continue;
             }
+            member.fences.begin(self.now);
             match member.store.fence() {
                 Ok(id) => (member.fence, member.covered) = (Some(id), member.written),
                 Err(error) => self.fail(at, &error.to_string()),
@@ -508,6 +516,7 @@ impl<S: LogStore> Engine<S> {
             match member.store.fenced() {
                 Ok(done) if done >= id => {
                     member.fence = None;
+                    member.fences.end();
                     self.queue.push_back(Message::Member(at, Input::Durable { upto: member.covered }));
                 }
                 Ok(_) => {}

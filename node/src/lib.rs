@@ -7,6 +7,7 @@ pub mod engine;
 mod error;
 mod files;
 pub mod links;
+pub mod metrics;
 mod options;
 mod pipe;
 pub mod process;

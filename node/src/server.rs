@@ -10,6 +10,7 @@ mod catalog;
 mod connections;
 mod driver;
 mod follow;
+mod monitor;
 mod outbox;
 mod peers;
 mod piggyback;
@@ -38,6 +39,7 @@ use self::catalog::Catalog;
 use self::connections::Connections;
 use self::driver::Driver;
 pub(crate) use self::follow::{address_of, revision};
+use self::monitor::Monitor;
 use self::peers::Delayed;
 pub(crate) use self::peers::Peers;
 pub(crate) use self::position::Candidacy;
@@ -90,6 +92,7 @@ pub(crate) struct Server {
     directory: String,
     engine: RefCell<Engine>,
     driver: Driver,
+    monitor: Monitor,
     connections: Connections,
     catalog: Catalog,
     retention: RetentionTask,
@@ -116,12 +119,14 @@ impl Server {
             Enforcer::open(&options.retention_file(own.unwrap_or(FIRST_SHARD)), cluster, bounds, &mut engine)?;
         let aux_bytes = options.aux_bytes / if siblings.is_some() { tree.shards.len() as u64 } else { 1 };
         let shard = own.or_else(|| Some(peers.as_ref()?.replica?.1));
+        let monitor = Monitor::new(&name, cluster, &mut engine);
         let server = Rc::new(Self {
             name,
             cluster,
             directory: options.directory.display().to_string(),
             engine: RefCell::new(engine),
             driver: Driver::new(),
+            monitor,
             connections: Connections::default(),
             catalog: Catalog::new(Arc::clone(&metadata), tree, shard),
             metadata,
@@ -136,6 +141,7 @@ impl Server {
             stopping: watch::Sender::new(false),
         });
         server.start_driver(stores.fenced);
+        server.start_monitor();
         server.start_peers();
         server.start_siblings();
         server.start_retention(options.sample_every);
@@ -152,13 +158,18 @@ impl Server {
         // The sender lives in `self`, so this ends only with a new state.
         match state.wait_for(|state| *state != State::Starting).await.as_deref() {
             Ok(State::Failed(why)) => Err(why.clone()),
-            _ => Ok(()),
+            _ => {
+                // Whoever is told that the process is ready finds it so.
+                self.publish();
+                Ok(())
+            }
         }
     }
 
     /// Closes every connection, and writes what is to outlive the process.
     pub(crate) async fn stop(&self) {
         self.stopping.send_replace(true);
+        self.publish();
         self.connections.closed().await;
         self.engine.borrow_mut().set_tracer(None);
         let has_failed = matches!(*self.state.borrow(), State::Failed(_));

@@ -23,6 +23,7 @@ pub(crate) async fn run(
     stopped: impl Future<Output = ()>,
 ) -> Result<(), StartError> {
     let start = async {
+        let _opening = crate::metrics::Opening::begin();
         // The address is taken first: a wrong one shows before the stores are read.
         let listener = match &options.listen {
             Some(address) => Some(transport.listen(address).await?),

@@ -265,6 +265,13 @@ impl ShardLeader {
         }
     }
 
+    /// How far a member or the learner has acknowledged the log, once that is recovered.
+    #[must_use]
+    pub fn acked(&self, replica: ReplicaId) -> Option<Lsn> {
+        let Role::Leading(leading) = &self.role else { return None };
+        self.cx.views.slot_of(replica).map(|slot| leading.acked(slot))
+    }
+
     /// The faults found in members' logs since the last call. The shard goes on without such a member, or has it copy what
     /// it lacks first.
     pub fn take_unfit(&mut self) -> Vec<StopReason> {

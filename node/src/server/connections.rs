@@ -139,6 +139,8 @@ impl Server {
         };
         let (conn, outbox) = (client.conn, &client.outbox);
         outbox.writer.open(sender);
+        outbox.report_to(&self.monitor.report);
+        tracing::debug!(peer, "a client has connected");
 
         let read = async {
             let mut relays = self.siblings.as_ref().map(|siblings| Relays::new(siblings, &self.catalog, &client));

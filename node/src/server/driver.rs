@@ -98,6 +98,7 @@ impl Server {
             self.retention.enforcer().check_marked(&mut engine);
             driver.unfinished.notify_one();
         }
+        self.monitor.report.set_written(engine.written());
         self.connections.deliver(&mut engine, |answer| self.retention.enforcer().answered(answer));
         self.send_to_peers(now, &mut engine);
         for read in engine.take_reads() {

@@ -5,13 +5,15 @@
 use std::cell::{Cell, RefCell};
 use std::convert::Infallible;
 use std::mem;
+use std::sync::Arc;
 use std::time::Duration;
 
 use flexlog_engine::{FULL_BYTES, cost};
-use flexlog_protocol::api::Answer;
+use flexlog_protocol::api::{Answer, Request};
 use flexlog_protocol::net::NetError;
 use tokio::sync::Notify;
 
+use crate::metrics::{Meter, Report};
 use crate::writer::Writer;
 
 /// How often a client hears from the node while nothing more is read from it.
@@ -27,11 +29,28 @@ pub(super) struct Outbox {
     pub(super) writer: Writer<Answer>,
     /// There is room again where there was none.
     pub(super) emptied: Notify,
+    meter: RefCell<Option<Meter>>,
 }
 
 impl Outbox {
+    /// Counts the client's requests and answers in `report` from now on.
+    pub(super) fn report_to(&self, report: &Arc<Report>) {
+        self.meter.replace(Some(Meter::new(report)));
+    }
+
+    /// A request is taken up, whose answer is to be timed.
+    pub(super) fn asked(&self, request: &Request) {
+        self.meter.borrow_mut().iter_mut().for_each(|meter| meter.asked(request));
+    }
+
     /// Writes answers as far as the client takes them; the rest is for [`Outbox::write_backlog`].
     pub(super) fn send(&self, answers: impl IntoIterator<Item = Answer>) {
+        let count = |answer: &Answer| self.meter.borrow_mut().iter_mut().for_each(|meter| meter.answered(answer));
+        self.forward(answers.into_iter().inspect(count));
+    }
+
+    /// As [`Outbox::send`], for answers of another thread, which has counted them.
+    pub(super) fn forward(&self, answers: impl IntoIterator<Item = Answer>) {
         for answer in answers {
             self.bytes.set(self.bytes.get() + cost(&answer));
             self.answers.borrow_mut().push(answer);

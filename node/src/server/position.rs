@@ -73,6 +73,11 @@ pub(super) struct PositionHolder {
     pub(super) awaits_metadata: Cell<bool>,
     leadership: Cell<Leadership>,
     stalls: Throttle,
+    /// Claims that succeeded, and those of them that took the position over from another process.
+    pub(super) claims: Cell<u64>,
+    pub(super) failovers: Cell<u64>,
+    /// The next claim takes over from another process.
+    is_successor: Cell<bool>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -104,6 +109,7 @@ impl PositionHolder {
         let seed = candidacy.candidate.uuid.as_u64_pair().1;
         Self {
             standby: RefCell::new(Standby::new(candidacy.candidate.clone(), seed)),
+            is_successor: Cell::new(!candidacy.candidate.is_first),
             candidacy,
             rearm: Notify::new(),
             heartbeats: RefCell::default(),
@@ -112,6 +118,8 @@ impl PositionHolder {
             awaits_metadata: Cell::new(false),
             leadership: Cell::new(Leadership::Sound),
             stalls: Throttle::default(),
+            claims: Cell::new(0),
+            failovers: Cell::new(0),
         }
     }
 
@@ -160,15 +168,19 @@ impl Server {
                 Output::Read | Output::Claim(_) => _ = spawn_local(Rc::clone(self).read_or_claim(output)),
                 Output::Lead(epoch) => {
                     tracing::info!(%position, %epoch, "claimed");
+                    holder.claims.set(holder.claims.get() + 1);
+                    holder.failovers.set(holder.failovers.get() + u64::from(holder.is_successor.take()));
                     holder.heartbeats.take();
                     spawn_local(Rc::clone(self).lead(epoch));
                 }
                 Output::Depose => {
                     tracing::warn!(%position, "another process has claimed the position: this one stands by for it");
+                    holder.is_successor.set(true);
                     self.step(Engine::depose);
                 }
                 Output::StandBy => {
                     tracing::info!(%position, "its holder answers: this process stands by for it");
+                    holder.is_successor.set(true);
                     self.state.send_replace(State::Ready);
                 }
             }

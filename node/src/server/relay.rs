@@ -109,7 +109,7 @@ async fn pass_back(mut relay: Box<dyn Receiver<Answer>>, name: String, client: R
     let mut answers = Vec::new();
     while let Ok(true) = relay.recv(&mut answers).await {
         client.outbox.room().await;
-        client.outbox.send(answers.drain(..));
+        client.outbox.forward(answers.drain(..));
     }
     client.outbox.send([Answer::Closing { reason: format!("{name} has ended") }]);
 }

@@ -46,6 +46,7 @@ impl Server {
     pub(super) async fn handle(self: &Rc<Self>, client: &Rc<Client>, requests: &mut Vec<Request>) {
         let outbox = &client.outbox;
         for request in requests.drain(..) {
+            outbox.asked(&request);
             let is_ping = matches!(request, Request::Ping { .. });
             client.only_pings.set(Some(is_ping && client.only_pings.get() != Some(false)));
             if outbox.is_full() {

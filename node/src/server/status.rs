@@ -9,6 +9,7 @@ use tokio::time::timeout;
 
 use super::Server;
 use super::position::PositionHolder;
+use crate::engine::Engine;
 
 /// How long a status waits for the metadata: it must come while that is away, too.
 const METADATA_TIMEOUT: Duration = Duration::from_secs(1);
@@ -38,14 +39,9 @@ impl Server {
             Err(why) => (None, self.tree_info(&self.catalog.tree(), Some(why))),
         };
         let engine = self.engine.borrow();
-        let position = engine.position().map(|status| {
-            let tree = self.catalog.tree();
-            let name = tree.position(status.position).map(|record| record.name.clone()).unwrap_or_default();
-            PositionStatus { name, standby: self.holder.as_ref().is_some_and(PositionHolder::stands_by), ..status }
-        });
         Status {
             process: self.name.clone(),
-            position,
+            position: self.position_status(&engine),
             links: self.peers.as_ref().map(|peers| peers.links.status()).unwrap_or_default(),
             tree,
             cluster: self.cluster,
@@ -58,6 +54,12 @@ impl Server {
             shards: engine.shards(),
             warnings: self.peers.as_ref().map(|peers| peers.transport.warnings()).unwrap_or_default(),
         }
+    }
+
+    pub(super) fn position_status(&self, engine: &Engine) -> Option<PositionStatus> {
+        let status = engine.position()?;
+        let name = self.catalog.tree().position(status.position).map(|record| record.name.clone()).unwrap_or_default();
+        Some(PositionStatus { name, standby: self.holder.as_ref().is_some_and(PositionHolder::stands_by), ..status })
     }
 
     /// What the devices of the replicas are and promise. One that did not open has none.

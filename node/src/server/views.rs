@@ -62,6 +62,9 @@ impl Server {
             tokio::time::sleep(RETRY_AFTER).await;
         };
         stuck.set(stuck.get() - u32::from(is_stuck));
+        if outcome == ViewOutcome::Applied {
+            self.monitor.view_changed(shard);
+        }
         let known = self.catalog.tree().shard(shard).cloned();
         // The only server of a cluster does not follow its metadata: what it changes itself is all.
         if let Some(known) = known.filter(|_| outcome == ViewOutcome::Applied && self.peers.is_none()) {

@@ -104,6 +104,10 @@ impl Leading {
         Status { phase, last: self.log.last(), commit: self.log.commit(), sessions, pending, ..status }
     }
 
+    pub(super) fn acked(&self, slot: usize) -> Lsn {
+        self.log.acked(slot)
+    }
+
     pub(super) fn next_deadline(&self) -> Option<Time> {
         self.tokens.next_deadline()
     }

@@ -1,0 +1,224 @@
+//! The metrics of the process: their names, labels and meanings, in Prometheus' text format.
+//!
+//! They are made anew for each scrape, so those of a replaced replica or a lost position go with it.
+
+use std::collections::BTreeMap;
+
+use flexlog_protocol::api::ReplicaStatus;
+use flexlog_protocol::limits::MAX_TAG_TAILS;
+use prometheus::core::Metric as _;
+use prometheus::proto::{Counter, Gauge, LabelPair, Metric, MetricFamily, MetricType};
+use prometheus::{Histogram, TextEncoder};
+
+use super::health::{REASONS, Severity, Verdict, findings};
+use super::meter::{FAILURES, REFUSALS};
+use super::report::{PositionState, Report, ShardState, Snapshot};
+use super::{View, system};
+
+pub(super) fn text(view: &View) -> prometheus::Result<String> {
+    let mut families = Families::default();
+    let version = env!("CARGO_PKG_VERSION");
+    families.with(&[("version", version)]).gauge("flexlog_build_info", "Always 1.", true);
+    let mut out = families.with(&[]);
+    out.gauge("flexlog_ready", "Whether /ready succeeds.", Verdict::of(view, Severity::Unready).ok);
+    if let Some(colors) = view.servers.iter().filter_map(|(_, snapshot)| snapshot.colors).max() {
+        out.gauge("flexlog_colors", "Colors of the cluster.", colors);
+    }
+    system::export(&mut families);
+    for (report, snapshot) in &view.servers {
+        process(&mut families, view, report, snapshot);
+        traffic(&mut families, report);
+        snapshot.position.iter().for_each(|state| position(&mut families, state));
+        for state in &snapshot.shards {
+            shard(&mut families, state);
+            state.status.replicas.iter().for_each(|status| replica(&mut families, report, state, status));
+        }
+    }
+    TextEncoder::new().encode_to_string(&families.0.into_values().collect::<Vec<_>>())
+}
+
+fn process(families: &mut Families, view: &View, report: &Report, snapshot: &Snapshot) {
+    let (name, counts) = (("process", report.process.as_str()), &report.counts);
+    let cluster = report.cluster.to_string();
+    families.with(&[name, ("cluster_id", &cluster)]).gauge("flexlog_process_info", "Always 1.", true);
+    let mut out = families.with(&[name]);
+    let silent = view.now.saturating_duration_since(snapshot.taken).as_secs_f64();
+    out.gauge("flexlog_snapshot_age_seconds", "Since the thread last refreshed its gauges.", silent);
+    out.gauge("flexlog_connections", "Open connections of clients.", snapshot.connections);
+    out.counter("flexlog_connections_opened_total", "Connections that clients have opened.", counts.connections.get());
+    out.gauge("flexlog_metadata_up", "Whether the metadata answers.", !snapshot.is_metadata_away);
+    let found = findings(snapshot, view.now);
+    for reason in REASONS {
+        let has_it = found.iter().any(|finding| finding.reason == reason);
+        families.with(&[name, ("reason", reason)]).gauge("flexlog_problem", "Whether /health lists it.", has_it);
+    }
+    for (reason, count) in REFUSALS.into_iter().zip(&counts.refusals) {
+        let help = "Appends that were refused, once for each replica that said so.";
+        families.with(&[name, ("reason", reason)]).counter("flexlog_append_refusals_total", help, count.get());
+    }
+    for (reason, count) in FAILURES.into_iter().zip(&counts.failures) {
+        let help = "Requests other than appends that failed.";
+        families.with(&[name, ("reason", reason)]).counter("flexlog_request_failures_total", help, count.get());
+    }
+    for link in &snapshot.links {
+        let mut out = families.with(&[name, ("peer", &link.name)]);
+        out.gauge("flexlog_link_up", "Whether there is a connection to the peer.", link.is_up);
+        out.gauge("flexlog_link_queued_bytes", "What the peer has not acknowledged.", link.queued_bytes);
+    }
+}
+
+fn traffic(families: &mut Families, report: &Report) {
+    let Some(shard) = report.shard else { return };
+    let (mut out, counts) = (families.with(&[("shard", &shard.to_string())]), &report.counts);
+    for (name, help, count) in [
+        ("flexlog_appends_total", "Appends that were given numbers.", &counts.appends),
+        ("flexlog_appended_records_total", "Records that were given numbers.", &counts.records),
+        ("flexlog_appended_bytes_total", "Payload that was staged.", &counts.bytes),
+        ("flexlog_reads_total", "Reads of single records.", &counts.reads),
+        ("flexlog_read_bytes_total", "Payload that reads returned.", &counts.read_bytes),
+        ("flexlog_delivered_records_total", "Records sent to subscribers.", &counts.delivered),
+        ("flexlog_delivered_bytes_total", "Payload sent to subscribers.", &counts.delivered_bytes),
+    ] {
+        out.counter(name, help, count.get());
+    }
+    out.histogram("flexlog_append_duration_seconds", "From an append to its number; a sample.", &report.append_seconds);
+    out.histogram("flexlog_read_duration_seconds", "From a read to its answer; a sample.", &report.read_seconds);
+}
+
+fn position(families: &mut Families, state: &PositionState) {
+    let (mut out, status) = (families.with(&[("position", &state.status.name)]), &state.status);
+    out.gauge("flexlog_position_held", "Whether this process holds the position.", state.is_held);
+    out.gauge("flexlog_position_serving", "Whether it gives numbers and leads all of its shards.", status.serving);
+    out.gauge("flexlog_position_epoch", "The epoch in which it holds the position, or 0.", u64::from(status.epoch.0));
+    out.counter("flexlog_position_claims_total", "Epochs that this process has begun.", state.claims);
+    out.counter("flexlog_failovers_total", "Times that it took the position over from another.", state.failovers);
+    out.counter("flexlog_granted_numbers_total", "Numbers given to the colors that it owns.", status.granted);
+}
+
+fn shard(families: &mut Families, state: &ShardState) {
+    let (status, id) = (&state.status, state.status.shard.to_string());
+    let shard = ("shard", id.as_str());
+    let mut out = families.with(&[shard]);
+    // A standby has these too, so that its first change shows as an increase.
+    out.counter("flexlog_view_changes_total", "Changes of the view that this process made.", state.view_changes);
+    if !state.members.is_empty() {
+        out.gauge("flexlog_shard_tags", "Tags whose last numbers the shard keeps.", status.tags);
+        out.gauge("flexlog_shard_tags_limit", "The most tags that it can keep.", MAX_TAG_TAILS as u64);
+    }
+    let Some(lags) = &state.lags else { return };
+    out.gauge("flexlog_shard_view", "The number of the view.", u64::from(status.view));
+    out.gauge("flexlog_shard_view_members", "Replicas in the view.", state.view.len() as u64);
+    out.gauge("flexlog_shard_min_view_members", "The fewest that a view may have.", u64::from(state.min_view));
+    out.gauge("flexlog_shard_sessions", "Open sessions.", status.sessions);
+    for (replica, lag) in lags {
+        let mut out = families.with(&[shard, ("replica", &replica.to_string())]);
+        out.gauge("flexlog_replica_in_view", "Whether the replica is a member.", state.view.contains(replica));
+        out.gauge("flexlog_replica_lag_entries", "Entries of the shard log that it has not acknowledged.", *lag);
+    }
+}
+
+fn replica(families: &mut Families, report: &Report, state: &ShardState, status: &ReplicaStatus) {
+    let (shard, replica) = (state.status.shard.to_string(), status.replica.to_string());
+    let (shard, replica) = (("shard", shard.as_str()), ("replica", replica.as_str()));
+    let mut out = families.with(&[shard, replica]);
+    out.gauge("flexlog_storage_failed", "Whether the store has failed, or did not open.", status.state != "ok");
+    let Some(member) = state.members.iter().find(|member| member.replica == status.replica) else { return };
+    out.gauge("flexlog_storage_full", "Whether it refuses appends for want of room.", status.full);
+    out.gauge("flexlog_storage_available_bytes", "Room for appends, SSD files included.", status.left_bytes);
+    out.gauge("flexlog_storage_area_limit_bytes", "What the area may grow to.", status.limit_bytes);
+    out.gauge("flexlog_storage_index_bytes", "Memory that the indexes take.", status.index_bytes);
+    out.gauge("flexlog_storage_ssd_files", "SSD files.", status.ssd_files);
+    out.gauge("flexlog_staged_appends", "Appends that are persisted and have no number yet.", status.staged);
+    out.counter("flexlog_damaged_records_total", "Records that were found damaged.", status.damaged);
+    out.counter("flexlog_repaired_records_total", "Those written again from another replica.", status.repaired);
+    out.counter("flexlog_lost_records_total", "Those that no replica had whole.", status.lost);
+    out.counter("flexlog_scrubbed_bytes_total", "Payload that was read to find damage.", status.scrubbed_bytes);
+    out.counter("flexlog_scrub_passes_total", "Times that all records were read for that.", status.scrub_passes);
+    out.counter("flexlog_syncs_total", "Memory fences: flushes of cache lines, or fdatasync.", member.fences);
+    if let Some((_, seconds)) = report.sync_seconds.iter().find(|(of, _)| *of == status.replica) {
+        out.histogram("flexlog_sync_duration_seconds", "From a memory fence's start to its end; a sample.", seconds);
+    }
+    let tiers = [("area", status.used_bytes, status.records), ("ssd", status.ssd_bytes, status.ssd_records)];
+    for (tier, bytes, records) in tiers {
+        let mut out = families.with(&[shard, replica, ("tier", tier)]);
+        out.gauge("flexlog_storage_used_bytes", "What the tier takes on its medium.", bytes);
+        out.gauge("flexlog_storage_records", "Records in the tier.", records);
+    }
+}
+
+/// Metrics by name.
+#[derive(Default)]
+pub(super) struct Families(BTreeMap<&'static str, MetricFamily>);
+
+impl Families {
+    /// To add series that have these labels.
+    pub(super) fn with(&mut self, labels: &[(&str, &str)]) -> Series<'_> {
+        let pair = |&(name, value): &(&str, &str)| {
+            let mut pair = LabelPair::default();
+            pair.set_name(name.to_owned());
+            pair.set_value(value.to_owned());
+            pair
+        };
+        Series { families: self, labels: labels.iter().map(pair).collect() }
+    }
+}
+
+/// Adds series with one set of labels.
+pub(super) struct Series<'a> {
+    families: &'a mut Families,
+    labels: Vec<LabelPair>,
+}
+
+impl Series<'_> {
+    pub(super) fn gauge(&mut self, name: &'static str, help: &str, value: impl Value) {
+        let mut gauge = Gauge::default();
+        gauge.set_value(value.float());
+        self.add(name, help, MetricType::GAUGE, Metric::from_gauge(gauge));
+    }
+
+    pub(super) fn counter(&mut self, name: &'static str, help: &str, value: impl Value) {
+        let (mut metric, mut counter) = (Metric::default(), Counter::default());
+        counter.set_value(value.float());
+        metric.set_counter(counter);
+        self.add(name, help, MetricType::COUNTER, metric);
+    }
+
+    fn histogram(&mut self, name: &'static str, help: &str, histogram: &Histogram) {
+        self.add(name, help, MetricType::HISTOGRAM, histogram.metric());
+    }
+
+    fn add(&mut self, name: &'static str, help: &str, kind: MetricType, mut metric: Metric) {
+        let family = self.families.0.entry(name).or_insert_with(|| {
+            let mut family = MetricFamily::default();
+            family.set_name(name.to_owned());
+            family.set_help(help.to_owned());
+            family.set_field_type(kind);
+            family
+        });
+        metric.set_label(self.labels.clone());
+        family.mut_metric().push(metric);
+    }
+}
+
+/// What a sample can be made of.
+pub(super) trait Value {
+    fn float(self) -> f64;
+}
+
+impl Value for f64 {
+    fn float(self) -> f64 {
+        self
+    }
+}
+
+impl Value for u64 {
+    fn float(self) -> f64 {
+        self as f64
+    }
+}
+
+impl Value for bool {
+    fn float(self) -> f64 {
+        self.into()
+    }
+}

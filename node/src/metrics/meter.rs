@@ -1,0 +1,218 @@
+//! Counts what one client asks and is told, and times a sample of its appends and reads.
+//!
+//! A request that is not timed costs a few additions: no clock is read, and nothing is allocated or locked.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Instant;
+
+use flexlog_protocol::api::{Answer, AppendRefusal, AppendRequest, Appended, Failure, Request, RequestId};
+use flexlog_protocol::{SeqNum, Token};
+
+use super::report::{Count, Report};
+
+/// One of so many requests of a server is timed; but each of the first so many of a connection.
+const SAMPLE: u64 = 16;
+/// Requests of a connection that are timed at once.
+const MAX_TIMED: usize = 64;
+
+/// Why a replica refuses an append, as labels.
+pub(super) const REFUSALS: [&str; 13] = [
+    "full",
+    "busy",
+    "session_expired",
+    "too_old",
+    "window_full",
+    "conflict",
+    "unsupported",
+    "storage_failed",
+    "not_ready",
+    "no_such_color",
+    "tags_full",
+    "holes_full",
+    "condition",
+];
+
+/// Why another request fails, as labels.
+pub(super) const FAILURES: [&str; 9] = [
+    "no_such_color",
+    "invalid",
+    "too_many",
+    "no_such_shard",
+    "unsupported",
+    "unreadable",
+    "storage_failed",
+    "metadata",
+    "not_ready",
+];
+
+fn refusal_label(why: AppendRefusal) -> &'static str {
+    match why {
+        AppendRefusal::Full => "full",
+        AppendRefusal::Busy => "busy",
+        AppendRefusal::SessionExpired => "session_expired",
+        AppendRefusal::TooOld => "too_old",
+        AppendRefusal::WindowFull => "window_full",
+        AppendRefusal::Conflict => "conflict",
+        AppendRefusal::Unsupported => "unsupported",
+        AppendRefusal::StorageFailed => "storage_failed",
+        AppendRefusal::NotReady => "not_ready",
+        AppendRefusal::NoSuchColor => "no_such_color",
+        AppendRefusal::TagsFull => "tags_full",
+        AppendRefusal::HolesFull => "holes_full",
+    }
+}
+
+fn failure_label(why: &Failure) -> &'static str {
+    match why {
+        Failure::NoSuchColor(_) => "no_such_color",
+        Failure::BadName { .. } | Failure::Placement(_) | Failure::TrimBeyondTail { .. } => "invalid",
+        Failure::TooManyColors(_) | Failure::TooManySessions | Failure::TooMany(_) => "too_many",
+        Failure::NoSuchShard(_) => "no_such_shard",
+        Failure::Unsupported(_) => "unsupported",
+        Failure::Unreadable(_) => "unreadable",
+        Failure::StorageFailed(_) => "storage_failed",
+        Failure::Metadata(_) => "metadata",
+        Failure::NotReady(_) => "not_ready",
+    }
+}
+
+fn add_to(labels: &[&str], counts: &[Count], label: &str, more: u64) {
+    let found = labels.iter().zip(counts).find(|(known, _)| **known == label);
+    debug_assert!(found.is_some(), "{label} is not listed");
+    found.iter().for_each(|(_, count)| count.add(more));
+}
+
+/// An append that is being timed.
+struct TimedAppend {
+    token: Token,
+    /// Members of this server that have not answered yet.
+    awaited: usize,
+    began: Instant,
+}
+
+/// See the module.
+pub(crate) struct Meter {
+    report: Arc<Report>,
+    /// Appends and reads that it has seen.
+    requests: u64,
+    appends: VecDeque<TimedAppend>,
+    reads: VecDeque<(RequestId, Instant)>,
+}
+
+impl Meter {
+    /// For a new connection.
+    pub(crate) fn new(report: &Arc<Report>) -> Self {
+        report.counts.connections.add(1);
+        Self { report: Arc::clone(report), requests: 0, appends: VecDeque::new(), reads: VecDeque::new() }
+    }
+
+    /// The server takes up a request.
+    pub(crate) fn asked(&mut self, request: &Request) {
+        let counts = &self.report.counts;
+        match request {
+            Request::Append(request) => {
+                if is_sampled(&counts.append_requests, &mut self.requests) {
+                    self.time_append(request);
+                }
+            }
+            Request::Read { id, .. } | Request::ReadNext { id, .. } | Request::ReadPrev { id, .. } => {
+                if is_sampled(&counts.reads, &mut self.requests) && self.reads.len() < MAX_TIMED {
+                    self.reads.push_back((*id, Instant::now()));
+                }
+            }
+            Request::Trim { color, upto, .. } => tracing::info!(%color, %upto, "a client asks for a trim"),
+            Request::Subscribe { color, from, .. } => tracing::debug!(%color, %from, "a client subscribes"),
+            _ => {}
+        }
+    }
+
+    fn time_append(&mut self, request: &AppendRequest) {
+        let Some(token) = request.appends.last().map(|append| append.token()) else { return };
+        // A retry is timed from the first try.
+        if self.appends.iter().any(|timed| timed.token == token) {
+            return;
+        }
+        // The answer to the oldest may have gone over the client's next connection, or never come.
+        if self.appends.len() == MAX_TIMED {
+            self.appends.pop_front_if(|oldest| oldest.began.elapsed().as_secs() >= 60);
+        }
+        if self.appends.len() < MAX_TIMED {
+            self.appends.push_back(TimedAppend { token, awaited: request.members.len(), began: Instant::now() });
+        }
+    }
+
+    /// The server has an answer for the client.
+    pub(crate) fn answered(&mut self, answer: &Answer) {
+        let counts = &self.report.counts;
+        match answer {
+            Answer::Appended(appended) => self.appended(appended),
+            Answer::AppendRefused { token, member, why } => {
+                let reason = refusal_label(*why);
+                tracing::debug!(%token, replica = %member, reason, "an append is refused");
+                add_to(&REFUSALS, &counts.refusals, reason, 1);
+                self.appends.retain(|timed| timed.token != *token);
+            }
+            Answer::Delivered { records, .. } => {
+                counts.delivered.add(records.len() as u64);
+                counts.delivered_bytes.add(records.iter().map(|(_, record)| record.payload().len() as u64).sum());
+            }
+            Answer::Record { id, record, .. } => {
+                counts.read_bytes.add(record.payload().len() as u64);
+                self.read_ended(*id);
+            }
+            Answer::Hole { id }
+            | Answer::Trimmed { id, .. }
+            | Answer::NotYet { id, .. }
+            | Answer::NothingBefore { id }
+            | Answer::Elsewhere { id }
+            | Answer::Pending { id, .. } => self.read_ended(*id),
+            Answer::Failed { id, why } => {
+                let reason = failure_label(why);
+                tracing::debug!(reason, why = why.to_string(), "a request fails");
+                add_to(&FAILURES, &counts.failures, reason, 1);
+                self.reads.retain(|(timed, _)| timed != id);
+            }
+            _ => {}
+        }
+    }
+
+    fn appended(&mut self, appended: &Appended) {
+        let Appended { members, settled, voids, .. } = appended;
+        if !voids.is_empty() {
+            add_to(&REFUSALS, &self.report.counts.refusals, "condition", (voids.len() * members.len()) as u64);
+        }
+        self.appends.retain_mut(|timed| {
+            if number_of(timed.token, appended).is_none() {
+                return true;
+            }
+            timed.awaited = if *settled { 0 } else { timed.awaited.saturating_sub(members.len()) };
+            if timed.awaited == 0 {
+                self.report.append_seconds.observe(timed.began.elapsed().as_secs_f64());
+            }
+            timed.awaited > 0
+        });
+    }
+
+    fn read_ended(&mut self, id: RequestId) {
+        let at = self.reads.iter().position(|(timed, _)| *timed == id);
+        if let Some((_, began)) = at.and_then(|at| self.reads.remove(at)) {
+            self.report.read_seconds.observe(began.elapsed().as_secs_f64());
+        }
+    }
+}
+
+/// Counts a request for the server and the connection, and says whether it is to be timed.
+fn is_sampled(of_server: &Count, of_connection: &mut u64) -> bool {
+    of_server.add(1);
+    *of_connection += 1;
+    *of_connection <= SAMPLE || of_server.get().is_multiple_of(SAMPLE)
+}
+
+/// The first number that an answer gives to an append, if it is about that one.
+fn number_of(token: Token, appended: &Appended) -> Option<SeqNum> {
+    appended.runs.iter().filter(|run| run.token.session == token.session).find_map(|run| {
+        let nth = token.seq.checked_sub(run.token.seq).filter(|nth| *nth < run.tokens.into())?;
+        run.first.plus(nth as u32 * run.records)
+    })
+}

@@ -1,0 +1,217 @@
+//! What one server shows of itself to other threads.
+
+use std::mem;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Instant;
+
+use flexlog_engine::{MemberState, Stopwatch, Written};
+use flexlog_protocol::api::{PositionStatus, ShardStatus};
+use flexlog_protocol::peer::Peer;
+use flexlog_protocol::{ClusterId, ReplicaId, ShardId};
+use prometheus::{Histogram, HistogramOpts};
+
+use super::lock;
+use super::meter::{FAILURES, REFUSALS};
+use crate::engine::Engine;
+
+/// Upper bounds of latencies, in seconds: from a fence in memory to a client's patience.
+const BUCKETS: [f64; 20] = [
+    1e-6, 1e-5, 2.5e-5, 5e-5, 1e-4, 2.5e-4, 5e-4, 1e-3, 2.5e-3, 5e-3, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5,
+    10.0, 30.0,
+];
+
+/// A counter that one thread alone writes, so that adding takes no locked instruction.
+#[derive(Default)]
+pub(super) struct Count(AtomicU64);
+
+impl Count {
+    pub(super) fn get(&self) -> u64 {
+        self.0.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn add(&self, more: u64) {
+        self.set(self.get() + more);
+    }
+
+    fn set(&self, count: u64) {
+        self.0.store(count, Ordering::Relaxed);
+    }
+}
+
+/// What a server counts as it happens.
+#[derive(Default)]
+pub(super) struct Counts {
+    pub(super) appends: Count,
+    pub(super) records: Count,
+    pub(super) bytes: Count,
+    pub(super) append_requests: Count,
+    pub(super) reads: Count,
+    pub(super) read_bytes: Count,
+    pub(super) delivered: Count,
+    pub(super) delivered_bytes: Count,
+    pub(super) connections: Count,
+    pub(super) refusals: [Count; REFUSALS.len()],
+    pub(super) failures: [Count; FAILURES.len()],
+}
+
+/// See the module. Only the server's thread changes it.
+pub(crate) struct Report {
+    /// The server's name in the cluster.
+    pub(super) process: String,
+    pub(super) cluster: ClusterId,
+    /// The shard whose records it has.
+    pub(super) shard: Option<ShardId>,
+    pub(super) counts: Counts,
+    pub(super) append_seconds: Histogram,
+    pub(super) read_seconds: Histogram,
+    pub(super) sync_seconds: Vec<(ReplicaId, Histogram)>,
+    /// Locked only to copy or replace the pointer.
+    snapshot: Mutex<Arc<Snapshot>>,
+}
+
+impl Report {
+    /// Of the server that runs `engine`, whose fences are timed from now on.
+    pub(crate) fn new(process: &str, cluster: ClusterId, engine: &mut Engine) -> Self {
+        let mut sync_seconds = Vec::new();
+        engine.time_fences(|replica| {
+            let histogram = latencies();
+            sync_seconds.push((replica, histogram.clone()));
+            Box::new(FenceTimer { histogram, began: Instant::now() })
+        });
+        Self {
+            process: process.to_owned(),
+            cluster,
+            shard: engine.members().first().map(|member| member.replica().shard()),
+            counts: Counts::default(),
+            append_seconds: latencies(),
+            read_seconds: latencies(),
+            sync_seconds,
+            snapshot: Mutex::new(Arc::new(Snapshot::starting())),
+        }
+    }
+
+    /// Takes over what the engine has counted.
+    pub(crate) fn set_written(&self, Written { appends, records, bytes }: Written) {
+        self.counts.appends.set(appends);
+        self.counts.records.set(records);
+        self.counts.bytes.set(bytes);
+    }
+
+    /// Shows `snapshot` from now on, and gives the one before.
+    pub(crate) fn publish(&self, snapshot: Arc<Snapshot>) -> Arc<Snapshot> {
+        mem::replace(&mut *lock(&self.snapshot), snapshot)
+    }
+
+    pub(crate) fn snapshot(&self) -> Arc<Snapshot> {
+        Arc::clone(&lock(&self.snapshot))
+    }
+}
+
+/// It gets its name when it is exported.
+#[expect(clippy::expect_used, reason = "the name and the buckets are constants")]
+fn latencies() -> Histogram {
+    Histogram::with_opts(HistogramOpts::new("seconds", "Latencies.").buckets(BUCKETS.to_vec())).expect("they are valid")
+}
+
+struct FenceTimer {
+    histogram: Histogram,
+    began: Instant,
+}
+
+impl Stopwatch for FenceTimer {
+    fn start(&mut self) {
+        self.began = Instant::now();
+    }
+
+    fn stop(&mut self) {
+        self.histogram.observe(self.began.elapsed().as_secs_f64());
+    }
+}
+
+/// How a server was at one moment.
+#[derive(Clone)]
+pub(crate) struct Snapshot {
+    pub(crate) taken: Instant,
+    pub(crate) phase: Phase,
+    pub(crate) connections: u64,
+    /// `None` for a replica's process.
+    pub(crate) position: Option<PositionState>,
+    /// Those that it leads, or has members of.
+    pub(crate) shards: Vec<ShardState>,
+    pub(crate) links: Vec<Link>,
+    /// The metadata did not answer when it was asked last.
+    pub(crate) is_metadata_away: bool,
+    /// Colors of the cluster, as of the metadata's last answer.
+    pub(crate) colors: Option<u64>,
+    /// A certificate is about to expire, or was not renewed.
+    pub(crate) has_certificate_warning: bool,
+}
+
+impl Snapshot {
+    pub(super) fn starting() -> Self {
+        Self {
+            taken: Instant::now(),
+            phase: Phase::Starting,
+            connections: 0,
+            position: None,
+            shards: Vec::new(),
+            links: Vec::new(),
+            is_metadata_away: false,
+            colors: None,
+            has_certificate_warning: false,
+        }
+    }
+
+    /// The link to `peer`, if there is one and it has no connection.
+    pub(super) fn broken_link(&self, peer: Peer) -> Option<&Link> {
+        self.links.iter().find(|link| link.peer == peer && !link.is_up)
+    }
+}
+
+/// Where a server is in its life.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Phase {
+    Starting,
+    Running,
+    Stopping,
+}
+
+/// A server's part in its position.
+#[derive(Clone, Default)]
+pub(crate) struct PositionState {
+    pub(crate) status: PositionStatus,
+    pub(crate) is_held: bool,
+    /// The names of those below that have not reported yet.
+    pub(crate) awaited: Vec<String>,
+    /// The position above.
+    pub(crate) parent: Option<Peer>,
+    pub(crate) claims: u64,
+    /// Claims by which it took over from another process.
+    pub(crate) failovers: u64,
+}
+
+/// A shard, as one server sees it.
+#[derive(Clone)]
+pub(crate) struct ShardState {
+    pub(crate) status: ShardStatus,
+    /// The position that leads it.
+    pub(crate) leaf: Peer,
+    pub(crate) view: Vec<ReplicaId>,
+    pub(crate) min_view: u32,
+    /// Only at its leader: all of its replicas, and how many entries each is behind.
+    pub(crate) lags: Option<Vec<(ReplicaId, u64)>>,
+    /// Those that this server has made.
+    pub(crate) view_changes: u64,
+    /// The replicas here whose stores opened.
+    pub(crate) members: Vec<MemberState>,
+}
+
+/// A link to another server.
+#[derive(Clone)]
+pub(crate) struct Link {
+    pub(crate) peer: Peer,
+    pub(crate) name: String,
+    pub(crate) is_up: bool,
+    pub(crate) queued_bytes: u64,
+}

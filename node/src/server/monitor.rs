@@ -1,0 +1,171 @@
+//! Keeps the server's [`Report`] current, and logs when its health changes.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use flexlog_protocol::api::{LinkStatus, ShardStatus};
+use flexlog_protocol::peer::{Child, Peer};
+use flexlog_protocol::{ClusterId, Lsn, ReplicaId, ShardId};
+use flexlog_tree_config::operations::{self, Tree};
+use flexlog_tree_config::topology::Topology;
+use tokio::task::spawn_local;
+use tokio::time::timeout;
+
+use super::driver::ticks;
+use super::{Server, State};
+use crate::engine::Engine;
+use crate::metrics::{self, Finding, Link, Phase, PositionState, Report, ShardState, Snapshot, findings};
+
+/// How often a snapshot is taken.
+const PUBLISH_EVERY: Duration = Duration::from_secs(1);
+/// How often the metadata is asked, and how long it may take.
+const ASK_EVERY: Duration = Duration::from_secs(5);
+
+/// The report, and what a server remembers only for that.
+pub(super) struct Monitor {
+    pub(super) report: Arc<Report>,
+    is_metadata_away: Cell<bool>,
+    colors: Cell<Option<u64>>,
+    view_changes: RefCell<BTreeMap<ShardId, u64>>,
+    /// The most that each replica is known to have had: a leader forgets that when it drops one.
+    acked: RefCell<BTreeMap<ReplicaId, Lsn>>,
+}
+
+impl Monitor {
+    pub(super) fn new(name: &str, cluster: ClusterId, engine: &mut Engine) -> Self {
+        let report = Arc::new(Report::new(name, cluster, engine));
+        metrics::register(&report);
+        Self {
+            report,
+            is_metadata_away: Cell::new(false),
+            colors: Cell::new(None),
+            view_changes: RefCell::default(),
+            acked: RefCell::default(),
+        }
+    }
+
+    pub(super) fn view_changed(&self, shard: ShardId) {
+        *self.view_changes.borrow_mut().entry(shard).or_default() += 1;
+    }
+
+    fn shard(&self, engine: &Engine, tree: &Tree, status: ShardStatus) -> Option<ShardState> {
+        let (record, leader) = (tree.shard(status.shard)?, engine.leader(status.shard));
+        let mut acked = self.acked.borrow_mut();
+        acked.retain(|replica, _| tree.replica(*replica).is_some());
+        let lags = leader.map(|leader| {
+            let lag = |replica: ReplicaId| {
+                let most = acked.entry(replica).or_default();
+                *most = leader.acked(replica).unwrap_or_default().max(*most);
+                (replica, status.last.0.saturating_sub(most.0))
+            };
+            tree.replicas_of(status.shard).map(|record| record.replica).map(lag).collect()
+        });
+        Some(ShardState {
+            leaf: Peer::Position(record.leaf),
+            view: leader.map_or(&record.view, |leader| leader.view()).members.clone(),
+            min_view: record.min_view,
+            lags,
+            view_changes: self.view_changes.borrow().get(&status.shard).copied().unwrap_or(0),
+            members: Vec::new(),
+            status,
+        })
+    }
+}
+
+impl Server {
+    pub(super) fn start_monitor(self: &Rc<Self>) {
+        let (process, directory, cluster) = (&self.name, &self.directory, self.cluster);
+        tracing::info!(process, version = env!("CARGO_PKG_VERSION"), %cluster, directory, "starting");
+        let server = Rc::clone(self);
+        spawn_local(async move {
+            let mut due = ticks(PUBLISH_EVERY);
+            loop {
+                due.tick().await;
+                server.publish();
+            }
+        });
+        spawn_local(Rc::clone(self).watch_metadata());
+    }
+
+    async fn watch_metadata(self: Rc<Self>) {
+        let mut due = ticks(ASK_EVERY);
+        loop {
+            due.tick().await;
+            let answer = timeout(ASK_EVERY, operations::cluster(&*self.metadata)).await;
+            self.monitor.is_metadata_away.set(!matches!(answer, Ok(Ok(_))));
+            if let Ok(Ok(Some(cluster))) = answer {
+                self.monitor.colors.set(Some(cluster.colors()));
+            }
+        }
+    }
+
+    /// Shows how the server is now. Not while the engine runs.
+    pub(super) fn publish(&self) {
+        let snapshot = Arc::new(self.snapshot());
+        let before = self.monitor.report.publish(Arc::clone(&snapshot));
+        let (old, new) = (findings(&before, before.taken), findings(&snapshot, snapshot.taken));
+        let lacks = |all: &[Finding], one: &Finding| all.iter().all(|other| other.reason != one.reason);
+        let process = &self.name;
+        for Finding { reason, detail, .. } in new.iter().filter(|finding| lacks(&old, finding)) {
+            tracing::info!(process, reason, "{detail}");
+        }
+        for Finding { reason, .. } in old.iter().filter(|finding| lacks(&new, finding)) {
+            tracing::info!(process, reason, "that is over");
+        }
+    }
+
+    fn snapshot(&self) -> Snapshot {
+        let (engine, tree) = (self.engine.borrow(), self.catalog.tree());
+        let members: Vec<_> = engine.member_states(self.driver.now()).collect();
+        // The members of a server are all of one shard.
+        let shard =
+            |status| Some(ShardState { members: members.clone(), ..self.monitor.shard(&engine, &tree, status)? });
+        let link = |LinkStatus { peer, down, queued_bytes, .. }| Link {
+            peer,
+            name: name_of(&tree, peer),
+            is_up: down.is_none(),
+            queued_bytes,
+        };
+        Snapshot {
+            taken: Instant::now(),
+            phase: match *self.state.borrow() {
+                _ if *self.stopping.borrow() => Phase::Stopping,
+                State::Ready => Phase::Running,
+                State::Starting | State::Failed(_) => Phase::Starting,
+            },
+            connections: self.connections.count() as u64,
+            position: self.position_state(&engine, &tree),
+            shards: engine.shards().into_iter().filter_map(shard).collect(),
+            links: self.peers.iter().flat_map(|peers| peers.links.status()).map(link).collect(),
+            is_metadata_away: self.monitor.is_metadata_away.get(),
+            colors: self.monitor.colors.get(),
+            has_certificate_warning: self.peers.as_ref().is_some_and(|peers| !peers.transport.warnings().is_empty()),
+        }
+    }
+
+    fn position_state(&self, engine: &Engine, tree: &Tree) -> Option<PositionState> {
+        let (holder, status) = (self.holder.as_ref()?, self.position_status(engine)?);
+        let name = |child: &Child| match child {
+            Child::Position(position) => name_of(tree, Peer::Position(*position)),
+            Child::Shard(shard) => format!("the replicas of shard {shard}"),
+        };
+        Some(PositionState {
+            is_held: holder.is_held(),
+            awaited: status.awaited.iter().map(name).collect(),
+            parent: tree.position(status.position).and_then(|record| record.parent).map(Peer::Position),
+            claims: holder.claims.get(),
+            failovers: holder.failovers.get(),
+            status,
+        })
+    }
+}
+
+fn name_of(tree: &Tree, peer: Peer) -> String {
+    match peer {
+        Peer::Replica(replica) => Topology::replica_name(replica),
+        Peer::Position(position) => tree.position(position).map_or_else(|| peer.to_string(), |it| it.name.clone()),
+    }
+}
