@@ -4,6 +4,7 @@
 use std::fmt::Display;
 use std::time::Duration;
 
+use flexlog_protocol::access::AccessRefusal;
 use flexlog_protocol::api::{Answer, AppendRefusal, Failure};
 use flexlog_protocol::{RecordError, SeqNum};
 
@@ -17,6 +18,14 @@ pub struct NoAnswer {
     pub after: Duration,
     /// What is known of the reason: why there is no connection, or what the node is not ready for.
     pub trouble: Option<String>,
+}
+
+impl NoAnswer {
+    /// Whether it is for rights that there was no answer, and how.
+    #[must_use]
+    pub fn access_refusal(&self) -> Option<AccessRefusal> {
+        AccessRefusal::of_text(self.trouble.as_deref()?)
+    }
 }
 
 fn because(trouble: Option<&str>) -> String {
@@ -43,15 +52,17 @@ pub(crate) fn is_transient_refusal(why: AppendRefusal) -> bool {
 /// As [`is_transient_refusal`], of other requests.
 pub(crate) fn is_transient(why: &Failure) -> bool {
     matches!(why, Failure::NotReady(_) | Failure::TooManySessions | Failure::TooMany(_))
+        || why.access_refusal() == Some(AccessRefusal::OverLimit)
 }
 
 /// Whether a request that failed like this may have changed something. The others are rejected for what they ask.
 fn may_have_effect(why: &Failure) -> bool {
     use Failure::{BadName, NoSuchColor, Placement, TooManyColors, TrimBeyondTail, Unsupported};
-    !matches!(
-        why,
-        BadName { .. } | NoSuchColor(_) | Placement(_) | TooManyColors(_) | TrimBeyondTail { .. } | Unsupported(_)
-    )
+    why.access_refusal().is_none()
+        && !matches!(
+            why,
+            BadName { .. } | NoSuchColor(_) | Placement(_) | TooManyColors(_) | TrimBeyondTail { .. } | Unsupported(_)
+        )
 }
 
 /// Why an append has no number.
@@ -260,6 +271,12 @@ macro_rules! operation {
             #[must_use]
             pub fn is_outcome_unknown(&self) -> bool {
                 $writes && !matches!(self, Self::Failed { why, .. } if !may_have_effect(why))
+            }
+
+            /// Whether it is for rights that this has failed, and how.
+            #[must_use]
+            pub fn access_refusal(&self) -> Option<AccessRefusal> {
+                if let Self::Failed { why, .. } = self { why.access_refusal() } else { None }
             }
 
             #[allow(clippy::ptr_arg, reason = "they are the fields, as the messages have them")]

@@ -10,7 +10,8 @@
 //! [`Writer`], appends whose outcome can be asked for again ([`Tracked`]), and subscriptions that say when they have caught up ([`Feed`]).
 //!
 //! Errors of operations say whether to try again (`is_retryable`), and whether the operation may have taken effect
-//! (`is_outcome_unknown`).
+//! (`is_outcome_unknown`). Where a cluster checks rights, a client shows a [token](ClientBuilder::token), and `access_refusal` tells
+//! an [`AccessRefusal`] from other failures.
 //!
 //! The client needs a tokio runtime of either kind, with its I/O and time drivers enabled.
 //!
@@ -20,6 +21,7 @@
 // Cargo.toml allows it, for the sake of one example.
 #![warn(deprecated)]
 
+mod access;
 mod atomic;
 mod conditional;
 // Public for the simulator, and because the first release offered it. cargo-semver-checks reads what rustdoc writes, and goes on
@@ -42,12 +44,13 @@ mod trim;
 mod writer;
 
 pub use bytes::Bytes;
+pub use flexlog_protocol::access::AccessRefusal;
 pub use flexlog_protocol::api::{
     AppendRefusal, BoundChange, ColorInfo, Failure, Hello, Retention, RetentionChange, ShardInfo, SpentTags, Status,
 };
 pub use flexlog_protocol::ids::ParseSeqNumError;
 #[cfg(feature = "quic")]
-pub use flexlog_protocol::net::quic::{Connector as QuicConnector, Credentials, CredentialsError};
+pub use flexlog_protocol::net::quic::{Authority, Connector as QuicConnector, Credentials, CredentialsError};
 pub use flexlog_protocol::net::{ClientConnection, Connect, ConnectError};
 pub use flexlog_protocol::{
     ClusterId, Color, Condition, Epoch, Lsn, Position, Record, RecordError, ReplicaId, SeqNum, SessionId, ShardId, Tag,

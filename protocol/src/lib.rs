@@ -6,6 +6,7 @@
 //! and two utilities ([`checksum`], [`tag_map`]). None of this does I/O. Two features do: `net` has the transports, `disk`
 //! durable files. The protocol cores do not import one another, only this.
 
+pub mod access;
 pub mod api;
 pub mod checksum;
 #[cfg(feature = "disk")]

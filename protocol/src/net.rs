@@ -24,6 +24,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 
+use crate::access::AccessRefusal;
 use crate::api::{Answer, Hello, Request};
 use crate::wire::WireError;
 
@@ -104,11 +105,27 @@ impl ConnectError {
         }
     }
 
+    /// Whether it is for rights that there is no connection, and how.
+    #[must_use]
+    pub fn access_refusal(&self) -> Option<AccessRefusal> {
+        if let Self::Refused { reason, .. } = self { AccessRefusal::of_text(reason) } else { None }
+    }
+
     /// Never: connecting changes nothing.
     #[must_use]
     pub fn is_outcome_unknown(&self) -> bool {
         false
     }
+}
+
+/// What the side that dials has shown in the handshake, beside its hello.
+#[derive(Clone, Copy)]
+#[non_exhaustive]
+pub struct Shown<'a> {
+    /// From a node that checks rights: its cluster's node key, or empty.
+    pub node_key: Option<&'a [u8]>,
+    /// The name in its certificate, which TLS has checked.
+    pub certificate: Option<&'a str>,
 }
 
 /// The half of a connection that messages go out by.

@@ -6,10 +6,13 @@ use std::time::Duration;
 use flexlog_protocol::ClusterId;
 use flexlog_protocol::api::Hello;
 use flexlog_protocol::limits::{DEFAULT_PORT, MAX_CREDIT_BYTES};
-use flexlog_protocol::net::{Connect, ConnectError, tcp};
+#[cfg(feature = "quic")]
+use flexlog_protocol::net::quic::{self, Authority};
+use flexlog_protocol::net::{ClientConnection, Connect, ConnectError, tcp};
 
 use super::shared::{Config, Settings};
 use super::{Client, Dialer, Handle};
+use crate::access::Secret;
 use crate::core::{MIN_PART_WINDOW, NodeId};
 
 /// The settings of a client; see [`Client::builder`].
@@ -19,6 +22,9 @@ pub struct ClientBuilder {
     connect_timeout: Duration,
     cluster: ClusterId,
     dialer: Option<Arc<dyn Dialer>>,
+    #[cfg(feature = "quic")]
+    authority: Option<Authority>,
+    token: Option<Secret>,
 }
 
 impl Default for ClientBuilder {
@@ -32,6 +38,9 @@ impl Default for ClientBuilder {
             connect_timeout: Duration::from_secs(5),
             cluster: ClusterId::default(),
             dialer: None,
+            #[cfg(feature = "quic")]
+            authority: None,
+            token: None,
         }
     }
 }
@@ -79,7 +88,43 @@ impl ClientBuilder {
         self
     }
 
-    fn dialer_or_tcp(&self) -> Arc<dyn Dialer> {
+    /// Who the client is, where the cluster checks rights: a secret from `flexlog token create`. It counts in place of a
+    /// certificate's name. With an empty one the client is nobody, whatever certificate it shows.
+    ///
+    /// A token that the cluster does not know fails the first connection; a cluster without rights takes any. Over TCP it travels
+    /// unencrypted.
+    ///
+    /// ```no_run
+    /// # async fn example(secret: &str) -> Result<(), Box<dyn std::error::Error>> {
+    /// use flexlog_client::{AccessRefusal, Client};
+    ///
+    /// let client = Client::builder().token(secret).connect("127.0.0.1:7480").await?;
+    /// if let Err(error) = client.color("salaries").await {
+    ///     assert_eq!(error.access_refusal(), Some(AccessRefusal::Denied));
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    #[must_use]
+    pub fn token(mut self, secret: impl AsRef<str>) -> Self {
+        self.token = Some(Secret::new(secret.as_ref()));
+        self
+    }
+
+    /// Connect by QUIC to nodes whose certificates are of this CA, without a certificate of one's own. For a cluster that checks
+    /// rights. A [`ClientBuilder::dialer`] counts in its place.
+    #[cfg(feature = "quic")]
+    #[must_use]
+    pub fn tls(mut self, authority: Authority) -> Self {
+        self.authority = Some(authority);
+        self
+    }
+
+    fn chosen_dialer(&self) -> Arc<dyn Dialer> {
+        #[cfg(feature = "quic")]
+        if let (None, Some(authority)) = (&self.dialer, &self.authority) {
+            return Arc::new(TlsDialer { authority: authority.clone(), timeout: self.connect_timeout });
+        }
         self.dialer.clone().unwrap_or_else(|| Arc::new(TcpDialer { timeout: self.connect_timeout }))
     }
 
@@ -98,7 +143,7 @@ impl ClientBuilder {
     /// # Errors
     /// [`ConnectError`], of the last one, after one attempt at each.
     pub async fn connect_any(self, addresses: impl IntoIterator<Item: AsRef<str>>) -> Result<Client, ConnectError> {
-        let dialer = self.dialer_or_tcp();
+        let dialer = self.chosen_dialer();
         let mut seen: Vec<String> = Vec::new();
         for address in addresses {
             let address = with_port(address.as_ref().trim());
@@ -116,7 +161,7 @@ impl ClientBuilder {
     /// # Errors
     /// [`ConnectError`], after one attempt.
     pub async fn connect_with(self, connector: impl Connect) -> Result<Client, ConnectError> {
-        let dialer = self.dialer_or_tcp();
+        let dialer = self.chosen_dialer();
         self.connect_to(vec![Arc::new(connector)], dialer).await
     }
 
@@ -127,13 +172,14 @@ impl ClientBuilder {
     ) -> Result<Client, ConnectError> {
         let mut error = ConnectError::Refused { address: String::new(), reason: "no address was given".into() };
         for (index, node) in seed_nodes.iter().enumerate() {
-            match node.connect(&Hello::client(self.cluster)).await {
+            match self.connect_first(&**node).await {
                 Ok(first) => {
                     let config = Config {
                         seed_nodes,
                         dialer,
                         hello: Hello::client(first.hello.cluster),
                         settings: self.settings,
+                        token: self.token,
                     };
                     return Ok(Client { handle: Handle::start(config, Some((NodeId(index as u32), first))) });
                 }
@@ -141,6 +187,29 @@ impl ClientBuilder {
             }
         }
         Err(error)
+    }
+
+    async fn connect_first(&self, node: &dyn Connect) -> Result<ClientConnection, ConnectError> {
+        let mut connection = node.connect(&Hello::client(self.cluster)).await?;
+        if let Some(token) = &self.token {
+            token.show(&mut connection, self.connect_timeout).await?;
+        }
+        Ok(connection)
+    }
+}
+
+/// QUIC without a certificate of the client's own.
+#[cfg(feature = "quic")]
+#[derive(Debug)]
+struct TlsDialer {
+    authority: Authority,
+    timeout: Duration,
+}
+
+#[cfg(feature = "quic")]
+impl Dialer for TlsDialer {
+    fn dial(&self, address: &str) -> Box<dyn Connect> {
+        Box::new(quic::Connector::without_certificate(with_port(address), self.authority.clone(), self.timeout))
     }
 }
 

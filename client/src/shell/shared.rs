@@ -16,6 +16,7 @@ use flexlog_protocol::{Color, SeqNum, ShardId, Time};
 
 use super::Dialer;
 use super::failed::{Failed, StoppedColors, cause_of};
+use crate::access::{Notices, Secret};
 use crate::core::{AppendOutcomes, CallFailure, Core, NEVER, NodeId, Outcomes, SILENCE_MICROS};
 use crate::subscription::Inbox;
 
@@ -48,6 +49,7 @@ pub(super) struct Config {
     /// For every connection after the first: names the cluster that the first one led to.
     pub hello: Hello,
     pub settings: Settings,
+    pub token: Option<Secret>,
 }
 
 /// A connection task's node, and its signals.
@@ -79,6 +81,7 @@ pub(super) struct State {
     /// A buffer, kept for its memory.
     woken: Vec<NodeId>,
     pub stopped_colors: StoppedColors,
+    pub notices: Notices,
     /// No user is left, or one has closed the client: the tasks end when the open appends and background tasks have.
     pub closing: bool,
     pub background_tasks: usize,
@@ -95,11 +98,15 @@ impl State {
         let mut stopped = Vec::new();
         self.core.take_stopped(&mut stopped);
         let mut explain = |AppendWaiter { shard, color, .. }: &AppendWaiter, why| {
-            let failed = Failed::new(why, cause_of(self.core.refusing(*shard)));
+            let (why, notice) = self.notices.explain(*color, why);
+            let failed = Failed::new(why, notice.clone().or_else(|| cause_of(self.core.refusing(*shard))));
             if let Some(first) = stopped.iter().position(|stopped| stopped == color) {
                 return self.stopped_colors.stop(stopped.swap_remove(first), failed);
             }
-            self.stopped_colors.behind(*color).filter(|behind| behind.why == failed.why).unwrap_or(failed)
+            self.stopped_colors
+                .behind(*color)
+                .filter(|behind| behind.why == failed.why && notice.is_none())
+                .unwrap_or(failed)
         };
         let explained = outcomes.into_iter().map(|(waiter, outcome)| {
             let outcome = outcome.map_err(|why| explain(&waiter, why));
@@ -139,6 +146,7 @@ impl Shared {
             next_tick: NEVER,
             woken: Vec::new(),
             stopped_colors: StoppedColors::default(),
+            notices: Notices::default(),
             closing: false,
             background_tasks: 0,
             stopped: false,

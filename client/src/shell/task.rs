@@ -12,6 +12,7 @@ use flexlog_protocol::api::{Answer, Request};
 use flexlog_protocol::net::{CLOSING_TIME, ClientConnection, Connection, Receiver, Sender};
 
 use super::shared::{Link, Shared};
+use crate::access::Secret;
 use crate::core::NodeId;
 
 /// The first and the longest wait between two attempts to connect.
@@ -52,6 +53,8 @@ impl Drop for StopOnDrop {
 async fn keep_connected(shared: Arc<Shared>, link: Arc<Link>, mut first: Option<ClientConnection>) -> NodeId {
     let (node, mut wait) = (link.node, Duration::ZERO);
     loop {
+        // The first connection has shown it already.
+        let token = shared.config.token.as_ref().filter(|_| first.is_none());
         let connection = match first.take() {
             Some(connection) => connection,
             None => tokio::select! {
@@ -63,7 +66,8 @@ async fn keep_connected(shared: Arc<Shared>, link: Arc<Link>, mut first: Option<
             state.connect_errors.remove(&node);
             state.core.connected(node);
         });
-        let lost = serve(&shared, &link, connection).await.inspect_err(|why| tracing::info!(%why, "connection lost"));
+        let lost =
+            serve(&shared, &link, connection, token).await.inspect_err(|why| tracing::info!(%why, "connection lost"));
         shared.update(Some(node), |state| {
             state.connect_errors.extend(lost.clone().err().map(|why| (node, why)));
             state.core.disconnected(node);
@@ -82,12 +86,18 @@ async fn dismissed(shared: &Shared, link: &Link) {
 }
 
 /// Serves one connection until nothing needs it any more. An error says why it was lost.
-async fn serve(shared: &Shared, link: &Link, connection: ClientConnection) -> Result<(), String> {
+async fn serve(
+    shared: &Shared,
+    link: &Link,
+    connection: ClientConnection,
+    mut token: Option<&Secret>,
+) -> Result<(), String> {
     let Connection { mut sender, receiver, peer, .. } = connection;
     let heard = (Instant::now(), receiver.received_bytes());
     let mut reader = Reader { shared, link, receiver, peer, inbox: Vec::new(), heard };
     let mut outbox = Vec::new();
     while !shared.take_requests(link, &mut outbox) {
+        token.take().inspect(|token| token.precede(&mut outbox));
         if outbox.is_empty() {
             reader.step().await?;
             continue;
@@ -102,6 +112,7 @@ async fn serve(shared: &Shared, link: &Link, connection: ClientConnection) -> Re
             }
         }
     }
+    token.inspect(|token| token.precede(&mut outbox));
     leave(sender, reader.receiver, outbox).await;
     Ok(())
 }
@@ -138,6 +149,7 @@ impl Reader<'_> {
                     if let Answer::Closing { reason } = &answer {
                         outcome = Err(format!("{} closed the connection: {reason}", self.peer));
                     }
+                    state.notices.take_in(&answer);
                     state.core.answer(now, node, answer);
                 }
             });

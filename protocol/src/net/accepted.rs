@@ -17,9 +17,9 @@ pub struct Accepted {
 
 pub(super) enum Stream {
     Tcp(TcpHalves),
-    /// With the name in the peer's certificate.
+    /// With the name in the peer's certificate, if it has shown one.
     #[cfg(feature = "quic")]
-    Quic(QuicHalves, String),
+    Quic(QuicHalves, Option<String>),
 }
 
 impl Accepted {
@@ -39,14 +39,14 @@ impl Accepted {
         }
     }
 
-    /// The name that the cluster's CA gave to it: the common name of its certificate. `None` by TCP, which does not
-    /// authenticate.
+    /// The name that the cluster's CA gave to it: the common name of its certificate. `None` by TCP, and of a
+    /// client that has none.
     #[must_use]
     pub fn certificate_name(&self) -> Option<&str> {
         match &self.stream {
             Stream::Tcp(_) => None,
             #[cfg(feature = "quic")]
-            Stream::Quic(_, name) => Some(name),
+            Stream::Quic(_, name) => name.as_deref(),
         }
     }
 

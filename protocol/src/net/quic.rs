@@ -4,8 +4,9 @@
 //! A connection carries one stream in both directions, with the same frames and the same handshake as TCP. A peer without
 //! a valid certificate is refused, and both sides learn why ([`ConnectError`]). A port that listens by QUIC listens by TCP
 //! too, to tell TCP clients so; a side that dials by QUIC and is not answered probes the port by TCP. There is no 0-RTT and
-//! no resumption.
+//! no resumption. A node that checks rights may also let clients in that have no certificate, only an [`Authority`].
 
+mod authority;
 pub mod certificate;
 pub mod credentials;
 mod renewal;
@@ -21,6 +22,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use bytes::Bytes;
 use quinn::{ConnectionError, Endpoint, EndpointConfig, RecvStream, SendStream, TokioRuntime, VarInt};
 use quinn_proto::HashedConnectionIdGenerator;
 use ring::hmac;
@@ -30,12 +32,14 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
+pub use self::authority::Authority;
 use self::certificate::Certificate;
+use self::credentials::Side;
 pub use self::credentials::{Credentials, CredentialsError};
 use super::accepted::Stream;
 use super::stream::{Halves, within};
 use super::{
-    Accepted, CLOSING_TIME, ClientConnection, Connect, ConnectError, Connection, NetError, NodeConnection, tcp,
+    Accepted, CLOSING_TIME, ClientConnection, Connect, ConnectError, Connection, NetError, NodeConnection, Shown, tcp,
 };
 use crate::api::Hello;
 use crate::wire::{self, Message};
@@ -76,22 +80,37 @@ fn transport() -> Arc<quinn::TransportConfig> {
 #[derive(Debug, Clone)]
 pub struct Connector {
     address: String,
-    credentials: Credentials,
+    identity: Identity,
     patience: Duration,
+}
+
+#[derive(Debug, Clone)]
+enum Identity {
+    Certificate(Credentials),
+    None(Authority),
 }
 
 impl Connector {
     /// Connects to `address`, `host:port`, whose host the node's certificate must name; connection and handshake
     /// together may take `patience`.
     pub fn new(address: impl Into<String>, credentials: Credentials, patience: Duration) -> Self {
-        Self { address: address.into(), credentials, patience }
+        Self { address: address.into(), identity: Identity::Certificate(credentials), patience }
+    }
+
+    /// As [`Connector::new`] for a client that has no certificate. Only a node that checks rights lets it in.
+    pub fn without_certificate(address: impl Into<String>, authority: Authority, patience: Duration) -> Self {
+        Self { address: address.into(), identity: Identity::None(authority), patience }
     }
 }
 
 #[async_trait]
 impl Connect for Connector {
     async fn connect(&self, hello: &Hello) -> Result<ClientConnection, ConnectError> {
-        connect_as(&self.address, &self.credentials, hello, self.patience).await
+        let side = match &self.identity {
+            Identity::Certificate(credentials) => credentials.current().side(),
+            Identity::None(authority) => authority.side(),
+        };
+        connect(&self.address, &side, hello, None, self.patience).await
     }
 
     fn address(&self) -> String {
@@ -110,19 +129,42 @@ pub async fn connect_as<Out: Message, In: Message>(
     hello: &Hello,
     patience: Duration,
 ) -> Result<Connection<Out, In>, ConnectError> {
-    let credentials = &credentials.current();
+    connect_with_key(address, credentials, hello, None, patience).await
+}
+
+/// As [`connect_as`], for a node that shows its [node key](Shown::node_key).
+///
+/// # Errors
+/// As those of [`connect_as`].
+pub async fn connect_with_key<Out: Message, In: Message>(
+    address: &str,
+    credentials: &Credentials,
+    hello: &Hello,
+    node_key: Option<Bytes>,
+    patience: Duration,
+) -> Result<Connection<Out, In>, ConnectError> {
+    connect(address, &credentials.current().side(), hello, node_key, patience).await
+}
+
+async fn connect<Out: Message, In: Message>(
+    address: &str,
+    side: &Side,
+    hello: &Hello,
+    node_key: Option<Bytes>,
+    patience: Duration,
+) -> Result<Connection<Out, In>, ConnectError> {
     // The last part is for finding out why there is no answer.
     let spare = (patience / 4).min(Duration::from_secs(1));
     let greet = async {
-        let connection = dial(address, credentials).await?;
+        let connection = dial(address, side).await?;
         let spoken = async {
-            let stream = connection.open_bi().await.map_err(|error| trouble(address, credentials, &error))?;
+            let stream = connection.open_bi().await.map_err(|error| trouble(address, side, &error))?;
             let mut halves = halves(stream, address, connection.clone());
-            let theirs = halves.dial(hello).await?;
+            let theirs = halves.dial(hello, node_key).await?;
             Ok(halves.connection(theirs))
         };
         // This side may be refused only now.
-        spoken.await.map_err(|error| refusal(address, credentials, connection.close_reason().as_ref()).unwrap_or(error))
+        spoken.await.map_err(|error| refusal(address, side, connection.close_reason().as_ref()).unwrap_or(error))
     };
     match timeout(patience - spare, greet).await {
         Ok(done) => done,
@@ -154,21 +196,21 @@ fn host(address: &str) -> &str {
 }
 
 /// The first of the addresses behind `address` that shows a good certificate.
-async fn dial(address: &str, credentials: &Credentials) -> Result<quinn::Connection, ConnectError> {
+async fn dial(address: &str, side: &Side) -> Result<quinn::Connection, ConnectError> {
     let unreachable = |source| ConnectError::Unreachable { address: address.to_owned(), source };
     let found = tokio::net::lookup_host(address).await.map_err(unreachable)?;
     let mut attempts = JoinSet::new();
     for (nth, socket) in (0..).zip(found.take(ADDRESSES.0)) {
         let (peer, host) = (address.to_owned(), host(address).to_owned());
-        let credentials = credentials.clone();
+        let side = side.clone();
         attempts.spawn(async move {
             tokio::time::sleep(ADDRESSES.1 * nth).await;
             let unreachable = |source| ConnectError::Unreachable { address: peer.clone(), source };
             let endpoint = Endpoint::client(unspecified(socket)).map_err(unreachable)?;
             let connecting = endpoint
-                .connect_with(credentials.parts.client.clone(), socket, &host)
+                .connect_with(side.client.clone(), socket, &host)
                 .map_err(|error| unreachable(io::Error::new(io::ErrorKind::InvalidInput, error.to_string())))?;
-            connecting.await.map_err(|error| trouble(&peer, &credentials, &error))
+            connecting.await.map_err(|error| trouble(&peer, &side, &error))
         });
     }
     let nowhere = || unreachable(io::Error::new(io::ErrorKind::NotFound, "the name has no address"));
@@ -294,6 +336,30 @@ pub async fn accept_if(
     patience: Duration,
     judge: impl Fn(&Hello) -> Option<String>,
 ) -> Result<Accepted, ConnectError> {
+    accept_shown(incoming, hello, patience, ClientCertificate::Required, move |theirs, _| judge(theirs)).await
+}
+
+/// Whether the side that dials has to show a certificate. One that it shows is checked in any case.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum ClientCertificate {
+    /// Without one it is refused by TLS.
+    Required,
+    /// It is for the judge to refuse it.
+    Optional,
+}
+
+/// As [`accept_if`], with a `judge` that also sees what the peer has shown.
+///
+/// # Errors
+/// As those of [`accept`].
+pub async fn accept_shown(
+    incoming: Incoming,
+    hello: &Hello,
+    patience: Duration,
+    certificate: ClientCertificate,
+    judge: impl Fn(&Hello, Shown<'_>) -> Option<String>,
+) -> Result<Accepted, ConnectError> {
     let (incoming, credentials) = match incoming.0 {
         Kind::Quic(incoming, credentials) => (incoming, credentials),
         Kind::Tcp(stream) => {
@@ -306,19 +372,23 @@ pub async fn accept_if(
             return tcp::accept_if(stream, hello, patience, words).await;
         }
     };
-    let peer = incoming.remote_address().to_string();
+    let (peer, side) = (incoming.remote_address().to_string(), credentials.side());
     let greet = async {
         // As the files are now: those that the endpoint was made with may have been renewed.
-        let server = Arc::new(credentials.parts.server.clone());
+        let server = Arc::new(match certificate {
+            ClientCertificate::Required => credentials.parts.server.clone(),
+            ClientCertificate::Optional => credentials.parts.lenient_server.clone(),
+        });
         let connected = async { incoming.accept_with(server)?.await }.await;
-        let connection = connected.map_err(|error| trouble(&peer, &credentials, &error))?;
+        let connection = connected.map_err(|error| trouble(&peer, &side, &error))?;
         let name = name_of(&peer, &connection)?;
-        let stream = connection.accept_bi().await.map_err(|error| trouble(&peer, &credentials, &error))?;
+        let stream = connection.accept_bi().await.map_err(|error| trouble(&peer, &side, &error))?;
         let mut halves = halves(stream, &peer, connection.clone());
+        let certified = name.clone();
+        let judge =
+            move |theirs: &Hello, shown: Shown<'_>| judge(theirs, Shown { certificate: certified.as_deref(), ..shown });
         let theirs = halves.welcome(hello, judge).await.map_err(|error| match error {
-            ConnectError::Broken(_) => {
-                refusal(&peer, &credentials, connection.close_reason().as_ref()).unwrap_or(error)
-            }
+            ConnectError::Broken(_) => refusal(&peer, &side, connection.close_reason().as_ref()).unwrap_or(error),
             other => other,
         })?;
         Ok(Accepted { hello: theirs, stream: Stream::Quic(halves, name) })
@@ -338,15 +408,15 @@ pub async fn accept_client(
     Ok(accept_if(incoming, hello, patience, wire::not_a_client).await?.into_connection())
 }
 
-/// The name in the certificate that the other side has shown, and that TLS has checked.
-fn name_of(peer: &str, connection: &quinn::Connection) -> Result<String, ConnectError> {
+/// The name in the certificate that the other side has shown, if any; TLS has checked it.
+fn name_of(peer: &str, connection: &quinn::Connection) -> Result<Option<String>, ConnectError> {
     let shown = connection.peer_identity().and_then(|shown| shown.downcast::<Vec<CertificateDer<'static>>>().ok());
     let refused = |reason| ConnectError::Refused { address: peer.to_owned(), reason };
     let Some(der) = shown.as_ref().and_then(|shown| shown.first()) else {
-        return Err(refused("it shows no certificate".to_owned()));
+        return Ok(None);
     };
     match Certificate::parse(der) {
-        Ok(certificate) => Ok(certificate.name),
+        Ok(certificate) => Ok(Some(certificate.name)),
         Err(fault) => {
             let reason = format!("its certificate names nobody: {fault}");
             connection.close(VarInt::from_u32(0), reason.as_bytes());
@@ -356,13 +426,13 @@ fn name_of(peer: &str, connection: &quinn::Connection) -> Result<String, Connect
 }
 
 /// Why there is no connection, by what QUIC says.
-fn trouble(peer: &str, credentials: &Credentials, error: &ConnectionError) -> ConnectError {
-    refusal(peer, credentials, Some(error)).unwrap_or_else(|| lost(peer, error).into())
+fn trouble(peer: &str, side: &Side, error: &ConnectionError) -> ConnectError {
+    refusal(peer, side, Some(error)).unwrap_or_else(|| lost(peer, error).into())
 }
 
 /// Why a connection has `ended`, if it has, and for a certificate.
-fn refusal(peer: &str, credentials: &Credentials, ended: Option<&ConnectionError>) -> Option<ConnectError> {
-    let reason = verify::refusal(ended?, credentials.certificate(), &credentials.parts.trust)?;
+fn refusal(peer: &str, side: &Side, ended: Option<&ConnectionError>) -> Option<ConnectError> {
+    let reason = verify::refusal(ended?, side.own.as_ref(), &side.trust)?;
     Some(ConnectError::Refused { address: peer.to_owned(), reason })
 }
 

@@ -6,11 +6,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::timeout;
 
 use super::frame::{FrameError, FrameReader, FrameWriter};
-use super::{CLOSING_TIME, ConnectError, Connection, NetError, Receiver, Sender};
+use super::{CLOSING_TIME, ConnectError, Connection, NetError, Receiver, Sender, Shown};
 use crate::api::{Hello, Role, Welcome};
 use crate::wire::{self, MAX_HANDSHAKE_BYTES, Message};
 
@@ -66,8 +67,8 @@ impl<R: AsyncRead + Unpin + Send + 'static, W: AsyncWrite + Unpin + Send + 'stat
     }
 
     /// The dialing side's handshake; returns the peer's hello.
-    pub(super) async fn dial(&mut self, hello: &Hello) -> Result<Hello, ConnectError> {
-        wire::encode_hello(hello, self.writer.buffer());
+    pub(super) async fn dial(&mut self, hello: &Hello, node_key: Option<Bytes>) -> Result<Hello, ConnectError> {
+        wire::encode_keyed_hello(hello, node_key, self.writer.buffer());
         self.flush().await?;
         let frame = self.frame().await?;
         let refused = |reason| Err(ConnectError::Refused { address: self.peer().to_owned(), reason });
@@ -88,11 +89,13 @@ impl<R: AsyncRead + Unpin + Send + 'static, W: AsyncWrite + Unpin + Send + 'stat
     pub(super) async fn welcome(
         &mut self,
         hello: &Hello,
-        judge: impl Fn(&Hello) -> Option<String>,
+        judge: impl Fn(&Hello, Shown<'_>) -> Option<String>,
     ) -> Result<Hello, ConnectError> {
         let frame = self.frame().await;
-        match frame.and_then(|frame| wire::decode_hello(frame).map_err(|source| self.carrier.blame(source))) {
-            Ok(theirs) => match wire::mismatch(hello, &theirs).or_else(|| judge(&theirs)) {
+        match frame.and_then(|frame| wire::decode_keyed_hello(frame).map_err(|source| self.carrier.blame(source))) {
+            Ok((theirs, key)) => match wire::mismatch(hello, &theirs)
+                .or_else(|| judge(&theirs, Shown { node_key: key.as_deref(), certificate: None }))
+            {
                 None => {
                     let chosen = Hello { version: theirs.version, ..hello.clone() };
                     wire::encode_welcome(&Welcome::Accepted(chosen), self.writer.buffer());
@@ -127,13 +130,13 @@ impl<R: AsyncRead + Unpin + Send + 'static, W: AsyncWrite + Unpin + Send + 'stat
         self.writer.flush().await.map_err(|error| self.carrier.blame(error))
     }
 
-    async fn frame(&mut self) -> Result<bytes::Bytes, NetError> {
+    async fn frame(&mut self) -> Result<Bytes, NetError> {
         let frame = self.reader.next().await.map_err(|error| self.carrier.blame(error))?;
         frame.ok_or_else(|| NetError::Closed { peer: self.peer().to_owned() })
     }
 
     /// A copy of the next frame, if one comes.
-    pub(super) async fn peek(&mut self) -> Option<bytes::Bytes> {
+    pub(super) async fn peek(&mut self) -> Option<Bytes> {
         self.reader.peek(crate::limits::MAX_FRAME_BYTES).await
     }
 

@@ -5,13 +5,14 @@ use std::io;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use bytes::Bytes;
 use tokio::net::TcpStream;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 
 use super::accepted::Stream;
 use super::presence::{Watched, watch};
 use super::stream::{Halves, within};
-use super::{Accepted, ClientConnection, Connect, ConnectError, Connection, NetError, NodeConnection};
+use super::{Accepted, ClientConnection, Connect, ConnectError, Connection, NetError, NodeConnection, Shown};
 use crate::api::Hello;
 use crate::wire::{self, Message};
 
@@ -58,12 +59,25 @@ pub async fn connect_as<Out: Message, In: Message>(
     hello: &Hello,
     patience: Duration,
 ) -> Result<Connection<Out, In>, ConnectError> {
+    connect_with_key(address, hello, None, patience).await
+}
+
+/// As [`connect_as`], for a node that shows its [node key](Shown::node_key).
+///
+/// # Errors
+/// As those of [`connect_as`].
+pub async fn connect_with_key<Out: Message, In: Message>(
+    address: &str,
+    hello: &Hello,
+    node_key: Option<Bytes>,
+    patience: Duration,
+) -> Result<Connection<Out, In>, ConnectError> {
     let greet = async {
         let stream = TcpStream::connect(address)
             .await
             .map_err(|source| ConnectError::Unreachable { address: address.to_owned(), source })?;
         let mut halves = halves(stream, address)?;
-        let theirs = halves.dial(hello).await?;
+        let theirs = halves.dial(hello, node_key).await?;
         Ok(halves.connection(theirs))
     };
     within(patience, address, greet).await
@@ -86,6 +100,19 @@ pub async fn accept_if(
     hello: &Hello,
     patience: Duration,
     judge: impl Fn(&Hello) -> Option<String>,
+) -> Result<Accepted, ConnectError> {
+    accept_shown(stream, hello, patience, move |theirs, _| judge(theirs)).await
+}
+
+/// As [`accept_if`], with a `judge` that also sees what the peer has shown.
+///
+/// # Errors
+/// As those of [`accept`].
+pub async fn accept_shown(
+    stream: TcpStream,
+    hello: &Hello,
+    patience: Duration,
+    judge: impl Fn(&Hello, Shown<'_>) -> Option<String>,
 ) -> Result<Accepted, ConnectError> {
     let peer = stream.peer_addr().map_or_else(|_| "a client".to_owned(), |address| address.to_string());
     let greet = async {

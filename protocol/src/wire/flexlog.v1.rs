@@ -12,6 +12,9 @@ pub struct Hello {
     pub cluster: ::prost::bytes::Bytes,
     #[prost(enumeration = "Role", tag = "3")]
     pub role: i32,
+    /// from a node that checks rights: its cluster's node key, or empty
+    #[prost(bytes = "bytes", optional, tag = "5")]
+    pub node_key: ::core::option::Option<::prost::bytes::Bytes>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Welcome {

@@ -28,7 +28,7 @@ fn to_proto(hello: &Hello, spoken: Versions) -> proto::Hello {
     let role: proto::Role = hello.role.to_wire();
     // Left out where it says nothing: then this is the hello of the first release.
     let newest = if spoken.newest == spoken.oldest { 0 } else { spoken.newest };
-    proto::Hello { version: spoken.oldest, newest, cluster: hello.cluster.to_wire(), role: role.into() }
+    proto::Hello { version: spoken.oldest, newest, cluster: hello.cluster.to_wire(), role: role.into(), node_key: None }
 }
 
 /// The peer's hello. Its version is the newest that both know; if there is none, the one that is closest.
@@ -47,7 +47,12 @@ fn frame(message: &impl prost::Message, out: &mut BytesMut) {
 
 /// Puts a frame with the client's hello at the end of `out`.
 pub fn encode_hello(hello: &Hello, out: &mut BytesMut) {
-    frame(&to_proto(hello, spoken(VERSIONS, hello.version)), out);
+    encode_keyed_hello(hello, None, out);
+}
+
+/// As [`encode_hello`], with the key that a node shows to another.
+pub(crate) fn encode_keyed_hello(hello: &Hello, node_key: Option<Bytes>, out: &mut BytesMut) {
+    frame(&proto::Hello { node_key, ..to_proto(hello, spoken(VERSIONS, hello.version)) }, out);
 }
 
 /// The hello in a frame, its header taken off.
@@ -55,7 +60,13 @@ pub fn encode_hello(hello: &Hello, out: &mut BytesMut) {
 /// # Errors
 /// `NotProtobuf` and `Malformed`.
 pub fn decode_hello(frame: Bytes) -> Result<Hello, WireError> {
-    from_proto(&proto::Hello::decode(frame)?, VERSIONS)
+    Ok(decode_keyed_hello(frame)?.0)
+}
+
+/// As [`decode_hello`], with the node key if there is one.
+pub(crate) fn decode_keyed_hello(frame: Bytes) -> Result<(Hello, Option<Bytes>), WireError> {
+    let hello = proto::Hello::decode(frame)?;
+    Ok((from_proto(&hello, VERSIONS)?, hello.node_key))
 }
 
 /// Puts a frame with the node's answer to a hello at the end of `out`. Its version is the one that is spoken from
@@ -172,7 +183,8 @@ mod tests {
             Err(WireError::Malformed("the answer to the opening words neither accepts nor refuses"))
         );
         assert_eq!(decode_hello(Bytes::new()), Err(WireError::Malformed("the opening words name no role")));
-        let half = proto::Hello { version: 1, newest: 0, cluster: Bytes::from_static(&[1; 8]), role: 1 };
+        let half =
+            proto::Hello { version: 1, newest: 0, cluster: Bytes::from_static(&[1; 8]), role: 1, node_key: None };
         assert_eq!(decode_hello(half.encode_to_vec().into()), Err(WireError::Malformed("a UUID has 16 bytes")));
     }
 

@@ -12,7 +12,7 @@ use rustls::client::Resumption;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use rustls::server::NoServerSessionStorage;
+use rustls::server::{ClientHello, NoServerSessionStorage, ResolvesServerCert};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::version::TLS13;
 use rustls::{ClientConfig, Error, ServerConfig};
@@ -138,10 +138,21 @@ pub(super) struct Parts {
     own: Certificate,
     cas: Vec<Certificate>,
     pub(super) trust: Arc<Trust>,
+    key: Arc<CertifiedKey>,
     pub(super) client: quinn::ClientConfig,
     pub(super) server: quinn::ServerConfig,
+    /// Lets a side in that shows no certificate.
+    pub(super) lenient_server: quinn::ServerConfig,
     /// Made of the private key, for secrets that outlive the process.
     pub(super) secret: hmac::Key,
+}
+
+/// What one side of a connection shows and believes.
+#[derive(Clone)]
+pub(super) struct Side {
+    pub(super) client: quinn::ClientConfig,
+    pub(super) own: Option<Certificate>,
+    pub(super) trust: Arc<Trust>,
 }
 
 impl fmt::Debug for Credentials {
@@ -195,23 +206,34 @@ impl Files<'_> {
         format!("`flexlog cert issue {} --renew --dir {}` makes both anew", self.name, self.directory.display())
     }
 
-    fn certificates(&self) -> Result<Vec<(CertificateDer<'static>, Certificate)>, CredentialsError> {
-        let path = self.certificate();
-        let bytes = read(&path, self.issue())?;
-        let no_pem = |reason| {
-            let (path, next) = (path.clone(), self.issue());
-            CredentialsError::NoPem { path, what: "certificate", reason, next }
-        };
-        let ders = CertificateDer::pem_slice_iter(&bytes).collect::<Result<Vec<_>, _>>().map_err(no_pem)?;
-        if ders.is_empty() {
-            return Err(no_pem(rustls::pki_types::pem::Error::NoItemsFound));
-        }
-        let parse = |der: CertificateDer<'static>| match Certificate::parse(&der) {
-            Ok(certificate) => Ok((der, certificate)),
-            Err(fault) => Err(CredentialsError::Certificate { path: path.clone(), fault, next: self.issue() }),
-        };
-        ders.into_iter().map(parse).collect()
+    fn certificates(&self) -> Result<Certificates, CredentialsError> {
+        read_certificates(&self.certificate(), &self.issue())
     }
+}
+
+/// As TLS wants them, and what they say.
+type Certificates = Vec<(CertificateDer<'static>, Certificate)>;
+
+/// Those of a file, at least one. `next` says what makes it.
+fn read_certificates(path: &Path, next: &str) -> Result<Certificates, CredentialsError> {
+    let bytes = read(path, next.to_owned())?;
+    let no_pem = |reason| CredentialsError::NoPem { path: path.into(), what: "certificate", reason, next: next.into() };
+    let ders = CertificateDer::pem_slice_iter(&bytes).collect::<Result<Vec<_>, _>>().map_err(no_pem)?;
+    if ders.is_empty() {
+        return Err(no_pem(rustls::pki_types::pem::Error::NoItemsFound));
+    }
+    let parse = |der: CertificateDer<'static>| match Certificate::parse(&der) {
+        Ok(certificate) => Ok((der, certificate)),
+        Err(fault) => Err(CredentialsError::Certificate { path: path.into(), fault, next: next.into() }),
+    };
+    ders.into_iter().map(parse).collect()
+}
+
+/// As [`read_certificates`], of CAs that are valid now.
+pub(super) fn read_cas(path: &Path, next: &str) -> Result<Certificates, CredentialsError> {
+    let cas = read_certificates(path, next)?;
+    cas.iter().try_for_each(|(_, ca)| check_ca(path, ca))?;
+    Ok(cas)
 }
 
 fn read(path: &Path, next: String) -> Result<Vec<u8>, CredentialsError> {
@@ -245,10 +267,7 @@ impl Credentials {
     pub(super) fn read(directory: &Path, name: &str) -> Result<Self, CredentialsError> {
         check_name(name)?;
         let ca = Files { directory, name: CA_NAME };
-        let cas = ca.certificates()?;
-        for (_, certificate) in &cas {
-            check_ca(&ca, certificate)?;
-        }
+        let cas = read_cas(&ca.certificate(), &ca.issue())?;
         let files = Files { directory, name };
         let (chain, mut parsed): (Vec<_>, Vec<_>) = files.certificates()?.into_iter().unzip();
         let bytes = read(&files.key(), files.renew())?;
@@ -278,36 +297,28 @@ impl Credentials {
     pub(super) fn new(material: Material) -> Result<Self, Error> {
         let Material { cas, chain, own, key } = material;
         let trust = Trust::new(&cas)?;
-        let provider = provider();
         let secret = hmac::Key::new(hmac::HMAC_SHA256, key.secret_der());
-        let key =
-            Arc::new(SingleCertAndKey::from(CertifiedKey::new(chain, provider.key_provider.load_private_key(key)?)));
-
-        let client = ClientConfig::builder_with_provider(Arc::clone(&provider)).with_protocol_versions(&[&TLS13])?;
-        // The verifier is the ordinary one, and gives a readable reason against a certificate.
-        let client = client.dangerous().with_custom_certificate_verifier(Arc::clone(&trust) as _);
-        let mut client = client.with_client_cert_resolver(Arc::clone(&key) as _);
-        client.alpn_protocols = vec![ALPN.to_vec()];
-        // A resumed session would not be asked for a certificate, which may have expired since.
-        client.resumption = Resumption::disabled();
-
-        let server = ServerConfig::builder_with_provider(provider).with_protocol_versions(&[&TLS13])?;
-        let server = server.with_client_cert_verifier(Arc::clone(&trust) as _);
-        let mut server = server.with_cert_resolver(key);
-        server.alpn_protocols = vec![ALPN.to_vec()];
-        server.send_tls13_tickets = 0;
-        server.session_storage = Arc::new(NoServerSessionStorage {});
-
-        let unfit = |error: quinn::crypto::rustls::NoInitialCipherSuite| Error::General(error.to_string());
-        let client = QuicClientConfig::try_from(client).map_err(unfit)?;
-        let server = QuicServerConfig::try_from(server).map_err(unfit)?;
-        let mut client = quinn::ClientConfig::new(Arc::new(client));
-        client.transport_config(transport());
-        let mut server = quinn::ServerConfig::with_crypto(Arc::new(server));
-        server.transport_config(transport());
-        server.max_incoming(super::BACKLOG);
+        let key = Arc::new(CertifiedKey::new(chain, provider().key_provider.load_private_key(key)?));
+        let client = client_config(&trust, Some(&key))?;
+        let (server, lenient_server) = (server_config(&trust, &key)?, server_config(&trust.lenient(), &key)?);
         let cas = cas.into_iter().map(|(_, ca)| ca).collect();
-        Ok(Self { parts: Arc::new(Parts { own, cas, trust, client, server, secret }), files: None })
+        let parts = Parts { own, cas, trust, key, client, server, lenient_server, secret };
+        Ok(Self { parts: Arc::new(parts), files: None })
+    }
+
+    pub(super) fn side(&self) -> Side {
+        let Parts { own, trust, client, .. } = &*self.parts;
+        Side { client: client.clone(), own: Some(own.clone()), trust: Arc::clone(trust) }
+    }
+
+    /// For a server of TLS over TCP, such as one of HTTPS. It shows each new connection the certificate that the files hold
+    /// then, and asks for none. The caller names its protocols.
+    ///
+    /// # Errors
+    /// TLS has no version that it may use.
+    pub fn tls_server_config(&self) -> Result<ServerConfig, Error> {
+        let server = ServerConfig::builder_with_provider(provider()).with_safe_default_protocol_versions()?;
+        Ok(server.with_no_client_auth().with_cert_resolver(Arc::new(Renewed(self.clone()))))
     }
 
     /// The certificate that this side shows.
@@ -323,7 +334,50 @@ impl Credentials {
     }
 }
 
-fn check_ca(files: &Files<'_>, ca: &Certificate) -> Result<(), CredentialsError> {
+/// Resolves to the certificate that the files hold now.
+#[derive(Debug)]
+struct Renewed(Credentials);
+
+impl ResolvesServerCert for Renewed {
+    fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        Some(Arc::clone(&self.0.current().parts.key))
+    }
+}
+
+fn unfit(error: quinn::crypto::rustls::NoInitialCipherSuite) -> Error {
+    Error::General(error.to_string())
+}
+
+pub(super) fn client_config(trust: &Arc<Trust>, key: Option<&Arc<CertifiedKey>>) -> Result<quinn::ClientConfig, Error> {
+    let client = ClientConfig::builder_with_provider(provider()).with_protocol_versions(&[&TLS13])?;
+    // The verifier is the ordinary one, and gives a readable reason against a certificate.
+    let client = client.dangerous().with_custom_certificate_verifier(Arc::clone(trust) as _);
+    let mut client = match key {
+        Some(key) => client.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(Arc::clone(key)))),
+        None => client.with_no_client_auth(),
+    };
+    client.alpn_protocols = vec![ALPN.to_vec()];
+    // A resumed session would not be asked for a certificate, which may have expired since.
+    client.resumption = Resumption::disabled();
+    let mut client = quinn::ClientConfig::new(Arc::new(QuicClientConfig::try_from(client).map_err(unfit)?));
+    client.transport_config(transport());
+    Ok(client)
+}
+
+fn server_config(trust: &Arc<Trust>, key: &Arc<CertifiedKey>) -> Result<quinn::ServerConfig, Error> {
+    let server = ServerConfig::builder_with_provider(provider()).with_protocol_versions(&[&TLS13])?;
+    let server = server.with_client_cert_verifier(Arc::clone(trust) as _);
+    let mut server = server.with_cert_resolver(Arc::new(SingleCertAndKey::from(Arc::clone(key))));
+    server.alpn_protocols = vec![ALPN.to_vec()];
+    server.send_tls13_tickets = 0;
+    server.session_storage = Arc::new(NoServerSessionStorage {});
+    let mut server = quinn::ServerConfig::with_crypto(Arc::new(QuicServerConfig::try_from(server).map_err(unfit)?));
+    server.transport_config(transport());
+    server.max_incoming(super::BACKLOG);
+    Ok(server)
+}
+
+fn check_ca(path: &Path, ca: &Certificate) -> Result<(), CredentialsError> {
     let now = Moment::now();
     let what = if !ca.is_ca {
         "is not a CA: its certificate may not sign others".to_owned()
@@ -336,5 +390,5 @@ fn check_ca(files: &Files<'_>, ca: &Certificate) -> Result<(), CredentialsError>
     };
     let next =
         "`flexlog cert init` in another folder makes a new one, and all certificates are to be issued anew".to_owned();
-    Err(CredentialsError::Ca { path: files.certificate(), ca: Box::new(ca.clone()), what, next })
+    Err(CredentialsError::Ca { path: path.to_owned(), ca: Box::new(ca.clone()), what, next })
 }

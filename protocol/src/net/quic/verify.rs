@@ -27,12 +27,14 @@ const MAX_WORDS: usize = 800;
 /// Hosts of a certificate that are named.
 const MAX_HOSTS: usize = 8;
 
-/// The CAs that a side believes: its verifier, whether it dials or accepts. A side that dials has to show a certificate too.
-#[derive(Debug)]
+/// The CAs that a side believes: its verifier, whether it dials or accepts.
+#[derive(Clone, Debug)]
 pub(super) struct Trust {
     servers: Arc<WebPkiServerVerifier>,
     clients: Arc<dyn ClientCertVerifier>,
     name: String,
+    /// Whether a side that dials has to show a certificate too.
+    is_mandatory: bool,
 }
 
 impl fmt::Display for Trust {
@@ -53,7 +55,12 @@ impl Trust {
         let servers = WebPkiServerVerifier::builder_with_provider(roots.clone(), provider()).build().map_err(unfit)?;
         let clients = WebPkiClientVerifier::builder_with_provider(roots, provider()).build().map_err(unfit)?;
         let names: Vec<_> = cas.iter().map(|(_, ca)| format!("'{}' (SHA-256 {}…)", ca.name, ca.fingerprint)).collect();
-        Ok(Arc::new(Self { servers, clients, name: names.join(", ") }))
+        Ok(Arc::new(Self { servers, clients, name: names.join(", "), is_mandatory: true }))
+    }
+
+    /// The same, but a side that dials need not show a certificate.
+    pub(super) fn lenient(&self) -> Arc<Self> {
+        Arc::new(Self { is_mandatory: false, ..self.clone() })
     }
 
     /// Checks this side's own certificate as a peer would. The error says why it would be refused.
@@ -169,7 +176,7 @@ impl ServerCertVerifier for Trust {
 
 impl ClientCertVerifier for Trust {
     fn client_auth_mandatory(&self) -> bool {
-        true
+        self.is_mandatory
     }
 
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
@@ -221,7 +228,7 @@ const NO_APPLICATION_PROTOCOL: u8 = 120;
 
 /// Why two sides do not trust each other, for the side that presents `own` and verifies by `trust`; `None` if
 /// `error` is about something else.
-pub(super) fn refusal(error: &ConnectionError, own: &Certificate, trust: &Trust) -> Option<String> {
+pub(super) fn refusal(error: &ConnectionError, own: Option<&Certificate>, trust: &Trust) -> Option<String> {
     match error {
         // This side looked.
         ConnectionError::TransportError(error) => {
@@ -240,7 +247,7 @@ pub(super) fn refusal(error: &ConnectionError, own: &Certificate, trust: &Trust)
             let reason = String::from_utf8_lossy(&close.reason);
             let words = marked(&reason).unwrap_or_else(|| match alert {
                 CERTIFICATE_REQUIRED => {
-                    "a certificate is required, and none was shown (`flexlog cert issue NAME` makes one)".to_owned()
+                    "a certificate is required while rights are off, and none was shown (`flexlog cert issue NAME` makes one)".to_owned()
                 }
                 NO_APPLICATION_PROTOCOL => "it speaks QUIC, but not FlexLog's protocol: check the address".to_owned(),
                 HANDSHAKE_FAILURE | BAD_CERTIFICATE..=ACCESS_DENIED => {
@@ -248,6 +255,7 @@ pub(super) fn refusal(error: &ConnectionError, own: &Certificate, trust: &Trust)
                 }
                 _ => format!("TLS failed (alert {alert}) {}", printable(&reason)),
             });
+            let own = own.map_or_else(|| "no certificate".to_owned(), ToString::to_string);
             Some(format!("the other side refused: {words}. (This side shows {own} and trusts the CA {trust}.)"))
         }
         ConnectionError::VersionMismatch => {

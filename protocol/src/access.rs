@@ -1,0 +1,155 @@
+//! What clients and nodes say to each other about rights.
+//!
+//! The kinds of requests, answers and failures cannot grow. So all of this travels as auxiliary values of the color 0, which no
+//! cluster has, and as the text of a [`Failure`]. A node that knows no rights answers that there is no such color, and a client
+//! that knows none shows the text.
+
+use std::fmt::Display;
+
+use bytes::{Buf as _, BufMut as _, Bytes};
+
+use crate::api::{Answer, Failure, Request, RequestId};
+use crate::ids::{Color, SeqNum};
+
+/// The longest token, in bytes.
+pub const MAX_TOKEN_SECRET_BYTES: usize = 256;
+
+/// Why a node that checks rights does not do something.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum AccessRefusal {
+    /// It does not know who asks: there is no token, or one that is unknown, revoked or expired.
+    Unauthenticated,
+    /// The principal lacks a role.
+    Denied,
+    /// The principal, or all that use the color, take more than they may. It passes with time.
+    OverLimit,
+}
+
+impl AccessRefusal {
+    /// What its text begins with. This is a part of the protocol.
+    fn code(self) -> &'static str {
+        match self {
+            Self::Unauthenticated => "not authenticated: ",
+            Self::Denied => "permission denied: ",
+            Self::OverLimit => "over the limit: ",
+        }
+    }
+
+    /// As a text, which goes on with `why`.
+    #[must_use]
+    pub fn text(self, why: impl Display) -> String {
+        format!("{}{why}", self.code())
+    }
+
+    /// The refusal that [`AccessRefusal::text`] gave.
+    #[must_use]
+    pub fn of_text(text: &str) -> Option<Self> {
+        [Self::Unauthenticated, Self::Denied, Self::OverLimit].into_iter().find(|it| text.starts_with(it.code()))
+    }
+
+    /// As the kind of failure whose text clients of every release show as it is.
+    #[must_use]
+    pub fn failure(self, why: impl Display) -> Failure {
+        Failure::Metadata(self.text(why))
+    }
+}
+
+impl Failure {
+    /// Whether it is for rights that the request was not done, and how.
+    #[must_use]
+    pub fn access_refusal(&self) -> Option<AccessRefusal> {
+        if let Self::Metadata(text) = self { AccessRefusal::of_text(text) } else { None }
+    }
+}
+
+/// A request about rights. Answered by [`Answer::Aux`] or [`Answer::Failed`].
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum AccessRequest {
+    /// The connection is that of this token's principal; with an empty token of nobody, whatever certificate was shown. It counts
+    /// only before all other requests but a [`Request::bind`].
+    Authenticate(Bytes),
+    /// A command of `flexlog rights`, `token`, `role`, `limit` or `audit`, in JSON.
+    Administer(Bytes),
+}
+
+impl AccessRequest {
+    const AUTHENTICATE: SeqNum = SeqNum::from_raw(u64::MAX - 64);
+    const ADMINISTER: SeqNum = SeqNum::from_raw(u64::MAX - 65);
+
+    /// The request that carries it.
+    #[must_use]
+    pub fn into_request(self, id: RequestId) -> Request {
+        let (number, value) = match self {
+            Self::Authenticate(secret) => (Self::AUTHENTICATE, secret),
+            Self::Administer(command) => (Self::ADMINISTER, command),
+        };
+        Request::Aux { id, color: Color(0), number, set: Some(value) }
+    }
+
+    /// The one that a request carries, if it does, and its id.
+    #[must_use]
+    pub fn of(request: &Request) -> Option<(RequestId, Self)> {
+        let Request::Aux { id, color: Color(0), number, set: Some(value) } = request else { return None };
+        match *number {
+            Self::AUTHENTICATE => Some((*id, Self::Authenticate(value.clone()))),
+            Self::ADMINISTER => Some((*id, Self::Administer(value.clone()))),
+            _ => None,
+        }
+    }
+}
+
+/// Why appends to a color are refused or delayed: an [`AppendRefusal`](crate::api::AppendRefusal) has no text. It precedes the
+/// refusals, and is repeated each second of a delay.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct AppendNotice {
+    /// The color.
+    pub color: Color,
+    /// As [`AccessRefusal::text`] gives it.
+    pub why: String,
+}
+
+impl AppendNotice {
+    /// The id of its answer, which no request has.
+    const ID: RequestId = RequestId::MAX - 64;
+
+    /// The answer that carries it: the color, little-endian, then the text.
+    #[must_use]
+    pub fn to_answer(&self) -> Answer {
+        let mut value = Vec::new();
+        value.put_u64_le(self.color.0);
+        value.put_slice(self.why.as_bytes());
+        Answer::Aux { id: Self::ID, value: Some(value.into()) }
+    }
+
+    /// The notice that an answer carries, if it does.
+    #[must_use]
+    pub fn of(answer: &Answer) -> Option<Self> {
+        let Answer::Aux { id: Self::ID, value: Some(value) } = answer else { return None };
+        let mut rest = &value[..];
+        let color = Color(rest.try_get_u64_le().ok()?);
+        Some(Self { color, why: String::from_utf8_lossy(rest).into_owned() })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_is_said_about_rights_is_read_again() {
+        for refusal in [AccessRefusal::Unauthenticated, AccessRefusal::Denied, AccessRefusal::OverLimit] {
+            assert_eq!(refusal.failure("why").access_refusal(), Some(refusal));
+        }
+        assert_eq!(
+            Failure::Metadata("the metadata cannot be read: permission denied: x".into()).access_refusal(),
+            None
+        );
+        for request in [AccessRequest::Authenticate(Bytes::new()), AccessRequest::Administer("{}".into())] {
+            assert_eq!(AccessRequest::of(&request.clone().into_request(7)), Some((7, request)));
+        }
+        let notice = AppendNotice { color: Color(9), why: AccessRefusal::Denied.text("why") };
+        assert_eq!(AppendNotice::of(&notice.to_answer()), Some(notice));
+        assert_eq!(AppendNotice::of(&Answer::Aux { id: AppendNotice::ID, value: Some("short".into()) }), None);
+    }
+}
