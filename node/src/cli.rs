@@ -13,13 +13,18 @@ mod forget;
 mod inspect;
 mod lines;
 mod log;
+mod manual;
 mod moment;
 mod output;
+mod printed;
 mod process;
+mod progress;
 mod read;
+mod service;
 mod source;
 mod status;
 mod tags;
+mod terminal;
 mod up;
 mod verify;
 
@@ -78,7 +83,7 @@ enum Command {
     Append(append::AppendArgs),
     /// Print one record, or all from one number on.
     Read(read::ReadArgs),
-    /// Print the last records of a color, and with --follow those that come.
+    /// Print the last records of a color or of several, and with --follow those that come.
     Tail(read::TailArgs),
     /// Forget a color's records up to and including a number.
     Trim(color::TrimArgs),
@@ -99,6 +104,8 @@ enum Command {
     Sequencer(process::SequencerArgs),
     /// Run a replica of a cluster, or several, as its file describes it.
     Replica(process::ReplicaArgs),
+    /// Run a sequencer, a standby or a replica by its name, as a systemd unit does.
+    Run(process::named::RunArgs),
     /// Run a whole cluster as processes on this machine, for trying things.
     #[command(subcommand)]
     Cluster(cluster::ClusterCommand),
@@ -109,6 +116,10 @@ enum Command {
     #[cfg(feature = "quic")]
     #[command(subcommand)]
     Cert(cert::CertCommand),
+    /// Print the script by which a shell completes commands and options.
+    Completions(manual::CompletionsArgs),
+    /// Print a page of the manual, or write all of them into a folder.
+    Man(manual::ManArgs),
 }
 
 /// Where the cluster is, and how to print.
@@ -266,10 +277,13 @@ fn run(command: Command) -> Result<(), Stop> {
             Command::Verify(args) => verify::run(&args),
             Command::Sequencer(args) => process::run_sequencer(args).await,
             Command::Replica(args) => process::run_replica(args).await,
+            Command::Run(args) => process::named::run(args).await,
             Command::Cluster(command) => cluster::run(command).await,
             Command::Config(command) => config::run(&command),
             #[cfg(feature = "quic")]
             Command::Cert(command) => cert::run(command),
+            Command::Completions(args) => manual::run_completions(&args),
+            Command::Man(args) => manual::run_man(&args),
         }
     });
     // A thread that still reads standard input must not hold the process.
@@ -280,7 +294,7 @@ fn run(command: Command) -> Result<(), Stop> {
 /// A remark on standard error.
 #[expect(clippy::print_stderr, reason = "this is where the command speaks to its user")]
 fn note(message: &str) {
-    eprintln!("flexlog: {message}");
+    eprintln!("{}", terminal::remark(message));
 }
 
 /// A number and its noun: `1 shard`, `2 shards`.

@@ -2,6 +2,7 @@
 //! [`flexlog_tree_config::amount`], as in the topology file.
 
 use std::num::NonZeroU64;
+use std::time::Duration;
 
 use flexlog_protocol::api::BoundChange;
 use flexlog_tree_config::amount::{self, SIZES, is_none};
@@ -33,6 +34,30 @@ fn bound(text: &str, read: impl Fn(&str) -> Result<u64, String>) -> Result<Bound
     let nothing =
         || format!("'{text}' would keep nothing: write none to keep everything, and use `flexlog trim` to forget");
     NonZeroU64::new(bound).map(BoundChange::Set).ok_or_else(nothing)
+}
+
+/// A time to wait, of at most so many seconds: `500ms`, `2s`, `1m30s`.
+pub(crate) fn wait(text: &str, most: u64) -> Result<Duration, String> {
+    let wait = match text.trim().to_lowercase().strip_suffix("ms") {
+        Some(millis) => amount::count(millis).map(Duration::from_millis),
+        None => amount::seconds(text).map(|seconds| Duration::from_secs(seconds.get())),
+    };
+    let most_in_words = in_units(most, TIMES.iter());
+    wait.ok()
+        .filter(|wait| !wait.is_zero() && *wait <= Duration::from_secs(most))
+        .ok_or_else(|| format!("write a time from 1ms to {most_in_words} with its unit, such as 500ms, 30s or 5m"))
+}
+
+/// As [`wait`], in milliseconds; a number alone is so many of them, and may be 0.
+pub(crate) fn millis(text: &str, most: u64) -> Result<u64, String> {
+    let wait = match amount::count(text) {
+        Ok(0) => return Ok(0),
+        Ok(millis) => wait(&format!("{millis}ms"), most),
+        // Seconds alone would be rounded up to whole ones.
+        Err(_) if text.contains(['.', ',']) => Err("write a fraction of a second in milliseconds: 500ms".to_owned()),
+        Err(_) => wait(text, most),
+    };
+    wait.map(|wait| u64::try_from(wait.as_millis()).unwrap_or(u64::MAX))
 }
 
 /// Reads whole numbers in these bounds, the ends included.

@@ -1,34 +1,40 @@
 //! `flexlog append`: records in, numbers out, in the order of the input. What the input may be is in the module `source`.
 
-use std::collections::VecDeque;
+use std::collections::{HashMap, VecDeque};
 use std::io::{self, IsTerminal};
 use std::path::PathBuf;
+use std::time::Duration;
 
 use clap::Args;
 use flexlog_client::{AppendError, Client, Log, Pending, Status};
 use flexlog_protocol::api::ShardStatus;
 use flexlog_protocol::limits::{MAX_RECORDS_PER_TOKEN, MAX_TOKEN_BYTES};
 use flexlog_protocol::{Condition, Record, SeqNum, Tag};
-use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::json;
 
 use super::lines::{Lines, sentence};
 use super::output::Output;
-use super::source::{Form, Input, Source};
-use super::{Common, Stop, at_once, number, tags};
+use super::progress::Progress;
+use super::source::{Form, Input, Item, Source};
+use super::{CONNECT_TIMEOUT, Common, Stop, amount, at_once, number, tags};
+
+/// Colors of an input that are remembered; others are looked up again.
+const MAX_KNOWN_COLORS: usize = 4096;
 
 /// Arguments of `flexlog append`.
 #[derive(Args)]
 pub(crate) struct AppendArgs {
-    /// The color; it is created if there is none of this name.
-    color: String,
+    /// The color; it is created if there is none of this name. With --json it may be left out: each record then goes to the color
+    /// that its line names, as in what `tail --json` prints of several.
+    #[arg(required_unless_present = "json")]
+    color: Option<String>,
     /// Read from this file instead of standard input.
     #[arg(long, value_name = "F")]
     file: Option<PathBuf>,
     /// Append the whole input as one record, byte for byte: `read --raw` gives it back. Without this each line is a record: it
     /// ends with LF, or with CRLF if the first ones do, and UTF-16 is stored as UTF-8. With --json, what `read --json` printed
     /// becomes the same records again, with their tags; other lines stay as they are.
-    #[arg(long)]
+    #[arg(long, requires = "color")]
     raw: bool,
     /// Fail if the color does not exist.
     #[arg(long)]
@@ -36,6 +42,15 @@ pub(crate) struct AppendArgs {
     /// Give every record this tag; up to 8 times.
     #[arg(long = "tag", value_name = "TAG", value_parser = tags::new)]
     tags: Vec<Tag>,
+    /// Print no numbers.
+    #[arg(long, short)]
+    quiet: bool,
+    /// Show no progress bar. A long append has one on a terminal, unless its numbers are printed there.
+    #[arg(long)]
+    no_progress: bool,
+    /// How long a record may wait for the cluster, as through a restart.
+    #[arg(long, value_name = "TIME", default_value = "30s", value_parser = |text: &str| amount::wait(text, 86_400))]
+    timeout: Duration,
     #[command(flatten)]
     only: Only,
     #[command(flatten)]
@@ -44,7 +59,7 @@ pub(crate) struct AppendArgs {
 
 /// What must be so. The whole input is one append then: all of it, or nothing.
 #[derive(Args)]
-#[group(multiple = false)]
+#[group(multiple = false, requires = "color")]
 struct Only {
     /// Append only if N is the number of the last record with this tag.
     #[arg(long, value_name = "TAG=N", value_parser = if_last)]
@@ -74,7 +89,8 @@ fn if_tail(text: &str) -> Result<Condition, String> {
 
 pub(crate) async fn run(args: AppendArgs) -> Result<(), Stop> {
     let source = Source::open(args.file.as_deref())?;
-    let client = args.common.connect().await?;
+    let builder = args.common.builder(CONNECT_TIMEOUT)?.append_timeout(args.timeout);
+    let client = builder.connect(&args.common.cluster).await?;
     let result = append(&client, source, &args).await;
     // Also after an error: a session that is left open takes up a place at its shard.
     client.close().await;
@@ -82,52 +98,109 @@ pub(crate) async fn run(args: AppendArgs) -> Result<(), Stop> {
 }
 
 async fn append(client: &Client, source: Source, args: &AppendArgs) -> Result<(), Stop> {
-    let found = match client.existing_color(&args.color).await {
-        Ok(log) => Some(log),
-        Err(error) if error.is_no_such_color() && !args.no_create => None,
-        Err(error) => return Err(error.into()),
+    let mut colors = Colors { client, may_create: !args.no_create, given: None, named: HashMap::new() };
+    let found = match &args.color {
+        Some(color) => colors.find(color).await?,
+        None => None,
     };
     let form = if args.raw { Form::Bytes } else { Form::Lines { take_back: args.common.json } };
     let mut tags = Vec::new();
     for tag in &args.tags {
         tags.push(tags::of(found.as_ref(), tag.clone()).await?);
     }
+    // A bar would be in the way of numbers on the same terminal, and of what is typed there.
+    let is_alone = (args.quiet || !io::stdout().is_terminal()) && !source.is_terminal;
+    let (has_bar, size) = (!args.no_progress && io::stderr().is_terminal() && is_alone, source.size);
     let mut input = source.read(form, tags);
-    // What cannot be appended leaves no color behind.
-    let condition = args.only.if_last.as_ref().or(args.only.if_none.as_ref()).or(args.only.if_tail.as_ref());
-    let records = if condition.is_some() { one_append(&mut input).await? } else { Vec::new() };
-    let log = match found {
-        Some(log) => log,
-        None => {
-            input.peek().await?;
-            let status = client.status().await?;
-            if let Some(condition) = condition.filter(|it| !records.is_empty() && !may_hold_anew(it, &status)) {
-                return refused(&args.color, condition, None, args.common.output());
+    let mut numbers = Numbers::new(args);
+    if let Some(color) = &args.color {
+        // What cannot be appended leaves no color behind.
+        let condition = args.only.if_last.as_ref().or(args.only.if_none.as_ref()).or(args.only.if_tail.as_ref());
+        let records = if condition.is_some() { one_append(&mut input).await? } else { Vec::new() };
+        let log = match found {
+            Some(log) => log,
+            None => {
+                input.peek().await?;
+                let status = client.status().await?;
+                if let Some(condition) = condition.filter(|it| !records.is_empty() && !may_hold_anew(it, &status)) {
+                    return refused(color, condition, None, numbers.output);
+                }
+                colors.create(color, &status).await?
             }
-            if is_full(&status) {
-                return Err(AppendError::Full { color: args.color.clone(), address: client.address() }.into());
+        };
+        if let Some(mut condition) = condition.cloned() {
+            if let Condition::Tag { tag, .. } = &mut condition {
+                *tag = tags::of(Some(&log), tag.clone()).await?;
             }
-            client.color(&args.color).await?
+            return append_if(&log, color, records, &condition, numbers).await;
         }
-    };
-    if let Some(mut condition) = condition.cloned() {
-        if let Condition::Tag { tag, .. } = &mut condition {
-            *tag = tags::of(Some(&log), tag.clone()).await?;
-        }
-        return append_if(&log, &args.color, records, &condition, args.common.output()).await;
+        colors.given = Some(log);
     }
-    let mut numbers = Numbers::new(args.common.output());
-    let result = append_all(&log, &mut input, &mut numbers).await;
-    // What was appended before something went wrong is in the log, so its numbers are told.
-    let drained = numbers.drain().await;
-    numbers.bar.finish_and_clear();
-    let lines = &numbers.lines;
-    match (result.and(drained), lines.trouble(&args.color)) {
+    let bar = numbers.progress.clone().draw(size);
+    let all = async {
+        let result = append_all(&mut colors, &mut input, &mut numbers).await;
+        // What was appended before something went wrong is in the log, so its numbers are told.
+        result.and(numbers.drain().await)
+    };
+    let result = tokio::select! {
+        result = all => result,
+        never = bar, if has_bar => match never {},
+    };
+    let (lines, color) = (&numbers.lines, args.color.as_deref());
+    match (result, lines.trouble(color)) {
         (Ok(()) | Err(Stop::Failed(_)), Some(trouble)) => Err(Stop::Failed(trouble)),
         (Err(Stop::Failed(why)), None) if !args.raw => {
-            Err(Stop::Failed(format!("{} {}", sentence(&why), lines.where_to_go_on(&args.color))))
+            Err(Stop::Failed(format!("{} {}", sentence(&why), lines.where_to_go_on(color))))
         }
         (result, _) => result,
+    }
+}
+
+/// Where records go.
+struct Colors<'a> {
+    client: &'a Client,
+    may_create: bool,
+    /// The color on the command line. It takes all records, whatever their lines name.
+    given: Option<Log>,
+    named: HashMap<String, Log>,
+}
+
+impl Colors<'_> {
+    /// `None` where it is yet to be created.
+    async fn find(&self, name: &str) -> Result<Option<Log>, Stop> {
+        match self.client.existing_color(name).await {
+            Ok(log) => Ok(Some(log)),
+            Err(error) if error.is_no_such_color() && self.may_create => Ok(None),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    async fn create(&self, name: &str, status: &Status) -> Result<Log, Stop> {
+        if is_full(status) {
+            return Err(AppendError::Full { color: name.to_owned(), address: self.client.address() }.into());
+        }
+        Ok(self.client.color(name).await?)
+    }
+
+    async fn of(&mut self, item: &Item) -> Result<Log, Stop> {
+        if let Some(log) = self.given.as_ref().or_else(|| self.named.get(item.color.as_ref()?)) {
+            return Ok(log.clone());
+        }
+        let Some(name) = &item.color else {
+            return Err(Stop::Failed(format!(
+                "line {} is no record with the name of its color: write `flexlog append COLOR`, or print the records with --names",
+                item.line
+            )));
+        };
+        let log = match self.find(name).await? {
+            Some(log) => log,
+            None => self.create(name, &self.client.status().await?).await?,
+        };
+        if self.named.len() == MAX_KNOWN_COLORS {
+            self.named.clear();
+        }
+        self.named.insert(name.clone(), log.clone());
+        Ok(log)
     }
 }
 
@@ -135,8 +208,8 @@ async fn append(client: &Client, source: Source, args: &AppendArgs) -> Result<()
 async fn one_append(input: &mut Input) -> Result<Vec<Record>, Stop> {
     let (mut records, mut bytes) = (Vec::new(), 0);
     while let Some(batch) = input.next().await? {
-        bytes += batch.iter().map(Record::encoded_len).sum::<usize>();
-        records.extend(batch);
+        bytes += batch.iter().map(|item| item.record.encoded_len()).sum::<usize>();
+        records.extend(batch.into_iter().map(|item| item.record));
         if records.len() > MAX_RECORDS_PER_TOKEN || bytes > MAX_TOKEN_BYTES {
             return Err(Stop::Failed(format!(
                 "with a condition the input is one append, and that may have {MAX_RECORDS_PER_TOKEN} records and \
@@ -153,7 +226,7 @@ async fn append_if(
     color: &str,
     records: Vec<Record>,
     condition: &Condition,
-    mut output: Output,
+    mut numbers: Numbers,
 ) -> Result<(), Stop> {
     if records.is_empty() {
         return Ok(());
@@ -161,10 +234,10 @@ async fn append_if(
     let count = records.len() as u32;
     match log.submit_if(records, condition.clone()).await?.await {
         Ok(first) => {
-            (0..count).filter_map(|at| first.plus(at)).try_for_each(|number| print(&mut output, number))?;
-            output.flush()
+            (0..count).filter_map(|at| first.plus(at)).try_for_each(|number| numbers.print(number, None))?;
+            numbers.output.flush()
         }
-        Err(AppendError::ConditionFailed { last, .. }) => refused(color, condition, last, output),
+        Err(AppendError::ConditionFailed { last, .. }) => refused(color, condition, last, numbers.output),
         Err(error) => Err(error.into()),
     }
 }
@@ -208,14 +281,7 @@ fn refused(color: &str, condition: &Condition, met: Option<SeqNum>, output: Outp
     )))
 }
 
-fn print(output: &mut Output, number: SeqNum) -> Result<(), Stop> {
-    match output.is_json() {
-        true => output.object(&json!({ "number": number.to_string() })),
-        false => output.line(&number.to_string()),
-    }
-}
-
-async fn append_all(log: &Log, input: &mut Input, numbers: &mut Numbers) -> Result<(), Stop> {
+async fn append_all(colors: &mut Colors<'_>, input: &mut Input, numbers: &mut Numbers) -> Result<(), Stop> {
     while !numbers.lines.have_failed() {
         let batch = tokio::select! {
             biased;
@@ -224,11 +290,17 @@ async fn append_all(log: &Log, input: &mut Input, numbers: &mut Numbers) -> Resu
             printed = numbers.next(), if !numbers.pending.is_empty() => printed.map(|()| Some(Vec::new()))?,
         };
         let Some(batch) = batch else { break };
-        for record in batch {
+        for item in batch {
+            let log = colors.of(&item).await?;
+            let Item { record, color, line, bytes } = item;
+            numbers.progress.sent();
             match log.submit(record).await {
-                Ok(pending) => numbers.pending.push_back(pending),
+                Ok(pending) => {
+                    let color = color.filter(|_| colors.given.is_none());
+                    numbers.pending.push_back(Sent { pending, color, line, bytes });
+                }
                 Err(error) => {
-                    numbers.not_taken = Some(error);
+                    numbers.not_taken = Some((line, error));
                     return Ok(());
                 }
             }
@@ -238,47 +310,67 @@ async fn append_all(log: &Log, input: &mut Input, numbers: &mut Numbers) -> Resu
     Ok(())
 }
 
+/// An [`Item`] under way.
+struct Sent {
+    pending: Pending,
+    /// `None` where it goes to the color on the command line.
+    color: Option<String>,
+    line: u64,
+    bytes: u64,
+}
+
 /// Appends under way, and where their numbers go.
 struct Numbers {
-    pending: VecDeque<Pending>,
-    /// Why the line behind these did not get under way.
-    not_taken: Option<AppendError>,
+    pending: VecDeque<Sent>,
+    /// The line behind these, and why it did not get under way.
+    not_taken: Option<(u64, AppendError)>,
     lines: Lines,
     output: Output,
-    bar: ProgressBar,
+    is_quiet: bool,
+    progress: Progress,
 }
 
 impl Numbers {
-    fn new(output: Output) -> Self {
-        // A bar beside numbers on the same terminal would only be in their way.
-        let is_shown = io::stderr().is_terminal() && !io::stdout().is_terminal();
-        let bar = if is_shown { ProgressBar::new_spinner() } else { ProgressBar::hidden() };
-        if let Ok(style) = ProgressStyle::with_template("{spinner} {human_pos} records, {per_sec}, {elapsed}") {
-            bar.set_style(style);
+    fn new(args: &AppendArgs) -> Self {
+        Self {
+            pending: VecDeque::new(),
+            not_taken: None,
+            lines: Lines::default(),
+            output: args.common.output(),
+            is_quiet: args.quiet,
+            progress: Progress::default(),
         }
-        Self { pending: VecDeque::new(), not_taken: None, lines: Lines::default(), output, bar }
     }
 
     /// Waits for the oldest append, and prints its number.
     async fn next(&mut self) -> Result<(), Stop> {
-        let Some(pending) = self.pending.front_mut() else { return Ok(()) };
-        let number = pending.await;
-        self.print(number)
+        let Some(sent) = self.pending.front_mut() else { return Ok(()) };
+        let outcome = (&mut sent.pending).await;
+        self.done(outcome)
     }
 
-    /// Prints the number of the oldest append, which is done.
-    fn print(&mut self, number: Result<SeqNum, AppendError>) -> Result<(), Stop> {
-        self.pending.pop_front();
-        self.lines.add(number.clone());
-        let Ok(number) = number else { return Ok(()) };
-        self.bar.inc(1);
-        print(&mut self.output, number)
+    /// The oldest append has this outcome.
+    fn done(&mut self, outcome: Result<SeqNum, AppendError>) -> Result<(), Stop> {
+        let Some(Sent { color, line, bytes, .. }) = self.pending.pop_front() else { return Ok(()) };
+        self.lines.add(line, outcome.clone());
+        let Ok(number) = outcome else { return Ok(()) };
+        self.progress.answered(bytes);
+        self.print(number, color)
+    }
+
+    fn print(&mut self, number: SeqNum, color: Option<String>) -> Result<(), Stop> {
+        match (self.output.is_json(), color) {
+            _ if self.is_quiet => Ok(()),
+            (true, Some(color)) => self.output.object(&json!({ "color": color, "number": number.to_string() })),
+            (true, None) => self.output.object(&json!({ "number": number.to_string() })),
+            (false, _) => self.output.line(&number.to_string()),
+        }
     }
 
     /// Prints the numbers that are known, without waiting for more.
     fn ready(&mut self) -> Result<(), Stop> {
-        while let Some(number) = self.pending.front_mut().and_then(at_once) {
-            self.print(number)?;
+        while let Some(outcome) = self.pending.front_mut().and_then(|sent| at_once(&mut sent.pending)) {
+            self.done(outcome)?;
         }
         self.output.flush()
     }
@@ -289,8 +381,8 @@ impl Numbers {
         while result.is_ok() && !self.pending.is_empty() {
             result = self.next().await;
         }
-        if let Some(error) = self.not_taken.take() {
-            self.lines.add(Err(error));
+        if let Some((line, error)) = self.not_taken.take() {
+            self.lines.add(line, Err(error));
         }
         result.and(self.output.flush())
     }

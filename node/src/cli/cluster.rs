@@ -153,6 +153,7 @@ fn start(name: &str, words: &[String], file: &Path, numbers: Option<u32>, events
     if let Some(numbers) = numbers {
         command.arg("--numbers-per-epoch").arg(numbers.to_string());
     }
+    command.env_remove(super::service::SOCKET_VARIABLE);
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
     // What a terminal sends to all of its programs is for this one, which stops the others in order.
     let mut child = command.process_group(0).spawn()?;
@@ -199,4 +200,5 @@ fn announce_ready(topology: &Topology, file: &Path) {
         flags += &format!(" --certs {}", certificates.display());
     }
     announce(&format!("ready: {} of {}\n{}", census(topology), file.display(), things_to_try(&flags)));
+    super::service::ready();
 }

@@ -9,6 +9,7 @@ use flexlog_protocol::{SeqNum, Tag};
 use serde_json::{Value, json};
 
 use super::output::object;
+use super::terminal::BOLD;
 use super::{Common, Stop, amount, forget, note, number, tags};
 
 /// Arguments of `flexlog trim`.
@@ -201,7 +202,8 @@ pub(crate) async fn run_colors(common: Common) -> Result<(), Stop> {
                 output.object(&object)?;
             } else {
                 let kept = if info.retention.is_unlimited() { "" } else { &format!(", {}", in_words(&info.retention)) };
-                output.line(&format!("{}  (next number {tail}, {}{kept})", info.name, place(info)))?;
+                output.field(BOLD, &info.name, "  ")?;
+                output.line(&format!("(next number {tail}, {}{kept})", place(info)))?;
             }
         }
     }

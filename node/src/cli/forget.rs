@@ -42,7 +42,7 @@ pub(crate) async fn run(args: ForgetArgs) -> Result<(), Stop> {
         let mut lines = Source::open(Some(file))?.read(Form::Lines { take_back: false }, Vec::new());
         while let Some(batch) = lines.next().await? {
             for line in batch {
-                let text = String::from_utf8_lossy(line.payload());
+                let text = String::from_utf8_lossy(line.record.payload());
                 if !text.trim().is_empty() {
                     named.push(tags::known(&text).map_err(|why| Stop::Failed(format!("{}: {why}", file.display())))?);
                 }

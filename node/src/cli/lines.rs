@@ -23,19 +23,16 @@ pub(super) struct Lines {
 }
 
 impl Lines {
-    /// The next line has this number, or none.
-    pub(super) fn add(&mut self, outcome: Result<SeqNum, AppendError>) {
+    /// The record of `line`, which is behind all that were added, has this number or none. Lines in between have no record.
+    pub(super) fn add(&mut self, line: u64, outcome: Result<SeqNum, AppendError>) {
         let fate = match &outcome {
             Ok(_) => Outcome::In,
             Err(error) if error.is_outcome_unknown() => Outcome::Unknown,
             Err(_) => Outcome::Out,
         };
         match self.runs.last_mut() {
-            Some((same, _, last)) if *same == fate => *last += 1,
-            before => {
-                let line = before.map_or(1, |(_, _, last)| *last + 1);
-                self.runs.push((fate, line, line));
-            }
+            Some((same, _, last)) if *same == fate => *last = line,
+            _ => self.runs.push((fate, line, line)),
         }
         match outcome {
             Ok(number) if self.failed.is_none() => self.last = Some(number),
@@ -50,7 +47,7 @@ impl Lines {
     }
 
     /// Why not all of the input is in `color`, and how to go on. `None`: nothing went wrong.
-    pub(super) fn trouble(&self, color: &str) -> Option<String> {
+    pub(super) fn trouble(&self, color: Option<&str>) -> Option<String> {
         let failed = self.failed.as_ref()?;
         if matches!(self.runs.as_slice(), [(_, 1, 1)]) {
             return Some(failed.to_string());
@@ -58,8 +55,8 @@ impl Lines {
         Some(format!("{} {}", sentence(&why(failed)), self.where_to_go_on(color)))
     }
 
-    /// Which lines are in, and how to go on behind them.
-    pub(super) fn where_to_go_on(&self, color: &str) -> String {
+    /// Which lines are in, and how to go on behind them. Without a `color` each line has named its own.
+    pub(super) fn where_to_go_on(&self, color: Option<&str>) -> String {
         let mut text = match self.list(Outcome::In) {
             None => "No line is in".to_owned(),
             Some((lines, true)) => format!("Line {lines} is in"),
@@ -69,8 +66,10 @@ impl Lines {
             text += &format!(", the last as {last}");
         }
         if let Some((lines, is_one)) = self.list(Outcome::Unknown) {
-            let from = self.last.and_then(|last| last.plus(1));
-            let look = from.map_or(format!("tail {color}"), |from| format!("read {color} --from {from}"));
+            let look = match (color, self.last.and_then(|last| last.plus(1))) {
+                (Some(color), Some(from)) => format!("read {color} --from {from}"),
+                (color, _) => format!("tail {}", color.unwrap_or("COLOR")),
+            };
             let lines = format!("{} {lines}", if is_one { "line" } else { "lines" });
             return format!(
                 "{text}. Whether {lines} got there, or will, is not known: see `flexlog {look}`, and go on behind that"
@@ -145,8 +144,8 @@ mod tests {
 
     fn trouble(outcomes: impl IntoIterator<Item = Result<SeqNum, AppendError>>) -> String {
         let mut lines = Lines::default();
-        outcomes.into_iter().for_each(|outcome| lines.add(outcome));
-        lines.trouble("logs").unwrap_or_default()
+        (1..).zip(outcomes).for_each(|(line, outcome)| lines.add(line, outcome));
+        lines.trouble(Some("logs")).unwrap_or_default()
     }
 
     #[test]

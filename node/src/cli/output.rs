@@ -1,14 +1,14 @@
-//! What the command prints on standard output, and how records that it printed in JSON are read again.
+//! What the command prints on standard output.
 
 use std::io::{self, BufWriter, Write};
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
-use flexlog_protocol::{Record, SeqNum, Tag};
-use serde::Deserialize;
+use clap::Args;
+use clap::builder::styling::Style;
+use flexlog_protocol::{Record, SeqNum};
 use serde_json::{Value, json};
 
-use super::Stop;
+use super::terminal::{self, DIM, PLAIN, Terminal};
+use super::{Stop, note, printed};
 
 /// A JSON object: first the fields of `source` that are printed under their own names, then other entries. `source` is an
 /// `Option` of a reference; without it those fields are `null`.
@@ -34,11 +34,35 @@ pub(super) fn things_to_try(flags: &str) -> String {
     format!("try:{}", commands.map(|command| format!("\n  {command}{flags}")).concat())
 }
 
+/// What is printed of a record.
+#[derive(Args, Clone, Copy, Default)]
+pub(crate) struct Shape {
+    /// Print the name of each record's color and a tab before it.
+    #[arg(long)]
+    pub(super) names: bool,
+    /// Print each record's number and a tab before it.
+    #[arg(long)]
+    pub(super) numbers: bool,
+    /// Print the bytes of the records alone, without a newline behind each: a file that was appended with --raw comes out as
+    /// it went in.
+    #[arg(long, conflicts_with_all = ["names", "numbers", "json", "text"])]
+    pub(super) raw: bool,
+    /// With --json, give the payload and the tags of a record as text if they are UTF-8. The field `encoding` says which it is.
+    #[arg(long, requires = "json")]
+    pub(super) text: bool,
+}
+
+/// A color's name, and how a terminal shows it.
+pub(crate) struct Label {
+    pub(super) name: String,
+    pub(super) style: Style,
+}
+
 /// Standard output, in the form that was asked for.
 pub(crate) struct Output {
     json: bool,
-    numbers: bool,
-    raw: bool,
+    shape: Shape,
+    terminal: Option<Terminal>,
     to: BufWriter<io::Stdout>,
 }
 
@@ -51,17 +75,12 @@ fn closed(error: io::Error) -> Stop {
 
 impl Output {
     pub(crate) fn new(json: bool) -> Self {
-        Self { json, numbers: false, raw: false, to: BufWriter::with_capacity(64 << 10, io::stdout()) }
+        let to = BufWriter::with_capacity(64 << 10, io::stdout());
+        Self { json, shape: Shape::default(), terminal: Terminal::of(&io::stdout()), to }
     }
 
-    /// Whether records come with their numbers; in JSON they always do.
-    pub(crate) fn with_numbers(self, numbers: bool) -> Self {
-        Self { numbers, ..self }
-    }
-
-    /// Whether records are their bytes alone, with nothing between them.
-    pub(crate) fn with_raw(self, raw: bool) -> Self {
-        Self { raw, ..self }
+    pub(crate) fn with_shape(self, shape: Shape) -> Self {
+        Self { shape, ..self }
     }
 
     pub(crate) fn is_json(&self) -> bool {
@@ -70,12 +89,39 @@ impl Output {
 
     /// One object on a line of its own.
     pub(crate) fn object(&mut self, value: &Value) -> Result<(), Stop> {
-        writeln!(self.to, "{value}").map_err(closed)
+        match self.terminal {
+            Some(_) => writeln!(self.to, "{}", terminal::escaped_json(&value.to_string())),
+            None => writeln!(self.to, "{value}"),
+        }
+        .map_err(closed)
     }
 
     /// One line of text.
     pub(crate) fn line(&mut self, text: &str) -> Result<(), Stop> {
-        writeln!(self.to, "{text}").map_err(closed)
+        self.styled_line(PLAIN, text)
+    }
+
+    /// One line of text, which a terminal shows in this style.
+    pub(crate) fn styled_line(&mut self, style: Style, text: &str) -> Result<(), Stop> {
+        match self.terminal {
+            Some(terminal) => writeln!(self.to, "{}", terminal.show_lines(style, text)),
+            None => writeln!(self.to, "{text}"),
+        }
+        .map_err(closed)
+    }
+
+    /// A part of a line, and what separates it from the next. A terminal shows the part in this style.
+    pub(crate) fn field(&mut self, style: Style, bytes: impl AsRef<[u8]>, end: &str) -> Result<(), Stop> {
+        match self.terminal {
+            Some(terminal) => self.bytes(terminal.show(style, bytes.as_ref()).as_bytes()),
+            None => self.bytes(bytes.as_ref()),
+        }?;
+        self.bytes(end.as_bytes())
+    }
+
+    /// These bytes, as they are.
+    pub(crate) fn bytes(&mut self, bytes: &[u8]) -> Result<(), Stop> {
+        self.to.write_all(bytes).map_err(closed)
     }
 
     /// Lines of text.
@@ -89,99 +135,45 @@ impl Output {
         self.flush()
     }
 
-    /// One record: its bytes and a newline, or an object with its number that [`Printed::read`] takes back.
-    pub(crate) fn record(&mut self, number: SeqNum, record: &Record) -> Result<(), Stop> {
+    /// One record: its bytes behind the fields that were asked for, or an object that `append --json` takes back.
+    pub(crate) fn record(&mut self, color: &Label, number: SeqNum, record: &Record) -> Result<(), Stop> {
+        let Shape { names, numbers, raw, text } = self.shape;
         if self.json {
-            return self.object(&as_json(number, record));
+            return self.object_of(color, printed::record(number, record, text));
         }
-        if self.numbers {
-            write!(self.to, "{number}\t").map_err(closed)?;
+        if names {
+            self.field(color.style, &color.name, "\t")?;
         }
-        let end: &[u8] = if self.raw { b"" } else { b"\n" };
-        self.to.write_all(record.payload()).and_then(|()| self.to.write_all(end)).map_err(closed)
+        if numbers {
+            self.field(DIM, number.to_string(), "\t")?;
+        }
+        // On a terminal a record must not be able to forge or erase the fields of another.
+        if names || numbers {
+            return self.field(PLAIN, record.payload(), "\n");
+        }
+        self.bytes(record.payload())?;
+        self.bytes(if raw { b"" } else { b"\n" })
+    }
+
+    /// Says that a color's records are gone up to `point`.
+    pub(crate) fn trimmed(&mut self, color: &Label, point: SeqNum) -> Result<(), Stop> {
+        if self.json {
+            return self.object_of(color, json!({ "trimmed": point.to_string() }));
+        }
+        self.flush()?;
+        note(&format!("{}: all up to {point} is Trimmed; going on behind it", color.name));
+        Ok(())
+    }
+
+    fn object_of(&mut self, color: &Label, mut object: Value) -> Result<(), Stop> {
+        if self.shape.names {
+            object["color"] = color.name.as_str().into();
+        }
+        self.object(&object)
     }
 
     /// Everything so far is to be seen now.
     pub(crate) fn flush(&mut self) -> Result<(), Stop> {
         self.to.flush().map_err(closed)
-    }
-}
-
-fn as_json(number: SeqNum, record: &Record) -> Value {
-    let mut object = json!({ "number": number.to_string(), "payload": STANDARD.encode(record.payload()) });
-    if !record.tags().is_empty() {
-        object["tags"] = record.tags().iter().map(|tag| STANDARD.encode(tag.as_bytes())).collect();
-    }
-    object
-}
-
-/// A line of what `read --json` prints.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum Printed {
-    /// A record.
-    Record { payload: Vec<u8>, tags: Vec<Tag> },
-    /// What was before it is gone.
-    Trimmed,
-}
-
-/// The same, as JSON has it. An object with anything else in it is not ours.
-#[derive(Deserialize)]
-#[serde(untagged, deny_unknown_fields)]
-enum Object {
-    Record {
-        number: String,
-        payload: String,
-        #[serde(default)]
-        tags: Vec<String>,
-    },
-    Trimmed {
-        trimmed: String,
-    },
-}
-
-impl Printed {
-    /// Reads a line; `None` where it is not one that is printed for a record.
-    pub(crate) fn read(line: &[u8]) -> Option<Self> {
-        let is_number = |text: &str| text.parse::<SeqNum>().is_ok();
-        match serde_json::from_slice(line).ok()? {
-            Object::Record { number, payload, tags } if is_number(&number) => {
-                let tag = |text: String| Tag::new(STANDARD.decode(text).ok()?).ok();
-                let payload = STANDARD.decode(payload).ok()?;
-                Some(Self::Record { payload, tags: tags.into_iter().map(tag).collect::<Option<_>>()? })
-            }
-            Object::Trimmed { trimmed } if is_number(&trimmed) => Some(Self::Trimmed),
-            _ => None,
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn what_is_printed_is_read_again_and_nothing_else_is() {
-        let tags = vec![Tag::new("a b").unwrap(), Tag::new(vec![0, 255]).unwrap()];
-        for tags in [tags, Vec::new()] {
-            let record = Record::with_tags(&b"\0\xff\n"[..], tags.clone()).unwrap();
-            let line = as_json(SeqNum::MIN, &record).to_string();
-            let payload = record.payload().to_vec();
-            assert_eq!(Printed::read(line.as_bytes()), Some(Printed::Record { payload, tags }), "{line}");
-        }
-        assert_eq!(Printed::read(br#"{"trimmed":"2.7"}"#), Some(Printed::Trimmed));
-        for line in [
-            "",
-            "one",
-            "{}",
-            "1.0",
-            r#"{"number":"1.0"}"#,
-            r#"{"number":1.0,"payload":"YQ=="}"#,
-            r#"{"number":"7","payload":"YQ=="}"#,
-            r#"{"number":"1.0","payload":"hello!"}"#,
-            r#"{"number":"1.0","payload":"YQ==","price":7}"#,
-            r#"{"trimmed":"yes"}"#,
-        ] {
-            assert_eq!(Printed::read(line.as_bytes()), None, "{line}");
-        }
     }
 }

@@ -1,5 +1,7 @@
 //! `flexlog sequencer` and `flexlog replica`: one process of a cluster of several.
 
+pub(super) mod named;
+
 use std::io::Write;
 use std::path::PathBuf;
 
@@ -97,6 +99,11 @@ async fn run(roles: Vec<ProcessRole>, file: FileArgs, rebuild_metadata: bool) ->
     let numbers_per_epoch = file.numbers_per_epoch;
     let options = |role| Options { numbers_per_epoch, rebuild_metadata, ..Options::new(topology.clone(), role) };
     let ready = |Ready { name, address }| address.iter().for_each(|at| announce(&format!("ready {name} {at}")));
+    let mut serves = super::service::ready_after(roles.len());
+    let ready = |part| {
+        ready(part);
+        serves();
+    };
     Ok(match <[_; 1]>::try_from(roles) {
         Ok([role]) => process::run(options(role), ready, stopped()?).await,
         Err(roles) => process::run_together(roles.into_iter().map(options).collect(), ready, stopped()?).await,
@@ -112,6 +119,7 @@ pub(super) fn stopped() -> Result<impl Future<Output = ()>, Stop> {
             // Without a handler for it the process ends by the signal all the same.
             _ = tokio::signal::ctrl_c() => {}
         }
+        super::service::stopping();
     };
     // A task of its own, so that it is not polled whenever another has work. It fails only where the runtime ends.
     Ok(async { _ = tokio::spawn(signalled).await })

@@ -1,18 +1,18 @@
-//! `flexlog read` and `flexlog tail`.
+//! `flexlog read`, and what `flexlog tail` shares with it.
 
+mod follow;
 mod last;
+mod tail;
 
 use std::pin::pin;
 
 use clap::Args;
-use flexlog_client::{Event, Log, NextOutcome, PrevOutcome, ReadError, ReadOutcome, Tagged};
+use flexlog_client::{Client, Event, Log, NextOutcome, PrevOutcome, ReadError, ReadOutcome, Subscription, Tagged};
 use flexlog_protocol::{SeqNum, Tag};
-use serde_json::json;
 
-use self::last::Last;
-use super::moment::{self, Moment};
-use super::output::Output;
-use super::{Common, Stop, amount, at_once, note, number, tags};
+pub(crate) use self::tail::{TailArgs, run as run_tail};
+use super::output::{Label, Output, Shape};
+use super::{Common, Stop, amount, at_once, number, tags, terminal};
 
 /// Arguments of `flexlog read`.
 #[derive(Args)]
@@ -20,11 +20,10 @@ pub(crate) struct ReadArgs {
     /// The color.
     color: String,
     /// The number of one record, epoch.counter; all records are printed without it.
-    #[arg(value_parser = number, allow_negative_numbers = true, conflicts_with_all = ["from", "to", "limit", "tag"])]
+    #[arg(value_parser = number, allow_negative_numbers = true, conflicts_with_all = ["from", "after", "to", "limit", "tag"])]
     number: Option<SeqNum>,
-    /// Print every record from this number on.
-    #[arg(long, value_name = "N", value_parser = number)]
-    from: Option<SeqNum>,
+    #[command(flatten)]
+    start: Start,
     /// Stop behind this number.
     #[arg(long, value_name = "N", value_parser = number)]
     to: Option<SeqNum>,
@@ -34,62 +33,61 @@ pub(crate) struct ReadArgs {
     /// Print only records with this tag.
     #[arg(long, value_name = "TAG", value_parser = tags::known)]
     tag: Option<Tag>,
-    /// Print each record's number and a tab before it.
-    #[arg(long)]
-    numbers: bool,
-    /// Print the bytes of the records alone, without a newline behind each: a file that was appended with --raw comes out as
-    /// it went in.
-    #[arg(long, conflicts_with_all = ["numbers", "json"])]
-    raw: bool,
+    #[command(flatten)]
+    shape: Shape,
     #[command(flatten)]
     common: Common,
 }
 
-/// Arguments of `flexlog tail`.
+/// The number to start at.
 #[derive(Args)]
-pub(crate) struct TailArgs {
-    /// The color.
-    color: String,
-    /// Start at this number instead of near the end.
-    #[arg(long, value_name = "N", value_parser = number, conflicts_with_all = ["last", "since", "now"])]
+struct Start {
+    /// Start at this number.
+    #[arg(long, value_name = "N", value_parser = number)]
     from: Option<SeqNum>,
-    /// Start with what was appended after this time: 10m (ago), 2026-01-31 12:00 in this machine's time zone,
-    /// 2026-01-31T12:00:00Z, or seconds since 1970. Some from up to a tenth earlier may come too.
-    #[arg(long, value_name = "TIME", value_parser = moment::past, conflicts_with_all = ["last", "now"])]
-    since: Option<Moment>,
-    /// Print only what is appended from now on, until interrupted.
-    #[arg(long, conflicts_with = "last")]
-    now: bool,
-    /// Print only records with this tag.
-    #[arg(long, value_name = "TAG", value_parser = tags::known)]
-    tag: Option<Tag>,
-    /// Print each record's number and a tab before it.
-    #[arg(long)]
-    numbers: bool,
-    /// How many of the last records to print.
-    #[arg(long, value_name = "K", default_value_t = 10, value_parser = amount::within::<u64>(0, u64::MAX))]
-    last: u64,
-    /// Go on with the records that come, until interrupted.
-    #[arg(long)]
-    follow: bool,
-    #[command(flatten)]
-    common: Common,
+    /// Start behind this number, such as the last one that was printed.
+    #[arg(long, value_name = "N", value_parser = number, conflicts_with = "from")]
+    after: Option<SeqNum>,
+}
+
+impl Start {
+    fn number(&self) -> Option<SeqNum> {
+        self.from.or(self.after.map(SeqNum::above))
+    }
 }
 
 /// A color, or the records of it that have a tag.
 struct Stream {
     log: Log,
     tagged: Option<Tagged>,
+    label: Label,
 }
 
 impl Stream {
-    async fn open(common: &Common, color: &str, tag: Option<Tag>) -> Result<Self, Stop> {
-        let log = common.connect().await?.existing_color(color).await?;
+    /// The `nth` that a command prints.
+    async fn open(client: &Client, color: &str, tag: Option<Tag>, nth: usize) -> Result<Self, Stop> {
+        let log = client.existing_color(color).await?;
         let tagged = match tag {
             Some(tag) => Some(log.tag(tags::of(Some(&log), tag).await?)),
             None => None,
         };
-        Ok(Self { log, tagged })
+        let label = Label { name: log.name().to_owned(), style: terminal::hue(nth) };
+        Ok(Self { log, tagged, label })
+    }
+
+    fn subscribe(&self, from: SeqNum) -> Subscription {
+        match &self.tagged {
+            None => self.log.subscribe(from),
+            Some(tagged) => tagged.subscribe(from),
+        }
+    }
+
+    fn print(&self, output: &mut Output, event: Event) -> Result<(), Stop> {
+        match event {
+            Event::Record { number, record } => output.record(&self.label, number, &record),
+            Event::Trimmed { point } => output.trimmed(&self.label, point),
+            Event::Progress { .. } => output.flush(),
+        }
     }
 
     async fn read_prev(&self, upto: SeqNum) -> Result<PrevOutcome, ReadError> {
@@ -101,23 +99,24 @@ impl Stream {
 }
 
 pub(crate) async fn run_read(args: ReadArgs) -> Result<(), Stop> {
-    let stream = Stream::open(&args.common, &args.color, args.tag).await?;
-    let mut output = args.common.output().with_numbers(args.numbers).with_raw(args.raw);
+    let stream = Stream::open(&args.common.connect().await?, &args.color, args.tag, 0).await?;
+    let mut output = args.common.output().with_shape(args.shape);
     if let Some(number) = args.number {
-        read_one(&stream.log, &args.color, number, &mut output).await?;
+        read_one(&stream, number, &mut output).await?;
     } else {
         let tail = stream.log.tail().await?;
         // What is asked for by number may be about to come; everything else ends where the color ends now.
         let end = args.to.map_or(tail, |to| tail.min(to.above()));
-        let span = Span { from: args.from.unwrap_or(SeqNum::MIN), end: Some(end), limit: args.limit };
-        span.walk(&stream, |event| print(&mut output, &args.color, event)).await?;
+        let span = Span { from: args.start.number().unwrap_or(SeqNum::MIN), end, limit: args.limit };
+        span.walk(&stream, |event| stream.print(&mut output, event)).await?;
     }
     output.flush()
 }
 
-async fn read_one(log: &Log, color: &str, number: SeqNum, output: &mut Output) -> Result<(), Stop> {
-    Err(Stop::Failed(match log.read(number).await? {
-        ReadOutcome::Record(record) => return output.record(number, &record),
+async fn read_one(stream: &Stream, number: SeqNum, output: &mut Output) -> Result<(), Stop> {
+    let color = &stream.label.name;
+    Err(Stop::Failed(match stream.log.read(number).await? {
+        ReadOutcome::Record(record) => return output.record(&stream.label, number, &record),
         ReadOutcome::Hole => {
             format!("{color} has no record at {number}: the number was given up, or is behind the end of its epoch")
         }
@@ -128,57 +127,26 @@ async fn read_one(log: &Log, color: &str, number: SeqNum, output: &mut Output) -
     }))
 }
 
-pub(crate) async fn run_tail(args: TailArgs) -> Result<(), Stop> {
-    if let Some(read_as) = args.since.as_ref().and_then(|since| since.read_as.as_ref()) {
-        note(&format!("since {read_as}"));
-    }
-    let stream = Stream::open(&args.common, &args.color, args.tag).await?;
-    let mut output = args.common.output().with_numbers(args.numbers);
-    let tail = stream.log.tail().await?;
-    let from = match (args.from, args.since) {
-        (Some(from), _) => from,
-        (None, Some(since)) => stream.log.since(since.time).await?,
-        (None, None) if args.now => tail,
-        (None, None) => Last::find(&stream, args.last, tail).await?.print(tail, &mut output)?,
-    };
-    let span = Span { from, end: (!args.follow && !args.now).then_some(tail), limit: None };
-    span.walk(&stream, |event| print(&mut output, &args.color, event)).await?;
-    output.flush()
-}
-
-fn print(output: &mut Output, color: &str, event: Event) -> Result<(), Stop> {
-    match event {
-        Event::Record { number, record } => output.record(number, &record)?,
-        Event::Trimmed { point } if output.is_json() => output.object(&json!({ "trimmed": point.to_string() }))?,
-        Event::Trimmed { point } => note(&format!("{color}: all up to {point} is Trimmed; going on behind it")),
-        Event::Progress { .. } => output.flush()?,
-    }
-    Ok(())
-}
-
 /// Records to read.
 struct Span {
     from: SeqNum,
-    /// Exclusive; without it, never.
-    end: Option<SeqNum>,
+    /// Exclusive.
+    end: SeqNum,
     limit: Option<u64>,
 }
 
 impl Span {
     /// Visits the records and trim points in their order; [`Event::Progress`] comes before each wait for more.
     async fn walk(self, stream: &Stream, mut visit: impl FnMut(Event) -> Result<(), Stop>) -> Result<(), Stop> {
-        let is_over = |next: SeqNum| self.end.is_some_and(|end| next >= end);
+        let is_over = |next: SeqNum| next >= self.end;
         let (mut next, mut left) = (self.from, self.limit.unwrap_or(u64::MAX));
         if left == 0 || is_over(next) {
             return Ok(());
         }
-        let mut subscription = match &stream.tagged {
-            None => stream.log.subscribe(next),
-            Some(tagged) => tagged.subscribe(next),
-        };
+        let mut subscription = stream.subscribe(next);
         // A subscription to a sub-stream brings many records at once, but does not say at once that no more are below the end:
         // so whenever it has nothing at hand, the next record is asked for.
-        let polled = stream.tagged.as_ref().filter(|_| self.end.is_some());
+        let polled = stream.tagged.as_ref();
         while left > 0 && !is_over(next) {
             let at_hand = at_once(&mut pin!(subscription.next()));
             let event = match (at_hand, polled) {

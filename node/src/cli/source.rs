@@ -4,7 +4,8 @@
 //! before the first is none either, and text in UTF-16 is appended as UTF-8. [`Form::Bytes`] keeps the bytes as they are.
 
 use std::fs::File;
-use std::io::{self, BufRead, BufReader, Read};
+use std::io::{self, BufRead, BufReader, IsTerminal, Read};
+use std::os::fd::AsFd;
 use std::path::Path;
 
 use flexlog_protocol::limits::MAX_RECORD_BYTES;
@@ -12,28 +13,39 @@ use flexlog_protocol::{Record, Tag};
 use flexlog_tree_config::text::Text;
 use tokio::sync::mpsc;
 
-use super::output::Printed;
+use super::printed::Printed;
 use super::{Stop, note};
 
 /// Records that the reader may be ahead of the log, in batches of [`BATCH`].
 const BATCHES_AHEAD: usize = 16;
 /// Records in a batch.
 const BATCH: usize = 256;
-/// The longest line: what a record of the largest size, with all its tags, is printed as in JSON.
-const MAX_PRINTED_BYTES: usize = 2 * MAX_RECORD_BYTES;
+/// The longest line: what a record of the largest size, with all its tags, is printed as in JSON. An escape has six bytes.
+const MAX_PRINTED_BYTES: usize = 7 * MAX_RECORD_BYTES;
+
+/// A record, and where it is from.
+pub(crate) struct Item {
+    pub(crate) record: Record,
+    /// The color that its line names.
+    pub(crate) color: Option<String>,
+    /// The number of its line, from 1 up.
+    pub(crate) line: u64,
+    /// How much of the input it took.
+    pub(crate) bytes: u64,
+}
 
 /// Some records, or why there are no more.
-type Batch = Result<Vec<Record>, String>;
+type Batch = Result<Vec<Item>, String>;
 
 /// The records as they are read.
 pub(crate) struct Input {
-    peeked: Option<Vec<Record>>,
+    peeked: Option<Vec<Item>>,
     batches: mpsc::Receiver<Batch>,
 }
 
 impl Input {
     /// `None` at the end. Loses nothing when dropped.
-    pub(crate) async fn next(&mut self) -> Result<Option<Vec<Record>>, Stop> {
+    pub(crate) async fn next(&mut self) -> Result<Option<Vec<Item>>, Stop> {
         match self.peeked.take() {
             None => self.batches.recv().await.transpose().map_err(Stop::Failed),
             peeked => Ok(peeked),
@@ -59,23 +71,33 @@ pub(crate) enum Form {
 pub(crate) struct Source {
     name: String,
     input: Box<dyn Read + Send>,
+    /// Its bytes, if it is a file.
+    pub(crate) size: Option<u64>,
+    /// Whether somebody types it.
+    pub(crate) is_terminal: bool,
 }
 
 impl Source {
     /// The file, or standard input, which is called `-` too.
     pub(crate) fn open(file: Option<&Path>) -> Result<Self, Stop> {
         let Some(path) = file.filter(|file| *file != Path::new("-")) else {
-            return Ok(Self { name: "standard input".into(), input: Box::new(io::stdin()) });
+            return Ok(Self::of("standard input".into(), io::stdin()));
         };
         let name = path.display().to_string();
         let file = File::open(path).map_err(|error| Stop::Failed(Fault::Read(error).about(&name)))?;
-        Ok(Self { name, input: Box::new(file) })
+        Ok(Self::of(name, file))
+    }
+
+    fn of(name: String, input: impl Read + AsFd + IsTerminal + Send + 'static) -> Self {
+        // Pipes and terminals have the size 0.
+        let size = rustix::fs::fstat(&input).ok().and_then(|stat| u64::try_from(stat.st_size).ok());
+        Self { name, size: size.filter(|size| *size > 0), is_terminal: input.is_terminal(), input: Box::new(input) }
     }
 
     /// Reads on a thread of its own, since files and terminals block. Each record has these tags.
     pub(crate) fn read(self, form: Form, tags: Vec<Tag>) -> Input {
         let (to, batches) = mpsc::channel(BATCHES_AHEAD);
-        let Self { name, input } = self;
+        let Self { name, input, .. } = self;
         std::thread::spawn(move || {
             let last = match form {
                 Form::Bytes => Some(read_bytes(&name, input, tags)),
@@ -98,7 +120,8 @@ fn read_bytes(name: &str, input: impl Read, tags: Vec<Tag>) -> Batch {
             "{name} is larger than a record may be, {MAX_RECORD_BYTES} bytes: split it, or append it line by line without --raw"
         ));
     }
-    Ok(vec![Record::with_tags(bytes, tags).map_err(|error| format!("{name}: {error}"))?])
+    let record = Record::with_tags(bytes, tags).map_err(|error| format!("{name}: {error}"))?;
+    Ok(vec![Item { bytes: record.payload().len() as u64, record, color: None, line: 1 }])
 }
 
 fn read_lines(input: impl Read, take_back: bool, tags: &[Tag], to: &mpsc::Sender<Batch>) -> Result<(), Fault> {
@@ -161,7 +184,7 @@ impl Fault {
 
 impl Lines<'_> {
     /// Reads a line, and adds its record, if it has one, to `batch`. Returns `false` at the end.
-    fn read(&mut self, input: &mut impl BufRead, batch: &mut Vec<Record>) -> Result<bool, Fault> {
+    fn read(&mut self, input: &mut impl BufRead, batch: &mut Vec<Item>) -> Result<bool, Fault> {
         let most = if self.is_printed == Some(false) { MAX_RECORD_BYTES } else { MAX_PRINTED_BYTES };
         let mut bytes = Vec::new();
         // Room for both characters of its end, so that a longer line shows.
@@ -180,12 +203,17 @@ impl Lines<'_> {
         } else if self.number == 1 && bytes.contains(&b'\r') {
             note("the input has CR and no LF, which ends a line, so all of it is one record");
         }
-        batch.extend(self.parse(bytes).map_err(|why| Fault::Line(self.number, why))?);
+        batch.extend(self.parse(bytes, read as u64).map_err(|why| Fault::Line(self.number, why))?);
         Ok(true)
     }
 
-    fn parse(&mut self, bytes: Vec<u8>) -> Result<Option<Record>, String> {
-        let record = |payload, tags| Record::with_tags(payload, tags).map(Some).map_err(|error| error.to_string());
+    /// The record of a line that took so many bytes with its end.
+    fn parse(&mut self, bytes: Vec<u8>, took: u64) -> Result<Option<Item>, String> {
+        let line = self.number;
+        let item = |payload, tags, color| {
+            let record = Record::with_tags(payload, tags).map_err(|error| error.to_string())?;
+            Ok(Some(Item { record, color, line, bytes: took }))
+        };
         if self.is_printed == Some(true) && bytes.trim_ascii().is_empty() {
             return Ok(None);
         }
@@ -196,9 +224,9 @@ impl Lines<'_> {
             }
             let is_printed = *self.is_printed.get_or_insert(printed.is_some());
             match (printed, is_printed) {
-                (Some(Printed::Record { payload, tags }), _) => {
+                (Some(Printed::Record { color, payload, tags }), _) => {
                     let more = self.tags.iter().filter(|tag| !tags.contains(tag)).cloned();
-                    return record(payload, tags.iter().cloned().chain(more).collect());
+                    return item(payload, tags.iter().cloned().chain(more).collect(), color);
                 }
                 (Some(Printed::Trimmed), _) => return Ok(None),
                 (None, true) => {
@@ -217,6 +245,6 @@ impl Lines<'_> {
                 self.number
             ));
         }
-        record(bytes, self.tags.to_vec())
+        item(bytes, self.tags.to_vec(), None)
     }
 }

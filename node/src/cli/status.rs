@@ -16,7 +16,7 @@ use flexlog_tree_config::topology::Topology;
 use tokio::time::{sleep, timeout};
 
 use self::report::{Process, Report};
-use super::{Common, Stop};
+use super::{Common, Stop, amount};
 
 /// How long a process of the cluster may take to connect, and as long again to answer.
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -26,9 +26,9 @@ const INTERVAL: u64 = 500;
 /// Arguments of `flexlog status`.
 #[derive(Args)]
 pub(crate) struct StatusArgs {
-    /// Count for so many milliseconds for what is given per second; 0 leaves rates away [default: 500 for a cluster of
-    /// several processes, 0 for one].
-    #[arg(long, value_name = "MS", value_parser = clap::value_parser!(u64).range(..=3_600_000))]
+    /// Count so long for what is given per second: 500ms, 2s, or milliseconds alone. 0 leaves rates away [default: 500ms for a
+    /// cluster of several processes, 0 for one].
+    #[arg(long, value_name = "TIME", value_parser = |text: &str| amount::millis(text, 3_600))]
     interval: Option<u64>,
     /// End with exit code 1 unless every process answers, every position and shard serves, and every replica is ok.
     #[arg(long)]
@@ -51,7 +51,11 @@ pub(crate) async fn run(args: StatusArgs) -> Result<(), Stop> {
         sampled = all_at_once(sampled.into_iter().map(ask_again)).await?;
     }
     let report = Report::new(sampled.into_iter().map(|(process, _)| process).collect(), args.common.warnings());
-    args.common.output().result(&json::of(&report), text::of(&report))?;
+    let mut output = args.common.output();
+    if !output.is_json() {
+        text::of(&report).iter().try_for_each(|(style, line)| output.styled_line(*style, line))?;
+    }
+    output.result(&json::of(&report), [])?;
     if args.check && !report.is_healthy() { Err(Stop::Told) } else { Ok(()) }
 }
 

@@ -126,4 +126,5 @@ fn announce_ready(ready: Ready, directory: &str) {
     let is_default = address.to_string() == format!("127.0.0.1:{DEFAULT_PORT}");
     let next = things_to_try(&if is_default { String::new() } else { format!(" --cluster {address}") });
     announce(&format!("ready {address}\ndata in {directory}, {replicas} on {}\n{next}", devices.join(", ")));
+    super::service::ready();
 }

@@ -51,7 +51,7 @@ impl Last {
                 }
                 Ok(())
             };
-            Span { from: low, end: Some(from), limit: Some(too_many) }.walk(stream, collect).await?;
+            Span { from: low, end: from, limit: Some(too_many) }.walk(stream, collect).await?;
             let found = records.len() as u64;
             if found == too_many && size > missing {
                 size = (size / STEP).max(missing);
@@ -83,12 +83,12 @@ impl Last {
     }
 
     /// Prints what is at hand. Returns where to read on from.
-    pub(super) fn print(self, tail: SeqNum, to: &mut Output) -> Result<SeqNum, Stop> {
+    pub(super) fn print(self, stream: &Stream, tail: SeqNum, to: &mut Output) -> Result<SeqNum, Stop> {
         if self.dropped {
             return Ok(self.numbers.front().copied().unwrap_or(tail));
         }
         for (number, record) in self.numbers.iter().zip(&self.records) {
-            to.record(*number, record)?;
+            to.record(&stream.label, *number, record)?;
         }
         Ok(tail)
     }

@@ -55,7 +55,7 @@ pub(super) fn processes_of(info: &PositionInfo) -> impl Iterator<Item = (String,
 }
 
 /// Whether a replica takes appends, and has room for some time.
-fn is_well(status: &ReplicaStatus) -> bool {
+pub(super) fn is_well(status: &ReplicaStatus) -> bool {
     status.state == "ok" && !status.full && status.shortage.is_empty()
 }
 
@@ -239,23 +239,31 @@ impl Report {
         })
     }
 
+    /// Whether a position serves, and is joined to all around it.
+    pub(super) fn position_serves(&self, info: &PositionInfo) -> bool {
+        self.position(info.position).is_some_and(|(status, _)| {
+            let joined = info.parent.is_none() || status.parent_epoch.is_some();
+            status.serving && status.awaited.is_empty() && joined && info.epoch <= status.epoch
+        })
+    }
+
+    pub(super) fn shard_serves(&self, place: &ShardPlace) -> bool {
+        self.shard(place).is_some_and(|shard| shard.state == "serving")
+    }
+
+    pub(super) fn replica_is_well(&self, replica: ReplicaId) -> bool {
+        self.replica(replica).is_some_and(is_well)
+    }
+
     /// Whether all is as it is meant to be.
     pub(super) fn is_healthy(&self) -> bool {
-        let position = |info: &PositionInfo| {
-            self.position(info.position).is_some_and(|(status, _)| {
-                let joined = info.parent.is_none() || status.parent_epoch.is_some();
-                status.serving && status.awaited.is_empty() && joined && info.epoch <= status.epoch
-            })
-        };
         let shard = |place: &ShardPlace| {
-            let replicas = place.view.members.iter();
-            self.shard(place).is_some_and(|shard| shard.state == "serving")
-                && replicas.map(|replica| self.replica(*replica)).all(|status| status.is_some_and(is_well))
+            self.shard_serves(place) && place.view.members.iter().all(|replica| self.replica_is_well(*replica))
         };
         let tree = self.tree();
         tree.stale.is_none()
             && self.processes.iter().all(|process| process.answer.is_ok())
-            && tree.positions.iter().all(position)
+            && tree.positions.iter().all(|info| self.position_serves(info))
             && tree.shards.iter().all(shard)
     }
 }

@@ -1,26 +1,43 @@
 //! A status as text, in lines of at most [`WIDTH`] columns.
 
+use clap::builder::styling::Style;
 use flexlog_protocol::api::{PositionInfo, ReplicaInfo, ReplicaStatus, ShardPlace, Status};
 use flexlog_tree_config::topology::Topology;
 
-use super::report::Report;
+use super::report::{Report, is_well};
 use crate::cli::count;
+use crate::cli::terminal::{PLAIN, TROUBLE, WARNING};
 
 /// Columns that are used.
 const WIDTH: usize = 100;
 
-pub(super) fn of(report: &Report) -> Vec<String> {
+/// Lines, and the style of each on a terminal.
+type Lines = Vec<(Style, String)>;
+
+pub(super) fn of(report: &Report) -> Lines {
     if report.is_one_process() { one_process(report) } else { tree(report) }
 }
 
-/// What is to be done, a line or more for each.
-fn warnings(report: &Report, lines: &mut Vec<String>) {
-    report.warnings().iter().for_each(|warning| wrapped("warning    ", warning, lines));
+/// Puts `words` behind `before`, on as many lines as they need, in this style.
+fn add(style: Style, before: &str, words: &str, lines: &mut Lines) {
+    let mut more = Vec::new();
+    wrapped(before, words, &mut more);
+    lines.extend(more.into_iter().map(|line| (style, line)));
 }
 
-fn one_process(report: &Report) -> Vec<String> {
+/// What is well does not stand out.
+fn style_of(is_well: bool) -> Style {
+    if is_well { PLAIN } else { TROUBLE }
+}
+
+/// What is to be done, a line or more for each.
+fn warnings(report: &Report, lines: &mut Lines) {
+    report.warnings().iter().for_each(|warning| add(WARNING, "warning    ", warning, lines));
+}
+
+fn one_process(report: &Report) -> Lines {
     let status = &report.asked;
-    let mut lines = vec![
+    let head = [
         format!("cluster    {} (flexlog {})", status.cluster, status.version),
         format!("directory  {}", status.directory),
         format!("up for     {:.0} s", status.uptime_micros as f64 / 1e6),
@@ -28,36 +45,40 @@ fn one_process(report: &Report) -> Vec<String> {
         format!("colors     {}", status.colors),
         format!("appends    {} since the start{}", status.appends, per_second(report.appends().1)),
     ];
+    let mut lines = Lines::from(head.map(|line| (PLAIN, line)));
     warnings(report, &mut lines);
     for shard in &status.shards {
-        lines.push(format!(
+        let line = format!(
             "shard {}    {}: epoch {}, view {}, log at {} (committed {}), {} sessions",
             shard.shard, shard.state, shard.epoch, shard.view, shard.last, shard.commit, shard.sessions
-        ));
+        );
+        lines.push((style_of(shard.state == "serving"), line));
         if let Some(low) = report.tags_low(shard.shard) {
-            wrapped("  ", &low, &mut lines);
+            add(WARNING, "  ", &low, &mut lines);
         }
         for replica in &shard.replicas {
             // Its store did not open: there is no more to say.
             if replica.opened == 0 {
-                lines.push(format!("  replica {}  {}", replica.replica, replica.state));
+                lines.push((TROUBLE, format!("  replica {}  {}", replica.replica, replica.state)));
                 continue;
             }
             let ReplicaStatus { replica: id, records, staged, opened, ssd_records, ssd_files, .. } = replica;
             let (used, limit, index) = (replica.used_bytes >> 20, replica.limit_bytes >> 20, replica.index_bytes >> 10);
-            lines.push(format!(
+            let line = format!(
                 "  replica {id}  {}: {used} of {limit} MiB used, {records} records, {staged} staged, index {index} KiB, \
                  opened {opened} times",
                 state(replica),
-            ));
-            lines.push(format!("             {} at {}", replica.device, replica.path));
+            );
+            lines.push((style_of(is_well(replica)), line));
+            lines.push((PLAIN, format!("             {} at {}", replica.device, replica.path)));
             if *ssd_files > 0 {
                 let size = replica.ssd_bytes >> 20;
-                lines.push(format!("             SSD: {ssd_records} records in {ssd_files} files, {size} MiB"));
+                lines
+                    .push((PLAIN, format!("             SSD: {ssd_records} records in {ssd_files} files, {size} MiB")));
             }
-            lines.extend(damage(replica).into_iter().map(|text| format!("             {text}")));
+            lines.extend(damage(replica).into_iter().map(|text| (PLAIN, format!("             {text}"))));
             if !replica.shortage.is_empty() {
-                wrapped("             ", &replica.shortage, &mut lines);
+                add(WARNING, "             ", &replica.shortage, &mut lines);
             }
         }
     }
@@ -70,9 +91,10 @@ struct Row {
     name: String,
     address: String,
     words: String,
+    is_well: bool,
 }
 
-fn tree(report: &Report) -> Vec<String> {
+fn tree(report: &Report) -> Lines {
     let Status { cluster, version, colors, tree, process, .. } = &report.asked;
     let (appends, rate) = report.appends();
     let there = report.processes.iter().filter(|process| process.answer.is_ok()).count();
@@ -85,31 +107,31 @@ fn tree(report: &Report) -> Vec<String> {
     ];
     let mut lines = Vec::new();
     for (name, words) in head {
-        wrapped(&format!("{name:<11}"), &words, &mut lines);
+        add(PLAIN, &format!("{name:<11}"), &words, &mut lines);
     }
     if let Some(why) = &tree.stale {
-        wrapped("metadata   ", &format!("away: {why}. What follows is as '{process}' knew it last"), &mut lines);
+        add(TROUBLE, "metadata   ", &format!("away: {why}. What follows is as '{process}' knew it last"), &mut lines);
     }
     warnings(report, &mut lines);
-    lines.push(String::new());
+    lines.push((PLAIN, String::new()));
     let rows = rows(report);
     let names = rows.iter().map(|row| 2 * row.depth + row.name.chars().count()).max().unwrap_or_default();
     let addresses = rows.iter().map(|row| row.address.chars().count()).max().unwrap_or_default();
-    for Row { depth, name, address, words } in rows {
+    for Row { depth, name, address, words, is_well } in rows {
         let name = format!("{}{name}", "  ".repeat(depth));
         // A shard has no address; its text needs the room.
         let before =
             if address.is_empty() { format!("{name}  ") } else { format!("{name:<names$}  {address:<addresses$}  ") };
-        wrapped(&before, &words, &mut lines);
+        add(style_of(is_well), &before, &words, &mut lines);
     }
     let mut broken = report.broken_links().peekable();
     if broken.peek().is_some() {
-        lines.push(String::new());
-        lines.push("links that are down".to_owned());
+        lines.push((PLAIN, String::new()));
+        lines.push((TROUBLE, "links that are down".to_owned()));
     }
     for (from, to, link, down) in broken {
         let waiting = if link.queued_bytes > 0 { format!(", {} B wait", link.queued_bytes) } else { String::new() };
-        wrapped(&format!("  {from} to {to}  "), &format!("{}: {down}{waiting}", link.address), &mut lines);
+        add(PLAIN, &format!("  {from} to {to}  "), &format!("{}: {down}{waiting}", link.address), &mut lines);
     }
     lines
 }
@@ -123,17 +145,25 @@ fn rows(report: &Report) -> Vec<Row> {
     while let Some((depth, info)) = next.pop() {
         let words = position(report, info);
         let (_, address) = report.holder(info);
-        rows.push(Row { depth, name: info.name.clone(), address, words });
-        for (name, address, _, state) in report.standbys(info) {
-            rows.push(Row { depth: depth + 1, name, address, words: format!("standby, {state}") });
+        rows.push(Row { depth, name: info.name.clone(), address, words, is_well: report.position_serves(info) });
+        for (name, address, away, state) in report.standbys(info) {
+            rows.push(Row {
+                depth: depth + 1,
+                name,
+                address,
+                words: format!("standby, {state}"),
+                is_well: away.is_none(),
+            });
         }
         for place in tree.shards.iter().filter(|place| place.leaf == info.position) {
             let name = format!("shard {}", place.shard);
-            rows.push(Row { depth: depth + 1, name, address: String::new(), words: shard(report, place) });
+            let (words, is_well) = (shard(report, place), report.shard_serves(place));
+            rows.push(Row { depth: depth + 1, name, address: String::new(), words, is_well });
             for info in &place.replicas {
                 let name = format!("replica {}", info.replica);
                 let words = replica(report, place, info);
-                rows.push(Row { depth: depth + 2, name, address: info.address.clone(), words });
+                let is_well = place.view.members.contains(&info.replica) && report.replica_is_well(info.replica);
+                rows.push(Row { depth: depth + 2, name, address: info.address.clone(), words, is_well });
             }
         }
         let children = tree.positions.iter().filter(|child| child.parent == Some(info.position));

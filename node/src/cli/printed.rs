@@ -1,0 +1,134 @@
+//! Records as lines of JSON: what `read --json` and `tail --json` print, and `append --json` takes back.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use flexlog_protocol::{Record, SeqNum, Tag};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+/// How the payload and the tags of a line are written.
+#[derive(Clone, Copy, Default, Deserialize, Serialize)]
+enum Encoding {
+    #[default]
+    #[serde(rename = "base64")]
+    Base64,
+    #[serde(rename = "utf-8")]
+    Utf8,
+}
+
+impl Encoding {
+    /// Text, where that loses nothing.
+    fn of(record: &Record) -> Self {
+        let mut parts = record.tags().iter().map(Tag::as_bytes).chain([record.payload()]);
+        if parts.all(|part| str::from_utf8(part).is_ok()) { Self::Utf8 } else { Self::Base64 }
+    }
+
+    fn encode(self, bytes: &[u8]) -> String {
+        match self {
+            Self::Base64 => STANDARD.encode(bytes),
+            Self::Utf8 => String::from_utf8_lossy(bytes).into_owned(),
+        }
+    }
+
+    fn decode(self, text: String) -> Option<Vec<u8>> {
+        match self {
+            Self::Base64 => STANDARD.decode(text).ok(),
+            Self::Utf8 => Some(text.into_bytes()),
+        }
+    }
+}
+
+/// A record's line: in base64, or `as_text` where it is text.
+pub(super) fn record(number: SeqNum, record: &Record, as_text: bool) -> Value {
+    let encoding = if as_text { Encoding::of(record) } else { Encoding::Base64 };
+    let mut object = json!({ "number": number.to_string(), "payload": encoding.encode(record.payload()) });
+    if !record.tags().is_empty() {
+        object["tags"] = record.tags().iter().map(|tag| encoding.encode(tag.as_bytes())).collect();
+    }
+    if as_text {
+        object["encoding"] = json!(encoding);
+    }
+    object
+}
+
+/// A line that was printed.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) enum Printed {
+    /// A record, and its color if the line names it.
+    Record { color: Option<String>, payload: Vec<u8>, tags: Vec<Tag> },
+    /// What was before it is gone.
+    Trimmed,
+}
+
+/// The same, as JSON has it. An object with anything else in it is not ours.
+#[derive(Deserialize)]
+#[serde(untagged, deny_unknown_fields)]
+enum Object {
+    Record {
+        number: String,
+        payload: String,
+        #[serde(default)]
+        tags: Vec<String>,
+        #[serde(default)]
+        encoding: Encoding,
+        color: Option<String>,
+        time: Option<String>,
+    },
+    Trimmed {
+        trimmed: String,
+        #[serde(rename = "color")]
+        _color: Option<String>,
+    },
+}
+
+impl Printed {
+    /// Reads a line; `None` where it is not one that is printed for a record.
+    pub(crate) fn read(line: &[u8]) -> Option<Self> {
+        let is_number = |text: &str| text.parse::<SeqNum>().is_ok();
+        let is_time = |text: &str| text.parse::<jiff::Timestamp>().is_ok();
+        match serde_json::from_slice(line).ok()? {
+            Object::Record { number, payload, tags, encoding, color, time }
+                if is_number(&number) && time.as_deref().is_none_or(is_time) =>
+            {
+                let tags = tags.into_iter().map(|tag| Tag::new(encoding.decode(tag)?).ok()).collect::<Option<_>>()?;
+                Some(Self::Record { color, payload: encoding.decode(payload)?, tags })
+            }
+            Object::Trimmed { trimmed, .. } if is_number(&trimmed) => Some(Self::Trimmed),
+            _ => None,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_is_printed_is_read_again_and_nothing_else_is() {
+        let tags = [Tag::new("a b").unwrap(), Tag::new(vec![0, 255]).unwrap()];
+        for (payload, as_text) in [(&b"\0\xff\n"[..], false), (b"\0\xff\n", true), (b"YQ==", true)] {
+            for tags in (0..=tags.len()).map(|count| tags[..count].to_vec()) {
+                let line = record(SeqNum::MIN, &Record::with_tags(payload, tags.clone()).unwrap(), as_text).to_string();
+                let expected = Printed::Record { color: None, payload: payload.to_vec(), tags };
+                assert_eq!(Printed::read(line.as_bytes()), Some(expected), "{line}");
+            }
+        }
+        assert_eq!(Printed::read(br#"{"trimmed":"2.7"}"#), Some(Printed::Trimmed));
+        for line in [
+            "",
+            "one",
+            "{}",
+            "1.0",
+            r#"{"number":"1.0"}"#,
+            r#"{"number":1.0,"payload":"YQ=="}"#,
+            r#"{"number":"7","payload":"YQ=="}"#,
+            r#"{"number":"1.0","payload":"hello!"}"#,
+            r#"{"number":"1.0","payload":"YQ==","price":7}"#,
+            r#"{"number":"1.0","payload":"YQ==","time":"noon"}"#,
+            r#"{"number":"1.0","payload":"YQ==","encoding":"hex"}"#,
+            r#"{"trimmed":"yes"}"#,
+        ] {
+            assert_eq!(Printed::read(line.as_bytes()), None, "{line}");
+        }
+    }
+}

@@ -1,0 +1,72 @@
+//! The progress bar of `flexlog append`, on standard error. It counts what the log has acknowledged, not what was read.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
+
+use indicatif::{HumanCount, ProgressBar, ProgressStyle};
+use tokio::time::sleep;
+
+/// An append that is over by then shows no bar.
+const SHOWN_AFTER: Duration = Duration::from_millis(500);
+const DRAWN_EVERY: Duration = Duration::from_millis(100);
+/// After so many drawings without an answer the bar says so.
+const STALLED_AFTER: u32 = 20;
+
+/// How far an append has come. Clones count together.
+#[derive(Clone, Default)]
+pub(super) struct Progress(Arc<Counts>);
+
+#[derive(Default)]
+struct Counts {
+    sent: AtomicU64,
+    answered: AtomicU64,
+    /// Of the input, for the records that were answered.
+    bytes: AtomicU64,
+}
+
+/// A bar that leaves nothing on the terminal.
+struct Bar(ProgressBar);
+
+impl Drop for Bar {
+    fn drop(&mut self) {
+        self.0.finish_and_clear();
+    }
+}
+
+impl Progress {
+    /// One more record is on its way.
+    pub(super) fn sent(&self) {
+        self.0.sent.fetch_add(1, Relaxed);
+    }
+
+    /// The record that was made of so many bytes of the input has its answer.
+    pub(super) fn answered(&self, bytes: u64) {
+        self.0.answered.fetch_add(1, Relaxed);
+        self.0.bytes.fetch_add(bytes, Relaxed);
+    }
+
+    /// Draws the bar until it is dropped. `size` is that of the input, where it is known.
+    pub(super) async fn draw(self, size: Option<u64>) -> Infallible {
+        let (bar, template) = match size {
+            Some(size) => (ProgressBar::new(size), "[{wide_bar}] {percent}% of {total_bytes}, {eta} left, {msg}"),
+            None => (ProgressBar::no_length(), "{spinner} {bytes}, {bytes_per_sec}, {elapsed}, {msg}"),
+        };
+        if let Ok(style) = ProgressStyle::with_template(template) {
+            bar.set_style(style.progress_chars("=> "));
+        }
+        sleep(SHOWN_AFTER).await;
+        let (bar, mut before, mut stalled) = (Bar(bar), 0, 0_u32);
+        loop {
+            let answered = self.0.answered.load(Relaxed);
+            let waits = answered == before && answered < self.0.sent.load(Relaxed);
+            (before, stalled) = (answered, if waits { stalled.saturating_add(1) } else { 0 });
+            let plural = if answered == 1 { "" } else { "s" };
+            let stall = if stalled >= STALLED_AFTER { ", waiting for the cluster" } else { "" };
+            bar.0.set_message(format!("{} record{plural}{stall}", HumanCount(answered)));
+            bar.0.set_position(self.0.bytes.load(Relaxed));
+            sleep(DRAWN_EVERY).await;
+        }
+    }
+}

@@ -1,0 +1,121 @@
+//! `flexlog tail --follow`: the records of some colors as they come.
+//!
+//! Whenever none is at hand the output is flushed, and only then are cursors saved: a run that is killed leaves records to be
+//! printed again, but none that was never printed.
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use flexlog_client::{Client, Cursor, Event, Log, SaveError};
+use flexlog_protocol::SeqNum;
+use futures::stream::{StreamExt as _, select_all};
+use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
+
+use super::Stream;
+use crate::cli::output::Output;
+use crate::cli::{Stop, at_once, note};
+
+/// Cursors are saved no more often than this.
+const SAVE_EVERY: Duration = Duration::from_millis(250);
+/// After so long without a record the cluster is asked whether it is there.
+const ASK_AFTER: Duration = Duration::from_secs(2);
+/// Longer than a failover takes.
+const AWAY_AFTER: Duration = Duration::from_secs(3);
+
+/// A color, and how far it was printed.
+pub(super) struct Followed {
+    pub(super) stream: Stream,
+    pub(super) cursor: Option<Cursor>,
+    /// Where to go on.
+    pub(super) next: SeqNum,
+}
+
+impl Followed {
+    fn is_unsaved(&self) -> bool {
+        self.cursor.as_ref().is_some_and(|cursor| cursor.position() != Some(self.next))
+    }
+
+    /// Moves its cursor, if it has one, behind what was printed.
+    pub(super) async fn save(&mut self) -> Result<(), SaveError> {
+        match (self.is_unsaved(), &mut self.cursor) {
+            (true, Some(cursor)) => cursor.save(self.next).await,
+            _ => Ok(()),
+        }
+    }
+}
+
+/// Prints until something fails; without colors it is done at once.
+pub(super) async fn follow(client: &Client, mut colors: Vec<Followed>, output: &mut Output) -> Result<(), Stop> {
+    let subscribe = |(nth, color): (usize, &Followed)| color.stream.subscribe(color.next).map(move |it| (nth, it));
+    let mut events = select_all(colors.iter().enumerate().map(subscribe));
+    let logs = colors.iter().map(|color| color.stream.log.clone()).collect();
+    let mut presence = Presence { client, logs, is_away: false };
+    let mut saves = interval(SAVE_EVERY);
+    saves.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    loop {
+        let next = match at_once(&mut events.next()) {
+            Some(next) => next,
+            None => {
+                output.flush()?;
+                tokio::select! {
+                    biased;
+                    _ = saves.tick(), if colors.iter().any(Followed::is_unsaved) => tokio::select! {
+                        saved = save_all(&mut colors) => { saved?; continue }
+                        never = presence.watch() => match never {},
+                    },
+                    next = events.next() => next,
+                    never = presence.watch() => match never {},
+                }
+            }
+        };
+        let Some((nth, event)) = next else { return output.flush() };
+        // What came before a failure is printed.
+        let (color, event) = (&mut colors[nth], event.inspect_err(|_| _ = output.flush())?);
+        if let Event::Record { number, .. } | Event::Trimmed { point: number } = event {
+            presence.heard();
+            color.next = number.above();
+            color.stream.print(output, event)?;
+        }
+    }
+}
+
+/// A save that may succeed later is left to the next time.
+async fn save_all(colors: &mut [Followed]) -> Result<(), SaveError> {
+    for color in colors {
+        color.save().await.or_else(|error| if error.is_retryable() { Ok(()) } else { Err(error) })?;
+    }
+    Ok(())
+}
+
+/// Says when the cluster goes away and when it is back. A subscription waits for it in silence.
+struct Presence<'a> {
+    client: &'a Client,
+    logs: Vec<Log>,
+    is_away: bool,
+}
+
+impl Presence<'_> {
+    async fn watch(&mut self) -> Infallible {
+        loop {
+            sleep(ASK_AFTER).await;
+            match timeout(AWAY_AFTER, self.client.tails(&self.logs)).await {
+                // A refusal is an answer too; what it means, the subscription says.
+                Ok(_) => self.heard(),
+                Err(_) if self.is_away => {}
+                Err(_) => {
+                    self.is_away = true;
+                    let address = self.client.address();
+                    note(&format!(
+                        "the cluster at {address} does not answer: waiting for it, no record will be missed"
+                    ));
+                }
+            }
+        }
+    }
+
+    fn heard(&mut self) {
+        if std::mem::take(&mut self.is_away) {
+            note("the cluster answers again");
+        }
+    }
+}

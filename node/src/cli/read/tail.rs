@@ -1,0 +1,135 @@
+//! `flexlog tail`: the ends of some colors, one color after the other, and then what comes.
+
+use clap::Args;
+use flexlog_client::{Client, Cursor};
+use flexlog_protocol::limits::MAX_SUBSCRIPTIONS_PER_CONNECTION;
+use flexlog_protocol::{SeqNum, Tag};
+
+use super::follow::{Followed, follow};
+use super::last::Last;
+use super::{Span, Start, Stream};
+use crate::cli::moment::{self, Moment};
+use crate::cli::output::{Output, Shape};
+use crate::cli::{Common, Stop, amount, note, tags};
+
+/// Records that are printed unless told otherwise.
+const LAST: u64 = 10;
+
+/// Arguments of `flexlog tail`.
+#[derive(Args)]
+pub(crate) struct TailArgs {
+    /// The color, or several: then each record has its color's name and a tab before it. Each color keeps its order, and there
+    /// is none between them.
+    #[arg(required = true, value_name = "COLOR")]
+    colors: Vec<String>,
+    #[command(flatten)]
+    start: Start,
+    /// Start with what was appended after this time: 10m (ago), 2026-01-31 12:00 in this machine's time zone,
+    /// 2026-01-31T12:00:00Z, or seconds since 1970. Some from up to a tenth earlier may come too.
+    #[arg(long, value_name = "TIME", value_parser = moment::past, conflicts_with_all = ["from", "after", "last", "now"])]
+    since: Option<Moment>,
+    /// Print only what is appended from now on, until interrupted.
+    #[arg(long, conflicts_with_all = ["from", "after", "last"])]
+    now: bool,
+    /// How many of the last records of each color to print [default: 10].
+    #[arg(long, short = 'n', value_name = "K", value_parser = amount::within::<u64>(0, u64::MAX),
+          conflicts_with_all = ["from", "after"])]
+    last: Option<u64>,
+    /// Go on where the last run with this name stopped; the cluster keeps the position. A new cursor starts at the first record,
+    /// or as --last, --since or --now say. --from and --after move it.
+    #[arg(long, value_name = "NAME", value_parser = cursor_name)]
+    cursor: Option<String>,
+    /// Print only records with this tag.
+    #[arg(long, value_name = "TAG", value_parser = tags::known)]
+    tag: Option<Tag>,
+    /// Go on with the records that come, until interrupted.
+    #[arg(long, short)]
+    follow: bool,
+    #[command(flatten)]
+    shape: Shape,
+    #[command(flatten)]
+    common: Common,
+}
+
+fn cursor_name(text: &str) -> Result<String, &'static str> {
+    if text.trim().is_empty() { Err("the name is empty: is a variable not set?") } else { Ok(text.to_owned()) }
+}
+
+impl TailArgs {
+    fn follows(&self) -> bool {
+        self.follow || self.now
+    }
+
+    /// Where to read on from. Of the last records it prints those that it has at hand.
+    async fn begin(
+        &self,
+        stream: &Stream,
+        saved: Option<SeqNum>,
+        tail: SeqNum,
+        output: &mut Output,
+    ) -> Result<SeqNum, Stop> {
+        let last = self.last.or(self.cursor.is_none().then_some(LAST));
+        Ok(match (self.start.number().or(saved), &self.since, last) {
+            (Some(from), ..) => from,
+            (None, Some(since), _) => stream.log.since(since.time).await?,
+            (None, None, _) if self.now => tail,
+            (None, None, Some(last)) => Last::find(stream, last, tail).await?.print(stream, tail, output)?,
+            (None, None, None) => SeqNum::MIN,
+        })
+    }
+}
+
+pub(crate) async fn run(args: TailArgs) -> Result<(), Stop> {
+    let count = args.colors.len();
+    if count > 1 && args.shape.raw {
+        return Err(Stop::Usage("--raw would mix the bytes of several colors: name one, or use --json".to_owned()));
+    }
+    if count > MAX_SUBSCRIPTIONS_PER_CONNECTION && args.follows() {
+        return Err(Stop::Usage(format!(
+            "one command follows {MAX_SUBSCRIPTIONS_PER_CONNECTION} colors at most, and these are {count}: run several"
+        )));
+    }
+    if let Some(read_as) = args.since.as_ref().and_then(|since| since.read_as.as_ref()) {
+        note(&format!("since {read_as}"));
+    }
+    let client = args.common.connect().await?;
+    let result = tail(&client, &args).await;
+    if args.cursor.is_some() {
+        // A session that is left open takes up a place at its shard.
+        client.close().await;
+    }
+    result
+}
+
+async fn tail(client: &Client, args: &TailArgs) -> Result<(), Stop> {
+    // A name that is wrong shows before anything is printed.
+    let mut streams: Vec<Stream> = Vec::new();
+    for color in &args.colors {
+        let stream = Stream::open(client, color, args.tag.clone(), streams.len()).await?;
+        if streams.iter().all(|other| other.log.color() != stream.log.color()) {
+            streams.push(stream);
+        }
+    }
+    let shape = Shape { names: args.shape.names || args.colors.len() > 1, ..args.shape };
+    let mut output = args.common.output().with_shape(shape);
+    let logs: Vec<_> = streams.iter().map(|stream| stream.log.clone()).collect();
+    let mut followed = Vec::new();
+    for (stream, tail) in streams.into_iter().zip(client.tails(&logs).await?) {
+        let cursor = match &args.cursor {
+            Some(name) => Some(stream.log.cursor(name).await?),
+            None => None,
+        };
+        let from = args.begin(&stream, cursor.as_ref().and_then(Cursor::position), tail, &mut output).await?;
+        let mut color = Followed { stream, cursor, next: from };
+        if args.follows() {
+            followed.push(color);
+            continue;
+        }
+        let span = Span { from, end: tail, limit: None };
+        span.walk(&color.stream, |event| color.stream.print(&mut output, event)).await?;
+        output.flush()?;
+        color.next = from.max(tail);
+        color.save().await?;
+    }
+    follow(client, followed, &mut output).await
+}

@@ -1,0 +1,87 @@
+//! What a terminal gets and a pipe or a file does not: colours, and escapes for whatever in users' text would control it.
+
+use std::fmt::Write as _;
+use std::io::{self, IsTerminal};
+
+use clap::builder::styling::{AnsiColor, Style};
+
+pub(super) const PLAIN: Style = Style::new();
+pub(super) const BOLD: Style = Style::new().bold();
+pub(super) const DIM: Style = Style::new().dimmed();
+pub(super) const WARNING: Style = AnsiColor::Yellow.on_default();
+pub(super) const TROUBLE: Style = AnsiColor::Red.on_default();
+
+/// Tells the `nth` of several names from its neighbours.
+pub(super) fn hue(nth: usize) -> Style {
+    const HUES: [AnsiColor; 5] =
+        [AnsiColor::Cyan, AnsiColor::Magenta, AnsiColor::Green, AnsiColor::Blue, AnsiColor::Yellow];
+    HUES[nth % HUES.len()].on_default()
+}
+
+/// A stream that is a terminal.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Terminal {
+    has_colours: bool,
+}
+
+impl Terminal {
+    /// `None` for a pipe or a file.
+    pub(super) fn of(stream: &impl IsTerminal) -> Option<Self> {
+        let variable = |name| std::env::var_os(name).unwrap_or_default();
+        stream
+            .is_terminal()
+            .then(|| Self { has_colours: variable("NO_COLOR").is_empty() && variable("TERM") != "dumb" })
+    }
+
+    /// Bytes of any origin, as text within one line.
+    pub(super) fn show(self, style: Style, bytes: &[u8]) -> String {
+        let style = if self.has_colours { style } else { PLAIN };
+        format!("{style}{}{style:#}", escaped(bytes))
+    }
+
+    /// Text of any origin, whose line breaks stay.
+    pub(super) fn show_lines(self, style: Style, text: &str) -> String {
+        text.split('\n').map(|line| self.show(style, line.as_bytes())).collect::<Vec<_>>().join("\n")
+    }
+}
+
+/// A remark as standard error is to get it.
+pub(super) fn remark(message: &str) -> String {
+    match Terminal::of(&io::stderr()) {
+        Some(terminal) => format!("{} {}", terminal.show(BOLD, b"flexlog:"), terminal.show_lines(PLAIN, message)),
+        None => format!("flexlog: {message}"),
+    }
+}
+
+/// Whether a character moves the cursor, begins a control sequence, or reverses the text around it.
+fn controls(c: char) -> bool {
+    (c.is_control() && c != '\t') || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+}
+
+fn escaped(bytes: &[u8]) -> String {
+    let mut text = String::with_capacity(bytes.len());
+    for chunk in bytes.utf8_chunks() {
+        for c in chunk.valid().chars() {
+            match (controls(c), c.is_ascii()) {
+                (false, _) => text.push(c),
+                (true, true) => text.extend((c as u8).escape_ascii().map(char::from)),
+                (true, false) => text.extend(c.escape_unicode()),
+            }
+        }
+        text.extend(chunk.invalid().escape_ascii().map(char::from));
+    }
+    text
+}
+
+/// The same JSON value with escapes for the control characters that JSON allows in its strings.
+pub(super) fn escaped_json(json: &str) -> String {
+    json.chars().fold(String::with_capacity(json.len()), |mut text, c| {
+        if controls(c) {
+            // A string takes all that is written.
+            let _ = write!(text, "\\u{:04x}", u32::from(c));
+        } else {
+            text.push(c);
+        }
+        text
+    })
+}
