@@ -16,6 +16,7 @@ mod rollback;
 mod server;
 mod start;
 mod stores;
+mod telemetry;
 mod threads;
 mod trace;
 mod transport;

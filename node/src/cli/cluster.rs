@@ -34,6 +34,8 @@ pub(crate) enum ClusterCommand {
         /// As the option of `flexlog sequencer`.
         #[arg(long, value_name = "N", hide = true)]
         numbers_per_epoch: Option<u32>,
+        #[command(flatten)]
+        log: super::log::LogArgs,
     },
 }
 
@@ -99,7 +101,7 @@ enum Event {
 type Events = mpsc::Sender<(String, Event)>;
 
 pub(crate) async fn run(command: ClusterCommand) -> Result<(), Stop> {
-    let ClusterCommand::Up { file, numbers_per_epoch } = command;
+    let ClusterCommand::Up { file, numbers_per_epoch, log } = command;
     let topology = Topology::load(&file)?;
     #[cfg(feature = "quic")]
     check_certificates(&topology)?;
@@ -107,6 +109,7 @@ pub(crate) async fn run(command: ClusterCommand) -> Result<(), Stop> {
     let (sender, mut events) = mpsc::channel(256);
     let mut children = Vec::new();
     for (name, words) in processes(&topology) {
+        let words = [words, log.words()].concat();
         match start(&name, &words, &file, numbers_per_epoch, sender.clone()) {
             Ok(child) => children.push((name, child)),
             Err(error) => {
@@ -124,7 +127,7 @@ pub(crate) async fn run(command: ClusterCommand) -> Result<(), Stop> {
         match event {
             Event::Ready if awaited.remove(&name) && awaited.is_empty() => announce_ready(&topology, &file),
             Event::Ready => {}
-            Event::Line(line) => relay(&format!("{name}: {line}")),
+            Event::Line(line) => relay(&super::log::line_of(&name, &line)),
             Event::Ended => {
                 relay(&format!("{name}: ended"));
                 if awaited.contains(&name) {
@@ -141,7 +144,7 @@ pub(crate) async fn run(command: ClusterCommand) -> Result<(), Stop> {
     drop(sender);
     while let Some((name, event)) = events.recv().await {
         if let Event::Line(line) = event {
-            relay(&format!("{name}: {line}"));
+            relay(&super::log::line_of(&name, &line));
         }
     }
     outcome

@@ -24,6 +24,8 @@ pub(crate) struct FileArgs {
     #[arg(long, value_name = "N", default_value_t = SeqNum::MAX_COUNT, hide = true,
           value_parser = clap::value_parser!(u32).range(1..))]
     numbers_per_epoch: u32,
+    #[command(flatten)]
+    log: log::LogArgs,
 }
 
 /// Arguments of `flexlog sequencer`.
@@ -80,7 +82,7 @@ pub(crate) async fn run_sequencer(args: SequencerArgs) -> Result<(), Stop> {
 pub(crate) async fn run_replica(args: ReplicaArgs) -> Result<(), Stop> {
     match args.command {
         Some(ReplicaCommand::Replace { old, new, file }) => {
-            log::start();
+            let _spans = file.log.start();
             let topology = Topology::load(&file.config)?;
             let record = process::replace(&topology, ReplicaId(old), ReplicaId(new)).await?;
             let shard = record.shard;
@@ -94,7 +96,7 @@ pub(crate) async fn run_replica(args: ReplicaArgs) -> Result<(), Stop> {
 }
 
 async fn run(roles: Vec<ProcessRole>, file: FileArgs, rebuild_metadata: bool) -> Result<(), Stop> {
-    log::start();
+    let _spans = file.log.start();
     let topology = Topology::load(&file.config)?;
     let numbers_per_epoch = file.numbers_per_epoch;
     let options = |role| Options { numbers_per_epoch, rebuild_metadata, ..Options::new(topology.clone(), role) };

@@ -58,6 +58,8 @@ pub(crate) struct UpArgs {
     /// `lost-` and their id.
     #[arg(long)]
     rebuild_metadata: bool,
+    #[command(flatten)]
+    log: log::LogArgs,
 }
 
 /// The devices, as they are named on the command line.
@@ -98,7 +100,7 @@ fn ssd_place(text: &str) -> Result<SsdPlace, String> {
 }
 
 pub(crate) async fn run(args: UpArgs) -> Result<(), Stop> {
-    log::start();
+    let _spans = args.log.start();
     let mut options = Options {
         listen: Some(args.listen),
         replicas: args.replicas,

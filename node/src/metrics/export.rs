@@ -3,6 +3,7 @@
 //! They are made anew for each scrape, so those of a replaced replica or a lost position go with it.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
 
 use flexlog_protocol::api::ReplicaStatus;
 use flexlog_protocol::limits::MAX_TAG_TAILS;
@@ -14,6 +15,7 @@ use super::health::{REASONS, Severity, Verdict, findings};
 use super::meter::{FAILURES, REFUSALS};
 use super::report::{PositionState, Report, ShardState, Snapshot};
 use super::{View, system};
+use crate::telemetry::{EXPORTED, FAILED, OVERFLOWED};
 
 pub(super) fn text(view: &View) -> prometheus::Result<String> {
     let mut families = Families::default();
@@ -23,6 +25,11 @@ pub(super) fn text(view: &View) -> prometheus::Result<String> {
     out.gauge("flexlog_ready", "Whether /ready succeeds.", Verdict::of(view, Severity::Unready).ok);
     if let Some(colors) = view.servers.iter().filter_map(|(_, snapshot)| snapshot.colors).max() {
         out.gauge("flexlog_colors", "Colors of the cluster.", colors);
+    }
+    out.counter("flexlog_spans_exported_total", "Spans that the collector took.", EXPORTED.load(Ordering::Relaxed));
+    for (reason, count) in [("overflow", &OVERFLOWED), ("export_failed", &FAILED)] {
+        let mut out = families.with(&[("reason", reason)]);
+        out.counter("flexlog_spans_dropped_total", "Spans that did not get there.", count.load(Ordering::Relaxed));
     }
     system::export(&mut families);
     for (report, snapshot) in &view.servers {

@@ -1,0 +1,126 @@
+//! OTLP over HTTP, in its JSON encoding. There is one kind of span, for which the `opentelemetry` crates would bring an SDK and
+//! a second HTTP client.
+
+use std::error::Error;
+use std::sync::Arc;
+use std::time::{Duration, UNIX_EPOCH};
+
+use bytes::Bytes;
+use http_body_util::{BodyExt as _, Full, Limited};
+use hyper::header::{CONTENT_TYPE, HeaderValue};
+use hyper_rustls::{ConfigBuilderExt as _, HttpsConnector, HttpsConnectorBuilder};
+use hyper_util::client::legacy::Client;
+use hyper_util::client::legacy::connect::HttpConnector;
+use hyper_util::rt::TokioExecutor;
+use rustls::{ClientConfig, RootCertStore};
+use serde_json::{Value, json};
+
+use super::Span;
+use super::settings::Settings;
+
+/// How long a request may take.
+const TIMEOUT: Duration = Duration::from_secs(10);
+const MAX_ANSWER_BYTES: usize = 64 << 10;
+/// `SPAN_KIND_SERVER` and `STATUS_CODE_ERROR`.
+const SERVER: u8 = 2;
+const ERROR: u8 = 2;
+
+/// Where spans go.
+pub(super) struct Collector {
+    settings: Settings,
+    client: Client<HttpsConnector<HttpConnector>, Full<Bytes>>,
+}
+
+impl Collector {
+    pub(super) fn new(settings: Settings) -> Result<Self, String> {
+        let tls = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
+        let tls = tls.with_safe_default_protocol_versions().map_err(|error| error.to_string())?;
+        let tls = match settings.url.scheme_str() {
+            Some("https") => tls.with_native_roots().map_err(|error| {
+                format!(
+                    "this machine's certificates cannot be read ({error}): name the collector's CA in SSL_CERT_FILE"
+                )
+            })?,
+            _ => tls.with_root_certificates(RootCertStore::empty()),
+        };
+        let connector = HttpsConnectorBuilder::new().with_tls_config(tls.with_no_client_auth());
+        let client = Client::builder(TokioExecutor::new()).build(connector.https_or_http().enable_http1().build());
+        Ok(Self { settings, client })
+    }
+
+    /// The error says how many of them were not taken, and why.
+    pub(super) async fn send(&self, spans: &[Span]) -> Result<(), (u64, String)> {
+        let all = spans.len() as u64;
+        let answer = match tokio::time::timeout(TIMEOUT, self.post(self.encode(spans))).await {
+            Ok(answer) => answer.map_err(|error| (all, causes(&*error)))?,
+            Err(_) => return Err((all, format!("no answer within {} s", TIMEOUT.as_secs()))),
+        };
+        // A success may have an empty body, and a count may be a number or text.
+        let partial = &serde_json::from_slice::<Value>(&answer).unwrap_or_default()["partialSuccess"];
+        let rejected = &partial["rejectedSpans"];
+        match rejected.as_u64().or_else(|| rejected.as_str()?.parse().ok()) {
+            Some(count @ 1..) => Err((count.min(all), format!("some were rejected: {}", partial["errorMessage"]))),
+            _ => Ok(()),
+        }
+    }
+
+    async fn post(&self, body: Value) -> Result<Bytes, Box<dyn Error + Send + Sync>> {
+        let mut request = hyper::Request::post(&self.settings.url).body(Full::from(body.to_string()))?;
+        *request.headers_mut() = self.settings.headers.clone();
+        request.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+        let response = self.client.request(request).await?;
+        if !response.status().is_success() {
+            return Err(format!("it answered {}", response.status()).into());
+        }
+        Ok(Limited::new(response.into_body(), MAX_ANSWER_BYTES).collect().await?.to_bytes())
+    }
+
+    /// An `ExportTraceServiceRequest`.
+    fn encode(&self, spans: &[Span]) -> Value {
+        let resource: Vec<Value> = self.settings.resource.iter().map(|(key, value)| text(key, value)).collect();
+        let scope = json!({"name": "flexlog", "version": env!("CARGO_PKG_VERSION")});
+        let spans: Vec<Value> = spans.iter().map(encode_span).collect();
+        json!({"resourceSpans": [{"resource": {"attributes": resource}, "scopeSpans": [{"scope": scope, "spans": spans}]}]})
+    }
+}
+
+fn encode_span(span: &Span) -> Value {
+    let start = span.start.duration_since(UNIX_EPOCH).unwrap_or_default();
+    let (outcome, status) = match span.outcome {
+        Ok(number) => (text("flexlog.number", &number.to_string()), json!({})),
+        Err(why) => (text("error.type", why), json!({"code": ERROR, "message": why})),
+    };
+    json!({
+        "traceId": format!("{:032x}", span.trace_id),
+        "spanId": format!("{:016x}", span.span_id),
+        "parentSpanId": format!("{:016x}", span.parent_id),
+        "name": "append",
+        "kind": SERVER,
+        "startTimeUnixNano": start.as_nanos().to_string(),
+        "endTimeUnixNano": (start + span.duration).as_nanos().to_string(),
+        "attributes": [
+            text("messaging.system", "flexlog"),
+            text("flexlog.process", &span.process),
+            integer("flexlog.shard", span.shard.0.into()),
+            text("flexlog.color.id", &span.color.to_string()),
+            integer("messaging.batch.message_count", span.records.into()),
+            integer("flexlog.bytes", span.bytes),
+            outcome,
+        ],
+        "status": status,
+    })
+}
+
+fn text(key: &str, value: &str) -> Value {
+    json!({"key": key, "value": {"stringValue": value}})
+}
+
+fn integer(key: &str, value: u64) -> Value {
+    json!({"key": key, "value": {"intValue": value.to_string()}})
+}
+
+/// An error with all that caused it: hyper's own text says only which step failed.
+fn causes(error: &dyn Error) -> String {
+    let all = std::iter::successors(Some(error), |&error| error.source());
+    all.map(ToString::to_string).collect::<Vec<_>>().join(": ")
+}
