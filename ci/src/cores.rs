@@ -10,7 +10,7 @@ const CORES: &[(&str, &[&str])] = &[
     ("replica/src", &[]),
     ("engine/src", &[]),
     ("client/src/core", &[]),
-    ("protocol/src", &["protocol/src/disk", "protocol/src/net"]),
+    ("protocol/src", &["protocol/src/disk", "protocol/src/net", "protocol/src/record/time"]),
     (
         "tree-config/src",
         &[

@@ -171,8 +171,8 @@ impl Ids {
 #[derive(Debug)]
 enum Caller<C> {
     User(C),
-    /// The core, for the location of a shard: that is taken from every answer anyway.
-    Router,
+    /// The core, for the location of this shard: that is taken from every answer anyway.
+    Router(ShardId),
     /// The core, for a record in doubt.
     Resolver(InDoubt, Step),
     /// The core, for idle streams at this shard.
@@ -339,7 +339,8 @@ impl<A, C, S: Clone> Core<A, C, S> {
             Caller::Probe(shard) if outcome.is_ok() => {
                 self.subscriptions.streams.move_idle(now, shard, &mut self.routing)
             }
-            Caller::Probe(_) | Caller::Router => {}
+            Caller::Router(shard) if leads_elsewhere(&outcome, shard) => self.routing.forget_name(shard),
+            Caller::Probe(_) | Caller::Router(_) => {}
         }
     }
 
@@ -482,8 +483,8 @@ impl<A, C, S: Clone> Core<A, C, S> {
             self.call_done(now, outcome);
         }
         self.subscriptions.streams.tick(now, &mut self.routing);
-        if let Some((to, name)) = self.routing.take_stale(now) {
-            self.ask(now.after(LOOKUP_AGAIN_MICROS), to, Caller::Router, |id| match name.as_str() {
+        if let Some((shard, to, name)) = self.routing.take_stale(now) {
+            self.ask(now.after(LOOKUP_AGAIN_MICROS), to, Caller::Router(shard), |id| match name.as_str() {
                 "" => Request::Status { id },
                 _ => Request::Lookup { id, name, create: None, retention: RetentionChange::default() },
             });
@@ -588,6 +589,14 @@ impl<A, C, S: Clone> Core<A, C, S> {
     /// The handles of all subscriptions, where the core is of no use any more.
     pub fn into_subscriptions(self) -> impl Iterator<Item = S> {
         self.subscriptions.into_handles()
+    }
+}
+
+/// Whether a lookup says that the color which led to a shard was deleted: its name is free, or that of a color on other shards.
+fn leads_elsewhere(outcome: &Result<Answer, CallFailure>, shard: ShardId) -> bool {
+    match outcome {
+        Ok(Answer::Color { info, .. }) => info.shards.iter().all(|info| info.shard != shard),
+        other => matches!(other, Err(CallFailure::Failed(Failure::NoSuchColor(_)))),
     }
 }
 

@@ -4,6 +4,7 @@
 //! on at, little-endian, and 16 that name who saved it. Each is appended on condition that the one before is the last, so of two
 //! that go by one name the slower one is told. What was saved before is trimmed under the tag now and then.
 
+use flexlog_protocol::api::cursors_of;
 use flexlog_protocol::{RecordError, SeqNum, Tag};
 use uuid::Uuid;
 
@@ -139,7 +140,10 @@ impl Log {
         let invalid = |source| CursorError::Name { name: name.to_owned(), color: self.name().to_owned(), source };
         let tag = Tag::new(name.to_owned()).map_err(invalid)?;
         let client = Client { handle: self.handle().clone() };
-        let kept = client.color(&format!("{}.cursors", self.name())).await?.tag(tag);
+        // Before, so that a deleted color leaves nothing behind; after, so that these are not the cursors of its successor.
+        client.check_not_deleted(self).await?;
+        let kept = client.color(&cursors_of(self.name())).await?.tag(tag);
+        client.check_not_deleted(self).await?;
         let mut cursor = Cursor {
             log: self.clone(),
             name: name.to_owned(),

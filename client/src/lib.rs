@@ -30,6 +30,7 @@ mod conditional;
 #[cfg_attr(doc, deprecated = "internal: use `Client`")]
 pub mod core;
 mod cursor;
+mod delete;
 mod deprecated;
 mod error;
 mod feed;
@@ -37,6 +38,7 @@ mod log;
 mod payload;
 mod read;
 mod shell;
+mod stats;
 mod subscription;
 mod tagged;
 mod tracked;
@@ -52,6 +54,7 @@ pub use flexlog_protocol::ids::ParseSeqNumError;
 #[cfg(feature = "quic")]
 pub use flexlog_protocol::net::quic::{Authority, Connector as QuicConnector, Credentials, CredentialsError};
 pub use flexlog_protocol::net::{ClientConnection, Connect, ConnectError};
+pub use flexlog_protocol::record::{ParseTraceContextError, TraceContext};
 pub use flexlog_protocol::{
     ClusterId, Color, Condition, Epoch, Lsn, Position, Record, RecordError, ReplicaId, SeqNum, SessionId, ShardId, Tag,
     Token, View, ViewNumber,
@@ -67,6 +70,7 @@ pub use log::{Log, Pending};
 pub use payload::IntoPayload;
 pub use read::{NextOutcome, PrevOutcome, ReadOutcome};
 pub use shell::{Client, ClientBuilder, ColorSpec, Dialer};
+pub use stats::ColorStats;
 pub use subscription::{Event, Subscription};
 pub use tagged::Tagged;
 pub use tracked::Tracked;

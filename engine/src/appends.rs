@@ -140,5 +140,5 @@ fn bytes_of(request: &AppendRequest) -> usize {
 
 /// No less than what a store writes for an append.
 fn stored_bytes(append: &Append) -> usize {
-    append.encoded_len() + APPEND_OVERHEAD + append.records().len() * RECORD_OVERHEAD
+    append.stored_len() + APPEND_OVERHEAD + append.records().len() * RECORD_OVERHEAD
 }

@@ -32,6 +32,7 @@ use flexlog_sequencer::{Sequencer, ShardLeader, ViewOutcome, tree};
 mod answers;
 mod appends;
 mod counts;
+mod deleted;
 mod growth;
 mod health;
 mod members;

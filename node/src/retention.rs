@@ -18,6 +18,7 @@
 mod clock;
 pub(crate) mod enforcer;
 pub(crate) mod file;
+mod reaper;
 mod times;
 
 use std::collections::{BTreeMap, VecDeque};

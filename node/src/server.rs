@@ -8,6 +8,7 @@
 
 mod catalog;
 mod connections;
+mod deletion;
 mod driver;
 mod follow;
 mod monitor;
@@ -76,6 +77,8 @@ pub(crate) struct Opened {
     pub(crate) stores: Stores,
     /// The retentions that it enforces.
     pub(crate) bounds: Vec<(Color, Retention)>,
+    /// The deleted colors of its shard.
+    pub(crate) deleted: Vec<Color>,
     /// `None` for a replica's process.
     pub(crate) candidacy: Option<Candidacy>,
     /// `None` in a cluster of one process with one shard.
@@ -108,7 +111,7 @@ pub(crate) struct Server {
 impl Server {
     /// Builds the engine and starts all tasks. Must run inside a `LocalSet`.
     pub(crate) fn start(options: &Options, opened: Opened, listener: Option<Listener>) -> Result<Rc<Self>, StartError> {
-        let Opened { name, cluster, metadata, tree, stores, bounds, candidacy, peers, siblings } = opened;
+        let Opened { name, cluster, metadata, tree, stores, bounds, deleted, candidacy, peers, siblings } = opened;
         let position = candidacy.as_ref().map(|candidacy| candidacy.config(&tree, options.numbers_per_epoch));
         let mut engine = Engine::new(stores.members, position)
             .with_unopened(stores.damaged.iter().map(Damaged::status).collect())
@@ -140,6 +143,10 @@ impl Server {
             siblings,
             stopping: watch::Sender::new(false),
         });
+        for color in deleted {
+            server.catalog.mark_deleted(color);
+            server.retention.enforcer().reaper.add(color);
+        }
         server.start_driver(stores.fenced);
         server.start_monitor();
         server.start_peers();

@@ -3,6 +3,7 @@
 //! A client numbers its requests per connection (`id`); every answer but those to appends names the request. Appends
 //! are named by their tokens, so a retry over another connection is the same append.
 
+mod colors;
 mod status;
 
 use std::num::NonZeroU64;
@@ -15,6 +16,7 @@ use crate::entry::{Assign, Note};
 use crate::ids::{ClusterId, Color, ReplicaId, SeqNum, SessionId, ShardId, Token, View};
 use crate::record::{Append, Record, Tag};
 
+pub use colors::{DeleteColor, StatsQuery, StatsReport, Tally, cursors_of};
 pub use status::{
     LinkStatus, PositionInfo, PositionStatus, ReplicaInfo, ReplicaStatus, ShardPlace, ShardStatus, Status, TreeInfo,
 };

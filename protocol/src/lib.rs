@@ -31,5 +31,5 @@ pub use ids::{
     ClusterId, Color, Epoch, Incarnation, Lsn, Position, ReplicaId, SeqNum, SessionId, ShardId, StoreId, Time, Token,
     View, ViewNumber,
 };
-pub use record::{Append, Condition, Marks, Record, RecordError, Tag};
+pub use record::{Append, Attributes, Condition, Marks, Record, RecordError, Tag, TraceContext, UnixNanos};
 pub use version::{UnknownVersion, Versions};

@@ -1,11 +1,18 @@
 //! Records and the appends that carry them.
 
+mod attributes;
+mod time;
+mod trace;
+
 use bytes::Bytes;
 
 use crate::checksum::crc32c_append;
 use crate::guard::Guard;
 use crate::ids::{Color, SeqNum, Token};
 use crate::limits;
+
+pub use attributes::{Attributes, UnixNanos, stored_checksum};
+pub use trace::{ParseTraceContextError, TraceContext};
 
 /// Names a sub-stream of a color: at most [`limits::MAX_TAG_BYTES`] bytes.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -88,11 +95,22 @@ pub enum RecordError {
 ///
 /// The checksum is made once, by the record's producer, and stays with it over the wire, on the media and back to
 /// the reader, so damage anywhere on that way shows.
-#[derive(Clone, PartialEq, Eq, Debug)]
+///
+/// It may also carry a [time](Record::time) and a [trace context](Record::trace_context). They count neither for equality nor for
+/// the bounds on sizes: a record that is read equals the one that was appended.
+#[derive(Clone, Eq, Debug)]
 pub struct Record {
     tags: Vec<Tag>,
     payload: Bytes,
     crc: u32,
+    attributes: Attributes,
+    full_crc: u32,
+}
+
+impl PartialEq for Record {
+    fn eq(&self, other: &Self) -> bool {
+        (self.crc, &self.tags, &self.payload) == (other.crc, &other.tags, &other.payload)
+    }
 }
 
 impl Record {
@@ -119,7 +137,7 @@ impl Record {
             return Err(RecordError::TooManyTags { tags: tags.len() });
         }
         let crc = Self::checksum(&tags, &payload);
-        Ok(Self { tags, payload, crc })
+        Ok(Self { tags, payload, crc, attributes: Attributes::default(), full_crc: crc })
     }
 
     /// A record that came with a checksum, from the wire or from the media.
@@ -172,10 +190,24 @@ impl Record {
         self.tags.contains(tag)
     }
 
+    /// The span that appended it, if its writer gave one.
+    #[must_use]
+    pub fn trace_context(&self) -> Option<TraceContext> {
+        self.attributes.trace.as_deref().copied()
+    }
+
+    /// The same with a trace context, which is stored with it and comes back to its readers.
+    #[must_use]
+    pub fn with_trace_context(mut self, context: TraceContext) -> Self {
+        self.change_attributes(|attributes| attributes.trace = Some(Box::new(context)));
+        self
+    }
+
     /// Empties the payload if the record has one of these tags.
     pub fn omit_payload_of(&mut self, tags: &[Tag]) {
         if tags.iter().any(|tag| self.has_tag(tag)) {
             (self.payload, self.crc) = (Bytes::new(), Self::checksum(&self.tags, &[]));
+            self.full_crc = self.attributes.extend_checksum(self.crc);
         }
     }
 
@@ -189,7 +221,7 @@ impl Record {
     #[must_use]
     pub fn detached(&self) -> Self {
         let tags = self.tags.iter().map(Tag::detached).collect();
-        Self { tags, payload: Bytes::copy_from_slice(&self.payload), crc: self.crc }
+        Self { tags, payload: Bytes::copy_from_slice(&self.payload), attributes: self.attributes.clone(), ..*self }
     }
 
     /// Bytes of the encoded form: 1, then 1 + length for each tag, then the payload.
@@ -203,6 +235,53 @@ impl Record {
     #[inline(never)]
     fn tags_len(&self) -> usize {
         self.tags.iter().map(|tag| 1 + tag.0.len()).sum()
+    }
+}
+
+/// For the client, the wire and stores.
+#[doc(hidden)]
+impl Record {
+    #[must_use]
+    #[inline]
+    pub fn attributes(&self) -> &Attributes {
+        &self.attributes
+    }
+
+    #[inline]
+    pub fn change_attributes(&mut self, change: impl FnOnce(&mut Attributes)) {
+        change(&mut self.attributes);
+        self.full_crc = self.attributes.extend_checksum(self.crc);
+    }
+
+    #[must_use]
+    #[inline]
+    pub fn with_attributes(mut self, attributes: Attributes) -> Self {
+        self.change_attributes(|own| *own = attributes);
+        self
+    }
+
+    /// With attributes that came with a full checksum, from the wire or from the media.
+    ///
+    /// # Errors
+    /// `Damaged` when that is not theirs and this record's.
+    #[inline]
+    pub fn with_checked_attributes(self, attributes: Attributes, full_crc: u32) -> Result<Self, RecordError> {
+        let record = self.with_attributes(attributes);
+        if record.full_crc == full_crc { Ok(record) } else { Err(RecordError::Damaged) }
+    }
+
+    /// The checksum that covers the attributes too; [`Record::crc`] without any.
+    #[must_use]
+    #[inline]
+    pub fn full_crc(&self) -> u32 {
+        self.full_crc
+    }
+
+    /// Bytes of the encoded forms of its attributes and itself.
+    #[must_use]
+    #[inline]
+    pub fn stored_len(&self) -> usize {
+        self.attributes.encoded_len() + self.encoded_len()
     }
 }
 
@@ -366,6 +445,13 @@ impl Append {
     #[inline]
     pub fn encoded_len(&self) -> usize {
         self.records.iter().map(Record::encoded_len).sum()
+    }
+
+    /// The same with their attributes.
+    #[must_use]
+    #[inline]
+    pub fn stored_len(&self) -> usize {
+        self.records.iter().map(Record::stored_len).sum()
     }
 }
 

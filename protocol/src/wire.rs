@@ -18,6 +18,7 @@ mod convert;
 mod answer;
 mod append;
 mod auxiliary;
+mod colors;
 mod delivery;
 mod hello;
 mod link;

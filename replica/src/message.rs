@@ -147,6 +147,8 @@ pub enum Input {
     StoreFailed(String),
     /// The shard goes on without this member, which will not hear of it: others serve its readers.
     LeftOut,
+    /// A color was deleted: its readers are told. The node lets no more come.
+    ColorDeleted(Color),
     /// What an [`Output::Fetch`] found; the records in order, or why one cannot be read.
     Fetched {
         /// Which.

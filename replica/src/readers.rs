@@ -6,6 +6,7 @@ mod by_color;
 mod lookup;
 mod notes;
 mod query;
+mod stats;
 mod subscriptions;
 mod turns;
 
@@ -21,6 +22,7 @@ use crate::state::State;
 use notes::Notes;
 pub(crate) use query::Kind;
 use query::{Queries, Query};
+use stats::Tallies;
 use subscriptions::{DELIVERY_LIMIT, Subscriptions};
 use turns::{Turn, Turns};
 
@@ -60,6 +62,7 @@ pub(crate) struct Readers {
     pub(crate) subscriptions: Subscriptions,
     pub(crate) notes: Notes,
     pub(crate) turns: Turns,
+    pub(crate) tallies: Tallies,
     fetches: FxHashMap<FetchId, ClientFetch>,
 }
 
@@ -93,6 +96,8 @@ impl Readers {
 
     /// Forgets every request, and returns them in an order that does not depend on hashing.
     pub(crate) fn take_all(&mut self) -> Vec<Caller> {
+        // The next state may be a donor's, with trims that were not seen here.
+        self.tallies = Tallies::default();
         let queries = self.queries.ids().into_iter().filter_map(|id| self.queries.remove(id));
         let mut callers: Vec<Caller> = queries.map(|query| query.caller).collect();
         let fetches = self.fetches.extract_if(|_, read| !matches!(read, ClientFetch::Subscription { .. }));
@@ -149,6 +154,9 @@ impl ReadHandler<'_> {
     pub(crate) fn on_found(&mut self, read: ClientFetch, records: Records) {
         match read {
             ClientFetch::Record { query, number, is_retry } => self.on_record(query, number, is_retry, records),
+            ClientFetch::Search { query: query @ Query { kind: Kind::Stats(_), .. }, upto } => {
+                self.on_counted(query, upto, records);
+            }
             ClientFetch::Search { query, upto } => self.on_searched(query, upto, records),
             ClientFetch::Subscription { caller, upto } => self.deliver(caller, upto, records),
         }
@@ -204,6 +212,17 @@ impl ReadHandler<'_> {
             self.readers.unsubscribe(caller);
         }
         self.io.fail(read.caller(), why);
+    }
+
+    /// Fails the subscriptions to a color, and the queries that wait for news of it.
+    pub(crate) fn end_all(&mut self, color: Color, why: &Failure) {
+        for caller in self.readers.subscriptions.by_color.get(color) {
+            self.readers.unsubscribe(caller);
+            self.io.fail(caller, why.clone());
+        }
+        for id in self.readers.queries.by_color.get(color) {
+            self.readers.queries.remove(id).into_iter().for_each(|query| self.io.fail(query.caller, why.clone()));
+        }
     }
 
     fn not_found(&self, color: Color, number: SeqNum) -> Failure {

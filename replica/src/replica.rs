@@ -11,7 +11,9 @@ mod role;
 
 use std::sync::Arc;
 
-use flexlog_protocol::api::{AppendRefusal, AppendRequest, Failure, PayloadFilter, Request, SpentTags, StagedQuery};
+use flexlog_protocol::api::{
+    AppendRefusal, AppendRequest, Failure, PayloadFilter, Request, SpentTags, StagedQuery, StatsQuery,
+};
 use flexlog_protocol::media::Recovered;
 use flexlog_protocol::peer::{PeerMessage, ToLeader};
 use flexlog_protocol::{Color, Lsn, ReplicaId, SeqNum, ShardId, Time, View, limits};
@@ -181,6 +183,7 @@ impl Replica {
             Input::CheckpointRefused | Input::CheckpointWanted => {}
             Input::StoreFailed(why) => self.io.stop(why),
             Input::LeftOut => self.leave(),
+            Input::ColorDeleted(color) => self.reads().end_all(color, &Failure::deleted(color)),
             Input::Fetched { fetch, result } => self.on_fetched(fetch, result),
             Input::Damaged { damage, since } if self.repairs.is_repaired_since(since, &damage) => {}
             Input::Damaged { damage, .. } => self.repair().on_scrub_damaged(damage),
@@ -210,6 +213,9 @@ impl Replica {
         }
         if let Some(id) = request.awaited().filter(|_| !self.role.is_member()) {
             return self.io.fail((from, id), self.io.catching_up());
+        }
+        if let Some((id, StatsQuery { color, upto })) = request.awaited().zip(StatsQuery::of(&request)) {
+            return self.reads().query((from, id), color, Kind::Stats(upto), None, 0);
         }
         match request {
             Request::Append(request) => self.on_append(from, &request),
@@ -492,6 +498,12 @@ impl Replica {
     #[must_use]
     pub fn stable(&self, color: Color) -> SeqNum {
         self.state.colors.stable(color)
+    }
+
+    /// No committed number of `color` in this shard is above this one. `None`: there is none.
+    #[must_use]
+    pub fn last_number(&self, color: Color) -> Option<SeqNum> {
+        self.state.colors.get(color)?.end()?.0.below()
     }
 
     /// Everything of `color` at or below this number is gone.

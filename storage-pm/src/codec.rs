@@ -13,8 +13,9 @@
 //!   condition                    kind u32 (1 tag, 2 tail, 3 decided: the tag is a token, 4 (version 6): it is an `Extended`),
 //!                                zero u32, number u64 (all ones for none), tag; padded to 8
 //!   tags                         of records that have any, each: which record u16, length u8, bytes; together padded to 8
-//!   table                        n times: end u32 (from the first record), crc u32
-//!   records                      each: number of tags u8, for each tag its length u8 and bytes, then the payload
+//!   table                        n times: end u32 (from the first record), full checksum u32
+//!   records                      each: its `Attributes`, if it has any (version 7); number of tags u8, for each tag its
+//!                                length u8 and bytes; the payload
 //! copied                         as staged; the token's shard and session are 0, its seq is the first number; no condition
 //! repaired                       as copied, one record
 //! shard-log entry
@@ -46,11 +47,11 @@
 use std::ops::Range;
 
 use bytes::{Buf, Bytes};
-use flexlog_protocol::checksum::crc32c;
 use flexlog_protocol::peer::Staged;
+use flexlog_protocol::record::stored_checksum;
 use flexlog_protocol::{
-    Append, Assign, Body, Color, Condition, Entry, Epoch, Extended, Guard, Incarnation, Lsn, Marks, Note, Position,
-    Record, ReplicaId, SeqNum, SessionId, Tag, Token, View, ViewNumber, limits,
+    Append, Assign, Attributes, Body, Color, Condition, Entry, Epoch, Extended, Guard, Incarnation, Lsn, Marks, Note,
+    Position, Record, ReplicaId, SeqNum, SessionId, Tag, Token, View, ViewNumber, limits,
 };
 use uuid::Uuid;
 
@@ -143,7 +144,7 @@ impl<'a> Cursor<'a> {
 /// Bytes of the body of an append, records included.
 #[inline]
 pub(crate) fn staged_len(append: &Append) -> usize {
-    staged_head_len(append) + append.encoded_len()
+    staged_head_len(append) + append.stored_len()
 }
 
 /// Bytes of the body of an append before its records: what the entry's checksum covers.
@@ -190,8 +191,8 @@ pub(crate) fn put_staged_head(into: &mut Vec<u8>, append: &Append) {
     }
     let mut end = 0;
     for record in append.records() {
-        end += record.encoded_len() as u32;
-        into.extend_from_slice(&(u64::from(record.crc()) << 32 | u64::from(end)).to_le_bytes());
+        end += record.stored_len() as u32;
+        into.extend_from_slice(&(u64::from(record.full_crc()) << 32 | u64::from(end)).to_le_bytes());
     }
 }
 
@@ -234,7 +235,8 @@ fn put_marks(into: &mut Vec<u8>, append: &Append) {
 
 /// Appends what stands before a record's payload.
 #[inline]
-pub(crate) fn put_tags(into: &mut Vec<u8>, record: &Record) {
+pub(crate) fn put_record_head(into: &mut Vec<u8>, record: &Record) {
+    record.attributes().encode(|bytes| into.extend_from_slice(bytes));
     into.push(record.tags().len() as u8);
     for tag in record.tags() {
         into.push(tag.as_bytes().len() as u8);
@@ -359,14 +361,17 @@ pub(crate) fn row(bytes: &[u8], index: usize) -> Option<(u32, u32)> {
 /// Which of the records in the body of an entry are damaged.
 pub(crate) fn damaged_records(body: &[u8]) -> Vec<u32> {
     let Some(meta) = StagedMeta::decode(body) else { return Vec::new() };
-    let is_damaged = |index: &u32| meta.record(body, *index).is_none_or(|(range, crc)| crc32c(&body[range]) != crc);
+    let is_damaged =
+        |index: &u32| meta.record(body, *index).is_none_or(|(range, crc)| stored_checksum(&body[range]) != crc);
     (0..meta.staged.records).filter(is_damaged).collect()
 }
 
-/// A record from its encoded form. `None`: its checksum does not match, or it is no record.
+/// A record from its stored form. `None`: its full checksum does not match, or it is no record.
 #[inline]
 pub(crate) fn decode_record(encoded: Bytes, crc: u32) -> Option<Record> {
     let mut payload = encoded;
+    let attributes = Attributes::decode(Attributes::split(&payload).0)?;
+    payload.advance(attributes.encoded_len());
     let count = payload.try_get_u8().ok()?;
     let mut tags = Vec::new();
     for _ in 0..count {
@@ -376,7 +381,7 @@ pub(crate) fn decode_record(encoded: Bytes, crc: u32) -> Option<Record> {
         }
         tags.push(Tag::new(payload.split_to(len)).ok()?);
     }
-    Record::checked(payload, tags, crc).ok()
+    Record::with_tags(payload, tags).ok()?.with_checked_attributes(attributes, crc).ok()
 }
 
 /// An append from the body of its entry. `None`: some checksum does not match, or it is no append.

@@ -138,7 +138,7 @@ fn append_bytes(append: &Append) -> Vec<u8> {
     put_staged_head(&mut bytes, append);
     assert_eq!(bytes.len(), staged_head_len(append));
     for record in append.records() {
-        put_tags(&mut bytes, record);
+        put_record_head(&mut bytes, record);
         bytes.extend_from_slice(record.payload());
     }
     assert_eq!(bytes.len(), staged_len(append));

@@ -35,7 +35,7 @@ fn records(kind: Kind) -> Vec<u8> {
     let mut body = Vec::new();
     codec::put_staged_head(&mut body, &append);
     for record in append.records() {
-        codec::put_tags(&mut body, record);
+        codec::put_record_head(&mut body, record);
         body.extend_from_slice(record.payload());
     }
     body

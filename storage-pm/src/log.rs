@@ -437,7 +437,7 @@ impl<D: Device> Log<D> {
         self.next.offset += padded(len) as u32;
         self.segments.get_mut(self.head).end = self.next.offset;
         for record in records {
-            codec::put_tags(&mut self.buffer, record);
+            codec::put_record_head(&mut self.buffer, record);
             let payload = record.payload();
             if payload.len() <= SMALL && self.buffer.len() <= BUFFERED {
                 self.buffer.extend_from_slice(payload);

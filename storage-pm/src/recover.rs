@@ -19,8 +19,8 @@ use std::io;
 use std::ops::{Deref, Range};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use flexlog_protocol::checksum::crc32c;
 use flexlog_protocol::media::Device;
+use flexlog_protocol::record::stored_checksum;
 use flexlog_protocol::{Assign, Body, Entry, Lsn, Token};
 use memmap2::MmapMut;
 use rustc_hash::FxHashSet;
@@ -810,7 +810,7 @@ fn head_entry(bytes: &[u8], at: usize, generation: Option<u32>, seed: u32) -> Op
     for record in meta.into_iter().flat_map(|meta| meta.records(body)) {
         let (range, crc) = record?;
         end = range.end;
-        whole &= crc32c(&body[range]) == crc;
+        whole &= stored_checksum(&body[range]) == crc;
     }
     (end == body.len()).then_some((header, body, whole))
 }

@@ -36,6 +36,7 @@ use crate::recover::Found;
 use crate::replay::Replayed;
 use crate::segments::Span;
 use crate::ssd::Tier;
+use crate::superblock::WITH_ATTRIBUTES;
 use crate::tiers::{Cache, Tiers};
 use gone::Gone;
 pub(crate) use staged::StagedAt;
@@ -293,6 +294,9 @@ impl<D: Device> Store<D> {
     #[inline]
     fn put_append(&mut self, kind: Kind, append: &Append) -> Result<u64, StoreError> {
         self.log.check()?;
+        if append.records().iter().any(|record| !record.attributes().is_empty()) {
+            self.log.require_version(WITH_ATTRIBUTES)?;
+        }
         let len = ENTRY_HEADER + codec::staged_len(append);
         let reserve = self.reserve();
         if let Err(error) = self.log.make_room(len, reserve) {

@@ -10,7 +10,7 @@
 //!
 //! ```text
 //!   magic             0..8     "FLEXLOGS"
-//!   version           8..12    5; 6 from the first append with an extended guard on
+//!   version           8..12    5; 6 from the first append with an extended guard on; 7 from the first record with attributes on
 //!   zero             12..16
 //!   sequence         16..24    writes of the superblock; even ones go to copy 0
 //!   cluster          24..40
@@ -38,7 +38,9 @@ pub(crate) const BYTES: usize = 128;
 /// Bytes from one copy to the next.
 pub(crate) const STRIDE: u64 = 4096;
 /// The versions of a store that this code reads. A store has the oldest one that can hold what is in it.
-pub(crate) const VERSIONS: Versions = Versions::new(5, 6);
+pub(crate) const VERSIONS: Versions = Versions::new(5, 7);
+/// The version from which on records may have attributes.
+pub(crate) const WITH_ATTRIBUTES: u32 = 7;
 const MAGIC: [u8; 8] = *b"FLEXLOGS";
 const CRC_AT: usize = BYTES - 4;
 

@@ -13,8 +13,8 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, TryRecvError, sync_channel};
 
-use flexlog_protocol::checksum::crc32c;
 use flexlog_protocol::media::{AreaReader, Background, Late, LaterRead, Query, ReadError};
+use flexlog_protocol::record::stored_checksum;
 use flexlog_protocol::{Color, Lsn, Record, SeqNum, Tag, Time};
 use quick_cache::Weighter;
 use quick_cache::sync::Cache as QuickCache;
@@ -39,7 +39,7 @@ struct Bytes;
 
 impl Weighter<(Color, SeqNum), Record> for Bytes {
     fn weight(&self, _key: &(Color, SeqNum), record: &Record) -> u64 {
-        CACHED_OVERHEAD + record.encoded_len() as u64
+        CACHED_OVERHEAD + record.stored_len() as u64
     }
 }
 
@@ -351,7 +351,9 @@ fn read_segments(
     for moved in records {
         let slot = layout::slot_of(moved.loc.entry(), segment_bytes);
         let is_needed = segments.contains_key(&slot) && !is_left_out(&segments, segment_bytes, moved);
-        if is_needed && find(&segments, segment_bytes, moved).is_none_or(|(crc, encoded)| crc32c(encoded) != crc) {
+        if is_needed
+            && find(&segments, segment_bytes, moved).is_none_or(|(crc, encoded)| stored_checksum(encoded) != crc)
+        {
             let Moved { color, number, .. } = moved;
             tracing::error!(
                 slot,

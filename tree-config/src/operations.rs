@@ -5,6 +5,7 @@
 //! ([`CommitError::Unknown`]) the operation says so and may be called again: each says what that does.
 
 mod adopt;
+mod delete;
 mod grow;
 mod layout;
 mod rebuild;
@@ -20,6 +21,7 @@ use flexlog_protocol::{Color, Epoch, Position, ReplicaId, ShardId, StoreId};
 use uuid::Uuid;
 
 pub use self::adopt::{adopt, agree};
+pub use self::delete::{delete_color, deleted_colors};
 pub use self::grow::{add_shard, remove_shard};
 pub use self::layout::{Layout, create_cluster};
 pub use self::rebuild::{name_lost_color, trust_store, trust_view};
@@ -56,7 +58,7 @@ pub enum OperationError {
     #[error("position {0} cannot own colors: only those up to {max} can", max = Color::MAX_OWNER)]
     Owner(Position),
     /// The cluster has as many colors as it can.
-    #[error("the cluster has {0} colors, and can have {MAX_COLORS}")]
+    #[error("the cluster has {0} colors, deleted ones included, and can have {MAX_COLORS}")]
     TooManyColors(u64),
     /// The store is not the replica's.
     #[error(transparent)]
@@ -253,14 +255,15 @@ pub async fn position(store: &dyn Metadata, position: Position) -> Result<Positi
 pub async fn find_color(store: &dyn Metadata, name: &ColorName) -> Result<Option<ColorRecord>, OperationError> {
     for form in name.forms() {
         if let Some((_, color)) = find::<Color>(store, &Key::ColorName(form)).await? {
-            // Name and record are written in one transaction, and neither is ever deleted.
-            return Ok(Some(read(store, &Key::Color(color)).await?.1));
+            // Name and record are written in one transaction. The record stays, though it may be a tombstone by now.
+            let (_, record): (_, ColorRecord) = read(store, &Key::Color(color)).await?;
+            return Ok(Some(record).filter(|record| !record.deleted));
         }
     }
     Ok(None)
 }
 
-/// The color of this id, or `None`.
+/// The color of this id, or its tombstone; `None` if there never was one.
 ///
 /// # Errors
 /// Those of reading.
@@ -268,7 +271,8 @@ pub async fn color(store: &dyn Metadata, color: Color) -> Result<Option<ColorRec
     Ok(find(store, &Key::Color(color)).await?.map(|(_, record)| record))
 }
 
-/// Colors in byte order of their names, those above `after` only, at most `limit`.
+/// Colors in byte order of their names, those above `after` only, at most `limit`. One that is deleted meanwhile may be
+/// among them.
 ///
 /// # Errors
 /// Those of reading.
@@ -315,8 +319,8 @@ pub async fn create_color(
         if let Some(record) = find_color(store, name).await? {
             return Ok(record);
         }
-        if cluster.colors() >= MAX_COLORS as u64 {
-            return Err(OperationError::TooManyColors(cluster.colors()));
+        if cluster.created_colors() >= MAX_COLORS as u64 {
+            return Err(OperationError::TooManyColors(cluster.created_colors()));
         }
         // The tree is fixed while a cluster serves, so it is looked at once, and no condition on it is needed.
         if !is_checked {
@@ -375,7 +379,7 @@ fn tenure_mark(root: &PositionRecord) -> u64 {
 }
 
 /// Changes how long a color's records are kept, and answers with the color as it is then. A change that changes nothing
-/// writes nothing.
+/// writes nothing, and a tombstone stays as it is.
 ///
 /// May be called again after a commit in doubt.
 ///
@@ -386,7 +390,9 @@ pub async fn set_retention(
     color: Color,
     change: RetentionChange,
 ) -> Result<ColorRecord, OperationError> {
-    let changed = move |record: ColorRecord| Ok(ColorRecord { retention: change.apply(record.retention), ..record });
+    let changed = move |record: ColorRecord| {
+        Ok(if record.deleted { record } else { ColorRecord { retention: change.apply(record.retention), ..record } })
+    };
     update(store, Key::Color(color), changed).await
 }
 

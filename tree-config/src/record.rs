@@ -53,6 +53,9 @@ pub struct ClusterRecord {
     pub next_color: Color,
     /// The id that the next replica is given.
     pub next_replica: ReplicaId,
+    /// How many of its colors were deleted.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub deleted_colors: u64,
     /// What this program does not know.
     #[serde(flatten)]
     pub more: More,
@@ -154,7 +157,7 @@ pub enum StoreState {
 pub struct ColorRecord {
     /// The color.
     pub color: Color,
-    /// Its name, unique in the cluster.
+    /// Its name, unique among the colors that are not deleted.
     pub name: ColorName,
     /// The position that counts for it.
     pub owner: Position,
@@ -164,6 +167,9 @@ pub struct ColorRecord {
     pub shards: Vec<ShardId>,
     /// How long its records are kept.
     pub retention: Retention,
+    /// It is a tombstone: no name leads to it, and its records are to go.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub deleted: bool,
     /// What this program does not know.
     #[serde(flatten)]
     pub more: More,
@@ -235,6 +241,10 @@ pub enum RecordError {
     },
 }
 
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
+}
+
 fn from_one(what: &'static str, n: u64) -> Result<(), RecordError> {
     if n == 0 { Err(RecordError::Zero { what }) } else { Ok(()) }
 }
@@ -264,6 +274,7 @@ impl ClusterRecord {
             next_epoch: Epoch(1),
             next_color: Color(1),
             next_replica: ReplicaId(1),
+            deleted_colors: 0,
             more: More::new(),
         }
     }
@@ -275,9 +286,15 @@ impl ClusterRecord {
         from_one("the next replica", self.next_replica.0.into())
     }
 
-    /// How many colors it has: they are numbered from 1 and never deleted.
+    /// How many colors it has.
     #[must_use]
     pub fn colors(&self) -> u64 {
+        self.created_colors().saturating_sub(self.deleted_colors)
+    }
+
+    /// How many colors it ever had: they are numbered from 1, and no number is used again.
+    #[must_use]
+    pub fn created_colors(&self) -> u64 {
         self.next_color.0.saturating_sub(1)
     }
 }
@@ -361,7 +378,16 @@ impl ColorRecord {
     /// A color whose records are kept until they are trimmed.
     pub(crate) fn new(color: Color, name: ColorName, shards: Vec<ShardId>) -> Self {
         let width = u32::try_from(shards.len()).unwrap_or(u32::MAX);
-        Self { color, name, owner: color.owner(), width, shards, retention: Retention::default(), more: More::new() }
+        Self {
+            color,
+            name,
+            owner: color.owner(),
+            width,
+            shards,
+            retention: Retention::default(),
+            deleted: false,
+            more: More::new(),
+        }
     }
 
     /// Checks the rules of this record; its name was checked when it was made.
@@ -470,6 +496,7 @@ mod tests {
             width,
             shards: shards.iter().copied().map(ShardId).collect(),
             retention: Retention::default(),
+            deleted: false,
             more: Default::default(),
         };
         let most: Vec<u32> = (1..=65).collect();

@@ -40,11 +40,12 @@ struct Call<C> {
 impl<C> Call<C> {
     /// The record that this call has met, if it is a read.
     fn in_doubt(&self, decision: Token) -> Option<InDoubt> {
-        use Request::{Read, ReadNext, ReadPrev};
+        use Request::{Aux, Read, ReadNext, ReadPrev};
         match (self.to, &self.request) {
-            (To::Shard(shard), &(Read { color, .. } | ReadNext { color, .. } | ReadPrev { color, .. })) => {
-                Some(InDoubt { decision, color, shard })
-            }
+            (
+                To::Shard(shard),
+                &(Read { color, .. } | ReadNext { color, .. } | ReadPrev { color, .. } | Aux { color, .. }),
+            ) => Some(InDoubt { decision, color, shard }),
             _ => None,
         }
     }

@@ -308,6 +308,13 @@ impl Routing {
         self.locations.get(&shard)
     }
 
+    /// The color that led to a shard does not any more: it is found by a status from now on, and at once.
+    pub(super) fn forget_name(&mut self, shard: ShardId) {
+        if let Some(location) = self.locations.get_mut(&shard) {
+            (location.name, location.looked_up) = (String::new(), None);
+        }
+    }
+
     /// Whether it is known where a shard is, and no color led there.
     pub(super) fn is_nameless(&self, shard: ShardId) -> bool {
         self.locations.get(&shard).is_some_and(|location| location.name.is_empty())
@@ -379,9 +386,9 @@ impl Routing {
         }
     }
 
-    /// The color to look up, where what is known of a shard may not be so any more, and where; the name is empty where
+    /// A shard of which what is known may not be so any more, where to ask, and the color to look up; the name is empty where
     /// no color led there. It comes again until an answer settles it.
-    pub(super) fn take_stale(&mut self, now: Time) -> Option<(To, String)> {
+    pub(super) fn take_stale(&mut self, now: Time) -> Option<(ShardId, To, String)> {
         if !self.stale {
             return None;
         }
@@ -394,7 +401,7 @@ impl Routing {
                 let to = if location.tries.is_multiple_of(2) { To::Home } else { To::Shard(*shard) };
                 location.tries = location.tries.wrapping_add(1);
                 location.looked_up = Some(now);
-                found = Some((to, location.name.clone()));
+                found = Some((*shard, to, location.name.clone()));
             }
         }
         found
@@ -568,7 +575,7 @@ mod tests {
         routing.heard_of(ShardId(7), &info(1, &["", ""]).view);
         assert_eq!(routing.take_stale(Time(5)), None);
         routing.heard_of(ShardId(7), &info(2, &["", ""]).view);
-        let (seed, member) = ((To::Home, "x".to_owned()), (To::Shard(ShardId(7)), "x".to_owned()));
+        let [seed, member] = [To::Home, To::Shard(ShardId(7))].map(|to| (ShardId(7), to, "x".to_owned()));
         assert_eq!(routing.take_stale(Time(5)), Some(seed.clone()));
         // Until it is answered.
         let at = routing.next_deadline().unwrap();

@@ -1,13 +1,13 @@
 //! [`Handle`]: the way from users to the core.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use tokio::sync::oneshot;
 
 use flexlog_protocol::api::{Answer, Request, RequestId};
 use flexlog_protocol::net::ClientConnection;
-use flexlog_protocol::{ClusterId, Color, Extended, Guard, Note, Record, ShardId, Tag, Time, Token};
+use flexlog_protocol::{ClusterId, Color, Extended, Guard, Note, Record, ShardId, Tag, Time, Token, UnixNanos};
 
 use super::shared::{AppendResult, AppendWaiter, Config, Settings, Shared, State};
 use crate::core::{AppendFailure, CallFailure, Job, NodeId, Ticket, To, Wanted, open_cost};
@@ -190,8 +190,13 @@ impl Handle {
         &self,
         shards: &[ShardId],
         turn: usize,
-        Submission { color, records, guard, deadline }: Submission,
+        Submission { color, mut records, guard, deadline }: Submission,
     ) -> Option<Result<Submitted, AppendFailure>> {
+        // Once and here, so that every replica and every retry has the same.
+        let now = UnixNanos::from(SystemTime::now());
+        for record in records.iter_mut().filter(|record| record.attributes().time.is_none()) {
+            record.change_attributes(|attributes| attributes.time = Some(now));
+        }
         let (before, from) = shards.split_at(turn % shards.len().max(1));
         let (bytes, (user, outcome)) = (open_cost(&records), oneshot::channel());
         let (mut append, mut ticket) = (Some((records, guard, user)), None);

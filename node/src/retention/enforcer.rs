@@ -19,6 +19,7 @@ use rustc_hash::FxHashMap;
 
 use super::clock::{Anchor, Clock, Reading, Start};
 use super::file::{self, ReadError, Snapshot};
+use super::reaper::Reaper;
 use super::times::Times;
 use super::{Planner, Sample};
 use crate::engine::Engine;
@@ -33,6 +34,8 @@ const UNWRITTEN_SECS: u64 = 60;
 /// The retentions of a node's colors.
 pub(crate) struct Enforcer {
     planner: Planner,
+    /// It shares the node's own connection to the engine.
+    pub(crate) reaper: Reaper,
     path: PathBuf,
     cluster: ClusterId,
     clock: Clock,
@@ -82,6 +85,7 @@ impl Enforcer {
         let times = Times::restore(snapshot.points, seen.wall);
         let mut enforcer = Self {
             planner,
+            reaper: Reaper::default(),
             path: path.to_owned(),
             cluster,
             clock,
@@ -191,6 +195,7 @@ impl Enforcer {
         let some: Vec<(Color, SeqNum)> = self.moved.by_ref().take(MAX_CHECKS).collect();
         for (color, end) in some {
             let stable = engine.stable(color);
+            self.reaper.has_moved(color);
             if stable < end {
                 // What is not settled yet is so when the next point is taken.
                 engine.growth_mut().has_moved(color, end);
@@ -242,6 +247,7 @@ impl Enforcer {
 
     /// Takes an answer to one of the node's own requests.
     pub(crate) fn answered(&mut self, answer: Answer) {
+        let Some(answer) = self.reaper.answered(answer) else { return };
         let (id, end) = match answer {
             Answer::TrimDone { id, point } => {
                 tracing::debug!(color = id, %point, "trimmed, as the color's retention says");

@@ -16,6 +16,7 @@ const COLORS_PER_PAGE: usize = 1000;
 /// Why requests about a color are refused.
 pub(super) enum NotServed {
     NoSuchColor,
+    Deleted,
     /// The color is not on this shard, which is the replica's.
     NotOnShard(ShardId),
     /// The metadata did not say.
@@ -27,6 +28,7 @@ impl NotServed {
     pub(super) fn failure(&self, color: Color) -> Failure {
         match self {
             Self::NoSuchColor => Failure::NoSuchColor(format!("with id {color}")),
+            Self::Deleted => Failure::deleted(color),
             // Not a final failure: clients of every release then try another member.
             Self::NotOnShard(shard) => Failure::NotReady(format!(
                 "its replica is of shard {shard}, which does not have the color with id {color}: ask one of the color's"
@@ -37,7 +39,11 @@ impl NotServed {
 
     /// As the answer to an append.
     pub(super) fn refusal(&self) -> AppendRefusal {
-        if matches!(self, Self::NoSuchColor) { AppendRefusal::NoSuchColor } else { AppendRefusal::NotReady }
+        if matches!(self, Self::NoSuchColor | Self::Deleted) {
+            AppendRefusal::NoSuchColor
+        } else {
+            AppendRefusal::NotReady
+        }
     }
 }
 
@@ -49,13 +55,16 @@ pub(super) struct Catalog {
     shard: Option<ShardId>,
     /// Colors that are known to be served here.
     served: RefCell<FxHashSet<Color>>,
+    /// Colors that are known to be deleted: all of this shard, and some others.
+    deleted: RefCell<FxHashSet<Color>>,
     /// The first shard of each color that it was asked for.
     homes: RefCell<FxHashMap<Color, ShardId>>,
 }
 
 impl Catalog {
     pub(super) fn new(metadata: Arc<dyn Metadata>, tree: Tree, shard: Option<ShardId>) -> Self {
-        Self { metadata, tree: RefCell::new(tree), shard, served: RefCell::default(), homes: RefCell::default() }
+        let (served, deleted, homes) = Default::default();
+        Self { metadata, tree: RefCell::new(tree), shard, served, deleted, homes }
     }
 
     /// Not to be held while the engine runs or a task waits.
@@ -72,8 +81,26 @@ impl Catalog {
         self.served.borrow().contains(&color)
     }
 
+    /// The shard whose records are here, if this is one of several servers.
+    pub(super) fn shard(&self) -> Option<ShardId> {
+        self.shard
+    }
+
+    pub(super) fn is_deleted(&self, color: Color) -> bool {
+        self.deleted.borrow().contains(&color)
+    }
+
+    /// A color is not served any more. Returns whether that is news.
+    pub(super) fn mark_deleted(&self, color: Color) -> bool {
+        self.served.borrow_mut().remove(&color);
+        self.deleted.borrow_mut().insert(color)
+    }
+
     /// Asks the metadata whether a color is served here.
     pub(super) async fn check(&self, color: Color) -> Result<(), NotServed> {
+        if self.is_deleted(color) {
+            return Err(NotServed::Deleted);
+        }
         let found = operations::color(&*self.metadata, color).await.map_err(|error| {
             tracing::warn!(%color, %error, "it is not known whether there is such a color");
             NotServed::Unknown(error)
@@ -93,6 +120,10 @@ impl Catalog {
 
     /// Remembers a color if it is served here.
     fn admit(&self, record: &ColorRecord) -> Result<(), NotServed> {
+        // It may have been deleted since the record was read.
+        if record.deleted || self.is_deleted(record.color) {
+            return Err(NotServed::Deleted);
+        }
         check_shard(self.shard, &record.shards)?;
         self.served.borrow_mut().insert(record.color);
         Ok(())

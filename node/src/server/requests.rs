@@ -5,7 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 
-use flexlog_protocol::api::{Answer, AppendRequest, Failure, PayloadFilter, Request, StagedQuery};
+use flexlog_protocol::api::{
+    Answer, AppendRequest, DeleteColor, Failure, PayloadFilter, Request, StagedQuery, StatsQuery,
+};
 use flexlog_protocol::limits::MAX_AUX_BYTES;
 use flexlog_protocol::{Color, SeqNum};
 use flexlog_replica::ConnId;
@@ -58,7 +60,10 @@ impl Server {
                     self.run();
                     self.append_checked(client, &request).await;
                 }
-                request @ (Request::Lookup { .. } | Request::Colors { .. } | Request::Status { .. }) => {
+                request @ (Request::Lookup { .. }
+                | Request::Colors { .. }
+                | Request::Status { .. }
+                | Request::Aux { number: DeleteColor::NUMBER, .. }) => {
                     self.run();
                     // The semaphore is never closed.
                     let Ok(permit) = Arc::clone(&client.lookups).acquire_owned().await else { return };
@@ -105,7 +110,12 @@ impl Server {
                 self.catalog.page(after.as_deref()).await.map(|colors| Answer::Colors { id, colors })
             }
             Request::Status { .. } => Ok(Answer::Status { id, status: Box::new(self.status().await) }),
-            _ => return None,
+            _ => match DeleteColor::of(&request) {
+                Some(DeleteColor { color }) => {
+                    self.delete_color(color).await.map(|()| Answer::Noted { id, commit: true })
+                }
+                None => Ok(Answer::Aux { id, value: None }),
+            },
         };
         Some(answer.unwrap_or_else(|why| Answer::Failed { id, why }))
     }
@@ -122,6 +132,7 @@ impl Server {
             request @ Request::Aux { id: 0, number: StagedQuery::NUMBER, .. } => {
                 return engine.request(client.conn, request);
             }
+            request @ Request::Aux { number: StatsQuery::NUMBER, .. } => return engine.request(client.conn, request),
             Request::Aux { id, color, number: SeqNum::MAX, set: None } if engine.has_members() => {
                 Answer::Aux { id, value: engine.spent_tags(color).map(|spent| spent.to_bytes()) }
             }
@@ -161,7 +172,7 @@ impl Server {
     /// Whether a color is served here, as far as is known without the metadata, which may be away. A replica hears only of
     /// colors that were checked.
     fn knows(&self, color: Color) -> bool {
-        self.catalog.knows(color) || self.engine.borrow().knows(color)
+        self.catalog.knows(color) || self.engine.borrow().knows(color) && !self.catalog.is_deleted(color)
     }
 
     async fn check_color(&self, color: Color) -> Result<(), NotServed> {

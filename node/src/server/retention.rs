@@ -20,6 +20,8 @@ use crate::retention::enforcer::{Enforcer, PendingWrite};
 /// How often colors are checked against their retention, and how often the file is written at most.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 const WRITE_EVERY: Duration = Duration::from_secs(10);
+/// How often the next trims of deleted colors are asked for, while any is left.
+const REAP_EVERY: Duration = Duration::from_millis(50);
 
 /// The enforcer, and the task that drives it.
 pub(super) struct RetentionTask {
@@ -86,11 +88,14 @@ impl Server {
     async fn enforce_retentions(self: Rc<Self>, sample_every: Duration) {
         let Some(Ok(())) = self.until_stopped(self.serves()).await else { return };
         let (mut checks, mut samples, mut written) = (ticks(CHECK_EVERY), ticks(sample_every), Instant::now());
+        let mut reaps = ticks(REAP_EVERY);
         loop {
             let is_idle = self.retention.enforcer().is_idle();
+            let is_reaped = self.retention.enforcer().reaper.is_idle();
             tokio::select! {
                 () = self.retention.bounds_changed.notified() => {}
                 _ = checks.tick(), if !is_idle => self.enforce(Enforcer::check_all),
+                _ = reaps.tick(), if !is_reaped => self.enforce(|enforcer, engine| enforcer.reaper.reap(engine)),
                 _ = samples.tick() => while self.enforce(Enforcer::sample) {
                     tokio::task::yield_now().await;
                 },
@@ -134,6 +139,7 @@ impl Server {
             }
             Ok(record)
         });
-        decided.await.map_err(|error| Failure::NotReady(error.to_string()))?.map_err(metadata_failure)
+        let record = decided.await.map_err(|error| Failure::NotReady(error.to_string()))?.map_err(metadata_failure)?;
+        if record.deleted { Err(Failure::deleted(color)) } else { Ok(record) }
     }
 }

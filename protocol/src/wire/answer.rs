@@ -53,7 +53,7 @@ fn deliveries(records: &[(SeqNum, Record)], upto: SeqNum) -> impl Iterator<Item 
         let records = rest.take()?;
         let (mut count, mut bytes) = (0, 0);
         for (_, record) in records {
-            bytes += record.encoded_len() + 48;
+            bytes += record.stored_len() + 48;
             if count > 0 && bytes > TARGET_FRAME_BYTES {
                 break;
             }

@@ -13,7 +13,7 @@ use crate::api::AppendRequest;
 use crate::guard::{Extended, Guard};
 use crate::ids::{Color, Epoch, Lsn, ReplicaId, SeqNum, SessionId, ShardId, Token};
 use crate::limits::{MAX_RECORDS_PER_TOKEN, MAX_TAGS, TOKEN_WINDOW};
-use crate::record::{Append, Condition, Record, RecordError, Tag};
+use crate::record::{Append, Attributes, Condition, Record, RecordError, Tag, TraceContext, UnixNanos};
 
 /// Fields of a `Session`, inside the message.
 fn session_len(session: SessionId) -> usize {
@@ -24,7 +24,28 @@ pub(super) fn record_len(record: &Record) -> usize {
     let tags: usize = record.tags().iter().map(|tag| scan::field_bytes_len(tag.as_bytes().len())).sum();
     let payload = if record.payload().is_empty() { 0 } else { scan::field_bytes_len(record.payload().len()) };
     let crc = if record.crc() == 0 { 0 } else { 5 };
-    payload + tags + crc
+    let Attributes { time, trace } = record.attributes();
+    let time = if time.is_some() { 9 } else { 0 };
+    let trace = if trace.is_some() { scan::field_bytes_len(TraceContext::BYTES) } else { 0 };
+    payload + tags + crc + time + trace + if full_crc(record) == 0 { 0 } else { 5 }
+}
+
+/// The field `full_crc`: it is left out where there are no attributes.
+#[inline]
+pub(super) fn full_crc(record: &Record) -> u32 {
+    if record.attributes().is_empty() { 0 } else { record.full_crc() }
+}
+
+/// A record with the attributes that these fields say.
+#[inline]
+pub(super) fn with_attributes(record: Record, time: u64, trace: &[u8], full_crc: u32) -> Result<Record, WireError> {
+    if time == 0 && trace.is_empty() && full_crc == 0 {
+        return Ok(record);
+    }
+    let context = TraceContext::from_bytes(trace);
+    ensure(trace.is_empty() || context.is_some(), "a trace context has 25 bytes, and ids that are not all zeros")?;
+    let attributes = Attributes { time: UnixNanos::from_raw(time), trace: context.map(Box::new) };
+    Ok(record.with_checked_attributes(attributes, full_crc)?)
 }
 
 pub(super) fn put_record(record: &Record, out: &mut BytesMut) {
@@ -37,6 +58,18 @@ pub(super) fn put_record(record: &Record, out: &mut BytesMut) {
     if record.crc() != 0 {
         out.put_u8(scan::key_fixed32(3));
         out.put_u32_le(record.crc());
+    }
+    let Attributes { time, trace } = record.attributes();
+    if let Some(time) = time {
+        out.put_u8(scan::key_fixed64(4));
+        out.put_u64_le(time.0.get());
+    }
+    if let Some(trace) = trace {
+        scan::put_field_bytes(out, 5, &trace.to_bytes());
+    }
+    if full_crc(record) != 0 {
+        out.put_u8(scan::key_fixed32(6));
+        out.put_u32_le(record.full_crc());
     }
 }
 
@@ -172,6 +205,7 @@ impl Part<'_> {
 pub(super) fn record(frame: &Bytes, message: &[u8]) -> Result<Record, WireError> {
     let mut fields = Fields::new(message);
     let (mut payload, mut tags, mut crc): (&[u8], _, _) = (&[], Vec::new(), 0);
+    let (mut time, mut trace, mut full_crc): (_, &[u8], _) = (0, &[], 0);
     while let Some((field, value)) = fields.next()? {
         match field {
             1 => payload = value.bytes()?,
@@ -182,10 +216,13 @@ pub(super) fn record(frame: &Bytes, message: &[u8]) -> Result<Record, WireError>
                 tags.push(Tag::new(scan::share(frame, value.bytes()?))?);
             }
             3 => crc = value.fixed32()?,
+            4 => time = value.fixed64()?,
+            5 => trace = value.bytes()?,
+            6 => full_crc = value.fixed32()?,
             _ => {}
         }
     }
-    Ok(Record::checked(scan::share(frame, payload), tags, crc)?)
+    with_attributes(Record::checked(scan::share(frame, payload), tags, crc)?, time, trace, full_crc)
 }
 
 fn condition(frame: &Bytes, message: &[u8]) -> Result<Guard, WireError> {

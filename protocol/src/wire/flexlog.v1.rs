@@ -110,6 +110,18 @@ pub struct Record {
     /// CRC32C over: count of tags (1 byte), each tag's length (1 byte) and bytes, payload
     #[prost(fixed32, tag = "3")]
     pub crc: u32,
+    /// Attributes. Programs that do not know them pass them by.
+    ///
+    /// nanoseconds since 1970; 0: none
+    #[prost(fixed64, tag = "4")]
+    pub time: u64,
+    /// W3C: trace id (16 bytes), parent id (8), flags (1); empty: none
+    #[prost(bytes = "bytes", tag = "5")]
+    pub trace_context: ::prost::bytes::Bytes,
+    /// With attributes: `crc`, continued over a byte (0x80, + 1 with a time, + 2 with a trace context), the time (little-endian) and
+    /// the trace context, as far as there are any.
+    #[prost(fixed32, tag = "6")]
+    pub full_crc: u32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Condition {
@@ -166,6 +178,7 @@ pub struct TagTrim {
     #[prost(bool, tag = "4")]
     pub forget: bool,
 }
+/// With the text "delete this color" beside the number 2^64 - 5 it deletes the color, and is answered by `noted`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AuxAsk {
     #[prost(uint64, tag = "1")]
@@ -621,6 +634,49 @@ pub struct StagedReport {
     /// the newest that they know
     #[prost(message, optional, tag = "5")]
     pub view: ::core::option::Option<View>,
+}
+/// Set beside the number 2^64 - 4: what does the shard hold of the color? The value of the answer is a StatsReport.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StatsQuery {
+    /// records from here on need not be counted
+    #[prost(fixed64, tag = "1")]
+    pub upto: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StatsReport {
+    #[prost(oneof = "stats_report::Kind", tags = "2, 3")]
+    pub kind: ::core::option::Option<stats_report::Kind>,
+}
+/// Nested message and enum types in `StatsReport`.
+pub mod stats_report {
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Kind {
+        #[prost(message, tag = "2")]
+        Counted(super::Tally),
+        /// not done yet: ask again, up to here
+        #[prost(fixed64, tag = "3")]
+        Counting(u64),
+    }
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Tally {
+    #[prost(uint64, tag = "1")]
+    pub records: u64,
+    /// of payload
+    #[prost(uint64, tag = "2")]
+    pub bytes: u64,
+    #[prost(message, optional, tag = "3")]
+    pub first: ::core::option::Option<TimedNumber>,
+    #[prost(message, optional, tag = "4")]
+    pub last: ::core::option::Option<TimedNumber>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TimedNumber {
+    #[prost(fixed64, tag = "1")]
+    pub number: u64,
+    /// as in its record
+    #[prost(fixed64, tag = "2")]
+    pub time: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Status {

@@ -515,7 +515,8 @@ fn hostile_requests_are_refused_in_words() {
         let request = proto::Request { id: 0, kind: Some(Kind::Append(append)) };
         Bytes::from(proto::Requests { requests: vec![request] }.encode_to_vec())
     };
-    let record = proto::Record { payload: "x".into(), tags: vec![], crc: Record::new("x").unwrap().crc() };
+    let record =
+        proto::Record { payload: "x".into(), crc: Record::new("x").unwrap().crc(), ..proto::Record::default() };
     let one = |seq| proto::OneAppend { seq, color: 1, records: vec![record.clone()], condition: None };
     let session = Some(proto::Session { epoch: 1, lsn: 1 });
     let good = proto::Append { shard: 0, session, low: 1, members: vec![1], appends: vec![one(1)] };

@@ -12,7 +12,7 @@ use crate::guard::Guard;
 use crate::ids::{
     ClusterId, Color, Epoch, Lsn, Position, ReplicaId, SeqNum, SessionId, ShardId, Token, View, ViewNumber,
 };
-use crate::record::{Record, Tag};
+use crate::record::{Record, Tag, UnixNanos};
 
 /// Implements [`Wire`] from one function for each direction.
 macro_rules! scalars {
@@ -95,11 +95,19 @@ pub(super) fn ascend_below(records: &[(SeqNum, Record)], end: SeqNum) -> bool {
 impl Wire<proto::Record> for Record {
     fn to_wire(&self) -> proto::Record {
         let tags = self.tags().iter().map(Wire::to_wire).collect();
-        proto::Record { payload: self.payload().clone(), tags, crc: self.crc() }
+        proto::Record {
+            payload: self.payload().clone(),
+            tags,
+            crc: self.crc(),
+            time: UnixNanos::to_raw(self.attributes().time),
+            trace_context: self.trace_context().map(|it| Bytes::copy_from_slice(&it.to_bytes())).unwrap_or_default(),
+            full_crc: append::full_crc(self),
+        }
     }
 
     fn from_wire(wire: proto::Record) -> Result<Self, WireError> {
-        Ok(Self::checked(wire.payload, Wire::from_wire(wire.tags)?, wire.crc)?)
+        let record = Self::checked(wire.payload, Wire::from_wire(wire.tags)?, wire.crc)?;
+        append::with_attributes(record, wire.time, &wire.trace_context, wire.full_crc)
     }
 }
 

@@ -65,6 +65,7 @@ impl ReadHandler<'_> {
                 self.readers.turns.wait(conn, Turn::Query(Box::new(query)));
             }
             Verdict::Fetch(number) => self.fetch_record(query, number, false),
+            Verdict::Search { upto, .. } if matches!(query.kind, Kind::Stats(_)) => self.count(query, upto),
             Verdict::Search { from, upto } => self.search(query, from, upto),
             verdict => {
                 let id = self.readers.queries.insert(query);
@@ -211,7 +212,9 @@ impl ReadHandler<'_> {
             // Above what was found there may have been another one.
             (Kind::Prev(_), _) if horizon > trim => return self.park(query),
             (Kind::Prev(_), _) => trim.map_or(Answer::NothingBefore { id }, |point| Answer::Trimmed { id, point }),
-            (Kind::Read(_) | Kind::Tail | Kind::Trim(_) | Kind::TrimTag { .. }, _) => Answer::Elsewhere { id },
+            (Kind::Read(_) | Kind::Tail | Kind::Stats(_) | Kind::Trim(_) | Kind::TrimTag { .. }, _) => {
+                Answer::Elsewhere { id }
+            }
         };
         self.io.answer(conn, answer);
     }

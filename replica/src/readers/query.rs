@@ -25,6 +25,8 @@ pub(crate) enum Kind {
     Next(SeqNum),
     Prev(SeqNum),
     Tail,
+    /// The sum over the records below this number, or below the tail.
+    Stats(SeqNum),
     Trim(SeqNum),
     /// Of the tag that the query names, whose last number may be forgotten too.
     TrimTag {
@@ -49,9 +51,9 @@ pub(crate) struct Query {
     pub(crate) tail: Option<(SeqNum, Lsn)>,
     /// What the current leader was asked on its behalf.
     pub(crate) requested: Option<Requested>,
-    /// A search for the next record has found none below this.
+    /// A search for the next record has found none below this. Of a sum: where its last read began.
     pub(crate) searched: SeqNum,
-    /// How often a search found only invisible records: the more often, the more it reads at once.
+    /// How often a search found only invisible records: the more often, the more it reads at once. Of a sum: its reads.
     pub(crate) skips: u32,
 }
 
@@ -178,6 +180,11 @@ impl Query {
             Kind::Tail => match tail {
                 None => Verdict::NeedTail,
                 Some(tail) => Verdict::Answer(Answer::Tail { id, tail }),
+            },
+            Kind::Stats(upto) => match tail.map(|tail| tail.min(upto)) {
+                None => Verdict::NeedTail,
+                Some(upto) if stable < upto => Verdict::Wait,
+                Some(upto) => Verdict::Search { from: SeqNum::MIN, upto },
             },
             Kind::Trim(upto) => {
                 if let Some(point) = color.trim_point().filter(|point| *point >= upto) {

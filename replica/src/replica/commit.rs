@@ -1,7 +1,7 @@
 //! Committed entries: what they change in the state, and which clients hear of that.
 
 use flexlog_protocol::api::Failure;
-use flexlog_protocol::{Assign, Body, Color, Entry, Lsn, SessionId, ViewNumber};
+use flexlog_protocol::{Assign, Body, Color, Entry, Lsn, Note, SessionId, ViewNumber};
 
 use super::Replica;
 use crate::color::{ColorState, OutOfOrder};
@@ -81,9 +81,13 @@ impl Replica {
             }
             &Body::Trim { color, upto } => {
                 batch.trims.extend(state.commit_trim(color, upto).then_some(Output::Trim { color, upto }));
+                readers.tallies.trim(color, upto);
                 batch.touch(color, readers);
             }
             Body::Note(note) => {
+                if let Note::TrimTag { color, tag, upto, .. } = note {
+                    readers.tallies.trim_tag(*color, state.tags.trim_point(*color, tag), *upto);
+                }
                 let (commit, colors) = state.commit_note(note, io);
                 state.tags.commit(entry.lsn);
                 readers.notes.on_committed(note, commit, io);

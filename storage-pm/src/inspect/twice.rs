@@ -3,9 +3,12 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::ops::Range;
 
+use flexlog_protocol::checksum::crc32c;
 use flexlog_protocol::media::Device;
-use flexlog_protocol::{Body, Color, SeqNum, Token};
+use flexlog_protocol::record::stored_checksum;
+use flexlog_protocol::{Attributes, Body, Color, SeqNum, Token};
 use rustc_hash::FxHashMap;
 
 use super::numbers::RunSet;
@@ -18,6 +21,12 @@ use crate::superblock::Superblock;
 /// Checksums of records, by their numbers.
 pub(super) type Sums = BTreeMap<(Color, SeqNum), u32>;
 
+/// The checksum of a record without its attributes, which a copy from an older replica lacks. `None` if it is damaged.
+fn own_checksum(body: &[u8], (range, full_crc): (Range<usize>, u32)) -> Option<u32> {
+    let stored = &body[range];
+    (stored_checksum(stored) == full_crc).then(|| crc32c(Attributes::split(stored).1))
+}
+
 /// Reports every number in `twice` that names different records in the area, or here and in an SSD file, whose checksums
 /// are `sums`.
 pub(super) fn compare<D: Device>(
@@ -29,11 +38,13 @@ pub(super) fn compare<D: Device>(
 ) -> io::Result<()> {
     let reader = Reader::new(device, superblock);
     // The checksums of what waits for its numbers, as the log is read.
-    let mut waiting: FxHashMap<Token, Vec<u32>> = FxHashMap::default();
+    let mut waiting: FxHashMap<Token, Vec<Option<u32>>> = FxHashMap::default();
     // The entry at the byte `at` gives the numbers from `first` on to records with these checksums.
-    let mut see = |report: &mut Report, color: Color, first: SeqNum, crcs: Vec<u32>, at: u64| {
+    let mut see = |report: &mut Report, color: Color, first: SeqNum, crcs: Vec<Option<u32>>, at: u64| {
         for (i, crc) in (0..).zip(crcs) {
-            let Some(number) = first.plus(i).filter(|number| twice.has(color, *number)) else { continue };
+            let Some((number, crc)) = first.plus(i).filter(|number| twice.has(color, *number)).zip(crc) else {
+                continue;
+            };
             if sums.insert((color, number), crc).is_some_and(|before| before != crc) {
                 report.bad(at, format!("the number {color}/{number} names two records"));
             }
@@ -43,7 +54,7 @@ pub(super) fn compare<D: Device>(
         let bytes = reader.segment(slot)?;
         // What is no entry was told already.
         for (Stored { place, at, kind, body, .. }, _) in reader.walk(slot, end, &bytes).flatten() {
-            let crcs = |meta: StagedMeta| meta.records(body).flatten().map(|(_, crc)| crc).collect();
+            let crcs = |meta: StagedMeta| meta.records(body).map(|record| own_checksum(body, record?)).collect();
             match kind {
                 Kind::Staged => waiting.extend(StagedMeta::decode(body).map(|meta| (meta.staged.token, crcs(meta)))),
                 Kind::Copied | Kind::Repaired => {

@@ -22,9 +22,9 @@
 //!   color                0..8
 //!   number               8..16
 //!   len                 16..20   bytes of the encoded form
-//!   crc                 20..24   the record's own, from its client to its reader
+//!   crc                 20..24   the record's full checksum, from its client to its reader
 //!   check               24..28   over the record's offset in the file (u64) and what stands before it
-//!   encoded                      number of tags u8, for each tag its length u8 and bytes, the payload; padded to 4
+//!   encoded                      as in the area, see [`crate::codec`], and so by the store's version; padded to 4
 //! region: colors                 each 40, ascending
 //!   color                0..8
 //!   first                8..16   lowest number
@@ -67,7 +67,7 @@
 //! this one. Blocks and records are bound to their place in the file too, so none is good anywhere else.
 
 use flexlog_protocol::checksum::{crc32c, crc32c_append};
-use flexlog_protocol::{Color, Lsn, SeqNum, StoreId, UnknownVersion, Versions, limits};
+use flexlog_protocol::{Attributes, Color, Lsn, SeqNum, StoreId, UnknownVersion, Versions, limits};
 
 use crate::layout::{u32_at, u64_at, uuid_at};
 
@@ -99,7 +99,8 @@ const REGIONS_AT: usize = 56;
 const FOOTER_CRC_AT: usize = FOOTER - 12;
 
 /// The most bytes of a record's encoded form.
-pub(crate) const MAX_ENCODED: usize = limits::MAX_RECORD_BYTES + 1 + limits::MAX_TAGS * (1 + limits::MAX_TAG_BYTES);
+pub(crate) const MAX_ENCODED: usize =
+    Attributes::MAX_BYTES + limits::MAX_RECORD_BYTES + 1 + limits::MAX_TAGS * (1 + limits::MAX_TAG_BYTES);
 /// The most bytes of a block.
 pub(crate) const MAX_BLOCK: usize = BLOCK_HEADER + RECORD_HEADER + padded(MAX_ENCODED);
 

@@ -7,8 +7,9 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 
-use flexlog_protocol::checksum::{crc32c, crc32c_append};
-use flexlog_protocol::{Color, Lsn, SeqNum, StoreId, limits};
+use flexlog_protocol::checksum::crc32c_append;
+use flexlog_protocol::record::stored_checksum;
+use flexlog_protocol::{Attributes, Color, Lsn, SeqNum, StoreId, limits};
 
 use super::filter::Filter;
 use super::folder::{Folder, Writing};
@@ -82,7 +83,7 @@ impl Writer {
         })
     }
 
-    /// Adds a record: its own checksum, and its encoded form. They come in ascending order of (color, number).
+    /// Adds a record: its full checksum, and its stored form. They come in ascending order of (color, number).
     ///
     /// # Errors
     /// `InvalidInput`: it is out of order. `InvalidData`: the checksum does not match, or it is no record. The file is
@@ -91,7 +92,7 @@ impl Writer {
         if self.last.is_some_and(|last| last >= (color, number)) {
             return Err(io::Error::new(io::ErrorKind::InvalidInput, format!("{color}/{number} is out of order")));
         }
-        let tags = tags_of(encoded).filter(|_| encoded.len() <= MAX_ENCODED && crc32c(encoded) == crc);
+        let tags = tags_of(encoded).filter(|_| encoded.len() <= MAX_ENCODED && stored_checksum(encoded) == crc);
         let Some(tags) = tags else {
             let why = format!("the record {color}/{number} is damaged: its checksum does not match");
             return Err(io::Error::new(io::ErrorKind::InvalidData, why));
@@ -217,7 +218,7 @@ const _: () = assert!(HEADER < BUFFER);
 
 /// The tags in a record's encoded form. `None`: it is no record.
 pub(crate) fn tags_of(encoded: &[u8]) -> Option<Vec<&[u8]>> {
-    let (count, mut rest) = encoded.split_first()?;
+    let (count, mut rest) = Attributes::split(encoded).1.split_first()?;
     if usize::from(*count) > limits::MAX_TAGS {
         return None;
     }

@@ -1,0 +1,43 @@
+//! [`Client::delete_color`].
+
+use flexlog_protocol::api::{Answer, DeleteColor, Failure};
+
+use crate::error::{CallError, ColorError};
+use crate::log::Log;
+use crate::shell::Client;
+
+impl Client {
+    /// Deletes the color `name` with its records, tags and cursors, for good. Returns whether there was one.
+    ///
+    /// The name is free when this returns, and a color that is created under it starts empty. The replicas give the room back soon
+    /// after, also if they are restarted in between. Every [`Log`] of the old color fails from then on with `NoSuchColor`, and its
+    /// subscriptions end so. An append that races with the deletion may be acknowledged, and goes with the color.
+    ///
+    /// # Errors
+    /// [`ColorError`]; `Unsupported` from a node of an earlier release. After [`ColorError::NoAnswer`] the color may be deleted; to
+    /// ask again is safe.
+    pub async fn delete_color(&self, name: &str) -> Result<bool, ColorError> {
+        let log = match self.existing_color(name).await {
+            Err(error) if error.is_no_such_color() => return Ok(false),
+            log => log?,
+        };
+        let deletion = DeleteColor { color: log.color() };
+        // One would do. Each shard that is asked refuses the color before it answers, and not only once it hears from the metadata.
+        let answers = log.ask_all(self.handle.deadline(), |id| deletion.to_request(id)).await;
+        if answers.iter().any(|answer| matches!(answer, Ok(Answer::Noted { .. }))) {
+            return Ok(true);
+        }
+        let unsupported = || CallError::Failed(Failure::Unsupported("deleting colors: update the replicas".to_owned()));
+        let error = answers.into_iter().find_map(Result::err).unwrap_or_else(unsupported);
+        Err(ColorError::new(error, self.address(), name.to_owned()))
+    }
+
+    /// Fails if the name of a log is not its color's any more.
+    pub(crate) async fn check_not_deleted(&self, log: &Log) -> Result<(), ColorError> {
+        if self.color_info(log.name()).await?.color == log.color() {
+            return Ok(());
+        }
+        let why = Failure::deleted(log.color());
+        Err(ColorError::Failed { color: log.name().to_owned(), address: self.address(), why })
+    }
+}

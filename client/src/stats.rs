@@ -1,0 +1,84 @@
+//! [`Log::stats`]: what a color holds.
+
+use std::time::SystemTime;
+
+use flexlog_protocol::SeqNum;
+use flexlog_protocol::api::{Failure, StatsQuery, StatsReport, Tally};
+
+use crate::core::To;
+use crate::error::{CallError, ReadError};
+use crate::log::Log;
+use crate::shell::join;
+
+/// What a color holds: the records that a reader from its beginning would get.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[non_exhaustive]
+pub struct ColorStats {
+    /// How many they are.
+    pub count: u64,
+    /// Bytes of their payloads, each counted once however many replicas have it.
+    pub bytes: u64,
+    /// The number of the first; `None` where there is no record.
+    pub first: Option<SeqNum>,
+    /// The number of the last; `None` where there is no record.
+    pub last: Option<SeqNum>,
+    /// The [time](crate::Record::time) of the first, if it has one.
+    pub first_time: Option<SystemTime>,
+    /// The time of the last, if it has one.
+    pub last_time: Option<SystemTime>,
+}
+
+impl Log {
+    /// What the color holds, with every append and trim that was acknowledged before this was called. Holes, void records and trimmed
+    /// ones do not count.
+    ///
+    /// A replica reads each record once for this, and remembers the sums. So the first call after its start takes as long as
+    /// reading the color there, and later ones as long as reading what is new. The request timeout holds for each few MiB of that.
+    ///
+    /// ```no_run
+    /// # async fn example(log: flexlog_client::Log) -> Result<(), Box<dyn std::error::Error>> {
+    /// let stats = log.stats().await?;
+    /// println!("{} records, {} bytes, the last at {:?}", stats.count, stats.bytes, stats.last_time);
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// [`ReadError`]; `Unsupported` from a node of an earlier release.
+    pub async fn stats(&self) -> Result<ColorStats, ReadError> {
+        let Tally { records, bytes, first, last } =
+            self.tally().await.map_err(|error| self.read_error(error, "the statistics"))?;
+        Ok(ColorStats {
+            count: records,
+            bytes,
+            first: first.map(|(number, _)| number),
+            last: last.map(|(number, _)| number),
+            first_time: first.and_then(|(_, time)| time).map(SystemTime::from),
+            last_time: last.and_then(|(_, time)| time).map(SystemTime::from),
+        })
+    }
+
+    /// The sum over all shards, which count at the same time.
+    async fn tally(&self) -> Result<Tally, CallError> {
+        let (handle, color, mut sum) = (self.handle(), self.color(), Tally::default());
+        let mut left: Vec<_> = self.shards().iter().map(|shard| (*shard, SeqNum::MAX)).collect();
+        while !left.is_empty() {
+            let ask = |&(shard, upto)| {
+                handle.call(handle.deadline(), To::Shard(shard), move |id| StatsQuery { color, upto }.to_request(id))
+            };
+            let calls = left.iter().map(ask).collect();
+            let answers = join(calls).await;
+            for ((shard, _), answer) in std::mem::take(&mut left).into_iter().zip(answers) {
+                match StatsReport::of(&answer?) {
+                    Some(StatsReport::Counted(tally)) => sum = sum.plus(tally),
+                    Some(StatsReport::Counting(upto)) => left.push((shard, upto)),
+                    None => {
+                        let what = format!("statistics of colors: update the replicas of shard {shard}");
+                        return Err(CallError::Failed(Failure::Unsupported(what)));
+                    }
+                }
+            }
+        }
+        Ok(sum)
+    }
+}

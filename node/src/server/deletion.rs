@@ -1,0 +1,35 @@
+//! Deleting colors: the tombstone in the metadata, and what a process does once it knows of one.
+
+use std::rc::Rc;
+
+use flexlog_protocol::Color;
+use flexlog_protocol::api::{Failure, Retention};
+use flexlog_tree_config::operations;
+
+use super::Server;
+use super::catalog::{NotServed, metadata_failure};
+
+impl Server {
+    /// Deletes a color and its cursors. Where the outcome is in doubt, they are served until that is known.
+    pub(super) async fn delete_color(self: &Rc<Self>, color: Color) -> Result<(), Failure> {
+        let tombstones = operations::delete_color(&*self.metadata, color).await.map_err(metadata_failure)?;
+        if tombstones.is_empty() {
+            return Err(NotServed::NoSuchColor.failure(color));
+        }
+        tombstones.iter().for_each(|tombstone| self.color_deleted(tombstone.color));
+        Ok(())
+    }
+
+    /// Refuses a color from now on, ends its readers, and has its room given back.
+    pub(super) fn color_deleted(self: &Rc<Self>, color: Color) {
+        if self.catalog.mark_deleted(color) && self.engine.borrow().has_members() {
+            self.change_bounds(|enforcer, engine| {
+                engine.color_deleted(color);
+                enforcer.reaper.add(color);
+                if !enforcer.bounds(color).is_unlimited() {
+                    enforcer.set(engine, color, Retention::default());
+                }
+            });
+        }
+    }
+}

@@ -1,0 +1,84 @@
+//! Requests about a color as a whole: what it holds, and that it be deleted.
+//!
+//! Programs match on all kinds of requests, so these travel as a [`Request::Aux`](super::Request::Aux) about a number that no record
+//! has. A node that does not know them takes them for such a value, and sends that back.
+
+use super::Failure;
+use crate::ids::{Color, SeqNum};
+use crate::record::{Record, UnixNanos};
+
+/// Asks what a shard holds of a color. It reads, and changes nothing. Answered by a [`StatsReport`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct StatsQuery {
+    /// The log.
+    pub color: Color,
+    /// Exclusive: records from here on need not be counted, nor those from the tail on.
+    pub upto: SeqNum,
+}
+
+/// The answer to a [`StatsQuery`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum StatsReport {
+    /// All that a reader of the shard would get, up to the query's bound at least.
+    Counted(Tally),
+    /// Some more records were counted, and others are left: ask again with this bound, which new appends do not move.
+    Counting(SeqNum),
+}
+
+/// A sum over records of one color.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Tally {
+    /// How many they are.
+    pub records: u64,
+    /// Bytes of their payloads.
+    pub bytes: u64,
+    /// The lowest number, and the time of its record.
+    pub first: Option<(SeqNum, Option<UnixNanos>)>,
+    /// The highest number, and the time of its record.
+    pub last: Option<(SeqNum, Option<UnixNanos>)>,
+}
+
+impl Tally {
+    /// Of one record.
+    #[must_use]
+    pub fn of(number: SeqNum, record: &Record) -> Self {
+        let end = Some((number, record.attributes().time));
+        Self { records: 1, bytes: record.payload().len() as u64, first: end, last: end }
+    }
+
+    /// Of the records of both, which have none in common.
+    #[must_use]
+    pub fn plus(self, other: Self) -> Self {
+        Self {
+            records: self.records.saturating_add(other.records),
+            bytes: self.bytes.saturating_add(other.bytes),
+            first: self.first.into_iter().chain(other.first).min(),
+            last: self.last.max(other.last),
+        }
+    }
+}
+
+/// Deletes a color, and the color of its cursors. Answered by [`Answer::Noted`](super::Answer::Noted), also if it was deleted before.
+///
+/// It names the id, so a retry does not hit a newer color of the same name.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct DeleteColor {
+    /// The log.
+    pub color: Color,
+}
+
+impl Failure {
+    /// What those are told who hold a color that was deleted.
+    #[must_use]
+    pub fn deleted(color: Color) -> Self {
+        Self::NoSuchColor(format!(
+            "with id {color} any more: it was deleted. Look its name up again, or create it anew"
+        ))
+    }
+}
+
+/// The name of the color that holds the cursors of the color `name`.
+#[must_use]
+pub fn cursors_of(name: &str) -> String {
+    format!("{name}.cursors")
+}

@@ -1,0 +1,38 @@
+//! A record's time in the type that programs use. Nothing here reads a clock.
+
+use std::num::NonZeroU64;
+use std::time::{Duration, SystemTime};
+
+use super::{Record, UnixNanos};
+
+impl From<SystemTime> for UnixNanos {
+    /// The nearest that there is.
+    fn from(time: SystemTime) -> Self {
+        let nanos = time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_nanos();
+        Self(NonZeroU64::new(u64::try_from(nanos).unwrap_or(u64::MAX)).unwrap_or(NonZeroU64::MIN))
+    }
+}
+
+impl From<UnixNanos> for SystemTime {
+    fn from(time: UnixNanos) -> Self {
+        Self::UNIX_EPOCH + Duration::from_nanos(time.0.get())
+    }
+}
+
+impl Record {
+    /// When it was submitted, by its writer's clock; or what the writer gave as its time. Times order nothing: a later record may
+    /// have an earlier one.
+    ///
+    /// `None` before it is appended, and where its writer or the replica that kept it was of a release without times.
+    #[must_use]
+    pub fn time(&self) -> Option<SystemTime> {
+        self.attributes().time.map(SystemTime::from)
+    }
+
+    /// The same with this time, which an append keeps. One outside the years 1970 to 2554 becomes the nearest within them.
+    #[must_use]
+    pub fn with_time(mut self, time: SystemTime) -> Self {
+        self.change_attributes(|attributes| attributes.time = Some(time.into()));
+        self
+    }
+}
