@@ -91,7 +91,9 @@ enum Command {
     Forget(forget::ForgetArgs),
     /// List the colors.
     Colors(Common),
-    /// Create colors, and say how long their records are kept.
+    /// Say what a color holds: how many records and bytes, the first and the last.
+    Info(color::info::InfoArgs),
+    /// Create and delete colors, and say how long their records are kept.
     #[command(subcommand)]
     Color(color::ColorCommand),
     /// Say how the cluster is.
@@ -271,6 +273,7 @@ fn run(command: Command) -> Result<(), Stop> {
             Command::Trim(args) => color::run_trim(args).await,
             Command::Forget(args) => forget::run(args).await,
             Command::Colors(args) => color::run_colors(args).await,
+            Command::Info(args) => color::info::run(args).await,
             Command::Color(command) => color::run_color(command).await,
             Command::Status(args) => status::run(args).await,
             Command::Inspect(args) => inspect::run(&args),

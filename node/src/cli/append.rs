@@ -33,7 +33,7 @@ pub(crate) struct AppendArgs {
     file: Option<PathBuf>,
     /// Append the whole input as one record, byte for byte: `read --raw` gives it back. Without this each line is a record: it
     /// ends with LF, or with CRLF if the first ones do, and UTF-16 is stored as UTF-8. With --json, what `read --json` printed
-    /// becomes the same records again, with their tags; other lines stay as they are.
+    /// becomes the same records again, with their tags and times; other lines stay as they are.
     #[arg(long, requires = "color")]
     raw: bool,
     /// Fail if the color does not exist.

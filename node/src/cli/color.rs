@@ -1,5 +1,8 @@
 //! `flexlog color`, `flexlog colors` and `flexlog trim`.
 
+mod delete;
+pub(super) mod info;
+
 use std::num::NonZeroU32;
 
 use clap::{Args, Subcommand};
@@ -37,6 +40,8 @@ pub(crate) enum ColorCommand {
     Create(CreateArgs),
     /// Change how long a color's records are kept.
     Set(SetArgs),
+    /// Delete a color with its records, tags and cursors, for good.
+    Delete(delete::DeleteArgs),
     /// List the colors, as `flexlog colors` does.
     List(Common),
 }
@@ -121,6 +126,7 @@ pub(crate) async fn run_color(command: ColorCommand) -> Result<(), Stop> {
     match command {
         ColorCommand::Create(args) => create(args).await,
         ColorCommand::Set(args) => set(args).await,
+        ColorCommand::Delete(args) => delete::run(args).await,
         ColorCommand::List(args) => run_colors(args).await,
     }
 }

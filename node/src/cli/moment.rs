@@ -1,4 +1,4 @@
-//! Moments on the command line: how long ago, a date, or seconds since 1970.
+//! Moments on the command line: how long ago, a date, or seconds since 1970; and how records' times are printed.
 
 use std::time::{Duration, SystemTime};
 
@@ -6,6 +6,8 @@ use flexlog_tree_config::amount;
 use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
 use jiff::{Timestamp, ZonedDateTime};
+
+use super::count;
 
 /// There was no log before 2000: an earlier number of seconds was meant otherwise.
 const YEAR_2000: i64 = 946_684_800;
@@ -118,6 +120,29 @@ fn system(time: Timestamp) -> SystemTime {
 
 fn shown(time: &ZonedDateTime) -> String {
     time.strftime("%Y-%m-%d %H:%M:%S %:z").to_string()
+}
+
+/// A record's time for programs: RFC 3339 in UTC, to the nanosecond. All have one length, so they sort as text.
+pub(super) fn exact(time: SystemTime) -> String {
+    format!("{:.9}", timestamp(time))
+}
+
+/// As [`exact`], to the millisecond.
+pub(super) fn short(time: SystemTime) -> String {
+    format!("{:.3}", timestamp(time))
+}
+
+fn timestamp(time: SystemTime) -> Timestamp {
+    // The years of a record's time are among those of a timestamp.
+    Timestamp::try_from(time).unwrap_or(Timestamp::MAX)
+}
+
+/// How long before `now` it was, roughly. A writer's clock may be ahead.
+pub(super) fn relative(time: SystemTime, now: SystemTime) -> String {
+    let (span, side) = now.duration_since(time).map_or_else(|ahead| (ahead.duration(), "ahead"), |ago| (ago, "ago"));
+    let units = [("day", 86_400), ("hour", 3_600), ("minute", 60)];
+    let (unit, each) = units.into_iter().find(|(_, each)| span.as_secs() >= 2 * each).unwrap_or(("second", 1));
+    format!("{} {side}", count(span.as_secs() / each, unit))
 }
 
 #[cfg(test)]

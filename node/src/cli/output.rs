@@ -8,7 +8,7 @@ use flexlog_protocol::{Record, SeqNum};
 use serde_json::{Value, json};
 
 use super::terminal::{self, DIM, PLAIN, Terminal};
-use super::{Stop, note, printed};
+use super::{Stop, moment, note, printed};
 
 /// A JSON object: first the fields of `source` that are printed under their own names, then other entries. `source` is an
 /// `Option` of a reference; without it those fields are `null`.
@@ -43,9 +43,12 @@ pub(crate) struct Shape {
     /// Print each record's number and a tab before it.
     #[arg(long)]
     pub(super) numbers: bool,
+    /// Print each record's time in UTC and a tab before it; `-` for one that has none. It is that of its writer's clock.
+    #[arg(long)]
+    pub(super) times: bool,
     /// Print the bytes of the records alone, without a newline behind each: a file that was appended with --raw comes out as
     /// it went in.
-    #[arg(long, conflicts_with_all = ["names", "numbers", "json", "text"])]
+    #[arg(long, conflicts_with_all = ["names", "numbers", "times", "json", "text"])]
     pub(super) raw: bool,
     /// With --json, give the payload and the tags of a record as text if they are UTF-8. The field `encoding` says which it is.
     #[arg(long, requires = "json")]
@@ -137,9 +140,13 @@ impl Output {
 
     /// One record: its bytes behind the fields that were asked for, or an object that `append --json` takes back.
     pub(crate) fn record(&mut self, color: &Label, number: SeqNum, record: &Record) -> Result<(), Stop> {
-        let Shape { names, numbers, raw, text } = self.shape;
+        let Shape { names, numbers, times, raw, text } = self.shape;
         if self.json {
-            return self.object_of(color, printed::record(number, record, text));
+            let mut object = printed::record(number, record, text);
+            if times {
+                object["time"] = record.time().map(moment::exact).into();
+            }
+            return self.object_of(color, object);
         }
         if names {
             self.field(color.style, &color.name, "\t")?;
@@ -147,8 +154,11 @@ impl Output {
         if numbers {
             self.field(DIM, number.to_string(), "\t")?;
         }
+        if times {
+            self.field(DIM, record.time().map_or_else(|| "-".to_owned(), moment::short), "\t")?;
+        }
         // On a terminal a record must not be able to forge or erase the fields of another.
-        if names || numbers {
+        if names || numbers || times {
             return self.field(PLAIN, record.payload(), "\n");
         }
         self.bytes(record.payload())?;

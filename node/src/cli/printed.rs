@@ -3,6 +3,7 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use flexlog_protocol::{Record, SeqNum, Tag};
+use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -54,8 +55,8 @@ pub(super) fn record(number: SeqNum, record: &Record, as_text: bool) -> Value {
 /// A line that was printed.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Printed {
-    /// A record, and its color if the line names it.
-    Record { color: Option<String>, payload: Vec<u8>, tags: Vec<Tag> },
+    /// A record, with its color and its time if the line has them.
+    Record { color: Option<String>, time: Option<Timestamp>, payload: Vec<u8>, tags: Vec<Tag> },
     /// What was before it is gone.
     Trimmed,
 }
@@ -85,13 +86,11 @@ impl Printed {
     /// Reads a line; `None` where it is not one that is printed for a record.
     pub(crate) fn read(line: &[u8]) -> Option<Self> {
         let is_number = |text: &str| text.parse::<SeqNum>().is_ok();
-        let is_time = |text: &str| text.parse::<jiff::Timestamp>().is_ok();
         match serde_json::from_slice(line).ok()? {
-            Object::Record { number, payload, tags, encoding, color, time }
-                if is_number(&number) && time.as_deref().is_none_or(is_time) =>
-            {
+            Object::Record { number, payload, tags, encoding, color, time } if is_number(&number) => {
+                let time = time.map(|time| time.parse()).transpose().ok()?;
                 let tags = tags.into_iter().map(|tag| Tag::new(encoding.decode(tag)?).ok()).collect::<Option<_>>()?;
-                Some(Self::Record { color, payload: encoding.decode(payload)?, tags })
+                Some(Self::Record { color, time, payload: encoding.decode(payload)?, tags })
             }
             Object::Trimmed { trimmed, .. } if is_number(&trimmed) => Some(Self::Trimmed),
             _ => None,
@@ -109,7 +108,7 @@ mod tests {
         for (payload, as_text) in [(&b"\0\xff\n"[..], false), (b"\0\xff\n", true), (b"YQ==", true)] {
             for tags in (0..=tags.len()).map(|count| tags[..count].to_vec()) {
                 let line = record(SeqNum::MIN, &Record::with_tags(payload, tags.clone()).unwrap(), as_text).to_string();
-                let expected = Printed::Record { color: None, payload: payload.to_vec(), tags };
+                let expected = Printed::Record { color: None, time: None, payload: payload.to_vec(), tags };
                 assert_eq!(Printed::read(line.as_bytes()), Some(expected), "{line}");
             }
         }

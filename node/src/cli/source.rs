@@ -7,10 +7,12 @@ use std::fs::File;
 use std::io::{self, BufRead, BufReader, IsTerminal, Read};
 use std::os::fd::AsFd;
 use std::path::Path;
+use std::time::{Duration, SystemTime};
 
 use flexlog_protocol::limits::MAX_RECORD_BYTES;
 use flexlog_protocol::{Record, Tag};
 use flexlog_tree_config::text::Text;
+use jiff::Timestamp;
 use tokio::sync::mpsc;
 
 use super::printed::Printed;
@@ -210,8 +212,12 @@ impl Lines<'_> {
     /// The record of a line that took so many bytes with its end.
     fn parse(&mut self, bytes: Vec<u8>, took: u64) -> Result<Option<Item>, String> {
         let line = self.number;
-        let item = |payload, tags, color| {
+        let item = |payload, tags, color, time| {
             let record = Record::with_tags(payload, tags).map_err(|error| error.to_string())?;
+            let record = match time {
+                Some(time) => with_time(record, time)?,
+                None => record,
+            };
             Ok(Some(Item { record, color, line, bytes: took }))
         };
         if self.is_printed == Some(true) && bytes.trim_ascii().is_empty() {
@@ -224,9 +230,9 @@ impl Lines<'_> {
             }
             let is_printed = *self.is_printed.get_or_insert(printed.is_some());
             match (printed, is_printed) {
-                (Some(Printed::Record { color, payload, tags }), _) => {
+                (Some(Printed::Record { color, time, payload, tags }), _) => {
                     let more = self.tags.iter().filter(|tag| !tags.contains(tag)).cloned();
-                    return item(payload, tags.iter().cloned().chain(more).collect(), color);
+                    return item(payload, tags.iter().cloned().chain(more).collect(), color, time);
                 }
                 (Some(Printed::Trimmed), _) => return Ok(None),
                 (None, true) => {
@@ -245,6 +251,16 @@ impl Lines<'_> {
                 self.number
             ));
         }
-        item(bytes, self.tags.to_vec(), None)
+        item(bytes, self.tags.to_vec(), None, None)
     }
+}
+
+/// Refuses a time that the record would not keep.
+fn with_time(record: Record, time: Timestamp) -> Result<Record, String> {
+    let nanos = u64::try_from(time.as_nanosecond()).map_err(|_| {
+        format!(
+            "a record's time is within the years 1970 to 2554, and {time} is not: write null for the time of the append"
+        )
+    })?;
+    Ok(record.with_time(SystemTime::UNIX_EPOCH + Duration::from_nanos(nanos)))
 }

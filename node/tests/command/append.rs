@@ -22,7 +22,7 @@ fn every_form_of_json_that_comes_out_goes_back_in() {
     let all = ["tail", "a", "b", "--from", "0.0", "--json"];
     let expected = records(from.run(&all));
     assert_eq!(expected.len(), 4);
-    for (color, more) in [("plain", &[][..]), ("text", &["--text"])] {
+    for (color, more) in [("plain", &[][..]), ("text", &["--text", "--times"])] {
         let printed = from.run(&[&all, more].concat());
         to.run_with(&["append", color, "--json"], printed.as_bytes());
         assert!(records(to.run(&["read", color, "--json"])) == expected, "{color}");

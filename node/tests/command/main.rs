@@ -6,6 +6,7 @@
 mod support;
 
 mod append;
+mod colors;
 mod manual;
 mod service;
 mod tail;

@@ -1,0 +1,48 @@
+//! `flexlog color delete`. Records are not deleted without a yes.
+
+use std::io::{self, IsTerminal as _, Write as _};
+
+use clap::Args;
+use flexlog_client::PrevOutcome;
+use flexlog_protocol::SeqNum;
+use serde_json::json;
+
+use crate::cli::{Common, Stop, terminal};
+
+/// Arguments of `flexlog color delete`.
+#[derive(Args)]
+pub(crate) struct DeleteArgs {
+    /// The color.
+    color: String,
+    /// Delete it even if it has records. Without this, a terminal asks first.
+    #[arg(long, short)]
+    yes: bool,
+    #[command(flatten)]
+    common: Common,
+}
+
+pub(super) async fn run(args: DeleteArgs) -> Result<(), Stop> {
+    let client = args.common.connect().await?;
+    let log = client.existing_color(&args.color).await?;
+    let color = log.name();
+    if !args.yes
+        && let PrevOutcome::Record { number, .. } = log.read_prev(SeqNum::MAX).await?
+    {
+        confirm(&format!("color '{color}' has records, the last is {number}")).await?;
+    }
+    // It is gone, too, if another has deleted it meanwhile.
+    client.delete_color(color).await?;
+    args.common.output().result(&json!({ "color": color, "deleted": true }), [format!("deleted {color}")])
+}
+
+async fn confirm(what: &str) -> Result<(), Stop> {
+    if !io::stdin().is_terminal() || !io::stderr().is_terminal() {
+        return Err(Stop::Failed(format!("{what}: add --yes to delete them with it. Nothing was deleted")));
+    }
+    write!(io::stderr(), "{}", terminal::remark(&format!("{what}. Delete it with all of them, for good? [y/N] ")))?;
+    let answer = tokio::task::spawn_blocking(|| io::stdin().lines().next().transpose()).await??;
+    match answer.unwrap_or_default().trim().to_lowercase().as_str() {
+        "y" | "yes" => Ok(()),
+        _ => Err(Stop::Failed("nothing was deleted".to_owned())),
+    }
+}

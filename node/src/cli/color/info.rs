@@ -1,0 +1,70 @@
+//! `flexlog info`: what a color holds, and where.
+
+use std::time::SystemTime;
+
+use clap::Args;
+use flexlog_protocol::SeqNum;
+use indicatif::BinaryBytes;
+use serde_json::json;
+
+use super::{as_json, in_words, place};
+use crate::cli::terminal::{DIM, PLAIN};
+use crate::cli::{Common, Stop, moment};
+
+/// Arguments of `flexlog info`.
+#[derive(Args)]
+pub(crate) struct InfoArgs {
+    /// The color.
+    color: String,
+    #[command(flatten)]
+    common: Common,
+}
+
+pub(crate) async fn run(args: InfoArgs) -> Result<(), Stop> {
+    let client = args.common.connect().await?;
+    let info = client.color_info(&args.color).await?;
+    let log = client.log(&info)?;
+    // In this order, so that the tail is above the last record.
+    let (stats, tail) = (log.stats().await?, log.tail().await?);
+    let mut output = args.common.output();
+    if output.is_json() {
+        let mut object = as_json(&info);
+        for (name, value) in [
+            ("tail", json!(tail.to_string())),
+            ("count", json!(stats.count)),
+            ("bytes", json!(stats.bytes)),
+            ("first", json!(stats.first.map(|number| number.to_string()))),
+            ("last", json!(stats.last.map(|number| number.to_string()))),
+            ("first_time", json!(stats.first_time.map(moment::exact))),
+            ("last_time", json!(stats.last_time.map(moment::exact))),
+        ] {
+            object[name] = value;
+        }
+        return output.result(&object, []);
+    }
+    let rounded = if stats.bytes < 1024 { String::new() } else { format!(" ({})", BinaryBytes(stats.bytes)) };
+    for (name, value) in [
+        ("color", info.name.clone()),
+        ("records", stats.count.to_string()),
+        ("bytes", format!("{}{rounded}", stats.bytes)),
+        ("first", record(stats.first, stats.first_time)),
+        ("last", record(stats.last, stats.last_time)),
+        ("next", tail.to_string()),
+        ("retention", in_words(&info.retention)),
+        ("place", place(&info)),
+    ] {
+        output.field(DIM, format!("{name:<11}"), "")?;
+        output.field(PLAIN, value, "\n")?;
+    }
+    output.flush()
+}
+
+fn record(number: Option<SeqNum>, time: Option<SystemTime>) -> String {
+    match (number, time) {
+        (None, _) => "none".to_owned(),
+        (Some(number), None) => number.to_string(),
+        (Some(number), Some(time)) => {
+            format!("{number} at {} ({})", moment::short(time), moment::relative(time, SystemTime::now()))
+        }
+    }
+}
