@@ -64,8 +64,8 @@ impl Progress {
             (before, stalled) = (answered, if waits { stalled.saturating_add(1) } else { 0 });
             let plural = if answered == 1 { "" } else { "s" };
             let stall = if stalled >= STALLED_AFTER { ", waiting for the cluster" } else { "" };
-            bar.0.set_message(format!("{} record{plural}{stall}", HumanCount(answered)));
             bar.0.set_position(self.0.bytes.load(Relaxed));
+            bar.0.set_message(format!("{} record{plural}{stall}", HumanCount(answered)));
             sleep(DRAWN_EVERY).await;
         }
     }
