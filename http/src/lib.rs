@@ -1,3 +1,95 @@
 //! The HTTP API of a FlexLog node, and its web page.
+//!
+//! It is a client of the log like any other: it sees nothing of the server, and passes a request's token on, so that the node alone
+//! decides what a caller may do. `openapi.json` describes the API, and `docs/HTTP.md` shows how it is used.
+//!
+//! A request goes from `server` (connections) through `front` (origin, caller, body) to its route.
 
+mod append;
+mod call;
+mod caller;
+mod colors;
+mod follow;
+mod front;
+mod idempotency;
+mod json;
+mod origin;
 pub mod page;
+mod problem;
+mod read;
+mod server;
+mod share;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use axum::Router;
+use flexlog_client::Client;
+
+pub use problem::Problem;
+pub use server::serve;
+
+/// The description of the API, in OpenAPI 3.1.
+pub const OPENAPI: &str = include_str!("../openapi.json");
+
+/// The way to the log. Both methods MUST act with the rights of `token`, and without one with those of a stranger.
+#[async_trait]
+pub trait Node: Send + Sync + 'static {
+    /// A new client.
+    async fn connect(&self, token: Option<&str>) -> Result<Client, Problem>;
+
+    /// The status of the whole cluster. `client` was connected with `token`.
+    async fn status(&self, client: &Client, token: Option<&str>) -> Result<serde_json::Value, Problem>;
+}
+
+/// What is served, and how.
+#[non_exhaustive]
+pub struct Config {
+    /// The log.
+    pub node: Arc<dyn Node>,
+    /// Routes outside of `/v1`, which are served without a token.
+    pub routes: Router,
+    /// With it the port speaks HTTPS.
+    pub tls: Option<Arc<rustls::ServerConfig>>,
+    /// Names that a port on loopback answers to, beside `localhost` and addresses.
+    pub hosts: Vec<String>,
+    /// The bounds.
+    pub limits: Limits,
+}
+
+impl Config {
+    /// Plain HTTP with the default bounds.
+    pub fn new(node: Arc<dyn Node>) -> Self {
+        Self { node, routes: Router::new(), tls: None, hosts: Vec::new(), limits: Limits::default() }
+    }
+}
+
+/// What callers may take. The requests with one token get half of the followers and of the bytes at most.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub struct Limits {
+    /// Connections at once. One more takes the place of the one that has waited longest for its caller.
+    pub connections: usize,
+    /// Followers at once; fewer than `connections`.
+    pub followers: usize,
+    /// Bytes of large bodies that are in memory at once; and as many of large answers.
+    pub buffered_bytes: usize,
+    /// How long a caller may take to send a request's head, or to take an answer or a follower's next events.
+    pub idle: Duration,
+    /// How long a caller may take to send a body.
+    pub body: Duration,
+}
+
+impl Default for Limits {
+    fn default() -> Self {
+        Self {
+            connections: 1024,
+            // A caller's half is below the subscriptions that one connection to a node may have.
+            followers: 500,
+            buffered_bytes: 256 << 20,
+            idle: Duration::from_secs(60),
+            body: Duration::from_secs(30),
+        }
+    }
+}

@@ -10,6 +10,7 @@ mod cluster;
 mod color;
 mod config;
 mod forget;
+mod http;
 mod inspect;
 mod lines;
 mod log;
@@ -45,6 +46,7 @@ use flexlog_protocol::SeqNum;
 use flexlog_protocol::limits::DEFAULT_PORT;
 
 use self::output::Output;
+pub(crate) use self::status::as_json as status_as_json;
 use crate::files;
 
 /// Why a command did not do what it was asked.

@@ -6,6 +6,7 @@ pub mod embedded;
 pub mod engine;
 mod error;
 mod files;
+mod http;
 pub mod links;
 pub mod metrics;
 mod options;

@@ -370,7 +370,7 @@ impl<'a> Process<'a> {
 }
 
 /// The error says what the topology has instead.
-fn name_and_address(topology: &Topology, role: &ProcessRole) -> Result<(String, String), String> {
+pub(crate) fn name_and_address(topology: &Topology, role: &ProcessRole) -> Result<(String, String), String> {
     let file = topology.file.display();
     let sequencer = |name: &str| {
         topology.sequencer(name).ok_or_else(|| {

@@ -18,6 +18,7 @@ use tokio::time::timeout;
 
 use super::Stop;
 use super::config::census;
+use super::http::{HttpArgs, Place};
 use super::output::{announce, things_to_try};
 use super::process::stopped;
 
@@ -27,7 +28,7 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(15);
 /// What is done with a whole cluster.
 #[derive(Subcommand)]
 pub(crate) enum ClusterCommand {
-    /// Run every process of the cluster on this machine until this command is stopped.
+    /// Run every process of the cluster on this machine until this command is stopped. An address for HTTP is the first replica's.
     Up {
         /// The file that describes the cluster.
         file: PathBuf,
@@ -36,6 +37,8 @@ pub(crate) enum ClusterCommand {
         numbers_per_epoch: Option<u32>,
         #[command(flatten)]
         log: super::log::LogArgs,
+        #[command(flatten)]
+        http: HttpArgs,
     },
 }
 
@@ -92,7 +95,8 @@ fn check_certificates(topology: &Topology) -> Result<(), Stop> {
 
 /// What a process prints, or that it has ended.
 enum Event {
-    Ready,
+    /// Its line `ready`, or with it the line `http` that follows.
+    Ready(Option<String>),
     Line(String),
     Ended,
 }
@@ -101,15 +105,17 @@ enum Event {
 type Events = mpsc::Sender<(String, Event)>;
 
 pub(crate) async fn run(command: ClusterCommand) -> Result<(), Stop> {
-    let ClusterCommand::Up { file, numbers_per_epoch, log } = command;
+    let ClusterCommand::Up { file, numbers_per_epoch, log, http } = command;
     let topology = Topology::load(&file)?;
     #[cfg(feature = "quic")]
     check_certificates(&topology)?;
     let mut stopped = std::pin::pin!(stopped()?);
     let (sender, mut events) = mpsc::channel(256);
+    let first_replica = topology.shards().iter().flat_map(|shard| &shard.replicas).next();
+    let (entrance, mut http_line) = (first_replica.map(|replica| Topology::replica_name(replica.id)), None);
     let mut children = Vec::new();
     for (name, words) in processes(&topology) {
-        let words = [words, log.words()].concat();
+        let words = [words, log.words(), http.words(entrance.as_ref() == Some(&name))].concat();
         match start(&name, &words, &file, numbers_per_epoch, sender.clone()) {
             Ok(child) => children.push((name, child)),
             Err(error) => {
@@ -125,8 +131,17 @@ pub(crate) async fn run(command: ClusterCommand) -> Result<(), Stop> {
             () = &mut stopped => break Ok(()),
         };
         match event {
-            Event::Ready if awaited.remove(&name) && awaited.is_empty() => announce_ready(&topology, &file),
-            Event::Ready => {}
+            // The line about HTTP follows.
+            Event::Ready(None) if http.place != Some(Place::Nowhere) => {}
+            Event::Ready(line) => {
+                if entrance.as_ref() == Some(&name) {
+                    http_line = line;
+                }
+                if awaited.remove(&name) && awaited.is_empty() {
+                    announce_ready(&topology, &file);
+                    http_line.iter().for_each(|line| announce(line));
+                }
+            }
             Event::Line(line) => relay(&super::log::line_of(&name, &line)),
             Event::Ended => {
                 relay(&format!("{name}: ended"));
@@ -152,7 +167,7 @@ pub(crate) async fn run(command: ClusterCommand) -> Result<(), Stop> {
 
 fn start(name: &str, words: &[String], file: &Path, numbers: Option<u32>, events: Events) -> io::Result<Child> {
     let mut command = Command::new(std::env::current_exe()?);
-    command.args(words).arg("--config").arg(file);
+    command.args(words).arg("--config").arg(file).env_remove("FLEXLOG_HTTP");
     if let Some(numbers) = numbers {
         command.arg("--numbers-per-epoch").arg(numbers.to_string());
     }
@@ -162,7 +177,11 @@ fn start(name: &str, words: &[String], file: &Path, numbers: Option<u32>, events
     let mut child = command.process_group(0).spawn()?;
     let (name, out, err) = (name.to_owned(), child.stdout.take(), child.stderr.take());
     tokio::spawn(async move {
-        let printed = |line: String| if line.starts_with("ready ") { Event::Ready } else { Event::Line(line) };
+        let printed = |line: String| match line.split_once(' ') {
+            Some(("ready", _)) => Event::Ready(None),
+            Some(("http", _)) => Event::Ready(Some(line)),
+            _ => Event::Line(line),
+        };
         // Its last lines come before its end.
         tokio::join!(forward(out, &name, printed, &events), forward(err, &name, Event::Line, &events));
         let _ = events.send((name, Event::Ended)).await;

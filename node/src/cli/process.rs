@@ -6,12 +6,15 @@ use std::io::Write;
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
+use flexlog_client::Client;
 use flexlog_protocol::{ReplicaId, SeqNum};
 use flexlog_tree_config::topology::Topology;
 use tokio::signal::unix::{SignalKind, signal};
 
+use super::http::{Http, HttpArgs};
 use super::output::announce;
 use super::{Stop, log};
+use crate::http::Gateway;
 use crate::process::{self, Options, ProcessRole, Ready};
 
 /// Where the cluster is described.
@@ -38,6 +41,8 @@ pub(crate) struct SequencerArgs {
     standby: Option<u16>,
     #[command(flatten)]
     file: FileArgs,
+    #[command(flatten)]
+    http: HttpArgs,
 }
 
 /// Arguments of `flexlog replica`.
@@ -55,6 +60,8 @@ pub(crate) struct ReplicaArgs {
     rebuild_metadata: bool,
     #[command(flatten)]
     file: FileArgs,
+    #[command(flatten)]
+    http: HttpArgs,
 }
 
 #[derive(Subcommand)]
@@ -76,7 +83,7 @@ pub(crate) async fn run_sequencer(args: SequencerArgs) -> Result<(), Stop> {
         None => ProcessRole::Sequencer(args.name),
         Some(number) => ProcessRole::Standby { of: args.name, number: number.into() },
     };
-    run(vec![role], args.file, false).await
+    run(vec![role], args.file, &args.http, false).await
 }
 
 pub(crate) async fn run_replica(args: ReplicaArgs) -> Result<(), Stop> {
@@ -90,26 +97,53 @@ pub(crate) async fn run_replica(args: ReplicaArgs) -> Result<(), Stop> {
         }
         None => {
             let roles = args.ids.into_iter().map(|id| ProcessRole::Replica(ReplicaId(id)));
-            run(roles.collect(), args.file, args.rebuild_metadata).await
+            run(roles.collect(), args.file, &args.http, args.rebuild_metadata).await
         }
     }
 }
 
-async fn run(roles: Vec<ProcessRole>, file: FileArgs, rebuild_metadata: bool) -> Result<(), Stop> {
+async fn run(roles: Vec<ProcessRole>, file: FileArgs, http: &HttpArgs, rebuild_metadata: bool) -> Result<(), Stop> {
     let _spans = file.log.start();
     let topology = Topology::load(&file.config)?;
     let numbers_per_epoch = file.numbers_per_epoch;
     let options = |role| Options { numbers_per_epoch, rebuild_metadata, ..Options::new(topology.clone(), role) };
-    let ready = |Ready { name, address }| address.iter().for_each(|at| announce(&format!("ready {name} {at}")));
+    let http = start_http(http, &topology, &roles)?;
+    let (announcement, mut starting) = (http.announcement.clone(), roles.len());
     let mut serves = super::service::ready_after(roles.len());
-    let ready = |part| {
-        ready(part);
+    let ready = |Ready { name, address }| {
+        address.iter().for_each(|at| announce(&format!("ready {name} {at}")));
+        starting -= 1;
+        if starting == 0 {
+            announcement.line().iter().for_each(|line| announce(line));
+        }
         serves();
     };
+    let stopped = http.until(stopped()?);
     Ok(match <[_; 1]>::try_from(roles) {
-        Ok([role]) => process::run(options(role), ready, stopped()?).await,
-        Err(roles) => process::run_together(roles.into_iter().map(options).collect(), ready, stopped()?).await,
+        Ok([role]) => process::run(options(role), ready, stopped).await,
+        Err(roles) => process::run_together(roles.into_iter().map(options).collect(), ready, stopped).await,
     }?)
+}
+
+/// The one HTTP port of a process, however many replicas it runs.
+fn start_http(args: &HttpArgs, topology: &Topology, roles: &[ProcessRole]) -> Result<Http, Stop> {
+    let own = roles.iter().map(|role| process::name_and_address(topology, role));
+    let (_names, own): (Vec<_>, Vec<_>) = own.collect::<Result<_, _>>().map_err(Stop::Failed)?;
+    let builder = Client::builder();
+    #[cfg(feature = "quic")]
+    let builder = match &topology.transport {
+        flexlog_tree_config::topology::Transport::Quic { certificates } => {
+            // What is wrong with the folder is told best of the process's own certificate.
+            _names.iter().try_for_each(|name| flexlog_client::Credentials::load(certificates, name).map(drop))?;
+            // It shows no certificate, so a cluster that lets in only those who have one is not opened by this port.
+            builder.tls(flexlog_client::Authority::load(&certificates.join("ca.pem"))?)
+        }
+        flexlog_tree_config::topology::Transport::Tcp => builder,
+    };
+    let sequencers = topology.sequencers().iter().map(|sequencer| sequencer.address.as_str());
+    let replicas = topology.shards().iter().flat_map(|shard| &shard.replicas).map(|replica| replica.address.as_str());
+    let all: Vec<_> = sequencers.chain(replicas).chain(topology.standbys().map(|(_, address)| address)).collect();
+    args.start(own.first().map_or("", String::as_str), &all, Gateway::Network { builder, addresses: own.join(",") })
 }
 
 /// Done when the process is asked to end. Until this is first polled, Ctrl-C ends the process at once.

@@ -59,6 +59,20 @@ pub(crate) async fn run(args: StatusArgs) -> Result<(), Stop> {
     if args.check && !report.is_healthy() { Err(Stop::Told) } else { Ok(()) }
 }
 
+/// What `--json --interval 0` prints, for the HTTP API. `builder` connects to the other processes.
+pub(crate) async fn as_json(
+    client: &Client,
+    builder: ClientBuilder,
+) -> Result<serde_json::Value, flexlog_http::Problem> {
+    let asked = client.status().await?;
+    let builder = builder.connect_timeout(TIMEOUT).request_timeout(TIMEOUT).cluster(client.cluster());
+    let others = all_at_once(others(&asked).into_iter().map(|(name, address)| ask(builder.clone(), name, address)));
+    let others = others.await.map_err(|_| flexlog_http::Problem::unavailable("the node stops"))?;
+    let first = Process { name: asked.process.clone(), address: client.address(), answer: Ok(asked), later: None };
+    let processes = std::iter::once(first).chain(others.into_iter().map(|(process, _)| process));
+    Ok(json::of(&Report::new(processes.collect(), Vec::new())))
+}
+
 /// The other processes of the cluster, by name and address; none where all is in one process.
 fn others(asked: &Status) -> Vec<(String, String)> {
     let TreeInfo { positions, shards, .. } = &asked.tree;

@@ -1,17 +1,21 @@
 //! `flexlog up`: a cluster in this process.
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use clap::{Args, ValueEnum};
 use flexlog_protocol::limits::{
     AREA_LIMIT_BYTES, AUX_CACHE_BYTES, CACHE_BYTES, DEFAULT_PORT, MAX_LOCAL_SHARDS, SCRUB_MIB_S, SEGMENT_BYTES,
 };
 use flexlog_storage_pm::device::DeviceKind;
+use tokio::sync::SetOnce;
 
+use super::http::HttpArgs;
 use super::output::{announce, things_to_try};
 use super::process::stopped;
 use super::{Stop, absolute, address, amount, count, log};
 use crate::embedded::{self, Options, Ready, SsdPlace};
+use crate::http::{Gateway, Local};
 
 /// Arguments of `flexlog up`.
 #[derive(Args)]
@@ -60,6 +64,8 @@ pub(crate) struct UpArgs {
     rebuild_metadata: bool,
     #[command(flatten)]
     log: log::LogArgs,
+    #[command(flatten)]
+    http: HttpArgs,
 }
 
 /// The devices, as they are named on the command line.
@@ -101,6 +107,8 @@ fn ssd_place(text: &str) -> Result<SsdPlace, String> {
 
 pub(crate) async fn run(args: UpArgs) -> Result<(), Stop> {
     let _spans = args.log.start();
+    let local = Arc::new(SetOnce::new());
+    let http = args.http.start(&args.listen, &[], Gateway::InProcess(Arc::clone(&local)))?;
     let mut options = Options {
         listen: Some(args.listen),
         replicas: args.replicas,
@@ -117,16 +125,23 @@ pub(crate) async fn run(args: UpArgs) -> Result<(), Stop> {
     };
     options.shards = args.shards.or_else(|| embedded::suitable_shards(&options));
     let directory = options.directory.display().to_string();
-    Ok(embedded::run(options, |ready| announce_ready(ready, &directory), stopped()?).await?)
+    let announcement = http.announcement.clone();
+    let serves = |ready: Ready| {
+        // It is set here alone.
+        let _ = ready.address.map(|address| local.set(Local { connector: ready.connector.clone(), address }));
+        announce_ready(ready, &directory, announcement.line());
+    };
+    Ok(embedded::run(options, serves, http.until(stopped()?)).await?)
 }
 
-fn announce_ready(ready: Ready, directory: &str) {
+fn announce_ready(ready: Ready, directory: &str, http: Option<String>) {
     let Ready { address: Some(address), mut devices, shards, .. } = ready else { return };
     let replicas =
         count(devices.len(), "replica") + &if shards > 1 { format!(" in {shards} shards") } else { String::new() };
     devices.dedup();
     let is_default = address.to_string() == format!("127.0.0.1:{DEFAULT_PORT}");
     let next = things_to_try(&if is_default { String::new() } else { format!(" --cluster {address}") });
-    announce(&format!("ready {address}\ndata in {directory}, {replicas} on {}\n{next}", devices.join(", ")));
+    let http = http.map(|line| line + "\n").unwrap_or_default();
+    announce(&format!("ready {address}\n{http}data in {directory}, {replicas} on {}\n{next}", devices.join(", ")));
     super::service::ready();
 }

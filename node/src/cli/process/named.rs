@@ -17,6 +17,8 @@ pub(crate) struct RunArgs {
     rebuild_metadata: bool,
     #[command(flatten)]
     file: FileArgs,
+    #[command(flatten)]
+    http: super::HttpArgs,
 }
 
 pub(crate) async fn run(args: RunArgs) -> Result<(), Stop> {
@@ -24,7 +26,7 @@ pub(crate) async fn run(args: RunArgs) -> Result<(), Stop> {
     if args.rebuild_metadata && !matches!(role, ProcessRole::Replica(_)) {
         return Err(Stop::Usage(format!("--rebuild-metadata is for replicas: start '{}' without it", args.name)));
     }
-    super::run(vec![role], args.file, args.rebuild_metadata).await
+    super::run(vec![role], args.file, &args.http, args.rebuild_metadata).await
 }
 
 /// A topology has no sequencer whose name looks like that of a replica or a standby.

@@ -1,0 +1,188 @@
+//! A request as its route sees it: the caller, the color, the query and the body.
+//!
+//! Queries are strict. A condition with a typo in its name must not become an append without one.
+
+use std::ops::{Deref, RangeInclusive};
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use axum::extract::{FromRequest, FromRequestParts as _, Path, Request};
+use axum::http::request::Parts;
+use axum::http::{HeaderValue, header};
+use axum::response::{IntoResponse, Response};
+use bytes::Bytes;
+use flexlog_client::{SeqNum, Tag};
+use percent_encoding::percent_decode_str;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use crate::caller::Caller;
+use crate::problem::{Code, Problem};
+use crate::server::Connection;
+use crate::share::{Buffer, Taken};
+
+/// What some programs write before text in UTF-8.
+pub(crate) const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
+
+/// What the front has found out about a request.
+#[derive(Clone)]
+pub(crate) struct Admitted {
+    pub(crate) caller: Arc<Caller>,
+    pub(crate) connection: Arc<Connection>,
+    /// How long a follower may go without a sign of life.
+    pub(crate) heartbeat: Duration,
+    pub(crate) body: Bytes,
+    pub(crate) _taken: Option<Arc<Taken>>,
+}
+
+pub(crate) struct Call {
+    admitted: Admitted,
+    head: Parts,
+    /// The variable parts of the path.
+    path: Vec<String>,
+}
+
+impl Deref for Call {
+    type Target = Admitted;
+
+    fn deref(&self) -> &Admitted {
+        &self.admitted
+    }
+}
+
+impl<S: Sync + Send> FromRequest<S> for Call {
+    type Rejection = Problem;
+
+    async fn from_request(request: Request, state: &S) -> Result<Self, Problem> {
+        let (mut head, _) = request.into_parts();
+        let path = Path::from_request_parts(&mut head, state).await;
+        let Path(path) = path.map_err(|_| Problem::bad_request("the path is not UTF-8 when it is percent-decoded"))?;
+        let admitted = head.extensions.remove();
+        Ok(Self {
+            admitted: admitted.ok_or_else(|| Problem::new(Code::FAILED, "the route is outside of /v1"))?,
+            head,
+            path,
+        })
+    }
+}
+
+impl Call {
+    pub(crate) fn color(&self) -> &str {
+        match self.path.first().map_or("", String::as_str) {
+            // Clients take `.` and `..` out of a path, even encoded. No name ends with a space.
+            dots @ (". " | ".. ") => dots.trim_end(),
+            name => name,
+        }
+    }
+
+    pub(crate) fn number(&self) -> Result<SeqNum, Problem> {
+        number("the path", self.path.get(1).map_or("", String::as_str).as_bytes())
+    }
+
+    pub(crate) fn header(&self, name: &str) -> Option<&[u8]> {
+        self.head.headers.get(name).map(HeaderValue::as_bytes)
+    }
+
+    /// The query, which may have these parameters.
+    pub(crate) fn query(&self, known: &[&'static str]) -> Result<Query, Problem> {
+        let pairs = self.head.uri.query().unwrap_or_default().split('&').filter(|pair| !pair.is_empty());
+        let parse = |pair: &str| {
+            let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
+            let name = known.iter().find(|known| **known == name).ok_or_else(|| {
+                let known = if known.is_empty() { "none".to_owned() } else { known.join(", ") };
+                Problem::bad_request(format!("there is no parameter '{name}' here: this route takes {known}"))
+            })?;
+            Ok((*name, percent_decode_str(&value.replace('+', " ")).collect()))
+        };
+        pairs.map(parse).collect::<Result<_, _>>().map(Query)
+    }
+
+    /// The body as JSON, whatever its Content-Type: `curl -d` calls everything a form.
+    pub(crate) fn json<T: DeserializeOwned>(&self) -> Result<T, Problem> {
+        serde_json::from_slice(self.body.strip_prefix(BYTE_ORDER_MARK).unwrap_or(&self.body))
+            .map_err(|error| Problem::bad_request(format!("the body is not the JSON that this route takes: {error}")))
+    }
+
+    pub(crate) fn answer(&self, value: &impl Serialize) -> Result<Response, Problem> {
+        let mut bytes = serde_json::to_vec(value).map_err(|error| Problem::new(Code::FAILED, error))?;
+        bytes.push(b'\n');
+        self.answer_with("application/json", bytes)
+    }
+
+    pub(crate) fn answer_with(&self, media_type: &'static str, bytes: Vec<u8>) -> Result<Response, Problem> {
+        let body = axum::body::Body::from(Buffer::of(bytes, &self.caller.answers)?);
+        Ok(([(header::CONTENT_TYPE, HeaderValue::from_static(media_type))], body).into_response())
+    }
+}
+
+/// Parameters and their values, which may be any bytes.
+pub(crate) struct Query(Vec<(&'static str, Vec<u8>)>);
+
+impl Query {
+    pub(crate) fn all(&self, name: &str) -> impl Iterator<Item = &[u8]> {
+        self.0.iter().filter(move |(key, _)| *key == name).map(|(_, value)| value.as_slice())
+    }
+
+    fn one(&self, name: &str) -> Result<Option<&[u8]>, Problem> {
+        let mut values = self.all(name);
+        let first = values.next();
+        values.next().map_or(Ok(first), |_| Err(Problem::bad_request(format!("'{name}' is given more than once"))))
+    }
+
+    /// Refuses more than one of these.
+    pub(crate) fn either(&self, names: &[&str]) -> Result<(), Problem> {
+        match names.iter().filter(|name| self.all(name).next().is_some()).collect::<Vec<_>>()[..] {
+            [one, other, ..] => Err(Problem::bad_request(format!("'{one}' and '{other}' exclude each other"))),
+            _ => Ok(()),
+        }
+    }
+
+    /// What `parse` makes of a text; where it gives nothing, the caller is told to write `what`.
+    pub(crate) fn parsed<T>(
+        &self,
+        name: &str,
+        what: &str,
+        parse: impl FnOnce(&str) -> Option<T>,
+    ) -> Result<Option<T>, Problem> {
+        let parse = |bytes| {
+            let wrong =
+                || Problem::bad_request(format!("{name} is '{}': write {what}", String::from_utf8_lossy(bytes)));
+            std::str::from_utf8(bytes).ok().and_then(parse).ok_or_else(wrong)
+        };
+        self.one(name)?.map(parse).transpose()
+    }
+
+    pub(crate) fn number(&self, name: &str) -> Result<Option<SeqNum>, Problem> {
+        self.one(name)?.map(|text| number(name, text)).transpose()
+    }
+
+    pub(crate) fn count(&self, name: &str, range: RangeInclusive<usize>) -> Result<Option<usize>, Problem> {
+        let what = format!("a count from {} to {}", range.start(), range.end());
+        self.parsed(name, &what, |text| text.parse().ok().filter(|count| range.contains(count)))
+    }
+
+    pub(crate) fn flag(&self, name: &str) -> Result<bool, Problem> {
+        Ok(self.parsed(name, "true or false", |text| text.to_ascii_lowercase().parse().ok())? == Some(true))
+    }
+
+    pub(crate) fn time(&self, name: &str) -> Result<Option<SystemTime>, Problem> {
+        self.parsed(name, "a time such as 2026-01-31T12:00:00Z, and the + of an offset as %2B", |text| {
+            text.parse::<jiff::Timestamp>().and_then(SystemTime::try_from).ok()
+        })
+    }
+
+    pub(crate) fn tag(&self) -> Result<Option<Tag>, Problem> {
+        self.one("tag")?.map(tag).transpose()
+    }
+}
+
+pub(crate) fn number(place: &str, text: &[u8]) -> Result<SeqNum, Problem> {
+    String::from_utf8_lossy(text).parse().map_err(|error| Problem::bad_request(format!("in {place}: {error}")))
+}
+
+pub(crate) fn tag(bytes: &[u8]) -> Result<Tag, Problem> {
+    if bytes.is_empty() {
+        return Err(Problem::bad_request("a tag is empty: is a variable not set?"));
+    }
+    Ok(Tag::new(bytes.to_vec())?)
+}

@@ -1,0 +1,175 @@
+//! Callers: all requests with one token, or without any, and the clients of the log that they share.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use flexlog_client::{Client, Log};
+use flexlog_protocol::limits::TOKEN_WINDOW;
+use quick_cache::sync::Cache;
+use tokio::sync::{OnceCell, Semaphore, SemaphorePermit};
+
+use crate::idempotency::Keys;
+use crate::problem::{Code, Problem};
+use crate::share::{Pool, Share};
+use crate::{Limits, Node};
+
+/// Callers whose clients are kept. Each has two connections to the node at most, which serves 1024.
+const MAX_CALLERS: usize = 128;
+/// Colors that a client remembers by name.
+const MAX_COLORS: usize = 1024;
+/// Reads of many records or colors that one caller has under way.
+const MAX_SCANS: usize = 16;
+/// An append of up to so many bytes never waits for larger ones.
+const SMALL_APPEND_BYTES: usize = 8 << 10;
+/// Bytes of larger appends that one caller has under way. With all small ones that stays below the 32 MiB at which a client makes
+/// appends wait, in no order.
+const LARGE_APPENDS_BYTES: usize = 12 << 20;
+/// How long a request waits for its turn.
+const PATIENCE: Duration = Duration::from_secs(10);
+
+pub(crate) struct Callers {
+    node: Arc<dyn Node>,
+    /// By a hash of the token, so that the time of a lookup says nothing about tokens.
+    known: Cache<Option<blake3::Hash>, Arc<Caller>>,
+    appends: Pool,
+    followers: Pool,
+    bodies: Pool,
+    answers: Pool,
+}
+
+impl Callers {
+    pub(crate) fn new(node: Arc<dyn Node>, limits: &Limits) -> Self {
+        Self {
+            node,
+            known: Cache::new(MAX_CALLERS),
+            appends: Pool::new("appends", TOKEN_WINDOW as usize),
+            followers: Pool::new("followers", limits.followers),
+            bodies: Pool::new("bytes of large bodies", limits.buffered_bytes),
+            answers: Pool::new("bytes of large answers", limits.buffered_bytes),
+        }
+    }
+
+    /// A token that the node refuses takes no place.
+    pub(crate) async fn get(&self, token: Option<&str>) -> Result<Arc<Caller>, Problem> {
+        let new = async {
+            Ok(Arc::new(Caller {
+                reader: Logs::new(self.node.connect(token).await?),
+                writer: OnceCell::new(),
+                node: Arc::clone(&self.node),
+                token: token.map(str::to_owned),
+                keys: Keys::default(),
+                appends: self.appends.share(),
+                followers: self.followers.share(),
+                bodies: self.bodies.share(),
+                answers: self.answers.share(),
+                scans: Semaphore::new(MAX_SCANS),
+                large_appends: Semaphore::new(LARGE_APPENDS_BYTES),
+            }))
+        };
+        self.known.get_or_insert_async(&key(token), new).await
+    }
+
+    /// Its next request connects anew.
+    pub(crate) fn forget(&self, caller: &Caller) {
+        self.known.remove(&key(caller.token.as_deref()));
+    }
+
+    /// Gives their sessions back.
+    pub(crate) async fn close(&self) {
+        let writers = self.known.drain().filter_map(|(_, caller)| Some(caller.writer.get()?.client.clone()));
+        futures::future::join_all(writers.map(Client::close)).await;
+    }
+}
+
+fn key(token: Option<&str>) -> Option<blake3::Hash> {
+    token.map(|token| blake3::hash(token.as_bytes()))
+}
+
+pub(crate) struct Caller {
+    /// For all but appends.
+    pub(crate) reader: Logs,
+    /// A client of its own, so that answers to appends do not queue behind records that are read.
+    writer: OnceCell<Logs>,
+    node: Arc<dyn Node>,
+    token: Option<String>,
+    pub(crate) keys: Keys,
+    pub(crate) appends: Share,
+    pub(crate) followers: Share,
+    pub(crate) bodies: Share,
+    pub(crate) answers: Share,
+    scans: Semaphore,
+    large_appends: Semaphore,
+}
+
+impl Caller {
+    pub(crate) async fn writer(&self) -> Result<&Logs, Problem> {
+        self.writer.get_or_try_init(|| async { Ok(Logs::new(self.node.connect(self.token.as_deref()).await?)) }).await
+    }
+
+    pub(crate) async fn status(&self) -> Result<serde_json::Value, Problem> {
+        let _turn = self.turn_to_scan().await?;
+        self.node.status(&self.reader.client, self.token.as_deref()).await
+    }
+
+    pub(crate) async fn turn_to_scan(&self) -> Result<SemaphorePermit<'_>, Problem> {
+        turn(&self.scans, 1, "reads").await
+    }
+
+    pub(crate) async fn turn_to_append(&self, bytes: usize) -> Result<Option<SemaphorePermit<'_>>, Problem> {
+        if bytes <= SMALL_APPEND_BYTES {
+            return Ok(None);
+        }
+        turn(&self.large_appends, bytes.min(LARGE_APPENDS_BYTES) as u32, "large appends").await.map(Some)
+    }
+}
+
+/// First come, first served.
+async fn turn<'a>(queue: &'a Semaphore, amount: u32, what: &str) -> Result<SemaphorePermit<'a>, Problem> {
+    let permit = tokio::time::timeout(PATIENCE, queue.acquire_many(amount)).await.ok().and_then(Result::ok);
+    let seconds = PATIENCE.as_secs();
+    permit.ok_or_else(|| Problem::unavailable(format!("it waited {seconds} s behind other {what} of the same caller")))
+}
+
+/// Whether a color is created if there is none.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Missing {
+    Create,
+    Fail,
+}
+
+/// A client, and the colors that it has looked up.
+pub(crate) struct Logs {
+    pub(crate) client: Client,
+    known: Cache<String, Log>,
+}
+
+impl Logs {
+    fn new(client: Client) -> Self {
+        Self { client, known: Cache::new(MAX_COLORS) }
+    }
+
+    /// Does something with a color; once more where the one that it remembers was deleted, as the name may be another's by now.
+    pub(crate) async fn with<T, F>(&self, name: &str, missing: Missing, act: impl Fn(Log) -> F) -> Result<T, Problem>
+    where
+        F: Future<Output = Result<T, Problem>>,
+    {
+        if let Some(log) = self.known.get(name) {
+            match act(log).await {
+                Err(problem) if problem.is(Code::NO_SUCH_COLOR) => _ = self.known.remove(name),
+                done => return done,
+            }
+        }
+        let found = match missing {
+            Missing::Create => self.client.color(name).await,
+            Missing::Fail => self.client.existing_color(name).await,
+        };
+        let log = found.map_err(|error| {
+            // At most the color was created, which is not what the request is about.
+            let mut problem = Problem::from(error);
+            problem.is_outcome_unknown = false;
+            problem
+        })?;
+        self.known.insert(name.to_owned(), log.clone());
+        act(log).await
+    }
+}

@@ -1,0 +1,167 @@
+//! Colors: listed, created, changed, trimmed and deleted.
+
+use std::num::{NonZeroU32, NonZeroU64};
+use std::time::Duration;
+
+use axum::http::StatusCode;
+use axum::response::{IntoResponse, Response};
+use flexlog_client::{BoundChange, Client, ColorInfo, ColorSpec, Log, RetentionChange};
+use futures::future::join_all;
+use serde::{Deserialize, Deserializer};
+use serde_json::{Value, json};
+use tokio::time::{Instant, timeout_at};
+
+use crate::call::Call;
+use crate::caller::Missing;
+use crate::idempotency;
+use crate::json::{Number, time};
+use crate::problem::{Code, Problem};
+use crate::read::{DEFAULT_LIMIT, MAX_LIMIT};
+
+/// Colors whose stats are asked for at once.
+const STATS_AT_ONCE: usize = 16;
+/// How long a list waits for stats. A replica that has just started counts its records first.
+const STATS_TIMEOUT: Duration = Duration::from_secs(5);
+
+fn shown(info: &ColorInfo) -> Value {
+    json!({
+        "name": info.name,
+        // It may be above what JavaScript counts exactly.
+        "id": info.color.0.to_string(),
+        "owner": info.owner,
+        "shards": info.shards.iter().map(|shard| shard.shard.0).collect::<Vec<_>>(),
+        "max_age_secs": info.retention.max_age_secs,
+        "max_bytes": info.retention.max_bytes,
+    })
+}
+
+async fn with_stats(client: &Client, info: &ColorInfo) -> Result<Value, Problem> {
+    let (log, mut color) = (client.log(info)?, shown(info));
+    let stats = log.stats().await?;
+    color["stats"] = json!({
+        "tail": Number(log.tail().await?),
+        "count": stats.count,
+        "bytes": stats.bytes,
+        "first": stats.first.map(Number),
+        "last": stats.last.map(Number),
+        "first_time": stats.first_time.and_then(time),
+        "last_time": stats.last_time.and_then(time),
+    });
+    Ok(color)
+}
+
+pub(crate) async fn list(call: Call) -> Result<Response, Problem> {
+    let query = call.query(&["after", "limit", "stats"])?;
+    let after = query.parsed("after", "a color's name", |name| Some(name.to_owned()))?.filter(|name| !name.is_empty());
+    let (limit, has_stats) = (query.count("limit", 1..=MAX_LIMIT)?.unwrap_or(DEFAULT_LIMIT), query.flag("stats")?);
+    let (client, _turn) = (&call.caller.reader.client, call.caller.turn_to_scan().await?);
+    // One more than the limit shows whether there is a next page.
+    let mut infos: Vec<ColorInfo> = Vec::new();
+    while infos.len() <= limit {
+        let page = client.colors_after(infos.last().map(|last| last.name.clone()).or_else(|| after.clone())).await?;
+        if page.is_empty() {
+            break;
+        }
+        infos.extend(page);
+    }
+    let next = infos.get(limit).and(infos.get(limit - 1)).map(|last| last.name.clone());
+    infos.truncate(limit);
+    let (mut colors, deadline) = (Vec::new(), Instant::now() + STATS_TIMEOUT);
+    let describe = |info| async move {
+        // One color that is deleted meanwhile, may not be read, or is on a shard that is away does not fail the list.
+        let is_due = has_stats && Instant::now() < deadline;
+        let full = if is_due { timeout_at(deadline, with_stats(client, info)).await.ok() } else { None };
+        full.and_then(Result::ok).unwrap_or_else(|| shown(info))
+    };
+    for some in infos.chunks(STATS_AT_ONCE) {
+        colors.extend(join_all(some.iter().map(describe).collect::<Vec<_>>()).await);
+    }
+    call.answer(&json!({ "colors": colors, "next": next }))
+}
+
+pub(crate) async fn get(call: Call) -> Result<Response, Problem> {
+    call.query(&[])?;
+    let (client, _turn) = (&call.caller.reader.client, call.caller.turn_to_scan().await?);
+    call.answer(&with_stats(client, &client.color_info(call.color()).await?).await?)
+}
+
+#[derive(Deserialize, Default)]
+#[serde(deny_unknown_fields)]
+struct Settings {
+    owner: Option<String>,
+    width: Option<NonZeroU32>,
+    #[serde(default, deserialize_with = "bound")]
+    max_age_secs: BoundChange,
+    #[serde(default, deserialize_with = "bound")]
+    max_bytes: BoundChange,
+}
+
+fn bound<'de, D: Deserializer<'de>>(from: D) -> Result<BoundChange, D::Error> {
+    Ok(Option::<NonZeroU64>::deserialize(from)?.map_or(BoundChange::Remove, BoundChange::Set))
+}
+
+impl Settings {
+    fn retention(&self) -> RetentionChange {
+        RetentionChange { max_age_secs: self.max_age_secs, max_bytes: self.max_bytes }
+    }
+
+    fn hold_for(&self, info: &ColorInfo) -> bool {
+        self.owner.as_ref().is_none_or(|owner| *owner == info.owner)
+            && self.width.is_none_or(|width| width.get() as usize == info.shards.len())
+            && self.retention().apply(info.retention) == info.retention
+    }
+}
+
+pub(crate) async fn create(call: Call) -> Result<Response, Problem> {
+    call.query(&[])?;
+    let settings: Settings = if call.body.is_empty() { Settings::default() } else { call.json()? };
+    let client = &call.caller.reader.client;
+    // A color that is there must not lose records by a request that meant a new one.
+    let (status, info) = match client.color_info(call.color()).await {
+        Err(error) if error.is_no_such_color() => {
+            let mut spec = ColorSpec::new(call.color()).width(settings.width).retention(settings.retention());
+            spec.owner.clone_from(&settings.owner);
+            (StatusCode::CREATED, client.ensure_color(spec).await?)
+        }
+        found => (StatusCode::OK, found?),
+    };
+    if status == StatusCode::OK && !settings.hold_for(&info) {
+        return Err(Problem::new(Code::COLOR_EXISTS, format!("the color is there already, as {}", shown(&info))));
+    }
+    Ok((status, call.answer(&shown(&info))?).into_response())
+}
+
+pub(crate) async fn set_retention(call: Call) -> Result<Response, Problem> {
+    call.query(&[])?;
+    let settings: Settings = call.json()?;
+    if settings.owner.is_some() || settings.width.is_some() {
+        let problem = Problem::bad_request("the owner and the width of a color are fixed at its creation");
+        return Err(problem.next_step("Leave them out, or create another color."));
+    }
+    call.answer(&shown(&call.caller.reader.client.set_retention(call.color(), settings.retention()).await?))
+}
+
+pub(crate) async fn delete(call: Call) -> Result<StatusCode, Problem> {
+    call.query(&[])?;
+    match call.caller.reader.client.delete_color(call.color()).await? {
+        true => Ok(StatusCode::NO_CONTENT),
+        false => Err(Problem::new(Code::NO_SUCH_COLOR, format!("there is no color named '{}'", call.color()))),
+    }
+}
+
+pub(crate) async fn trim(call: Call) -> Result<Response, Problem> {
+    let query = call.query(&["upto", "tag"])?;
+    let upto = query.number("upto")?.ok_or_else(|| Problem::bad_request("upto=NUMBER is missing in the query"))?;
+    let tag = &query.tag()?;
+    let trim = |log: Log| async move {
+        if let Some(tag) = tag {
+            log.tag(tag.clone()).trim(upto).await?;
+            return Ok(upto);
+        }
+        let point = log.trim(upto).await?;
+        idempotency::sweep(log).await;
+        Ok(point)
+    };
+    let point = call.caller.reader.with(call.color(), Missing::Fail, trim).await?;
+    call.answer(&json!({ "trimmed": Number(point) }))
+}

@@ -1,0 +1,114 @@
+//! Records in JSON, both ways.
+
+use std::fmt;
+use std::time::SystemTime;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use flexlog_client::{Record, SeqNum};
+use serde::de::{self, IgnoredAny, MapAccess, Visitor};
+use serde::ser::SerializeMap as _;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+use crate::idempotency;
+
+/// A number, as text: 1.10 is not 1.1.
+#[derive(Clone, Copy)]
+pub(crate) struct Number(pub(crate) SeqNum);
+
+impl Serialize for Number {
+    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        to.collect_str(&self.0)
+    }
+}
+
+/// In RFC 3339, with the microseconds that most languages can hold.
+pub(crate) fn time(time: SystemTime) -> Option<String> {
+    jiff::Timestamp::try_from(time).ok().map(|time| format!("{time:.6}"))
+}
+
+/// Any bytes: a string where they are text, else `{"base64": …}`.
+pub(crate) struct Data(pub(crate) Bytes);
+
+impl Serialize for Data {
+    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        let is_plain = |text: &&str| !text.contains(|c: char| c.is_control() && !matches!(c, '\t' | '\n' | '\r'));
+        if let Some(text) = std::str::from_utf8(&self.0).ok().filter(is_plain) {
+            return to.serialize_str(text);
+        }
+        let mut object = to.serialize_map(Some(1))?;
+        object.serialize_entry("base64", &STANDARD.encode(&self.0))?;
+        object.end()
+    }
+}
+
+impl<'de> Deserialize<'de> for Data {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        from.deserialize_any(DataVisitor)
+    }
+}
+
+/// An untagged enum would buffer whatever stands there, and not say what is wrong with it.
+struct DataVisitor;
+
+impl<'de> Visitor<'de> for DataVisitor {
+    type Value = Data;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(r#"a string, or {"base64": …}"#)
+    }
+
+    fn visit_str<E>(self, text: &str) -> Result<Data, E> {
+        Ok(Data(Bytes::copy_from_slice(text.as_bytes())))
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, object: A) -> Result<Data, A::Error> {
+        #[derive(Deserialize)]
+        #[serde(deny_unknown_fields)]
+        struct Encoded {
+            base64: String,
+        }
+        let Encoded { base64 } = Encoded::deserialize(de::value::MapAccessDeserializer::new(object))?;
+        let bytes = STANDARD.decode(base64).map_err(|error| de::Error::custom(format!("no base64: {error}")))?;
+        Ok(Data(bytes.into()))
+    }
+}
+
+/// A record that was read.
+#[derive(Serialize)]
+pub(crate) struct Shown {
+    number: Number,
+    time: Option<String>,
+    data: Data,
+    tags: Vec<Data>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    traceparent: Option<String>,
+}
+
+impl Shown {
+    pub(crate) fn new(number: SeqNum, record: &Record) -> Self {
+        let tags = record.tags().iter().filter(|tag| !idempotency::is_key(tag));
+        Self {
+            number: Number(number),
+            time: record.time().and_then(time),
+            data: Data(record.payload().clone()),
+            tags: tags.map(|tag| Data(tag.as_bytes().clone())).collect(),
+            traceparent: record.trace_context().map(|context| context.to_string()),
+        }
+    }
+}
+
+/// A record that is to be appended. It takes all that [`Shown`] gives.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Given {
+    pub(crate) data: Data,
+    #[serde(default)]
+    pub(crate) tags: Vec<Data>,
+    pub(crate) traceparent: Option<String>,
+    #[serde(default, rename = "number")]
+    _number: IgnoredAny,
+    #[serde(default, rename = "time")]
+    _time: IgnoredAny,
+}

@@ -1,0 +1,260 @@
+//! Errors as callers get them: `application/problem+json` (RFC 9457), each with a code and the next step.
+
+use std::fmt::Display;
+
+use axum::http::{HeaderValue, StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use flexlog_client::{
+    AccessRefusal, AppendError, AppendRefusal, ColorError, ConnectError, Failure, ReadError, RecordError, SeqNum,
+    StatusError, TrimError,
+};
+use serde_json::{Value, json};
+
+/// What programs tell problems apart by.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Code {
+    name: &'static str,
+    status: StatusCode,
+    /// Unless the problem knows a better one.
+    next_step: &'static str,
+}
+
+macro_rules! codes {
+    ($($constant:ident = $name:literal, $status:ident, $next_step:literal;)+) => {
+        impl Code {
+            $(pub(crate) const $constant: Self =
+                Self { name: $name, status: StatusCode::$status, next_step: $next_step };)+
+            #[cfg(test)]
+            const ALL: &[Self] = &[$(Self::$constant),+];
+        }
+    };
+}
+
+codes! {
+    BAD_REQUEST = "bad_request", BAD_REQUEST, "Correct the request: /v1/openapi.json describes it.";
+    UNAUTHENTICATED = "unauthenticated", UNAUTHORIZED,
+        "Send `Authorization: Bearer TOKEN`, with a token from `flexlog token create`.";
+    DENIED = "denied", FORBIDDEN, "Use a token that has this right, or have it granted with `flexlog role`.";
+    CROSS_ORIGIN = "cross_origin", FORBIDDEN,
+        "Call the API from a server, or serve your page and the API from one origin through a proxy.";
+    UNKNOWN_HOST = "unknown_host", FORBIDDEN, "Use localhost or an address, or start the node with --http-host NAME.";
+    NO_ROUTE = "no_route", NOT_FOUND, "See /v1/openapi.json for the routes. A slash in a color's name is written %2F.";
+    NO_SUCH_COLOR = "no_such_color", NOT_FOUND, "GET /v1/colors lists the colors. An append creates one.";
+    HOLE = "hole", NOT_FOUND, "Read on with GET …/records?from=NUMBER, which passes over holes.";
+    NOT_YET = "not_yet", NOT_FOUND, "Wait for it with GET …/follow?from=NUMBER.";
+    METHOD_NOT_ALLOWED = "method_not_allowed", METHOD_NOT_ALLOWED, "Use a method that the header Allow names.";
+    BODY_TIMEOUT = "body_timeout", REQUEST_TIMEOUT, "Send the request again, faster or in smaller parts.";
+    COLOR_EXISTS = "color_exists", CONFLICT,
+        "Change its retention with PATCH. For another owner or width, choose another name.";
+    BEYOND_TAIL = "beyond_tail", CONFLICT, "Name a number below `tail`.";
+    TRIMMED = "trimmed", GONE, "GET …/records begins with the first record that is left.";
+    CONDITION_FAILED = "condition_failed", PRECONDITION_FAILED,
+        "Read the newer records, then append again on the condition that holds now.";
+    TOO_LARGE = "too_large", PAYLOAD_TOO_LARGE,
+        "Split it: a record has up to 1 MiB, and an append up to 4096 records and 4 MiB.";
+    UNSUPPORTED_ENCODING = "unsupported_encoding", UNSUPPORTED_MEDIA_TYPE, "Send it without Content-Encoding.";
+    KEY_REUSED = "key_reused", UNPROCESSABLE_ENTITY,
+        "Use a new Idempotency-Key for each append, and the same one only for its retries.";
+    UNSUPPORTED = "unsupported", UNPROCESSABLE_ENTITY, "Do without it, or use a color and nodes that can do it.";
+    OVER_LIMIT = "over_limit", TOO_MANY_REQUESTS, "Wait, and try again with less at once.";
+    FAILED = "failed", INTERNAL_SERVER_ERROR, "See `flexlog status` and the node's log.";
+    UNAVAILABLE = "unavailable", SERVICE_UNAVAILABLE,
+        "Try again, here or at another node. If it lasts, see `flexlog status`.";
+    TIMEOUT = "timeout", GATEWAY_TIMEOUT, "Try again, here or at another node. If it lasts, see `flexlog status`.";
+    FULL = "full", INSUFFICIENT_STORAGE, "Trim colors, or give the replicas more room: `flexlog status` says where.";
+}
+
+/// Why a request was not done.
+#[derive(Clone, Debug)]
+pub struct Problem {
+    pub(crate) code: Code,
+    detail: String,
+    pub(crate) is_retryable: bool,
+    pub(crate) is_outcome_unknown: bool,
+    /// A field for programs.
+    number: Option<(&'static str, SeqNum)>,
+}
+
+impl Problem {
+    pub(crate) fn new(code: Code, detail: impl Display) -> Self {
+        let is_retryable = [Code::BODY_TIMEOUT, Code::OVER_LIMIT, Code::UNAVAILABLE, Code::TIMEOUT].contains(&code);
+        Self { code, detail: detail.to_string(), is_retryable, is_outcome_unknown: false, number: None }
+    }
+
+    /// The log cannot be reached now.
+    pub fn unavailable(detail: impl Display) -> Self {
+        Self::new(Code::UNAVAILABLE, detail)
+    }
+
+    pub(crate) fn unauthenticated(detail: impl Display) -> Self {
+        Self::new(Code::UNAUTHENTICATED, detail)
+    }
+
+    fn refused(refusal: AccessRefusal, detail: impl Display) -> Self {
+        match refusal {
+            AccessRefusal::Unauthenticated => Self::unauthenticated(detail),
+            AccessRefusal::OverLimit => Self::new(Code::OVER_LIMIT, detail),
+            _ => Self::new(Code::DENIED, detail),
+        }
+    }
+
+    pub(crate) fn bad_request(detail: impl Display) -> Self {
+        Self::new(Code::BAD_REQUEST, detail)
+    }
+
+    pub(crate) fn next_step(self, next_step: &'static str) -> Self {
+        Self { code: Code { next_step, ..self.code }, ..self }
+    }
+
+    pub(crate) fn with(self, field: &'static str, number: SeqNum) -> Self {
+        Self { number: Some((field, number)), ..self }
+    }
+
+    pub(crate) fn is(&self, code: Code) -> bool {
+        self.code.name == code.name
+    }
+
+    pub(crate) fn to_json(&self) -> Value {
+        let Code { name, status, next_step } = self.code;
+        let mut object = json!({
+            "title": status.canonical_reason(),
+            "status": status.as_u16(),
+            "code": name,
+            "detail": self.detail,
+            "next_step": next_step,
+            "retryable": self.is_retryable,
+            "outcome_unknown": self.is_outcome_unknown,
+        });
+        if let Some((field, number)) = self.number {
+            object[field] = number.to_string().into();
+        }
+        object
+    }
+}
+
+impl IntoResponse for Problem {
+    fn into_response(self) -> Response {
+        let media_type = [(header::CONTENT_TYPE, "application/problem+json")];
+        let mut response = (self.code.status, media_type, format!("{}\n", self.to_json())).into_response();
+        if self.is_retryable {
+            response.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from_static("1"));
+        }
+        if self.is(Code::UNAUTHENTICATED) {
+            response.headers_mut().insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
+        }
+        response
+    }
+}
+
+impl From<&Failure> for Problem {
+    fn from(why: &Failure) -> Self {
+        if let Some(refusal) = why.access_refusal() {
+            return Self::refused(refusal, why);
+        }
+        let of = |code| Self::new(code, why);
+        match why {
+            Failure::NoSuchColor(_) => of(Code::NO_SUCH_COLOR),
+            Failure::BadName { .. } => of(Code::BAD_REQUEST).next_step("Choose another name."),
+            Failure::Placement(_) => of(Code::UNSUPPORTED).next_step("Leave out owner and width, or choose others."),
+            Failure::Unsupported(_) => of(Code::UNSUPPORTED),
+            Failure::TooManyColors(_) => of(Code::FULL).next_step("Delete colors."),
+            Failure::TrimBeyondTail { tail, .. } => of(Code::BEYOND_TAIL).with("tail", *tail),
+            Failure::TooMany(_) => of(Code::OVER_LIMIT),
+            Failure::TooManySessions | Failure::NotReady(_) | Failure::Metadata(_) => of(Code::UNAVAILABLE),
+            Failure::NoSuchShard(_) | Failure::Unreadable(_) | Failure::StorageFailed(_) => of(Code::FAILED),
+        }
+    }
+}
+
+impl From<RecordError> for Problem {
+    fn from(error: RecordError) -> Self {
+        match error {
+            RecordError::RecordCount { records: 0 } => Self::bad_request(error).next_step("Send at least one record."),
+            RecordError::RecordTooLarge { .. }
+            | RecordError::RecordCount { .. }
+            | RecordError::AppendTooLarge { .. } => Self::new(Code::TOO_LARGE, error),
+            _ => Self::bad_request(error),
+        }
+    }
+}
+
+impl From<AppendError> for Problem {
+    fn from(error: AppendError) -> Self {
+        let of = |code| Self::new(code, &error);
+        if error.is_outcome_unknown() {
+            let problem = of(Code::TIMEOUT).next_step(
+                "Read the color's end before you append again. With an Idempotency-Key, send the same request again.",
+            );
+            return Self { is_retryable: false, is_outcome_unknown: true, ..problem };
+        }
+        if let Some(refusal) = error.access_refusal() {
+            return Self::refused(refusal, error);
+        }
+        match &error {
+            AppendError::Invalid { source, .. } => source.clone().into(),
+            AppendError::NoSession { why, .. } => why.into(),
+            AppendError::ConditionFailed { last, .. } => {
+                Self { number: last.map(|last| ("met", last)), ..of(Code::CONDITION_FAILED) }
+            }
+            AppendError::Full { .. } | AppendError::Refused { why: AppendRefusal::Full, .. } => of(Code::FULL),
+            AppendError::Refused { why, .. } => match why {
+                AppendRefusal::NoSuchColor => of(Code::NO_SUCH_COLOR),
+                AppendRefusal::Unsupported => of(Code::UNSUPPORTED),
+                AppendRefusal::TagsFull | AppendRefusal::HolesFull => of(Code::FULL).next_step(
+                    "Trim the colors that have many tags, keys or conditions, then run `flexlog forget COLOR`.",
+                ),
+                _ if error.is_retryable() => of(Code::UNAVAILABLE),
+                _ => of(Code::FAILED),
+            },
+            _ => of(Code::UNAVAILABLE),
+        }
+    }
+}
+
+impl From<ConnectError> for Problem {
+    fn from(error: ConnectError) -> Self {
+        match &error {
+            ConnectError::Refused { reason, .. } => {
+                Self::refused(AccessRefusal::of_text(reason).unwrap_or(AccessRefusal::Unauthenticated), reason)
+            }
+            _ => Self::unavailable(error),
+        }
+    }
+}
+
+/// The errors of operations that are safe to repeat.
+macro_rules! operations {
+    ($($error:ident),+) => {$(
+        impl From<$error> for Problem {
+            fn from(error: $error) -> Self {
+                let problem = match &error {
+                    $error::Failed { why, .. } => why.into(),
+                    $error::NoAnswer { .. } => Self::new(Code::TIMEOUT, &error),
+                    $error::Unexpected { .. } => Self::new(Code::FAILED, &error),
+                    $error::Stopped { .. } => Self::unavailable(&error),
+                };
+                Self { is_outcome_unknown: problem.code.status.is_server_error() && error.is_outcome_unknown(), ..problem }
+            }
+        }
+    )+};
+}
+
+operations!(ColorError, ReadError, StatusError, TrimError);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_description_has_every_code_with_its_status() {
+        let description: Value = serde_json::from_str(crate::OPENAPI).unwrap();
+        let text = description.pointer("/components/schemas/Problem/properties/code/description").unwrap();
+        let groups = text.as_str().unwrap().split_once(": ").unwrap().1.trim_end_matches('.').split("; ");
+        let described = groups.flat_map(|group| {
+            let (status, names) = group.split_once(' ').unwrap();
+            names.split(", ").map(move |name| (status, name))
+        });
+        let known = Code::ALL.iter().map(|code| (code.status.as_str(), code.name));
+        assert_eq!(described.collect::<Vec<_>>(), known.collect::<Vec<_>>());
+    }
+}

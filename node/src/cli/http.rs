@@ -1,0 +1,123 @@
+//! The options of a server process for its HTTP port, and the choice of its address.
+
+use std::net::{Ipv4Addr, TcpListener};
+use std::sync::Arc;
+
+use clap::Args;
+use flexlog_http::Config;
+
+use super::{Stop, address};
+use crate::error::not_listening;
+use crate::http::{Gateway, Port};
+
+/// The default port is so far above the node's own, so that nodes on neighbouring ports do not meet.
+const PORT_OFFSET: u16 = 1000;
+
+/// What `--http` says.
+#[derive(Clone, PartialEq, Eq)]
+pub(super) enum Place {
+    Nowhere,
+    At(String),
+}
+
+fn place(text: &str) -> Result<Place, String> {
+    if ["none", "off"].iter().any(|word| text.trim().eq_ignore_ascii_case(word)) {
+        return Ok(Place::Nowhere);
+    }
+    address(text).map(Place::At).map_err(|_| "write HOST:PORT, such as 127.0.0.1:8480, or none".to_owned())
+}
+
+/// Where and how a process serves HTTP.
+#[derive(Args, Clone)]
+#[command(next_help_heading = "HTTP")]
+pub(super) struct HttpArgs {
+    /// Where to serve the HTTP API, the page and the metrics, or `none` [default: 127.0.0.1, at the node's port + 1000 if that is
+    /// free, else at any].
+    #[arg(long = "http", env = "FLEXLOG_HTTP", value_name = "ADDR", value_parser = place)]
+    pub(super) place: Option<Place>,
+    /// A name that a port on loopback answers to, beside localhost: that of a proxy, say. May be repeated.
+    #[arg(long = "http-host", value_name = "NAME")]
+    hosts: Vec<String>,
+}
+
+/// The HTTP port of a process, if it has one.
+#[derive(Default)]
+pub(super) struct Http {
+    port: Option<Port>,
+    pub(super) announcement: Announcement,
+}
+
+/// What is said of it once the node is ready.
+#[derive(Default, Clone)]
+pub(super) struct Announcement {
+    address: Option<String>,
+    note: Option<String>,
+}
+
+impl Announcement {
+    /// The line for standard output, if there is a port. Logs the note.
+    pub(super) fn line(&self) -> Option<String> {
+        self.note.iter().for_each(|note| tracing::warn!("{note}"));
+        self.address.as_ref().map(|address| format!("http {address}"))
+    }
+}
+
+impl HttpArgs {
+    /// Takes the address, and serves from now on: health can be asked for while the node starts. `own` is the node's address, and
+    /// `others` are those of the cluster's processes, which may start later.
+    pub(super) fn start(&self, own: &str, others: &[&str], gateway: Gateway) -> Result<Http, Stop> {
+        let (listener, note) = match &self.place {
+            Some(Place::Nowhere) => return Ok(Http::default()),
+            Some(Place::At(address)) => (listen(address)?, None),
+            None => listen_by_default(own, others)?,
+        };
+        let address = listener.local_addr()?;
+        let mut config = Config::new(Arc::new(gateway));
+        config.hosts.clone_from(&self.hosts);
+        let announcement = Announcement { address: Some(address.to_string()), note };
+        Ok(Http { port: Some(Port::start(listener, config)?), announcement })
+    }
+
+    /// The options for a process of `cluster up`. An address is for one process only.
+    pub(super) fn words(&self, has_the_address: bool) -> Vec<String> {
+        let place = match &self.place {
+            Some(Place::Nowhere) => Some("none"),
+            Some(Place::At(address)) => Some(address.as_str()).filter(|_| has_the_address),
+            None => None,
+        };
+        let hosts = self.hosts.iter().map(|host| format!("--http-host={host}"));
+        place.map(|place| format!("--http={place}")).into_iter().chain(hosts).collect()
+    }
+}
+
+impl Http {
+    /// Done when `stopped` is, and the port is closed.
+    pub(super) async fn until(self, stopped: impl Future<Output = ()>) {
+        match self.port {
+            Some(port) => port.until(stopped).await,
+            None => stopped.await,
+        }
+    }
+}
+
+fn listen(address: &str) -> Result<TcpListener, Stop> {
+    TcpListener::bind(address).map_err(|error| {
+        let advice = not_listening(&error, "Is another node running there?");
+        Stop::Failed(format!("cannot serve HTTP on {address}: {error}. {advice} Choose another with --http, or none"))
+    })
+}
+
+/// With a note where it is not at the usual port.
+fn listen_by_default(own: &str, others: &[&str]) -> Result<(TcpListener, Option<String>), Stop> {
+    let port_of = |address: &str| address.rsplit_once(':')?.1.parse::<u16>().ok();
+    let Some(own) = port_of(own).filter(|port| *port != 0) else { return Ok((listen("127.0.0.1:0")?, None)) };
+    let usual = own.checked_add(PORT_OFFSET).filter(|port| others.iter().all(|other| port_of(other) != Some(*port)));
+    if let Some(listener) = usual.and_then(|port| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).ok()) {
+        return Ok((listener, None));
+    }
+    let listener = listen("127.0.0.1:0")?;
+    let (usual, address) = (u32::from(own) + u32::from(PORT_OFFSET), listener.local_addr()?);
+    let note =
+        format!("port {usual} is not free, so HTTP is at {address} this time: choose a fixed address with --http");
+    Ok((listener, Some(note)))
+}

@@ -1,0 +1,105 @@
+//! The HTTP port of a process: its thread, and its way to the log.
+//!
+//! It never acts as the node. Every client that it connects shows its caller's token, or an empty one, which is nobody's.
+
+use std::net::{SocketAddr, TcpListener};
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use flexlog_client::{Client, ClientBuilder, ClientConnection, Connect, ConnectError, Hello};
+use flexlog_http::{Config, Node, Problem};
+use flexlog_protocol::net::in_process::Connector;
+use tokio::sync::SetOnce;
+use tokio::time::timeout;
+
+use crate::error::StartError;
+use crate::threads::Threads;
+
+/// How long a request waits for a node that starts.
+const START_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How the port reaches the log.
+pub(crate) enum Gateway {
+    /// Within the process, once it serves.
+    InProcess(Arc<SetOnce<Local>>),
+    /// At the process's own addresses, with commas between them.
+    Network { builder: ClientBuilder, addresses: String },
+}
+
+/// A cluster in this process, under the address at which others reach it.
+#[derive(Clone)]
+pub(crate) struct Local {
+    pub(crate) connector: Connector,
+    pub(crate) address: SocketAddr,
+}
+
+#[async_trait]
+impl Connect for Local {
+    async fn connect(&self, hello: &Hello) -> Result<ClientConnection, ConnectError> {
+        self.connector.connect(hello).await
+    }
+
+    fn address(&self) -> String {
+        self.address.to_string()
+    }
+}
+
+impl Gateway {
+    fn builder(&self, token: Option<&str>) -> ClientBuilder {
+        let builder = if let Self::Network { builder, .. } = self { builder.clone() } else { Client::builder() };
+        builder.token(token.unwrap_or_default())
+    }
+}
+
+#[async_trait]
+impl Node for Gateway {
+    async fn connect(&self, token: Option<&str>) -> Result<Client, Problem> {
+        Ok(match self {
+            Self::InProcess(local) => {
+                let local = timeout(START_TIMEOUT, local.wait()).await;
+                let local = local.map_err(|_| Problem::unavailable("the node is starting"))?;
+                self.builder(token).connect_with(local.clone()).await
+            }
+            Self::Network { addresses, .. } => self.builder(token).connect(addresses).await,
+        }?)
+    }
+
+    async fn status(&self, client: &Client, token: Option<&str>) -> Result<serde_json::Value, Problem> {
+        crate::cli::status_as_json(client, self.builder(token)).await
+    }
+}
+
+/// A port that is served. It stops when this is dropped.
+pub(crate) struct Port(Threads<()>);
+
+impl Port {
+    pub(crate) fn start(listener: TcpListener, mut config: Config) -> Result<Self, StartError> {
+        config.routes = crate::metrics::router().merge(flexlog_http::page::router());
+        let mut thread = Threads::new(1);
+        thread.spawn("http".to_owned(), async move |life| {
+            let listener = listener.set_nonblocking(true).and_then(|()| tokio::net::TcpListener::from_std(listener));
+            let listener = listener.map_err(|error| StartError::Thread(format!("http: {error}")))?;
+            flexlog_http::serve(listener, config, life.stopped()).await;
+            Ok(())
+        })?;
+        Ok(Self(thread))
+    }
+
+    /// Waits for `stopped`, then for the requests that are open: they need the node, which stops next.
+    pub(crate) async fn until(mut self, stopped: impl Future<Output = ()>) {
+        let failure = async {
+            if let Err(error) = self.0.next_ready().await {
+                tracing::error!(%error, "HTTP is not served any more: start the process again");
+            }
+            std::future::pending().await
+        };
+        tokio::select! {
+            () = stopped => {}
+            () = failure => {}
+        }
+        if let Err(error) = self.0.join().await {
+            tracing::error!(%error, "HTTP did not stop cleanly");
+        }
+    }
+}
