@@ -11,7 +11,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-use flexlog_client::{Client, Condition, Event, FeedOptions, Record, Tag};
+use flexlog_client::{Client, Condition, Event, FeedOptions, PrevOutcome, Record, SeqNum, Tag};
 use support::{BINARY, On, Server, example, folder, free_addresses, run, skipped, text, tool, turn};
 
 const RELEASED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/ae97ad9");
@@ -85,10 +85,12 @@ fn a_folder_opens_whole() {
         if !unpack(archive, folder.path()) {
             return;
         }
+        let Some(flexlog) = program("flexlog", folder.path()) else { return };
         let data = folder.path().join("data");
         let server = Server::start(&data);
         assert_whole(&server.address, "up.expected.tsv");
-        server.run_with(&["append", "orders"], b"one more");
+        // A record with a time would bar the way back.
+        ask(&flexlog, &server.address, &["append", "orders"], "one more");
         assert_eq!(server.run(&["tail", "orders", "--last", "1"]), "one more\n", "clean: {clean}");
         let (status, errors) = server.terminate();
         assert!(status.success(), "{errors}");
@@ -97,7 +99,6 @@ fn a_folder_opens_whole() {
         let verified = run(verify, b"");
         assert!(verified.status.success(), "{}{}", text(&verified.stdout), text(&verified.stderr));
         // Back to the release that made it.
-        let Some(flexlog) = program("flexlog", folder.path()) else { return };
         let server = up(&flexlog, &data);
         assert_eq!(server.run(&["tail", "orders", "--last", "1"]), "one more\n");
     }
@@ -187,7 +188,8 @@ fn a_cluster_of_processes_opens_whole() {
     assert_whole(&root, "cluster.expected.tsv");
 }
 
-/// As OPERATIONS.md says it: while the cluster is in use, its replicas first, the root last; and back the other way.
+/// As OPERATIONS.md says it: while the cluster is in use, its replicas first, the root last; and back the other way. Its
+/// writers are not updated, since records with times would bar the way back.
 #[test]
 fn a_cluster_is_updated_process_by_process_and_goes_back() {
     let _turn = turn();
@@ -214,8 +216,8 @@ fn a_cluster_is_updated_process_by_process_and_goes_back() {
         process.wait_until_ready();
         processes[nth] = Some(process);
         let line = format!("{place:?} by {}\n", program.display());
-        for (color, client) in [("wide", Path::new(BINARY)), ("narrow", &released)] {
-            ask(client, &root, &["append", color], &line);
+        for color in ["wide", "narrow"] {
+            ask(&released, &root, &["append", color], &line);
         }
         lines += &line;
         for color in ["wide", "narrow"] {
@@ -343,6 +345,109 @@ async fn extended_guards() {
     let mut back = Command::new(flexlog);
     back.args(["up", "--listen", "127.0.0.1:0", "--dir"]).arg(&data);
     let (_, said) = Server::spawn(back).err().unwrap();
-    assert!(said.contains("version 6") || said.contains("format 6"), "{said}");
+    assert!(said.contains("version 7") || said.contains("format 7"), "{said}");
     assert_eq!(Server::start(&data).run(&["read", "c"]), "payload\nnew\n");
+}
+
+async fn last_record(address: &str, color: &str) -> Record {
+    let log = Client::connect(address).await.unwrap().existing_color(color).await.unwrap();
+    match log.read_prev(SeqNum::MAX).await.unwrap() {
+        PrevOutcome::Record { record, .. } => record,
+        other => panic!("{other:?}"),
+    }
+}
+
+#[test]
+fn times_statistics_and_deletion_meet_the_release() {
+    let _turn = turn();
+    let Some(folder) = folder(On::Disk) else { return };
+    let Some(flexlog) = program("flexlog", folder.path()).filter(|_| unpack("up.tar.zst", folder.path())) else {
+        return;
+    };
+    let data = folder.path().join("data");
+    tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
+        // The released server drops times, and says what it does not know.
+        let server = up(&flexlog, &data);
+        let client = Client::connect(&server.address).await.unwrap();
+        let log = client.color("new").await.unwrap();
+        log.append("untimed").await.unwrap();
+        assert_eq!(last_record(&server.address, "new").await.time(), None);
+        let errors =
+            [log.stats().await.unwrap_err().to_string(), client.delete_color("new").await.unwrap_err().to_string()];
+        assert!(errors.iter().all(|error| error.contains("update the replicas")), "{errors:?}");
+        server.terminate();
+
+        // What it stored is counted, and can be deleted.
+        let server = Server::start(&data);
+        let client = Client::connect(&server.address).await.unwrap();
+        for line in fs::read_to_string(released("up.expected.tsv")).unwrap().lines() {
+            let [color, records, _] = line.split('\t').collect::<Vec<_>>().try_into().unwrap();
+            let stats = client.existing_color(color).await.unwrap().stats().await.unwrap();
+            assert_eq!((stats.count.to_string().as_str(), stats.last_time), (records, None), "{color}");
+        }
+        assert_eq!(client.delete_color("orders").await, Ok(true));
+        server.kill();
+
+        // To the release a tombstone is a color without a name, and it keeps it as it is.
+        let server = up(&flexlog, &data);
+        assert!(!ask(&flexlog, &server.address, &["colors"], "").contains("orders"));
+        ask(&flexlog, &server.address, &["append", "orders"], "anew\n");
+        assert_eq!(ask(&flexlog, &server.address, &["read", "orders"], ""), "anew\n");
+        server.terminate();
+
+        let server = Server::start(&data);
+        let client = Client::connect(&server.address).await.unwrap();
+        assert_eq!(client.status().await.unwrap().colors, client.colors().await.unwrap().len() as u64);
+        let traced = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01".parse().unwrap();
+        let record = Record::with_tags("timed", vec![Tag::new("t").unwrap()]).unwrap().with_trace_context(traced);
+        client.color("orders").await.unwrap().append_record(record).await.unwrap();
+        assert_eq!(ask(&flexlog, &server.address, &["read", "orders"], ""), "anew\ntimed\n");
+        assert_eq!(ask(&flexlog, &server.address, &["tail", "orders", "--tag", "t"], ""), "timed\n");
+        server.terminate();
+        let mut back = Command::new(&flexlog);
+        back.args(["up", "--listen", "127.0.0.1:0", "--dir"]).arg(&data);
+        let (_, said) = Server::spawn(back).err().unwrap();
+        assert!(said.contains("version 7") || said.contains("format 7"), "{said}");
+        assert_eq!(last_record(&Server::start(&data).address, "orders").await.trace_context(), Some(traced));
+    });
+}
+
+/// Each shard has a replica of either release; then the released ones are updated.
+#[test]
+fn released_replicas_beside_new_ones_lose_times_and_no_records() {
+    let _turn = turn();
+    let Some(folder) = folder(On::Disk) else { return };
+    let Some(released) = program("flexlog", folder.path()) else { return };
+    let ((file, root), new) = (topology(folder.path()), Path::new(BINARY));
+    let start = |program: &Path, kind: &str, name: &str| {
+        let mut command = Command::new(program);
+        command.args([kind, name, "--config"]).arg(&file);
+        Process::start(command)
+    };
+    let mut sequencers = ["root", "left", "right"].map(|name| start(&released, "sequencer", name));
+    let mut updated = ["1", "3"].map(|name| start(new, "replica", name));
+    let mut old = ["2", "4"].map(|name| start(&released, "replica", name));
+    sequencers.iter_mut().chain(&mut updated).chain(&mut old).for_each(Process::wait_until_ready);
+    ask(new, &root, &["color", "create", "wide", "--width", "2"], "");
+    let mut lines = String::new();
+    let mut append_and_read = |line: &str| {
+        ask(new, &root, &["append", "wide"], line);
+        lines += line;
+        for reader in [new, &released, new, &released] {
+            assert_eq!(ask(reader, &root, &["read", "wide"], ""), lines);
+        }
+    };
+    append_and_read("one\n");
+    append_and_read("two\n");
+    drop(old);
+    let mut others = ["2", "4"].map(|name| start(new, "replica", name));
+    others.iter_mut().for_each(Process::wait_until_ready);
+    append_and_read("three\n");
+    tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
+        assert!(last_record(&root, "wide").await.time().is_some());
+        // The released root keeps the tombstone.
+        let client = Client::connect(&root).await.unwrap();
+        assert_eq!(client.delete_color("wide").await, Ok(true));
+        assert_eq!(client.colors().await.unwrap(), []);
+    });
 }

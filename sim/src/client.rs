@@ -8,7 +8,8 @@ use bytes::Bytes;
 use flexlog_protocol::api::{Answer, AppendRefusal, AppendRequest, Appended, Failure, Request};
 use flexlog_protocol::limits::TOKEN_WINDOW;
 use flexlog_protocol::{
-    Append, Color, Condition, Extended, Guard, Record, ReplicaId, SeqNum, SessionId, Tag, Token, ViewNumber,
+    Append, Attributes, Color, Condition, Extended, Guard, Record, ReplicaId, SeqNum, SessionId, Tag, Token,
+    TraceContext, UnixNanos, ViewNumber,
 };
 use flexlog_replica::ConnId;
 use uuid::Uuid;
@@ -486,7 +487,7 @@ pub(crate) fn draw_condition(color: Color, records: &mut [Record], world: &mut O
     let tag = draw_tag(world)?;
     // Most of them go on with the tag that they look at.
     if !world.chooser.one_in(4) && !records[0].has_tag(&tag) {
-        records[0] = Record::with_tags(records[0].payload().clone(), vec![tag.clone()]).ok()?;
+        records[0] = with_attributes(Record::with_tags(records[0].payload().clone(), vec![tag.clone()]).ok()?);
     }
     let last = match world.chooser.below(8) {
         0 => None,
@@ -505,6 +506,14 @@ pub(crate) fn nth_tag(nth: u64) -> Option<Tag> {
     Tag::new(vec![b'a' + nth as u8; 1 + nth as usize]).ok()
 }
 
+/// Gives most records a time, and some a trace context. They follow from the checksum, which is as good as chance.
+fn with_attributes(record: Record) -> Record {
+    let crc = record.crc();
+    let time = UnixNanos::from_raw(u64::from(crc) << 24).filter(|_| crc & 3 != 0);
+    let trace = TraceContext::new([crc as u8; 16], [1; 8], 1).filter(|_| crc & 12 == 0).map(Box::new);
+    record.with_attributes(Attributes { time, trace })
+}
+
 pub(crate) fn draw_records(world: &mut Outside<'_>) -> Option<Vec<Record>> {
     let count = world.chooser.pick(&[1, 1, 1, 1, 2, 3, 5]);
     let mut records = Vec::new();
@@ -520,7 +529,8 @@ pub(crate) fn draw_records(world: &mut Outside<'_>) -> Option<Vec<Record>> {
         }
         payload.truncate(len as usize);
         let tags = if world.chooser.one_in(6) { world.chooser.between(1, 3) } else { 0 };
-        records.push(Record::with_tags(Bytes::from(payload), (0..tags).filter_map(nth_tag).collect()).ok()?);
+        let record = Record::with_tags(Bytes::from(payload), (0..tags).filter_map(nth_tag).collect()).ok()?;
+        records.push(with_attributes(record));
     }
     Some(records)
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use flexlog_history::Operation;
-use flexlog_protocol::api::{Answer, Failure, Request, RequestId, delivered_cost};
+use flexlog_protocol::api::{Answer, Failure, Request, RequestId, StatsQuery, StatsReport, delivered_cost};
 use flexlog_protocol::{Color, Epoch, Record, SeqNum, Tag, Token};
 use flexlog_replica::ConnId;
 
@@ -29,6 +29,7 @@ pub(crate) enum Question {
     Next(SeqNum),
     Prev(SeqNum),
     Tail,
+    Stats,
     Trim(SeqNum),
 }
 
@@ -143,6 +144,7 @@ impl Reader {
             10..=12 => self.ask(conn, member, scope, Question::Prev(number), world),
             13..=15 => self.ask(conn, member, all, Question::Tail, world),
             16..=17 if number > SeqNum::MIN => self.ask(conn, member, all, Question::Trim(number), world),
+            18 if world.chooser.one_in(2) => self.ask(conn, member, all, Question::Stats, world),
             20 => self.end_a_decision(world),
             21 if !color.is_wide() => {
                 trim_of_tag(color, number, world).into_iter().for_each(|note| self.notes.want(note, shard))
@@ -175,6 +177,7 @@ impl Reader {
             for number in numbers {
                 self.ask(conn, member, Scope { shard, color, tag: None }, Question::Read(number), world);
             }
+            self.ask(conn, member, Scope { shard, color, tag: None }, Question::Stats, world);
             for tag in [None, nth_tag(0), nth_tag(2)] {
                 let scope = Scope { shard, color, tag };
                 self.ask(conn, member, scope.clone(), Question::Next(SeqNum::MIN), world);
@@ -201,6 +204,7 @@ impl Reader {
             Question::Next(from) => Request::ReadNext { id, color, tag, from, wait_micros },
             Question::Prev(upto) => Request::ReadPrev { id, color, tag, upto, wait_micros },
             Question::Tail => Request::Tail { id, color },
+            Question::Stats => StatsQuery { color, upto: SeqNum::MAX }.to_request(id),
             Question::Trim(upto) => Request::Trim { id, color, upto },
         };
         let (floor, event) = (world.history.floor(color), world.history.event);
@@ -230,6 +234,7 @@ impl Reader {
             | Answer::Delivered { id, .. }
             | Answer::Pending { id, .. }
             | Answer::Noted { id, .. }
+            | Answer::Aux { id, .. }
             | Answer::Failed { id, .. } => *id,
             other => return Err(i12_bounds::wrong_refusal(format!("a reader is answered {other:?}"))),
         };
@@ -252,6 +257,12 @@ impl Reader {
         }
         // What comes for an ended subscription is of no interest.
         let Some(asked) = self.asked.remove(&id) else { return Ok(()) };
+        match StatsReport::of(&answer) {
+            Some(StatsReport::Counted(told)) if self.strict => return i05::sum(history, &asked.scope, told),
+            // While the color changes there is no one right sum. What the member keeps of it shows in the audit.
+            Some(_) => return Ok(()),
+            None => {}
+        }
         if self.auditor {
             if let Answer::Failed { why: Failure::NotReady(why), .. } = &answer
                 && self.strict

@@ -293,10 +293,11 @@ impl World {
     }
 }
 
-/// A record's bytes that only its own checksum covers: its tags, where it has some, and its payload.
+/// A record's bytes that only its own checksum covers: its attributes and tags, where it has some, and its payload.
 fn encoded(record: &Record) -> Vec<u8> {
     let mut bytes = Vec::new();
-    if !record.tags().is_empty() {
+    record.attributes().encode(|piece| bytes.extend_from_slice(piece));
+    if !(bytes.is_empty() && record.tags().is_empty()) {
         bytes.push(record.tags().len() as u8);
         for tag in record.tags() {
             bytes.push(tag.as_bytes().len() as u8);

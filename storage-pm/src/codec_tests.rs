@@ -292,8 +292,10 @@ proptest! {
         let condition = condition.map(|(bytes, last)| Condition::Tag { tag: tag(bytes), last: last.map(SeqNum::from_raw) });
         let records = records.into_iter()
             .map(|(payload, tags)| Record::with_tags(payload, tags.into_iter().map(tag).collect()).unwrap())
+            .map(crate::common::with_attributes)
             .collect();
         let append = Append::new(token(9), Color(1), condition, records).unwrap();
-        prop_assert_eq!(decode_append(append_bytes(&append).into()), Some(append));
+        // As text, since `==` passes attributes by.
+        prop_assert_eq!(format!("{:?}", decode_append(append_bytes(&append).into())), format!("{:?}", Some(append)));
     }
 }

@@ -2,7 +2,10 @@
 //! `cargo test`, and as long as one likes under `cargo bolero test`.
 
 use bytes::Bytes;
-use flexlog_protocol::{Append, Body, Color, Condition, Epoch, Lsn, Record, SeqNum, SessionId, ShardId, Tag, Token};
+use flexlog_protocol::{
+    Append, Attributes, Body, Color, Condition, Epoch, Lsn, Record, SeqNum, SessionId, ShardId, Tag, Token,
+    TraceContext, UnixNanos,
+};
 
 use crate::codec::{self, Checkpoint, Continue, PartMeta, StagedMeta, Truncate};
 use crate::layout::{ENTRY_HEADER, Kind, Place, finish_head};
@@ -23,8 +26,10 @@ fn entry(kind: Kind, body: &[u8], covered: usize) -> Vec<u8> {
 fn records(kind: Kind) -> Vec<u8> {
     let session = SessionId { epoch: Epoch(1), lsn: Lsn(1) };
     let tag = Tag::new("tag").expect("short");
+    let trace = TraceContext::new([1; 16], [2; 8], 1).map(Box::new);
+    let attributes = Attributes { time: UnixNanos::from_raw(3 << 50), trace };
     let records = vec![
-        Record::with_tags("payload", vec![tag.clone()]).expect("small"),
+        Record::with_tags("payload", vec![tag.clone()]).expect("small").with_attributes(attributes),
         Record::new(vec![7; 100]).expect("small"),
     ];
     let (token, condition) = match kind {

@@ -18,7 +18,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use flexlog_protocol::Color;
 use flexlog_protocol::media::{LogStore, Query, ReadError, Recovered};
-use flexlog_protocol::{Record, SeqNum};
+use flexlog_protocol::{Attributes, Record, SeqNum, TraceContext};
 use flexlog_storage_pm::OpenError;
 use flexlog_storage_pm::device::SimMedia;
 use flexlog_storage_pm::inspect::list_entries;
@@ -258,5 +258,34 @@ fn every_flipped_bit_and_truncation_of_the_files() {
         });
         say(name, &sum);
         assert_eq!(sum.tried as usize, bytes.len() * 8 / stride() + bytes.len());
+    }
+}
+
+#[test]
+fn attributes_raise_the_version_and_each_of_their_bits_is_guarded() {
+    let Small { media, folder, .. } = small();
+    let version = || look(&media, &folder).identity.unwrap().version;
+    assert_eq!(version(), 5);
+    let (color, number, trace) = (Color(9), small::n(0), TraceContext::new([0xab; 16], [0xcd; 8], 1).unwrap());
+    let plain = Record::new("payload").unwrap();
+    let record = plain.clone().with_time(std::time::SystemTime::UNIX_EPOCH).with_trace_context(trace);
+    let (mut store, _) = open(&media, &folder).unwrap();
+    // The second copy is from a replica that keeps no attributes. What follows says that both were durable.
+    for (number, record) in [(number, &record), (number, &plain), (small::n(1), &plain)] {
+        store.copy(color, number, std::slice::from_ref(record)).unwrap();
+        let fence = store.fence().unwrap();
+        store.wait(fence).unwrap();
+    }
+    assert_eq!((version(), look(&media, &folder).faults().count()), (7, 0));
+    assert_eq!(common::read_all(&store, color.0)[0].1.attributes(), record.attributes());
+
+    let area = media.bytes();
+    let first = area.windows(16).position(|bytes| bytes == trace.trace_id()).unwrap() - 9;
+    for bit in 0..8 * Attributes::MAX_BYTES {
+        let at = first + bit / 8;
+        media.damage(at as u64, &[area[at] ^ 1 << (bit % 8)]);
+        let read = store.read_through(Query::new(color, number..number.above()), &mut Vec::new());
+        assert!(matches!(read, Err(ReadError::Damaged { .. })), "bit {bit}: {read:?}");
+        media.damage(at as u64, &area[at..=at]);
     }
 }

@@ -48,6 +48,7 @@ pub async fn all<F: Fixture>(create: impl AsyncFn() -> F) {
     colors(&mut create().await).await;
     color_limit(create().await.store()).await;
     color_retention(&mut create().await).await;
+    color_deletion(&mut create().await).await;
     store_opening(&mut create().await).await;
     trees::large_trees(&mut create().await).await;
     trees::adoption(&mut create().await).await;
@@ -445,6 +446,36 @@ async fn colors(fixture: &mut dyn Fixture) {
     store.commit(stored).await.unwrap();
     assert_eq!(operations::find_color(store, &composed).await, Ok(Some(record.clone())));
     assert_eq!(operations::create_color(store, &composed, &on(&[1])).await, Ok(record));
+}
+
+/// A color goes with its cursors, once however many delete it, and leaves its name to another id.
+async fn color_deletion(fixture: &mut dyn Fixture) {
+    let store = fixture.store();
+    cluster(store).await;
+    let mut ids = Vec::new();
+    for text in ["x", "x.cursors", "x.cursors.cursors", "y"] {
+        ids.push(operations::create_color(store, &name(text), &on(&[1])).await.unwrap().color);
+    }
+    let bounded = RetentionChange { max_bytes: BoundChange::Set(NonZeroU64::MIN), ..RetentionChange::default() };
+    operations::set_retention(store, ids[0], bounded).await.unwrap();
+    let deleted = join([ids[0]; 2].map(|color| operations::delete_color(store, color))).await;
+    assert_eq!(deleted.into_iter().map(|tombstones| tombstones.unwrap().len()).sum::<usize>(), 3 + 1);
+    assert_eq!(operations::delete_color(store, Color(99)).await, Ok(Vec::new()));
+
+    fixture.reopen().await;
+    let store = fixture.store();
+    assert_eq!(operations::find_color(store, &name("x")).await, Ok(None));
+    assert!(operations::set_retention(store, ids[0], bounded).await.unwrap().deleted);
+    assert_eq!(operations::retentions(store).await.unwrap(), []);
+    assert_eq!(operations::deleted_colors(store, Some(ShardId(1))).await.unwrap(), ids[..3]);
+    assert_eq!(operations::deleted_colors(store, Some(ShardId(2))).await.unwrap(), []);
+    let successor = operations::create_color(store, &name("x"), &on(&[1])).await.unwrap();
+    assert!(!ids.contains(&successor.color));
+    // A late retry.
+    operations::delete_color(store, ids[0]).await.unwrap();
+    let left = operations::colors_by_name(store, None, 10).await.unwrap();
+    assert_eq!(left.iter().map(|record| record.color).collect::<Vec<_>>(), [successor.color, ids[3]]);
+    assert_eq!(operations::cluster(store).await.unwrap().unwrap().colors(), 2);
 }
 
 /// Each bound of a retention is set on its own, however many set some at once; the rest of the color stays.

@@ -152,5 +152,6 @@ fn futures_are_send(client: &Client, log: &flexlog_client::Log, tag: flexlog_cli
     send!(log.append("x"), log.append_batch([]), log.append_or_read(Vec::new(), &[]), log.find(record, n));
     send!(log.read(n), log.read_next(n), log.read_prev(n), log.subscribe_from_now(), log.subscribe_since(now));
     send!(log.trim(n), log.forget_tags([tag], n), log.spent_tags(), log.tags_in_use(), log.set_aux(n, "x"));
+    send!(log.stats(), client.delete_color("c"));
     send!(log.cursor("c"), tagged.trim(n), tagged.writer(None), tagged.read_all(n));
 }

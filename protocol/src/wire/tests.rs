@@ -22,7 +22,7 @@ use crate::ids::{
     ClusterId, Color, Epoch, Lsn, Position, ReplicaId, SeqNum, SessionId, ShardId, Token, View, ViewNumber,
 };
 use crate::peer::{Child, Peer};
-use crate::record::{Append, Condition, Record, Tag};
+use crate::record::{Append, Attributes, Condition, Record, Tag, TraceContext, UnixNanos};
 
 /// The messages of one frame, its header taken off.
 fn decoded<M: Message>(frame: Bytes) -> Result<Vec<M>, WireError> {
@@ -38,8 +38,21 @@ fn tag() -> impl Strategy<Value = Tag> {
     vec(any::<u8>(), 0..65).prop_map(|bytes| Tag::new(bytes).unwrap())
 }
 
+pub(super) fn attributes() -> impl Strategy<Value = Attributes> {
+    any::<(Option<u64>, Option<([u8; 16], [u8; 8], u8)>)>().prop_map(|(time, trace)| Attributes {
+        time: time.and_then(UnixNanos::from_raw),
+        trace: trace.and_then(|(trace, parent, flags)| TraceContext::new(trace, parent, flags)).map(Box::new),
+    })
+}
+
+/// To be compared where attributes count, which `==` passes by.
+pub(super) fn in_full(messages: &impl std::fmt::Debug) -> String {
+    format!("{messages:?}")
+}
+
 fn record() -> impl Strategy<Value = Record> {
-    (vec(any::<u8>(), 0..300), vec(tag(), 0..9)).prop_map(|(payload, tags)| Record::with_tags(payload, tags).unwrap())
+    (vec(any::<u8>(), 0..300), vec(tag(), 0..9), attributes())
+        .prop_map(|(payload, tags, attributes)| Record::with_tags(payload, tags).unwrap().with_attributes(attributes))
 }
 
 fn session() -> impl Strategy<Value = SessionId> {
@@ -384,14 +397,14 @@ proptest! {
     fn requests_round_trip(requests in vec(request(), 0..8)) {
         let mut out = BytesMut::new();
         Request::encode(&requests, &mut out).unwrap();
-        prop_assert_eq!(decode_all::<Request>(out), requests);
+        prop_assert_eq!(in_full(&decode_all::<Request>(out)), in_full(&requests));
     }
 
     #[test]
     fn answers_round_trip(answers in vec(answer(), 0..8)) {
         let mut out = BytesMut::new();
         Answer::encode(&answers, &mut out).unwrap();
-        prop_assert_eq!(decode_all::<Answer>(out), answers);
+        prop_assert_eq!(in_full(&decode_all::<Answer>(out)), in_full(&answers));
     }
 
     /// What is written by hand is byte for byte what the generated code writes.
@@ -537,6 +550,9 @@ fn hostile_requests_are_refused_in_words() {
         ..good.clone()
     };
     refused(with(proto::Record { crc: 1, ..record.clone() }), "checksum");
+    refused(with(proto::Record { time: 1, full_crc: record.crc, ..record.clone() }), "checksum");
+    refused(with(proto::Record { full_crc: 1, ..record.clone() }), "checksum");
+    refused(with(proto::Record { trace_context: vec![1; 24].into(), ..record.clone() }), "25 bytes");
     refused(with(proto::Record { tags: vec![Bytes::new(); 9], ..record.clone() }), "9 tags");
     refused(with(proto::Record { tags: vec![vec![0; 65].into()], ..record.clone() }), "tag has 65 bytes");
     refused(with(proto::Record { payload: vec![0; (1 << 20) + 1].into(), ..record.clone() }), "limit is 1048576");

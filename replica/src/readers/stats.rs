@@ -171,3 +171,64 @@ impl ReadHandler<'_> {
         self.state.colors.trim_point(color).map_or(SeqNum::MIN, SeqNum::above)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use flexlog_protocol::{Record, Tag};
+
+    use super::*;
+
+    const COLOR: Color = Color(1);
+
+    fn n(raw: u64) -> SeqNum {
+        SeqNum::from_raw(raw)
+    }
+
+    /// Counts what is missing among `within`, a record at a time, and returns how many it has read.
+    fn count(tallies: &mut Tallies, within: Range<u64>, record: &Record) -> u64 {
+        let (chunks, mut reads) = (tallies.0.entry(COLOR).or_default(), 0);
+        while let Some(Range { start, .. }) = chunks.gap(n(within.start)..n(within.end)) {
+            chunks.add(start..start.above(), &vec![(start, record.clone())]);
+            assert!(chunks.0.len() <= MAX_CHUNKS);
+            reads += 1;
+        }
+        let (total, records) = (chunks.total(), within.end - within.start);
+        assert_eq!((total.records, total.bytes), (records, records * record.payload().len() as u64));
+        assert_eq!((total.first, total.last), (Some((n(within.start), None)), Some((n(within.end - 1), None))));
+        reads
+    }
+
+    #[test]
+    fn memory_is_bounded_and_a_trim_near_the_front_costs_little() {
+        let (mut tallies, record) = (Tallies::default(), Record::new(vec![0; 1 << 20]).unwrap());
+        assert_eq!(count(&mut tallies, 0..3000, &record), 3000);
+        assert_eq!(count(&mut tallies, 0..3002, &record), 2);
+        tallies.trim(COLOR, n(10));
+        assert_eq!(count(&mut tallies, 11..3002, &record), 0);
+        tallies.trim(COLOR, n(1500));
+        assert!(count(&mut tallies, 1501..3002, &record) < 100);
+        tallies.trim(COLOR, n(3001));
+        assert!(tallies.0.is_empty());
+    }
+
+    #[test]
+    fn a_trim_of_a_tag_has_only_tagged_records_since_its_last_trim_read_again() {
+        let payload = bytes::Bytes::from(vec![0; 1 << 20]);
+        for (tags, reads) in [(Vec::new(), 0), (vec![Tag::new("t").unwrap()], 3)] {
+            let (mut tallies, record) = (Tallies::default(), Record::with_tags(payload.clone(), tags).unwrap());
+            count(&mut tallies, 0..10, &record);
+            tallies.trim_tag(COLOR, Some(n(3)), n(6));
+            assert_eq!(count(&mut tallies, 0..10, &record), reads);
+        }
+    }
+
+    #[test]
+    fn what_two_queries_have_read_counts_once() {
+        let records: Records = (0..6).map(|raw| (n(raw), Record::new("x").unwrap())).collect();
+        let mut chunks = Chunks::default();
+        for numbers in [n(0)..n(3), n(0)..n(3), n(0)..n(5), n(1)..n(2)] {
+            chunks.add(numbers, &records);
+        }
+        assert_eq!((chunks.0.len(), chunks.total().records, chunks.gap(n(0)..n(9))), (1, 5, Some(n(5)..n(9))));
+    }
+}

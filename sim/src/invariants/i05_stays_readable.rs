@@ -3,6 +3,7 @@
 
 use std::ops::Range;
 
+use flexlog_protocol::api::Tally;
 use flexlog_protocol::{Color, Record, SeqNum};
 
 use super::{Checked, Invariant, Violation, check};
@@ -10,10 +11,28 @@ use crate::history::{History, Scope};
 
 const I5: Invariant = Invariant::StaysReadable;
 
+/// Whether two records are equal, and their attributes too.
+pub(crate) fn is_same(one: Option<&Record>, other: Option<&Record>) -> bool {
+    one == other && one.map(Record::attributes) == other.map(Record::attributes)
+}
+
+/// A member of a shard that is at rest tells the sum over a color.
+pub(crate) fn sum(history: &History, &Scope { shard, color, .. }: &Scope, told: Tally) -> Checked {
+    let here = history.colors.get(&color).into_iter().flat_map(|truth| {
+        truth
+            .records
+            .keys()
+            .filter(move |number| truth.is_at(shard, **number) && !history.may_lack(shard, color, **number))
+    });
+    let tallies = here.filter_map(|number| Some(Tally::of(*number, history.record(color, *number)?)));
+    let sum = tallies.fold(Tally::default(), Tally::plus);
+    check(told == sum, I5, || format!("color {color} is told to hold {told:?} at shard {shard}, and holds {sum:?}"))
+}
+
 /// A record is shown: it is the one that was appended.
 pub(crate) fn same_bytes(history: &History, color: Color, number: SeqNum, record: &Record) -> Checked {
     let appended = history.record(color, number);
-    check(appended == Some(record), I5, || {
+    check(is_same(appended, Some(record)), I5, || {
         format!("{color}/{number} is shown as {record:?}, and was appended as {appended:?}")
     })
 }

@@ -31,7 +31,7 @@ pub(crate) fn reads_back(
                 continue;
             }
             let appended = history.record(*color, *number);
-            check(read == appended || is_gone, Invariant::Mended, || {
+            check(super::i05_stays_readable::is_same(read, appended) || is_gone, Invariant::Mended, || {
                 format!("member {member} has {color}/{number} as {read:?}, and it was appended as {appended:?}")
             })?;
         }

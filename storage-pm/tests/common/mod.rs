@@ -14,8 +14,9 @@ use flexlog_protocol::entry::push_assign;
 use flexlog_protocol::media::{FenceId, LogStore, Query, ReadError, Recovered, StoreError};
 use flexlog_protocol::peer::Staged;
 use flexlog_protocol::{
-    Append, Assign, Body, ClusterId, Color, Condition, Entry, Epoch, Incarnation, Lsn, Marks, Note, Position, Record,
-    ReplicaId, SeqNum, SessionId, ShardId, StoreId, Tag, Time, Token, View, ViewNumber,
+    Append, Assign, Attributes, Body, ClusterId, Color, Condition, Entry, Epoch, Incarnation, Lsn, Marks, Note,
+    Position, Record, ReplicaId, SeqNum, SessionId, ShardId, StoreId, Tag, Time, Token, TraceContext, UnixNanos, View,
+    ViewNumber,
 };
 use flexlog_storage_pm::device::{Fences, SimDevice, SimMedia, SplitMix};
 use flexlog_storage_pm::ssd::SimFolder;
@@ -57,10 +58,18 @@ pub fn open_tiered(
     closed.with_ssd(Arc::new(folder.clone())).open_alone(Uuid::from_u128(77))
 }
 
+/// The same with a time, a trace context, both or neither, as its checksum has it.
+pub fn with_attributes(record: Record) -> Record {
+    let crc = record.crc();
+    let time = UnixNanos::from_raw(u64::from(crc) << 20).filter(|_| crc & 3 != 0);
+    let trace = TraceContext::new([crc as u8; 16], [1; 8], 1).filter(|_| crc & 4 != 0).map(Box::new);
+    record.with_attributes(Attributes { time, trace })
+}
+
 /// A record that tells which it is.
 fn record(n: u32) -> Record {
     let tags = (0..n % 3).map(|i| Tag::new(vec![i as u8; i as usize]).unwrap()).collect();
-    Record::with_tags(vec![n as u8; (n % 5) as usize * 23], tags).unwrap()
+    with_attributes(Record::with_tags(vec![n as u8; (n % 5) as usize * 23], tags).unwrap())
 }
 
 pub fn read_all(store: &dyn LogStore, color: u64) -> Vec<(SeqNum, Record)> {
@@ -209,8 +218,8 @@ pub fn check(
             }
         }
         for (number, record) in &found {
-            if expected.records.get(&(Color(color), *number)) != Some(record) {
-                let wanted = expected.records.get(&(Color(color), *number));
+            let wanted = expected.records.get(&(Color(color), *number));
+            if wanted.map(|wanted| (wanted, wanted.attributes())) != Some((record, record.attributes())) {
                 return Err(format!("{color}/{number} is {record:?} and should be {wanted:?}"));
             }
             if !trimmed_may_be_there && expected.trimmed(Color(color), *number) {
@@ -373,7 +382,7 @@ impl World {
             let len = if self.below(6) == 0 { 0 } else { self.below(max_bytes) };
             let payload: Vec<u8> = (0..len).map(|_| self.draw.draw() as u8).collect();
             let tags = (0..self.below(3)).map(|i| Tag::new(vec![i as u8; 1 + i as usize]).unwrap()).collect();
-            records.push(Record::with_tags(payload, tags).unwrap());
+            records.push(with_attributes(Record::with_tags(payload, tags).unwrap()));
         }
         self.seq += 1;
         let number = SeqNum::new(Epoch(1), self.below(50) as u32);
@@ -776,7 +785,8 @@ impl World {
         self.seq += 1;
         let payload = |len: &usize| vec![self.seq as u8 | 1; *len];
         let tags = |nth: u8| (0..=nth % 2).map(|i| Tag::new(vec![b't' + i]).unwrap()).collect();
-        let records = (0..).zip(lens).map(|(nth, len)| Record::with_tags(payload(len), tags(nth)).unwrap()).collect();
+        let records = (0..).zip(lens).map(|(nth, len)| Record::with_tags(payload(len), tags(nth)).unwrap());
+        let records = records.map(with_attributes).collect();
         let condition = Some(Condition::Tail(SeqNum::new(Epoch(1), 3)));
         let append = Append::new(token(self.seq), Color(color), condition, records).unwrap();
         let result = self.store.stage(&append);

@@ -100,6 +100,23 @@ fn a_lookup_that_knows_less_than_was_heard_is_made_again() {
 }
 
 #[test]
+fn a_shard_is_found_by_a_status_once_the_color_that_led_there_is_deleted() {
+    let elsewhere = ShardInfo { shard: ShardId(9), ..shard_info(&NODES) };
+    let successor = ColorInfo { color: Color(7), shards: vec![elsewhere], ..color_info(&NODES) };
+    for successor in [None, Some(successor)] {
+        let (mut bench, _) = known_by_address();
+        bench.told_by_second();
+        bench.pass(1);
+        let [Request::Lookup { id, .. }] = bench.take(HOME)[..] else { panic!("no lookup") };
+        let gone = Answer::Failed { id, why: Failure::NoSuchColor("named 'c'".into()) };
+        bench.core.answer(bench.now, HOME, successor.map_or(gone, |info| Answer::Color { id, info }));
+        bench.pass(1);
+        let sent: Vec<_> = [HOME, NodeId(1), NodeId(2)].into_iter().flat_map(|node| bench.take(node)).collect();
+        assert!(matches!(sent[..], [Request::Status { .. }]), "{sent:?}");
+    }
+}
+
+#[test]
 fn who_comes_back_at_a_known_address_may_be_another() {
     let (mut bench, nodes) = known_by_address();
     bench.core.disconnected(nodes[2]);

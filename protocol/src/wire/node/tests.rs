@@ -11,6 +11,7 @@ use crate::ids::{Color, Epoch, Position, ReplicaId, ShardId, View, ViewNumber};
 use crate::peer::{ColorEnd, Range, Staged};
 use crate::record::{Condition, Tag};
 use crate::wire::convert::MAX_ITEMS;
+use crate::wire::tests::{attributes, in_full};
 use crate::wire::{MAX_SEQ, note};
 
 fn number() -> impl Strategy<Value = SeqNum> {
@@ -171,8 +172,8 @@ fn to_leader() -> impl Strategy<Value = ToLeader> {
 
 fn append() -> impl Strategy<Value = Append> {
     let tag = || vec(any::<u8>(), 0..65).prop_map(|bytes| Tag::new(bytes).unwrap());
-    let record = (vec(any::<u8>(), 0..100), vec(tag(), 0..9))
-        .prop_map(|(payload, tags)| Record::with_tags(payload, tags).unwrap());
+    let record = (vec(any::<u8>(), 0..100), vec(tag(), 0..9), attributes())
+        .prop_map(|(payload, tags, attributes)| Record::with_tags(payload, tags).unwrap().with_attributes(attributes));
     let condition = option::of(prop_oneof![
         (tag(), option::of(number())).prop_map(|(tag, last)| Condition::Tag { tag, last }),
         number().prop_map(Condition::Tail),
@@ -313,7 +314,7 @@ proptest! {
     fn messages_round_trip(messages in vec(message(), 0..6), run in run()) {
         let messages = [messages, run].concat();
         let bytes = encoded(&messages);
-        prop_assert_eq!(decoded(&bytes).unwrap(), messages.clone());
+        prop_assert_eq!(in_full(&decoded(&bytes).unwrap()), in_full(&messages));
         // What is written by hand agrees with the published protocol.
         prop_assert_eq!(as_published(bytes), messages.iter().map(published).collect::<Vec<_>>());
     }
