@@ -186,7 +186,7 @@ impl Shard {
             name: operations::position(&*metadata, shard.leaf).await?.name,
             cluster,
             bounds: bounds_of(&*metadata, Some(id)).await?,
-            deleted: operations::deleted_colors(&*metadata, Some(id)).await?,
+            deleted: operations::deleted_colors(&*metadata).await?,
             peers: siblings.as_ref().map(|siblings| siblings.peers(shard.leaf, &tree, revision, &stores)),
             tree,
             metadata,

@@ -264,8 +264,7 @@ impl<'a> Process<'a> {
         };
         let trimmed = replica.and_then(|replica| trimmed_by(&tree, replica));
         let bounds = retry(async || Ok(bounds_of(&*metadata, trimmed).await?)).await?;
-        let shard = replica.map(|(_, shard)| shard);
-        let deleted = retry(async || Ok(operations::deleted_colors(&*metadata, shard).await?)).await?;
+        let deleted = retry(async || Ok(operations::deleted_colors(&*metadata).await?)).await?;
         let sequencers = self.topology.sequencers().iter();
         let standbys = sequencers.map(|sequencer| (sequencer.name.clone(), sequencer.standbys.clone())).collect();
         let (links, transport) = (links(&tree, here, self.transport.clone(), cluster), self.transport.clone());

@@ -77,7 +77,7 @@ pub(crate) struct Opened {
     pub(crate) stores: Stores,
     /// The retentions that it enforces.
     pub(crate) bounds: Vec<(Color, Retention)>,
-    /// The deleted colors of its shard.
+    /// The deleted colors.
     pub(crate) deleted: Vec<Color>,
     /// `None` for a replica's process.
     pub(crate) candidacy: Option<Candidacy>,
@@ -143,10 +143,7 @@ impl Server {
             siblings,
             stopping: watch::Sender::new(false),
         });
-        for color in deleted {
-            server.catalog.mark_deleted(color);
-            server.retention.enforcer().reaper.add(color);
-        }
+        deleted.into_iter().for_each(|color| _ = server.note_deleted(color));
         server.start_driver(stores.fenced);
         server.start_monitor();
         server.start_peers();

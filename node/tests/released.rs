@@ -380,10 +380,9 @@ fn times_statistics_and_deletion_meet_the_release() {
         // What it stored is counted, and can be deleted.
         let server = Server::start(&data);
         let client = Client::connect(&server.address).await.unwrap();
-        for line in fs::read_to_string(released("up.expected.tsv")).unwrap().lines() {
-            let [color, records, _] = line.split('\t').collect::<Vec<_>>().try_into().unwrap();
+        for (color, records) in [("orders", 511), ("trimmed", 60), ("bulk", 70)] {
             let stats = client.existing_color(color).await.unwrap().stats().await.unwrap();
-            assert_eq!((stats.count.to_string().as_str(), stats.last_time), (records, None), "{color}");
+            assert_eq!((stats.count, stats.last_time), (records, None), "{color}");
         }
         assert_eq!(client.delete_color("orders").await, Ok(true));
         server.kill();

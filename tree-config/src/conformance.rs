@@ -465,17 +465,15 @@ async fn color_deletion(fixture: &mut dyn Fixture) {
     fixture.reopen().await;
     let store = fixture.store();
     assert_eq!(operations::find_color(store, &name("x")).await, Ok(None));
-    assert!(operations::set_retention(store, ids[0], bounded).await.unwrap().deleted);
+    assert!(operations::set_retention(store, ids[0], bounded).await.unwrap().is_tombstone());
     assert_eq!(operations::retentions(store).await.unwrap(), []);
-    assert_eq!(operations::deleted_colors(store, Some(ShardId(1))).await.unwrap(), ids[..3]);
-    assert_eq!(operations::deleted_colors(store, Some(ShardId(2))).await.unwrap(), []);
+    assert_eq!(operations::deleted_colors(store).await.unwrap(), ids[..3]);
     let successor = operations::create_color(store, &name("x"), &on(&[1])).await.unwrap();
     assert!(!ids.contains(&successor.color));
     // A late retry.
     operations::delete_color(store, ids[0]).await.unwrap();
     let left = operations::colors_by_name(store, None, 10).await.unwrap();
     assert_eq!(left.iter().map(|record| record.color).collect::<Vec<_>>(), [successor.color, ids[3]]);
-    assert_eq!(operations::cluster(store).await.unwrap().unwrap().colors(), 2);
 }
 
 /// Each bound of a retention is set on its own, however many set some at once; the rest of the color stays.

@@ -42,10 +42,7 @@ fn lacks(known: &Value, found: &Value) -> Option<String> {
             Some(format!("it is of cluster {}, and this process is of {}", found.id, known.id))
         }
         (Value::Cluster(known), Value::Cluster(found)) if found.next_color < known.next_color => {
-            Some(format!("it knows {} colors, and knew {}", found.created_colors(), known.created_colors()))
-        }
-        (Value::Cluster(known), Value::Cluster(found)) if found.deleted_colors < known.deleted_colors => {
-            Some(format!("it knows {} deleted colors, and knew {}", found.deleted_colors, known.deleted_colors))
+            Some(format!("it knows {} colors, and knew {}", found.colors(), known.colors()))
         }
         (Value::Cluster(known), Value::Cluster(found)) if found.next_replica < known.next_replica => {
             Some(format!("it has numbered replicas below {}, and had below {}", found.next_replica, known.next_replica))

@@ -257,7 +257,7 @@ pub async fn find_color(store: &dyn Metadata, name: &ColorName) -> Result<Option
         if let Some((_, color)) = find::<Color>(store, &Key::ColorName(form)).await? {
             // Name and record are written in one transaction. The record stays, though it may be a tombstone by now.
             let (_, record): (_, ColorRecord) = read(store, &Key::Color(color)).await?;
-            return Ok(Some(record).filter(|record| !record.deleted));
+            return Ok(Some(record).filter(|record| !record.is_tombstone()));
         }
     }
     Ok(None)
@@ -319,8 +319,8 @@ pub async fn create_color(
         if let Some(record) = find_color(store, name).await? {
             return Ok(record);
         }
-        if cluster.created_colors() >= MAX_COLORS as u64 {
-            return Err(OperationError::TooManyColors(cluster.created_colors()));
+        if cluster.colors() >= MAX_COLORS as u64 {
+            return Err(OperationError::TooManyColors(cluster.colors()));
         }
         // The tree is fixed while a cluster serves, so it is looked at once, and no condition on it is needed.
         if !is_checked {
@@ -391,7 +391,11 @@ pub async fn set_retention(
     change: RetentionChange,
 ) -> Result<ColorRecord, OperationError> {
     let changed = move |record: ColorRecord| {
-        Ok(if record.deleted { record } else { ColorRecord { retention: change.apply(record.retention), ..record } })
+        Ok(if record.is_tombstone() {
+            record
+        } else {
+            ColorRecord { retention: change.apply(record.retention), ..record }
+        })
     };
     update(store, Key::Color(color), changed).await
 }

@@ -53,9 +53,6 @@ pub struct ClusterRecord {
     pub next_color: Color,
     /// The id that the next replica is given.
     pub next_replica: ReplicaId,
-    /// How many of its colors were deleted.
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub deleted_colors: u64,
     /// What this program does not know.
     #[serde(flatten)]
     pub more: More,
@@ -159,7 +156,7 @@ pub struct ColorRecord {
     pub color: Color,
     /// Its name, unique among the colors that are not deleted.
     pub name: ColorName,
-    /// The position that counts for it.
+    /// The position that counts for it; none that there can be in a [tombstone](ColorRecord::is_tombstone).
     pub owner: Position,
     /// How many shards it is spread over, from 1 to [`MAX_WIDTH`].
     pub width: u32,
@@ -167,9 +164,6 @@ pub struct ColorRecord {
     pub shards: Vec<ShardId>,
     /// How long its records are kept.
     pub retention: Retention,
-    /// It is a tombstone: no name leads to it, and its records are to go.
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub deleted: bool,
     /// What this program does not know.
     #[serde(flatten)]
     pub more: More,
@@ -241,10 +235,6 @@ pub enum RecordError {
     },
 }
 
-fn is_default<T: Default + PartialEq>(value: &T) -> bool {
-    *value == T::default()
-}
-
 fn from_one(what: &'static str, n: u64) -> Result<(), RecordError> {
     if n == 0 { Err(RecordError::Zero { what }) } else { Ok(()) }
 }
@@ -274,7 +264,6 @@ impl ClusterRecord {
             next_epoch: Epoch(1),
             next_color: Color(1),
             next_replica: ReplicaId(1),
-            deleted_colors: 0,
             more: More::new(),
         }
     }
@@ -286,15 +275,9 @@ impl ClusterRecord {
         from_one("the next replica", self.next_replica.0.into())
     }
 
-    /// How many colors it has.
+    /// How many colors it ever had, deleted ones too: they are numbered from 1, and no number is used again.
     #[must_use]
     pub fn colors(&self) -> u64 {
-        self.created_colors().saturating_sub(self.deleted_colors)
-    }
-
-    /// How many colors it ever had: they are numbered from 1, and no number is used again.
-    #[must_use]
-    pub fn created_colors(&self) -> u64 {
         self.next_color.0.saturating_sub(1)
     }
 }
@@ -378,16 +361,21 @@ impl ColorRecord {
     /// A color whose records are kept until they are trimmed.
     pub(crate) fn new(color: Color, name: ColorName, shards: Vec<ShardId>) -> Self {
         let width = u32::try_from(shards.len()).unwrap_or(u32::MAX);
-        Self {
-            color,
-            name,
-            owner: color.owner(),
-            width,
-            shards,
-            retention: Retention::default(),
-            deleted: false,
-            more: More::new(),
-        }
+        Self { color, name, owner: color.owner(), width, shards, retention: Retention::default(), more: More::new() }
+    }
+
+    /// The owner of a tombstone. A field of its own would be plainer, but the first release refuses records with unknown fields.
+    const NO_OWNER: Position = Position(u32::MAX);
+
+    /// What stays of this color when it is deleted.
+    pub(crate) fn into_tombstone(self) -> Self {
+        Self { owner: Self::NO_OWNER, retention: Retention::default(), ..self }
+    }
+
+    /// Whether the color is deleted: no name leads to it, and its records are to go.
+    #[must_use]
+    pub fn is_tombstone(&self) -> bool {
+        self.owner == Self::NO_OWNER
     }
 
     /// Checks the rules of this record; its name was checked when it was made.
@@ -496,7 +484,6 @@ mod tests {
             width,
             shards: shards.iter().copied().map(ShardId).collect(),
             retention: Retention::default(),
-            deleted: false,
             more: Default::default(),
         };
         let most: Vec<u32> = (1..=65).collect();

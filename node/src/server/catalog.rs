@@ -55,7 +55,7 @@ pub(super) struct Catalog {
     shard: Option<ShardId>,
     /// Colors that are known to be served here.
     served: RefCell<FxHashSet<Color>>,
-    /// Colors that are known to be deleted: all of this shard, and some others.
+    /// The deleted colors of all shards.
     deleted: RefCell<FxHashSet<Color>>,
     /// The first shard of each color that it was asked for.
     homes: RefCell<FxHashMap<Color, ShardId>>,
@@ -81,9 +81,9 @@ impl Catalog {
         self.served.borrow().contains(&color)
     }
 
-    /// The shard whose records are here, if this is one of several servers.
-    pub(super) fn shard(&self) -> Option<ShardId> {
-        self.shard
+    /// How many colors are deleted.
+    pub(super) fn deleted(&self) -> u64 {
+        self.deleted.borrow().len() as u64
     }
 
     pub(super) fn is_deleted(&self, color: Color) -> bool {
@@ -121,7 +121,7 @@ impl Catalog {
     /// Remembers a color if it is served here.
     fn admit(&self, record: &ColorRecord) -> Result<(), NotServed> {
         // It may have been deleted since the record was read.
-        if record.deleted || self.is_deleted(record.color) {
+        if record.is_tombstone() || self.is_deleted(record.color) {
             return Err(NotServed::Deleted);
         }
         check_shard(self.shard, &record.shards)?;

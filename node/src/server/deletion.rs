@@ -20,12 +20,20 @@ impl Server {
         Ok(())
     }
 
-    /// Refuses a color from now on, ends its readers, and has its room given back.
+    /// Refuses a color from now on, and has its room given back. Returns whether that is news to replicas here.
+    pub(super) fn note_deleted(&self, color: Color) -> bool {
+        let is_news = self.catalog.mark_deleted(color) && self.engine.borrow().has_members();
+        if is_news {
+            self.retention.enforcer().reaper.add(color);
+        }
+        is_news
+    }
+
+    /// The same in a server that runs, which also ends the color's readers and its retention.
     pub(super) fn color_deleted(self: &Rc<Self>, color: Color) {
-        if self.catalog.mark_deleted(color) && self.engine.borrow().has_members() {
+        if self.note_deleted(color) {
             self.change_bounds(|enforcer, engine| {
                 engine.color_deleted(color);
-                enforcer.reaper.add(color);
                 if !enforcer.bounds(color).is_unlimited() {
                     enforcer.set(engine, color, Retention::default());
                 }

@@ -93,7 +93,7 @@ impl Follower<'_> {
                 }
                 Event::Lagged { revision } => {
                     self.replace_tree(operations::tree(metadata).await?);
-                    let deleted = operations::deleted_colors(metadata, server.catalog.shard()).await?;
+                    let deleted = operations::deleted_colors(metadata).await?;
                     deleted.into_iter().for_each(|color| server.color_deleted(color));
                     // Colors are many: only those with a retention are read.
                     self.stale_bounds = self.peers.replica.is_some() || server.siblings.is_some();
@@ -116,7 +116,7 @@ impl Follower<'_> {
         let (server, links) = (self.server, &self.peers.links);
         let is_changed = server.catalog.update_tree(|tree| tree.take(&value));
         match value {
-            Value::Color(record) if record.deleted => server.color_deleted(record.color),
+            Value::Color(record) if record.is_tombstone() => server.color_deleted(record.color),
             Value::Color(record) => {
                 let is_enforced = self.trimmed_shard().is_some_and(|shard| record.shards.contains(&shard));
                 if is_enforced && server.retention.enforcer().bounds(record.color) != record.retention {

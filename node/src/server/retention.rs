@@ -140,6 +140,6 @@ impl Server {
             Ok(record)
         });
         let record = decided.await.map_err(|error| Failure::NotReady(error.to_string()))?.map_err(metadata_failure)?;
-        if record.deleted { Err(Failure::deleted(color)) } else { Ok(record) }
+        if record.is_tombstone() { Err(Failure::deleted(color)) } else { Ok(record) }
     }
 }

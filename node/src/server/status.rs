@@ -49,7 +49,7 @@ impl Server {
             directory: self.directory.clone(),
             uptime_micros: self.driver.now().0,
             connections: self.connections.count() as u64,
-            colors: cluster.map_or(0, |cluster| cluster.colors()),
+            colors: cluster.map_or(0, |cluster| cluster.colors().saturating_sub(self.catalog.deleted())),
             appends: engine.appends(),
             shards: engine.shards(),
             warnings: self.peers.as_ref().map(|peers| peers.transport.warnings()).unwrap_or_default(),

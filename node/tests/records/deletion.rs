@@ -63,7 +63,8 @@ async fn its_holders_are_told_and_its_name_starts_anew() {
         assert_eq!([admin.delete_color("c").await, admin.delete_color("c").await], [Ok(true), Ok(false)]);
         assert_refused(&old).await;
         ended.await;
-        assert_eq!((names(&admin).await, admin.status().await.unwrap().colors), (Vec::new(), 0));
+        assert_eq!(names(&admin).await, [""; 0]);
+        wait_for(&admin, "the count of colors", |status| status.colors == 0).await;
         wait_until_empty(&admin).await;
 
         let new = admin.color("c").await.unwrap();
