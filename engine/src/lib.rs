@@ -188,7 +188,12 @@ impl<S: LogStore> Engine<S> {
         &self.members
     }
 
-    /// The same, for their stores.
+    /// Their cores.
+    pub fn replicas(&self) -> impl Iterator<Item = &flexlog_replica::Replica> {
+        self.members.iter().map(|member| &member.replica)
+    }
+
+    /// The members, for their stores.
     pub fn members_mut(&mut self) -> &mut [Member<S>] {
         &mut self.members
     }

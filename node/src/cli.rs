@@ -4,6 +4,7 @@
 
 mod amount;
 mod append;
+mod audit;
 #[cfg(feature = "quic")]
 mod cert;
 mod cluster;
@@ -21,11 +22,14 @@ mod printed;
 mod process;
 mod progress;
 mod read;
+mod rights;
+mod role;
 mod service;
 mod source;
 mod status;
 mod tags;
 mod terminal;
+mod token;
 mod up;
 mod verify;
 
@@ -100,6 +104,20 @@ enum Command {
     Color(color::ColorCommand),
     /// Say how the cluster is.
     Status(status::StatusArgs),
+    /// Turn rights on or off, and say what you may do.
+    #[command(subcommand)]
+    Rights(rights::RightsCommand),
+    /// Make, list and revoke the tokens that name principals.
+    #[command(subcommand)]
+    Token(token::TokenCommand),
+    /// Say what principals may do with the colors of a prefix.
+    #[command(subcommand)]
+    Role(role::RoleCommand),
+    /// Bound the rate and the bytes of a principal or a prefix.
+    #[command(subcommand)]
+    Limit(role::LimitCommand),
+    /// Print who did what, and what was refused.
+    Audit(audit::AuditArgs),
     /// Say what is in the folder of a replica or a cluster, running or not. Changes nothing.
     Inspect(inspect::InspectArgs),
     /// Check every byte in the folder of a replica or a cluster that does not run. Changes nothing.
@@ -141,6 +159,8 @@ pub(crate) struct Common {
     #[cfg(feature = "quic")]
     #[arg(long = "as", env = "FLEXLOG_AS", value_name = "NAME", default_value = "client")]
     name: String,
+    #[command(flatten)]
+    identity: rights::Identity,
     /// Print one JSON object a line, payloads in base64.
     #[arg(long)]
     json: bool,
@@ -156,7 +176,7 @@ impl Common {
 
     /// A client as the options say; an attempt of it to connect may take `timeout`.
     fn builder(&self, timeout: Duration) -> Result<ClientBuilder, Stop> {
-        let builder = Client::builder().connect_timeout(timeout);
+        let builder = self.identity.apply(Client::builder().connect_timeout(timeout))?;
         #[cfg(feature = "quic")]
         if let Some(directory) = &self.certs {
             let credentials = Credentials::load(&absolute(directory), &self.name)?;
@@ -278,6 +298,11 @@ fn run(command: Command) -> Result<(), Stop> {
             Command::Info(args) => color::info::run(args).await,
             Command::Color(command) => color::run_color(command).await,
             Command::Status(args) => status::run(args).await,
+            Command::Rights(command) => rights::run(command).await,
+            Command::Token(command) => token::run(command).await,
+            Command::Role(command) => role::run(command).await,
+            Command::Limit(command) => role::run_limit(command).await,
+            Command::Audit(args) => audit::run(args).await,
             Command::Inspect(args) => inspect::run(&args),
             Command::Verify(args) => verify::run(&args),
             Command::Sequencer(args) => process::run_sequencer(args).await,

@@ -5,6 +5,7 @@
 //! root and the listener; `server/siblings.rs` says how the threads work together.
 
 mod folder;
+mod security;
 
 use std::cell::Cell;
 use std::net::SocketAddr;
@@ -23,6 +24,8 @@ use tokio::task::spawn_local;
 use uuid::Uuid;
 
 use self::folder::Folder;
+pub(crate) use self::security::Security;
+use crate::access::Access;
 pub use crate::error::StartError;
 use crate::options::FIRST_SHARD;
 pub use crate::options::{MIN_SEGMENT_BYTES, Options, SsdPlace};
@@ -79,11 +82,25 @@ pub async fn run(
     ready: impl FnOnce(Ready),
     stopped: impl Future<Output = ()>,
 ) -> Result<(), StartError> {
+    run_secured(options, Security::default(), ready, stopped).await
+}
+
+/// As [`run`], with the rights and the transport that `security` says.
+pub(crate) async fn run_secured(
+    options: Options,
+    security: Security,
+    ready: impl FnOnce(Ready),
+    stopped: impl Future<Output = ()>,
+) -> Result<(), StartError> {
     let (mut rollback, mut threads) = (Rollback::default(), Threads::new(limits::MAX_LOCAL_SHARDS as usize));
     let ((opened, further), (serves, first_ready)) = (oneshot::channel(), oneshot::channel());
     let (has_served, mut supervised) = (Cell::new(false), Ok(()));
     let open = async {
-        let mut shards = shards(folder::open(&options, &mut rollback).await?).await?.into_iter();
+        let start = security::Start::new(&security, &options);
+        start.check()?;
+        let folder = folder::open(&options, &mut rollback).await?;
+        let access = start.open(&*folder.metadata, &mut rollback).await?;
+        let mut shards = shards(folder, &access).await?.into_iter();
         let first = shards.next().ok_or(OperationError::Missing(Key::Shard(FIRST_SHARD)))?;
         // Both receivers live as long as the start.
         let _ = opened.send(shards.collect());
@@ -93,6 +110,7 @@ pub async fn run(
         has_served.set(true);
         let (connector, listener) = in_process::listen(options.directory.display().to_string(), server.hello());
         spawn_local(Rc::clone(server).listen_in_process(listener));
+        spawn_local(security.transport.clone().watch_certificates());
         let _ = serves.send(Ready { address, connector, devices: server.devices(), shards: 1 });
     };
     // The start waits for no other process, so only a failure cuts it short.
@@ -100,7 +118,7 @@ pub async fn run(
         supervised = supervise(&options, &mut threads, further, first_ready, ready, stopped).await;
         threads.stop();
     };
-    let ended = start::run(&options, &Transport::Tcp, open, first_serves, stopped).await;
+    let ended = start::run(&options, &security.transport, open, first_serves, stopped).await;
     let ended = ended.and(supervised).and(threads.join().await);
     if ended.is_err() && !has_served.get() {
         rollback.undo(true);
@@ -147,19 +165,21 @@ struct Shard {
     id: ShardId,
     cluster: ClusterId,
     metadata: Arc<dyn Metadata>,
+    access: Arc<Access>,
     stores: Stores,
     /// `None` if it is the only one.
     siblings: Option<Siblings>,
 }
 
 /// The shards of a folder, in order.
-async fn shards(Folder { metadata, cluster, stores }: Folder) -> Result<Vec<Shard>, StartError> {
+async fn shards(Folder { metadata, cluster, stores }: Folder, access: &Arc<Access>) -> Result<Vec<Shard>, StartError> {
     let mut siblings = Siblings::of(cluster, &operations::tree(&*metadata).await?).into_iter();
     let are_several = stores.len() > 1;
     let shard = |(id, stores)| Shard {
         id,
         cluster,
         metadata: Arc::clone(&metadata),
+        access: Arc::clone(access),
         stores,
         siblings: siblings.next().filter(|_| are_several),
     };
@@ -169,7 +189,7 @@ async fn shards(Folder { metadata, cluster, stores }: Folder) -> Result<Vec<Shar
 impl Shard {
     /// What its server starts from. To be run on its thread.
     async fn open(self) -> Result<Opened, StartError> {
-        let Self { id, cluster, metadata, stores, siblings } = self;
+        let Self { id, cluster, metadata, access, stores, siblings } = self;
         // Changes behind the revision are followed, so it is read first.
         let revision = server::revision(&*metadata).await.map_err(OperationError::Read)?;
         let (tree, shard) = (operations::tree(&*metadata).await?, operations::shard(&*metadata, id).await?);
@@ -190,6 +210,7 @@ impl Shard {
             peers: siblings.as_ref().map(|siblings| siblings.peers(shard.leaf, &tree, revision, &stores)),
             tree,
             metadata,
+            access,
             stores,
             candidacy: Some(candidacy),
             siblings,

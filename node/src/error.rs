@@ -41,6 +41,9 @@ pub enum StartError {
     /// Something in the topology does not go with this process.
     #[error("{0}")]
     Topology(String),
+    /// An address needs rights, or they cannot be turned on.
+    #[error("{0}")]
+    Access(String),
     /// The topology file cannot be used.
     #[error(transparent)]
     TopologyFile(#[from] flexlog_tree_config::topology::TopologyError),

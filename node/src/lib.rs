@@ -1,5 +1,6 @@
 //! A FlexLog node: server sockets, clocks, the embedded cluster and the flexlog command.
 
+mod access;
 mod auxiliary;
 pub mod cli;
 pub mod embedded;

@@ -98,6 +98,8 @@ struct Shared {
     forgotten: RefCell<BTreeSet<Peer>>,
     links: RefCell<BTreeMap<Peer, Rc<Link>>>,
     incoming: RefCell<Incoming>,
+    /// What closes each accepted connection, with or without a stream.
+    accepted: RefCell<Vec<std::rc::Weak<Notify>>>,
     /// Ends the connection that a stream comes by.
     closers: RefCell<HashMap<Via, Rc<Notify>>>,
     /// Some process has begun a stream to this one.
@@ -194,6 +196,7 @@ impl Links {
             links: RefCell::default(),
             incoming: RefCell::new(Incoming::new(process)),
             closers: RefCell::default(),
+            accepted: RefCell::default(),
             newcomer: Notify::new(),
             inbox: Inbox::default(),
             arrived: RefCell::default(),
@@ -313,6 +316,11 @@ impl Links {
     /// `LocalSet`.
     pub fn incoming(&self, connection: LinkConnection) {
         self.spawn(Rc::clone(&self.shared).receive(connection));
+    }
+
+    /// Closes the connections that were accepted. Their streams go on over new ones.
+    pub(crate) fn close_incoming(&self) {
+        self.shared.accepted.take().iter().filter_map(std::rc::Weak::upgrade).for_each(|closer| closer.notify_one());
     }
 
     fn spawn(&self, task: impl Future<Output = ()> + 'static) {
@@ -445,6 +453,8 @@ impl Shared {
     async fn receive(self: Rc<Self>, connection: LinkConnection) {
         let Connection { mut sender, mut receiver, peer, .. } = connection;
         let closer = Rc::new(Notify::new());
+        self.accepted.borrow_mut().retain(|other| other.strong_count() > 0);
+        self.accepted.borrow_mut().push(Rc::downgrade(&closer));
         let via = Cell::new(None);
         let outcome = select! {
             outcome = self.serve(&mut *sender, &mut *receiver, &via, &closer) => outcome,

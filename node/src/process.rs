@@ -19,6 +19,7 @@ use flexlog_protocol::net::ConnectError;
 use flexlog_protocol::{ClusterId, ReplicaId, SeqNum};
 use flexlog_storage_pm::device::DeviceKind;
 use flexlog_storage_pm::inspect;
+use flexlog_tree_config::access::AccessMode;
 use flexlog_tree_config::operations::{self, OperationError, Tree};
 use flexlog_tree_config::record::{ReplicaRecord, StoreState};
 use flexlog_tree_config::topology::{self, MetadataPlace, Topology};
@@ -26,6 +27,9 @@ use flexlog_tree_config::{Embedded as EmbeddedMetadata, Metadata, Monotonic, Val
 use uuid::Uuid;
 
 pub use self::ProcessRole as What;
+use crate::access::exposure::{Exposure, HttpDoor, ModeOption, is_loopback};
+use crate::access::secret::NodeKey;
+use crate::access::{Access, Setup};
 use crate::error::{StartError, is_transient, not_listening};
 use crate::links::{Dial, Links, Peer};
 use crate::options::{Options as Settings, SsdPlace};
@@ -98,14 +102,27 @@ pub async fn run(
     ready: impl FnOnce(Ready),
     stopped: impl Future<Output = ()>,
 ) -> Result<(), StartError> {
-    let process = Process::find(&options)?;
+    run_behind(None, options, ready, stopped).await
+}
+
+/// As [`run`], in a process that also serves HTTP.
+pub(crate) async fn run_behind(
+    http: Option<HttpDoor>,
+    options: Options,
+    ready: impl FnOnce(Ready),
+    stopped: impl Future<Output = ()>,
+) -> Result<(), StartError> {
+    let process = Process { http, ..Process::find(&options)? };
     let Process { name, settings, transport, .. } = &process;
     let mut rollback = Rollback::default();
     let ready = |_: &Rc<Server>, address| ready(Ready { name: name.clone(), address });
     let Err(error) = start::run(settings, transport, process.open(&mut rollback), ready, stopped).await else {
         return Ok(());
     };
-    rollback.undo(matches!(options.what, ProcessRole::Replica(_)) || matches!(error, StartError::NewCluster(_)));
+    rollback.undo(
+        matches!(options.what, ProcessRole::Replica(_))
+            || matches!(error, StartError::NewCluster(_) | StartError::Access(_)),
+    );
     Err(match error {
         StartError::Listen { address, source } => StartError::Topology(format!(
             "cannot listen on {address}: {source}. {} Its address is in {}",
@@ -122,6 +139,16 @@ pub async fn run(
 /// # Errors
 /// [`StartError::Replicas`] where two are of one shard; else as [`run`], of the first that fails.
 pub async fn run_together(
+    all: Vec<Options>,
+    ready: impl FnMut(Ready),
+    stopped: impl Future<Output = ()>,
+) -> Result<(), StartError> {
+    run_together_behind(None, all, ready, stopped).await
+}
+
+/// As [`run_together`], in a process that also serves HTTP.
+pub(crate) async fn run_together_behind(
+    http: Option<HttpDoor>,
     all: Vec<Options>,
     mut ready: impl FnMut(Ready),
     stopped: impl Future<Output = ()>,
@@ -141,7 +168,8 @@ pub async fn run_together(
     }
     let (mut threads, mut stopped) = (Threads::new(all.len()), pin!(stopped));
     for (name, options) in names.into_iter().zip(all) {
-        threads.spawn(name, async |life| run(options, |it| life.ready(it), life.stopped()).await)?;
+        let http = http.clone();
+        threads.spawn(name, async |life| run_behind(http, options, |it| life.ready(it), life.stopped()).await)?;
     }
     let ended = loop {
         tokio::select! {
@@ -180,6 +208,7 @@ pub async fn replace(topology: &Topology, old: ReplicaId, new: ReplicaId) -> Res
     }
     // No process starts with a file that does not go with the metadata.
     operations::agree(&tree, topology)?;
+    process.check_exposure(&*metadata).await?;
     Ok(operations::replace_replica(&*metadata, old, new, vec![process.address]).await?)
 }
 
@@ -192,6 +221,7 @@ struct Process<'a> {
     address: String,
     settings: Settings,
     transport: Transport,
+    http: Option<HttpDoor>,
 }
 
 impl<'a> Process<'a> {
@@ -232,7 +262,7 @@ impl<'a> Process<'a> {
             rebuild_metadata: options.rebuild_metadata,
             ..defaults
         };
-        Ok(Self { topology, role, name, address, settings, transport })
+        Ok(Self { topology, role, name, address, settings, transport, http: None })
     }
 
     async fn open(&self, rollback: &mut Rollback) -> Result<Opened, StartError> {
@@ -241,11 +271,17 @@ impl<'a> Process<'a> {
         // Created by the root's process alone.
         rollback.add(Some(folder.join("metadata")).filter(|path| is_missing(path)));
 
+        let key = self.key();
+        if self.topology.access() == Some(AccessMode::Rights) {
+            key.create().map_err(StartError::Access)?;
+        }
+
         let stored = inspect::owner_of(folder).ok().flatten().map(|owner| owner.cluster);
         let known = Arc::new(stored.map(OnceLock::from).unwrap_or_default());
         let (metadata, metadata_server) = self.metadata(&known).await?;
         let cluster = retry(async || self.join(&*metadata, stored).await).await?;
         known.get_or_init(|| cluster);
+        let access = self.access(&*metadata).await?;
         // Changes behind the revision are followed, so it is read first.
         let (revision, tree) = retry(async || {
             let revision = server::revision(&*metadata).await.map_err(OperationError::Read)?;
@@ -267,12 +303,13 @@ impl<'a> Process<'a> {
         let deleted = retry(async || Ok(operations::deleted_colors(&*metadata).await?)).await?;
         let sequencers = self.topology.sequencers().iter();
         let standbys = sequencers.map(|sequencer| (sequencer.name.clone(), sequencer.standbys.clone())).collect();
-        let (links, transport) = (links(&tree, here, self.transport.clone(), cluster), self.transport.clone());
+        let (links, transport) = (links(&tree, here, self.transport.clone(), key, cluster), self.transport.clone());
         let peers = Some(Peers { links, transport, metadata_server, revision, replica, standbys });
         Ok(Opened {
             name: self.name.clone(),
             cluster,
             metadata,
+            access,
             tree,
             stores,
             bounds,
@@ -281,6 +318,58 @@ impl<'a> Process<'a> {
             peers,
             siblings: None,
         })
+    }
+
+    fn key(&self) -> NodeKey {
+        NodeKey::in_folder(&self.topology.data)
+    }
+
+    fn mode_option(&self) -> ModeOption {
+        ModeOption::File(self.topology.file.clone())
+    }
+
+    async fn access(&self, metadata: &dyn Metadata) -> Result<Arc<Access>, StartError> {
+        let setup = Setup {
+            name: self.name.clone(),
+            folder: self.settings.directory.clone(),
+            key: self.key(),
+            mode: self.topology.access(),
+            option: self.mode_option(),
+        };
+        let access = retry(async || Access::open(&setup, metadata).await).await?;
+        if !self.transport.has_certificates() {
+            // What may not start was refused before the metadata took its address.
+            access.check_address(&self.address, Exposure { is_encrypted: false, is_habit: true })?;
+        }
+        // With certificates and without rights, HTTP has no way to the log.
+        if access.is_on() || !self.transport.has_certificates() {
+            self.http.iter().try_for_each(|http| access.check_http(http))?;
+        }
+        Ok(access)
+    }
+
+    /// Refuses to take a cluster beyond loopback that has no rights and no certificates, unless its file says so. One that is there
+    /// already goes on.
+    async fn check_exposure(&self, metadata: &dyn Metadata) -> Result<(), StartError> {
+        let is_said = self.topology.access().is_some() || self.transport.has_certificates();
+        let Some(address) = self.topology.addresses().find(|address| !is_said && !is_loopback(address)) else {
+            return Ok(());
+        };
+        if operations::cluster(metadata).await?.is_some() {
+            let tree = operations::tree(metadata).await?;
+            let holders = tree.positions.iter().flat_map(|record| [&*record.address, server::address_of(record)]);
+            let mut known =
+                holders.chain(tree.replicas.iter().flat_map(|record| &record.addresses).map(String::as_str));
+            // The metadata does not know where standbys are.
+            let is_standby = self.topology.standbys().any(|(_, standby)| standby == address);
+            if is_standby
+                || known.any(|known| !is_loopback(known))
+                || flexlog_tree_config::access::policy(metadata).await?.is_on
+            {
+                return Ok(());
+            }
+        }
+        Err(self.mode_option().refusal(address))
     }
 
     /// The metadata, and its server if this process stores it. `known`: this process's cluster, once it has one.
@@ -300,7 +389,13 @@ impl<'a> Process<'a> {
                 let advice =
                     format!("put the newest copy of {} back there, and start '{}' again", folder.display(), root.name);
                 let (transport, address) = (self.transport.clone(), root.address.clone());
-                let dialer = RootDialer { transport, address, known: Arc::clone(known), advice: advice.clone() };
+                let dialer = RootDialer {
+                    transport,
+                    key: self.key(),
+                    address,
+                    known: Arc::clone(known),
+                    advice: advice.clone(),
+                };
                 (Arc::new(served::Remote::new(dialer, served::PATIENCE)), advice)
             }
             #[cfg(feature = "etcd")]
@@ -323,6 +418,7 @@ impl<'a> Process<'a> {
                 return Err(StartError::OtherMetadata { metadata, found, path, wanted });
             }
         }
+        self.check_exposure(metadata).await?;
         Ok(operations::adopt(metadata, ClusterId(Uuid::new_v4()), self.topology).await?.id)
     }
 
@@ -422,6 +518,7 @@ async fn etcd(endpoints: &[String], prefix: &str) -> Result<flexlog_tree_config:
 /// Connects to the root's process, which stores the metadata.
 struct RootDialer {
     transport: Transport,
+    key: NodeKey,
     address: String,
     /// The cluster of this process, once it has one.
     known: Arc<OnceLock<ClusterId>>,
@@ -434,13 +531,13 @@ impl served::Dial for RootDialer {
     async fn dial(&self) -> Result<served::AskingConnection, ConnectError> {
         let any = ClusterId::default();
         let known = self.known.get().copied().unwrap_or(any);
-        let refused = match self.transport.dial(&self.address, &hello(known, Role::Metadata)).await {
+        let refused = match self.transport.dial(&self.address, &hello(known, Role::Metadata), &self.key).await {
             Err(error @ ConnectError::Refused { .. }) if known != any => error,
             done => return done,
         };
         // Is it that the metadata is another cluster's?
         let other: served::AskingConnection =
-            match self.transport.dial(&self.address, &hello(any, Role::Metadata)).await {
+            match self.transport.dial(&self.address, &hello(any, Role::Metadata), &self.key).await {
                 Ok(other) if other.hello.cluster != known => other,
                 _ => return Err(refused),
             };
@@ -477,13 +574,13 @@ async fn retry<T>(mut act: impl AsyncFnMut() -> Result<T, StartError>) -> Result
 }
 
 /// Links to all other processes of the cluster.
-fn links(tree: &Tree, here: Peer, transport: Transport, cluster: ClusterId) -> Links {
+fn links(tree: &Tree, here: Peer, transport: Transport, key: NodeKey, cluster: ClusterId) -> Links {
     let address = |record| server::address_of(record).to_owned();
     let positions = tree.positions.iter().map(|record| (Peer::Position(record.position), address(record)));
     let replica = |record: &ReplicaRecord| Some((Peer::Replica(record.replica), record.addresses.first()?.clone()));
     let dial: Dial = Box::new(move |address| {
-        let transport = transport.clone();
-        Box::pin(async move { transport.dial(&address, &hello(cluster, Role::Node)).await })
+        let (transport, key) = (transport.clone(), key.clone());
+        Box::pin(async move { transport.dial(&address, &hello(cluster, Role::Node), &key).await })
     });
     Links::new(Uuid::new_v4(), [here], positions.chain(tree.replicas.iter().filter_map(replica)), dial)
 }

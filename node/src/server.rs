@@ -6,6 +6,7 @@
 //! A process with several shards or replicas runs a server for each, on a thread of its own. To the others, and in these modules,
 //! each of them is a process.
 
+mod access;
 mod catalog;
 mod connections;
 mod deletion;
@@ -36,6 +37,7 @@ use flexlog_tree_config::{Metadata, served};
 use tokio::sync::watch;
 use tokio::task::spawn_local;
 
+use self::access::Gate;
 use self::catalog::Catalog;
 use self::connections::Connections;
 use self::driver::Driver;
@@ -48,6 +50,7 @@ use self::position::PositionHolder;
 use self::retention::RetentionTask;
 pub(crate) use self::retention::{bounds_of, trimmed_by};
 pub(crate) use self::siblings::Siblings;
+use crate::access::Access;
 use crate::auxiliary::Auxiliary;
 use crate::engine::Engine;
 use crate::error::StartError;
@@ -73,6 +76,7 @@ pub(crate) struct Opened {
     pub(crate) name: String,
     pub(crate) cluster: ClusterId,
     pub(crate) metadata: Arc<dyn Metadata>,
+    pub(crate) access: Arc<Access>,
     pub(crate) tree: Tree,
     pub(crate) stores: Stores,
     /// The retentions that it enforces.
@@ -97,6 +101,8 @@ pub(crate) struct Server {
     driver: Driver,
     monitor: Monitor,
     connections: Connections,
+    access: Arc<Access>,
+    gate: Gate,
     catalog: Catalog,
     retention: RetentionTask,
     auxiliary: RefCell<Auxiliary>,
@@ -111,7 +117,8 @@ pub(crate) struct Server {
 impl Server {
     /// Builds the engine and starts all tasks. Must run inside a `LocalSet`.
     pub(crate) fn start(options: &Options, opened: Opened, listener: Option<Listener>) -> Result<Rc<Self>, StartError> {
-        let Opened { name, cluster, metadata, tree, stores, bounds, deleted, candidacy, peers, siblings } = opened;
+        let Opened { name, cluster, metadata, access, tree, stores, bounds, deleted, candidacy, peers, siblings } =
+            opened;
         let position = candidacy.as_ref().map(|candidacy| candidacy.config(&tree, options.numbers_per_epoch));
         let mut engine = Engine::new(stores.members, position)
             .with_unopened(stores.damaged.iter().map(Damaged::status).collect())
@@ -131,6 +138,8 @@ impl Server {
             driver: Driver::new(),
             monitor,
             connections: Connections::default(),
+            access,
+            gate: Gate::default(),
             catalog: Catalog::new(Arc::clone(&metadata), tree, shard),
             metadata,
             retention: RetentionTask::new(enforcer),
@@ -146,6 +155,7 @@ impl Server {
         deleted.into_iter().for_each(|color| _ = server.note_deleted(color));
         server.start_driver(stores.fenced);
         server.start_monitor();
+        server.start_access();
         server.start_peers();
         server.start_siblings();
         server.start_retention(options.sample_every);
@@ -175,6 +185,7 @@ impl Server {
         self.stopping.send_replace(true);
         self.publish();
         self.connections.closed().await;
+        self.access.audit.flush();
         self.engine.borrow_mut().set_tracer(None);
         let has_failed = matches!(*self.state.borrow(), State::Failed(_));
         if !has_failed {

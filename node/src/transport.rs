@@ -6,13 +6,14 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use flexlog_protocol::api::Hello;
-use flexlog_protocol::net::{Accepted, ConnectError, Connection, tcp};
+use flexlog_protocol::net::{Accepted, ConnectError, Connection, Shown, tcp};
 use flexlog_protocol::wire::Message;
 use tokio::net::{TcpListener, TcpStream};
 
 #[cfg(feature = "quic")]
-use flexlog_protocol::net::quic::{self, Credentials};
+use flexlog_protocol::net::quic::{self, ClientCertificate, Credentials};
 
+use crate::access::secret::NodeKey;
 use crate::error::StartError;
 
 /// How long a connection to another process may take, the handshake included.
@@ -37,12 +38,21 @@ impl Transport {
         &self,
         address: &str,
         hello: &Hello,
+        key: &NodeKey,
     ) -> Result<Connection<Out, In>, ConnectError> {
         match self {
-            Self::Tcp => tcp::connect_as(address, hello, DIAL_TIMEOUT).await,
+            Self::Tcp => tcp::connect_with_key(address, hello, Some(key.read()), DIAL_TIMEOUT).await,
             #[cfg(feature = "quic")]
-            Self::Quic(credentials) => quic::connect_as(address, credentials, hello, DIAL_TIMEOUT).await,
+            Self::Quic(credentials) => {
+                // The certificate is the proof, and the key stays at home.
+                quic::connect_with_key(address, credentials, hello, Some(bytes::Bytes::new()), DIAL_TIMEOUT).await
+            }
         }
+    }
+
+    /// Whether nodes show certificates.
+    pub(crate) fn has_certificates(&self) -> bool {
+        !matches!(self, Self::Tcp)
     }
 
     /// What is to be done about its certificates before they stop connections.
@@ -121,16 +131,22 @@ impl Listener {
 
 impl Incoming {
     /// Exchanges hellos within `timeout`. Where `refusal` gives a reason, the peer is told that and disconnected.
+    /// Only where there are rights can a client do without a certificate.
+    #[cfg_attr(not(feature = "quic"), expect(unused_variables, reason = "there are no certificates"))]
     pub(crate) async fn handshake(
         self,
         hello: &Hello,
         timeout: Duration,
-        refusal: impl Fn(&Hello) -> Option<String>,
+        has_rights: bool,
+        refusal: impl Fn(&Hello, Shown<'_>) -> Option<String>,
     ) -> Result<Accepted, ConnectError> {
         match self {
-            Self::Tcp(stream) => tcp::accept_if(stream, hello, timeout, refusal).await,
+            Self::Tcp(stream) => tcp::accept_shown(stream, hello, timeout, refusal).await,
             #[cfg(feature = "quic")]
-            Self::Quic(incoming) => quic::accept_if(incoming, hello, timeout, refusal).await,
+            Self::Quic(incoming) => {
+                let certificate = if has_rights { ClientCertificate::Optional } else { ClientCertificate::Required };
+                quic::accept_shown(incoming, hello, timeout, certificate, refusal).await
+            }
         }
     }
 }

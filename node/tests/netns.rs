@@ -144,7 +144,7 @@ fn machines_that_vanish_are_missed_at_both_ends() {
     let folder = folder.path();
     let at = |name: &str| format!("{}:{PORT}", net.host(name));
     let mut text = format!(
-        "cluster = \"gone\"\n[storage]\narea_limit = \"64MiB\"\nsegment = \"8MiB\"\nssd = false\n\
+        "cluster = \"gone\"\naccess = \"open\"\n[storage]\narea_limit = \"64MiB\"\nsegment = \"8MiB\"\nssd = false\n\
          [[sequencer]]\nname = \"root\"\naddress = \"{}\"\n[[shard]]\nid = 1\nleaf = \"root\"\nmin_view = 2\n",
         at("root")
     );

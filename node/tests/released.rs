@@ -130,6 +130,37 @@ fn a_folder_grows_by_a_shard() {
     assert_eq!(journal(), before);
 }
 
+#[test]
+fn the_release_is_refused_clearly_where_there_are_rights_and_keeps_them_off_while_it_runs() {
+    let _turn = turn();
+    let Some(folder) = folder(On::Disk) else { return };
+    let Some(released) = program("flexlog", folder.path()) else { return };
+    let refusal = |program: &Path, address: &str, words: &[&str]| {
+        let mut command = Command::new(program);
+        command.args(words).args(["--cluster", address]);
+        text(&run(command, b"line\n").stderr)
+    };
+    let data = folder.path().join("data");
+    let server = up(&released, &data);
+    let said = refusal(Path::new(BINARY), &server.address, &["rights", "enable"]);
+    assert!(said.contains("knows no rights: update it"), "{said}");
+    ask(Path::new(BINARY), &server.address, &["append", "a", "--token", "any"], "line\n");
+    server.terminate();
+
+    let server = Server::start(&data);
+    let token = server.run(&["rights", "enable"]);
+    let said = refusal(&released, &server.address, &["append", "a"]);
+    assert!(said.contains("not authenticated: this cluster checks rights"), "{said}");
+    server.run(&["role", "grant", "anyone", "read", "a", "--token", token.trim()]);
+    assert_eq!(ask(&released, &server.address, &["tail", "a"], ""), "line\n");
+    server.terminate();
+
+    let mut command = Command::new(released);
+    command.args(["up", "--listen", "127.0.0.1:0", "--dir"]).arg(data);
+    let Err((_, errors)) = Server::spawn(command) else { panic!("it has started") };
+    assert!(errors.contains("format 5"), "{errors}");
+}
+
 /// A server of another release.
 fn up(flexlog: &Path, data: &Path) -> Server {
     let mut command = Command::new(flexlog);

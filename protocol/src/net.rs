@@ -99,7 +99,7 @@ impl ConnectError {
     #[must_use]
     pub fn is_retryable(&self) -> bool {
         match self {
-            Self::Refused { .. } => false,
+            Self::Refused { .. } => self.access_refusal() == Some(AccessRefusal::OverLimit),
             Self::Broken(NetError::Wire { source, .. }) => matches!(source, WireError::Truncated { .. }),
             Self::Unreachable { .. } | Self::TimedOut { .. } | Self::Broken(_) => true,
         }

@@ -494,6 +494,17 @@ impl Replica {
         self.io.shard
     }
 
+    /// The nonce that a session was opened with, if it is open here.
+    #[must_use]
+    pub fn nonce_of(&self, session: flexlog_protocol::SessionId) -> Option<uuid::Uuid> {
+        self.state.sessions.open.get(&session).map(|session| session.nonce)
+    }
+
+    /// Those of all open sessions.
+    pub fn nonces(&self) -> impl Iterator<Item = uuid::Uuid> {
+        self.state.sessions.open.values().map(|session| session.nonce)
+    }
+
     /// Everything below this number of `color` is settled here.
     #[must_use]
     pub fn stable(&self, color: Color) -> SeqNum {

@@ -5,6 +5,7 @@ use std::fmt;
 use flexlog_protocol::{Color, Position, ReplicaId, ShardId};
 use serde::{Deserialize, Serialize};
 
+use crate::access::Policy;
 use crate::name::ColorName;
 use crate::record::{ClusterRecord, ColorRecord, PositionRecord, RecordError, ReplicaRecord, ShardRecord};
 
@@ -24,6 +25,8 @@ pub enum Key {
     Color(Color),
     /// The color of this name.
     ColorName(ColorName),
+    /// The rights.
+    Access,
 }
 
 /// A family of keys.
@@ -42,6 +45,8 @@ pub enum Kind {
     Color,
     /// [`Key::ColorName`].
     ColorName,
+    /// [`Key::Access`].
+    Access,
 }
 
 /// A fact.
@@ -60,6 +65,8 @@ pub enum Value {
     Color(ColorRecord),
     /// Under [`Key::ColorName`]: the color of that name.
     ColorName(Color),
+    /// Under [`Key::Access`].
+    Access(Policy),
 }
 
 impl Key {
@@ -73,6 +80,7 @@ impl Key {
             Self::Replica(_) => Kind::Replica,
             Self::Color(_) => Kind::Color,
             Self::ColorName(_) => Kind::ColorName,
+            Self::Access => Kind::Access,
         }
     }
 
@@ -86,6 +94,7 @@ impl Key {
             Kind::Replica => Self::Replica(ReplicaId(0)),
             Kind::Color => Self::Color(Color(0)),
             Kind::ColorName => Self::ColorName(ColorName::lowest()),
+            Kind::Access => Self::Access,
         }
     }
 }
@@ -99,6 +108,7 @@ impl fmt::Display for Key {
             Self::Replica(replica) => write!(f, "replica {replica}"),
             Self::Color(color) => write!(f, "color {color}"),
             Self::ColorName(name) => write!(f, "the color name '{name}'"),
+            Self::Access => write!(f, "the rights"),
         }
     }
 }
@@ -133,7 +143,8 @@ value!(
     Shard(ShardRecord),
     Replica(ReplicaRecord),
     Color(ColorRecord),
-    ColorName(Color)
+    ColorName(Color),
+    Access(Policy)
 );
 
 impl Value {
@@ -142,6 +153,7 @@ impl Value {
     pub fn belongs_under(&self, key: &Key) -> bool {
         match (self, key) {
             (Self::Cluster(_), Key::Cluster) | (Self::ColorName(_), Key::ColorName(_)) => true,
+            (Self::Access(_), Key::Access) => true,
             (Self::Position(record), Key::Position(position)) => record.position == *position,
             (Self::Shard(record), Key::Shard(shard)) => record.shard == *shard,
             (Self::Replica(record), Key::Replica(replica)) => record.replica == *replica,
@@ -162,7 +174,7 @@ impl Value {
             Self::Replica(record) => record.check(),
             Self::Color(record) => record.check(),
             Self::ColorName(Color(0)) => Err(RecordError::Zero { what: "the color id" }),
-            Self::ColorName(_) => Ok(()),
+            Self::ColorName(_) | Self::Access(_) => Ok(()),
         }
     }
 }

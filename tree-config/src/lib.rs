@@ -2,7 +2,7 @@
 //!
 //! Small, rarely changed facts that all nodes must agree on: the cluster and its counters, the positions of the ordering
 //! tree and who holds them, shards and their views, replicas and the identity of their stores, colors and where they
-//! live. Run-time state of a color never goes here.
+//! live, and who may use them ([`access`]). Run-time state of a color never goes here.
 //!
 //! The *pure part* holds the types and their rules ([`name`], [`record`], [`key`]), what may be asked of a store
 //! ([`transaction`], [`metadata`]), how one is held to what it said ([`monotonic`]), how a replica's store is judged
@@ -11,6 +11,7 @@
 //! one process; `served` lets that process serve it to the others of its cluster; `etcd` keeps them in an etcd cluster. Every
 //! backend passes the same suite, `conformance`.
 
+pub mod access;
 pub mod amount;
 #[cfg(test)]
 pub mod conformance;

@@ -3,7 +3,8 @@
 //! Metadata can become another one behind its address: the process that keeps it is started in another folder or with
 //! an earlier copy, an etcd is restored from a backup or emptied. A process that ran on would be told that colors which
 //! have records do not exist, and would make others. [`Monotonic`] remembers of what it is told the facts that only
-//! ever grow: which cluster it is, how many colors and replicas were numbered, and the view of each shard. Once the
+//! ever grow: which cluster it is, how many colors and replicas were numbered, the view of each shard, and the version of the rights.
+//! Once the
 //! store says less, nothing is asked of it any more but whether it is back. Epochs are left out: a holder whose epoch
 //! is too low claims again, and nothing is lost by it.
 //!
@@ -16,6 +17,7 @@ use async_trait::async_trait;
 
 use crate::key::{Key, Kind, Value};
 use crate::metadata::{Changes, CommitError, Event, Metadata, Page, ReadError, Revision, Versioned, Watch};
+use crate::record::ACCESS_FORMAT;
 use crate::transaction::Transaction;
 
 /// A store that answers only as long as it knows what it knew. See the module.
@@ -46,6 +48,14 @@ fn lacks(known: &Value, found: &Value) -> Option<String> {
         }
         (Value::Cluster(known), Value::Cluster(found)) if found.next_replica < known.next_replica => {
             Some(format!("it has numbered replicas below {}, and had below {}", found.next_replica, known.next_replica))
+        }
+        (Value::Access(known), Value::Access(found)) if found.version < known.version => {
+            Some(format!("it has version {} of the rights, and had {}", found.version, known.version))
+        }
+        (Value::Cluster(known), Value::Cluster(found))
+            if known.format >= ACCESS_FORMAT && found.format < known.format =>
+        {
+            Some("it is from before rights were turned on".to_owned())
         }
         (Value::Shard(known), Value::Shard(found))
             if found.view.number < known.view.number
@@ -98,7 +108,7 @@ impl Monotonic {
     }
 
     fn remember(&self, key: &Key, found: &Versioned) {
-        if !matches!(key, Key::Cluster | Key::Shard(_)) {
+        if !matches!(key, Key::Cluster | Key::Shard(_) | Key::Access) {
             return;
         }
         let mut seen = self.seen();
@@ -177,7 +187,7 @@ impl Metadata for Monotonic {
 
     async fn commit(&self, transaction: Transaction) -> Result<Revision, CommitError> {
         self.check().await.map_err(ReadError::of_commit)?;
-        let kept = transaction.puts.iter().filter(|(key, _)| matches!(key, Key::Cluster | Key::Shard(_)));
+        let kept = transaction.puts.iter().filter(|(key, _)| matches!(key, Key::Cluster | Key::Shard(_) | Key::Access));
         let kept: Vec<(Key, Value)> = kept.cloned().collect();
         let version = self.store.commit(transaction).await?;
         for (key, value) in kept {

@@ -25,8 +25,10 @@ pub const FORMAT_VERSION: u32 = FORMATS.newest;
 /// The version in the record of a cluster of one process that has several shards. Nothing else differs, but an earlier program
 /// would serve the first shard alone, and show the colors of the others as empty.
 pub const SHARDED_FORMAT: u32 = 4;
+/// The version in the record of a cluster that has, or had, rights. An earlier program would serve it to everybody.
+pub const ACCESS_FORMAT: u32 = 5;
 /// The versions that a cluster's record may name.
-const CLUSTER_FORMATS: Versions = Versions::new(FORMATS.oldest, SHARDED_FORMAT);
+const CLUSTER_FORMATS: Versions = Versions::new(FORMATS.oldest, ACCESS_FORMAT);
 /// The longest address of a node, in bytes.
 pub const MAX_ADDRESS_BYTES: usize = 255;
 /// The most addresses of a replica.
@@ -45,7 +47,7 @@ pub type More = BTreeMap<String, serde_json::Value>;
 pub struct ClusterRecord {
     /// The cluster.
     pub id: ClusterId,
-    /// [`FORMAT_VERSION`] of its records, or [`SHARDED_FORMAT`].
+    /// [`FORMAT_VERSION`] of its records, [`SHARDED_FORMAT`] or [`ACCESS_FORMAT`].
     pub format: u32,
     /// The epoch that the next claim of any position is given.
     pub next_epoch: Epoch,
@@ -439,7 +441,7 @@ mod tests {
     fn an_unknown_format_is_refused() {
         let cluster = ClusterRecord::new(ClusterId(Uuid::from_u128(1)));
         assert_eq!(cluster.check(), Ok(()));
-        for found in [1, 2, 5] {
+        for found in [1, 2, 6] {
             let of_another = ClusterRecord { format: found, ..cluster.clone() };
             assert_eq!(of_another.check(), Err(RecordError::Format(UnknownVersion { found, known: CLUSTER_FORMATS })));
         }

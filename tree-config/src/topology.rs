@@ -8,6 +8,7 @@
 //! ```toml
 //! cluster = "demo"               # a name to show; optional
 //! transport = "tcp"              # or "quic": see [certificates]
+//! # access = "rights"            # or "open": addresses beyond loopback need one of them, or quic
 //! data = "flexlog-cluster"       # the folder below which processes keep what they keep
 //!
 //! [certificates]                 # for quic
@@ -65,6 +66,7 @@ use std::path::PathBuf;
 use flexlog_protocol::{Position, ReplicaId, ShardId, limits};
 
 pub use self::parse::is_segment;
+use crate::access::AccessMode;
 use crate::operations::Layout;
 use crate::record::{PositionRecord, ReplicaRecord, ShardRecord};
 #[cfg(feature = "etcd")]
@@ -105,6 +107,7 @@ pub struct Topology {
     /// How long a replica that owes an answer may make no progress before it is dropped from the view, in milliseconds: in
     /// [`REPLICA_TIMEOUT_MS`].
     pub replica_timeout_ms: u64,
+    access: Option<AccessMode>,
     sequencers: Vec<Sequencer>,
     shards: Vec<Shard>,
 }
@@ -258,6 +261,19 @@ impl fmt::Display for Problems {
 impl std::error::Error for Problems {}
 
 impl Topology {
+    /// Who may use the cluster, where the file says so.
+    #[must_use]
+    pub fn access(&self) -> Option<AccessMode> {
+        self.access
+    }
+
+    /// Where all of its processes listen.
+    pub fn addresses(&self) -> impl Iterator<Item = &str> {
+        let replicas = self.shards.iter().flat_map(|shard| &shard.replicas).map(|replica| replica.address.as_str());
+        let sequencers = self.sequencers.iter().map(|sequencer| sequencer.address.as_str());
+        sequencers.chain(self.standbys().map(|(_, address)| address)).chain(replicas)
+    }
+
     /// All sequencers, in the order of the file.
     #[must_use]
     pub fn sequencers(&self) -> &[Sequencer] {

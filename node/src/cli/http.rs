@@ -7,6 +7,7 @@ use clap::Args;
 use flexlog_http::Config;
 
 use super::{Stop, address};
+use crate::access::exposure::HttpDoor;
 use crate::error::not_listening;
 use crate::http::{Gateway, Port};
 
@@ -76,6 +77,12 @@ impl HttpArgs {
         config.hosts.clone_from(&self.hosts);
         let announcement = Announcement { address: Some(address.to_string()), note };
         Ok(Http { port: Some(Port::start(listener, config)?), announcement })
+    }
+
+    /// Its address, where one was chosen: the node refuses to start if that would be open to everybody.
+    pub(super) fn door(&self) -> Option<HttpDoor> {
+        let Some(Place::At(address)) = &self.place else { return None };
+        Some(HttpDoor { address: address.clone(), is_encrypted: false })
     }
 
     /// The options for a process of `cluster up`. An address is for one process only.

@@ -107,6 +107,7 @@ async fn run(roles: Vec<ProcessRole>, file: FileArgs, http: &HttpArgs, rebuild_m
     let topology = Topology::load(&file.config)?;
     let numbers_per_epoch = file.numbers_per_epoch;
     let options = |role| Options { numbers_per_epoch, rebuild_metadata, ..Options::new(topology.clone(), role) };
+    let door = http.door();
     let http = start_http(http, &topology, &roles)?;
     let (announcement, mut starting) = (http.announcement.clone(), roles.len());
     let mut serves = super::service::ready_after(roles.len());
@@ -120,8 +121,10 @@ async fn run(roles: Vec<ProcessRole>, file: FileArgs, http: &HttpArgs, rebuild_m
     };
     let stopped = http.until(stopped()?);
     Ok(match <[_; 1]>::try_from(roles) {
-        Ok([role]) => process::run(options(role), ready, stopped).await,
-        Err(roles) => process::run_together(roles.into_iter().map(options).collect(), ready, stopped).await,
+        Ok([role]) => process::run_behind(door, options(role), ready, stopped).await,
+        Err(roles) => {
+            process::run_together_behind(door, roles.into_iter().map(options).collect(), ready, stopped).await
+        }
     }?)
 }
 

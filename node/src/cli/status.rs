@@ -74,7 +74,7 @@ pub(crate) async fn as_json(
 }
 
 /// The other processes of the cluster, by name and address; none where all is in one process.
-fn others(asked: &Status) -> Vec<(String, String)> {
+pub(super) fn others(asked: &Status) -> Vec<(String, String)> {
     let TreeInfo { positions, shards, .. } = &asked.tree;
     let positions = positions.iter().flat_map(report::processes_of);
     let replicas = shards.iter().flat_map(|shard| &shard.replicas);

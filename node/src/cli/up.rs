@@ -63,6 +63,8 @@ pub(crate) struct UpArgs {
     #[arg(long)]
     rebuild_metadata: bool,
     #[command(flatten)]
+    security: super::rights::SecurityArgs,
+    #[command(flatten)]
     log: log::LogArgs,
     #[command(flatten)]
     http: HttpArgs,
@@ -107,6 +109,7 @@ fn ssd_place(text: &str) -> Result<SsdPlace, String> {
 
 pub(crate) async fn run(args: UpArgs) -> Result<(), Stop> {
     let _spans = args.log.start();
+    let security = args.security.security(args.http.door())?;
     let local = Arc::new(SetOnce::new());
     let http = args.http.start(&args.listen, &[], Gateway::InProcess(Arc::clone(&local)))?;
     let mut options = Options {
@@ -131,7 +134,7 @@ pub(crate) async fn run(args: UpArgs) -> Result<(), Stop> {
         let _ = ready.address.map(|address| local.set(Local { connector: ready.connector.clone(), address }));
         announce_ready(ready, &directory, announcement.line());
     };
-    Ok(embedded::run(options, serves, http.until(stopped()?)).await?)
+    Ok(embedded::run_secured(options, security, serves, http.until(stopped()?)).await?)
 }
 
 fn announce_ready(ready: Ready, directory: &str, http: Option<String>) {

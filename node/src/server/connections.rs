@@ -10,16 +10,18 @@ use std::time::{Duration, Instant};
 use flexlog_engine::OWN;
 use flexlog_protocol::api::{Answer, Hello, Request, Role};
 use flexlog_protocol::limits::MAX_CONNECTIONS;
-use flexlog_protocol::net::{self, NodeConnection, in_process};
+use flexlog_protocol::net::{self, NodeConnection, Shown, in_process};
 use flexlog_replica::ConnId;
 use rustc_hash::FxHashMap;
 use tokio::task::spawn_local;
 
 use super::Server;
+use super::access::Origin;
 use super::outbox::Outbox;
 use super::relay::Relays;
 use super::requests::Client;
 use super::throttle::Throttle;
+use crate::access::caller::Credential;
 use crate::engine::Engine;
 use crate::files;
 use crate::transport::{Incoming, Listener};
@@ -37,12 +39,16 @@ pub(super) struct Connections {
 
 impl Connections {
     /// `None` at the limit.
-    fn add(&self) -> Option<Rc<Client>> {
+    fn add(&self, origin: Origin) -> Option<Rc<Client>> {
         let mut clients = self.clients.borrow_mut();
         (clients.len() < MAX_CONNECTIONS).then(|| {
             let conn = ConnId(self.next.replace(self.next.get() + 1));
-            Rc::clone(clients.entry(conn).or_insert(Rc::new(Client::new(conn))))
+            Rc::clone(clients.entry(conn).or_insert(Rc::new(Client::new(conn, origin))))
         })
+    }
+
+    pub(super) fn all(&self) -> Vec<Rc<Client>> {
+        self.clients.borrow().values().cloned().collect()
     }
 
     /// How many there are, without standbys.
@@ -103,36 +109,56 @@ impl Server {
     }
 
     async fn handshake(self: Rc<Self>, incoming: Incoming) {
-        let refusal = |theirs: &Hello| match theirs.role {
-            Role::Client => None,
-            Role::Node if !self.is_one_process() => None,
-            Role::Node => Some("this node is a cluster of its own: is the address right?".to_owned()),
-            Role::Metadata if self.metadata_server().is_some() => None,
-            Role::Metadata => Some("the metadata is not kept here: is the address that of the root?".to_owned()),
+        let (policy, credential) = (self.access.policy(), Cell::default());
+        let refusal = |theirs: &Hello, shown: Shown<'_>| {
+            let proven = self.credential(shown);
+            let is_node = proven == Credential::Node;
+            credential.set(proven);
+            match theirs.role {
+                Role::Client => None,
+                Role::Node if self.is_one_process() => {
+                    Some("this node is a cluster of its own: is the address right?".to_owned())
+                }
+                Role::Metadata if self.metadata_server().is_none() => {
+                    Some("the metadata is not kept here: is the address that of the root?".to_owned())
+                }
+                Role::Node | Role::Metadata => (self.access.is_on() && !is_node).then(|| self.unproven(shown)),
+            }
         };
-        let accepted = match incoming.handshake(&self.hello(), HANDSHAKE_TIMEOUT, refusal).await {
+        let accepted = match incoming.handshake(&self.hello(), HANDSHAKE_TIMEOUT, policy.is_on, refusal).await {
             Ok(accepted) => accepted,
             Err(error) if self.connections.refusals.admits(&error.to_string()) => {
                 return tracing::warn!(%error, "a connection was refused; the same is not logged again for a minute");
             }
             Err(_) => return,
         };
+        let origin = Origin::new(&policy, credential.take(), accepted.peer());
+        let is_unproven = origin.credential != Credential::Node;
         match (accepted.hello().role, &self.peers, self.metadata_server()) {
-            (Role::Node, Some(peers), _) => peers.links.incoming(accepted.into_connection()),
+            // Rights came on during the handshake.
+            (Role::Node | Role::Metadata, ..) if is_unproven && self.access.is_on() => {}
+            (Role::Node, Some(peers), _) => {
+                self.gate.has_unproven_links.set(self.gate.has_unproven_links.get() || is_unproven);
+                peers.links.incoming(accepted.into_connection());
+            }
             (Role::Metadata, _, Some(metadata)) => {
                 let peer = accepted.peer().to_owned();
-                if let Err(error) = metadata.serve(accepted.into_connection()).await {
+                let served = tokio::select! {
+                    served = metadata.serve(accepted.into_connection()) => served,
+                    () = self.rights_are_on(), if is_unproven => Ok(()),
+                };
+                if let Err(error) = served {
                     tracing::info!(peer, %error, "a connection for metadata ends");
                 }
             }
-            _ => self.place(accepted).await,
+            _ => self.place(accepted, origin).await,
         }
     }
 
     /// Serves a client until it leaves; `requests` were received from it already.
-    pub(super) async fn serve(self: Rc<Self>, connection: NodeConnection, mut requests: Vec<Request>) {
+    pub(super) async fn serve(self: Rc<Self>, connection: NodeConnection, mut requests: Vec<Request>, origin: Origin) {
         let NodeConnection { mut sender, mut receiver, peer, .. } = connection;
-        let Some(client) = self.connections.add() else {
+        let Some(client) = self.connections.add(origin) else {
             let reason =
                 format!("the node has {MAX_CONNECTIONS} connections, its limit: close some, or try again later");
             return net::close(&mut *sender, &mut *receiver, reason).await;
@@ -146,10 +172,16 @@ impl Server {
             let mut relays = self.siblings.as_ref().map(|siblings| Relays::new(siblings, &self.catalog, &client));
             while !requests.is_empty() || receiver.recv(&mut requests).await? {
                 let handled = async {
+                    self.take_token(&client, &mut requests);
                     if let Some(relays) = &mut relays {
                         relays.pass_on(&mut requests).await?;
                     }
-                    self.handle(&client, &mut requests).await;
+                    if self.access.is_on() {
+                        // Boxed, so that it adds nothing to what a connection without rights keeps and moves.
+                        Box::pin(self.handle_checked(&client, &mut requests)).await;
+                    } else {
+                        self.handle(&client, &mut requests).await;
+                    }
                     outbox.room().await;
                     Ok::<(), net::NetError>(())
                 };
@@ -163,6 +195,9 @@ impl Server {
         };
         let resume_reads = async {
             loop {
+                if let Some(reason) = client.visitor.dismissal() {
+                    return reason;
+                }
                 // Before the first wait too: the outbox may have filled and emptied before this was first polled.
                 self.step(|engine| engine.set_full(conn, outbox.is_full()));
                 outbox.emptied.notified().await;
@@ -171,7 +206,7 @@ impl Server {
         let reason = tokio::select! {
             ended = read => ended.err().map(|error| error.to_string()),
             error = outbox.write_backlog() => Some(error.to_string()),
-            () = resume_reads => None,
+            reason = resume_reads => Some(reason),
             () = self.stopping() => Some("the node stops".to_owned()),
         };
         self.step(|engine| engine.disconnected(conn));

@@ -143,7 +143,7 @@ impl Follower<'_> {
                 // The first member of the view may be another one.
                 self.stale_bounds |= self.peers.replica.is_some_and(|(_, shard)| shard == record.shard);
             }
-            Value::Cluster(_) | Value::ColorName(_) => {}
+            Value::Cluster(_) | Value::ColorName(_) | Value::Access(_) => {}
         }
     }
 

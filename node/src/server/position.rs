@@ -294,7 +294,7 @@ impl Server {
         let hello = hello(self.cluster, Role::Client);
         loop {
             due.notified().await;
-            let dialed = timeout(dial_timeout, peers.transport.dial(&address, &hello)).await;
+            let dialed = timeout(dial_timeout, peers.transport.dial(&address, &hello, &self.access.key)).await;
             // The next heartbeat tries again; nothing is logged, as a holder that stays away is replaced.
             let Ok(Ok(Connection { mut sender, mut receiver, .. })) = dialed else { continue };
             // The one that was due goes over it.

@@ -1,6 +1,6 @@
 //! One connection's requests for the shards of other threads. Clients that know nothing of threads send all on one connection.
 //!
-//! Each such shard gets a connection of its own, a relay, on which its server sees an ordinary client. So requests keep their
+//! Each such shard gets a connection of its own, a relay, on which its server sees an ordinary client, with the same rights. So requests keep their
 //! order for each shard, the bounds of a connection hold for each relay, and a client that does not read slows itself alone: its
 //! relays are not read from while its outbox is full.
 
@@ -96,7 +96,8 @@ impl<'a> Relays<'a> {
         Ok(match self.open.entry(shard) {
             btree_map::Entry::Occupied(relay) => relay.into_mut(),
             btree_map::Entry::Vacant(free) => {
-                let Connection { sender, receiver, peer, .. } = self.siblings.connect(shard).await?;
+                let Connection { sender, receiver, peer, .. } =
+                    self.siblings.connect(shard, self.client.visitor.origin()).await?;
                 self.readers.spawn_local(pass_back(receiver, peer, Rc::clone(self.client)));
                 free.insert(Relay { sender, batch: Vec::new() })
             }

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 
+use flexlog_protocol::access::AccessRequest;
 use flexlog_protocol::api::{
     Answer, AppendRequest, DeleteColor, Failure, PayloadFilter, Request, StagedQuery, StatsQuery,
 };
@@ -15,6 +16,7 @@ use tokio::sync::Semaphore;
 use tokio::task::spawn_local;
 
 use super::Server;
+use super::access::{Origin, Visitor};
 use super::catalog::NotServed;
 use super::outbox::Outbox;
 use super::position::PositionHolder;
@@ -26,15 +28,16 @@ const MAX_LOOKUPS: usize = 64;
 pub(super) struct Client {
     pub(super) conn: ConnId,
     pub(super) outbox: Outbox,
+    pub(super) visitor: Visitor,
     lookups: Arc<Semaphore>,
     /// Whether it has sent pings alone; `None` before its first request.
     only_pings: Cell<Option<bool>>,
 }
 
 impl Client {
-    pub(super) fn new(conn: ConnId) -> Self {
+    pub(super) fn new(conn: ConnId, origin: Origin) -> Self {
         let lookups = Arc::new(Semaphore::new(MAX_LOOKUPS));
-        Self { conn, outbox: Outbox::default(), lookups, only_pings: Cell::new(None) }
+        Self { conn, outbox: Outbox::default(), visitor: Visitor::new(origin), lookups, only_pings: Cell::new(None) }
     }
 
     /// Standbys send their heartbeats as clients do, and nothing else.
@@ -70,9 +73,13 @@ impl Server {
                     let (server, client) = (Rc::clone(self), Rc::clone(client));
                     // The metadata may be away, which must not delay the requests behind this one.
                     spawn_local(async move {
-                        client.outbox.send(server.ask_metadata(request).await);
+                        client.outbox.send(server.ask_metadata_for(&client, request).await);
                         drop(permit);
                     });
+                }
+                request @ Request::Aux { .. } if AccessRequest::of(&request).is_some() => {
+                    self.run();
+                    self.command(client, &request).await;
                 }
                 Request::Ping { id } => {
                     let holder = self.holder.as_ref().is_some_and(PositionHolder::asserts_hold);
@@ -96,7 +103,7 @@ impl Server {
     }
 
     /// Answers a request that needs the metadata.
-    async fn ask_metadata(self: &Rc<Self>, request: Request) -> Option<Answer> {
+    pub(super) async fn ask_metadata(self: &Rc<Self>, request: Request) -> Option<Answer> {
         let id = request.awaited()?;
         let answer = match request {
             Request::Lookup { name, create, retention, .. } => {
@@ -121,7 +128,11 @@ impl Server {
     }
 
     /// Answers a request from this process's memory, or passes it to the engine.
-    fn dispatch(&self, client: &Client, request: Request) {
+    fn dispatch(&self, client: &Client, mut request: Request) {
+        if self.access.is_on() {
+            let Some(checked) = self.check_session(client, request) else { return };
+            request = checked;
+        }
         let mut engine = self.engine.borrow_mut();
         let answer = match request {
             // Over the wire it does not come this far.

@@ -21,7 +21,9 @@ use tokio::task::spawn_local;
 use tokio::time::{Instant, timeout, timeout_at};
 use uuid::Uuid;
 
+use super::access::Origin;
 use super::{Peers, Server, hello};
+use crate::access::caller::Credential;
 use crate::links::{Dial, LinkConnection, Links, Peer};
 use crate::pipe;
 use crate::stores::Stores;
@@ -37,9 +39,9 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 /// What one thread gives another.
 enum Arrival {
     /// A client's socket.
-    Socket(Box<Accepted>),
+    Socket(Box<Accepted>, Origin),
     /// A client within the process, or a relay, and what was received from it already.
-    Client(NodeConnection, Vec<Request>),
+    Client(NodeConnection, Vec<Request>, Origin),
     Link(LinkConnection),
     Status(oneshot::Sender<Status>),
 }
@@ -104,10 +106,10 @@ impl Siblings {
     }
 
     /// A connection to another shard's server, as its client.
-    pub(super) async fn connect(&self, shard: ShardId) -> Result<ClientConnection, NetError> {
+    pub(super) async fn connect(&self, shard: ShardId, origin: Origin) -> Result<ClientConnection, NetError> {
         let name = format!("the thread of shard {shard}");
         let (near, far) = pipe::pair(&name, &self.hello);
-        let is_there = self.give(shard, Arrival::Client(far, vec![Request::bind(shard)])).await;
+        let is_there = self.give(shard, Arrival::Client(far, vec![Request::bind(shard)], origin)).await;
         if is_there { Ok(near) } else { Err(NetError::Closed { peer: name }) }
     }
 
@@ -178,11 +180,11 @@ impl Server {
 
     async fn take_arrival(self: Rc<Self>, arrival: Arrival) {
         match arrival {
-            Arrival::Socket(accepted) => match accepted.register_here() {
-                Ok(accepted) => self.serve(accepted.into_connection(), Vec::new()).await,
+            Arrival::Socket(accepted, origin) => match accepted.register_here() {
+                Ok(accepted) => self.serve(accepted.into_connection(), Vec::new(), origin).await,
                 Err(error) => tracing::warn!(%error, "a connection could not be moved to its shard's thread"),
             },
-            Arrival::Client(connection, requests) => self.serve(connection, requests).await,
+            Arrival::Client(connection, requests, origin) => self.serve(connection, requests, origin).await,
             Arrival::Link(connection) => {
                 if let Some(peers) = &self.peers {
                     peers.links.incoming(connection);
@@ -194,25 +196,27 @@ impl Server {
     }
 
     /// Serves a client on the thread that its first request asks for.
-    pub(super) async fn place(self: Rc<Self>, mut accepted: Accepted) {
+    pub(super) async fn place(self: Rc<Self>, mut accepted: Accepted, origin: Origin) {
         if let Some((siblings, shard)) = self.bound_elsewhere(accepted.peek()).await {
-            siblings.give(shard, Arrival::Socket(Box::new(accepted))).await;
+            siblings.give(shard, Arrival::Socket(Box::new(accepted), origin)).await;
         } else {
-            self.serve(accepted.into_connection(), Vec::new()).await;
+            self.serve(accepted.into_connection(), Vec::new(), origin).await;
         }
     }
 
     /// As [`Server::place`], for a client within the process.
     pub(super) async fn place_in_process(self: Rc<Self>, mut connection: NodeConnection) {
+        // It is nobody until it shows a token: a gateway in this process speaks for others.
+        let origin = Origin::new(&self.access.policy(), Credential::Nothing, "this process");
         let mut requests = Vec::new();
         let first = async {
             connection.receiver.recv(&mut requests).await.ok()?;
             requests.first().cloned()
         };
         if let Some((siblings, shard)) = self.bound_elsewhere(first).await {
-            siblings.give(shard, Arrival::Client(connection, requests)).await;
+            siblings.give(shard, Arrival::Client(connection, requests, origin)).await;
         } else {
-            self.serve(connection, requests).await;
+            self.serve(connection, requests, origin).await;
         }
     }
 

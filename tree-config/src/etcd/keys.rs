@@ -8,6 +8,7 @@
 //! | `1/`, `2/`, `3/` and ten digits | a position, a shard, a replica |
 //! | `4/` and twenty digits | a color |
 //! | `5/` and a name | the color of that name |
+//! | `6/` | the rights |
 //!
 //! Digits are decimal with leading zeros, so that etcd's order, that of the bytes, is the order of the keys.
 
@@ -31,6 +32,7 @@ fn digit(kind: Kind) -> u8 {
         Kind::Replica => b'3',
         Kind::Color => b'4',
         Kind::ColorName => b'5',
+        Kind::Access => b'6',
     }
 }
 
@@ -76,7 +78,7 @@ impl Keys {
     pub(super) fn of(&self, key: &Key) -> Vec<u8> {
         let mut name = self.start(key.kind());
         match key {
-            Key::Cluster => {}
+            Key::Cluster | Key::Access => {}
             Key::Position(Position(id)) | Key::Shard(ShardId(id)) | Key::Replica(ReplicaId(id)) => {
                 name.extend(format!("{id:010}").bytes());
             }
@@ -97,6 +99,7 @@ impl Keys {
             "3" => short().map(|id| Key::Replica(ReplicaId(id))),
             "4" => number(id, 20).map(|id| Key::Color(Color(id))),
             "5" => ColorName::new(id).ok().map(Key::ColorName),
+            "6" => id.is_empty().then_some(Key::Access),
             _ => None,
         }
     }
@@ -133,6 +136,7 @@ mod tests {
     fn any_key() -> impl Strategy<Value = Key> {
         prop_oneof![
             Just(Key::Cluster),
+            Just(Key::Access),
             any::<u32>().prop_map(|id| Key::Position(Position(id))),
             any::<u32>().prop_map(|id| Key::Shard(ShardId(id))),
             any::<u32>().prop_map(|id| Key::Replica(ReplicaId(id))),

@@ -68,7 +68,7 @@ impl Tree {
                 put(&mut self.shards, record, |record| record.shard, is_older)
             }
             Value::Replica(record) => put(&mut self.replicas, record, |record| record.replica, |_| false),
-            Value::Cluster(_) | Value::Color(_) | Value::ColorName(_) => false,
+            Value::Cluster(_) | Value::Color(_) | Value::ColorName(_) | Value::Access(_) => false,
         }
     }
 

@@ -15,12 +15,23 @@ use super::{
     DEFAULT_DATA, DEFAULT_DETECT_MS, DEFAULT_REPLICA_TIMEOUT_MS, DETECT_MS, Device, MAX_LINGER_MICROS, MAX_STANDBYS,
     MetadataPlace, Problems, REPLICA_TIMEOUT_MS, Replica, Sequencer, Shard, Storage, Topology, Transport,
 };
+use crate::access::AccessMode;
 use crate::amount::{bytes, memory};
 use crate::nearest::nearest;
 use crate::record::{MAX_ADDRESS_BYTES, MAX_POSITION_NAME_BYTES, is_word};
 
-const FILE_KEYS: &[&str] =
-    &["cluster", "transport", "data", "certificates", "metadata", "failover", "storage", "sequencer", "shard"];
+const FILE_KEYS: &[&str] = &[
+    "cluster",
+    "transport",
+    "access",
+    "data",
+    "certificates",
+    "metadata",
+    "failover",
+    "storage",
+    "sequencer",
+    "shard",
+];
 /// The longest prefix of keys in etcd.
 pub(crate) const MAX_PREFIX_BYTES: usize = 255;
 const METADATA_KEYS: &[&str] = &["backend", "endpoints", "prefix"];
@@ -88,6 +99,7 @@ impl Topology {
         let detect_ms = wait("detect_ms", DETECT_MS, DEFAULT_DETECT_MS);
         let replica_timeout_ms = wait("replica_timeout_ms", REPLICA_TIMEOUT_MS, DEFAULT_REPLICA_TIMEOUT_MS);
         let transport = transport(&all, folder);
+        let access = choice(&all, "access", &[("rights", AccessMode::Rights), ("open", AccessMode::Open)]);
         let sequencers: Vec<_> =
             all.tables("sequencer", "[[sequencer]]", SEQUENCER_KEYS).into_iter().map(sequencer).collect();
         let shards: Vec<_> = all.tables("shard", "[[shard]]", SHARD_KEYS).into_iter().map(shard).collect();
@@ -103,6 +115,7 @@ impl Topology {
             storage,
             detect_ms,
             replica_timeout_ms,
+            access,
             sequencers: sequencers.into_iter().map(|(_, sequencer)| sequencer).collect(),
             shards: shards.into_iter().map(|parsed| parsed.shard).collect(),
         })

@@ -393,6 +393,35 @@ fn files_are_loaded_or_refused_by_name() {
     refused("a", "ca.pem", &["'FlexLog old' has expired"]);
 }
 
+#[test]
+fn a_server_of_tls_over_tcp_shows_the_certificate_that_is_there_now() {
+    let (ca, folder) = (Ca::new("FlexLog one"), tempfile::tempdir().unwrap());
+    ca.write(folder.path(), "node", GOOD);
+    let server = Arc::new(Credentials::load(folder.path(), "node").unwrap().tls_server_config().unwrap());
+    let mut roots = rustls::RootCertStore::empty();
+    roots.add(ca.parsed().0).unwrap();
+    let shown = || {
+        let client = rustls::ClientConfig::builder_with_provider(credentials::provider());
+        let client = client.with_safe_default_protocol_versions().unwrap().with_root_certificates(roots.clone());
+        let client =
+            rustls::ClientConnection::new(client.with_no_client_auth().into(), "localhost".try_into().unwrap());
+        let (mut client, mut server) = (client.unwrap(), rustls::ServerConnection::new(Arc::clone(&server)).unwrap());
+        while client.is_handshaking() {
+            let (mut there, mut back) = (Vec::new(), Vec::new());
+            client.write_tls(&mut there).unwrap();
+            server.read_tls(&mut &there[..]).unwrap();
+            server.process_new_packets().unwrap();
+            server.write_tls(&mut back).unwrap();
+            client.read_tls(&mut &back[..]).unwrap();
+            client.process_new_packets().unwrap();
+        }
+        Certificate::parse(&client.peer_certificates().unwrap()[0]).unwrap().fingerprint
+    };
+    let before = shown();
+    ca.write(folder.path(), "node", (-1, 60));
+    assert_ne!(shown(), before);
+}
+
 #[tokio::test]
 async fn renewed_files_are_used_for_new_connections_once_they_are_whole() {
     let (ca, folder) = (Ca::new("FlexLog one"), tempfile::tempdir().unwrap());

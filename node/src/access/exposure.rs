@@ -1,0 +1,125 @@
+//! Addresses beyond loopback: a process listens there only with rights, with certificates, or when it is told to be open.
+
+use std::net::IpAddr;
+use std::path::PathBuf;
+
+use flexlog_tree_config::access::AccessMode;
+
+use super::{Access, lock};
+use crate::error::StartError;
+
+/// Where the operator gives an [`AccessMode`].
+#[derive(Clone, Debug)]
+pub(crate) enum ModeOption {
+    /// Of `flexlog up`.
+    Flag,
+    /// In this topology file.
+    File(PathBuf),
+}
+
+impl ModeOption {
+    fn with(&self, word: &str) -> String {
+        match self {
+            Self::Flag => format!("--access {word}"),
+            Self::File(file) => format!("access = \"{word}\" at the top of {}", file.display()),
+        }
+    }
+
+    /// What an address beyond loopback means without rights, and what can be done.
+    fn danger(&self, address: &str) -> String {
+        format!(
+            "{address} is beyond loopback, and rights are off: everybody who reaches it may read, append, trim and delete \
+             everything. Start with {} to check rights, or with {} if the network is trusted",
+            self.with("rights"),
+            self.with("open")
+        )
+    }
+
+    /// The refusal of an address beyond loopback.
+    pub(crate) fn refusal(&self, address: &str) -> StartError {
+        StartError::Access(self.danger(address))
+    }
+}
+
+/// Whether only this machine reaches `host:port`. No name but `localhost` is believed: what one stands for can change.
+pub(crate) fn is_loopback(address: &str) -> bool {
+    let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
+    host.eq_ignore_ascii_case("localhost") || host.parse().is_ok_and(|ip: IpAddr| ip.to_canonical().is_loopback())
+}
+
+/// How an address is served.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Exposure {
+    pub(crate) is_encrypted: bool,
+    /// It may have been served without rights before, and so must go on.
+    pub(crate) is_habit: bool,
+}
+
+/// Where a process serves HTTP.
+#[derive(Clone, Debug)]
+pub(crate) struct HttpDoor {
+    pub(crate) address: String,
+    pub(crate) is_encrypted: bool,
+}
+
+impl Access {
+    /// As [`Access::check_address`]. No earlier program served HTTP, so nothing has to go on.
+    pub(crate) fn check_http(&self, HttpDoor { address, is_encrypted }: &HttpDoor) -> Result<(), StartError> {
+        self.check_address(address, Exposure { is_encrypted: *is_encrypted, is_habit: false })
+    }
+
+    /// Whether the process may listen at an address where it asks for no certificate. Logs what that means.
+    pub(crate) fn check_address(&self, address: &str, exposure: Exposure) -> Result<(), StartError> {
+        if is_loopback(address) {
+            return Ok(());
+        }
+        match (self.is_on(), self.mode) {
+            (true, _) if exposure.is_encrypted => {}
+            (true, _) => tracing::warn!(
+                "{address} is beyond loopback and not encrypted: whoever can watch the network sees tokens and records. \
+                 Use certificates (`flexlog cert`)"
+            ),
+            (false, Some(AccessMode::Open)) => {
+                tracing::warn!(
+                    "{address} is open: everybody who reaches it may read, append, trim and delete everything"
+                );
+            }
+            (false, _) if exposure.is_habit => tracing::warn!("{}", self.option.danger(address)),
+            (false, _) => return Err(self.option.refusal(address)),
+        }
+        lock(&self.exposed).push(address.to_owned());
+        Ok(())
+    }
+
+    /// Why rights may not be turned off at this process.
+    pub(crate) fn needs_rights(&self) -> Option<String> {
+        let exposed = lock(&self.exposed).first().cloned();
+        match self.mode {
+            Some(AccessMode::Open) => None,
+            Some(AccessMode::Rights) => {
+                Some(format!("the next start would turn rights on again: start without {}", self.option.with("rights")))
+            }
+            None => exposed.map(|address| {
+                format!(
+                    "everybody who reaches {address} could do everything: start with {} first",
+                    self.option.with("open")
+                )
+            }),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_loopback_addresses_and_localhost_are_loopback() {
+        for address in ["127.0.0.1:1", "127.8.0.1:0", "[::1]:7480", "[::ffff:127.0.0.1]:1", "LocalHost:80"] {
+            assert!(is_loopback(address), "{address}");
+        }
+        for address in ["0.0.0.0:1", "[::]:1", "192.0.2.1:1", "localhost.example:1", "127.0.0.1.example:1", ":1"] {
+            assert!(!is_loopback(address), "{address}");
+        }
+    }
+}

@@ -1,0 +1,315 @@
+//! `flexlog rights`, and what all commands for rights share: who the command is, and how it asks the cluster's processes.
+
+use std::fs;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::{Args, Subcommand, ValueEnum};
+use flexlog_client::{Client, ClientBuilder, Failure, StatusError};
+use flexlog_tree_config::access::{ADMIN, ANYONE, AccessMode, Change, Policy};
+use serde::de::DeserializeOwned;
+use serde_json::json;
+
+use super::token::Delivery;
+use super::{CONNECT_TIMEOUT, Common, Stop, note, role, status};
+use crate::access::command::{Command, Prepared, Standing};
+use crate::access::exposure::HttpDoor;
+use crate::access::secret;
+use crate::embedded::Security;
+
+/// How long one of the cluster's other processes may take to connect.
+const OTHERS_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Who a command is, and whom it believes.
+#[derive(Args)]
+pub(crate) struct Identity {
+    /// The token to show, where the cluster checks rights. Other users see arguments: prefer the variable, or a file.
+    #[arg(long, env = "FLEXLOG_TOKEN", hide_env_values = true, value_name = "SECRET", value_parser = not_empty)]
+    token: Option<String>,
+    /// A file that holds the token.
+    #[arg(long, env = "FLEXLOG_TOKEN_FILE", value_name = "FILE")]
+    token_file: Option<PathBuf>,
+    /// Connect by QUIC without a certificate of one's own, and believe the CA in this file, a copy of ca.pem.
+    #[cfg(feature = "quic")]
+    #[arg(long, env = "FLEXLOG_CA", value_name = "FILE")]
+    ca: Option<PathBuf>,
+}
+
+fn not_empty(text: &str) -> Result<String, &'static str> {
+    if text.trim().is_empty() { Err("it is empty: write a token, or unset the variable") } else { Ok(text.to_owned()) }
+}
+
+impl Identity {
+    pub(super) fn apply(&self, builder: ClientBuilder) -> Result<ClientBuilder, Stop> {
+        #[cfg(feature = "quic")]
+        let builder = match &self.ca {
+            Some(file) => builder.tls(flexlog_client::Authority::load(file)?),
+            None => builder,
+        };
+        // A file counts before the variable, and the option before a file.
+        let is_typed = self.token.is_some() && self.token != std::env::var("FLEXLOG_TOKEN").ok();
+        let token = match self.token_file.as_ref().filter(|_| !is_typed) {
+            Some(file) => {
+                let wrong = |why: &str| Stop::Failed(format!("cannot take a token from {}: {why}", file.display()));
+                let text = fs::read_to_string(file).map_err(|error| wrong(&error.to_string()))?;
+                Some(not_empty(&text).map_err(|_| wrong("it is empty"))?)
+            }
+            None => self.token.clone(),
+        };
+        Ok(token.into_iter().fold(builder, ClientBuilder::token))
+    }
+}
+
+/// How `flexlog up` guards its cluster.
+#[derive(Args)]
+pub(crate) struct SecurityArgs {
+    /// Who may use the cluster. An address beyond loopback needs one of these, unless rights are on already.
+    #[arg(long, env = "FLEXLOG_ACCESS", value_enum, value_name = "MODE", ignore_case = true)]
+    access: Option<Mode>,
+    /// Listen by QUIC, with the certificate `root` in this folder: see `flexlog cert`.
+    #[cfg(feature = "quic")]
+    #[arg(long, value_name = "DIR")]
+    certs: Option<PathBuf>,
+}
+
+#[derive(Clone, Copy, ValueEnum)]
+enum Mode {
+    /// Turn rights on. The first token is made with the node key in the folder.
+    Rights,
+    /// While rights are off, everybody who reaches the address may do everything.
+    Open,
+}
+
+impl SecurityArgs {
+    pub(super) fn security(&self, http: Option<HttpDoor>) -> Result<Security, Stop> {
+        let mode =
+            self.access.map(|mode| if matches!(mode, Mode::Rights) { AccessMode::Rights } else { AccessMode::Open });
+        let security = Security { mode, is_strict: true, http, ..Security::default() };
+        #[cfg(feature = "quic")]
+        if let Some(folder) = &self.certs {
+            let credentials = flexlog_client::Credentials::load(&super::absolute(folder), "root")?;
+            return Ok(Security { transport: crate::transport::Transport::Quic(credentials), ..security });
+        }
+        Ok(security)
+    }
+}
+
+/// Commands of `flexlog rights`.
+#[derive(Subcommand)]
+pub(crate) enum RightsCommand {
+    /// Turn rights on, and print a token of the principal `admin`.
+    Enable {
+        /// Let everybody go on reading, appending and trimming, until the roles of `anyone` are revoked.
+        #[arg(long)]
+        keep_open: bool,
+        /// Go on although a process does not answer. It must be of this version when it is back.
+        #[arg(long)]
+        force: bool,
+        #[command(flatten)]
+        delivery: Delivery,
+        #[command(flatten)]
+        common: Common,
+    },
+    /// Turn rights off: everybody who can connect may do everything. Tokens, roles and limits are kept.
+    Disable(Common),
+    /// Say whether rights are on, who you are, and what you may do.
+    Show(Common),
+}
+
+pub(crate) async fn run(command: RightsCommand) -> Result<(), Stop> {
+    match command {
+        RightsCommand::Enable { keep_open, force, delivery, common } => {
+            enable(&common, &delivery, keep_open, force).await
+        }
+        RightsCommand::Disable(common) => {
+            let version = change(&common, Change::Disable).await?;
+            common.output().result(&json!({ "rights": false, "version": version }), ["rights are off".to_owned()])
+        }
+        RightsCommand::Show(common) => {
+            let Standing { is_on, principal, roles } = ask(&common.connect().await?, &Command::Show).await?;
+            let rows = role::rows(roles);
+            let mut lines = vec![match is_on {
+                true => format!("rights are on, and you are '{}'", principal.escape_debug()),
+                false => "rights are off: everybody who can connect may do everything".to_owned(),
+            }];
+            lines.extend(rows.iter().map(|row| format!("  {} on {}*", row.roles_text(), row.prefix)));
+            let roles: Vec<_> = rows.iter().map(|row| json!({ "prefix": row.prefix, "roles": row.roles })).collect();
+            common.output().result(&json!({ "rights": is_on, "principal": principal, "roles": roles }), lines)
+        }
+    }
+}
+
+async fn enable(common: &Common, delivery: &Delivery, keep_open: bool, force: bool) -> Result<(), Stop> {
+    let client = common.connect().await?;
+    if ask::<Standing>(&client, &Command::Show).await?.is_on {
+        return Err(flexlog_tree_config::access::ChangeError::On.into());
+    }
+    let processes = Processes::of(&client).await?;
+    let own: Prepared = ask(&client, &Command::Prepare).await?;
+    for (name, prepared) in processes.ask::<Prepared>(common.builder(OTHERS_TIMEOUT)?, Command::Prepare).await? {
+        let why = match prepared {
+            Ok(other) if other.fingerprint == own.fingerprint => continue,
+            Ok(other) => format!(
+                "'{name}' has another node key: copy {} of '{}' over its {}",
+                own.key_file, processes.own, other.key_file
+            ),
+            Err(Silence::Away(_)) if force => continue,
+            Err(Silence::Away(why)) => format!("'{name}' does not answer ({why}): start it, or give --force"),
+            Err(Silence::Refused(why)) => format!("'{name}' is not ready: {why}"),
+        };
+        return Err(Stop::Failed(format!("rights stay off, as {why}")));
+    }
+    // The operator has the token before it is needed.
+    let token = secret::new_token()?;
+    delivery.deliver(common, &token, ADMIN).map_err(|stop| match stop {
+        Stop::OutputClosed => Stop::Failed("rights stay off, as nothing reads the token".to_owned()),
+        other => other,
+    })?;
+    let admin = common.builder(CONNECT_TIMEOUT)?.token(&token).connect(&common.cluster).await?;
+    let enable = Change::Enable { token: Some(secret::hash(token.as_bytes())), keep_open };
+    processes.confirm(common, ask(&admin, &Command::Change(enable)).await?).await?;
+    note(&format!(
+        "rights are on. Keep this token of '{ADMIN}', and give it as FLEXLOG_TOKEN. If it is lost, `flexlog token create {ADMIN} \
+         --token-file {}` makes another",
+        own.key_file
+    ));
+    if keep_open {
+        note(&format!("everybody may still use all colors, until `flexlog role revoke {ANYONE} read,append,trim '*'`"));
+    }
+    Ok(())
+}
+
+/// Why a process has not replied.
+pub(super) enum Silence {
+    Away(String),
+    Refused(String),
+}
+
+impl Silence {
+    pub(super) fn into_text(self) -> String {
+        let (Self::Away(why) | Self::Refused(why)) = self;
+        why
+    }
+}
+
+async fn try_ask<T: DeserializeOwned>(client: &Client, command: &Command) -> Result<T, Silence> {
+    let (address, command) = (client.address(), json!(command).to_string());
+    if command.len() > flexlog_protocol::limits::MAX_AUX_BYTES {
+        return Err(Silence::Refused("a name in the command is far too long".to_owned()));
+    }
+    match client.administer(command.into()).await {
+        Ok(reply) => serde_json::from_slice(&reply)
+            .map_err(|error| Silence::Refused(format!("{address} is not understood ({error}): update this program"))),
+        Err(StatusError::Failed { why: Failure::NoSuchColor(_), .. }) => {
+            Err(Silence::Refused(format!("the program at {address} knows no rights: update it")))
+        }
+        Err(StatusError::Failed { why, .. }) => Err(Silence::Refused(why.to_string())),
+        Err(StatusError::NoAnswer { source }) => Err(Silence::Away(source.to_string())),
+        Err(error) => Err(Silence::Away(error.to_string())),
+    }
+}
+
+/// The reply of the process that `client` is connected to.
+pub(super) async fn ask<T: DeserializeOwned>(client: &Client, command: &Command) -> Result<T, Stop> {
+    try_ask(client, command).await.map_err(|silence| Stop::Failed(silence.into_text()))
+}
+
+pub(super) async fn policy(common: &Common) -> Result<Policy, Stop> {
+    let policy: Policy = ask(&common.connect().await?, &Command::Policy).await?;
+    if !policy.is_on {
+        note("rights are off, so none of this counts: `flexlog rights enable` turns them on");
+    }
+    Ok(policy)
+}
+
+/// Makes a change, and waits until every process goes by it. Gives the version of the policy.
+pub(super) async fn change(common: &Common, change: Change) -> Result<u64, Stop> {
+    let client = common.connect().await?;
+    // Before: the change may take this command's own rights.
+    let processes = Processes::of(&client).await;
+    let version = ask(&client, &Command::Change(change)).await?;
+    match processes {
+        Ok(processes) => processes.confirm(common, version).await?,
+        Err(_) => note("the other processes were not asked whether they have heard of this"),
+    }
+    Ok(version)
+}
+
+/// The processes of a cluster.
+pub(super) struct Processes {
+    /// The name of the one that was asked.
+    own: String,
+    /// By name and address.
+    others: Vec<(String, String)>,
+    cluster: flexlog_client::ClusterId,
+}
+
+impl Processes {
+    pub(super) async fn of(client: &Client) -> Result<Self, Stop> {
+        let status = client.status().await?;
+        Ok(Self { others: status::others(&status), own: status.process, cluster: client.cluster() })
+    }
+
+    /// Asks all others at once.
+    pub(super) async fn ask<T: DeserializeOwned + Send + 'static>(
+        &self,
+        builder: ClientBuilder,
+        command: Command,
+    ) -> Result<Vec<(String, Result<T, Silence>)>, Stop> {
+        let ask = |(name, address): (String, String)| {
+            let (builder, command) = (builder.clone().cluster(self.cluster), command.clone());
+            tokio::spawn(async move {
+                match builder.connect(address).await {
+                    Ok(client) => (name, try_ask(&client, &command).await),
+                    Err(error) => (name, Err(Silence::Away(error.to_string()))),
+                }
+            })
+        };
+        let mut replies = Vec::new();
+        for task in self.others.iter().cloned().map(ask).collect::<Vec<_>>() {
+            replies.push(task.await?);
+        }
+        Ok(replies)
+    }
+
+    /// Waits until all go by the policy of this version, and names those that do not.
+    async fn confirm(&self, common: &Common, version: u64) -> Result<(), Stop> {
+        let nobody = common.builder(OTHERS_TIMEOUT)?.token("");
+        for (name, reply) in self.ask::<u64>(nobody, Command::Await(version)).await? {
+            let why = match reply {
+                Ok(known) if known >= version => continue,
+                Ok(_) => "it has not heard from the metadata".to_owned(),
+                Err(silence) => silence.into_text(),
+            };
+            note(&format!("'{name}' may go by the earlier rights until it reaches the metadata: {why}"));
+        }
+        Ok(())
+    }
+}
+
+/// Rows as lines, their columns aligned, below a line of titles. Nothing where there are no rows.
+fn table<const N: usize>(titles: [&str; N], rows: Vec<[String; N]>) -> Vec<String> {
+    let titles = (!rows.is_empty()).then(|| titles.map(str::to_owned));
+    let rows: Vec<_> = titles.into_iter().chain(rows).collect();
+    let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0);
+    let widths: [usize; N] = std::array::from_fn(width);
+    let line = |row: &[String; N]| {
+        let cells: Vec<String> = row.iter().zip(widths).map(|(cell, width)| format!("{cell:width$}")).collect();
+        cells.join("  ").trim_end().to_owned()
+    };
+    rows.iter().map(line).collect()
+}
+
+/// Prints a list: one object a line, or a [`table`].
+pub(super) fn list<const N: usize>(
+    common: &Common,
+    titles: [&str; N],
+    items: impl Iterator<Item = (serde_json::Value, [String; N])>,
+) -> Result<(), Stop> {
+    let ((objects, rows), mut output): ((Vec<_>, Vec<_>), _) = (items.unzip(), common.output());
+    match output.is_json() {
+        true => objects.iter().try_for_each(|object| output.object(object))?,
+        false => output.lines(table(titles, rows))?,
+    }
+    output.flush()
+}

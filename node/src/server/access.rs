@@ -1,0 +1,329 @@
+//! The one place where rights are enforced: who may connect as what, and who each client is.
+//!
+//! Requests pass `access/requests.rs` for roles and limits, and `access/sessions.rs` for whose session they name. A connection whose
+//! principal loses a role is closed, which ends its subscriptions and all that it has waiting. Its client connects again, and is
+//! told what it may not do any more. While rights are off, a request costs a look at [`Access::is_on`].
+
+mod commands;
+mod listings;
+mod requests;
+mod sessions;
+
+use std::cell::{Cell, RefCell};
+use std::net::SocketAddr;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use flexlog_protocol::Color;
+use flexlog_protocol::access::{AccessRefusal, AccessRequest};
+use flexlog_protocol::api::{Answer, Failure, Request};
+use flexlog_protocol::net::Shown;
+use flexlog_tree_config::access::Policy;
+use quick_cache::unsync::Cache;
+use tokio::task::{spawn_blocking, spawn_local};
+
+use self::sessions::Opening;
+use super::Server;
+use super::driver::ticks;
+use super::requests::Client;
+use crate::access::audit::{Deed, Outcome, Who};
+use crate::access::buckets::Cost;
+use crate::access::caller::{Action, Caller, Credential};
+use crate::access::{Access, secret, unix_now};
+use crate::options::FIRST_SHARD;
+
+/// How often connections are looked at for tokens that have expired.
+const REVIEW_EVERY: Duration = Duration::from_secs(1);
+/// How long a connection may stay that has no role at all.
+const MAX_IDLE_STRANGER: Duration = Duration::from_secs(10);
+/// How often the audit log is written.
+const AUDIT_EVERY: Duration = Duration::from_secs(10);
+/// The most names of colors that a thread remembers.
+const MAX_NAMES: usize = 1 << 16;
+
+/// A server's part of the rights.
+pub(super) struct Gate {
+    /// In their composed form.
+    names: RefCell<Cache<Color, Arc<str>>>,
+    opening: RefCell<Opening>,
+    /// A link was accepted from a process that did not prove to be a node.
+    pub(super) has_unproven_links: Cell<bool>,
+}
+
+impl Default for Gate {
+    fn default() -> Self {
+        let names = RefCell::new(Cache::new(MAX_NAMES));
+        Self { names, opening: RefCell::default(), has_unproven_links: Cell::new(false) }
+    }
+}
+
+/// How a client has come in. It goes with its connection to another thread, and with its relays.
+#[derive(Clone, Debug)]
+pub(super) struct Origin {
+    pub(super) credential: Credential,
+    /// Without the port.
+    from: Arc<str>,
+    /// [`Policy::since`] when it was let in.
+    since: u64,
+}
+
+impl Origin {
+    pub(super) fn new(policy: &Policy, credential: Credential, peer: &str) -> Self {
+        let from = peer.parse().map_or_else(|_| peer.into(), |address: SocketAddr| address.ip().to_string().into());
+        Self { credential, from, since: policy.since }
+    }
+}
+
+/// What is known of a client's rights.
+pub(super) struct Visitor {
+    origin: RefCell<Origin>,
+    arrived: Instant,
+    /// By the policy of this version.
+    caller: RefCell<Option<(u64, Rc<Caller>)>>,
+    /// It has sent a request other than those that may precede a token.
+    has_begun: Cell<bool>,
+    /// A command of it is under way, whose reply it is to get even if that closes its connection.
+    is_commanding: Cell<bool>,
+    /// Why its connection is to be closed.
+    dismissal: RefCell<Option<String>>,
+}
+
+impl Visitor {
+    pub(super) fn new(origin: Origin) -> Self {
+        Self {
+            origin: RefCell::new(origin),
+            arrived: Instant::now(),
+            caller: RefCell::default(),
+            has_begun: Cell::new(false),
+            is_commanding: Cell::new(false),
+            dismissal: RefCell::default(),
+        }
+    }
+
+    pub(super) fn origin(&self) -> Origin {
+        self.origin.borrow().clone()
+    }
+
+    /// Why its connection is to be closed, if it is.
+    pub(super) fn dismissal(&self) -> Option<String> {
+        self.dismissal.borrow().clone().filter(|_| !self.is_commanding.get())
+    }
+
+    /// Whether it takes one of the connections that this principal may have.
+    fn counts_for(&self, principal: &str) -> bool {
+        let is_its = |(_, caller): &(u64, Rc<Caller>)| *caller.principal == *principal && !caller.roles.is_empty();
+        self.dismissal.borrow().is_none() && self.caller.borrow().as_ref().is_some_and(is_its)
+    }
+
+    fn who(&self, caller: &Caller) -> Who {
+        let from = Some(Arc::clone(&self.origin.borrow().from));
+        Who { principal: Arc::clone(&caller.principal), token: caller.token.clone(), from }
+    }
+}
+
+fn dismiss(client: &Client, reason: String) {
+    client.visitor.dismissal.borrow_mut().get_or_insert(reason);
+    // Its task waits for this anyway. A signal of its own would be polled with every request.
+    client.outbox.emptied.notify_waiters();
+}
+
+fn outcome_of(why: &Failure) -> Option<Outcome> {
+    why.access_refusal().map(|refusal| match refusal {
+        AccessRefusal::Unauthenticated => Outcome::Unauthenticated,
+        AccessRefusal::OverLimit => Outcome::OverLimit,
+        _ => Outcome::Denied,
+    })
+}
+
+/// Whether a name is that of a process: a position's, one of its standbys', or any replica's. A replica's certificate is used
+/// before the metadata has the replica.
+fn is_process_name<'a>(name: &str, mut positions: impl Iterator<Item = &'a str>) -> bool {
+    let numbered = name.rsplit_once('-').filter(|(_, number)| number.parse::<u32>().is_ok()).map(|(stem, _)| stem);
+    let of_standby = numbered.and_then(|stem| stem.strip_suffix("-standby"));
+    numbered == Some("replica") || positions.any(|position| position == name || Some(position) == of_standby)
+}
+
+impl Server {
+    pub(super) fn start_access(self: &Rc<Self>) {
+        spawn_local(Rc::clone(self).review_connections());
+        if self.siblings.as_ref().is_none_or(|siblings| siblings.own() == FIRST_SHARD) {
+            spawn_local(Arc::clone(&self.access).follow(Arc::clone(&self.metadata)));
+            spawn_local(write_audit(Arc::clone(&self.access)));
+        }
+    }
+
+    /// What a handshake proves.
+    pub(super) fn credential(&self, shown: Shown<'_>) -> Credential {
+        let tree = self.catalog.tree();
+        let positions = tree.positions.iter().map(|record| record.name.as_str());
+        match (shown.certificate, shown.node_key) {
+            (Some(name), key) if !self.is_one_process() && is_process_name(name, positions) => {
+                // Without a key, even an empty one, it is an earlier program, or a gateway that speaks for others.
+                if key.is_some() { Credential::Node } else { Credential::Nothing }
+            }
+            (Some(name), _) => Credential::Certificate(name.to_owned()),
+            (None, Some(key)) if self.is_keyed() && self.access.key.is(key) => Credential::Node,
+            (None, _) => Credential::Nothing,
+        }
+    }
+
+    /// Whether the processes know each other by the node key, and not by certificates.
+    fn is_keyed(&self) -> bool {
+        !self.is_one_process() && self.peers.as_ref().is_some_and(|peers| !peers.transport.has_certificates())
+    }
+
+    /// Why a process that says that it is a node is not believed.
+    pub(super) fn unproven(&self, shown: Shown<'_>) -> String {
+        let why = match shown.node_key {
+            None => "it has not shown that it is a node: update its program".to_owned(),
+            Some(_) if self.is_keyed() => {
+                format!("it lacks this node's key: copy node.key from the data folder of '{}' to its own", self.name)
+            }
+            Some(_) => "its certificate is not that of one of the cluster's processes".to_owned(),
+        };
+        let deed = Deed {
+            who: Who {
+                principal: shown.certificate.unwrap_or(flexlog_tree_config::access::ANYONE).into(),
+                ..Who::node()
+            },
+            action: "connect-as-node",
+            color: None,
+            outcome: Outcome::Unauthenticated,
+        };
+        self.access.audit.count(deed, 1, Cost { records: 0, bytes: 0 }, None);
+        AccessRefusal::Unauthenticated.text(format!("this cluster checks rights, and {why}"))
+    }
+
+    /// Done once rights are on.
+    pub(super) async fn rights_are_on(&self) {
+        // The sender lives in `self`.
+        let _ = self.access.changes().wait_for(|policy| policy.is_on).await;
+    }
+
+    /// Takes the token out of a connection's first requests, and answers it.
+    #[inline]
+    pub(super) fn take_token(&self, client: &Client, requests: &mut Vec<Request>) {
+        if client.visitor.has_begun.get() {
+            return;
+        }
+        let Some(first) = requests.iter().position(|request| request.bound_shard().is_none()) else { return };
+        client.visitor.has_begun.set(true);
+        let Some((id, AccessRequest::Authenticate(secret))) = AccessRequest::of(&requests[first]) else { return };
+        requests.remove(first);
+        client.visitor.caller.take();
+        client.visitor.origin.borrow_mut().credential = match &secret[..] {
+            [] => Credential::Nothing,
+            secret if self.access.key.is(secret) => Credential::Node,
+            secret => Credential::Token(secret::hash(secret)),
+        };
+        let refusal = self.access.is_on().then(|| self.caller(client)).and_then(|caller| {
+            let is_over = |why: &String| AccessRefusal::of_text(why).is_some();
+            let over = client.visitor.dismissal().filter(is_over).map(Failure::Metadata);
+            let refusal = caller.fault.as_ref().map(|_| caller.refusal_everywhere(Action::Look));
+            let outcome = refusal.as_ref().and_then(outcome_of).unwrap_or(Outcome::Allowed);
+            over.is_none().then(|| self.audit(client, &caller, "connect", None, outcome, None));
+            refusal.or(over)
+        });
+        client.outbox.send([refusal.map_or(Answer::Aux { id, value: None }, |why| Answer::Failed { id, why })]);
+    }
+
+    /// Who a client is now. Dismisses one that has lost a role, or whose principal has too many connections.
+    fn caller(&self, client: &Client) -> Rc<Caller> {
+        let (visitor, policy) = (&client.visitor, self.access.policy());
+        let before = visitor.caller.borrow().clone();
+        if let Some((version, caller)) = &before
+            && *version == policy.version
+            && caller.expires.is_none_or(|expires| unix_now() < expires)
+        {
+            return Rc::clone(caller);
+        }
+        let caller = Rc::new(Caller::new(&policy, &visitor.origin.borrow().credential, unix_now()));
+        let (principal, most) = (&*caller.principal, caller.max_connections());
+        if before.is_some_and(|(_, before)| caller.has_lost(&before)) {
+            dismiss(client, "its principal has lost a role".to_owned());
+        } else if !caller.is_node()
+            && !caller.roles.is_empty()
+            && !visitor.counts_for(principal)
+            && self.connections.all().iter().filter(|other| other.visitor.counts_for(principal)).count() >= most
+        {
+            self.audit(client, &caller, "connect", None, Outcome::OverLimit, None);
+            let why = format!("'{principal}' has {most} connections here: close some, or see `flexlog limit set`");
+            dismiss(client, AccessRefusal::OverLimit.text(why));
+        }
+        visitor.caller.replace(Some((policy.version, Rc::clone(&caller))));
+        caller
+    }
+
+    /// Counts one request that appends nothing.
+    fn audit(
+        &self,
+        client: &Client,
+        caller: &Caller,
+        action: &'static str,
+        color: Option<Arc<str>>,
+        outcome: Outcome,
+        detail: Option<String>,
+    ) {
+        let deed = Deed { who: client.visitor.who(caller), action, color, outcome };
+        self.access.audit.count(deed, 1, Cost { records: 0, bytes: 0 }, detail);
+    }
+
+    /// Brings changes of the policy to connections that send nothing.
+    async fn review_connections(self: Rc<Self>) {
+        let (mut changes, mut due) = (self.access.changes(), ticks(REVIEW_EVERY));
+        loop {
+            tokio::select! {
+                _ = changes.changed() => {}
+                _ = due.tick() => {}
+            }
+            let policy = self.access.policy();
+            if let Some(peers) = self.peers.as_ref().filter(|_| policy.is_on && self.gate.has_unproven_links.take()) {
+                peers.links.close_incoming();
+            }
+            if policy.version > 0 {
+                self.connections.all().iter().for_each(|client| self.review(client, &policy));
+            }
+        }
+    }
+
+    fn review(&self, client: &Client, policy: &Policy) {
+        let visitor = &client.visitor;
+        let age = visitor.arrived.elapsed();
+        if visitor.origin.borrow().since != policy.since {
+            dismiss(client, format!("rights were turned {}", if policy.is_on { "on" } else { "off" }));
+        // A new connection's token may be on its way.
+        } else if policy.is_on && (visitor.has_begun.get() || age >= REVIEW_EVERY) {
+            let caller = self.caller(client);
+            if caller.roles.is_empty() && age >= MAX_IDLE_STRANGER {
+                dismiss(client, caller.refusal_everywhere(Action::Look).to_string());
+            }
+        }
+    }
+}
+
+async fn write_audit(access: Arc<Access>) {
+    let mut due = ticks(AUDIT_EVERY);
+    loop {
+        due.tick().await;
+        if access.audit.is_due() {
+            let access = Arc::clone(&access);
+            // It logs its own failures.
+            let _ = spawn_blocking(move || access.audit.flush()).await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_names_of_processes_are_nodes() {
+        let is_node = |name| is_process_name(name, ["root", "leaf-1"].into_iter());
+        assert!(["root", "leaf-1", "leaf-1-standby-2", "replica-13"].into_iter().all(is_node));
+        assert!(
+            !["client", "leaf", "leaf-2", "root-1", "app-standby-1", "replica-", "replica-x"].into_iter().any(is_node)
+        );
+    }
+}

@@ -1,0 +1,130 @@
+//! Carries out the commands for rights. While rights are off everybody may, as with all else.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use flexlog_protocol::access::AccessRequest;
+use flexlog_protocol::api::{Answer, Failure, Request};
+use flexlog_tree_config::access::{self, Change};
+use flexlog_tree_config::operations::OperationError;
+use serde::Serialize;
+use tokio::task::spawn_blocking;
+use tokio::time::timeout;
+
+use super::{dismiss, outcome_of};
+use crate::access::audit::Who;
+use crate::access::caller::Action;
+use crate::access::command::{Command, Prepared, Standing};
+use crate::access::{secret, unix_now};
+use crate::error::is_transient;
+use crate::server::Server;
+use crate::server::requests::Client;
+
+/// How long a process waits for a policy that it is told of.
+const AWAIT_TIMEOUT: Duration = Duration::from_secs(2);
+
+fn failed(why: impl ToString) -> Failure {
+    Failure::Metadata(why.to_string())
+}
+
+/// A client asks again what is not ready.
+fn metadata_failure(error: OperationError) -> Failure {
+    if is_transient(&error) { Failure::NotReady(error.to_string()) } else { failed(error) }
+}
+
+fn reply(value: &impl Serialize) -> Result<Bytes, Failure> {
+    serde_json::to_vec(value).map(Bytes::from).map_err(failed)
+}
+
+impl Server {
+    /// Answers a request about rights.
+    pub(in crate::server) async fn command(&self, client: &Client, request: &Request) {
+        let Some((id, request)) = AccessRequest::of(request) else { return };
+        client.visitor.is_commanding.set(true);
+        let replied = match request {
+            AccessRequest::Authenticate(_) => Err(failed("a token counts only as a connection's first request")),
+            AccessRequest::Administer(json) => match serde_json::from_slice(&json) {
+                Ok(command) => self.carry_out(client, command).await,
+                Err(_) => Err(Failure::Unsupported("this command: update the node".to_owned())),
+            },
+        };
+        let answer =
+            replied.map_or_else(|why| Answer::Failed { id, why }, |value| Answer::Aux { id, value: Some(value) });
+        client.outbox.send([answer]);
+        client.visitor.is_commanding.set(false);
+        if let Some(reason) = client.visitor.dismissal() {
+            dismiss(client, reason);
+            // Before a further command can put it off again.
+            std::future::pending().await
+        }
+    }
+
+    async fn carry_out(&self, client: &Client, command: Command) -> Result<Bytes, Failure> {
+        let (is_on, caller) = (self.access.is_on(), self.caller(client));
+        if is_on && !caller.is_admin() && !matches!(command, Command::Show | Command::Await(_)) {
+            let why = caller.refusal(Action::Manage, Some(""));
+            outcome_of(&why).inspect(|outcome| self.audit(client, &caller, "administer", None, *outcome, None));
+            return Err(why);
+        }
+        match command {
+            Command::Show => {
+                let roles = if is_on { caller.roles.clone() } else { Vec::new() };
+                reply(&Standing { is_on, principal: caller.principal.to_string(), roles })
+            }
+            Command::Await(version) => {
+                let mut changes = self.access.changes();
+                let _ = timeout(AWAIT_TIMEOUT, changes.wait_for(|policy| policy.version >= version)).await;
+                reply(&self.access.policy().version)
+            }
+            Command::Prepare => {
+                let key = &self.access.key;
+                key.create().map_err(failed)?;
+                let fingerprint = self.is_keyed().then(|| secret::fingerprint(&key.read()));
+                reply(&Prepared { key_file: key.to_string(), fingerprint })
+            }
+            Command::Policy => {
+                let policy = access::policy(&*self.metadata).await.map_err(metadata_failure)?;
+                self.check_current(is_on, policy.is_on)?;
+                reply(&policy)
+            }
+            Command::Change(change) => reply(&self.change(client.visitor.who(&caller), is_on, change).await?),
+            Command::Audit(query) => {
+                let access = Arc::clone(&self.access);
+                let entries = spawn_blocking(move || access.audit.read(&query)).await.map_err(failed)?;
+                reply(
+                    &entries
+                        .map_err(|error| failed(format!("the audit log of '{}' cannot be read: {error}", self.name)))?,
+                )
+            }
+        }
+    }
+
+    /// Refuses a caller that was not checked, since this process had not heard that rights are on.
+    fn check_current(&self, was_checked: bool, is_on: bool) -> Result<(), Failure> {
+        if is_on && !was_checked { Err(Failure::NotReady("rights are being turned on".to_owned())) } else { Ok(()) }
+    }
+
+    /// Gives the version of the policy after the change.
+    async fn change(&self, who: Who, was_checked: bool, change: Change) -> Result<u64, Failure> {
+        if let Some(why) = self.access.needs_rights().filter(|_| was_checked && change == Change::Disable) {
+            return Err(failed(why));
+        }
+        if !was_checked && !matches!(change, Change::Enable { .. }) {
+            // Nothing else is for a caller that was not checked, whatever the metadata says by now.
+            let unchanged = self.access.policy().changed(&change, unix_now());
+            return unchanged.map(|policy| policy.version).map_err(failed);
+        }
+        let changed = access::change(&*self.metadata, &change, unix_now()).await;
+        let is_made = matches!(changed, Ok(Ok(_)));
+        // One that is in doubt may have been made.
+        if is_made || matches!(changed, Err(OperationError::Commit(flexlog_tree_config::CommitError::Unknown { .. }))) {
+            let access = Arc::clone(&self.access);
+            spawn_blocking(move || access.audit.changed(&who, &change)).await.map_err(failed)?;
+        }
+        let policy = changed.map_err(metadata_failure)?.map_err(failed)?;
+        let version = policy.version;
+        self.access.take(policy);
+        Ok(version)
+    }
+}

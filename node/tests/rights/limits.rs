@@ -1,0 +1,76 @@
+//! One tenant does not take what another needs.
+
+use std::time::Instant;
+
+use flexlog_client::{Record, SeqNum};
+
+use super::{OVER_LIMIT, Up, builder, next};
+
+/// A greedy tenant has far more under way than its limit lets through, and a modest one appends to the same color behind that.
+#[tokio::test]
+async fn a_greedy_tenant_waits_in_its_order_and_a_modest_one_passes_it() {
+    const GREEDY: usize = 3000;
+    const MODEST: usize = 100;
+    let Some(up) = Up::start(&[]) else { return };
+    let admin = up.admin();
+    let (greedy, modest) = (admin.principal("greedy", &["append *"]), admin.principal("modest", &["append *"]));
+    admin.run("limit set --principal greedy --rate 5");
+    let began = Instant::now();
+    let greedy = greedy.client().await.color("shared").await.unwrap();
+    let mut pending = Vec::new();
+    for n in 0..GREEDY {
+        pending.push(greedy.submit(Record::new(format!("greedy {n}")).unwrap()).await.unwrap());
+    }
+    (&mut pending[0]).await.unwrap();
+
+    let (modest, mut last) = (modest.client().await.color("shared").await.unwrap(), SeqNum::MIN);
+    for _ in 0..MODEST {
+        last = modest.append("modest").await.unwrap();
+    }
+    // Five a second, the burst of one second, and the one that overdraws.
+    let (passed, allowed) = (last.counter() as usize + 1 - MODEST, 5 * (began.elapsed().as_secs() as usize + 2) + 1);
+    assert!(passed <= allowed && passed < GREEDY, "{passed} of the greedy one's, {allowed} were allowed");
+
+    admin.run("limit remove --principal greedy");
+    for pending in pending {
+        pending.await.unwrap();
+    }
+    let mut all = admin.client().await.color("shared").await.unwrap().subscribe(SeqNum::MIN);
+    let mut expected = (0..GREEDY).map(|n| format!("greedy {n}"));
+    for _ in 0..GREEDY + MODEST {
+        let payload = next(&mut all).await.unwrap();
+        assert!(payload == "modest" || Some(&payload) == expected.next().as_ref(), "{payload}");
+    }
+    assert_eq!(expected.next(), None);
+    let delayed = admin.audit("--refused");
+    assert!(!delayed.is_empty() && delayed.iter().all(|it| it["principal"] == "greedy"), "{delayed:?}");
+}
+
+#[tokio::test]
+async fn a_prefix_that_is_overdrawn_refuses_requests_and_other_colors_go_on() {
+    let Some(up) = Up::start(&[]) else { return };
+    let admin = up.admin();
+    admin.run("limit set --prefix slow/ --rate 2 --bytes 1MiB");
+    assert!(admin.run("limit list").contains("colors 'slow/*'  2       1MiB"));
+    let client = admin.principal("app", &["read,append *"]).client().await;
+    let slow = client.color("slow/a").await.unwrap();
+    slow.append_batch(vec![Record::new("x").unwrap(); 4000]).await.unwrap();
+    let error = slow.read(SeqNum::MIN).await.unwrap_err();
+    assert!(error.access_refusal() == OVER_LIMIT && error.is_retryable(), "{error}");
+    client.color("fast").await.unwrap().append("x").await.unwrap();
+}
+
+#[tokio::test]
+async fn a_principal_has_only_so_many_sessions_and_connections() {
+    let Some(up) = Up::start(&[]) else { return };
+    let admin = up.admin();
+    let (app, other) = (admin.principal("app", &["append *"]), admin.principal("other", &["append *"]));
+    admin.run("limit set --principal app --sessions 1 --connections 2");
+    let (first, second) = (app.client().await, app.client().await);
+    first.color("a").await.unwrap().append("x").await.unwrap();
+    let error = second.color("a").await.unwrap().append("x").await.unwrap_err();
+    assert!(error.access_refusal() == OVER_LIMIT && error.is_retryable(), "{error}");
+    let third = builder().token(app.token.unwrap()).connect(&app.address).await.unwrap_err();
+    assert_eq!(third.access_refusal(), OVER_LIMIT, "{third}");
+    other.run_with("append a", "x\n");
+}
