@@ -24,6 +24,7 @@ const UNSAFE_CODE: &[&str] = &[
 const SLEEPING_TESTS: &[(&str, &str)] = &[
     ("storage-pm/tests/kill.rs", "the moment of a kill is drawn at random: nothing waits for anything"),
     ("node/tests/chaos.rs", "how long faults last and how far apart they are, drawn from the seed"),
+    ("node/tests/monitoring/scrape.rs", "the pace of a scraper, which asks until it has its answer"),
     ("node/tests/support/load.rs", "the pace of clients whose load lasts as long as the faults"),
     ("functions/src/core/tests/rig.rs", "functions that sleep, by a simulated clock"),
     ("functions/tests/stores/chaos.rs", "how long faults last, and how far apart they are"),

@@ -3,6 +3,7 @@
 //! The threads that serve only put spans into a bounded queue; a thread of its own sends them. A span that finds the queue full, or
 //! that the collector does not take, is dropped and counted.
 
+mod appends;
 mod otlp;
 mod settings;
 
@@ -15,6 +16,7 @@ use flexlog_protocol::{Color, SeqNum, ShardId};
 use tokio::sync::{mpsc, oneshot};
 use tracing::Level;
 
+pub(crate) use self::appends::AppendSpans;
 use self::otlp::Collector;
 use self::settings::Settings;
 
@@ -36,28 +38,28 @@ pub(crate) static FAILED: AtomicU64 = AtomicU64::new(0);
 
 /// One append at one server.
 #[derive(Clone, Debug)]
-pub(crate) struct Span {
-    pub(crate) trace_id: u128,
-    pub(crate) parent_id: u64,
-    pub(crate) span_id: u64,
-    pub(crate) start: SystemTime,
-    pub(crate) duration: Duration,
-    pub(crate) process: String,
-    pub(crate) shard: ShardId,
-    pub(crate) color: Color,
-    pub(crate) records: u32,
-    pub(crate) bytes: u64,
+struct Span {
+    trace_id: u128,
+    parent_id: u64,
+    span_id: u64,
+    start: SystemTime,
+    duration: Duration,
+    process: String,
+    shard: ShardId,
+    color: Color,
+    records: u32,
+    bytes: u64,
     /// Its first number, or why it has none.
-    pub(crate) outcome: Result<SeqNum, &'static str>,
+    outcome: Result<SeqNum, &'static str>,
 }
 
 /// Whether spans go anywhere.
-pub(crate) fn is_on() -> bool {
+fn is_on() -> bool {
     QUEUE.get().is_some() || tracing::enabled!(Level::DEBUG)
 }
 
 /// Logs a span that has ended, and has it sent. Never waits for the collector.
-pub(crate) fn emit(span: Span) {
+fn emit(span: Span) {
     tracing::debug!(
         trace_id = %format_args!("{:032x}", span.trace_id),
         span_id = %format_args!("{:016x}", span.span_id),

@@ -6,10 +6,12 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Instant;
 
+use flexlog_protocol::access::{AccessRefusal, AppendNotice};
 use flexlog_protocol::api::{Answer, AppendRefusal, AppendRequest, Appended, Failure, Request, RequestId};
-use flexlog_protocol::{SeqNum, Token};
+use flexlog_protocol::{Assign, Token};
 
 use super::report::{Count, Report};
+use crate::telemetry::AppendSpans;
 
 /// One of so many requests of a server is timed; but each of the first so many of a connection.
 const SAMPLE: u64 = 16;
@@ -17,7 +19,7 @@ const SAMPLE: u64 = 16;
 const MAX_TIMED: usize = 64;
 
 /// Why a replica refuses an append, as labels.
-pub(super) const REFUSALS: [&str; 13] = [
+pub(super) const REFUSALS: [&str; 16] = [
     "full",
     "busy",
     "session_expired",
@@ -31,10 +33,13 @@ pub(super) const REFUSALS: [&str; 13] = [
     "tags_full",
     "holes_full",
     "condition",
+    "unauthenticated",
+    "denied",
+    "over_limit",
 ];
 
 /// Why another request fails, as labels.
-pub(super) const FAILURES: [&str; 9] = [
+pub(super) const FAILURES: [&str; 12] = [
     "no_such_color",
     "invalid",
     "too_many",
@@ -44,6 +49,9 @@ pub(super) const FAILURES: [&str; 9] = [
     "storage_failed",
     "metadata",
     "not_ready",
+    "unauthenticated",
+    "denied",
+    "over_limit",
 ];
 
 fn refusal_label(why: AppendRefusal) -> &'static str {
@@ -72,8 +80,16 @@ fn failure_label(why: &Failure) -> &'static str {
         Failure::Unsupported(_) => "unsupported",
         Failure::Unreadable(_) => "unreadable",
         Failure::StorageFailed(_) => "storage_failed",
-        Failure::Metadata(_) => "metadata",
+        Failure::Metadata(_) => why.access_refusal().map_or("metadata", access_label),
         Failure::NotReady(_) => "not_ready",
+    }
+}
+
+fn access_label(why: AccessRefusal) -> &'static str {
+    match why {
+        AccessRefusal::Unauthenticated => "unauthenticated",
+        AccessRefusal::OverLimit => "over_limit",
+        _ => "denied",
     }
 }
 
@@ -98,13 +114,23 @@ pub(crate) struct Meter {
     requests: u64,
     appends: VecDeque<TimedAppend>,
     reads: VecDeque<(RequestId, Instant)>,
+    spans: Option<AppendSpans>,
+    /// Why the appends are refused whose refusals come next, if it is for rights.
+    notice: Option<AccessRefusal>,
 }
 
 impl Meter {
     /// For a new connection.
     pub(crate) fn new(report: &Arc<Report>) -> Self {
         report.counts.connections.add(1);
-        Self { report: Arc::clone(report), requests: 0, appends: VecDeque::new(), reads: VecDeque::new() }
+        Self {
+            report: Arc::clone(report),
+            requests: 0,
+            appends: VecDeque::new(),
+            reads: VecDeque::new(),
+            spans: AppendSpans::wanted(&report.process),
+            notice: None,
+        }
     }
 
     /// The server takes up a request.
@@ -115,6 +141,7 @@ impl Meter {
                 if is_sampled(&counts.append_requests, &mut self.requests) {
                     self.time_append(request);
                 }
+                self.spans.iter_mut().for_each(|spans| spans.begin(request));
             }
             Request::Read { id, .. } | Request::ReadNext { id, .. } | Request::ReadPrev { id, .. } => {
                 if is_sampled(&counts.reads, &mut self.requests) && self.reads.len() < MAX_TIMED {
@@ -145,14 +172,22 @@ impl Meter {
     /// The server has an answer for the client.
     pub(crate) fn answered(&mut self, answer: &Answer) {
         let counts = &self.report.counts;
+        let notice = self.notice.take();
         match answer {
             Answer::Appended(appended) => self.appended(appended),
             Answer::AppendRefused { token, member, why } => {
-                let reason = refusal_label(*why);
+                self.notice = notice.filter(|_| *why == AppendRefusal::NoSuchColor);
+                let reason = self.notice.map_or(refusal_label(*why), access_label);
                 tracing::debug!(%token, replica = %member, reason, "an append is refused");
                 add_to(&REFUSALS, &counts.refusals, reason, 1);
                 self.appends.retain(|timed| timed.token != *token);
+                self.spans.iter_mut().for_each(|spans| spans.end(*token, Err(reason)));
             }
+            Answer::Aux { .. } => match AppendNotice::of(answer).and_then(|it| AccessRefusal::of_text(&it.why)) {
+                // Such appends are delayed, so no refusal follows.
+                Some(why @ AccessRefusal::OverLimit) => add_to(&REFUSALS, &counts.refusals, access_label(why), 1),
+                notice => self.notice = notice,
+            },
             Answer::Delivered { records, .. } => {
                 counts.delivered.add(records.len() as u64);
                 counts.delivered_bytes.add(records.iter().map(|(_, record)| record.payload().len() as u64).sum());
@@ -182,8 +217,9 @@ impl Meter {
         if !voids.is_empty() {
             add_to(&REFUSALS, &self.report.counts.refusals, "condition", (voids.len() * members.len()) as u64);
         }
+        self.spans.iter_mut().for_each(|spans| spans.appended(appended));
         self.appends.retain_mut(|timed| {
-            if number_of(timed.token, appended).is_none() {
+            if !appended.runs.iter().any(|run| has(run, timed.token)) {
                 return true;
             }
             timed.awaited = if *settled { 0 } else { timed.awaited.saturating_sub(members.len()) };
@@ -209,10 +245,8 @@ fn is_sampled(of_server: &Count, of_connection: &mut u64) -> bool {
     *of_connection <= SAMPLE || of_server.get().is_multiple_of(SAMPLE)
 }
 
-/// The first number that an answer gives to an append, if it is about that one.
-fn number_of(token: Token, appended: &Appended) -> Option<SeqNum> {
-    appended.runs.iter().filter(|run| run.token.session == token.session).find_map(|run| {
-        let nth = token.seq.checked_sub(run.token.seq).filter(|nth| *nth < run.tokens.into())?;
-        run.first.plus(nth as u32 * run.records)
-    })
+/// Whether a run gives numbers to this append.
+fn has(run: &Assign, token: Token) -> bool {
+    run.token.session == token.session
+        && token.seq.checked_sub(run.token.seq).is_some_and(|nth| nth < run.tokens.into())
 }

@@ -79,6 +79,10 @@ impl Server {
     pub(super) fn start_monitor(self: &Rc<Self>) {
         let (process, directory, cluster) = (&self.name, &self.directory, self.cluster);
         tracing::info!(process, version = env!("CARGO_PKG_VERSION"), %cluster, directory, "starting");
+        for status in self.engine.borrow().shards().iter().flat_map(|shard| &shard.replicas) {
+            let (replica, records) = (status.replica, status.records + status.ssd_records);
+            tracing::info!(%replica, state = status.state, records, device = status.device, path = status.path, "store");
+        }
         let server = Rc::clone(self);
         spawn_local(async move {
             let mut due = ticks(PUBLISH_EVERY);

@@ -1,0 +1,12 @@
+//! What a node shows of itself: metrics, health, logs and spans.
+
+#![allow(clippy::unwrap_used, clippy::print_stderr, reason = "tests")]
+
+mod health;
+mod logs;
+mod metrics;
+mod prometheus;
+mod scrape;
+#[path = "../support/mod.rs"]
+mod support;
+mod traces;
