@@ -6,6 +6,7 @@
 //! chooses.
 
 mod export;
+mod guard;
 mod health;
 mod meter;
 mod report;
@@ -20,6 +21,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Json, Router};
 
+use self::guard::guarded;
 pub(crate) use self::health::{Finding, findings};
 use self::health::{Severity, Verdict};
 pub(crate) use self::meter::Meter;
@@ -33,8 +35,7 @@ static OPENING: AtomicUsize = AtomicUsize::new(0);
 /// `/metrics`, `/health` and `/ready`.
 pub fn router() -> Router {
     system::start_time();
-    Router::new()
-        .route("/metrics", get(async || metrics()))
+    guarded(Router::new().route("/metrics", get(async || metrics())))
         .route("/health", get(async || probe(Severity::Unhealthy)))
         .route("/ready", get(async || probe(Severity::Unready)))
 }

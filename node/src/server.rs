@@ -54,6 +54,7 @@ use crate::access::Access;
 use crate::auxiliary::Auxiliary;
 use crate::engine::Engine;
 use crate::error::StartError;
+use crate::metrics::Report;
 use crate::options::{FIRST_SHARD, Options};
 use crate::retention::enforcer::Enforcer;
 use crate::stores::{Damaged, Stores};
@@ -129,7 +130,7 @@ impl Server {
             Enforcer::open(&options.retention_file(own.unwrap_or(FIRST_SHARD)), cluster, bounds, &mut engine)?;
         let aux_bytes = options.aux_bytes / if siblings.is_some() { tree.shards.len() as u64 } else { 1 };
         let shard = own.or_else(|| Some(peers.as_ref()?.replica?.1));
-        let monitor = Monitor::new(&name, cluster, &mut engine);
+        let monitor = Monitor::new(Report::new(&name, cluster, &access, &mut engine));
         let server = Rc::new(Self {
             name,
             cluster,

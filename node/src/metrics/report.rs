@@ -13,6 +13,7 @@ use prometheus::{Histogram, HistogramOpts};
 
 use super::lock;
 use super::meter::{FAILURES, REFUSALS};
+use crate::access::Access;
 use crate::engine::Engine;
 
 /// Upper bounds of latencies, in seconds: from a fence in memory to a client's patience.
@@ -60,6 +61,8 @@ pub(crate) struct Report {
     /// The server's name in the cluster.
     pub(super) process: String,
     pub(super) cluster: ClusterId,
+    /// Says who may read it.
+    pub(super) access: Arc<Access>,
     /// The shard whose records it has.
     pub(super) shard: Option<ShardId>,
     pub(super) counts: Counts,
@@ -72,7 +75,7 @@ pub(crate) struct Report {
 
 impl Report {
     /// Of the server that runs `engine`, whose fences are timed from now on.
-    pub(crate) fn new(process: &str, cluster: ClusterId, engine: &mut Engine) -> Self {
+    pub(crate) fn new(process: &str, cluster: ClusterId, access: &Arc<Access>, engine: &mut Engine) -> Self {
         let mut sync_seconds = Vec::new();
         engine.time_fences(|replica| {
             let histogram = latencies();
@@ -82,6 +85,7 @@ impl Report {
         Self {
             process: process.to_owned(),
             cluster,
+            access: Arc::clone(access),
             shard: engine.members().first().map(|member| member.replica().shard()),
             counts: Counts::default(),
             append_seconds: latencies(),

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use flexlog_protocol::api::{LinkStatus, ShardStatus};
 use flexlog_protocol::peer::{Child, Peer};
-use flexlog_protocol::{ClusterId, Lsn, ReplicaId, ShardId};
+use flexlog_protocol::{Lsn, ReplicaId, ShardId};
 use flexlog_tree_config::operations::{self, Tree};
 use flexlog_tree_config::topology::Topology;
 use tokio::task::spawn_local;
@@ -35,8 +35,8 @@ pub(super) struct Monitor {
 }
 
 impl Monitor {
-    pub(super) fn new(name: &str, cluster: ClusterId, engine: &mut Engine) -> Self {
-        let report = Arc::new(Report::new(name, cluster, engine));
+    pub(super) fn new(report: Report) -> Self {
+        let report = Arc::new(report);
         metrics::register(&report);
         Self {
             report,
@@ -110,14 +110,23 @@ impl Server {
     pub(super) fn publish(&self) {
         let snapshot = Arc::new(self.snapshot());
         let before = self.monitor.report.publish(Arc::clone(&snapshot));
-        let (old, new) = (findings(&before, before.taken), findings(&snapshot, snapshot.taken));
-        let lacks = |all: &[Finding], one: &Finding| all.iter().all(|other| other.reason != one.reason);
         let process = &self.name;
+        let old = match (before.phase, snapshot.phase) {
+            (Phase::Running, Phase::Running) => findings(&before, before.taken),
+            (Phase::Starting, Phase::Running) => {
+                tracing::info!(process, millis = self.driver.now().0 / 1000, "started");
+                Vec::new()
+            }
+            (Phase::Starting | Phase::Running, Phase::Stopping) => return tracing::info!(process, "stopping"),
+            _ => return,
+        };
+        let new = findings(&snapshot, snapshot.taken);
+        let lacks = |all: &[Finding], one: &Finding| all.iter().all(|other| other.reason != one.reason);
         for Finding { reason, detail, .. } in new.iter().filter(|finding| lacks(&old, finding)) {
-            tracing::info!(process, reason, "{detail}");
+            tracing::info!(process, reason, "a problem: {detail}");
         }
         for Finding { reason, .. } in old.iter().filter(|finding| lacks(&new, finding)) {
-            tracing::info!(process, reason, "that is over");
+            tracing::info!(process, reason, "a problem is over");
         }
     }
 

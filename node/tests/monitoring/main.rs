@@ -6,6 +6,7 @@ mod health;
 mod logs;
 mod metrics;
 mod prometheus;
+mod rights;
 mod scrape;
 #[path = "../support/mod.rs"]
 mod support;

@@ -89,7 +89,7 @@ pub struct Scrape {
 }
 
 impl Scrape {
-    fn parse(text: String) -> Self {
+    pub fn parse(text: String) -> Self {
         let mut series = BTreeMap::new();
         for line in text.lines().filter(|line| !line.starts_with('#')) {
             let (name, value) = line.rsplit_once(' ').unwrap();

@@ -1,0 +1,47 @@
+//! Who may read metrics while rights are on: whoever may ask for the status, which is anybody with a role.
+//!
+//! The token is judged by the policy in memory, so that a scrape needs neither a server's thread nor the metadata.
+
+use axum::Router;
+use axum::extract::Request;
+use axum::http::{HeaderMap, header};
+use axum::middleware::{Next, from_fn};
+use axum::response::{IntoResponse as _, Response};
+use flexlog_http::Problem;
+use flexlog_protocol::api::Failure;
+
+use super::View;
+use crate::access::caller::{Action, Caller, Credential};
+use crate::access::{Access, secret, unix_now};
+
+/// The same routes, for those alone who may read metrics.
+pub(super) fn guarded(routes: Router) -> Router {
+    routes.route_layer(from_fn(admit))
+}
+
+/// A process that has no server yet does not know the policy, and has nothing of the cluster to show either.
+async fn admit(request: Request, next: Next) -> Response {
+    let token = bearer(request.headers());
+    match View::now().servers.iter().find_map(|(report, _)| refusal(&report.access, token)) {
+        Some(why) => Problem::from(&why).into_response(),
+        None => next.run(request).await,
+    }
+}
+
+fn bearer(headers: &HeaderMap) -> Option<&[u8]> {
+    let (scheme, token) = headers.get(header::AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
+    scheme.eq_ignore_ascii_case("bearer").then(|| token.trim().as_bytes())
+}
+
+fn refusal(access: &Access, token: Option<&[u8]>) -> Option<Failure> {
+    if !access.is_on() {
+        return None;
+    }
+    let credential = match token {
+        None => Credential::Nothing,
+        Some(token) if access.key.is(token) => Credential::Node,
+        Some(token) => Credential::Token(secret::hash(token)),
+    };
+    let caller = Caller::new(&access.policy(), &credential, unix_now());
+    (!caller.may_anywhere(Action::Look)).then(|| caller.refusal_everywhere(Action::Look))
+}
