@@ -5,11 +5,13 @@
 use std::path::PathBuf;
 
 use clap::Subcommand;
+use flexlog_tree_config::access::AccessMode;
 use flexlog_tree_config::topology::{Device, MetadataPlace, Sequencer, Shard, Topology, TopologyError, Transport};
 use serde_json::{Value, json};
 
 use super::output::{Output, object};
 use super::{Stop, count};
+use crate::access::exposure::{ModeOption, is_loopback};
 use crate::process::built_without;
 use crate::rollback::check_folder;
 
@@ -49,6 +51,11 @@ pub(crate) fn run(command: &ConfigCommand) -> Result<(), Stop> {
 fn check_start(topology: &Topology) -> Result<(), Stop> {
     let lacks = |needs, feature| Err(built_without(topology, needs, feature).into());
     check_folder(&topology.data)?;
+    let is_guarded = topology.access().is_some() || topology.transport != Transport::Tcp;
+    if let Some(address) = topology.addresses().find(|address| !is_guarded && !is_loopback(address)) {
+        let refusal = ModeOption::File(topology.file.clone()).refusal(address);
+        super::note(&format!("a new cluster does not start from this file: {refusal}"));
+    }
     if let (Transport::Quic { .. }, false) = (&topology.transport, cfg!(feature = "quic")) {
         return lacks("wants connections by QUIC", "quic");
     }
@@ -99,6 +106,10 @@ fn describe(topology: &Topology) -> Vec<String> {
         },
         format!("data in {}", topology.data.display()),
     ];
+    lines.extend(topology.access().map(|mode| match mode {
+        AccessMode::Rights => "rights are turned on at the start".to_owned(),
+        AccessMode::Open => "open to everybody who reaches it, while rights are off".to_owned(),
+    }));
     if topology.standbys().next().is_some() {
         lines.push(format!("a standby takes over after {} ms of silence", topology.detect_ms));
     }

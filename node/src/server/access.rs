@@ -19,7 +19,7 @@ use flexlog_protocol::Color;
 use flexlog_protocol::access::{AccessRefusal, AccessRequest};
 use flexlog_protocol::api::{Answer, Failure, Request};
 use flexlog_protocol::net::Shown;
-use flexlog_tree_config::access::Policy;
+use flexlog_tree_config::access::{ANYONE, Policy};
 use quick_cache::unsync::Cache;
 use tokio::task::{spawn_blocking, spawn_local};
 
@@ -83,8 +83,8 @@ pub(super) struct Visitor {
     caller: RefCell<Option<(u64, Rc<Caller>)>>,
     /// It has sent a request other than those that may precede a token.
     has_begun: Cell<bool>,
-    /// A command of it is under way, whose reply it is to get even if that closes its connection.
-    is_commanding: Cell<bool>,
+    /// It is changing the rights, and is to get the reply even if the change closes its connection.
+    is_changing: Cell<bool>,
     /// Why its connection is to be closed.
     dismissal: RefCell<Option<String>>,
 }
@@ -96,7 +96,7 @@ impl Visitor {
             arrived: Instant::now(),
             caller: RefCell::default(),
             has_begun: Cell::new(false),
-            is_commanding: Cell::new(false),
+            is_changing: Cell::new(false),
             dismissal: RefCell::default(),
         }
     }
@@ -107,7 +107,7 @@ impl Visitor {
 
     /// Why its connection is to be closed, if it is.
     pub(super) fn dismissal(&self) -> Option<String> {
-        self.dismissal.borrow().clone().filter(|_| !self.is_commanding.get())
+        self.dismissal.borrow().clone().filter(|_| !self.is_changing.get())
     }
 
     /// Whether it takes one of the connections that this principal may have.
@@ -183,10 +183,7 @@ impl Server {
             Some(_) => "its certificate is not that of one of the cluster's processes".to_owned(),
         };
         let deed = Deed {
-            who: Who {
-                principal: shown.certificate.unwrap_or(flexlog_tree_config::access::ANYONE).into(),
-                ..Who::node()
-            },
+            who: Who { principal: shown.certificate.unwrap_or(ANYONE).into(), ..Who::node() },
             action: "connect-as-node",
             color: None,
             outcome: Outcome::Unauthenticated,

@@ -6,7 +6,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use flexlog_protocol::access::AccessRequest;
 use flexlog_protocol::api::{Answer, Failure, Request};
-use flexlog_tree_config::access::{self, Change};
+use flexlog_tree_config::CommitError;
+use flexlog_tree_config::access::{self, Change, ChangeError};
 use flexlog_tree_config::operations::OperationError;
 use serde::Serialize;
 use tokio::task::spawn_blocking;
@@ -41,7 +42,6 @@ impl Server {
     /// Answers a request about rights.
     pub(in crate::server) async fn command(&self, client: &Client, request: &Request) {
         let Some((id, request)) = AccessRequest::of(request) else { return };
-        client.visitor.is_commanding.set(true);
         let replied = match request {
             AccessRequest::Authenticate(_) => Err(failed("a token counts only as a connection's first request")),
             AccessRequest::Administer(json) => match serde_json::from_slice(&json) {
@@ -52,7 +52,7 @@ impl Server {
         let answer =
             replied.map_or_else(|why| Answer::Failed { id, why }, |value| Answer::Aux { id, value: Some(value) });
         client.outbox.send([answer]);
-        client.visitor.is_commanding.set(false);
+        client.visitor.is_changing.set(false);
         if let Some(reason) = client.visitor.dismissal() {
             dismiss(client, reason);
             // Before a further command can put it off again.
@@ -85,10 +85,16 @@ impl Server {
             }
             Command::Policy => {
                 let policy = access::policy(&*self.metadata).await.map_err(metadata_failure)?;
-                self.check_current(is_on, policy.is_on)?;
+                if policy.is_on && !is_on {
+                    // This process has not heard of it yet, so the caller was not checked.
+                    return Err(Failure::NotReady("rights are being turned on".to_owned()));
+                }
                 reply(&policy)
             }
-            Command::Change(change) => reply(&self.change(client.visitor.who(&caller), is_on, change).await?),
+            Command::Change(change) => {
+                client.visitor.is_changing.set(true);
+                reply(&self.change(client.visitor.who(&caller), is_on, change).await?)
+            }
             Command::Audit(query) => {
                 let access = Arc::clone(&self.access);
                 let entries = spawn_blocking(move || access.audit.read(&query)).await.map_err(failed)?;
@@ -100,25 +106,22 @@ impl Server {
         }
     }
 
-    /// Refuses a caller that was not checked, since this process had not heard that rights are on.
-    fn check_current(&self, was_checked: bool, is_on: bool) -> Result<(), Failure> {
-        if is_on && !was_checked { Err(Failure::NotReady("rights are being turned on".to_owned())) } else { Ok(()) }
-    }
-
     /// Gives the version of the policy after the change.
     async fn change(&self, who: Who, was_checked: bool, change: Change) -> Result<u64, Failure> {
-        if let Some(why) = self.access.needs_rights().filter(|_| was_checked && change == Change::Disable) {
-            return Err(failed(why));
+        if change == Change::Disable {
+            if !was_checked {
+                return Ok(self.access.policy().version);
+            }
+            self.access.needs_rights().map_or(Ok(()), |why| Err(failed(format!("rights stay on, as {why}"))))?;
         }
         if !was_checked && !matches!(change, Change::Enable { .. }) {
-            // Nothing else is for a caller that was not checked, whatever the metadata says by now.
-            let unchanged = self.access.policy().changed(&change, unix_now());
-            return unchanged.map(|policy| policy.version).map_err(failed);
+            // Whatever the metadata says by now, a caller that was not checked changes nothing else.
+            return Err(failed(ChangeError::Off));
         }
         let changed = access::change(&*self.metadata, &change, unix_now()).await;
         let is_made = matches!(changed, Ok(Ok(_)));
         // One that is in doubt may have been made.
-        if is_made || matches!(changed, Err(OperationError::Commit(flexlog_tree_config::CommitError::Unknown { .. }))) {
+        if is_made || matches!(changed, Err(OperationError::Commit(CommitError::Unknown { .. }))) {
             let access = Arc::clone(&self.access);
             spawn_blocking(move || access.audit.changed(&who, &change)).await.map_err(failed)?;
         }

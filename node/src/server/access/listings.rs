@@ -11,7 +11,7 @@ use crate::access::caller::Action;
 use crate::server::Server;
 use crate::server::requests::Client;
 
-/// Leaves what clients need, where the shards are and whether they serve. Paths, and figures of others' use, are an admin's.
+/// Leaves where the shards are, whether they serve and how full they are. Paths, warnings and traffic are for an admin.
 fn redact(status: &mut Status) {
     (status.directory, status.warnings, status.links) = Default::default();
     (status.connections, status.colors, status.appends) = (0, 0, 0);
