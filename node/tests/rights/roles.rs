@@ -1,10 +1,12 @@
 //! Roles and tokens at `flexlog up`.
 
 use std::fs;
+use std::io::{Read as _, Write as _};
+use std::net::TcpStream;
 
 use flexlog_client::{BoundChange, Record, RetentionChange, SeqNum};
 
-use super::support::json_lines;
+use super::support::{free_addresses, json_lines};
 use super::{DENIED, UNAUTHENTICATED, Up, User, builder, next, up};
 
 #[tokio::test]
@@ -143,6 +145,31 @@ fn rights_outlive_the_process_and_the_metadata_and_the_node_key_is_a_way_back_in
     let server = up(&data, "127.0.0.1:0", &["--rebuild-metadata", "--shards", "2"]).unwrap();
     User::at(&server.address, &[]).fails("colors", "not authenticated");
     assert!(User::at(&server.address, &["--token-file", key.to_str().unwrap()]).run("colors").contains("lost-"));
+}
+
+#[test]
+fn a_caller_by_http_is_its_tokens_principal_or_nobody() {
+    let http = free_addresses(1).remove(0);
+    let Some(up) = Up::start(&["--http", &http]) else { return };
+    let post = |color: &str, token: Option<&String>| {
+        let bearer = token.map(|token| format!("Authorization: Bearer {token}\r\n")).unwrap_or_default();
+        let (mut stream, mut answer) = (TcpStream::connect(&http).unwrap(), String::new());
+        let head = format!("Host: {http}\r\n{bearer}Connection: close\r\nContent-Length: 1\r\n");
+        write!(stream, "POST /v1/colors/{color}/records HTTP/1.1\r\n{head}\r\nx").unwrap();
+        stream.read_to_string(&mut answer).unwrap();
+        answer["HTTP/1.1 ".len()..][..3].parse::<u16>().unwrap()
+    };
+    let done = post("a", None);
+    assert_eq!(done / 100, 2);
+    let admin = up.admin();
+    let token = admin.principal("app", &["append a"]).token;
+    let (token, wrong) = (token.as_ref(), Some("wrong".to_owned()));
+    assert_eq!([post("a", None), post("a", wrong.as_ref()), post("b", token), post("a", token)], [401, 401, 403, done]);
+    admin.run("token revoke --principal app");
+    // One that meets the closing of the gateway's connection has an unknown outcome.
+    assert!(post("a", token) >= 400);
+    assert_eq!(post("a", token), 401);
+    assert_eq!(admin.run("tail a"), "x\nx\n");
 }
 
 #[test]

@@ -107,7 +107,7 @@ impl Connector {
 impl Connect for Connector {
     async fn connect(&self, hello: &Hello) -> Result<ClientConnection, ConnectError> {
         let side = match &self.identity {
-            Identity::Certificate(credentials) => credentials.current().side(),
+            Identity::Certificate(credentials) => Arc::new(credentials.current().side()),
             Identity::None(authority) => authority.side(),
         };
         connect(&self.address, &side, hello, None, self.patience).await

@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use super::credentials::{CredentialsError, Side, client_config, read_cas};
 use super::verify::Trust;
@@ -10,7 +11,7 @@ use super::verify::Trust;
 #[derive(Clone)]
 pub struct Authority {
     file: PathBuf,
-    loaded: Side,
+    loaded: Arc<Side>,
 }
 
 impl fmt::Debug for Authority {
@@ -29,14 +30,14 @@ impl Authority {
         let tls = |source| CredentialsError::Tls { directory: file.to_owned(), source, next: next.clone() };
         let trust = Trust::new(&read_cas(file, &next)?).map_err(tls)?;
         let client = client_config(&trust, None).map_err(tls)?;
-        Ok(Self { file: file.to_owned(), loaded: Side { client, own: None, trust } })
+        Ok(Self { file: file.to_owned(), loaded: Arc::new(Side { client, own: None, trust }) })
     }
 
     /// What the file holds now, if it is good; else what it held at first.
-    pub(super) fn side(&self) -> Side {
+    pub(super) fn side(&self) -> Arc<Side> {
         Self::load(&self.file).map(|now| now.loaded).unwrap_or_else(|error| {
             tracing::warn!("the CA that is there now is not taken: {error}");
-            self.loaded.clone()
+            Arc::clone(&self.loaded)
         })
     }
 }

@@ -254,7 +254,7 @@ async fn who_shows_no_certificate_or_speaks_something_else_is_refused() {
         let ConnectionError::ConnectionClosed(close) = &closed else { panic!("{closed}") };
         assert_eq!(u64::from(close.error_code), 0x100 + alert);
         // What one of us would make of it.
-        let said = verify::refusal(&closed, node.certificate(), &trust).unwrap();
+        let said = verify::refusal(&closed, Some(node.certificate()), &trust).unwrap();
         let next = if alert == 116 { "`flexlog cert issue NAME`" } else { "check the address" };
         assert!(said.contains("the other side refused") && said.contains(next), "{said}");
     }
