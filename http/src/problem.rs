@@ -214,9 +214,12 @@ impl From<AppendError> for Problem {
 impl From<ConnectError> for Problem {
     fn from(error: ConnectError) -> Self {
         match &error {
-            ConnectError::Refused { reason, .. } => {
-                Self::refused(AccessRefusal::of_text(reason).unwrap_or(AccessRefusal::Unauthenticated), reason)
-            }
+            ConnectError::Refused { reason, .. } => match AccessRefusal::of_text(reason) {
+                Some(refusal) => Self::refused(refusal, reason),
+                None => Self::new(Code::DENIED, format!("the node does not let its HTTP port in: {reason}")).next_step(
+                    "A cluster with certificates serves HTTP only with rights: run `flexlog rights enable`.",
+                ),
+            },
             _ => Self::unavailable(error),
         }
     }

@@ -1,6 +1,6 @@
 //! The HTTP port of a process: its thread, and its way to the log.
 //!
-//! It never acts as the node. Every client that it connects shows its caller's token, or an empty one, which is nobody's.
+//! It never acts as the node. Every client that it connects shows its caller's token, or an empty one, which is nobody's, and no certificate.
 
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
@@ -13,6 +13,7 @@ use flexlog_protocol::net::in_process::Connector;
 use tokio::sync::SetOnce;
 use tokio::time::timeout;
 
+use crate::access::Access;
 use crate::error::StartError;
 use crate::threads::Threads;
 
@@ -20,11 +21,17 @@ use crate::threads::Threads;
 const START_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How the port reaches the log.
-pub(crate) enum Gateway {
-    /// Within the process, once it serves.
-    InProcess(Arc<SetOnce<Local>>),
-    /// At the process's own addresses, with commas between them.
-    Network { builder: ClientBuilder, addresses: String },
+pub(crate) struct Gateway {
+    pub(crate) builder: ClientBuilder,
+    /// Set when the node is ready: by then it has checked that the port may be where it is.
+    pub(crate) entrance: Arc<SetOnce<Entrance>>,
+}
+
+/// Where clients of the port connect.
+pub(crate) enum Entrance {
+    InProcess(Local),
+    /// The process's own addresses.
+    At(Vec<String>),
 }
 
 /// A cluster in this process, under the address at which others reach it.
@@ -32,11 +39,17 @@ pub(crate) enum Gateway {
 pub(crate) struct Local {
     pub(crate) connector: Connector,
     pub(crate) address: SocketAddr,
+    /// Of a cluster that asks others for certificates while rights are off. Callers of the port have none.
+    pub(crate) needs_rights: Option<Arc<Access>>,
 }
 
 #[async_trait]
 impl Connect for Local {
     async fn connect(&self, hello: &Hello) -> Result<ClientConnection, ConnectError> {
+        if self.needs_rights.as_ref().is_some_and(|access| !access.is_on()) {
+            let reason = "a certificate is required while rights are off".to_owned();
+            return Err(ConnectError::Refused { address: self.address(), reason });
+        }
         self.connector.connect(hello).await
     }
 
@@ -47,21 +60,17 @@ impl Connect for Local {
 
 impl Gateway {
     fn builder(&self, token: Option<&str>) -> ClientBuilder {
-        let builder = if let Self::Network { builder, .. } = self { builder.clone() } else { Client::builder() };
-        builder.token(token.unwrap_or_default())
+        self.builder.clone().token(token.unwrap_or_default())
     }
 }
 
 #[async_trait]
 impl Node for Gateway {
     async fn connect(&self, token: Option<&str>) -> Result<Client, Problem> {
-        Ok(match self {
-            Self::InProcess(local) => {
-                let local = timeout(START_TIMEOUT, local.wait()).await;
-                let local = local.map_err(|_| Problem::unavailable("the node is starting"))?;
-                self.builder(token).connect_with(local.clone()).await
-            }
-            Self::Network { addresses, .. } => self.builder(token).connect(addresses).await,
+        let entrance = timeout(START_TIMEOUT, self.entrance.wait()).await;
+        Ok(match entrance.map_err(|_| Problem::unavailable("the node is starting: /ready says what it waits for"))? {
+            Entrance::InProcess(local) => self.builder(token).connect_with(local.clone()).await,
+            Entrance::At(addresses) => self.builder(token).connect_any(addresses).await,
         }?)
     }
 

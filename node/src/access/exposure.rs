@@ -77,7 +77,7 @@ impl Access {
             (true, _) if exposure.is_encrypted => {}
             (true, _) => tracing::warn!(
                 "{address} is beyond loopback and not encrypted: whoever can watch the network sees tokens and records. \
-                 Use certificates (`flexlog cert`)"
+                 Use certificates (`flexlog cert`), for HTTP with --http-cert"
             ),
             (false, Some(AccessMode::Open)) => {
                 tracing::warn!(

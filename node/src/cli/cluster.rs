@@ -179,7 +179,7 @@ fn start(name: &str, words: &[String], file: &Path, numbers: Option<u32>, events
     tokio::spawn(async move {
         let printed = |line: String| match line.split_once(' ') {
             Some(("ready", _)) => Event::Ready(None),
-            Some(("http", _)) => Event::Ready(Some(line)),
+            Some(("http" | "https", _)) => Event::Ready(Some(line)),
             _ => Event::Line(line),
         };
         // Its last lines come before its end.

@@ -1,15 +1,19 @@
 //! The options of a server process for its HTTP port, and the choice of its address.
 
 use std::net::{Ipv4Addr, TcpListener};
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use clap::Args;
+use flexlog_client::ClientBuilder;
 use flexlog_http::Config;
+use rustls::ServerConfig;
+use tokio::sync::SetOnce;
 
 use super::{Stop, address};
 use crate::access::exposure::HttpDoor;
 use crate::error::not_listening;
-use crate::http::{Gateway, Port};
+use crate::http::{Entrance, Gateway, Port};
 
 /// The default port is so far above the node's own, so that nodes on neighbouring ports do not meet.
 const PORT_OFFSET: u16 = 1000;
@@ -39,50 +43,56 @@ pub(super) struct HttpArgs {
     /// A name that a port on loopback answers to, beside localhost: that of a proxy, say. May be repeated.
     #[arg(long = "http-host", value_name = "NAME")]
     hosts: Vec<String>,
+    /// Serve HTTPS with this certificate: DIR/NAME.pem of `flexlog cert issue NAME --dir DIR`. It is read again when it changes.
+    #[arg(long = "http-cert", env = "FLEXLOG_HTTP_CERT", value_name = "FILE")]
+    certificate: Option<PathBuf>,
 }
 
 /// The HTTP port of a process, if it has one.
 #[derive(Default)]
 pub(super) struct Http {
     port: Option<Port>,
-    pub(super) announcement: Announcement,
+    pub(super) opener: Opener,
 }
 
-/// What is said of it once the node is ready.
+/// What is done for the port once the node is ready.
 #[derive(Default, Clone)]
-pub(super) struct Announcement {
-    address: Option<String>,
+pub(super) struct Opener {
+    entrance: Arc<SetOnce<Entrance>>,
+    line: Option<String>,
     note: Option<String>,
 }
 
-impl Announcement {
-    /// The line for standard output, if there is a port. Logs the note.
-    pub(super) fn line(&self) -> Option<String> {
+impl Opener {
+    /// Lets requests through to the log. Gives the line for standard output, if there is a port.
+    pub(super) fn open(&self, entrance: Entrance) -> Option<String> {
+        self.entrance.set(entrance).ok()?;
         self.note.iter().for_each(|note| tracing::warn!("{note}"));
-        self.address.as_ref().map(|address| format!("http {address}"))
+        self.line.clone()
     }
 }
 
 impl HttpArgs {
     /// Takes the address, and serves from now on: health can be asked for while the node starts. `own` is the node's address, and
-    /// `others` are those of the cluster's processes, which may start later.
-    pub(super) fn start(&self, own: &str, others: &[&str], gateway: Gateway) -> Result<Http, Stop> {
+    /// `others` are those of the cluster's processes, which may start later. `builder` makes the port's clients.
+    pub(super) fn start(&self, own: &str, others: &[&str], builder: ClientBuilder) -> Result<Http, Stop> {
         let (listener, note) = match &self.place {
             Some(Place::Nowhere) => return Ok(Http::default()),
             Some(Place::At(address)) => (listen(address)?, None),
             None => listen_by_default(own, others)?,
         };
-        let address = listener.local_addr()?;
-        let mut config = Config::new(Arc::new(gateway));
+        let entrance = Arc::new(SetOnce::new());
+        let mut config = Config::new(Arc::new(Gateway { builder, entrance: Arc::clone(&entrance) }));
         config.hosts.clone_from(&self.hosts);
-        let announcement = Announcement { address: Some(address.to_string()), note };
-        Ok(Http { port: Some(Port::start(listener, config)?), announcement })
+        config.tls = self.certificate.as_deref().map(tls).transpose()?;
+        let line = format!("{} {}", if config.tls.is_some() { "https" } else { "http" }, listener.local_addr()?);
+        Ok(Http { port: Some(Port::start(listener, config)?), opener: Opener { entrance, line: Some(line), note } })
     }
 
     /// Its address, where one was chosen: the node refuses to start if that would be open to everybody.
     pub(super) fn door(&self) -> Option<HttpDoor> {
         let Some(Place::At(address)) = &self.place else { return None };
-        Some(HttpDoor { address: address.clone(), is_encrypted: false })
+        Some(HttpDoor { address: address.clone(), is_encrypted: self.certificate.is_some() })
     }
 
     /// The options for a process of `cluster up`. An address is for one process only.
@@ -93,7 +103,8 @@ impl HttpArgs {
             None => None,
         };
         let hosts = self.hosts.iter().map(|host| format!("--http-host={host}"));
-        place.map(|place| format!("--http={place}")).into_iter().chain(hosts).collect()
+        let certificate = self.certificate.iter().map(|file| format!("--http-cert={}", file.display()));
+        place.map(|place| format!("--http={place}")).into_iter().chain(hosts).chain(certificate).collect()
     }
 }
 
@@ -105,6 +116,23 @@ impl Http {
             None => stopped.await,
         }
     }
+}
+
+#[cfg(feature = "quic")]
+fn tls(file: &Path) -> Result<Arc<ServerConfig>, Stop> {
+    let file = super::absolute(file);
+    let name = file.file_name().and_then(|name| name.to_str()?.strip_suffix(".pem"));
+    let (folder, name) = file.parent().zip(name).ok_or_else(|| {
+        Stop::Usage(format!("--http-cert is {}: name the file NAME.pem that `flexlog cert issue` made", file.display()))
+    })?;
+    let mut config = flexlog_client::Credentials::load(folder, name)?.tls_server_config()?;
+    config.alpn_protocols = vec![b"http/1.1".to_vec()];
+    Ok(Arc::new(config))
+}
+
+#[cfg(not(feature = "quic"))]
+fn tls(_: &Path) -> Result<Arc<ServerConfig>, Stop> {
+    Err(Stop::Usage("this program was built without certificates: build it with the feature quic".to_owned()))
 }
 
 fn listen(address: &str) -> Result<TcpListener, Stop> {

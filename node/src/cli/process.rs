@@ -14,7 +14,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use super::http::{Http, HttpArgs};
 use super::output::announce;
 use super::{Stop, log};
-use crate::http::Gateway;
+use crate::http::Entrance;
 use crate::process::{self, Options, ProcessRole, Ready};
 
 /// Where the cluster is described.
@@ -108,14 +108,14 @@ async fn run(roles: Vec<ProcessRole>, file: FileArgs, http: &HttpArgs, rebuild_m
     let numbers_per_epoch = file.numbers_per_epoch;
     let options = |role| Options { numbers_per_epoch, rebuild_metadata, ..Options::new(topology.clone(), role) };
     let door = http.door();
-    let http = start_http(http, &topology, &roles)?;
-    let (announcement, mut starting) = (http.announcement.clone(), roles.len());
+    let (http, own) = start_http(http, &topology, &roles)?;
+    let (opener, mut starting) = (http.opener.clone(), roles.len());
     let mut serves = super::service::ready_after(roles.len());
     let ready = |Ready { name, address }| {
         address.iter().for_each(|at| announce(&format!("ready {name} {at}")));
         starting -= 1;
         if starting == 0 {
-            announcement.line().iter().for_each(|line| announce(line));
+            opener.open(Entrance::At(own.clone())).iter().for_each(|line| announce(line));
         }
         serves();
     };
@@ -128,8 +128,8 @@ async fn run(roles: Vec<ProcessRole>, file: FileArgs, http: &HttpArgs, rebuild_m
     }?)
 }
 
-/// The one HTTP port of a process, however many replicas it runs.
-fn start_http(args: &HttpArgs, topology: &Topology, roles: &[ProcessRole]) -> Result<Http, Stop> {
+/// The one HTTP port of a process, however many replicas it runs, and the process's own addresses.
+fn start_http(args: &HttpArgs, topology: &Topology, roles: &[ProcessRole]) -> Result<(Http, Vec<String>), Stop> {
     let own = roles.iter().map(|role| process::name_and_address(topology, role));
     let (_names, own): (Vec<_>, Vec<_>) = own.collect::<Result<_, _>>().map_err(Stop::Failed)?;
     let builder = Client::builder();
@@ -143,10 +143,7 @@ fn start_http(args: &HttpArgs, topology: &Topology, roles: &[ProcessRole]) -> Re
         }
         flexlog_tree_config::topology::Transport::Tcp => builder,
     };
-    let sequencers = topology.sequencers().iter().map(|sequencer| sequencer.address.as_str());
-    let replicas = topology.shards().iter().flat_map(|shard| &shard.replicas).map(|replica| replica.address.as_str());
-    let all: Vec<_> = sequencers.chain(replicas).chain(topology.standbys().map(|(_, address)| address)).collect();
-    args.start(own.first().map_or("", String::as_str), &all, Gateway::Network { builder, addresses: own.join(",") })
+    Ok((args.start(own.first().map_or("", String::as_str), &Vec::from_iter(topology.addresses()), builder)?, own))
 }
 
 /// Done when the process is asked to end. Until this is first polled, Ctrl-C ends the process at once.

@@ -4,18 +4,18 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use clap::{Args, ValueEnum};
+use flexlog_client::Client;
 use flexlog_protocol::limits::{
     AREA_LIMIT_BYTES, AUX_CACHE_BYTES, CACHE_BYTES, DEFAULT_PORT, MAX_LOCAL_SHARDS, SCRUB_MIB_S, SEGMENT_BYTES,
 };
 use flexlog_storage_pm::device::DeviceKind;
-use tokio::sync::SetOnce;
 
 use super::http::HttpArgs;
 use super::output::{announce, things_to_try};
 use super::process::stopped;
 use super::{Stop, absolute, address, amount, count, log};
 use crate::embedded::{self, Options, Ready, SsdPlace};
-use crate::http::{Gateway, Local};
+use crate::http::{Entrance, Local};
 
 /// Arguments of `flexlog up`.
 #[derive(Args)]
@@ -110,8 +110,7 @@ fn ssd_place(text: &str) -> Result<SsdPlace, String> {
 pub(crate) async fn run(args: UpArgs) -> Result<(), Stop> {
     let _spans = args.log.start();
     let security = args.security.security(args.http.door())?;
-    let local = Arc::new(SetOnce::new());
-    let http = args.http.start(&args.listen, &[], Gateway::InProcess(Arc::clone(&local)))?;
+    let http = args.http.start(&args.listen, &[], Client::builder())?;
     let mut options = Options {
         listen: Some(args.listen),
         replicas: args.replicas,
@@ -128,11 +127,11 @@ pub(crate) async fn run(args: UpArgs) -> Result<(), Stop> {
     };
     options.shards = args.shards.or_else(|| embedded::suitable_shards(&options));
     let directory = options.directory.display().to_string();
-    let announcement = http.announcement.clone();
+    let (opener, needs_rights) = (http.opener.clone(), Arc::clone(&security.needs_rights));
     let serves = |ready: Ready| {
-        // It is set here alone.
-        let _ = ready.address.map(|address| local.set(Local { connector: ready.connector.clone(), address }));
-        announce_ready(ready, &directory, announcement.line());
+        let (connector, needs_rights) = (ready.connector.clone(), needs_rights.get().cloned());
+        let entrance = ready.address.map(|address| Entrance::InProcess(Local { connector, address, needs_rights }));
+        announce_ready(ready, &directory, entrance.and_then(|entrance| opener.open(entrance)));
     };
     Ok(embedded::run_secured(options, security, serves, http.until(stopped()?)).await?)
 }

@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use flexlog_tree_config::Metadata;
 use flexlog_tree_config::access::AccessMode;
@@ -20,18 +20,20 @@ use crate::transport::Transport;
 const GUARD_FILE: &str = "never-open";
 
 /// What `flexlog up` is told beside its [`Options`].
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub(crate) struct Security {
     pub(crate) mode: Option<AccessMode>,
     pub(crate) transport: Transport,
     /// An address beyond loopback needs rights or a mode. A program that embeds a cluster is only warned.
     pub(crate) is_strict: bool,
     pub(crate) http: Option<HttpDoor>,
+    /// Gets the rights of a cluster that lets in nobody without a certificate while they are off.
+    pub(crate) needs_rights: Arc<OnceLock<Arc<Access>>>,
 }
 
 impl Default for Security {
     fn default() -> Self {
-        Self { mode: None, transport: Transport::Tcp, is_strict: false, http: None }
+        Self { mode: None, transport: Transport::Tcp, is_strict: false, http: None, needs_rights: Arc::default() }
     }
 }
 
@@ -81,6 +83,9 @@ impl<'a> Start<'a> {
             option: ModeOption::Flag,
         };
         let access = Access::open(&setup, metadata).await?;
+        if security.transport.has_certificates() && security.mode != Some(AccessMode::Open) {
+            security.needs_rights.get_or_init(|| Arc::clone(&access));
+        }
         let is_habit = !security.is_strict || !is_new && is_missing(&self.guard_file());
         if let Some(address) = self.exposed() {
             access.check_address(address, Exposure { is_encrypted: false, is_habit })?;

@@ -68,6 +68,11 @@ impl Curl {
         answer
     }
 
+    /// Whether curl gets any answer.
+    pub fn is_answered(&self) -> bool {
+        run(self.command("/health"), b"").status.success()
+    }
+
     pub fn follow(&self, path: &str) -> Events {
         let mut child = self.command(path).arg("-N").stdout(Stdio::piped()).spawn().unwrap();
         let lines = BufReader::new(child.stdout.take().unwrap()).lines();

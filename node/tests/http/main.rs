@@ -8,6 +8,7 @@ mod description;
 mod docs;
 mod keys;
 mod ports;
+mod rights;
 mod slow;
 #[path = "../support/mod.rs"]
 mod support;
@@ -15,6 +16,7 @@ mod support;
 use std::ops::Deref;
 use std::path::Path;
 use std::process::Command;
+use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 use tempfile::TempDir;
@@ -30,6 +32,16 @@ fn place() -> Option<TempDir> {
         return None;
     }
     folder(On::Tmpfs)
+}
+
+const PATIENCE: Duration = Duration::from_secs(120);
+
+#[track_caller]
+fn until(mut holds: impl FnMut() -> bool) {
+    let begun = Instant::now();
+    while !holds() {
+        assert!(begun.elapsed() < PATIENCE);
+    }
 }
 
 /// A process that serves HTTP.
@@ -52,8 +64,8 @@ impl Node {
     fn spawn(command: Command) -> Result<Self, Ended> {
         let process = Process::spawn(command, 2)?;
         let (ready, http) = process.said.trim_end().split_once('\n').unwrap();
-        let (address, http) = (ready.rsplit(' ').next().unwrap().to_owned(), http.strip_prefix("http ").unwrap());
-        let curl = Curl::new(&format!("http://{http}"));
+        let (address, http) = (ready.rsplit(' ').next().unwrap().to_owned(), http.replace(' ', "://"));
+        let curl = Curl::new(&http);
         Ok(Self { process, address, curl })
     }
 

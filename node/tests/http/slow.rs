@@ -5,7 +5,7 @@ use std::net::{TcpListener, TcpStream};
 use std::path::Path;
 use std::sync::Arc;
 use std::thread::{self, JoinHandle};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use async_trait::async_trait;
 use flexlog_client::Client;
@@ -16,10 +16,9 @@ use serde_json::Value;
 use tokio::sync::oneshot;
 
 use crate::curl::{Answer, Curl};
-use crate::{description, place};
+use crate::{PATIENCE, description, place, until};
 
 const RECORDS: &str = "/v1/colors/a/records";
-const PATIENCE: Duration = Duration::from_secs(120);
 const NEVER: Duration = Duration::from_secs(3600);
 
 struct Open(Connector);
@@ -100,13 +99,6 @@ fn until_closed(mut stream: TcpStream) -> Vec<u8> {
     let ended = stream.read_to_end(&mut bytes).map_err(|error| error.kind());
     assert!(matches!(ended, Ok(_) | Err(ErrorKind::ConnectionReset)), "{ended:?}");
     bytes
-}
-
-fn until(mut holds: impl FnMut() -> bool) {
-    let begun = Instant::now();
-    while !holds() {
-        assert!(begun.elapsed() < PATIENCE);
-    }
 }
 
 #[test]
