@@ -151,10 +151,9 @@ impl Append {
         if self.bytes > MAX_TOKEN_BYTES {
             return Err(RecordError::AppendTooLarge { bytes: self.bytes }.into());
         }
-        let place = call.caller.appends.take(1)?;
-        // An append goes on when its caller leaves, so it keeps its place until it is done.
+        // An append goes on when its caller leaves, so the call keeps what it has taken until it is done.
         let task = tokio::spawn(async move {
-            let (_place, _turn) = (place, call.caller.turn_to_append(self.bytes).await?);
+            let _turn = call.caller.turn_to_append(self.bytes).await?;
             let names_a_record = |condition| matches!(condition, &Condition::Tag { last: Some(_), .. });
             let missing = if self.conditions.iter().any(names_a_record) { Missing::Fail } else { Missing::Create };
             let writer = call.caller.writer().await?;

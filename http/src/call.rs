@@ -32,7 +32,8 @@ pub(crate) struct Admitted {
     /// How long a follower may go without a sign of life.
     pub(crate) heartbeat: Duration,
     pub(crate) body: Bytes,
-    pub(crate) _taken: Option<Arc<Taken>>,
+    /// Its place among its caller's requests, and the room for its body.
+    pub(crate) _taken: Arc<(Taken, Option<Taken>)>,
 }
 
 pub(crate) struct Call {

@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flexlog_client::{Client, Log};
-use flexlog_protocol::limits::TOKEN_WINDOW;
 use quick_cache::sync::Cache;
 use tokio::sync::{OnceCell, Semaphore, SemaphorePermit};
 
@@ -20,7 +19,7 @@ const MAX_COLORS: usize = 1024;
 /// Reads of many records or colors that one caller has under way.
 const MAX_SCANS: usize = 16;
 /// An append of up to so many bytes never waits for larger ones.
-const SMALL_APPEND_BYTES: usize = 8 << 10;
+const SMALL_APPEND_BYTES: usize = 32 << 10;
 /// Bytes of larger appends that one caller has under way. With all small ones that stays below the 32 MiB at which a client makes
 /// appends wait, in no order.
 const LARGE_APPENDS_BYTES: usize = 12 << 20;
@@ -31,7 +30,7 @@ pub(crate) struct Callers {
     node: Arc<dyn Node>,
     /// By a hash of the token, so that the time of a lookup says nothing about tokens.
     known: Cache<Option<blake3::Hash>, Arc<Caller>>,
-    appends: Pool,
+    requests: Pool,
     followers: Pool,
     bodies: Pool,
     answers: Pool,
@@ -42,7 +41,7 @@ impl Callers {
         Self {
             node,
             known: Cache::new(MAX_CALLERS),
-            appends: Pool::new("appends", TOKEN_WINDOW as usize),
+            requests: Pool::new("requests", limits.connections),
             followers: Pool::new("followers", limits.followers),
             bodies: Pool::new("bytes of large bodies", limits.buffered_bytes),
             answers: Pool::new("bytes of large answers", limits.buffered_bytes),
@@ -58,7 +57,7 @@ impl Callers {
                 node: Arc::clone(&self.node),
                 token: token.map(str::to_owned),
                 keys: Keys::default(),
-                appends: self.appends.share(),
+                requests: self.requests.share(),
                 followers: self.followers.share(),
                 bodies: self.bodies.share(),
                 answers: self.answers.share(),
@@ -66,7 +65,8 @@ impl Callers {
                 large_appends: Semaphore::new(LARGE_APPENDS_BYTES),
             }))
         };
-        self.known.get_or_insert_async(&key(token), new).await
+        let caller = tokio::time::timeout(PATIENCE, self.known.get_or_insert_async(&key(token), new)).await;
+        caller.map_err(|_| Problem::unavailable("the port has no connection to its node"))?
     }
 
     /// Its next request connects anew.
@@ -93,7 +93,8 @@ pub(crate) struct Caller {
     node: Arc<dyn Node>,
     token: Option<String>,
     pub(crate) keys: Keys,
-    pub(crate) appends: Share,
+    /// Those that the log works on. A connection cannot be taken from one, so a caller must not have them all.
+    pub(crate) requests: Share,
     pub(crate) followers: Share,
     pub(crate) bodies: Share,
     pub(crate) answers: Share,

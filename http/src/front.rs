@@ -5,7 +5,7 @@ use std::sync::Arc;
 use axum::Router;
 use axum::body::{Body, HttpBody as _};
 use axum::http::request::Parts;
-use axum::http::{HeaderMap, HeaderValue, Method, Request, Uri, header};
+use axum::http::{HeaderMap, HeaderValue, Method, Request, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use http_body_util::BodyExt as _;
@@ -71,20 +71,13 @@ impl Front {
     pub(crate) async fn answer(&self, request: Request<Body>, connection: &Arc<Connection>) -> Response {
         let (mut head, mut body) = request.into_parts();
         let mut is_sending = !head.headers.contains_key(header::EXPECT);
-        let mut response = match self.admit(&head, &mut body, &mut is_sending).await {
+        let mut response = match self.admit(&head, &mut body, &mut is_sending, connection).await {
             Ok(None) => self.route(head, connection).await,
-            Ok(Some((caller, buffer))) => {
-                let (body, taken) = buffer.split();
-                let (taken, heartbeat) = (taken.map(Arc::new), self.limits.idle / 4);
-                head.extensions.insert(Admitted {
-                    caller: Arc::clone(&caller),
-                    connection: Arc::clone(connection),
-                    heartbeat,
-                    body,
-                    _taken: taken,
-                });
+            Ok(Some(admitted)) => {
+                let caller = Arc::clone(&admitted.caller);
+                head.extensions.insert(admitted);
                 let response = self.route(head, connection).await;
-                if response.status() == axum::http::StatusCode::UNAUTHORIZED {
+                if response.status() == StatusCode::UNAUTHORIZED {
                     self.callers.forget(&caller);
                 }
                 response
@@ -115,7 +108,8 @@ impl Front {
         head: &Parts,
         body: &mut Body,
         is_sending: &mut bool,
-    ) -> Result<Option<(Arc<Caller>, Buffer)>, Problem> {
+        connection: &Arc<Connection>,
+    ) -> Result<Option<Admitted>, Problem> {
         origin::check(head, self.hosts.as_deref())?;
         if !head.uri.path().starts_with("/v1/") || head.uri.path() == OPENAPI_PATH {
             return Ok(None);
@@ -131,7 +125,9 @@ impl Front {
         let buffer = timeout(self.limits.body, read_body(body, &caller)).await.map_err(|_| {
             Problem::new(Code::BODY_TIMEOUT, format!("the body did not come within {} s", self.limits.body.as_secs()))
         })??;
-        Ok(Some((caller, buffer)))
+        let (body, room) = buffer.split();
+        let (_taken, heartbeat) = (Arc::new((caller.requests.take(1)?, room)), self.limits.idle / 4);
+        Ok(Some(Admitted { caller, connection: Arc::clone(connection), heartbeat, body, _taken }))
     }
 }
 

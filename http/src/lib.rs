@@ -65,7 +65,7 @@ impl Config {
     }
 }
 
-/// What callers may take. The requests with one token get half of the followers and of the bytes at most.
+/// What callers may take. The requests with one token get half of the connections, followers and bytes at most.
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
 pub struct Limits {

@@ -156,7 +156,8 @@ impl Scan {
                     Nearest::Trimmed(point) if is_forwards => {
                         rest.start = rest.start.max(point.above());
                         // The page must have no gap behind its first record.
-                        (records, bytes, trimmed) = (Vec::new(), 0, Some(point));
+                        records.retain(|(number, _)| *number > point);
+                        trimmed = Some(point);
                         break;
                     }
                     Nearest::Trimmed(point) => {

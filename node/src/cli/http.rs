@@ -110,9 +110,10 @@ impl HttpArgs {
 
 impl Http {
     /// Done when `stopped` is, and the port is closed.
-    pub(super) async fn until(self, stopped: impl Future<Output = ()>) {
+    pub(super) async fn until(self, stopped: impl Future<Output = ()> + Send + 'static) {
         match self.port {
-            Some(port) => port.until(stopped).await,
+            // A task of its own, so that it is not polled whenever the engine has work. It fails only where the runtime ends.
+            Some(port) => _ = tokio::spawn(port.until(stopped)).await,
             None => stopped.await,
         }
     }

@@ -115,6 +115,20 @@ fn conditions_say_what_they_met_and_numbers_what_they_name() {
     read("1.2").problem("hole");
 }
 
+#[test]
+fn a_full_store_says_so_and_takes_appends_again_after_a_trim() {
+    let Some(folder) = place() else { return };
+    let node = Node::up(folder.path(), &["--area-limit", "40MiB", "--segment", "8MiB", "--ssd", "none"]);
+    let append = || node.post("/v1/colors/a/records", vec![b'x'; 1 << 20]);
+    let (mut last, mut answer) = (String::new(), append());
+    while answer.status == 200 {
+        (last, answer) = (answer.number(), append());
+    }
+    assert_eq!(answer.problem("full")["outcome_unknown"], false);
+    node.post(&format!("/v1/colors/a/trim?upto={last}"), "").ok();
+    crate::until(|| append().status == 200);
+}
+
 /// The data of all records, read in pages one way or the other.
 fn paged(curl: &Curl, path: &str, size: &str) -> Vec<Value> {
     let (mut all, mut place) = (Vec::new(), String::new());

@@ -53,13 +53,10 @@ fn a_caller_has_the_rights_of_its_token_and_no_others() {
     assert_eq!(follower.next().unwrap().1["code"], "unauthenticated");
     reader.get(RECORDS).problem("unauthenticated");
 
-    let limited = principal("limited", "read");
-    administer(&["limit", "set", "--principal", "limited", "--rate", "1"]);
-    let refused = std::thread::scope(|scope| {
-        let readers = [(); 12].map(|()| scope.spawn(|| limited.get("/v1/colors/shop%2Forders/tail")));
-        readers.map(|reader| reader.join().unwrap()).into_iter().find(|answer| answer.status != 200)
-    });
-    assert_eq!(refused.unwrap().problem("over_limit")["retryable"], true);
+    // The port needs a second connection for a caller's appends.
+    let limited = principal("limited", "append");
+    administer(&["limit", "set", "--principal", "limited", "--connections", "1"]);
+    assert_eq!(limited.post(RECORDS, "x").problem("over_limit")["retryable"], true);
     writer.post(RECORDS, "not limited").ok();
 }
 

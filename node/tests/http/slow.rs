@@ -116,6 +116,16 @@ fn connections_that_do_nothing_give_way_and_followers_do_not() {
 }
 
 #[test]
+fn one_caller_cannot_keep_all_connections_busy() {
+    let Some(folder) = place() else { return };
+    let server = Server::start(folder.path(), |limits| limits.connections = 8);
+    server.curl.post(RECORDS, "first").ok();
+    let _busy = [(); 4].map(|()| server.deaf_follower());
+    server.curl.post(RECORDS, "one more").problem("over_limit");
+    server.curl.header("Authorization: Bearer other").post(RECORDS, "second").ok();
+}
+
+#[test]
 fn a_caller_that_stalls_is_closed_in_time() {
     let Some(folder) = place() else { return };
     let server = Server::start(folder.path(), |limits| limits.idle = Duration::from_millis(200));
