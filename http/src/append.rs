@@ -1,6 +1,8 @@
 //! Appends: of the body as one record, of its lines, or of a batch in JSON. Each request is one append, which counts wholly or not
 //! at all.
 
+pub(crate) mod atomic;
+
 use std::time::{Duration, Instant};
 
 use axum::http::HeaderValue;

@@ -1,0 +1,102 @@
+//! An append to several colors, which counts in all of them or in none.
+
+use axum::response::Response;
+use flexlog_client::{AppendError, AtomicAppendError, RecordError, Tag};
+use flexlog_protocol::limits::MAX_TOKEN_BYTES;
+use serde::Deserialize;
+use serde_json::json;
+
+use super::{Append, AppendedMany};
+use crate::call::Call;
+use crate::json::Given;
+use crate::problem::{Code, Problem};
+
+const MAX_PARTS: usize = 64;
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Parts {
+    parts: Vec<Part>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Part {
+    color: String,
+    records: Vec<Given>,
+}
+
+pub(crate) async fn append(call: Call) -> Result<Response, Problem> {
+    let parts = parts_of(&call)?;
+    let bytes = parts.iter().map(|(_, append)| append.bytes).sum();
+    if bytes > MAX_TOKEN_BYTES {
+        return Err(RecordError::AppendTooLarge { bytes }.into());
+    }
+    let place = call.caller.appends.take(parts.len())?;
+    // It goes on when its caller leaves, so it keeps its places until it is done.
+    let task = tokio::spawn(async move {
+        let (_place, _turn) = (place, call.caller.turn_to_append(bytes).await?);
+        let client = &call.caller.writer().await?.client;
+        let mut logs = Vec::new();
+        for (name, _) in &parts {
+            let log = client.color(name.as_str()).await.map_err(|error| with_outcome(error.into(), false))?;
+            if log.color().is_wide() {
+                let problem = Problem::new(Code::UNSUPPORTED, format!("color '{name}' is on several shards"));
+                return Err(problem.next_step("Append atomically only to colors of width 1."));
+            }
+            logs.push(log);
+        }
+        let parts: Vec<_> = logs.iter().zip(parts.into_iter().map(|(_, append)| append.records)).collect();
+        let numbers = client.append_atomic(parts).await.map_err(problem_of)?;
+        let numbers = numbers.iter().map(|it| AppendedMany::new(it.start, it.end.counter() - it.start.counter()));
+        call.answer(&json!({ "parts": numbers.collect::<Vec<_>>() }))
+    });
+    task.await.unwrap_or_else(|error| Err(with_outcome(Problem::new(Code::FAILED, error), true)))
+}
+
+/// The names and records, checked in full before any color is created.
+fn parts_of(call: &Call) -> Result<Vec<(String, Append)>, Problem> {
+    call.query(&[])?;
+    if call.header("idempotency-key").is_some() {
+        let problem = Problem::new(Code::UNSUPPORTED, "an atomic append takes no Idempotency-Key");
+        return Err(problem.next_step("Leave the key out. Where an answer is lost, read the end of one of the colors."));
+    }
+    let Parts { parts } = call.json()?;
+    if !(1..=MAX_PARTS).contains(&parts.len()) {
+        return Err(Problem::bad_request(format!("an atomic append has 1 to {MAX_PARTS} parts")));
+    }
+    let mut checked: Vec<(String, Append)> = Vec::new();
+    for Part { color, records } in parts {
+        if records.is_empty() || checked.iter().any(|(name, _)| *name == color) {
+            return Err(Problem::bad_request(format!("color '{color}' must have one part, with at least one record")));
+        }
+        let mut append = Append::new(call)?;
+        for Given { data, tags, traceparent, .. } in records {
+            let tags = tags.into_iter().map(|tag| Tag::new(tag.0)).collect::<Result<_, _>>()?;
+            let trace = traceparent.map(|text| text.parse()).transpose().map_err(Problem::bad_request)?;
+            append.add(data.0, tags, trace)?;
+        }
+        checked.push((color, append));
+    }
+    Ok(checked)
+}
+
+fn with_outcome(mut problem: Problem, is_unknown: bool) -> Problem {
+    problem.is_outcome_unknown = is_unknown;
+    problem.is_retryable &= !is_unknown;
+    problem
+}
+
+fn problem_of(error: AtomicAppendError) -> Problem {
+    match error {
+        AtomicAppendError::Invalid { source, .. } => source.into(),
+        AtomicAppendError::Refused { color, address, why } => AppendError::Refused { color, address, why }.into(),
+        AtomicAppendError::NoSession { color, address, why } => AppendError::NoSession { color, address, why }.into(),
+        error if error.is_outcome_unknown() => {
+            let step = "Read the end of one of the colors before you append again.";
+            with_outcome(Problem::new(Code::TIMEOUT, error).next_step(step), true)
+        }
+        error if error.is_retryable() => Problem::unavailable(error),
+        error => Problem::new(Code::FAILED, error),
+    }
+}
