@@ -5,6 +5,8 @@ import { duration, UNKNOWN } from "./format.js";
 
 /** @typedef {{ age: number, value: number | null }} Point `age` in seconds; no value where the rate is not known. */
 
+/** A chart shows so much time at most, and less while there is little. */
+export const SPAN_SECONDS = 300;
 const HEIGHT = 100;
 
 /** The stretches without a gap, each as coordinates. @param {Point[]} points @param {number} span @param {number} peak */
@@ -21,9 +23,10 @@ function stretches(points, span, peak) {
 /**
  * @param {{ title: string, hue: number, format: (value: number) => string }} kind
  * @param {Point[]} points oldest first
- * @param {number} span how many seconds it shows
  */
-export function chart({ title, hue, format }, points, span) {
+export function chart({ title, hue, format }, points) {
+  const oldest = points[0]?.age ?? 0;
+  const span = [60, 120].find((seconds) => oldest <= seconds) ?? SPAN_SECONDS;
   const peak = Math.max(0, ...points.map((point) => point.value ?? 0));
   const now = points.at(-1)?.value;
   const parts = stretches(points, span, peak);
@@ -32,8 +35,8 @@ export function chart({ title, hue, format }, points, span) {
   return h(
     "figure",
     { class: `card chart hue-${hue}` },
-    h("figcaption", {}, title, h("b", {}, now == null ? UNKNOWN : format(now))),
-    h("small", {}, `peak ${format(peak)}`),
+    h("figcaption", {}, title),
+    h("div", { class: "row" }, h("b", {}, now == null ? UNKNOWN : format(now)), h("small", { class: "end" }, `peak ${format(peak)}`)),
     svg(
       "svg",
       { viewBox: `0 0 ${span} ${HEIGHT}`, preserveAspectRatio: "none", "aria-hidden": "true" },

@@ -1,6 +1,6 @@
 // What the status of a cluster looks like: its tree, its shards and its processes.
 
-import { badge, figures, h, notice, prose, table } from "./dom.js";
+import { badge, figures, h, notice, prose, svg, table } from "./dom.js";
 import { count, counted, duration, size, UNKNOWN } from "./format.js";
 
 /** @import { Position, Process, Replica, Shard, Status } from "./types.js" */
@@ -13,9 +13,8 @@ export function health(status) {
 /** What an operator should act on. @param {Status} status */
 export function troubles(status) {
   const away = status.processes.filter((process) => process.away).map((process) => process.name);
-  const verb = away.length === 1 ? "does" : "do";
   return [
-    away.length > 0 && notice("bad", `${away.join(", ")} ${verb} not answer.`, "The table of processes says why."),
+    away.length > 0 && notice("bad", `No answer from ${away.join(", ")}.`, "Start what does not run; the table of processes has the reasons."),
     status.metadata_away && notice("bad", "The metadata is away.", status.metadata_away),
     ...status.warnings.map((warning) => notice("warn", "Warning:", warning)),
   ];
@@ -85,11 +84,16 @@ function replicaState(shard, replica) {
 /** @param {Replica} replica */
 function area({ replica, used_bytes: used, limit_bytes: limit, full, shortage }) {
   if (used == null || !limit) return UNKNOWN;
+  const percent = Math.min(Math.ceil((100 * used) / limit), 100);
   const tone = full ? "bad" : shortage ? "warn" : "good";
   return h(
     "div",
     {},
-    h("meter", { class: tone, value: used, max: limit, "aria-label": `Area of replica ${replica}` }),
+    svg(
+      "svg",
+      { class: `meter ${tone}`, role: "meter", "aria-label": `Area of replica ${replica}`, "aria-valuenow": percent },
+      svg("rect", { width: `${percent}%`, height: "100%", rx: 3 }),
+    ),
     h("small", { class: "row" }, `${size(used)} of ${size(limit)}`),
   );
 }
@@ -112,11 +116,11 @@ export function shard(shard) {
       `Replicas of shard ${shard.shard}`,
       [
         { title: "Replica", class: "long", cell: (it) => h("div", { title: it.path }, `replica-${it.replica}`, h("small", {}, it.address)) },
-        { title: "State", cell: (it) => replicaState(shard, it) },
-        { title: "Device", cell: (it) => h("small", {}, it.device ?? UNKNOWN) },
+        { title: "State", class: "long", cell: (it) => replicaState(shard, it) },
         { title: "Area", class: "use", cell: area },
         { title: "Records in area", class: "number", cell: (it) => count(it.records) },
         { title: "SSD files", class: "number", cell: (it) => size(it.ssd_bytes) },
+        { title: "Device", class: "device", cell: (it) => h("small", {}, it.device ?? UNKNOWN) },
       ],
       shard.replicas,
     ),

@@ -57,6 +57,18 @@ export function update(parent, ...children) {
   while (parent.childNodes.length > wanted.length) parent.lastChild?.remove();
 }
 
+/** A button that keeps the focus when it cannot be used any more. @param {string} text @param {() => void} act */
+export function button(text, act) {
+  const element = h("button", { type: "button" }, text);
+  element.addEventListener("click", () => element.ariaDisabled === "true" || act());
+  return element;
+}
+
+/** A field for a name or a number. @param {Attributes} attributes */
+export function field(attributes) {
+  return h("input", { type: "search", autocomplete: "off", autocapitalize: "off", spellcheck: "false", ...attributes });
+}
+
 /** @typedef {"good" | "warn" | "bad" | "plain"} Tone */
 
 /** A state in a word or two. @param {Tone} tone @param {string} text */

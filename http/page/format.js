@@ -55,20 +55,6 @@ export function visible(text) {
   return text.replace(hidden, (character) => `\\u{${character.charCodeAt(0).toString(16)}}`);
 }
 
-/**
- * The text that these bytes are, or null if they are binary.
- * @param {Uint8Array} bytes
- * @param {boolean} isCut whether they may end within a character
- */
-export function asText(bytes, isCut = false) {
-  try {
-    const text = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true }).decode(bytes, { stream: isCut });
-    return /[\0-\x08]/.test(text) ? null : text;
-  } catch {
-    return null;
-  }
-}
-
 /** @param {Uint8Array} bytes */
 export function hex(bytes) {
   return Array.from(bytes, (byte) => byte.toString(16).padStart(2, "0")).join(" ");

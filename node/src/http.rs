@@ -89,6 +89,7 @@ impl Port {
         thread.spawn("http".to_owned(), async move |life| {
             let listener = listener.set_nonblocking(true).and_then(|()| tokio::net::TcpListener::from_std(listener));
             let listener = listener.map_err(|error| StartError::Thread(format!("http: {error}")))?;
+            config.routes = config.routes.merge(crate::metrics::recent::router());
             flexlog_http::serve(listener, config, life.stopped()).await;
             Ok(())
         })?;

@@ -9,6 +9,7 @@ mod export;
 mod guard;
 mod health;
 mod meter;
+pub(crate) mod recent;
 mod report;
 mod system;
 

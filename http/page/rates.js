@@ -1,0 +1,67 @@
+// Turns counters into rates. A process remembers its own counters. Those of the whole cluster are noted here from each
+// status, since every process would have to ask all others for them all the time.
+
+import { chart, SPAN_SECONDS } from "./chart.js";
+import { h } from "./dom.js";
+import { compact, size } from "./format.js";
+
+/** @import { Sample, Status } from "./types.js" */
+
+/** Samples further apart have a gap between them. */
+const GAP_SECONDS = 20;
+
+/** @type {{ at: number, appends: number, granted: number, answered: string }[]} */
+let noted = [];
+
+const perSecond = (/** @type {number} */ value) => `${compact(value)}/s`;
+const latency = (/** @type {number} */ seconds) =>
+  seconds < 1e-3 ? `${compact(seconds * 1e6)} µs` : seconds < 1 ? `${compact(seconds * 1e3)} ms` : `${compact(seconds)} s`;
+
+/**
+ * How much one counter grew for each unit that another did, from each sample to the next.
+ * @template {{ age: number, answered?: string }} S
+ * @param {S[]} samples oldest first
+ * @param {(sample: S) => number} counter
+ * @param {(sample: S) => number} unit seconds, unless given
+ */
+function growth(samples, counter, unit = (sample) => -sample.age) {
+  return samples.flatMap((sample, index) => {
+    const before = samples[index - 1];
+    if (!before || sample.age > SPAN_SECONDS) return [];
+    const [more, units] = [counter(sample) - counter(before), unit(sample) - unit(before)];
+    // A sum jumps when a process leaves or joins it, and falls when one starts again.
+    const isKnown = more >= 0 && units > 0 && before.answered === sample.answered && before.age - sample.age < GAP_SECONDS;
+    return { age: sample.age, value: isKnown ? more / units : null };
+  });
+}
+
+/** @param {Status} status */
+export function note(status) {
+  const at = Date.now() / 1000;
+  const granted = status.positions.reduce((sum, position) => sum + (position.granted ?? 0), 0);
+  const answered = status.processes.filter((process) => !process.away).map((process) => process.name).join();
+  noted = [...noted.filter((old) => at - old.at < SPAN_SECONDS + GAP_SECONDS), { at, appends: status.appends, granted, answered }];
+}
+
+export function clusterRates() {
+  const samples = noted.map((sample) => ({ ...sample, age: Date.now() / 1000 - sample.at }));
+  return h(
+    "div",
+    { class: "charts" },
+    chart({ title: "Appends", hue: 4, format: perSecond }, growth(samples, (it) => it.appends)),
+    chart({ title: "Numbers granted", hue: 5, format: perSecond }, growth(samples, (it) => it.granted)),
+  );
+}
+
+/** @param {Sample[]} samples */
+export function ownRates(samples) {
+  const timed = growth(samples, (it) => it.timed_seconds, (it) => it.timed);
+  return h(
+    "div",
+    { class: "charts" },
+    chart({ title: "Records appended", hue: 0, format: perSecond }, growth(samples, (it) => it.records)),
+    chart({ title: "Bytes appended", hue: 1, format: (value) => `${size(value)}/s` }, growth(samples, (it) => it.bytes)),
+    chart({ title: "Reads and deliveries", hue: 2, format: perSecond }, growth(samples, (it) => it.reads)),
+    chart({ title: "Mean append latency", hue: 3, format: latency }, timed),
+  );
+}

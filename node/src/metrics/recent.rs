@@ -1,0 +1,81 @@
+//! `/metrics/recent`: a few counters as they were during the last minutes, so that the page has rates as soon as it is opened.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use axum::routing::get;
+use axum::{Json, Router};
+use serde::Serialize;
+use serde_json::{Value, json};
+use tokio::time::sleep;
+
+use super::guard::guarded;
+use super::{View, lock};
+
+const INTERVAL: Duration = Duration::from_secs(2);
+/// Five minutes of rates.
+const MAX_SAMPLES: usize = 151;
+
+/// Sums over the servers of the process.
+#[derive(Clone, Copy, Default, Serialize)]
+struct Sample {
+    /// Seconds before the answer.
+    age: f64,
+    records: u64,
+    bytes: u64,
+    /// Reads, and records that were sent to subscribers.
+    reads: u64,
+    /// Appends that were timed, and how long they took together.
+    timed: u64,
+    timed_seconds: f64,
+}
+
+#[derive(Default)]
+struct Recent {
+    /// Those of which the process has a replica.
+    shards: BTreeSet<u32>,
+    /// The oldest first.
+    samples: VecDeque<(Instant, Sample)>,
+}
+
+/// The route. A task of the current runtime takes the samples for as long as that runs.
+pub(crate) fn router() -> Router {
+    let recent = Arc::new(Mutex::new(Recent::default()));
+    let sampled = Arc::clone(&recent);
+    tokio::spawn(async move {
+        loop {
+            lock(&sampled).note(&View::now());
+            sleep(INTERVAL).await;
+        }
+    });
+    guarded(Router::new().route("/metrics/recent", get(async move || Json(lock(&recent).to_json()))))
+}
+
+impl Recent {
+    fn note(&mut self, view: &View) {
+        let mut sample = Sample::default();
+        self.shards.clear();
+        for (report, _) in &view.servers {
+            let counts = &report.counts;
+            // Each replica of a shard counts all of its records.
+            if report.shard.is_some_and(|shard| self.shards.insert(shard.0)) {
+                sample.records += counts.records.get();
+                sample.bytes += counts.bytes.get();
+            }
+            sample.reads += counts.reads.get() + counts.delivered.get();
+            sample.timed += report.append_seconds.get_sample_count();
+            sample.timed_seconds += report.append_seconds.get_sample_sum();
+        }
+        if self.samples.len() == MAX_SAMPLES {
+            self.samples.pop_front();
+        }
+        self.samples.push_back((view.now, sample));
+    }
+
+    fn to_json(&self) -> Value {
+        let samples =
+            self.samples.iter().map(|(taken, sample)| Sample { age: taken.elapsed().as_secs_f64(), ..*sample });
+        json!({ "shards": self.shards, "samples": samples.collect::<Vec<_>>() })
+    }
+}
