@@ -1,0 +1,296 @@
+"""One color, for asyncio."""
+
+import json
+import math
+import uuid
+from collections.abc import AsyncGenerator, Iterable, Mapping
+from contextlib import aclosing
+from dataclasses import replace
+from datetime import datetime, timedelta
+from types import EllipsisType
+from urllib.parse import quote
+
+import httpx
+
+from . import _values as values
+from ._connection import Connection, Request, logger, pauses
+from ._errors import Error, error, error_of
+from ._events import Event, Parser
+from ._values import Color, Data, Json, NewRecord, Record, SeqNum, Stats, Tag
+
+try:
+    from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
+
+    _propagator: TraceContextTextMapPropagator | None = TraceContextTextMapPropagator()
+except ImportError:
+    _propagator = None
+
+LastNumbers = Mapping[str, SeqNum | str | None] | Mapping[bytes, SeqNum | str | None]
+
+_PAGE = 1000
+
+
+class AsyncLog:
+    """A color: a totally ordered log. `AsyncClient.color` gives one."""
+
+    def __init__(self, connection: Connection, name: str, idempotent: bool) -> None:
+        if not name:
+            raise ValueError("the name of a color is empty: give it one")
+        self.name = name
+        self._connection = connection
+        self._idempotent = idempotent
+        # URLs cannot hold these two names as they are.
+        self._path = "/v1/colors/" + quote(f"{name} " if name in (".", "..") else name, safe="")
+
+    async def append(
+        self,
+        data: Data,
+        *,
+        tags: Iterable[Tag] = (),
+        if_last: LastNumbers | None = None,
+        if_tail: SeqNum | str | None = None,
+        idempotency_key: str | None = None,
+        traceparent: str | None = None,
+    ) -> SeqNum:
+        """Appends a record, and returns its number once it is on all replicas.
+
+        Args:
+            data: Up to 1 MiB.
+            tags: The sub-streams that it belongs to.
+            if_last: Only if each of these tags has this last number; None for a tag without a record.
+            if_tail: Only if the record gets this number.
+            idempotency_key: An append with a key that the color has seen appends nothing and returns the first number.
+                With one, the client retries where an answer is lost.
+            traceparent: A W3C trace context to keep with it. By default OpenTelemetry's current one, if there is any.
+
+        Raises:
+            ConditionFailed: Nothing was appended.
+            OutcomeUnknown: The record may be in the log. After any other `Error` it is not.
+        """
+        request = self._append("records", tags, if_last, if_tail, idempotency_key, traceparent)
+        answer = await self._connection.call(replace(request, content=values.to_bytes(data)))
+        return SeqNum.parse(answer["number"])
+
+    async def append_batch(
+        self,
+        records: Iterable[Data | NewRecord | Record],
+        *,
+        tags: Iterable[Tag] = (),
+        if_last: LastNumbers | None = None,
+        if_tail: SeqNum | str | None = None,
+        idempotency_key: str | None = None,
+        traceparent: str | None = None,
+    ) -> list[SeqNum]:
+        """Appends up to 4096 records, of 4 MiB together, with neighbouring numbers: all of them, or none.
+
+        `tags` are added to each record's own. All else is as for `append`.
+        """
+        batch = values.batch_to_json(records)
+        if not batch:
+            return []
+        request = self._append("batch", tags, if_last, if_tail, idempotency_key, traceparent)
+        return values.numbers_of(await self._connection.call(replace(request, json={"records": batch})))
+
+    def _append(
+        self,
+        route: str,
+        tags: Iterable[Tag],
+        if_last: LastNumbers | None,
+        if_tail: SeqNum | str | None,
+        key: str | None,
+        traceparent: str | None,
+    ) -> Request:
+        query: list[tuple[str, object]] = [("tag", tag) for tag in values.to_tags(tags)]
+        query.append(("if_tail", _number(if_tail)))
+        for tag, last in (if_last or {}).items():
+            name = values.to_bytes(tag)
+            query.append(("if_none", name) if last is None else ("if_last", name + f"={_number(last)}".encode()))
+        headers = trace_headers(traceparent)
+        if key is None and self._idempotent:
+            key = uuid.uuid4().hex
+        if key is not None:
+            headers["Idempotency-Key"] = _header("idempotency_key", key)
+        return Request("POST", f"{self._path}/{route}", query, headers, is_idempotent=key is not None)
+
+    async def read(self, number: SeqNum | str) -> Record:
+        """The record with this number. Raises `NoSuchRecord` or `Trimmed` if there is none."""
+        return values.record_of(await self._get(f"/records/{values.to_number(number)}", format="json"))
+
+    async def last(self, *, tag: Tag | None = None) -> Record | None:
+        """The last record of the color, or of a tag."""
+        page = await self._get("/records", last=1, tag=tag)
+        return values.record_of(page["records"][0]) if page["records"] else None
+
+    async def tail(self) -> SeqNum:
+        """The color's next number: above that of every append that has returned."""
+        return SeqNum.parse((await self._get("/tail"))["tail"])
+
+    async def records(
+        self,
+        start: SeqNum | str | datetime | None = None,
+        *,
+        upto: SeqNum | str | None = None,
+        tag: Tag | None = None,
+        skip_trimmed: bool = False,
+    ) -> AsyncGenerator[Record, None]:
+        """The records that are there when the iteration begins, in order.
+
+        Args:
+            start: The first number, or a time; by default the first record that is left. From a time, some earlier
+                records may come too.
+            upto: The last number.
+            tag: Only the records with this tag.
+            skip_trimmed: Go on where records were trimmed before their turn, and do not raise `Trimmed`.
+        """
+        begin, end = _begin(start), None
+        while True:
+            page = await self._get("/records", **begin, to=_number(upto), tag=tag, limit=_PAGE)
+            if page["trimmed"] and not skip_trimmed:
+                self._check_nothing_missed(begin.get("from"), page["trimmed"])
+            if page["more"] and end is None:
+                end = await self.tail()
+            for record in map(values.record_of, page["records"]):
+                if end and record.number >= end:
+                    return
+                yield record
+            if not page["more"]:
+                return
+            begin = {"from": page["next"]}
+
+    async def follow(
+        self,
+        start: SeqNum | str | datetime | None = None,
+        *,
+        last: int | None = None,
+        tag: Tag | None = None,
+        skip_trimmed: bool = False,
+    ) -> AsyncGenerator[Record, None]:
+        """As `records`, and then each new record as it comes.
+
+        Once it has reached a node it outlasts any outage, and goes on behind its last record: none is missed or comes
+        twice. The logger "flexlog" warns meanwhile.
+
+        Args:
+            last: In place of `start`: begin with the last so many records, up to 1000. With 0, only new ones come.
+        """
+        if last is not None and start is not None:
+            raise ValueError("both start and last say where to begin: give one of them")
+        begin = _begin("0.0" if start is None and last is None else start)
+        request = Request("GET", f"{self._path}/follow", [*begin.items(), ("last", last), ("tag", tag)])
+        wanted = None if start is None else begin.get("from")
+        async with aclosing(self._events(request)) as events:
+            async for event in events:
+                if event.name == "message" and event.data:
+                    record = values.record_of(json.loads(event.data))
+                    wanted = str(record.number.next())
+                    yield record
+                elif event.name == "caught-up":
+                    wanted = json.loads(event.data)["next"]
+                elif event.name == "trimmed" and not skip_trimmed:
+                    self._check_nothing_missed(wanted, json.loads(event.data)["trimmed"])
+
+    async def _events(self, request: Request) -> AsyncGenerator[Event, None]:
+        """The events of one stream after the other, each of which begins where the one before it ended."""
+        io, waits, has_begun = self._connection.io, pauses(), False
+        while True:
+            try:
+                response = await self._connection.send(request, stream=True)
+                has_begun, parser, why = True, Parser(), "the node ended the stream"
+                try:
+                    async with aclosing(io.chunks(response)) as chunks:
+                        async for chunk in chunks:
+                            for event in parser.feed(chunk):
+                                if event.name == "problem":
+                                    raise error_of(json.loads(event.data))
+                                if event.id:
+                                    request = replace(request, headers={"Last-Event-ID": event.id})
+                                if event.data:
+                                    waits = pauses()
+                                yield event
+                finally:
+                    await io.release(response)
+            except httpx.TransportError as cause:
+                why = str(cause) or type(cause).__name__
+            except Error as failure:
+                if not (has_begun and failure.retryable):
+                    raise
+                why = failure.detail
+            logger.warning("following %r is interrupted, and goes on when a node answers: %s", self.name, why)
+            await io.sleep(next(waits))
+
+    def _check_nothing_missed(self, wanted: str | None, point: str) -> None:
+        if wanted is not None and SeqNum.parse(wanted) <= SeqNum.parse(point):
+            detail = f"{self.name!r} was trimmed up to {point} before it was read from {wanted}"
+            step = f"Go on from {SeqNum.parse(point).next()}, or pass skip_trimmed=True"
+            raise error("trimmed", detail, step, trimmed=point)
+
+    async def trim(self, upto: SeqNum | str, *, tag: Tag | None = None) -> None:
+        """Forgets the records up to and including this number; with `tag`, under that tag only."""
+        query = [("upto", values.to_number(upto)), ("tag", tag)]
+        await self._connection.call(Request("POST", f"{self._path}/trim", query))
+
+    async def info(self) -> Color:
+        """Where the color is, how long its records are kept, and its stats."""
+        return values.color_of(await self._get(""))
+
+    async def stats(self) -> Stats:
+        """How many records and bytes it holds, and which are the first and the last."""
+        return values.stats_of((await self._get(""))["stats"])
+
+    async def create(
+        self,
+        *,
+        owner: str | None = None,
+        width: int | None = None,
+        max_age: timedelta | None = None,
+        max_bytes: int | None = None,
+    ) -> Color:
+        """Creates the color, unless it exists as asked. `width` is its number of shards."""
+        spec = {"owner": owner, "width": width, "max_age_secs": _seconds(max_age), "max_bytes": max_bytes}
+        given = {name: value for name, value in spec.items() if value is not None}
+        return values.color_of(await self._connection.call(Request("PUT", self._path, json=given)))
+
+    async def set_retention(
+        self, *, max_age: timedelta | EllipsisType | None = ..., max_bytes: int | EllipsisType | None = ...
+    ) -> Color:
+        """Changes how long records are kept. None removes a bound, and one that is not given stays."""
+        bounds = {"max_age_secs": ... if max_age is ... else _seconds(max_age), "max_bytes": max_bytes}
+        given = {name: value for name, value in bounds.items() if value is not ...}
+        return values.color_of(await self._connection.call(Request("PATCH", self._path, json=given)))
+
+    async def delete(self) -> None:
+        """Deletes the color and its records."""
+        # A second attempt could delete a new color of this name.
+        await self._connection.call(Request("DELETE", self._path, is_idempotent=False))
+
+    async def _get(self, route: str, **query: object) -> Json:
+        return await self._connection.call(Request("GET", self._path + route, list(query.items())))
+
+
+def trace_headers(traceparent: str | None) -> dict[str, str]:
+    headers: dict[str, str] = {}
+    if traceparent:
+        headers["traceparent"] = _header("traceparent", traceparent)
+    elif _propagator:
+        _propagator.inject(headers)
+    return headers
+
+
+def _header(name: str, value: str) -> str:
+    if not (value and value.isascii() and value.isprintable() and value == value.strip()):
+        raise ValueError(f"{name} is {value!r}: it must be printable ASCII, without spaces at its ends")
+    return value
+
+
+def _number(number: SeqNum | str | None) -> str | None:
+    return None if number is None else str(values.to_number(number))
+
+
+def _begin(start: SeqNum | str | datetime | None) -> dict[str, str]:
+    if isinstance(start, datetime):
+        return {"since": values.to_time(start)}
+    return {} if start is None else {"from": str(values.to_number(start))}
+
+
+def _seconds(age: timedelta | None) -> int | None:
+    return None if age is None else math.ceil(age.total_seconds())

@@ -1,0 +1,55 @@
+"""Tokens and TLS."""
+
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+import flexlog
+from flexlog import Client
+from nodes import command, up
+
+
+def test_a_token_does_what_its_roles_allow(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    with up(tmp_path) as node:
+        node.enable_rights()
+        token = node.token("shop", "read,append", "shop/")
+        node.token("shop", "read", "prices")
+        with Client(node.url, token=node.token("office", "append", "prices")) as office:
+            office.color("prices").append("lamp: 5")
+        for wrong in None, "wrong":
+            with Client(node.url, token=wrong) as client, pytest.raises(flexlog.Unauthenticated):
+                client.color("shop/orders").append("lamp")
+
+        (tmp_path / "token").write_bytes(f"\ufeff{token}\r\n".encode())
+        monkeypatch.setenv("FLEXLOG_TOKEN_FILE", str(tmp_path / "token"))
+        with Client(node.url) as client, closing(client.color("shop/orders").follow()) as records:
+            orders = client.color("shop/orders")
+            number = orders.append("lamp")
+            for refused in (
+                lambda: orders.trim(number),
+                lambda: client.color("prices").append("lamp: 0"),
+                lambda: client.append_atomic({"shop/orders": ["free lamp"], "prices": ["lamp: 0"]}),
+            ):
+                with pytest.raises(flexlog.Denied, match="flexlog role"):
+                    refused()
+            assert [record.text for record in orders.records()] == ["lamp"]
+            assert next(records).number == number
+            node.command("token", "revoke", "--principal", "shop")
+            with pytest.raises(flexlog.Unauthenticated):
+                next(records)
+
+
+def test_https_is_trusted_by_its_ca_alone(tmp_path: Path) -> None:
+    command("cert", "init", "--dir", tmp_path)
+    command("cert", "issue", "web", "--dir", tmp_path)
+    with up(tmp_path, "--http-cert", tmp_path / "web.pem") as node:
+        url = f"https://{node.http}"
+        with Client(url, tls=tmp_path / "ca.pem") as client:
+            log = client.color("orders")
+            number = log.append("tea")
+            with closing(log.follow()) as records:
+                assert next(records).number == number
+        with Client(url) as client, pytest.raises(flexlog.Error, match="certificate of its CA") as untrusted:
+            client.color("orders").append("never")
+        assert not untrusted.value.retryable
