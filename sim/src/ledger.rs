@@ -189,6 +189,11 @@ impl Ledger {
         self.staged.get(&token).or(self.over.get(&token))
     }
 
+    /// Whether a token was durable before it was dropped and staged anew. A deposed leader may go by what it heard then.
+    pub(crate) fn was_staged_durably(&self, token: Token) -> bool {
+        self.replaced.get(&token).is_some_and(|before| before.durable)
+    }
+
     /// The epoch of the entry at a place.
     pub(crate) fn epoch_at(&self, lsn: u64) -> Epoch {
         lsn.checked_sub(1).and_then(|at| self.log.get(at as usize)).map(|entry| entry.epoch).unwrap_or_default()

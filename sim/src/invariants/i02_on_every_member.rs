@@ -22,7 +22,8 @@ fn is_short(history: &History, member: usize) -> bool {
 /// Whether a replica has a token's records, or had them when it said so. It gets them with the entry that numbers them.
 fn had(history: &History, member: usize, token: Token) -> bool {
     let ledger = &history.ledgers[member];
-    is_short(history, member) || ledger.forgotten.contains(&token) || ledger.is_staged_durably(token)
+    let is_past = ledger.forgotten.contains(&token) || ledger.was_staged_durably(token);
+    is_short(history, member) || is_past || ledger.is_staged_durably(token)
 }
 
 /// A member says that it has these persisted.
