@@ -16,6 +16,10 @@ const CURSORS: &str = ".cursors";
 /// Auxiliary values from this number on are no records': they carry requests of other kinds.
 const RESERVED: SeqNum = SeqNum::from_raw(u64::MAX - 255);
 
+/// Where the first half of a UUID has its version, and that of the nonces of principals: 8, custom. Clients draw version 4.
+const VERSION_BITS: u64 = 0xf000;
+const OWNED: u64 = 0x8000;
+
 /// What a connection has shown.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) enum Credential {
@@ -186,7 +190,7 @@ impl Caller {
             roles,
             fault,
             limit,
-            mark: fingerprint(principal.as_bytes()),
+            mark: fingerprint(principal.as_bytes()) & !VERSION_BITS | OWNED,
         }
     }
 
@@ -264,6 +268,11 @@ impl Caller {
         Uuid::from_u64_pair(self.mark, fingerprint(drawn.as_bytes()))
     }
 
+    /// Whether a nonce is some principal's, and not one that a client has drawn while rights were off.
+    pub(crate) fn is_owned(nonce: Uuid) -> bool {
+        nonce.as_u64_pair().0 & VERSION_BITS == OWNED
+    }
+
     /// Whether the session with this nonce is its own.
     pub(crate) fn owns(&self, nonce: Uuid) -> bool {
         nonce.as_u64_pair().0 == self.mark
@@ -327,6 +336,7 @@ mod tests {
         let of = |name: &str| Caller::new(&policy(&[]), &Credential::Certificate(name.into()), 0);
         let nonce = of("a").nonce(Uuid::from_u128(1));
         assert!(of("a").owns(nonce) && !of("b").owns(nonce) && !of("a").owns(of("b").nonce(nonce)));
+        assert!(Caller::is_owned(nonce) && !Caller::is_owned(Uuid::new_v4()));
         assert_ne!(nonce, of("a").nonce(Uuid::from_u128(2)));
     }
 

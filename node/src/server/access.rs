@@ -23,7 +23,7 @@ use flexlog_tree_config::access::{ANYONE, Policy};
 use quick_cache::unsync::Cache;
 use tokio::task::{spawn_blocking, spawn_local};
 
-use self::sessions::Opening;
+use self::sessions::{Adopted, Opening};
 use super::Server;
 use super::driver::ticks;
 use super::requests::Client;
@@ -47,6 +47,7 @@ pub(super) struct Gate {
     /// In their composed form.
     names: RefCell<Cache<Color, Arc<str>>>,
     opening: RefCell<Opening>,
+    adopted: RefCell<Adopted>,
     /// A link was accepted from a process that did not prove to be a node.
     pub(super) has_unproven_links: Cell<bool>,
 }
@@ -54,7 +55,7 @@ pub(super) struct Gate {
 impl Default for Gate {
     fn default() -> Self {
         let names = RefCell::new(Cache::new(MAX_NAMES));
-        Self { names, opening: RefCell::default(), has_unproven_links: Cell::new(false) }
+        Self { names, opening: RefCell::default(), adopted: RefCell::default(), has_unproven_links: Cell::new(false) }
     }
 }
 

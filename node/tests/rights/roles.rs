@@ -79,8 +79,8 @@ async fn what_is_taken_away_ends_open_subscriptions() {
     let mut from_before = early.subscribe(SeqNum::MIN);
     assert_eq!(next(&mut from_before).await.unwrap(), "open");
     let admin = up.nobody().with_token_of("rights enable --keep-open");
-    // Its session is from before, and nobody's.
-    while early.append("kept open").await.is_err_and(|error| error.is_outcome_unknown()) {}
+    // This thread has not run since: the append goes into the closed connection first, and then again in its old session.
+    early.append("kept open").await.unwrap();
     assert_eq!(next(&mut from_before).await.unwrap(), "kept open");
     admin.run("role revoke anyone read,append,trim *");
     while next(&mut from_before).await.inspect_err(|why| assert_eq!(*why, UNAUTHENTICATED)).is_ok() {}

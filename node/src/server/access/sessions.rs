@@ -1,7 +1,7 @@
 //! Sessions and decisions belong to the principal that has opened them. Their names can be guessed, their nonces tell the owner
 //! ([`Caller::nonce`]).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -16,7 +16,7 @@ use uuid::Uuid;
 
 use super::Origin;
 use crate::access::audit::Outcome;
-use crate::access::caller::{Caller, Credential};
+use crate::access::caller::{Action, Caller, Credential};
 use crate::pipe;
 use crate::server::requests::Client;
 use crate::server::{Server, hello};
@@ -28,6 +28,9 @@ const DECISION_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The nonces of sessions that were asked for and not used yet, and since when. Each principal has no more than its limit.
 pub(super) type Opening = BTreeMap<Uuid, Instant>;
+
+/// The principals of sessions that were opened while rights were off, by their nonces. No more than there are sessions.
+pub(super) type Adopted = BTreeMap<Uuid, Arc<str>>;
 
 /// The answers of all members that a request names to some of its appends.
 pub(super) fn refusals(
@@ -68,7 +71,7 @@ impl Server {
         };
         let caller = self.caller(client);
         match self.nonce_of(session) {
-            Some(nonce) if caller.owns(nonce) => {
+            Some(nonce) if caller.owns(nonce) || self.adopts(&caller, nonce) => {
                 self.gate.opening.borrow_mut().remove(&nonce);
                 return Some(request);
             }
@@ -77,13 +80,26 @@ impl Server {
         }
         self.audit(client, &caller, "use-session", None, Outcome::Denied, None);
         if let Request::Append(append) = &request {
-            // A client whose session is from before rights were on opens another.
+            // A client that has lost its session to another opens a new one.
             client.outbox.send(refusals(append, &append.appends, AppendRefusal::SessionExpired));
         } else {
             let why = AccessRefusal::Denied.failure(format!("the session is not one of '{}'", caller.principal));
             client.outbox.send(request.awaited().map(|id| Answer::Failed { id, why }));
         }
         None
+    }
+
+    /// A session from while rights were off is the first principal's that uses it, so that its appends go on when they come on.
+    fn adopts(&self, caller: &Caller, nonce: Uuid) -> bool {
+        if Caller::is_owned(nonce) || !caller.may_anywhere(Action::Append) {
+            return false;
+        }
+        let mut adopted = self.gate.adopted.borrow_mut();
+        if !adopted.contains_key(&nonce) {
+            let open: BTreeSet<Uuid> = self.engine.borrow().replicas().flat_map(|replica| replica.nonces()).collect();
+            adopted.retain(|nonce, _| open.contains(nonce));
+        }
+        *adopted.entry(nonce).or_insert_with(|| Arc::clone(&caller.principal)) == caller.principal
     }
 
     /// The members of one engine are all of one shard.
