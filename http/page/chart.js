@@ -7,6 +7,8 @@ import { duration, UNKNOWN } from "./format.js";
 
 /** A chart shows so much time at most, and less while there is little. */
 export const SPAN_SECONDS = 300;
+/** An older value does not count as the present one. */
+const RECENT_SECONDS = 20;
 const HEIGHT = 100;
 
 /** The stretches without a gap, each as coordinates. @param {Point[]} points @param {number} span @param {number} peak */
@@ -28,7 +30,7 @@ export function chart({ title, hue, format }, points) {
   const oldest = points[0]?.age ?? 0;
   const span = [60, 120].find((seconds) => oldest <= seconds) ?? SPAN_SECONDS;
   const peak = Math.max(0, ...points.map((point) => point.value ?? 0));
-  const now = points.at(-1)?.value;
+  const now = points.findLast((point) => point.age < RECENT_SECONDS)?.value;
   const parts = stretches(points, span, peak);
   const line = parts.map((part) => `M${part.join("L")}h0`).join("");
   const area = parts.map((part) => `M${part.join("L")}V${HEIGHT}H${part[0]?.[0]}Z`).join("");

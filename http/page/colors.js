@@ -38,7 +38,7 @@ function list(colors) {
       { title: "Size", class: "number", cell: (it) => size(it.stats?.bytes) },
       { title: "First record", class: "number", cell: (it) => moment(it.stats?.first_time) },
       { title: "Last record", class: "number", cell: (it) => moment(it.stats?.last_time) },
-      { title: "Shards", class: "number", cell: (it) => (it.shards.length > 4 ? counted(it.shards.length, "shard") : it.shards.join(", ")) },
+      { title: "On shard", class: "number", cell: (it) => (it.shards.length > 4 ? counted(it.shards.length, "shard") : it.shards.join(", ")) },
       { title: "Keeps", class: "number", cell: retention },
     ],
     colors,

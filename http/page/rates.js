@@ -7,7 +7,6 @@ import { compact, size } from "./format.js";
 
 /** @import { Sample, Status } from "./types.js" */
 
-/** Samples further apart have a gap between them. */
 const GAP_SECONDS = 20;
 
 /** @type {{ at: number, appends: number, granted: number, answered: string }[]} */
@@ -23,14 +22,15 @@ const latency = (/** @type {number} */ seconds) =>
  * @param {S[]} samples oldest first
  * @param {(sample: S) => number} counter
  * @param {(sample: S) => number} unit seconds, unless given
+ * @param {number} gap samples that are so many seconds apart give no value
  */
-function growth(samples, counter, unit = (sample) => -sample.age) {
+function growth(samples, counter, unit = (sample) => -sample.age, gap = GAP_SECONDS) {
   return samples.flatMap((sample, index) => {
     const before = samples[index - 1];
     if (!before || sample.age > SPAN_SECONDS) return [];
     const [more, units] = [counter(sample) - counter(before), unit(sample) - unit(before)];
     // A sum jumps when a process leaves or joins it, and falls when one starts again.
-    const isKnown = more >= 0 && units > 0 && before.answered === sample.answered && before.age - sample.age < GAP_SECONDS;
+    const isKnown = more >= 0 && units > 0 && before.answered === sample.answered && before.age - sample.age < gap;
     return { age: sample.age, value: isKnown ? more / units : null };
   });
 }
@@ -55,7 +55,9 @@ export function clusterRates() {
 
 /** @param {Sample[]} samples */
 export function ownRates(samples) {
-  const timed = growth(samples, (it) => it.timed_seconds, (it) => it.timed);
+  // Only some appends are timed, so at a low rate many samples have none.
+  const withTimes = samples.filter((sample, index) => sample.timed !== samples[index - 1]?.timed);
+  const timed = growth(withTimes, (it) => it.timed_seconds, (it) => it.timed, Infinity);
   return h(
     "div",
     { class: "charts" },
