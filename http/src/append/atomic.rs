@@ -32,10 +32,9 @@ pub(crate) async fn append(call: Call) -> Result<Response, Problem> {
     if bytes > MAX_TOKEN_BYTES {
         return Err(RecordError::AppendTooLarge { bytes }.into());
     }
-    let place = call.caller.appends.take(parts.len())?;
-    // It goes on when its caller leaves, so it keeps its places until it is done.
+    // It goes on when its caller leaves, so the call keeps what it has taken until it is done.
     let task = tokio::spawn(async move {
-        let (_place, _turn) = (place, call.caller.turn_to_append(bytes).await?);
+        let _turn = call.caller.turn_to_append(bytes).await?;
         let client = &call.caller.writer().await?.client;
         let mut logs = Vec::new();
         for (name, _) in &parts {
