@@ -49,6 +49,7 @@ impl Progress {
 
     /// Draws the bar until it is dropped. `size` is that of the input, where it is known.
     pub(super) async fn draw(self, size: Option<u64>) -> Infallible {
+        sleep(SHOWN_AFTER).await;
         let (bar, template) = match size {
             Some(size) => (ProgressBar::new(size), "[{wide_bar}] {percent}% of {total_bytes}, {eta} left, {msg}"),
             None => (ProgressBar::no_length(), "{spinner} {bytes}, {bytes_per_sec}, {elapsed}, {msg}"),
@@ -56,7 +57,6 @@ impl Progress {
         if let Ok(style) = ProgressStyle::with_template(template) {
             bar.set_style(style.progress_chars("=> "));
         }
-        sleep(SHOWN_AFTER).await;
         let (bar, mut before, mut stalled) = (Bar(bar), 0, 0_u32);
         loop {
             let answered = self.0.answered.load(Relaxed);
