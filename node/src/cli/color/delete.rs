@@ -3,7 +3,7 @@
 use std::io::{self, IsTerminal as _, Write as _};
 
 use clap::Args;
-use flexlog_client::PrevOutcome;
+use flexlog_client::{PrevOutcome, ReadError};
 use flexlog_protocol::SeqNum;
 use serde_json::json;
 
@@ -26,13 +26,18 @@ pub(super) async fn run(args: DeleteArgs) -> Result<(), Stop> {
     let log = client.existing_color(&args.color).await?;
     let color = log.name();
     if !args.yes
-        && let PrevOutcome::Record { number, .. } = log.read_prev(SeqNum::MAX).await?
+        && let PrevOutcome::Record { number, .. } = log.read_prev(SeqNum::MAX).await.map_err(not_known)?
     {
         confirm(&format!("color '{color}' has records, the last is {number}")).await?;
     }
     // It is gone, too, if another has deleted it meanwhile.
     client.delete_color(color).await?;
     args.common.output().result(&json!({ "color": color, "deleted": true }), [format!("deleted {color}")])
+}
+
+fn not_known(error: ReadError) -> Stop {
+    let ReadError::Failed { color, why, .. } = error else { return error.into() };
+    Stop::Failed(format!("cannot tell whether color '{color}' has records: {why}. With --yes that is not asked"))
 }
 
 async fn confirm(what: &str) -> Result<(), Stop> {
