@@ -13,6 +13,7 @@ use tempfile::TempDir;
 const UNSAFE_CODE: &[&str] = &[
     "protocol/src/checksum.rs",
     "protocol/src/net/presence.rs",
+    "protocol/src/net/shm/ring.rs",
     "protocol/src/disk.rs",
     "storage-pm/src/device/guard.rs",
     "storage-pm/src/device/mmap.rs",

@@ -6,9 +6,9 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use flexlog_protocol::api::Hello;
-use flexlog_protocol::net::{Accepted, ConnectError, Connection, Shown, tcp};
+use flexlog_protocol::net::{Accepted, ConnectError, Connection, Shown, shm, tcp};
 use flexlog_protocol::wire::Message;
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 
 #[cfg(feature = "quic")]
 use flexlog_protocol::net::quic::{self, ClientCertificate, Credentials};
@@ -67,7 +67,11 @@ impl Transport {
     pub(crate) async fn listen(&self, address: &str) -> Result<Listener, StartError> {
         let cannot = |source| StartError::Listen { address: address.to_owned(), source };
         match self {
-            Self::Tcp => Ok(Listener::Tcp(TcpListener::bind(address).await.map_err(cannot)?)),
+            Self::Tcp => {
+                let listener = TcpListener::bind(address).await.map_err(cannot)?;
+                let shared = shared_memory_beside(&listener);
+                Ok(Listener::Tcp(listener, shared))
+            }
             #[cfg(feature = "quic")]
             Self::Quic(credentials) => {
                 Ok(Listener::Quic(quic::Listener::bind(address, credentials.clone()).await.map_err(cannot)?))
@@ -96,9 +100,20 @@ impl Transport {
     }
 }
 
+/// Where processes of this machine ask for shared memory, if the environment wants that.
+fn shared_memory_beside(listener: &TcpListener) -> Option<UnixListener> {
+    if !shm::is_wanted() {
+        let given = std::env::var_os(shm::VARIABLE).filter(|given| given != "0")?;
+        tracing::warn!("{} is {given:?}, so shared memory is off: set it to 1 or 0", shm::VARIABLE);
+        return None;
+    }
+    let failed = |error: &_| tracing::warn!(%error, "shared memory cannot be offered, so all connections are by TCP");
+    listener.local_addr().and_then(shm::listen).inspect_err(failed).ok()
+}
+
 /// Where connections come in.
 pub(crate) enum Listener {
-    Tcp(TcpListener),
+    Tcp(TcpListener, Option<UnixListener>),
     #[cfg(feature = "quic")]
     Quic(quic::Listener),
 }
@@ -106,6 +121,7 @@ pub(crate) enum Listener {
 /// A connection before its handshake.
 pub(crate) enum Incoming {
     Tcp(TcpStream),
+    SharedMemory(UnixStream),
     #[cfg(feature = "quic")]
     Quic(quic::Incoming),
 }
@@ -113,7 +129,7 @@ pub(crate) enum Incoming {
 impl Listener {
     pub(crate) fn local_addr(&self) -> Option<SocketAddr> {
         match self {
-            Self::Tcp(listener) => listener.local_addr().ok(),
+            Self::Tcp(listener, _) => listener.local_addr().ok(),
             #[cfg(feature = "quic")]
             Self::Quic(listener) => Some(listener.local_addr()),
         }
@@ -122,7 +138,11 @@ impl Listener {
     /// The next connection. Nothing is lost when this is dropped.
     pub(crate) async fn accept(&self) -> std::io::Result<Incoming> {
         match self {
-            Self::Tcp(listener) => Ok(Incoming::Tcp(listener.accept().await?.0)),
+            Self::Tcp(listener, None) => Ok(Incoming::Tcp(listener.accept().await?.0)),
+            Self::Tcp(listener, Some(shared)) => tokio::select! {
+                accepted = listener.accept() => Ok(Incoming::Tcp(accepted?.0)),
+                accepted = shared.accept() => Ok(Incoming::SharedMemory(accepted?.0)),
+            },
             #[cfg(feature = "quic")]
             Self::Quic(listener) => Ok(Incoming::Quic(listener.accept().await?)),
         }
@@ -142,6 +162,7 @@ impl Incoming {
     ) -> Result<Accepted, ConnectError> {
         match self {
             Self::Tcp(stream) => tcp::accept_shown(stream, hello, timeout, refusal).await,
+            Self::SharedMemory(socket) => shm::accept_shown(socket, hello, timeout, refusal).await,
             #[cfg(feature = "quic")]
             Self::Quic(incoming) => {
                 let certificate = if has_rights { ClientCertificate::Optional } else { ClientCertificate::Required };

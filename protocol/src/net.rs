@@ -1,8 +1,8 @@
 //! Transports: how two sides of a connection exchange messages.
 //!
 //! A [`Connection`] is a [`Sender`] of one kind of message and a [`Receiver`] of the other, so a task can read while
-//! it, or another one, writes. There are three transports: `quic` between machines (behind the feature of that name),
-//! [`tcp`], and [`in_process`], which hands the messages over as they are. All begin with the same handshake
+//! it, or another one, writes. There are four transports: `quic` between machines (behind the feature of that name),
+//! [`tcp`], [`shm`] in its place on one machine, and [`in_process`], which hands the messages over as they are. All begin with the same handshake
 //! ([`Hello`], [`Welcome`](crate::api::Welcome)) and the same checks, and all pass the same conformance tests. They rely
 //! on a tokio runtime with its I/O and time drivers enabled.
 //!
@@ -16,6 +16,7 @@ pub mod in_process;
 mod presence;
 #[cfg(feature = "quic")]
 pub mod quic;
+pub mod shm;
 mod stream;
 pub mod tcp;
 

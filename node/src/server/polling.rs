@@ -5,6 +5,7 @@ use std::cell::Cell;
 use std::rc::Rc;
 
 use flexlog_protocol::Time;
+use flexlog_protocol::net::shm;
 use tokio::sync::Notify;
 
 use super::Server;
@@ -41,9 +42,11 @@ impl Server {
         let Some(poll) = &self.driver.busy_poll else { return };
         loop {
             poll.began.notified().await;
+            let rings = shm::Polling::begin();
             while self.driver.now() < poll.until.get() {
                 // Other processes on this core have their turn, and then the runtime looks at the sockets without waiting.
                 std::thread::yield_now();
+                rings.wake_readers();
                 tokio::task::yield_now().await;
             }
         }

@@ -4,6 +4,7 @@ use std::fmt;
 
 #[cfg(feature = "quic")]
 use super::quic::QuicHalves;
+use super::shm::{self, ShmHalves};
 use super::tcp::{self, TcpHalves};
 use super::{Connection, Hello, NetError};
 use crate::wire::Message;
@@ -17,6 +18,7 @@ pub struct Accepted {
 
 pub(super) enum Stream {
     Tcp(TcpHalves),
+    SharedMemory(ShmHalves),
     /// With the name in the peer's certificate, if it has shown one.
     #[cfg(feature = "quic")]
     Quic(QuicHalves, Option<String>),
@@ -34,6 +36,7 @@ impl Accepted {
     pub fn peer(&self) -> &str {
         match &self.stream {
             Stream::Tcp(halves) => halves.peer(),
+            Stream::SharedMemory(halves) => halves.peer(),
             #[cfg(feature = "quic")]
             Stream::Quic(halves, _) => halves.peer(),
         }
@@ -44,7 +47,7 @@ impl Accepted {
     #[must_use]
     pub fn certificate_name(&self) -> Option<&str> {
         match &self.stream {
-            Stream::Tcp(_) => None,
+            Stream::Tcp(_) | Stream::SharedMemory(_) => None,
             #[cfg(feature = "quic")]
             Stream::Quic(_, name) => name.as_deref(),
         }
@@ -54,6 +57,7 @@ impl Accepted {
     pub async fn peek<In: Message>(&mut self) -> Option<In> {
         let frame = match &mut self.stream {
             Stream::Tcp(halves) => halves.peek().await,
+            Stream::SharedMemory(halves) => halves.peek().await,
             #[cfg(feature = "quic")]
             Stream::Quic(halves, _) => halves.peek().await,
         };
@@ -70,6 +74,9 @@ impl Accepted {
     pub fn register_here(self) -> Result<Self, NetError> {
         match self.stream {
             Stream::Tcp(halves) => Ok(Self { stream: Stream::Tcp(tcp::register_here(halves)?), ..self }),
+            Stream::SharedMemory(halves) => {
+                Ok(Self { stream: Stream::SharedMemory(shm::register_here(halves)?), ..self })
+            }
             #[cfg(feature = "quic")]
             Stream::Quic(..) => Ok(self),
         }
@@ -80,6 +87,7 @@ impl Accepted {
     pub fn into_connection<Out: Message, In: Message>(self) -> Connection<Out, In> {
         match self.stream {
             Stream::Tcp(halves) => halves.connection(self.hello),
+            Stream::SharedMemory(halves) => halves.connection(self.hello),
             #[cfg(feature = "quic")]
             Stream::Quic(halves, _) => halves.connection(self.hello),
         }

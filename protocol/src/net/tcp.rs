@@ -1,5 +1,6 @@
 //! Connections over TCP, without Nagle's delay: for one host, or where the operator says that the network is trusted.
-//! One to a machine that vanished fails within some ten seconds, whatever is under way.
+//! One to a machine that vanished fails within some ten seconds, whatever is under way. Where both sides ask for it,
+//! [`shm`] takes its place.
 
 use std::io;
 use std::time::Duration;
@@ -12,7 +13,7 @@ use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use super::accepted::Stream;
 use super::presence::{Watched, watch};
 use super::stream::{Halves, within};
-use super::{Accepted, ClientConnection, Connect, ConnectError, Connection, NetError, NodeConnection, Shown};
+use super::{Accepted, ClientConnection, Connect, ConnectError, Connection, NetError, NodeConnection, Shown, shm};
 use crate::api::Hello;
 use crate::wire::{self, Message};
 
@@ -73,6 +74,12 @@ pub async fn connect_with_key<Out: Message, In: Message>(
     patience: Duration,
 ) -> Result<Connection<Out, In>, ConnectError> {
     let greet = async {
+        if shm::is_wanted()
+            && let Some(mut halves) = shm::dial(address).await
+        {
+            let theirs = halves.dial(hello, node_key).await?;
+            return Ok(halves.connection(theirs));
+        }
         let stream = TcpStream::connect(address)
             .await
             .map_err(|source| ConnectError::Unreachable { address: address.to_owned(), source })?;
@@ -142,11 +149,16 @@ fn halves(stream: TcpStream, peer: &str) -> Result<TcpHalves, NetError> {
     let set_up = stream.set_nodelay(true).and_then(|()| watch(&stream));
     set_up.map_err(|source| NetError::Io { peer: peer.to_owned(), source })?;
     let (read, write) = stream.into_split();
-    Ok(Halves::new(Watched::new(read), Watched::new(write), peer, |peer, source| match source.kind() {
+    Ok(Halves::new(Watched::new(read), Watched::new(write), peer, broken))
+}
+
+/// What an error of a stream to `peer` means.
+pub(super) fn broken(peer: String, source: io::Error) -> NetError {
+    match source.kind() {
         // A reset is how TCP says that the other side is gone.
         io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe => NetError::Closed { peer },
         _ => NetError::Io { peer, source },
-    }))
+    }
 }
 
 /// The same socket, registered with the runtime of the calling thread.

@@ -43,6 +43,40 @@ impl Bench {
         Self { connector: Box::new(tcp::Connector::new(address, PATIENCE)), accepted }
     }
 
+    async fn shared_memory() -> Self {
+        /// Also holds the port, and so the name.
+        struct Connector(TcpListener);
+
+        #[async_trait]
+        impl Connect for Connector {
+            async fn connect(&self, hello: &Hello) -> Result<ClientConnection, ConnectError> {
+                let mut halves = shm::dial(&self.address()).await.unwrap();
+                let theirs = halves.dial(hello, None).await?;
+                Ok(halves.connection(theirs))
+            }
+
+            fn address(&self) -> String {
+                self.0.local_addr().unwrap().to_string()
+            }
+        }
+
+        let port = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let listener = shm::listen(port.local_addr().unwrap()).unwrap();
+        let (send, accepted) = mpsc::channel(8);
+        tokio::spawn(async move {
+            while let Ok((socket, _)) = listener.accept().await {
+                let accepted = shm::accept_shown(socket, &Hello::node(cluster()), PATIENCE, |theirs, _| {
+                    wire::not_a_client(theirs)
+                })
+                .await;
+                if send.send(accepted.map(Accepted::into_connection)).await.is_err() {
+                    return;
+                }
+            }
+        });
+        Self { connector: Box::new(Connector(port)), accepted }
+    }
+
     #[cfg(feature = "quic")]
     async fn quic() -> Self {
         let ca = quic::tests::Ca::new("FlexLog test");
@@ -225,6 +259,12 @@ macro_rules! conformance {
             $(#[tokio::test]
             async fn $name() {
                 super::$name(super::Bench::quic().await).await;
+            })*
+        }
+        mod over_shared_memory {
+            $(#[tokio::test]
+            async fn $name() {
+                super::$name(super::Bench::shared_memory().await).await;
             })*
         }
         mod over_channels {

@@ -1,0 +1,138 @@
+//! Connections through shared memory, in place of TCP between processes of one user on one machine. Off unless
+//! `FLEXLOG_SHARED_MEMORY` is 1 on both sides.
+//!
+//! A node listens on an abstract Unix socket that is named after its TCP address, and so has the same reach as loopback: its network
+//! namespace. To each process that connects it passes a ring buffer for either direction, and a second socket. The frames in the
+//! rings are those of TCP.
+
+mod half;
+mod ring;
+
+use std::io::{self, IoSlice, IoSliceMut};
+use std::mem::MaybeUninit;
+use std::net::SocketAddr;
+use std::os::fd::{AsFd, OwnedFd};
+use std::sync::LazyLock;
+use std::time::Duration;
+
+use rustix::net::{
+    RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer, SendAncillaryMessage, SendFlags,
+    recvmsg, sendmsg,
+};
+use tokio::io::Interest;
+use tokio::net::{UnixListener, UnixStream, lookup_host};
+
+use self::half::Half;
+pub use self::half::Polling;
+use self::ring::{Ring, Side};
+use super::accepted::Stream;
+use super::stream::{Halves, within};
+use super::{Accepted, ConnectError, NetError, Shown, tcp};
+use crate::api::Hello;
+
+/// The environment variable that turns this transport on.
+pub const VARIABLE: &str = "FLEXLOG_SHARED_MEMORY";
+
+/// Both directions of a connection.
+pub(super) type ShmHalves = Halves<Half, Half>;
+
+/// Whether the environment asks for this transport.
+#[must_use]
+pub fn is_wanted() -> bool {
+    static IS_WANTED: LazyLock<bool> = LazyLock::new(|| std::env::var_os(VARIABLE).is_some_and(|value| value == "1"));
+    *IS_WANTED
+}
+
+/// The socket of the node at `address`. Another layout of the rings needs another name.
+fn socket_name(address: SocketAddr) -> String {
+    format!("\0flexlog/shm-1/{address}")
+}
+
+/// Listens beside the TCP listener at `address`.
+///
+/// # Errors
+/// Another process has the name, or the system has no socket left.
+pub fn listen(address: SocketAddr) -> io::Result<UnixListener> {
+    UnixListener::bind(socket_name(address))
+}
+
+/// As [`tcp::accept_shown`], for a socket that came from [`listen`].
+///
+/// # Errors
+/// [`ConnectError`]. All of them are about this connection alone.
+pub async fn accept_shown(
+    socket: UnixStream,
+    hello: &Hello,
+    patience: Duration,
+    judge: impl Fn(&Hello, Shown<'_>) -> Option<String>,
+) -> Result<Accepted, ConnectError> {
+    let pid = socket.peer_cred().ok().and_then(|peer| peer.pid());
+    let peer = pid.map_or_else(|| "a local process".to_owned(), |pid| format!("process {pid}"));
+    let greet = async {
+        let (read, write) = offer(socket).await.map_err(|source| NetError::Io { peer: peer.clone(), source })?;
+        let mut halves = Halves::new(read, write, &peer, tcp::broken);
+        let theirs = halves.welcome(hello, judge).await?;
+        Ok(Accepted { hello: theirs, stream: Stream::SharedMemory(halves) })
+    };
+    within(patience, &peer, greet).await
+}
+
+/// Connects to the node at `address`; `None` if it offers this process no shared memory.
+pub(super) async fn dial(address: &str) -> Option<ShmHalves> {
+    for resolved in lookup_host(address).await.ok()? {
+        if let Ok(socket) = UnixStream::connect(socket_name(resolved)).await
+            && let Ok((read, write)) = take_offer(socket).await
+        {
+            return Some(Halves::new(read, write, address, tcp::broken));
+        }
+    }
+    None
+}
+
+/// The same, registered with the runtime of the calling thread.
+pub(super) fn register_here(halves: ShmHalves) -> Result<ShmHalves, NetError> {
+    halves.renewed(|read, write| Ok((read.register_here()?, write.register_here()?)))
+}
+
+/// Anybody can take an abstract name, so each side checks who the other is.
+fn check_user(socket: &UnixStream) -> io::Result<()> {
+    if socket.peer_cred()?.uid() == rustix::process::geteuid().as_raw() {
+        return Ok(());
+    }
+    Err(io::Error::new(io::ErrorKind::PermissionDenied, "shared memory is for processes of one user, others use TCP"))
+}
+
+/// The node's side: makes the rings and passes them on. Returns the half to read from, and the one to write to.
+async fn offer(socket: UnixStream) -> io::Result<(Half, Half)> {
+    check_user(&socket)?;
+    let (inbound, outbound, (near, far)) = (ring::create()?, ring::create()?, UnixStream::pair()?);
+    let files = [inbound.as_fd(), outbound.as_fd(), far.as_fd()];
+    let pass = || {
+        let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(3))];
+        let mut control = SendAncillaryBuffer::new(&mut space);
+        control.push(SendAncillaryMessage::ScmRights(&files));
+        Ok(sendmsg(&socket, &[IoSlice::new(&[0])], &mut control, SendFlags::NOSIGNAL)?)
+    };
+    socket.async_io(Interest::WRITABLE, pass).await?;
+    Ok((Half::new(Ring::map(&inbound)?, Side::Reader, socket), Half::new(Ring::map(&outbound)?, Side::Writer, near)))
+}
+
+/// The other side of [`offer`].
+async fn take_offer(socket: UnixStream) -> io::Result<(Half, Half)> {
+    check_user(&socket)?;
+    let receive = || {
+        let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(3))];
+        let mut control = RecvAncillaryBuffer::new(&mut space);
+        recvmsg(&socket, &mut [IoSliceMut::new(&mut [0])], &mut control, RecvFlags::CMSG_CLOEXEC)?;
+        Ok(match control.drain().next() {
+            Some(RecvAncillaryMessage::ScmRights(files)) => files.collect(),
+            _ => Vec::new(),
+        })
+    };
+    let files: Vec<OwnedFd> = socket.async_io(Interest::READABLE, receive).await?;
+    let [outbound, inbound, second] = files.try_into().map_err(|_| io::ErrorKind::InvalidData)?;
+    let second = std::os::unix::net::UnixStream::from(second);
+    second.set_nonblocking(true)?;
+    let read = Half::new(Ring::map(&inbound)?, Side::Reader, UnixStream::from_std(second)?);
+    Ok((read, Half::new(Ring::map(&outbound)?, Side::Writer, socket)))
+}
