@@ -64,6 +64,14 @@ chaos seconds="300":
 build:
     cargo build --release
 
+# The Python package as a wheel, and the page in a browser: apt-get install chromium python3-venv
+python: build
+    ci/python "${CARGO_TARGET_DIR:-target}/release/flexlog"
+
+# The static binary, the Debian package, the units and the image.
+package:
+    ci/package
+
 # The guide as it is written, and the client as others get it.
 guide:
     ci/guide
