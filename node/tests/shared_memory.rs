@@ -61,7 +61,7 @@ fn a_client_reaches_each_shard_through_shared_memory() {
 #[test]
 fn a_cluster_that_polls_goes_on_when_its_processes_are_killed() {
     let Some(folder) = folder(On::Tmpfs) else { return };
-    let sequencers = &[("root", None)];
+    let sequencers = &[("leaf", None)];
     let plan = Plan { sequencers, with_standby: &[], replicas: 3, is_quic: false, etcd: None, settings: "" };
     let file = plan.write(folder.path());
     let command = |name: &str| {
@@ -81,7 +81,7 @@ fn a_cluster_that_polls_goes_on_when_its_processes_are_killed() {
     assert_eq!(Vec::from_iter(processes.iter().map(|process| has_rings(process.id()))), [true, true, true, false]);
 
     let mut expected = lines("first");
-    for name in ["root", "replica-1"] {
+    for name in ["leaf", "replica-1"] {
         drop(processes.remove(0));
         processes.push(Process::spawn(command(name), 1).unwrap());
         output(sharing(file.at("replica-2", &["append", "log"])), &lines(name));
