@@ -141,7 +141,7 @@ async fn send(collector: &Collector, batch: &mut Vec<Span>) {
     let all = batch.len() as u64;
     let (failed, why) = collector.send(batch).await.err().unwrap_or_default();
     if failed > 0 {
-        tracing::warn!(why, "spans are dropped: does the collector run, and take OTLP over HTTP at that address?");
+        tracing::warn!(why, "spans are dropped: see that the collector runs, and takes OTLP over HTTP at that address");
     }
     FAILED.fetch_add(failed, Ordering::Relaxed);
     EXPORTED.fetch_add(all - failed, Ordering::Relaxed);

@@ -144,7 +144,8 @@ impl Meter {
                 self.spans.iter_mut().for_each(|spans| spans.begin(request));
             }
             Request::Read { id, .. } | Request::ReadNext { id, .. } | Request::ReadPrev { id, .. } => {
-                if is_sampled(&counts.reads, &mut self.requests) && self.reads.len() < MAX_TIMED {
+                let is_timed = is_sampled(&counts.reads, &mut self.requests);
+                if is_timed && self.reads.len() < MAX_TIMED {
                     self.reads.push_back((*id, Instant::now()));
                 }
             }
