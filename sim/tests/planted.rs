@@ -47,7 +47,9 @@ fn broken_by(bug: Bug) -> &'static [Invariant] {
         // A client counts the answers of the view that it is in.
         Bug::JoinsEarly => &[I::OnEveryMember, I::SettledBeforeShown],
         Bug::ViewWithoutCondition => &[I::OnEveryMember, I::Liveness],
-        Bug::OldParentsGrants | Bug::EpochEndsDiffer | Bug::SettledWhenGranted => &[I::AlikeBelowStable],
+        Bug::OldParentsGrants | Bug::EpochEndsDiffer => &[I::AlikeBelowStable],
+        // Stable runs ahead of the log: readers pass a number by, or are shown it too early.
+        Bug::SettledWhenGranted => &[I::AlikeBelowStable, I::SettledBeforeShown],
         // Nobody can copy what was given up and is not known to be trimmed for good.
         Bug::LossNotTold | Bug::PositionLossNotTold | Bug::CommitForgotten => &[I::Liveness],
         // A reader is shown it, or it is what is written again.
