@@ -9,6 +9,7 @@
 //! First come closed loops, with one and with many appends outstanding. Then each system is offered fixed rates, parts of
 //! the most that it took.
 
+pub(crate) mod http;
 mod load;
 mod systems;
 

@@ -68,6 +68,15 @@ enum What {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true, hide = true)]
         args: Vec<String>,
     },
+    /// Appends by HTTP, beside etcd's JSON gateway and NATS JetStream by WebSocket.
+    #[cfg(feature = "peers")]
+    Http(consensus::http::HttpArgs),
+    /// Appends by HTTP, beside etcd's JSON gateway and NATS JetStream by WebSocket: not in this build, as `consensus`.
+    #[cfg(not(feature = "peers"))]
+    Http {
+        #[arg(trailing_var_arg = true, allow_hyphen_values = true, hide = true)]
+        args: Vec<String>,
+    },
     /// Appends and reads in one store, beside the same in RocksDB.
     #[cfg(feature = "rocksdb")]
     Rocksdb(rocks::RocksArgs),
@@ -123,6 +132,16 @@ enum What {
     Echo(echo::EchoArgs),
 }
 
+#[cfg(not(feature = "peers"))]
+fn without_peers(what: &str, args: &[String]) -> Outcome<()> {
+    Err(format!(
+        "this program was built without the clients of NATS and etcd, which need protoc. Run: cargo run --release -p bench \
+         --features peers -- {what} {}",
+        args.join(" ")
+    )
+    .into())
+}
+
 #[expect(clippy::print_stderr, reason = "this is where the program speaks to people")]
 fn main() -> ExitCode {
     let result = match Cli::parse().what {
@@ -133,12 +152,11 @@ fn main() -> ExitCode {
         #[cfg(feature = "peers")]
         What::Consensus(args) => consensus::run(&args),
         #[cfg(not(feature = "peers"))]
-        What::Consensus { args } => Err(format!(
-            "this program was built without the clients of NATS and etcd, which need protoc. Run: cargo run --release \
-             -p bench --features peers -- consensus {}",
-            args.join(" ")
-        )
-        .into()),
+        What::Consensus { args } => without_peers("consensus", &args),
+        #[cfg(feature = "peers")]
+        What::Http(args) => consensus::http::run(&args),
+        #[cfg(not(feature = "peers"))]
+        What::Http { args } => without_peers("http", &args),
         #[cfg(feature = "rocksdb")]
         What::Rocksdb(args) => rocks::run(&args),
         #[cfg(not(feature = "rocksdb"))]

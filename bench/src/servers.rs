@@ -163,6 +163,13 @@ impl Process {
         Ok(self)
     }
 
+    /// Where a node that is ready serves HTTP: its next line says so.
+    #[cfg(feature = "peers")]
+    pub(crate) fn http_address(&self) -> Outcome<String> {
+        let line = self.lines.recv_timeout(PATIENCE).unwrap_or_default();
+        Ok(line.strip_prefix("http ").ok_or("a node serves no HTTP: is FLEXLOG_HTTP set?")?.to_owned())
+    }
+
     /// Has a worker begin something.
     pub(crate) fn begin(&mut self, what: &impl serde::Serialize) -> Outcome<()> {
         let stdin = self.child.stdin.as_mut().ok_or("a worker has no standard input")?;

@@ -40,6 +40,19 @@ mod tests {
     }
 
     #[test]
+    fn every_gateway_is_measured() {
+        let words = ["http", "--runs", "1", "--slice-ms", "100", "--connections", "4", "--json"];
+        let output = Command::new(env!("CARGO_BIN_EXE_bench")).args(words).output().unwrap();
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        let found: Value = serde_json::from_slice(&output.stdout).unwrap();
+        let systems = found["systems"].as_array().unwrap();
+        // The test above says what is skipped.
+        assert_eq!(systems.len() + found["skipped"].as_array().unwrap().len(), 3);
+        assert_eq!(systems[0]["name"], "FlexLog, HTTP");
+        assert!(systems.iter().all(|system| system["appends_per_s"]["median"].as_f64().unwrap() > 0.0), "{found}");
+    }
+
+    #[test]
     fn a_peer_that_is_not_installed_is_skipped_with_its_install_line() {
         let empty = tempfile::tempdir().unwrap();
         let (found, said) = quick(|command| command.env("PATH", empty.path()));

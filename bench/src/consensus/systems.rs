@@ -39,6 +39,21 @@ pub(super) trait System {
 
     /// Drops all records, so that nothing gets full and every turn begins alike. `last` is the highest number.
     async fn forget(&self, last: u64) -> Outcome<()>;
+
+    /// Where web clients append, if that is measured. Asked once.
+    fn gateway(&self) -> Outcome<Option<Gateway>> {
+        Ok(None)
+    }
+}
+
+/// What a system has for web clients.
+pub(super) enum Gateway {
+    /// The HTTP port of a replica.
+    FlexLog(String),
+    /// The URL of the leader's WebSocket listener.
+    Nats(String),
+    /// Every member's address for clients.
+    Etcd,
 }
 
 /// Tries until a peer that was just started serves.
@@ -93,16 +108,23 @@ impl System for FlexLog {
         self.log.trim(SeqNum::from_raw(last)).await?;
         Ok(())
     }
+
+    fn gateway(&self) -> Outcome<Option<Gateway>> {
+        let replica = self.cluster.processes().last().filter(|_| self.transport == Transport::Tcp);
+        replica.map(|replica| replica.http_address().map(Gateway::FlexLog)).transpose()
+    }
 }
 
 /// The name of the stream of NATS, and its subject.
-const STREAM: &str = "bench";
+pub(super) const STREAM: &str = "bench";
 
 /// A stream in files, with a replica on each server.
 pub(super) struct Nats {
     context: Context,
     stream: Stream,
     servers: Vec<Process>,
+    /// Of each server.
+    websockets: Vec<String>,
     _folder: TempDir,
 }
 
@@ -111,13 +133,17 @@ impl Nats {
 
     pub(super) async fn start(program: &Path, parent: &str) -> Outcome<Self> {
         let folder = folder_in(parent)?;
-        let addresses = free_addresses(2 * REPLICAS)?;
+        let addresses = free_addresses(3 * REPLICAS)?;
+        let (addresses, websockets) = addresses.split_at(2 * REPLICAS);
         let (for_clients, for_routes) = addresses.split_at(REPLICAS);
         let routes: Vec<_> = for_routes.iter().map(|address| format!("nats://{address}")).collect();
         let mut servers = Vec::new();
         for (nth, (address, route)) in for_clients.iter().zip(&routes).enumerate() {
             let (host, port) = address.split_once(':').ok_or("an address has a port")?;
+            let config = folder.path().join(format!("{nth}.conf"));
+            std::fs::write(&config, format!("websocket {{ listen: \"{}\", no_tls: true }}\n", websockets[nth]))?;
             let mut command = Command::new(program);
+            command.arg("--config").arg(config);
             command
                 .args(["--name", &nth.to_string(), "--addr", host, "--port", port, "--jetstream", "--store_dir"])
                 .arg(folder.path().join(nth.to_string()))
@@ -126,7 +152,7 @@ impl Nats {
             servers.push(server.map_err(|error| format!("{} cannot be started: {error}", program.display()))?);
         }
         let (context, stream) = once_it_serves(Self::NAME, async || Self::at_leader(for_clients).await).await?;
-        Ok(Self { context, stream, servers, _folder: folder })
+        Ok(Self { context, stream, servers, websockets: websockets.to_vec(), _folder: folder })
     }
 
     /// Makes the stream, and connects to its leader if all replicas follow it. Servers are named by their index.
@@ -166,6 +192,12 @@ impl System for Nats {
     async fn forget(&self, _: u64) -> Outcome<()> {
         self.stream.purge().await?;
         Ok(())
+    }
+
+    fn gateway(&self) -> Outcome<Option<Gateway>> {
+        let leader = self.stream.cached_info().cluster.as_ref().and_then(|cluster| cluster.leader.as_ref());
+        let address = leader.and_then(|name| self.websockets.get(name.parse::<usize>().ok()?));
+        Ok(Some(Gateway::Nats(format!("ws://{}", address.ok_or("the stream has no leader")?))))
     }
 }
 
@@ -222,5 +254,9 @@ impl System for Etcd {
         // Physical: the answer waits for the work, which would otherwise fall into the turn of another system.
         client.compact(revision, Some(CompactionOptions::new().with_physical())).await?;
         Ok(())
+    }
+
+    fn gateway(&self) -> Outcome<Option<Gateway>> {
+        Ok(Some(Gateway::Etcd))
     }
 }
