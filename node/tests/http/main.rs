@@ -1,6 +1,6 @@
 //! The HTTP API of the real program, with curl as its client. Every answer is held to `http/openapi.json`.
 
-#![allow(clippy::unwrap_used, reason = "helpers of tests are tests")]
+#![allow(clippy::unwrap_used, clippy::print_stderr, reason = "helpers of tests are tests")]
 
 mod api;
 mod curl;
