@@ -147,6 +147,9 @@ impl Fleet {
         let mut text = String::from("cluster = \"chaos\"\ndata = \"data\"\n");
         if self.plan.is_quic {
             text += "transport = \"quic\"\n[certificates]\ndirectory = \"certs\"\n";
+        } else {
+            // The addresses are those of the test's own network namespaces.
+            text += "access = \"open\"\n";
         }
         if let Some(etcd) = &self.etcd {
             let address = &etcd.address;
