@@ -210,7 +210,7 @@ mod tests {
     #[test]
     fn another_version_is_told_from_a_damaged_one() {
         let (good, mut copy) = (sample(1), sample(2).encode());
-        for found in [4, 7] {
+        for found in [4, VERSIONS.newest + 1] {
             copy[8] = found as u8;
             assert_eq!(Superblock::find([&copy, &good.encode()], || false), Found::Superblock(good), "a byte went bad");
             let crc = crc32c(&copy[..CRC_AT]);

@@ -158,6 +158,6 @@ async fn in_a_cluster_whose_root_has_the_metadata() {
 #[tokio::test]
 async fn in_a_cluster_with_the_metadata_in_etcd() {
     let Some(data) = folder(On::Tmpfs) else { return };
-    let Some(etcd) = super::support::history::Etcd::start(data.path()) else { return };
+    let Some(etcd) = support::history::Etcd::start(data.path()) else { return };
     in_a_cluster(Some(&etcd.address)).await;
 }
