@@ -1,7 +1,7 @@
 //! How the process is, for machines: `/metrics` in Prometheus' text format, `/health` and `/ready`.
 //!
-//! Each server of the process has a [`Report`], which its thread writes and the routes read: counters as they change, all else as
-//! a [`Snapshot`] once a second. So a request never waits for a server or the metadata, and gives a server no work; a snapshot
+//! Each server of the process has a `Report`, which its thread writes and the routes read: counters as they change, all else as
+//! a `Snapshot` once a second. So a request never waits for a server or the metadata, and gives a server no work; a snapshot
 //! that has grown old shows that a thread is stuck. Labels name shards, replicas, processes and reasons, and nothing that a client
 //! chooses.
 

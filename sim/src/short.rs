@@ -10,7 +10,8 @@ use flexlog_storage_pm::ssd::Folder;
 
 use crate::faults::Fault;
 use crate::invariants::{Checked, i14_durable_gets_its_number as i14};
-use crate::world::World;
+use crate::net::Node;
+use crate::world::{Action, World};
 
 impl World {
     /// Whether some replica lacks what it had.
@@ -22,6 +23,13 @@ impl World {
     pub(crate) fn spares_the_whole(fault: Fault) -> bool {
         use Fault::{ClaimAgain, LeaderDies, LogLosesEnd, LoseConnection, PositionsDie, Wait};
         matches!(fault, ClaimAgain | LeaderDies | LogLosesEnd | LoseConnection | PositionsDie | Wait)
+    }
+
+    /// While some replica lacks what it had, the others learn where their leader is before time passes. One that does not would
+    /// report to nobody, and be exchanged as lost.
+    pub(crate) fn due_before_time_passes(&self, options: &[(Action, u64)]) -> Option<Action> {
+        let mut actions = options.iter().map(|(action, _)| *action);
+        actions.find(|action| matches!(action, Action::Locate(Node::Replica(_), _))).filter(|_| self.is_short())
     }
 
     /// A replica goes down, and the end of its log is gone when it is back; perhaps the leader's process ends with it.

@@ -283,9 +283,12 @@ impl World {
             options.push((Action::Fault(Fault::PowerCut), 1));
         }
         self.leave_held(&mut options);
-        let action = self.chooser.weighted(&options);
+        let action = match self.chooser.weighted(&options).unwrap_or(Action::PassTime) {
+            Action::PassTime => self.due_before_time_passes(&options).unwrap_or(Action::PassTime),
+            action => action,
+        };
         self.options = options;
-        self.act(action.unwrap_or(Action::PassTime))
+        self.act(action)
     }
 
     /// What a scenario's script holds does not happen.

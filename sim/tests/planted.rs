@@ -52,8 +52,8 @@ fn broken_by(bug: Bug) -> &'static [Invariant] {
         Bug::SettledWhenGranted => &[I::AlikeBelowStable, I::SettledBeforeShown],
         // Nobody can copy what was given up and is not known to be trimmed for good.
         Bug::LossNotTold | Bug::PositionLossNotTold | Bug::CommitForgotten => &[I::Liveness],
-        // A reader is shown it, or it is what is written again.
-        Bug::MendsWithOtherBytes => &[I::StaysReadable, I::Mended],
+        // A reader is shown it, or it is what is written again, and found at the next opening.
+        Bug::MendsWithOtherBytes => &[I::StaysReadable, I::Mended, I::Recovery],
         Bug::RottenBytesShown => &[I::StaysReadable],
         Bug::RotNotLookedFor | Bug::LosesRepairs | Bug::EarlyDamageForgotten => &[I::Mended],
         // What was committed is no more, or is written over.
@@ -63,10 +63,13 @@ fn broken_by(bug: Bug) -> &'static [Invariant] {
             I::SettledBeforeShown,
             I::Recovery,
             I::StaysReadable,
+            I::AlikeBelowStable,
             I::Liveness,
         ],
         // What a member takes for void, or not, it reads differently; void is also what was given up of several colors.
-        Bug::VoidToldAsCounting | Bug::VoidShownByTag => &[I::ConditionsAlike, I::AllOrNone],
+        Bug::VoidShownByTag => &[I::ConditionsAlike, I::AllOrNone],
+        // Its client passes on what it is told.
+        Bug::VoidToldAsCounting => &[I::ConditionsAlike, I::AllOrNone, I::ClientTellsTheTruth],
         // And what it takes for void its store gives up. A trim of a tag without a last number it takes for nothing.
         Bug::CheckpointLosesLasts | Bug::LearnerLosesLasts | Bug::LastsNotTakenBack => {
             &[I::ConditionsAlike, I::Mended, I::AlikeBelowStable, I::StaysReadable, I::ClientTellsTheTruth]

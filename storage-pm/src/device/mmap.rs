@@ -12,7 +12,7 @@
 //! a fence can fail. That is final: the device then refuses all but reads. So it does once a part of the area is gone
 //! (`guard.rs`).
 //!
-//! [`ReadMap`] is the mapping through which the `file` device reads.
+//! `ReadMap` is the mapping through which the `file` device reads.
 #![allow(unsafe_code)]
 
 use std::io;
