@@ -272,6 +272,12 @@ impl<A> ShardSession<A> {
         // Members that refused before are asked again.
         self.retry_due = vec![true; location.lanes.len()];
         self.probe = None;
+        // A member that has left the view and come back has dropped what it staged, without a word, and nothing is sent again in an
+        // expired session.
+        if let Some(mut old) = self.old.take() {
+            old.fail_all(&AppendFailure::SessionExpired, &mut self.ledger);
+            self.apply_stops();
+        }
     }
 
     /// Ends the session, unless an append is open or `node` has no member; the next append opens another. Returns the request

@@ -427,6 +427,13 @@ fn what_an_expired_session_may_hold_is_not_appended_again() {
     bench.refuse(&[1], 1, SessionExpired);
     bench.core.disconnected(HOME);
     assert_eq!(bench.done(), [(1, Err(AppendFailure::SessionExpired))]);
+    // Those that took it may have left the view and come back.
+    let mut bench = Bench::with_appends(1);
+    bench.refuse(&[1], 1, SessionExpired);
+    let mut later = color_info(&["", "", ""]);
+    later.shards[0].view.number = ViewNumber(3);
+    bench.core.learn(HOME, &later);
+    assert_eq!(bench.done(), [(1, Err(AppendFailure::SessionExpired))]);
     // A member answers for it after all.
     let mut bench = Bench::with_appends(1);
     bench.refuse(&[1], 1, SessionExpired);
