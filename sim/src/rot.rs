@@ -109,6 +109,11 @@ impl Rot {
         self.rotten.range((color, low)..).next().is_some_and(|key| *key < (color, end))
     }
 
+    /// Those of these numbers that were ever rotten here.
+    pub(crate) fn ever(&self, color: Color, low: SeqNum, end: SeqNum) -> impl Iterator<Item = SeqNum> {
+        self.were.range((color, low)..).take_while(move |key| **key < (color, end)).map(|(_, number)| *number)
+    }
+
     /// Whether all that was written of a record is known to have been durable.
     fn is_known(&self, token: Token, key: (Color, SeqNum)) -> bool {
         let last = self.staged.get(&token).max(self.numbered.get(&key));

@@ -153,7 +153,11 @@ pub(crate) fn reads_back(history: &History, member: usize, store: &Store) -> Che
         let (found, damaged) = read_all(store, run.color, run.first..run.end());
         for (range, error) in &damaged {
             // Where the place of one does not say which it is, some of those that it may be.
-            check(ledger.rot.is_any(run.color, range.start, range.end), I10, || format!("member {member}: {error}"))?;
+            let is_rotten = ledger.rot.is_any(run.color, range.start, range.end);
+            // A store may give up the repaired copy of a record that is gone before the rotten one.
+            let is_gone = |number| history.may_lack(history.home(member), run.color, number);
+            let was_rotten = ledger.rot.ever(run.color, range.start, range.end).any(is_gone);
+            check(is_rotten || was_rotten, I10, || format!("member {member}: {error}"))?;
         }
         for (token, first) in run.each() {
             let staged = ledger.staged.get(&token).map(|written| &written.append);
