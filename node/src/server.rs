@@ -174,7 +174,7 @@ impl Server {
         match state.wait_for(|state| *state != State::Starting).await.as_deref() {
             Ok(State::Failed(why)) => Err(why.clone()),
             _ => {
-                // Whoever is told that the process is ready finds it so.
+                // A client that is told that the process is ready finds it so.
                 self.publish();
                 Ok(())
             }

@@ -1,4 +1,4 @@
-//! Who may read metrics while rights are on: whoever may ask for the status, which is anybody with a role.
+//! Who may read metrics while rights are on: any principal with a role, as for the status.
 //!
 //! The token is judged by the policy in memory, so that a scrape needs neither a server's thread nor the metadata.
 

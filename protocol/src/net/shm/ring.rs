@@ -33,7 +33,7 @@ impl Side {
     }
 }
 
-/// The memory of a new ring. Its size is sealed: a file that shrinks would kill whoever has it mapped.
+/// The memory of a new ring. Its size is sealed: a file that shrinks would kill each process that has it mapped.
 pub(super) fn create() -> io::Result<OwnedFd> {
     let file = memfd_create("flexlog", MemfdFlags::CLOEXEC | MemfdFlags::ALLOW_SEALING)?;
     ftruncate(&file, FILE_BYTES as u64)?;
