@@ -17,6 +17,7 @@ use flexlog_tree_config::{Event, Key, Kind, Metadata, ReadError, Revision, Value
 use tokio::time::timeout;
 
 use super::retention::{bounds_of, trimmed_by};
+use super::throttle::Throttle;
 use super::{Peers, Server};
 use crate::links::Peer;
 
@@ -41,9 +42,11 @@ pub(crate) fn address_of(record: &PositionRecord) -> &str {
 pub(super) async fn follow(server: Rc<Server>) {
     let Some(peers) = &server.peers else { return };
     let mut follower = Follower { server: &server, peers, after: peers.revision, warned: false, stale_bounds: false };
+    let reasons = Throttle::default();
     loop {
         let Err(error) = follower.watch().await;
-        if !mem::replace(&mut follower.warned, true) {
+        // Another reason may have another remedy.
+        if reasons.admits(&error.to_string()) | !mem::replace(&mut follower.warned, true) {
             tracing::warn!(%error, "the metadata is not followed: going on with what is known, and trying again");
         }
         tokio::time::sleep(RETRY_AFTER).await;
