@@ -27,17 +27,6 @@ lint-pmem2:
 test-pmem2:
     cargo test -p flexlog-storage-pm --features pmem2 --lib --test devices
 
-# The same three for the metadata of clusters of several processes: apt-get install protobuf-compiler libprotobuf-dev etcd-server
-lint-etcd:
-    cargo clippy -p flexlog-tree-config --all-targets --features etcd,served -- -D warnings
-
-docs-etcd:
-    RUSTDOCFLAGS="-D warnings" cargo doc -p flexlog-tree-config --no-deps --features etcd,served
-
-test-etcd:
-    cargo test -p flexlog-tree-config --features etcd,served
-    cargo test -p flexlog-node --features etcd --test order --test failover
-
 # The same three for the stores that workers of functions share: apt-get install postgresql redis-server
 lint-stores:
     cargo clippy -p flexlog-functions --no-default-features --features postgres,valkey --all-targets -- -D warnings

@@ -34,7 +34,7 @@ pub(crate) struct FailoverArgs {
     /// Where the areas are.
     #[arg(long, default_value = "/dev/shm")]
     tmpfs: String,
-    /// With the metadata in an etcd that is started for it: the root is killed too. Needs a build with the feature `etcd`, and etcd.
+    /// With the metadata in an etcd that is started for it: the root is killed too. Needs etcd.
     #[arg(long)]
     etcd: bool,
     /// Write a picture of every gap, the shortest first, to this file.

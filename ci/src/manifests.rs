@@ -56,7 +56,7 @@ const ALL: &[&str] = &[
 #[rustfmt::skip]
 const RULES: &[Rule] = &[
     Rule { member: "protocol", may_use: &[], runtime: Runtime::Features(&["net", "quic"]) },
-    Rule { member: "tree-config", may_use: &["protocol"], runtime: Runtime::Features(&["embedded", "served", "etcd"]) },
+    Rule { member: "tree-config", may_use: &["protocol"], runtime: Runtime::Features(&["embedded", "served", "raft", "etcd"]) },
     Rule { member: "storage-pm", may_use: &["protocol"], runtime: Runtime::Never },
     Rule { member: "sequencer", may_use: &["protocol", "tree-config"], runtime: Runtime::Never },
     Rule { member: "replica", may_use: &["protocol", "tree-config"], runtime: Runtime::Never },
@@ -97,7 +97,6 @@ const BASELINES: &[&str] = &[
     "lmdb",
     "rusqlite",
     "raft",
-    "openraft",
     "raft-engine",
     "rdkafka",
     "async-nats",

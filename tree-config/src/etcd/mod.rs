@@ -17,6 +17,7 @@
 //! It relies on a tokio runtime with its I/O and time drivers. Every request has a time limit, and every call a patience
 //! within which it tries again, at another endpoint where there are several. TLS to etcd is not supported yet.
 
+mod api;
 mod keys;
 mod rpc;
 #[cfg(test)]
@@ -28,7 +29,6 @@ use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use etcd_client::{Compare, CompareOp, GetOptions, KeyValue, Txn, TxnOp, TxnOpResponse, TxnResponse};
 use tokio::sync::{Mutex, Semaphore};
 use tokio::time::Instant;
 
@@ -36,6 +36,7 @@ use crate::key::{Key, Kind, Value};
 use crate::metadata::{CommitError, MAX_PAGE, Metadata, Page, ReadError, Revision, Versioned, Watch};
 use crate::record::{FORMAT_VERSION, FORMATS};
 use crate::transaction::{MAX_OPERATIONS, Transaction};
+use api::{Compare, KeyValue, RangeRequest, RequestOp, ResponseHeader, ResponseOp, TxnRequest, TxnResponse};
 use keys::Keys;
 use rpc::{Fault, Rpc};
 use watch::Watcher;
@@ -114,7 +115,7 @@ impl Etcd {
         let what = format!("the metadata in etcd at {} under '{}'", options.endpoints.join(", "), options.prefix);
         let wrong = |why: String| OpenError::Options { what: what.clone(), why };
         let keys = Keys::new(&options.prefix).map_err(wrong)?;
-        let rpc = Rpc::new(&options).await.map_err(wrong)?;
+        let rpc = Rpc::new(&options).map_err(wrong)?;
         let shared = Arc::new(Shared {
             rpc,
             keys,
@@ -144,16 +145,8 @@ impl Drop for Doubt<'_> {
     }
 }
 
-fn revision(header: Option<&etcd_client::ResponseHeader>) -> i64 {
-    header.map_or(0, etcd_client::ResponseHeader::revision)
-}
-
-/// What an operation of a transaction has read.
-fn kvs(answer: &TxnOpResponse) -> &[KeyValue] {
-    match answer {
-        TxnOpResponse::Get(found) => found.kvs(),
-        _ => &[],
-    }
+fn revision(header: Option<ResponseHeader>) -> i64 {
+    header.map_or(0, |header| header.revision)
 }
 
 fn to_revision(raw: i64) -> Revision {
@@ -177,10 +170,10 @@ impl Shared {
     /// Looks at the gate, and puts it up where there is none.
     async fn begin(&self) -> Result<(), ReadError> {
         let gate = self.keys.gate();
-        let found = self.repeat(Txn::new().and_then([TxnOp::get(gate.clone(), None)]), self.deadline()).await?;
-        if found.op_responses().iter().all(|answer| kvs(answer).is_empty()) {
-            let is_absent = [Compare::mod_revision(gate.clone(), CompareOp::Equal, 0)];
-            let put = Txn::new().when(is_absent).and_then([TxnOp::put(gate, Self::format(), None)]);
+        let found = self.repeat(TxnRequest::always(vec![RequestOp::get(gate.clone())]), self.deadline()).await?;
+        if found.responses.iter().all(|answer| answer.kvs().is_empty()) {
+            let compare = vec![Compare::mod_revision(gate.clone(), 0)];
+            let put = TxnRequest { compare, ..TxnRequest::always(vec![RequestOp::put(gate, Self::format())]) };
             // May be done twice: the second time there is a gate.
             self.repeat(put, self.deadline()).await?;
         }
@@ -188,7 +181,7 @@ impl Shared {
     }
 
     /// Sends a transaction that may be done twice until it is answered.
-    async fn repeat(&self, txn: Txn, deadline: Instant) -> Result<TxnResponse, ReadError> {
+    async fn repeat(&self, txn: TxnRequest, deadline: Instant) -> Result<TxnResponse, ReadError> {
         self.rpc.txn(txn, deadline, Fault::may_go_well_later).await.map_err(|fault| self.unavailable(fault))
     }
 
@@ -199,11 +192,11 @@ impl Shared {
                 "its format mark is gone: was it deleted, or is etcd another one than before? Put a backup back, or start anew",
             ));
         };
-        let found = kv.value_str().ok().and_then(|text| text.parse().ok());
+        let found = str::from_utf8(&kv.value).ok().and_then(|text| text.parse().ok());
         let found = found.ok_or_else(|| self.unavailable("its format mark is none: put a backup back"))?;
         FORMATS.check(found).map_err(|unknown| self.unavailable(format!("its records have {unknown}")))?;
         // Whatever was seen last will do: a transaction that has an old one is told the new one.
-        self.gate.store(kv.mod_revision(), Ordering::SeqCst);
+        self.gate.store(kv.mod_revision, Ordering::SeqCst);
         Ok(())
     }
 
@@ -219,10 +212,11 @@ impl Shared {
         let doubts = self.doubts.load(Ordering::SeqCst);
         // Written only where it is what it was: another program's format is not ours to overwrite.
         let gate = self.keys.gate();
-        let txn = Txn::new()
-            .when([Compare::value(gate.clone(), CompareOp::Equal, Self::format())])
-            .and_then([TxnOp::put(gate.clone(), Self::format(), None)])
-            .or_else([TxnOp::get(gate, None)]);
+        let txn = TxnRequest {
+            compare: vec![Compare::value(gate.clone(), Self::format())],
+            success: vec![RequestOp::put(gate.clone(), Self::format())],
+            failure: vec![RequestOp::get(gate)],
+        };
         // Writing it twice does no harm.
         let response = match self.rpc.txn(txn, deadline, Fault::may_go_well_later).await {
             Ok(response) => response,
@@ -233,9 +227,9 @@ impl Shared {
                 )));
             }
         };
-        if response.succeeded() {
-            self.gate.store(revision(response.header()), Ordering::SeqCst);
-        } else if let Some(TxnOpResponse::Get(found)) = response.op_responses().first() {
+        if response.succeeded {
+            self.gate.store(revision(response.header), Ordering::SeqCst);
+        } else if let Some(found) = response.responses.first() {
             self.check_gate(found.kvs())?;
         }
         *settled = doubts;
@@ -243,25 +237,25 @@ impl Shared {
     }
 
     /// Reads the gate, and a key or a range at the same revision.
-    async fn read(&self, range: Option<TxnOp>) -> Result<Page, ReadError> {
+    async fn read(&self, range: Option<RequestOp>) -> Result<Page, ReadError> {
         let deadline = self.deadline();
         self.settle(deadline).await?;
-        let operations: Vec<_> = [TxnOp::get(self.keys.gate(), None)].into_iter().chain(range).collect();
-        let response = self.repeat(Txn::new().and_then(operations), deadline).await?;
+        let operations: Vec<_> = [RequestOp::get(self.keys.gate())].into_iter().chain(range).collect();
+        let response = self.repeat(TxnRequest::always(operations), deadline).await?;
         let mut entries = Vec::new();
-        for (i, answer) in response.op_responses().into_iter().enumerate() {
-            let TxnOpResponse::Get(found) = answer else {
+        for (i, answer) in response.responses.iter().enumerate() {
+            let Some(found) = &answer.range else {
                 return Err(self.unavailable("etcd answered something else than was asked: is it etcd?"));
             };
             if i == 0 {
-                self.check_gate(found.kvs())?;
+                self.check_gate(&found.kvs)?;
                 continue;
             }
-            for kv in found.kvs() {
-                entries.push((self.key(kv.key())?, self.versioned(kv)?));
+            for kv in &found.kvs {
+                entries.push((self.key(&kv.key)?, self.versioned(kv)?));
             }
         }
-        Ok(Page { entries, revision: to_revision(revision(response.header())) })
+        Ok(Page { entries, revision: to_revision(revision(response.header)) })
     }
 
     async fn newest(&self) -> Result<Revision, ReadError> {
@@ -269,7 +263,7 @@ impl Shared {
     }
 
     async fn get(&self, key: &Key) -> Result<Option<Versioned>, ReadError> {
-        let mut page = self.read(Some(TxnOp::get(self.keys.of(key), None))).await?;
+        let mut page = self.read(Some(RequestOp::get(self.keys.of(key)))).await?;
         Ok(page.entries.pop().map(|(_, found)| found))
     }
 
@@ -292,23 +286,23 @@ impl Shared {
     }
 
     fn versioned(&self, kv: &KeyValue) -> Result<Versioned, ReadError> {
-        let key = self.key(kv.key())?;
+        let key = self.key(&kv.key)?;
         let bad = |why: String| {
             self.unavailable(format!("what is there under {key} cannot be used ({why}): put a backup back"))
         };
-        let value: Value = serde_json::from_slice(kv.value()).map_err(|e| bad(e.to_string()))?;
+        let value: Value = serde_json::from_slice(&kv.value).map_err(|e| bad(e.to_string()))?;
         if !value.belongs_under(&key) {
             return Err(bad("a record of another thing".to_owned()));
         }
         value.check().map_err(|e| bad(e.to_string()))?;
-        Ok(Versioned { version: to_revision(kv.mod_revision()), value })
+        Ok(Versioned { version: to_revision(kv.mod_revision), value })
     }
 
     /// The transaction as etcd has it, under the condition that the gate is at `gate`.
-    fn txn(&self, transaction: &Transaction, gate: i64) -> Result<Txn, String> {
-        let mut compares = vec![Compare::mod_revision(self.keys.gate(), CompareOp::Equal, gate)];
+    fn txn(&self, transaction: &Transaction, gate: i64) -> Result<TxnRequest, String> {
+        let mut compares = vec![Compare::mod_revision(self.keys.gate(), gate)];
         // Read where it is not done: to say which condition did not hold.
-        let mut reads = vec![TxnOp::get(self.keys.gate(), None)];
+        let mut reads = vec![RequestOp::get(self.keys.gate())];
         for (key, wanted) in &transaction.conditions {
             let name = self.keys.of(key);
             // The mod_revision of an absent key is 0. No fact ever has that version, or one that does not fit.
@@ -317,20 +311,20 @@ impl Shared {
                 Some(Revision(0)) => i64::MAX,
                 Some(version) => i64::try_from(version.0).unwrap_or(i64::MAX),
             };
-            compares.push(Compare::mod_revision(name.clone(), CompareOp::Equal, wanted));
-            reads.push(TxnOp::get(name, Some(GetOptions::new().with_keys_only())));
+            compares.push(Compare::mod_revision(name.clone(), wanted));
+            reads.push(RequestOp::range(RangeRequest { key: name.into(), keys_only: true, ..RangeRequest::default() }));
         }
         let mut operations = Vec::new();
         for (key, value) in &transaction.puts {
             let json = serde_json::to_vec(value).map_err(|e| format!("{key} cannot be written down: {e}"))?;
-            operations.push(TxnOp::put(self.keys.of(key), json, None));
+            operations.push(RequestOp::put(self.keys.of(key), json));
         }
-        operations.extend(transaction.deletes.iter().map(|key| TxnOp::delete(self.keys.of(key), None)));
+        operations.extend(transaction.deletes.iter().map(|key| RequestOp::delete(self.keys.of(key))));
         if transaction.puts.is_empty() {
             // Deletes of absent keys are no change to etcd, and have no place in its order.
-            operations.push(TxnOp::put(self.keys.place(), "", None));
+            operations.push(RequestOp::put(self.keys.place(), ""));
         }
-        Ok(Txn::new().when(compares).and_then(operations).or_else(reads))
+        Ok(TxnRequest { compare: compares, success: operations, failure: reads })
     }
 }
 
@@ -348,8 +342,9 @@ impl Metadata for Etcd {
         let (from, to) = self.shared.keys.range(kind, after);
         // To etcd a limit of 0 is none, and an empty range is a single key.
         let is_empty = limit == 0 || from >= to;
-        let options = GetOptions::new().with_range(to).with_limit(limit.min(MAX_PAGE) as i64);
-        self.shared.read((!is_empty).then(|| TxnOp::get(from, Some(options)))).await
+        let limit = limit.min(MAX_PAGE) as i64;
+        let range = RangeRequest { key: from.into(), range_end: to.into(), limit, keys_only: false };
+        self.shared.read((!is_empty).then(|| RequestOp::range(range))).await
     }
 
     async fn commit(&self, transaction: Transaction) -> Result<Revision, CommitError> {
@@ -380,16 +375,15 @@ impl Metadata for Etcd {
                     });
                 }
             };
-            if response.succeeded() {
-                return Ok(to_revision(revision(response.header())));
+            if response.succeeded {
+                return Ok(to_revision(revision(response.header)));
             }
             // The order of the answers is that of the conditions, the gate first.
-            let answers = response.op_responses();
-            let mut found = answers.iter().map(kvs);
+            let mut found = response.responses.iter().map(ResponseOp::kvs);
             let before = shared.gate.load(Ordering::SeqCst);
             shared.check_gate(found.next().unwrap_or(&[])).map_err(ReadError::of_commit)?;
             for ((key, wanted), found) in transaction.conditions.iter().zip(found) {
-                if found.first().map(|kv| to_revision(kv.mod_revision())) != *wanted {
+                if found.first().map(|kv| to_revision(kv.mod_revision)) != *wanted {
                     return Err(CommitError::Conflict { key: key.clone() });
                 }
             }

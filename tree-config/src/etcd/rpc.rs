@@ -3,11 +3,17 @@
 use std::error::Error as _;
 use std::time::Duration;
 
-use etcd_client::{Client, ConnectOptions, Error, Txn, TxnResponse, WatchOptions, WatchStream};
+use futures::{StreamExt, stream};
 use tokio::time::{Instant, sleep, timeout};
-use tonic::Code;
+use tonic::client::Grpc;
+use tonic::codegen::http::uri::PathAndQuery;
+use tonic::metadata::MetadataValue;
+use tonic::transport::{Channel, Endpoint};
+use tonic::{Code, Request, Response, Status, Streaming};
+use tonic_prost::ProstCodec;
 
 use super::Options;
+use super::api::{TxnRequest, TxnResponse, WatchCreateRequest, WatchRequest, WatchResponse};
 use crate::metadata::backoff;
 
 /// How long an answer may be: a page of the largest records there are.
@@ -48,8 +54,7 @@ impl Fault {
 }
 
 /// What this failure of a request means for what it was to do.
-pub(super) fn judge(error: &Error) -> Fault {
-    let Error::GRpcStatus(status) = error else { return Fault::InDoubt(error.to_string()) };
+pub(super) fn judge(status: &Status) -> Fault {
     let mut why = status.message().to_owned();
     let mut source = status.source();
     while let Some(cause) = source {
@@ -73,51 +78,70 @@ pub(super) fn judge(error: &Error) -> Fault {
 
 /// The way to etcd.
 pub(super) struct Rpc {
-    client: Client,
+    channel: Channel,
     timeout: Duration,
     pub(super) patience: Duration,
 }
 
 impl Rpc {
     /// Connects when something is asked, not yet here. Says what is wrong with the options.
-    pub(super) async fn new(options: &Options) -> Result<Self, String> {
+    pub(super) fn new(options: &Options) -> Result<Self, String> {
         if options.endpoints.is_empty() {
             return Err("it has no endpoints: name at least one, for example http://127.0.0.1:2379".to_owned());
         }
         if let Some(bad) = options.endpoints.iter().find(|endpoint| !endpoint.starts_with("http://")) {
             return Err(format!("its endpoint '{bad}' must begin with http://, as TLS to etcd is not supported yet"));
         }
-        let connect = ConnectOptions::new()
-            // So that a request hears that it was not sent, in place of being late itself.
-            .with_connect_timeout(options.timeout / 2)
-            .with_keep_alive(KEEP_ALIVE, options.patience)
-            // etcd ends idle connections that ask.
-            .with_keep_alive_while_idle(false)
-            .with_require_leader(true);
-        let client = Client::connect(&options.endpoints, Some(connect)).await;
-        let client = client.map_err(|error| format!("its endpoints cannot be used: {error}"))?;
-        Ok(Self { client, timeout: options.timeout, patience: options.patience })
+        let endpoint = |url: &String| {
+            let endpoint = Endpoint::from_shared(url.clone());
+            Ok(endpoint
+                .map_err(|error| format!("its endpoint '{url}' cannot be used: {error}"))?
+                // So that a request hears that it was not sent, in place of being late itself.
+                .connect_timeout(options.timeout / 2)
+                .http2_keep_alive_interval(KEEP_ALIVE)
+                .keep_alive_timeout(options.patience)
+                // etcd ends idle connections that ask.
+                .keep_alive_while_idle(false))
+        };
+        let endpoints = options.endpoints.iter().map(endpoint).collect::<Result<Vec<_>, String>>()?;
+        let channel = Channel::balance_list(endpoints.into_iter());
+        Ok(Self { channel, timeout: options.timeout, patience: options.patience })
     }
 
-    /// Starts a stream of the changes from the key `from` on.
-    pub(super) async fn watch(&self, from: Vec<u8>, options: WatchOptions) -> Result<WatchStream, Fault> {
-        let mut watches = self.client.watch_client().max_decoding_message_size(MAX_ANSWER_BYTES);
-        within(self.timeout, watches.watch(from, Some(options))).await
+    /// A client that is ready for one request.
+    async fn client(&self) -> Result<Grpc<Channel>, Status> {
+        let mut client = Grpc::new(self.channel.clone()).max_decoding_message_size(MAX_ANSWER_BYTES);
+        client.ready().await.map_err(|error| Status::from_error(error.into()))?;
+        Ok(client)
+    }
+
+    /// Starts a stream of the changes of a range.
+    pub(super) async fn watch(&self, range: WatchCreateRequest) -> Result<Streaming<WatchResponse>, Fault> {
+        // The requests do not end, or etcd might end the answers.
+        let requests = stream::iter([WatchRequest { create_request: Some(range) }]).chain(stream::pending());
+        within(self.timeout, async {
+            let method = PathAndQuery::from_static("/etcdserverpb.Watch/Watch");
+            self.client().await?.streaming(with_leader(requests), method, ProstCodec::default()).await
+        })
+        .await
     }
 
     /// Sends a transaction, and again after a fault that `again` accepts, until the deadline.
     pub(super) async fn txn(
         &self,
-        txn: Txn,
+        txn: TxnRequest,
         deadline: Instant,
         again: fn(&Fault) -> bool,
     ) -> Result<TxnResponse, Fault> {
-        let mut kv = self.client.kv_client().max_decoding_message_size(MAX_ANSWER_BYTES);
+        let send = || async {
+            let method = PathAndQuery::from_static("/etcdserverpb.KV/Txn");
+            self.client().await?.unary(with_leader(txn.clone()), method, ProstCodec::default()).await
+        };
         let mut tries = 0;
         loop {
             let left = self.timeout.min(deadline.saturating_duration_since(Instant::now()));
             let pause = backoff(tries);
-            match within(left, kv.txn(txn.clone())).await {
+            match within(left, send()).await {
                 Err(fault) if again(&fault) && Instant::now() + pause < deadline => sleep(pause).await,
                 outcome => return outcome,
             }
@@ -126,10 +150,17 @@ impl Rpc {
     }
 }
 
+/// A request that a member without a leader refuses, in place of keeping it waiting.
+fn with_leader<T>(message: T) -> Request<T> {
+    let mut request = Request::new(message);
+    request.metadata_mut().insert("hasleader", MetadataValue::from_static("true"));
+    request
+}
+
 /// The outcome of a request that may take this long.
-async fn within<T>(time: Duration, request: impl Future<Output = Result<T, Error>>) -> Result<T, Fault> {
+async fn within<T>(time: Duration, request: impl Future<Output = Result<Response<T>, Status>>) -> Result<T, Fault> {
     match timeout(time, request).await {
-        Ok(done) => done.map_err(|error| judge(&error)),
+        Ok(done) => done.map(Response::into_inner).map_err(|status| judge(&status)),
         Err(_) => Err(Fault::InDoubt(format!("no answer within {} ms", time.as_millis()))),
     }
 }

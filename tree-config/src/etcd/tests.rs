@@ -81,6 +81,15 @@ impl Server {
         Etcd::open(self.options("flexlog/test")).await.unwrap()
     }
 
+    /// What `etcdctl` says.
+    fn ctl(&self, words: &[&str]) -> Result<String, String> {
+        let mut command = Command::new("etcdctl");
+        command.args(["--command-timeout=60s", "--endpoints", &self.endpoint()]).args(words);
+        let output = command.output().unwrap();
+        let text = |bytes| String::from_utf8(bytes).unwrap();
+        if output.status.success() { Ok(text(output.stdout)) } else { Err(text(output.stderr)) }
+    }
+
     /// As `kill -9`.
     fn kill(&mut self) {
         self.child.kill().unwrap();
@@ -114,9 +123,9 @@ impl Drop for Server {
 
 /// Runs a test that needs etcd, or says that it does not.
 fn with_etcd(test: impl Future<Output = ()>) {
-    let there = Command::new("etcd").arg("--version").stdout(Stdio::null()).stderr(Stdio::null()).status();
-    if let Err(error) = there {
-        let why = format!("SKIPPED: no etcd ({error}): apt-get install etcd-server");
+    let is_there = |program| Command::new(program).arg("--help").output().map(drop);
+    if let Err(error) = is_there("etcd").and(is_there("etcdctl")) {
+        let why = format!("SKIPPED: no etcd ({error}): apt-get install etcd-server etcd-client");
         assert!(std::env::var("FLEXLOG_REQUIRE_ALL").as_deref() != Ok("1"), "{why}");
         eprintln!("{why}");
         return;
@@ -269,7 +278,7 @@ fn what_was_sent_before_a_doubt_ended_is_not_done_any_more() {
         drop(Doubt { shared: &store.shared, is_over: false });
         assert_eq!(number(&store.get(&key("a")).await.unwrap().unwrap()), 1);
         let deadline = store.shared.deadline();
-        assert!(!store.shared.rpc.txn(late, deadline, Fault::was_not_sent).await.unwrap().succeeded());
+        assert!(!store.shared.rpc.txn(late, deadline, Fault::was_not_sent).await.unwrap().succeeded);
         assert_eq!(number(&store.get(&key("a")).await.unwrap().unwrap()), 1);
         // The others only notice that the gate has moved.
         other.commit(set("a", 3)).await.unwrap();
@@ -300,8 +309,7 @@ fn what_was_compacted_is_lagged() {
         for n in 2..10 {
             newest = store.commit(set("a", n)).await.unwrap();
         }
-        let mut raw = etcd_client::Client::connect([server.endpoint()], None).await.unwrap();
-        raw.compact(i64::try_from(newest.0).unwrap(), None).await.unwrap();
+        server.ctl(&["compact", &newest.to_string()]).unwrap();
         let mut watch = store.watch(first).await.unwrap();
         assert_eq!(watch.next().await, Ok(Event::Lagged { revision: newest }));
         let next = store.commit(set("a", 10)).await.unwrap();
@@ -315,8 +323,8 @@ fn another_format_is_refused_whatever_is_asked() {
         let server = Server::start().await;
         let store = server.open().await;
         store.commit(set("a", 1)).await.unwrap();
-        let mut raw = etcd_client::Client::connect([server.endpoint()], None).await.unwrap();
-        raw.put(store.shared.keys.gate(), "99", None).await.unwrap();
+        let gate = String::from_utf8(store.shared.keys.gate()).unwrap();
+        server.ctl(&["put", &gate, "99"]).unwrap();
         let words = format!("format 99, this program reads {FORMAT_VERSION}; use a newer flexlog");
         let said = [
             store.get(&key("a")).await.unwrap_err().to_string(),
@@ -332,8 +340,8 @@ fn another_format_is_refused_whatever_is_asked() {
         // A doubt does not write over it.
         drop(Doubt { shared: &store.shared, is_over: false });
         assert!(store.get(&key("a")).await.is_err());
-        assert_eq!(raw.get(store.shared.keys.gate(), None).await.unwrap().kvs()[0].value(), b"99");
-        raw.delete(store.shared.keys.gate(), None).await.unwrap();
+        assert_eq!(server.ctl(&["get", &gate, "--print-value-only"]).unwrap(), "99\n");
+        server.ctl(&["del", &gate]).unwrap();
         assert!(store.get(&key("a")).await.unwrap_err().to_string().contains("format mark is gone"));
     });
 }
@@ -343,12 +351,11 @@ fn what_others_wrote_there_is_named() {
     with_etcd(async {
         let server = Server::start().await;
         let store = server.open().await;
-        let mut raw = etcd_client::Client::connect([server.endpoint()], None).await.unwrap();
-        raw.put("flexlog/test/3/7", "x", None).await.unwrap();
+        server.ctl(&["put", "flexlog/test/3/7", "x"]).unwrap();
         let said = store.list(Kind::Replica, None, 10).await.unwrap_err().to_string();
         assert!(said.contains("'flexlog/test/3/7'"), "{said}");
         for bad in ["x", r#"{"position":{"position":0}}"#, r#"{"color-name":0}"#, r#"{"cluster":1}"#] {
-            raw.put(store.shared.keys.of(&key("a")), bad, None).await.unwrap();
+            server.ctl(&["put", str::from_utf8(&store.shared.keys.of(&key("a"))).unwrap(), bad]).unwrap();
             let said = store.get(&key("a")).await.unwrap_err().to_string();
             assert!(said.contains("the color name 'a'"), "{said}");
         }
@@ -374,8 +381,7 @@ fn a_full_etcd_is_read_and_says_so_and_goes_on_once_it_has_room() {
         let server = Server::start_with(&["--quota-backend-bytes", "262144"]).await;
         let store = server.open().await;
         let first = store.commit(set("a", 1)).await.unwrap();
-        let mut raw = etcd_client::Client::connect([server.endpoint()], None).await.unwrap();
-        while raw.put("filler", vec![b'x'; 60_000], None).await.is_ok() {}
+        while server.ctl(&["put", "filler", &"x".repeat(60_000)]).is_ok() {}
         for _ in 0..2 {
             let refused = store.commit(set("a", 2).when(key("a"), first)).await.unwrap_err();
             assert!(matches!(refused, CommitError::Refused { .. }), "{refused}");
@@ -390,15 +396,10 @@ fn a_full_etcd_is_read_and_says_so_and_goes_on_once_it_has_room() {
         let watched = again.watch(first).await;
         assert!(watched.is_ok());
 
-        let newest = raw.delete("filler", None).await.unwrap().header().unwrap().revision();
-        raw.compact(newest, Some(etcd_client::CompactionOptions::new().with_physical())).await.unwrap();
-        raw.defragment().await.unwrap();
-        use etcd_client::{AlarmAction, AlarmOptions, AlarmType};
-        for alarm in raw.alarm(AlarmAction::Get, AlarmType::None, None).await.unwrap().alarms() {
-            let mut member = AlarmOptions::new();
-            member.with_member(alarm.member_id());
-            raw.alarm(AlarmAction::Deactivate, AlarmType::Nospace, Some(member)).await.unwrap();
-        }
+        server.ctl(&["del", "filler"]).unwrap();
+        server.ctl(&["compact", "--physical", &store.shared.newest().await.unwrap().to_string()]).unwrap();
+        server.ctl(&["defrag"]).unwrap();
+        server.ctl(&["alarm", "disarm"]).unwrap();
         store.commit(set("a", 2).when(key("a"), first)).await.unwrap();
         assert_eq!(*store.shared.settled.lock().await, 1, "the doubt is over as well");
     });

@@ -4,11 +4,11 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use etcd_client::{Error, EventType, WatchOptions, WatchResponse, WatchStream};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, sleep};
-use tonic::Code;
+use tonic::{Code, Streaming};
 
+use super::api::{WatchCreateRequest, WatchResponse, event};
 use super::rpc::judge;
 use super::{Shared, revision, to_revision};
 use crate::metadata::{Change, Changes, Event, ReadError, Revision, Watch, backoff};
@@ -23,7 +23,7 @@ pub(super) struct Watcher {
     /// Told next. As much as one answer of etcd had.
     ready: VecDeque<Event>,
     /// `None` before the first use and after a break.
-    stream: Option<WatchStream>,
+    stream: Option<Streaming<WatchResponse>>,
 }
 
 impl Watcher {
@@ -62,39 +62,40 @@ impl Watcher {
             return Ok(());
         }
         let (from, to) = self.shared.keys.all();
-        let start = i64::try_from(self.seen.next().0).unwrap_or(i64::MAX);
-        let options = WatchOptions::new().with_range(to).with_start_revision(start).with_progress_notify();
-        let stream = self.shared.rpc.watch(from, options).await;
+        let start_revision = i64::try_from(self.seen.next().0).unwrap_or(i64::MAX);
+        let range =
+            WatchCreateRequest { key: from.into(), range_end: to.into(), start_revision, progress_notify: true };
+        let stream = self.shared.rpc.watch(range).await;
         self.stream = Some(stream.map_err(|fault| self.shared.unavailable(fault))?);
         Ok(())
     }
 
     /// Takes in what etcd says.
     async fn take(&mut self, response: &WatchResponse) -> Result<(), ReadError> {
-        if response.compact_revision() > 0 || response.canceled() {
+        if response.compact_revision > 0 || response.canceled {
             // What followed is forgotten there, or cannot be told.
             return self.skip_to_newest().await;
         }
         let (gate, place) = (self.shared.keys.gate(), self.shared.keys.place());
-        let events = response.events().iter().filter_map(|event| Some((event.kv()?, event.event_type())));
+        let events = response.events.iter().filter_map(|event| Some((event.kv.as_ref()?, event.kind())));
         let news: Vec<_> =
-            events.filter(|(kv, _)| to_revision(kv.mod_revision()) > self.seen && kv.key() != gate).collect();
+            events.filter(|(kv, _)| to_revision(kv.mod_revision) > self.seen && kv.key != gate).collect();
         // All of a revision comes in one answer.
-        for transaction in news.chunk_by(|(a, _), (b, _)| a.mod_revision() == b.mod_revision()) {
+        for transaction in news.chunk_by(|(a, _), (b, _)| a.mod_revision == b.mod_revision) {
             let mut changes = Vec::new();
-            for (kv, kind) in transaction.iter().filter(|(kv, _)| kv.key() != place) {
-                let key = self.shared.key(kv.key())?;
-                let value = if *kind == EventType::Put { Some(self.shared.versioned(kv)?.value) } else { None };
+            for (kv, kind) in transaction.iter().filter(|(kv, _)| kv.key != place) {
+                let key = self.shared.key(&kv.key)?;
+                let value = if *kind == event::Kind::Put { Some(self.shared.versioned(kv)?.value) } else { None };
                 changes.push(Change { key, value });
             }
-            let revision = to_revision(transaction[0].0.mod_revision());
+            let revision = to_revision(transaction[0].0.mod_revision);
             self.ready.push_back(Event::Changes(Arc::new(Changes { revision, changes })));
         }
         // An answer without events tells how far all was told, and one with events is complete up to its last.
-        let told = match response.events().last().and_then(etcd_client::Event::kv) {
-            Some(kv) => kv.mod_revision(),
-            None if response.created() => 0,
-            None => revision(response.header()),
+        let told = match response.events.last().and_then(|event| event.kv.as_ref()) {
+            Some(kv) => kv.mod_revision,
+            None if response.created => 0,
+            None => revision(response.header),
         };
         self.seen = self.seen.max(to_revision(told));
         Ok(())
@@ -123,7 +124,7 @@ impl Watch for Watcher {
                         continue;
                     }
                     // More at once than is taken. What it was has to be read.
-                    Err(Error::GRpcStatus(status)) if status.code() == Code::OutOfRange => {
+                    Err(status) if status.code() == Code::OutOfRange => {
                         self.skip_to_newest().await?;
                         continue;
                     }
