@@ -30,6 +30,7 @@ mod shards;
 mod storage;
 mod stores;
 mod tiers;
+mod voters;
 mod writer;
 
 use std::process::ExitCode;
@@ -101,6 +102,8 @@ enum What {
     Replication(replication::ReplicationArgs),
     /// For how long appends wait when a sequencer or a replica is killed, in a cluster of processes.
     Failover(failover::FailoverArgs),
+    /// For how long a cluster with replicated metadata is out when its root and a replica are killed.
+    Voters(voters::VotersArgs),
     /// How fast a replica that was away comes back while others write, beside how fast they wrote what it lacks.
     Catchup(catchup::CatchupArgs),
     /// An ordered writer, beside appends without a condition.
@@ -176,6 +179,7 @@ fn main() -> ExitCode {
         What::Memory(args) => memory::run(&args),
         What::Replication(args) => replication::run(&args),
         What::Failover(args) => failover::run(&args),
+        What::Voters(args) => voters::run(&args),
         What::Catchup(args) => catchup::run(&args),
         What::Ordering(args) => ordering::run(&args),
         What::OrderLoad(args) => ordering::load::serve(args),

@@ -27,6 +27,8 @@ const SLEEPING_TESTS: &[(&str, &str)] = &[
     ("node/tests/chaos.rs", "how long faults last and how far apart they are, drawn from the seed"),
     ("node/tests/monitoring/scrape.rs", "the pace of a scraper, which asks until it has its answer"),
     ("node/tests/support/load.rs", "the pace of clients whose load lasts as long as the faults"),
+    ("tree-config/src/embedded/raft/tests/simulation.rs", "faults and the pace of clients, by a simulated clock"),
+    ("tree-config/src/embedded/raft/tests/world.rs", "the network's delays, by a simulated clock"),
     ("functions/src/core/tests/rig.rs", "functions that sleep, by a simulated clock"),
     ("functions/tests/stores/chaos.rs", "how long faults last, and how far apart they are"),
     ("bench/src/consensus/load.rs", "the stall that is to be measured"),

@@ -16,6 +16,7 @@ mod inspect;
 mod lines;
 mod log;
 mod manual;
+mod metadata;
 mod moment;
 mod output;
 mod printed;
@@ -131,6 +132,9 @@ enum Command {
     /// Run a whole cluster as processes on this machine, for trying things.
     #[command(subcommand)]
     Cluster(cluster::ClusterCommand),
+    /// Replicate a cluster's metadata over some of its processes, and say how they are.
+    #[command(subcommand)]
+    Metadata(metadata::MetadataCommand),
     /// Look at the file that describes a cluster.
     #[command(subcommand)]
     Config(config::ConfigCommand),
@@ -309,6 +313,7 @@ fn run(command: Command) -> Result<(), Stop> {
             Command::Replica(args) => process::run_replica(args).await,
             Command::Run(args) => process::named::run(args).await,
             Command::Cluster(command) => cluster::run(command).await,
+            Command::Metadata(command) => metadata::run(command).await,
             Command::Config(command) => config::run(&command),
             #[cfg(feature = "quic")]
             Command::Cert(command) => cert::run(command),

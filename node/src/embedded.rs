@@ -118,7 +118,7 @@ pub(crate) async fn run_secured(
         supervised = supervise(&options, &mut threads, further, first_ready, ready, stopped).await;
         threads.stop();
     };
-    let ended = start::run(&options, &security.transport, open, first_serves, stopped).await;
+    let ended = start::run(&options, &security.transport, async |_| open.await, first_serves, stopped).await;
     let ended = ended.and(supervised).and(threads.join().await);
     if ended.is_err() && !has_served.get() {
         rollback.undo(true);
@@ -143,7 +143,7 @@ async fn supervise(
         let options = Options { listen: None, ..options.clone() };
         threads.spawn(format!("shard-{}", shard.id), async move |life| {
             let serves = |server: &Rc<Server>, _| life.ready(server.devices());
-            start::run(&options, &Transport::Tcp, shard.open(), serves, life.stopped()).await
+            start::run(&options, &Transport::Tcp, async |_| shard.open().await, serves, life.stopped()).await
         })?;
     }
     for _ in 0..count {

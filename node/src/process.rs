@@ -5,6 +5,10 @@
 //! claim it and seal what is below, or stand by for the process that holds it. Processes may be started in any order: each
 //! waits for those that it needs. From then on each follows what changes in the metadata (`server/follow.rs`).
 
+mod metadata;
+mod voters;
+
+use std::cell::OnceCell;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::pin::pin;
@@ -12,21 +16,23 @@ use std::rc::Rc;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-use async_trait::async_trait;
 use flexlog_engine::standby::CandidateConfig;
 use flexlog_protocol::api::Role;
-use flexlog_protocol::net::ConnectError;
 use flexlog_protocol::{ClusterId, ReplicaId, SeqNum};
 use flexlog_storage_pm::device::DeviceKind;
 use flexlog_storage_pm::inspect;
 use flexlog_tree_config::access::AccessMode;
 use flexlog_tree_config::operations::{self, OperationError, Tree};
-use flexlog_tree_config::record::{ReplicaRecord, StoreState};
-use flexlog_tree_config::topology::{self, MetadataPlace, Topology};
-use flexlog_tree_config::{Embedded as EmbeddedMetadata, Metadata, Monotonic, Value, served};
+use flexlog_tree_config::raft::Host;
+use flexlog_tree_config::record::{ReplicaRecord, StoreState, Voter};
+use flexlog_tree_config::topology::{self, Topology};
+use flexlog_tree_config::{Metadata, Value};
+use tokio::sync::watch;
+use tokio::task::spawn_local;
 use uuid::Uuid;
 
 pub use self::ProcessRole as What;
+pub(crate) use self::voters::Voters;
 use crate::access::exposure::{Exposure, HttpDoor, ModeOption, is_loopback};
 use crate::access::secret::NodeKey;
 use crate::access::{Access, Setup};
@@ -38,7 +44,7 @@ use crate::server::{self, Candidacy, Opened, Peers, Server, bounds_of, hello, tr
 use crate::start;
 use crate::stores::{self, LocalReplicas, Stores};
 use crate::threads::Threads;
-use crate::transport::Transport;
+use crate::transport::{Listener, Transport};
 
 /// How long to wait before the metadata is asked again.
 const RETRY_AFTER: Duration = Duration::from_millis(200);
@@ -116,9 +122,12 @@ pub(crate) async fn run_behind(
     let Process { name, settings, transport, .. } = &process;
     let mut rollback = Rollback::default();
     let ready = |_: &Rc<Server>, address| ready(Ready { name: name.clone(), address });
-    let Err(error) = start::run(settings, transport, process.open(&mut rollback), ready, stopped).await else {
-        return Ok(());
-    };
+    let open = async |listener: Option<&Listener>| process.open(listener, &mut rollback).await;
+    let ended = start::run(settings, transport, open, ready, stopped).await;
+    if let Some(host) = process.host.get() {
+        host.stop().await;
+    }
+    let Err(error) = ended else { return Ok(()) };
     rollback.undo(
         matches!(options.what, ProcessRole::Replica(_))
             || matches!(error, StartError::NewCluster(_) | StartError::Access(_)),
@@ -195,7 +204,7 @@ pub async fn replace(topology: &Topology, old: ReplicaId, new: ReplicaId) -> Res
     }
     let options = Options::new(topology.clone(), ProcessRole::Replica(new));
     let process = Process::find(&options)?;
-    let (metadata, _) = process.metadata(&Arc::default()).await?;
+    let metadata = process.remote_metadata(&process.locator()).await?;
     let mut tree = operations::tree(&*metadata).await?;
     if let Some((known, (shard, _))) = tree.remove_replica(old).zip(topology.replica(new)) {
         if known.shard != shard.id {
@@ -209,7 +218,11 @@ pub async fn replace(topology: &Topology, old: ReplicaId, new: ReplicaId) -> Res
     // No process starts with a file that does not go with the metadata.
     operations::agree(&tree, topology)?;
     process.check_exposure(&*metadata).await?;
-    Ok(operations::replace_replica(&*metadata, old, new, vec![process.address]).await?)
+    let record = operations::replace_replica(&*metadata, old, new, vec![process.address.clone()]).await?;
+    let (old, new) = (Topology::replica_name(old), Voter { name: process.name, address: process.address });
+    let successor = |voter: &Voter| if voter.name == old { new.clone() } else { voter.clone() };
+    operations::set_voters(&*metadata, |voters| voters.iter().map(successor).collect()).await?;
+    Ok(record)
 }
 
 /// A process as its topology describes it.
@@ -222,6 +235,10 @@ struct Process<'a> {
     settings: Settings,
     transport: Transport,
     http: Option<HttpDoor>,
+    /// Its cluster, once it has one.
+    cluster: Arc<OnceLock<ClusterId>>,
+    /// What it has of the embedded metadata, once that is open.
+    host: OnceCell<Arc<Host>>,
 }
 
 impl<'a> Process<'a> {
@@ -262,32 +279,49 @@ impl<'a> Process<'a> {
             rebuild_metadata: options.rebuild_metadata,
             ..defaults
         };
-        Ok(Self { topology, role, name, address, settings, transport, http: None })
+        let (cluster, host) = Default::default();
+        Ok(Self { topology, role, name, address, settings, transport, http: None, cluster, host })
     }
 
-    async fn open(&self, rollback: &mut Rollback) -> Result<Opened, StartError> {
+    async fn open(&self, listener: Option<&Listener>, rollback: &mut Rollback) -> Result<Opened, StartError> {
         let folder = &self.settings.directory;
         rollback.create_folder(folder)?;
-        // Created by the root's process alone.
         rollback.add(Some(folder.join("metadata")).filter(|path| is_missing(path)));
 
-        let key = self.key();
         if self.topology.access() == Some(AccessMode::Rights) {
-            key.create().map_err(StartError::Access)?;
+            self.key().create().map_err(StartError::Access)?;
         }
 
         let stored = inspect::owner_of(folder).ok().flatten().map(|owner| owner.cluster);
-        let known = Arc::new(stored.map(OnceLock::from).unwrap_or_default());
-        let (metadata, metadata_server) = self.metadata(&known).await?;
+        stored.into_iter().for_each(|cluster| _ = self.cluster.set(cluster));
+        self.open_host().await?;
+        let (has_rights, rights) = watch::channel(false);
+        tokio::select! {
+            opened = self.open_by_metadata(stored, has_rights, rollback) => opened,
+            never = self.vote_early(listener, rights) => match never {},
+        }
+    }
+
+    /// `stored`: the cluster whose records are in the folder. `has_rights` is told when rights are on.
+    async fn open_by_metadata(
+        &self,
+        stored: Option<ClusterId>,
+        has_rights: watch::Sender<bool>,
+        rollback: &mut Rollback,
+    ) -> Result<Opened, StartError> {
+        let metadata = self.own_metadata().await?;
         let cluster = retry(async || self.join(&*metadata, stored).await).await?;
-        known.get_or_init(|| cluster);
+        self.cluster.get_or_init(|| cluster);
         let access = self.access(&*metadata).await?;
+        let mut policy = access.changes();
+        spawn_local(async move { has_rights.send_replace(policy.wait_for(|policy| policy.is_on).await.is_ok()) });
         // Changes behind the revision are followed, so it is read first.
         let (revision, tree) = retry(async || {
             let revision = server::revision(&*metadata).await.map_err(OperationError::Read)?;
             Ok((revision, operations::tree(&*metadata).await?))
         })
         .await?;
+        self.follow_voters(&*metadata).await?;
         let (here, candidacy, stores, replica) = match self.role {
             ProcessRole::Sequencer(name) | ProcessRole::Standby { of: name, .. } => {
                 let candidacy = self.candidacy(&tree, name)?;
@@ -303,8 +337,9 @@ impl<'a> Process<'a> {
         let deleted = retry(async || Ok(operations::deleted_colors(&*metadata).await?)).await?;
         let sequencers = self.topology.sequencers().iter();
         let standbys = sequencers.map(|sequencer| (sequencer.name.clone(), sequencer.standbys.clone())).collect();
-        let (links, transport) = (links(&tree, here, self.transport.clone(), key, cluster), self.transport.clone());
-        let peers = Some(Peers { links, transport, metadata_server, revision, replica, standbys });
+        let (transport, host) = (self.transport.clone(), self.host.get().cloned());
+        let links = links(&tree, here, transport.clone(), self.key(), cluster);
+        let peers = Some(Peers { links, transport, host, revision, replica, standbys });
         Ok(Opened {
             name: self.name.clone(),
             cluster,
@@ -370,43 +405,6 @@ impl<'a> Process<'a> {
             }
         }
         Err(self.mode_option().refusal(address))
-    }
-
-    /// The metadata, and its server if this process stores it. `known`: this process's cluster, once it has one.
-    async fn metadata(
-        &self,
-        known: &Arc<OnceLock<ClusterId>>,
-    ) -> Result<(Arc<dyn Metadata>, Option<served::Server>), StartError> {
-        let topology = self.topology;
-        let (store, advice): (Arc<dyn Metadata>, _) = match &topology.metadata {
-            MetadataPlace::Embedded => {
-                let root = topology.root();
-                let folder = topology.sequencer_folder(&root.name).join("metadata");
-                if *self.role == ProcessRole::Sequencer(root.name.clone()) {
-                    let store: Arc<dyn Metadata> = Arc::new(EmbeddedMetadata::open(folder)?);
-                    return Ok((Arc::clone(&store), Some(served::Server::new(store))));
-                }
-                let advice =
-                    format!("put the newest copy of {} back there, and start '{}' again", folder.display(), root.name);
-                let (transport, address) = (self.transport.clone(), root.address.clone());
-                let dialer = RootDialer {
-                    transport,
-                    key: self.key(),
-                    address,
-                    known: Arc::clone(known),
-                    advice: advice.clone(),
-                };
-                (Arc::new(served::Remote::new(dialer, served::PATIENCE)), advice)
-            }
-            #[cfg(feature = "etcd")]
-            MetadataPlace::Etcd { endpoints, prefix } => {
-                let advice = format!("restore the newest backup of the keys below {prefix}");
-                (Arc::new(etcd(endpoints, prefix).await?), advice)
-            }
-            #[cfg(not(feature = "etcd"))]
-            MetadataPlace::Etcd { .. } => return Err(built_without(topology, "keeps its metadata in etcd", "etcd")),
-        };
-        Ok((Arc::new(Monotonic::new(store, advice)), None))
     }
 
     /// The cluster of the topology, created where there is none. `stored`: the cluster whose records are in the folder.
@@ -500,59 +498,6 @@ pub(crate) fn built_without(topology: &Topology, needs: &str, feature: &str) -> 
     StartError::Topology(format!(
         "{file} {needs}, and this program was built without: build it with the feature {feature}"
     ))
-}
-
-/// The metadata in etcd. Waits for that to answer.
-#[cfg(feature = "etcd")]
-async fn etcd(endpoints: &[String], prefix: &str) -> Result<flexlog_tree_config::Etcd, StartError> {
-    use flexlog_tree_config::etcd::{OpenError, Options};
-    use flexlog_tree_config::{Etcd, ReadError};
-    retry(async || match Etcd::open(Options::new(endpoints.iter().cloned(), prefix)).await {
-        Ok(store) => Ok(store),
-        Err(OpenError::Read(error @ ReadError::Unavailable { .. })) => Err(OperationError::Read(error).into()),
-        Err(error) => Err(StartError::Topology(error.to_string())),
-    })
-    .await
-}
-
-/// Connects to the root's process, which stores the metadata.
-struct RootDialer {
-    transport: Transport,
-    key: NodeKey,
-    address: String,
-    /// The cluster of this process, once it has one.
-    known: Arc<OnceLock<ClusterId>>,
-    /// How the cluster's metadata is brought back.
-    advice: String,
-}
-
-#[async_trait]
-impl served::Dial for RootDialer {
-    async fn dial(&self) -> Result<served::AskingConnection, ConnectError> {
-        let any = ClusterId::default();
-        let known = self.known.get().copied().unwrap_or(any);
-        let refused = match self.transport.dial(&self.address, &hello(known, Role::Metadata), &self.key).await {
-            Err(error @ ConnectError::Refused { .. }) if known != any => error,
-            done => return done,
-        };
-        // Is it that the metadata is another cluster's?
-        let other: served::AskingConnection =
-            match self.transport.dial(&self.address, &hello(any, Role::Metadata), &self.key).await {
-                Ok(other) if other.hello.cluster != known => other,
-                _ => return Err(refused),
-            };
-        let found = other.hello.cluster;
-        served::dispute(other).await;
-        let reason = format!(
-            "its metadata is of cluster {found}, and this process is of {known}: {}. If it is right as it is, start this process again",
-            self.advice
-        );
-        Err(ConnectError::Refused { address: self.address.clone(), reason })
-    }
-
-    fn address(&self) -> String {
-        self.address.clone()
-    }
 }
 
 /// Repeats `act` from its beginning while the metadata is away or a change is in doubt: processes are started in any order, and

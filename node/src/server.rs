@@ -32,14 +32,17 @@ use std::sync::Arc;
 
 use flexlog_protocol::api::{Hello, Retention, Role};
 use flexlog_protocol::{ClusterId, Color, wire};
+use flexlog_tree_config::Metadata;
 use flexlog_tree_config::operations::Tree;
-use flexlog_tree_config::{Metadata, served};
+use flexlog_tree_config::raft::Host;
 use tokio::sync::watch;
 use tokio::task::spawn_local;
 
 use self::access::Gate;
+pub(crate) use self::access::is_process_name;
 use self::catalog::Catalog;
 use self::connections::Connections;
+pub(crate) use self::connections::HANDSHAKE_TIMEOUT;
 use self::driver::Driver;
 pub(crate) use self::follow::{address_of, revision};
 use self::monitor::Monitor;
@@ -199,9 +202,9 @@ impl Server {
         hello(self.cluster, Role::Node)
     }
 
-    /// Serves the metadata to the other processes, if this one stores it.
-    pub(crate) fn metadata_server(&self) -> Option<&served::Server> {
-        self.peers.as_ref()?.metadata_server.as_ref()
+    /// What this process has of the embedded metadata, in a cluster of several.
+    pub(crate) fn host(&self) -> Option<&Host> {
+        self.peers.as_ref()?.host.as_deref()
     }
 
     /// Done once the server is told to stop.

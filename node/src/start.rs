@@ -18,7 +18,7 @@ use crate::transport::{Listener, Transport};
 pub(crate) async fn run(
     options: &Options,
     transport: &Transport,
-    open: impl Future<Output = Result<Opened, StartError>>,
+    open: impl AsyncFnOnce(Option<&Listener>) -> Result<Opened, StartError>,
     ready: impl FnOnce(&Rc<Server>, Option<SocketAddr>),
     stopped: impl Future<Output = ()>,
 ) -> Result<(), StartError> {
@@ -30,7 +30,8 @@ pub(crate) async fn run(
             None => None,
         };
         let address = listener.as_ref().and_then(Listener::local_addr);
-        Ok::<_, StartError>((Server::start(options, open.await?, listener)?, address))
+        let opened = open(listener.as_ref()).await?;
+        Ok::<_, StartError>((Server::start(options, opened, listener)?, address))
     };
     let life = async {
         let mut stopped = pin!(stopped);
@@ -40,6 +41,9 @@ pub(crate) async fn run(
         };
         let serve = async {
             server.serves().await.map_err(|why| StartError::Shard { path: options.directory.clone(), why })?;
+            if let Some(host) = server.host() {
+                host.votes().await;
+            }
             ready(&server, address);
             std::future::pending().await
         };
@@ -56,9 +60,10 @@ pub(crate) async fn run(
 
 /// Done when another process shows that the metadata which this one stores is an earlier copy, or a new one.
 async fn disputed(server: &Server) -> StartError {
-    let Some(metadata) = server.metadata_server() else { return std::future::pending().await };
+    let Some(mut disputes) = server.host().and_then(|host| host.disputes()) else {
+        return std::future::pending().await;
+    };
     let (what, name) = (server.metadata.describe(), &server.name);
-    let mut disputes = metadata.disputes();
     loop {
         let dispute = disputes.borrow_and_update().clone();
         if let Some(served::Dispute { peer, is_ours }) = dispute {
@@ -83,7 +88,9 @@ async fn disputed(server: &Server) -> StartError {
                 "a process of another cluster takes this one's metadata for its own: is its file right, or this folder?"
             );
         }
-        // The sender lives as long as the server.
-        let _ = disputes.changed().await;
+        if disputes.changed().await.is_err() {
+            // It is replicated now.
+            return std::future::pending().await;
+        }
     }
 }

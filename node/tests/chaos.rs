@@ -22,7 +22,7 @@ use std::time::{Duration, Instant};
 
 use flexlog_client::{AppendError, Client, ColorSpec};
 use rustix::process::Signal;
-use support::fleet::{Fleet, Plan, REPLICAS, SHARDS};
+use support::fleet::{Fleet, Metadata, Plan, REPLICAS, SHARDS};
 use support::load::Load;
 use support::{Lost, Seeded, lose_end, skipped, tool, turn};
 use tokio::task::{LocalSet, spawn_local};
@@ -210,7 +210,8 @@ impl Chaos {
         while seen < 2 {
             self.fleet.replicas_of(shard).into_iter().for_each(|at| self.fleet.assert_runs(at));
             let view = self.view(client, shard).await;
-            let is_so = view.as_deref().is_some_and(&wanted);
+            let were_ready = self.fleet.replicas_of(shard).into_iter().all(|at| self.fleet.was_ready(at));
+            let is_so = were_ready && view.as_deref().is_some_and(&wanted);
             let appended = is_so && {
                 let log = client.existing_color(FILLERS[shard].0).await;
                 match log {
@@ -403,9 +404,17 @@ async fn run(plan: Plan, fleet: Fleet, duration: Duration, seed: u64) -> Fleet {
         let seeded = Seeded::new(seed.wrapping_mul(100).wrapping_add(50 + shard as u64));
         lanes.push(spawn_local(Rc::clone(&chaos).replicas(shard, seeded)));
     }
+    // A fault may last until the cluster has gone on, and that may need a process which has ended over an old file.
+    let restart = async {
+        loop {
+            (0..chaos.fleet.count()).for_each(|at| chaos.fleet.assert_runs(at));
+            sleep(Duration::from_millis(200)).await;
+        }
+    };
     // A panic of a task ends the test at once: later things would hide its cause.
-    for lane in lanes {
-        lane.await.unwrap();
+    tokio::select! {
+        ended = futures::future::try_join_all(lanes) => drop(ended.unwrap()),
+        () = restart => {}
     }
     chaos.heal().await;
     chaos.load.grow(10, chaos.whole_in()).await;
@@ -478,16 +487,21 @@ fn chaos(plan: Plan, otherwise: u64) {
 
 #[test]
 fn a_cluster_bears_chaos_over_tcp() {
-    chaos(Plan { is_quic: false, in_etcd: false }, 12);
+    chaos(Plan { is_quic: false, metadata: Metadata::InRoot }, 12);
 }
 
 #[test]
 fn a_cluster_bears_chaos_over_quic() {
-    chaos(Plan { is_quic: true, in_etcd: false }, 6);
+    chaos(Plan { is_quic: true, metadata: Metadata::InRoot }, 6);
+}
+
+#[test]
+fn a_cluster_bears_chaos_with_the_metadata_replicated() {
+    chaos(Plan { is_quic: false, metadata: Metadata::Replicated }, 12);
 }
 
 #[cfg(feature = "etcd")]
 #[test]
 fn a_cluster_bears_chaos_with_the_metadata_in_etcd() {
-    chaos(Plan { is_quic: false, in_etcd: true }, 12);
+    chaos(Plan { is_quic: false, metadata: Metadata::InEtcd }, 12);
 }

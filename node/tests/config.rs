@@ -69,7 +69,7 @@ root at 127.0.0.1:7400
         [(4, 7414), (5, 7415), (6, 7416)].map(|(id, port)| json!({ "id": id, "address": format!("127.0.0.1:{port}") }));
     let shard = json!({ "id": 2, "leaf": "left-2", "min_view": 2, "replicas": replicas });
     assert_eq!((found["shards"].as_array().unwrap().len(), &found["shards"][1]), (4, &shard));
-    assert_eq!(found["metadata"], json!({ "backend": "embedded", "sequencer": "root" }));
+    assert_eq!(found["metadata"], json!({ "backend": "embedded", "sequencer": "root", "voters": [] }));
 }
 
 #[test]

@@ -8,8 +8,8 @@
 //! ([`transaction`], [`metadata`]), how one is held to what it said ([`monotonic`]), how a replica's store is judged
 //! ([`identity`]), what is done with it all ([`operations`]), and the file that describes a cluster ([`topology`]). It needs
 //! no runtime, and does no I/O but to read that file. *Backends* keep the facts, each a feature: `embedded` in a folder, for
-//! one process; `served` lets that process serve it to the others of its cluster; `etcd` keeps them in an etcd cluster. Every
-//! backend passes the same suite, `conformance`.
+//! one process; `served` lets that process serve it to the others of its cluster; `raft` replicates it over several of them;
+//! `etcd` keeps the facts in an etcd cluster. Every backend passes the same suite, `conformance`.
 
 pub mod access;
 pub mod amount;
@@ -35,6 +35,8 @@ pub mod transaction;
 
 #[cfg(feature = "embedded")]
 pub use embedded::Embedded;
+#[cfg(feature = "raft")]
+pub use embedded::raft;
 #[cfg(feature = "etcd")]
 pub use etcd::Etcd;
 pub use identity::IdentityRefusal;

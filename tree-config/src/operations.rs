@@ -12,6 +12,7 @@ mod rebuild;
 mod replace;
 mod tree;
 mod view;
+mod voters;
 
 use std::collections::BTreeSet;
 
@@ -28,6 +29,7 @@ pub use self::rebuild::{name_lost_color, trust_store, trust_view};
 pub use self::replace::replace_replica;
 pub use self::tree::{Tree, tree};
 pub use self::view::{ViewChange, change_view};
+pub use self::voters::set_voters;
 
 use crate::identity::{self, IdentityRefusal, Opening, Step};
 use crate::key::{Key, Kind, Value};

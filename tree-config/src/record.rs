@@ -27,6 +27,8 @@ pub const FORMAT_VERSION: u32 = FORMATS.newest;
 pub const SHARDED_FORMAT: u32 = 4;
 /// The version in the record of a cluster that has, or had, rights. An earlier program would serve it to everybody.
 pub const ACCESS_FORMAT: u32 = 5;
+/// The version in the journal of a voter, which holds Raft's log. The records in it are of [`FORMAT_VERSION`].
+pub const VOTER_FORMAT: u32 = 6;
 /// The versions that a cluster's record may name.
 const CLUSTER_FORMATS: Versions = Versions::new(FORMATS.oldest, ACCESS_FORMAT);
 /// The longest address of a node, in bytes.
@@ -58,6 +60,30 @@ pub struct ClusterRecord {
     /// What this program does not know.
     #[serde(flatten)]
     pub more: More,
+}
+
+impl ClusterRecord {
+    /// The processes that are to replicate the embedded metadata. None where the root's has it alone, or etcd.
+    #[must_use]
+    pub fn voters(&self) -> Vec<Voter> {
+        self.more.get(VOTERS).and_then(|voters| Vec::deserialize(voters).ok()).unwrap_or_default()
+    }
+
+    pub(crate) fn set_voters(&mut self, voters: &[Voter]) {
+        self.more.insert(VOTERS.to_owned(), serde_json::json!(voters));
+    }
+}
+
+/// The field of [`ClusterRecord::voters`], which earlier programs pass by.
+const VOTERS: &str = "voters";
+
+/// A process that has a copy of the replicated metadata.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
+pub struct Voter {
+    /// Its name in the cluster's file.
+    pub name: String,
+    /// Where it listens, `host:port`.
+    pub address: String,
 }
 
 /// A place in the ordering tree.

@@ -57,6 +57,7 @@ mod parse;
 mod reader;
 #[cfg(test)]
 mod tests;
+mod voters;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -68,7 +69,7 @@ use flexlog_protocol::{Position, ReplicaId, ShardId, limits};
 pub use self::parse::is_segment;
 use crate::access::AccessMode;
 use crate::operations::Layout;
-use crate::record::{PositionRecord, ReplicaRecord, ShardRecord};
+use crate::record::{PositionRecord, ReplicaRecord, ShardRecord, Voter};
 #[cfg(feature = "etcd")]
 pub(crate) use parse::MAX_PREFIX_BYTES;
 
@@ -108,6 +109,7 @@ pub struct Topology {
     /// [`REPLICA_TIMEOUT_MS`].
     pub replica_timeout_ms: u64,
     access: Option<AccessMode>,
+    voters: Vec<Voter>,
     sequencers: Vec<Sequencer>,
     shards: Vec<Shard>,
 }
@@ -127,7 +129,7 @@ pub enum Transport {
 /// Where the metadata is kept.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum MetadataPlace {
-    /// By the process of the root, in its folder, for all others.
+    /// By the process of the root, in its folder, for all others; or by the [voters](Topology::voters).
     Embedded,
     /// In etcd.
     Etcd {
@@ -265,6 +267,12 @@ impl Topology {
     #[must_use]
     pub fn access(&self) -> Option<AccessMode> {
         self.access
+    }
+
+    /// The processes that replicate the embedded metadata, the root's first. None where that has it alone, or etcd.
+    #[must_use]
+    pub fn voters(&self) -> &[Voter] {
+        &self.voters
     }
 
     /// Where all of its processes listen.

@@ -91,6 +91,10 @@ pub(super) fn census(topology: &Topology) -> String {
     format!("{sequencers}, {standbys}{shards}, {replicas}")
 }
 
+fn voter_names(topology: &Topology) -> Vec<&str> {
+    topology.voters().iter().map(|voter| voter.name.as_str()).collect()
+}
+
 fn describe(topology: &Topology) -> Vec<String> {
     let mut lines = vec![
         format!("cluster {}: {}", topology.cluster.as_deref().unwrap_or("without a name"), census(topology)),
@@ -99,6 +103,9 @@ fn describe(topology: &Topology) -> Vec<String> {
             Transport::Quic { certificates } => format!("transport quic, certificates in {}", certificates.display()),
         },
         match &topology.metadata {
+            MetadataPlace::Embedded if !topology.voters().is_empty() => {
+                format!("metadata embedded, replicated over {}", voter_names(topology).join(", "))
+            }
             MetadataPlace::Embedded => format!("metadata embedded, kept by {}", topology.root().name),
             MetadataPlace::Etcd { endpoints, prefix } => {
                 format!("metadata in etcd {} below {prefix}", endpoints.join(", "))
@@ -143,7 +150,9 @@ fn as_json(topology: &Topology) -> Value {
         Transport::Quic { certificates } => json!({ "kind": "quic", "certificates": certificates }),
     };
     let metadata = match &topology.metadata {
-        MetadataPlace::Embedded => json!({ "backend": "embedded", "sequencer": topology.root().name }),
+        MetadataPlace::Embedded => {
+            json!({ "backend": "embedded", "sequencer": topology.root().name, "voters": voter_names(topology) })
+        }
         MetadataPlace::Etcd { endpoints, prefix } => {
             json!({ "backend": "etcd", "endpoints": endpoints, "prefix": prefix })
         }

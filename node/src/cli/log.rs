@@ -20,6 +20,8 @@ use tracing_subscriber::registry::LookupSpan;
 use super::note;
 use crate::telemetry::Exporter;
 
+/// openraft logs each message that is lost as an error. What an operator should know of that, the voters log themselves.
+const DEFAULT_FILTER: &str = "warn,openraft=off";
 /// How long the same line is suppressed.
 const REPEAT_AFTER: Duration = Duration::from_secs(60);
 /// Different lines that one callsite may log in that time.
@@ -54,7 +56,7 @@ impl LogArgs {
             level.or_else(|| variable("FLEXLOG_LOG")).or_else(|| variable("RUST_LOG")).unwrap_or_default();
         let filter = filter(&asked).unwrap_or_else(|why| {
             note(&format!("{name} is {why}. Going on with warn"));
-            EnvFilter::new("warn")
+            EnvFilter::new(DEFAULT_FILTER)
         });
         let format = self.log_format.or_else(|| {
             let (name, asked) = variable("FLEXLOG_LOG_FORMAT")?;
@@ -105,7 +107,7 @@ fn filter(asked: &str) -> Result<EnvFilter, String> {
     let refuse = |what: String| format!("'{asked}', and {what}: write error, warn, info, debug or trace");
     match asked.split(',').find(|part| !is_known(part) && !part.eq_ignore_ascii_case("off")) {
         Some(part) => Err(refuse(format!("'{part}' is no level"))),
-        None => EnvFilter::try_new(format!("warn,{asked}")).map_err(|error| refuse(error.to_string())),
+        None => EnvFilter::try_new(format!("{DEFAULT_FILTER},{asked}")).map_err(|error| refuse(error.to_string())),
     }
 }
 

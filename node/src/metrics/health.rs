@@ -76,7 +76,7 @@ pub(crate) fn findings(snapshot: &Snapshot, now: Instant) -> Vec<Finding> {
         shard.status.replicas.iter().for_each(|replica| found.replica(snapshot, shard, replica));
     }
     if snapshot.is_metadata_away {
-        let detail = "the metadata does not answer, so no color is found or created and no view changes: start the root, or etcd";
+        let detail = "the metadata does not answer, so no color is found or created and no view changes: start the root, most voters, or etcd";
         found.add(Severity::Warning, "metadata_away", detail);
     }
     if snapshot.has_certificate_warning {

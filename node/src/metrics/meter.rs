@@ -249,5 +249,5 @@ fn is_sampled(of_server: &Count, of_connection: &mut u64) -> bool {
 /// Whether a run gives numbers to this append.
 fn has(run: &Assign, token: Token) -> bool {
     run.token.session == token.session
-        && token.seq.checked_sub(run.token.seq).is_some_and(|nth| nth < run.tokens.into())
+        && token.seq.checked_sub(run.token.seq).is_some_and(|nth| nth < u64::from(run.tokens))
 }

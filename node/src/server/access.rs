@@ -139,7 +139,7 @@ fn outcome_of(why: &Failure) -> Option<Outcome> {
 
 /// Whether a name is that of a process: a position's, one of its standbys', or any replica's. A replica's certificate is used
 /// before the metadata has the replica.
-fn is_process_name<'a>(name: &str, mut positions: impl Iterator<Item = &'a str>) -> bool {
+pub(crate) fn is_process_name<'a>(name: &str, mut positions: impl Iterator<Item = &'a str>) -> bool {
     let numbered = name.rsplit_once('-').filter(|(_, number)| number.parse::<u32>().is_ok()).map(|(stem, _)| stem);
     let of_standby = numbered.and_then(|stem| stem.strip_suffix("-standby"));
     numbered == Some("replica") || positions.any(|position| position == name || Some(position) == of_standby)

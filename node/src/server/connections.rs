@@ -27,7 +27,7 @@ use crate::files;
 use crate::transport::{Incoming, Listener};
 
 /// How long a handshake may take.
-const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
+pub(crate) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The connected clients.
 #[derive(Default)]
@@ -119,7 +119,7 @@ impl Server {
                 Role::Node if self.is_one_process() => {
                     Some("this node is a cluster of its own: is the address right?".to_owned())
                 }
-                Role::Metadata if self.metadata_server().is_none() => {
+                Role::Metadata if self.host().is_none() => {
                     Some("the metadata is not kept here: is the address that of the root?".to_owned())
                 }
                 Role::Node | Role::Metadata => (self.access.is_on() && !is_node).then(|| self.unproven(shown)),
@@ -134,7 +134,7 @@ impl Server {
         };
         let origin = Origin::new(&policy, credential.take(), accepted.peer());
         let is_unproven = origin.credential != Credential::Node;
-        match (accepted.hello().role, &self.peers, self.metadata_server()) {
+        match (accepted.hello().role, &self.peers, self.host()) {
             // Rights came on during the handshake.
             (Role::Node | Role::Metadata, ..) if is_unproven && self.access.is_on() => {}
             (Role::Node, Some(peers), _) => {

@@ -96,6 +96,7 @@ impl Follower<'_> {
                 }
                 Event::Lagged { revision } => {
                     self.replace_tree(operations::tree(metadata).await?);
+                    operations::cluster(metadata).await?.into_iter().for_each(|record| self.apply(record.into()));
                     let deleted = operations::deleted_colors(metadata).await?;
                     deleted.into_iter().for_each(|color| server.color_deleted(color));
                     // Colors are many: only those with a retention are read.
@@ -126,6 +127,7 @@ impl Follower<'_> {
                     server.change_bounds(|enforcer, engine| enforcer.set(engine, record.color, record.retention));
                 }
             }
+            Value::Cluster(record) => server.host().into_iter().for_each(|host| host.locator().learn(record.voters())),
             _ if !is_changed => {}
             Value::Position(record) => match &server.holder {
                 Some(holder) if holder.position() == record.position => {
@@ -146,7 +148,7 @@ impl Follower<'_> {
                 // The first member of the view may be another one.
                 self.stale_bounds |= self.peers.replica.is_some_and(|(_, shard)| shard == record.shard);
             }
-            Value::Cluster(_) | Value::ColorName(_) | Value::Access(_) => {}
+            Value::ColorName(_) | Value::Access(_) => {}
         }
     }
 

@@ -3,11 +3,13 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use flexlog_engine::standby;
 use flexlog_protocol::{ReplicaId, ShardId, Time};
-use flexlog_tree_config::{Revision, served};
+use flexlog_tree_config::Revision;
+use flexlog_tree_config::raft::Host;
 use tokio::sync::Notify;
 use tokio::task::spawn_local;
 
@@ -25,8 +27,8 @@ const KEEP_MESSAGES: usize = 4096;
 pub(crate) struct Peers {
     pub(crate) links: Links,
     pub(crate) transport: Transport,
-    /// Serves the metadata to the others, if this process stores it.
-    pub(crate) metadata_server: Option<served::Server>,
+    /// What this process has of the metadata, where that is embedded.
+    pub(crate) host: Option<Arc<Host>>,
     /// The metadata is followed from here on; the tree is no older.
     pub(crate) revision: Revision,
     /// This process's replica and its shard, if it is a replica's.

@@ -18,6 +18,7 @@ use flexlog_protocol::api::{Answer, Request, Role};
 use flexlog_protocol::net::Connection;
 use flexlog_protocol::{Epoch, Incarnation, Position};
 use flexlog_tree_config::operations::{self, OperationError, Tree};
+use flexlog_tree_config::raft::Host;
 use tokio::sync::Notify;
 use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::{sleep, timeout};
@@ -244,7 +245,7 @@ impl Server {
             tracing::warn!(%position, %error, "the position cannot be claimed, or is not known to be: trying again");
         }
         // A store in this process that failed stays so until the process is started again.
-        let is_remote = !self.is_one_process() && self.metadata_server().is_none();
+        let is_remote = !self.is_one_process() && !self.host().is_some_and(Host::is_single);
         if self.is_starting() && !(is_transient(error) && is_remote) {
             self.state.send_replace(State::Failed(error.to_string()));
         }

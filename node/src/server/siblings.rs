@@ -102,7 +102,7 @@ impl Siblings {
         // A replica whose store did not open is nowhere else either.
         stores.damaged.iter().for_each(|damaged| links.forget(Peer::Replica(damaged.replica)));
         let standbys = BTreeMap::new();
-        Peers { links, transport: Transport::Tcp, metadata_server: None, revision, replica: None, standbys }
+        Peers { links, transport: Transport::Tcp, host: None, revision, replica: None, standbys }
     }
 
     /// A connection to another shard's server, as its client.

@@ -52,7 +52,9 @@ impl Server {
             colors: cluster.map_or(0, |cluster| cluster.colors().saturating_sub(self.catalog.deleted())),
             appends: engine.appends(),
             shards: engine.shards(),
-            warnings: self.peers.as_ref().map(|peers| peers.transport.warnings()).unwrap_or_default(),
+            warnings: (self.peers.iter().flat_map(|peers| peers.transport.warnings()))
+                .chain(self.host().into_iter().flat_map(|host| host.status().warnings))
+                .collect(),
         }
     }
 

@@ -37,7 +37,15 @@ const USUAL_START: u128 = 8;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Plan {
     pub is_quic: bool,
-    pub in_etcd: bool,
+    pub metadata: Metadata,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Metadata {
+    InRoot,
+    /// Over the root, its standby, and three replicas.
+    Replicated,
+    InEtcd,
 }
 
 /// A slot for a process, which is killed and restarted in it and, if it is a replica, replaced.
@@ -72,7 +80,10 @@ impl Fleet {
     pub fn start(plan: Plan) -> Option<Self> {
         let (folder, disk) = (folder(On::Tmpfs)?, folder(On::Disk)?);
         let mut names: Vec<String> = SEQUENCERS.iter().map(|(name, _)| (*name).to_owned()).collect();
-        let with_standby = if plan.in_etcd { vec!["leaf-1", "leaf-2", "root"] } else { vec!["leaf-1", "leaf-2"] };
+        let with_standby = match plan.metadata {
+            Metadata::InRoot => vec!["leaf-1", "leaf-2"],
+            Metadata::Replicated | Metadata::InEtcd => vec!["leaf-1", "leaf-2", "root"],
+        };
         names.extend(with_standby.iter().map(|name| format!("{name}-standby-1")));
         let sequencers = names.len();
         names.extend((1..=SHARDS * REPLICAS).map(|slot| format!("place-{slot}")));
@@ -82,7 +93,7 @@ impl Fleet {
             Some(net) => spaces.iter().map(|name| format!("{}:{PORT}", net.host(name))).collect(),
             None => free_addresses(spaces.len()),
         };
-        let etcd = match plan.in_etcd {
+        let etcd = match plan.metadata == Metadata::InEtcd {
             true => Some(start_etcd(net.as_ref(), &folder.path().join("etcd"))?),
             false => None,
         };
@@ -155,6 +166,12 @@ impl Fleet {
             let address = &etcd.address;
             writeln!(text, "[metadata]\nbackend = \"etcd\"\nendpoints = [\"{address}\"]\nprefix = \"flexlog/chaos\"")
                 .unwrap();
+        }
+        if self.plan.metadata == Metadata::Replicated {
+            // Two of one shard, so that all but a minority are away now and then. Two are replaced at a time at most.
+            let replicas = [self.replicas_of(0)[0], self.replicas_of(0)[REPLICAS - 1], self.replicas_of(1)[0]];
+            let replicas = replicas.map(|at| format!("\"{}\"", self.name(at))).join(", ");
+            writeln!(text, "[metadata]\nvoters = [\"root\", \"root-standby-1\", {replicas}]").unwrap();
         }
         // A process that waits for its turn on a busy machine is not to be taken for dead all the time.
         let (detect, timeout) = (500 * self.slowness, 1000 * self.slowness);
@@ -233,6 +250,12 @@ impl Fleet {
             self.name(at)
         );
         self.run(at);
+    }
+
+    /// Whether a process of this name has ever said that it is ready. A voter does so once it votes.
+    pub fn was_ready(&self, at: usize) -> bool {
+        let said = fs::read_to_string(self.folder.path().join("said").join(self.name(at))).unwrap();
+        said.contains(&format!("ready {} ", self.name(at)))
     }
 
     pub fn pid(&self, at: usize) -> Pid {

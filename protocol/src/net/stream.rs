@@ -85,7 +85,7 @@ impl<R: AsyncRead + Unpin + Send + 'static, W: AsyncWrite + Unpin + Send + 'stat
     }
 
     /// The accepting side's handshake; returns the peer's hello. A peer that does not match, or for which `judge` gives a
-    /// reason, is refused and told why.
+    /// reason, is refused and told why. For an empty reason it is disconnected without an answer, and may try again.
     pub(super) async fn welcome(
         &mut self,
         hello: &Hello,
@@ -102,6 +102,7 @@ impl<R: AsyncRead + Unpin + Send + 'static, W: AsyncWrite + Unpin + Send + 'stat
                     self.flush().await?;
                     Ok(theirs)
                 }
+                Some(reason) if reason.is_empty() => Err(NetError::Closed { peer: self.peer().to_owned() }.into()),
                 Some(reason) => {
                     self.refuse(reason.clone()).await?;
                     Err(ConnectError::Refused { address: self.peer().to_owned(), reason })

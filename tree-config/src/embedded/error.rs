@@ -46,6 +46,26 @@ pub enum OpenError {
         /// What is wrong with it.
         why: String,
     },
+    /// A voter's journal is damaged where no crash can damage it.
+    #[error(
+        "{}, line {line} is damaged: {why}. Nothing was changed: check the disk, and move the file away. The process then gets a new \
+         copy from the other voters",
+        file.display()
+    )]
+    DamagedCopy {
+        /// The journal.
+        file: PathBuf,
+        /// Which line, from 1.
+        line: usize,
+        /// What is wrong with it.
+        why: String,
+    },
+    /// A journal was to be begun where there is one.
+    #[error("{} has metadata already: move the folder away first", folder.display())]
+    Exists {
+        /// The folder.
+        folder: PathBuf,
+    },
     /// The system refused something else.
     #[error("cannot {doing} {}: {source}{}", path.display(), disk::advice(source))]
     Io {

@@ -16,6 +16,11 @@ use super::error::OpenError;
 use super::journal::{self, Journal};
 use super::state::State;
 
+/// Writes a whole journal, and answers how long it is.
+pub(super) trait WriteJournal: FnOnce(&mut dyn io::Write) -> io::Result<u64> {}
+
+impl<F: FnOnce(&mut dyn io::Write) -> io::Result<u64>> WriteJournal for F {}
+
 /// A folder that this process has for itself.
 #[derive(Debug)]
 pub(super) struct Folder {
@@ -57,20 +62,37 @@ impl Folder {
         self.path.join("journal.new")
     }
 
-    /// Reads the journal, or begins one. What a crash left half written is cut off.
+    fn has_journal(&self) -> bool {
+        !fs::metadata(self.journal()).is_err_and(|e| e.kind() == io::ErrorKind::NotFound)
+    }
+
+    /// Reads the journal, or begins one.
     pub(super) fn open_journal(&self) -> Result<(Journal, State), OpenError> {
+        if self.has_journal() {
+            return self.read_journal(journal::scan);
+        }
+        let state = State::default();
+        Ok((self.create_journal(|file| journal::write_snapshot(&state, file))?, state))
+    }
+
+    /// Begins a journal with what `write` writes, where there is none.
+    pub(super) fn create_journal(&self, write: impl WriteJournal) -> Result<Journal, OpenError> {
+        if self.has_journal() {
+            return Err(OpenError::Exists { folder: self.path.clone() });
+        }
+        let begun = self.write_next(write).and_then(|journal| self.install().map(|()| journal));
+        begun.map_err(|e| OpenError::writing("begin a journal in", &self.path, &self.path, e))
+    }
+
+    /// Reads the journal with `scan`, which also says how many bytes are good. What a crash left half written is cut off.
+    pub(super) fn read_journal<T>(
+        &self,
+        scan: impl FnOnce(&Path, &[u8]) -> Result<(T, u64), OpenError>,
+    ) -> Result<(Journal, T), OpenError> {
         let path = self.journal();
         // Only what is durable counts: after a sync that failed, the journal can be read as it was written, and the disk has less.
-        let bytes = match disk::read(&path) {
-            Ok(bytes) => bytes,
-            Err(e) if e.kind() == io::ErrorKind::NotFound => {
-                let state = State::default();
-                let begun = self.write_next(&state).and_then(|journal| self.install().map(|()| (journal, state)));
-                return begun.map_err(|e| OpenError::writing("begin a journal in", &self.path, &self.path, e));
-            }
-            Err(e) => return Err(OpenError::io("read", &path, e)),
-        };
-        let (state, good) = journal::scan(&path, &bytes)?;
+        let bytes = disk::read(&path).map_err(|e| OpenError::io("read", &path, e))?;
+        let (state, good) = scan(&path, &bytes)?;
         let file =
             OpenOptions::new().write(true).open(&path).map_err(|e| OpenError::writing("open", &self.path, &path, e))?;
         if good < bytes.len() as u64 {
@@ -86,11 +108,11 @@ impl Folder {
     }
 
     /// Writes the next journal beside the one in force, durable. An error leaves that one in force.
-    pub(super) fn write_next(&self, state: &State) -> io::Result<Journal> {
+    pub(super) fn write_next(&self, write: impl WriteJournal) -> io::Result<Journal> {
         let path = self.next_journal();
         let written = File::create(&path).and_then(|file| {
             let mut file = io::BufWriter::with_capacity(1 << 16, file);
-            let size = journal::write_snapshot(state, &mut file)?;
+            let size = write(&mut file)?;
             let file = file.into_inner()?;
             file.sync_all()?;
             Ok(Journal::new(file, size))

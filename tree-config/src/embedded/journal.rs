@@ -55,7 +55,7 @@ struct Line<K, V> {
 }
 
 /// Adds a line with this JSON to `to`.
-fn push(to: &mut Vec<u8>, json: &impl Serialize) -> io::Result<()> {
+pub(super) fn push(to: &mut Vec<u8>, json: &impl Serialize) -> io::Result<()> {
     let start = to.len();
     to.extend_from_slice(b"00000000 ");
     serde_json::to_writer(&mut *to, json)?;
@@ -84,7 +84,7 @@ fn json(line: &[u8]) -> Result<&[u8], String> {
 }
 
 /// What a line with its end says, or what is wrong with it.
-fn parse<'a, T: Deserialize<'a>>(piece: &'a [u8]) -> Result<T, String> {
+pub(super) fn parse<'a, T: Deserialize<'a>>(piece: &'a [u8]) -> Result<T, String> {
     let line = piece.strip_suffix(b"\n").ok_or("it has no end")?;
     serde_json::from_slice(json(line)?).map_err(|e| format!("its checksum is right, but it cannot be read: {e}"))
 }
@@ -109,7 +109,7 @@ pub(super) fn entry_bytes(key: &Key, version: Revision, value: &Value) -> u64 {
 }
 
 /// Writes a journal of `state` alone, and answers how long it is.
-pub(super) fn write_snapshot(state: &State, to: &mut impl Write) -> io::Result<u64> {
+pub(super) fn write_snapshot(state: &State, to: &mut dyn Write) -> io::Result<u64> {
     let mut line = Vec::with_capacity(1024);
     push(&mut line, &Header { format: FORMAT_VERSION, revision: state.revision(), entries: state.len() })?;
     to.write_all(&line)?;
@@ -156,7 +156,7 @@ pub(super) fn scan(file: &Path, bytes: &[u8]) -> Result<(State, u64), OpenError>
     for (number, piece) in (header.entries + 2..).zip(pieces) {
         match parse(piece) {
             Ok(line) => apply(&mut state, line).map_err(|why| damage(number, why))?,
-            Err(why) if durable(&bytes[good..]) > good as u64 => {
+            Err(why) if durable(&bytes[good..], b"{\"revision\":") > good as u64 => {
                 return Err(damage(number, format!("{why} (byte {good}, and later lines rely on it)")));
             }
             Err(_) if is_torn(piece, good) => break,
@@ -172,7 +172,7 @@ pub(super) fn scan(file: &Path, bytes: &[u8]) -> Result<(State, u64), OpenError>
 }
 
 /// Whether a bad piece that begins at the byte `at` can be what a crash left of a line. It lacks its end then, or cells.
-fn is_torn(piece: &[u8], at: usize) -> bool {
+pub(super) fn is_torn(piece: &[u8], at: usize) -> bool {
     let (first, others) = piece.split_at((CELL_BYTES - at % CELL_BYTES).min(piece.len()));
     let mut cells = std::iter::once(first).chain(others.chunks(CELL_BYTES));
     let lacks_cells = cells.any(|cell| cell.iter().all(|byte| *byte == 0));
@@ -181,13 +181,16 @@ fn is_torn(piece: &[u8], at: usize) -> bool {
     lacks_cells || (piece.last() != Some(&b'\n') && !is_whole)
 }
 
-/// The highest `durable` of the good lines in `rest`.
-fn durable(rest: &[u8]) -> u64 {
-    let of_line = |piece: &[u8]| parse::<Line<Key, Value>>(piece).ok().map(|line| line.durable);
+/// The highest `durable` of the good lines in `rest`, whose JSON begins with `start`.
+pub(super) fn durable(rest: &[u8], start: &[u8]) -> u64 {
+    #[derive(Deserialize)]
+    struct Any {
+        durable: u64,
+    }
+    let of_line = |piece: &[u8]| parse::<Any>(piece).ok().map(|line| line.durable);
     // Damage to the end of a line joins it with the next, so lines are looked for inside of a bad piece too.
     let swallowed = |piece: &[u8]| {
-        let start = b"{\"revision\":";
-        let candidates = piece.windows(start.len()).enumerate().filter(|(at, window)| *at >= 9 && window == start);
+        let candidates = piece.windows(start.len()).enumerate().filter(|(at, window)| *at >= 9 && *window == start);
         candidates.filter_map(|(at, _)| of_line(&piece[at - 9..])).max()
     };
     let pieces = rest.split_inclusive(|b| *b == b'\n');

@@ -13,6 +13,8 @@ mod folder;
 mod journal;
 #[cfg(test)]
 mod monotonic_tests;
+#[cfg(feature = "raft")]
+pub mod raft;
 mod state;
 #[cfg(test)]
 mod tests;
@@ -72,7 +74,34 @@ struct Inner {
     stopped: Option<String>,
 }
 
+impl Inner {
+    fn new(state: State) -> Self {
+        Self { state, history: VecDeque::new(), stopped: None }
+    }
+
+    /// Makes a transaction's changes, and keeps them for watchers. Its conditions were looked at by the caller.
+    fn apply(&mut self, transaction: Transaction) -> Revision {
+        if self.history.len() == HISTORY {
+            self.history.pop_front();
+        }
+        self.history.push_back(Arc::new(self.state.apply(transaction)));
+        self.state.revision()
+    }
+}
+
 impl Shared {
+    fn new(path: &Path, state: State) -> Self {
+        Self { path: path.to_owned(), inner: RwLock::new(Inner::new(state)), wake: watch::Sender::new(()) }
+    }
+
+    fn watch(self: &Arc<Self>, after: Revision) -> Result<Box<dyn Watch>, ReadError> {
+        drop(self.readable()?);
+        if self.wake.receiver_count() >= MAX_WATCHERS {
+            return Err(ReadError::TooManyWatchers { what: self.what(), limit: MAX_WATCHERS });
+        }
+        Ok(Box::new(Watcher { shared: Arc::clone(self), wake: self.wake.subscribe(), seen: after }))
+    }
+
     fn read(&self) -> RwLockReadGuard<'_, Inner> {
         // Nothing panics between two changes that belong together.
         self.inner.read().unwrap_or_else(PoisonError::into_inner)
@@ -158,11 +187,7 @@ impl Metadata for Embedded {
     }
 
     async fn watch(&self, after: Revision) -> Result<Box<dyn Watch>, ReadError> {
-        drop(self.shared.readable()?);
-        if self.shared.wake.receiver_count() >= MAX_WATCHERS {
-            return Err(ReadError::TooManyWatchers { what: self.shared.what(), limit: MAX_WATCHERS });
-        }
-        Ok(Box::new(Watcher { shared: Arc::clone(&self.shared), wake: self.shared.wake.subscribe(), seen: after }))
+        self.shared.watch(after)
     }
 }
 

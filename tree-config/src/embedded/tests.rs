@@ -340,7 +340,7 @@ fn a_new_journal_that_was_not_put_in_place_means_nothing() {
     let folder = tempfile::tempdir().unwrap();
     let (mut worker, shared) = by_hand(folder.path());
     commit(&mut worker, vec![set("a", 1)]).remove(0).unwrap();
-    worker.folder.write_next(&shared.read().state).unwrap();
+    worker.folder.write_next(|file| journal::write_snapshot(&shared.read().state, file)).unwrap();
     // The crash comes here, or after any byte of the new journal.
     let next = fs::read(folder.path().join("journal.new")).unwrap();
     drop(worker);

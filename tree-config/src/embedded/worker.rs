@@ -1,14 +1,14 @@
 //! The store's thread: takes what waits, writes it, makes it durable once for all, then publishes and answers it.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::HashMap;
 use std::path::Path;
-use std::sync::{Arc, RwLock};
+use std::sync::Arc;
 
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{mpsc, oneshot};
 
 use super::folder::Folder;
-use super::journal::{AppendError, Journal, push_transaction};
-use super::{GONE, HISTORY, Inner, OpenError, Shared};
+use super::journal::{AppendError, Journal, push_transaction, write_snapshot};
+use super::{GONE, OpenError, Shared};
 use crate::key::Key;
 use crate::metadata::{CommitError, Revision};
 use crate::transaction::Transaction;
@@ -41,8 +41,7 @@ impl Worker {
         let folder = Folder::lock(path)?;
         let (journal, state) = folder.open_journal()?;
         let compact_above = compaction_bound(state.live_bytes());
-        let inner = RwLock::new(Inner { state, history: VecDeque::new(), stopped: None });
-        let shared = Arc::new(Shared { path: path.to_owned(), inner, wake: watch::Sender::new(()) });
+        let shared = Arc::new(Shared::new(path, state));
         Ok(Self { folder, journal, shared, compact_above })
     }
 
@@ -111,12 +110,7 @@ impl Worker {
         let mut answers = Vec::with_capacity(accepted.len());
         let mut inner = self.shared.write();
         for Job { transaction, answer } in accepted {
-            let changes = inner.state.apply(transaction);
-            answers.push((answer, changes.revision));
-            if inner.history.len() == HISTORY {
-                inner.history.pop_front();
-            }
-            inner.history.push_back(Arc::new(changes));
+            answers.push((answer, inner.apply(transaction)));
         }
         drop(inner);
         self.shared.wake.send_replace(());
@@ -137,7 +131,7 @@ impl Worker {
             return;
         }
         // Other readers go on meanwhile: no one but this thread writes.
-        let next = self.folder.write_next(&inner.state);
+        let next = self.folder.write_next(|file| write_snapshot(&inner.state, file));
         drop(inner);
         match next {
             Ok(journal) => match self.folder.install() {
@@ -166,6 +160,6 @@ fn fail(jobs: Vec<Job>, error: &CommitError) {
     }
 }
 
-fn compaction_bound(live_bytes: u64) -> u64 {
+pub(super) fn compaction_bound(live_bytes: u64) -> u64 {
     (2 * live_bytes).max(MIN_COMPACTION_BYTES)
 }

@@ -12,15 +12,16 @@ use uuid::Uuid;
 
 use super::message::{MetadataAnswer, MetadataRequest, Question, Reply};
 use super::{AskingConnection, MAX_IN_FLIGHT, MAX_WATCHES};
+use crate::metadata::ReadError;
 
 /// Requests that may wait to be sent: as many as are under way, and a beginning, an event and an end of each watch.
 const MAX_WAITING: usize = MAX_IN_FLIGHT + 3 * MAX_WATCHES;
 /// The request that asks whether the other side is there. No other has this id.
-const PING: u64 = 0;
+pub(crate) const PING: u64 = 0;
 
 /// Why there is no answer.
 #[derive(Debug)]
-pub(super) enum Lost {
+pub(crate) enum Lost {
     /// The request was not sent, and never will be.
     NotSent(String),
     /// It may have been sent.
@@ -29,7 +30,7 @@ pub(super) enum Lost {
 
 /// The client's half. The connection ends when the last one is dropped.
 #[derive(Debug)]
-pub(super) struct Link {
+pub(crate) struct Link {
     outbox: mpsc::Sender<MetadataRequest>,
     shared: Arc<Shared>,
     next_id: AtomicU64,
@@ -92,41 +93,49 @@ impl Link {
     /// connection of the same `client` is made any more.
     ///
     /// A connection over which nothing comes for twice `silence`, although a caller waits, is taken for broken.
-    pub(super) async fn begin(
+    pub(crate) async fn begin(
         mut connection: AskingConnection,
         client: Uuid,
         dial: u64,
         silence: Duration,
-    ) -> Result<Self, NetError> {
+    ) -> Result<Self, String> {
         let first = MetadataRequest { id: PING, question: Question::Begin { client, dial } };
-        connection.sender.send(&mut vec![first]).await?;
+        connection.sender.send(&mut vec![first]).await.map_err(|error| error.to_string())?;
         let mut answers = Vec::new();
-        if !connection.receiver.recv(&mut answers).await? {
-            return Err(NetError::Closed { peer: connection.peer });
+        if !connection.receiver.recv(&mut answers).await.map_err(|error| error.to_string())? {
+            return Err(NetError::Closed { peer: connection.peer }.to_string());
         }
         // Nothing else was asked, so nothing else can have been answered.
+        match answers.pop().map(|answer| answer.reply) {
+            Some(Reply::NotRead(ReadError::Unavailable { why, .. })) => Err(why),
+            _ => Ok(Self::open(connection, silence)),
+        }
+    }
+
+    /// For a connection that needs no beginning, or has had it.
+    pub(crate) fn open(connection: AskingConnection, silence: Duration) -> Self {
         let (outbox, waiting) = mpsc::channel(MAX_WAITING);
         let shared = Arc::new(Shared { state: Mutex::new(State::Open(HashMap::new())), end: Notify::new() });
         tokio::spawn(run(connection, waiting, outbox.downgrade(), Arc::clone(&shared), silence));
-        Ok(Self { outbox, shared, next_id: AtomicU64::new(PING + 1) })
+        Self { outbox, shared, next_id: AtomicU64::new(PING + 1) }
     }
 
-    pub(super) fn is_open(&self) -> bool {
+    pub(crate) fn is_open(&self) -> bool {
         matches!(*self.shared.state(), State::Open(_))
     }
 
     /// Ends the connection. No request is answered by it from here.
-    pub(super) fn close(&self, why: &str) {
+    pub(crate) fn close(&self, why: &str) {
         self.shared.close(why.to_owned());
     }
 
     /// An id that no other request of this connection has.
-    pub(super) fn fresh_id(&self) -> u64 {
+    pub(crate) fn fresh_id(&self) -> u64 {
         self.next_id.fetch_add(1, Ordering::Relaxed)
     }
 
     /// Sends a request; after a break there is no answer. Dropping the future before it is done sends nothing.
-    pub(super) async fn ask(&self, id: u64, question: Question) -> Result<oneshot::Receiver<Reply>, Lost> {
+    pub(crate) async fn ask(&self, id: u64, question: Question) -> Result<oneshot::Receiver<Reply>, Lost> {
         let permit = self.outbox.reserve().await.map_err(|_| Lost::NotSent(self.shared.why()))?;
         let (caller, answer) = oneshot::channel();
         match &mut *self.shared.state() {
@@ -138,7 +147,7 @@ impl Link {
     }
 
     /// Sends a request and waits for its answer.
-    pub(super) async fn call(&self, id: u64, question: Question, deadline: Instant) -> Result<Reply, Lost> {
+    pub(crate) async fn call(&self, id: u64, question: Question, deadline: Instant) -> Result<Reply, Lost> {
         let late = || "it did not answer in time".to_owned();
         let asked = timeout_at(deadline, self.ask(id, question)).await;
         let answer = asked.unwrap_or_else(|_| Err(Lost::NotSent(late())))?;
@@ -152,7 +161,7 @@ impl Link {
     }
 
     /// Sends what needs no answer, if the connection is there at all.
-    pub(super) fn notify(&self, question: Question) {
+    pub(crate) fn notify(&self, question: Question) {
         // There is room, by the bounds on what waits; where there is none the other side has stopped reading.
         let _ = self.outbox.try_send(MetadataRequest { id: self.fresh_id(), question });
     }

@@ -21,22 +21,22 @@ mod proto {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct MetadataRequest {
     /// Not in use by another request of the connection.
-    pub(super) id: u64,
-    pub(super) question: Question,
+    pub(crate) id: u64,
+    pub(crate) question: Question,
 }
 
 /// From the process that keeps the metadata.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct MetadataAnswer {
     /// Of the request.
-    pub(super) id: u64,
-    pub(super) reply: Reply,
+    pub(crate) id: u64,
+    pub(crate) reply: Reply,
 }
 
 /// What is asked.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub(super) enum Question {
+pub(crate) enum Question {
     /// The first request of a connection: names the client, and counts its connections.
     Begin {
         client: Uuid,
@@ -63,12 +63,14 @@ pub(super) enum Question {
     },
     /// Whether the other side is there.
     Ping,
+    /// A call of the module `raft`. Calls come before `Begin`, or on a connection without it.
+    Raft(serde_json::Value),
 }
 
 /// What is answered.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub(super) enum Reply {
+pub(crate) enum Reply {
     Begun,
     Found(Option<Versioned>),
     Page(Page),
@@ -79,6 +81,7 @@ pub(super) enum Reply {
     Lagged { revision: Revision },
     NotRead(ReadError),
     Pong,
+    Raft(Result<serde_json::Value, String>),
 }
 
 fn to_json(value: &impl Serialize) -> Result<Bytes, WireError> {

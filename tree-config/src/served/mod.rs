@@ -12,8 +12,8 @@
 //!
 //! Bounded are the requests of a connection that are under way, its watches, and the bytes of a page.
 
-mod link;
-mod message;
+pub(crate) mod link;
+pub(crate) mod message;
 mod remote;
 mod server;
 #[cfg(test)]

@@ -6,7 +6,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use flexlog_protocol::net::ConnectError;
 use tokio::sync::{Mutex, Semaphore, SemaphorePermit, oneshot};
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 use uuid::Uuid;
 
 use super::link::{Link, Lost};
@@ -30,6 +30,21 @@ pub trait Dial: Send + Sync + 'static {
 
     /// Where it connects to, human-readable.
     fn address(&self) -> String;
+
+    /// The metadata there, human-readable.
+    fn what(&self) -> String {
+        format!("the metadata kept by the process at {}", self.address())
+    }
+
+    /// What to do when it does not answer.
+    fn advice(&self) -> &'static str {
+        "See that this process runs (`flexlog sequencer` with the name of the root), and is not overloaded"
+    }
+
+    /// Where another process can take over: how long a connection may be silent before it is asked for a sign of life.
+    fn silence(&self) -> Option<Duration> {
+        None
+    }
 }
 
 /// The metadata that another process keeps. See the module.
@@ -73,7 +88,7 @@ impl Remote {
 
 impl Shared {
     fn what(&self) -> String {
-        format!("the metadata kept by the process at {}", self.dial.address())
+        self.dial.what()
     }
 
     fn deadline(&self) -> Instant {
@@ -82,11 +97,7 @@ impl Shared {
 
     /// The reason, with the next step.
     fn unavailable(&self, why: &str) -> ReadError {
-        let why = format!(
-            "{why} (tried for {} ms). See that this process runs (`flexlog sequencer` with the name of the root), and is not \
-             overloaded",
-            self.patience.as_millis(),
-        );
+        let why = format!("{why} (tried for {} ms). {}", self.patience.as_millis(), self.dial.advice());
         ReadError::Unavailable { what: self.what(), why }
     }
 
@@ -129,8 +140,10 @@ impl Shared {
             ConnectError::Refused { .. } => NoLink::Refused(error.to_string()),
             _ => NoLink::Failed(error.to_string()),
         })?;
-        let link = Link::begin(connection, self.client, dialed.dials, self.patience).await;
-        let link = Arc::new(link.map_err(|error| NoLink::Failed(error.to_string()))?);
+        let silence = self.dial.silence().unwrap_or(self.patience);
+        let link = timeout(2 * silence, Link::begin(connection, self.client, dialed.dials, silence)).await;
+        let link = link.map_err(|_| NoLink::Failed("it did not answer in time".to_owned()))?;
+        let link = Arc::new(link.map_err(NoLink::Failed)?);
         dialed.link = Some(Arc::clone(&link));
         Ok(link)
     }

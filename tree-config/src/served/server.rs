@@ -76,6 +76,15 @@ impl Server {
     /// # Errors
     /// Any [`ServeError`]; all of them are about this connection alone.
     pub async fn serve(&self, connection: ServingConnection) -> Result<(), ServeError> {
+        self.serve_from(connection, Vec::new()).await
+    }
+
+    /// As [`Server::serve`], for a connection from which the `first` requests were received already.
+    pub(crate) async fn serve_from(
+        &self,
+        connection: ServingConnection,
+        first: Vec<MetadataRequest>,
+    ) -> Result<(), ServeError> {
         let Connection { mut sender, mut receiver, peer, hello } = connection;
         let (answers, mut outbox) = mpsc::channel(MAX_IN_FLIGHT);
         let write = async {
@@ -96,7 +105,7 @@ impl Server {
             watches: HashMap::new(),
         };
         tokio::select! {
-            heard = served.run(&mut *receiver) => heard,
+            heard = served.run(&mut *receiver, first) => heard,
             written = write => Ok(written?),
         }
     }
@@ -142,9 +151,12 @@ impl Drop for Watching {
 }
 
 impl ServedConnection<'_> {
-    async fn run(mut self, receiver: &mut dyn Receiver<MetadataRequest>) -> Result<(), ServeError> {
-        let mut batch = Vec::new();
-        while receiver.recv(&mut batch).await? {
+    async fn run(
+        mut self,
+        receiver: &mut dyn Receiver<MetadataRequest>,
+        mut batch: Vec<MetadataRequest>,
+    ) -> Result<(), ServeError> {
+        while !batch.is_empty() || receiver.recv(&mut batch).await? {
             for MetadataRequest { id, question } in batch.drain(..) {
                 self.handle(id, question).await?;
             }
@@ -171,6 +183,7 @@ impl ServedConnection<'_> {
         };
         match question {
             Question::Begin { .. } => return self.violation("says twice who it is"),
+            Question::Raft(_) => return self.violation("makes a call of Raft after it has said who it is"),
             Question::Ping => self.answer(id, Reply::Pong).await,
             Question::Commit(transaction) => {
                 let (fence, dial) = (Arc::clone(fence), *dial);

@@ -2,22 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::Sequencer;
 use super::parse::{ParsedSequencer, ParsedShard};
 use super::reader::Section;
-use super::{MetadataPlace, Sequencer};
 use crate::nearest::nearest;
 use crate::record::MAX_VIEW_MEMBERS;
 
-pub(super) fn check(
-    all: &Section<'_>,
-    sequencers: &[ParsedSequencer<'_>],
-    shards: &[ParsedShard<'_>],
-    metadata: &MetadataPlace,
-) {
+pub(super) fn check(all: &Section<'_>, sequencers: &[ParsedSequencer<'_>], shards: &[ParsedShard<'_>]) {
     duplicates(sequencers, shards);
-    if *metadata == MetadataPlace::Embedded {
-        root_standbys(sequencers);
-    }
     let Some((last, _)) = sequencers.last() else {
         all.report_table(
             "there is no sequencer: write [[sequencer]] with name = \"root\" and address = \"127.0.0.1:7400\"",
@@ -108,19 +100,6 @@ fn duplicates(sequencers: &[ParsedSequencer<'_>], shards: &[ParsedShard<'_>]) {
             id(section, "replica", replica.id.0);
             address(section, "address", &replica.address, format!("replica {}", replica.id));
         }
-    }
-}
-
-/// Reports standbys of the root, whose process keeps the metadata: they could not claim anything without it.
-fn root_standbys(sequencers: &[ParsedSequencer<'_>]) {
-    let roots = sequencers.iter().filter(|(_, sequencer)| sequencer.parent.is_none());
-    for (section, root) in roots.filter(|(_, root)| !root.standbys.is_empty()) {
-        let message = format!(
-            "'{}' is the root, whose process keeps the metadata, so a standby of it could not take over: write backend = \
-             \"etcd\" in [metadata], or leave standbys out",
-            root.name
-        );
-        section.report("standbys", message);
     }
 }
 

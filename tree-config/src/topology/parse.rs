@@ -11,6 +11,7 @@ use toml::de::DeTable;
 
 use super::check::check;
 use super::reader::{Report, Section};
+use super::voters::voters;
 use super::{
     DEFAULT_DATA, DEFAULT_DETECT_MS, DEFAULT_REPLICA_TIMEOUT_MS, DETECT_MS, Device, MAX_LINGER_MICROS, MAX_STANDBYS,
     MetadataPlace, Problems, REPLICA_TIMEOUT_MS, Replica, Sequencer, Shard, Storage, Topology, Transport,
@@ -34,7 +35,7 @@ const FILE_KEYS: &[&str] = &[
 ];
 /// The longest prefix of keys in etcd.
 pub(crate) const MAX_PREFIX_BYTES: usize = 255;
-const METADATA_KEYS: &[&str] = &["backend", "endpoints", "prefix"];
+const METADATA_KEYS: &[&str] = &["backend", "endpoints", "prefix", "voters"];
 pub(super) const STORAGE_KEYS: &[&str] =
     &["area_limit", "segment", "device", "high_mark", "cache", "aux", "ssd", "scrub_mib_s"];
 const FAILOVER_KEYS: &[&str] = &["detect_ms", "replica_timeout_ms"];
@@ -90,7 +91,9 @@ impl Topology {
             all.report("cluster", no_word("cluster", name));
         }
         let data = folder.join(path(&all, "data", DEFAULT_DATA).unwrap_or(DEFAULT_DATA));
-        let metadata = metadata(&all, cluster.unwrap_or("default")).unwrap_or(MetadataPlace::Embedded);
+        let section = all.table("metadata", "[metadata]", METADATA_KEYS);
+        let metadata = section.as_ref().and_then(|section| metadata(section, cluster.unwrap_or("default")));
+        let metadata = metadata.unwrap_or(MetadataPlace::Embedded);
         let storage = storage(&all).unwrap_or_default();
         let failover = all.table("failover", "[failover]", FAILOVER_KEYS);
         let wait = |key, bounds, default: u64| {
@@ -103,10 +106,10 @@ impl Topology {
         let sequencers: Vec<_> =
             all.tables("sequencer", "[[sequencer]]", SEQUENCER_KEYS).into_iter().map(sequencer).collect();
         let shards: Vec<_> = all.tables("shard", "[[shard]]", SHARD_KEYS).into_iter().map(shard).collect();
-        check(&all, &sequencers, &shards, &metadata);
+        check(&all, &sequencers, &shards);
 
         report.result(file)?;
-        Ok(Self {
+        let topology = Self {
             file: file.to_owned(),
             cluster: cluster.map(str::to_owned),
             transport,
@@ -116,9 +119,13 @@ impl Topology {
             detect_ms,
             replica_timeout_ms,
             access,
+            voters: Vec::new(),
             sequencers: sequencers.into_iter().map(|(_, sequencer)| sequencer).collect(),
             shards: shards.into_iter().map(|parsed| parsed.shard).collect(),
-        })
+        };
+        let voters = voters(&topology, section.as_ref());
+        report.result(file)?;
+        Ok(Self { voters, ..topology })
     }
 }
 
@@ -186,12 +193,11 @@ fn transport(all: &Section<'_>, folder: &Path) -> Transport {
 }
 
 /// `None` where the file names no backend that is known.
-fn metadata(all: &Section<'_>, cluster: &str) -> Option<MetadataPlace> {
-    let section = all.table("metadata", "[metadata]", METADATA_KEYS)?;
+fn metadata(section: &Section<'_>, cluster: &str) -> Option<MetadataPlace> {
     let endpoints = section.texts("endpoints", "[\"http://127.0.0.1:2379\"]");
     let prefix = section.text("prefix", "\"flexlog/demo\"");
     // A backend that is not known is reported; its other keys may be right.
-    let is_etcd = section.has("backend") && choice(&section, "backend", &[("embedded", false), ("etcd", true)])?;
+    let is_etcd = section.has("backend") && choice(section, "backend", &[("embedded", false), ("etcd", true)])?;
     if !is_etcd {
         for key in ["endpoints", "prefix"].into_iter().filter(|key| section.has(key)) {
             section.report(key, format!("{key} is for etcd alone: write backend = \"etcd\", or leave {key} out"));

@@ -191,6 +191,26 @@ fn values_out_of_bounds_are_refused() {
 }
 
 #[test]
+fn voters_are_named_or_spread_over_the_hosts() {
+    let names = |file: &str| Vec::from_iter(parse(file).unwrap().voters().iter().map(|voter| voter.name.clone()));
+    let standbys = |list: &str| with("\"h:1\"", &format!("\"h:1\"\nstandbys = {list}"));
+    assert_eq!(names(SMALL), [""; 0]);
+    assert_eq!(names(&standbys(r#"["h:8", "i:8"]"#)), ["root", "root-standby-2", "root-standby-1"]);
+    let six = standbys(r#"["i:1", "i:2", "i:3", "j:1"]"#);
+    assert_eq!(names(&six), ["root", "root-standby-1", "root-standby-4", "root-standby-2", "replica-1"]);
+
+    let voters = |list: &str| format!("metadata = {{ voters = {list} }}\n{six}");
+    assert_eq!(names(&voters(r#"["replica-1", "root-standby-3", "root"]"#)), ["root", "root-standby-3", "replica-1"]);
+    one(&voters(r#"["root", "replica1", "root-standby-3"]"#), 1, &["no process 'replica1'", "did you mean replica-1?"]);
+    for wrong in
+        [r#"["root"]"#, r#"["root", "root", "replica-1"]"#, r#"["replica-1", "root-standby-1", "root-standby-2"]"#]
+    {
+        one(&voters(wrong), 1, &["3 or 5 different processes, 'root' among them"]);
+    }
+    one(&voters(r#"["root"], backend = "etcd", endpoints = ["http://h:2379"]"#), 1, &["voters is for backend"]);
+}
+
+#[test]
 fn standbys_are_checked_as_other_processes_are() {
     let etcd = "metadata = { backend = \"etcd\", endpoints = [\"http://h:2379\"] }\n";
     let standbys = |list: &str| format!("{etcd}{}", with("\"h:1\"", &format!("\"h:1\"\nstandbys = {list}")));
@@ -198,8 +218,7 @@ fn standbys_are_checked_as_other_processes_are() {
     assert_eq!(topology.root().standbys, ["h:8", "h:9"]);
     let names: Vec<_> = topology.standbys().map(|(name, _)| name).collect();
     assert_eq!(names, ["root-standby-1", "root-standby-2"]);
-    let parent_less = with("\"h:1\"", "\"h:1\"\nstandbys = [\"h:8\"]");
-    one(&parent_less, 4, &["'root' is the root, whose process keeps the metadata", "backend = \"etcd\""]);
+    assert_eq!(topology.voters(), []);
 
     one(&standbys("\"h:8\""), 5, &["standbys is a string, and must be an array", "standbys = [\"127.0.0.1:7400\"]"]);
     one(&standbys("[\"h:8\", \"h:0\"]"), 5, &["'h:0' is no address", "the port '0'"]);

@@ -30,7 +30,7 @@ pub(crate) async fn run(args: RunArgs) -> Result<(), Stop> {
 }
 
 /// A topology has no sequencer whose name looks like that of a replica or a standby.
-fn role_of(name: &str) -> ProcessRole {
+pub(in crate::cli) fn role_of(name: &str) -> ProcessRole {
     let replica = || Some(ProcessRole::Replica(ReplicaId(name.strip_prefix("replica-")?.parse().ok()?)));
     let standby = || {
         let (of, number) = name.rsplit_once("-standby-")?;

@@ -1,0 +1,128 @@
+//! `flexlog metadata`: the processes that replicate a cluster's metadata.
+
+use std::io::Write;
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use clap::{Args, Subcommand};
+use flexlog_tree_config::raft::{self, Role, VoterStatus};
+use flexlog_tree_config::record::Voter;
+use flexlog_tree_config::topology::Topology;
+use serde_json::json;
+
+use super::process::named::role_of;
+use super::{Stop, note};
+use crate::process::{Options, Voters};
+
+/// How long `apply` waits for all voters to have a copy, and how often it asks.
+const APPLY_WITHIN: Duration = Duration::from_secs(30);
+const ASK_EVERY: Duration = Duration::from_millis(100);
+
+/// What is done with the metadata of a cluster of several processes.
+#[derive(Subcommand)]
+pub(crate) enum MetadataCommand {
+    /// Say which voter leads, and how far each is. Exits with 1 unless all of them vote.
+    Status(ClusterArgs),
+    /// Replicate the metadata over the voters that the file names, while the cluster runs.
+    Apply(ClusterArgs),
+    /// Write what a voter's folder has as metadata that the root can start from, for when most voters' disks are lost.
+    Export {
+        /// The folder `metadata` of a voter, or a copy of it. It is only read.
+        from: PathBuf,
+        /// The new folder.
+        to: PathBuf,
+    },
+}
+
+/// Which cluster, and how to print.
+#[derive(Args)]
+pub(crate) struct ClusterArgs {
+    /// The file that describes the cluster.
+    #[arg(long, value_name = "FILE", default_value = "cluster.toml")]
+    config: PathBuf,
+    /// The process whose certificate to show, with QUIC [default: the root].
+    #[arg(long = "as", value_name = "NAME")]
+    name: Option<String>,
+    /// Print one JSON object for each voter.
+    #[arg(long)]
+    json: bool,
+}
+
+type Statuses = [(Voter, Result<VoterStatus, String>)];
+
+pub(crate) async fn run(command: MetadataCommand) -> Result<(), Stop> {
+    let (args, applies) = match command {
+        MetadataCommand::Status(args) => (args, false),
+        MetadataCommand::Apply(args) => (args, true),
+        MetadataCommand::Export { from, to } => {
+            let revision = raft::export(&from, &to)?;
+            return Ok(writeln!(std::io::stdout(), "{} has the metadata as of revision {revision}", to.display())?);
+        }
+    };
+    let topology = Topology::load(&args.config)?;
+    let role = role_of(args.name.as_deref().unwrap_or(&topology.root().name));
+    let options = Options::new(topology, role);
+    let voters = Voters::of(&options)?;
+    if applies {
+        voters.apply().await?;
+    } else if let Err(error) = voters.learn().await {
+        note(&error.to_string());
+    }
+    let begun = Instant::now();
+    let mut statuses = voters.statuses().await;
+    while applies && !all_vote(&statuses) && begun.elapsed() < APPLY_WITHIN {
+        tokio::time::sleep(ASK_EVERY).await;
+        statuses = voters.statuses().await;
+    }
+    print(&statuses, args.json)?;
+    match (all_vote(&statuses), applies) {
+        (true, _) => Ok(()),
+        (false, false) => Err(Stop::Told),
+        (false, true) => {
+            Err(Stop::Failed("not all voters vote yet: start those that are away, and they join by themselves".into()))
+        }
+    }
+}
+
+/// Whether one serves, and the others and no more vote with it.
+fn all_vote(statuses: &Statuses) -> bool {
+    let is_whole = |status: &VoterStatus| {
+        status.voting.len() == statuses.len() && statuses.iter().all(|(voter, _)| status.voting.contains(&voter.name))
+    };
+    let count = |role| {
+        let found = statuses.iter().filter_map(|(_, status)| status.as_ref().ok());
+        found.filter(|it| it.role == role && it.warnings.is_empty() && (role == Role::Single || is_whole(it))).count()
+    };
+    count(Role::Single) == statuses.len() || (count(Role::Leader), count(Role::Follower) + 1) == (1, statuses.len())
+}
+
+fn print(statuses: &Statuses, as_json: bool) -> Result<(), Stop> {
+    let mut out = std::io::stdout().lock();
+    for (Voter { name, address }, status) in statuses {
+        let (known, away) = (status.as_ref().ok(), status.as_ref().err());
+        let warnings = known.map_or(&[][..], |status| &status.warnings);
+        if as_json {
+            let (role, revision) = (known.map(|it| it.role), known.map(|it| it.revision));
+            let line = json!({
+                "name": name, "address": address, "role": role, "revision": revision, "away": away, "warnings": warnings,
+            });
+            writeln!(out, "{line}")?;
+            continue;
+        }
+        match status {
+            Ok(VoterStatus { role: Role::Empty, .. }) => writeln!(out, "{name} at {address}: has no copy"),
+            Ok(VoterStatus { role, revision, .. }) => {
+                let role = match role {
+                    Role::Leader => "leader",
+                    Role::Follower => "follower",
+                    Role::Single => "has the only copy",
+                    Role::Learner | Role::Empty => "does not vote yet",
+                };
+                writeln!(out, "{name} at {address}: {role}, revision {revision}")
+            }
+            Err(why) => writeln!(out, "{name} at {address}: away: {why}"),
+        }?;
+        warnings.iter().try_for_each(|warning| writeln!(out, "  {warning}"))?;
+    }
+    Ok(())
+}

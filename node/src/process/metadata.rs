@@ -1,0 +1,264 @@
+//! How a process of a cluster comes to the metadata: from the root's process, from the voters' leader, or from etcd.
+
+use std::convert::Infallible;
+use std::rc::Rc;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use flexlog_protocol::ClusterId;
+use flexlog_protocol::api::{Hello, Role};
+use flexlog_protocol::net::{ConnectError, Shown};
+use flexlog_tree_config::operations;
+use flexlog_tree_config::raft::{Connect, FoundError, Host, Locator};
+use flexlog_tree_config::served::{self, AskingConnection, Dial};
+use flexlog_tree_config::topology::MetadataPlace;
+use flexlog_tree_config::{Metadata, Monotonic};
+use tokio::sync::watch;
+use tokio::task::spawn_local;
+
+use super::{Process, ProcessRole, retry};
+use crate::access::secret::NodeKey;
+use crate::error::StartError;
+use crate::server::{HANDSHAKE_TIMEOUT, hello, is_process_name};
+use crate::transport::{Incoming, Listener, Transport};
+
+impl Process<'_> {
+    fn connector(&self) -> Connector {
+        Connector { transport: self.transport.clone(), key: self.key(), known: Arc::clone(&self.cluster) }
+    }
+
+    /// Knows the voters of the file.
+    pub(super) fn locator(&self) -> Arc<Locator> {
+        let detect = Duration::from_millis(self.topology.detect_ms);
+        Arc::new(Locator::new(self.connector(), self.topology.voters().to_vec(), detect))
+    }
+
+    /// The metadata as other processes, or etcd, have it.
+    pub(super) async fn remote_metadata(&self, locator: &Arc<Locator>) -> Result<Arc<dyn Metadata>, StartError> {
+        let topology = self.topology;
+        let (store, advice): (Arc<dyn Metadata>, _) = match &topology.metadata {
+            MetadataPlace::Embedded => {
+                let root = topology.root();
+                let folder = topology.sequencer_folder(&root.name).join("metadata");
+                let advice =
+                    format!("put the newest copy of {} back there, and start '{}' again", folder.display(), root.name);
+                let (connector, address) = (self.connector(), root.address.clone());
+                let dialer =
+                    Dialer { root: Root { connector, address, advice: advice.clone() }, voters: Arc::clone(locator) };
+                (Arc::new(served::Remote::new(dialer, served::PATIENCE)), advice)
+            }
+            #[cfg(feature = "etcd")]
+            MetadataPlace::Etcd { endpoints, prefix } => {
+                let advice = format!("restore the newest backup of the keys below {prefix}");
+                (Arc::new(etcd(endpoints, prefix).await?), advice)
+            }
+            #[cfg(not(feature = "etcd"))]
+            MetadataPlace::Etcd { .. } => {
+                return Err(super::built_without(topology, "keeps its metadata in etcd", "etcd"));
+            }
+        };
+        Ok(Arc::new(Monotonic::new(store, advice)))
+    }
+
+    /// Opens what this process has of the embedded metadata.
+    pub(super) async fn open_host(&self) -> Result<Option<&Arc<Host>>, StartError> {
+        if self.topology.metadata != MetadataPlace::Embedded {
+            return Ok(None);
+        }
+        let host = Host::open(self.settings.directory.join("metadata"), self.name.clone(), self.locator()).await?;
+        Ok(Some(self.host.get_or_init(|| host)))
+    }
+
+    /// The metadata for the process itself.
+    pub(super) async fn own_metadata(&self) -> Result<Arc<dyn Metadata>, StartError> {
+        let Some(host) = self.host.get() else { return self.remote_metadata(&self.locator()).await };
+        if *self.role == ProcessRole::Sequencer(self.topology.root().name.clone()) {
+            host.found().await.map_err(|error| match error {
+                FoundError::Open(error) => error.into(),
+                superseded @ FoundError::Superseded { .. } => StartError::Disputed(superseded.to_string()),
+            })?;
+        }
+        Ok(host.metadata(self.remote_metadata(host.locator()).await?))
+    }
+
+    /// Has the metadata replicated over the file's voters, unless it is replicated already, and learns who the voters are.
+    pub(super) async fn follow_voters(&self, metadata: &dyn Metadata) -> Result<(), StartError> {
+        let (Some(host), wanted) = (self.host.get(), self.topology.voters()) else { return Ok(()) };
+        let first = |present: &[_]| if present.is_empty() { wanted.to_vec() } else { Vec::new() };
+        let voters = retry(async || Ok(operations::set_voters(metadata, first).await?)).await?;
+        if voters != wanted {
+            tracing::warn!(
+                "the metadata has other voters than {0}: update that file, or run `flexlog metadata apply --config {0}`",
+                self.topology.file.display()
+            );
+        }
+        host.locator().learn(voters);
+        Ok(())
+    }
+
+    /// Serves other voters and their clients while the process starts, since no start ends without a majority of them.
+    /// `has_rights` says when those that proved nothing are to be disconnected.
+    pub(super) async fn vote_early(
+        &self,
+        listener: Option<&Listener>,
+        has_rights: watch::Receiver<bool>,
+    ) -> Infallible {
+        let (Some(host), Some(listener)) = (self.host.get(), listener) else { return std::future::pending().await };
+        host.is_needed().await;
+        let sequencers = self.topology.sequencers().iter().map(|sequencer| sequencer.name.clone()).collect();
+        let door = Rc::new(Door { host: Arc::clone(host), own: self.connector(), sequencers, has_rights });
+        loop {
+            match listener.accept().await {
+                Ok(incoming) => _ = spawn_local(Rc::clone(&door).serve(incoming)),
+                // If it lasts, the server says why.
+                Err(_) => tokio::time::sleep(super::RETRY_AFTER).await,
+            }
+        }
+    }
+}
+
+/// Lets connections in to a voter whose process does not know the cluster's rights yet.
+struct Door {
+    host: Arc<Host>,
+    own: Connector,
+    sequencers: Vec<String>,
+    has_rights: watch::Receiver<bool>,
+}
+
+impl Door {
+    async fn serve(self: Rc<Self>, incoming: Incoming) {
+        let Connector { transport, key, .. } = &self.own;
+        // A cluster has a key once it has had rights.
+        let needs_proof = transport.has_certificates() || !key.read().is_empty();
+        let refusal = |theirs: &Hello, shown: Shown<'_>| match (theirs.role, shown.certificate, shown.node_key) {
+            // Without a reason it is as if nothing listened yet, so they try again.
+            (Role::Client | Role::Node, ..) => Some(String::new()),
+            _ if !needs_proof => None,
+            (_, Some(name), Some(_)) if is_process_name(name, self.sequencers.iter().map(String::as_str)) => None,
+            (_, Some(_), _) => Some("its certificate is not that of one of the cluster's processes".to_owned()),
+            (_, None, Some(shown)) if key.is(shown) => None,
+            (_, None, _) => {
+                Some("it lacks this node's key: copy node.key from the data folder here to its own".to_owned())
+            }
+        };
+        let own = hello(self.own.cluster(), Role::Node);
+        let Ok(accepted) = incoming.handshake(&own, HANDSHAKE_TIMEOUT, false, refusal).await else { return };
+        let mut has_rights = self.has_rights.clone();
+        tokio::select! {
+            _ = self.host.serve(accepted.into_connection()) => {}
+            _ = has_rights.wait_for(|is_on| *is_on), if !needs_proof => {}
+        }
+    }
+}
+
+/// The metadata in etcd. Waits for that to answer.
+#[cfg(feature = "etcd")]
+async fn etcd(endpoints: &[String], prefix: &str) -> Result<flexlog_tree_config::Etcd, StartError> {
+    use flexlog_tree_config::etcd::{OpenError, Options};
+    use flexlog_tree_config::{Etcd, ReadError};
+    retry(async || match Etcd::open(Options::new(endpoints.iter().cloned(), prefix)).await {
+        Ok(store) => Ok(store),
+        Err(OpenError::Read(error @ ReadError::Unavailable { .. })) => {
+            Err(operations::OperationError::Read(error).into())
+        }
+        Err(error) => Err(StartError::Topology(error.to_string())),
+    })
+    .await
+}
+
+/// Connects to other processes for the metadata.
+struct Connector {
+    transport: Transport,
+    key: NodeKey,
+    /// The cluster of this process, once it has one.
+    known: Arc<OnceLock<ClusterId>>,
+}
+
+impl Connector {
+    /// Zero, which stands for any, while it is not known.
+    fn cluster(&self) -> ClusterId {
+        self.known.get().copied().unwrap_or_default()
+    }
+
+    async fn connect_as(&self, cluster: ClusterId, address: &str) -> Result<AskingConnection, ConnectError> {
+        self.transport.dial(address, &hello(cluster, Role::Metadata), &self.key).await
+    }
+}
+
+#[async_trait]
+impl Connect for Connector {
+    async fn connect(&self, address: &str) -> Result<AskingConnection, ConnectError> {
+        self.connect_as(self.cluster(), address).await
+    }
+}
+
+/// Dials the root's process, where that has the metadata alone.
+struct Root {
+    connector: Connector,
+    address: String,
+    /// How the cluster's metadata is brought back.
+    advice: String,
+}
+
+#[async_trait]
+impl Dial for Root {
+    async fn dial(&self) -> Result<AskingConnection, ConnectError> {
+        let (any, known) = (ClusterId::default(), self.connector.cluster());
+        let refused = match self.connector.connect_as(known, &self.address).await {
+            Err(error @ ConnectError::Refused { .. }) if known != any => error,
+            done => return done,
+        };
+        // Is it that the metadata is another cluster's?
+        let other = match self.connector.connect_as(any, &self.address).await {
+            Ok(other) if other.hello.cluster != known => other,
+            _ => return Err(refused),
+        };
+        let found = other.hello.cluster;
+        served::dispute(other).await;
+        let reason = format!(
+            "its metadata is of cluster {found}, and this process is of {known}: {}. If it is right as it is, start this process again",
+            self.advice
+        );
+        Err(ConnectError::Refused { address: self.address.clone(), reason })
+    }
+
+    fn address(&self) -> String {
+        self.address.clone()
+    }
+}
+
+/// Dials the root until it is known that there are voters.
+struct Dialer {
+    root: Root,
+    voters: Arc<Locator>,
+}
+
+impl Dialer {
+    fn now(&self) -> &dyn Dial {
+        if self.voters.voters().is_empty() { &self.root } else { &self.voters }
+    }
+}
+
+#[async_trait]
+impl Dial for Dialer {
+    async fn dial(&self) -> Result<AskingConnection, ConnectError> {
+        self.now().dial().await
+    }
+
+    fn address(&self) -> String {
+        self.now().address()
+    }
+
+    fn what(&self) -> String {
+        self.now().what()
+    }
+
+    fn advice(&self) -> &'static str {
+        self.now().advice()
+    }
+
+    fn silence(&self) -> Option<Duration> {
+        self.now().silence()
+    }
+}

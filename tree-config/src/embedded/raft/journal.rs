@@ -1,0 +1,206 @@
+//! A voter's journal, format 6: its vote, snapshot and log in one file, in the lines of [`super::super::journal`].
+//!
+//! | part | what it is |
+//! |---|---|
+//! | line 1 | `{"flexlog-metadata":6,"group":G,"id":I,"vote":…,"snapshot":…,"bytes":B}` |
+//! | the next B bytes | the snapshot: a whole journal of format 3 |
+//! | every other line | `{"durable":D,"change":…}`: a vote, entries, or the index at which the log is cut |
+//!
+//! It has the name of the journal that it replaces, so one rename moves a folder over, and earlier programs refuse it.
+
+use std::collections::BTreeMap;
+use std::io::{self, BufRead, BufReader, Read, Write};
+use std::path::Path;
+
+use openraft::{CommittedLeaderId, EntryPayload};
+use serde::{Deserialize, Serialize};
+
+use super::{Entry, Id, LogId, Membership, Outcome, SnapshotMeta, SnapshotText, Vote, draw_id};
+use crate::embedded::folder::Folder;
+use crate::embedded::journal::{self, push};
+use crate::embedded::state::State;
+use crate::embedded::{Inner, OpenError};
+use crate::metadata::Revision;
+use crate::record::{VOTER_FORMAT, Voter};
+
+#[derive(Serialize, Deserialize)]
+struct Header {
+    #[serde(rename = "flexlog-metadata")]
+    format: u32,
+    group: Id,
+    id: Id,
+    vote: Option<Vote>,
+    snapshot: SnapshotMeta,
+    bytes: usize,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Line<C> {
+    durable: u64,
+    change: C,
+}
+
+/// What is appended.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(super) enum Change {
+    Vote(Vote),
+    Append(Vec<Entry>),
+    /// The entries from this index on are gone.
+    Truncate(u64),
+}
+
+impl Change {
+    /// Its line in a journal that is durable up to this byte.
+    pub(super) fn line(&self, durable: u64) -> io::Result<Vec<u8>> {
+        let mut line = Vec::new();
+        push(&mut line, &Line { durable, change: self }).map(|()| line)
+    }
+}
+
+/// All that a journal says.
+#[derive(Clone, Debug)]
+pub(super) struct Contents {
+    pub(super) group: Id,
+    pub(super) id: Id,
+    pub(super) vote: Option<Vote>,
+    pub(super) meta: SnapshotMeta,
+    pub(super) snapshot: SnapshotText,
+    /// By index, without gaps. It may begin within the snapshot.
+    pub(super) log: BTreeMap<u64, Entry>,
+}
+
+impl Contents {
+    /// Those of a new member of a group.
+    pub(super) fn empty(group: Id) -> io::Result<Self> {
+        let (meta, snapshot) = (SnapshotMeta::default(), text_of(&State::default())?);
+        Ok(Self { group, id: draw_id(), vote: None, meta, snapshot, log: BTreeMap::new() })
+    }
+
+    /// Those of the only member of a new group, as if a snapshot of `state` had been installed.
+    pub(super) fn founding(voter: Voter, state: &State) -> io::Result<Self> {
+        let empty = Self::empty(draw_id())?;
+        let first = LogId::new(CommittedLeaderId::new(1, empty.id), 1);
+        let members = openraft::Membership::new(vec![[empty.id].into()], BTreeMap::from([(empty.id, voter)]));
+        let meta = meta_of(Some(first), Membership::new(Some(first), members));
+        Ok(Self { vote: Some(Vote::new(1, empty.id)), meta, snapshot: text_of(state)?, ..empty })
+    }
+
+    pub(super) fn change(&mut self, change: Change) {
+        match change {
+            Change::Vote(vote) => self.vote = Some(vote),
+            Change::Append(entries) => self.log.extend(entries.into_iter().map(|entry| (entry.log_id.index, entry))),
+            Change::Truncate(index) => drop(self.log.split_off(&index)),
+        }
+    }
+
+    fn after_snapshot(&self) -> impl Iterator<Item = &Entry> {
+        self.log.range(self.meta.last_log_id.map_or(0, |last| last.index + 1)..).map(|(_, entry)| entry)
+    }
+
+    /// The state after the entry with the index `last`. `file` is for messages.
+    pub(super) fn replay(&self, file: &Path, last: u64) -> Result<State, OpenError> {
+        let mut inner = Inner::new(journal::scan(file, self.snapshot.as_bytes())?.0);
+        for entry in self.after_snapshot().take_while(|entry| entry.log_id.index <= last) {
+            apply(&mut inner, entry.clone());
+        }
+        Ok(inner.state)
+    }
+
+    /// Writes a journal of these alone, and answers how long it is.
+    pub(super) fn write(&self, to: &mut dyn Write) -> io::Result<u64> {
+        let Self { group, id, vote, .. } = *self;
+        let (snapshot, bytes, mut header) = (self.meta.clone(), self.snapshot.len(), Vec::new());
+        push(&mut header, &Header { format: VOTER_FORMAT, group, id, vote, snapshot, bytes })?;
+        let durable = (header.len() + bytes) as u64;
+        let log = Change::Append(self.after_snapshot().cloned().collect()).line(durable)?;
+        [&header, self.snapshot.as_bytes(), &log].into_iter().try_for_each(|part| to.write_all(part))?;
+        Ok(durable + log.len() as u64)
+    }
+
+    /// Reads the bytes of the journal `file`: what they say, and how many are good. The others are what a crash left.
+    pub(super) fn scan(file: &Path, bytes: &[u8]) -> Result<(Self, u64), OpenError> {
+        let damage = |at: usize, why: String| {
+            let line = 1 + bytes[..at].iter().filter(|byte| **byte == b'\n').count();
+            OpenError::DamagedCopy { file: file.to_owned(), line, why }
+        };
+        let first = bytes.split_inclusive(|byte| *byte == b'\n').next().unwrap_or_default();
+        let Header { group, id, vote, snapshot: meta, bytes: length, .. } =
+            journal::parse(first).map_err(|why| damage(0, why))?;
+        let snapshot = bytes[first.len()..].get(..length).and_then(|text| str::from_utf8(text).ok());
+        let snapshot = snapshot.ok_or_else(|| damage(first.len(), "the snapshot is cut short, or no text".into()))?;
+        match journal::scan(file, snapshot.as_bytes()) {
+            Err(OpenError::Damaged { file, line, why }) => Err(OpenError::DamagedCopy { file, line: line + 1, why }),
+            scanned => scanned,
+        }?;
+
+        let mut contents = Self { group, id, vote, meta, snapshot: snapshot.into(), log: BTreeMap::new() };
+        let mut good = first.len() + length;
+        for piece in bytes[good..].split_inclusive(|byte| *byte == b'\n') {
+            match journal::parse::<Line<Change>>(piece) {
+                Ok(line) => contents.change(line.change),
+                Err(_)
+                    if journal::is_torn(piece, good)
+                        && journal::durable(&bytes[good..], b"{\"durable\":") <= good as u64 =>
+                {
+                    break;
+                }
+                Err(why) => return Err(damage(good, why)),
+            }
+            good += piece.len();
+        }
+        Ok((contents, good as u64))
+    }
+}
+
+pub(super) fn meta_of(last_log_id: Option<LogId>, last_membership: Membership) -> SnapshotMeta {
+    let snapshot_id = last_log_id.map(|last| last.to_string()).unwrap_or_default();
+    SnapshotMeta { last_log_id, last_membership, snapshot_id }
+}
+
+pub(super) fn text_of(state: &State) -> io::Result<SnapshotText> {
+    let mut bytes = Vec::new();
+    journal::write_snapshot(state, &mut bytes)?;
+    Ok(String::from_utf8(bytes).map_err(io::Error::other)?.into())
+}
+
+/// The state machine's step.
+pub(super) fn apply(inner: &mut Inner, entry: Entry) -> Outcome {
+    match entry.payload {
+        EntryPayload::Normal(proposal) if proposal.leader == entry.log_id.leader_id => {
+            let mut conditions = proposal.transaction.conditions.iter();
+            match conditions.find(|(key, wanted)| inner.state.version(key) != *wanted) {
+                Some((key, _)) => Outcome::Conflict(key.clone()),
+                None => Outcome::Committed(inner.apply(proposal.transaction)),
+            }
+        }
+        _ => Outcome::Ignored,
+    }
+}
+
+/// Whether the journal in `folder` says that it is a voter's. Its checksum is looked at when it is opened.
+pub(super) fn is_of_voter(folder: &Path) -> bool {
+    let mut first = Vec::new();
+    let read = std::fs::File::open(folder.join("journal"))
+        .and_then(|file| BufReader::new(file).take(64).read_until(b'\n', &mut first));
+    let mark = format!("{{\"flexlog-metadata\":{VOTER_FORMAT},");
+    read.is_ok() && first.get(9..).is_some_and(|json| json.starts_with(mark.as_bytes()))
+}
+
+/// Writes all that the voter's journal in `from` knows as the journal of an embedded store in `to`, where there must be none.
+/// Answers with its revision. `from` is only read, and may be in use or a copy.
+///
+/// Entries that were not committed yet are applied too: to their clients they were in doubt.
+///
+/// # Errors
+/// Any [`OpenError`]; nothing is written then.
+pub fn export(from: &Path, to: &Path) -> Result<Revision, OpenError> {
+    let file = from.join("journal");
+    let bytes = std::fs::read(&file).map_err(|e| OpenError::io("read", &file, e))?;
+    let state = match is_of_voter(from) {
+        true => Contents::scan(&file, &bytes)?.0.replay(&file, u64::MAX)?,
+        false => journal::scan(&file, &bytes)?.0,
+    };
+    Folder::lock(to)?.create_journal(|file| journal::write_snapshot(&state, file))?;
+    Ok(state.revision())
+}

@@ -1,0 +1,168 @@
+//! Where the voters are, and which of them leads.
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use flexlog_protocol::net::ConnectError;
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use serde::de::DeserializeOwned;
+use tokio::time::timeout;
+
+use super::lock;
+use super::network::{Call, VoterStatus, answer, question};
+use crate::record::Voter;
+use crate::served::message::{MetadataRequest, Reply};
+use crate::served::{AskingConnection, Dial};
+
+/// With less, an answer that has to wait for a disk would be taken for lost.
+const MIN_DETECT: Duration = Duration::from_millis(300);
+
+/// Connects to processes of the cluster, for the metadata.
+#[async_trait]
+pub trait Connect: Send + Sync + 'static {
+    /// A new connection to the process at `address`, its handshake done.
+    ///
+    /// # Errors
+    /// [`ConnectError`].
+    async fn connect(&self, address: &str) -> Result<AskingConnection, ConnectError>;
+}
+
+/// Knows the voters, from the cluster's file and from the metadata, and dials their leader.
+pub struct Locator {
+    connect: Arc<dyn Connect>,
+    detect: Duration,
+    configured: Vec<Voter>,
+    learned: Mutex<Vec<Voter>>,
+}
+
+impl Locator {
+    /// `configured`: the voters of the cluster's file. A silent leader is replaced after about twice `detect`.
+    pub fn new(connect: impl Connect, configured: Vec<Voter>, detect: Duration) -> Self {
+        Self { connect: Arc::new(connect), detect: detect.max(MIN_DETECT), configured, learned: Mutex::default() }
+    }
+
+    /// Takes in the voters that the metadata names.
+    pub fn learn(&self, voters: Vec<Voter>) {
+        if !voters.is_empty() {
+            *lock(&self.learned) = voters;
+        }
+    }
+
+    /// Those of the file.
+    #[must_use]
+    pub fn configured(&self) -> &[Voter] {
+        &self.configured
+    }
+
+    /// Those that the metadata named last, or else those of the file. None where it is not known to be replicated.
+    #[must_use]
+    pub fn voters(&self) -> Vec<Voter> {
+        let learned = lock(&self.learned);
+        if learned.is_empty() { self.configured.clone() } else { learned.clone() }
+    }
+
+    pub(super) fn detect(&self) -> Duration {
+        self.detect
+    }
+
+    /// After this time without an answer a host is asked whether it is there, and after twice this time it is given up.
+    pub(super) fn silence(&self) -> Duration {
+        2 * self.detect
+    }
+
+    /// How long a host may take to answer a [`Call`] that needs no snapshot.
+    pub(super) fn patience(&self) -> Duration {
+        4 * self.detect
+    }
+
+    /// A task of its own: a handshake that is dropped halfway is a warning in the other side's log.
+    async fn connect_to(&self, address: &str) -> Result<AskingConnection, String> {
+        let (connect, address) = (Arc::clone(&self.connect), address.to_owned());
+        match tokio::spawn(async move { connect.connect(&address).await }).await {
+            // Its advice is for clients.
+            Ok(Err(ConnectError::Unreachable { source, .. })) => Err(source.to_string()),
+            Ok(connected) => connected.map_err(|error| error.to_string()),
+            Err(error) => Err(error.to_string()),
+        }
+    }
+
+    /// The file's address comes first: the metadata has a new one only after a leader was elected.
+    pub(super) async fn connect(&self, voter: &Voter) -> Result<AskingConnection, String> {
+        if let Some(moved) = self.configured.iter().find(|it| it.name == voter.name && it.address != voter.address)
+            && let Ok(Ok(connection)) = timeout(self.detect, self.connect_to(&moved.address)).await
+        {
+            return Ok(connection);
+        }
+        self.connect_to(&voter.address).await
+    }
+
+    /// The first call of a new connection.
+    async fn ask<T: DeserializeOwned>(
+        &self,
+        connecting: impl Future<Output = Result<AskingConnection, String>>,
+        call: Call,
+    ) -> Result<(AskingConnection, T), String> {
+        let asked = async {
+            let (mut connection, mut answers) = (connecting.await?, Vec::new());
+            let request = MetadataRequest { id: 1, question: question(&call)? };
+            connection.sender.send(&mut vec![request]).await.map_err(|error| error.to_string())?;
+            while answers.is_empty() && connection.receiver.recv(&mut answers).await.map_err(|e| e.to_string())? {
+                answers.retain(|answer| answer.reply != Reply::Pong);
+            }
+            let reply = answers.pop().ok_or("it closed the connection: it stops, or its program must be updated")?;
+            Ok((connection, answer(reply.reply)?))
+        };
+        timeout(self.patience(), asked).await.map_err(|_| "it did not answer in time")?
+    }
+
+    /// How a voter's copy is.
+    ///
+    /// # Errors
+    /// Why it does not say.
+    pub async fn status(&self, voter: &Voter) -> Result<VoterStatus, String> {
+        Ok(self.ask(self.connect(voter), Call::Status).await?.1)
+    }
+}
+
+#[async_trait]
+impl Dial for Arc<Locator> {
+    /// Asks all at once. Each answers as soon as it leads, so an election is waited for and no longer.
+    async fn dial(&self) -> Result<AskingConnection, ConnectError> {
+        let voters: BTreeSet<Voter> = self.voters().into_iter().chain(self.configured.iter().cloned()).collect();
+        let lead = async |voter: &Voter| {
+            let asked = self.ask::<()>(self.connect_to(&voter.address), Call::Lead).await;
+            asked.map_err(|why| format!("{} at {}: {why}", voter.name, voter.address))
+        };
+        let (mut asked, mut reasons) = (FuturesUnordered::new(), BTreeSet::new());
+        for voter in &voters {
+            asked.push(lead(voter));
+        }
+        while let Some(answer) = asked.next().await {
+            match answer {
+                Ok((connection, ())) => return Ok(connection),
+                Err(why) => reasons.insert(why),
+            };
+        }
+        let source = std::io::Error::other(format!("none of them leads ({})", Vec::from_iter(reasons).join("; ")));
+        Err(ConnectError::Unreachable { address: self.address(), source })
+    }
+
+    fn address(&self) -> String {
+        Vec::from_iter(self.voters().into_iter().map(|voter| voter.name)).join(", ")
+    }
+
+    fn what(&self) -> String {
+        format!("the metadata replicated over {}", self.address())
+    }
+
+    fn advice(&self) -> &'static str {
+        "See that most of these processes run and reach one another: `flexlog metadata status`"
+    }
+
+    fn silence(&self) -> Option<Duration> {
+        Some(Locator::silence(self))
+    }
+}

@@ -1,0 +1,152 @@
+//! A running member of the group.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+
+use openraft::{Config, Snapshot, SnapshotPolicy};
+use serde_json::Value as Json;
+
+use super::leader::{Leader, leadership};
+use super::network::{Peers, Role, Rpc, VoterStatus};
+use super::storage::Storage;
+use super::{Id, Locator, Raft, lock};
+use crate::key::{Key, Value};
+use crate::record::Voter;
+use crate::served;
+
+/// The longest snapshot that is taken in: far above what the most colors need.
+const MAX_SNAPSHOT_BYTES: usize = 2 << 30;
+
+pub(super) struct Member {
+    pub(super) group: Id,
+    pub(super) id: Id,
+    pub(super) raft: Raft,
+    pub(super) storage: Storage,
+    pub(super) peers: Peers,
+    pub(super) locator: Arc<Locator>,
+    /// That of the last leadership.
+    server: Mutex<Option<(Leader, Arc<served::Server>)>>,
+    /// While it leads: why voters are out, by name.
+    pub(super) absent: Mutex<BTreeMap<String, String>>,
+}
+
+pub(super) fn json(answer: impl serde::Serialize) -> Result<Json, String> {
+    serde_json::to_value(answer).map_err(|error| error.to_string())
+}
+
+impl Member {
+    pub(super) async fn start(storage: Storage, locator: Arc<Locator>) -> Result<Self, String> {
+        let detect = u64::try_from(locator.detect().as_millis()).unwrap_or(u64::MAX);
+        let config = Config {
+            // Also how long an answer is waited for. A follower stands for election after the longest timeout and its own.
+            heartbeat_interval: detect / 3,
+            election_timeout_min: detect / 3 * 2,
+            election_timeout_max: detect,
+            snapshot_policy: SnapshotPolicy::Never,
+            max_in_snapshot_log_to_keep: 100,
+            ..Config::default()
+        };
+        let config = Arc::new(config.validate().map_err(|error| error.to_string())?);
+        let ((group, id), peers) = (storage.ids(), Peers::new(Arc::clone(&locator)));
+        let raft = Raft::new(id, config, peers.clone(), storage.clone(), storage.clone()).await;
+        let raft = raft.map_err(|error| error.to_string())?;
+        let member =
+            Self { group, id, raft, storage, peers, locator, server: Mutex::default(), absent: Mutex::default() };
+        member.locator.learn(member.wanted());
+        Ok(member)
+    }
+
+    pub(super) async fn stop(&self) {
+        // First, as Raft may be waiting for room on the disk.
+        self.storage.close().await;
+        // Fails only where its task has panicked, which was printed then.
+        let _ = self.raft.shutdown().await;
+    }
+
+    /// The voters that this copy of the cluster's record names.
+    pub(super) fn wanted(&self) -> Vec<Voter> {
+        match self.storage.state().read().state.get(&Key::Cluster).map(|found| found.value) {
+            Some(Value::Cluster(cluster)) => cluster.voters(),
+            _ => Vec::new(),
+        }
+    }
+
+    /// Waits until this member leads, and a majority has confirmed that.
+    pub(super) async fn lead(&self) -> (Leader, Arc<served::Server>) {
+        loop {
+            let vote = self.raft.metrics().wait_for(|it| leadership(it).is_some()).await.map(|it| it.vote);
+            let Ok(vote) = vote else { return std::future::pending().await };
+            let (raft, state) = (self.raft.clone(), Arc::clone(self.storage.state()));
+            let leader = Leader { raft, vote, state, lease: self.locator.patience() };
+            leader.confirm().await;
+            // So the confirmation was of this leadership, and no server of an earlier one is made anew.
+            if leadership(&self.raft.metrics().borrow()) == Some(vote) {
+                let mut last = lock(&self.server);
+                last.take_if(|(last, _)| last.vote != vote);
+                let server = || (leader.clone(), Arc::new(served::Server::new(Arc::new(leader))));
+                return last.get_or_insert_with(server).clone();
+            }
+        }
+    }
+
+    /// Answers another member. `received`: what has come of a snapshot on this connection.
+    pub(super) async fn answer(&self, rpc: Rpc, received: &mut String) -> Result<Json, String> {
+        let stopped = |error: &dyn std::error::Error| self.trouble().unwrap_or_else(|| error.to_string());
+        match rpc {
+            Rpc::Append(request) => json(self.raft.append_entries(request).await.map_err(|error| stopped(&error))?),
+            Rpc::Vote(request) => json(self.raft.vote(request).await.map_err(|error| stopped(&error))?),
+            Rpc::Chunk { offset, text } => {
+                received.truncate(if offset == 0 { 0 } else { received.len() });
+                if offset != received.len() || offset + text.len() > MAX_SNAPSHOT_BYTES {
+                    return Err(format!("a snapshot of {} bytes does not go on at {offset}", received.len()));
+                }
+                received.push_str(&text);
+                json(())
+            }
+            Rpc::Install { vote, meta, bytes } => {
+                let text = std::mem::take(received);
+                if text.len() != bytes {
+                    return Err(format!("{} of the snapshot's {bytes} bytes have come", text.len()));
+                }
+                let installed =
+                    self.raft.install_full_snapshot(vote, Snapshot { meta, snapshot: Box::new(text.into()) });
+                json(installed.await.map_err(|error| stopped(&error))?)
+            }
+        }
+    }
+
+    /// Why it takes no part, if so.
+    pub(super) fn trouble(&self) -> Option<String> {
+        let stopped = self.raft.metrics().borrow().running_state.clone().err();
+        let stopped = stopped.map(|why| format!("this voter of the metadata is out: {why}. Restart the process"));
+        self.storage.progress().borrow().trouble.clone().or(stopped)
+    }
+
+    pub(super) fn status(&self) -> VoterStatus {
+        let membership = self.storage.progress().borrow().membership.membership().clone();
+        let role = match leadership(&self.raft.metrics().borrow()) {
+            Some(_) => Role::Leader,
+            None if membership.voter_ids().any(|id| id == self.id) => Role::Follower,
+            None => Role::Learner,
+        };
+        let is_settled = membership.get_joint_config().len() == 1;
+        let voting = membership.voter_ids().filter(|_| is_settled).filter_map(|id| membership.get_node(&id));
+        let absent = lock(&self.absent).clone().into_values().filter(|_| role == Role::Leader);
+        VoterStatus {
+            role,
+            revision: self.storage.state().read().state.revision(),
+            voting: voting.map(|voter| voter.name.clone()).collect(),
+            warnings: self.trouble().into_iter().chain(absent).collect(),
+        }
+    }
+
+    /// Has a snapshot made whenever the log has outgrown the last one.
+    pub(super) async fn compact(&self) {
+        let mut progress = self.storage.progress();
+        while progress.wait_for(|progress| progress.is_due).await.is_ok()
+            && self.raft.trigger().snapshot().await.is_ok()
+        {
+            tokio::time::sleep(self.locator.detect()).await;
+        }
+    }
+}

@@ -1,0 +1,178 @@
+//! The leader's work of making the group's members the voters that the cluster's record names.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
+use std::time::Duration;
+
+use futures::future::join_all;
+use openraft::ChangeMembers;
+use tokio::time::{Instant, sleep, sleep_until};
+
+use super::member::Member;
+use super::network::Call;
+use super::{Id, lock};
+use crate::record::Voter;
+
+/// How soon the members are looked at again while they change.
+const CHANGING: Duration = Duration::from_millis(20);
+/// Processes start in any order and restart, so a voter that is away is logged only after this time.
+const LOG_AFTER: Duration = Duration::from_secs(5);
+
+/// A wanted voter, and the id that its process has answered with.
+type Answered = (Voter, Option<Id>);
+
+#[derive(Debug, PartialEq, Eq)]
+enum Step {
+    Change(ChangeMembers<Id, Voter>),
+    /// A learner is catching up.
+    Wait,
+    Rest,
+}
+
+/// The next step from `members` towards `wanted`. `has_copy`: whether a learner has caught up.
+fn next_step(members: &openraft::Membership<Id, Voter>, wanted: &[Answered], has_copy: impl Fn(Id) -> bool) -> Step {
+    let present = || wanted.iter().filter_map(|(voter, id)| Some(((*id)?, voter)));
+    if let Some((id, voter)) = present().find(|(id, voter)| members.get_node(id) != Some(voter)) {
+        return Step::Change(ChangeMembers::SetNodes([(id, voter.clone())].into()));
+    }
+    let configs = members.get_joint_config();
+    let voting = configs.last().cloned().unwrap_or_default();
+    let ready: BTreeSet<Id> = present().map(|(id, _)| id).filter(|id| voting.contains(id) || has_copy(*id)).collect();
+    // One that is away, or whose successor has no copy yet, keeps its vote.
+    let of_name = |voter: &Voter| voting.iter().find(|id| members.get_node(id).is_some_and(|it| it.name == voter.name));
+    let choose = |(voter, id): &Answered| id.filter(|id| ready.contains(id)).or_else(|| of_name(voter).copied());
+    let next: BTreeSet<Id> = wanted.iter().filter_map(choose).collect();
+    // Fewer would be a group that more can fail in than in the present one, or that cannot commit at all.
+    if (next != voting || configs.len() > 1) && ready.len() > wanted.len() / 2 {
+        return Step::Change(ChangeMembers::ReplaceAllVoters(next));
+    }
+    let is_wanted = |id: &Id| {
+        let name = members.get_node(id).map(|voter| &voter.name);
+        wanted.iter().any(|(voter, answer)| Some(&voter.name) == name && answer.is_none_or(|answer| answer == *id))
+    };
+    let unwanted: BTreeSet<Id> = members.learner_ids().filter(|id| !is_wanted(id)).collect();
+    match (unwanted.is_empty(), present().count() == ready.len()) {
+        (false, _) => Step::Change(ChangeMembers::RemoveNodes(unwanted)),
+        (true, false) => Step::Wait,
+        (true, true) => Step::Rest,
+    }
+}
+
+impl Member {
+    /// Runs for as long as the member does, and works while that leads. `name`: of its process.
+    pub(super) async fn keep_members(&self, name: &str) -> Infallible {
+        loop {
+            let (leader, _) = self.lead().await;
+            let work = async {
+                let mut away = BTreeMap::new();
+                loop {
+                    let ask = |voter: Voter| {
+                        // One that is silent must not hold up the others each time.
+                        let is_away = away.contains_key(&voter.name);
+                        self.ask(voter, name, if is_away { self.locator.detect() } else { self.locator.patience() })
+                    };
+                    let wanted = join_all(self.wanted().into_iter().map(ask)).await;
+                    self.note_absent(&wanted, &mut away);
+                    let wanted: Vec<Answered> = wanted.into_iter().map(|(voter, id)| (voter, id.ok())).collect();
+                    let again = Instant::now() + self.locator.detect();
+                    while self.step(&wanted).await && Instant::now() < again {
+                        sleep(CHANGING).await;
+                    }
+                    sleep_until(again).await;
+                }
+            };
+            tokio::select! {
+                () = leader.deposed() => sleep(CHANGING).await,
+                never = work => return never,
+            }
+        }
+    }
+
+    async fn ask(&self, voter: Voter, own: &str, within: Duration) -> (Voter, Result<Id, String>) {
+        if voter.name == own {
+            return (voter, Ok(self.id));
+        }
+        let call = Call::Join { group: self.group, name: voter.name.clone() };
+        let id = self.peers.get(&voter).call(&call, within).await;
+        (voter, id)
+    }
+
+    /// `away`: since when each is, or `None` once that is logged.
+    fn note_absent(&self, wanted: &[(Voter, Result<Id, String>)], away: &mut BTreeMap<String, Option<Instant>>) {
+        let warning = |(Voter { name, address }, id): &(Voter, Result<Id, String>)| {
+            let why = id.as_ref().err()?;
+            let warning = format!("the metadata has one voter less, as {name} at {address} is out: {why}. See to it");
+            Some((name.clone(), warning))
+        };
+        let absent: BTreeMap<String, String> = wanted.iter().filter_map(warning).collect();
+        away.retain(|name, _| absent.contains_key(name));
+        for (name, warning) in &absent {
+            let since = away.entry(name.clone()).or_insert_with(|| Some(Instant::now()));
+            if since.take_if(|since| since.elapsed() >= LOG_AFTER).is_some() {
+                tracing::warn!("{warning}");
+            }
+        }
+        *lock(&self.absent) = absent;
+    }
+
+    /// Returns whether more steps are to follow.
+    async fn step(&self, wanted: &[Answered]) -> bool {
+        let metrics = self.raft.metrics().borrow().clone();
+        let members = &metrics.membership_config;
+        let matched = |id| *metrics.replication.as_ref()?.get(&id)?;
+        match next_step(members.membership(), wanted, |id| matched(id) >= *members.log_id()) {
+            Step::Change(change) => {
+                tracing::info!(?change, "the members of the metadata change");
+                // Fails while another change is under way, or the leader changes: the next step begins from what is then.
+                self.raft.change_membership(change, false).await.is_ok()
+            }
+            Step::Wait => true,
+            Step::Rest => false,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Ids of one name have one last digit.
+    fn voter(id: Id) -> Voter {
+        Voter { name: format!("p{}", id % 10), address: String::new() }
+    }
+
+    fn step(configs: &[&[Id]], learners: &[Id], present: &[Id], away: &[Id], copies: &[Id]) -> Step {
+        let nodes: BTreeMap<Id, Voter> = configs.concat().iter().chain(learners).map(|id| (*id, voter(*id))).collect();
+        let configs = configs.iter().map(|ids| ids.iter().copied().collect()).collect();
+        let present = present.iter().map(|id| (voter(*id), Some(*id)));
+        let wanted: Vec<_> = present.chain(away.iter().map(|id| (voter(*id), None))).collect();
+        next_step(&openraft::Membership::new(configs, nodes), &wanted, |id| copies.contains(&id))
+    }
+
+    fn voters(ids: &[Id]) -> Step {
+        Step::Change(ChangeMembers::ReplaceAllVoters(ids.iter().copied().collect()))
+    }
+
+    #[test]
+    fn a_group_grows_only_to_a_majority_that_has_copies() {
+        let added = Step::Change(ChangeMembers::SetNodes([(2, voter(2))].into()));
+        assert_eq!(step(&[&[1]], &[], &[1, 2], &[3, 4, 5], &[]), added);
+        assert_eq!(step(&[&[1]], &[2], &[1, 2], &[3, 4, 5], &[2]), Step::Rest);
+        assert_eq!(step(&[&[1]], &[2, 3], &[1, 2, 3], &[4, 5], &[2]), Step::Wait);
+        assert_eq!(step(&[&[1]], &[2, 3], &[1, 2, 3], &[4, 5], &[2, 3]), voters(&[1, 2, 3]));
+    }
+
+    #[test]
+    fn a_voter_keeps_its_place_until_its_successor_has_a_copy() {
+        assert_eq!(step(&[&[1, 2, 3]], &[], &[1, 2], &[3], &[]), Step::Rest);
+        assert_eq!(step(&[&[1, 2, 3]], &[13], &[1, 2, 13], &[], &[]), Step::Wait);
+        assert_eq!(step(&[&[1, 2, 3]], &[13], &[1, 2, 13], &[], &[13]), voters(&[1, 2, 13]));
+        let removed = Step::Change(ChangeMembers::RemoveNodes([13].into()));
+        assert_eq!(step(&[&[1, 2, 3]], &[13, 23], &[1, 2, 23], &[], &[]), removed);
+    }
+
+    #[test]
+    fn a_change_that_was_cut_short_is_finished() {
+        assert_eq!(step(&[&[1, 2, 3], &[1, 2, 4]], &[], &[1, 2, 4], &[], &[]), voters(&[1, 2, 4]));
+    }
+}

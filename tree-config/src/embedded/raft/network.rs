@@ -1,0 +1,232 @@
+//! What hosts ask one another, and openraft's network over that. A call is one request of [`crate::served`], so it needs no port or
+//! handshake of its own.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use openraft::error::{Fatal, RPCError, RaftError, ReplicationClosed, StreamingError, Unreachable};
+use openraft::network::{Backoff, RPCOption};
+use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse};
+use openraft::{RaftNetwork, RaftNetworkFactory, Snapshot};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep};
+
+use super::{Id, Locator, SnapshotMeta, Types, Vote, lock};
+use crate::metadata::Revision;
+use crate::record::Voter;
+use crate::served::PATIENCE;
+use crate::served::link::{Link, Lost};
+use crate::served::message::{Question, Reply};
+
+/// A snapshot travels in pieces of at most this many bytes.
+const CHUNK_BYTES: usize = 256 << 10;
+/// How long a member may take to put a snapshot on its disk.
+const INSTALL_WITHIN: Duration = Duration::from_secs(60);
+/// How long a voter is not dialed again after that has failed.
+const DIAL_PAUSE: Duration = Duration::from_millis(50);
+
+/// What a host is asked. The answer is a `Result` of what each names, or of why not.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(super) enum Call {
+    /// `()` once the host serves the metadata, which it then does on this connection.
+    Lead,
+    /// Its [`VoterStatus`].
+    Status,
+    /// Has the process of this name be a member of the group, and gives its id.
+    Join { group: Id, name: String },
+    /// For the member with this id, and no later one at its address.
+    Member(Id, Rpc),
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(super) enum Rpc {
+    Append(AppendEntriesRequest<Types>),
+    Vote(VoteRequest<Id>),
+    /// The next piece of a snapshot.
+    Chunk {
+        offset: usize,
+        text: String,
+    },
+    /// The pieces on this connection were this snapshot.
+    Install {
+        vote: Vote,
+        meta: SnapshotMeta,
+        bytes: usize,
+    },
+}
+
+/// What a process is to the metadata.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Role {
+    /// It has no copy.
+    Empty,
+    /// It has the metadata, which is not replicated.
+    Single,
+    /// It has a copy, or is getting one, and does not vote.
+    Learner,
+    /// It votes.
+    Follower,
+    /// It serves.
+    Leader,
+}
+
+/// How a process's copy of the metadata is.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct VoterStatus {
+    /// What it is.
+    pub role: Role,
+    /// How far its copy is.
+    pub revision: Revision,
+    /// The names of those that vote, as far as it knows. Empty while they change.
+    pub voting: Vec<String>,
+    /// What an operator should see to.
+    pub warnings: Vec<String>,
+}
+
+pub(super) fn question(call: &Call) -> Result<Question, String> {
+    serde_json::to_value(call).map(Question::Raft).map_err(|error| error.to_string())
+}
+
+pub(super) fn answer<T: DeserializeOwned>(reply: Reply) -> Result<T, String> {
+    let unexpected = |what| format!("it answered something else than was asked ({what}): update its program");
+    match reply {
+        Reply::Raft(answer) => serde_json::from_value(answer?).map_err(|error| unexpected(error.to_string())),
+        other => Err(unexpected(format!("{other:?}"))),
+    }
+}
+
+/// The connections to other hosts.
+#[derive(Clone)]
+pub(super) struct Peers {
+    locator: Arc<Locator>,
+    known: Arc<Mutex<BTreeMap<Voter, Arc<Peer>>>>,
+}
+
+pub(super) struct Peer {
+    locator: Arc<Locator>,
+    voter: Voter,
+    dialed: tokio::sync::Mutex<Dialed>,
+}
+
+#[derive(Default)]
+struct Dialed {
+    link: Option<Arc<Link>>,
+    /// A task of its own, since a handshake may take longer than openraft waits for an answer.
+    dialing: JoinSet<Result<Link, String>>,
+    failed: Option<(Instant, String)>,
+}
+
+impl Peers {
+    pub(super) fn new(locator: Arc<Locator>) -> Self {
+        Self { locator, known: Arc::default() }
+    }
+
+    pub(super) fn get(&self, voter: &Voter) -> Arc<Peer> {
+        let new = || Peer { locator: Arc::clone(&self.locator), voter: voter.clone(), dialed: Default::default() };
+        Arc::clone(lock(&self.known).entry(voter.clone()).or_insert_with(|| Arc::new(new())))
+    }
+}
+
+impl Peer {
+    async fn link(&self) -> Result<Arc<Link>, String> {
+        let mut dialed = self.dialed.lock().await;
+        if let Some(link) = dialed.link.as_ref().filter(|link| link.is_open()) {
+            return Ok(Arc::clone(link));
+        }
+        if let Some((_, why)) = dialed.failed.as_ref().filter(|(since, _)| since.elapsed() < DIAL_PAUSE) {
+            return Err(why.clone());
+        }
+        if dialed.dialing.is_empty() {
+            let (locator, voter) = (Arc::clone(&self.locator), self.voter.clone());
+            dialed.dialing.spawn(async move { Ok(Link::open(locator.connect(&voter).await?, locator.silence())) });
+        }
+        let link = dialed.dialing.join_next().await.and_then(Result::ok).ok_or("the process stops")?;
+        let link = link.inspect_err(|why| dialed.failed = Some((Instant::now(), why.clone())))?;
+        Ok(Arc::clone(dialed.link.insert(Arc::new(link))))
+    }
+
+    pub(super) async fn call<T: DeserializeOwned>(&self, call: &Call, within: Duration) -> Result<T, String> {
+        let deadline = Instant::now() + within;
+        let link = tokio::time::timeout_at(deadline, self.link()).await.map_err(|_| "it did not answer in time")??;
+        let reply = link.call(link.fresh_id(), question(call)?, deadline).await;
+        answer(reply.map_err(|(Lost::NotSent(why) | Lost::InDoubt(why))| why)?)
+    }
+}
+
+/// The way to one member.
+pub(super) struct Client {
+    peer: Arc<Peer>,
+    id: Id,
+}
+
+impl Client {
+    async fn call<T: DeserializeOwned>(&self, rpc: Rpc, within: Duration) -> Result<T, Unreachable> {
+        let answered = self.peer.call(&Call::Member(self.id, rpc), within).await;
+        answered.map_err(|why| Unreachable::new(&io::Error::other(why)))
+    }
+}
+
+impl RaftNetworkFactory<Types> for Peers {
+    type Network = Client;
+
+    async fn new_client(&mut self, id: Id, voter: &Voter) -> Client {
+        Client { peer: self.get(voter), id }
+    }
+}
+
+type Answered<T> = Result<T, RPCError<Id, Voter, RaftError<Id>>>;
+
+impl RaftNetwork<Types> for Client {
+    async fn append_entries(
+        &mut self,
+        request: AppendEntriesRequest<Types>,
+        _: RPCOption,
+    ) -> Answered<AppendEntriesResponse<Id>> {
+        Ok(self.call(Rpc::Append(request), PATIENCE).await?)
+    }
+
+    async fn vote(&mut self, request: VoteRequest<Id>, _: RPCOption) -> Answered<VoteResponse<Id>> {
+        Ok(self.call(Rpc::Vote(request), PATIENCE).await?)
+    }
+
+    async fn full_snapshot(
+        &mut self,
+        vote: Vote,
+        Snapshot { meta, snapshot }: Snapshot<Types>,
+        cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
+        _: RPCOption,
+    ) -> Result<SnapshotResponse<Id>, StreamingError<Types, Fatal<Id>>> {
+        let send = async {
+            let mut offset = 0;
+            while offset < snapshot.len() {
+                let text = snapshot[offset..snapshot.floor_char_boundary(offset + CHUNK_BYTES)].to_owned();
+                let bytes = text.len();
+                self.call::<()>(Rpc::Chunk { offset, text }, PATIENCE).await?;
+                offset += bytes;
+            }
+            self.call(Rpc::Install { vote, meta, bytes: offset }, INSTALL_WITHIN).await
+        };
+        tokio::select! {
+            closed = cancel => Err(closed.into()),
+            sent = send => match sent {
+                Ok(response) => Ok(response),
+                Err(unreachable) => {
+                    // openraft tries a snapshot again at once.
+                    sleep(DIAL_PAUSE).await;
+                    Err(unreachable.into())
+                }
+            },
+        }
+    }
+
+    fn backoff(&self) -> Backoff {
+        Backoff::new(std::iter::repeat(DIAL_PAUSE))
+    }
+}

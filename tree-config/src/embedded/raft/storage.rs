@@ -1,0 +1,352 @@
+//! openraft's log and state machine over a voter's journal.
+//!
+//! The state is in memory, and is rebuilt from the snapshot and the log at a start. A change of the log is shown only once it is
+//! durable. A full disk is waited for; after any other failure the member takes no more part until its process is restarted.
+
+use std::fmt::Debug;
+use std::io;
+use std::ops::RangeBounds;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use openraft::storage::{LogFlushed, RaftLogStorage, RaftStateMachine};
+use openraft::{AnyError, EntryPayload, LogState, RaftLogReader, RaftSnapshotBuilder, Snapshot, StorageIOError};
+use tokio::sync::watch;
+
+use super::journal::{Change, Contents, apply, meta_of, text_of};
+use super::{Entry, Id, LogId, Membership, Outcome, SnapshotMeta, SnapshotText, Types, Vote, blocking, lock};
+use crate::embedded::folder::Folder;
+use crate::embedded::journal::{self, AppendError, Journal};
+use crate::embedded::worker::compaction_bound;
+use crate::embedded::{GONE, Inner, OpenError, Shared};
+
+type Stored<T> = Result<T, openraft::StorageError<Id>>;
+
+/// One request carries entries until they have this many bytes.
+const BATCH_BYTES: usize = 128 << 10;
+/// How often a full disk is tried again.
+const RETRY_AFTER: Duration = Duration::from_millis(500);
+
+/// A member's journal and state. Clones are the same.
+#[derive(Clone)]
+pub(super) struct Storage(Arc<Parts>);
+
+struct Parts {
+    file: PathBuf,
+    /// Held while the journal and `contents` change, so that both do in one order. `None` once it has failed or is closed.
+    disk: Mutex<Option<(Folder, Journal)>>,
+    contents: Mutex<Contents>,
+    state: Arc<Shared>,
+    progress: watch::Sender<Progress>,
+}
+
+/// How far a member is.
+#[derive(Clone, Debug)]
+pub(super) struct Progress {
+    applied: Option<LogId>,
+    /// As of `applied`.
+    pub(super) membership: Membership,
+    /// The end of the snapshot on disk.
+    saved: Option<LogId>,
+    purged: Option<LogId>,
+    /// Whether the log is long enough for a new snapshot.
+    pub(super) is_due: bool,
+    /// Why nothing is written at the moment, and what to do.
+    pub(super) trouble: Option<String>,
+    is_closed: bool,
+}
+
+/// An append or a new journal that went wrong.
+enum Failure {
+    /// Nothing has changed.
+    Again(io::Error),
+    Final(io::Error),
+}
+
+fn stopped(error: &(impl std::error::Error + 'static)) -> openraft::StorageError<Id> {
+    StorageIOError::write(AnyError::new(error)).into()
+}
+
+impl Storage {
+    /// Opens a voter's journal. Blocks on the disk.
+    pub(super) fn open(path: &Path) -> Result<Self, OpenError> {
+        let folder = Folder::lock(path)?;
+        let (journal, contents) = folder.read_journal(Contents::scan)?;
+        Self::new(path, folder, journal, contents)
+    }
+
+    /// Begins the journal of a new member of `group`, where there is none.
+    pub(super) fn create(path: &Path, group: Id) -> Result<Self, OpenError> {
+        let folder = Folder::lock(path)?;
+        let contents = Contents::empty(group).map_err(|e| OpenError::io("begin a journal in", path, e))?;
+        let journal = folder.create_journal(|file| contents.write(file))?;
+        Self::new(path, folder, journal, contents)
+    }
+
+    /// Turns the journal of an embedded store into that of the only member of a new group.
+    pub(super) fn found(path: &Path, voter: crate::record::Voter) -> Result<Self, OpenError> {
+        let folder = Folder::lock(path)?;
+        let (_, state) = folder.open_journal()?;
+        let failed = |e| OpenError::writing("replace the journal in", path, path, e);
+        let contents = Contents::founding(voter, &state).map_err(failed)?;
+        let journal = folder.write_next(|file| contents.write(file)).map_err(failed)?;
+        folder.install().map_err(failed)?;
+        Self::new(path, folder, journal, contents)
+    }
+
+    fn new(path: &Path, folder: Folder, journal: Journal, contents: Contents) -> Result<Self, OpenError> {
+        let file = path.join("journal");
+        let state = Arc::new(Shared::new(path, journal::scan(&file, contents.snapshot.as_bytes())?.0));
+        let (applied, membership) = (contents.meta.last_log_id, contents.meta.last_membership.clone());
+        let progress = watch::Sender::new(Progress {
+            applied,
+            membership,
+            saved: applied,
+            purged: applied,
+            is_due: false,
+            trouble: None,
+            is_closed: false,
+        });
+        let (disk, contents) = (Mutex::new(Some((folder, journal))), Mutex::new(contents));
+        Ok(Self(Arc::new(Parts { file, disk, contents, state, progress })))
+    }
+
+    /// The ids of the group and of the member.
+    pub(super) fn ids(&self) -> (Id, Id) {
+        let contents = lock(&self.0.contents);
+        (contents.group, contents.id)
+    }
+
+    /// As of the last entry that was applied here.
+    pub(super) fn state(&self) -> &Arc<Shared> {
+        &self.0.state
+    }
+
+    pub(super) fn progress(&self) -> watch::Receiver<Progress> {
+        self.0.progress.subscribe()
+    }
+
+    /// Lets go of the folder. All later writes fail.
+    pub(super) async fn close(&self) {
+        let parts = Arc::clone(&self.0);
+        blocking(move || drop(lock(&parts.disk).take())).await;
+        self.0.state.stop(GONE);
+        self.0.progress.send_modify(|progress| progress.is_closed = true);
+    }
+
+    /// Changes the journal with `write`, as often as that takes.
+    async fn write<W>(&self, write: W) -> Stored<()>
+    where
+        W: Fn(&Parts, &Folder, &mut Journal) -> Result<(), Failure> + Send + Sync + 'static,
+    {
+        let (write, file) = (Arc::new(write), self.0.file.display());
+        loop {
+            let (parts, write) = (Arc::clone(&self.0), Arc::clone(&write));
+            let written = blocking(move || {
+                let mut disk = lock(&parts.disk);
+                let (folder, journal) = disk.as_mut()?;
+                let written = write(&parts, folder, journal);
+                let bound = compaction_bound(lock(&parts.contents).snapshot.len() as u64);
+                parts.progress.send_modify(|progress| progress.is_due = journal.size() > bound);
+                disk.take_if(|_| matches!(written, Err(Failure::Final(_))));
+                Some(written)
+            });
+            let (error, advice, is_final) = match written.await {
+                None => return Err(stopped(&io::Error::other(GONE))),
+                Some(Ok(())) => {
+                    self.0.progress.send_if_modified(|progress| progress.trouble.take().is_some());
+                    return Ok(());
+                }
+                Some(Err(Failure::Again(error))) => (error, "Make room on its disk", false),
+                Some(Err(Failure::Final(error))) => (error, "Check the disk, then restart the process", true),
+            };
+            let trouble = format!("{file} cannot be written, so this voter of the metadata is out: {error}. {advice}");
+            if self.0.progress.borrow().trouble.as_ref() != Some(&trouble) {
+                tracing::error!("{trouble}");
+            }
+            self.0.progress.send_modify(|progress| (progress.trouble, progress.is_closed) = (Some(trouble), is_final));
+            if is_final {
+                return Err(stopped(&error));
+            }
+            tokio::time::sleep(RETRY_AFTER).await;
+        }
+    }
+
+    async fn change(&self, change: Change) -> Stored<()> {
+        let change = Mutex::new(Some(change));
+        self.write(move |parts, _, journal| {
+            let mut change = lock(&change);
+            let line = change.as_ref().map(|change| change.line(journal.size())).transpose().map_err(Failure::Final)?;
+            journal.append(&line.unwrap_or_default()).map_err(|error| match error {
+                AppendError::Undone(error) => Failure::Again(error),
+                AppendError::InDoubt(error) => Failure::Final(error),
+            })?;
+            change.take().into_iter().for_each(|change| lock(&parts.contents).change(change));
+            Ok(())
+        })
+        .await
+    }
+
+    /// Puts a journal that begins with this snapshot in force, unless the one in force has a newer.
+    async fn save(&self, meta: SnapshotMeta, snapshot: SnapshotText) -> Stored<()> {
+        self.write(move |parts, folder, journal| {
+            let current = lock(&parts.contents).clone();
+            if current.meta.last_log_id < meta.last_log_id {
+                let next = Contents { meta: meta.clone(), snapshot: Arc::clone(&snapshot), ..current };
+                let written = folder.write_next(|file| next.write(file)).map_err(Failure::Again)?;
+                folder.install().map_err(Failure::Final)?;
+                *journal = written;
+                let mut contents = lock(&parts.contents);
+                (contents.meta, contents.snapshot) = (next.meta, next.snapshot);
+                drop(contents);
+                parts.progress.send_modify(|progress| progress.saved = meta.last_log_id);
+            }
+            Ok(())
+        })
+        .await
+    }
+}
+
+impl RaftLogReader<Types> for Storage {
+    async fn try_get_log_entries<R: RangeBounds<u64> + Clone + Debug + Send>(
+        &mut self,
+        range: R,
+    ) -> Stored<Vec<Entry>> {
+        Ok(lock(&self.0.contents).log.range(range).map(|(_, entry)| entry.clone()).collect())
+    }
+
+    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Stored<Vec<Entry>> {
+        let (contents, mut bytes) = (lock(&self.0.contents), 0);
+        let fitting = contents.log.range(start..end).map(|(_, entry)| entry).take_while(|entry| {
+            let has_room = bytes < BATCH_BYTES;
+            bytes += serde_json::to_vec(entry).map_or(BATCH_BYTES, |json| json.len());
+            has_room
+        });
+        Ok(fitting.cloned().collect())
+    }
+}
+
+impl RaftLogStorage<Types> for Storage {
+    type LogReader = Self;
+
+    async fn get_log_state(&mut self) -> Stored<LogState<Types>> {
+        let last_purged_log_id = self.0.progress.borrow().purged;
+        let last = lock(&self.0.contents).log.last_key_value().map(|(_, entry)| entry.log_id);
+        Ok(LogState { last_purged_log_id, last_log_id: last.max(last_purged_log_id) })
+    }
+
+    async fn get_log_reader(&mut self) -> Self {
+        self.clone()
+    }
+
+    async fn save_vote(&mut self, vote: &Vote) -> Stored<()> {
+        self.change(Change::Vote(*vote)).await
+    }
+
+    async fn read_vote(&mut self) -> Stored<Option<Vote>> {
+        let contents = lock(&self.0.contents);
+        // A leader that restarts must be elected again: it does not know how far its log is committed, and would read the past.
+        let is_own = |vote: &Vote| vote.leader_id.node_id == contents.id;
+        Ok(contents.vote.map(|vote| Vote { committed: vote.committed && !is_own(&vote), ..vote }))
+    }
+
+    async fn append<I>(&mut self, entries: I, flushed: LogFlushed<Types>) -> Stored<()>
+    where
+        I: IntoIterator<Item = Entry> + Send,
+    {
+        let change = Change::Append(entries.into_iter().collect());
+        self.change(change).await?;
+        flushed.log_io_completed(Ok(()));
+        Ok(())
+    }
+
+    async fn truncate(&mut self, from: LogId) -> Stored<()> {
+        self.change(Change::Truncate(from.index)).await
+    }
+
+    async fn purge(&mut self, upto: LogId) -> Stored<()> {
+        // A snapshot from the leader may still be on its way to the disk, and later entries must not get there first.
+        let mut progress = self.progress();
+        if !progress.wait_for(|it| it.saved >= Some(upto) || it.is_closed).await.is_ok_and(|it| !it.is_closed) {
+            return Err(stopped(&io::Error::other(GONE)));
+        }
+        lock(&self.0.contents).log.retain(|index, _| *index > upto.index);
+        self.0.progress.send_modify(|progress| progress.purged = Some(upto));
+        Ok(())
+    }
+}
+
+impl RaftStateMachine<Types> for Storage {
+    type SnapshotBuilder = Self;
+
+    async fn applied_state(&mut self) -> Stored<(Option<LogId>, Membership)> {
+        let progress = self.0.progress.borrow();
+        Ok((progress.applied, progress.membership.clone()))
+    }
+
+    async fn apply<I: IntoIterator<Item = Entry> + Send>(&mut self, entries: I) -> Stored<Vec<Outcome>> {
+        let step = |entry: Entry| {
+            let id = Some(entry.log_id);
+            let membership = match &entry.payload {
+                EntryPayload::Membership(members) => Some(Membership::new(id, members.clone())),
+                _ => None,
+            };
+            let outcome = apply(&mut self.0.state.write(), entry);
+            self.0.progress.send_modify(|progress| {
+                progress.applied = id;
+                membership.into_iter().for_each(|membership| progress.membership = membership);
+            });
+            outcome
+        };
+        let outcomes = entries.into_iter().map(step).collect();
+        self.0.state.wake.send_replace(());
+        Ok(outcomes)
+    }
+
+    async fn get_snapshot_builder(&mut self) -> Self {
+        self.clone()
+    }
+
+    async fn begin_receiving_snapshot(&mut self) -> Stored<Box<SnapshotText>> {
+        Ok(Box::default())
+    }
+
+    async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: Box<SnapshotText>) -> Stored<()> {
+        let (file, text) = (self.0.file.clone(), Arc::clone(&snapshot));
+        let state = match blocking(move || journal::scan(&file, text.as_bytes())).await {
+            Ok((state, _)) => state,
+            Err(error) => {
+                self.close().await;
+                return Err(stopped(&error));
+            }
+        };
+        self.save(meta.clone(), *snapshot).await?;
+        *self.0.state.write() = Inner::new(state);
+        self.0.state.wake.send_replace(());
+        let applied = (meta.last_log_id, meta.last_membership.clone());
+        self.0.progress.send_modify(|progress| (progress.applied, progress.membership) = applied);
+        Ok(())
+    }
+
+    async fn get_current_snapshot(&mut self) -> Stored<Option<Snapshot<Types>>> {
+        let Contents { meta, snapshot, .. } = &*lock(&self.0.contents);
+        Ok(meta.last_log_id.map(|_| Snapshot { meta: meta.clone(), snapshot: Box::new(Arc::clone(snapshot)) }))
+    }
+}
+
+impl RaftSnapshotBuilder<Types> for Storage {
+    /// From the last snapshot and the log, so that the state is not locked meanwhile.
+    async fn build_snapshot(&mut self) -> Stored<Snapshot<Types>> {
+        let (applied, membership) = self.applied_state().await?;
+        let (contents, file) = (lock(&self.0.contents).clone(), self.0.file.clone());
+        if contents.meta.last_log_id >= applied {
+            return Ok(Snapshot { meta: contents.meta, snapshot: Box::new(contents.snapshot) });
+        }
+        let last = applied.map_or(0, |applied| applied.index);
+        let text = blocking(move || text_of(&contents.replay(&file, last).map_err(io::Error::other)?));
+        let (meta, text) = (meta_of(applied, membership), text.await.map_err(|error| stopped(&error))?);
+        self.save(meta.clone(), Arc::clone(&text)).await?;
+        Ok(Snapshot { meta, snapshot: Box::new(text) })
+    }
+}

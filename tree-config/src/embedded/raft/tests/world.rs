@@ -1,0 +1,233 @@
+//! Hosts in one process, with real journals, on a network that delays and is cut, under tokio's simulated clock.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use flexlog_protocol::ClusterId;
+use flexlog_protocol::api::Hello;
+use flexlog_protocol::net::{ConnectError, Connection, NetError, Receiver, Sender};
+use rand::rngs::SmallRng;
+use rand::{RngExt, SeedableRng};
+use tempfile::TempDir;
+use tokio::sync::{mpsc, watch};
+use tokio::time::{Instant, sleep};
+use uuid::Uuid;
+
+use super::super::{Connect, FoundError, Host, Locator, Role, lock};
+use crate::operations::{self, Layout};
+use crate::record::Voter;
+use crate::served::{AskingConnection, PATIENCE, Remote};
+use crate::{Embedded, Metadata, Topology};
+
+pub(super) const DETECT: Duration = Duration::from_millis(300);
+/// Where clients are.
+const OUTSIDE: usize = usize::MAX;
+
+/// The first of them is the root.
+pub(super) fn voters(processes: impl IntoIterator<Item = usize>) -> Vec<Voter> {
+    processes.into_iter().map(|at| Voter { name: format!("p{at}"), address: at.to_string() }).collect()
+}
+
+pub(super) fn simulated<T>(test: impl Future<Output = T>) -> T {
+    tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap().block_on(test)
+}
+
+pub(super) struct World {
+    folder: TempDir,
+    file: Vec<Voter>,
+    hosts: Mutex<BTreeMap<usize, Arc<Host>>>,
+    /// Pairs between which nothing travels, from the first to the second. It waits, as with TCP.
+    cuts: watch::Sender<BTreeSet<(usize, usize)>>,
+    chance: Mutex<SmallRng>,
+}
+
+impl World {
+    /// A cluster's metadata that `count` processes replicate, all of which vote.
+    pub(super) async fn start(count: usize, seed: u64) -> Arc<Self> {
+        let (folder, chance) = (tempfile::tempdir().unwrap(), Mutex::new(SmallRng::seed_from_u64(seed)));
+        let (hosts, cuts) = Default::default();
+        let world = Arc::new(Self { folder, file: voters(0..count), hosts, cuts, chance });
+        let store = Embedded::open(world.folder(0)).unwrap();
+        operations::create_cluster(&store, ClusterId(Uuid::new_v4()), &layout()).await.unwrap();
+        operations::set_voters(&store, |_| world.file.clone()).await.unwrap();
+        drop(store);
+        for at in (0..count).rev() {
+            world.run(at).await.unwrap();
+        }
+        world.until_voting(&world.file).await;
+        world
+    }
+
+    pub(super) fn folder(&self, at: usize) -> PathBuf {
+        self.folder.path().join(at.to_string())
+    }
+
+    pub(super) fn below(&self, bound: u64) -> u64 {
+        lock(&self.chance).random_range(0..bound)
+    }
+
+    fn locator(self: &Arc<Self>, from: usize) -> Arc<Locator> {
+        Arc::new(Locator::new(Dialer { world: Arc::clone(self), from }, self.file.clone(), DETECT))
+    }
+
+    pub(super) fn client(self: &Arc<Self>) -> Remote {
+        Remote::new(self.locator(OUTSIDE), PATIENCE)
+    }
+
+    /// One that is cut off together with the process `at`.
+    pub(super) fn client_at(self: &Arc<Self>, at: usize) -> Remote {
+        Remote::new(self.locator(at), PATIENCE)
+    }
+
+    pub(super) async fn run(self: &Arc<Self>, at: usize) -> Result<(), FoundError> {
+        let host = Host::open(self.folder(at), format!("p{at}"), self.locator(at)).await?;
+        lock(&self.hosts).insert(at, Arc::clone(&host));
+        if at == 0 { host.found().await } else { Ok(()) }
+    }
+
+    pub(super) async fn kill(&self, at: usize) {
+        let host = lock(&self.hosts).remove(&at);
+        if let Some(host) = host {
+            host.stop().await;
+        }
+    }
+
+    pub(super) fn lose_disk(&self, at: usize) {
+        std::fs::remove_dir_all(self.folder(at)).unwrap();
+    }
+
+    /// `both_ways`: else it still hears the others.
+    pub(super) fn cut(&self, at: usize, both_ways: bool) {
+        let others = (0..self.file.len()).filter(|other| *other != at);
+        let pairs = others.flat_map(|other| [Some((at, other)), both_ways.then_some((other, at))]).flatten();
+        self.cuts.send_modify(|cuts| cuts.extend(pairs));
+    }
+
+    /// As a process that is stopped: clients hear nothing of it either.
+    pub(super) fn silence(&self, at: usize) {
+        self.cut(at, true);
+        self.cuts.send_modify(|cuts| cuts.extend([(at, OUTSIDE), (OUTSIDE, at)]));
+    }
+
+    pub(super) fn heal(&self) {
+        self.cuts.send_modify(BTreeSet::clear);
+    }
+
+    pub(super) fn host(&self, at: usize) -> Arc<Host> {
+        Arc::clone(&lock(&self.hosts)[&at])
+    }
+
+    pub(super) async fn until<T>(&self, what: &str, found: impl Fn() -> Option<T>) -> T {
+        let begun = Instant::now();
+        loop {
+            if let Some(found) = found() {
+                return found;
+            }
+            let statuses = || Vec::from_iter(lock(&self.hosts).iter().map(|(at, host)| (*at, host.status())));
+            assert!(begun.elapsed() < Duration::from_secs(30), "not {what}: {:?}", statuses());
+            sleep(Duration::from_millis(20)).await;
+        }
+    }
+
+    pub(super) async fn leader(&self) -> usize {
+        let leads = || lock(&self.hosts).iter().find(|(_, host)| host.status().role == Role::Leader).map(|(at, _)| *at);
+        self.until("led", leads).await
+    }
+
+    /// Until these vote and no others, as all of them know.
+    pub(super) async fn until_voting(&self, voters: &[Voter]) {
+        let names = BTreeSet::from_iter(voters.iter().map(|voter| voter.name.clone()));
+        let votes = |voter: &Voter| {
+            let status = self.host(voter.address.parse().unwrap()).status();
+            matches!(status.role, Role::Leader | Role::Follower) && BTreeSet::from_iter(status.voting) == names
+        };
+        self.until("voting", || voters.iter().all(votes).then_some(())).await;
+    }
+
+    /// One direction of a connection.
+    fn pipe<M: Send + 'static>(self: &Arc<Self>, from: usize, to: usize) -> (Box<Out<M>>, Box<In<M>>) {
+        let ((sender, mut sent), (deliver, receiver)) = (mpsc::unbounded_channel(), mpsc::unbounded_channel());
+        let world = Arc::clone(self);
+        tokio::spawn(async move {
+            while let Some(message) = sent.recv().await {
+                let delay = if world.below(500) == 0 { world.below(400) } else { world.below(3) };
+                sleep(Duration::from_millis(delay)).await;
+                drop(world.cuts.subscribe().wait_for(|cuts| !cuts.contains(&(from, to))).await);
+                if deliver.send(message).is_err() {
+                    return;
+                }
+            }
+        });
+        (Box::new(Out(sender)), Box::new(In(receiver)))
+    }
+}
+
+fn layout() -> Layout {
+    let file = "[[sequencer]]\nname = \"p0\"\naddress = \"h:1\"\n[[shard]]\nid = 1\nleaf = \"p0\"\n\
+                [[shard.replica]]\nid = 1\naddress = \"h:2\"\n";
+    Topology::parse("cluster.toml".as_ref(), file).unwrap().layout()
+}
+
+struct Out<M>(mpsc::UnboundedSender<M>);
+struct In<M>(mpsc::UnboundedReceiver<M>);
+
+#[async_trait]
+impl<M: Send> Sender<M> for Out<M> {
+    async fn send(&mut self, batch: &mut Vec<M>) -> Result<(), NetError> {
+        let closed = |_| NetError::Closed { peer: "the other side".to_owned() };
+        batch.drain(..).try_for_each(|message| self.0.send(message).map_err(closed))
+    }
+
+    async fn finish(&mut self) -> Result<(), NetError> {
+        Ok(())
+    }
+}
+
+#[async_trait]
+impl<M: Send> Receiver<M> for In<M> {
+    async fn recv(&mut self, into: &mut Vec<M>) -> Result<bool, NetError> {
+        Ok(self.0.recv_many(into, 64).await > 0)
+    }
+
+    async fn discard(&mut self) {}
+}
+
+struct Dialer {
+    world: Arc<World>,
+    from: usize,
+}
+
+#[async_trait]
+impl Connect for Dialer {
+    async fn connect(&self, address: &str) -> Result<AskingConnection, ConnectError> {
+        let (to, peer) = (address.parse().unwrap(), address.to_owned());
+        let Some(host) = lock(&self.world.hosts).get(&to).cloned() else {
+            return Err(ConnectError::Unreachable {
+                address: peer,
+                source: std::io::ErrorKind::ConnectionRefused.into(),
+            });
+        };
+        let ((asks, asked), (answers, answered)) = (self.world.pipe(self.from, to), self.world.pipe(to, self.from));
+        let hello = Hello::node(ClusterId::default());
+        let served = Connection { sender: answers, receiver: asked, hello: hello.clone(), peer: peer.clone() };
+        tokio::spawn(async move { host.serve(served).await });
+        Ok(Connection { sender: asks, receiver: answered, hello, peer })
+    }
+}
+
+/// Until the metadata answers.
+pub(super) async fn must<T, E: std::fmt::Debug>(
+    store: &dyn Metadata,
+    ask: impl AsyncFn(&dyn Metadata) -> Result<T, E>,
+) -> T {
+    let begun = Instant::now();
+    loop {
+        match ask(store).await {
+            Ok(answer) => return answer,
+            Err(error) => assert!(begun.elapsed() < Duration::from_secs(60), "{error:?}"),
+        }
+    }
+}
