@@ -18,7 +18,7 @@
 //! member made them, that a member hears of durable writes only after the fence that covers them, and one fence for all
 //! that is queued.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::mem;
 use std::sync::Arc;
 
@@ -40,6 +40,7 @@ mod position;
 mod room;
 mod routing;
 mod scrub;
+mod slow;
 pub mod standby;
 mod trace;
 
@@ -51,6 +52,7 @@ pub use members::{Member, ReadDone, SlowRead, StoreAt, restore};
 use position::PositionCores;
 pub use position::{Claimed, PositionConfig, ShardConfig};
 use routing::has_entries;
+pub use slow::Slow;
 pub use trace::{Mark, Tracer};
 
 /// Searches by tag in one call of [`Engine::run`].
@@ -127,6 +129,7 @@ pub struct Engine<S> {
     appends: u64,
     written: Written,
     growth: Growth,
+    probes: BTreeMap<ShardId, slow::Probes>,
     tracer: Option<Tracer>,
     /// When [`Engine::run`] was called last.
     now: Time,
@@ -166,6 +169,7 @@ impl<S: LogStore> Engine<S> {
             appends: 0,
             written: Written::default(),
             growth: Growth::default(),
+            probes: BTreeMap::new(),
             tracer: None,
             now: Time::default(),
             member_out: Vec::new(),
@@ -476,6 +480,7 @@ impl<S: LogStore> Engine<S> {
     pub fn idle(&mut self, now: Time) {
         self.now = now;
         self.each_leader(ShardLeader::flush);
+        self.probe(now);
         let has_lingered = self.linger_micros == 0 || self.flush_due.is_some_and(|due| due <= now);
         if has_lingered && let Some(sequencer) = self.cores.as_mut().and_then(PositionCores::sequencer) {
             self.flush_due = None;

@@ -6,6 +6,7 @@
 //! chooses.
 
 mod export;
+mod forecast;
 mod guard;
 mod health;
 mod meter;
@@ -22,6 +23,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Json, Router};
 
+pub(crate) use self::forecast::Forecast;
 use self::guard::guarded;
 pub(crate) use self::health::{Finding, findings};
 use self::health::{Severity, Verdict};

@@ -120,6 +120,8 @@ fn shard(families: &mut Families, state: &ShardState) {
     for (replica, lag) in lags {
         let mut out = families.with(&[shard, ("replica", &replica.to_string())]);
         out.gauge("flexlog_replica_in_view", "Whether the replica is a member.", state.view.contains(replica));
+        let is_slow = state.slow.is_some_and(|slow| slow.replica == *replica);
+        out.gauge("flexlog_replica_slow", "Whether the other members wait for it.", is_slow);
         out.gauge("flexlog_replica_lag_entries", "Entries of the shard log that it has not acknowledged.", *lag);
     }
 }
@@ -132,6 +134,9 @@ fn replica(families: &mut Families, report: &Report, state: &ShardState, status:
     let Some(member) = state.members.iter().find(|member| member.replica == status.replica) else { return };
     out.gauge("flexlog_storage_full", "Whether it refuses appends for want of room.", status.full);
     out.gauge("flexlog_storage_available_bytes", "Room for appends, SSD files included.", status.left_bytes);
+    let lasts = state.full_in.iter().find(|(of, _)| *of == status.replica);
+    let lasts = lasts.map_or(if status.full { 0.0 } else { f64::INFINITY }, |(_, lasts)| lasts.as_secs_f64());
+    out.gauge("flexlog_storage_full_in_seconds", "At the present rate; infinite while it does not fill.", lasts);
     out.gauge("flexlog_storage_area_limit_bytes", "What the area may grow to.", status.limit_bytes);
     out.gauge("flexlog_storage_index_bytes", "Memory that the indexes take.", status.index_bytes);
     out.gauge("flexlog_storage_ssd_files", "SSD files.", status.ssd_files);

@@ -2,18 +2,25 @@
 
 use std::time::{Duration, Instant};
 
+use flexlog_engine::Slow;
 use flexlog_protocol::api::ReplicaStatus;
 use flexlog_protocol::peer::Peer;
 use serde::Serialize;
 
 use super::View;
+use super::forecast::roughly;
 use super::report::{Phase, PositionState, ShardState, Snapshot};
 
 /// A thread that has published nothing for so long is stuck, and so is a memory fence that takes so long.
 const STUCK_AFTER: Duration = Duration::from_secs(10);
 
+/// Storage that lasts less at the present rate is a finding.
+const FILLING_WITHIN: Duration = Duration::from_secs(24 * 3600);
+/// The findings that no other part of the process logs or tells `flexlog status`.
+const FORESIGHTS: [&str; 2] = ["slow_replica", "filling"];
+
 /// The reasons that a [`Finding`] may have.
-pub(super) const REASONS: [&str; 14] = [
+pub(super) const REASONS: [&str; 16] = [
     "stuck",
     "starting",
     "stopping",
@@ -24,6 +31,8 @@ pub(super) const REASONS: [&str; 14] = [
     "sync_stuck",
     "peer_away",
     "degraded",
+    "slow_replica",
+    "filling",
     "nearly_full",
     "records_lost",
     "metadata_away",
@@ -49,6 +58,13 @@ pub(crate) struct Finding {
     pub(super) severity: Severity,
     /// What is the matter, and what to do.
     pub(crate) detail: String,
+}
+
+impl Finding {
+    /// Whether an operator hears of it only from here.
+    pub(crate) fn is_foresight(&self) -> bool {
+        FORESIGHTS.contains(&self.reason)
+    }
 }
 
 #[derive(Default)]
@@ -114,6 +130,21 @@ impl Findings {
 
     fn shard(&mut self, snapshot: &Snapshot, shard: &ShardState) {
         let id = shard.status.shard;
+        if let Some(Slow { replica, micros, others_micros }) = shard.slow {
+            let (own, others) = (micros / 1000, others_micros as f64 / 1e3);
+            let detail = format!(
+                "replica {replica} is slow, and appends to shard {id} wait for it: it takes {own} ms for a write, the others \
+                 {others:.1}. Check its disk, load and network, or replace it"
+            );
+            self.add(Severity::Warning, "slow_replica", detail);
+        }
+        for (replica, lasts) in shard.full_in.iter().filter(|(_, lasts)| *lasts < FILLING_WITHIN) {
+            let lasts = roughly(*lasts);
+            let detail = format!(
+                "replica {replica} is full in about {lasts} at the present rate: trim colors, or give it more room"
+            );
+            self.add(Severity::Warning, "filling", detail);
+        }
         if let Some(lags) = &shard.lags {
             for link in shard.view.iter().filter_map(|member| snapshot.broken_link(Peer::Replica(*member))) {
                 let detail =

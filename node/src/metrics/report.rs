@@ -3,9 +3,9 @@
 use std::mem;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
-use flexlog_engine::{MemberState, Stopwatch, Written};
+use flexlog_engine::{MemberState, Slow, Stopwatch, Written};
 use flexlog_protocol::api::{PositionStatus, ShardStatus};
 use flexlog_protocol::peer::Peer;
 use flexlog_protocol::{ClusterId, ReplicaId, ShardId};
@@ -209,6 +209,10 @@ pub(crate) struct ShardState {
     pub(crate) view_changes: u64,
     /// The replicas here whose stores opened.
     pub(crate) members: Vec<MemberState>,
+    /// Only at its leader: the member that the others wait for.
+    pub(crate) slow: Option<Slow>,
+    /// The replicas here whose storage fills, and how long it lasts at the present rate.
+    pub(crate) full_in: Vec<(ReplicaId, Duration)>,
 }
 
 /// A link to another server.

@@ -6,18 +6,19 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use flexlog_protocol::api::{LinkStatus, ShardStatus};
+use flexlog_protocol::api::{LinkStatus, ReplicaStatus, ShardStatus};
 use flexlog_protocol::peer::{Child, Peer};
-use flexlog_protocol::{Lsn, ReplicaId, ShardId};
+use flexlog_protocol::{Lsn, ReplicaId, ShardId, Time};
 use flexlog_tree_config::operations::{self, Tree};
 use flexlog_tree_config::topology::Topology;
 use tokio::task::spawn_local;
 use tokio::time::timeout;
 
 use super::driver::ticks;
+use super::throttle::Throttle;
 use super::{Server, State};
 use crate::engine::Engine;
-use crate::metrics::{self, Finding, Link, Phase, PositionState, Report, ShardState, Snapshot, findings};
+use crate::metrics::{self, Finding, Forecast, Link, Phase, PositionState, Report, ShardState, Snapshot, findings};
 
 /// How often a snapshot is taken.
 const PUBLISH_EVERY: Duration = Duration::from_secs(1);
@@ -32,6 +33,8 @@ pub(super) struct Monitor {
     view_changes: RefCell<BTreeMap<ShardId, u64>>,
     /// The most that each replica is known to have had: a leader forgets that when it drops one.
     acked: RefCell<BTreeMap<ReplicaId, Lsn>>,
+    forecasts: RefCell<BTreeMap<ReplicaId, Forecast>>,
+    foresights: Throttle,
 }
 
 impl Monitor {
@@ -44,6 +47,8 @@ impl Monitor {
             colors: Cell::new(None),
             view_changes: RefCell::default(),
             acked: RefCell::default(),
+            forecasts: RefCell::default(),
+            foresights: Throttle::default(),
         }
     }
 
@@ -51,7 +56,7 @@ impl Monitor {
         *self.view_changes.borrow_mut().entry(shard).or_default() += 1;
     }
 
-    fn shard(&self, engine: &Engine, tree: &Tree, status: ShardStatus) -> Option<ShardState> {
+    fn shard(&self, engine: &Engine, tree: &Tree, status: ShardStatus, now: Time) -> Option<ShardState> {
         let (record, leader) = (tree.shard(status.shard)?, engine.leader(status.shard));
         let mut acked = self.acked.borrow_mut();
         acked.retain(|replica, _| tree.replica(*replica).is_some());
@@ -63,7 +68,15 @@ impl Monitor {
             };
             tree.replicas_of(status.shard).map(|record| record.replica).map(lag).collect()
         });
+        let lasts = |replica: &ReplicaStatus| {
+            let mut forecasts = self.forecasts.borrow_mut();
+            let forecast = forecasts.entry(replica.replica).or_default();
+            let lasts = forecast.lasts(Instant::now(), replica.left_bytes, !replica.shortage.is_empty());
+            Some((replica.replica, lasts?))
+        };
         Some(ShardState {
+            slow: engine.slow_member(status.shard, now),
+            full_in: status.replicas.iter().filter(|it| it.state == "ok" && !it.full).filter_map(lasts).collect(),
             leaf: Peer::Position(record.leaf),
             view: leader.map_or(&record.view, |leader| leader.view()).members.clone(),
             min_view: record.min_view,
@@ -122,20 +135,31 @@ impl Server {
         };
         let new = findings(&snapshot, snapshot.taken);
         let lacks = |all: &[Finding], one: &Finding| all.iter().all(|other| other.reason != one.reason);
-        for Finding { reason, detail, .. } in new.iter().filter(|finding| lacks(&old, finding)) {
-            tracing::info!(process, reason, "a problem: {detail}");
+        for finding @ Finding { reason, detail, .. } in new.iter().filter(|finding| lacks(&old, finding)) {
+            if finding.is_foresight() && self.monitor.foresights.admits(reason) {
+                tracing::warn!(process, reason, "a problem: {detail}");
+            } else {
+                tracing::info!(process, reason, "a problem: {detail}");
+            }
         }
         for Finding { reason, .. } in old.iter().filter(|finding| lacks(&new, finding)) {
             tracing::info!(process, reason, "a problem is over");
         }
     }
 
+    /// What `flexlog status` warns of, and no replica's state says.
+    pub(super) fn foresights(&self) -> impl Iterator<Item = String> {
+        let snapshot = self.monitor.report.snapshot();
+        findings(&snapshot, snapshot.taken).into_iter().filter(Finding::is_foresight).map(|finding| finding.detail)
+    }
+
     fn snapshot(&self) -> Snapshot {
         let (engine, tree) = (self.engine.borrow(), self.catalog.tree());
-        let members: Vec<_> = engine.member_states(self.driver.now()).collect();
+        let now = self.driver.now();
+        let members: Vec<_> = engine.member_states(now).collect();
         // The members of a server are all of one shard.
         let shard =
-            |status| Some(ShardState { members: members.clone(), ..self.monitor.shard(&engine, &tree, status)? });
+            |status| Some(ShardState { members: members.clone(), ..self.monitor.shard(&engine, &tree, status, now)? });
         let link = |LinkStatus { peer, down, queued_bytes, .. }| Link {
             peer,
             name: name_of(&tree, peer),

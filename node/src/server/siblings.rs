@@ -139,6 +139,7 @@ impl Siblings {
                 )),
             }
         }
+        warnings.extend(all.values().flat_map(|status| status.warnings.clone()));
         Status { warnings, ..merged(all.into_values()) }
     }
 }

@@ -54,6 +54,7 @@ impl Server {
             shards: engine.shards(),
             warnings: (self.peers.iter().flat_map(|peers| peers.transport.warnings()))
                 .chain(self.host().into_iter().flat_map(|host| host.status().warnings))
+                .chain(self.foresights())
                 .collect(),
         }
     }
