@@ -69,6 +69,8 @@ pub(crate) struct Setup {
 pub(crate) struct Cluster {
     /// By the words that they were started with, such as `sequencer root` and `replica 1`.
     processes: Vec<(String, Process)>,
+    /// The words of those that were stopped.
+    stopped: Vec<String>,
     /// Of all positions, in the order of the places.
     pub(crate) addresses: Vec<String>,
     /// Of all replicas.
@@ -136,7 +138,8 @@ impl Cluster {
             issue.extend(names.iter().map(|(name, _)| name.as_str()));
             run(&issue)?;
         }
-        let mut cluster = Self { processes: Vec::new(), addresses, replicas, certificates, traces, folder };
+        let mut cluster =
+            Self { processes: Vec::new(), stopped: Vec::new(), addresses, replicas, certificates, traces, folder };
         for (_, words) in names {
             let process = cluster.spawn(&words)?;
             cluster.processes.push((words, process));
@@ -196,7 +199,17 @@ impl Cluster {
     /// Asks all processes to end, and waits until they have. The folder is kept until this is dropped.
     pub(crate) fn stop(&mut self) -> Outcome<()> {
         self.processes().try_for_each(Process::ask_to_end)?;
+        self.stopped = self.processes.iter().map(|(words, _)| words.clone()).collect();
         self.processes.drain(..).try_for_each(|(_, process)| process.ended())
+    }
+
+    /// Starts all that were stopped, and waits until they serve.
+    pub(crate) fn start_again(&mut self) -> Outcome<()> {
+        let spawned = self.stopped.iter().map(|words| self.spawn(words)).collect::<Outcome<Vec<_>>>()?;
+        for (words, process) in self.stopped.drain(..).zip(spawned) {
+            self.processes.push((words, process.ready()?));
+        }
+        Ok(())
     }
 }
 

@@ -27,6 +27,7 @@ mod replication;
 mod rocks;
 mod servers;
 mod shards;
+mod size;
 mod storage;
 mod stores;
 mod tiers;
@@ -104,6 +105,8 @@ enum What {
     Failover(failover::FailoverArgs),
     /// For how long a cluster with replicated metadata is out when its root and a replica are killed.
     Voters(voters::VotersArgs),
+    /// How start, list and status grow with the number of colors, while a thousand clients are connected.
+    Size(size::SizeArgs),
     /// How fast a replica that was away comes back while others write, beside how fast they wrote what it lacks.
     Catchup(catchup::CatchupArgs),
     /// An ordered writer, beside appends without a condition.
@@ -179,6 +182,7 @@ fn main() -> ExitCode {
         What::Memory(args) => memory::run(&args),
         What::Replication(args) => replication::run(&args),
         What::Failover(args) => failover::run(&args),
+        What::Size(args) => size::run(&args),
         What::Voters(args) => voters::run(&args),
         What::Catchup(args) => catchup::run(&args),
         What::Ordering(args) => ordering::run(&args),

@@ -27,8 +27,6 @@ use flexlog_tree_config::raft::Host;
 use flexlog_tree_config::record::{ReplicaRecord, StoreState, Voter};
 use flexlog_tree_config::topology::{self, Topology};
 use flexlog_tree_config::{Metadata, Value};
-use tokio::sync::watch;
-use tokio::task::spawn_local;
 use uuid::Uuid;
 
 pub use self::ProcessRole as What;
@@ -286,7 +284,10 @@ impl<'a> Process<'a> {
     async fn open(&self, listener: Option<&Listener>, rollback: &mut Rollback) -> Result<Opened, StartError> {
         let folder = &self.settings.directory;
         rollback.create_folder(folder)?;
-        rollback.add(Some(folder.join("metadata")).filter(|path| is_missing(path)));
+        // A voter's copy stays, whatever becomes of this start: others may count on its vote.
+        if self.is_root() && self.topology.voters().is_empty() {
+            rollback.add(Some(folder.join("metadata")).filter(|path| is_missing(path)));
+        }
 
         if self.topology.access() == Some(AccessMode::Rights) {
             self.key().create().map_err(StartError::Access)?;
@@ -294,27 +295,21 @@ impl<'a> Process<'a> {
 
         let stored = inspect::owner_of(folder).ok().flatten().map(|owner| owner.cluster);
         stored.into_iter().for_each(|cluster| _ = self.cluster.set(cluster));
-        self.open_host().await?;
-        let (has_rights, rights) = watch::channel(false);
+        if self.open_host().await?.is_some_and(|host| host.has_rights() == Some(true)) {
+            self.key().create().map_err(StartError::Access)?;
+        }
         tokio::select! {
-            opened = self.open_by_metadata(stored, has_rights, rollback) => opened,
-            never = self.vote_early(listener, rights) => match never {},
+            opened = self.open_by_metadata(stored, rollback) => opened,
+            never = self.vote_early(listener) => match never {},
         }
     }
 
-    /// `stored`: the cluster whose records are in the folder. `has_rights` is told when rights are on.
-    async fn open_by_metadata(
-        &self,
-        stored: Option<ClusterId>,
-        has_rights: watch::Sender<bool>,
-        rollback: &mut Rollback,
-    ) -> Result<Opened, StartError> {
+    /// `stored`: the cluster whose records are in the folder.
+    async fn open_by_metadata(&self, stored: Option<ClusterId>, rollback: &mut Rollback) -> Result<Opened, StartError> {
         let metadata = self.own_metadata().await?;
         let cluster = retry(async || self.join(&*metadata, stored).await).await?;
         self.cluster.get_or_init(|| cluster);
         let access = self.access(&*metadata).await?;
-        let mut policy = access.changes();
-        spawn_local(async move { has_rights.send_replace(policy.wait_for(|policy| policy.is_on).await.is_ok()) });
         // Changes behind the revision are followed, so it is read first.
         let (revision, tree) = retry(async || {
             let revision = server::revision(&*metadata).await.map_err(OperationError::Read)?;
@@ -353,6 +348,10 @@ impl<'a> Process<'a> {
             peers,
             siblings: None,
         })
+    }
+
+    fn is_root(&self) -> bool {
+        matches!(self.role, ProcessRole::Sequencer(name) if *name == self.topology.root().name)
     }
 
     fn key(&self) -> NodeKey {

@@ -184,6 +184,14 @@ fn voters_of_a_cluster_with_rights_start_together_and_refuse_a_process_without_t
     cluster.start(&ALL);
     until(is_refused);
     assert_eq!(cluster.voters(), ALL);
+
+    // Neither a file nor a key says that there are rights: only its copy does.
+    cluster.kill(&ALL);
+    cluster.edit(|file| file.replace("access = \"rights\"\n", ""));
+    fs::remove_file(data.path().join("data/node.key")).unwrap();
+    cluster.spawn("leaf");
+    until(is_refused);
+    assert!(data.path().join("data/node.key").exists());
 }
 
 #[test]
@@ -232,17 +240,28 @@ fn a_replaced_replica_takes_its_vote_along_and_one_copy_is_enough_to_recover() {
     until(|| outcome(cluster.file.at("replica-3", &["status", "--check", "--interval", "0"]), ""));
 
     cluster.kill(&all);
-    let mut exports = Vec::from_iter(all.iter().map(|name| {
-        let (mut command, to) = (Command::new(BINARY), data.path().join(format!("export-{name}")));
-        command.args(["metadata", "export"]).arg(cluster.metadata_of(name)).arg(&to);
-        let said = outcome(command, "").unwrap();
-        (said.split_whitespace().last().unwrap().parse::<u64>().unwrap(), to)
-    }));
-    exports.sort();
+    let (mut export, exported) = (Command::new(BINARY), data.path().join("exported"));
+    export.args(["metadata", "export", "--to"]).arg(&exported).args(all.map(|name| cluster.metadata_of(name)));
+    outcome(export, "").unwrap();
     all.iter().for_each(|name| fs::remove_dir_all(cluster.metadata_of(name)).unwrap());
-    fs::rename(exports.pop().unwrap().1, cluster.metadata_of("leaf")).unwrap();
+    fs::rename(exported, cluster.metadata_of("leaf")).unwrap();
     cluster.start(&all);
     cluster.append("after");
     cluster.assert_has(&["before", "after"]);
     assert_eq!(cluster.voters(), all);
+}
+
+#[test]
+fn a_root_without_a_copy_begins_no_second_cluster() {
+    let _turn = turn();
+    let Some(data) = folder(On::Tmpfs) else { return };
+    let mut cluster = Cluster::new(&PLAN, data.path());
+    cluster.start(&ALL);
+    cluster.append("before");
+    cluster.kill(&ALL);
+    let lost = ["leaf", "replica-1", "replica-2"];
+    lost.iter().for_each(|name| fs::remove_dir_all(cluster.metadata_of(name)).unwrap());
+    lost.iter().for_each(|name| cluster.spawn(name));
+    cluster.hears("leaf", "waiting for a voter that has the metadata");
+    assert!(!cluster.metadata_of("leaf").exists());
 }

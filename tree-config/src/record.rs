@@ -70,7 +70,10 @@ impl ClusterRecord {
     }
 
     pub(crate) fn set_voters(&mut self, voters: &[Voter]) {
-        self.more.insert(VOTERS.to_owned(), serde_json::json!(voters));
+        match voters {
+            [] => self.more.remove(VOTERS),
+            voters => self.more.insert(VOTERS.to_owned(), serde_json::json!(voters)),
+        };
     }
 }
 

@@ -25,11 +25,13 @@ pub(crate) enum MetadataCommand {
     Status(ClusterArgs),
     /// Replicate the metadata over the voters that the file names, while the cluster runs.
     Apply(ClusterArgs),
-    /// Write what a voter's folder has as metadata that the root can start from, for when most voters' disks are lost.
+    /// Write the newest of some voters' copies as metadata that the root can start from, for when most copies are lost.
     Export {
-        /// The folder `metadata` of a voter, or a copy of it. It is only read.
-        from: PathBuf,
+        /// The folders `metadata` of voters, or copies of them. They are only read.
+        #[arg(required = true, value_name = "FOLDER")]
+        from: Vec<PathBuf>,
         /// The new folder.
+        #[arg(long, value_name = "DIR")]
         to: PathBuf,
     },
 }
@@ -55,8 +57,8 @@ pub(crate) async fn run(command: MetadataCommand) -> Result<(), Stop> {
         MetadataCommand::Status(args) => (args, false),
         MetadataCommand::Apply(args) => (args, true),
         MetadataCommand::Export { from, to } => {
-            let revision = raft::export(&from, &to)?;
-            return Ok(writeln!(std::io::stdout(), "{} has the metadata as of revision {revision}", to.display())?);
+            let newest = raft::export(&from, &to)?.display();
+            return Ok(writeln!(std::io::stdout(), "{} has the metadata of {newest}", to.display())?);
         }
     };
     let topology = Topology::load(&args.config)?;

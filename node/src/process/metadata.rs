@@ -14,10 +14,9 @@ use flexlog_tree_config::raft::{Connect, FoundError, Host, Locator};
 use flexlog_tree_config::served::{self, AskingConnection, Dial};
 use flexlog_tree_config::topology::MetadataPlace;
 use flexlog_tree_config::{Metadata, Monotonic};
-use tokio::sync::watch;
 use tokio::task::spawn_local;
 
-use super::{Process, ProcessRole, retry};
+use super::{Process, retry};
 use crate::access::secret::NodeKey;
 use crate::error::StartError;
 use crate::server::{HANDSHAKE_TIMEOUT, hello, is_process_name};
@@ -73,7 +72,7 @@ impl Process<'_> {
     /// The metadata for the process itself.
     pub(super) async fn own_metadata(&self) -> Result<Arc<dyn Metadata>, StartError> {
         let Some(host) = self.host.get() else { return self.remote_metadata(&self.locator()).await };
-        if *self.role == ProcessRole::Sequencer(self.topology.root().name.clone()) {
+        if self.is_root() {
             host.found().await.map_err(|error| match error {
                 FoundError::Open(error) => error.into(),
                 superseded @ FoundError::Superseded { .. } => StartError::Disputed(superseded.to_string()),
@@ -98,16 +97,11 @@ impl Process<'_> {
     }
 
     /// Serves other voters and their clients while the process starts, since no start ends without a majority of them.
-    /// `has_rights` says when those that proved nothing are to be disconnected.
-    pub(super) async fn vote_early(
-        &self,
-        listener: Option<&Listener>,
-        has_rights: watch::Receiver<bool>,
-    ) -> Infallible {
+    pub(super) async fn vote_early(&self, listener: Option<&Listener>) -> Infallible {
         let (Some(host), Some(listener)) = (self.host.get(), listener) else { return std::future::pending().await };
         host.is_needed().await;
         let sequencers = self.topology.sequencers().iter().map(|sequencer| sequencer.name.clone()).collect();
-        let door = Rc::new(Door { host: Arc::clone(host), own: self.connector(), sequencers, has_rights });
+        let door = Rc::new(Door { host: Arc::clone(host), own: self.connector(), sequencers });
         loop {
             match listener.accept().await {
                 Ok(incoming) => _ = spawn_local(Rc::clone(&door).serve(incoming)),
@@ -118,19 +112,19 @@ impl Process<'_> {
     }
 }
 
-/// Lets connections in to a voter whose process does not know the cluster's rights yet.
+/// Lets connections in to a voter whose process has not read the metadata yet. It goes by the rights in its own copy.
 struct Door {
     host: Arc<Host>,
     own: Connector,
     sequencers: Vec<String>,
-    has_rights: watch::Receiver<bool>,
 }
 
 impl Door {
     async fn serve(self: Rc<Self>, incoming: Incoming) {
         let Connector { transport, key, .. } = &self.own;
-        // A cluster has a key once it has had rights.
-        let needs_proof = transport.has_certificates() || !key.read().is_empty();
+        // Without a copy only the key shows that the cluster may have rights.
+        let has_rights = self.host.has_rights().unwrap_or_else(|| !key.read().is_empty());
+        let needs_proof = transport.has_certificates() || has_rights;
         let refusal = |theirs: &Hello, shown: Shown<'_>| match (theirs.role, shown.certificate, shown.node_key) {
             // Without a reason it is as if nothing listened yet, so they try again.
             (Role::Client | Role::Node, ..) => Some(String::new()),
@@ -144,10 +138,14 @@ impl Door {
         };
         let own = hello(self.own.cluster(), Role::Node);
         let Ok(accepted) = incoming.handshake(&own, HANDSHAKE_TIMEOUT, false, refusal).await else { return };
-        let mut has_rights = self.has_rights.clone();
+        let rights_are_on = async {
+            while self.host.has_rights() != Some(true) {
+                tokio::time::sleep(super::RETRY_AFTER).await;
+            }
+        };
         tokio::select! {
             _ = self.host.serve(accepted.into_connection()) => {}
-            _ = has_rights.wait_for(|is_on| *is_on), if !needs_proof => {}
+            () = rights_are_on, if !needs_proof => {}
         }
     }
 }

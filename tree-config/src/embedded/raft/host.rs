@@ -16,7 +16,7 @@ use super::network::{Call, Role, VoterStatus};
 use super::storage::Storage;
 use super::{Id, Locator, blocking, journal, lock};
 use crate::embedded::{Embedded, OpenError};
-use crate::key::{Key, Kind};
+use crate::key::{Key, Kind, Value};
 use crate::metadata::{CommitError, Metadata, Page, ReadError, Revision, Versioned, Watch};
 use crate::operations::{self, OperationError};
 use crate::record::Voter;
@@ -101,7 +101,7 @@ impl Host {
         {
             self.locator.learn(cluster.voters());
         }
-        if let Some(voter) = self.voter_with_copy().await {
+        if let Some(voter) = self.voter_with_copy(stored.is_none()).await {
             return stored.map_or(Ok(()), |_| Err(FoundError::Superseded { folder: self.folder.clone(), voter }));
         }
         self.serve_alone(stored.map_or_else(|| Embedded::open(&self.folder), Ok)?);
@@ -110,24 +110,26 @@ impl Host {
         Ok(())
     }
 
-    /// A minority may have lost their disks, so only a majority without a copy shows that there is none.
-    async fn voter_with_copy(&self) -> Option<String> {
+    /// A minority may have lost their disks, so only a majority without a copy shows that there is none. `is_new`: the root has no
+    /// journal, and would begin a cluster; not while a voter is of one.
+    async fn voter_with_copy(&self, is_new: bool) -> Option<String> {
         let voters = self.locator.voters();
         let others: Vec<&Voter> = voters.iter().filter(|voter| voter.name != self.name).collect();
         let asked = async {
             loop {
-                let answers = join_all(others.iter().map(|voter| self.locator.status(voter))).await;
-                let has_copy = |answer: &Result<VoterStatus, _>| answer.as_ref().is_ok_and(|it| it.role != Role::Empty);
-                if let Some(at) = answers.iter().position(has_copy) {
+                let answers = join_all(others.iter().map(|voter| self.locator.probe(voter))).await;
+                if let Some(at) = answers.iter().position(|answer| matches!(answer, Some((true, _)))) {
                     return Some(others[at].name.clone());
                 }
-                if answers.iter().flatten().count() >= voters.len() / 2 {
+                let is_vetoed = is_new && answers.contains(&Some((false, true)));
+                if answers.iter().flatten().count() >= voters.len() / 2 && !is_vetoed {
                     return None;
                 }
                 sleep(5 * POLL_EVERY).await;
             }
         };
-        self.logging("waiting for most voters of the metadata to start", asked).await
+        let what = "waiting for a voter that has the metadata, or for most voters of a new cluster: see `flexlog metadata status`";
+        self.logging(what, asked).await
     }
 
     async fn logging<T>(&self, what: &str, wait: impl Future<Output = T>) -> T {
@@ -238,12 +240,22 @@ impl Host {
         let _ = self.copy.subscribe().wait_for(|copy| is_named() || matches!(copy, Copy::Member(_))).await;
     }
 
-    /// Done once it votes among enough others, or is no voter.
+    /// Whether its copy says that rights are on; `None` without a copy.
+    #[must_use]
+    pub fn has_rights(&self) -> Option<bool> {
+        let policy = match &*self.copy.borrow() {
+            Copy::Single(store, _) => store.shared.read().state.get(&Key::Access).map(|found| found.value),
+            Copy::Member(member) => member.storage.newest(&Key::Access),
+            Copy::Empty | Copy::Stopped => return None,
+        };
+        Some(matches!(policy, Some(Value::Access(policy)) if policy.is_on))
+    }
+
+    /// Done once it has its part in the group, or is no voter.
     pub async fn votes(&self) {
         let is_done = || {
-            let (voters, status) = (self.locator.voters(), self.status());
-            let votes = matches!(status.role, Role::Leader | Role::Follower) && status.voting.len() > voters.len() / 2;
-            votes || voters.iter().all(|voter| voter.name != self.name)
+            self.member().is_some_and(|member| member.is_taken_in())
+                || self.locator.voters().iter().all(|voter| voter.name != self.name)
         };
         let wait = async {
             while !is_done() {

@@ -10,7 +10,7 @@
 
 use std::collections::BTreeMap;
 use std::io::{self, BufRead, BufReader, Read, Write};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use openraft::{CommittedLeaderId, EntryPayload};
 use serde::{Deserialize, Serialize};
@@ -20,7 +20,8 @@ use crate::embedded::folder::Folder;
 use crate::embedded::journal::{self, push};
 use crate::embedded::state::State;
 use crate::embedded::{Inner, OpenError};
-use crate::metadata::Revision;
+use crate::key::{Key, Value};
+use crate::metadata::Versioned;
 use crate::record::{VOTER_FORMAT, Voter};
 
 #[derive(Serialize, Deserialize)]
@@ -187,20 +188,40 @@ pub(super) fn is_of_voter(folder: &Path) -> bool {
     read.is_ok() && first.get(9..).is_some_and(|json| json.starts_with(mark.as_bytes()))
 }
 
-/// Writes all that the voter's journal in `from` knows as the journal of an embedded store in `to`, where there must be none.
-/// Answers with its revision. `from` is only read, and may be in use or a copy.
+/// Writes all that the newest of the voters' journals in `from` knows as the journal of an embedded store in `to`, where there must be
+/// none. Answers with the folder that it took. `from` is only read, and may be in use or copies.
 ///
-/// Entries that were not committed yet are applied too: to their clients they were in doubt.
+/// The newest is the one that Raft would elect. Entries that were not committed yet are applied too: to their clients they were in
+/// doubt. The export names no voters.
 ///
 /// # Errors
 /// Any [`OpenError`]; nothing is written then.
-pub fn export(from: &Path, to: &Path) -> Result<Revision, OpenError> {
-    let file = from.join("journal");
-    let bytes = std::fs::read(&file).map_err(|e| OpenError::io("read", &file, e))?;
-    let state = match is_of_voter(from) {
-        true => Contents::scan(&file, &bytes)?.0.replay(&file, u64::MAX)?,
-        false => journal::scan(&file, &bytes)?.0,
-    };
+pub fn export<'a>(from: &'a [PathBuf], to: &Path) -> Result<&'a Path, OpenError> {
+    let mut newest: Option<(Option<LogId>, &Path, Contents)> = None;
+    for folder in from {
+        let file = folder.join("journal");
+        let bytes = std::fs::read(&file).map_err(|e| OpenError::io("read", &file, e))?;
+        let refuse = |why| Err(OpenError::io("export", &file, io::Error::other(why)));
+        if !is_of_voter(folder) {
+            return refuse("it is no voter's copy. The root can start from it as it is");
+        }
+        let (contents, _) = Contents::scan(&file, &bytes)?;
+        let last = contents.log.last_key_value().map(|(_, entry)| entry.log_id).max(contents.meta.last_log_id);
+        match &newest {
+            Some((.., other)) if other.group != contents.group => {
+                return refuse("it is not a copy of the same metadata as those before it: leave one out");
+            }
+            Some((other, ..)) if *other >= last => {}
+            _ => newest = Some((last, folder, contents)),
+        }
+    }
+    let none = || OpenError::io("export to", to, io::Error::other("no folder was named to export"));
+    let (_, folder, contents) = newest.ok_or_else(none)?;
+    let mut state = contents.replay(&folder.join("journal"), u64::MAX)?;
+    if let Some(Versioned { version, value: Value::Cluster(mut cluster) }) = state.get(&Key::Cluster) {
+        cluster.set_voters(&[]);
+        state.restore(Key::Cluster, version, cluster.into());
+    }
     Folder::lock(to)?.create_journal(|file| journal::write_snapshot(&state, file))?;
-    Ok(state.revision())
+    Ok(folder)
 }

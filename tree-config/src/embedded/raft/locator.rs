@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use flexlog_protocol::ClusterId;
 use flexlog_protocol::net::ConnectError;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
@@ -12,7 +13,7 @@ use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 
 use super::lock;
-use super::network::{Call, VoterStatus, answer, question};
+use super::network::{Call, Role, VoterStatus, answer, question};
 use crate::record::Voter;
 use crate::served::message::{MetadataRequest, Reply};
 use crate::served::{AskingConnection, Dial};
@@ -116,6 +117,12 @@ impl Locator {
             Ok((connection, answer(reply.reply)?))
         };
         timeout(self.patience(), asked).await.map_err(|_| "it did not answer in time")?
+    }
+
+    /// Whether a process has a copy, and whether it knows a cluster.
+    pub(super) async fn probe(&self, voter: &Voter) -> Option<(bool, bool)> {
+        let (connection, status) = self.ask::<VoterStatus>(self.connect(voter), Call::Status).await.ok()?;
+        Some((status.role != Role::Empty, connection.hello.cluster != ClusterId::default()))
     }
 
     /// How a voter's copy is.

@@ -7,6 +7,7 @@ use openraft::{Config, Snapshot, SnapshotPolicy};
 use serde_json::Value as Json;
 
 use super::leader::{Leader, leadership};
+use super::membership::MIN_VOTERS;
 use super::network::{Peers, Role, Rpc, VoterStatus};
 use super::storage::Storage;
 use super::{Id, Locator, Raft, lock};
@@ -138,6 +139,13 @@ impl Member {
             voting: voting.map(|voter| voter.name.clone()).collect(),
             warnings: self.trouble().into_iter().chain(absent).collect(),
         }
+    }
+
+    /// Whether it votes, or has a copy and there are too few others for more than the root to vote.
+    pub(super) fn is_taken_in(&self) -> bool {
+        let membership = self.storage.progress().borrow().membership.membership().clone();
+        let has_to_wait = membership.get_node(&self.id).is_some() && membership.nodes().count() < MIN_VOTERS;
+        membership.get_joint_config().len() == 1 && (has_to_wait || membership.voter_ids().any(|id| id == self.id))
     }
 
     /// Has a snapshot made whenever the log has outgrown the last one.

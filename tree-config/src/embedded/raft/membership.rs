@@ -18,6 +18,9 @@ const CHANGING: Duration = Duration::from_millis(20);
 /// Processes start in any order and restart, so a voter that is away is logged only after this time.
 const LOG_AFTER: Duration = Duration::from_secs(5);
 
+/// A group of two can lose neither, so a group of one does not grow to less than this.
+pub(super) const MIN_VOTERS: usize = 3;
+
 /// A wanted voter, and the id that its process has answered with.
 type Answered = (Voter, Option<Id>);
 
@@ -42,9 +45,12 @@ fn next_step(members: &openraft::Membership<Id, Voter>, wanted: &[Answered], has
     let of_name = |voter: &Voter| voting.iter().find(|id| members.get_node(id).is_some_and(|it| it.name == voter.name));
     let choose = |(voter, id): &Answered| id.filter(|id| ready.contains(id)).or_else(|| of_name(voter).copied());
     let next: BTreeSet<Id> = wanted.iter().filter_map(choose).collect();
-    // Fewer would be a group that more can fail in than in the present one, or that cannot commit at all.
-    if (next != voting || configs.len() > 1) && ready.len() > wanted.len() / 2 {
+    // The next group must bear as many faults as the present one, and be able to commit.
+    if next != voting && next.len() >= voting.len().min(wanted.len()).max(MIN_VOTERS) && ready.len() > next.len() / 2 {
         return Step::Change(ChangeMembers::ReplaceAllVoters(next));
+    }
+    if configs.len() > 1 {
+        return Step::Change(ChangeMembers::ReplaceAllVoters(voting));
     }
     let is_wanted = |id: &Id| {
         let name = members.get_node(id).map(|voter| &voter.name);
@@ -154,12 +160,15 @@ mod tests {
     }
 
     #[test]
-    fn a_group_grows_only_to_a_majority_that_has_copies() {
+    fn a_group_never_changes_to_one_that_bears_less() {
         let added = Step::Change(ChangeMembers::SetNodes([(2, voter(2))].into()));
         assert_eq!(step(&[&[1]], &[], &[1, 2], &[3, 4, 5], &[]), added);
         assert_eq!(step(&[&[1]], &[2], &[1, 2], &[3, 4, 5], &[2]), Step::Rest);
         assert_eq!(step(&[&[1]], &[2, 3], &[1, 2, 3], &[4, 5], &[2]), Step::Wait);
         assert_eq!(step(&[&[1]], &[2, 3], &[1, 2, 3], &[4, 5], &[2, 3]), voters(&[1, 2, 3]));
+        assert_eq!(step(&[&[1]], &[2], &[1, 2], &[3], &[2]), Step::Rest);
+        assert_eq!(step(&[&[1, 2, 3]], &[4], &[1, 4], &[5], &[4]), Step::Rest);
+        assert_eq!(step(&[&[1, 2, 3, 4, 5]], &[], &[1, 2, 3], &[], &[]), voters(&[1, 2, 3]));
     }
 
     #[test]

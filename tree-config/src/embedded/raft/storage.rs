@@ -20,6 +20,7 @@ use crate::embedded::folder::Folder;
 use crate::embedded::journal::{self, AppendError, Journal};
 use crate::embedded::worker::compaction_bound;
 use crate::embedded::{GONE, Inner, OpenError, Shared};
+use crate::key::{Key, Value};
 
 type Stored<T> = Result<T, openraft::StorageError<Id>>;
 
@@ -123,6 +124,17 @@ impl Storage {
         &self.0.state
     }
 
+    /// What the log or else the state has under `key`, committed or not. A member that has just started has applied nothing.
+    pub(super) fn newest(&self, key: &Key) -> Option<Value> {
+        let put = |entry: &Entry| {
+            let EntryPayload::Normal(proposal) = &entry.payload else { return None };
+            proposal.transaction.puts.iter().find(|(put, _)| put == key).map(|(_, value)| value.clone())
+        };
+        let applied = self.0.progress.borrow().applied.map_or(0, |applied| applied.index + 1);
+        let logged = lock(&self.0.contents).log.range(applied..).rev().find_map(|(_, entry)| put(entry));
+        logged.or_else(|| Some(self.0.state.read().state.get(key)?.value))
+    }
+
     pub(super) fn progress(&self) -> watch::Receiver<Progress> {
         self.0.progress.subscribe()
     }
@@ -165,7 +177,10 @@ impl Storage {
             if self.0.progress.borrow().trouble.as_ref() != Some(&trouble) {
                 tracing::error!("{trouble}");
             }
-            self.0.progress.send_modify(|progress| (progress.trouble, progress.is_closed) = (Some(trouble), is_final));
+            self.0.progress.send_modify(|progress| {
+                progress.trouble = Some(trouble);
+                progress.is_closed |= is_final;
+            });
             if is_final {
                 return Err(stopped(&error));
             }

@@ -158,11 +158,11 @@ fn an_export_is_refused_beside_voters_and_founds_a_new_group_without_them() {
         let revision = world.client().commit(set("a", 7)).await.unwrap();
         world.until("copied", || (world.host(1).status().revision == revision).then_some(())).await;
         world.kill(0).await;
-        assert!(matches!(export(&world.folder(1), &world.folder(0)), Err(OpenError::Exists { .. })));
+        assert!(matches!(export(&[world.folder(1)], &world.folder(0)), Err(OpenError::Exists { .. })));
         let said = Embedded::open(world.folder(0)).unwrap_err().to_string();
         assert!(said.contains("format 6"), "{said}");
         world.lose_disk(0);
-        assert_eq!(export(&world.folder(1), &world.folder(0)).unwrap(), revision);
+        export(&[world.folder(1), world.folder(2)], &world.folder(0)).unwrap();
         assert!(matches!(world.run(0).await, Err(FoundError::Superseded { .. })));
 
         join((0..3).map(|at| world.kill(at))).await;
@@ -170,9 +170,26 @@ fn an_export_is_refused_beside_voters_and_founds_a_new_group_without_them() {
         for at in (0..3).rev() {
             world.run(at).await.unwrap();
         }
+        let store = world.client();
+        must(&store, async |store| operations::set_voters(store, |_| voters(0..3)).await).await;
         world.until_voting(&voters(0..3)).await;
-        assert_eq!(number(&world.client(), "a").await, Some(7));
+        assert_eq!(number(&store, "a").await, Some(7));
     });
+}
+
+#[test]
+fn an_export_takes_the_copy_with_the_newest_leader_and_not_the_longest() {
+    let (folder, first) =
+        (tempfile::tempdir().unwrap(), Contents::founding(Voter::default(), &State::default()).unwrap());
+    let copy = |name: &str, term, last| {
+        let (mut contents, path) = (first.clone(), folder.path().join(name));
+        contents.change(Change::Append((2..=last).map(|index| entry(term, index, term)).collect()));
+        fs::create_dir(&path).unwrap();
+        contents.write(&mut fs::File::create(path.join("journal")).unwrap()).unwrap();
+        path
+    };
+    let copies = [copy("cut off", 2, 9), copy("elected", 3, 4), copy("behind", 3, 3)];
+    assert_eq!(export(&copies, &folder.path().join("new")).unwrap(), copies[1]);
 }
 
 fn entry(term: u64, index: u64, taken_in: u64) -> Entry {
