@@ -107,6 +107,8 @@ enum What {
     Voters(voters::VotersArgs),
     /// How start, list and status grow with the number of colors, while a thousand clients are connected.
     Size(size::SizeArgs),
+    /// Where the tree stops scaling: a simulation of up to 1000 leaves, with costs that are measured here.
+    Scale(ordering::scale::ScaleArgs),
     /// How fast a replica that was away comes back while others write, beside how fast they wrote what it lacks.
     Catchup(catchup::CatchupArgs),
     /// An ordered writer, beside appends without a condition.
@@ -183,6 +185,7 @@ fn main() -> ExitCode {
         What::Replication(args) => replication::run(&args),
         What::Failover(args) => failover::run(&args),
         What::Size(args) => size::run(&args),
+        What::Scale(args) => ordering::scale::run(&args),
         What::Voters(args) => voters::run(&args),
         What::Catchup(args) => catchup::run(&args),
         What::Ordering(args) => ordering::run(&args),

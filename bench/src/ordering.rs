@@ -11,6 +11,7 @@ mod core;
 mod libpaxos;
 pub(crate) mod load;
 pub(crate) mod omni;
+pub(crate) mod scale;
 mod trees;
 
 use std::time::Duration;
