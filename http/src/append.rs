@@ -153,6 +153,7 @@ impl Append {
         if self.bytes > MAX_TOKEN_BYTES {
             return Err(RecordError::AppendTooLarge { bytes: self.bytes }.into());
         }
+        call.caller.admits_append(call.color())?;
         // An append goes on when its caller leaves, so the call keeps what it has taken until it is done.
         let task = tokio::spawn(async move {
             let _turn = call.caller.turn_to_append(self.bytes).await?;

@@ -1,6 +1,7 @@
 //! Callers: all requests with one token, or without any, and the clients of the log that they share.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use flexlog_client::{Client, Log};
@@ -56,6 +57,7 @@ impl Callers {
                 writer: OnceCell::new(),
                 node: Arc::clone(&self.node),
                 token: token.map(str::to_owned),
+                is_used: AtomicBool::new(true),
                 keys: Keys::default(),
                 requests: self.requests.share(),
                 followers: self.followers.share(),
@@ -66,7 +68,20 @@ impl Callers {
             }))
         };
         let caller = tokio::time::timeout(PATIENCE, self.known.get_or_insert_async(&key(token), new)).await;
-        caller.map_err(|_| Problem::unavailable("the port has no connection to its node"))?
+        let caller = caller.map_err(|_| Problem::unavailable("the port has no connection to its node"))?;
+        caller.inspect(|caller| caller.is_used.store(true, Ordering::Relaxed))
+    }
+
+    /// Gives the connections of those back that have had no request since the last call: their principals have only so many.
+    pub(crate) fn close_unused(&self) {
+        self.known.retain(|_, caller| {
+            let is_busy = Arc::strong_count(caller) > 1 || caller.followers.is_in_use() || caller.answers.is_in_use();
+            let stays = caller.is_used.swap(is_busy, Ordering::Relaxed) || is_busy;
+            if let Some(writer) = caller.writer.get().filter(|_| !stays) {
+                tokio::spawn(writer.client.clone().close());
+            }
+            stays
+        });
     }
 
     /// Its next request connects anew.
@@ -92,6 +107,7 @@ pub(crate) struct Caller {
     writer: OnceCell<Logs>,
     node: Arc<dyn Node>,
     token: Option<String>,
+    is_used: AtomicBool,
     pub(crate) keys: Keys,
     /// Those that the log works on. A connection cannot be taken from one, so a caller must not have them all.
     pub(crate) requests: Share,
@@ -105,6 +121,10 @@ pub(crate) struct Caller {
 impl Caller {
     pub(crate) async fn writer(&self) -> Result<&Logs, Problem> {
         self.writer.get_or_try_init(|| async { Ok(Logs::new(self.node.connect(self.token.as_deref()).await?)) }).await
+    }
+
+    pub(crate) fn admits_append(&self, color: &str) -> Result<(), Problem> {
+        self.node.admits_append(self.token.as_deref(), color)
     }
 
     pub(crate) async fn status(&self) -> Result<serde_json::Value, Problem> {

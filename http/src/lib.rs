@@ -33,7 +33,7 @@ pub use server::serve;
 /// The description of the API, in OpenAPI 3.1.
 pub const OPENAPI: &str = include_str!("../openapi.json");
 
-/// The way to the log. Both methods MUST act with the rights of `token`, and without one with those of a stranger.
+/// The way to the log. Its methods MUST act with the rights of `token`, and without one with those of a stranger.
 #[async_trait]
 pub trait Node: Send + Sync + 'static {
     /// A new client.
@@ -41,6 +41,14 @@ pub trait Node: Send + Sync + 'static {
 
     /// The status of the whole cluster. `client` was connected with `token`.
     async fn status(&self, client: &Client, token: Option<&str>) -> Result<serde_json::Value, Problem>;
+
+    /// Refuses an append that is known to have to wait long for a limit. Once it was sent, its outcome would be unknown.
+    ///
+    /// # Errors
+    /// Which limit it is.
+    fn admits_append(&self, _token: Option<&str>, _color: &str) -> Result<(), Problem> {
+        Ok(())
+    }
 }
 
 /// What is served, and how.

@@ -1,6 +1,7 @@
 //! Reads: of one record, of a page of them, and of the tail.
 
 use std::ops::Range;
+use std::time::{Duration, Instant};
 
 use axum::http::{HeaderValue, header};
 use axum::response::Response;
@@ -57,6 +58,9 @@ pub(crate) async fn tail(call: Call) -> Result<Response, Problem> {
     call.answer(&json!({ "tail": Number(tail) }))
 }
 
+/// A page that takes longer is cut short: under a limit on its rate, a caller waits for each record.
+const PAGE_TIME: Duration = Duration::from_secs(5);
+
 #[derive(Serialize)]
 struct Page {
     records: Vec<Shown>,
@@ -82,7 +86,7 @@ pub(crate) async fn page(call: Call) -> Result<Response, Problem> {
         };
         let end = log.tail().await?.min(to.map_or(SeqNum::MAX, SeqNum::above));
         let scan = Scan { tag: tag.clone(), range: start..end, direction, limit, bytes: PAGE_BYTES };
-        let Found { records, rest, trimmed } = scan.run(&log).await?;
+        let Found { records, rest, trimmed } = scan.run_until(&log, Some(Instant::now() + PAGE_TIME)).await?;
         let is_backwards = direction == Direction::Backwards;
         let without_records = if is_backwards { end.max(start) } else { trimmed.map_or(start, SeqNum::above) };
         Ok(Page {
@@ -134,6 +138,11 @@ enum Nearest {
 
 impl Scan {
     pub(crate) async fn run(&self, log: &Log) -> Result<Found, ReadError> {
+        self.run_until(log, None).await
+    }
+
+    /// Behind the deadline it ends as soon as it has a record.
+    async fn run_until(&self, log: &Log, deadline: Option<Instant>) -> Result<Found, ReadError> {
         let (mut records, mut trimmed, mut rest) = (Vec::new(), None, self.range.clone());
         let (mut stride, mut bytes) = (1, 0);
         let is_forwards = self.direction == Direction::Forwards;
@@ -169,6 +178,9 @@ impl Scan {
             }
             let fitting = (self.bytes.saturating_sub(bytes)).saturating_mul(records.len()) / bytes.max(1);
             stride = (2 * records.len().saturating_sub(before)).min(fitting).clamp(1, MAX_STRIDE);
+            if !records.is_empty() && deadline.is_some_and(|deadline| Instant::now() >= deadline) {
+                break;
+            }
         }
         if !is_forwards {
             records.reverse();

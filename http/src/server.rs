@@ -129,6 +129,8 @@ pub async fn serve(listener: TcpListener, config: Config, stopped: impl Future<O
     let (mut connections, mut accepted) = (Connections::default(), None);
     let mut sweep = interval(limits.idle / 8);
     sweep.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut callers = interval(limits.idle / 2);
+    callers.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         if accepted.is_some() && connections.open.len() >= limits.connections {
             tracing::warn!(limit = limits.connections, "HTTP is at its limit of connections: idle ones are closed");
@@ -145,6 +147,7 @@ pub async fn serve(listener: TcpListener, config: Config, stopped: impl Future<O
             () = &mut stopped => break,
             Some(task) = connections.tasks.join_next_with_id() => connections.ended(task),
             _ = sweep.tick(), if !connections.open.is_empty() => connections.close_idle(limits.idle),
+            _ = callers.tick() => server.front.callers.close_unused(),
             () = sleep(RETRY_AFTER), if accepted.is_some() => {}
             next = listener.accept(), if accepted.is_none() => match next {
                 Ok((stream, _)) => accepted = Some(stream),

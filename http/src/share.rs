@@ -43,6 +43,10 @@ pub(crate) struct Taken {
 }
 
 impl Share {
+    pub(crate) fn is_in_use(&self) -> bool {
+        self.own.available_permits() < self.most
+    }
+
     /// It never waits: callers that each hold a part and wait for more would wait for one another.
     pub(crate) fn take(&self, amount: usize) -> Result<Taken, Problem> {
         let (what, amount) = (self.what, u32::try_from(amount).unwrap_or(u32::MAX));

@@ -22,7 +22,8 @@ use flexlog_tree_config::{Event, Metadata, Value};
 use tokio::sync::watch;
 
 use self::audit::Audit;
-use self::buckets::{Buckets, Cost, Turn};
+use self::buckets::{Buckets, Cost, Turn, over_limit};
+use self::caller::{Action, Caller, Credential};
 use self::secret::NodeKey;
 use crate::error::StartError;
 use crate::server;
@@ -135,6 +136,28 @@ impl Access {
     /// Asks the limits of a principal, and of a color if there is one, for a turn.
     pub(crate) fn turn(&self, principal: &str, color: Option<&str>, cost: Cost) -> Turn {
         lock(&self.buckets).turn(self.started.elapsed(), principal, color, cost)
+    }
+
+    /// Who has shown this token to the HTTP port.
+    pub(crate) fn bearer(&self, token: Option<&[u8]>) -> Caller {
+        let credential = match token {
+            None => Credential::Nothing,
+            Some(token) if self.key.is(token) => Credential::Node,
+            Some(token) => Credential::Token(secret::hash(token)),
+        };
+        Caller::new(&self.policy(), &credential, unix_now())
+    }
+
+    /// Why an append of this token to this color would have to wait long, if so. Takes nothing.
+    pub(crate) fn append_delay(&self, token: Option<&[u8]>, color: &str) -> Option<String> {
+        let caller = (self.is_on() && !self.policy().limits.is_empty()).then(|| self.bearer(token))?;
+        let (color, least) = (access::composed(color), Cost { records: 1, bytes: 1 });
+        match lock(&self.buckets).peek(self.started.elapsed(), &caller.principal, Some(&color), least) {
+            Turn::Later(subject) if caller.may(Action::Append, &color) && !caller.is_node() => {
+                Some(over_limit(&subject))
+            }
+            _ => None,
+        }
     }
 
     /// Follows the policy for as long as the process runs. That the metadata is away is logged by others.

@@ -9,6 +9,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use flexlog_client::{Client, ClientBuilder, ClientConnection, Connect, ConnectError, Hello};
 use flexlog_http::{Config, Node, Problem};
+use flexlog_protocol::api::Failure;
 use flexlog_protocol::net::in_process::Connector;
 use tokio::sync::SetOnce;
 use tokio::time::timeout;
@@ -76,6 +77,11 @@ impl Node for Gateway {
 
     async fn status(&self, client: &Client, token: Option<&str>) -> Result<serde_json::Value, Problem> {
         crate::cli::status_as_json(client, self.builder(token)).await
+    }
+
+    fn admits_append(&self, token: Option<&str>, color: &str) -> Result<(), Problem> {
+        let delay = |access: &Arc<Access>| access.append_delay(token.map(str::as_bytes), color);
+        crate::metrics::accesses().iter().find_map(delay).map_or(Ok(()), |why| Err((&Failure::Metadata(why)).into()))
     }
 }
 

@@ -64,6 +64,11 @@ pub(crate) fn register(report: &Arc<Report>) {
     reports.push(Arc::downgrade(report));
 }
 
+/// The rights and limits of each server in this process.
+pub(crate) fn accesses() -> Vec<Arc<crate::access::Access>> {
+    lock(&REPORTS).iter().filter_map(Weak::upgrade).map(|report| Arc::clone(&report.access)).collect()
+}
+
 /// The process is not ready while this lives: one of its servers opens its stores, or waits for the metadata.
 pub(crate) struct Opening(());
 

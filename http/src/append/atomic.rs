@@ -32,6 +32,7 @@ pub(crate) async fn append(call: Call) -> Result<Response, Problem> {
     if bytes > MAX_TOKEN_BYTES {
         return Err(RecordError::AppendTooLarge { bytes }.into());
     }
+    parts.iter().try_for_each(|(color, _)| call.caller.admits_append(color))?;
     // It goes on when its caller leaves, so the call keeps what it has taken until it is done.
     let task = tokio::spawn(async move {
         let _turn = call.caller.turn_to_append(bytes).await?;

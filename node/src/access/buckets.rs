@@ -1,11 +1,13 @@
 //! Limits on rate and bytes: a token bucket for each, kept as the time up to which it is used (the generic cell rate algorithm).
 //!
 //! A request takes its whole cost once it is its turn, so one that is larger than a bucket passes, and those behind it wait the
-//! longer. Turns are given in the order of asking. It is told the time.
+//! longer; at a prefix, only those of its own principal. Turns are given in the order of asking. It is told the time.
 
+use std::collections::HashMap;
 use std::num::NonZeroU64;
 use std::time::Duration;
 
+use flexlog_protocol::access::AccessRefusal;
 use flexlog_tree_config::access::{Limit, Subject};
 
 /// A bucket holds what flows in within this time.
@@ -40,9 +42,26 @@ struct Bucket {
     limit: Limit,
     /// Of records and of bytes.
     used_until: [Duration; 2],
+    /// The same for each principal that has lately taken more of a prefix at once than the bucket holds.
+    debts: HashMap<String, [Duration; 2]>,
 }
 
 impl Bucket {
+    fn wait(&self, now: Duration, principal: &str, part: usize) -> Duration {
+        let debt = self.debts.get(principal).map(|debts| debts[part]).unwrap_or_default();
+        self.used_until[part].max(debt).saturating_sub(now + BURST)
+    }
+
+    fn take(&mut self, now: Duration, principal: &str, part: usize, mut time: Duration) {
+        if time > BURST && matches!(self.subject, Subject::Prefix(_)) {
+            self.debts.retain(|_, debts| debts.iter().any(|debt| *debt > now));
+            let debt = &mut self.debts.entry(principal.to_owned()).or_default()[part];
+            (*debt, time) = ((*debt).max(now) + time, BURST);
+        }
+        // From now, and not from its turn: a principal's own limit must not hold up a prefix that it shares.
+        self.used_until[part] = self.used_until[part].max(now) + time;
+    }
+
     fn applies(&self, principal: &str, color: Option<&str>) -> bool {
         match &self.subject {
             Subject::Principal(name) => name == principal,
@@ -70,31 +89,41 @@ impl Buckets {
                 subject: subject.clone(),
                 limit: *limit,
                 used_until: old.map(|old| old.used_until).unwrap_or_default(),
+                debts: old.map(|old| old.debts.clone()).unwrap_or_default(),
             }
         };
         self.0 = limits.iter().map(bucket).collect();
     }
 
-    pub(crate) fn turn(&mut self, now: Duration, principal: &str, color: Option<&str>, cost: Cost) -> Turn {
+    /// When a request's turn would be. Takes nothing.
+    pub(crate) fn peek(&self, now: Duration, principal: &str, color: Option<&str>, cost: Cost) -> Turn {
         let buckets = self.0.iter().filter(|bucket| bucket.applies(principal, color));
         let waits = buckets.flat_map(|bucket| {
-            bucket.parts(cost).map(move |(at, ..)| (bucket.used_until[at].saturating_sub(now + BURST), &bucket.subject))
+            bucket.parts(cost).map(move |(at, ..)| (bucket.wait(now, principal, at), &bucket.subject))
         });
-        let turn = match waits.max() {
-            None => return Turn::Now,
-            Some((Duration::ZERO, _)) => Turn::Now,
-            Some((wait, subject)) if wait > HORIZON => return Turn::Later(subject.clone()),
+        match waits.max() {
+            None | Some((Duration::ZERO, _)) => Turn::Now,
+            Some((wait, subject)) if wait > HORIZON => Turn::Later(subject.clone()),
             Some((wait, subject)) => Turn::After(wait, subject.clone()),
-        };
-        for bucket in self.0.iter_mut().filter(|bucket| bucket.applies(principal, color)) {
+        }
+    }
+
+    pub(crate) fn turn(&mut self, now: Duration, principal: &str, color: Option<&str>, cost: Cost) -> Turn {
+        let turn = self.peek(now, principal, color, cost);
+        let is_given = !matches!(turn, Turn::Later(_));
+        for bucket in self.0.iter_mut().filter(|bucket| is_given && bucket.applies(principal, color)) {
             for (at, amount, rate) in bucket.parts(cost) {
                 let time = Duration::from_nanos(amount.saturating_mul(1_000_000_000).div_ceil(rate.get()));
-                // From now, and not from its turn: a principal's own limit must not hold up a prefix that it shares.
-                bucket.used_until[at] = bucket.used_until[at].max(now) + time;
+                bucket.take(now, principal, at, time);
             }
         }
         turn
     }
+}
+
+/// Why a request of `subject` waits, or is refused.
+pub(crate) fn over_limit(subject: &Subject) -> String {
+    AccessRefusal::OverLimit.text(format!("{subject} may take no more now: send less, or see `flexlog limit list`"))
 }
 
 #[cfg(test)]
@@ -145,6 +174,17 @@ mod tests {
         let [greedy, modest, slow, other] = passed(buckets(&limits), clients);
         assert!((1100..=1104).contains(&(greedy + modest + slow)) && modest >= 80, "{greedy} {modest} {slow}");
         assert_eq!(other, 10_000);
+    }
+
+    #[test]
+    fn a_large_append_to_a_prefix_is_paid_for_by_its_principal_alone() {
+        let team = Subject::Prefix("team/".into());
+        let mut buckets = buckets(&[(team.clone(), 10, 0)]);
+        let mut turn = |secs, who, records| {
+            buckets.turn(Duration::from_secs(secs), who, Some("team/a"), Cost { records, bytes: 0 })
+        };
+        assert_eq!([turn(0, "greedy", 400), turn(0, "modest", 1)], [Turn::Now, Turn::Now]);
+        assert_eq!([turn(37, "greedy", 1), turn(39, "greedy", 1)], [Turn::Later(team), Turn::Now]);
     }
 
     #[test]

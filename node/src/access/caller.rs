@@ -247,9 +247,16 @@ impl Caller {
                 .failure("this cluster checks rights: give a token (--token, FLEXLOG_TOKEN; older programs cannot)");
         }
         let (principal, role) = (&self.principal, action.roles("").first().unwrap_or(&Role::Admin));
-        AccessRefusal::Denied.failure(format!(
-            "'{principal}' has no role {role} on {on}: an admin gives it by `flexlog role grant {principal} {role} {prefix}`"
-        ))
+        AccessRefusal::Denied.failure(match action {
+            // Every use of a color begins with this, and any role allows it.
+            Action::Look => format!(
+                "'{principal}' has no role on {on}: an admin gives the one that it needs (read, append or trim) by `flexlog role \
+                 grant {principal} ROLE {prefix}`"
+            ),
+            _ => format!(
+                "'{principal}' has no role {role} on {on}: an admin gives it by `flexlog role grant {principal} {role} {prefix}`"
+            ),
+        })
     }
 
     /// The most connections that it may have to one thread. Without a limit, half of all.

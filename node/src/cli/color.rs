@@ -6,7 +6,7 @@ pub(super) mod info;
 use std::num::NonZeroU32;
 
 use clap::{Args, Subcommand};
-use flexlog_client::{ColorError, ColorSpec};
+use flexlog_client::{AccessRefusal, Client, ColorError, ColorSpec, Log, ReadError};
 use flexlog_protocol::api::{BoundChange, ColorInfo, Retention, RetentionChange};
 use flexlog_protocol::{SeqNum, Tag};
 use serde_json::{Value, json};
@@ -201,19 +201,34 @@ pub(crate) async fn run_colors(common: Common) -> Result<(), Stop> {
         let Some(info) = page.last() else { break };
         last = Some(info.name.clone());
         let logs = page.iter().map(|info| client.log(info)).collect::<Result<Vec<_>, _>>()?;
-        for (info, tail) in page.iter().zip(client.tails(&logs).await?) {
+        for (info, tail) in page.iter().zip(tails(&client, &logs).await?) {
             if output.is_json() {
                 let mut object = as_json(info);
-                object["tail"] = tail.to_string().into();
+                object["tail"] = tail.map(|tail| tail.to_string()).into();
                 output.object(&object)?;
             } else {
                 let kept = if info.retention.is_unlimited() { "" } else { &format!(", {}", in_words(&info.retention)) };
                 output.field(BOLD, &info.name, "  ")?;
+                let tail = tail.map_or_else(|| "not known while over a limit".to_owned(), |tail| tail.to_string());
                 output.line(&format!("(next number {tail}, {}{kept})", place(info)))?;
             }
         }
     }
     output.flush()
+}
+
+/// `None` for those that a limit keeps from being read.
+async fn tails(client: &Client, logs: &[Log]) -> Result<Vec<Option<SeqNum>>, ReadError> {
+    let is_limited = |error: &ReadError| error.access_refusal() == Some(AccessRefusal::OverLimit);
+    match client.tails(logs).await {
+        Err(error) if is_limited(&error) => {}
+        tails => return Ok(tails?.into_iter().map(Some).collect()),
+    }
+    let mut tails = Vec::new();
+    for log in logs {
+        tails.push(log.tail().await.map(Some).or_else(|error| if is_limited(&error) { Ok(None) } else { Err(error) })?);
+    }
+    Ok(tails)
 }
 
 /// The client's messages are about one color.

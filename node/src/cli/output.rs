@@ -145,6 +145,9 @@ impl Output {
             let mut object = printed::record(number, record, text);
             if times {
                 object["time"] = record.time().map(moment::exact).into();
+                if let Some(trace) = record.trace_context() {
+                    object["traceparent"] = trace.to_string().into();
+                }
             }
             return self.object_of(color, object);
         }

@@ -2,7 +2,7 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use flexlog_protocol::{Record, SeqNum, Tag};
+use flexlog_protocol::{Record, SeqNum, Tag, TraceContext};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -55,8 +55,14 @@ pub(super) fn record(number: SeqNum, record: &Record, as_text: bool) -> Value {
 /// A line that was printed.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Printed {
-    /// A record, with its color and its time if the line has them.
-    Record { color: Option<String>, time: Option<Timestamp>, payload: Vec<u8>, tags: Vec<Tag> },
+    /// A record, with its color, time and trace context if the line has them.
+    Record {
+        color: Option<String>,
+        time: Option<Timestamp>,
+        trace: Option<TraceContext>,
+        payload: Vec<u8>,
+        tags: Vec<Tag>,
+    },
     /// What was before it is gone.
     Trimmed,
 }
@@ -74,6 +80,7 @@ enum Object {
         encoding: Encoding,
         color: Option<String>,
         time: Option<String>,
+        traceparent: Option<String>,
     },
     Trimmed {
         trimmed: String,
@@ -87,10 +94,11 @@ impl Printed {
     pub(crate) fn read(line: &[u8]) -> Option<Self> {
         let is_number = |text: &str| text.parse::<SeqNum>().is_ok();
         match serde_json::from_slice(line).ok()? {
-            Object::Record { number, payload, tags, encoding, color, time } if is_number(&number) => {
+            Object::Record { number, payload, tags, encoding, color, time, traceparent } if is_number(&number) => {
                 let time = time.map(|time| time.parse()).transpose().ok()?;
+                let trace = traceparent.map(|trace| trace.parse()).transpose().ok()?;
                 let tags = tags.into_iter().map(|tag| Tag::new(encoding.decode(tag)?).ok()).collect::<Option<_>>()?;
-                Some(Self::Record { color, time, payload: encoding.decode(payload)?, tags })
+                Some(Self::Record { color, time, trace, payload: encoding.decode(payload)?, tags })
             }
             Object::Trimmed { trimmed, .. } if is_number(&trimmed) => Some(Self::Trimmed),
             _ => None,
@@ -108,7 +116,8 @@ mod tests {
         for (payload, as_text) in [(&b"\0\xff\n"[..], false), (b"\0\xff\n", true), (b"YQ==", true)] {
             for tags in (0..=tags.len()).map(|count| tags[..count].to_vec()) {
                 let line = record(SeqNum::MIN, &Record::with_tags(payload, tags.clone()).unwrap(), as_text).to_string();
-                let expected = Printed::Record { color: None, time: None, payload: payload.to_vec(), tags };
+                let expected =
+                    Printed::Record { color: None, time: None, trace: None, payload: payload.to_vec(), tags };
                 assert_eq!(Printed::read(line.as_bytes()), Some(expected), "{line}");
             }
         }

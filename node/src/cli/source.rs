@@ -212,8 +212,9 @@ impl Lines<'_> {
     /// The record of a line that took so many bytes with its end.
     fn parse(&mut self, bytes: Vec<u8>, took: u64) -> Result<Option<Item>, String> {
         let line = self.number;
-        let item = |payload, tags, color, time| {
+        let item = |payload, tags, color, time, trace: Option<_>| {
             let record = Record::with_tags(payload, tags).map_err(|error| error.to_string())?;
+            let record = trace.into_iter().fold(record, Record::with_trace_context);
             let record = match time {
                 Some(time) => with_time(record, time)?,
                 None => record,
@@ -230,9 +231,9 @@ impl Lines<'_> {
             }
             let is_printed = *self.is_printed.get_or_insert(printed.is_some());
             match (printed, is_printed) {
-                (Some(Printed::Record { color, time, payload, tags }), _) => {
+                (Some(Printed::Record { color, time, trace, payload, tags }), _) => {
                     let more = self.tags.iter().filter(|tag| !tags.contains(tag)).cloned();
-                    return item(payload, tags.iter().cloned().chain(more).collect(), color, time);
+                    return item(payload, tags.iter().cloned().chain(more).collect(), color, time, trace);
                 }
                 (Some(Printed::Trimmed), _) => return Ok(None),
                 (None, true) => {
@@ -251,7 +252,7 @@ impl Lines<'_> {
                 self.number
             ));
         }
-        item(bytes, self.tags.to_vec(), None, None)
+        item(bytes, self.tags.to_vec(), None, None, None)
     }
 }
 

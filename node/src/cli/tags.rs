@@ -1,7 +1,7 @@
 //! Tags as they are typed. New ones have no space around them and composed accents (NFC), as the names of colors; one that
 //! is there already under another form is found by each of them.
 
-use flexlog_client::{Log, PrevOutcome};
+use flexlog_client::{AccessRefusal, Log, PrevOutcome};
 use flexlog_protocol::{SeqNum, Tag};
 use unicode_normalization::UnicodeNormalization as _;
 
@@ -23,14 +23,22 @@ pub(crate) fn new(text: &str) -> Result<Tag, String> {
     known(text)
 }
 
-/// What `tag` is called in `log`, if that is there: the first of its forms that a record has.
+/// What `tag` is called in `log`, if that is there: the first of its forms that a record has, beginning with the one that was
+/// typed.
 pub(crate) async fn of(log: Option<&Log>, tag: Tag) -> Result<Tag, Stop> {
     let mut forms = forms(&tag);
-    let clean = forms.pop().unwrap_or(tag);
+    let clean = forms.pop().unwrap_or_else(|| tag.clone());
+    if !forms.is_empty() && tag == clean {
+        // Programs may have written several forms.
+        forms.insert(0, tag);
+    }
     let Some(log) = log else { return Ok(clean) };
     for form in forms {
-        if let PrevOutcome::Record { .. } = log.tag(form.clone()).read_prev(SeqNum::MAX).await? {
-            return Ok(form);
+        match log.tag(form.clone()).read_prev(SeqNum::MAX).await {
+            Ok(PrevOutcome::Record { .. }) => return Ok(form),
+            // To append or to trim needs no right to read.
+            Err(error) if error.access_refusal() == Some(AccessRefusal::Denied) => break,
+            found => drop(found?),
         }
     }
     Ok(clean)

@@ -11,8 +11,8 @@ use flexlog_http::Problem;
 use flexlog_protocol::api::Failure;
 
 use super::View;
-use crate::access::caller::{Action, Caller, Credential};
-use crate::access::{Access, secret, unix_now};
+use crate::access::Access;
+use crate::access::caller::Action;
 
 /// The same routes, for those alone who may read metrics.
 pub(super) fn guarded(routes: Router) -> Router {
@@ -37,11 +37,6 @@ fn refusal(access: &Access, token: Option<&[u8]>) -> Option<Failure> {
     if !access.is_on() {
         return None;
     }
-    let credential = match token {
-        None => Credential::Nothing,
-        Some(token) if access.key.is(token) => Credential::Node,
-        Some(token) => Credential::Token(secret::hash(token)),
-    };
-    let caller = Caller::new(&access.policy(), &credential, unix_now());
+    let caller = access.bearer(token);
     (!caller.may_anywhere(Action::Look)).then(|| caller.refusal_everywhere(Action::Look))
 }

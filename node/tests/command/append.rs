@@ -82,3 +82,13 @@ fn times_to_wait_have_units() {
     let says = std::io::read_to_string(&mut append.errors).unwrap();
     assert!(says.contains("within 4000 ms") && says.contains("Line 1 is in, the last as 1.0"), "{says}");
 }
+
+#[test]
+fn a_trace_context_goes_in_and_comes_out_with_the_times() {
+    const TRACE: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
+    let Some((server, _folder)) = cluster() else { return };
+    let line = json!({ "number": "1.0", "payload": "eA==", "traceparent": TRACE });
+    server.run_with(&["append", "a", "--json"], format!("{line}\n").as_bytes());
+    assert_eq!(json_lines(&server.run(&["read", "a", "--json", "--times"]))[0]["traceparent"], TRACE);
+    assert_eq!(json_lines(&server.run(&["read", "a", "--json"])), [json!({ "number": "1.0", "payload": "eA==" })]);
+}

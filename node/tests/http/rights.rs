@@ -53,6 +53,18 @@ fn a_caller_has_the_rights_of_its_token_and_no_others() {
     assert_eq!(follower.next().unwrap().1["code"], "unauthenticated");
     reader.get(RECORDS).problem("unauthenticated");
 
+    let advice = writer.post("/v1/colors/salaries/records", "x").problem("denied")["detail"].to_string();
+    assert!(advice.contains("role grant writer ROLE"), "{advice}");
+
+    // One that would wait long is refused before it is sent, and holds up neither other colors nor other principals.
+    let greedy = principal("greedy", "append");
+    administer(&["limit", "set", "--prefix", "shop/slow", "--rate", "2"]);
+    greedy.post("/v1/colors/shop%2Fslow/lines", "x\n".repeat(4000)).ok();
+    let refused = greedy.post("/v1/colors/shop%2Fslow/records", "x").problem("over_limit");
+    assert_eq!((&refused["retryable"], &refused["outcome_unknown"]), (&true.into(), &false.into()));
+    greedy.post(RECORDS, "elsewhere").ok();
+    assert_eq!(writer.post("/v1/colors/shop%2Fslow/records", "x").number(), "1.4000");
+
     // The port needs a second connection for a caller's appends.
     let limited = principal("limited", "append");
     administer(&["limit", "set", "--principal", "limited", "--connections", "1"]);

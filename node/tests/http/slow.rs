@@ -37,7 +37,7 @@ impl flexlog_http::Node for Open {
 struct Server {
     curl: Curl,
     running: Option<(oneshot::Sender<()>, JoinHandle<()>)>,
-    _cluster: Embedded,
+    cluster: Embedded,
 }
 
 impl Server {
@@ -54,7 +54,7 @@ impl Server {
             let listener = async { tokio::net::TcpListener::from_std(listener).unwrap() };
             runtime.block_on(async { flexlog_http::serve(listener.await, config, async { _ = stopped.await }).await });
         });
-        Self { curl, running: Some((stop, thread)), _cluster: cluster }
+        Self { curl, running: Some((stop, thread)), cluster }
     }
 
     /// A connection that has sent this, and does nothing more.
@@ -138,6 +138,17 @@ fn a_caller_that_stalls_is_closed_in_time() {
     description::check("POST", RECORDS, &answer);
     answer.problem("body_timeout");
     server.curl.get("/v1/colors/a").problem("no_such_color");
+}
+
+#[tokio::test]
+async fn a_caller_that_has_left_gives_its_connections_back() {
+    let Some(folder) = place() else { return };
+    let server = Server::start(folder.path(), |limits| limits.idle = Duration::from_millis(500));
+    let client = Client::builder().connect_with(server.cluster.ready().connector.clone()).await.unwrap();
+    server.curl.post(RECORDS, "x").ok();
+    let only_ours = async { while client.status().await.unwrap().connections > 1 {} };
+    tokio::time::timeout(PATIENCE, only_ours).await.unwrap();
+    assert_eq!(server.curl.post(RECORDS, "y").number(), "1.1");
 }
 
 #[test]

@@ -58,6 +58,11 @@ async fn a_prefix_that_is_overdrawn_refuses_requests_and_other_colors_go_on() {
     let error = slow.read(SeqNum::MIN).await.unwrap_err();
     assert!(error.access_refusal() == OVER_LIMIT && error.is_retryable(), "{error}");
     client.color("fast").await.unwrap().append("x").await.unwrap();
+
+    // Others go on, with a tag that has several forms too, and the list has what can be known.
+    admin.principal("other", &["append slow/"]).run_with("append slow/a --tag caf\u{e9}", "x\n");
+    let listed = admin.with_token_of("token create app").run("colors");
+    assert!(listed.contains("fast  (next number 1.1") && listed.contains("slow/a  (next number not known"), "{listed}");
 }
 
 #[tokio::test]

@@ -55,7 +55,7 @@ async fn each_principal_does_what_its_roles_allow_below_their_prefixes() {
     let names: Vec<_> = reader.colors().await.unwrap().into_iter().map(|color| color.name).collect();
     assert_eq!(names, ["shop/a", "shop/a.cursors", "shop/b", "shop/c", "shop/d"]);
     let status = reader.status().await.unwrap();
-    assert_eq!((status.colors, &*status.directory, status.tree.shards.len()), (0, "", 2));
+    assert_eq!((status.colors, &*status.directory, status.tree.shards.len()), (6, "", 2));
     assert_eq!(admin.client().await.status().await.unwrap().colors, 6);
 
     let retention = RetentionChange { max_age_secs: BoundChange::Remove, ..RetentionChange::default() };

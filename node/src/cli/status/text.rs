@@ -35,11 +35,16 @@ fn warnings(report: &Report, lines: &mut Lines) {
     report.warnings().iter().for_each(|warning| add(WARNING, "warning    ", warning, lines));
 }
 
+/// Nodes leave paths out for others than admins.
+fn shown(path: &str) -> &str {
+    if path.is_empty() { "(a path that only admins see)" } else { path }
+}
+
 fn one_process(report: &Report) -> Lines {
     let status = &report.asked;
     let head = [
         format!("cluster    {} (flexlog {})", status.cluster, status.version),
-        format!("directory  {}", status.directory),
+        format!("directory  {}", shown(&status.directory)),
         format!("up for     {:.0} s", status.uptime_micros as f64 / 1e6),
         format!("clients    {}", status.connections),
         format!("colors     {}", status.colors),
@@ -70,7 +75,7 @@ fn one_process(report: &Report) -> Lines {
                 state(replica),
             );
             lines.push((style_of(is_well(replica)), line));
-            lines.push((PLAIN, format!("             {} at {}", replica.device, replica.path)));
+            lines.push((PLAIN, format!("             {} at {}", replica.device, shown(&replica.path))));
             if *ssd_files > 0 {
                 let size = replica.ssd_bytes >> 20;
                 lines

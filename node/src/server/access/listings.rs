@@ -11,12 +11,10 @@ use crate::access::caller::Action;
 use crate::server::Server;
 use crate::server::requests::Client;
 
-/// Leaves where the shards are, whether they serve and how full they are. Paths, warnings and traffic are for an admin.
+/// Leaves where the shards are, and what the metrics show too. Paths and warnings are for an admin.
 fn redact(status: &mut Status) {
     (status.directory, status.warnings, status.links) = Default::default();
-    (status.connections, status.colors, status.appends) = (0, 0, 0);
     status.tree.stale.iter_mut().for_each(|why| "the metadata does not answer".clone_into(why));
-    status.position.iter_mut().for_each(|position| (position.colors, position.granted) = (0, 0));
     for replica in status.shards.iter_mut().flat_map(|shard| &mut shard.replicas) {
         (replica.path, replica.shortage) = Default::default();
     }

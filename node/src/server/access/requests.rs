@@ -8,16 +8,16 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use flexlog_protocol::access::{AccessRefusal, AccessRequest, AppendNotice};
+use flexlog_protocol::access::{AccessRequest, AppendNotice};
 use flexlog_protocol::api::{Answer, AppendRefusal, AppendRequest, Failure, Request};
 use flexlog_protocol::{Append, Color, Note};
-use flexlog_tree_config::access::{Subject, composed};
+use flexlog_tree_config::access::composed;
 use flexlog_tree_config::operations;
 use tokio::time::{Instant, sleep};
 
 use super::outcome_of;
 use crate::access::audit::{Deed, Outcome};
-use crate::access::buckets::{Cost, HORIZON, Turn};
+use crate::access::buckets::{Cost, HORIZON, Turn, over_limit};
 use crate::access::caller::{Action, Caller, Need};
 use crate::server::Server;
 use crate::server::requests::Client;
@@ -41,10 +41,6 @@ struct Passage<'a> {
 struct Verdict {
     name: Option<Arc<str>>,
     refusal: Option<Failure>,
-}
-
-fn over_limit(subject: &Subject) -> String {
-    AccessRefusal::OverLimit.text(format!("{subject} may take no more now: send less, or see `flexlog limit list`"))
 }
 
 fn cost_of(appends: &[Arc<Append>]) -> Cost {
