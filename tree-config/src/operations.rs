@@ -19,6 +19,7 @@ use std::collections::BTreeSet;
 use flexlog_protocol::api::RetentionChange;
 use flexlog_protocol::limits::MAX_COLORS;
 use flexlog_protocol::{Color, Epoch, Position, ReplicaId, ShardId, StoreId};
+use futures::future::try_join_all;
 use uuid::Uuid;
 
 pub use self::adopt::{adopt, agree};
@@ -33,7 +34,7 @@ pub use self::voters::set_voters;
 
 use crate::identity::{self, IdentityRefusal, Opening, Step};
 use crate::key::{Key, Kind, Value};
-use crate::metadata::{CommitError, MAX_PAGE, Metadata, ReadError, Revision};
+use crate::metadata::{CommitError, MAX_PAGE, Metadata, ReadError, Revision, Versioned};
 use crate::name::ColorName;
 use crate::record::{ClusterRecord, ColorRecord, Holder, MAX_WIDTH, PositionRecord, ReplicaRecord, ShardRecord};
 use crate::transaction::Transaction;
@@ -273,6 +274,9 @@ pub async fn color(store: &dyn Metadata, color: Color) -> Result<Option<ColorRec
     Ok(find(store, &Key::Color(color)).await?.map(|(_, record)| record))
 }
 
+/// Reads of a listing that are under way together. A remote store takes twice as many, so others get their turn.
+const READS_AT_ONCE: usize = 32;
+
 /// Colors in byte order of their names, those above `after` only, at most `limit`. One that is deleted meanwhile may be
 /// among them.
 ///
@@ -286,9 +290,12 @@ pub async fn colors_by_name(
     let after = after.map(|name| Key::ColorName(name.clone()));
     let page = store.list(Kind::ColorName, after.as_ref(), limit).await?;
     let mut colors = Vec::with_capacity(page.entries.len());
-    for (key, found) in page.entries {
-        let color = Color::found(&key, found.value)?;
-        colors.push(read(store, &Key::Color(color)).await?.1);
+    let record = async |(key, found): &(Key, Versioned)| {
+        let key = Key::Color(Color::found(key, found.value.clone())?);
+        read(store, &key).await.map(|(_, record): (_, ColorRecord)| record)
+    };
+    for names in page.entries.chunks(READS_AT_ONCE) {
+        colors.extend(try_join_all(Vec::from_iter(names.iter().map(&record))).await?);
     }
     Ok(colors)
 }

@@ -59,12 +59,14 @@ pub(super) struct Catalog {
     deleted: RefCell<FxHashSet<Color>>,
     /// The first shard of each color that it was asked for.
     homes: RefCell<FxHashMap<Color, ShardId>>,
+    /// Colors are created one after the other. All of them change one record, so of several at once all but one would begin again.
+    creating: tokio::sync::Mutex<()>,
 }
 
 impl Catalog {
     pub(super) fn new(metadata: Arc<dyn Metadata>, tree: Tree, shard: Option<ShardId>) -> Self {
-        let (served, deleted, homes) = Default::default();
-        Self { metadata, tree: RefCell::new(tree), shard, served, deleted, homes }
+        let (served, deleted, homes, creating) = Default::default();
+        Self { metadata, tree: RefCell::new(tree), shard, served, deleted, homes, creating }
     }
 
     /// Not to be held while the engine runs or a task waits.
@@ -137,6 +139,7 @@ impl Catalog {
             None => {
                 let asked = create.ok_or_else(|| Failure::NoSuchColor(format!("named '{name}'")))?;
                 let placement = place(&self.tree(), &color_name, &asked)?;
+                let _turn = self.creating.lock().await;
                 operations::create_color(&*self.metadata, &color_name, &placement).await.map_err(metadata_failure)?
             }
         };

@@ -4,7 +4,6 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use async_trait::async_trait;
 use futures::future::join_all;
 use serde_json::Value as Json;
 use tokio::sync::watch;
@@ -12,17 +11,17 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::member::{Member, json};
+use super::nearest::Nearest;
 use super::network::{Call, Role, VoterStatus};
 use super::storage::Storage;
 use super::{Id, Locator, blocking, journal, lock};
 use crate::embedded::{Embedded, OpenError};
-use crate::key::{Key, Kind, Value};
-use crate::metadata::{CommitError, Metadata, Page, ReadError, Revision, Versioned, Watch};
+use crate::key::{Key, Value};
+use crate::metadata::{Metadata, ReadError, Revision};
 use crate::operations::{self, OperationError};
 use crate::record::Voter;
 use crate::served::message::{MetadataAnswer, Question, Reply};
 use crate::served::{self, Dispute, ServeError, ServingConnection};
-use crate::transaction::Transaction;
 
 /// How often something that has no event of its own is looked at.
 const POLL_EVERY: Duration = Duration::from_millis(20);
@@ -147,7 +146,7 @@ impl Host {
         self.copy.send_replace(Copy::Single(Arc::clone(&store), Arc::new(served::Server::new(store))));
     }
 
-    fn single(&self) -> Option<Arc<Embedded>> {
+    pub(super) fn single(&self) -> Option<Arc<Embedded>> {
         if let Copy::Single(store, _) = &*self.copy.borrow() { Some(Arc::clone(store)) } else { None }
     }
 
@@ -423,44 +422,5 @@ async fn close(mut store: Arc<Embedded>) {
             Err(shared) => store = shared,
         }
         sleep(POLL_EVERY).await;
-    }
-}
-
-/// See [`Host::metadata`].
-struct Nearest {
-    host: Arc<Host>,
-    remote: Arc<dyn Metadata>,
-}
-
-impl Nearest {
-    fn store(&self) -> Arc<dyn Metadata> {
-        self.host.single().map_or_else(|| Arc::clone(&self.remote), |store| store as _)
-    }
-}
-
-#[async_trait]
-impl Metadata for Nearest {
-    fn describe(&self) -> String {
-        self.store().describe()
-    }
-
-    async fn get(&self, key: &Key) -> Result<Option<Versioned>, ReadError> {
-        self.store().get(key).await
-    }
-
-    async fn list(&self, kind: Kind, after: Option<&Key>, limit: usize) -> Result<Page, ReadError> {
-        self.store().list(kind, after, limit).await
-    }
-
-    async fn commit(&self, transaction: Transaction) -> Result<Revision, CommitError> {
-        self.store().commit(transaction).await
-    }
-
-    async fn watch(&self, after: Revision) -> Result<Box<dyn Watch>, ReadError> {
-        self.store().watch(after).await
-    }
-
-    async fn dispute(&self) {
-        self.store().dispute().await;
     }
 }

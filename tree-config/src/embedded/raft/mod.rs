@@ -19,6 +19,7 @@ mod leader;
 mod locator;
 mod member;
 mod membership;
+mod nearest;
 mod network;
 mod storage;
 #[cfg(test)]
