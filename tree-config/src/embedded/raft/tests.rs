@@ -167,13 +167,16 @@ fn an_export_is_refused_beside_voters_and_founds_a_new_group_without_them() {
 
         join((0..3).map(|at| world.kill(at))).await;
         (1..3).for_each(|at| world.lose_disk(at));
+        // While no host runs: the simulated clock does not wait for this store's thread.
+        let exported = Embedded::open(world.folder(0)).unwrap();
+        assert_eq!(operations::cluster(&exported).await.unwrap().unwrap().voters(), []);
+        operations::set_voters(&exported, |_| voters(0..3)).await.unwrap();
+        drop(exported);
         for at in (0..3).rev() {
             world.run(at).await.unwrap();
         }
-        let store = world.client();
-        must(&store, async |store| operations::set_voters(store, |_| voters(0..3)).await).await;
         world.until_voting(&voters(0..3)).await;
-        assert_eq!(number(&store, "a").await, Some(7));
+        assert_eq!(number(&world.client(), "a").await, Some(7));
     });
 }
 

@@ -47,7 +47,9 @@ pub(super) struct World {
 impl World {
     /// A cluster's metadata that `count` processes replicate, all of which vote.
     pub(super) async fn start(count: usize, seed: u64) -> Arc<Self> {
-        let (folder, chance) = (tempfile::tempdir().unwrap(), Mutex::new(SmallRng::seed_from_u64(seed)));
+        // Each change is synced, and no machine fails here.
+        let folder = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap();
+        let chance = Mutex::new(SmallRng::seed_from_u64(seed));
         let (hosts, cuts) = Default::default();
         let world = Arc::new(Self { folder, file: voters(0..count), hosts, cuts, chance });
         let store = Embedded::open(world.folder(0)).unwrap();
