@@ -60,6 +60,14 @@ pub enum OpenError {
         /// What is wrong with it.
         why: String,
     },
+    /// Something is not a voter's copy that can be exported.
+    #[error("cannot export {}: {why}", path.display())]
+    NotExported {
+        /// What was named.
+        path: PathBuf,
+        /// Why, and what to do.
+        why: &'static str,
+    },
     /// A journal was to be begun where there is one.
     #[error("{} has metadata already: move the folder away first", folder.display())]
     Exists {

@@ -200,11 +200,15 @@ pub fn export<'a>(from: &'a [PathBuf], to: &Path) -> Result<&'a Path, OpenError>
     let mut newest: Option<(Option<LogId>, &Path, Contents)> = None;
     for folder in from {
         let file = folder.join("journal");
-        let bytes = std::fs::read(&file).map_err(|e| OpenError::io("read", &file, e))?;
-        let refuse = |why| Err(OpenError::io("export", &file, io::Error::other(why)));
-        if !is_of_voter(folder) {
-            return refuse("it is no voter's copy. The root can start from it as it is");
-        }
+        let refuse = |why| Err(OpenError::NotExported { path: file.clone(), why });
+        let bytes = match std::fs::read(&file) {
+            Ok(bytes) if is_of_voter(folder) => bytes,
+            Ok(_) => return refuse("it is no voter's copy. The root can start from it as it is"),
+            Err(e) if e.kind() == io::ErrorKind::NotFound => {
+                return refuse("it is not there: name a voter's folder `metadata`");
+            }
+            Err(e) => return Err(OpenError::io("read", &file, e)),
+        };
         let (contents, _) = Contents::scan(&file, &bytes)?;
         let last = contents.log.last_key_value().map(|(_, entry)| entry.log_id).max(contents.meta.last_log_id);
         match &newest {
@@ -215,7 +219,7 @@ pub fn export<'a>(from: &'a [PathBuf], to: &Path) -> Result<&'a Path, OpenError>
             _ => newest = Some((last, folder, contents)),
         }
     }
-    let none = || OpenError::io("export to", to, io::Error::other("no folder was named to export"));
+    let none = || OpenError::NotExported { path: to.to_owned(), why: "no folder was named to export from" };
     let (_, folder, contents) = newest.ok_or_else(none)?;
     let mut state = contents.replay(&folder.join("journal"), u64::MAX)?;
     if let Some(Versioned { version, value: Value::Cluster(mut cluster) }) = state.get(&Key::Cluster) {
