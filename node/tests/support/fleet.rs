@@ -168,7 +168,7 @@ impl Fleet {
                 .unwrap();
         }
         if self.plan.metadata == Metadata::Replicated {
-            // Two of one shard, so that all but a minority are away now and then. Two are replaced at a time at most.
+            // Two of one shard, so that most voters are away now and then. Two are replaced at a time at most.
             let replicas = [self.replicas_of(0)[0], self.replicas_of(0)[REPLICAS - 1], self.replicas_of(1)[0]];
             let replicas = replicas.map(|at| format!("\"{}\"", self.name(at))).join(", ");
             writeln!(text, "[metadata]\nvoters = [\"root\", \"root-standby-1\", {replicas}]").unwrap();

@@ -52,12 +52,6 @@ impl Locator {
         }
     }
 
-    /// Those of the file.
-    #[must_use]
-    pub fn configured(&self) -> &[Voter] {
-        &self.configured
-    }
-
     /// Those that the metadata named last, or else those of the file. None where it is not known to be replicated.
     #[must_use]
     pub fn voters(&self) -> Vec<Voter> {
