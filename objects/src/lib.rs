@@ -1,0 +1,176 @@
+//! Named objects in a folder or in an S3 bucket, behind one blocking API: [`Objects`].
+//!
+//! It relies on what POSIX promises of syncs and renames, or on an S3 service whose reads and lists see every finished write.
+//! It promises that an object is there whole or not at all, and is durable when its put returns. Requests to S3 have
+//! timeouts and are tried a few times, so every call ends. No message has a secret in it.
+//!
+//! A name is one or more parts joined by `/`. A part has ASCII letters, digits, `.`, `_`, `-` and `=`, and does not begin with
+//! a dot. In a folder, one name cannot be both an object and the beginning (up to a `/`) of another.
+
+mod error;
+mod folder;
+mod http;
+mod location;
+mod s3;
+mod settings;
+
+use std::fmt::Debug;
+use std::fs::File;
+use std::io::Read;
+use std::ops::Range;
+use std::path::Path;
+use std::sync::Arc;
+
+use error::Failure;
+pub use error::{Error, ErrorKind};
+pub use location::Location;
+pub use settings::{Credentials, Settings};
+
+/// An object in a list.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct Listed {
+    /// Its whole name, as [`Objects::get`] takes it.
+    pub name: String,
+    /// Its bytes.
+    pub len: u64,
+}
+
+/// What a folder and a bucket both do. Names are valid, and ranges not empty.
+trait Backend: Send + Sync + Debug {
+    fn put(&self, name: &str, from: &mut dyn Read) -> Result<u64, Failure>;
+    fn put_new(&self, name: &str, bytes: &[u8]) -> Result<(), Failure>;
+    fn get(&self, name: &str) -> Result<Vec<u8>, Failure>;
+    fn get_range(&self, name: &str, range: Range<u64>) -> Result<Vec<u8>, Failure>;
+    fn len(&self, name: &str) -> Result<u64, Failure>;
+    fn list(&self, prefix: &str) -> Result<Vec<Listed>, Failure>;
+    fn delete(&self, name: &str) -> Result<(), Failure>;
+}
+
+/// The objects at a [`Location`]. Clones share their connections.
+///
+/// Every call blocks its thread. Each can fail as [`ErrorKind::Transient`], [`ErrorKind::Refused`] or [`ErrorKind::Invalid`];
+/// the methods name the other kinds. A put or a delete that failed may still have happened.
+#[derive(Clone, Debug)]
+pub struct Objects {
+    location: Arc<Location>,
+    backend: Arc<dyn Backend>,
+}
+
+impl Objects {
+    /// Opens `location` with [`Settings::from_env`]. Nothing is read, made or sent yet.
+    ///
+    /// # Errors
+    /// `Invalid`: a bucket needs credentials, and an endpoint that is a URL.
+    pub fn open(location: &Location) -> Result<Self, Error> {
+        Self::open_with(location, &Settings::from_env())
+    }
+
+    /// Opens `location` without a look at the `AWS_` variables.
+    ///
+    /// # Errors
+    /// As [`Objects::open`].
+    pub fn open_with(location: &Location, settings: &Settings) -> Result<Self, Error> {
+        let backend: Arc<dyn Backend> = match location {
+            Location::Folder(path) => Arc::new(folder::Folder::new(path.clone())),
+            Location::S3 { bucket, prefix } => {
+                Arc::new(s3::S3::new(bucket, prefix, settings).map_err(|failure| failure.of("use", location))?)
+            }
+        };
+        Ok(Self { location: Arc::new(location.clone()), backend })
+    }
+
+    /// Where the objects are.
+    #[must_use]
+    pub fn location(&self) -> &Location {
+        &self.location
+    }
+
+    /// The full address of an object, for messages.
+    #[must_use]
+    pub fn describe(&self, name: &str) -> String {
+        format!("{}/{name}", self.location.to_string().trim_end_matches('/'))
+    }
+
+    fn with<T>(&self, verb: &str, name: &str, job: impl FnOnce() -> Result<T, Failure>) -> Result<T, Error> {
+        location::check_name(name).and_then(|()| job()).map_err(|failure| failure.of(verb, self.describe(name)))
+    }
+
+    /// Writes an object, in place of one that has this name.
+    ///
+    /// # Errors
+    /// See [`Objects`].
+    pub fn put(&self, name: &str, mut bytes: &[u8]) -> Result<(), Error> {
+        self.put_from(name, &mut bytes).map(drop)
+    }
+
+    /// As [`Objects::put`], with all that `from` gives; returns how many bytes. Holds at most 8 MiB of them, and more only for
+    /// objects above 8 GiB.
+    ///
+    /// # Errors
+    /// `Source`: `from` failed, and nothing was changed.
+    pub fn put_from(&self, name: &str, from: &mut dyn Read) -> Result<u64, Error> {
+        self.with("write", name, || self.backend.put(name, from))
+    }
+
+    /// As [`Objects::put_from`], from the file at `path`.
+    ///
+    /// # Errors
+    /// `Source`: the file cannot be read.
+    pub fn put_file(&self, name: &str, path: &Path) -> Result<u64, Error> {
+        let mut file = File::open(path).map_err(|error| Failure::source(&error).of("read", path.display()))?;
+        self.put_from(name, &mut file)
+    }
+
+    /// Writes an object unless there is one of this name. Of several callers one succeeds, provided that their bytes differ:
+    /// a caller whose answer from S3 was lost knows its own object by them.
+    ///
+    /// # Errors
+    /// `Exists`.
+    pub fn put_new(&self, name: &str, bytes: &[u8]) -> Result<(), Error> {
+        self.with("create", name, || self.backend.put_new(name, bytes))
+    }
+
+    /// All bytes of an object. Read large ones in ranges.
+    ///
+    /// # Errors
+    /// `Missing`.
+    pub fn get(&self, name: &str) -> Result<Vec<u8>, Error> {
+        self.with("read", name, || self.backend.get(name))
+    }
+
+    /// Exactly the bytes in `range`; an empty range asks nothing.
+    ///
+    /// # Errors
+    /// `Missing`, and `Short` where the object ends before the range does.
+    pub fn get_range(&self, name: &str, range: Range<u64>) -> Result<Vec<u8>, Error> {
+        self.with("read", name, || if range.is_empty() { Ok(Vec::new()) } else { self.backend.get_range(name, range) })
+    }
+
+    /// How many bytes an object has.
+    ///
+    /// # Errors
+    /// `Missing`.
+    pub fn len(&self, name: &str) -> Result<u64, Error> {
+        self.with("look at", name, || self.backend.len(name))
+    }
+
+    /// All objects whose names begin with `prefix`, sorted by name. What has no valid name is not ours, and is left out.
+    ///
+    /// # Errors
+    /// See [`Objects`]. A folder that is not there has no objects; a bucket that is not there is `Refused`.
+    pub fn list(&self, prefix: &str) -> Result<Vec<Listed>, Error> {
+        let listed = location::check_name(&format!("{prefix}x")).and_then(|()| self.backend.list(prefix));
+        let mut listed = listed.map_err(|failure| failure.of("list", self.describe(prefix)))?;
+        listed.retain(|object| object.name.starts_with(prefix) && location::check_name(&object.name).is_ok());
+        listed.sort_unstable();
+        Ok(listed)
+    }
+
+    /// Removes an object, if it is there.
+    ///
+    /// # Errors
+    /// See [`Objects`].
+    pub fn delete(&self, name: &str) -> Result<(), Error> {
+        self.with("delete", name, || self.backend.delete(name))
+    }
+}

@@ -1,0 +1,61 @@
+//! How a bucket is reached. Nothing is looked up elsewhere: no profile files, and no instance metadata.
+
+use std::fmt;
+use std::time::Duration;
+
+/// Whom requests are signed as.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Credentials {
+    /// `AWS_ACCESS_KEY_ID`.
+    pub key_id: String,
+    /// `AWS_SECRET_ACCESS_KEY`.
+    pub secret: String,
+    /// `AWS_SESSION_TOKEN`, of temporary credentials.
+    pub session_token: Option<String>,
+}
+
+impl fmt::Debug for Credentials {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Credentials").finish_non_exhaustive()
+    }
+}
+
+/// How a bucket is reached. A folder needs none of it.
+#[derive(Clone, Debug)]
+pub struct Settings {
+    /// A bucket is not opened without them.
+    pub credentials: Option<Credentials>,
+    /// The bucket's region.
+    pub region: String,
+    /// The service's URL, to which the bucket is added as a path. `None`: Amazon's for the region.
+    pub endpoint: Option<String>,
+    /// How long a request may go without an answer or a further byte of it. One that sends has a second more for each 128 KiB.
+    pub timeout: Duration,
+    /// How often a request is tried while it fails as [`Transient`](crate::ErrorKind::Transient).
+    pub attempts: u32,
+}
+
+impl Default for Settings {
+    fn default() -> Self {
+        let region = "us-east-1".to_owned();
+        Self { credentials: None, region, endpoint: None, timeout: Duration::from_secs(10), attempts: 4 }
+    }
+}
+
+impl Settings {
+    /// The defaults with `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY`, `AWS_SESSION_TOKEN`, `AWS_REGION` (or
+    /// `AWS_DEFAULT_REGION`) and `AWS_ENDPOINT_URL_S3` (or `AWS_ENDPOINT_URL`). An empty variable counts as not set.
+    #[must_use]
+    pub fn from_env() -> Self {
+        let var = |name| std::env::var(name).ok().filter(|value| !value.is_empty());
+        let keys = var("AWS_ACCESS_KEY_ID").zip(var("AWS_SECRET_ACCESS_KEY"));
+        let session_token = var("AWS_SESSION_TOKEN");
+        let defaults = Self::default();
+        Self {
+            credentials: keys.map(|(key_id, secret)| Credentials { key_id, secret, session_token }),
+            region: var("AWS_REGION").or_else(|| var("AWS_DEFAULT_REGION")).unwrap_or(defaults.region),
+            endpoint: var("AWS_ENDPOINT_URL_S3").or_else(|| var("AWS_ENDPOINT_URL")),
+            ..defaults
+        }
+    }
+}
