@@ -23,7 +23,7 @@ fn check(member: &str, files: &[&str], generated: &str, config: &mut prost_build
 
 #[test]
 fn published_protocol() {
-    let files = ["flexlog/v1/client.proto", "flexlog/v1/node.proto"];
+    let files = ["flexlog/v1/client.proto", "flexlog/v1/node.proto", "flexlog/v1/transfer.proto"];
     // Far larger than every other answer, and rare.
     let status = ".flexlog.v1.Answer.kind.status";
     check("protocol", &files, "src/wire/flexlog.v1.rs", prost_build::Config::new().boxed(status));

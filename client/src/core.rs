@@ -232,7 +232,7 @@ impl<A, C, S: Clone> Core<A, C, S> {
     }
 
     /// As [`Core::learn`]; of a shard that no color led to, the name is empty.
-    fn learn_shards(&mut self, node: NodeId, shards: &[ShardInfo], name: &str) {
+    pub(crate) fn learn_shards(&mut self, node: NodeId, shards: &[ShardInfo], name: &str) {
         let mut news = false;
         for info in shards {
             if self.routing.learn(node, info, name) {

@@ -42,6 +42,7 @@ mod stats;
 mod subscription;
 mod tagged;
 mod tracked;
+mod transfer;
 mod trim;
 mod writer;
 

@@ -4,6 +4,7 @@ use uuid::Uuid;
 
 use crate::ids::{Color, Epoch, Lsn, SeqNum, SessionId, Token, View};
 use crate::record::Tag;
+use crate::transfer::Command;
 
 /// One entry of a shard log.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -58,6 +59,8 @@ pub enum Body {
     },
     /// What members are to know from here on.
     Note(Note),
+    /// A step of a backup, a restore or a move.
+    Command(Command),
 }
 
 /// What a client has a shard note. A leader writes it when a member asks, and does not look into it; members take it in when its

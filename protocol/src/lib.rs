@@ -1,7 +1,7 @@
 //! The vocabulary of FlexLog.
 //!
 //! What the other crates share: names ([`ids`]), records ([`record`]) and their conditions ([`guard`]), shard-log entries
-//! ([`entry`]), messages between servers ([`peer`]) and between clients and nodes ([`api`]), their encoding ([`wire`]), the
+//! ([`entry`]), backups and moves ([`transfer`]), messages between servers ([`peer`]) and between clients and nodes ([`api`]), their encoding ([`wire`]), the
 //! machines that resend them ([`link`]), the storage traits ([`media`]), format versions ([`version`]), bounds ([`limits`]),
 //! and two utilities ([`checksum`], [`tag_map`]). None of this does I/O. Two features do: `net` has the transports, `disk`
 //! durable files. The protocol cores do not import one another, only this.
@@ -22,6 +22,7 @@ pub mod net;
 pub mod peer;
 pub mod record;
 pub mod tag_map;
+pub mod transfer;
 pub mod version;
 pub mod wire;
 

@@ -15,6 +15,7 @@ use crate::guard::Guard;
 use crate::ids::{Color, Epoch, Incarnation, Lsn, Position, ReplicaId, SeqNum, SessionId, ShardId, Token, View};
 use crate::media::LogEnd;
 use crate::record::{Append, Record};
+use crate::transfer::{Command, PhaseChange, Placement};
 
 /// A token that a member has staged: its records are persisted there.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -57,6 +58,17 @@ pub enum ToLeader {
     },
     /// A client has the shard note something.
     Note(Note),
+    /// A client wants a command carried out.
+    Command(Command),
+    /// A staged append to a color that is being imported is to get these numbers.
+    Placed {
+        /// The append.
+        token: Token,
+        /// Its color.
+        color: Color,
+        /// As its guard says.
+        placement: Placement,
+    },
     /// What is the tail of `color`?
     TailAsk {
         /// The member's name for the question.
@@ -95,6 +107,8 @@ pub struct SealReport {
     pub colors: Vec<ColorEnd>,
     /// The sessions open at commit.
     pub sessions: Vec<SessionId>,
+    /// The colors that have had a change of phase, as of commit.
+    pub phases: Vec<PhaseChange>,
 }
 
 /// Numbers of one epoch, from `first` on.
@@ -185,6 +199,8 @@ pub enum ToMember {
         /// Everything up to here is committed.
         behind: Lsn,
     },
+    /// The command that the member asked for does not fit the state of the shard.
+    Refused(Command),
     /// No session now: the shard has as many as it can.
     SessionRefused {
         /// As asked.

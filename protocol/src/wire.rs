@@ -27,6 +27,7 @@ mod note;
 mod request;
 mod scan;
 mod status;
+mod transfer;
 mod values;
 
 use bytes::{BufMut, Bytes, BytesMut};
@@ -44,7 +45,7 @@ pub use node::{decode_node_messages, encode_node_messages};
 /// The versions of the protocol that this crate speaks. A connection has the newest that both sides know: it is in the
 /// peer's decoded hello ([`Hello::version`](crate::api::Hello::version)). What only some of them have is sent where
 /// that one has it.
-pub const VERSIONS: Versions = Versions::new(5, 6);
+pub const VERSIONS: Versions = Versions::new(5, crate::transfer::WIRE_VERSION);
 /// The newest of them.
 pub const VERSION: u32 = VERSIONS.newest;
 /// Bytes of a frame's header.

@@ -6,12 +6,14 @@ use flexlog_protocol::api::{Answer, AppendRefusal, AppendRequest, Appended, Fail
 use flexlog_protocol::entry::push_assign;
 use flexlog_protocol::media::Room;
 use flexlog_protocol::peer::ToLeader;
+use flexlog_protocol::transfer::{Phase, Placement};
 use flexlog_protocol::{Append, Assign, Guard, Lsn, SessionId, Token, View, limits};
 use rustc_hash::FxHashMap;
 use uuid::Uuid;
 
 use crate::io::{Caller, Io, Write};
 use crate::message::{ConnId, Persist};
+use crate::phases::Phases;
 use crate::session::{Lookup, Marked, Refusals, Session, Slot, SlotState};
 use crate::sessions::{Sessions, Usage, is_overtaken};
 use crate::state::{State, runs_of};
@@ -160,7 +162,7 @@ impl Appenders {
         state: &mut State,
         io: &mut Io,
     ) -> Option<Retries> {
-        let State { log, sessions: Sessions { open, usage, .. }, colors, tags, .. } = state;
+        let State { log, sessions: Sessions { open, usage, .. }, colors, tags, phases, .. } = state;
         let is_conditional = request.appends.iter().any(|append| append.guard().is_some());
         let may_be_void = !is_conditional || colors.has_room_for_holes();
         let session = open.get_mut(&request.session).filter(|_| request.shard == io.shard)?;
@@ -177,11 +179,18 @@ impl Appenders {
         for append in &request.appends {
             let token = append.token();
             let lookup = session.lookup(token.seq);
-            let is_late = !matches!(lookup, Lookup::Known(slot) if slot.is_numbered())
+            let is_numbered = matches!(lookup, Lookup::Known(slot) if slot.is_numbered());
+            let is_late = !is_numbered
                 && session.has_later(token.seq)
                 && is_overtaken(numbered.get_or_insert_with(|| session.numbered()), append.color(), token.seq);
             let mut refuse = |why| io.refuse(from, token, why);
             match lookup {
+                // It has no number, and will get none.
+                Lookup::Free | Lookup::Known(_)
+                    if !is_numbered && phases.committed(append.color()) == Phase::Dropped =>
+                {
+                    refuse(AppendRefusal::NoSuchColor);
+                }
                 _ if is_late => refuse(AppendRefusal::TooOld),
                 Lookup::TooOld => refuse(AppendRefusal::TooOld),
                 Lookup::WindowFull => refuse(AppendRefusal::WindowFull),
@@ -202,7 +211,7 @@ impl Appenders {
                     refuse(AppendRefusal::StorageFailed);
                 }
                 Lookup::Known(_) => {}
-                Lookup::Free => match self.admit(append, session, usage, tags, may_be_void) {
+                Lookup::Free => match self.admit(append, session, usage, tags, phases, may_be_void) {
                     Ok(()) => admitted.push(append),
                     Err(why) => refuse(why),
                 },
@@ -222,14 +231,23 @@ impl Appenders {
         session: &mut Session,
         usage: &mut Usage,
         tags: &Tags,
+        phases: &Phases,
         may_be_void: bool,
     ) -> Result<(), AppendRefusal> {
         let (color, seq) = (append.color(), append.token().seq);
         if let Some(why) = session.refused_before(color, seq) {
             return Err(session.refuse(color, seq, why));
         }
-        if color.is_wide() && append.guard().is_some_and(Guard::needs_one_shard) {
-            return Err(AppendRefusal::Unsupported);
+        match phases.newest(color) {
+            Phase::Open if color.is_wide() && append.guard().is_some_and(Guard::needs_one_shard) => {
+                return Err(AppendRefusal::Unsupported);
+            }
+            Phase::Open => {}
+            Phase::Importing if append.guard().and_then(Placement::of).is_some() => {}
+            Phase::Importing => return Err(AppendRefusal::NoSuchColor),
+            Phase::Closing | Phase::Closed | Phase::Dropped => {
+                return Err(session.refuse(color, seq, AppendRefusal::Busy));
+            }
         }
         let (marks, slot) = (append.marks(), Slot::staging(append));
         if !tags.have_room(color, &marks) {

@@ -5,6 +5,7 @@
 
 use bytes::Bytes;
 use flexlog_protocol::media::LogEnd;
+use flexlog_protocol::transfer::Command;
 use flexlog_protocol::{
     Color, Condition, Epoch, Extended, Guard, Lsn, Marks, ReplicaId, SeqNum, SessionId, Tag, Token, View, ViewNumber,
 };
@@ -15,6 +16,7 @@ use crate::color::{ColorState, Colors, Narrow, Settled, Span, Wide};
 use crate::decisions::{Decisions, Undecided};
 use crate::log::ShardLog;
 use crate::message::RestoreError;
+use crate::phases::Phases;
 use crate::session::{Latest, Marked, Session, Slot, SlotState};
 use crate::sessions::Sessions;
 use crate::state::State;
@@ -48,6 +50,9 @@ struct StateBytes {
     waiting: Vec<WaitsBytes>,
     #[prost(message, repeated, tag = "10")]
     decisions: Vec<DecisionBytes>,
+    /// For each color that has had a change of phase, the command that would repeat it.
+    #[prost(bytes = "vec", repeated, tag = "11")]
+    phases: Vec<Vec<u8>>,
 }
 
 /// Records that wait for a decision.
@@ -178,7 +183,7 @@ struct ColorBytes {
 
 /// The state as of the log's commit.
 pub(crate) fn encode(state: &State) -> Bytes {
-    let State { log, sessions, colors, tags, undecided, decisions } = state;
+    let State { log, sessions, colors, tags, undecided, decisions, phases } = state;
     let commit = log.commit();
     let view = log
         .view()
@@ -214,6 +219,7 @@ pub(crate) fn encode(state: &State) -> Bytes {
         tag_trims,
         waiting: undecided.list().map(waits).collect(),
         decisions: decisions.list().map(decided).collect(),
+        phases: phases.list().into_iter().map(|change| Command::Enter(change).to_vec()).collect(),
     }
     .encode_to_vec()
     .into()
@@ -369,7 +375,10 @@ pub(crate) fn decode(upto: Lsn, bytes: &[u8]) -> Result<State, RestoreError> {
         return Err(RestoreError("the epochs of its log do not end where its checkpoint does".into()));
     }
     let log = ShardLog::restore((Epoch(state.last_epoch), upto), view, runs);
-    Ok(State { log, sessions, colors, tags, undecided, decisions })
+    let change = |bytes: &Vec<u8>| Command::from_bytes(bytes).ok()?.phase_change();
+    let phases: Option<Vec<_>> = state.phases.iter().map(change).collect();
+    let phases = Phases::restore(phases.ok_or(RestoreError("the phase of a color is damaged".into()))?);
+    Ok(State { log, sessions, colors, tags, undecided, decisions, phases })
 }
 
 #[cfg(test)]

@@ -12,6 +12,7 @@
 use std::collections::BTreeMap;
 
 use flexlog_protocol::limits::MAX_DECISIONS;
+use flexlog_protocol::peer::Range;
 use flexlog_protocol::{Color, SeqNum, SessionId, Time, Token};
 
 /// How long a reader waits for a decision before it is told that it does, in microseconds: 1 s.
@@ -46,6 +47,12 @@ impl Undecided {
 
     pub(crate) fn list(&self) -> impl Iterator<Item = (Color, SeqNum, u32, Token)> {
         self.all.iter().map(|((color, first), waits)| (*color, *first, waits.count, waits.decision))
+    }
+
+    /// What waits in one color, ascending.
+    pub(crate) fn of(&self, color: Color) -> impl Iterator<Item = (Range, Token)> {
+        let of_color = self.all.range((color, SeqNum::MIN)..=(color, SeqNum::MAX));
+        of_color.map(|(&(_, first), waits)| (Range { first, count: waits.count }, waits.decision))
     }
 
     /// `count` numbers of `color` from `first` on wait.

@@ -10,10 +10,10 @@
 //! | layer | modules |
 //! |---|---|
 //! | dispatch, roles, and steps that span several parts | `replica` |
-//! | parts, each with state of its own | `repair`, `readers`, `appenders`, `durability`, `follower`, `catch_up` (learner, donor, pull) |
+//! | parts, each with state of its own | `repair`, `readers`, `appenders`, `durability`, `exports`, `follower`, `catch_up` (learner, donor, pull) |
 //! | the replicated state | `checkpoint`, `state`, `sessions` |
 //! | outputs, and what is outstanding of them | `io` |
-//! | data structures | `log`, `session`, `color`, `tags`, `decisions`, `message` |
+//! | data structures | `log`, `session`, `color`, `tags`, `decisions`, `phases`, `message` |
 
 mod appenders;
 mod catch_up;
@@ -21,10 +21,12 @@ mod checkpoint;
 mod color;
 mod decisions;
 mod durability;
+mod exports;
 mod follower;
 mod io;
 mod log;
 mod message;
+mod phases;
 #[cfg(test)]
 mod planted;
 mod readers;

@@ -223,6 +223,7 @@ impl ReadHandler<'_> {
         for id in self.readers.queries.by_color.get(color) {
             self.readers.queries.remove(id).into_iter().for_each(|query| self.io.fail(query.caller, why.clone()));
         }
+        self.readers.notes.take_trims(color).into_iter().for_each(|caller| self.io.fail(caller, why.clone()));
     }
 
     fn not_found(&self, color: Color, number: SeqNum) -> Failure {

@@ -16,6 +16,7 @@ use flexlog_protocol::api::{
 };
 use flexlog_protocol::media::Recovered;
 use flexlog_protocol::peer::{PeerMessage, ToLeader};
+use flexlog_protocol::transfer::{Phase, ShardRequest};
 use flexlog_protocol::{Color, Lsn, ReplicaId, SeqNum, ShardId, Time, View, limits};
 
 use crate::appenders::Appenders;
@@ -23,6 +24,7 @@ use crate::catch_up::donor::{CopyRequest, Donor, PeerFetch, SnapshotRequest};
 use crate::catch_up::learner::Learner;
 use crate::catch_up::pull::Puller;
 use crate::durability::{self, StagedQueries};
+use crate::exports::Exports;
 use crate::follower::Follower;
 use crate::io::{Io, Seal};
 use crate::message::{ConnId, CopyPurpose, Damage, FetchId, Input, Output, Persist, Records, RestoreError, Summary};
@@ -44,6 +46,7 @@ pub struct Replica {
     appenders: Appenders,
     staged_queries: StagedQueries,
     readers: Readers,
+    exports: Exports,
     puller: Puller,
     donor: Donor,
     repairs: Repairs,
@@ -65,6 +68,7 @@ impl Replica {
             appenders: Appenders::new(),
             staged_queries: StagedQueries::default(),
             readers: Readers::default(),
+            exports: Exports::default(),
             puller: Puller::default(),
             donor: Donor::default(),
             repairs: Repairs::default(),
@@ -112,11 +116,13 @@ impl Replica {
     pub fn handle(&mut self, now: Time, input: Input, out: &mut Vec<Output>) {
         self.io.now = now;
         std::mem::swap(&mut self.io.out, out);
+        let start = self.io.out.len();
         self.dispatch(input);
         if self.state.undecided.has_new() {
             self.tick_decisions();
         }
         self.puller.update_timer(&self.io);
+        self.exports.defer_trims(&mut self.io.out, start);
         std::mem::swap(&mut self.io.out, out);
         debug_assert_eq!(self.validate(), Ok(()));
     }
@@ -152,6 +158,7 @@ impl Replica {
                 self.appenders.disconnect(conn);
                 self.staged_queries.disconnect(conn);
                 self.readers.disconnect(conn);
+                self.exports.disconnect(conn);
             }
             Input::Full(conn) => self.readers.turns.set_full(conn, true),
             Input::Taken(conn) => {
@@ -216,6 +223,13 @@ impl Replica {
         }
         if let Some((id, StatsQuery { color, upto })) = request.awaited().zip(StatsQuery::of(&request)) {
             return self.reads().query((from, id), color, Kind::Stats(upto), None, 0);
+        }
+        match request.awaited().zip(ShardRequest::of(&request)) {
+            Some((id, ShardRequest { shard, .. })) if shard != self.io.shard => {
+                return self.io.fail((from, id), Failure::NoSuchShard(shard));
+            }
+            Some((id, ShardRequest { ask, .. })) => return self.exports.on_request((from, id), ask, &mut self.io),
+            None => {}
         }
         match request {
             Request::Append(request) => self.on_append(from, &request),
@@ -336,6 +350,10 @@ impl Replica {
             self.repair().on_fetched(fetch, Read::Client(read), result);
             return self.reads().take_turns(conn);
         }
+        if self.exports.has_read(fetch) {
+            let damage = self.exports.on_fetched(fetch, result, &mut self.io);
+            return damage.into_iter().for_each(|damage| self.repair().on_read_damaged(damage, None));
+        }
         match (self.donor.finish_fetch(fetch), result) {
             (Some(PeerFetch::Copy(request)), result) => self.repair().on_fetched(fetch, Read::Peer(request), result),
             (Some(PeerFetch::Pull(request)), Ok(records)) => request.answer(Some(records), &mut self.io),
@@ -351,6 +369,7 @@ impl Replica {
     fn tick(&mut self) {
         self.repair().tick(None);
         self.reads().expire();
+        self.exports.expire(&mut self.io);
         self.puller.tick(&self.state, &mut self.io);
         self.learn(Learner::tick);
         self.tick_decisions();
@@ -369,6 +388,7 @@ impl Replica {
     pub fn next_deadline(&self) -> Option<Time> {
         let deadlines = [
             self.readers.next_deadline(),
+            self.exports.next_deadline(),
             self.puller.next_deadline(),
             self.role.learner().and_then(Learner::next_deadline),
             self.repairs.next_deadline(),
@@ -428,6 +448,12 @@ impl Replica {
     #[must_use]
     pub fn knows(&self, color: Color) -> bool {
         self.state.colors.get(color).is_some()
+    }
+
+    /// What its shard does with a color, as far as that is committed.
+    #[must_use]
+    pub fn phase(&self, color: Color) -> Phase {
+        self.state.phases.committed(color)
     }
 
     /// The newest fetch: tells what was read before a repair from what was read after it.

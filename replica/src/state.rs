@@ -6,7 +6,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use flexlog_protocol::peer::Staged;
+use flexlog_protocol::peer::{Staged, ToLeader};
+use flexlog_protocol::transfer::{Command, Phase, PhaseChange, Placement, TagState};
 use flexlog_protocol::{Assign, Body, Color, Entry, Lsn, Marks, Note, Record, SeqNum, SessionId, Tag, Token};
 
 use crate::color::{ColorState, Colors, OutOfOrder, Place};
@@ -14,9 +15,10 @@ use crate::decisions::{Decisions, Undecided};
 use crate::io::{Io, Write};
 use crate::log::ShardLog;
 use crate::message::{Output, Persist, Records};
+use crate::phases::Phases;
 use crate::session::{Latest, Session, Slot, SlotState};
 use crate::sessions::Sessions;
-use crate::tags::{self, Special, Tags};
+use crate::tags::{self, Judgement, Special, Tags};
 
 /// The marks of the appends that a store has recovered, sorted by token.
 pub(crate) type RecoveredMarks = [(Token, Marks)];
@@ -41,6 +43,7 @@ pub(crate) struct State {
     pub(crate) tags: Tags,
     pub(crate) undecided: Undecided,
     pub(crate) decisions: Decisions,
+    pub(crate) phases: Phases,
 }
 
 impl State {
@@ -78,6 +81,12 @@ impl State {
             Body::Note(Note::TrimTag { color, tag, upto, forget: true }) => {
                 self.tags.forget(entry.lsn, *color, tag, *upto);
             }
+            Body::Command(Command::SetTags { color, tags, .. }) => {
+                tags.iter().for_each(|TagState { tag, last, .. }| self.tags.set_last(entry.lsn, *color, tag, *last));
+            }
+            Body::Command(command) => {
+                command.phase_change().into_iter().for_each(|it| self.phases.append(entry.lsn, it))
+            }
             Body::Hole { .. } | Body::EpochEnd { .. } | Body::NewView(_) | Body::Trim { .. } | Body::Note(_) => {}
         }
         Ok(true)
@@ -89,6 +98,7 @@ impl State {
             return Err(format!("entry {lsn} numbers {}, whose session is not open here", run.token));
         };
         let mut latest = session.latest(lsn);
+        let is_imported = self.phases.newest(color) == Phase::Importing;
         for (token, first) in run.each() {
             let (seq, last) = (token.seq, first.plus(records.saturating_sub(1)).unwrap_or(first));
             let previous = latest.replace(Latest { seq, color, last });
@@ -104,7 +114,10 @@ impl State {
                 Origin::Store(marks) if session.marked(seq).is_none() => session.mark(seq, take_marks(marks, token)),
                 _ => {}
             }
-            let outcome = session.marked(seq).map(|it| self.tags.number(lsn, color, first, &it.marks, behind));
+            let outcome = session.marked(seq).map(|it| {
+                let judgement = if is_imported { Judgement::Placed } else { Judgement::Behind(behind) };
+                self.tags.number(lsn, color, first, &it.marks, judgement)
+            });
             let digest = staged.map_or(0, |slot| slot.digest);
             session.put(seq, Slot { color, records, digest, bytes: 0, state: SlotState::Assigned(first, lsn) });
             if outcome.is_some() {
@@ -142,6 +155,7 @@ impl State {
             return true;
         }
         self.tags.truncate(upto);
+        self.phases.truncate(upto);
         self.sessions.open.values_mut().for_each(|session| session.truncate(upto));
         let mut dropped = Vec::new();
         for entry in &entries {
@@ -177,7 +191,14 @@ impl State {
     ) -> Result<(), OutOfOrder> {
         let color = self.colors.entry(run.color);
         if specials.is_empty() {
-            return color.assign(run.first, run.count());
+            color.assign(run.first, run.count())?;
+            if let ColorState::Wide(wide) = color
+                && self.phases.committed(run.color) == Phase::Importing
+            {
+                // No owner waits for them to settle.
+                wide.own.clear();
+            }
+            return Ok(());
         }
         let parts = tags::parts(run, specials);
         for &(first, count, special) in &parts {
@@ -231,6 +252,44 @@ impl State {
                 }
                 (true, vec![*color])
             }
+        }
+    }
+
+    /// Carries out a committed command.
+    pub(crate) fn commit_command(&mut self, lsn: Lsn, command: &Command, io: &mut Io) {
+        self.tags.commit(lsn);
+        self.phases.commit(lsn);
+        if let Command::SetTags { color, tags, .. } = command {
+            for TagState { tag, trim, .. } in tags {
+                if let Some(upto) = trim.filter(|upto| self.tags.raise_trim(*color, tag, *upto)) {
+                    io.out.push(Output::TrimTag { color: *color, tag: tag.clone(), upto });
+                }
+            }
+        }
+        let Some(PhaseChange { color, phase, .. }) = command.phase_change() else { return };
+        self.colors.entry(color);
+        // The leader has passed over what it was asked of the color's stable.
+        io.watched.remove(&color);
+        if phase == Phase::Dropped {
+            self.tags.drop_color(color);
+        }
+    }
+
+    /// The placement of a staged append to a color that is being imported.
+    pub(crate) fn placed(&self, Staged { token, color, .. }: Staged) -> Option<ToLeader> {
+        let is_imported = self.phases.newest(color) == Phase::Importing;
+        let session = is_imported.then(|| self.sessions.open.get(&token.session))??;
+        let guard = session.marked(token.seq).and_then(|marked| marked.marks.condition.as_ref());
+        // One without a placement is refused.
+        let placement = guard.and_then(Placement::of).unwrap_or(Placement { after: SeqNum::MAX, first: SeqNum::MIN });
+        Some(ToLeader::Placed { token, color, placement })
+    }
+
+    /// Tells the leader of staged appends.
+    pub(crate) fn report_staged(&self, staged: Vec<Staged>, io: &mut Io) {
+        if !staged.is_empty() {
+            staged.iter().filter_map(|staged| self.placed(*staged)).for_each(|placed| _ = io.send_leader(placed));
+            io.send_leader(ToLeader::Persisted(staged));
         }
     }
 

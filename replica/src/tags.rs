@@ -10,6 +10,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use flexlog_protocol::tag_map::TagMap;
+use flexlog_protocol::transfer::TagState;
 use flexlog_protocol::{Assign, Color, Condition, Extended, Guard, Lsn, Marks, Record, SeqNum, Tag, Token, limits};
 use rustc_hash::FxHashMap;
 
@@ -25,6 +26,15 @@ pub(crate) enum Outcome {
     Counts,
     /// They name nothing.
     Void(Met),
+}
+
+/// What an append's guard is held against.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Judgement {
+    /// The tags, and the last number of the append before it in its session, if that was numbered right before it.
+    Behind(Option<SeqNum>),
+    /// Nothing: it is a placement, which the leader has judged.
+    Placed,
 }
 
 /// Why an append's numbers do not simply name its records.
@@ -139,17 +149,19 @@ impl Tags {
         was
     }
 
-    /// The entry at `lsn` gives the numbers from `first` on to an append with these marks. `behind`: the last number of the
-    /// append before it in its session, if that was numbered right before it.
+    /// The entry at `lsn` gives the numbers from `first` on to an append with these marks.
     pub(crate) fn number(
         &mut self,
         lsn: Lsn,
         color: Color,
         first: SeqNum,
         marks: &Marks,
-        behind: Option<SeqNum>,
+        judgement: Judgement,
     ) -> Outcome {
-        let outcome = self.judge(color, first, marks.condition.as_ref(), behind);
+        let outcome = match judgement {
+            Judgement::Behind(behind) => self.judge(color, first, marks.condition.as_ref(), behind),
+            Judgement::Placed => Outcome::Counts,
+        };
         if let Some(condition) = marks.condition.clone() {
             let special = match (outcome, &condition) {
                 (Outcome::Void(_), _) => Some(Special::Void),
@@ -211,10 +223,46 @@ impl Tags {
 
     /// The entry at `lsn` has the tag's last number forgotten, unless that is above `upto`.
     pub(crate) fn forget(&mut self, lsn: Lsn, color: Color, tag: &Tag, upto: SeqNum) {
-        if let Some(last) = self.last(color, tag).filter(|last| *last <= upto) {
-            self.before.push_back(Before { lsn, color, tag: tag.clone(), last: Some(last) });
-            self.put(color, tag, None);
+        if self.last(color, tag).is_some_and(|last| last <= upto) {
+            self.set_last(lsn, color, tag, None);
         }
+    }
+
+    /// The entry at `lsn` sets the tag's last number.
+    pub(crate) fn set_last(&mut self, lsn: Lsn, color: Color, tag: &Tag, last: Option<SeqNum>) {
+        let last = self.put(color, tag, last);
+        self.before.push_back(Before { lsn, color, tag: tag.clone(), last });
+    }
+
+    /// As [`Tags::trim`], whatever is known of the tag.
+    pub(crate) fn raise_trim(&mut self, color: Color, tag: &Tag, upto: SeqNum) -> bool {
+        let is_news = self.trim_point(color, tag) < Some(upto);
+        if is_news {
+            self.put_trim(color, tag.clone(), upto);
+        }
+        is_news
+    }
+
+    /// Forgets all tags of a color.
+    pub(crate) fn drop_color(&mut self, color: Color) {
+        self.count -= self.lasts.remove(&color).map_or(0, |lasts| lasts.len());
+        self.trimmed(color, SeqNum::MAX);
+    }
+
+    /// The tags of a color as of what is committed, in order.
+    pub(crate) fn committed_of(&self, color: Color) -> Vec<TagState> {
+        let mut all: BTreeMap<Tag, (Option<SeqNum>, Option<SeqNum>)> = BTreeMap::new();
+        if let Some(lasts) = self.lasts.get(&color) {
+            all.extend(lasts.iter().filter_map(|(id, last)| Some((lasts.tag(id)?, (Some(*last), None)))));
+        }
+        for before in self.before.iter().rev().filter(|before| before.color == color) {
+            all.insert(before.tag.clone(), (before.last, None));
+        }
+        for (tag, upto) in self.trims.get(&color).into_iter().flatten() {
+            all.entry(tag.clone()).or_default().1 = Some(*upto);
+        }
+        let known = all.into_iter().filter(|(_, state)| *state != (None, None));
+        known.map(|(tag, (last, trim))| TagState { tag, last, trim }).collect()
     }
 
     /// In `color`, which is trimmed up to `point`, the records up to `upto` are gone under this tag. Returns whether that is
@@ -366,7 +414,7 @@ mod tests {
     #[test]
     fn one_of_two_that_name_the_same_last_number_counts() {
         let mut tags = Tags::default();
-        let mut number = |lsn, at, marks| tags.number(Lsn(lsn), COLOR, n(at), &marks, None);
+        let mut number = |lsn, at, marks| tags.number(Lsn(lsn), COLOR, n(at), &marks, Judgement::Behind(None));
         assert_eq!(number(1, 0, marks(&["a", "b"], if_last("a", None))), Outcome::Counts);
         assert_eq!(number(2, 2, marks(&["a"], if_last("a", None))), Outcome::Void(Some(n(0))));
         assert_eq!(number(2, 3, marks(&["a"], if_last("a", Some(n(0))))), Outcome::Counts);
@@ -391,7 +439,8 @@ mod tests {
     #[test]
     fn a_tail_is_the_number_that_is_next() {
         let mut tags = Tags::default();
-        let mut number = |at, condition| tags.number(Lsn(1), COLOR, n(at), &marks(&[], Some(condition)), None);
+        let mut number =
+            |at, condition| tags.number(Lsn(1), COLOR, n(at), &marks(&[], Some(condition)), Judgement::Behind(None));
         assert_eq!(number(4, Condition::Tail(n(4))), Outcome::Counts);
         assert_eq!(number(5, Condition::Tail(n(4))), Outcome::Void(Some(n(5))));
     }
@@ -399,11 +448,11 @@ mod tests {
     #[test]
     fn what_is_taken_back_was_never_there_and_no_checkpoint_has_it() {
         let mut tags = Tags::default();
-        tags.number(Lsn(1), COLOR, n(0), &marks(&["a"], None), None);
+        tags.number(Lsn(1), COLOR, n(0), &marks(&["a"], None), Judgement::Behind(None));
         tags.commit(Lsn(1));
-        tags.number(Lsn(2), COLOR, n(1), &marks(&["a", "b"], None), None);
-        tags.number(Lsn(3), COLOR, n(3), &marks(&["a"], if_last("a", None)), None);
-        tags.number(Lsn(3), COLOR, n(4), &marks(&["a"], None), None);
+        tags.number(Lsn(2), COLOR, n(1), &marks(&["a", "b"], None), Judgement::Behind(None));
+        tags.number(Lsn(3), COLOR, n(3), &marks(&["a"], if_last("a", None)), Judgement::Behind(None));
+        tags.number(Lsn(3), COLOR, n(4), &marks(&["a"], None), Judgement::Behind(None));
         assert_eq!(tags.committed(), [(COLOR, tag("a"), n(0))]);
         tags.commit(Lsn(2));
         assert_eq!(tags.committed(), [(COLOR, tag("a"), n(1)), (COLOR, tag("b"), n(2))]);
@@ -424,7 +473,7 @@ mod tests {
     #[test]
     fn colors_on_several_shards_have_no_last_numbers() {
         let (wide, mut tags) = (Color::new(Position(1), true, 7).unwrap(), Tags::default());
-        tags.number(Lsn(1), wide, n(0), &marks(&["a"], None), None);
+        tags.number(Lsn(1), wide, n(0), &marks(&["a"], None), Judgement::Behind(None));
         assert_eq!((tags.last(wide, &tag("a")), tags.committed()), (None, vec![]));
     }
 
@@ -447,7 +496,7 @@ mod tests {
     #[test]
     fn a_record_is_gone_with_the_last_of_its_tags() {
         let mut tags = Tags::default();
-        tags.number(Lsn(1), COLOR, n(0), &marks(&["a", "b"], None), None);
+        tags.number(Lsn(1), COLOR, n(0), &marks(&["a", "b"], None), Judgement::Behind(None));
         tags.commit(Lsn(1));
         let record =
             |names: &[&'static str]| Record::with_tags("", names.iter().map(|name| tag(name)).collect()).unwrap();
@@ -466,10 +515,13 @@ mod tests {
     #[test]
     fn a_tag_that_is_forgotten_was_never_used() {
         let mut tags = Tags::default();
-        tags.number(Lsn(1), COLOR, n(0), &marks(&["a", "b"], None), None);
+        tags.number(Lsn(1), COLOR, n(0), &marks(&["a", "b"], None), Judgement::Behind(None));
         tags.commit(Lsn(1));
         tags.forget(Lsn(2), COLOR, &tag("a"), n(0));
-        assert_eq!(tags.number(Lsn(3), COLOR, n(2), &marks(&["a"], if_last("a", None)), None), Outcome::Counts);
+        assert_eq!(
+            tags.number(Lsn(3), COLOR, n(2), &marks(&["a"], if_last("a", None)), Judgement::Behind(None)),
+            Outcome::Counts
+        );
         assert_eq!(tags.committed(), [(COLOR, tag("a"), n(0)), (COLOR, tag("b"), n(1))], "it may be taken back");
         tags.truncate(Lsn(1));
         assert_eq!((tags.last(COLOR, &tag("a")), tags.count), (Some(n(0)), 2));
@@ -483,7 +535,7 @@ mod tests {
         assert_eq!((tags.trim_points(), tags.trim_count, tags.may_lack_upto(COLOR)), (vec![], 0, None));
 
         // One who has seen less than there is forgets nothing.
-        tags.number(Lsn(3), COLOR, n(7), &marks(&["b"], None), None);
+        tags.number(Lsn(3), COLOR, n(7), &marks(&["b"], None), Judgement::Behind(None));
         tags.forget(Lsn(4), COLOR, &tag("b"), n(1));
         assert_eq!(tags.last(COLOR, &tag("b")), Some(n(7)));
     }

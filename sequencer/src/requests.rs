@@ -95,6 +95,11 @@ impl<P> Requests<P> {
         all.into_iter().map(|(batch, color, count)| ToParent::Order { batch, color, count }).collect()
     }
 
+    /// Whether a request is in flight for one of these colors.
+    pub(crate) fn is_any_in_flight(&self, is_meant: impl Fn(Color) -> bool) -> bool {
+        self.colors.iter().any(|(color, queue)| is_meant(*color) && !queue.in_flight.is_empty())
+    }
+
     /// Whether a request was ever sent.
     pub(crate) fn has_sent(&self) -> bool {
         self.batches > 0

@@ -470,6 +470,7 @@ impl History {
                 self.shards[shard].sessions.entry(*id).and_modify(|is_open| *is_open = false);
             }
             Body::Note(note) => self.notes(shard, note)?,
+            Body::Command(_) => {}
             Body::Trim { color, upto } => {
                 let truth = self.color(*color);
                 truth.trims.insert(*upto);

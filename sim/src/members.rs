@@ -347,6 +347,8 @@ impl World {
             }
             ToLeader::OpenSession { .. }
             | ToLeader::CloseSession { .. }
+            | ToLeader::Command(_)
+            | ToLeader::Placed { .. }
             | ToLeader::Trim { .. }
             | ToLeader::Note(_)
             | ToLeader::TailAsk { .. }

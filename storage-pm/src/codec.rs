@@ -22,7 +22,8 @@
 //!   lsn                  0..8
 //!   epoch                8..12
 //!   variant             12..16   1 assign, 2 hole, 3 epoch end, 4 view, 5 open session, 6 close session, 7 trim,
-//!                                8 decide, 9 resolve, 10 forget, 11 trim a tag, 12 the same and forget it
+//!                                8 decide, 9 resolve, 10 forget, 11 trim a tag, 12 the same and forget it, 13 (version 8)
+//!                                command
 //!   assign                       each 48: token 24, color 8, first 8, tokens u32, records u32 (its highest bit: some of
 //!                                the appends have marks, so their records may be gone though nothing was trimmed)
 //!   hole                         color 8, first 8, count u32
@@ -35,6 +36,7 @@
 //!   resolve                      color 8, decision 24, commit u32
 //!   forget                       decision 24
 //!   trim a tag                   color 8, upto 8, bytes of the tag u32, tag
+//!   command                      bytes u32, then as in `transfer.proto`
 //! fence                          uuid 16, position u32, epoch u32
 //! truncate                       upto 8, last 8: the entries above upto that stand before it are no more, up to last
 //! continue                       slot u32, generation of the segment before u32 (0 none), its end u32, zero u32
@@ -49,6 +51,7 @@ use std::ops::Range;
 use bytes::{Buf, Bytes};
 use flexlog_protocol::peer::Staged;
 use flexlog_protocol::record::stored_checksum;
+use flexlog_protocol::transfer::Command;
 use flexlog_protocol::{
     Append, Assign, Attributes, Body, Color, Condition, Entry, Epoch, Extended, Guard, Incarnation, Lsn, Marks, Note,
     Position, Record, ReplicaId, SeqNum, SessionId, Tag, Token, View, ViewNumber, limits,
@@ -413,6 +416,7 @@ pub(crate) fn entry_len(entry: &Entry) -> usize {
             Body::Note(Note::Resolve { .. }) => 36,
             Body::Note(Note::Forget { .. }) => 24,
             Body::Note(Note::TrimTag { tag, .. }) => 20 + tag.as_bytes().len(),
+            Body::Command(command) => 4 + command.to_vec().len(),
         }
 }
 
@@ -430,6 +434,7 @@ pub(crate) fn put_entry(into: &mut Vec<u8>, entry: &Entry) {
         Body::Note(Note::Resolve { .. }) => 9,
         Body::Note(Note::Forget { .. }) => 10,
         Body::Note(Note::TrimTag { forget, .. }) => 11 + u32::from(*forget),
+        Body::Command(_) => 13,
     };
     let mut meta = [0; LOG_META];
     meta[..8].copy_from_slice(&entry.lsn.0.to_le_bytes());
@@ -480,6 +485,11 @@ pub(crate) fn put_entry(into: &mut Vec<u8>, entry: &Entry) {
             words(&[color.0, upto.to_raw()]);
             into.extend_from_slice(&(tag.as_bytes().len() as u32).to_le_bytes());
             into.extend_from_slice(tag.as_bytes());
+        }
+        Body::Command(command) => {
+            let bytes = command.to_vec();
+            into.extend_from_slice(&(bytes.len() as u32).to_le_bytes());
+            into.extend_from_slice(&bytes);
         }
     }
 }
@@ -560,6 +570,10 @@ pub(crate) fn decode_entry(body: &[u8]) -> Option<Entry> {
             let len = cursor.u32()? as usize;
             let tag = Tag::new(Bytes::copy_from_slice(cursor.take(len)?)).ok()?;
             Body::Note(Note::TrimTag { color, tag, upto, forget: variant == 12 })
+        }
+        13 => {
+            let len = cursor.u32()? as usize;
+            Body::Command(Command::from_bytes(cursor.take(len)?).ok()?)
         }
         _ => return None,
     };

@@ -380,6 +380,9 @@ impl<D: Device> LogStore for Store<D> {
     }
 
     fn append(&mut self, entry: &Entry) -> Result<(), StoreError> {
+        if let Body::Command(_) = entry.body {
+            self.log.require_version(flexlog_protocol::transfer::STORE_VERSION)?;
+        }
         let marked = self.marked_assigns(&entry.body);
         self.put_entry(Kind::Entry, codec::entry_len(entry), |body| {
             codec::put_entry(body, entry);

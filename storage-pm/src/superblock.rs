@@ -38,7 +38,7 @@ pub(crate) const BYTES: usize = 128;
 /// Bytes from one copy to the next.
 pub(crate) const STRIDE: u64 = 4096;
 /// The versions of a store that this code reads. A store has the oldest one that can hold what is in it.
-pub(crate) const VERSIONS: Versions = Versions::new(5, 7);
+pub(crate) const VERSIONS: Versions = Versions::new(5, flexlog_protocol::transfer::STORE_VERSION);
 /// The version from which on records may have attributes.
 pub(crate) const WITH_ATTRIBUTES: u32 = 7;
 const MAGIC: [u8; 8] = *b"FLEXLOGS";

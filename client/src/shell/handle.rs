@@ -5,8 +5,9 @@ use std::time::{Duration, SystemTime};
 
 use tokio::sync::oneshot;
 
-use flexlog_protocol::api::{Answer, Request, RequestId};
+use flexlog_protocol::api::{Answer, Request, RequestId, ShardInfo};
 use flexlog_protocol::net::ClientConnection;
+use flexlog_protocol::transfer::Placement;
 use flexlog_protocol::{ClusterId, Color, Extended, Guard, Note, Record, ShardId, Tag, Time, Token, UnixNanos};
 
 use super::shared::{AppendResult, AppendWaiter, Config, Settings, Shared, State};
@@ -171,6 +172,11 @@ impl Handle {
         Ok(is_known)
     }
 
+    /// Takes in where shards are, whether or not a color leads there.
+    pub(crate) fn learn_shards(&self, shards: Vec<ShardInfo>) {
+        self.input(|state| state.core.learn_shards(NodeId::HOME, &shards, ""));
+    }
+
     /// Gives the core an input that finishes nothing.
     fn input<T>(&self, input: impl FnOnce(&mut State) -> T) -> T {
         let mut state = self.shared.state.lock();
@@ -194,7 +200,8 @@ impl Handle {
     ) -> Option<Result<Submitted, AppendFailure>> {
         // Once and here, so that every replica and every retry has the same.
         let now = UnixNanos::from(SystemTime::now());
-        for record in records.iter_mut().filter(|record| record.attributes().time.is_none()) {
+        let is_import = guard.as_ref().and_then(Placement::of).is_some();
+        for record in records.iter_mut().filter(|record| !is_import && record.attributes().time.is_none()) {
             record.change_attributes(|attributes| attributes.time = Some(now));
         }
         let (before, from) = shards.split_at(turn % shards.len().max(1));

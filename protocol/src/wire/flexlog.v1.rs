@@ -1019,6 +1019,172 @@ impl Refusal {
         }
     }
 }
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ShardRequest {
+    #[prost(uint32, tag = "1")]
+    pub shard: u32,
+    #[prost(oneof = "shard_request::Ask", tags = "2, 3, 4, 5")]
+    pub ask: ::core::option::Option<shard_request::Ask>,
+}
+/// Nested message and enum types in `ShardRequest`.
+pub mod shard_request {
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Ask {
+        #[prost(message, tag = "2")]
+        Command(super::Command),
+        #[prost(message, tag = "3")]
+        Image(super::ImageRead),
+        #[prost(message, tag = "4")]
+        Records(super::RecordsRead),
+        #[prost(uint64, tag = "5")]
+        Release(u64),
+    }
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ImageRead {
+    #[prost(uint64, tag = "1")]
+    pub id: u64,
+    #[prost(uint64, tag = "2")]
+    pub offset: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RecordsRead {
+    #[prost(uint64, tag = "1")]
+    pub id: u64,
+    #[prost(uint64, tag = "2")]
+    pub color: u64,
+    #[prost(fixed64, tag = "3")]
+    pub from: u64,
+    #[prost(fixed64, tag = "4")]
+    pub upto: u64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Command {
+    #[prost(oneof = "command::Kind", tags = "1, 2, 3, 4, 5")]
+    pub kind: ::core::option::Option<command::Kind>,
+}
+/// Nested message and enum types in `Command`.
+pub mod command {
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Kind {
+        #[prost(message, tag = "1")]
+        Enter(super::PhaseChange),
+        #[prost(message, tag = "2")]
+        SetTags(super::TagStates),
+        #[prost(message, tag = "3")]
+        Finish(super::Finish),
+        #[prost(uint64, tag = "4")]
+        Hold(u64),
+        #[prost(message, tag = "5")]
+        Snapshot(super::Snapshot),
+    }
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PhaseChange {
+    #[prost(uint64, tag = "1")]
+    pub color: u64,
+    #[prost(uint64, tag = "2")]
+    pub attempt: u64,
+    /// 0 importing, 1 open, 2 closing, 3 closed, 4 dropped
+    #[prost(uint32, tag = "3")]
+    pub phase: u32,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct TagStates {
+    #[prost(uint64, tag = "1")]
+    pub color: u64,
+    #[prost(uint64, tag = "2")]
+    pub attempt: u64,
+    #[prost(message, repeated, tag = "3")]
+    pub tags: ::prost::alloc::vec::Vec<TagState>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TagState {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub tag: ::prost::bytes::Bytes,
+    #[prost(fixed64, optional, tag = "2")]
+    pub last: ::core::option::Option<u64>,
+    #[prost(fixed64, optional, tag = "3")]
+    pub trim: ::core::option::Option<u64>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Finish {
+    #[prost(uint64, tag = "1")]
+    pub color: u64,
+    #[prost(uint64, tag = "2")]
+    pub attempt: u64,
+    #[prost(fixed64, tag = "3")]
+    pub own_end: u64,
+    #[prost(fixed64, tag = "4")]
+    pub end: u64,
+    #[prost(uint32, tag = "5")]
+    pub next: u32,
+    #[prost(fixed64, optional, tag = "6")]
+    pub trim: ::core::option::Option<u64>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Snapshot {
+    #[prost(uint64, tag = "1")]
+    pub id: u64,
+    #[prost(bool, tag = "2")]
+    pub is_held: bool,
+    #[prost(oneof = "snapshot::Scope", tags = "3, 4, 5")]
+    pub scope: ::core::option::Option<snapshot::Scope>,
+}
+/// Nested message and enum types in `Snapshot`.
+pub mod snapshot {
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Scope {
+        #[prost(bool, tag = "3")]
+        All(bool),
+        #[prost(uint64, tag = "4")]
+        Color(u64),
+        #[prost(bool, tag = "5")]
+        Ends(bool),
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Image {
+    #[prost(message, repeated, tag = "1")]
+    pub colors: ::prost::alloc::vec::Vec<ColorImage>,
+    #[prost(message, repeated, tag = "2")]
+    pub commits: ::prost::alloc::vec::Vec<Decision>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ColorImage {
+    #[prost(uint64, tag = "1")]
+    pub color: u64,
+    #[prost(fixed64, tag = "2")]
+    pub end: u64,
+    #[prost(fixed64, tag = "3")]
+    pub stable: u64,
+    #[prost(fixed64, optional, tag = "4")]
+    pub trim: ::core::option::Option<u64>,
+    #[prost(fixed64, repeated, tag = "5")]
+    pub epochs: ::prost::alloc::vec::Vec<u64>,
+    #[prost(message, repeated, tag = "6")]
+    pub holes: ::prost::alloc::vec::Vec<Range>,
+    #[prost(message, repeated, tag = "7")]
+    pub tags: ::prost::alloc::vec::Vec<TagState>,
+    #[prost(message, repeated, tag = "8")]
+    pub undecided: ::prost::alloc::vec::Vec<Undecided>,
+    #[prost(uint32, tag = "9")]
+    pub phase: u32,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Range {
+    #[prost(fixed64, tag = "1")]
+    pub first: u64,
+    #[prost(uint32, tag = "2")]
+    pub count: u32,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Undecided {
+    #[prost(message, optional, tag = "1")]
+    pub numbers: ::core::option::Option<Range>,
+    #[prost(message, optional, tag = "2")]
+    pub decision: ::core::option::Option<Decision>,
+}
 /// The dialing side says Open, the other answers with Welcome or Refused. Then Data goes one way and Ack the other.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct LinkFrames {
@@ -1145,7 +1311,7 @@ pub struct LeaderToMember {
     pub to: u32,
     #[prost(message, optional, tag = "3")]
     pub leader: ::core::option::Option<Incarnation>,
-    #[prost(oneof = "leader_to_member::Kind", tags = "4, 5, 6, 7, 8, 9, 10, 11, 12")]
+    #[prost(oneof = "leader_to_member::Kind", tags = "4, 5, 6, 7, 8, 9, 10, 11, 12, 13")]
     pub kind: ::core::option::Option<leader_to_member::Kind>,
 }
 /// Nested message and enum types in `LeaderToMember`.
@@ -1170,6 +1336,8 @@ pub mod leader_to_member {
         Stable(super::StableUpto),
         #[prost(message, tag = "12")]
         Learn(super::Learn),
+        #[prost(message, tag = "13")]
+        Refused(super::Command),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1195,18 +1363,18 @@ pub struct Entries {
     #[prost(uint64, tag = "2")]
     pub commit: u64,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Entry {
     #[prost(uint64, tag = "1")]
     pub lsn: u64,
     #[prost(uint32, tag = "2")]
     pub epoch: u32,
-    #[prost(oneof = "entry::Body", tags = "3, 4, 5, 6, 7, 8, 9, 10")]
+    #[prost(oneof = "entry::Body", tags = "3, 4, 5, 6, 7, 8, 9, 10, 11")]
     pub body: ::core::option::Option<entry::Body>,
 }
 /// Nested message and enum types in `Entry`.
 pub mod entry {
-    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Body {
         /// token (shard, session epoch, session lsn, seq), tokens, records, color, first number
         #[prost(message, tag = "3")]
@@ -1225,6 +1393,8 @@ pub mod entry {
         Trim(super::Trim),
         #[prost(message, tag = "10")]
         Note(super::Note),
+        #[prost(message, tag = "11")]
+        Command(super::Command),
     }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1271,7 +1441,7 @@ pub struct MemberToLeader {
     pub leader: ::core::option::Option<Incarnation>,
     #[prost(
         oneof = "member_to_leader::Kind",
-        tags = "4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14"
+        tags = "4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16"
     )]
     pub kind: ::core::option::Option<member_to_leader::Kind>,
 }
@@ -1302,7 +1472,22 @@ pub mod member_to_leader {
         Learned(u64),
         #[prost(message, tag = "14")]
         Note(super::Note),
+        #[prost(message, tag = "15")]
+        Command(super::Command),
+        #[prost(message, tag = "16")]
+        Placed(super::Placed),
     }
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Placed {
+    #[prost(message, optional, tag = "1")]
+    pub token: ::core::option::Option<Token>,
+    #[prost(uint64, tag = "2")]
+    pub color: u64,
+    #[prost(fixed64, tag = "3")]
+    pub after: u64,
+    #[prost(fixed64, tag = "4")]
+    pub first: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SealReport {
@@ -1325,6 +1510,8 @@ pub struct SealReport {
     /// epoch, lsn
     #[prost(uint64, repeated, tag = "8")]
     pub sessions: ::prost::alloc::vec::Vec<u64>,
+    #[prost(message, repeated, tag = "9")]
+    pub phases: ::prost::alloc::vec::Vec<PhaseChange>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct MemberTailAsk {

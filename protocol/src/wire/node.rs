@@ -29,6 +29,7 @@ use crate::peer::{
     ToParent,
 };
 use crate::record::{Append, Record};
+use crate::transfer::Placement;
 
 const NO_KIND: &str = "a message between nodes is of no kind that this program knows";
 const COPIED_OUT_OF_ORDER: &str = "copied records do not ascend, or are not as many as their numbers";
@@ -113,6 +114,7 @@ wire! {
     Self::SessionRefused { nonce } <=> Proto::SessionRefused(nonce);
     Self::Stable { upto, commit: Lsn(commit) } <=> Proto::Stable(proto::StableUpto { numbers: upto, commit });
     Self::Learn { from, behind } <=> Proto::Learn(proto::Learn { from, behind });
+    Self::Refused(command) <=> Proto::Refused(command);
 }
 
 #[inline]
@@ -133,12 +135,15 @@ wire! {
     Self::Confirmed { round } <=> Proto::Confirmed(round);
     Self::Learning <=> Proto::Learning(proto::Nothing {});
     Self::Learned { upto } <=> Proto::Learned(upto);
+    Self::Command(command) <=> Proto::Command(command);
+    Self::Placed { token, color, placement: Placement { after, first } }
+        <=> Proto::Placed(proto::Placed { token, color, after, first });
 }
 
 wire! {
     SealReport as proto::SealReport, check: |report: &SealReport| check_entries(&report.entries);
-    Self { last: (last_epoch, last_lsn), commit, view, entries, staged, colors, sessions }
-        <=> Proto { last_epoch, last_lsn, commit, view, entries, staged, colors, sessions };
+    Self { last: (last_epoch, last_lsn), commit, view, entries, staged, colors, sessions, phases }
+        <=> Proto { last_epoch, last_lsn, commit, view, entries, staged, colors, sessions, phases };
 }
 
 wire! { Entry { lsn, epoch, body } }
@@ -160,6 +165,7 @@ wire! {
     Self::CloseSession(session) <=> Proto::CloseSession(session);
     Self::Trim { color, upto } <=> Proto::Trim(proto::Trim { color, upto });
     Self::Note(note) <=> Proto::Note(note);
+    Self::Command(command) <=> Proto::Command(command);
 }
 
 #[inline]

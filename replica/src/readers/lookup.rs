@@ -6,6 +6,7 @@
 
 use flexlog_protocol::api::{Answer, Failure};
 use flexlog_protocol::peer::ToLeader;
+use flexlog_protocol::transfer::Phase;
 use flexlog_protocol::{Color, Note, SeqNum, ShardId, Tag, limits};
 
 use super::query::{Kind, Query, Requested, Verdict};
@@ -56,9 +57,16 @@ impl ReadHandler<'_> {
         }
     }
 
+    pub(super) fn is_dropped(&self, color: Color) -> bool {
+        self.state.phases.committed(color) == Phase::Dropped
+    }
+
     /// Answers a query, or keeps it until more is known.
     pub(super) fn serve(&mut self, query: Query) {
         let conn = query.caller.0;
+        if self.is_dropped(query.color) {
+            return self.io.fail(query.caller, Failure::deleted(query.color));
+        }
         match query.verdict(self.state) {
             Verdict::Answer(answer) => self.io.answer(conn, answer),
             Verdict::Fetch(_) | Verdict::Search { .. } if !self.readers.turns.may_read(conn) => {
@@ -106,6 +114,10 @@ impl ReadHandler<'_> {
     /// Asks the leader, once, for what a waiting query needs of it.
     fn ask_leader(&mut self, id: u64, verdict: Verdict) {
         let Some(query) = self.readers.queries.get_mut(id) else { return };
+        // It may go on elsewhere before this member hears so. The next change of its phase wakes the query.
+        if self.state.phases.newest(query.color) != Phase::Open {
+            return;
+        }
         let (request, message) = match verdict {
             Verdict::NeedTail => (Requested::Tail, ToLeader::TailAsk { ask: id, color: query.color }),
             Verdict::Trim(upto) => (Requested::Trim, ToLeader::Trim { color: query.color, upto }),

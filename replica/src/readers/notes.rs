@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use flexlog_protocol::api::{Answer, Failure};
 use flexlog_protocol::peer::ToLeader;
-use flexlog_protocol::{Note, Time};
+use flexlog_protocol::{Color, Note, Time};
 
 use crate::io::{Caller, Io};
 use crate::message::ConnId;
@@ -36,6 +36,12 @@ impl Notes {
         for ((to, id), _) in self.0.remove(note).unwrap_or_default() {
             io.answer(to, Answer::Noted { id, commit });
         }
+    }
+
+    /// Takes out the requests for trims of a color's tags.
+    pub(super) fn take_trims(&mut self, of: Color) -> Vec<Caller> {
+        let trims = self.0.extract_if(.., |note, _| matches!(note, Note::TrimTag { color, .. } if *color == of));
+        trims.flat_map(|(_, waiting)| waiting).map(|(caller, _)| caller).collect()
     }
 
     pub(super) fn next_deadline(&self) -> Option<Time> {

@@ -94,6 +94,9 @@ impl ReadHandler<'_> {
         {
             return self.io.fail(caller, Failure::TooMany("subscriptions".into()));
         }
+        if self.is_dropped(color) {
+            return self.io.fail(caller, Failure::deleted(color));
+        }
         self.readers.unsubscribe(caller);
         let subscription = Subscription { color, tag, next: from, announced: from, ..Subscription::default() };
         self.readers.subscriptions.all.insert(caller, subscription);

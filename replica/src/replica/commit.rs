@@ -1,6 +1,7 @@
 //! Committed entries: what they change in the state, and which clients hear of that.
 
 use flexlog_protocol::api::Failure;
+use flexlog_protocol::transfer::{Command, Phase, PhaseChange};
 use flexlog_protocol::{Assign, Body, Color, Entry, Lsn, Note, SessionId, ViewNumber};
 
 use super::Replica;
@@ -107,8 +108,24 @@ impl Replica {
                 }
             }
             Body::CloseSession(id) => self.close_session(*id),
+            Body::Command(command) => self.apply_command(entry.lsn, command),
         }
         Ok(())
+    }
+
+    fn apply_command(&mut self, lsn: Lsn, command: &Command) {
+        let change = command.phase_change();
+        let before = change.map(|change| self.state.phases.committed(change.color));
+        self.state.commit_command(lsn, command, &mut self.io);
+        self.exports.on_outcome(command, Some(&self.state), &mut self.io);
+        match change {
+            Some(PhaseChange { color, phase: Phase::Dropped, .. }) => {
+                self.reads().end_all(color, &Failure::deleted(color));
+            }
+            // The leader has passed over trims of it.
+            Some(PhaseChange { phase: Phase::Open, .. }) if before != Some(Phase::Importing) => self.reads().resend(),
+            _ => {}
+        }
     }
 
     /// See [`Donor::pulled`](crate::catch_up::donor::Donor::pulled).

@@ -42,6 +42,7 @@ impl Replica {
                 self.follower.on_stable(upto);
                 self.settle_wide_colors();
             }
+            ToMember::Refused(command) => self.exports.on_outcome(&command, None, &mut self.io),
             ToMember::Learn { from, behind } => self.on_learn(from, behind),
             ToMember::SessionRefused { nonce } => {
                 self.appenders.finish_opening(nonce, &Err(Failure::TooManySessions), &mut self.io);
@@ -80,7 +81,7 @@ impl Replica {
         match session.get(token.seq) {
             None => self.puller.pull(token, peer, &mut self.io),
             Some(slot) if slot.state == SlotState::Staged => {
-                self.io.send_leader(ToLeader::Persisted(vec![slot.report(token)]));
+                self.state.report_staged(vec![slot.report(token)], &mut self.io);
             }
             Some(_) => {}
         }
@@ -136,6 +137,7 @@ impl Replica {
             staged: Vec::new(),
             colors: Vec::new(),
             sessions: Vec::new(),
+            phases: Vec::new(),
         };
         self.io.out.push(Output::ToLeader(LeaderEnvelope { leader, message: ToLeader::Sealed(Box::new(report)) }));
     }
@@ -172,15 +174,19 @@ impl Replica {
             staged: state.sessions.staged(io.shard),
             colors: state.colors.ends(),
             sessions: state.sessions.committed(state.log.commit()).into_iter().map(|(id, _)| id).collect(),
+            phases: state.phases.list(),
         };
+        let placed: Vec<ToLeader> = report.staged.iter().filter_map(|staged| state.placed(*staged)).collect();
         let mut in_use: Vec<Color> = report.staged.iter().map(|staged| staged.color).collect();
         in_use.extend(self.readers.subscriptions.by_color.colors());
         in_use.sort_unstable();
         io.send_leader(ToLeader::Sealed(Box::new(report)));
+        placed.into_iter().for_each(|placed| _ = io.send_leader(placed));
         // All that an earlier leader left unanswered is asked again.
         io.watched.clear();
         in_use.into_iter().for_each(|color| io.watch(&state.colors, color));
         self.appenders.resend(io);
+        self.exports.resend(io);
         self.reads().resend();
     }
 
@@ -212,9 +218,7 @@ impl Replica {
             let view = self.state.log.view().filter(|_| self.is_current_member());
             self.staged_queries.on_staged(&staged, view, &mut self.io);
         }
-        if !staged.is_empty() {
-            self.io.send_leader(ToLeader::Persisted(staged));
-        }
+        self.state.report_staged(staged, &mut self.io);
         if let Some(lsn) = acked {
             self.io.send_leader(ToLeader::Acked(lsn));
         }

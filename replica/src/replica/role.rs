@@ -9,7 +9,6 @@
 //!
 //! Two more things vary, in any role: the [`Seal`](crate::io::Seal) of its leader, and whether it is stopped.
 
-use flexlog_protocol::peer::ToLeader;
 use flexlog_protocol::{Lsn, View};
 
 use super::Replica;
@@ -54,10 +53,7 @@ impl Replica {
             (Role::Outside, true) => {
                 self.role = Role::Member;
                 // No committed entry numbers these, so they are for the leader to know from now on.
-                let staged = self.state.sessions.staged(self.io.shard);
-                if !staged.is_empty() {
-                    self.io.send_leader(ToLeader::Persisted(staged));
-                }
+                self.state.report_staged(self.state.sessions.staged(self.io.shard), &mut self.io);
             }
             (Role::Member, false) => self.leave(),
             // The views that a learner commits are of the past.
@@ -73,7 +69,8 @@ impl Replica {
         }
         self.repair().abort_all();
         // A session that is being opened commits without this replica, which hears nothing of it.
-        for caller in self.readers.take_all().into_iter().chain(self.appenders.take_opening()) {
+        let callers = [self.readers.take_all(), self.appenders.take_opening(), self.exports.take_all()];
+        for caller in callers.concat() {
             self.io.fail(caller, self.io.catching_up());
         }
     }

@@ -2,18 +2,21 @@
 //!
 //! This file routes messages to the parts, each of which owns its state: [`Tokens`] counts the members' reports,
 //! [`Numbering`] turns complete tokens into entries, [`ShardLog`] commits them, and [`Tails`] answers tail queries.
-//! [`changes`] has the view changes, which concern all four.
+//! [`changes`] has the view changes, which concern all four, and [`commands`] what backups and moves ask for.
 
 mod changes;
+mod commands;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use flexlog_protocol::limits::MAX_SESSIONS;
 use flexlog_protocol::peer::{FromParent, Range, Staged, ToLeader, ToMember, ToParent};
+use flexlog_protocol::transfer::Phase;
 use flexlog_protocol::{Body, Entry, Incarnation, Lsn, Note, SessionId, Time};
 use uuid::Uuid;
 
+use self::commands::Commands;
 use super::context::Context;
 use super::log::{Acked, ShardLog, runs};
 use super::numbering::Numbering;
@@ -37,6 +40,7 @@ pub(super) struct Leading {
     tails: Tails,
     /// Notes that have no entry yet.
     notes: BTreeSet<Note>,
+    commands: Commands,
     /// Whether [`Output::ClaimAgain`] was sent.
     reclaim_requested: bool,
 }
@@ -54,7 +58,7 @@ enum Stage {
 impl Leading {
     /// Sends the members what they lack of the recovered log, and writes `NewView` behind it.
     pub(super) fn new(cx: &mut Context, recovered: Recovered, early: Early) -> Self {
-        let Recovered { last, acked, above, numbered, colors, sessions, staged } = recovered;
+        let Recovered { last, acked, above, numbered, colors, sessions, staged, phases } = recovered;
         let (slots, members) = (cx.views.in_order(), cx.views.members());
 
         let mut tokens = Tokens::new(cx.shard, members);
@@ -72,7 +76,8 @@ impl Leading {
         }
         let stage = Stage::Recovering(log.append(Body::NewView(cx.views.view().clone())));
         let (numbering, tails, notes) = (Numbering::new(colors), Tails::default(), BTreeSet::new());
-        let mut leading = Self { stage, log, tokens, numbering, tails, notes, reclaim_requested: false };
+        let commands = Commands::new(phases);
+        let mut leading = Self { stage, log, tokens, numbering, tails, notes, commands, reclaim_requested: false };
 
         // All that a member has staged, in one piece: an append's predecessors must be known before it is released.
         for (slot, mut staged) in slots.into_iter().zip(staged) {
@@ -109,7 +114,7 @@ impl Leading {
     }
 
     pub(super) fn next_deadline(&self) -> Option<Time> {
-        self.tokens.next_deadline()
+        self.tokens.next_deadline().into_iter().chain(self.commands.next_deadline()).min()
     }
 
     pub(super) fn validate(&self, cx: &Context) -> Result<(), &'static str> {
@@ -133,12 +138,10 @@ impl Leading {
 
     pub(super) fn flush(&mut self, cx: &mut Context) {
         if !cx.views.writes_paused() {
-            self.numbering.write_trims(&mut self.log);
-            while !self.log.is_full()
-                && let Some(note) = self.notes.pop_first()
-            {
-                self.log.append(Body::Note(note));
-            }
+            self.write_trims_and_notes();
+            self.write_commands(cx);
+            // A hold may have ended.
+            self.write_trims_and_notes();
         }
         if let Some((entries, commit)) = self.log.take_unsent() {
             cx.broadcast(&ToMember::Entries { entries, commit });
@@ -151,7 +154,7 @@ impl Leading {
         }
         if self.stage == Stage::Attached {
             cx.out.extend(self.numbering.settle(self.log.take_settled()).map(Output::Parent));
-            if !self.log.is_full() && !cx.views.writes_paused() {
+            if !self.log.is_full() && !cx.views.writes_paused() && !self.commands.is_held() {
                 // No limit is needed: members stage far fewer records than an epoch has numbers.
                 self.numbering.requests.merge(u32::MAX, |order| cx.out.push(Output::Parent(order)));
             }
@@ -167,7 +170,22 @@ impl Leading {
         }
     }
 
+    fn write_trims_and_notes(&mut self) {
+        if self.commands.is_held() {
+            return;
+        }
+        self.numbering.write_trims(&mut self.log, |color| self.commands.is_live(color));
+        while !self.log.is_full()
+            && let Some(note) = self.notes.pop_first()
+        {
+            if self.commands.allows(&note) {
+                self.log.append(Body::Note(note));
+            }
+        }
+    }
+
     pub(super) fn on_tick(&mut self, cx: &mut Context) {
+        self.commands.on_tick(cx.now);
         if cx.detector.take_due_check(cx.now) {
             self.check_progress(cx);
         }
@@ -216,6 +234,11 @@ impl Leading {
                     self.notes.insert(note);
                 }
             }
+            ToLeader::Command(command) => self.commands.push(slot, command),
+            ToLeader::Placed { token, color, placement } => self.commands.place(token, color, placement),
+            // No owner is to hear of it.
+            ToLeader::TailAsk { color, .. }
+                if matches!(self.commands.phase(color), Phase::Importing | Phase::Dropped) => {}
             // From the member's previous process: the current one asks behind its report.
             ToLeader::TailAsk { .. } if cx.views.unsynced.contains(slot) => cx.ignored.stale += 1,
             ToLeader::TailAsk { ask, color } => {
@@ -234,7 +257,7 @@ impl Leading {
         cx.note_progress(slot);
         let (complete, conflicts) = self.tokens.report(cx.now, slot, reports, &mut cx.ignored);
         conflicts.into_iter().for_each(|token| cx.send(slot, ToMember::Conflict { token }));
-        self.numbering.enqueue(&complete);
+        self.enqueue(&complete);
     }
 
     fn on_commit(&mut self, cx: &mut Context, committed: &[Arc<Entry>]) {
@@ -290,13 +313,18 @@ impl Leading {
                 cx.broadcast(&ToMember::Confirm { round });
             }
             FromParent::Tails { .. } => cx.ignored.out_of_turn += 1,
-            FromParent::Stable(colors) => self.numbering.raise_stable(colors),
+            FromParent::Stable(mut colors) => {
+                colors.retain(|(color, _)| self.commands.phase(*color) != Phase::Importing);
+                self.numbering.raise_stable(colors);
+            }
         }
     }
 
     fn answer_seal(&mut self, cx: &mut Context, by: Incarnation) {
         self.stage = Stage::Attached;
-        cx.out.push(Output::Parent(ToParent::Sealed { by, nth: 0, colors: self.numbering.ends() }));
+        let mut colors = self.numbering.ends();
+        colors.retain(|end| self.commands.phase(end.color) != Phase::Importing);
+        cx.out.push(Output::Parent(ToParent::Sealed { by, nth: 0, colors }));
         cx.out.extend(self.numbering.all_settled().map(Output::Parent));
     }
 }

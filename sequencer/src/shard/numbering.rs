@@ -8,6 +8,7 @@
 use std::collections::BTreeMap;
 
 use flexlog_protocol::peer::{ColorEnd, Range, Staged, ToParent};
+use flexlog_protocol::transfer::Finish;
 use flexlog_protocol::{Assign, Body, Color, Epoch, Lsn, SeqNum, Token};
 use rustc_hash::FxHashMap;
 
@@ -67,6 +68,10 @@ impl Numbering {
         granted: Range,
         ends: Option<SeqNum>,
     ) -> bool {
+        // Only an owner from before the color was imported counts there, and no client should know the color while there is one.
+        if granted.first.epoch() < self.end(color).epoch() {
+            return false;
+        }
         let Some(parts) = self.requests.split(color, batch, granted) else { return false };
         let state = self.color(color);
         state.end_epoch(log, ends, granted.first.epoch());
@@ -109,6 +114,42 @@ impl Numbering {
         ends
     }
 
+    // ---- imports ----
+
+    /// The exclusive end of a color's numbers in this log.
+    pub(super) fn end(&self, color: Color) -> SeqNum {
+        self.colors.get(&color).map_or(SeqNum::MIN, |state| state.known.end)
+    }
+
+    /// Whether nothing was ever asked or written of a color, as far as is known.
+    pub(super) fn is_untouched(&self, color: Color) -> bool {
+        !self.colors.contains_key(&color)
+    }
+
+    /// Gives a token these numbers, which are not below the color's end.
+    pub(super) fn import(&mut self, log: &mut ShardLog, token: Token, color: Color, numbers: Range) {
+        let state = self.color(color);
+        let (end, next) = (state.known.end, numbers.first.epoch());
+        if !color.is_wide() && end > SeqNum::MIN && end.epoch() < next {
+            log.append(Body::EpochEnd { color, end, next });
+        }
+        state.write_hole(log, state.lost_below(numbers.first));
+        log.assign(Assign::one(token, color, numbers.first, numbers.count));
+        (state.known.end, state.known.closed) = (numbers.end(), false);
+    }
+
+    /// Ends the last epoch of an imported color, so that its owner need not know of it.
+    pub(super) fn finish_import(&mut self, log: &mut ShardLog, Finish { color, end, next, trim, .. }: Finish) {
+        let state = self.color(color);
+        if end > SeqNum::MIN {
+            log.append(Body::EpochEnd { color, end, next });
+            (state.known.end, state.known.closed) = (end, true);
+        }
+        if let Some(upto) = trim {
+            log.append(Body::Trim { color, upto });
+        }
+    }
+
     // ---- trims ----
 
     /// A trim that a written one covers needs no entry: that one answers its client.
@@ -118,7 +159,8 @@ impl Numbering {
         }
     }
 
-    pub(super) fn write_trims(&mut self, log: &mut ShardLog) {
+    pub(super) fn write_trims(&mut self, log: &mut ShardLog, is_live: impl Fn(Color) -> bool) {
+        self.trims.retain(|color, _| is_live(*color));
         while !log.is_full()
             && let Some((color, upto)) = self.trims.pop_first()
         {

@@ -15,6 +15,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use flexlog_protocol::peer::{ColorEnd, Range, SealReport, Staged};
+use flexlog_protocol::transfer::PhaseChange;
 use flexlog_protocol::{Assign, Body, Color, Entry, Epoch, Lsn, ReplicaId, SeqNum, SessionId, View, ViewNumber};
 use rustc_hash::FxHashSet;
 
@@ -113,6 +114,8 @@ pub(super) struct Recovered {
     pub(super) sessions: Vec<SessionId>,
     /// What each member has staged that the longest log does not number.
     pub(super) staged: Vec<Vec<Staged>>,
+    /// The changes of phase, with the longest log taken in; of two of one color the later one stands.
+    pub(super) phases: Vec<PhaseChange>,
 }
 
 /// Takes the reports of all members of `view`, in its order, for a leader of `epoch`.
@@ -131,12 +134,15 @@ pub(super) fn recover(epoch: Epoch, view: &View, reports: &[SealReport]) -> Resu
     let acked: Vec<Lsn> = reports.iter().map(|report| report.last.1).collect();
     let colors = colors(reports, longest, &entries);
     let sessions = sessions(&reports[longest].sessions, &entries);
+    let change =
+        |entry: &Arc<Entry>| if let Body::Command(command) = &entry.body { command.phase_change() } else { None };
+    let phases = reports[longest].phases.iter().copied().chain(entries.iter().filter_map(change)).collect();
     let is_open = |staged: &Staged| !numbered.contains(&staged.token);
     let staged = reports.iter().map(|report| report.staged.iter().copied().filter(is_open).collect()).collect();
     let least = acked.iter().min().copied().unwrap_or_default();
     let (above, below): (Vec<_>, Vec<_>) = entries.into_iter().partition(|entry| entry.lsn > least);
     let numbered = below.iter().flat_map(|entry| runs(entry)).copied().collect();
-    Ok(Recovered { last, acked, above, numbered, colors, sessions, staged })
+    Ok(Recovered { last, acked, above, numbered, colors, sessions, staged, phases })
 }
 
 /// The index of the member with the longest log, where all others have a part of it that reaches what is committed.
@@ -307,6 +313,7 @@ mod tests {
             staged,
             colors: vec![ColorEnd::narrow(RED, n(1, 7), false)],
             sessions: vec![SESSION],
+            phases: Vec::new(),
         }
     }
 

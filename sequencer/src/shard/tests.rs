@@ -59,6 +59,7 @@ fn report(entries: &[Arc<Entry>], staged: &[Staged]) -> SealReport {
         staged: staged.to_vec(),
         colors: vec![],
         sessions: vec![SESSION],
+        phases: Vec::new(),
     }
 }
 

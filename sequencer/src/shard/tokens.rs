@@ -269,6 +269,17 @@ impl Tokens {
         }
     }
 
+    /// A released token gets no number.
+    pub(super) fn abandon(&mut self, token: Token) {
+        self.sessions.get_mut(&token.session).map(|session| session.pending.remove(&token.seq));
+    }
+
+    /// Whether a token of this color may yet be numbered, or its number is not committed.
+    pub(super) fn has(&self, color: Color) -> bool {
+        let mut pending = self.sessions.values().flat_map(|session| session.pending.values());
+        pending.any(|pending| pending.color == color && (pending.complete || pending.may_complete(self.needed)))
+    }
+
     // ---- view changes ----
 
     /// From now on tokens need these members. Returns the tokens that this releases.

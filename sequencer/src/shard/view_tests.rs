@@ -49,6 +49,7 @@ fn report(last: u64) -> SealReport {
         staged: vec![],
         colors: vec![],
         sessions: vec![SESSION],
+        phases: Vec::new(),
     }
 }
 

@@ -98,7 +98,7 @@ impl Checker {
             Body::OpenSession { .. } | Body::CloseSession(_) => {
                 return Ok(take_session(self.sessions.entry(shard).or_default(), entry));
             }
-            Body::NewView(_) | Body::Trim { .. } | Body::Note(_) => {}
+            Body::NewView(_) | Body::Trim { .. } | Body::Note(_) | Body::Command(_) => {}
         }
         Ok(None)
     }

@@ -113,6 +113,7 @@ impl Member {
             staged: self.open().map(|(_, staged)| *staged).collect(),
             colors: colors.into_values().collect(),
             sessions: sessions.into_values().collect(),
+            phases: Vec::new(),
         }))
     }
 

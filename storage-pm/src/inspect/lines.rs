@@ -125,6 +125,7 @@ fn body_says(entry: &Entry) -> String {
         Body::Note(Note::Resolve { color, decision, commit }) => {
             format!("resolve {decision} in color {color}: {}", verdict(*commit))
         }
+        Body::Command(command) => format!("command {command:?}"),
         Body::Note(Note::Forget { decision }) => format!("forget {decision}"),
         Body::Note(Note::TrimTag { color, tag, upto, forget }) => {
             let forget = if *forget { ", and forget it" } else { "" };

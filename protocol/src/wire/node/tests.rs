@@ -132,6 +132,7 @@ fn report() -> impl Strategy<Value = SealReport> {
             staged,
             colors,
             sessions,
+            phases: Vec::new(),
         },
     )
 }

@@ -114,6 +114,7 @@ fn to_leaders() -> Vec<ToLeader> {
         staged: vec![STAGED],
         colors: color_ends(),
         sessions: vec![SESSION, SessionId::default()],
+        phases: Vec::new(),
     };
     let early = SealReport { view: None, entries: vec![], staged: vec![], colors: vec![], ..report.clone() };
     vec![

@@ -72,8 +72,10 @@ impl Leading {
         }
         let members = cx.views.in_force();
         // Tokens that are in no request yet need a new member too.
-        self.numbering.requests.take_waiting().into_iter().for_each(|token| self.tokens.requeue(token));
-        self.numbering.enqueue(&self.tokens.set_needed(cx.now, members));
+        let waiting = self.numbering.requests.take_waiting().into_iter().chain(self.commands.take_imports());
+        waiting.for_each(|token| self.tokens.requeue(token));
+        let complete = self.tokens.set_needed(cx.now, members);
+        self.enqueue(&complete);
         let committed = self.log.set_needed(members);
         self.on_commit(cx, &committed);
         self.tails.try_finish(members).into_iter().for_each(|(to, answer)| cx.send(to, answer));
@@ -110,7 +112,8 @@ impl Leading {
             cx.send(slot, ToMember::Entries { entries, commit: self.log.commit() });
         }
         self.numbering.resend_stable();
-        self.numbering.enqueue(&self.tokens.resync(cx.now, slot, &report.staged));
+        let complete = self.tokens.resync(cx.now, slot, &report.staged);
+        self.enqueue(&complete);
         self.on_persisted(cx, slot, &report.staged);
         self.resend_confirm(cx, slot);
     }

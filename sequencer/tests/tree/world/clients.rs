@@ -221,6 +221,7 @@ impl World {
             ToMember::Seal
             | ToMember::Conflict { .. }
             | ToMember::SessionRefused { .. }
+            | ToMember::Refused(_)
             // Only to replicas that are no members: here all are, for good.
             | ToMember::Learn { .. } => {}
         }

@@ -1,0 +1,71 @@
+//! What backups, restores and moves need of a client. It is between the program `flexlog` and the nodes, and may change.
+
+use bytes::Bytes;
+use flexlog_protocol::api::{Answer, ColorInfo, ShardInfo};
+use flexlog_protocol::transfer::{Ask, Locate, Operation, Placement, ShardRequest};
+use flexlog_protocol::{Color, Note, Record, ReplicaId, ShardId};
+
+use crate::core::To;
+use crate::error::{AppendError, CallError, StatusError};
+use crate::log::{Log, Pending};
+use crate::shell::Client;
+
+#[doc(hidden)]
+impl Client {
+    fn failed(&self, outcome: Result<Answer, CallError>) -> StatusError {
+        StatusError::new(CallError::of(outcome), self.address())
+    }
+
+    /// The color that an id leads to by now.
+    pub async fn locate(&self, color: Color) -> Result<ColorInfo, StatusError> {
+        match self.handle.call(self.handle.deadline(), To::Home, |id| Locate { color }.to_request(id)).await {
+            Ok(Answer::Color { info, .. }) => Ok(info),
+            other => Err(self.failed(other)),
+        }
+    }
+
+    /// Sends an [`Operation`], and gives the node's reply.
+    pub async fn operate(&self, operation: Bytes) -> Result<Bytes, StatusError> {
+        match self.handle.call(self.handle.deadline(), To::Home, |id| Operation(operation).to_request(id)).await {
+            Ok(Answer::Aux { value: Some(reply), .. }) => Ok(reply),
+            other => Err(self.failed(other)),
+        }
+    }
+
+    /// Learns where all shards are, also those that no color has led to, and gives them.
+    pub async fn find_shards(&self) -> Result<Vec<ShardId>, StatusError> {
+        let places = self.status().await?.tree.shards;
+        let infos = places.iter().map(|place| {
+            let newest =
+                |member: &ReplicaId| place.replicas.iter().max_by_key(|it| (it.replica == *member, it.replica));
+            let addresses = place.view.members.iter().filter_map(newest).map(|it| it.address.clone()).collect();
+            ShardInfo { shard: place.shard, view: place.view.clone(), addresses }
+        });
+        self.handle.learn_shards(infos.collect());
+        Ok(places.iter().map(|place| place.shard).collect())
+    }
+
+    /// Asks a member of a shard whose place is known. The request is under way before this is awaited.
+    pub fn ask_shard(&self, shard: ShardId, ask: Ask) -> impl Future<Output = Result<Answer, StatusError>> {
+        let request = move |id| ShardRequest { shard, ask }.to_request(id);
+        let answer = self.handle.call(self.handle.deadline(), To::Shard(shard), request);
+        async { answer.await.map_err(|error| self.failed(Err(error))) }
+    }
+
+    /// Has a shard whose place is known note something. Of a decision, gives whether a commit stands.
+    pub async fn note(&self, shard: ShardId, note: Note) -> Result<bool, StatusError> {
+        self.handle.note(self.handle.deadline(), shard, note).await.map_err(|error| self.failed(Err(error)))
+    }
+
+    /// Submits records to a color that is being imported, exactly as they are.
+    pub async fn import(
+        &self,
+        info: &ColorInfo,
+        shard: ShardId,
+        placement: Placement,
+        records: Vec<Record>,
+    ) -> Result<Pending, AppendError> {
+        let log = Log::new(self.handle.clone(), info.color, info.name.clone(), vec![shard]);
+        log.submit_with(records, Some(placement.to_guard()), self.handle.append_deadline()).await
+    }
+}

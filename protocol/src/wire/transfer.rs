@@ -1,0 +1,191 @@
+//! [`crate::transfer`] on the wire. Its requests travel as auxiliary values, and a store keeps a command in these bytes too.
+
+use bytes::Bytes;
+use prost::Message as _;
+
+use super::convert::{Wire, ensure};
+use super::{WireError, proto};
+use crate::api::{Request, RequestId};
+use crate::ids::{Color, SeqNum};
+use crate::peer::Range;
+use crate::transfer::{
+    Ask, ColorImage, Command, Finish, Image, Locate, Operation, Phase, PhaseChange, Scope, ShardRequest, TagState,
+};
+
+const NO_KIND: &str = "a command is of no kind that this program knows";
+
+impl Wire<u32> for Phase {
+    fn to_wire(&self) -> u32 {
+        *self as u32
+    }
+
+    fn from_wire(wire: u32) -> Result<Self, WireError> {
+        let all = [Self::Importing, Self::Open, Self::Closing, Self::Closed, Self::Dropped];
+        all.get(wire as usize).copied().ok_or(WireError::Malformed("a color is in no phase that this program knows"))
+    }
+}
+
+wire! { PhaseChange { color, attempt, phase } }
+wire! { TagState { tag, last, trim } }
+wire! { Finish { color, attempt, own_end, end, next, trim }, check: check_finish }
+
+fn check_finish(finish: &Finish) -> Result<(), WireError> {
+    let is_below = |number: SeqNum| number.epoch() < finish.next;
+    let is_sound = finish.own_end <= finish.end && is_below(finish.end) && finish.trim.is_none_or(is_below);
+    ensure(is_sound, "an imported color must go on in a later epoch than all of its numbers")
+}
+
+wire! {
+    Scope as proto::snapshot::Scope, required: NO_KIND;
+    Self::All <=> Proto::All(set), with set = true;
+    Self::Color(color) <=> Proto::Color(color);
+    Self::Ends <=> Proto::Ends(set), with set = true;
+}
+
+wire! {
+    Command as proto::command::Kind, required: NO_KIND;
+    Self::Enter(change) <=> Proto::Enter(change);
+    Self::SetTags { color, attempt, tags } <=> Proto::SetTags(proto::TagStates { color, attempt, tags });
+    Self::Finish(finish) <=> Proto::Finish(finish);
+    Self::Hold(id) <=> Proto::Hold(id);
+    Self::Snapshot { id, scope, is_held } <=> Proto::Snapshot(proto::Snapshot { id, scope, is_held });
+}
+
+impl Wire<proto::Command> for Command {
+    fn to_wire(&self) -> proto::Command {
+        proto::Command { kind: self.to_wire() }
+    }
+
+    fn from_wire(wire: proto::Command) -> Result<Self, WireError> {
+        Wire::from_wire(wire.kind)
+    }
+}
+
+impl Command {
+    /// Its bytes.
+    #[must_use]
+    pub fn to_vec(&self) -> Vec<u8> {
+        Wire::<proto::Command>::to_wire(self).encode_to_vec()
+    }
+
+    /// Reads what [`Command::to_vec`] gave.
+    ///
+    /// # Errors
+    /// It is something else.
+    pub fn from_bytes(bytes: &[u8]) -> Result<Self, WireError> {
+        Self::from_wire(proto::Command::decode(bytes)?)
+    }
+}
+
+wire! {
+    Ask as proto::shard_request::Ask, required: NO_KIND;
+    Self::Command(command) <=> Proto::Command(command);
+    Self::Image { id, offset } <=> Proto::Image(proto::ImageRead { id, offset });
+    Self::Records { id, color, from, upto } <=> Proto::Records(proto::RecordsRead { id, color, from, upto });
+    Self::Release(id) <=> Proto::Release(id);
+}
+wire! { ShardRequest { shard, ask } }
+
+impl ShardRequest {
+    /// The number that its request is about.
+    pub const NUMBER: SeqNum = SeqNum::from_raw(u64::MAX - 5);
+
+    /// The request that carries it.
+    #[must_use]
+    pub fn to_request(&self, id: RequestId) -> Request {
+        Request::Aux { id, color: Color(0), number: Self::NUMBER, set: Some(self.to_wire().encode_to_vec().into()) }
+    }
+
+    /// The one that a request carries, if it does.
+    #[must_use]
+    pub fn of(request: &Request) -> Option<Self> {
+        let Request::Aux { color: Color(0), number: Self::NUMBER, set: Some(bytes), .. } = request else { return None };
+        Self::from_wire(proto::ShardRequest::decode(&bytes[..]).ok()?).ok()
+    }
+}
+
+impl Locate {
+    /// The number that its request is about.
+    pub const NUMBER: SeqNum = SeqNum::from_raw(u64::MAX - 6);
+
+    /// The request that carries it. A node that does not know it answers with an empty `Aux`, or fails.
+    #[must_use]
+    pub fn to_request(self, id: RequestId) -> Request {
+        Request::Aux { id, color: self.color, number: Self::NUMBER, set: None }
+    }
+}
+
+impl Operation {
+    /// The number that its request is about.
+    pub const NUMBER: SeqNum = SeqNum::from_raw(u64::MAX - 7);
+
+    /// The request that carries it.
+    #[must_use]
+    pub fn to_request(&self, id: RequestId) -> Request {
+        Request::Aux { id, color: Color(0), number: Self::NUMBER, set: Some(self.0.clone()) }
+    }
+}
+
+wire! {
+    Range as proto::Range, required: "numbers are missing";
+    Self { first, count } <=> Proto { first, count };
+}
+
+wire! {
+    (Range, crate::Token) as proto::Undecided;
+    (numbers, decision) <=> Proto { numbers, decision };
+}
+
+wire! { ColorImage { color, phase, end, stable, trim, epochs, holes, tags, undecided } }
+wire! { Image { colors, commits } }
+
+impl Image {
+    /// Its bytes.
+    #[must_use]
+    pub fn to_bytes(&self) -> Bytes {
+        self.to_wire().encode_to_vec().into()
+    }
+
+    /// Reads what [`Image::to_bytes`] gave.
+    ///
+    /// # Errors
+    /// It is something else.
+    pub fn from_bytes(bytes: Bytes) -> Result<Self, WireError> {
+        Self::from_wire(proto::Image::decode(bytes)?)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::limits::{MAX_AUX_BYTES, MAX_TAG_BYTES};
+    use crate::{Epoch, ShardId, Tag, Token};
+
+    #[test]
+    fn the_largest_command_fits_into_a_request_and_all_come_back() {
+        let (color, attempt, last) = (Color(u64::MAX), u64::MAX, Some(SeqNum::MAX));
+        let state = TagState { tag: Tag::new(vec![7; MAX_TAG_BYTES]).unwrap(), last, trim: last };
+        let end = SeqNum::new(Epoch(3), 4);
+        let finish = Finish { color, attempt, own_end: SeqNum::MIN, end, next: Epoch(4), trim: Some(end) };
+        let commands = [
+            Command::SetTags { color, attempt, tags: vec![state.clone(); Command::MAX_TAGS] },
+            Command::Enter(PhaseChange { color, attempt, phase: Phase::Dropped }),
+            Command::Finish(finish),
+            Command::Hold(0),
+            Command::Snapshot { id: 1, scope: Scope::Ends, is_held: true },
+        ];
+        for command in commands {
+            assert_eq!(Command::from_bytes(&command.to_vec()).unwrap(), command);
+            let asked = ShardRequest { shard: ShardId(u32::MAX), ask: Ask::Command(command) };
+            let request = asked.to_request(1);
+            assert!(matches!(&request, Request::Aux { set: Some(value), .. } if value.len() <= MAX_AUX_BYTES));
+            assert_eq!(ShardRequest::of(&request), Some(asked));
+        }
+        assert!(Command::from_bytes(&Command::Finish(Finish { next: Epoch(3), ..finish }).to_vec()).is_err());
+
+        let undecided = vec![(Range { first: end, count: 2 }, Token::default())];
+        let colors = vec![ColorImage { color, end, tags: vec![state], undecided, ..ColorImage::default() }];
+        let image = Image { colors, commits: vec![Token::default()] };
+        assert_eq!(Image::from_bytes(image.to_bytes()).unwrap(), image);
+    }
+}

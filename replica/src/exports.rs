@@ -1,0 +1,224 @@
+//! Clients that wait for a command, and the snapshots that they read from.
+//!
+//! While there is a snapshot of a color, the store is not told of that color's trims, so it keeps every record of the image.
+//! Readers go by the state, and see the trims all the same. A restart loses the snapshots, and tells the store all trims again.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use bytes::Bytes;
+use flexlog_protocol::api::{Answer, Failure};
+use flexlog_protocol::peer::{self, ToLeader};
+use flexlog_protocol::transfer::{Ask, ColorImage, Command, Image, SNAPSHOT_IDLE_MICROS, Scope};
+use flexlog_protocol::{Color, SeqNum, Tag, Time};
+
+use crate::color::ColorState;
+use crate::io::{Caller, Io, Limit};
+use crate::message::{ConnId, Damage, FetchId, Output, Records};
+use crate::state::State;
+
+/// The most snapshots of a member, and the most commands and reads that wait there.
+const MAX_SNAPSHOTS: usize = 8;
+const MAX_COMMANDS: usize = 1024;
+const MAX_READS: usize = 16;
+/// Bytes of an image in one answer.
+const PIECE_BYTES: usize = 512 << 10;
+const READ_LIMIT: Limit = (4096, 256 << 10);
+/// How long a command may take, in microseconds.
+const COMMAND_MICROS: u64 = 10_000_000;
+
+#[derive(Debug)]
+struct Snapshot {
+    scope: Scope,
+    image: Bytes,
+    expires: Time,
+}
+
+/// See the module.
+#[derive(Debug, Default)]
+pub(crate) struct Exports {
+    /// With their deadlines, oldest first.
+    waiting: Vec<(Command, Caller, Time)>,
+    snapshots: BTreeMap<(ConnId, u64), Snapshot>,
+    /// With the exclusive end of each.
+    reads: Vec<(FetchId, Caller, SeqNum)>,
+    /// Trims that the store is yet to hear of: of a color, or of a tag in it.
+    deferred: BTreeMap<(Color, Option<Tag>), SeqNum>,
+    /// How many snapshots there were when those were last looked through.
+    deferred_for: usize,
+}
+
+fn gone(io: &Io) -> Failure {
+    Failure::Unreadable(format!("replica {} does not have that snapshot any more: take another one", io.id))
+}
+
+impl Exports {
+    pub(crate) fn on_request(&mut self, caller: Caller, ask: Ask, io: &mut Io) {
+        let (conn, request) = caller;
+        let id = match ask {
+            Ask::Command(command) => return self.request(caller, command, io),
+            Ask::Release(id) => {
+                self.snapshots.remove(&(conn, id));
+                return io.answer(conn, Answer::Noted { id: request, commit: true });
+            }
+            Ask::Image { id, .. } | Ask::Records { id, .. } => id,
+        };
+        let Some(snapshot) = self.snapshots.get_mut(&(conn, id)) else { return io.fail(caller, gone(io)) };
+        snapshot.expires = io.now.after(SNAPSHOT_IDLE_MICROS);
+        match ask {
+            Ask::Image { offset, .. } => {
+                let rest = snapshot.image.slice(snapshot.image.len().min(offset as usize)..);
+                let value = Some(rest.slice(..rest.len().min(PIECE_BYTES)));
+                io.answer(conn, Answer::Aux { id: request, value });
+            }
+            Ask::Records { color, from, upto, .. } if snapshot.keeps(color) => self.read(caller, color, from..upto, io),
+            _ => io.fail(caller, gone(io)),
+        }
+    }
+
+    fn request(&mut self, caller: Caller, command: Command, io: &mut Io) {
+        let is_snapshot = |command: &Command| matches!(command, Command::Snapshot { .. });
+        let coming = self.waiting.iter().filter(|(command, ..)| is_snapshot(command)).count();
+        if is_snapshot(&command) && self.snapshots.len() + coming >= MAX_SNAPSHOTS {
+            return io.fail(caller, Failure::TooMany("snapshots: wait for other backups and moves to end".into()));
+        }
+        if self.waiting.len() >= MAX_COMMANDS {
+            return io.fail(caller, Failure::TooMany("commands that wait".into()));
+        }
+        io.send_leader(ToLeader::Command(command.clone()));
+        self.waiting.push((command, caller, io.now.after(COMMAND_MICROS)));
+    }
+
+    fn read(&mut self, caller: Caller, color: Color, numbers: Range<SeqNum>, io: &mut Io) {
+        if self.reads.len() >= MAX_READS {
+            return io.fail(caller, Failure::TooMany("reads of snapshots".into()));
+        }
+        let upto = numbers.end;
+        self.reads.push((io.fetch(color, None, numbers.start.min(upto)..upto, READ_LIMIT), caller, upto));
+    }
+
+    /// Whether this read was for a snapshot.
+    pub(crate) fn has_read(&self, fetch: FetchId) -> bool {
+        self.reads.iter().any(|(known, ..)| *known == fetch)
+    }
+
+    /// Answers a read. Returns the damage that it met.
+    pub(crate) fn on_fetched(&mut self, fetch: FetchId, read: Result<Records, Damage>, io: &mut Io) -> Option<Damage> {
+        let (_, caller, upto) = self.reads.extract_if(.., |(known, ..)| *known == fetch).next()?;
+        match read {
+            // Trims that came while it was read may have been carried out.
+            Ok(_) if self.snapshots.range((caller.0, 0)..=(caller.0, u64::MAX)).next().is_none() => {
+                io.fail(caller, gone(io));
+            }
+            Ok(records) => {
+                let upto = records.last().map_or(upto, |(last, _)| last.above());
+                io.answer(caller.0, Answer::Delivered { id: caller.1, records, upto });
+            }
+            Err(damage) => {
+                io.fail(caller, Failure::Unreadable(damage.why.clone()));
+                return Some(damage);
+            }
+        }
+        None
+    }
+
+    /// Asks again for what an earlier leader did not write.
+    pub(crate) fn resend(&self, io: &mut Io) {
+        self.waiting.iter().for_each(|(command, ..)| _ = io.send_leader(ToLeader::Command(command.clone())));
+    }
+
+    /// A command is committed, and `state` is as of its entry; or the leader refuses it.
+    pub(crate) fn on_outcome(&mut self, command: &Command, state: Option<&State>, io: &mut Io) {
+        for (_, (conn, request), _) in self.waiting.extract_if(.., |(known, ..)| known == command) {
+            if let (&Command::Snapshot { id, scope, .. }, Some(state)) = (command, state) {
+                let (image, expires) = (image(state, scope).to_bytes(), io.now.after(SNAPSHOT_IDLE_MICROS));
+                self.snapshots.insert((conn, id), Snapshot { scope, image, expires });
+            }
+            io.answer(conn, Answer::Noted { id: request, commit: state.is_some() });
+        }
+    }
+
+    /// Takes the trims of colors that have a snapshot out of `out[from..]`, and adds those whose snapshots are gone.
+    pub(crate) fn defer_trims(&mut self, out: &mut Vec<Output>, from: usize) {
+        let Self { snapshots, deferred, deferred_for, .. } = self;
+        if snapshots.is_empty() && *deferred_for == 0 {
+            return;
+        }
+        let is_kept = |color: Color| snapshots.values().any(|snapshot| snapshot.keeps(color));
+        let is_deferred = |output: &mut Output| {
+            let (key, upto) = match output {
+                Output::Trim { color, upto } if is_kept(*color) => ((*color, None), *upto),
+                Output::TrimTag { color, tag, upto } if is_kept(*color) => ((*color, Some(tag.clone())), *upto),
+                _ => return false,
+            };
+            deferred.entry(key).and_modify(|known| *known = upto.max(*known)).or_insert(upto);
+            true
+        };
+        out.extract_if(from.., is_deferred).for_each(drop);
+        if std::mem::replace(deferred_for, snapshots.len()) != snapshots.len() {
+            out.extend(deferred.extract_if(.., |(color, _), _| !is_kept(*color)).map(
+                |((color, tag), upto)| match tag {
+                    None => Output::Trim { color, upto },
+                    Some(tag) => Output::TrimTag { color, tag, upto },
+                },
+            ));
+        }
+    }
+
+    pub(crate) fn next_deadline(&self) -> Option<Time> {
+        let command = self.waiting.first().map(|(.., deadline)| *deadline);
+        self.snapshots.values().map(|snapshot| snapshot.expires).chain(command).min()
+    }
+
+    pub(crate) fn expire(&mut self, io: &mut Io) {
+        let now = io.now;
+        self.snapshots.retain(|_, snapshot| snapshot.expires > now);
+        for (_, caller, _) in self.waiting.extract_if(.., |(.., deadline)| *deadline <= now) {
+            io.fail(caller, Failure::NotReady("the shard did not carry out the command in time: try again".into()));
+        }
+    }
+
+    pub(crate) fn disconnect(&mut self, conn: ConnId) {
+        self.waiting.retain(|(_, (from, _), _)| *from != conn);
+        self.snapshots.retain(|(of, _), _| *of != conn);
+    }
+
+    /// Forgets all snapshots and commands, and returns the clients that wait.
+    pub(crate) fn take_all(&mut self) -> Vec<Caller> {
+        self.snapshots.clear();
+        self.waiting.drain(..).map(|(_, caller, _)| caller).collect()
+    }
+}
+
+impl Snapshot {
+    fn keeps(&self, color: Color) -> bool {
+        self.scope == Scope::All || self.scope == Scope::Color(color)
+    }
+}
+
+/// The state as of its commit.
+fn image(state: &State, scope: Scope) -> Image {
+    let of = |(color, known): (Color, &ColorState)| {
+        let (end, stable) = (known.end().map_or(SeqNum::MIN, |(end, _)| end), known.stable());
+        let (phase, trim) = (state.phases.committed(color), known.trim_point());
+        let ends = ColorImage { color, phase, end, stable, trim, ..ColorImage::default() };
+        if scope == Scope::Ends {
+            return ends;
+        }
+        let spans = known.narrow().into_iter().flat_map(|narrow| &narrow.spans);
+        ColorImage {
+            epochs: spans.map(|span| SeqNum::new(span.epoch, span.end)).collect(),
+            holes: known.settled().holes.iter().map(|(&first, &count)| peer::Range { first, count }).collect(),
+            tags: state.tags.committed_of(color),
+            undecided: state.undecided.of(color).collect(),
+            ..ends
+        }
+    };
+    let mut colors: Vec<ColorImage> = match scope {
+        Scope::Color(color) => state.colors.get(color).map(|known| of((color, known))).into_iter().collect(),
+        Scope::All | Scope::Ends => state.colors.iter().map(of).collect(),
+    };
+    colors.sort_unstable_by_key(|image| image.color);
+    let commits = state.decisions.list().filter(|(_, commit)| *commit && scope != Scope::Ends);
+    Image { colors, commits: commits.map(|(decision, _)| decision).collect() }
+}

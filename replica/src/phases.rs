@@ -1,0 +1,49 @@
+//! The phases of colors that are imported, moved away or dropped. The leader has judged each change; a member only keeps them.
+
+use std::collections::BTreeMap;
+
+use flexlog_protocol::transfer::{Phase, PhaseChange};
+use flexlog_protocol::{Color, Lsn};
+
+/// See the module.
+#[derive(Debug, Default)]
+pub(crate) struct Phases {
+    committed: BTreeMap<Color, PhaseChange>,
+    /// Of entries that may be truncated, in the order of the log.
+    open: Vec<(Lsn, PhaseChange)>,
+}
+
+impl Phases {
+    pub(crate) fn restore(committed: impl IntoIterator<Item = PhaseChange>) -> Self {
+        Self { committed: committed.into_iter().map(|change| (change.color, change)).collect(), open: Vec::new() }
+    }
+
+    /// The committed ones, by color.
+    pub(crate) fn list(&self) -> Vec<PhaseChange> {
+        self.committed.values().copied().collect()
+    }
+
+    /// As of the commit.
+    pub(crate) fn committed(&self, color: Color) -> Phase {
+        self.committed.get(&color).map_or(Phase::Open, |change| change.phase)
+    }
+
+    /// As of the last entry.
+    pub(crate) fn newest(&self, color: Color) -> Phase {
+        let open = self.open.iter().rfind(|(_, change)| change.color == color);
+        open.map_or_else(|| self.committed(color), |(_, change)| change.phase)
+    }
+
+    pub(crate) fn append(&mut self, lsn: Lsn, change: PhaseChange) {
+        self.open.push((lsn, change));
+    }
+
+    pub(crate) fn truncate(&mut self, upto: Lsn) {
+        self.open.retain(|(lsn, _)| *lsn <= upto);
+    }
+
+    pub(crate) fn commit(&mut self, upto: Lsn) {
+        let done = self.open.extract_if(.., |(lsn, _)| *lsn <= upto);
+        self.committed.extend(done.map(|(_, change)| (change.color, change)));
+    }
+}

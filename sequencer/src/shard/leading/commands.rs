@@ -1,0 +1,211 @@
+//! Commands, see [`flexlog_protocol::transfer`]: the leader is their only judge, and numbers imported appends itself.
+//!
+//! It promises that an imported append gets the numbers of its placement or none; that a color is closed only once every append
+//! that a member had staged has its numbers, and gets none afterwards; and that between a hold and its snapshot nothing is numbered
+//! or noted that was asked for after the hold.
+
+use std::collections::BTreeMap;
+
+use flexlog_protocol::peer::{Range, Staged, ToMember};
+use flexlog_protocol::transfer::{Command, Finish, HOLD_MICROS, Phase, PhaseChange, Placement};
+use flexlog_protocol::{Body, Color, Lsn, Note, Time, Token};
+use rustc_hash::FxHashMap;
+
+use super::Leading;
+use crate::shard::context::Context;
+
+/// The most commands that wait. More are dropped: their senders retry.
+const MAX_COMMANDS: usize = 4096;
+
+#[derive(Debug, Default)]
+pub(super) struct Commands {
+    /// As of the last entry, each with its LSN; 0 for one that was recovered.
+    phases: BTreeMap<Color, (PhaseChange, Lsn)>,
+    /// With the member that has asked, oldest first.
+    waiting: Vec<(usize, Command)>,
+    /// Complete appends to colors that are being imported, in the order of their release.
+    imports: Vec<Staged>,
+    placements: FxHashMap<Token, (Color, Placement)>,
+    /// The snapshot that the shard is held for, and until when.
+    hold: Option<(u64, Time)>,
+}
+
+enum Verdict {
+    Write,
+    Wait,
+    Refuse,
+}
+
+impl Commands {
+    pub(super) fn new(recovered: Vec<PhaseChange>) -> Self {
+        Self { phases: recovered.into_iter().map(|it| (it.color, (it, Lsn(0)))).collect(), ..Self::default() }
+    }
+
+    pub(super) fn phase(&self, color: Color) -> Phase {
+        self.phases.get(&color).map_or(Phase::Open, |(change, _)| change.phase)
+    }
+
+    /// Whether the color's numbers, trims and tags may change as usual.
+    pub(super) fn is_live(&self, color: Color) -> bool {
+        matches!(self.phase(color), Phase::Open | Phase::Closing)
+    }
+
+    pub(super) fn allows(&self, note: &Note) -> bool {
+        !matches!(note, Note::TrimTag { color, .. } if !self.is_live(*color))
+    }
+
+    pub(super) fn push(&mut self, slot: usize, command: Command) {
+        if self.waiting.len() < MAX_COMMANDS {
+            self.waiting.push((slot, command));
+        }
+    }
+
+    pub(super) fn place(&mut self, token: Token, color: Color, placement: Placement) {
+        if self.phase(color) == Phase::Importing {
+            self.placements.insert(token, (color, placement));
+        }
+    }
+
+    pub(super) fn is_held(&self) -> bool {
+        self.hold.is_some()
+    }
+
+    pub(super) fn next_deadline(&self) -> Option<Time> {
+        self.hold.map(|(_, until)| until)
+    }
+
+    pub(super) fn on_tick(&mut self, now: Time) {
+        self.hold.take_if(|(_, until)| *until <= now);
+    }
+
+    /// Takes out the imported appends, which need every member of a new view too.
+    pub(super) fn take_imports(&mut self) -> impl Iterator<Item = Token> {
+        self.imports.drain(..).map(|staged| staged.token)
+    }
+}
+
+impl Leading {
+    /// Has complete tokens numbered, by their owner or by their placements.
+    pub(super) fn enqueue(&mut self, complete: &[Staged]) {
+        for run in complete.chunk_by(|one, next| one.color == next.color) {
+            match self.commands.phase(run[0].color) {
+                Phase::Open | Phase::Closing => self.numbering.enqueue(run),
+                Phase::Importing => self.commands.imports.extend(run),
+                // Only a replica that was outside of the view can have brought them.
+                Phase::Closed | Phase::Dropped => run.iter().for_each(|staged| self.tokens.abandon(staged.token)),
+            }
+        }
+    }
+
+    /// Only while writes are not paused, and after trims and notes.
+    pub(super) fn write_commands(&mut self, cx: &mut Context) {
+        if !self.serves() || self.log.is_full() {
+            return;
+        }
+        self.write_imports(cx);
+        for (slot, command) in std::mem::take(&mut self.commands.waiting) {
+            match self.judge(&command) {
+                Verdict::Write => self.write(cx.now, command),
+                Verdict::Wait => self.commands.waiting.push((slot, command)),
+                Verdict::Refuse => cx.send(slot, ToMember::Refused(command)),
+            }
+        }
+    }
+
+    fn write_imports(&mut self, cx: &mut Context) {
+        let mut imports = std::mem::take(&mut self.commands.imports).into_iter().peekable();
+        // A member's placements follow its report.
+        while let Some(Staged { token, color, records, .. }) = imports.next_if(|staged| {
+            self.commands.placements.contains_key(&staged.token)
+                || self.commands.phase(staged.color) != Phase::Importing
+        }) {
+            let placement = self.commands.placements.remove(&token).map(|(_, placement)| placement);
+            let numbers = placement
+                .filter(|it| it.after == self.numbering.end(color) && it.first >= it.after)
+                .filter(|it| it.first.plus(records).is_some() && self.tokens.is_open(token.session))
+                .map(|it| Range { first: it.first, count: records });
+            if let Some(numbers) = numbers {
+                self.numbering.import(&mut self.log, token, color, numbers);
+            } else {
+                self.tokens.abandon(token);
+                cx.broadcast(&ToMember::Conflict { token });
+            }
+        }
+        self.commands.imports = imports.collect();
+    }
+
+    fn judge(&mut self, command: &Command) -> Verdict {
+        let known = |color| self.commands.phases.get(color).map(|(change, _)| (change.phase, change.attempt));
+        let is_allowed = match command {
+            Command::Enter(change) => return self.judge_change(*change),
+            Command::SetTags { color, attempt, .. } => {
+                known(color) == Some((Phase::Importing, *attempt)) && !color.is_wide()
+            }
+            Command::Finish(Finish { color, attempt, own_end, end, .. }) => match known(color) {
+                Some((Phase::Importing, known)) => {
+                    (known, *own_end) == (*attempt, self.numbering.end(*color)) && (color.is_wide() || own_end == end)
+                }
+                known => known == Some((Phase::Open, *attempt)),
+            },
+            Command::Hold(id) => self.commands.hold.is_none_or(|(held, _)| held == *id),
+            Command::Snapshot { is_held: false, .. } => true,
+            Command::Snapshot { id, .. } if self.commands.hold.is_none_or(|(held, _)| held != *id) => false,
+            // Another shard may have a later number of such a color already.
+            Command::Snapshot { .. } if self.numbering.requests.is_any_in_flight(Color::is_wide) => {
+                return Verdict::Wait;
+            }
+            Command::Snapshot { .. } => true,
+        };
+        if is_allowed { Verdict::Write } else { Verdict::Refuse }
+    }
+
+    fn judge_change(&mut self, wanted: PhaseChange) -> Verdict {
+        use Phase::{Closed, Closing, Dropped, Importing, Open};
+        let color = wanted.color;
+        let known = self.commands.phases.get(&color).copied();
+        let (phase, order) = known.map_or((Open, None), |(it, _)| (it.phase, Some(wanted.attempt.cmp(&it.attempt))));
+        let is_allowed = match (phase, wanted.phase) {
+            (_, Dropped) => phase != Open,
+            _ if order.is_some_and(|order| order.is_lt()) => false,
+            (Open, Importing) => known.is_none() && self.numbering.is_untouched(color) && !self.tokens.has(color),
+            (Importing, Importing) | (Open | Closing | Closed, Open) | (Closed, Closed) => true,
+            (Open, Closed) if order.is_some_and(|order| order.is_eq()) => false,
+            (Open, Closed) => {
+                self.write(Time::default(), Command::Enter(PhaseChange { phase: Closing, ..wanted }));
+                return Verdict::Wait;
+            }
+            // A member reports what it has staged before it acknowledges a later entry.
+            (Closing, Closed) => {
+                let is_committed = known.is_some_and(|(_, lsn)| lsn <= self.log.commit());
+                let is_drained = is_committed && !self.commands.is_held() && !self.tokens.has(color);
+                return if is_drained { Verdict::Write } else { Verdict::Wait };
+            }
+            _ => false,
+        };
+        if is_allowed { Verdict::Write } else { Verdict::Refuse }
+    }
+
+    fn write(&mut self, now: Time, command: Command) {
+        match command {
+            Command::Finish(finish) if self.commands.phase(finish.color) == Phase::Importing => {
+                self.numbering.finish_import(&mut self.log, finish);
+            }
+            Command::Enter(PhaseChange { color, phase: Phase::Dropped, .. }) => {
+                if let Some(upto) = self.numbering.end(color).below() {
+                    self.log.append(Body::Trim { color, upto });
+                }
+            }
+            Command::Hold(id) => _ = self.commands.hold.get_or_insert((id, now.after(HOLD_MICROS))),
+            Command::Snapshot { is_held: true, .. } => self.commands.hold = None,
+            _ => {}
+        }
+        let change = command.phase_change();
+        let lsn = self.log.append(Body::Command(command));
+        if let Some(change) = change {
+            self.commands.phases.insert(change.color, (change, lsn));
+            if change.phase != Phase::Importing {
+                self.commands.placements.retain(|_, (color, _)| *color != change.color);
+            }
+        }
+    }
+}
