@@ -365,8 +365,11 @@ impl<S: LogStore> Engine<S> {
 
     fn fetched(&mut self, at: usize, fetch: FetchId, records: Vec<(SeqNum, Record)>, error: Option<ReadError>) {
         // What was read goes out; the one that cannot be read is met again, first, by the next fetch.
-        let result = error.filter(|_| records.is_empty()).map_or(Ok(records), |error| Err(Damage::from(error)));
-        self.queue.push_back(Message::Member(at, Input::Fetched { fetch, result }));
+        let input = match error.filter(|_| records.is_empty()) {
+            Some(error @ ReadError::Unavailable { .. }) => Input::Unavailable { fetch, why: error.to_string() },
+            error => Input::Fetched { fetch, result: error.map_or(Ok(records), |error| Err(Damage::from(error))) },
+        };
+        self.queue.push_back(Message::Member(at, input));
     }
 
     pub(crate) fn write(&mut self, at: usize, what: Persist) {

@@ -92,6 +92,13 @@ impl<S: LogStore> Engine<S> {
         (left, shortage(&usage, left))
     }
 
+    /// What is wrong with the archives of the members' stores, human-readable.
+    pub fn archive_warnings(&self) -> impl Iterator<Item = String> {
+        self.members.iter().filter_map(|member| {
+            Some(format!("the archive of replica {}: {}", member.id, member.store.usage().archive_warning?))
+        })
+    }
+
     /// Tells the operator, now and then, when a store is full or nearly.
     pub(crate) fn watch_room(&mut self, now: Time) {
         for at in 0..self.members.len() {

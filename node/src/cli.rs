@@ -122,7 +122,7 @@ enum Command {
     /// Say what is in the folder of a replica or a cluster, running or not. Changes nothing.
     Inspect(inspect::InspectArgs),
     /// Check every byte in the folder of a replica or a cluster that does not run. Changes nothing.
-    Verify(inspect::Folders),
+    Verify(verify::VerifyArgs),
     /// Run a position of the tree of a cluster, as its file describes it.
     Sequencer(process::SequencerArgs),
     /// Run a replica of a cluster, or several, as its file describes it.

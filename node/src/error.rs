@@ -44,6 +44,9 @@ pub enum StartError {
     /// An address needs rights, or they cannot be turned on.
     #[error("{0}")]
     Access(String),
+    /// The archive's address or credentials cannot be used.
+    #[error("{0}")]
+    Archive(String),
     /// The topology file cannot be used.
     #[error(transparent)]
     TopologyFile(#[from] flexlog_tree_config::topology::TopologyError),

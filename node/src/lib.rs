@@ -1,6 +1,7 @@
 //! A FlexLog node: server sockets, clocks, the embedded cluster and the flexlog command.
 
 mod access;
+mod archive;
 mod auxiliary;
 pub mod cli;
 pub mod embedded;

@@ -9,6 +9,9 @@ use flexlog_storage_pm::device::DeviceKind;
 /// The smallest segment: the largest append and the largest entry fit into one.
 pub const MIN_SEGMENT_BYTES: u64 = 2 * limits::MAX_TOKEN_BYTES as u64;
 
+/// The default of [`Options::ssd_limit`].
+pub(crate) const SSD_LIMIT_BYTES: u64 = 10 << 30;
+
 /// The shard that every cluster of one process has. The root leads it.
 pub(crate) const FIRST_SHARD: ShardId = ShardId(1);
 
@@ -44,6 +47,10 @@ pub struct Options {
     pub device: Option<DeviceKind>,
     /// Where older records go.
     pub ssd: SsdPlace,
+    /// Where the oldest SSD files go: `s3://BUCKET/PREFIX`, with the `AWS_` variables of the environment, or a folder.
+    pub archive: Option<String>,
+    /// Bytes of each replica's SSD files above which they do, if there is an archive.
+    pub ssd_limit: u64,
     /// Percent of an area, 1 to 99, above which its oldest records move to SSD files.
     pub high_mark: u8,
     /// Bytes of memory in which each replica keeps records that were read.
@@ -74,6 +81,8 @@ impl Options {
             segment_bytes: limits::SEGMENT_BYTES,
             device: None,
             ssd: SsdPlace::default(),
+            archive: None,
+            ssd_limit: SSD_LIMIT_BYTES,
             high_mark: flexlog_storage_pm::Options::default().high_mark,
             cache_bytes: limits::CACHE_BYTES,
             aux_bytes: limits::AUX_CACHE_BYTES,

@@ -269,6 +269,8 @@ impl<'a> Process<'a> {
                 topology::Device::Pmem2 => DeviceKind::Pmem2,
             }),
             ssd: if storage.ssd.unwrap_or(true) { SsdPlace::Beside } else { SsdPlace::Nowhere },
+            archive: storage.archive.clone(),
+            ssd_limit: storage.ssd_limit.unwrap_or(defaults.ssd_limit),
             high_mark: storage.high_mark.unwrap_or(defaults.high_mark),
             cache_bytes: storage.cache.unwrap_or(defaults.cache_bytes),
             aux_bytes: storage.aux.unwrap_or(defaults.aux_bytes),

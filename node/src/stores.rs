@@ -20,6 +20,7 @@ use flexlog_tree_config::{IdentityRefusal, Kind, Metadata, Value};
 use tokio::sync::Notify;
 use uuid::Uuid;
 
+use crate::archive::{self, Archives};
 use crate::engine::Member;
 use crate::error::StartError;
 use crate::options::{MIN_SEGMENT_BYTES, Options, SsdPlace};
@@ -68,8 +69,8 @@ pub(crate) fn replica_folder(parent: &Path, replica: ReplicaId) -> PathBuf {
 fn is_damage(error: &StartError) -> bool {
     use OpenError::{Corrupt, Io, NotAStore, Short, Ssd, Store};
     match error {
-        // Of a newer version: whole, and to be opened by another program.
-        StartError::Store(Ssd(SsdError::Refused(Refusal::Version { .. }))) => false,
+        // Of a newer version: whole, and to be opened by another program. Or whole, and in need of an option.
+        StartError::Store(Ssd(SsdError::Refused(Refusal::Version { .. } | Refusal::NoArchive { .. }))) => false,
         StartError::Store(error) => {
             matches!(error, Corrupt { .. } | Io { .. } | NotAStore { .. } | Short { .. } | Ssd(_) | Store(_))
         }
@@ -112,6 +113,8 @@ pub(crate) async fn open(
             folder.display()
         );
     }
+    // A process without replicas needs no credentials.
+    let archives = if each().next().is_some() { Archives::of(options)? } else { None };
     let mut all: Vec<Stores> = shards.iter().map(|_| Stores::default()).collect();
     let fenced: Vec<_> = all.iter().map(|stores| Arc::clone(&stores.fenced)).collect();
     let mut set_aside = |at: usize, replica, path: &PathBuf, error| {
@@ -125,7 +128,7 @@ pub(crate) async fn open(
     let mut intended = Vec::new();
     for (at, &(replica, ref path)) in each() {
         let owner = Owner { cluster: shards[at].cluster, replica };
-        match begin_opening(options, metadata, owner, path).await {
+        match begin_opening(options, archives.as_ref(), metadata, owner, path).await {
             Ok(store) => intended.push((at, replica, path, store)),
             Err(StartError::Operation(OperationError::Refused(IdentityRefusal::MetadataBehind {
                 found_opened,
@@ -179,6 +182,7 @@ pub(crate) async fn open(
     }
     for (at, replica, path, (StoreIdentity { id, opened }, nonce), core, store) in opened {
         operations::finish_open(metadata, replica, id, opened.saturating_sub(1), nonce).await?;
+        store.archiver().map_or(Ok(()), |archiver| archive::start(replica, archiver))?;
         let core = core.opened(opened);
         let damage = store.damaged().into_iter().map(Damage::from).collect();
         let member = Member::new(replica, core, store, path.display().to_string(), opened).with_damage(damage);
@@ -263,6 +267,7 @@ async fn rebuild(metadata: &dyn Metadata, shard: ShardId, logs: &[Log<'_>]) -> R
 /// Opens a store up to where the metadata knows that it is about to be opened.
 async fn begin_opening(
     options: &Options,
+    archives: Option<&Archives>,
     metadata: &dyn Metadata,
     owner: Owner,
     path: &Path,
@@ -287,6 +292,9 @@ async fn begin_opening(
         closed = closed.with_ssd(Arc::new(DirFolder::new(ssd)));
     }
     let StoreIdentity { id, opened } = closed.identity();
+    if let Some(archives) = archives {
+        closed = closed.with_archive(archives.archiving(options, owner, id));
+    }
     if options.rebuild_metadata {
         operations::trust_store(metadata, owner.replica, id, opened).await?;
     }

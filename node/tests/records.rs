@@ -1,8 +1,10 @@
 //! What the log says of its records beside their payloads, with the real program: times and trace contexts, the statistics of a
-//! color, and its deletion.
+//! color, and its deletion; and records in an archive.
 
 #![allow(clippy::unwrap_used, clippy::print_stderr, reason = "a test that panics has failed")]
 
+#[path = "records/archive.rs"]
+mod archive;
 #[path = "records/deletion.rs"]
 mod deletion;
 #[path = "records/stats.rs"]

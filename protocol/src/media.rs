@@ -184,6 +184,18 @@ pub enum ReadError {
         /// What the medium said.
         source: io::Error,
     },
+    /// The archive does not give the record now. That is no damage, and no reason to repair anything.
+    #[error("the record {color}/{number} is archived, and cannot be read now: {source}")]
+    Unavailable {
+        /// The log.
+        color: Color,
+        /// The number, or the first one that may be affected.
+        number: SeqNum,
+        /// As above.
+        end: SeqNum,
+        /// Why not.
+        source: io::Error,
+    },
 }
 
 /// Which records a read asks for, and how many at most.
@@ -327,6 +339,8 @@ pub struct Usage {
     pub ssd_room: Option<(u64, u64)>,
     /// Why records cannot move to SSD files, as the last try showed.
     pub ssd_refusal: Option<String>,
+    /// What is wrong with the archive, and what to do.
+    pub archive_warning: Option<String>,
     /// What room there is for appends.
     pub room: Room,
     /// Bytes that the area can still take.
@@ -501,7 +515,8 @@ pub trait LogStore {
     /// Those of the first record that could not be read and is asked for, or may be; what came before it is in `into`.
     fn read(&self, query: Query<'_>, into: &mut Vec<(SeqNum, Record)>) -> Result<Reading, ReadError>;
 
-    /// As [`LogStore::read`], to see whether all can be read: what a cache has does not count, and none is filled.
+    /// As [`LogStore::read`], to see whether all can be read: what a cache has does not count, and none is filled. What is
+    /// archived is passed by.
     ///
     /// # Errors
     /// As [`LogStore::read`].

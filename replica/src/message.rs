@@ -83,7 +83,9 @@ pub struct Damage {
 impl From<ReadError> for Damage {
     fn from(error: ReadError) -> Self {
         let why = error.to_string();
-        let (ReadError::Damaged { color, number, end, .. } | ReadError::Io { color, number, end, .. }) = error;
+        let (ReadError::Damaged { color, number, end, .. }
+        | ReadError::Io { color, number, end, .. }
+        | ReadError::Unavailable { color, number, end, .. }) = error;
         Self { color, number, end, why }
     }
 }
@@ -155,6 +157,13 @@ pub enum Input {
         fetch: FetchId,
         /// What.
         result: Result<Vec<(SeqNum, Record)>, Damage>,
+    },
+    /// What an [`Output::Fetch`] asked for cannot be had now, and is not known to be damaged.
+    Unavailable {
+        /// Which.
+        fetch: FetchId,
+        /// Why not.
+        why: String,
     },
     /// A scrub found this damaged.
     Damaged {

@@ -185,6 +185,7 @@ impl Replica {
             Input::LeftOut => self.leave(),
             Input::ColorDeleted(color) => self.reads().end_all(color, &Failure::deleted(color)),
             Input::Fetched { fetch, result } => self.on_fetched(fetch, result),
+            Input::Unavailable { fetch, why } => self.on_unavailable(fetch, why),
             Input::Damaged { damage, since } if self.repairs.is_repaired_since(since, &damage) => {}
             Input::Damaged { damage, .. } => self.repair().on_scrub_damaged(damage),
             Input::Tick => self.tick(),
@@ -345,6 +346,19 @@ impl Replica {
             }
             // What cannot be read counts as missing and is written: a number that is there stays as it is, and is repaired.
             (None, result) => self.learn(|learner, io| learner.on_fetched(fetch, &result.unwrap_or_default(), io)),
+        }
+    }
+
+    /// Whoever asked tries again, or elsewhere. Nothing is repaired, and no peer is told that this copy is damaged.
+    fn on_unavailable(&mut self, fetch: FetchId, why: String) {
+        if let Some(read) = self.readers.finish_fetch(fetch) {
+            self.reads().fail(&read, Failure::NotReady(why));
+            return self.reads().take_turns(read.caller().0);
+        }
+        match self.donor.finish_fetch(fetch) {
+            Some(PeerFetch::Copy(request)) => request.refuse(why, false, &mut self.io),
+            Some(PeerFetch::Pull(request)) => request.answer(None, &mut self.io),
+            None => self.learn(|learner, io| learner.on_fetched(fetch, &Records::new(), io)),
         }
     }
 

@@ -245,7 +245,9 @@ pub(crate) fn read_all(
     while !range.is_empty()
         && let Err(error) = store.read_through(Query::new(color, range.clone()), &mut found)
     {
-        let (ReadError::Damaged { number, end, .. } | ReadError::Io { number, end, .. }) = error;
+        let (ReadError::Damaged { number, end, .. }
+        | ReadError::Io { number, end, .. }
+        | ReadError::Unavailable { number, end, .. }) = error;
         range.start = end.max(number.above());
         damaged.push((number..end, error));
     }

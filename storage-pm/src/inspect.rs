@@ -18,12 +18,13 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use flexlog_protocol::StoreId;
 use flexlog_protocol::media::{AreaReader, Device, FenceId};
 use rustix::fs::{FlockOperation, flock};
 
 use crate::device::{AREA, AreaFile};
 use crate::open::{Owner, find_superblock};
-use crate::ssd::{DirFolder, Folder, Reading, Writing};
+use crate::ssd::{Archive, DirFolder, Folder, Manifest, Reading, Remote, Writing};
 use crate::superblock;
 
 pub use crate::superblock::Superblock;
@@ -57,6 +58,14 @@ pub enum InspectError {
         /// The folder.
         path: PathBuf,
     },
+    /// Archived files cannot be checked, which says nothing about them.
+    #[error("{} has files in an archive, and was not checked: {why}", path.display())]
+    Archive {
+        /// The folder.
+        path: PathBuf,
+        /// Why not, and what to do.
+        why: String,
+    },
     /// It cannot be read.
     #[error("cannot read {}: {source}", path.display())]
     Io {
@@ -88,11 +97,11 @@ pub fn inspect(folder: &Path, ssd: Option<&Path>) -> Result<Report, InspectError
     let in_use = Quiet::of(folder)?.is_none();
     let ssd = SsdFolder::of(folder, ssd);
     if !in_use {
-        return Ok(area.examine(ssd.as_ref(), Depth::Contents, false));
+        return Ok(area.examine(ssd.as_ref(), None, Depth::Contents, false));
     }
     let mut attempt = 1;
     loop {
-        let mut report = area.again()?.examine(ssd.as_ref(), Depth::Contents, true);
+        let mut report = area.again()?.examine(ssd.as_ref(), None, Depth::Contents, true);
         if report.is_sound() || attempt == ATTEMPTS {
             report.in_use = true;
             report.soften();
@@ -125,10 +134,32 @@ pub fn owner_of(folder: &Path) -> Result<Option<Owner>, InspectError> {
 /// # Errors
 /// See [`InspectError`]. Damage is no error, it is in the report.
 pub fn verify(folder: &Path, ssd: Option<&Path>) -> Result<Report, InspectError> {
+    verify_with(folder, ssd, &|_, _| None)
+}
+
+/// The same of a replica that may have archived files, all of which are read. `archive` gives the archive of a store.
+///
+/// # Errors
+/// As [`verify`].
+pub fn verify_with(
+    folder: &Path,
+    ssd: Option<&Path>,
+    archive: &dyn Fn(Owner, StoreId) -> Option<Arc<dyn Archive>>,
+) -> Result<Report, InspectError> {
     let area = Area::open(folder)?;
     let Some(_quiet) = Quiet::of(folder)? else { return Err(InspectError::InUse { path: folder.to_owned() }) };
     let ssd = SsdFolder::of(folder, ssd);
-    Ok(area.examine(ssd.as_ref(), Depth::Everything, false))
+    let unchecked = |why| InspectError::Archive { path: folder.to_owned(), why };
+    let mut remote = None;
+    if let (Ok(superblock::Found::Superblock(found)), Some(ssd)) = (find_superblock(&area), &ssd)
+        && let Ok(Some(manifest)) = Manifest::load(ssd, found.store)
+        && manifest.has_archived()
+    {
+        let archive = archive(Owner { cluster: found.cluster, replica: found.replica }, found.store);
+        remote = Some(Remote::strict(archive.ok_or_else(|| unchecked("name it with --archive".to_owned()))?));
+    }
+    let report = area.examine(ssd.as_ref(), remote.as_ref(), Depth::Everything, false);
+    remote.and_then(|remote| remote.away()).map_or(Ok(report), |why| Err(unchecked(why)))
 }
 
 /// Calls `each` with every entry of the log of a replica's folder, in the order of the log, until it returns `false`.
@@ -143,15 +174,23 @@ pub fn entries(folder: &Path, report: &Report, each: &mut dyn FnMut(&EntryLine) 
 /// The same of an area on `device`, called `what` in messages, which no process writes.
 #[must_use]
 pub fn examine<D: Device>(device: &D, what: &str, ssd: Option<&dyn Folder>, depth: Depth) -> Report {
-    examine_with(device, what, ssd, depth, false)
+    examine_with(device, what, ssd, None, depth, false)
 }
 
-fn examine_with<D: Device>(device: &D, what: &str, ssd: Option<&dyn Folder>, depth: Depth, live: bool) -> Report {
+fn examine_with<D: Device>(
+    device: &D,
+    what: &str,
+    ssd: Option<&dyn Folder>,
+    remote: Option<&Arc<Remote>>,
+    depth: Depth,
+    live: bool,
+) -> Report {
     let mut report = Report::new(what, device.len());
     let Some(superblock) = area::superblocks(device, &mut report) else { return report };
     // What a file holds left the area only after the manifest named it. So the manifest is read first to tell what moved,
     // and again behind the area, where it may have changed.
     let mut tier = ssd::Tier::load(ssd, &superblock, &mut report);
+    tier.remote = remote.cloned();
     let log = area::log(device, &superblock, &tier, live, &mut report);
     if live && tier.changed(ssd, &superblock) {
         report.fault(tier.manifest(), None, "the files changed while they were looked at");
@@ -223,8 +262,8 @@ impl Area {
         }
     }
 
-    fn examine(&self, ssd: Option<&SsdFolder>, depth: Depth, live: bool) -> Report {
-        examine_with(self, &self.0.path.display().to_string(), ssd.map(|ssd| ssd as &dyn Folder), depth, live)
+    fn examine(&self, ssd: Option<&SsdFolder>, remote: Option<&Arc<Remote>>, depth: Depth, live: bool) -> Report {
+        examine_with(self, &self.0.path.display().to_string(), ssd.map(|ssd| ssd as &dyn Folder), remote, depth, live)
     }
 }
 

@@ -26,7 +26,7 @@ use crate::layout::{HEAD_BYTES, is_zero};
 use crate::log::{FIRST_ENTRY, GENERATIONS, Log, Resume, is_full};
 use crate::recover::{Problem, Reader};
 use crate::replay::Replayed;
-use crate::ssd::{Folder, MANIFEST, Manifest, Refusal, SsdError, Tier};
+use crate::ssd::{Archiving, Folder, MANIFEST, Manifest, Refusal, SsdError, Tier};
 use crate::store::Store;
 use crate::superblock::{self, Superblock};
 
@@ -281,6 +281,7 @@ pub struct Closed<D> {
     superblock: Superblock,
     options: Options,
     ssd: Option<Arc<dyn Folder>>,
+    archiving: Option<Archiving>,
     lock: Option<FolderLock>,
 }
 
@@ -381,7 +382,7 @@ impl<D: Device> Closed<D> {
         if device.len() < wanted {
             return Err(OpenError::Short { what, found: device.len(), wanted });
         }
-        Ok(Self { device, what, superblock, options, ssd: None, lock: None })
+        Ok(Self { device, what, superblock, options, ssd: None, archiving: None, lock: None })
     }
 
     fn format(mut device: D, what: String, owner: Owner, fresh: StoreId, options: Options) -> Result<Self, OpenError> {
@@ -407,7 +408,7 @@ impl<D: Device> Closed<D> {
             Err(error) if is_full(&error) => return Err(OpenError::NoRoom { what, bytes }),
             Err(source) => return Err(OpenError::Io { what, source }),
         }
-        let mut closed = Self { device, what, superblock, options, ssd: None, lock: None };
+        let mut closed = Self { device, what, superblock, options, ssd: None, archiving: None, lock: None };
         closed.write()?;
         Ok(closed)
     }
@@ -425,6 +426,12 @@ impl<D: Device> Closed<D> {
         Self { ssd: Some(folder), ..self }
     }
 
+    /// The same store, with an archive for the oldest of its SSD files. It needs it as long as any file is there.
+    #[must_use]
+    pub fn with_archive(self, archiving: Archiving) -> Self {
+        Self { archiving: Some(archiving), ..self }
+    }
+
     /// Opens the SSD files, if the store has or gets any.
     fn open_tier(&mut self) -> Result<Option<Tier>, OpenError> {
         let Some(folder) = self.ssd.take() else {
@@ -436,7 +443,7 @@ impl<D: Device> Closed<D> {
         };
         let cache = self.options.index_cache_bytes;
         let manifest = format!("{}/{MANIFEST}", folder.describe());
-        let tier = Tier::open(folder, self.superblock.store, cache)?;
+        let tier = Tier::open_with(folder, self.superblock.store, cache, self.archiving.take())?;
         if self.superblock.tiered && !tier.is_listed() {
             return Err(SsdError::from(Refusal::Elsewhere { file: manifest }).into());
         }
@@ -467,11 +474,18 @@ impl<D: Device> Closed<D> {
     /// opening was begun already this goes on with that one and *its* nonce, see [`Intended::nonce`].
     ///
     /// # Errors
-    /// `Io`; and `Ssd` where the manifest is of a version that is not known. Nothing was written then.
+    /// `Io`; and `Ssd` where the manifest is of a version that is not known, or needs an archive that was not given.
+    /// Nothing was written then.
     pub fn intend(mut self, nonce: Uuid) -> Result<Intended<D>, OpenError> {
-        let manifest = self.ssd.as_ref().map(|folder| Manifest::load(&**folder, self.superblock.store));
-        if let Some(Err(refusal @ Refusal::Version { .. })) = manifest {
-            return Err(SsdError::from(refusal).into());
+        if let Some(folder) = &self.ssd {
+            match Manifest::load(&**folder, self.superblock.store) {
+                Err(refusal @ Refusal::Version { .. }) => return Err(SsdError::from(refusal).into()),
+                Ok(Some(manifest)) if manifest.has_archived() && self.archiving.is_none() => {
+                    let file = format!("{}/{MANIFEST}", folder.describe());
+                    return Err(SsdError::from(Refusal::NoArchive { file }).into());
+                }
+                _ => {}
+            }
         }
         if !self.superblock.intent {
             self.superblock.sequence += 1;

@@ -11,7 +11,7 @@ use crate::index::{Index, Loc};
 use crate::layout::{self, Kind, Place};
 use crate::recover::{Found, Kept, Problem, Reader, Stored};
 use crate::segments::{Segments, Span};
-use crate::ssd::{FileMeta, Tier};
+use crate::ssd::{FileMeta, SsdError, Tier};
 use crate::store::StagedAt;
 
 /// For each generation of a segment that records moved from to these SSD files: those numbered up to there did.
@@ -132,6 +132,10 @@ impl Replayed {
     pub(crate) fn find_absent(&mut self, tier: Option<&Tier>) -> Vec<u64> {
         let mut lacking = Vec::new();
         for Absent { by, at, color, first, records } in std::mem::take(&mut self.absent) {
+            // Every opening has such records, and must not wait for the archive.
+            if tier.is_some_and(|tier| tier.may_be_archived(color, first, Span::new(first, records).high.above())) {
+                continue;
+            }
             for (_, number) in self.missing(tier, color, first, records) {
                 self.index.insert(color, number, 1, at);
                 self.segments.get_mut(by).own.add(color, Span { low: number, high: number });
@@ -163,7 +167,10 @@ impl Replayed {
         let mut moved = Vec::new();
         let query =
             Query::new(color, first..Span::new(first, records).high.above()).limit(records as usize, usize::MAX);
-        if let Some(Err(error)) = tier.map(|tier| tier.read(query, &mut moved)) {
+        // What the archive does not show counts as missing: a record that is fetched again is not passed by.
+        if let Some(Err(error)) = tier.map(|tier| tier.read(query, &mut moved))
+            && !matches!(error, SsdError::Unavailable { .. })
+        {
             // A reader of them is told that file's damage.
             tracing::warn!(%error, %color, %first, "records cannot be read");
             return Vec::new();

@@ -555,11 +555,11 @@ impl<D: Device> LogStore for Store<D> {
     }
 
     fn read(&self, query: Query<'_>, into: &mut Vec<(SeqNum, Record)>) -> Result<Reading, ReadError> {
-        self.read_with(query, self.cache.as_ref(), into)
+        self.read_with(query, read::Purpose::Reader, into)
     }
 
     fn scrub(&self, query: Query<'_>, into: &mut Vec<(SeqNum, Record)>) -> Result<Reading, ReadError> {
-        self.read_with(query, None, into)
+        self.read_with(query, read::Purpose::Scrub, into)
     }
 
     fn prev(
@@ -602,6 +602,7 @@ impl<D: Device> LogStore for Store<D> {
             ssd_records: ssd.records,
             ssd_room: self.tiers.as_ref().and_then(|tiers| tiers.tier.room()),
             ssd_refusal: self.tiers.as_ref().and_then(Tiers::refusal).map(str::to_owned),
+            archive_warning: self.tiers.as_ref().and_then(|tiers| tiers.tier.archive_warning()),
             room: self.room(),
             free_bytes: self.left_at_last(),
         }

@@ -79,6 +79,8 @@ pub(crate) struct Moved {
     pub(crate) loc: Loc,
 }
 
+type TierRead = fn(&Tier, Query<'_>, &mut Vec<(SeqNum, Record)>) -> Result<SeqNum, SsdError>;
+
 /// The bytes of segments, by slot, and the generation of each.
 type Segments = BTreeMap<usize, (u32, Vec<u8>)>;
 
@@ -130,6 +132,12 @@ pub(crate) struct Tiers {
     pause_until: Option<Time>,
     /// Why it did, until one does not, or space was given back.
     refusal: Option<String>,
+}
+
+impl Drop for Tiers {
+    fn drop(&mut self) {
+        self.tier.stop_archiving();
+    }
 }
 
 impl Tiers {
@@ -270,10 +278,14 @@ impl Tiers {
 
     /// A read of SSD files.
     pub(crate) fn read(&self, query: Query<'_>, cache: Option<Arc<Cache>>) -> LaterRead {
+        self.read_by(Tier::read, query, cache)
+    }
+
+    fn read_by(&self, read: TierRead, query: Query<'_>, cache: Option<Arc<Cache>>) -> LaterRead {
         let (tier, tag, query) = (self.tier.clone(), query.tag.cloned(), query.with_tag(None));
         Box::new(move || {
             let mut records = Vec::new();
-            let result = tier.read(query.with_tag(tag.as_ref()), &mut records);
+            let result = read(&tier, query.with_tag(tag.as_ref()), &mut records);
             if let (Some(cache), [(number, record)]) = (cache, records.as_slice()) {
                 // A record alone was asked for by its number, and may be again. Its bytes are part of a block: the cache
                 // keeps a copy of its own. What comes in a row is on its way through.
@@ -288,6 +300,11 @@ impl Tiers {
                 }
             }
         })
+    }
+
+    /// The same of the files that are not archived: a scrub of the others would download them all, again and again.
+    pub(crate) fn scrub(&self, query: Query<'_>) -> LaterRead {
+        self.read_by(Tier::read_local, query, None)
     }
 
     /// A read of the last record among `numbers` in SSD files. Where they have none, it is `here`.
@@ -320,9 +337,11 @@ fn failed(error: SsdError) -> Outcome {
         SsdError::Failed { .. } => Outcome::Failed(why),
         // Not writing failed but reading: of the records to be moved, or of the file that they went to. They are where
         // they were, and the file is in no manifest.
-        SsdError::Io { .. } | SsdError::Damaged { .. } | SsdError::Refused(_) | SsdError::Source { .. } => {
-            Outcome::GivenUp(why)
-        }
+        SsdError::Io { .. }
+        | SsdError::Unavailable { .. }
+        | SsdError::Damaged { .. }
+        | SsdError::Refused(_)
+        | SsdError::Source { .. } => Outcome::GivenUp(why),
     }
 }
 
@@ -402,6 +421,7 @@ impl SsdError {
             Self::Io { file, color, number, end, source, .. } => {
                 ReadError::Io { what: file, color, number, end, source }
             }
+            Self::Unavailable { color, number, end, source } => ReadError::Unavailable { color, number, end, source },
             other => {
                 let what = "the SSD files".to_owned();
                 ReadError::Io { what, color, number, end: number, source: io::Error::other(other.to_string()) }

@@ -48,7 +48,14 @@ fn an_ssd_file_of_any_bytes() {
     bolero::check!().with_type::<(Vec<u8>, u64)>().for_each(|(bytes, records)| {
         let folder = SimFolder::new();
         folder.put(FILE, bytes);
-        let meta = FileMeta { id: 1, bytes: bytes.len() as u64, records: *records, upto: Lsn(1), sources: vec![] };
+        let meta = FileMeta {
+            id: 1,
+            bytes: bytes.len() as u64,
+            records: *records,
+            upto: Lsn(1),
+            sources: vec![],
+            archived: false,
+        };
         use_up(&folder, meta, None);
     });
 }

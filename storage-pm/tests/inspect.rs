@@ -196,12 +196,12 @@ fn another_version_of_each_file_is_refused_by_name_and_left_as_it_is() {
         assert!(report.faults().any(|fault| fault.file == "sim" && fault.what.contains(&told)));
         assert!(media.bytes() == area, "it was left as it is");
     }
-    for (name, end) in [(FILE, 64), ("manifest", golden("v5.area.manifest").len())] {
+    for (name, end, known) in [(FILE, 64, "1"), ("manifest", golden("v5.area.manifest").len(), "1 to 2")] {
         let (media, folder) = (media_of(&area), files());
         let mut newer = folder.contents(name).unwrap();
-        make_version(&mut newer[..end], 2);
+        make_version(&mut newer[..end], 3);
         folder.put(name, &newer);
-        let told = "format 2, this program reads 1; use a newer flexlog";
+        let told = &format!("format 3, this program reads {known}; use a newer flexlog");
         let error = open(&media, &folder).unwrap_err();
         assert!(matches!(error, OpenError::Ssd(SsdError::Refused(Refusal::Version { .. }))), "{error}");
         assert!(error.to_string().contains(name) && error.to_string().contains(told), "{error}");

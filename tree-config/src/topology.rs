@@ -31,6 +31,8 @@
 //! cache = "64MiB"
 //! aux = "8MiB"                   # memory for what clients keep beside records
 //! ssd = true
+//! archive = "s3://bucket/prefix" # or a folder: where the oldest SSD files move to
+//! ssd_limit = "10GiB"            # of SSD files that stay on the disk then
 //! scrub_mib_s = 8                # MiB a second that are read to find damage; 0: none
 //!
 //! [[sequencer]]                  # one position of the tree; the root has no parent
@@ -157,6 +159,10 @@ pub struct Storage {
     pub aux: Option<u64>,
     /// Whether older records move to SSD files, in a folder beside the area.
     pub ssd: Option<bool>,
+    /// Where the oldest SSD files move to: `s3://BUCKET/PREFIX`, or the absolute path of a folder.
+    pub archive: Option<String>,
+    /// Bytes of a replica's SSD files above which they do.
+    pub ssd_limit: Option<u64>,
     /// MiB a second that are read of each replica's records to find what is damaged; 0 for none.
     pub scrub_mib_s: Option<u32>,
 }

@@ -51,6 +51,9 @@ pub(crate) fn run(command: &ConfigCommand) -> Result<(), Stop> {
 fn check_start(topology: &Topology) -> Result<(), Stop> {
     let lacks = |needs, feature| Err(built_without(topology, needs, feature).into());
     check_folder(&topology.data)?;
+    if let Some(Err(error)) = topology.storage.archive.as_deref().map(flexlog_objects::Location::parse) {
+        return Err(Stop::Failed(format!("{}: archive: {error}", topology.file.display())));
+    }
     let is_guarded = topology.access().is_some() || topology.transport != Transport::Tcp;
     if let Some(address) = topology.addresses().find(|address| !is_guarded && !is_loopback(address)) {
         let refusal = ModeOption::File(topology.file.clone()).refusal(address);

@@ -156,7 +156,8 @@ fn as_json(report: &Report) -> Value {
     let checkpoint = report.checkpoint.as_ref();
     let checkpoint = checkpoint.map(|it| object!(Some(it) => offset, state_bytes, staged, trims, live, upto;));
     let ssd = report.ssd.as_ref().map(|ssd| {
-        let files = ssd.files.iter().map(|it| object!(Some(it) => path, bytes, records, colors, sources, upto;));
+        let files =
+            ssd.files.iter().map(|it| object!(Some(it) => path, bytes, records, colors, sources, upto, archived;));
         object!(Some(ssd) => path, next_id; "files": Value::from_iter(files))
     });
     object!(Some(report) => area, area_bytes, in_use, more_findings;
@@ -225,8 +226,9 @@ fn as_text(report: &Report) -> Vec<String> {
         lines.push(format!("SSD         {} files in {}", ssd.files.len(), ssd.path));
         for file in &ssd.files {
             let name = Path::new(&file.path).file_name().unwrap_or_default().to_string_lossy();
+            let place = if file.archived { " in the archive" } else { "" };
             lines.push(format!(
-                "  {name}  {} records of {} colors, {} bytes, up to lsn {}, from {:?}",
+                "  {name}  {} records of {} colors, {} bytes{place}, up to lsn {}, from {:?}",
                 file.records, file.colors, file.bytes, file.upto, file.sources
             ));
         }

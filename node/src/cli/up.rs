@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use clap::{Args, ValueEnum};
 use flexlog_client::Client;
+use flexlog_objects::Location;
 use flexlog_protocol::limits::{
     AREA_LIMIT_BYTES, AUX_CACHE_BYTES, CACHE_BYTES, DEFAULT_PORT, MAX_LOCAL_SHARDS, SCRUB_MIB_S, SEGMENT_BYTES,
 };
@@ -16,6 +17,7 @@ use super::process::stopped;
 use super::{Stop, absolute, address, amount, count, log};
 use crate::embedded::{self, Options, Ready, SsdPlace};
 use crate::http::{Entrance, Local};
+use crate::options::SSD_LIMIT_BYTES;
 
 /// Arguments of `flexlog up`.
 #[derive(Args)]
@@ -45,6 +47,13 @@ pub(crate) struct UpArgs {
     /// Where older records go when an area fills: a folder, `none`, or `beside` for a folder beside each area.
     #[arg(long, value_name = "DIR", default_value = "beside", value_parser = ssd_place)]
     ssd: SsdPlace,
+    /// Where the oldest SSD files go: s3://BUCKET/PREFIX, with credentials from the AWS_ variables, or a folder.
+    #[arg(long, value_name = "ADDRESS", value_parser = archive_address)]
+    archive: Option<String>,
+    /// How much of each replica's SSD files stays on the disk, with --archive.
+    #[arg(long, value_name = "SIZE", default_value = amount::of_bytes(SSD_LIMIT_BYTES), value_parser = amount::bytes,
+          requires = "archive")]
+    ssd_limit: u64,
     /// Percent of an area above which its oldest records move to SSD files.
     #[arg(long, value_name = "PERCENT", default_value_t = 50, value_parser = amount::within::<u8>(1, 99))]
     high_mark: u8,
@@ -107,6 +116,13 @@ fn ssd_place(text: &str) -> Result<SsdPlace, String> {
     }
 }
 
+fn archive_address(text: &str) -> Result<String, flexlog_objects::Error> {
+    Ok(match Location::parse(text)? {
+        Location::Folder(path) => absolute(&path).display().to_string(),
+        bucket => bucket.to_string(),
+    })
+}
+
 pub(crate) async fn run(args: UpArgs) -> Result<(), Stop> {
     let _spans = args.log.start();
     let security = args.security.security(args.http.door())?;
@@ -118,6 +134,8 @@ pub(crate) async fn run(args: UpArgs) -> Result<(), Stop> {
         segment_bytes: args.segment,
         device: args.device.map(DeviceKind::from),
         ssd: args.ssd,
+        archive: args.archive,
+        ssd_limit: args.ssd_limit,
         high_mark: args.high_mark,
         cache_bytes: args.cache,
         aux_bytes: args.aux,

@@ -2,18 +2,33 @@
 //!
 //! Exit codes: 0 all is well, 1 there are faults, 2 the folder could not be read.
 
+use clap::Args;
 use flexlog_storage_pm::inspect::{self, ColorReport, Report};
 use serde_json::{Value, json};
 
 use super::Stop;
 use super::inspect::{Folders, color_json, finding_json, numbers_json, unreadable};
 use super::output::{Output, object};
+use crate::archive::Archives;
 
-pub(crate) fn run(folders: &Folders) -> Result<(), Stop> {
+/// Arguments of `flexlog verify`.
+#[derive(Args)]
+pub(crate) struct VerifyArgs {
+    #[command(flatten)]
+    folders: Folders,
+    /// Where archived files are: what `up --archive` was given. All of them are downloaded.
+    #[arg(long, value_name = "ADDRESS")]
+    archive: Option<String>,
+}
+
+pub(crate) fn run(VerifyArgs { folders, archive }: &VerifyArgs) -> Result<(), Stop> {
+    let archives =
+        archive.as_deref().map(Archives::open).transpose().map_err(|error| Stop::Usage(error.to_string()))?;
+    let archive = |owner, store| archives.as_ref().map(|archives| archives.of_store(owner, store));
     let mut output = Output::new(folders.json);
     let (mut sound, mut replicas) = (true, Vec::new());
     for (dir, ssd) in folders.replicas()? {
-        let report = inspect::verify(&dir, ssd.as_deref()).map_err(unreadable)?;
+        let report = inspect::verify_with(&dir, ssd.as_deref(), &archive).map_err(unreadable)?;
         sound &= report.is_sound();
         if folders.json {
             replicas.push(as_json(&report));

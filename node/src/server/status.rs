@@ -55,6 +55,7 @@ impl Server {
             warnings: (self.peers.iter().flat_map(|peers| peers.transport.warnings()))
                 .chain(self.host().into_iter().flat_map(|host| host.status().warnings))
                 .chain(self.foresights())
+                .chain(engine.archive_warnings())
                 .collect(),
         }
     }

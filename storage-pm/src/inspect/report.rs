@@ -156,6 +156,8 @@ pub struct SsdFileReport {
     pub upto: Lsn,
     /// Generations of the segments that they were moved from.
     pub sources: Vec<u32>,
+    /// It is in the archive, and `path` is its stub.
+    pub archived: bool,
 }
 
 /// The SSD files.

@@ -13,7 +13,10 @@ use super::numbers::{Run, RunSet};
 use super::report::{Numbers, Report, SsdFileReport, SsdReport};
 use super::twice::Sums;
 use crate::replay::moved_from;
-use crate::ssd::{Fault, FileIndex, FileMeta, Folder, MANIFEST, Manifest, Refusal, SsdError, SsdFile, file_id};
+use crate::ssd::{
+    Fault, FileIndex, FileMeta, Folder, MANIFEST, Manifest, Refusal, Remote, SsdError, SsdFile, file_id, local_name,
+    stub_id,
+};
 use crate::superblock::Superblock;
 
 /// Records that are looked at at once.
@@ -25,6 +28,8 @@ const AT_ONCE_BYTES: usize = 4 << 20;
 pub(super) struct Tier {
     path: String,
     listed: Option<Manifest>,
+    /// Where the blocks of archived files are read from.
+    pub(super) remote: Option<Arc<Remote>>,
     /// For each generation of a segment that records moved from: those numbered up to there did.
     pub(super) moved: FxHashMap<u32, Lsn>,
     /// What the files have of each color.
@@ -87,7 +92,8 @@ impl Tier {
         orphans.sort_unstable();
         let files = self.listed.as_ref().map(|manifest| manifest.files.clone()).unwrap_or_default();
         orphans.retain(|name| {
-            file_id(name).is_some_and(|id| files.iter().all(|meta| meta.id != id)) || name.ends_with(".tmp")
+            let is_listed = |id| files.iter().any(|meta| meta.id == id && local_name(meta) == *name);
+            file_id(name).or_else(|| stub_id(name)).is_some_and(|id| !is_listed(id)) || name.ends_with(".tmp")
         });
         for name in orphans {
             let what = match &self.listed {
@@ -169,7 +175,7 @@ impl Tier {
         log: &Log,
         depth: Depth,
     ) -> Result<SsdFileReport, SsdError> {
-        let file = Arc::new(SsdFile::open(folder, superblock.store, meta)?);
+        let file = Arc::new(SsdFile::open_with(folder, superblock.store, meta, self.remote.as_ref())?);
         let index = file.index()?;
         for row in index.colors() {
             let numbers = Numbers { first: row.first, last: row.last, records: row.records };
@@ -179,7 +185,7 @@ impl Tier {
             held.records += row.records;
         }
         if depth == Depth::Everything {
-            self.faults.push((file.name().to_owned(), file.verify(&|color| log.trim(color))));
+            self.faults.push((file.place_of_blocks().to_owned(), file.verify(&|color| log.trim(color))));
             for row in index.colors() {
                 let from = match log.trim(row.color) {
                     Some(trim) if trim >= row.last => continue,
@@ -189,8 +195,16 @@ impl Tier {
                 self.read_numbers(&file, &index, row.color, from, log);
             }
         }
-        let FileMeta { bytes, records, upto, sources, .. } = file.meta().clone();
-        Ok(SsdFileReport { path: file.name().to_owned(), bytes, records, colors: index.colors().len(), upto, sources })
+        let FileMeta { bytes, records, upto, sources, archived, .. } = file.meta().clone();
+        Ok(SsdFileReport {
+            path: file.name().to_owned(),
+            bytes,
+            records,
+            colors: index.colors().len(),
+            upto,
+            sources,
+            archived,
+        })
     }
 
     /// Notes the numbers of a color that can be read. What cannot was told by the file's own check.
@@ -226,6 +240,7 @@ fn refused(report: &mut Report, refusal: &Refusal) {
         Refusal::Damaged { file, offset, what } => (file, Some(*offset), (*what).to_owned()),
         Refusal::Missing { file } => (file, None, "it is missing, and the manifest names it".to_owned()),
         Refusal::Elsewhere { file } => (file, None, "it is missing, and the area says that there is one".to_owned()),
+        Refusal::NoArchive { file } => (file, None, "it lists files that are in an archive".to_owned()),
         Refusal::NoManifest { file, .. } => (file, None, "it is here, and there is no manifest".to_owned()),
         Refusal::Length { file, found, wanted } => {
             (file, Some(*found.min(wanted)), format!("it has {found} bytes and should have {wanted}"))

@@ -48,6 +48,18 @@ pub enum SsdError {
         /// Exclusive: no number from here on is.
         end: SeqNum,
     },
+    /// The archive does not give the record now. That says nothing about the record.
+    #[error("the record {color}/{number} is archived, and cannot be read now: {source}")]
+    Unavailable {
+        /// The log.
+        color: Color,
+        /// The number, or the first one that may be affected.
+        number: SeqNum,
+        /// Exclusive: no number from here on is.
+        end: SeqNum,
+        /// Why not.
+        source: io::Error,
+    },
     /// The tier, or a file of it, is not what it should be.
     #[error(transparent)]
     Refused(#[from] Refusal),
@@ -87,6 +99,14 @@ pub enum Refusal {
         "{file} is missing, and the replica has records in SSD files: name the folder that they are in, as before (`flexlog up --ssd DIR`). If they are lost, {GIVE_UP}"
     )]
     Elsewhere {
+        /// The manifest.
+        file: String,
+    },
+    /// Files are archived, and no archive was named.
+    #[error(
+        "{file} lists files that are in an archive: name it as before (`--archive`, or `archive` under [storage] in the cluster's file). Nothing was changed"
+    )]
+    NoArchive {
         /// The manifest.
         file: String,
     },

@@ -14,6 +14,7 @@ use flexlog_protocol::media::Query;
 use flexlog_protocol::{Color, Record, SeqNum, StoreId};
 use parking_lot::Mutex;
 
+use super::archive::{Archived, Remote, stub_name};
 use super::error::{Refusal, SsdError};
 use super::filter::Filter;
 use super::folder::{Folder, Reading};
@@ -128,8 +129,10 @@ struct Gone {
 /// See the module.
 #[derive(Debug)]
 pub struct SsdFile {
-    /// Its full path.
+    /// Its full path, or that of its stub.
     pub(crate) name: String,
+    /// The address of its object, if that is where its blocks are read from.
+    object: Option<String>,
     pub(crate) reading: Arc<dyn Reading>,
     meta: FileMeta,
     footer: Footer,
@@ -139,18 +142,37 @@ pub struct SsdFile {
 }
 
 impl SsdFile {
-    /// Opens a file that the manifest of `store` lists as `meta`.
+    /// Opens a file that the manifest of `store` lists as `meta`. Of an archived one no block can be read.
     ///
     /// # Errors
     /// `Refused`: it is missing, too short, too long, or not that file.
     pub fn open(folder: &dyn Folder, store: StoreId, meta: FileMeta) -> Result<Self, SsdError> {
-        let name = path(folder, &file_name(meta.id));
+        Self::open_with(folder, store, meta, None)
+    }
+
+    /// The same with the archive that the blocks of an archived file are read from. It is asked nothing yet.
+    pub(crate) fn open_with(
+        folder: &dyn Folder,
+        store: StoreId,
+        meta: FileMeta,
+        remote: Option<&Arc<Remote>>,
+    ) -> Result<Self, SsdError> {
+        let name = path(folder, &local_name(&meta));
         let file = || name.clone();
         let io = |source| Refusal::Io { file: file(), source };
-        let reading = folder.open(&file_name(meta.id)).map_err(|error| match error.kind() {
+        let mut reading = folder.open(&local_name(&meta)).map_err(|error| match error.kind() {
             io::ErrorKind::NotFound => Refusal::Missing { file: file() },
             _ => io(error),
         })?;
+        let bad_stub =
+            || Refusal::Damaged { file: file(), offset: 0, what: "it is too short or too long for this stub" };
+        let mut blocks_end = None;
+        if meta.archived {
+            let len = reading.len().map_err(io)?;
+            let archived = Archived::new(reading, len, &meta, remote.cloned()).ok_or_else(bad_stub)?;
+            blocks_end = Some(archived.blocks_end);
+            reading = Arc::new(archived);
+        }
         let found = reading.len().map_err(io)?;
         if found != meta.bytes || found < (HEADER + FOOTER) as u64 {
             return Err(Refusal::Length { file: file(), found, wanted: meta.bytes }.into());
@@ -174,8 +196,12 @@ impl SsdFile {
             let what = "it is not the file that the manifest lists";
             return Err(Refusal::Damaged { file: file(), offset: footer_at, what }.into());
         }
+        if blocks_end.is_some_and(|end| end != footer.blocks_end) {
+            return Err(bad_stub().into());
+        }
+        let object = remote.filter(|_| meta.archived).map(|remote| remote.archive.describe(&file_name(id)));
         let seed = file_seed(store, id);
-        Ok(Self { name, reading, meta, footer, seed, filter: OnceLock::new(), gone: Mutex::default() })
+        Ok(Self { name, object, reading, meta, footer, seed, filter: OnceLock::new(), gone: Mutex::default() })
     }
 
     /// What the manifest says of it.
@@ -184,10 +210,24 @@ impl SsdFile {
         &self.meta
     }
 
-    /// Its full path.
+    /// Its full path, or that of its stub.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.name
+    }
+
+    /// Where its blocks are read from, for messages.
+    pub(crate) fn place_of_blocks(&self) -> &str {
+        self.object.as_ref().unwrap_or(&self.name)
+    }
+
+    pub(super) fn blocks_end(&self) -> u64 {
+        self.footer.blocks_end
+    }
+
+    /// Bytes that it takes in the folder, without those that were given back since it was opened.
+    pub(super) fn local_bytes(&self) -> u64 {
+        self.meta.bytes - if self.meta.archived { self.blocks_end() - HEADER as u64 } else { self.given_back() }
     }
 
     fn damaged(&self, offset: u64, what: &'static str) -> Refusal {
@@ -199,7 +239,7 @@ impl SsdFile {
         if crc32c_append(self.seed, bytes) == region.crc { Ok(()) } else { Err(self.damaged(region.offset, what)) }
     }
 
-    fn load(&self, offset: u64, len: u64) -> Result<Vec<u8>, Refusal> {
+    pub(super) fn load(&self, offset: u64, len: u64) -> Result<Vec<u8>, Refusal> {
         // The footer's regions are within the file, so `len` is no more than what is there.
         let mut bytes = vec![0; len as usize];
         let read = self.reading.read_at(offset, &mut bytes);
@@ -465,6 +505,11 @@ impl SsdFile {
             self.name.capacity() + self.filter.get().map_or(0, Filter::bytes) + self.meta.sources.capacity() * 4;
         (size_of::<Self>() + of_file + gone.blocks.capacity() + gone.pages.capacity() * 16) as u64
     }
+}
+
+/// The name of what the folder has of a file: itself, or its stub.
+pub(crate) fn local_name(meta: &FileMeta) -> String {
+    if meta.archived { stub_name(meta.id) } else { file_name(meta.id) }
 }
 
 /// The parts of `from..to` that `pages` does not have.

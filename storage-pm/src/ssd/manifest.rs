@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! magic          0..8     "FLEXLOGM"
-//! version        8..12    1
+//! version        8..12    1; 2 while any file is archived
 //! files         12..16    how many
 //! store         16..32
 //! next id       32..40    no file has this id or one above it
@@ -12,7 +12,7 @@
 //!   records     16..24
 //!   upto        24..32    the committed place that the records were moved at
 //!   sources     32..36    how many
-//!   zero        36..40
+//!   archived    36..40    1 where it is, else 0
 //!   each source           generation u32 of a segment that they were moved from; padded to 8
 //! zero           4        then
 //! crc            4        CRC32C over what stands before it
@@ -30,9 +30,10 @@ use crate::layout::{u32_at, u64_at, uuid_at};
 /// The manifest's name.
 pub const MANIFEST: &str = "manifest";
 const TEMPORARY: &str = "manifest.tmp";
-/// The versions of the format that this code reads; it writes the newest. With a new one the store's goes up too
-/// ([`crate::superblock`]).
-const VERSIONS: Versions = Versions::new(1, 1);
+/// The versions of the format that this code reads; it writes the oldest that can say what is to be said. A store is not
+/// written to before the version of its manifest is known.
+const VERSIONS: Versions = Versions::new(1, WITH_ARCHIVED);
+const WITH_ARCHIVED: u32 = 2;
 const MAGIC: [u8; 8] = *b"FLEXLOGM";
 const HEAD: usize = 40;
 const ROW: usize = 40;
@@ -55,6 +56,8 @@ pub struct FileMeta {
     pub upto: Lsn,
     /// Generations of the segments that they were moved from.
     pub sources: Vec<u32>,
+    /// Its blocks are in the archive, and the folder has a stub of it.
+    pub archived: bool,
 }
 
 /// What the manifest says.
@@ -69,17 +72,25 @@ pub struct Manifest {
 }
 
 impl Manifest {
+    /// Whether any file is archived.
+    #[must_use]
+    pub fn has_archived(&self) -> bool {
+        self.files.iter().any(|file| file.archived)
+    }
+
     /// As bytes.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(HEAD + self.files.len() * (ROW + 8) + TAIL);
         bytes.extend_from_slice(&MAGIC);
-        bytes.extend_from_slice(&VERSIONS.newest.to_le_bytes());
+        let version = if self.has_archived() { WITH_ARCHIVED } else { VERSIONS.oldest };
+        bytes.extend_from_slice(&version.to_le_bytes());
         bytes.extend_from_slice(&(self.files.len() as u32).to_le_bytes());
         bytes.extend_from_slice(self.store.0.as_bytes());
         bytes.extend_from_slice(&self.next_id.to_le_bytes());
         for file in &self.files {
-            for word in [file.id, file.bytes, file.records, file.upto.0, file.sources.len() as u64] {
+            let last = file.sources.len() as u64 | u64::from(file.archived) << 32;
+            for word in [file.id, file.bytes, file.records, file.upto.0, last] {
                 bytes.extend_from_slice(&word.to_le_bytes());
             }
             file.sources.iter().for_each(|source| bytes.extend_from_slice(&source.to_le_bytes()));
@@ -118,6 +129,7 @@ impl Manifest {
         let end = bytes.len() - TAIL;
         let mut files: Vec<FileMeta> = Vec::new();
         let mut at = HEAD;
+        let most_archived = u32::from(u32_at(bytes, 8) >= WITH_ARCHIVED);
         for _ in 0..u32_at(bytes, 12) {
             let bad = || damaged(at, "this is no file's entry");
             let row = bytes[..end].get(at..at + ROW).ok_or_else(bad)?;
@@ -125,7 +137,7 @@ impl Manifest {
             let len = sources.checked_mul(4).map(|len| len.next_multiple_of(8)).ok_or_else(bad)?;
             let list = bytes[..end].get(at + ROW..).and_then(|rest| rest.get(..len)).ok_or_else(bad)?;
             let id = u64_at(row, 0);
-            if u32_at(row, 36) != 0 || id >= next_id || files.last().is_some_and(|last| last.id >= id) {
+            if u32_at(row, 36) > most_archived || id >= next_id || files.last().is_some_and(|last| last.id >= id) {
                 return Err(bad());
             }
             files.push(FileMeta {
@@ -134,6 +146,7 @@ impl Manifest {
                 records: u64_at(row, 16),
                 upto: Lsn(u64_at(row, 24)),
                 sources: (0..sources).map(|nth| u32_at(list, 4 * nth)).collect(),
+                archived: u32_at(row, 36) == 1,
             });
             at += ROW + len;
         }

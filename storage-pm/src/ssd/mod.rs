@@ -5,6 +5,8 @@
 //! of files and names, and on its caller to hand over committed records only. It promises that what [`Tier::add`]
 //! reported is whole after any crash, that every byte it gives out was checked, and that damage is told, never skipped.
 //!
+//! With an [`Archive`], an [`Archiver`] moves the oldest files on to it, and their records are read from there.
+//!
 //! What it costs, for 100 million records of 100 bytes in 10,000 colors, in 100 files:
 //!
 //! | | a record | all |
@@ -21,6 +23,7 @@
 //! answer; one whose index is not, one more for the index. A read by tag needs one more of some 8 KiB for each file that has
 //! the color: for the numbers that have the tag.
 
+mod archive;
 mod error;
 mod file;
 mod filter;
@@ -34,12 +37,15 @@ mod tags;
 mod tier;
 mod writer;
 
+pub use archive::Archive;
+pub(crate) use archive::{Remote, stub_id};
 pub use error::{Refusal, SsdError};
+pub(crate) use file::local_name;
 pub use file::{Fault, FileIndex, SsdFile};
 pub use folder::{DirFolder, Folder, Reading, Writing};
 pub use format::ColorRow;
 pub(crate) use format::file_id;
 pub use manifest::{FileMeta, MANIFEST, Manifest};
 pub use sim::SimFolder;
-pub use tier::{Moved, PlantedBug, Reclaimed, SPARE, Tier, TierUsage};
+pub use tier::{Archiver, Archiving, Moved, PlantedBug, Reclaimed, SPARE, Tier, TierUsage};
 pub use writer::Writer;

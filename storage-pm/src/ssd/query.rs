@@ -14,15 +14,17 @@ use super::tier::Tier;
 
 /// A file with its indexes.
 type Indexed = (Arc<SsdFile>, Arc<FileIndex>);
+/// Which files are looked at.
+type Among = fn(&SsdFile) -> bool;
 
 impl Tier {
     /// The files that have numbers of `color` in `from..upto`.
-    fn files_with(&self, color: Color, from: SeqNum, upto: SeqNum) -> Result<Vec<Indexed>, SsdError> {
+    fn files_with(&self, color: Color, from: SeqNum, upto: SeqNum, among: Among) -> Result<Vec<Indexed>, SsdError> {
         let mut files = Vec::new();
         if self.highest(color).is_none_or(|highest| highest < from) {
             return Ok(files);
         }
-        for file in self.snapshot().iter().filter(|file| file.may_have(color)) {
+        for file in self.snapshot().iter().filter(|file| among(file) && file.may_have(color)) {
             let index = self.index(file)?;
             if index.color(color).is_some_and(|row| row.first < upto && row.last >= from) {
                 files.push((file.clone(), index));
@@ -53,12 +55,30 @@ impl Tier {
     /// Trimmed numbers may be given out or not; callers know what is trimmed.
     ///
     /// # Errors
-    /// Those of the first record that could not be read (`Io`, `Damaged`), what came before it is in `into`; where a tag index
-    /// is damaged, that record may lack the tag. `Refused`: the indexes of a file that may have such records cannot be read.
+    /// Those of the first record that could not be read (`Io`, `Damaged`, `Unavailable`), what came before it is in `into`;
+    /// where a tag index is damaged, that record may lack the tag. `Refused`: the indexes of a file that may have such
+    /// records cannot be read.
     pub fn read(&self, query: Query<'_>, into: &mut Vec<(SeqNum, Record)>) -> Result<SeqNum, SsdError> {
+        self.read_in(query, into, |_| true)
+    }
+
+    /// As [`Tier::read`], passing by what is archived.
+    ///
+    /// # Errors
+    /// As [`Tier::read`].
+    pub fn read_local(&self, query: Query<'_>, into: &mut Vec<(SeqNum, Record)>) -> Result<SeqNum, SsdError> {
+        self.read_in(query, into, |file| !file.meta().archived)
+    }
+
+    /// Whether an archived file has numbers of `color` in `from..upto`, or on both sides of them. The archive is not asked.
+    pub(crate) fn may_be_archived(&self, color: Color, from: SeqNum, upto: SeqNum) -> bool {
+        self.files_with(color, from, upto, |file| file.meta().archived).is_ok_and(|files| !files.is_empty())
+    }
+
+    fn read_in(&self, query: Query<'_>, into: &mut Vec<(SeqNum, Record)>, among: Among) -> Result<SeqNum, SsdError> {
         let Query { color, tag, from, upto, max_records, .. } = query;
         let (mut cursors, mut covered) = (Vec::new(), upto);
-        for (file, index) in self.files_with(color, from, upto)? {
+        for (file, index) in self.files_with(color, from, upto, among)? {
             let mut wanted = Wanted::All;
             if let Some(tag) = tag {
                 let load = |part: &Part| file.tag_part(part);
@@ -88,7 +108,7 @@ impl Tier {
         mut from: SeqNum,
         upto: SeqNum,
     ) -> Result<Option<(SeqNum, Record)>, SsdError> {
-        let mut files = self.files_with(color, from, upto)?;
+        let mut files = self.files_with(color, from, upto, |_| true)?;
         let Some(tag) = tag else {
             let cursor = |(file, index)| Cursor::new(file, index, color, from..upto, Wanted::All);
             return read::last(files.into_iter().map(cursor).collect());

@@ -14,6 +14,7 @@ use bytes::Bytes;
 use flexlog_protocol::media::Query;
 use flexlog_protocol::{Color, Record, SeqNum, Tag};
 
+use super::archive::Unavailable;
 use super::error::SsdError;
 use super::file::{FileIndex, SsdFile};
 use super::format::{BLOCK_HEADER, BlockRow, RECORD_HEADER, RecordHeader};
@@ -64,6 +65,13 @@ struct Lost {
     offset: u64,
     /// Why their block cannot be read. `None`: it can, and they are damaged.
     source: Option<io::Error>,
+}
+
+impl Lost {
+    /// Whether they may well be whole, in an archive that does not answer. Then damage to another copy is no loss.
+    fn is_unavailable(&self) -> bool {
+        self.source.as_ref().is_some_and(Unavailable::is)
+    }
 }
 
 /// What reading comes upon at some number.
@@ -228,9 +236,10 @@ impl Cursor {
     }
 
     fn error(&self, Lost { number, end, offset, source }: Lost) -> SsdError {
-        let (file, color) = (self.file.name.clone(), self.color);
+        let (file, color) = (self.file.place_of_blocks().to_owned(), self.color);
         match source {
             None => SsdError::Damaged { file, offset, color, number, end },
+            Some(source) if Unavailable::is(&source) => SsdError::Unavailable { color, number, end, source },
             Some(source) => SsdError::Io { file, offset, color, number, end, source },
         }
     }
@@ -286,7 +295,8 @@ pub(crate) fn merge(
             Some(Err(lost)) => {
                 let number = last.map_or(lost.number, |last| last.above().max(lost.number));
                 if number < lost.end {
-                    let end = bad.take().map_or(lost.end, |(_, other)| other.end.max(lost.end));
+                    let end = bad.as_ref().map_or(lost.end, |(_, other)| other.end.max(lost.end));
+                    let (nth, lost) = bad.take().filter(|(_, other)| other.is_unavailable()).unwrap_or((nth, lost));
                     bad = Some((nth, Lost { number, end, ..lost }));
                 }
             }
@@ -326,7 +336,8 @@ pub(crate) fn last(mut cursors: Vec<Cursor>) -> Result<Option<(SeqNum, Record)>,
             }
             Some(Err(lost)) => {
                 let upper = SeqNum::from_raw(lost.end.to_raw().saturating_sub(1)).min(highest).max(lost.number);
-                if bad.as_ref().is_none_or(|(number, _)| *number < upper) {
+                if bad.as_ref().is_none_or(|(number, _)| *number < upper || (*number == upper && lost.is_unavailable()))
+                {
                     bad = Some((upper, cursor.error(lost)));
                 }
             }

@@ -7,6 +7,8 @@
 //! A file that takes space and says nothing ([`SPARE`]) is given up when the disk is too full even for the manifest that
 //! a trim has to write, so that trim works on a full disk, holes or none.
 
+mod archiver;
+
 use std::borrow::Cow;
 use std::io;
 use std::sync::Arc;
@@ -17,13 +19,15 @@ use quick_cache::{DefaultHashBuilder, OptionsBuilder, Weighter, sync::Cache, syn
 use rustc_hash::FxHashMap;
 use tracing::{info, warn};
 
+use super::archive::stub_id;
 use super::error::{Refusal, SsdError, write_error};
-use super::file::{Fault, FileIndex, SsdFile, Trims};
+use super::file::{Fault, FileIndex, SsdFile, Trims, local_name};
 use super::folder::Folder;
 use super::format::{file_id, file_name};
 use super::manifest::{FileMeta, MANIFEST, Manifest, path};
 use super::tags::TagParts;
 use super::writer::{Writer, temporary};
+pub use archiver::{Archiver, Archiving};
 
 /// The name of the file whose space is for the manifest on a full disk.
 pub const SPARE: &str = "spare";
@@ -48,7 +52,7 @@ pub struct Moved<'a> {
 pub struct TierUsage {
     /// Files.
     pub files: u64,
-    /// Bytes of the files; without those that were given back since the tier was opened.
+    /// Bytes of the files and stubs in the folder; without those that were given back since the tier was opened.
     pub bytes: u64,
     /// Records in the files, trimmed ones too as long as their file is there.
     pub records: u64,
@@ -71,6 +75,12 @@ pub struct Reclaimed {
 pub enum PlantedBug {
     /// The manifest lists a file whose data was never made durable.
     ManifestBeforeData,
+    /// A file counts as archived without having been read back.
+    ArchivedUnread,
+    /// The manifest needs a stub that was never made durable.
+    ManifestBeforeStub,
+    /// A file is removed before the manifest says that it is archived.
+    RemovedBeforeManifest,
 }
 
 #[derive(Clone, Debug)]
@@ -115,6 +125,7 @@ struct Inner {
     indexes: IndexCache<FileIndex>,
     tags: IndexCache<TagParts>,
     changes: Mutex<Changes>,
+    archiving: Option<Arc<Archiving>>,
 }
 
 /// See the module. Clones are the same tier.
@@ -131,22 +142,39 @@ impl Tier {
     /// `Refused`: the manifest or a file that it lists is missing, damaged, of another store or a newer version. Nothing
     /// was changed.
     pub fn open(folder: Arc<dyn Folder>, store: StoreId, index_cache_bytes: u64) -> Result<Self, SsdError> {
+        Self::open_with(folder, store, index_cache_bytes, None)
+    }
+
+    /// The same with an archive, which a tier with archived files needs. It is asked nothing yet.
+    ///
+    /// # Errors
+    /// As [`Tier::open`].
+    pub fn open_with(
+        folder: Arc<dyn Folder>,
+        store: StoreId,
+        index_cache_bytes: u64,
+        archiving: Option<Archiving>,
+    ) -> Result<Self, SsdError> {
         let io = |source| Refusal::Io { file: folder.describe(), source };
         folder.drop_caches().map_err(io)?;
         let mut names = folder.list().map_err(io)?;
         names.sort_unstable();
         let manifest = Manifest::load(&*folder, store)?;
         let listed = manifest.is_some();
-        let first = names.iter().find(|name| file_id(name).is_some());
+        let id_in = |name: &str| file_id(name).or_else(|| stub_id(name));
+        let first = names.iter().find(|name| id_in(name).is_some());
         if let (false, Some(first)) = (listed, first) {
             return Err(Refusal::NoManifest { folder: folder.describe(), file: path(&*folder, first) }.into());
         }
         let manifest = manifest.unwrap_or(Manifest { store, next_id: 1, files: Vec::new() });
+        if manifest.has_archived() && archiving.is_none() {
+            return Err(Refusal::NoArchive { file: path(&*folder, MANIFEST) }.into());
+        }
         let mut files = Vec::with_capacity(manifest.files.len());
         let mut highest = FxHashMap::default();
         let indexes = index_cache(index_cache_bytes);
         for meta in manifest.files {
-            let file = SsdFile::open(&*folder, store, meta)?;
+            let file = SsdFile::open_with(&*folder, store, meta, archiving.as_ref().map(|it| &it.remote))?;
             let index = file.index()?;
             raise(&mut highest, &index);
             indexes.insert(file.meta().id, index);
@@ -156,8 +184,11 @@ impl Tier {
         // Only now: where anything was refused, all stays as it is.
         for name in names {
             let ours = |name: &str| file_id(name).is_some() || name == MANIFEST;
-            let stale = match file_id(&name) {
-                Some(id) => files.iter().all(|file: &Arc<SsdFile>| file.meta().id != id),
+            let stale = match id_in(&name) {
+                Some(id) => {
+                    let at = files.binary_search_by_key(&id, |file: &Arc<SsdFile>| file.meta().id);
+                    at.ok().is_none_or(|at| local_name(files[at].meta()) != name)
+                }
                 None => name.strip_suffix(".tmp").is_some_and(ours),
             };
             if stale {
@@ -178,6 +209,7 @@ impl Tier {
             indexes,
             tags: index_cache(index_cache_bytes / TAGS_SHARE),
             changes: Mutex::new(changes),
+            archiving: archiving.map(Arc::new),
         })))
     }
 
@@ -419,10 +451,10 @@ impl Tier {
             let id = file.meta().id;
             self.0.indexes.remove(&id);
             self.0.tags.remove(&id);
-            reclaimed.bytes += file.meta().bytes - file.given_back();
+            reclaimed.bytes += file.local_bytes();
             reclaimed.files += 1;
             // The manifest does not list it: where this fails, the next open does it.
-            if let Err(error) = folder.remove(&file_name(id)) {
+            if let Err(error) = folder.remove(&local_name(file.meta())) {
                 warn!(file = file.name(), %error, "cannot remove a file that is not needed");
             }
         }
@@ -456,7 +488,7 @@ impl Tier {
         let mut usage = TierUsage { index_bytes: highest as u64 + indexes, ..TierUsage::default() };
         for file in self.snapshot().iter() {
             usage.files += 1;
-            usage.bytes += file.meta().bytes - file.given_back();
+            usage.bytes += file.local_bytes();
             usage.records += file.meta().records;
             usage.index_bytes += file.resident_bytes();
         }

@@ -210,7 +210,7 @@ impl Writer {
         }
         self.folder.rename(&temporary(self.id), &file_name(self.id))?;
         self.folder.sync()?;
-        Ok(FileMeta { id: self.id, bytes: self.written, records: footer.records, upto, sources })
+        Ok(FileMeta { id: self.id, bytes: self.written, records: footer.records, upto, sources, archived: false })
     }
 }
 

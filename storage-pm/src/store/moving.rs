@@ -10,12 +10,18 @@ use tracing::warn;
 
 use super::Store;
 use crate::segments::{Span, Spans};
+use crate::ssd::Archiver;
 use crate::tiers::{Batch, Moved, Outcome, Source, Tiers};
 
 /// The most segments that move into one SSD file.
 const MAX_MOVED: usize = 4;
 
 impl<D: Device> Store<D> {
+    /// What moves its SSD files on to the archive, if it has one: for one thread to run as long as the store lives.
+    pub fn archiver(&self) -> Option<Archiver> {
+        self.tiers.as_ref()?.tier.archiver()
+    }
+
     /// Whether so much of the area is in use that records are to move to SSD files.
     pub(super) fn above_mark(&self) -> bool {
         let used = self.log.segments.used();

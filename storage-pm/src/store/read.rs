@@ -3,9 +3,8 @@
 use std::borrow::Cow;
 use std::cell::LazyCell;
 use std::io;
-use std::sync::Arc;
 
-use flexlog_protocol::media::{Device, Query, ReadError, Reading};
+use flexlog_protocol::media::{Device, LaterRead, Query, ReadError, Reading};
 use flexlog_protocol::{Append, Color, Record, SeqNum, Tag, Token};
 
 use super::Store;
@@ -13,12 +12,27 @@ use crate::codec::{self, STAGED_META, StagedMeta, decode_record};
 use crate::device::prefetch;
 use crate::index::{ColorIndex, Loc};
 use crate::layout::{self, ENTRY_HEADER, Header, Kind};
-use crate::tiers::{Cache, Tiers};
+use crate::tiers::Tiers;
 
 /// How much of an entry is called for before its header is looked at: a small record with all that stands before it.
 const READ_BYTES: usize = 1024;
 
+/// What records are read for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Purpose {
+    Reader,
+    /// Without the cache and the archive.
+    Scrub,
+}
+
 impl<D: Device> Store<D> {
+    fn read_files(&self, tiers: &Tiers, query: Query<'_>, purpose: Purpose) -> LaterRead {
+        match purpose {
+            Purpose::Reader => tiers.read(query, self.cache.clone().filter(|_| query.tag.is_none())),
+            Purpose::Scrub => tiers.scrub(query),
+        }
+    }
+
     /// The SSD files with their highest number of `color`, if they have any.
     fn files_of(&self, color: Color) -> Option<(&Tiers, SeqNum)> {
         self.tiers.as_ref().and_then(|tiers| Some((tiers, tiers.tier.highest(color)?)))
@@ -28,7 +42,7 @@ impl<D: Device> Store<D> {
     pub(super) fn read_with(
         &self,
         mut query: Query<'_>,
-        cache: Option<&Arc<Cache>>,
+        purpose: Purpose,
         into: &mut Vec<(SeqNum, Record)>,
     ) -> Result<Reading, ReadError> {
         let of = self.index.get(query.color);
@@ -39,10 +53,10 @@ impl<D: Device> Store<D> {
             return Ok(Reading::Done { covered: query.from.min(query.upto) });
         }
         match query.tag {
-            None => self.read_numbers(query, of, cache, into),
+            None => self.read_numbers(query, of, purpose, into),
             Some(tag) => {
                 let here = of.into_iter().flat_map(|of| of.range_tagged(tag, query.from, query.upto));
-                self.read_tagged(query, here, into)
+                self.read_tagged(query, here, purpose, into)
             }
         }
     }
@@ -52,11 +66,12 @@ impl<D: Device> Store<D> {
         &self,
         query: Query<'_>,
         of: Option<&ColorIndex>,
-        cache: Option<&Arc<Cache>>,
+        purpose: Purpose,
         into: &mut Vec<(SeqNum, Record)>,
     ) -> Result<Reading, ReadError> {
         let Query { color, from, upto, max_records, max_bytes, .. } = query;
         let (mut next, mut bytes, mut count) = (from, 0, 0);
+        let cache = self.cache.as_ref().filter(|_| purpose == Purpose::Reader);
         // Asked for only where the area lacks a number: that takes a lock.
         let files = LazyCell::new(|| self.files_of(color));
         while count < max_records && (count == 0 || bytes < max_bytes) && next < upto {
@@ -69,7 +84,7 @@ impl<D: Device> Store<D> {
                     None if count > 0 => break,
                     None => {
                         let upto = first.unwrap_or(upto).min(highest.plus(1).unwrap_or(SeqNum::MAX));
-                        return Ok(Reading::Later(tiers.read(Query { upto, ..query }, cache.cloned())));
+                        return Ok(Reading::Later(self.read_files(tiers, Query { upto, ..query }, purpose)));
                     }
                 },
                 None => {
@@ -96,6 +111,7 @@ impl<D: Device> Store<D> {
         &self,
         query: Query<'_>,
         here: impl Iterator<Item = (SeqNum, Loc)>,
+        purpose: Purpose,
         into: &mut Vec<(SeqNum, Record)>,
     ) -> Result<Reading, ReadError> {
         let Query { color, from, upto, max_records, max_bytes, .. } = query;
@@ -103,7 +119,7 @@ impl<D: Device> Store<D> {
         if let Some((tiers, highest)) = files {
             let upto = here.peek().map_or(upto, |(first, _)| *first).min(highest.above());
             if from < upto {
-                return Ok(Reading::Later(tiers.read(Query { upto, ..query }, None)));
+                return Ok(Reading::Later(self.read_files(tiers, Query { upto, ..query }, purpose)));
             }
         }
         let may_be_on_ssd = |number| files.is_some_and(|(_, highest)| number <= highest);

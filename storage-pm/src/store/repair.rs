@@ -63,13 +63,13 @@ impl<D: Device> Store<D> {
     }
 
     /// Whether the record of a number can be read where it is. Waits for a disk, if need be: it is asked only of what
-    /// could not be read before.
+    /// could not be read before. It does not wait for the archive: to write a record once more does no harm.
     fn is_whole(&self, color: Color, number: SeqNum) -> bool {
         if let Some(loc) = self.index.find(color, number) {
             return matches!(self.load(color, loc), Ok(Some(_)));
         }
         let (query, mut found) = (Query::new(color, number..number.above()).limit(1, usize::MAX), Vec::new());
-        self.tiers.as_ref().is_some_and(|tiers| tiers.tier.read(query, &mut found).is_ok()) && !found.is_empty()
+        self.tiers.as_ref().is_some_and(|tiers| tiers.tier.read_local(query, &mut found).is_ok()) && !found.is_empty()
     }
 }
 

@@ -37,7 +37,8 @@ const FILE_KEYS: &[&str] = &[
 pub(crate) const MAX_PREFIX_BYTES: usize = 255;
 const METADATA_KEYS: &[&str] = &["backend", "endpoints", "prefix", "voters"];
 pub(super) const STORAGE_KEYS: &[&str] =
-    &["area_limit", "segment", "device", "high_mark", "cache", "aux", "ssd", "scrub_mib_s"];
+    &["area_limit", "segment", "device", "high_mark", "cache", "aux", "ssd", "archive", "ssd_limit", "scrub_mib_s"];
+const ARCHIVE: &str = "\"s3://bucket/prefix\"";
 const FAILOVER_KEYS: &[&str] = &["detect_ms", "replica_timeout_ms"];
 const SEQUENCER_KEYS: &[&str] = &["name", "parent", "address", "linger_micros", "standbys"];
 const SHARD_KEYS: &[&str] = &["id", "leaf", "min_view", "replica"];
@@ -249,6 +250,15 @@ fn storage(all: &Section<'_>) -> Option<Storage> {
         );
         section.report("area_limit", message);
     }
+    let (ssd, archive) = (section.flag("ssd"), section.text("archive", ARCHIVE));
+    // Not relative to the file, as `data` is: the file may move, and what is archived must be found again.
+    if archive.is_some_and(|archive| !archive.starts_with("s3://") && !archive.starts_with('/')) {
+        section.report("archive", format!("archive must be a bucket or an absolute path: write archive = {ARCHIVE}"));
+    } else if archive.is_some() && ssd == Some(false) {
+        section.report("archive", "only SSD files move to an archive: write ssd = true, or remove archive");
+    } else if section.has("ssd_limit") && !section.has("archive") {
+        section.report("ssd_limit", format!("ssd_limit needs a place for what is above it: write archive = {ARCHIVE}"));
+    }
     Some(Storage {
         area_limit,
         segment,
@@ -256,7 +266,9 @@ fn storage(all: &Section<'_>) -> Option<Storage> {
         high_mark: section.number("high_mark", (1, 99), "75"),
         cache: section.size("cache", "\"64MiB\"", memory),
         aux: section.size("aux", "\"8MiB\"", memory),
-        ssd: section.flag("ssd"),
+        ssd,
+        archive: archive.map(str::to_owned),
+        ssd_limit: section.size("ssd_limit", "\"10GiB\"", bytes),
         scrub_mib_s: section.number("scrub_mib_s", (0, 100_000), "8"),
     })
 }

@@ -64,6 +64,8 @@ fn the_example_is_read() {
         cache: Some(64 << 20),
         aux: Some(8 << 20),
         ssd: Some(true),
+        archive: None,
+        ssd_limit: None,
         scrub_mib_s: Some(8),
     };
     assert_eq!(topology.storage, storage);
@@ -169,6 +171,11 @@ fn what_a_page_or_a_word_processor_made_of_a_line_is_named() {
 #[test]
 fn values_out_of_bounds_are_refused() {
     let storage = |line: &str| format!("{SMALL}[storage]\n{line}\n");
+    one(&storage("archive = \"bucket\""), 11, &["absolute path", "s3://bucket/prefix"]);
+    one(&storage("archive = \"s3://b\"\nssd = false"), 11, &["only SSD files", "ssd = true"]);
+    one(&storage("ssd_limit = \"1GiB\""), 11, &["ssd_limit needs", "write archive"]);
+    let archived = parse(&storage("archive = \"s3://b\"\nssd_limit = \"1GiB\"")).unwrap().storage;
+    assert_eq!((archived.archive.as_deref(), archived.ssd_limit), (Some("s3://b"), Some(1 << 30)));
     one(&storage("high_mark = 100"), 11, &["high_mark is 100", "1 to 99"]);
     one(&storage("segment = \"1MiB\""), 11, &["segment", "from 8MiB to 1GiB"]);
     one(&storage("segment = \"16000000TiB\""), 11, &["segment", "from 8MiB to 1GiB"]);

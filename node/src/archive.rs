@@ -1,0 +1,113 @@
+//! A replica's archive: where in a bucket or folder its objects are, and the thread that moves SSD files there.
+
+use std::io::{self, Read};
+use std::ops::Range;
+use std::sync::Arc;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use flexlog_objects::{Error, Location, Objects, Settings};
+use flexlog_protocol::{ReplicaId, StoreId};
+use flexlog_storage_pm::Owner;
+use flexlog_storage_pm::ssd::{Archive, Archiver, Archiving};
+
+use crate::error::StartError;
+use crate::options::{Options, SsdPlace};
+
+/// The pause between two rounds. It doubles after each that fails, up to the longest: each may upload a file in vain.
+const PAUSE: Duration = Duration::from_secs(1);
+const LONGEST_PAUSE: Duration = Duration::from_secs(30);
+/// After this time the log says again what is wrong.
+const SAY_AGAIN: Duration = Duration::from_secs(600);
+/// A reader that waits holds a thread which also reads local files, and its client can ask another replica.
+const TIMEOUT: Duration = Duration::from_secs(4);
+const ATTEMPTS: u32 = 2;
+
+/// The archive of all stores of a process.
+pub(crate) struct Archives(Objects);
+
+impl Archives {
+    /// Sends nothing: an archive that is away keeps nothing from starting.
+    pub(crate) fn open(address: &str) -> Result<Self, Error> {
+        let settings = Settings { timeout: TIMEOUT, attempts: ATTEMPTS, ..Settings::from_env() };
+        Objects::open_with(&Location::parse(address)?, &settings).map(Self)
+    }
+
+    /// The one that `options` name.
+    pub(crate) fn of(options: &Options) -> Result<Option<Self>, StartError> {
+        let Some(address) = &options.archive else { return Ok(None) };
+        if options.ssd == SsdPlace::Nowhere {
+            let why =
+                "only SSD files move to an archive, and there are to be none: leave out `--ssd none` or `--archive`";
+            return Err(StartError::Archive(why.to_owned()));
+        }
+        Self::open(address).map(Some).map_err(|error| StartError::Archive(format!("the archive: {error}")))
+    }
+
+    /// The part that is one store's.
+    pub(crate) fn of_store(&self, Owner { cluster, replica }: Owner, store: StoreId) -> Arc<dyn Archive> {
+        Arc::new(OfStore { objects: self.0.clone(), prefix: format!("{}/replica-{replica}/{}/", cluster.0, store.0) })
+    }
+
+    pub(crate) fn archiving(&self, options: &Options, owner: Owner, store: StoreId) -> Archiving {
+        Archiving::new(self.of_store(owner, store), options.ssd_limit)
+    }
+}
+
+#[derive(Debug)]
+struct OfStore {
+    objects: Objects,
+    prefix: String,
+}
+
+impl OfStore {
+    fn key(&self, name: &str) -> String {
+        format!("{}{name}", self.prefix)
+    }
+}
+
+impl Archive for OfStore {
+    fn put(&self, name: &str, from: &mut dyn Read) -> io::Result<()> {
+        Ok(self.objects.put_from(&self.key(name), from).map(drop)?)
+    }
+
+    fn read(&self, name: &str, range: Range<u64>) -> io::Result<Vec<u8>> {
+        Ok(self.objects.get_range(&self.key(name), range)?)
+    }
+
+    fn list(&self) -> io::Result<Vec<(String, u64)>> {
+        let listed = self.objects.list(&self.prefix)?.into_iter();
+        Ok(listed.filter_map(|object| Some((object.name.strip_prefix(&self.prefix)?.to_owned(), object.len))).collect())
+    }
+
+    fn delete(&self, name: &str) -> io::Result<()> {
+        Ok(self.objects.delete(&self.key(name))?)
+    }
+
+    fn describe(&self, name: &str) -> String {
+        self.objects.describe(&self.key(name))
+    }
+}
+
+/// Starts the thread of a replica's archiver. It ends after the store does; nobody waits for that, since it may be waiting for
+/// the archive, and changes the folder no more.
+pub(crate) fn start(replica: ReplicaId, archiver: Archiver) -> Result<(), StartError> {
+    let started = thread::Builder::new().name(format!("archive-{replica}")).spawn(move || run(replica, archiver));
+    started.map(drop).map_err(|error| StartError::Thread(format!("the archive of replica {replica}: {error}")))
+}
+
+fn run(replica: ReplicaId, mut archiver: Archiver) {
+    let (mut pause, mut said) = (PAUSE, None::<Instant>);
+    while !archiver.is_stopped() {
+        pause = if archiver.round() { PAUSE } else { (pause * 2).min(LONGEST_PAUSE) };
+        match archiver.warning() {
+            Some(warning) if said.is_none_or(|said| said.elapsed() >= SAY_AGAIN) => {
+                tracing::warn!(%replica, "its archive: {warning}");
+                said = Some(Instant::now());
+            }
+            None if said.take().is_some() => tracing::warn!(%replica, "its archive works again"),
+            _ => {}
+        }
+        thread::sleep(pause);
+    }
+}

@@ -1,0 +1,390 @@
+//! SSD files in a simulated archive: power cuts at every step, an archive that is away, lies or loses, and a store above it.
+#![allow(clippy::unwrap_used, clippy::expect_used, reason = "tests")]
+
+mod ssd_common;
+
+use std::collections::BTreeMap;
+use std::io::{self, Read};
+use std::ops::Range;
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use flexlog_protocol::media::{LogStore, Query, ReadError};
+use flexlog_protocol::{
+    Append, Assign, Body, ClusterId, Color, Entry, Epoch, Lsn, ReplicaId, SeqNum, SessionId, ShardId, Tag, Time, Token,
+};
+use flexlog_storage_pm::device::{SimDevice, SimMedia};
+use flexlog_storage_pm::ssd::{Archive, Archiving, Folder, PlantedBug, Refusal, SimFolder, SsdError, Tier};
+use flexlog_storage_pm::{Closed, OpenError, Options, Owner, Store};
+use ssd_common::*;
+use uuid::Uuid;
+
+const FIRST: &str = "0000000001.ssd";
+
+#[derive(Clone, Default, Debug)]
+struct State {
+    objects: BTreeMap<String, Vec<u8>>,
+    away: bool,
+    /// So many of the next puts succeed with a wrong byte.
+    garbles: u32,
+    calls: u32,
+}
+
+type Hook = Arc<dyn Fn() + Send + Sync>;
+
+#[derive(Clone, Default)]
+struct SimArchive {
+    state: Arc<Mutex<State>>,
+    /// Called after each change.
+    hook: Arc<Mutex<Option<Hook>>>,
+}
+
+impl std::fmt::Debug for SimArchive {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("SimArchive")
+    }
+}
+
+impl SimArchive {
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap()
+    }
+
+    fn names(&self) -> Vec<String> {
+        self.state().objects.keys().cloned().collect()
+    }
+
+    /// One that has the same objects, and no faults.
+    fn copy(&self) -> Self {
+        let copy = Self::default();
+        copy.state().objects = self.state().objects.clone();
+        copy
+    }
+
+    fn on_change(&self, hook: Option<Hook>) {
+        *self.hook.lock().unwrap() = hook;
+    }
+
+    fn call(&self) -> io::Result<MutexGuard<'_, State>> {
+        let mut state = self.state();
+        state.calls += 1;
+        if state.away { Err(io::Error::other("no answer")) } else { Ok(state) }
+    }
+
+    fn change(&self, change: impl FnOnce(&mut State)) -> io::Result<()> {
+        change(&mut *self.call()?);
+        let hook = self.hook.lock().unwrap().clone();
+        hook.inspect(|hook| hook());
+        Ok(())
+    }
+
+    fn above(&self, limit: u64) -> Archiving {
+        Archiving::new(Arc::new(self.clone()), limit)
+    }
+}
+
+impl Archive for SimArchive {
+    fn put(&self, name: &str, from: &mut dyn Read) -> io::Result<()> {
+        let mut bytes = Vec::new();
+        from.read_to_end(&mut bytes)?;
+        self.change(|state| {
+            bytes[110] ^= u8::from(state.garbles > 0);
+            state.garbles = state.garbles.saturating_sub(1);
+            state.objects.insert(name.to_owned(), bytes);
+        })
+    }
+
+    fn read(&self, name: &str, range: Range<u64>) -> io::Result<Vec<u8>> {
+        let state = self.call()?;
+        let bytes = state.objects.get(name).and_then(|bytes| bytes.get(range.start as usize..range.end as usize));
+        Ok(bytes.ok_or(io::ErrorKind::NotFound)?.to_vec())
+    }
+
+    fn list(&self) -> io::Result<Vec<(String, u64)>> {
+        Ok(self.call()?.objects.iter().map(|(name, bytes)| (name.clone(), bytes.len() as u64)).collect())
+    }
+
+    fn delete(&self, name: &str) -> io::Result<()> {
+        self.change(|state| drop(state.objects.remove(name)))
+    }
+
+    fn describe(&self, name: &str) -> String {
+        format!("archive/{name}")
+    }
+}
+
+fn open_archived(folder: &SimFolder, archive: &SimArchive, limit: u64) -> Result<Tier, SsdError> {
+    Tier::open_with(Arc::new(folder.clone()), STORE, CACHE, Some(archive.above(limit)))
+}
+
+/// A tier whose files, one for each model, are all archived.
+fn archived(models: &[Model]) -> (SimFolder, SimArchive, Tier) {
+    let (folder, archive) = (SimFolder::new(), SimArchive::default());
+    let tier = open_archived(&folder, &archive, 0).unwrap();
+    models.iter().for_each(|model| drop(add(&tier, model, 1).unwrap()));
+    assert!(tier.archiver().unwrap().round());
+    (folder, archive, tier)
+}
+
+fn large(color: u64, numbers: Range<u32>, len: usize) -> Model {
+    numbers.map(|at| ((Color(color), n(at)), record(vec![at as u8 | 1; len], &[&[at as u8 % 3]]))).collect()
+}
+
+/// What a crash leaves has every record that is `needed`, and one round later nothing else.
+fn check(image: &SimFolder, archive: &SimArchive, needed: &Model) -> Result<(), String> {
+    let tier = open_archived(image, archive, 0).map_err(|error| error.to_string())?;
+    for _ in 0..2 {
+        for ((color, at), record) in needed {
+            if read_one(&tier, color.0, *at).map_err(|error| error.to_string())?.as_ref() != Some(record) {
+                return Err(format!("{color}/{at} is lost"));
+            }
+        }
+        if !tier.archiver().unwrap().round() {
+            return Err(tier.archive_warning().unwrap());
+        }
+    }
+    let names = |ending| tier.files().iter().map(|file| format!("{:010}.{ending}", file.id)).collect::<Vec<_>>();
+    let mut local = image.list().unwrap();
+    local.retain(|name| name != "manifest" && name != "spare");
+    if (&local, archive.names()) == (&names("stub"), names("ssd")) {
+        return Ok(());
+    }
+    Err(format!("left over: {local:?}, {:?}", archive.names()))
+}
+
+/// Adds, archives and trims, with a crash at each step of the folder and of the archive. Returns what `check` said of each.
+fn story(bug: Option<PlantedBug>) -> Vec<Result<(), String>> {
+    let (folder, archive) = (SimFolder::new(), SimArchive::default());
+    let (needed, results) = (Arc::new(Mutex::new(Model::new())), Arc::new(Mutex::new(Vec::new())));
+    let watched = (folder.clone(), archive.clone(), needed.clone(), results.clone());
+    let crash = move || {
+        let (folder, archive, needed, results) = &watched;
+        let all = (0..1 << folder.atoms().min(4)).map(|choice| folder.crash_with(choice));
+        for image in all.chain((0..3).map(|seed| folder.crash(seed))).chain([folder.copy()]) {
+            results.lock().unwrap().push(check(&image, &archive.copy(), &needed.lock().unwrap()));
+        }
+    };
+    folder.on_step(Box::new(crash.clone()));
+    archive.on_change(Some(Arc::new(crash)));
+    let tier = open_archived(&folder, &archive, 25_000).unwrap();
+    tier.plant(bug);
+    let mut archiver = tier.archiver().unwrap();
+    for round in 0..4 {
+        let model = large(1, 3 * round..3 * round + 3, 7000);
+        add(&tier, &model, round.into()).unwrap();
+        needed.lock().unwrap().extend(model);
+        archive.state().garbles = u32::from(round == 1);
+        // The first is spoiled where the archive lies.
+        assert!(archiver.round() || archiver.round(), "{:?}", archiver.warning());
+        if round >= 2 {
+            // Whole files and a part of one: an archived one at first, and then a local one.
+            let point = n(if round == 2 { 4 } else { 10 });
+            needed.lock().unwrap().retain(|(_, at), _| *at > point);
+            tier.trim(&|_| Some(point)).unwrap();
+        }
+    }
+    assert!(archiver.round());
+    assert_eq!(archive.names(), [""; 0], "all that was archived is trimmed");
+    // The observers hold the folder and the archive.
+    folder.on_step(Box::new(|| {}));
+    archive.on_change(None);
+    std::mem::take(&mut *results.lock().unwrap())
+}
+
+#[test]
+fn a_power_cut_at_any_step_loses_nothing_and_leaves_nothing_behind() {
+    let results = story(None);
+    assert_eq!(results.iter().find(|result| result.is_err()), None);
+    assert!(results.len() > 300, "{} images", results.len());
+}
+
+#[test]
+fn planted_bugs_are_caught() {
+    for bug in [PlantedBug::ArchivedUnread, PlantedBug::ManifestBeforeStub, PlantedBug::RemovedBeforeManifest] {
+        assert!(story(Some(bug)).iter().any(Result::is_err), "{bug:?}");
+    }
+}
+
+#[test]
+fn the_oldest_files_above_the_limit_move_and_read_as_before() {
+    let (folder, archive) = (SimFolder::new(), SimArchive::default());
+    let tier = open_archived(&folder, &archive, 100_000).unwrap();
+    // Three chunks, with blocks across their ends.
+    let (mut model, newer) = (large(1, 0..500, 5000), large(1, 500..510, 5000));
+    add(&tier, &model, 1).unwrap();
+    add(&tier, &newer, 2).unwrap();
+    model.extend(newer);
+    let mut archiver = tier.archiver().unwrap();
+    assert!(archiver.round());
+    assert_eq!(folder.list().unwrap(), ["0000000001.stub", "0000000002.ssd", "manifest", "spare"]);
+    assert!(tier.usage().bytes < 100_000 && tier.usage().records == 510, "{:?}", tier.usage());
+
+    archive.state().calls = 0;
+    assert!(archiver.round());
+    let tier = open_archived(&folder, &archive, 100_000).unwrap();
+    assert_eq!(archive.state().calls, 0, "neither an idle round nor an opening asks the archive");
+    assert!(read_all(&tier, 1).unwrap() == of_color(&model, Color(1), SeqNum::MIN, SeqNum::MAX));
+    assert_eq!(tagged(&tier, 1, &Tag::new(vec![0]).unwrap()).unwrap().len(), 171);
+    assert_eq!(tier.last(Color(1), None, SeqNum::MIN, n(7)).unwrap().unwrap().0, n(6));
+    assert_eq!(tier.verify(&never), []);
+    assert_eq!(archive.state().calls, 3, "each chunk is fetched once");
+}
+
+#[test]
+fn an_archive_that_is_away_or_lacks_a_file_is_told_and_is_no_damage() {
+    let (folder, archive, tier) = archived(&[run(1, 0, 5)]);
+    let (mut archiver, is_unavailable) =
+        (tier.archiver().unwrap(), |error| matches!(error, SsdError::Unavailable { .. }));
+    archive.state().away = true;
+    add(&tier, &run(2, 0, 5), 2).unwrap();
+    assert!(!archiver.round() && archiver.warning().unwrap().contains("no answer"));
+    assert!(is_unavailable(read_all(&tier, 1).unwrap_err()));
+    assert!(is_unavailable(tier.last(Color(1), None, SeqNum::MIN, SeqNum::MAX).unwrap_err()));
+    assert_eq!(read_all(&tier, 2).unwrap().len(), 5, "it stays on the disk");
+
+    archive.state().away = false;
+    let object = archive.state().objects.remove(FIRST).unwrap();
+    assert!(!archiver.round() && archiver.warning().unwrap().contains(&archive.describe(FIRST)));
+    assert!(is_unavailable(read_all(&tier, 1).unwrap_err()));
+
+    archive.state().objects.insert(FIRST.to_owned(), object);
+    assert!(archiver.round() && archiver.warning().is_none());
+    assert_eq!(read_all(&tier, 1).unwrap().len(), 5);
+
+    // Bytes that do arrive are checked.
+    archive.state().objects.get_mut(FIRST).unwrap()[110] ^= 1;
+    let error = read_all(&open_archived(&folder, &archive, 0).unwrap(), 1).unwrap_err();
+    assert!(matches!(&error, SsdError::Damaged { file, .. } if *file == archive.describe(FIRST)), "{error}");
+}
+
+#[test]
+fn a_damaged_copy_is_no_loss_while_another_is_out_of_reach() {
+    let (folder, archive, tier) = archived(&[run(1, 0, 1)]);
+    add(&tier, &run(1, 0, 1), 2).unwrap();
+    assert!(folder.damage("0000000002.ssd", 110, b"?"));
+    archive.state().away = true;
+    assert!(matches!(read_all(&tier, 1), Err(SsdError::Unavailable { .. })));
+    assert!(matches!(tier.last(Color(1), None, SeqNum::MIN, SeqNum::MAX), Err(SsdError::Unavailable { .. })));
+    archive.state().away = false;
+    assert_eq!(read_all(&tier, 1).unwrap().len(), 1);
+}
+
+#[test]
+fn what_happens_during_an_upload_does_not_wait_and_is_respected() {
+    for stops in [false, true] {
+        let (folder, archive, tier) = archived(&[]);
+        add(&tier, &run(1, 0, 5), 1).unwrap();
+        let meanwhile = tier.clone();
+        archive.on_change(Some(Arc::new(move || match stops {
+            true => meanwhile.stop_archiving(),
+            false => drop(meanwhile.trim(&|_| Some(n(4))).unwrap()),
+        })));
+        let mut archiver = tier.archiver().unwrap();
+        assert!(archiver.round() && archiver.round());
+        archive.on_change(None);
+        let left: &[&str] = if stops { &[FIRST, "manifest", "spare"] } else { &["manifest", "spare"] };
+        assert_eq!(folder.list().unwrap(), left);
+        assert_eq!(archive.names().len(), usize::from(stops));
+    }
+}
+
+#[test]
+fn a_file_that_cannot_be_read_holds_up_no_other_and_a_full_disk_fails_nothing() {
+    let (folder, archive, tier) = archived(&[]);
+    (1..=2).for_each(|color| drop(add(&tier, &run(color, 0, 5), 1).unwrap()));
+    let mut archiver = tier.archiver().unwrap();
+    folder.set_limit(folder.used());
+    assert!(!archiver.round() && archiver.warning().unwrap().contains("no space left"));
+    folder.set_limit(u64::MAX);
+    assert!(folder.truncate(FIRST, 100));
+    assert!(!archiver.round() && archiver.warning().unwrap().contains(FIRST));
+    assert_eq!(folder.list().unwrap(), [FIRST, "0000000002.stub", "manifest", "spare"]);
+    assert_eq!(read_all(&tier, 2).unwrap().len(), 5);
+    assert_eq!(archive.names().len(), 2);
+}
+
+/// To make the golden files: run with `WRITE_GOLDEN=1`.
+#[test]
+fn the_manifest_has_version_2_only_while_a_file_is_archived_and_a_bad_stub_is_refused() {
+    let (folder, archive, tier) = archived(&[run(1, 0, 5)]);
+    for (name, golden) in [("manifest", "v2.manifest"), ("0000000001.stub", "v2.stub")] {
+        let (bytes, golden) =
+            (folder.contents(name).unwrap(), format!("{}/tests/golden/{golden}", env!("CARGO_MANIFEST_DIR")));
+        if std::env::var_os("WRITE_GOLDEN").is_some() {
+            std::fs::write(&golden, &bytes).unwrap();
+        }
+        assert!(bytes == std::fs::read(golden).unwrap(), "{name}");
+    }
+    let stub = folder.contents("0000000001.stub").unwrap();
+    let longer = [&stub[..64], &[0; 8], &stub[64..]].concat();
+    for bad in (0..stub.len()).map(|len| &stub[..len]).chain([&longer[..]]) {
+        let image = folder.copy();
+        image.put("0000000001.stub", bad);
+        assert!(matches!(open_archived(&image, &archive, 0), Err(SsdError::Refused(_))), "{} bytes", bad.len());
+    }
+    assert_eq!(folder.contents("manifest").unwrap()[8], 2);
+    assert!(matches!(open(&folder), Err(SsdError::Refused(Refusal::NoArchive { .. }))));
+    tier.trim(&|_| Some(n(4))).unwrap();
+    assert_eq!(folder.contents("manifest").unwrap()[8], 1);
+    assert!(open(&folder).unwrap().is_empty());
+}
+
+fn open_store(
+    media: &SimMedia,
+    folder: &SimFolder,
+    archive: Option<&SimArchive>,
+) -> Result<Store<SimDevice>, OpenError> {
+    let owner = Owner { cluster: ClusterId(Uuid::from_u128(1)), replica: ReplicaId(2) };
+    let options = Options { segment_bytes: 4096, limit_bytes: 1 << 16, high_mark: 1, ..Options::default() };
+    let mut closed =
+        Closed::open(media.device(), "sim".to_owned(), owner, STORE, options)?.with_ssd(Arc::new(folder.clone()));
+    if let Some(archive) = archive {
+        closed = closed.with_archive(archive.above(0));
+    }
+    Ok(closed.open_alone(Uuid::from_u128(4))?.0)
+}
+
+#[test]
+fn a_store_opens_scrubs_and_repairs_without_asking_its_archive_and_is_refused_without_one() {
+    let (media, folder, archive) = (SimMedia::new(1 << 20), SimFolder::new(), SimArchive::default());
+    let mut store = open_store(&media, &folder, Some(&archive)).unwrap();
+    let payload = record(vec![7; 3000], &[]);
+    for nth in 0..6 {
+        let lsn = Lsn(u64::from(nth) + 1);
+        let token = Token { shard: ShardId(0), session: SessionId { epoch: Epoch(1), lsn: Lsn(1) }, seq: lsn.0 };
+        store.stage(&Append::new(token, Color(1), None, vec![payload.clone()]).unwrap()).unwrap();
+        // So the entry that numbers a record is in the next segment, and outlives the record's.
+        store.copy(Color(2), n(nth), std::slice::from_ref(&payload)).unwrap();
+        let body = Body::Assign(vec![Assign::one(token, Color(1), n(nth), 1)]);
+        store.append(&Entry { lsn, epoch: Epoch(1), body }).unwrap();
+        for _ in 0..2 {
+            let fence = store.fence().unwrap();
+            store.wait(fence).unwrap();
+            while let Some(work) = store.background(Time(0), lsn).unwrap() {
+                work();
+            }
+            store.checkpoint(lsn, b"").unwrap();
+        }
+    }
+    let mut archiver = store.archiver().unwrap();
+    assert!(archiver.round() && archive.names().len() > 5);
+    drop(store);
+    assert!(archiver.is_stopped());
+
+    let before = media.bytes();
+    let error = open_store(&media, &folder, None).unwrap_err();
+    assert!(error.to_string().contains("--archive") && media.bytes() == before, "{error}");
+
+    let objects = archive.state().objects.clone();
+    *archive.state() = State { objects, away: true, ..State::default() };
+    let mut store = open_store(&media, &folder, Some(&archive)).unwrap();
+    let (all, mut found) = (Query::new(Color(1), SeqNum::MIN..SeqNum::MAX), Vec::new());
+    assert!(store.scrub(all, &mut found).unwrap().wait(&mut found).unwrap() > n(4));
+    assert!(store.damaged().is_empty() && store.repair(Color(2), n(0), &payload).unwrap());
+    assert_eq!(archive.state().calls, 0);
+    assert!(matches!(store.read_through(all, &mut found), Err(ReadError::Unavailable { .. })));
+    assert!(store.usage().archive_warning.unwrap().contains("no answer"));
+    archive.state().away = false;
+    found.clear();
+    store.read_through(all, &mut found).unwrap();
+    assert_eq!((found.len(), store.usage().archive_warning), (6, None));
+}
