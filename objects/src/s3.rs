@@ -176,7 +176,7 @@ impl Backend for S3 {
             return self.send(self.bucket.put_object(credentials, &key), &first).map(|_| first.len() as u64);
         }
         let begun = self.send(self.bucket.create_multipart_upload(credentials, &key), &none)?;
-        let begun = CreateMultipartUpload::parse_response(&*String::from_utf8_lossy(begun.body()));
+        let begun = CreateMultipartUpload::parse_response(&String::from_utf8_lossy(begun.body()));
         let begun = begun.map_err(|_| self.strange("the id of an upload"))?;
         self.put_parts(&key, begun.upload_id(), first, from).inspect_err(|_| {
             let mut abort = self.bucket.abort_multipart_upload(credentials, &key, begun.upload_id());
@@ -243,7 +243,7 @@ impl Backend for S3 {
                 action.with_continuation_token(token);
             }
             let answer = self.send(action, &Bytes::new())?;
-            let page = ListObjectsV2::parse_response(&*String::from_utf8_lossy(answer.body()));
+            let page = ListObjectsV2::parse_response(&String::from_utf8_lossy(answer.body()));
             let page = page.map_err(|_| self.strange("a list"))?;
             for object in page.contents {
                 let len = object.size.ok_or_else(|| self.strange("sizes"))?;

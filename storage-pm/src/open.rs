@@ -428,7 +428,9 @@ impl<D: Device> Closed<D> {
 
     /// The same store, with an archive for the oldest of its SSD files. It needs it as long as any file is there.
     #[must_use]
-    pub fn with_archive(self, archiving: Archiving) -> Self {
+    pub fn with_archive(mut self, archiving: Archiving) -> Self {
+        // The first release would count an opening before it looks at the manifest. Programs that read this version do not.
+        self.superblock.version = self.superblock.version.max(superblock::WITH_ATTRIBUTES);
         Self { archiving: Some(archiving), ..self }
     }
 

@@ -52,7 +52,10 @@ fn golden_files_of_version_1_are_read_and_written() {
     folder.put(FILE, &golden("v1.ssd"));
     folder.put("manifest", &golden("v1.manifest"));
     let tier = open(&folder).unwrap();
-    assert_eq!(tier.files(), [FileMeta { id: 1, bytes: 936, records: 6, upto: Lsn(5), sources: vec![5, 6] }]);
+    assert_eq!(
+        tier.files(),
+        [FileMeta { id: 1, bytes: 936, records: 6, upto: Lsn(5), sources: vec![5, 6], archived: false }]
+    );
     assert_eq!(tier.verify(&never), vec![]);
     for color in 0..10 {
         assert_eq!(read_all(&tier, color).unwrap(), of_color(&small(), Color(color), SeqNum::MIN, SeqNum::MAX));
