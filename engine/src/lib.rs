@@ -214,6 +214,30 @@ impl<S: LogStore> Engine<S> {
         self.cores.as_ref()?.leader(shard)
     }
 
+    /// The incarnation that holds the position, and what it has below it.
+    #[must_use]
+    pub fn holding(&self) -> Option<(Incarnation, &PositionConfig)> {
+        self.cores.as_ref().and_then(|cores| Some((cores.incarnation()?, &cores.config)))
+    }
+
+    /// The positions right below are these. [`Engine::lead`] comes next.
+    pub fn set_children(&mut self, children: Vec<Position>) {
+        if let Some(cores) = &mut self.cores {
+            cores.config.children = children;
+        }
+    }
+
+    /// The metadata has this view of a shard. A member that it leaves out hears of that from no leader, and its readers would wait
+    /// in vain. [`Engine::run`] comes next.
+    pub fn view_known(&mut self, shard: ShardId, view: &View) {
+        for (at, Member { id, replica, .. }) in self.members.iter().enumerate() {
+            let is_newer = replica.view().is_some_and(|known| known.number < view.number);
+            if replica.shard() == shard && is_newer && !view.members.contains(id) && !replica.is_outside() {
+                self.queue.push_back(Message::Member(at, Input::LeftOut));
+            }
+        }
+    }
+
     /// Holds the position as `incarnation`, in place of the one before, with what metadata had once that was claimed.
     /// [`Engine::run`] comes next.
     pub fn lead(&mut self, now: Time, incarnation: Incarnation, claimed: Claimed) {

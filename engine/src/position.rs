@@ -7,7 +7,7 @@ use flexlog_sequencer::{LeaderPhase, Sequencer, ShardLeader, StopReason, tree};
 use flexlog_tree_config::operations::Tree;
 use flexlog_tree_config::record::{PositionRecord, ShardRecord};
 
-/// What is fixed of a position while its process lives.
+/// What a position is, and what its incarnation has below it.
 #[derive(Clone, Debug)]
 pub struct PositionConfig {
     /// Which one it is.

@@ -3,7 +3,7 @@
 //! It relies on being told what the metadata says of the position, in any order and more than once; which heartbeats were
 //! answered; what became of its claims; and when its deadline has come. It promises that a process claims a position only
 //! in place of the holder that it knows, and only when that one has not answered for as long as it may be silent, or
-//! there is none, or it ran at this process's own address; that it leads from each claim that was made, and stops leading
+//! there is none, or it ran at this process's own address, or an operator asks for it; that it leads from each claim that was made, and stops leading
 //! as soon as it hears of another holder. Nothing that is safe depends on any of this: each claim takes a fresh epoch,
 //! and all others refuse what older ones say (I9, I11).
 //!
@@ -47,6 +47,10 @@ pub enum Input {
     Away,
     /// The position is to be claimed again by this process, if it holds it.
     Again,
+    /// The same, unless it holds it in a later epoch than this or is claiming it already.
+    Renew(Epoch),
+    /// The position is to be claimed now, though its holder answers.
+    TakeOver,
     /// [`Standby::next_deadline`] has come.
     Tick,
 }
@@ -211,6 +215,15 @@ impl Standby {
                     out.push(Output::Claim(Some(*epoch)));
                 }
                 Phase::Holding { claim: Claim::UnderWay { again }, .. } => *again = true,
+                _ => {}
+            },
+            Input::Renew(known) => {
+                if matches!(self.phase, Phase::Holding { epoch, claim: Claim::None } if epoch == known) {
+                    return self.handle(now, Input::Again);
+                }
+            }
+            Input::TakeOver => match &mut self.phase {
+                Phase::Waiting(waiting) if waiting.step != Step::Claiming => waiting.claim(&mut out),
                 _ => {}
             },
             Input::Tick => self.tick(now, &mut out),

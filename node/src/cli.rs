@@ -10,6 +10,7 @@ mod cert;
 mod cluster;
 mod color;
 mod config;
+mod drain;
 mod forget;
 mod http;
 mod inspect;
@@ -129,6 +130,8 @@ enum Command {
     Replica(process::ReplicaArgs),
     /// Run a sequencer, a standby or a replica by its name, as a systemd unit does.
     Run(process::named::RunArgs),
+    /// Free a process of its duties, so that stopping it makes no append wait.
+    Drain(drain::DrainArgs),
     /// Run a whole cluster as processes on this machine, for trying things.
     #[command(subcommand)]
     Cluster(cluster::ClusterCommand),
@@ -176,6 +179,10 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 impl Common {
     async fn connect(&self) -> Result<Client, Stop> {
         Ok(self.builder(CONNECT_TIMEOUT)?.connect(&self.cluster).await?)
+    }
+
+    async fn operator(&self) -> Result<flexlog_admin::Cluster, Stop> {
+        Ok(flexlog_admin::Cluster::new(self.connect().await?, self.builder(CONNECT_TIMEOUT)?))
     }
 
     /// A client as the options say; an attempt of it to connect may take `timeout`.
@@ -312,6 +319,7 @@ fn run(command: Command) -> Result<(), Stop> {
             Command::Sequencer(args) => process::run_sequencer(args).await,
             Command::Replica(args) => process::run_replica(args).await,
             Command::Run(args) => process::named::run(args).await,
+            Command::Drain(args) => drain::run(args).await,
             Command::Cluster(command) => cluster::run(command).await,
             Command::Metadata(command) => metadata::run(command).await,
             Command::Config(command) => config::run(&command),

@@ -26,6 +26,7 @@ use uuid::Uuid;
 use self::folder::Folder;
 pub(crate) use self::security::Security;
 use crate::access::Access;
+use crate::access::caller::Credential;
 pub use crate::error::StartError;
 use crate::options::FIRST_SHARD;
 pub use crate::options::{MIN_SEGMENT_BYTES, Options, SsdPlace};
@@ -109,7 +110,8 @@ pub(crate) async fn run_secured(
     let first_serves = |server: &Rc<Server>, address| {
         has_served.set(true);
         let (connector, listener) = in_process::listen(options.directory.display().to_string(), server.hello());
-        spawn_local(Rc::clone(server).listen_in_process(listener));
+        // A gateway in this process speaks for others.
+        spawn_local(Rc::clone(server).listen_in_process(listener, Credential::Nothing));
         spawn_local(security.transport.clone().watch_certificates());
         let _ = serves.send(Ready { address, connector, devices: server.devices(), shards: 1 });
     };
@@ -206,7 +208,7 @@ impl Shard {
             name: operations::position(&*metadata, shard.leaf).await?.name,
             cluster,
             bounds: bounds_of(&*metadata, Some(id)).await?,
-            deleted: operations::deleted_colors(&*metadata).await?,
+            deleted: operations::tombstones(&*metadata).await?,
             peers: siblings.as_ref().map(|siblings| siblings.peers(shard.leaf, &tree, revision, &stores)),
             tree,
             metadata,

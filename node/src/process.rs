@@ -5,6 +5,7 @@
 //! claim it and seal what is below, or stand by for the process that holds it. Processes may be started in any order: each
 //! waits for those that it needs. From then on each follows what changes in the metadata (`server/follow.rs`).
 
+mod apply;
 mod metadata;
 mod voters;
 
@@ -30,6 +31,7 @@ use flexlog_tree_config::{Metadata, Value};
 use uuid::Uuid;
 
 pub use self::ProcessRole as What;
+pub(crate) use self::apply::{Apply, StepError};
 pub(crate) use self::voters::Voters;
 use crate::access::exposure::{Exposure, HttpDoor, ModeOption, is_loopback};
 use crate::access::secret::NodeKey;
@@ -331,7 +333,7 @@ impl<'a> Process<'a> {
         };
         let trimmed = replica.and_then(|replica| trimmed_by(&tree, replica));
         let bounds = retry(async || Ok(bounds_of(&*metadata, trimmed).await?)).await?;
-        let deleted = retry(async || Ok(operations::deleted_colors(&*metadata).await?)).await?;
+        let deleted = retry(async || Ok(operations::tombstones(&*metadata).await?)).await?;
         let sequencers = self.topology.sequencers().iter();
         let standbys = sequencers.map(|sequencer| (sequencer.name.clone(), sequencer.standbys.clone())).collect();
         let (transport, host) = (self.transport.clone(), self.host.get().cloned());
@@ -418,13 +420,22 @@ impl<'a> Process<'a> {
             }
         }
         self.check_exposure(metadata).await?;
-        Ok(operations::adopt(metadata, ClusterId(Uuid::new_v4()), self.topology).await?.id)
+        let cluster =
+            operations::adopt_as(metadata, ClusterId(Uuid::new_v4()), self.topology, |name| name == self.name).await?;
+        if cluster.is_reshaped() && operations::agree(&operations::tree(metadata).await?, self.topology).is_err() {
+            let file = self.topology.file.display();
+            tracing::warn!(
+                "the cluster goes by its metadata, which differs: `flexlog cluster apply {file} --dry-run` says how"
+            );
+        }
+        Ok(cluster.id)
     }
 
     fn candidacy(&self, tree: &Tree, name: &str) -> Result<Candidacy, StartError> {
         // The file was found to agree with the metadata.
-        let (record, sequencer) = (tree.position_named(name).zip(self.topology.sequencer(name)))
-            .ok_or_else(|| StartError::Topology(format!("the metadata has no sequencer '{name}'")))?;
+        let (record, sequencer) = (tree.position_named(name).zip(self.topology.sequencer(name))).ok_or_else(|| {
+            StartError::Topology(format!("the cluster has no sequencer '{name}': see `flexlog cluster apply`"))
+        })?;
         let candidate = CandidateConfig {
             uuid: Uuid::new_v4(),
             address: self.address.clone(),

@@ -13,6 +13,7 @@ mod deletion;
 mod driver;
 mod follow;
 mod monitor;
+mod operations;
 mod outbox;
 mod peers;
 mod piggyback;
@@ -21,8 +22,10 @@ mod position;
 mod relay;
 mod requests;
 mod retention;
+mod shape;
 mod siblings;
 mod status;
+mod steward;
 mod throttle;
 mod views;
 
@@ -32,9 +35,9 @@ use std::sync::Arc;
 
 use flexlog_protocol::api::{Hello, Retention, Role};
 use flexlog_protocol::{ClusterId, Color, wire};
-use flexlog_tree_config::Metadata;
 use flexlog_tree_config::operations::Tree;
 use flexlog_tree_config::raft::Host;
+use flexlog_tree_config::{ColorRecord, Metadata};
 use tokio::sync::watch;
 use tokio::task::spawn_local;
 
@@ -53,6 +56,7 @@ use self::position::PositionHolder;
 use self::retention::RetentionTask;
 pub(crate) use self::retention::{bounds_of, trimmed_by};
 pub(crate) use self::siblings::Siblings;
+use self::steward::Steward;
 use crate::access::Access;
 use crate::auxiliary::Auxiliary;
 use crate::engine::Engine;
@@ -85,8 +89,8 @@ pub(crate) struct Opened {
     pub(crate) stores: Stores,
     /// The retentions that it enforces.
     pub(crate) bounds: Vec<(Color, Retention)>,
-    /// The deleted colors.
-    pub(crate) deleted: Vec<Color>,
+    /// The tombstones of deleted and moved colors.
+    pub(crate) deleted: Vec<ColorRecord>,
     /// `None` for a replica's process.
     pub(crate) candidacy: Option<Candidacy>,
     /// `None` in a cluster of one process with one shard.
@@ -113,6 +117,7 @@ pub(crate) struct Server {
     holder: Option<PositionHolder>,
     peers: Option<Peers>,
     delayed: Delayed,
+    steward: Steward,
     siblings: Option<Siblings>,
     state: watch::Sender<State>,
     stopping: watch::Sender<bool>,
@@ -153,10 +158,11 @@ impl Server {
             holder: candidacy.map(PositionHolder::new),
             peers,
             delayed: Delayed::default(),
+            steward: Steward::default(),
             siblings,
             stopping: watch::Sender::new(false),
         });
-        deleted.into_iter().for_each(|color| _ = server.note_deleted(color));
+        deleted.iter().for_each(|tombstone| _ = server.note_deleted(tombstone));
         server.start_driver(stores.fenced);
         server.start_monitor();
         server.start_access();
@@ -167,6 +173,7 @@ impl Server {
             spawn_local(Rc::clone(&server).listen(listener));
         }
         spawn_local(Rc::clone(&server).run_standby());
+        spawn_local(Rc::clone(&server).run_steward());
         Ok(server)
     }
 

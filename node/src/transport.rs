@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
+use async_trait::async_trait;
+use flexlog_client::{ClientConnection, Connect, Dialer};
 use flexlog_protocol::api::Hello;
 use flexlog_protocol::net::{Accepted, ConnectError, Connection, Shown, shm, tcp};
 use flexlog_protocol::wire::Message;
@@ -97,6 +99,43 @@ impl Transport {
             }
             tokio::time::sleep(WATCH_EVERY).await;
         }
+    }
+}
+
+/// Connects clients that act for the cluster itself, with the proof of one of its processes.
+#[derive(Clone)]
+pub(crate) struct NodeDialer {
+    transport: Transport,
+    key: NodeKey,
+    address: String,
+}
+
+impl NodeDialer {
+    pub(crate) fn new(transport: Transport, key: NodeKey) -> Self {
+        Self { transport, key, address: String::new() }
+    }
+}
+
+impl std::fmt::Debug for NodeDialer {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("NodeDialer").finish_non_exhaustive()
+    }
+}
+
+impl Dialer for NodeDialer {
+    fn dial(&self, address: &str) -> Box<dyn Connect> {
+        Box::new(Self { address: address.to_owned(), ..self.clone() })
+    }
+}
+
+#[async_trait]
+impl Connect for NodeDialer {
+    async fn connect(&self, hello: &Hello) -> Result<ClientConnection, ConnectError> {
+        self.transport.dial(&self.address, hello, &self.key).await
+    }
+
+    fn address(&self) -> String {
+        self.address.clone()
     }
 }
 

@@ -6,7 +6,7 @@
 //!
 //! The *pure part* holds the types and their rules ([`name`], [`record`], [`key`]), what may be asked of a store
 //! ([`transaction`], [`metadata`]), how one is held to what it said ([`monotonic`]), how a replica's store is judged
-//! ([`identity`]), what is done with it all ([`operations`]), and the file that describes a cluster ([`topology`]). It needs
+//! ([`identity`]), what is done with it all ([`operations`]), and the file that describes a cluster ([`topology`], [`plan`]). It needs
 //! no runtime, and does no I/O but to read that file. *Backends* keep the facts, each a feature: `embedded` in a folder, for
 //! one process; `served` lets that process serve it to the others of its cluster; `raft` replicates it over several of them;
 //! `etcd` keeps the facts in an etcd cluster. Every backend passes the same suite, `conformance`.
@@ -19,6 +19,7 @@ pub mod conformance;
 pub mod embedded;
 #[cfg(feature = "etcd")]
 pub mod etcd;
+pub mod fields;
 pub mod identity;
 pub mod key;
 pub mod metadata;
@@ -26,6 +27,7 @@ pub mod monotonic;
 pub mod name;
 pub mod nearest;
 pub mod operations;
+pub mod plan;
 pub mod record;
 #[cfg(feature = "served")]
 pub mod served;

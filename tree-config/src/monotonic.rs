@@ -55,7 +55,9 @@ fn lacks(known: &Value, found: &Value) -> Option<String> {
         (Value::Cluster(known), Value::Cluster(found))
             if known.format >= ACCESS_FORMAT && found.format < known.format =>
         {
-            Some("it is from before rights were turned on".to_owned())
+            let what =
+                if known.format == ACCESS_FORMAT { "rights were turned on" } else { "its first backup or change" };
+            Some(format!("it is from before {what}"))
         }
         (Value::Shard(known), Value::Shard(found))
             if found.view.number < known.view.number

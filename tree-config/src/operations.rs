@@ -10,6 +10,8 @@ mod grow;
 mod layout;
 mod rebuild;
 mod replace;
+mod reshape;
+mod transfer;
 mod tree;
 mod view;
 mod voters;
@@ -22,16 +24,25 @@ use flexlog_protocol::{Color, Epoch, Position, ReplicaId, ShardId, StoreId};
 use futures::future::try_join_all;
 use uuid::Uuid;
 
-pub use self::adopt::{adopt, agree};
-pub use self::delete::{delete_color, deleted_colors};
+pub use self::adopt::{adopt, adopt_as, agree};
+pub use self::delete::{delete_color, deleted_colors, tombstones};
 pub use self::grow::{add_shard, remove_shard};
 pub use self::layout::{Layout, create_cluster};
 pub use self::rebuild::{name_lost_color, trust_store, trust_view};
 pub use self::replace::replace_replica;
+pub use self::reshape::{
+    add_missing, allow_other_files, colors_on, remove_replica, removed_shards, set_min_view, set_position_stage,
+    set_shard_stage, set_standbys,
+};
+pub use self::transfer::{
+    MAX_TRANSFERS, abandon_transfer, begin_transfer, claim_transfer, fail_transfer, finish_transfer, locate,
+    note_served, prepare, set_balance, want_epoch,
+};
 pub use self::tree::{Tree, tree};
 pub use self::view::{ViewChange, change_view};
 pub use self::voters::set_voters;
 
+use crate::fields::Stage;
 use crate::identity::{self, IdentityRefusal, Opening, Step};
 use crate::key::{Key, Kind, Value};
 use crate::metadata::{CommitError, MAX_PAGE, Metadata, ReadError, Revision, Versioned};
@@ -110,6 +121,20 @@ pub enum OperationError {
         /// Its shard.
         shard: ShardId,
     },
+    /// A color was to be on a shard that is joining or leaving.
+    #[error("shard {0} takes no colors now, as it is being added or removed")]
+    NotActive(ShardId),
+    /// A color cannot be moved or restored.
+    #[error("color '{name}': {why}")]
+    Transfer {
+        /// The color.
+        name: String,
+        /// Human-readable.
+        why: String,
+    },
+    /// The tree cannot be changed so. Human-readable.
+    #[error("{0}")]
+    Shape(String),
     /// The topology is not that of the cluster.
     #[error("{file} is not the cluster that the metadata holds:\n{}", .differences.join("\n"))]
     Differs {
@@ -167,14 +192,18 @@ async fn update<T: Stored>(
 }
 
 /// The records of a kind that are `wanted`, in order of their keys. Read page by page, so not all of one moment.
-async fn list<T: Stored>(store: &dyn Metadata, kind: Kind, wanted: fn(&T) -> bool) -> Result<Vec<T>, OperationError> {
+async fn list<T: Stored>(
+    store: &dyn Metadata,
+    kind: Kind,
+    wanted: impl Fn(&T) -> bool,
+) -> Result<Vec<T>, OperationError> {
     let (mut records, mut after) = (Vec::new(), None);
     loop {
         let page = store.list(kind, after.as_ref(), MAX_PAGE).await?;
         let Some((last, _)) = page.entries.last() else { return Ok(records) };
         after = Some(last.clone());
         for (key, found) in page.entries {
-            records.extend(Some(T::found(&key, found.value)?).filter(wanted));
+            records.extend(Some(T::found(&key, found.value)?).filter(&wanted));
         }
     }
 }
@@ -322,46 +351,55 @@ pub async fn create_color(
     name: &ColorName,
     placement: &Placement,
 ) -> Result<ColorRecord, OperationError> {
-    let mut is_checked = false;
     loop {
         let (version, cluster): (_, ClusterRecord) = read(store, &Key::Cluster).await?;
         if let Some(record) = find_color(store, name).await? {
             return Ok(record);
         }
-        if cluster.colors() >= MAX_COLORS as u64 {
-            return Err(OperationError::TooManyColors(cluster.colors()));
-        }
-        // The tree is fixed while a cluster serves, so it is looked at once, and no condition on it is needed.
-        if !is_checked {
-            check_placement(store, placement).await?;
-            is_checked = true;
-        }
-        let tenure = tenure_mark(&position(store, Position(0)).await?);
-        let serial = cluster.next_color.0;
-        let color = Color::new(placement.owner, placement.shards.len() > 1, (tenure << COUNT_BITS) + serial);
-        let color = color.ok_or(OperationError::Owner(placement.owner))?;
         // Another client that creates it at the same time in another form writes the same name.
-        let record = ColorRecord::new(color, name.composed(), placement.shards.clone());
+        let (record, cluster) = new_color(store, cluster, name.composed(), placement).await?;
         let named = Key::ColorName(record.name.clone());
         let transaction = Transaction::new()
             .when_absent(named.clone())
-            .put(named, color)
-            .put(Key::Color(color), record.clone())
-            .replace(Key::Cluster, version, ClusterRecord { next_color: Color(serial + 1), ..cluster });
+            .put(named, record.color)
+            .put(Key::Color(record.color), record.clone())
+            .replace(Key::Cluster, version, cluster);
         if try_commit(store, transaction).await? {
             return Ok(record);
         }
     }
 }
 
-/// Checks that the shards of a placement are there, below its owner.
+/// The record of the next color, and the cluster's once it has that. Whatever makes a shard stop being active also changes the latter.
+async fn new_color(
+    store: &dyn Metadata,
+    cluster: ClusterRecord,
+    name: ColorName,
+    placement: &Placement,
+) -> Result<(ColorRecord, ClusterRecord), OperationError> {
+    if cluster.colors() >= MAX_COLORS as u64 {
+        return Err(OperationError::TooManyColors(cluster.colors()));
+    }
+    check_placement(store, placement).await?;
+    let tenure = tenure_mark(&position(store, Position(0)).await?);
+    let serial = cluster.next_color.0;
+    let color = Color::new(placement.owner, placement.shards.len() > 1, (tenure << COUNT_BITS) + serial);
+    let color = color.ok_or(OperationError::Owner(placement.owner))?;
+    let record = ColorRecord::new(color, name, placement.shards.clone());
+    Ok((record, ClusterRecord { next_color: Color(serial + 1), ..cluster }))
+}
+
+/// Checks that the shards of a placement are active, below its owner.
 async fn check_placement(store: &dyn Metadata, placement: &Placement) -> Result<(), OperationError> {
     let owner = placement.owner;
     position(store, owner).await?;
     let mut below = BTreeSet::from([owner]);
     for shard in &placement.shards {
-        let mut at = read::<ShardRecord>(store, &Key::Shard(*shard)).await?.1.leaf;
-        let mut path = Vec::new();
+        let record = read::<ShardRecord>(store, &Key::Shard(*shard)).await?.1;
+        if record.stage() != Stage::Active {
+            return Err(OperationError::NotActive(*shard));
+        }
+        let (mut at, mut path) = (record.leaf, Vec::new());
         while !below.contains(&at) {
             path.push(at);
             at = position(store, at).await?.parent.ok_or(OperationError::NotBelow { shard: *shard, owner })?;
@@ -388,7 +426,7 @@ fn tenure_mark(root: &PositionRecord) -> u64 {
 }
 
 /// Changes how long a color's records are kept, and answers with the color as it is then. A change that changes nothing
-/// writes nothing, and a tombstone stays as it is.
+/// writes nothing, and a tombstone stays as it is. It follows a color that was moved.
 ///
 /// May be called again after a commit in doubt.
 ///
@@ -396,7 +434,7 @@ fn tenure_mark(root: &PositionRecord) -> u64 {
 /// [`OperationError::Missing`] without the color; those of reading and committing.
 pub async fn set_retention(
     store: &dyn Metadata,
-    color: Color,
+    mut color: Color,
     change: RetentionChange,
 ) -> Result<ColorRecord, OperationError> {
     let changed = move |record: ColorRecord| {
@@ -406,7 +444,11 @@ pub async fn set_retention(
             ColorRecord { retention: change.apply(record.retention), ..record }
         })
     };
-    update(store, Key::Color(color), changed).await
+    loop {
+        let record = update(store, Key::Color(color), changed).await?;
+        let Some(next) = record.moved_to() else { return Ok(record) };
+        color = next;
+    }
 }
 
 /// The colors whose records are not kept until they are trimmed.

@@ -29,8 +29,11 @@ pub const SHARDED_FORMAT: u32 = 4;
 pub const ACCESS_FORMAT: u32 = 5;
 /// The version in the journal of a voter, which holds Raft's log. The records in it are of [`FORMAT_VERSION`].
 pub const VOTER_FORMAT: u32 = 6;
+/// The version in the record of a cluster that is [prepared](crate::operations::prepare) for backups, moves and changes of shape. An
+/// earlier program would understand neither the [fields](crate::fields) that it may have, nor its shard logs.
+pub const CHANGES_FORMAT: u32 = 7;
 /// The versions that a cluster's record may name.
-const CLUSTER_FORMATS: Versions = Versions::new(FORMATS.oldest, ACCESS_FORMAT);
+const CLUSTER_FORMATS: Versions = Versions::new(FORMATS.oldest, CHANGES_FORMAT);
 /// The longest address of a node, in bytes.
 pub const MAX_ADDRESS_BYTES: usize = 255;
 /// The most addresses of a replica.
@@ -49,7 +52,7 @@ pub type More = BTreeMap<String, serde_json::Value>;
 pub struct ClusterRecord {
     /// The cluster.
     pub id: ClusterId,
-    /// [`FORMAT_VERSION`] of its records, [`SHARDED_FORMAT`] or [`ACCESS_FORMAT`].
+    /// [`FORMAT_VERSION`] of its records, [`SHARDED_FORMAT`], [`ACCESS_FORMAT`] or [`CHANGES_FORMAT`].
     pub format: u32,
     /// The epoch that the next claim of any position is given.
     pub next_epoch: Epoch,
@@ -180,7 +183,7 @@ pub enum StoreState {
     },
 }
 
-/// A log of its own, and where it lives. All of it but its retention is fixed at creation for now.
+/// A log of its own, and where it lives. All of it but its retention is fixed: a move makes another one.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ColorRecord {
     /// The color.
@@ -470,7 +473,7 @@ mod tests {
     fn an_unknown_format_is_refused() {
         let cluster = ClusterRecord::new(ClusterId(Uuid::from_u128(1)));
         assert_eq!(cluster.check(), Ok(()));
-        for found in [1, 2, 6] {
+        for found in [1, 2, 8] {
             let of_another = ClusterRecord { format: found, ..cluster.clone() };
             assert_eq!(of_another.check(), Err(RecordError::Format(UnknownVersion { found, known: CLUSTER_FORMATS })));
         }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use flexlog_protocol::access::AccessRefusal;
 use flexlog_protocol::api::{DeleteColor, Failure, PayloadFilter, Request, StagedQuery, StatsQuery};
 use flexlog_protocol::limits::{MAX_CONNECTIONS, MAX_SESSIONS};
+use flexlog_protocol::transfer::{Locate, Operation, ShardRequest};
 use flexlog_protocol::{Color, Note, SeqNum};
 use flexlog_tree_config::access::{ANYONE, Limit, NODE, Policy, Role, Subject, token_id};
 use uuid::Uuid;
@@ -132,6 +133,8 @@ impl<'a> Need<'a> {
             Request::Note { note: Note::Resolve { color, .. }, .. } => Self::On(Action::Resolve, color),
             Request::Aux { color, number: SeqNum::MAX, set: None, .. } => Self::On(Action::ListTags, color),
             Request::Aux { color, number: DeleteColor::NUMBER, .. } => Self::On(Action::Delete, color),
+            Request::Aux { color, number: Locate::NUMBER, .. } => Self::On(Action::Look, color),
+            Request::Aux { number: Operation::NUMBER | ShardRequest::NUMBER, .. } => Self::Named(Action::Manage, ""),
             Request::Aux { color, number, .. } if number >= RESERVED => Self::On(Action::Manage, color),
             Request::Aux { color, set: None, .. } => Self::On(Action::Read, color),
             Request::Aux { color, set: Some(_), .. } => Self::On(Action::Annotate, color),

@@ -2,6 +2,9 @@
 //!
 //! It is for trying things: a process that ends is not started again, so that the user who kills one sees what the others do.
 
+mod apply;
+mod balance;
+
 use std::collections::BTreeSet;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -40,6 +43,10 @@ pub(crate) enum ClusterCommand {
         #[command(flatten)]
         http: HttpArgs,
     },
+    /// Change a running cluster to what the file describes: shards, replicas, sequencers, standbys, addresses.
+    Apply(apply::ApplyArgs),
+    /// Have the cluster spread colors over shards, or leaders over hosts, by their load.
+    Balance(balance::BalanceArgs),
 }
 
 /// The name of each process, and the arguments that start it.
@@ -105,7 +112,11 @@ enum Event {
 type Events = mpsc::Sender<(String, Event)>;
 
 pub(crate) async fn run(command: ClusterCommand) -> Result<(), Stop> {
-    let ClusterCommand::Up { file, numbers_per_epoch, log, http } = command;
+    let (file, numbers_per_epoch, log, http) = match command {
+        ClusterCommand::Up { file, numbers_per_epoch, log, http } => (file, numbers_per_epoch, log, http),
+        ClusterCommand::Apply(args) => return apply::run(args).await,
+        ClusterCommand::Balance(args) => return balance::run(args).await,
+    };
     let topology = Topology::load(&file)?;
     #[cfg(feature = "quic")]
     check_certificates(&topology)?;

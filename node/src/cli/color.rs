@@ -2,6 +2,7 @@
 
 mod delete;
 pub(super) mod info;
+mod relocate;
 
 use std::num::NonZeroU32;
 
@@ -40,6 +41,8 @@ pub(crate) enum ColorCommand {
     Create(CreateArgs),
     /// Change how long a color's records are kept.
     Set(SetArgs),
+    /// Move a color to another owner or other shards while it is in use. It keeps its records and numbers.
+    Move(relocate::MoveArgs),
     /// Delete a color with its records, tags and cursors, for good.
     Delete(delete::DeleteArgs),
     /// List the colors, as `flexlog colors` does.
@@ -126,6 +129,7 @@ pub(crate) async fn run_color(command: ColorCommand) -> Result<(), Stop> {
     match command {
         ColorCommand::Create(args) => create(args).await,
         ColorCommand::Set(args) => set(args).await,
+        ColorCommand::Move(args) => relocate::run(args).await,
         ColorCommand::Delete(args) => delete::run(args).await,
         ColorCommand::List(args) => run_colors(args).await,
     }
@@ -146,7 +150,7 @@ async fn create(args: CreateArgs) -> Result<(), Stop> {
         found => found?,
     };
     let why = if !is_there(&args, &info) {
-        format!("{}: that is fixed at its creation, so choose another name", place(&info))
+        format!("{}: to change that, use `flexlog color move`", place(&info))
     } else if change.apply(info.retention) != info.retention {
         format!("{}: to change that, use `flexlog color set`", in_words(&info.retention))
     } else {

@@ -72,30 +72,18 @@ pub(crate) async fn run(command: MetadataCommand) -> Result<(), Stop> {
     }
     let begun = Instant::now();
     let mut statuses = voters.statuses().await;
-    while applies && !all_vote(&statuses) && begun.elapsed() < APPLY_WITHIN {
+    while applies && !Voters::all_vote(&statuses) && begun.elapsed() < APPLY_WITHIN {
         tokio::time::sleep(ASK_EVERY).await;
         statuses = voters.statuses().await;
     }
     print(&statuses, args.json)?;
-    match (all_vote(&statuses), applies) {
+    match (Voters::all_vote(&statuses), applies) {
         (true, _) => Ok(()),
         (false, false) => Err(Stop::Told),
         (false, true) => {
             Err(Stop::Failed("not all voters vote yet: start those that are away, and they join by themselves".into()))
         }
     }
-}
-
-/// Whether one serves, and the others and no more vote with it.
-fn all_vote(statuses: &Statuses) -> bool {
-    let is_whole = |status: &VoterStatus| {
-        status.voting.len() == statuses.len() && statuses.iter().all(|(voter, _)| status.voting.contains(&voter.name))
-    };
-    let count = |role| {
-        let found = statuses.iter().filter_map(|(_, status)| status.as_ref().ok());
-        found.filter(|it| it.role == role && it.warnings.is_empty() && (role == Role::Single || is_whole(it))).count()
-    };
-    count(Role::Single) == statuses.len() || (count(Role::Leader), count(Role::Follower) + 1) == (1, statuses.len())
 }
 
 fn print(statuses: &Statuses, as_json: bool) -> Result<(), Stop> {

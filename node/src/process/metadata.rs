@@ -11,6 +11,7 @@ use flexlog_protocol::api::{Hello, Role};
 use flexlog_protocol::net::{ConnectError, Shown};
 use flexlog_tree_config::operations;
 use flexlog_tree_config::raft::{Connect, FoundError, Host, Locator};
+use flexlog_tree_config::record::Voter;
 use flexlog_tree_config::served::{self, AskingConnection, Dial};
 use flexlog_tree_config::topology::MetadataPlace;
 use flexlog_tree_config::{Metadata, Monotonic};
@@ -84,8 +85,13 @@ impl Process<'_> {
     /// Has the metadata replicated over the file's voters, unless it is replicated already, and learns who the voters are.
     pub(super) async fn follow_voters(&self, metadata: &dyn Metadata) -> Result<(), StartError> {
         let (Some(host), wanted) = (self.host.get(), self.topology.voters()) else { return Ok(()) };
-        let first = |present: &[_]| if present.is_empty() { wanted.to_vec() } else { Vec::new() };
-        let voters = retry(async || Ok(operations::set_voters(metadata, first).await?)).await?;
+        // Of those that there are, it knows only its own address for sure.
+        let own = Voter { name: self.name.clone(), address: self.address.clone() };
+        let change = |present: &[Voter]| match present {
+            [] => wanted.to_vec(),
+            _ => present.iter().map(|voter| if voter.name == own.name { &own } else { voter }).cloned().collect(),
+        };
+        let voters = retry(async || Ok(operations::set_voters(metadata, change).await?)).await?;
         if voters != wanted {
             tracing::warn!(
                 "the metadata has other voters than {0}: update that file, or run `flexlog metadata apply --config {0}`",

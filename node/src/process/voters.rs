@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use flexlog_tree_config::operations;
-use flexlog_tree_config::raft::{Locator, VoterStatus};
+use flexlog_tree_config::raft::{Locator, Role, VoterStatus};
 use flexlog_tree_config::record::Voter;
 use flexlog_tree_config::topology::MetadataPlace;
 use futures::future::join_all;
@@ -48,6 +48,21 @@ impl<'a> Voters<'a> {
         self.process.check_exposure(&*metadata).await?;
         self.locator.learn(operations::set_voters(&*metadata, |_| topology.voters().to_vec()).await?);
         Ok(())
+    }
+
+    /// Whether one serves, and the others and no more vote with it.
+    pub(crate) fn all_vote(statuses: &[(Voter, Result<VoterStatus, String>)]) -> bool {
+        let is_whole = |status: &VoterStatus| {
+            status.voting.len() == statuses.len()
+                && statuses.iter().all(|(voter, _)| status.voting.contains(&voter.name))
+        };
+        let count = |role| {
+            let found = statuses.iter().filter_map(|(_, status)| status.as_ref().ok());
+            found
+                .filter(|it| it.role == role && it.warnings.is_empty() && (role == Role::Single || is_whole(it)))
+                .count()
+        };
+        count(Role::Single) == statuses.len() || (count(Role::Leader), count(Role::Follower) + 1) == (1, statuses.len())
     }
 
     /// What each says of itself; the root alone where there are no voters.

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 
 use flexlog_engine::OWN;
 use flexlog_protocol::api::{Answer, Request, RequestId, SpentTags};
+use flexlog_protocol::transfer::{Ask, Command, Phase, PhaseChange, ShardRequest};
 use flexlog_protocol::{Color, Note};
 use flexlog_replica::Replica;
 use rustc_hash::FxHashSet;
@@ -79,6 +80,14 @@ impl Reaper {
 
 /// What to ask for next, so that a member has nothing of a color.
 fn next_steps(member: &Replica, color: Color) -> Vec<Request> {
+    match member.phase(color) {
+        Phase::Open => {}
+        Phase::Dropped if member.last_number(color) <= member.trim_point(color) => return Vec::new(),
+        Phase::Importing | Phase::Closing | Phase::Closed | Phase::Dropped => {
+            let ask = Ask::Command(Command::Enter(PhaseChange { color, attempt: 0, phase: Phase::Dropped }));
+            return vec![ShardRequest { shard: member.shard(), ask }.to_request(ID)];
+        }
+    }
     if let Some(upto) = member.last_number(color).filter(|last| Some(*last) > member.trim_point(color)) {
         return vec![Request::Trim { id: ID, color, upto }];
     }

@@ -1,6 +1,6 @@
 //! The catalog: this process's copy of the tree, and colors as the metadata has them.
 
-use std::cell::{Ref, RefCell};
+use std::cell::{Cell, Ref, RefCell};
 use std::sync::Arc;
 
 use flexlog_protocol::api::{self, AppendRefusal, ColorInfo, Failure, ShardInfo};
@@ -55,8 +55,10 @@ pub(super) struct Catalog {
     shard: Option<ShardId>,
     /// Colors that are known to be served here.
     served: RefCell<FxHashSet<Color>>,
-    /// The deleted colors of all shards.
-    deleted: RefCell<FxHashSet<Color>>,
+    /// The colors of all shards that have a tombstone, and whether each was moved.
+    deleted: RefCell<FxHashMap<Color, bool>>,
+    /// The cluster is known to have only processes that know commands to shards.
+    pub(super) is_prepared: Cell<bool>,
     /// The first shard of each color that it was asked for.
     homes: RefCell<FxHashMap<Color, ShardId>>,
     /// Colors are created one after the other. All of them change one record, so of several at once all but one would begin again.
@@ -65,8 +67,8 @@ pub(super) struct Catalog {
 
 impl Catalog {
     pub(super) fn new(metadata: Arc<dyn Metadata>, tree: Tree, shard: Option<ShardId>) -> Self {
-        let (served, deleted, homes, creating) = Default::default();
-        Self { metadata, tree: RefCell::new(tree), shard, served, deleted, homes, creating }
+        let (served, deleted, is_prepared, homes, creating) = Default::default();
+        Self { metadata, tree: RefCell::new(tree), shard, served, deleted, is_prepared, homes, creating }
     }
 
     /// Not to be held while the engine runs or a task waits.
@@ -88,14 +90,15 @@ impl Catalog {
         self.deleted.borrow().len() as u64
     }
 
+    /// One that was moved is not: only its replica can tell whether an append to it has counted before.
     pub(super) fn is_deleted(&self, color: Color) -> bool {
-        self.deleted.borrow().contains(&color)
+        self.deleted.borrow().get(&color) == Some(&false)
     }
 
     /// A color is not served any more. Returns whether that is news.
-    pub(super) fn mark_deleted(&self, color: Color) -> bool {
-        self.served.borrow_mut().remove(&color);
-        self.deleted.borrow_mut().insert(color)
+    pub(super) fn mark_deleted(&self, tombstone: &ColorRecord) -> bool {
+        self.served.borrow_mut().remove(&tombstone.color);
+        self.deleted.borrow_mut().insert(tombstone.color, tombstone.moved_to().is_some()).is_none()
     }
 
     /// Asks the metadata whether a color is served here.
@@ -123,7 +126,7 @@ impl Catalog {
     /// Remembers a color if it is served here.
     fn admit(&self, record: &ColorRecord) -> Result<(), NotServed> {
         // It may have been deleted since the record was read.
-        if record.is_tombstone() || self.is_deleted(record.color) {
+        if record.is_tombstone() && record.moved_to().is_none() || self.is_deleted(record.color) {
             return Err(NotServed::Deleted);
         }
         check_shard(self.shard, &record.shards)?;
@@ -181,13 +184,13 @@ fn check_shard(own: Option<ShardId>, shards: &[ShardId]) -> Result<(), NotServed
     }
 }
 
-fn color_name(name: &str) -> Result<ColorName, Failure> {
+pub(super) fn color_name(name: &str) -> Result<ColorName, Failure> {
     ColorName::new(name).map_err(|error| Failure::BadName { name: name.to_owned(), why: error.to_string() })
 }
 
 /// Where a new color goes. By default a shard is drawn for it and the shard's leaf owns it, so that its requests go no further
 /// up; the root owns a wide one.
-fn place(tree: &Tree, name: &ColorName, asked: &api::Placement) -> Result<Placement, Failure> {
+pub(super) fn place(tree: &Tree, name: &ColorName, asked: &api::Placement) -> Result<Placement, Failure> {
     let width = asked.width.max(1);
     let top = match &asked.owner {
         None => Position(0),
@@ -222,6 +225,8 @@ fn member_address<'a>(member: ReplicaId, replicas: impl Iterator<Item = (Replica
 pub(super) fn metadata_failure(error: OperationError) -> Failure {
     match error {
         OperationError::TooManyColors(_) => Failure::TooManyColors(MAX_COLORS as u64),
+        // This process's tree is behind.
+        OperationError::NotActive(_) => Failure::NotReady(error.to_string()),
         error => Failure::Metadata(error.to_string()),
     }
 }

@@ -101,10 +101,10 @@ impl Server {
         }
     }
 
-    /// Accepts clients of this process until the server stops.
-    pub(crate) async fn listen_in_process(self: Rc<Self>, mut listener: in_process::Listener) {
+    /// Accepts clients of this process until the server stops. Each has this credential until it shows a token.
+    pub(crate) async fn listen_in_process(self: Rc<Self>, mut listener: in_process::Listener, credential: Credential) {
         while let Some(Some(connection)) = self.until_stopped(listener.accept()).await {
-            spawn_local(Rc::clone(&self).place_in_process(connection));
+            spawn_local(Rc::clone(&self).place_in_process(connection, credential.clone()));
         }
     }
 

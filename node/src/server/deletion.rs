@@ -4,7 +4,7 @@ use std::rc::Rc;
 
 use flexlog_protocol::Color;
 use flexlog_protocol::api::{Failure, Retention};
-use flexlog_tree_config::operations;
+use flexlog_tree_config::{ColorRecord, operations};
 
 use super::Server;
 use super::catalog::{NotServed, metadata_failure};
@@ -16,22 +16,23 @@ impl Server {
         if tombstones.is_empty() {
             return Err(NotServed::NoSuchColor.failure(color));
         }
-        tombstones.iter().for_each(|tombstone| self.color_deleted(tombstone.color));
+        tombstones.iter().for_each(|tombstone| self.color_deleted(tombstone));
         Ok(())
     }
 
     /// Refuses a color from now on, and has its room given back. Returns whether that is news to replicas here.
-    pub(super) fn note_deleted(&self, color: Color) -> bool {
-        let is_news = self.catalog.mark_deleted(color) && self.engine.borrow().has_members();
+    pub(super) fn note_deleted(&self, tombstone: &ColorRecord) -> bool {
+        let is_news = self.catalog.mark_deleted(tombstone) && self.engine.borrow().has_members();
         if is_news {
-            self.retention.enforcer().reaper.add(color);
+            self.retention.enforcer().reaper.add(tombstone.color);
         }
         is_news
     }
 
     /// The same in a server that runs, which also ends the color's readers and its retention.
-    pub(super) fn color_deleted(self: &Rc<Self>, color: Color) {
-        if self.note_deleted(color) {
+    pub(super) fn color_deleted(self: &Rc<Self>, tombstone: &ColorRecord) {
+        let color = tombstone.color;
+        if self.note_deleted(tombstone) {
             self.change_bounds(|enforcer, engine| {
                 engine.color_deleted(color);
                 if !enforcer.bounds(color).is_unlimited() {

@@ -107,10 +107,10 @@ impl Server {
         for (store, work) in engine.take_work() {
             spawn_local(Rc::clone(self).work(store, work));
         }
-        let mut claim_again = false;
+        let (mut claim_again, mut serves) = (false, false);
         for event in engine.take_events() {
             match event {
-                Event::Serving => _ = self.state.send_replace(State::Ready),
+                Event::Serving => serves = true,
                 Event::ClaimAgain => claim_again = true,
                 Event::ChangeView { by, shard, from, to } => {
                     spawn_local(Rc::clone(self).change_view(by, shard, from, to));
@@ -118,6 +118,9 @@ impl Server {
                 // The metadata names the new holder, and is followed.
                 Event::Deposed => tracing::warn!("another process holds the position"),
             }
+        }
+        if serves {
+            self.state.send_replace(State::Ready);
         }
         if self.is_starting()
             && let Some(why) = engine.trouble()
@@ -132,6 +135,9 @@ impl Server {
         self.check_stalled(stalled);
         if claim_again {
             self.drive_standby(standby::Input::Again);
+        } else if serves {
+            self.check_position();
+            self.steward.wake();
         }
     }
 

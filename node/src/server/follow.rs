@@ -10,7 +10,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use flexlog_engine::standby::Input;
-use flexlog_protocol::{ReplicaId, ShardId};
+use flexlog_protocol::{Position, ReplicaId, ShardId};
+use flexlog_tree_config::fields::Stage;
 use flexlog_tree_config::operations::{self, OperationError, Tree};
 use flexlog_tree_config::record::PositionRecord;
 use flexlog_tree_config::{Event, Key, Kind, Metadata, ReadError, Revision, Value};
@@ -97,8 +98,7 @@ impl Follower<'_> {
                 Event::Lagged { revision } => {
                     self.replace_tree(operations::tree(metadata).await?);
                     operations::cluster(metadata).await?.into_iter().for_each(|record| self.apply(record.into()));
-                    let deleted = operations::deleted_colors(metadata).await?;
-                    deleted.into_iter().for_each(|color| server.color_deleted(color));
+                    operations::tombstones(metadata).await?.iter().for_each(|record| server.color_deleted(record));
                     // Colors are many: only those with a retention are read.
                     self.stale_bounds = self.peers.replica.is_some() || server.siblings.is_some();
                     self.after = revision;
@@ -110,9 +110,14 @@ impl Follower<'_> {
     fn replace_tree(&mut self, tree: Tree) {
         let known: Vec<ReplicaId> = self.server.catalog.tree().replicas.iter().map(|record| record.replica).collect();
         known.into_iter().filter(|replica| tree.replica(*replica).is_none()).for_each(|replica| self.remove(replica));
+        self.server.catalog.update_tree(|known| {
+            known.shards.retain(|record| tree.shard(record.shard).is_some());
+            known.positions.retain(|record| tree.position(record.position).is_some());
+        });
         tree.replicas.into_iter().for_each(|record| self.apply(record.into()));
         tree.shards.into_iter().for_each(|record| self.apply(record.into()));
         tree.positions.into_iter().for_each(|record| self.apply(record.into()));
+        self.server.check_position();
     }
 
     /// Takes a record in, and tells the parts that depend on it if it has changed.
@@ -120,16 +125,20 @@ impl Follower<'_> {
         let (server, links) = (self.server, &self.peers.links);
         let is_changed = server.catalog.update_tree(|tree| tree.take(&value));
         match value {
-            Value::Color(record) if record.is_tombstone() => server.color_deleted(record.color),
+            Value::Color(record) if record.is_tombstone() => server.color_deleted(&record),
             Value::Color(record) => {
                 let is_enforced = self.trimmed_shard().is_some_and(|shard| record.shards.contains(&shard));
                 if is_enforced && server.retention.enforcer().bounds(record.color) != record.retention {
                     server.change_bounds(|enforcer, engine| enforcer.set(engine, record.color, record.retention));
                 }
             }
-            Value::Cluster(record) => server.host().into_iter().for_each(|host| host.locator().learn(record.voters())),
+            Value::Cluster(record) => {
+                server.host().into_iter().for_each(|host| host.locator().learn(record.voters()));
+                server.steward.consider(&record);
+            }
             _ if !is_changed => {}
             Value::Position(record) => match &server.holder {
+                _ if record.stage() == Stage::Removed => self.position_removed(record.position),
                 Some(holder) if holder.position() == record.position => {
                     server.drive_standby(Input::Told(record.holder))
                 }
@@ -140,22 +149,39 @@ impl Follower<'_> {
             Value::Replica(record) => {
                 if let Some(address) = record.addresses.first() {
                     links.locate(Peer::Replica(record.replica), address);
-                    self.replicas_changed(record.shard);
+                    server.replicas_changed(record.shard);
                 }
             }
             Value::Shard(record) => {
                 self.forget_replaced();
+                if !server.is_one_process() {
+                    server.step(|engine| engine.view_known(record.shard, &record.view));
+                }
                 // The first member of the view may be another one.
                 self.stale_bounds |= self.peers.replica.is_some_and(|(_, shard)| shard == record.shard);
             }
             Value::ColorName(_) | Value::Access(_) => {}
         }
+        if is_changed {
+            server.check_position();
+        }
     }
 
-    /// A replica was replaced.
+    fn position_removed(&self, position: Position) {
+        if self.server.holder.as_ref().is_some_and(|holder| holder.position() == position) {
+            tracing::warn!("the sequencer of this process was removed from the cluster: stop it");
+        } else {
+            self.peers.links.forget(Peer::Position(position));
+        }
+    }
+
+    /// A replica was replaced or removed.
     fn remove(&self, replica: ReplicaId) {
         if let Some(record) = self.server.catalog.update_tree(|tree| tree.remove_replica(replica)) {
-            self.replicas_changed(record.shard);
+            if self.peers.replica.is_some_and(|(own, _)| own == replica) {
+                tracing::warn!("the replica of this process was replaced, or removed from the cluster: stop it");
+            }
+            self.server.replicas_changed(record.shard);
             self.forget_replaced();
         }
     }
@@ -172,19 +198,6 @@ impl Follower<'_> {
                 self.peers.links.forget(link.peer);
             }
         }
-    }
-
-    /// A shard has other replicas than before: its leader may take them in.
-    fn replicas_changed(&self, shard: ShardId) {
-        let tree = self.server.catalog.tree();
-        let leaf = tree.shard(shard).map(|record| record.leaf);
-        let replicas: Vec<ReplicaId> = tree.replicas_of(shard).map(|record| record.replica).collect();
-        drop(tree);
-        let Some(holder) = self.server.holder.as_ref().filter(|holder| Some(holder.position()) == leaf) else { return };
-        if holder.is_held() {
-            replicas.iter().for_each(|replica| self.peers.links.reach(Peer::Replica(*replica)));
-        }
-        self.server.step(|engine| engine.set_replicas(shard, replicas));
     }
 
     /// The shard whose retentions this process enforces.

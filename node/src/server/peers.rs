@@ -113,6 +113,9 @@ impl Server {
                 }
                 Event::Restarted(peer) => {
                     tracing::info!(%peer, "it was restarted, or lost messages");
+                    if let Peer::Replica(replica) = peer {
+                        self.end_drain(replica);
+                    }
                     self.engine.borrow_mut().replaced(peer);
                 }
                 Event::Overflowed(peer) => {

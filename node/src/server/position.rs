@@ -9,6 +9,7 @@
 //! soon as the cause is repaired.
 
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -16,7 +17,7 @@ use flexlog_engine::standby::{CandidateConfig, Input, Output, Standby};
 use flexlog_engine::{Claimed, PositionConfig, ShardConfig};
 use flexlog_protocol::api::{Answer, Request, Role};
 use flexlog_protocol::net::Connection;
-use flexlog_protocol::{Epoch, Incarnation, Position};
+use flexlog_protocol::{Epoch, Incarnation, Position, ReplicaId};
 use flexlog_tree_config::operations::{self, OperationError, Tree};
 use flexlog_tree_config::raft::Host;
 use tokio::sync::Notify;
@@ -24,7 +25,7 @@ use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::{sleep, timeout};
 
 use super::throttle::Throttle;
-use super::{Server, State, hello};
+use super::{Server, State, address_of, hello};
 use crate::engine::Engine;
 use crate::error::is_transient;
 use crate::links::Peer;
@@ -79,6 +80,8 @@ pub(super) struct PositionHolder {
     pub(super) failovers: Cell<u64>,
     /// The next claim takes over from another process.
     is_successor: Cell<bool>,
+    /// Replicas that are kept out of their views until they restart.
+    pub(super) drained: RefCell<BTreeSet<ReplicaId>>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -121,6 +124,7 @@ impl PositionHolder {
             stalls: Throttle::default(),
             claims: Cell::new(0),
             failovers: Cell::new(0),
+            drained: RefCell::default(),
         }
     }
 
@@ -177,7 +181,9 @@ impl Server {
                 Output::Depose => {
                     tracing::warn!(%position, "another process has claimed the position: this one stands by for it");
                     holder.is_successor.set(true);
+                    holder.drained.take();
                     self.step(Engine::depose);
+                    self.steward.wake();
                 }
                 Output::StandBy => {
                     tracing::info!(%position, "its holder answers: this process stands by for it");
@@ -209,19 +215,26 @@ impl Server {
     async fn lead(self: Rc<Self>, epoch: Epoch) {
         let Some(holder) = &self.holder else { return };
         let (position, uuid) = (holder.position(), holder.candidacy.candidate.uuid);
-        let claimed = Claimed::by(&self.retry(holder, || operations::tree(&*self.metadata)).await, position);
+        let tree = self.retry(holder, || operations::tree(&*self.metadata)).await;
+        let claimed = Claimed::by(&tree, position);
         // Meanwhile it may have been claimed again, by this process or another.
         if holder.standby.borrow().holds() != Some(epoch) {
             return;
         }
         let shards = claimed.shards.clone();
-        if let Some(peers) = &self.peers {
-            shards.iter().flat_map(|led| &led.replicas).for_each(|replica| peers.links.reach(Peer::Replica(*replica)));
+        // The links may not have heard yet of what was just added.
+        if let Some(peers) = self.peers.as_ref().filter(|_| !self.is_one_process()) {
+            let known = self.catalog.tree();
+            let new = tree.positions.iter().filter(|record| known.position(record.position).is_none());
+            new.for_each(|record| peers.links.locate(Peer::Position(record.position), address_of(record)));
+            let new = tree.replicas.iter().filter(|record| known.replica(record.replica).is_none());
+            new.for_each(|record| peers.links.locate(Peer::Replica(record.replica), record.addresses.concat()));
         }
-        self.step(|engine| {
-            engine.lead(self.driver.now(), Incarnation { position, epoch, uuid }, claimed);
-            shards.into_iter().for_each(|led| engine.set_replicas(led.shard, led.replicas));
-        });
+        self.engine.borrow_mut().set_children(tree.children(position).map(|child| child.position).collect());
+        self.engine.borrow_mut().lead(self.driver.now(), Incarnation { position, epoch, uuid }, claimed);
+        shards.into_iter().for_each(|led| self.set_replicas(led.shard, led.replicas));
+        self.run();
+        self.check_position();
     }
 
     /// Reads the metadata until it answers.

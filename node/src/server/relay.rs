@@ -11,6 +11,7 @@ use std::rc::Rc;
 use flexlog_protocol::ShardId;
 use flexlog_protocol::api::{Answer, Failure, Request, StagedQuery};
 use flexlog_protocol::net::{Connection, NetError, Receiver, Sender};
+use flexlog_protocol::transfer::{Locate, Operation, ShardRequest};
 use tokio::task::JoinSet;
 
 use super::catalog::Catalog;
@@ -74,7 +75,11 @@ impl<'a> Relays<'a> {
         if let Some(query) = StagedQuery::of(request) {
             return Ok(Some(query.shard));
         }
+        if let Some(request) = ShardRequest::of(request) {
+            return Ok(Some(request.shard));
+        }
         match (request, request.color()) {
+            (Request::Aux { number: Locate::NUMBER | Operation::NUMBER, .. }, _) => Ok(None),
             (Request::Append(append), _) => Ok(Some(append.shard)),
             (
                 Request::OpenSession { shard, .. } | Request::CloseSession { shard, .. } | Request::Note { shard, .. },

@@ -10,6 +10,7 @@ use flexlog_protocol::api::{
     Answer, AppendRequest, DeleteColor, Failure, PayloadFilter, Request, StagedQuery, StatsQuery,
 };
 use flexlog_protocol::limits::MAX_AUX_BYTES;
+use flexlog_protocol::transfer::{Locate, Operation, ShardRequest};
 use flexlog_protocol::{Color, SeqNum};
 use flexlog_replica::ConnId;
 use tokio::sync::Semaphore;
@@ -66,7 +67,9 @@ impl Server {
                 request @ (Request::Lookup { .. }
                 | Request::Colors { .. }
                 | Request::Status { .. }
-                | Request::Aux { number: DeleteColor::NUMBER, .. }) => {
+                | Request::Aux {
+                    number: DeleteColor::NUMBER | Locate::NUMBER | Operation::NUMBER, ..
+                }) => {
                     self.run();
                     // The semaphore is never closed.
                     let Ok(permit) = Arc::clone(&client.lookups).acquire_owned().await else { return };
@@ -80,6 +83,13 @@ impl Server {
                 request @ Request::Aux { .. } if AccessRequest::of(&request).is_some() => {
                     self.run();
                     self.command(client, &request).await;
+                }
+                request @ Request::Aux { id, number: ShardRequest::NUMBER, .. } => {
+                    self.run();
+                    match self.check_prepared().await {
+                        Ok(()) => self.engine.borrow_mut().request(client.conn, request),
+                        Err(why) => outbox.send([Answer::Failed { id, why }]),
+                    }
                 }
                 Request::Ping { id } => {
                     let holder = self.holder.as_ref().is_some_and(PositionHolder::asserts_hold);
@@ -117,6 +127,12 @@ impl Server {
                 self.catalog.page(after.as_deref()).await.map(|colors| Answer::Colors { id, colors })
             }
             Request::Status { .. } => Ok(Answer::Status { id, status: Box::new(self.status().await) }),
+            Request::Aux { color, number: Locate::NUMBER, .. } => {
+                self.locate(color).await.map(|info| Answer::Color { id, info })
+            }
+            Request::Aux { color: Color(0), number: Operation::NUMBER, set: Some(json), .. } => {
+                self.operate(&json).await.map(|reply| Answer::Aux { id, value: Some(reply) })
+            }
             _ => match DeleteColor::of(&request) {
                 Some(DeleteColor { color }) => {
                     self.delete_color(color).await.map(|()| Answer::Noted { id, commit: true })

@@ -206,9 +206,8 @@ impl Server {
     }
 
     /// As [`Server::place`], for a client within the process.
-    pub(super) async fn place_in_process(self: Rc<Self>, mut connection: NodeConnection) {
-        // It is nobody until it shows a token: a gateway in this process speaks for others.
-        let origin = Origin::new(&self.access.policy(), Credential::Nothing, "this process");
+    pub(super) async fn place_in_process(self: Rc<Self>, mut connection: NodeConnection, credential: Credential) {
+        let origin = Origin::new(&self.access.policy(), credential, "this process");
         let mut requests = Vec::new();
         let first = async {
             connection.receiver.recv(&mut requests).await.ok()?;

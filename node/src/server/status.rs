@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use flexlog_protocol::api::{PositionInfo, PositionStatus, ReplicaInfo, ShardPlace, Status, TreeInfo};
+use flexlog_tree_config::fields::Transfer;
 use flexlog_tree_config::operations::{self, OperationError, Tree};
 use flexlog_tree_config::record::{PositionRecord, ReplicaRecord, ShardRecord};
 use tokio::time::timeout;
@@ -13,6 +14,16 @@ use crate::engine::Engine;
 
 /// How long a status waits for the metadata: it must come while that is away, too.
 const METADATA_TIMEOUT: Duration = Duration::from_secs(1);
+
+fn in_words(Transfer { name, from, failure, .. }: &Transfer) -> String {
+    match (from, failure) {
+        (None, _) => format!(
+            "color '{name}' is being restored. If that was interrupted, restore it again or run `flexlog color move --cancel`"
+        ),
+        (Some(_), None) => format!("color '{name}' is being moved"),
+        (Some(_), Some(why)) => format!("the move of color '{name}' is being given up, which needs its shards: {why}"),
+    }
+}
 
 impl Server {
     /// That of the whole process.
@@ -38,7 +49,8 @@ impl Server {
             Ok((cluster, tree)) => (cluster, self.tree_info(&tree, None)),
             Err(why) => (None, self.tree_info(&self.catalog.tree(), Some(why))),
         };
-        let engine = self.engine.borrow();
+        let (engine, transfers) = (self.engine.borrow(), cluster.as_ref().map(|it| it.transfers()).unwrap_or_default());
+        let unnamed = self.catalog.deleted() + transfers.len() as u64;
         Status {
             process: self.name.clone(),
             position: self.position_status(&engine),
@@ -49,12 +61,13 @@ impl Server {
             directory: self.directory.clone(),
             uptime_micros: self.driver.now().0,
             connections: self.connections.count() as u64,
-            colors: cluster.map_or(0, |cluster| cluster.colors().saturating_sub(self.catalog.deleted())),
+            colors: cluster.map_or(0, |cluster| cluster.colors().saturating_sub(unnamed)),
             appends: engine.appends(),
             shards: engine.shards(),
             warnings: (self.peers.iter().flat_map(|peers| peers.transport.warnings()))
                 .chain(self.host().into_iter().flat_map(|host| host.status().warnings))
                 .chain(self.foresights())
+                .chain(transfers.iter().filter(|_| self.holds_root()).map(in_words))
                 .chain(engine.archive_warnings())
                 .collect(),
         }
@@ -81,7 +94,7 @@ impl Server {
             address: record.address.clone(),
             epoch: record.holder.as_ref().map(|holder| holder.epoch).unwrap_or_default(),
             holder: record.holder.as_ref().map(|holder| holder.address.clone()).unwrap_or_default(),
-            standbys: standbys(&record.name).unwrap_or_default(),
+            standbys: record.standbys().or_else(|| standbys(&record.name)).unwrap_or_default(),
         };
         let replica = |record: &ReplicaRecord| ReplicaInfo {
             replica: record.replica,

@@ -20,11 +20,31 @@ use crate::topology::Topology;
 /// [`OperationError::Differs`] with every difference, before anything is changed; those of [`create_cluster`], reading
 /// and committing.
 pub async fn adopt(store: &dyn Metadata, id: ClusterId, topology: &Topology) -> Result<ClusterRecord, OperationError> {
+    adopt_as(store, id, topology, |_| true).await
+}
+
+/// As [`adopt`], for a process that speaks only for those whose names are its own: the files of others may be newer.
+///
+/// Once the cluster's shape has been changed, the topology need agree only in that the cluster has those processes.
+///
+/// # Errors
+/// As [`adopt`].
+pub async fn adopt_as(
+    store: &dyn Metadata,
+    id: ClusterId,
+    topology: &Topology,
+    is_own: impl Fn(&str) -> bool,
+) -> Result<ClusterRecord, OperationError> {
     loop {
         if let Some(cluster) = cluster(store).await? {
             let tree = tree(store).await?;
-            agree(&tree, topology)?;
-            move_addresses(store, &tree, topology).await?;
+            let mut replicas = topology.shards().iter().flat_map(|shard| &shard.replicas).map(|replica| replica.id);
+            let is_known = replicas.all(|id| !is_own(&Topology::replica_name(id)) || tree.replica(id).is_some())
+                && topology.sequencers().iter().all(|it| !is_own(&it.name) || tree.position_named(&it.name).is_some());
+            if !cluster.is_reshaped() || !is_known {
+                agree(&tree, topology)?;
+            }
+            move_addresses(store, &tree, topology, is_own).await?;
             return Ok(cluster);
         }
         match create_cluster(store, id, &topology.layout()).await {
@@ -44,14 +64,19 @@ pub fn agree(tree: &Tree, topology: &Topology) -> Result<(), OperationError> {
     if differences.is_empty() { Ok(()) } else { Err(OperationError::Differs { file: file(), differences }) }
 }
 
-async fn move_addresses(store: &dyn Metadata, tree: &Tree, topology: &Topology) -> Result<(), OperationError> {
-    for record in &tree.positions {
+async fn move_addresses(
+    store: &dyn Metadata,
+    tree: &Tree,
+    topology: &Topology,
+    is_own: impl Fn(&str) -> bool,
+) -> Result<(), OperationError> {
+    for record in tree.positions.iter().filter(|record| is_own(&record.name)) {
         if let Some(wanted) = topology.sequencer(&record.name).filter(|wanted| wanted.address != record.address) {
             let moved = |record| Ok(PositionRecord { address: wanted.address.clone(), ..record });
             update(store, Key::Position(record.position), moved).await?;
         }
     }
-    for record in &tree.replicas {
+    for record in tree.replicas.iter().filter(|record| is_own(&Topology::replica_name(record.replica))) {
         let Some((_, wanted)) = topology.replica(record.replica) else { continue };
         if record.addresses != [wanted.address.as_str()] {
             let moved = |record| Ok(ReplicaRecord { addresses: vec![wanted.address.clone()], ..record });
@@ -68,19 +93,17 @@ fn differences(tree: &Tree, topology: &Topology) -> Vec<String> {
     let name_of = |position: Position| tree.position(position).map_or("?", |record| record.name.as_str());
     let left_out = |what: &dyn Display, kind: &str| {
         format!(
-            "{what} in the metadata and not in {file}: a cluster's {kind} cannot be removed by leaving them out: put it back"
+            "{what} in the metadata and not in {file}: put it back, or remove {kind} with `flexlog cluster apply {file}`"
         )
     };
     let put_in = |line: usize, what: &dyn Display, kind: &str| {
         format!(
-            "{what} in line {line} of {file} and not in the metadata: a cluster's {kind} are those it was created with: leave \
-             it out, or create another cluster"
+            "{what} in line {line} of {file} and not in the metadata: leave it out, or add {kind} with \
+             `flexlog cluster apply {file}`"
         )
     };
     let other = |line: usize, what: &dyn Display, known: &dyn Display, written: &dyn Display, put: &dyn Display| {
-        format!(
-            "{what} {known} in the metadata, and {written} in line {line} of {file}: this is fixed at creation: write {put}"
-        )
+        format!("{what} {known} in the metadata, and {written} in line {line} of {file}: write {put}")
     };
 
     for record in &tree.positions {
@@ -117,7 +140,7 @@ fn differences(tree: &Tree, topology: &Topology) -> Vec<String> {
             found.push(other(shard.line, &format!("shard {id} is led by"), &known, &written, &put));
         }
         if shard.min_view != record.min_view {
-            let put = format!("min_view = {}", record.min_view);
+            let put = format!("min_view = {}, or run `flexlog cluster apply {file}`", record.min_view);
             found.push(other(shard.line, &format!("shard {id} has min_view"), &record.min_view, &shard.min_view, &put));
         }
     }
@@ -142,7 +165,7 @@ fn differences(tree: &Tree, topology: &Topology) -> Vec<String> {
             let what = format!("replica {} of shard {} is", replica.id, shard.id);
             found.push(format!(
                 "{what} in line {} of {file} and not in the metadata: to put it in the place of another one, run `flexlog \
-                 replica replace`; else leave it out",
+                 replica replace`; to add it, `flexlog cluster apply {file}`; else leave it out",
                 replica.line
             ));
         }

@@ -14,7 +14,7 @@ use crate::record::{ClusterRecord, ColorRecord};
 use crate::transaction::Transaction;
 
 /// Deletes a color and the color of its cursors, in one transaction. Returns their tombstones, the color's first; none if there
-/// never was such a color.
+/// never was such a color. It follows a color that was moved.
 ///
 /// May be called again after a commit in doubt: of a color that is deleted it changes nothing, whichever has its name by now.
 ///
@@ -23,13 +23,21 @@ use crate::transaction::Transaction;
 pub async fn delete_color(store: &dyn Metadata, color: Color) -> Result<Vec<ColorRecord>, OperationError> {
     loop {
         // A color of cursors that is created meanwhile changes this record.
-        let (version, _): (_, ClusterRecord) = read(store, &Key::Cluster).await?;
+        let (version, cluster): (_, ClusterRecord) = read(store, &Key::Cluster).await?;
+        // It has no name yet, and only its transfer ends it.
+        if cluster.transfers().iter().any(|transfer| transfer.to == color) {
+            return Ok(Vec::new());
+        }
         let mut transaction = Transaction::new().when(Key::Cluster, version);
         let (mut tombstones, mut next) = (Vec::new(), Some(color));
         // Cursors may have cursors. Names get longer on the way, so it ends within the bounds of a transaction.
         while let Some(color) = next {
             let key = Key::Color(color);
             let Some((version, record)) = find::<ColorRecord>(store, &key).await? else { return Ok(Vec::new()) };
+            if let Some(moved) = record.moved_to() {
+                next = Some(moved);
+                continue;
+            }
             if record.is_tombstone() {
                 if tombstones.is_empty() {
                     return Ok(vec![record]);
@@ -56,5 +64,13 @@ pub async fn delete_color(store: &dyn Metadata, color: Color) -> Result<Vec<Colo
 /// # Errors
 /// Those of reading.
 pub async fn deleted_colors(store: &dyn Metadata) -> Result<Vec<Color>, OperationError> {
-    Ok(list(store, Kind::Color, ColorRecord::is_tombstone).await?.into_iter().map(|record| record.color).collect())
+    Ok(tombstones(store).await?.into_iter().map(|record| record.color).collect())
+}
+
+/// What stays of the colors that were deleted or moved.
+///
+/// # Errors
+/// Those of reading.
+pub async fn tombstones(store: &dyn Metadata) -> Result<Vec<ColorRecord>, OperationError> {
+    list(store, Kind::Color, ColorRecord::is_tombstone).await
 }

@@ -5,6 +5,7 @@ use std::cmp::Reverse;
 use flexlog_protocol::{Color, Position, ReplicaId, ShardId};
 
 use super::{OperationError, list};
+use crate::fields::Stage;
 use crate::key::{Key, Kind, Value};
 use crate::metadata::Metadata;
 use crate::record::{MAX_WIDTH, PositionRecord, ReplicaRecord, ShardRecord};
@@ -58,6 +59,12 @@ impl Tree {
     /// is made of change nothing, nor does one that is older than the one before: of an earlier claim, or view.
     pub fn take(&mut self, value: &Value) -> bool {
         match value {
+            Value::Position(gone) if gone.stage() == Stage::Removed => {
+                self.positions.extract_if(.., |record| record.position == gone.position).count() > 0
+            }
+            Value::Shard(gone) if gone.stage() == Stage::Removed => {
+                self.shards.extract_if(.., |record| record.shard == gone.shard).count() > 0
+            }
             Value::Position(record) => {
                 let epoch = |record: &PositionRecord| record.holder.as_ref().map(|holder| holder.epoch);
                 let is_older = |before: &PositionRecord| epoch(record) < epoch(before);
@@ -72,14 +79,14 @@ impl Tree {
         }
     }
 
-    /// The positions right below one.
+    /// The positions right below one, but for those that are joining.
     pub fn children(&self, position: Position) -> impl Iterator<Item = &PositionRecord> {
-        self.positions.iter().filter(move |record| record.parent == Some(position))
+        self.positions.iter().filter(move |record| record.parent == Some(position) && record.stage() != Stage::Joining)
     }
 
-    /// The shards that a position leads itself.
+    /// The shards that a position leads itself, but for those that are joining.
     pub fn led_by(&self, position: Position) -> impl Iterator<Item = &ShardRecord> {
-        self.shards.iter().filter(move |record| record.leaf == position)
+        self.shards.iter().filter(move |record| record.leaf == position && record.stage() != Stage::Joining)
     }
 
     /// The replicas of a shard, whether or not they are in its view.
@@ -94,9 +101,23 @@ impl Tree {
         std::iter::successors(self.position(position), above).take(self.positions.len())
     }
 
-    /// The shards that a position leads itself, or positions below it lead, in ascending order.
+    /// The shards at or below a position that take new colors, in ascending order.
     pub fn shards_below(&self, owner: Position) -> impl Iterator<Item = &ShardRecord> {
-        self.shards.iter().filter(move |shard| self.path(shard.leaf).any(|record| record.position == owner))
+        self.shards.iter().filter(move |shard| {
+            shard.stage() == Stage::Active
+                && self.path(shard.leaf).all(|record| record.stage() == Stage::Active)
+                && self.path(shard.leaf).any(|record| record.position == owner)
+        })
+    }
+
+    /// The same in the order in which a color is drawn to them.
+    ///
+    /// Rendezvous hashing: another shard in the tree takes its part of the new colors, and moves none between others.
+    #[must_use]
+    pub fn ranked_shards(&self, owner: Position, color: Color) -> Vec<ShardId> {
+        let mut shards: Vec<ShardId> = self.shards_below(owner).map(|record| record.shard).collect();
+        shards.sort_unstable_by_key(|shard| (Reverse(weight(color, *shard)), *shard));
+        shards
     }
 
     /// Shards for a color of this width below `owner`, in ascending order.
@@ -108,15 +129,13 @@ impl Tree {
     /// [`OperationError::Missing`] without the owner; [`OperationError::Width`], [`OperationError::TooWide`].
     pub fn place(&self, owner: Position, width: u32, color: Color) -> Result<Vec<ShardId>, OperationError> {
         let record = self.position(owner).ok_or(OperationError::Missing(Key::Position(owner)))?;
-        let mut shards: Vec<ShardId> = self.shards_below(owner).map(|record| record.shard).collect();
+        let mut shards = self.ranked_shards(owner, color);
         if !(1..=MAX_WIDTH).contains(&width) {
             return Err(OperationError::Width(width));
         }
         if shards.len() < width as usize {
             return Err(OperationError::TooWide { owner: record.name.clone(), shards: shards.len(), width });
         }
-        // Rendezvous hashing: another shard in the tree takes its part of the new colors, and moves none between others.
-        shards.sort_unstable_by_key(|shard| (Reverse(weight(color, *shard)), *shard));
         shards.truncate(width as usize);
         shards.sort_unstable();
         Ok(shards)
@@ -150,15 +169,14 @@ fn mix(n: u64) -> u64 {
     n ^ (n >> 31)
 }
 
-/// Reads the whole tree. Its records are not all of one moment; but the tree itself is fixed while the cluster serves,
-/// so only holders, addresses, views and store states may be newer in one than in another.
+/// Reads the whole tree. Its records are not all of one moment: a shard or a replica may belong to something that was added meanwhile.
 ///
 /// # Errors
 /// Those of reading.
 pub async fn tree(store: &dyn Metadata) -> Result<Tree, OperationError> {
     Ok(Tree {
-        positions: list(store, Kind::Position, |_| true).await?,
-        shards: list(store, Kind::Shard, |_| true).await?,
+        positions: list(store, Kind::Position, |record: &PositionRecord| record.stage() != Stage::Removed).await?,
+        shards: list(store, Kind::Shard, |record: &ShardRecord| record.stage() != Stage::Removed).await?,
         replicas: list(store, Kind::Replica, |_| true).await?,
     })
 }

@@ -1,0 +1,142 @@
+//! A consistent cut over colors: it has everything that was acknowledged before anything in it was sent, and of an atomic append all
+//! parts or none.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use flexlog_client::ColorInfo;
+use flexlog_protocol::transfer::{ColorImage, Phase, Scope};
+use flexlog_protocol::{Color, ShardId};
+
+use crate::cluster::shards_of;
+use crate::operation::Operation;
+use crate::snapshot::Snapshot;
+use crate::{Cluster, Error};
+
+/// How often a cut is tried: each try may pause appends.
+const TRIES: usize = 5;
+
+/// See the module.
+#[derive(Debug)]
+pub struct Cut {
+    /// Has the records. What it reads is to be held against [`CutColor::image`].
+    pub snapshot: Snapshot,
+    /// In the order of their names.
+    pub colors: Vec<CutColor>,
+}
+
+/// A color in a cut.
+#[derive(Clone, Debug)]
+pub struct CutColor {
+    /// Its name, place and retention.
+    pub info: ColorInfo,
+    /// Nothing in it waits for a decision: what was not committed is among its holes, though a later cut may have it.
+    pub image: ColorImage,
+}
+
+/// Why a try has given no cut.
+enum Again {
+    Because(Error),
+    /// These shards have decisions that its colors wait for.
+    With(BTreeSet<ShardId>),
+}
+
+impl Cut {
+    /// Takes a cut over the colors with these names, or over all. A name that no color has is left out.
+    ///
+    /// # Errors
+    /// Those of the requests; [`Error::NoCut`].
+    pub async fn take(cluster: &Cluster, names: Option<&[String]>) -> Result<Self, Error> {
+        cluster.operate::<()>(&Operation::Prepare).await?;
+        let (mut deciders, mut tries) = (BTreeSet::new(), 1..);
+        loop {
+            let error = match Self::try_take(cluster, names, &deciders).await {
+                Ok(cut) => return Ok(cut),
+                Err(Again::With(shards)) => {
+                    deciders.extend(shards);
+                    continue;
+                }
+                Err(Again::Because(Error::Refused(shard))) => Error::NoCut(shard),
+                Err(Again::Because(error)) => error,
+            };
+            if !error.is_transient() || tries.next() >= Some(TRIES) {
+                return Err(error);
+            }
+        }
+    }
+
+    async fn try_take(cluster: &Cluster, names: Option<&[String]>, more: &BTreeSet<ShardId>) -> Result<Self, Again> {
+        // A color may be created, moved or deleted at any time, so which id had a name at the cut only the images can say.
+        let before = list(cluster, names).await?;
+        let all = cluster.client().find_shards().await.map_err(Error::from)?;
+        let served = cluster.operate::<crate::operation::Survey>(&Operation::Survey).await?.shards;
+        let mut shards: BTreeSet<ShardId> = before.iter().flat_map(shards_of).collect();
+        shards.extend(more.iter().copied().chain(served.iter().filter(|_| names.is_none()).map(|(shard, _)| *shard)));
+        let snapshot = Snapshot::take(cluster, &Vec::from_iter(shards.iter().copied()), Scope::All, true).await?;
+        let after = list(cluster, names).await?;
+
+        let changed = |name: &str| Error::Late(format!("'{name}' was moved or created during the cut: try again"));
+        let known: BTreeSet<Color> = before.iter().chain(&after).map(|info| info.color).collect();
+        let mut by_name: BTreeMap<String, Vec<ColorInfo>> = BTreeMap::new();
+        before.into_iter().chain(after).for_each(|info| by_name.entry(info.name.clone()).or_default().push(info));
+        let (mut colors, mut deciders) = (Vec::new(), BTreeSet::new());
+        for (name, infos) in by_name {
+            let image_of = |info: &ColorInfo| snapshot.color(info.color);
+            // Of equals the last, which is the newer one.
+            let rank = |image: &Option<ColorImage>| match image.as_ref().map(|image| image.phase) {
+                Some(Phase::Open) => 4,
+                Some(Phase::Closing | Phase::Closed) => 3,
+                Some(Phase::Importing | Phase::Dropped) => 2,
+                None => 1,
+            };
+            let is_blind = infos.iter().flat_map(shards_of).any(|shard| !shards.contains(&shard));
+            let best = infos.into_iter().map(|info| (image_of(&info), info)).max_by_key(|(image, _)| rank(image));
+            let Some((image, info)) = best.filter(|(image, _)| rank(image) == 4 || rank(image) != 2 && !is_blind)
+            else {
+                return Err(changed(&name).into());
+            };
+            let mut image = image.unwrap_or_else(|| ColorImage { color: info.color, ..ColorImage::default() });
+            for (numbers, decision) in std::mem::take(&mut image.undecided) {
+                match snapshot.is_commit(decision) {
+                    Some(true) => {}
+                    None if all.contains(&decision.shard) => _ = deciders.insert(decision.shard),
+                    // A shard is removed only once its commits are noted everywhere.
+                    Some(false) | None => image.holes.push(numbers),
+                }
+            }
+            image.holes.sort_unstable();
+            colors.push(CutColor { info, image });
+        }
+        if !deciders.is_empty() {
+            return Err(Again::With(deciders));
+        }
+        // One that was both created and moved between the lists.
+        let images = snapshot.images().flat_map(|(_, image)| &image.colors).filter(|_| names.is_none());
+        let has_records = |image: &&ColorImage| image.phase != Phase::Importing && image.end.below() > image.trim;
+        for image in images.filter(has_records).filter(|image| !known.contains(&image.color)) {
+            if let Some(info) = cluster.locate(image.color).await?.filter(|info| info.color != image.color)
+                && colors.iter().any(|color| color.info.color == info.color && snapshot.parts(info.color).count() == 0)
+            {
+                return Err(changed(&info.name).into());
+            }
+        }
+        Ok(Self { snapshot, colors })
+    }
+}
+
+impl From<Error> for Again {
+    fn from(error: Error) -> Self {
+        Self::Because(error)
+    }
+}
+
+async fn list(cluster: &Cluster, names: Option<&[String]>) -> Result<Vec<ColorInfo>, Error> {
+    let Some(names) = names else { return Ok(cluster.client().colors().await?) };
+    let mut found = Vec::new();
+    for name in names {
+        match cluster.client().color_info(name).await {
+            Err(error) if error.is_no_such_color() => {}
+            info => found.push(info?),
+        }
+    }
+    Ok(found)
+}

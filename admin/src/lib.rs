@@ -1,0 +1,23 @@
+//! What operators do to a running cluster. All of it is a client's work: it has no files and no metadata of the cluster.
+//!
+//! | module | what it does |
+//! |---|---|
+//! | [`cluster`] | the way to a cluster, and the [`operation`]s that its nodes carry out |
+//! | [`snapshot`], [`cut`] | read colors as of one moment |
+//! | [`import`] | writes a color with given numbers |
+//! | [`mover`], [`balance`] | move colors, and decide which; the root's holder runs them as the [`steward`] |
+//! | [`drain`] | frees a process of its duties before it stops |
+
+pub mod balance;
+pub mod cluster;
+pub mod cut;
+pub mod drain;
+mod error;
+pub mod import;
+pub mod mover;
+pub mod operation;
+pub mod snapshot;
+pub mod steward;
+
+pub use cluster::Cluster;
+pub use error::Error;

@@ -1,0 +1,209 @@
+//! Moves a color: copies it while it is in use, closes it, copies the rest, and has the new color take the name.
+//!
+//! It may be stopped at any point, and may run twice at once. The transfer in the metadata says which attempt can end the move, and
+//! shards refuse the commands of earlier ones. The color is closed for the last steps only, and opened again if one of them fails.
+
+use std::time::{Duration, Instant};
+
+use flexlog_client::ColorInfo;
+use flexlog_protocol::transfer::{ColorImage, Phase, Scope};
+use flexlog_protocol::{Color, Epoch, Note, SeqNum, ShardId, Token};
+use tokio::time::{sleep, timeout};
+
+use crate::cluster::shards_of;
+use crate::import::Import;
+use crate::operation::{Operation, Outcome, Target, Transfer};
+use crate::snapshot::Snapshot;
+use crate::{Cluster, Error};
+
+/// The color is closed after a pass that took no longer than this, or that was not much shorter than the one before.
+const SHORT_PASS: Duration = Duration::from_millis(10);
+/// The longest that the color stays closed for an attempt.
+const MAX_CLOSED: Duration = Duration::from_secs(20);
+/// How long the client of an atomic append has to decide it once the color is closed.
+const DECIDE_WITHIN: Duration = Duration::from_millis(50);
+/// How long attempts may fail without copying anything, and the pause after each.
+const GIVE_UP_AFTER: Duration = Duration::from_secs(60);
+const RETRY_AFTER: Duration = Duration::from_millis(250);
+
+/// Has the cluster begin to move a color. `None`: it is there already.
+///
+/// # Errors
+/// Those of the operation.
+pub async fn request(cluster: &Cluster, name: &str, target: Target) -> Result<Option<Transfer>, Error> {
+    cluster.operate(&Operation::Move { name: name.to_owned(), target }).await
+}
+
+/// Waits until a move has ended, also while the cluster does not answer for a minute.
+///
+/// # Errors
+/// [`Error::Impossible`] where it was given up; those of the operation.
+pub async fn wait(cluster: &Cluster, transfer: &Transfer) -> Result<(), Error> {
+    let mut heard = Instant::now();
+    loop {
+        match cluster.operate(&Operation::Await(transfer.clone())).await {
+            Ok(Outcome::Moved) => return Ok(()),
+            Ok(Outcome::Failed(why)) => {
+                return Err(Error::Impossible(format!("'{}' was not moved: {why}", transfer.name)));
+            }
+            Ok(Outcome::UnderWay) => heard = Instant::now(),
+            Err(error) if error.is_transient() && heard.elapsed() < GIVE_UP_AFTER => {}
+            Err(error) => return Err(error),
+        }
+    }
+}
+
+/// Carries out the move into `to`, or gives it up.
+///
+/// # Errors
+/// It could not even be given up: it is to be tried again.
+pub(crate) async fn carry_out(cluster: &Cluster, to: Color) -> Result<(), Error> {
+    let (mut progress, mut copied) = (Instant::now(), SeqNum::MIN);
+    let transfer = loop {
+        let Some(transfer) = cluster.operate::<Option<Transfer>>(&Operation::Claim(to)).await? else { return Ok(()) };
+        if transfer.failure.is_some() {
+            break transfer;
+        }
+        let mut attempt = Attempt { cluster, transfer: &transfer, copied, has_closed: false };
+        let Err(error) = attempt.run().await else { return Ok(()) };
+        if attempt.copied > copied {
+            (progress, copied) = (Instant::now(), attempt.copied);
+        }
+        tracing::warn!(color = %transfer.name, %error, "an attempt to move a color has failed");
+        if attempt.has_closed || !error.is_transient() || progress.elapsed() > GIVE_UP_AFTER {
+            let fail = Operation::Fail { to, attempt: transfer.attempt, why: error.to_string() };
+            match cluster.operate::<Option<Transfer>>(&fail).await? {
+                Some(transfer) if transfer.failure.is_some() => break transfer,
+                // It has ended after all, or another process has taken it over.
+                _ => return Ok(()),
+            }
+        }
+        sleep(RETRY_AFTER).await;
+    };
+    if let Some(source) = source_of(cluster, &transfer).await? {
+        cluster.enter(&source, transfer.attempt, Phase::Open).await?;
+    }
+    cluster.operate(&Operation::Abandon(to)).await
+}
+
+/// The color that is moved, unless it is deleted.
+async fn source_of(cluster: &Cluster, transfer: &Transfer) -> Result<Option<ColorInfo>, Error> {
+    let Some(from) = transfer.from else { return Ok(None) };
+    Ok(cluster.locate(from).await?.filter(|info| info.color == from))
+}
+
+struct Attempt<'a> {
+    cluster: &'a Cluster,
+    transfer: &'a Transfer,
+    /// Everything below was sent, by this attempt or an earlier one.
+    copied: SeqNum,
+    /// Whether the color may be closed.
+    has_closed: bool,
+}
+
+impl Attempt<'_> {
+    async fn run(&mut self) -> Result<(), Error> {
+        let (cluster, Transfer { name, attempt, .. }) = (self.cluster, self.transfer);
+        let deleted = || Error::Impossible("it was deleted meanwhile".to_owned());
+        let source = source_of(cluster, self.transfer).await?.ok_or_else(deleted)?;
+        let mut import = Import::begin(cluster, self.transfer).await?;
+        if source.color.owner() != import.info().color.owner() {
+            // So that it need not be done while the color is closed.
+            import.renew(Epoch(0), Some(source.color.owner())).await?;
+        }
+        let (mut from, mut last_pass) = (import.next_number(), Duration::MAX);
+        loop {
+            let begun = Instant::now();
+            let (snapshot, image) = self.snapshot(&source).await?;
+            import.check_width(&image)?;
+            self.has_closed |= image.phase != Phase::Open;
+            // Behind the first undecided record, or behind stable, some number may yet turn out otherwise.
+            let settled = if source.color.is_wide() { image.stable } else { image.end };
+            let upto = image.undecided.first().map_or(settled, |(numbers, _)| numbers.first);
+            self.copy(&snapshot, &source, &mut import, from..upto).await?;
+            if !image.tags.is_empty() {
+                import.copy_tags(&image).await?;
+            }
+            let pass = begun.elapsed();
+            from = from.max(upto);
+            if self.has_closed || pass <= SHORT_PASS || pass > std::mem::replace(&mut last_pass, pass) / 4 * 3 {
+                break;
+            }
+        }
+        self.has_closed = true;
+        let (closed, late) = (Instant::now(), |_| Error::Late("its last records were not copied in time".to_owned()));
+        timeout(MAX_CLOSED, self.switch(&source, import, from)).await.map_err(late)??;
+        // Clients wait for this. If it fails, the replicas do it when they hear of the tombstone.
+        let dropped = cluster.enter(&source, *attempt, Phase::Dropped).await;
+        tracing::info!(color = %name, closed = ?closed.elapsed(), is_dropped = dropped.is_ok(), "moved");
+        Ok(())
+    }
+
+    async fn snapshot(&self, source: &ColorInfo) -> Result<(Snapshot, ColorImage), Error> {
+        let snapshot = Snapshot::take(self.cluster, &shards_of(source), Scope::Color(source.color), false).await?;
+        let image =
+            snapshot.color(source.color).unwrap_or_else(|| ColorImage { color: source.color, ..Default::default() });
+        Ok((snapshot, image))
+    }
+
+    async fn copy(
+        &mut self,
+        snapshot: &Snapshot,
+        source: &ColorInfo,
+        import: &mut Import,
+        numbers: std::ops::Range<SeqNum>,
+    ) -> Result<(), Error> {
+        let mut reader = snapshot.read(source.color, numbers.start, numbers.end);
+        while let Some(records) = reader.next().await? {
+            import.push(records).await?;
+            self.copied = self.copied.max(import.next_number());
+        }
+        import.flush().await
+    }
+
+    async fn switch(&mut self, source: &ColorInfo, mut import: Import, from: SeqNum) -> Result<(), Error> {
+        self.cluster.enter(source, self.transfer.attempt, Phase::Closed).await?;
+        let closed = Instant::now();
+        let (snapshot, image) = loop {
+            let (snapshot, image) = self.snapshot(source).await?;
+            if image.undecided.is_empty() {
+                break (snapshot, image);
+            }
+            if closed.elapsed() > DECIDE_WITHIN {
+                let waiting = snapshot.parts(source.color).flat_map(|(shard, image)| waiting(shard, image));
+                resolve(self.cluster, waiting.collect()).await?;
+            }
+        };
+        if image.phase != Phase::Closed {
+            return Err(Error::Impossible("it was opened or deleted meanwhile".to_owned()));
+        }
+        self.copy(&snapshot, source, &mut import, from..SeqNum::MAX).await?;
+        import.finish(&image, Some(source.color.owner())).await
+    }
+}
+
+fn waiting(shard: ShardId, image: &ColorImage) -> impl Iterator<Item = (ShardId, Color, Token)> {
+    image.undecided.iter().map(move |(_, decision)| (shard, image.color, *decision))
+}
+
+/// Has the colors note what was decided, as a reader would. What is not decided yet is aborted.
+async fn resolve(cluster: &Cluster, waiting: Vec<(ShardId, Color, Token)>) -> Result<(), Error> {
+    let (client, shards) = (cluster.client(), cluster.client().find_shards().await?);
+    for (shard, color, decision) in waiting {
+        let abort = Note::Decide { decision, commit: false };
+        let commit = shards.contains(&decision.shard) && client.note(decision.shard, abort).await?;
+        client.note(shard, Note::Resolve { color, decision, commit }).await?;
+    }
+    Ok(())
+}
+
+/// Resolves all records on `others` that wait for a decision of this shard. It has no colors any more, and is about to be removed.
+///
+/// # Errors
+/// Those of the requests.
+pub async fn settle_decisions(cluster: &Cluster, shard: ShardId, others: &[ShardId]) -> Result<(), Error> {
+    cluster.client().find_shards().await?;
+    let snapshot = Snapshot::take(cluster, others, Scope::All, false).await?;
+    let all = snapshot.images().flat_map(|(of, image)| image.colors.iter().flat_map(move |color| waiting(of, color)));
+    resolve(cluster, all.filter(|(.., decision)| decision.shard == shard).collect()).await
+}

@@ -1,0 +1,58 @@
+//! What the holder of the root does beside counting: it carries out the moves that the metadata has, and spreads load.
+
+use std::time::Duration;
+
+use tokio::sync::Notify;
+use tokio::time::{sleep, timeout};
+
+use crate::balance::{self, Sample};
+use crate::operation::{Operation, Survey};
+use crate::{Cluster, Error, mover};
+
+/// The pause after a round that has failed.
+const RETRY_AFTER: Duration = Duration::from_millis(500);
+
+/// Works until there is nothing to move and nothing to watch. `changed` is notified when the cluster's record has changed.
+pub async fn run(cluster: &Cluster, changed: &Notify) {
+    let (mut sample, mut warned) = (None, String::new());
+    loop {
+        match round(cluster, &mut sample).await {
+            Ok(Some(pause)) => _ = timeout(pause, changed.notified()).await,
+            Ok(None) => return,
+            Err(error) => {
+                if std::mem::replace(&mut warned, error.to_string()) != warned {
+                    tracing::warn!(%error, "colors cannot be moved or load measured now: trying again");
+                }
+                sleep(RETRY_AFTER).await;
+            }
+        }
+    }
+}
+
+/// Gives the time until the next round, if one is needed.
+async fn round(cluster: &Cluster, sample: &mut Option<Sample>) -> Result<Option<Duration>, Error> {
+    let survey: Survey = cluster.operate(&Operation::Survey).await?;
+    let mut outcomes = Vec::new();
+    for transfer in survey.transfers.iter().filter(|transfer| transfer.from.is_some()) {
+        *sample = None;
+        outcomes.push(mover::carry_out(cluster, transfer.to).await);
+    }
+    if !outcomes.is_empty() {
+        return outcomes.into_iter().collect::<Result<(), Error>>().map(|()| Some(Duration::ZERO));
+    }
+    if !survey.balance.colors && !survey.balance.leaders {
+        return Ok(None);
+    }
+    let every = Duration::from_secs(survey.balance.every_secs.max(1));
+    if let Some(left) = sample.as_ref().and_then(|sample| every.checked_sub(sample.taken().elapsed())) {
+        return Ok(Some(left));
+    }
+    let (before, now) = (sample.take(), Sample::take(cluster, &survey).await?);
+    match before {
+        Some(before) if balance::spread(cluster, &survey, &before, &now).await? => Ok(Some(Duration::ZERO)),
+        _ => {
+            *sample = Some(now);
+            Ok(Some(every))
+        }
+    }
+}

@@ -1,0 +1,85 @@
+//! `flexlog cluster apply`: shows how a running cluster differs from its file, and changes it step by step.
+
+use std::io::{self, Write as _};
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use clap::Args;
+use flexlog_tree_config::plan::Step;
+use flexlog_tree_config::topology::Topology;
+
+use crate::cli::process::named::role_of;
+use crate::cli::{Stop, amount, count, note};
+use crate::process::{Apply, Options, StepError};
+
+/// How often a step that waits is tried, and after how long it says what for.
+const TRY_EVERY: Duration = Duration::from_millis(100);
+const SAY_AFTER: Duration = Duration::from_millis(500);
+
+/// Arguments of `flexlog cluster apply`.
+#[derive(Args)]
+pub(crate) struct ApplyArgs {
+    /// The file that describes the cluster as it is to be.
+    file: PathBuf,
+    /// Only show the steps.
+    #[arg(long)]
+    dry_run: bool,
+    /// Give up when a step has waited so long, such as 90s or 10m [default: never].
+    #[arg(long, value_name = "TIME", value_parser = |text: &str| amount::wait(text, u32::MAX.into()))]
+    timeout: Option<Duration>,
+    /// The process whose certificate to show, with QUIC [default: the root].
+    #[arg(long = "as", value_name = "NAME")]
+    name: Option<String>,
+}
+
+pub(super) async fn run(args: ApplyArgs) -> Result<(), Stop> {
+    let topology = Topology::load(&args.file)?;
+    let role = role_of(args.name.as_deref().unwrap_or(&topology.root().name));
+    let (options, file) = (Options::new(topology, role), args.file.display());
+    let apply = Apply::connect(&options).await?;
+    let refused = |all: Vec<String>| Stop::Failed(format!("nothing was changed:\n{}", all.join("\n")));
+    let steps = persist(args.timeout, async || apply.plan().await).await?.map_err(refused)?;
+    if steps.is_empty() {
+        return Ok(writeln!(io::stdout(), "the cluster is as {file} describes it")?);
+    }
+    steps.iter().try_for_each(|step| writeln!(io::stdout(), "{step}"))?;
+    if args.dry_run {
+        return Ok(());
+    }
+    persist(args.timeout, async || apply.begin().await).await?;
+    for step in &steps {
+        persist(args.timeout, async || apply.take(step).await).await?;
+        writeln!(io::stdout(), "done: {step}{}", afterwards(step))?;
+    }
+    let made = count(steps.len(), "change");
+    Ok(writeln!(io::stdout(), "{made} made. Give every process {file} before its next start")?)
+}
+
+/// What is left for the operator.
+fn afterwards(step: &Step) -> &'static str {
+    match step {
+        Step::RemoveReplica(..) => ". Stop it; its folder can go",
+        Step::RemoveShard(_) => ". Stop its replicas; their folders can go",
+        Step::RemoveSequencer(_) => ". Stop its processes",
+        Step::Standbys(..) => ". Stop any other standby of it",
+        _ => "",
+    }
+}
+
+/// Tries until it is done, and says what it waits for.
+async fn persist<T>(timeout: Option<Duration>, act: impl AsyncFn() -> Result<T, StepError>) -> Result<T, Stop> {
+    let (begun, mut said) = (Instant::now(), String::new());
+    loop {
+        let error = match act().await {
+            Ok(done) => return Ok(done),
+            Err(error) => error,
+        };
+        if !error.passes() || timeout.is_some_and(|timeout| begun.elapsed() > timeout) {
+            return Err(Stop::Failed(format!("{error}. The same command goes on from here")));
+        }
+        if begun.elapsed() > SAY_AFTER && std::mem::replace(&mut said, error.to_string()) != said {
+            note(&format!("waiting: {said}"));
+        }
+        tokio::time::sleep(TRY_EVERY).await;
+    }
+}

@@ -1,0 +1,52 @@
+//! `flexlog cluster balance`: what the cluster spreads by load.
+
+use std::time::Duration;
+
+use clap::{Args, ValueEnum};
+use flexlog_admin::operation::{Balance, Operation, Survey};
+use serde_json::json;
+
+use crate::cli::{Common, Stop, amount};
+
+/// Arguments of `flexlog cluster balance`.
+#[derive(Args)]
+pub(crate) struct BalanceArgs {
+    /// What to spread from now on. Without it, the command says what is spread.
+    what: Option<What>,
+    /// Over how long load is measured.
+    #[arg(long, value_name = "TIME", default_value = "60s", requires = "what",
+          value_parser = |text: &str| amount::wait(text, 86_400))]
+    every: Duration,
+    #[command(flatten)]
+    common: Common,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum What {
+    /// Colors over shards. A client of an earlier release loses a color that moves, and must look it up again.
+    Colors,
+    /// The holders of positions over the hosts of their standbys.
+    Leaders,
+    /// Both.
+    All,
+    /// Nothing.
+    Off,
+}
+
+pub(super) async fn run(args: BalanceArgs) -> Result<(), Stop> {
+    let cluster = args.common.operator().await?;
+    if let Some(what) = args.what {
+        let has = |part| what == part || what == What::All;
+        let every_secs = if what == What::Off { 0 } else { args.every.as_secs().max(1) };
+        let balance = Balance { colors: has(What::Colors), leaders: has(What::Leaders), every_secs };
+        cluster.operate::<()>(&Operation::Balance(balance)).await?;
+    }
+    let Balance { colors, leaders, every_secs } = cluster.operate::<Survey>(&Operation::Survey).await?.balance;
+    let line = match (colors, leaders) {
+        (false, false) => "nothing is spread by load".to_owned(),
+        (true, false) => format!("colors are spread by their load over {every_secs} s"),
+        (false, true) => format!("leaders are spread by their load over {every_secs} s"),
+        (true, true) => format!("colors and leaders are spread by their load over {every_secs} s"),
+    };
+    args.common.output().result(&json!({ "colors": colors, "leaders": leaders, "every_secs": every_secs }), [line])
+}

@@ -1,0 +1,64 @@
+//! `flexlog color move`.
+
+use clap::Args;
+use flexlog_admin::operation::{Operation, Survey, Target, Transfer};
+use flexlog_admin::{Cluster, mover};
+use flexlog_protocol::ShardId;
+use flexlog_tree_config::access::composed;
+use serde_json::json;
+
+use crate::cli::{Common, Stop, amount};
+
+/// Arguments of `flexlog color move`.
+#[derive(Args)]
+#[command(group(clap::ArgGroup::new("target").args(["owner", "width", "shard", "cancel"]).required(true).multiple(true)))]
+pub(crate) struct MoveArgs {
+    /// The color.
+    color: String,
+    /// The position of the tree that is to count for it.
+    #[arg(long, value_name = "POSITION")]
+    owner: Option<String>,
+    /// How many shards it is to be on.
+    #[arg(long, value_name = "N", value_parser = amount::within::<u32>(1, u32::MAX.into()))]
+    width: Option<u32>,
+    /// A shard that it is to be on; may be repeated.
+    #[arg(long, value_name = "N", value_parser = amount::within::<u32>(1, u32::MAX.into()))]
+    shard: Vec<u32>,
+    /// Give up its move, or a restore of it that was interrupted.
+    #[arg(long, conflicts_with_all = ["owner", "width", "shard"])]
+    cancel: bool,
+    #[command(flatten)]
+    common: Common,
+}
+
+pub(super) async fn run(args: MoveArgs) -> Result<(), Stop> {
+    let (cluster, color) = (args.common.operator().await?, &args.color);
+    if args.cancel {
+        cancel(&cluster, color).await?;
+        return args
+            .common
+            .output()
+            .result(&json!({ "color": color, "cancelled": true }), [format!("cancelled {color}")]);
+    }
+    let target = Target { owner: args.owner, width: args.width, shards: args.shard.into_iter().map(ShardId).collect() };
+    if let Some(transfer) = mover::request(&cluster, color, target).await? {
+        mover::wait(&cluster, &transfer).await?;
+    }
+    super::print(&args.common, &cluster.client().color_info(color).await?)
+}
+
+async fn cancel(cluster: &Cluster, color: &str) -> Result<(), Stop> {
+    let transfers = cluster.operate::<Survey>(&Operation::Survey).await?.transfers;
+    let found = transfers.into_iter().find(|transfer| composed(transfer.name.as_str()) == composed(color));
+    let transfer = found.ok_or_else(|| Stop::Failed(format!("color '{color}' is neither being moved nor restored")))?;
+    if transfer.from.is_none() {
+        return Ok(cluster.operate(&Operation::Abandon(transfer.to)).await?);
+    }
+    let fail = Operation::Fail { to: transfer.to, attempt: u64::MAX, why: "an operator has cancelled that".to_owned() };
+    cluster.operate::<Option<Transfer>>(&fail).await?;
+    match mover::wait(cluster, &transfer).await {
+        Ok(()) => Err(Stop::Failed(format!("color '{color}' was moved just before: move it back if need be"))),
+        Err(flexlog_admin::Error::Impossible(_)) => Ok(()),
+        Err(error) => Err(error.into()),
+    }
+}

@@ -1,0 +1,307 @@
+//! Brings a running cluster to the shape of its file, by the steps of a [`plan`](flexlog_tree_config::plan).
+//!
+//! It starts and stops no process: a step that needs one says so, and waits. Each step may be repeated from its beginning.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use flexlog_admin::operation::{Operation, Survey, Target};
+use flexlog_admin::{Cluster, drain, mover};
+use flexlog_client::Client;
+use flexlog_protocol::{Epoch, Position, ReplicaId, ShardId};
+use flexlog_tree_config::Metadata;
+use flexlog_tree_config::fields::Stage;
+use flexlog_tree_config::operations::{self, OperationError, Tree};
+use flexlog_tree_config::plan::{self, Present, Step};
+use flexlog_tree_config::record::PositionRecord;
+use flexlog_tree_config::topology::Topology;
+
+use super::{Options, Process, Voters};
+use crate::error::{StartError, is_transient};
+use crate::transport::NodeDialer;
+
+/// How long a process may take to accept a connection.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// How often the move of a color may be given up before the step is.
+const MOVE_TRIES: usize = 3;
+
+/// Why a step is not done.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum StepError {
+    /// It waits for something; the text says what, and what the operator can do.
+    #[error("{0}")]
+    Waiting(String),
+    #[error(transparent)]
+    Metadata(#[from] OperationError),
+    #[error(transparent)]
+    Cluster(#[from] flexlog_admin::Error),
+    #[error(transparent)]
+    Start(#[from] StartError),
+}
+
+impl StepError {
+    /// Whether the step is to be tried again.
+    pub(crate) fn passes(&self) -> bool {
+        match self {
+            Self::Waiting(_) => true,
+            Self::Metadata(error) | Self::Start(StartError::Operation(error)) => is_transient(error),
+            Self::Cluster(error) => error.is_transient(),
+            Self::Start(_) => false,
+        }
+    }
+}
+
+/// A cluster and the file that it is to follow. Asks with the certificate of the process that the options name.
+pub(crate) struct Apply<'a> {
+    options: &'a Options,
+    topology: &'a Topology,
+    metadata: Arc<dyn Metadata>,
+    cluster: Cluster,
+}
+
+impl<'a> Apply<'a> {
+    pub(crate) async fn connect(options: &'a Options) -> Result<Self, StepError> {
+        let (process, topology) = (Process::find(options)?, &options.topology);
+        let builder = Client::builder().connect_timeout(CONNECT_TIMEOUT);
+        let builder = builder.dialer(NodeDialer::new(process.transport.clone(), process.key()));
+        let client = builder.clone().connect_any(topology.addresses()).await.map_err(flexlog_admin::Error::from)?;
+        let cluster = Cluster::new(client, builder);
+        // The file may name voters that are yet to be, and the root may be at another address.
+        let locator = process.locator();
+        locator.learn(cluster.operate::<Survey>(&Operation::Survey).await?.voters);
+        process.cluster.get_or_init(|| cluster.client().cluster());
+        let metadata = process.remote_metadata(&locator).await?;
+        process.check_exposure(&*metadata).await?;
+        Ok(Self { options, topology, metadata, cluster })
+    }
+
+    /// The steps; or all that cannot be done.
+    pub(crate) async fn plan(&self) -> Result<Result<Vec<Step>, Vec<String>>, StepError> {
+        let metadata = &*self.metadata;
+        let cluster =
+            operations::cluster(metadata).await?.ok_or(OperationError::Missing(flexlog_tree_config::Key::Cluster))?;
+        let (tree, mut displaced) = (self.tree().await?, Vec::new());
+        for shard in tree.shards.iter().filter(|record| self.is_removed(record.shard)) {
+            displaced.extend(operations::colors_on(metadata, shard.shard).await?);
+        }
+        let standbys =
+            drain::tree(&self.cluster).await?.positions.into_iter().map(|it| (it.name, it.standbys)).collect();
+        let removed_shards = operations::removed_shards(metadata).await?;
+        Ok(plan::plan(&Present { cluster, tree, standbys, removed_shards, displaced }, self.topology))
+    }
+
+    /// What comes before all steps. From here on the file's new processes can start, and shards that go get no new colors.
+    pub(crate) async fn begin(&self) -> Result<(), StepError> {
+        let metadata = &*self.metadata;
+        self.cluster.operate::<()>(&Operation::Prepare).await?;
+        operations::allow_other_files(metadata).await?;
+        // Else they would differ from process to process, as their files do.
+        for known in drain::tree(&self.cluster).await?.positions {
+            operations::set_standbys(metadata, known.position, &known.standbys).await?;
+        }
+        Ok(operations::add_missing(metadata, self.topology).await?)
+    }
+
+    fn is_removed(&self, shard: ShardId) -> bool {
+        self.topology.shards().iter().all(|kept| kept.id != shard)
+    }
+
+    async fn tree(&self) -> Result<Tree, OperationError> {
+        operations::tree(&*self.metadata).await
+    }
+
+    async fn position(&self, name: &str) -> Result<PositionRecord, StepError> {
+        let gone = || OperationError::Shape(format!("sequencer '{name}' was removed meanwhile: run the command again"));
+        Ok(self.tree().await?.position_named(name).ok_or_else(gone)?.clone())
+    }
+
+    /// Does a step, or as much of it as can be done now.
+    pub(crate) async fn take(&self, step: &Step) -> Result<(), StepError> {
+        let metadata = &*self.metadata;
+        match step {
+            Step::AddShard(shard) => self.add_shard(*shard).await,
+            Step::AddSequencer(name) => {
+                let record = self.position(name).await?;
+                self.running(name, &record.address).await?;
+                // Until it serves, the position above would wait for it.
+                self.await_serving(record.position, false).await?;
+                operations::set_position_stage(metadata, record.position, Stage::Active).await?;
+                self.await_serving(record.parent.unwrap_or_default(), true).await
+            }
+            Step::AddReplica(replica, _) => self.await_member(*replica).await,
+            Step::Standbys(name, all) => {
+                for (number, address) in (1..).zip(all) {
+                    self.running(&Topology::standby_name(name, number), address).await?;
+                }
+                let record = self.position(name).await?;
+                self.keep_holder(&record, &[std::slice::from_ref(&record.address), all].concat()).await?;
+                Ok(operations::set_standbys(metadata, record.position, all).await?)
+            }
+            Step::MoveSequencer(name, address) => self.move_sequencer(name, address).await,
+            Step::MoveReplica(replica, address) => {
+                if operations::replica(metadata, *replica).await?.addresses == [address.as_str()] {
+                    return self.await_member(*replica).await;
+                }
+                let drained = drain::drain_replica(&self.cluster, *replica).await;
+                let state = drained.map_or_else(|error| format!("not drained ({error})"), |()| "drained".to_owned());
+                let name = Topology::replica_name(*replica);
+                Err(StepError::Waiting(format!(
+                    "{name} is {state}: stop it, then {}",
+                    self.how_to_start(&name, address)
+                )))
+            }
+            Step::MinView(shard, min_view) => {
+                let waiting = || StepError::Waiting(format!("shard {shard} has fewer members: start its replicas"));
+                operations::set_min_view(metadata, *shard, *min_view).await?.then_some(()).ok_or_else(waiting)
+            }
+            Step::Voters(wanted) => {
+                operations::set_voters(metadata, |_| wanted.clone()).await?;
+                let voters = Voters::of(self.options)?;
+                let waiting =
+                    || StepError::Waiting("not all voters vote yet: see `flexlog metadata status`".to_owned());
+                Voters::all_vote(&voters.statuses().await).then_some(()).ok_or_else(waiting)
+            }
+            Step::RemoveReplica(replica, shard) => {
+                if operations::remove_replica(metadata, *replica).await? {
+                    return Ok(());
+                }
+                // The leader lets it go only once all that stay are members.
+                drain::set_drained(&self.cluster, *replica, true).await.map_err(waiting)?;
+                Err(StepError::Waiting(format!(
+                    "replica {replica} stays until all others of shard {shard} are in the view"
+                )))
+            }
+            Step::RemoveShard(shard) => self.remove_shard(*shard).await,
+            Step::RemoveSequencer(name) => {
+                let Some(record) = self.tree().await?.position_named(name).cloned() else { return Ok(()) };
+                operations::set_position_stage(metadata, record.position, Stage::Removed).await?;
+                self.await_without(record.parent.unwrap_or_default()).await
+            }
+        }
+    }
+
+    fn how_to_start(&self, name: &str, address: &str) -> String {
+        format!("start it at {address} with `flexlog run {name} --config {}`", self.topology.file.display())
+    }
+
+    async fn running(&self, name: &str, address: &str) -> Result<(), StepError> {
+        let is_there = async { self.cluster.at(address).await.ok()?.client().status().await.ok() };
+        let waiting = || StepError::Waiting(format!("{name} does not run: {}", self.how_to_start(name, address)));
+        is_there.await.filter(|status| status.process == name).map(drop).ok_or_else(waiting)
+    }
+
+    /// Waits until a position serves; if it `has_changed`, in an incarnation that knows of that.
+    async fn await_serving(&self, position: Position, has_changed: bool) -> Result<(), StepError> {
+        let renew = Operation::Renew { position, above: Epoch(0), after: has_changed.then_some(position) };
+        Ok(self.cluster.operate::<Epoch>(&renew).await.map(drop)?)
+    }
+
+    /// Waits until a position does not wait for something that was removed below it, unless it has nothing else.
+    async fn await_without(&self, position: Position) -> Result<(), StepError> {
+        let tree = self.tree().await?;
+        let stays = tree.position(position).is_some_and(|record| self.topology.sequencer(&record.name).is_some());
+        if stays { self.await_serving(position, true).await } else { Ok(()) }
+    }
+
+    async fn await_member(&self, replica: ReplicaId) -> Result<(), StepError> {
+        let record = operations::replica(&*self.metadata, replica).await?;
+        if operations::shard(&*self.metadata, record.shard).await?.view.members.contains(&replica) {
+            return Ok(());
+        }
+        self.running(&Topology::replica_name(replica), &record.addresses.concat()).await?;
+        Err(StepError::Waiting(format!("replica {replica} copies shard {}", record.shard)))
+    }
+
+    async fn add_shard(&self, shard: ShardId) -> Result<(), StepError> {
+        let tree = self.tree().await?;
+        // A leader waits for the members of a shard's first view, and so would all else that it leads.
+        for record in
+            tree.replicas_of(shard).filter(|_| tree.shard(shard).is_some_and(|it| it.stage() == Stage::Joining))
+        {
+            self.running(&Topology::replica_name(record.replica), &record.addresses.concat()).await?;
+        }
+        Ok(operations::set_shard_stage(&*self.metadata, shard, Stage::Active).await?)
+    }
+
+    /// Has one of these processes hold a position.
+    async fn keep_holder(&self, record: &PositionRecord, among: &[String]) -> Result<(), StepError> {
+        if record.holder.as_ref().is_some_and(|holder| !among.contains(&holder.address)) {
+            drain::hand_over(&self.cluster, &record.name, among).await.map_err(waiting)?;
+        }
+        Ok(())
+    }
+
+    async fn move_sequencer(&self, name: &str, address: &str) -> Result<(), StepError> {
+        let record = self.position(name).await?;
+        let wanted = [vec![address.to_owned()], record.standbys().unwrap_or_default()].concat();
+        let handed_over = self.keep_holder(&record, &wanted).await;
+        if record.address == address {
+            return handed_over;
+        }
+        let start = self.how_to_start(name, address);
+        Err(StepError::Waiting(match handed_over {
+            Ok(()) => format!("a standby holds '{name}': stop its first process, then {start}"),
+            Err(_) => format!(
+                "'{name}' has no standby to hand over to: {start}, and it takes over. Then stop the old process"
+            ),
+        }))
+    }
+
+    async fn remove_shard(&self, shard: ShardId) -> Result<(), StepError> {
+        let metadata = &*self.metadata;
+        let Some(record) = self.tree().await?.shard(shard).cloned() else { return Ok(()) };
+        let has_served = record.stage() != Stage::Joining;
+        // All at once, so that no color moves twice.
+        for other in
+            self.tree().await?.shards.iter().filter(|it| self.is_removed(it.shard) && it.stage() == Stage::Active)
+        {
+            operations::set_shard_stage(metadata, other.shard, Stage::Leaving).await?;
+        }
+        let tree = self.tree().await?;
+        let under_way = self.cluster.operate::<Survey>(&Operation::Survey).await?.transfers;
+        for color in operations::colors_on(metadata, shard).await? {
+            let name = color.name.as_str();
+            if under_way.iter().any(|transfer| transfer.name == color.name) {
+                return Err(StepError::Waiting(format!(
+                    "'{name}' is being moved or restored: wait for that, or run `flexlog color move {name} --cancel`"
+                )));
+            }
+            let too_wide = || OperationError::Shape(format!("too few shards are left for '{name}': make it narrower"));
+            let place = plan::relocate(&tree, &color).ok_or_else(too_wide)?;
+            let owner = tree.position(place.owner).map(|record| record.name.clone());
+            self.move_color(name, &Target { owner, width: None, shards: place.shards }).await?;
+        }
+        if has_served {
+            let others = tree.shards.iter().filter(|it| it.shard != shard && it.stage() != Stage::Joining);
+            mover::settle_decisions(&self.cluster, shard, &Vec::from_iter(others.map(|it| it.shard))).await?;
+        }
+        match operations::set_shard_stage(metadata, shard, Stage::Removed).await {
+            // A color was moved there just before it stopped taking any.
+            Err(OperationError::Shape(_)) => Err(StepError::Waiting(format!("shard {shard} still has colors"))),
+            removed => {
+                removed?;
+                self.await_without(record.leaf).await
+            }
+        }
+    }
+
+    async fn move_color(&self, name: &str, target: &Target) -> Result<(), flexlog_admin::Error> {
+        let mut tries = 1..;
+        loop {
+            let transfer = match mover::request(&self.cluster, name, target.clone()).await {
+                Ok(Some(transfer)) => transfer,
+                Ok(None) | Err(flexlog_admin::Error::Failed(flexlog_client::Failure::NoSuchColor(_))) => return Ok(()),
+                Err(error) => return Err(error),
+            };
+            match mover::wait(&self.cluster, &transfer).await {
+                Err(flexlog_admin::Error::Impossible(_)) if tries.next() < Some(MOVE_TRIES) => {}
+                ended => return ended,
+            }
+        }
+    }
+}
+
+/// For what a failover or a restart mends.
+fn waiting(error: flexlog_admin::Error) -> StepError {
+    StepError::Waiting(error.to_string())
+}

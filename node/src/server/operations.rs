@@ -1,0 +1,232 @@
+//! Carries out an operator's [`Operation`], and says where a moved color is.
+
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use flexlog_admin::operation::{Operation, Outcome, Survey, Target, Transfer};
+use flexlog_engine::standby::Input;
+use flexlog_protocol::api::{self, ColorInfo, Failure, Hello, Role};
+use flexlog_protocol::net::ClientConnection;
+use flexlog_protocol::transfer::WIRE_VERSION;
+use flexlog_protocol::{Color, Epoch, Position};
+use flexlog_tree_config::ColorRecord;
+use flexlog_tree_config::operations::{self, OperationError, Placement, Tree};
+use flexlog_tree_config::record::CHANGES_FORMAT;
+use futures::future::join_all;
+use serde::Serialize;
+use tokio::time::{sleep, timeout};
+
+use super::catalog::{NotServed, color_name, metadata_failure, place};
+use super::{Server, hello};
+use crate::error::is_transient;
+
+/// How long a process may take to say which version it speaks.
+const HELLO_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long an operation waits for the metadata to change, and the longest pause between two looks.
+const WAIT: Duration = Duration::from_secs(2);
+const MAX_PAUSE: Duration = Duration::from_millis(20);
+
+/// A client asks again what is not ready, and each operation may be repeated.
+fn failure(error: OperationError) -> Failure {
+    if is_transient(&error) { Failure::NotReady(error.to_string()) } else { metadata_failure(error) }
+}
+
+fn reply(value: impl Serialize) -> Result<Bytes, Failure> {
+    serde_json::to_vec(&value).map(Bytes::from).map_err(|error| Failure::Metadata(error.to_string()))
+}
+
+/// Looks until `look` finds something, for [`WAIT`] at most.
+async fn wait_for<T>(look: impl AsyncFn() -> Result<Option<T>, OperationError>) -> Result<Option<T>, Failure> {
+    let begun = Instant::now();
+    loop {
+        match look().await.map_err(failure)? {
+            None if begun.elapsed() < WAIT => sleep((begun.elapsed() / 8).min(MAX_PAUSE)).await,
+            found => return Ok(found),
+        }
+    }
+}
+
+impl Server {
+    /// The color that an id leads to by now.
+    pub(super) async fn locate(&self, color: Color) -> Result<ColorInfo, Failure> {
+        match operations::locate(&*self.metadata, color).await.map_err(failure)? {
+            Some(record) if record.is_tombstone() => Err(Failure::deleted(color)),
+            Some(record) => Ok(self.catalog.info(record)),
+            None => Err(NotServed::NoSuchColor.failure(color)),
+        }
+    }
+
+    pub(super) async fn operate(self: &Rc<Self>, json: &[u8]) -> Result<Bytes, Failure> {
+        let unknown = |_| Failure::Unsupported("this operation: update the node".to_owned());
+        let (operation, metadata) = (serde_json::from_slice(json).map_err(unknown)?, &*self.metadata);
+        if let Operation::Move { .. } | Operation::Restore { .. } | Operation::Balance(_) | Operation::Renew { .. } =
+            operation
+        {
+            self.prepare().await?;
+        }
+        match operation {
+            Operation::Prepare => reply(self.prepare().await?),
+            Operation::Move { name, target } => reply(self.begin_move(&name, &target).await?),
+            Operation::Restore { name, target } => {
+                let (name, tree) = (color_name(&name)?, operations::tree(metadata).await.map_err(failure)?);
+                let placement = resolve(&tree, &name, &target, None)?;
+                reply(operations::begin_transfer(metadata, &name, None, &placement).await.map_err(failure)?)
+            }
+            Operation::Balance(balance) => {
+                operations::set_balance(metadata, balance).await.map_err(failure)?;
+                reply(self.steward.wake())
+            }
+            Operation::Renew { position, above, after } => reply(self.renew(position, above, after).await?),
+            Operation::Survey => reply(self.survey().await.map_err(failure)?),
+            Operation::Claim(to) => reply(operations::claim_transfer(metadata, to).await.map_err(failure)?),
+            Operation::Finish { to, attempt } => {
+                reply(operations::finish_transfer(metadata, to, attempt).await.map_err(failure)?)
+            }
+            Operation::Fail { to, attempt, why } => {
+                reply(operations::fail_transfer(metadata, to, attempt, &why).await.map_err(failure)?)
+            }
+            Operation::Abandon(to) => {
+                operations::abandon_transfer(metadata, to).await.map_err(failure)?;
+                // The only server of a cluster does not follow its metadata.
+                let record = operations::color(metadata, to).await.map_err(failure)?;
+                reply(record.filter(ColorRecord::is_tombstone).iter().for_each(|record| self.color_deleted(record)))
+            }
+            Operation::Await(transfer) => {
+                reply(wait_for(async || self.outcome(&transfer).await).await?.unwrap_or(Outcome::UnderWay))
+            }
+            Operation::Drain { replica, is_drained } => reply(self.drain(replica, is_drained)?),
+            Operation::TakeOver => reply(self.drive_standby(Input::TakeOver)),
+        }
+    }
+
+    /// Fails unless the cluster has only processes that know commands: any other would lose its link to its shard.
+    pub(super) async fn check_prepared(&self) -> Result<(), Failure> {
+        if !self.catalog.is_prepared.get() {
+            let cluster = operations::cluster(&*self.metadata).await.map_err(failure)?;
+            self.catalog.is_prepared.set(cluster.is_some_and(|cluster| cluster.format >= CHANGES_FORMAT));
+        }
+        let unprepared = || Failure::Unsupported("commands to shards before the cluster is prepared".to_owned());
+        self.catalog.is_prepared.get().then_some(()).ok_or_else(unprepared)
+    }
+
+    /// A process that does not answer is passed over: if it is of an earlier release, it will not start again.
+    async fn prepare(&self) -> Result<(), Failure> {
+        if self.check_prepared().await.is_ok() {
+            return Ok(());
+        }
+        if let Some(peers) = self.peers.as_ref().filter(|_| !self.is_one_process()) {
+            let tree = operations::tree(&*self.metadata).await.map_err(failure)?;
+            let positions = tree.positions.iter().flat_map(|it| [&*it.address, super::address_of(it)]);
+            let others = tree.replicas.iter().flat_map(|it| &it.addresses).chain(peers.standbys.values().flatten());
+            let all: std::collections::BTreeSet<&str> = positions.chain(others.map(String::as_str)).collect();
+            let own: Hello = hello(self.cluster, Role::Client);
+            let outdated = async |address| {
+                let dialed = timeout(HELLO_TIMEOUT, peers.transport.dial(address, &own, &self.access.key)).await;
+                let connection: ClientConnection = dialed.ok()?.ok()?;
+                (connection.hello.version < WIRE_VERSION).then_some(address)
+            };
+            let outdated: Vec<&str> = join_all(all.into_iter().map(outdated)).await.into_iter().flatten().collect();
+            if !outdated.is_empty() {
+                return Err(Failure::Metadata(format!(
+                    "this needs all processes to be updated, and those at {} are of an earlier release",
+                    outdated.join(", ")
+                )));
+            }
+        }
+        operations::prepare(&*self.metadata).await.map_err(failure)
+    }
+
+    async fn begin_move(&self, name: &str, target: &Target) -> Result<Option<Transfer>, Failure> {
+        let (record, metadata) = (self.catalog.lookup(name, None).await?, &*self.metadata);
+        let tree = operations::tree(metadata).await.map_err(failure)?;
+        let placement = resolve(&tree, &record.name, target, Some(&record))?;
+        if (placement.owner, &placement.shards) == (record.owner, &record.shards) {
+            return Ok(None);
+        }
+        let transfer = operations::begin_transfer(metadata, &record.name, Some(record.color), &placement).await;
+        transfer.map(Some).map_err(failure)
+    }
+
+    async fn renew(
+        self: &Rc<Self>,
+        position: Position,
+        above: Epoch,
+        after: Option<Position>,
+    ) -> Result<Epoch, Failure> {
+        let metadata = &*self.metadata;
+        let holder = match after {
+            Some(after) => operations::position(metadata, after).await.map_err(failure)?.holder,
+            None => None,
+        };
+        let above = holder.map_or(above, |holder| holder.epoch.max(above));
+        let record = operations::want_epoch(metadata, position, above).await.map_err(failure)?;
+        let name = record.name.clone();
+        if self.peers.is_none() {
+            self.catalog.update_tree(|tree| tree.take(&record.into()));
+            self.check_position();
+        }
+        let served =
+            async || Ok(Some(operations::position(metadata, position).await?.served_epoch()).filter(|it| *it > above));
+        let late = || Failure::NotReady(format!("sequencer '{name}' does not serve: see `flexlog status`"));
+        wait_for(served).await?.ok_or_else(late)
+    }
+
+    async fn survey(&self) -> Result<Survey, OperationError> {
+        let Some(cluster) = operations::cluster(&*self.metadata).await? else { return Ok(Survey::default()) };
+        let tree = operations::tree(&*self.metadata).await?;
+        let shards = tree.shards_below(Position(0)).map(|record| (record.shard, record.leaf)).collect();
+        Ok(Survey { transfers: cluster.transfers(), balance: cluster.balance(), shards, voters: cluster.voters() })
+    }
+
+    /// `None` while it is under way.
+    async fn outcome(&self, transfer: &Transfer) -> Result<Option<Outcome>, OperationError> {
+        let cluster = operations::cluster(&*self.metadata).await?;
+        if cluster.is_some_and(|cluster| cluster.transfers().iter().any(|known| known.to == transfer.to)) {
+            return Ok(None);
+        }
+        Ok(Some(match operations::color(&*self.metadata, transfer.from.unwrap_or_default()).await? {
+            Some(source) if source.moved_to() == Some(transfer.to) => Outcome::Moved,
+            source => Outcome::Failed(source.and_then(|it| it.move_failure()).unwrap_or("it was deleted".to_owned())),
+        }))
+    }
+}
+
+/// Where a color goes. It keeps what the target leaves out of its `present` place, as far as that fits.
+fn resolve(
+    tree: &Tree,
+    name: &flexlog_tree_config::ColorName,
+    target: &Target,
+    present: Option<&ColorRecord>,
+) -> Result<Placement, Failure> {
+    let mut shards = target.shards.clone();
+    shards.sort_unstable();
+    shards.dedup();
+    let given = u32::try_from(shards.len()).ok().filter(|count| *count > 0);
+    if given.zip(target.width).is_some_and(|(given, width)| given != width) {
+        return Err(Failure::Placement("its width is not the number of its shards: leave one of them out".to_owned()));
+    }
+    let width = given.or(target.width).or(present.map(|record| record.width)).unwrap_or(1);
+    let drawn = place(tree, name, &api::Placement { owner: target.owner.clone(), width })?;
+    let is_below =
+        |owner, shards: &[_]| shards.iter().all(|shard| tree.shards_below(owner).any(|it| it.shard == *shard));
+    if shards.is_empty() {
+        let top = if target.owner.is_some() { drawn.owner } else { Position(0) };
+        match present.filter(|record| record.width == width && is_below(top, &record.shards)) {
+            Some(record) if target.owner.is_none() => {
+                return Ok(Placement { owner: record.owner, shards: record.shards.clone() });
+            }
+            Some(record) => shards.clone_from(&record.shards),
+            None => return Ok(drawn),
+        }
+    }
+    if let Some(shard) = shards.iter().find(|shard| !is_below(Position(0), &[**shard])) {
+        return Err(Failure::Placement(format!(
+            "there is no shard {shard} that takes colors: `flexlog status` names all"
+        )));
+    }
+    let leaf = shards.first().and_then(|shard| tree.shard(*shard)).filter(|_| width == 1).map(|record| record.leaf);
+    let kept = present.map(|record| record.owner).filter(|owner| is_below(*owner, &shards));
+    let owner = if target.owner.is_some() { None } else { leaf.or(kept) };
+    Ok(Placement { owner: owner.unwrap_or(drawn.owner), shards })
+}

@@ -1,0 +1,95 @@
+//! Keeps the cores of a position as the metadata wants them: its children, shards and replicas, and its epoch.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use flexlog_engine::ShardConfig;
+use flexlog_engine::standby::Input;
+use flexlog_protocol::api::Failure;
+use flexlog_protocol::{Incarnation, ReplicaId, ShardId};
+use flexlog_tree_config::operations;
+use tokio::task::spawn_local;
+
+use super::Server;
+use crate::links::Peer;
+
+/// How long to wait before the metadata is asked again.
+const RETRY_AFTER: Duration = Duration::from_millis(100);
+
+impl Server {
+    /// Claims the position again if something below it was added or removed, or a later epoch is wanted. A new incarnation starts
+    /// from the metadata, so the cores know no other way to change.
+    pub(super) fn check_position(self: &Rc<Self>) {
+        let (tree, engine) = (self.catalog.tree(), self.engine.borrow());
+        let Some((me, config)) = engine.holding() else { return };
+        let Some(record) = tree.position(me.position) else { return };
+        let shards = |all: &[ShardConfig]| all.iter().map(|led| (led.shard, led.min_view)).collect::<Vec<_>>();
+        let is_same = tree.children(me.position).map(|child| child.position).eq(config.children.iter().copied())
+            && shards(&ShardConfig::by(&tree, me.position)) == shards(&config.shards);
+        let (wanted, is_serving) = (record.wanted_epoch(), engine.position().is_some_and(|status| status.serving));
+        let is_awaited = record.served_epoch() < wanted;
+        // A tree from before this incarnation's claim is older than what its cores were made from.
+        let is_current = self.peers.is_none() || record.holder.as_ref().is_some_and(|holder| holder.epoch == me.epoch);
+        drop((tree, engine));
+        if is_current && (!is_same || me.epoch < wanted) {
+            self.drive_standby(Input::Renew(me.epoch));
+        } else if is_serving && is_awaited && me.epoch >= wanted {
+            spawn_local(Rc::clone(self).note_served(me));
+        }
+    }
+
+    async fn note_served(self: Rc<Self>, me: Incarnation) {
+        while operations::note_served(&*self.metadata, me).await.is_err() {
+            tokio::time::sleep(RETRY_AFTER).await;
+        }
+    }
+
+    /// Tells a shard's leader, if that is here, which replicas it may take in and must keep.
+    pub(super) fn replicas_changed(self: &Rc<Self>, shard: ShardId) {
+        let tree = self.catalog.tree();
+        let leaf = tree.shard(shard).map(|record| record.leaf);
+        let replicas = tree.replicas_of(shard).map(|record| record.replica).collect();
+        drop(tree);
+        if self.holder.as_ref().is_some_and(|holder| Some(holder.position()) == leaf) {
+            self.set_replicas(shard, replicas);
+            self.run();
+        }
+    }
+
+    /// [`Server::run`] comes next.
+    pub(super) fn set_replicas(&self, shard: ShardId, mut replicas: Vec<ReplicaId>) {
+        let Some(holder) = &self.holder else { return };
+        if let Some(peers) = self.peers.as_ref().filter(|_| holder.is_held()) {
+            replicas.iter().for_each(|replica| peers.links.reach(Peer::Replica(*replica)));
+        }
+        replicas.retain(|replica| !holder.drained.borrow().contains(replica));
+        self.engine.borrow_mut().set_replicas(shard, replicas);
+    }
+
+    /// Keeps a replica out of its shard's view until it restarts, or takes it in again.
+    pub(super) fn drain(self: &Rc<Self>, replica: ReplicaId, is_drained: bool) -> Result<(), Failure> {
+        let tree = self.catalog.tree();
+        let shard = tree.replica(replica).and_then(|record| tree.shard(record.shard)).map(|it| (it.shard, it.leaf));
+        drop(tree);
+        let led = shard.zip(self.holder.as_ref()).filter(|((_, leaf), it)| it.position() == *leaf && it.is_held());
+        let Some(((shard, _), holder)) = led else {
+            return Err(Failure::Metadata(format!("'{}' does not lead replica {replica} now: try again", self.name)));
+        };
+        let mut drained = holder.drained.borrow_mut();
+        let is_news = if is_drained { drained.insert(replica) } else { drained.remove(&replica) };
+        drop(drained);
+        if is_news {
+            self.replicas_changed(shard);
+        }
+        Ok(())
+    }
+
+    /// A replica that was drained has restarted. [`Server::run`] comes next.
+    pub(super) fn end_drain(&self, replica: ReplicaId) {
+        let was_drained = self.holder.as_ref().is_some_and(|holder| holder.drained.borrow_mut().remove(&replica));
+        let tree = self.catalog.tree();
+        if let Some(shard) = tree.replica(replica).filter(|_| was_drained).map(|record| record.shard) {
+            self.set_replicas(shard, tree.replicas_of(shard).map(|record| record.replica).collect());
+        }
+    }
+}

@@ -1,0 +1,237 @@
+//! Moves and restores: a new color is filled while no name leads to it, and then takes the name in one transaction.
+//!
+//! Each of these may be called again after a commit in doubt.
+
+use flexlog_protocol::{Color, Epoch, Incarnation, Position};
+
+use super::{OperationError, Placement, find_color, new_color, read, try_commit, update};
+use crate::fields::{Balance, Transfer};
+use crate::key::Key;
+use crate::metadata::Metadata;
+use crate::name::ColorName;
+use crate::record::{CHANGES_FORMAT, ClusterRecord, ColorRecord, PositionRecord};
+use crate::transaction::Transaction;
+
+/// The most transfers at once.
+pub const MAX_TRANSFERS: usize = 64;
+/// The most characters of a reason that are kept.
+const MAX_REASON_CHARS: usize = 400;
+
+/// Marks the cluster as one that earlier programs must not take part in. All of its processes must be updated.
+///
+/// # Errors
+/// Those of reading and committing.
+pub async fn prepare(store: &dyn Metadata) -> Result<(), OperationError> {
+    let marked = |cluster: ClusterRecord| Ok(ClusterRecord { format: cluster.format.max(CHANGES_FORMAT), ..cluster });
+    update(store, Key::Cluster, marked).await.map(drop)
+}
+
+/// Says what the cluster spreads by load.
+///
+/// # Errors
+/// Those of reading and committing.
+pub async fn set_balance(store: &dyn Metadata, balance: Balance) -> Result<(), OperationError> {
+    update(store, Key::Cluster, |cluster: ClusterRecord| Ok(cluster.with_balance(balance))).await.map(drop)
+}
+
+/// The color that an id leads to by now, through any number of moves; a tombstone if that was deleted.
+///
+/// # Errors
+/// Those of reading.
+pub async fn locate(store: &dyn Metadata, mut color: Color) -> Result<Option<ColorRecord>, OperationError> {
+    loop {
+        let found = super::color(store, color).await?;
+        match found.as_ref().and_then(ColorRecord::moved_to) {
+            Some(next) => color = next,
+            None => return Ok(found),
+        }
+    }
+}
+
+/// Begins to move the color `from`, or without one to restore a color of this name.
+///
+/// # Errors
+/// [`OperationError::Transfer`] where the name is taken or on its way elsewhere, or too many transfers are under way; those of
+/// [`create_color`](super::create_color).
+pub async fn begin_transfer(
+    store: &dyn Metadata,
+    name: &ColorName,
+    from: Option<Color>,
+    placement: &Placement,
+) -> Result<Transfer, OperationError> {
+    let refused = |why: &str| Err(OperationError::Transfer { name: name.to_string(), why: why.to_owned() });
+    loop {
+        let (version, cluster): (_, ClusterRecord) = read(store, &Key::Cluster).await?;
+        let named = find_color(store, name).await?;
+        if named.as_ref().map(|record| record.color) != from {
+            return refused(if from.is_some() { "it was moved or deleted meanwhile" } else { "there is one already" });
+        }
+        let name = named.map_or_else(|| name.composed(), |record| record.name);
+        let mut transfers = cluster.transfers();
+        if let Some(known) = transfers.iter().find(|known| known.name == name) {
+            let (_, target): (_, ColorRecord) = read(store, &Key::Color(known.to)).await?;
+            let is_same = (known.from, target.owner, &target.shards) == (from, placement.owner, &placement.shards);
+            match known.from {
+                // A restore that was interrupted.
+                None => abandon_transfer(store, known.to).await?,
+                Some(_) if is_same && known.failure.is_none() => return Ok(known.clone()),
+                Some(_) => return refused("it is being moved: wait for that, or run `flexlog color move --cancel`"),
+            }
+            continue;
+        }
+        if transfers.len() >= MAX_TRANSFERS {
+            return refused("64 moves and restores are under way: wait for some, which `flexlog status` names");
+        }
+        let (record, cluster) = new_color(store, cluster, name.clone(), placement).await?;
+        let transfer = Transfer { name, from, to: record.color, attempt: cluster.attempts() + 1, failure: None };
+        transfers.push(transfer.clone());
+        let cluster = cluster.with_transfers(transfers).with_attempts(transfer.attempt);
+        let transaction = Transaction::new().put(Key::Color(record.color), record);
+        if try_commit(store, transaction.replace(Key::Cluster, version, cluster)).await? {
+            return Ok(transfer);
+        }
+    }
+}
+
+/// Changes the transfer into `to`, and gives it as it is then; `None` if it has ended.
+async fn change(
+    store: &dyn Metadata,
+    to: Color,
+    change: impl Fn(&mut Transfer, u64),
+) -> Result<Option<Transfer>, OperationError> {
+    let changed = |cluster: ClusterRecord| {
+        let (mut transfers, attempts) = (cluster.transfers(), cluster.attempts());
+        transfers.iter_mut().filter(|known| known.to == to).for_each(|known| change(known, attempts + 1));
+        let attempts = transfers.iter().fold(attempts, |most, known| most.max(known.attempt));
+        Ok(cluster.with_transfers(transfers).with_attempts(attempts))
+    };
+    Ok(update(store, Key::Cluster, changed).await?.transfers().into_iter().find(|known| known.to == to))
+}
+
+/// Begins another attempt at a transfer; no earlier one can end it any more. `None` if it has ended.
+///
+/// # Errors
+/// Those of reading and committing.
+pub async fn claim_transfer(store: &dyn Metadata, to: Color) -> Result<Option<Transfer>, OperationError> {
+    change(store, to, |transfer, next| transfer.attempt = next).await
+}
+
+/// Gives a transfer up, unless a later attempt than `attempt` has begun. From here on its color cannot get the name.
+///
+/// # Errors
+/// Those of reading and committing.
+pub async fn fail_transfer(
+    store: &dyn Metadata,
+    to: Color,
+    attempt: u64,
+    why: &str,
+) -> Result<Option<Transfer>, OperationError> {
+    change(store, to, |transfer, _| {
+        if transfer.attempt <= attempt {
+            transfer.failure.get_or_insert_with(|| why.chars().take(MAX_REASON_CHARS).collect());
+        }
+    })
+    .await
+}
+
+/// Ends a restore, or a move that was given up and whose color is open again: the new color is deleted.
+///
+/// # Errors
+/// Those of reading and committing.
+pub async fn abandon_transfer(store: &dyn Metadata, to: Color) -> Result<(), OperationError> {
+    loop {
+        let (version, cluster): (_, ClusterRecord) = read(store, &Key::Cluster).await?;
+        let mut transfers = cluster.transfers();
+        let is_meant = |known: &mut Transfer| known.to == to && (known.from.is_none() || known.failure.is_some());
+        let Some(transfer) = transfers.extract_if(.., is_meant).next() else { return Ok(()) };
+        let (_, target): (_, ColorRecord) = read(store, &Key::Color(to)).await?;
+        let mut transaction = Transaction::new()
+            .replace(Key::Cluster, version, cluster.with_transfers(transfers))
+            .put(Key::Color(to), target.into_tombstone());
+        if let Some(from) = transfer.from {
+            let (version, source): (_, ColorRecord) = read(store, &Key::Color(from)).await?;
+            transaction = transaction.replace(Key::Color(from), version, source.with_move_failure(transfer.failure));
+        }
+        if try_commit(store, transaction).await? {
+            return Ok(());
+        }
+    }
+}
+
+/// Gives the new color its name, and the retention of the color that had it. That one becomes a tombstone which leads here.
+///
+/// # Errors
+/// [`OperationError::Transfer`] where this attempt is not the current one, or the name is not to be had; those of reading and
+/// committing.
+pub async fn finish_transfer(store: &dyn Metadata, to: Color, attempt: u64) -> Result<(), OperationError> {
+    loop {
+        let (version, cluster): (_, ClusterRecord) = read(store, &Key::Cluster).await?;
+        let (target_version, target): (_, ColorRecord) = read(store, &Key::Color(to)).await?;
+        let refused = |why: &str| Err(OperationError::Transfer { name: target.name.to_string(), why: why.to_owned() });
+        let mut transfers = cluster.transfers();
+        let from = match transfers.extract_if(.., |known| known.to == to).next() {
+            None if !target.is_tombstone() || target.moved_to().is_some() => return Ok(()),
+            Some(Transfer { from, attempt: current, failure: None, .. }) if current == attempt => from,
+            _ => return refused("that was given up, or begun again by another process"),
+        };
+        let named = Key::ColorName(target.name.clone());
+        let mut transaction = Transaction::new().replace(Key::Cluster, version, cluster.with_transfers(transfers));
+        let mut retention = target.retention;
+        match from {
+            Some(from) => {
+                let (version, source): (_, ColorRecord) = read(store, &Key::Color(from)).await?;
+                if source.is_tombstone() {
+                    return refused("it was deleted meanwhile");
+                }
+                retention = source.retention;
+                let tombstone = source.into_tombstone().with_moved_to(Some(to));
+                transaction = transaction.replace(Key::Color(from), version, tombstone);
+            }
+            // Creating it changes the cluster's record.
+            None if find_color(store, &target.name).await?.is_some() => return refused("it was created meanwhile"),
+            None => {}
+        }
+        let transaction = transaction.replace(Key::Color(to), target_version, ColorRecord { retention, ..target });
+        if try_commit(store, transaction.put(named, to)).await? {
+            return Ok(());
+        }
+    }
+}
+
+/// Asks the holder of a position to serve in an epoch above `above`, and to say so. Gives the position as it is then.
+///
+/// # Errors
+/// [`OperationError::EpochsExhausted`]; those of reading and committing.
+pub async fn want_epoch(
+    store: &dyn Metadata,
+    position: Position,
+    above: Epoch,
+) -> Result<PositionRecord, OperationError> {
+    let (key, wanted) = (Key::Position(position), above.next().ok_or(OperationError::EpochsExhausted(position))?);
+    loop {
+        let (version, record): (_, PositionRecord) = read(store, &key).await?;
+        if record.wanted_epoch().max(record.served_epoch()) >= wanted {
+            return Ok(record);
+        }
+        let (cluster_version, cluster): (_, ClusterRecord) = read(store, &Key::Cluster).await?;
+        let (record, next_epoch) = (record.with_wanted_epoch(wanted), cluster.next_epoch.max(wanted));
+        let transaction = Transaction::new()
+            .replace(Key::Cluster, cluster_version, ClusterRecord { next_epoch, ..cluster })
+            .replace(key.clone(), version, record.clone());
+        if try_commit(store, transaction).await? {
+            return Ok(record);
+        }
+    }
+}
+
+/// Notes that everything below a position has sealed to this incarnation.
+///
+/// # Errors
+/// Those of reading and committing.
+pub async fn note_served(store: &dyn Metadata, by: Incarnation) -> Result<(), OperationError> {
+    let noted = |record: PositionRecord| {
+        let served = record.served_epoch().max(by.epoch);
+        Ok(record.with_served_epoch(served))
+    };
+    update(store, Key::Position(by.position), noted).await.map(drop)
+}

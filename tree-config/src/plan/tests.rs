@@ -1,0 +1,1 @@
+//! Plans for changes of a small cluster.
