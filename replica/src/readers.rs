@@ -153,6 +153,10 @@ impl ReadHandler<'_> {
     /// What a read found, here or on another member.
     pub(crate) fn on_found(&mut self, read: ClientFetch, records: Records) {
         match read {
+            // What the store has left of it says nothing.
+            ClientFetch::Record { query, .. } | ClientFetch::Search { query, .. } if self.is_dropped(query.color) => {
+                self.serve(query);
+            }
             ClientFetch::Record { query, number, is_retry } => self.on_record(query, number, is_retry, records),
             ClientFetch::Search { query: query @ Query { kind: Kind::Stats(_), .. }, upto } => {
                 self.on_counted(query, upto, records);

@@ -165,8 +165,8 @@ impl Leading {
         let known = self.commands.phases.get(&color).copied();
         let (phase, order) = known.map_or((Open, None), |(it, _)| (it.phase, Some(wanted.attempt.cmp(&it.attempt))));
         let is_allowed = match (phase, wanted.phase) {
-            (_, Dropped) => phase != Open,
-            _ if order.is_some_and(|order| order.is_lt()) => false,
+            (Importing | Closed | Dropped, Dropped) => true,
+            _ if wanted.phase != Dropped && order.is_some_and(|order| order.is_lt()) => false,
             (Open, Importing) => known.is_none() && self.numbering.is_untouched(color) && !self.tokens.has(color),
             (Importing, Importing) | (Open | Closing | Closed, Open) | (Closed, Closed) => true,
             (Open, Closed) if order.is_some_and(|order| order.is_eq()) => false,
@@ -175,7 +175,7 @@ impl Leading {
                 return Verdict::Wait;
             }
             // A member reports what it has staged before it acknowledges a later entry.
-            (Closing, Closed) => {
+            (Closing, Closed | Dropped) => {
                 let is_committed = known.is_some_and(|(_, lsn)| lsn <= self.log.commit());
                 let is_drained = is_committed && !self.commands.is_held() && !self.tokens.has(color);
                 return if is_drained { Verdict::Write } else { Verdict::Wait };
@@ -190,11 +190,6 @@ impl Leading {
             Command::Finish(finish) if self.commands.phase(finish.color) == Phase::Importing => {
                 self.numbering.finish_import(&mut self.log, finish);
             }
-            Command::Enter(PhaseChange { color, phase: Phase::Dropped, .. }) => {
-                if let Some(upto) = self.numbering.end(color).below() {
-                    self.log.append(Body::Trim { color, upto });
-                }
-            }
             Command::Hold(id) => _ = self.commands.hold.get_or_insert((id, now.after(HOLD_MICROS))),
             Command::Snapshot { is_held: true, .. } => self.commands.hold = None,
             _ => {}
@@ -205,6 +200,10 @@ impl Leading {
             self.commands.phases.insert(change.color, (change, lsn));
             if change.phase != Phase::Importing {
                 self.commands.placements.retain(|_, (color, _)| *color != change.color);
+            }
+            // Behind the change: no reader is to be told that records are trimmed which are elsewhere now.
+            if let Some(upto) = self.numbering.end(change.color).below().filter(|_| change.phase == Phase::Dropped) {
+                self.log.append(Body::Trim { color: change.color, upto });
             }
         }
     }
