@@ -148,7 +148,7 @@ impl Leading {
         }
         // Behind the commit that covers this shard's part of it.
         if self.serves()
-            && let Some(upto) = self.numbering.take_stable()
+            && let Some(upto) = self.numbering.take_stable(|color| self.commands.is_live(color))
         {
             cx.broadcast(&ToMember::Stable { upto, commit: self.log.commit() });
         }
@@ -309,7 +309,9 @@ impl Leading {
             FromParent::Tails { round, tails } if self.tails.expects(round) => {
                 let answer =
                     |(color, tail, ends)| (color, (tail, self.numbering.advance_to(&mut self.log, color, tail, ends)));
-                self.tails.set_answers(round, tails.into_iter().map(answer).collect());
+                // A closed color may go on elsewhere, below what its owner says by now. Members ask again if it opens.
+                let live = tails.into_iter().filter(|(color, ..)| self.commands.is_live(*color));
+                self.tails.set_answers(round, live.map(answer).collect());
                 cx.broadcast(&ToMember::Confirm { round });
             }
             FromParent::Tails { .. } => cx.ignored.out_of_turn += 1,

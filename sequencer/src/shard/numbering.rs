@@ -207,8 +207,12 @@ impl Numbering {
         self.unsent_stable.extend(self.of_wide_colors(|state| state.known.stable));
     }
 
-    pub(super) fn take_stable(&mut self) -> Option<Vec<(Color, SeqNum)>> {
-        (!self.unsent_stable.is_empty()).then(|| std::mem::take(&mut self.unsent_stable).into_iter().collect())
+    /// A color that is not live may go on elsewhere, so its readers are not led beyond its numbers here.
+    pub(super) fn take_stable(&mut self, is_live: impl Fn(Color) -> bool) -> Option<Vec<(Color, SeqNum)>> {
+        let unsent = (!self.unsent_stable.is_empty()).then(|| std::mem::take(&mut self.unsent_stable))?;
+        let told =
+            |(color, upto): (Color, SeqNum)| (color, if is_live(color) { upto } else { upto.min(self.end(color)) });
+        Some(unsent.into_iter().map(told).collect())
     }
 
     /// This number of each wide color that has one.

@@ -190,6 +190,7 @@ impl Leading {
             Command::Finish(finish) if self.commands.phase(finish.color) == Phase::Importing => {
                 self.numbering.finish_import(&mut self.log, finish);
             }
+            Command::Enter(PhaseChange { phase: Phase::Open, .. }) => self.numbering.resend_stable(),
             Command::Hold(id) => _ = self.commands.hold.get_or_insert((id, now.after(HOLD_MICROS))),
             Command::Snapshot { is_held: true, .. } => self.commands.hold = None,
             _ => {}
