@@ -1,7 +1,8 @@
 //! The clients that want to know when their appends are staged, which is a round trip before they have numbers.
 //!
 //! A report says only what holds here; what follows once all members have sent one is the client's business (I14). No report is
-//! owed, since the number says more: one that cannot be sent at its moment is not sent later.
+//! owed, since the number says more: one that cannot be sent at its moment is not sent later. None is sent once its color
+//! closes: the leader may have heard of the append too late to number it.
 
 use std::collections::BTreeSet;
 
@@ -12,8 +13,9 @@ use rustc_hash::FxHashMap;
 
 use crate::io::Io;
 use crate::message::{ConnId, Output};
+use crate::phases::Phases;
 use crate::session::{Lookup, Slot, SlotState};
-use crate::sessions::Sessions;
+use crate::state::State;
 
 /// The appends that were asked about and are not staged yet, by session: a window of seqs at most, and who asked last.
 #[derive(Debug, Default)]
@@ -26,8 +28,8 @@ impl StagedQueries {
 
     /// Returns the seqs that are staged already, and remembers those that may be later: a query can overtake appends that wait
     /// for room.
-    pub(crate) fn ask(&mut self, from: ConnId, query: StagedQuery, sessions: &Sessions) -> Vec<u64> {
-        let Some(session) = sessions.open.get(&query.session) else { return Vec::new() };
+    pub(crate) fn ask(&mut self, from: ConnId, query: StagedQuery, state: &State) -> Vec<u64> {
+        let Some(session) = state.sessions.open.get(&query.session) else { return Vec::new() };
         let (conn, mut awaited) = self.0.remove(&query.session).unwrap_or((from, BTreeSet::new()));
         while awaited.first().is_some_and(|seq| *seq < session.base()) {
             awaited.pop_first();
@@ -35,6 +37,7 @@ impl StagedQueries {
         let mut staged = Vec::new();
         for seq in query.seqs {
             match session.lookup(seq) {
+                Lookup::Known(slot) if !state.phases.is_open(slot.color) => {}
                 Lookup::Known(Slot { state: SlotState::Staged, .. }) => staged.push(seq),
                 Lookup::Known(Slot { state: SlotState::Staging, .. }) | Lookup::Free => _ = awaited.insert(seq),
                 Lookup::Known(_) | Lookup::TooOld | Lookup::WindowFull => {}
@@ -47,11 +50,12 @@ impl StagedQueries {
     }
 
     /// Reports those of the newly staged appends that were asked about.
-    pub(crate) fn on_staged(&mut self, staged: &[Staged], view: Option<&View>, io: &mut Io) {
+    pub(crate) fn on_staged(&mut self, staged: &[Staged], phases: &Phases, view: Option<&View>, io: &mut Io) {
         for of_session in staged.chunk_by(|one, next| one.token.session == next.token.session) {
             let session = of_session[0].token.session;
             let Some((to, awaited)) = self.0.get_mut(&session) else { continue };
-            let seqs = of_session.iter().map(|staged| staged.token.seq).filter(|seq| awaited.remove(seq));
+            let asked = of_session.iter().filter(|staged| awaited.remove(&staged.token.seq));
+            let seqs = asked.filter(|staged| phases.is_open(staged.color)).map(|staged| staged.token.seq);
             report(*to, session, seqs.collect(), view, io);
             if awaited.is_empty() {
                 self.0.remove(&session);

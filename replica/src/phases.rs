@@ -34,6 +34,11 @@ impl Phases {
         open.map_or_else(|| self.committed(color), |(_, change)| change.phase)
     }
 
+    /// Whether a color is open as of the last entry.
+    pub(crate) fn is_open(&self, color: Color) -> bool {
+        self.newest(color) == Phase::Open
+    }
+
     pub(crate) fn append(&mut self, lsn: Lsn, change: PhaseChange) {
         self.open.push((lsn, change));
     }

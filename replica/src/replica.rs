@@ -294,7 +294,7 @@ impl Replica {
     fn on_staged_query(&mut self, from: ConnId, query: StagedQuery) {
         if query.shard == self.io.shard {
             let (session, is_current) = (query.session, self.is_current_member());
-            let staged = self.staged_queries.ask(from, query, &self.state.sessions);
+            let staged = self.staged_queries.ask(from, query, &self.state);
             durability::report(from, session, staged, self.state.log.view().filter(|_| is_current), &mut self.io);
         }
     }

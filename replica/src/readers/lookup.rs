@@ -115,7 +115,7 @@ impl ReadHandler<'_> {
     fn ask_leader(&mut self, id: u64, verdict: Verdict) {
         let Some(query) = self.readers.queries.get_mut(id) else { return };
         // It may go on elsewhere before this member hears so. The next change of its phase wakes the query.
-        if self.state.phases.newest(query.color) != Phase::Open {
+        if !self.state.phases.is_open(query.color) {
             return;
         }
         let (request, message) = match verdict {

@@ -1,6 +1,6 @@
 //! Committed entries: what they change in the state, and which clients hear of that.
 
-use flexlog_protocol::api::Failure;
+use flexlog_protocol::api::{AppendRefusal, Failure};
 use flexlog_protocol::transfer::{Command, Phase, PhaseChange};
 use flexlog_protocol::{Assign, Body, Color, Entry, Lsn, Note, SessionId, ViewNumber};
 
@@ -121,6 +121,9 @@ impl Replica {
         match change {
             Some(PhaseChange { color, phase: Phase::Dropped, .. }) => {
                 self.reads().end_all(color, &Failure::deleted(color));
+                for staged in self.state.sessions.staged(self.io.shard).iter().filter(|it| it.color == color) {
+                    self.appenders.refuse(staged.token, AppendRefusal::NoSuchColor, &mut self.io);
+                }
             }
             // The leader has passed over trims of it.
             Some(PhaseChange { phase: Phase::Open, .. }) if before != Some(Phase::Importing) => self.reads().resend(),

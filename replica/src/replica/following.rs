@@ -216,7 +216,7 @@ impl Replica {
         }
         if !self.staged_queries.is_empty() {
             let view = self.state.log.view().filter(|_| self.is_current_member());
-            self.staged_queries.on_staged(&staged, view, &mut self.io);
+            self.staged_queries.on_staged(&staged, &self.state.phases, view, &mut self.io);
         }
         self.state.report_staged(staged, &mut self.io);
         if let Some(lsn) = acked {

@@ -72,7 +72,7 @@ impl Leading {
         }
         let members = cx.views.in_force();
         // Tokens that are in no request yet need a new member too.
-        let waiting = self.numbering.requests.take_waiting().into_iter().chain(self.commands.take_imports());
+        let waiting = self.numbering.requests.take_waiting().into_iter().chain(self.commands.take_complete());
         waiting.for_each(|token| self.tokens.requeue(token));
         let complete = self.tokens.set_needed(cx.now, members);
         self.enqueue(&complete);

@@ -25,6 +25,8 @@ pub(super) struct Commands {
     waiting: Vec<(usize, Command)>,
     /// Complete appends to colors that are being imported, in the order of their release.
     imports: Vec<Staged>,
+    /// The same for closed colors, which may open again.
+    parked: Vec<Staged>,
     placements: FxHashMap<Token, (Color, Placement)>,
     /// The snapshot that the shard is held for, and until when.
     hold: Option<(u64, Time)>,
@@ -78,9 +80,9 @@ impl Commands {
         self.hold.take_if(|(_, until)| *until <= now);
     }
 
-    /// Takes out the imported appends, which need every member of a new view too.
-    pub(super) fn take_imports(&mut self) -> impl Iterator<Item = Token> {
-        self.imports.drain(..).map(|staged| staged.token)
+    /// Takes out the complete appends that wait here, which need every member of a new view too.
+    pub(super) fn take_complete(&mut self) -> impl Iterator<Item = Token> {
+        self.imports.drain(..).chain(self.parked.drain(..)).map(|staged| staged.token)
     }
 }
 
@@ -92,7 +94,8 @@ impl Leading {
                 Phase::Open | Phase::Closing => self.numbering.enqueue(run),
                 Phase::Importing => self.commands.imports.extend(run),
                 // Only a replica that was outside of the view can have brought them.
-                Phase::Closed | Phase::Dropped => run.iter().for_each(|staged| self.tokens.abandon(staged.token)),
+                Phase::Closed => self.commands.parked.extend(run),
+                Phase::Dropped => run.iter().for_each(|staged| self.tokens.abandon(staged.token)),
             }
         }
     }
@@ -202,6 +205,8 @@ impl Leading {
             if change.phase != Phase::Importing {
                 self.commands.placements.retain(|_, (color, _)| *color != change.color);
             }
+            let parked = std::mem::take(&mut self.commands.parked);
+            self.enqueue(&parked);
             // Behind the change: no reader is to be told that records are trimmed which are elsewhere now.
             if let Some(upto) = self.numbering.end(change.color).below().filter(|_| change.phase == Phase::Dropped) {
                 self.log.append(Body::Trim { color: change.color, upto });
