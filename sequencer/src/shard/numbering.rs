@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 
 use flexlog_protocol::peer::{ColorEnd, Range, Staged, ToParent};
-use flexlog_protocol::transfer::Finish;
+use flexlog_protocol::transfer::{Finish, Placement};
 use flexlog_protocol::{Assign, Body, Color, Epoch, Lsn, SeqNum, Token};
 use rustc_hash::FxHashMap;
 
@@ -126,7 +126,19 @@ impl Numbering {
         !self.colors.contains_key(&color)
     }
 
-    /// Gives a token these numbers, which are not below the color's end.
+    /// Whether the epoch of a color's last number has its end in this log.
+    pub(super) fn is_ended(&self, color: Color) -> bool {
+        self.colors.get(&color).is_some_and(|state| state.known.closed)
+    }
+
+    /// Whether a placement goes on where its color ends. The end of an epoch may have outlived the entries that it was written
+    /// for: a narrow color is stable up to the next epoch then, and a wide one was about to be finished.
+    pub(super) fn may_import(&self, color: Color, Placement { after, first }: Placement) -> bool {
+        let is_free = |known: &ColorEnd| first >= known.stable && !(color.is_wide() && known.closed);
+        after == self.end(color) && first >= after && self.colors.get(&color).is_none_or(|state| is_free(&state.known))
+    }
+
+    /// Gives a token numbers that it [may import](Self::may_import).
     pub(super) fn import(&mut self, log: &mut ShardLog, token: Token, color: Color, numbers: Range) {
         let state = self.color(color);
         let (end, next) = (state.known.end, numbers.first.epoch());

@@ -132,11 +132,11 @@ pub(super) fn recover(epoch: Epoch, view: &View, reports: &[SealReport]) -> Resu
     let numbered: FxHashSet<_> = tokens.map(|(token, _)| token).collect();
     let last = reports[longest].last.1;
     let acked: Vec<Lsn> = reports.iter().map(|report| report.last.1).collect();
-    let colors = colors(reports, longest, &entries);
     let sessions = sessions(&reports[longest].sessions, &entries);
     let change =
         |entry: &Arc<Entry>| if let Body::Command(command) = &entry.body { command.phase_change() } else { None };
-    let phases = reports[longest].phases.iter().copied().chain(entries.iter().filter_map(change)).collect();
+    let phases: Vec<_> = reports[longest].phases.iter().copied().chain(entries.iter().filter_map(change)).collect();
+    let colors = colors(reports, longest, &entries, &phases);
     let is_open = |staged: &Staged| !numbered.contains(&staged.token);
     let staged = reports.iter().map(|report| report.staged.iter().copied().filter(is_open).collect()).collect();
     let least = acked.iter().min().copied().unwrap_or_default();
@@ -218,16 +218,20 @@ fn check_view(view: &View, reports: &[SealReport]) -> Result<(), StopReason> {
 }
 
 /// How far each color's numbers go with `entries` taken in, which lie above the commit of the longest log.
-fn colors(reports: &[SealReport], longest: usize, entries: &[Arc<Entry>]) -> Vec<ColorEnd> {
+fn colors(reports: &[SealReport], longest: usize, entries: &[Arc<Entry>], phases: &[PhaseChange]) -> Vec<ColorEnd> {
     let mut colors: BTreeMap<Color, ColorEnd> =
         reports[longest].colors.iter().map(|end| (end.color, end.clone())).collect();
     for entry in entries {
         for (color, range) in ranges(entry) {
             extend(colors.entry(color).or_insert(unnumbered(color)), range);
         }
-        if let Body::EpochEnd { color, end, .. } = entry.body {
+        if let Body::EpochEnd { color, end, next } = entry.body {
             let known = colors.entry(color).or_insert(unnumbered(color));
             (known.end, known.closed) = (end, true);
+            // No owner keeps an import out of the epochs that this passes over.
+            if !color.is_wide() && phases.iter().any(|change| change.color == color) {
+                known.stable = known.stable.max(SeqNum::first_of(next));
+            }
         }
     }
     // Stable is sent apart from the log, and some member may know more.

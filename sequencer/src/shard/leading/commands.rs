@@ -124,7 +124,7 @@ impl Leading {
         }) {
             let placement = self.commands.placements.remove(&token).map(|(_, placement)| placement);
             let numbers = placement
-                .filter(|it| it.after == self.numbering.end(color) && it.first >= it.after)
+                .filter(|it| self.numbering.may_import(color, *it))
                 .filter(|it| it.first.plus(records).is_some() && self.tokens.is_open(token.session))
                 .map(|it| Range { first: it.first, count: records });
             if let Some(numbers) = numbers {
@@ -146,7 +146,9 @@ impl Leading {
             }
             Command::Finish(Finish { color, attempt, own_end, end, .. }) => match known(color) {
                 Some((Phase::Importing, known)) => {
-                    (known, *own_end) == (*attempt, self.numbering.end(*color)) && (color.is_wide() || own_end == end)
+                    // An earlier leader may have left the first entry of this command, which moves the end.
+                    let due = if self.numbering.is_ended(*color) { end } else { own_end };
+                    (known, *due) == (*attempt, self.numbering.end(*color)) && (color.is_wide() || own_end == end)
                 }
                 known => known == Some((Phase::Open, *attempt)),
             },
