@@ -117,7 +117,7 @@ pub enum Command {
         id: u64,
         /// Of what.
         scope: Scope,
-        /// It is refused unless the shard is still held for it.
+        /// It is refused unless the shard is still held for it, and that hold was not repeated.
         is_held: bool,
     },
 }

@@ -3,7 +3,7 @@
 //! While there is a snapshot of a color, the store is not told of that color's trims, so it keeps every record of the image.
 //! Readers go by the state, and see the trims all the same. A restart loses the snapshots, and tells the store all trims again.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 
 use bytes::Bytes;
@@ -21,6 +21,8 @@ use crate::state::State;
 const MAX_SNAPSHOTS: usize = 8;
 const MAX_COMMANDS: usize = 1024;
 const MAX_READS: usize = 16;
+/// Of so many holds the ids are remembered.
+const RECENT_HOLDS: usize = 256;
 /// Bytes of an image in one answer.
 const PIECE_BYTES: usize = 512 << 10;
 const READ_LIMIT: Limit = (4096, 256 << 10);
@@ -40,8 +42,10 @@ pub(crate) struct Exports {
     /// With their deadlines, oldest first.
     waiting: Vec<(Command, Caller, Time)>,
     snapshots: BTreeMap<(ConnId, u64), Snapshot>,
-    /// With the exclusive end of each.
-    reads: Vec<(FetchId, Caller, SeqNum)>,
+    /// With the snapshot and the exclusive end of each.
+    reads: Vec<(FetchId, Caller, u64, SeqNum)>,
+    /// The ids of the last holds that were committed, the newest last.
+    holds: VecDeque<u64>,
     /// Trims that the store is yet to hear of: of a color, or of a tag in it.
     deferred: BTreeMap<(Color, Option<Tag>), SeqNum>,
     /// How many snapshots there were when those were last looked through.
@@ -71,7 +75,9 @@ impl Exports {
                 let value = Some(rest.slice(..rest.len().min(PIECE_BYTES)));
                 io.answer(conn, Answer::Aux { id: request, value });
             }
-            Ask::Records { color, from, upto, .. } if snapshot.keeps(color) => self.read(caller, color, from..upto, io),
+            Ask::Records { color, from, upto, .. } if snapshot.keeps(color) => {
+                self.read(caller, id, color, from..upto, io)
+            }
             _ => io.fail(caller, gone(io)),
         }
     }
@@ -89,12 +95,12 @@ impl Exports {
         self.waiting.push((command, caller, io.now.after(COMMAND_MICROS)));
     }
 
-    fn read(&mut self, caller: Caller, color: Color, numbers: Range<SeqNum>, io: &mut Io) {
+    fn read(&mut self, caller: Caller, id: u64, color: Color, numbers: Range<SeqNum>, io: &mut Io) {
         if self.reads.len() >= MAX_READS {
             return io.fail(caller, Failure::TooMany("reads of snapshots".into()));
         }
         let upto = numbers.end;
-        self.reads.push((io.fetch(color, None, numbers.start.min(upto)..upto, READ_LIMIT), caller, upto));
+        self.reads.push((io.fetch(color, None, numbers.start.min(upto)..upto, READ_LIMIT), caller, id, upto));
     }
 
     /// Whether this read was for a snapshot.
@@ -104,12 +110,10 @@ impl Exports {
 
     /// Answers a read. Returns the damage that it met.
     pub(crate) fn on_fetched(&mut self, fetch: FetchId, read: Result<Records, Damage>, io: &mut Io) -> Option<Damage> {
-        let (_, caller, upto) = self.reads.extract_if(.., |(known, ..)| *known == fetch).next()?;
+        let (_, caller, id, upto) = self.reads.extract_if(.., |(known, ..)| *known == fetch).next()?;
         match read {
             // Trims that came while it was read may have been carried out.
-            Ok(_) if self.snapshots.range((caller.0, 0)..=(caller.0, u64::MAX)).next().is_none() => {
-                io.fail(caller, gone(io));
-            }
+            Ok(_) if !self.snapshots.contains_key(&(caller.0, id)) => io.fail(caller, gone(io)),
             Ok(records) => {
                 let upto = records.last().map_or(upto, |(last, _)| last.above());
                 io.answer(caller.0, Answer::Delivered { id: caller.1, records, upto });
@@ -128,11 +132,24 @@ impl Exports {
     }
 
     /// A command is committed, and `state` is as of its entry; or the leader refuses it.
-    pub(crate) fn on_outcome(&mut self, command: &Command, state: Option<&State>, io: &mut Io) {
+    pub(crate) fn on_outcome(&mut self, command: &Command, mut state: Option<&State>, io: &mut Io) {
+        match *command {
+            Command::Hold(id) if state.is_some() => {
+                self.holds.drain(..self.holds.len().saturating_sub(RECENT_HOLDS - 1));
+                self.holds.push_back(id);
+            }
+            // A late repetition holds the shard anew, and it may have gone on in between.
+            Command::Snapshot { id, is_held: true, .. } => {
+                state = state.filter(|_| self.holds.iter().filter(|held| **held == id).count() == 1);
+            }
+            _ => {}
+        }
         for (_, (conn, request), _) in self.waiting.extract_if(.., |(known, ..)| known == command) {
             if let (&Command::Snapshot { id, scope, .. }, Some(state)) = (command, state) {
-                let (image, expires) = (image(state, scope).to_bytes(), io.now.after(SNAPSHOT_IDLE_MICROS));
-                self.snapshots.insert((conn, id), Snapshot { scope, image, expires });
+                // A repetition must not change an image that is half read.
+                let expires = io.now.after(SNAPSHOT_IDLE_MICROS);
+                let new = || Snapshot { scope, image: image(state, scope).to_bytes(), expires };
+                self.snapshots.entry((conn, id)).or_insert_with(new);
             }
             io.answer(conn, Answer::Noted { id: request, commit: state.is_some() });
         }
