@@ -244,8 +244,8 @@ impl Appenders {
             }
             Phase::Open => {}
             Phase::Importing if append.guard().and_then(Placement::of).is_some() => {}
-            Phase::Importing => return Err(AppendRefusal::NoSuchColor),
-            Phase::Closing | Phase::Closed | Phase::Dropped => {
+            // An import may be finished without this replica knowing: it is behind, or has lost the end of its log.
+            Phase::Importing | Phase::Closing | Phase::Closed | Phase::Dropped => {
                 return Err(session.refuse(color, seq, AppendRefusal::Busy));
             }
         }
