@@ -24,6 +24,7 @@ mod gone;
 mod learning;
 mod order;
 mod repair;
+mod transfers;
 mod turns;
 mod wide;
 

@@ -10,6 +10,8 @@ use uuid::Uuid;
 use super::*;
 use crate::checks::Ignored;
 
+mod commands;
+
 const START: Time = Time(5);
 const RED: Color = Color(1);
 const BLUE: Color = Color(2);

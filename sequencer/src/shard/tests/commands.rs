@@ -1,0 +1,195 @@
+//! What the leader writes for commands and imported appends, and what it refuses.
+
+use flexlog_protocol::transfer::Phase::{Closed, Closing, Dropped, Importing, Open};
+use flexlog_protocol::transfer::{Command, Finish, HOLD_MICROS, Phase, PhaseChange, Placement, Scope};
+
+use super::*;
+
+fn enter(color: Color, attempt: u64, phase: Phase) -> Command {
+    Command::Enter(PhaseChange { color, attempt, phase })
+}
+
+fn finish(color: Color, attempt: u64, own_end: SeqNum, end: SeqNum) -> Command {
+    Command::Finish(Finish { color, attempt, own_end, end, next: Epoch(3), trim: None })
+}
+
+impl Rig {
+    /// Serves a log that has `color` in a phase of attempt 5, with its numbers up to `end`.
+    fn with(color: Color, phase: Phase, end: SeqNum) -> Self {
+        let (phases, colors) =
+            (vec![PhaseChange { color, attempt: 5, phase }], vec![ColorEnd::narrow(color, end, false)]);
+        Self::recovered(&SealReport { phases, colors, ..report(&[], &[]) })
+    }
+
+    fn recovered(report: &SealReport) -> Self {
+        let mut rig = Self::sealing();
+        [A, B, C].into_iter().for_each(|member| _ = rig.say(member, ToLeader::Sealed(Box::new(report.clone()))));
+        rig.written();
+        rig.seal(3);
+        rig
+    }
+
+    /// What it writes now. All members acknowledge that.
+    fn written(&mut self) -> Vec<Body> {
+        let bodies = self.flush().into_iter().filter_map(|output| match output {
+            Output::Member { to: A, message: LeaderEnvelope { message: ToMember::Entries { entries, .. }, .. } } => {
+                Some(entries)
+            }
+            _ => None,
+        });
+        let bodies = bodies.flatten().map(|entry| entry.body.clone()).collect();
+        self.ack_all(self.leader.status().last.0);
+        bodies
+    }
+
+    fn command(&mut self, command: Command) -> Vec<Body> {
+        self.say(A, ToLeader::Command(command));
+        self.written()
+    }
+
+    fn refuses(&mut self, command: Command) -> bool {
+        self.say(A, ToLeader::Command(command.clone()));
+        let is_refused = self.flush().contains(&to(A, ToMember::Refused(command)));
+        self.ack_all(self.leader.status().last.0);
+        is_refused
+    }
+
+    fn import(&mut self, color: Color, seq: u64, after: SeqNum, first: SeqNum) -> Vec<Body> {
+        self.say(A, ToLeader::Placed { token: token(seq), color, placement: Placement { after, first } });
+        self.all_have(&[staged(color, seq, 1)]);
+        self.written()
+    }
+}
+
+fn numbered(color: Color, seq: u64, first: SeqNum) -> Body {
+    Body::Assign(vec![Assign::one(token(seq), color, first, 1)])
+}
+
+#[test]
+fn a_change_of_phase_needs_the_phase_before_it_and_no_later_attempt() {
+    let end = n(2, 4);
+    let allowed = [
+        (Importing, enter(RED, 5, Importing)),
+        (Importing, enter(RED, 1, Dropped)),
+        (Importing, finish(RED, 5, end, end)),
+        (Open, finish(RED, 5, end, end)),
+        (Open, enter(RED, 6, Closed)),
+        (Closed, enter(RED, 5, Open)),
+        (Closed, enter(RED, 1, Dropped)),
+    ];
+    for (phase, command) in allowed {
+        assert!(!Rig::with(RED, phase, end).refuses(command.clone()), "{command:?} when {phase:?}");
+    }
+    let refused = [
+        (Importing, enter(RED, 4, Importing)),
+        (Importing, enter(RED, 6, Open)),
+        (Importing, enter(RED, 6, Closed)),
+        (Importing, finish(RED, 4, end, end)),
+        (Importing, finish(RED, 5, n(2, 3), n(2, 3))),
+        (Importing, Command::SetTags { color: RED, attempt: 4, tags: Vec::new() }),
+        (Open, Command::SetTags { color: RED, attempt: 5, tags: Vec::new() }),
+        (Open, enter(RED, 6, Importing)),
+        (Open, enter(RED, 5, Closed)),
+        (Open, enter(RED, 6, Closing)),
+        (Open, enter(RED, 6, Dropped)),
+        (Closed, enter(RED, 4, Open)),
+        (Dropped, enter(RED, 6, Open)),
+    ];
+    for (phase, command) in refused {
+        assert!(Rig::with(RED, phase, end).refuses(command.clone()), "{command:?} when {phase:?}");
+    }
+}
+
+#[test]
+fn a_color_is_closed_or_dropped_only_when_what_was_staged_has_its_number() {
+    for phase in [Closed, Dropped] {
+        let mut rig = Rig::with(RED, Closing, n(3, 0));
+        rig.all_have(&[staged(RED, 1, 1)]);
+        assert_eq!(rig.command(enter(RED, 5, phase)), []);
+        rig.input(grant(1, RED, n(3, 0), 1, None));
+        assert_eq!(rig.written(), [numbered(RED, 1, n(3, 0))]);
+        assert_eq!(rig.written()[0], Body::Command(enter(RED, 5, phase)));
+    }
+}
+
+#[test]
+fn a_color_is_dropped_before_it_is_trimmed() {
+    let written = Rig::with(RED, Closed, n(2, 4)).command(enter(RED, 5, Dropped));
+    assert_eq!(written, [Body::Command(enter(RED, 5, Dropped)), Body::Trim { color: RED, upto: n(2, 3) }]);
+}
+
+#[test]
+fn an_append_that_comes_while_a_color_is_closed_is_numbered_when_it_opens() {
+    let mut rig = Rig::with(RED, Closed, n(2, 4));
+    rig.all_have(&[staged(RED, 1, 1)]);
+    assert!(!rig.flush().contains(&order(1, RED, 1)));
+    rig.say(A, ToLeader::Command(enter(RED, 5, Open)));
+    assert!(rig.flush().contains(&order(1, RED, 1)));
+}
+
+#[test]
+fn a_closed_color_has_no_tail() {
+    let mut rig = Rig::with(RED, Closed, n(2, 4));
+    rig.say(A, ToLeader::TailAsk { ask: 7, color: RED });
+    rig.flush();
+    rig.input(Input::Parent(FromParent::Tails { round: 1, tails: vec![(RED, n(9, 0), Some(n(2, 4)))] }));
+    assert_eq!([A, B, C].map(|member| rig.say(member, ToLeader::Confirmed { round: 1 })).concat(), []);
+    assert_eq!(rig.written(), []);
+}
+
+#[test]
+fn the_stable_of_a_closed_color_stays_at_its_end_until_it_opens() {
+    let mut rig = Rig::with(WIDE, Closed, n(2, 4));
+    let stable = |upto| to(A, ToMember::Stable { upto: vec![(WIDE, upto)], commit: Lsn(11) });
+    rig.input(Input::Parent(FromParent::Stable(vec![(WIDE, n(9, 0))])));
+    assert!(rig.flush().contains(&stable(n(2, 4))));
+    rig.say(A, ToLeader::Command(enter(WIDE, 5, Open)));
+    assert!(rig.flush().contains(&stable(n(9, 0))));
+}
+
+#[test]
+fn an_imported_append_goes_on_where_its_color_ends() {
+    let mut rig = Rig::with(RED, Importing, n(2, 4));
+    assert_eq!(rig.import(RED, 1, n(2, 5), n(2, 5)), [], "the one before it is missing");
+    assert_eq!(rig.import(RED, 2, n(2, 4), n(2, 3)), []);
+    assert_eq!(rig.import(RED, 3, n(2, 4), n(2, 6)), [lost(4, 2), numbered(RED, 3, n(2, 6))]);
+}
+
+/// The log of an import whose leader got no further than the end of an epoch.
+fn ended(color: Color, end: SeqNum) -> Rig {
+    Rig::recovered(&SealReport {
+        phases: vec![PhaseChange { color, attempt: 5, phase: Importing }],
+        colors: vec![ColorEnd::narrow(color, n(1, 4), false)],
+        ..report(&[entry(11, 2, Body::EpochEnd { color, end, next: Epoch(2) })], &[])
+    })
+}
+
+#[test]
+fn nothing_is_imported_into_an_epoch_that_has_ended() {
+    let mut rig = ended(RED, n(1, 4));
+    assert_eq!(rig.import(RED, 1, n(1, 4), n(1, 4)), []);
+    assert_eq!(rig.import(RED, 2, n(1, 4), n(2, 0)).pop(), Some(numbered(RED, 2, n(2, 0))));
+}
+
+#[test]
+fn a_finish_that_was_cut_short_can_be_repeated() {
+    let mut rig = ended(WIDE, n(1, 9));
+    assert_eq!(rig.import(WIDE, 1, n(1, 9), n(1, 9)), []);
+    assert!(rig.refuses(finish(WIDE, 5, n(1, 4), n(1, 8))));
+    assert!(!rig.refuses(finish(WIDE, 5, n(1, 4), n(1, 9))));
+}
+
+#[test]
+fn a_hold_keeps_numbers_back_until_its_snapshot_or_its_time() {
+    let snapshot = |id| Command::Snapshot { id, scope: Scope::All, is_held: true };
+    let mut rig = Rig::serving();
+    assert!(!rig.refuses(Command::Hold(1)) && rig.refuses(Command::Hold(2)) && rig.refuses(snapshot(2)));
+    rig.all_have(&[staged(RED, 1, 1)]);
+    assert!(!rig.flush().contains(&order(1, RED, 1)));
+    rig.say(A, ToLeader::Command(snapshot(1)));
+    assert!(rig.flush().contains(&order(1, RED, 1)));
+    assert!(!rig.refuses(Command::Hold(3)));
+    rig.now = rig.now.after(HOLD_MICROS);
+    rig.input(Input::Tick);
+    assert!(rig.refuses(snapshot(3)));
+}
