@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 
 use flexlog_client::core::{AppendFailure, Core, Delivery, Job, NodeId, Outcomes, SILENCE_MICROS, Wanted, open_cost};
 use flexlog_protocol::api::{Answer, ColorInfo, Failure, Request, RequestId, ShardInfo, StagedReport, delivered_cost};
+use flexlog_protocol::transfer::Locate;
 use flexlog_protocol::{Color, Condition, Record, SeqNum, Time, Token};
 use flexlog_replica::ConnId;
 
@@ -139,6 +140,12 @@ impl World {
         });
     }
 
+    /// Every application looks up a new color.
+    pub(crate) fn applications_learn(&mut self, color: Color) {
+        let info = self.color_info(color);
+        self.applications.iter_mut().for_each(|application| application.core.learn(NodeId::HOME, &info));
+    }
+
     /// Where a color is. A replica's address is its index.
     fn color_info(&self, color: Color) -> ColorInfo {
         let shard = |shard: &usize| {
@@ -146,7 +153,8 @@ impl World {
             let addresses = view.members.iter().map(|id| member_of(*id).to_string()).collect();
             ShardInfo { shard: shard_id(*shard), view, addresses }
         };
-        let shards = self.shape.colors.iter().filter(|(of, _)| *of == color).flat_map(|(_, shards)| shards);
+        let known = self.shape.colors.iter().chain(&self.shape.retired);
+        let shards = known.filter(|(of, _)| *of == color).flat_map(|(_, shards)| shards);
         let shards = shards.map(shard).collect();
         ColorInfo { color, name: color.0.to_string(), shards, owner: String::new(), retention: Default::default() }
     }
@@ -155,6 +163,8 @@ impl World {
     pub(crate) fn answered_by_node(&self, request: &Request) -> Option<Answer> {
         match *request {
             Request::Ping { id } => Some(Answer::Pong { id, holder: false }),
+            // Applications take the new id of a color themselves.
+            Request::Aux { id, number: Locate::NUMBER, .. } => Some(Answer::Aux { id, value: None }),
             Request::Lookup { id, .. } if self.net.away_until > self.history.event => {
                 Some(Answer::Failed { id, why: Failure::Metadata("it is away".to_owned()) })
             }

@@ -122,4 +122,12 @@ pub enum Bug {
     DurableByOne,
     /// A new leader does not hear of a durable append whose client is gone.
     DurableDiesWithItsClient,
+    /// A color is closed at once, whatever is staged.
+    ClosesWithoutDraining,
+    /// A leader imports an append wherever its color ends.
+    ImportsWithoutChain,
+    /// The snapshots of a cut are taken without a hold.
+    CutWithoutHold,
+    /// A store hears of trims while there is a snapshot.
+    TrimsNotDeferred,
 }

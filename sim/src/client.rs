@@ -439,6 +439,13 @@ impl Client {
                 Some(_) => return wrong(),
                 None => {}
             },
+            AppendRefusal::NoSuchColor => {
+                let sent = history.sent.get(&token).and_then(|sent| sent.variants.first());
+                if sent.is_none_or(|append| !history.is_dropped(self.shard, append.color())) {
+                    return wrong();
+                }
+                self.open.remove(&token.seq);
+            }
             AppendRefusal::WindowFull if token.seq >= self.next_seq => {}
             AppendRefusal::SessionExpired => {
                 // One that is not in the view any more may not know of it.

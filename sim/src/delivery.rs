@@ -69,6 +69,7 @@ impl World {
             self.push(Stream::Answer { member, conn }, Packet::Answer(answer));
             return Ok(());
         }
+        self.trims_in_spite_of_snapshots(member);
         // Some clients take nothing for a while after they have asked for more.
         let is_full = request.awaited().is_some_and(|id| id % 13 == 5);
         if is_full {
@@ -104,6 +105,10 @@ impl World {
             }
             Some(Owner::Reader(at)) => self.readers[*at].answer(answer, &mut self.history),
             Some(Owner::Initiator(at)) => self.initiators[*at].answer(&answer, &mut self.history),
+            Some(Owner::Tool(at)) => {
+                self.transfers.tools[*at].iter_mut().for_each(|tool| tool.hears(answer.clone()));
+                Ok(())
+            }
             Some(Owner::Application(_)) | None => Ok(()),
         }
     }

@@ -76,6 +76,10 @@ pub(crate) struct Kind {
     pub(crate) applications: u64,
     /// They ask when some of their appends are durable.
     pub(crate) wants_durable: bool,
+    /// Colors are moved, and cuts taken.
+    pub(crate) transfers: bool,
+    /// Before the faults end.
+    pub(crate) events: u64,
     /// How often stores are read through, beside the other things that happen: 0 for never before the end.
     pub(crate) scrubs: u64,
 }
@@ -143,6 +147,12 @@ impl Kind {
         let of_durable = is_any(&[Bug::DurableByOne, Bug::DurableDiesWithItsClient]);
         let of_client =
             of_durable || is_any(&[Bug::LostConnectionNotTold, Bug::OneAnswerIsEnough, Bug::RepeatsWhatIsUnknown]);
+        let of_transfers =
+            is_any(&[Bug::ClosesWithoutDraining, Bug::ImportsWithoutChain, Bug::CutWithoutHold, Bug::TrimsNotDeferred]);
+        let is_plain = config.bug.is_none() && config.scenario.is_none();
+        let transfers = of_transfers || config.transfers || is_plain && chooser.fork().one_in(10);
+        // A move or a cut takes many round trips, with every member there.
+        let stretch = if transfers { 3 } else { 1 };
         let members = config.members as u32;
         let fixed = chooser.one_in(5) || !config.views;
         let min_view = if fixed { members } else { chooser.pick(&[1, 2]).min(members) };
@@ -160,9 +170,11 @@ impl Kind {
             conditions: if of_conditions { 3 } else { chooser.pick(&[0, 3, 6]) },
             initiators: if of_decisions { 2 } else { chooser.pick(&[0, 0, 1, 2]) },
             applications: if of_client { 2 } else { chooser.pick(&[0, 1, 1, 2]) },
-            wants_durable: of_durable || config.bug.is_none() && config.scenario.is_none(),
+            wants_durable: of_durable || is_plain,
+            transfers,
+            events: config.events.saturating_mul(stretch),
             // So many in a run, however long it is: a longer run is to go further in between.
-            fault_every: chooser.pick(&[25, 60, 150, 400]) * (config.events / 3000).max(1),
+            fault_every: chooser.pick(&[25, 60, 150, 400]) * stretch * (config.events / 3000).max(1),
             scrubs: if rots(&faults) { apart.pick(&[0, 0, 1, 2]) } else { 0 },
             faults,
         }

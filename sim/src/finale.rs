@@ -8,7 +8,7 @@ use crate::faults;
 use crate::initiator::Initiator;
 use crate::invariants::{
     Checked, i06_alike_below_stable as i06, i07_conditions_alike as i07, i10_recovery,
-    i14_durable_gets_its_number as i14, liveness,
+    i14_durable_gets_its_number as i14, i15_moves_keep_everything as i15, liveness,
 };
 use crate::machine::{Machine, replica_id};
 use crate::positions::Sequencer;
@@ -44,6 +44,7 @@ impl World {
             self.power_cut();
         }
         self.machines.iter_mut().for_each(|machine| machine.disarm());
+        self.finish_transfers()?;
         self.resolve()?;
         self.join()?;
         self.finish_applications()?;
@@ -62,6 +63,7 @@ impl World {
             self.join()?;
             self.look(rots)?;
         }
+        self.transfers.moves.iter().try_for_each(|done| i15::goes_on_above(&self.history, done))?;
         self.judge_applications()?;
         self.history.judge()
     }
@@ -202,7 +204,7 @@ impl World {
     }
 
     /// Lets time pass until all replicas are in the view.
-    fn join(&mut self) -> Checked {
+    pub(crate) fn join(&mut self) -> Checked {
         let mut last = String::new();
         for round in 0..JOIN_ROUNDS {
             match self.unjoined(&[]) {

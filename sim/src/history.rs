@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use flexlog_history::Operation;
 use flexlog_protocol::media::Recovered;
+use flexlog_protocol::transfer::{Command, Phase, Placement};
 use flexlog_protocol::{
     Append, Body, Color, Entry, Epoch, Marks, Note, Record, SeqNum, SessionId, ShardId, Tag, Time, Token,
 };
@@ -29,11 +30,13 @@ pub(crate) struct Sent {
     pub(crate) floor: SeqNum,
     /// When it was sent first.
     pub(crate) event: u64,
-    pub(crate) is_acknowledged: bool,
+    pub(crate) acknowledged_at: Option<u64>,
     /// Its client does not wait for it any more.
     pub(crate) is_given_up: bool,
-    /// Its records were sent before, under a token of a session that is over.
+    /// Its records were sent under another token too: one of a session that is over, or of a mover.
     pub(crate) is_resent: bool,
+    /// It is a mover's.
+    pub(crate) is_import: bool,
 }
 
 /// What is settled of one color.
@@ -67,6 +70,8 @@ pub(crate) struct ColorTruth {
     /// What its owners gave away, and what leaders were given of it: exclusive end by first number.
     pub(crate) granted: BTreeMap<SeqNum, SeqNum>,
     pub(crate) given: BTreeMap<SeqNum, SeqNum>,
+    /// The color that is moved into this one.
+    pub(crate) source: Option<Color>,
 }
 
 /// What is settled of one color in one shard's log.
@@ -78,6 +83,7 @@ pub(crate) struct ColorPart {
     pub(crate) closed: bool,
     /// The trim point.
     pub(crate) trim: Option<SeqNum>,
+    pub(crate) phase: Phase,
 }
 
 impl ColorTruth {
@@ -268,6 +274,30 @@ impl History {
         }
     }
 
+    /// A mover sends this. Its numbers are old ones, and the mover learns from snapshots what became of it.
+    pub(crate) fn sends_import(&mut self, append: &Arc<Append>) {
+        let (variants, event) = (vec![Arc::clone(append)], self.event);
+        let sent = Sent { variants, event, is_given_up: true, is_resent: true, is_import: true, ..Sent::default() };
+        self.sent.insert(append.token(), sent);
+        let source = self.color(append.color()).source;
+        let Some((source, placement)) = source.zip(append.guard().and_then(Placement::of)) else { return };
+        for number in numbers(placement.first, append.count()) {
+            if let Some((token, _)) = self.name(source, number) {
+                self.sent.entry(token).and_modify(|sent| sent.is_resent = true);
+            }
+        }
+    }
+
+    /// What a shard does with a color.
+    pub(crate) fn phase(&self, shard: usize, color: Color) -> Phase {
+        self.colors.get(&color).and_then(|truth| truth.parts_of.get(&shard)).map(|part| part.phase).unwrap_or_default()
+    }
+
+    /// Whether a shard has dropped a color, and so refuses it.
+    pub(crate) fn is_dropped(&self, shard: usize, color: Color) -> bool {
+        self.phase(shard, color) == Phase::Dropped
+    }
+
     /// Its client does not wait for it any more.
     pub(crate) fn gives_up(&mut self, token: Token) {
         self.sent.entry(token).and_modify(|sent| sent.is_given_up = true);
@@ -336,7 +366,7 @@ impl History {
 
     /// Whether a client was told that its append is settled.
     pub(crate) fn is_acknowledged(&self, token: Token) -> bool {
-        self.sent.get(&token).is_some_and(|sent| sent.is_acknowledged)
+        self.sent.get(&token).is_some_and(|sent| sent.acknowledged_at.is_some())
     }
 
     /// Someone is told something now that was asked at the event `asked`.
@@ -351,8 +381,8 @@ impl History {
         for number in numbers(first, count) {
             if outcome == Outcome::Counts { self.shows(color, number) } else { self.given(color, number) }
         }
-        let Some(sent) = self.sent.get_mut(&token).filter(|sent| !sent.is_acknowledged) else { return };
-        sent.is_acknowledged = true;
+        let Some(sent) = self.sent.get_mut(&token).filter(|sent| sent.acknowledged_at.is_none()) else { return };
+        sent.acknowledged_at = Some(self.event);
         let (asked, event) = (sent.event, self.event);
         let records = (0..count).map(|index| (token, index)).collect();
         match outcome {
@@ -364,7 +394,7 @@ impl History {
 
     /// Judges what clients saw, with nothing else known than that.
     pub(crate) fn judge(&mut self) -> Checked {
-        for (token, sent) in self.sent.iter().filter(|(_, sent)| !sent.is_acknowledged) {
+        for (token, sent) in self.sent.iter().filter(|(_, sent)| sent.acknowledged_at.is_none()) {
             // Where a client breaks the rules, any of what it sent.
             let Some(append) = self.appends.get(token).or(sent.variants.first()) else { continue };
             let records = (0..append.count()).map(|index| (*token, index)).collect();
@@ -470,10 +500,19 @@ impl History {
                 self.shards[shard].sessions.entry(*id).and_modify(|is_open| *is_open = false);
             }
             Body::Note(note) => self.notes(shard, note)?,
-            Body::Command(_) => {}
+            Body::Command(Command::SetTags { color, tags, .. }) => {
+                tags.iter().for_each(|state| self.model.set(*color, state));
+            }
+            Body::Command(command) => {
+                if let Some(change) = command.phase_change() {
+                    self.color(change.color).parts_of.entry(shard).or_default().phase = change.phase;
+                }
+            }
             Body::Trim { color, upto } => {
+                // No reader may hear of the trim that goes with a drop: the records are elsewhere.
+                let is_told = !self.is_dropped(shard, *color);
                 let truth = self.color(*color);
-                truth.trims.insert(*upto);
+                truth.trims.extend(is_told.then_some(*upto));
                 let part = truth.parts_of.entry(shard).or_default();
                 part.trim = part.trim.max(Some(*upto));
             }
@@ -484,6 +523,8 @@ impl History {
     /// An append gets `count` numbers from `first` on, for good.
     fn settles(&mut self, shard: usize, token: Token, color: Color, first: SeqNum, count: u32) -> Checked {
         invariants::i01_one_number_one_record::settles(self, token, color, first, count)?;
+        let phase = self.phase(shard, color);
+        invariants::i15_moves_keep_everything::numbered(token, color, phase)?;
         invariants::i04_acknowledged_before_sent::numbered(self, token, color, first)?;
         invariants::i13_in_their_order::numbered(self, token, color)?;
         invariants::i06_alike_below_stable::goes_on(self, shard, color, first, count)?;
@@ -492,7 +533,12 @@ impl History {
         let written = self.members(shard).find_map(|(_, ledger)| ledger.staged.get(&token));
         let mut outcome = Outcome::Counts;
         if let Some(append) = written.map(|written| Arc::clone(&written.append)) {
-            outcome = self.model.number(&append, first);
+            if phase == Phase::Importing {
+                invariants::i15_moves_keep_everything::imported(self, &append, first)?;
+                self.model.count(&append, first);
+            } else {
+                outcome = self.model.number(&append, first);
+            }
             self.appends.insert(token, append);
         }
         let truth = self.colors.entry(color).or_default();

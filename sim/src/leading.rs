@@ -35,6 +35,7 @@ impl World {
         {
             return Ok(());
         }
+        self.unchain(shard, &mut of.message);
         let replicas = self.shape.shards[shard].replicas.clone();
         if at == replicas.start + 1 && self.is_bug(Bug::ForgedReport) && matches!(of.message, ToLeader::Persisted(_)) {
             self.at_position(sequencer, |engine| engine.remote(sent(replica_id(replicas.start + 2), of.clone())))?;
@@ -82,8 +83,9 @@ impl World {
         at: usize,
         shard: usize,
         to: ReplicaId,
-        message: LeaderEnvelope<ToMember>,
+        mut message: LeaderEnvelope<ToMember>,
     ) -> Checked {
+        self.close_at_once(&mut message.message);
         let member = member_of(to);
         match &message.message {
             ToMember::Entries { entries, commit } => {

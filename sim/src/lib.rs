@@ -41,6 +41,7 @@ mod shape;
 mod short;
 mod shrink;
 mod store;
+mod transfers;
 mod turns;
 mod world;
 
@@ -59,7 +60,7 @@ pub struct Config {
     /// Members of the first view of a lone shard; in a tree that is drawn. Some runs have replicas besides, which are taken
     /// in.
     pub members: usize,
-    /// Events before the faults end.
+    /// Events before the faults end; three times as many in a run with moves and cuts.
     pub events: u64,
     /// Whether there are faults.
     pub faults: bool,
@@ -67,6 +68,8 @@ pub struct Config {
     pub views: bool,
     /// Whether the tree is drawn: several positions and shards, wide colors. Else one position leads one shard.
     pub tree: bool,
+    /// Whether colors are moved and cuts taken in every run; else in a share of them.
+    pub transfers: bool,
     /// Keeps the last events in words, and hashes all of them: slower.
     pub record: bool,
     /// A planted fault.
@@ -85,6 +88,7 @@ impl Default for Config {
             faults: true,
             views: true,
             tree: true,
+            transfers: false,
             record: false,
             bug: None,
             left_out: 0,
@@ -162,6 +166,14 @@ pub struct Counts {
     pub outcomes: u64,
     /// Appends that it called durable before that.
     pub durable: u64,
+    /// Colors that were moved.
+    pub switched: u64,
+    /// Those of them before the faults ended.
+    pub switched_early: u64,
+    /// Moves that were cancelled.
+    pub cancelled: u64,
+    /// Cuts that were taken.
+    pub cuts: u64,
 }
 
 impl std::ops::AddAssign for Counts {
@@ -184,6 +196,10 @@ impl std::ops::AddAssign for Counts {
         self.refusals += other.refusals;
         self.outcomes += other.outcomes;
         self.durable += other.durable;
+        self.switched += other.switched;
+        self.switched_early += other.switched_early;
+        self.cancelled += other.cancelled;
+        self.cuts += other.cuts;
     }
 }
 

@@ -29,6 +29,9 @@ struct Arguments {
     /// Only one position, with one shard: no trees.
     #[arg(long)]
     one: bool,
+    /// Move colors and take cuts in every run, not only in a share of them.
+    #[arg(long)]
+    transfers: bool,
     /// Members of the shard.
     #[arg(long, default_value_t = Config::default().members)]
     members: usize,
@@ -39,7 +42,7 @@ struct Arguments {
     #[arg(long, value_delimiter = ',', value_parser = clap::value_parser!(u32).range(..128))]
     without: Vec<u32>,
     /// Play this scenario, with everything that its script leaves open drawn from the seeds.
-    #[arg(long, value_parser = scenario_named, conflicts_with_all = ["calm", "fixed", "one", "members", "events", "without"])]
+    #[arg(long, value_parser = scenario_named, conflicts_with_all = ["calm", "fixed", "one", "transfers", "members", "events", "without"])]
     scenario: Option<&'static Scenario>,
     /// List the scenarios.
     #[arg(long)]
@@ -91,6 +94,7 @@ fn smaller(seed: u64, config: Config, arguments: &Arguments, out: &mut impl Writ
     for (given, word) in [(arguments.calm, " --calm"), (arguments.fixed, " --fixed"), (arguments.one, " --one")] {
         flags.push_str(if given { word } else { "" });
     }
+    flags.push_str(if small.transfers { " --transfers" } else { "" });
     if small.members != Config::default().members {
         flags.push_str(&format!(" --members {}", small.members));
     }
@@ -113,6 +117,7 @@ fn series(arguments: &Arguments, out: &mut impl Write) -> io::Result<u64> {
         faults: !arguments.calm,
         views: !arguments.fixed,
         tree: !arguments.one,
+        transfers: arguments.transfers,
         bug: arguments.bug,
         scenario: arguments.scenario,
         left_out: arguments.without.iter().fold(0, |left_out, number| left_out | 1 << number),
@@ -145,14 +150,27 @@ fn series(arguments: &Arguments, out: &mut impl Write) -> io::Result<u64> {
         }
     }
     let seconds = started.elapsed().as_secs_f64().max(0.001);
-    let Counts { faults, crashes, partitions, lost_streams, refused_images, moves, .. } = counts;
+    let Counts {
+        faults,
+        crashes,
+        partitions,
+        lost_streams,
+        refused_images,
+        moves,
+        switched,
+        switched_early,
+        cancelled,
+        cuts,
+        ..
+    } = counts;
     let Counts { views, added, lost_in_turns, anew, copies, truncations, rotten, mended, durable, .. } = counts;
     writeln!(
         out,
         "{done} seeds ({:.1}/s), {failed} failed; {events} events ({:.0}/s), {faults} faults: {crashes} crashes, \
          {partitions} partitions, {lost_streams} lost streams, {refused_images} older images refused; {appends} appends \
          acknowledged, {durable} called durable, {views} view changes, {added} replicas taken in, {lost_in_turns} shards that lost two, {anew} claims asked for, {copies} copies, \
-         {truncations} truncations, {moves} moves to SSD files, {rotten} records rotten, {mended} written again; {seconds:.1} s",
+         {truncations} truncations, {moves} moves to SSD files, {rotten} records rotten, {mended} written again, \
+         {switched} colors moved ({switched_early} amid faults), {cancelled} moves cancelled, {cuts} cuts; {seconds:.1} s",
         f64::from(u32::try_from(done).unwrap_or(u32::MAX)) / seconds,
         events as f64 / seconds,
     )?;

@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 
+use flexlog_protocol::transfer::TagState;
 use flexlog_protocol::{Append, Color, Condition, Extended, Guard, Record, SeqNum, SessionId, ShardId, Tag, Token};
 
 use crate::ledger::tagged;
@@ -72,10 +73,24 @@ impl Model {
         if append.guard().is_some() {
             self.outcomes.insert(append.token(), outcome);
         }
-        if !matches!(outcome, Outcome::Void(_)) && !color.is_wide() {
-            self.lasts.extend(tagged(append, first).map(|(color, tag, number)| ((color, tag), number)));
+        if !matches!(outcome, Outcome::Void(_)) {
+            self.count(append, first);
         }
         outcome
+    }
+
+    /// The records of an append count under their tags.
+    pub(crate) fn count(&mut self, append: &Append, first: SeqNum) {
+        if !append.color().is_wide() {
+            self.lasts.extend(tagged(append, first).map(|(color, tag, number)| ((color, tag), number)));
+        }
+    }
+
+    /// A tag of a color that is being imported is so.
+    pub(crate) fn set(&mut self, color: Color, TagState { tag, last, trim }: &TagState) {
+        self.lasts.remove(&(color, tag.clone()));
+        self.lasts.extend(last.map(|last| ((color, tag.clone()), last)));
+        trim.iter().for_each(|upto| self.trim(color, tag, *upto, false));
     }
 
     /// How many appends had a condition.

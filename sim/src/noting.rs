@@ -24,6 +24,12 @@ struct Wanted {
     floor: SeqNum,
 }
 
+impl Wanted {
+    fn is_dropped(&self, history: &History) -> bool {
+        matches!(self.note, Note::TrimTag { color, .. } if history.is_dropped(self.shard, color))
+    }
+}
+
 /// See the module.
 #[derive(Debug, Default)]
 pub(crate) struct Notes {
@@ -87,6 +93,10 @@ impl Notes {
             Answer::Failed { why: Failure::TrimBeyondTail { upto, tail }, .. }
                 if upto >= tail && *tail >= self.wanted[at].floor =>
             {
+                self.wanted.remove(at);
+                return Ok(None);
+            }
+            Answer::Failed { why: Failure::NoSuchColor(_), .. } if self.wanted[at].is_dropped(history) => {
                 self.wanted.remove(at);
                 return Ok(None);
             }

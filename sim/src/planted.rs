@@ -6,6 +6,7 @@ use flexlog_engine::Message;
 use flexlog_protocol::api::{Answer, AppendRequest, Request};
 use flexlog_protocol::media::{LogStore, Query};
 use flexlog_protocol::peer::{LeaderEnvelope, NodeMessage, PeerMessage, ToLeader, ToMember};
+use flexlog_protocol::transfer::{Command, Phase, PhaseChange};
 use flexlog_protocol::{Body, Note, Record};
 use flexlog_replica::{ConnId, CopyPurpose, Input};
 
@@ -107,6 +108,36 @@ impl World {
                 *piece = forged::with_lasts(piece, &self.history.ledgers[at].lasts_above(*same));
             }
             _ => {}
+        }
+    }
+
+    /// Tells a member's store the trims that its replica keeps from it.
+    pub(crate) fn trims_in_spite_of_snapshots(&mut self, at: usize) {
+        let is_planted = self.is_bug(Bug::TrimsNotDeferred);
+        let Some(member) = self.machines[at].up_mut().filter(|_| is_planted) else { return };
+        let replica = member.replica();
+        let trims: Vec<_> = replica.colors().filter_map(|color| Some((color, replica.trim_point(color)?))).collect();
+        trims.into_iter().for_each(|(color, upto)| member.observed_mut().store.trim(color, upto));
+    }
+
+    /// Has members hear that a color is closed when it begins to close.
+    pub(crate) fn close_at_once(&self, message: &mut ToMember) {
+        let (ToMember::Entries { entries, .. }, true) = (message, self.is_bug(Bug::ClosesWithoutDraining)) else {
+            return;
+        };
+        for entry in entries {
+            if let Body::Command(Command::Enter(change @ PhaseChange { phase: Phase::Closing, .. })) = entry.body {
+                Arc::make_mut(entry).body =
+                    Body::Command(Command::Enter(PhaseChange { phase: Phase::Closed, ..change }));
+            }
+        }
+    }
+
+    /// Has a leader hear that an imported append is to follow on whatever its shard has.
+    pub(crate) fn unchain(&mut self, shard: usize, message: &mut ToLeader) {
+        if let (ToLeader::Placed { color, placement, .. }, true) = (message, self.is_bug(Bug::ImportsWithoutChain)) {
+            let part = self.history.color(*color).parts_of.get(&shard);
+            placement.after = part.and_then(|part| part.end).unwrap_or_default();
         }
     }
 

@@ -238,6 +238,14 @@ impl Reader {
             | Answer::Failed { id, .. } => *id,
             other => return Err(i12_bounds::wrong_refusal(format!("a reader is answered {other:?}"))),
         };
+        let scope = self.subscriptions.get(&id).map(|it| &it.scope).or(self.asked.get(&id).map(|it| &it.scope));
+        if let Answer::Failed { why: Failure::NoSuchColor(_), .. } = answer
+            && scope.is_some_and(|scope| history.is_dropped(scope.shard, scope.color))
+        {
+            self.subscriptions.remove(&id);
+            self.asked.remove(&id);
+            return Ok(());
+        }
         if let Answer::Pending { number, decision, .. } = answer {
             let of = self.subscriptions.get(&id).map(|subscription| subscription.scope.clone());
             let asked = self.asked.remove(&id).map(|asked| asked.scope);

@@ -1,6 +1,6 @@
 //! The tree of a run: which positions there are, which shards each leads with which replicas, and which colors are where.
 //!
-//! It is drawn once and stays. The root is place 0; a place's position, and a shard, are named by their index. Trees are
+//! It is drawn once and stays, but for colors that move. The root is place 0; a place's position, and a shard, are named by their index. Trees are
 //! small on purpose: what goes wrong between three levels goes wrong between more, and a small tree gets around more often.
 
 use std::ops::Range;
@@ -41,6 +41,8 @@ pub(crate) struct Shape {
     pub(crate) shards: Vec<Shard>,
     /// All colors, each with the shards that it is on.
     pub(crate) colors: Vec<(Color, Vec<usize>)>,
+    /// Those that were moved away, which some clients still know.
+    pub(crate) retired: Vec<(Color, Vec<usize>)>,
 }
 
 /// The name of a place.
@@ -131,9 +133,26 @@ impl Shape {
 
     pub(crate) fn add_color(&mut self, owner: usize, wide: bool, serial: u64, shards: Vec<usize>) {
         if let Some(color) = Color::new(position_of(owner), wide, serial) {
-            shards.iter().for_each(|shard| self.shards[*shard].colors.push(color));
-            self.colors.push((color, shards));
+            self.put_color(color, shards);
         }
+    }
+
+    pub(crate) fn put_color(&mut self, color: Color, shards: Vec<usize>) {
+        shards.iter().for_each(|shard| self.shards[*shard].colors.push(color));
+        self.colors.push((color, shards));
+    }
+
+    /// Nobody picks this color any more. Returns the new ones of the shards that had no other.
+    pub(crate) fn retire(&mut self, color: Color, serial: u64) -> Vec<Color> {
+        self.retired.extend(self.colors.extract_if(.., |(other, _)| *other == color));
+        let before = self.colors.len();
+        for shard in 0..self.shards.len() {
+            self.shards[shard].colors.retain(|other| *other != color);
+            if self.shards[shard].colors.is_empty() {
+                self.add_color(self.shards[shard].place, false, serial << 8 | shard as u64, vec![shard]);
+            }
+        }
+        self.colors[before..].iter().map(|(color, _)| *color).collect()
     }
 
     /// Each shard has at least one color; most positions own some of those below, and some of them are wide.
@@ -170,7 +189,7 @@ impl Shape {
     }
 
     /// Whether `place` is on the way from a shard to the root.
-    fn is_below(&self, shard: usize, place: usize) -> bool {
+    pub(crate) fn is_below(&self, shard: usize, place: usize) -> bool {
         self.above(self.shards[shard].place).any(|at| at == place)
     }
 

@@ -30,6 +30,7 @@ use crate::readers::Reader;
 use crate::schedule::Chooser;
 use crate::shape::{Shape, Shard, shard_id};
 use crate::store::Engine;
+use crate::transfers::Transfers;
 use crate::{Config, Counts, Happened, Report};
 
 /// Bytes of an area before its segments, at most.
@@ -73,6 +74,8 @@ pub(crate) enum Action {
     Reader(usize),
     Initiator(usize),
     Application(usize),
+    /// A mover, or who takes a cut.
+    Tool(usize),
     Fault(Fault),
 }
 
@@ -83,6 +86,7 @@ pub(crate) enum Owner {
     Reader(usize),
     Initiator(usize),
     Application(usize),
+    Tool(usize),
 }
 
 /// Whether something must not happen now.
@@ -106,6 +110,7 @@ pub(crate) struct World {
     pub(crate) readers: Vec<Reader>,
     pub(crate) initiators: Vec<Initiator>,
     pub(crate) applications: Vec<Application>,
+    pub(crate) transfers: Transfers,
     pub(crate) conns: BTreeMap<ConnId, Owner>,
     next_conn: u64,
     /// A medium failed as it was told to: the power goes before anything else happens.
@@ -203,6 +208,7 @@ impl World {
             readers,
             initiators,
             applications: Vec::new(),
+            transfers: Transfers::default(),
             conns: BTreeMap::new(),
             next_conn: 0,
             shape,
@@ -224,7 +230,7 @@ impl World {
         match self.config.scenario {
             Some(scenario) => scenario.play(self)?,
             None => {
-                while self.history.event < self.config.events {
+                while self.history.event < self.kind.events {
                     self.step()?;
                 }
             }
@@ -279,6 +285,9 @@ impl World {
         options.extend((0..self.initiators.len()).map(|at| (Action::Initiator(at), 4)));
         options
             .extend((0..self.readers.len()).filter(|at| !self.readers[*at].auditor).map(|at| (Action::Reader(at), 3)));
+        if self.kind.transfers {
+            self.tool_options(&mut options);
+        }
         if self.broken_stores {
             options.push((Action::Fault(Fault::PowerCut), 1));
         }
@@ -366,6 +375,7 @@ impl World {
             }
             Action::Initiator(at) => self.initiator_acts(at),
             Action::Application(at) => self.application_acts(at)?,
+            Action::Tool(at) => self.tool_acts(at)?,
             Action::Fault(fault) => self.fault(fault)?,
         }
         if std::mem::take(&mut self.power_fails) {
@@ -419,7 +429,7 @@ impl World {
             Owner::Client(at) => self.clients[at].conn = Some(conn),
             Owner::Reader(at) => self.readers[at].conn = Some(conn),
             Owner::Initiator(at) => self.initiators[at].conn = Some(conn),
-            Owner::Application(_) => {}
+            Owner::Application(_) | Owner::Tool(_) => {}
         }
         conn
     }
@@ -444,6 +454,7 @@ impl World {
                 let told = !self.is_bug(Bug::LostConnectionNotTold);
                 self.applications[at].disconnected(conn, told);
             }
+            Some(Owner::Tool(at)) => self.transfers.tools[at] = None,
             None => {}
         }
     }

@@ -80,7 +80,15 @@ fn nothing_is_lost_below_a_tree() {
     assert!(often(counts.rotten, 300) && often(counts.mended, 300) && often(counts.takeovers, 300), "{counts:?}");
 }
 
-/// The same where the shard keeps its first view, whatever happens.
+/// Colors move and cuts are taken amid the faults, not only once those are over.
+#[test]
+fn moves_and_cuts_keep_everything() {
+    let mut counts = Counts::default();
+    seeds(7001, 250).for_each(|seed| counts += survives(seed, Config { transfers: true, ..Config::default() }).counts);
+    assert!(often(counts.switched_early, 60) && often(counts.cancelled, 30) && often(counts.cuts, 150), "{counts:?}");
+}
+
+/// The shard keeps its first view, whatever happens.
 #[test]
 fn nothing_is_lost_while_the_view_stays() {
     let mut acknowledged = 0;

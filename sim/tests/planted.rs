@@ -78,6 +78,10 @@ fn broken_by(bug: Bug) -> &'static [Invariant] {
         Bug::BelievesOlderMetadata => &[I::OneNumberOneRecord, I::OldIncarnations, I::AlikeBelowStable, I::Liveness],
         Bug::DecidedAsWished | Bug::PassesWhatWaits => &[I::AllOrNone],
         Bug::DurableByOne | Bug::DurableDiesWithItsClient => &[I::DurableGetsItsNumber],
+        Bug::ClosesWithoutDraining | Bug::ImportsWithoutChain => &[I::MovesKeepEverything],
+        Bug::CutWithoutHold => &[I::CutsAreConsistent],
+        // A mover reads from snapshots too, but what it misses is trimmed by the end.
+        Bug::TrimsNotDeferred => &[I::CutsAreConsistent],
         Bug::TakesBehindRefused => &[I::InTheirOrder],
         // What was committed is written over, or the members pass by what the new leader writes in its place, or see
         // what is missing in their log, and stop.

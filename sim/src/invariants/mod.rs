@@ -18,6 +18,8 @@ pub(crate) mod i10_recovery;
 pub(crate) mod i12_bounds;
 pub(crate) mod i13_in_their_order;
 pub(crate) mod i14_durable_gets_its_number;
+pub(crate) mod i15_moves_keep_everything;
+pub(crate) mod i16_cuts_are_consistent;
 pub(crate) mod links;
 pub(crate) mod liveness;
 pub(crate) mod mended;
@@ -55,6 +57,10 @@ pub enum Invariant {
     InTheirOrder,
     /// I14: an append that its client was told is durable gets its number.
     DurableGetsItsNumber,
+    /// I15: a move keeps every record under its number, invents none, and the color goes on above all of them.
+    MovesKeepEverything,
+    /// I16: a cut is a state that the cluster could have been in, and its records stay readable.
+    CutsAreConsistent,
     /// What clients of a color saw is the history of one log.
     History,
     /// What the client's core tells an application is so.
@@ -89,6 +95,8 @@ impl fmt::Display for Invariant {
             Self::Bounds => "I12 (bounds)",
             Self::InTheirOrder => "I13 (in their order)",
             Self::DurableGetsItsNumber => "I14 (durable gets its number)",
+            Self::MovesKeepEverything => "I15 (moves keep everything)",
+            Self::CutsAreConsistent => "I16 (cuts are consistent)",
             Self::ClientTellsTheTruth => "the client tells the truth",
             Self::Links => "links",
             Self::History => "history",

@@ -338,7 +338,7 @@ impl World {
 
     /// Appends that a shard acknowledged to their clients.
     fn acknowledged(&self, shard: usize) -> u64 {
-        let sent = self.history.sent.iter().filter(|(_, sent)| sent.is_acknowledged);
+        let sent = self.history.sent.iter().filter(|(_, sent)| sent.acknowledged_at.is_some());
         sent.filter(|(token, _)| crate::shape::shard_of(token.shard) == shard).count() as u64
     }
 

@@ -61,7 +61,7 @@ pub(super) const ALL: &[Scenario] = &[
 fn token_comes_again(play: &mut Play<'_>) -> Checked {
     play.all_serve()?;
     let sent = play.world.history.sent.iter().rev();
-    let mut done = sent.filter(|(token, sent)| sent.is_acknowledged && shard_of(token.shard) == 0);
+    let mut done = sent.filter(|(token, sent)| sent.acknowledged_at.is_some() && shard_of(token.shard) == 0);
     let Some(append) = done.find_map(|(_, sent)| sent.variants.first().cloned()) else { return Ok(()) };
     let (token, color) = (append.token(), append.color());
     let number = play.world.history.tokens[&token];
