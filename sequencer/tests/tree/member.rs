@@ -102,7 +102,7 @@ impl Member {
                 Body::EpochEnd { color, end, .. } => give(*color, *end, true, None),
                 Body::NewView(new) => view = Some(new.clone()),
                 Body::OpenSession { .. } | Body::CloseSession(_) => _ = take_session(&mut sessions, entry),
-                Body::Trim { .. } | Body::Note(_) => {}
+                Body::Trim { .. } | Body::Note(_) | Body::Command(_) => {}
             }
         }
         ToLeader::Sealed(Box::new(SealReport {
