@@ -39,6 +39,7 @@ pub enum Phase {
     /// As `Closing`, and nothing of it changes any more.
     Closed,
     /// It is elsewhere now, or deleted: its records and tags are gone, and every request is refused for good.
+    /// The trim that frees its room is the next entry, and a failover can lose that one alone: a repeated command writes it again.
     Dropped,
 }
 
@@ -47,7 +48,8 @@ pub enum Phase {
 pub struct PhaseChange {
     /// The color.
     pub color: Color,
-    /// Counts the attempts to move it. Commands of an earlier one are refused.
+    /// Counts the attempts to move it. Commands of an earlier one are refused. It MUST go on rising from one move to
+    /// the next, and from an import to a later move of that color.
     pub attempt: u64,
     /// The phase.
     pub phase: Phase,
@@ -73,9 +75,10 @@ pub struct Finish {
     pub attempt: u64,
     /// The exclusive end of what this shard has imported.
     pub own_end: SeqNum,
-    /// The same over all of the color's shards.
+    /// The same over all of the color's shards. For a wide color it may be higher, and MUST be the same in every attempt.
     pub end: SeqNum,
-    /// The color goes on in this epoch or a later one. Its owner MUST serve in such an epoch already.
+    /// The color goes on in this epoch or a later one. Its owner MUST serve in such an epoch already. In a move it
+    /// MUST be above the epoch that the source's owner had once the source was closed: a tail leaves no trace in an image.
     pub next: Epoch,
     /// Its trim point.
     pub trim: Option<SeqNum>,
