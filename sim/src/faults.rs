@@ -150,7 +150,7 @@ impl Kind {
         let of_transfers =
             is_any(&[Bug::ClosesWithoutDraining, Bug::ImportsWithoutChain, Bug::CutWithoutHold, Bug::TrimsNotDeferred]);
         let is_plain = config.bug.is_none() && config.scenario.is_none();
-        let transfers = of_transfers || config.transfers || is_plain && chooser.fork().one_in(10);
+        let transfers = of_transfers || config.transfers || is_plain && chooser.fork().one_in(16);
         // A move or a cut takes many round trips, with every member there.
         let stretch = if transfers { 3 } else { 1 };
         let members = config.members as u32;
