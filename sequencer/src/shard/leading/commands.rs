@@ -25,6 +25,8 @@ pub(super) struct Commands {
     waiting: Vec<(usize, Command)>,
     /// Complete appends to colors that are being imported, in the order of their release.
     imports: Vec<Staged>,
+    /// The same for closed colors, which may open again.
+    parked: Vec<Staged>,
     placements: FxHashMap<Token, (Color, Placement)>,
     /// The snapshot that the shard is held for, and until when.
     hold: Option<(u64, Time)>,
@@ -78,9 +80,9 @@ impl Commands {
         self.hold.take_if(|(_, until)| *until <= now);
     }
 
-    /// Takes out the imported appends, which need every member of a new view too.
-    pub(super) fn take_imports(&mut self) -> impl Iterator<Item = Token> {
-        self.imports.drain(..).map(|staged| staged.token)
+    /// Takes out the complete appends that wait here, which need every member of a new view too.
+    pub(super) fn take_complete(&mut self) -> impl Iterator<Item = Token> {
+        self.imports.drain(..).chain(self.parked.drain(..)).map(|staged| staged.token)
     }
 }
 
@@ -92,7 +94,8 @@ impl Leading {
                 Phase::Open | Phase::Closing => self.numbering.enqueue(run),
                 Phase::Importing => self.commands.imports.extend(run),
                 // Only a replica that was outside of the view can have brought them.
-                Phase::Closed | Phase::Dropped => run.iter().for_each(|staged| self.tokens.abandon(staged.token)),
+                Phase::Closed => self.commands.parked.extend(run),
+                Phase::Dropped => run.iter().for_each(|staged| self.tokens.abandon(staged.token)),
             }
         }
     }
@@ -121,7 +124,7 @@ impl Leading {
         }) {
             let placement = self.commands.placements.remove(&token).map(|(_, placement)| placement);
             let numbers = placement
-                .filter(|it| it.after == self.numbering.end(color) && it.first >= it.after)
+                .filter(|it| self.numbering.may_import(color, *it))
                 .filter(|it| it.first.plus(records).is_some() && self.tokens.is_open(token.session))
                 .map(|it| Range { first: it.first, count: records });
             if let Some(numbers) = numbers {
@@ -143,7 +146,9 @@ impl Leading {
             }
             Command::Finish(Finish { color, attempt, own_end, end, .. }) => match known(color) {
                 Some((Phase::Importing, known)) => {
-                    (known, *own_end) == (*attempt, self.numbering.end(*color)) && (color.is_wide() || own_end == end)
+                    // An earlier leader may have left the first entry of this command, which moves the end.
+                    let due = if self.numbering.is_ended(*color) { end } else { own_end };
+                    (known, *due) == (*attempt, self.numbering.end(*color)) && (color.is_wide() || own_end == end)
                 }
                 known => known == Some((Phase::Open, *attempt)),
             },
@@ -165,8 +170,8 @@ impl Leading {
         let known = self.commands.phases.get(&color).copied();
         let (phase, order) = known.map_or((Open, None), |(it, _)| (it.phase, Some(wanted.attempt.cmp(&it.attempt))));
         let is_allowed = match (phase, wanted.phase) {
-            (_, Dropped) => phase != Open,
-            _ if order.is_some_and(|order| order.is_lt()) => false,
+            (Importing | Closed | Dropped, Dropped) => true,
+            _ if wanted.phase != Dropped && order.is_some_and(|order| order.is_lt()) => false,
             (Open, Importing) => known.is_none() && self.numbering.is_untouched(color) && !self.tokens.has(color),
             (Importing, Importing) | (Open | Closing | Closed, Open) | (Closed, Closed) => true,
             (Open, Closed) if order.is_some_and(|order| order.is_eq()) => false,
@@ -175,7 +180,7 @@ impl Leading {
                 return Verdict::Wait;
             }
             // A member reports what it has staged before it acknowledges a later entry.
-            (Closing, Closed) => {
+            (Closing, Closed | Dropped) => {
                 let is_committed = known.is_some_and(|(_, lsn)| lsn <= self.log.commit());
                 let is_drained = is_committed && !self.commands.is_held() && !self.tokens.has(color);
                 return if is_drained { Verdict::Write } else { Verdict::Wait };
@@ -190,11 +195,7 @@ impl Leading {
             Command::Finish(finish) if self.commands.phase(finish.color) == Phase::Importing => {
                 self.numbering.finish_import(&mut self.log, finish);
             }
-            Command::Enter(PhaseChange { color, phase: Phase::Dropped, .. }) => {
-                if let Some(upto) = self.numbering.end(color).below() {
-                    self.log.append(Body::Trim { color, upto });
-                }
-            }
+            Command::Enter(PhaseChange { phase: Phase::Open, .. }) => self.numbering.resend_stable(),
             Command::Hold(id) => _ = self.commands.hold.get_or_insert((id, now.after(HOLD_MICROS))),
             Command::Snapshot { is_held: true, .. } => self.commands.hold = None,
             _ => {}
@@ -205,6 +206,12 @@ impl Leading {
             self.commands.phases.insert(change.color, (change, lsn));
             if change.phase != Phase::Importing {
                 self.commands.placements.retain(|_, (color, _)| *color != change.color);
+            }
+            let parked = std::mem::take(&mut self.commands.parked);
+            self.enqueue(&parked);
+            // Behind the change: no reader is to be told that records are trimmed which are elsewhere now.
+            if let Some(upto) = self.numbering.end(change.color).below().filter(|_| change.phase == Phase::Dropped) {
+                self.log.append(Body::Trim { color: change.color, upto });
             }
         }
     }
