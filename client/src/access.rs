@@ -9,14 +9,12 @@ use flexlog_protocol::api::{Answer, AppendRefusal, Failure, Request};
 use flexlog_protocol::net::{ClientConnection, ConnectError, NetError};
 use rustc_hash::FxHashMap;
 
+use crate::core::moves::{MAX_NOTICES, NOTICE_MICROS};
 use crate::core::{AppendFailure, To};
 use crate::error::{AppendError, CallError, ColorError, StatusError, SubscribeError};
 use crate::{AtomicAppendError, Client, CursorError, SaveError, WriterError};
 
-/// How long a notice explains the failures of a color's appends. A node repeats it while it holds.
-const NOTICE_LIFE: Duration = Duration::from_secs(3);
-/// The most colors that notices are kept of.
-const MAX_NOTICES: usize = 4096;
+const NOTICE_LIFE: Duration = Duration::from_micros(NOTICE_MICROS);
 
 /// A token. It is never shown.
 #[derive(Clone)]

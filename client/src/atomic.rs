@@ -5,14 +5,15 @@ use std::sync::Arc;
 
 use tokio::sync::oneshot;
 
-use flexlog_protocol::api::{AppendRefusal, Failure};
-use flexlog_protocol::{Color, Condition, Guard, Note, Record, RecordError, SeqNum, ShardId, Time, Token};
+use flexlog_protocol::api::{AppendRefusal, Failure, Request};
+use flexlog_protocol::{Condition, Guard, Note, Record, RecordError, SeqNum, ShardId, Time, Token};
 
-use crate::core::AppendFailure;
+use crate::core::moves::Place;
 use crate::core::together::{Step, Together, TogetherFailure};
+use crate::core::{AppendFailure, To};
 use crate::error::{NoAnswer, is_transient, is_transient_refusal, stopped};
 use crate::log::{Log, check_bounds, numbers_of};
-use crate::shell::{Client, Handle, Submission, join};
+use crate::shell::{Client, Handle, Submission, is_missing, join};
 
 /// Why an atomic append has no numbers. But for `OutcomeUnknown` and `Stopped`, nothing was appended to any color.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -106,9 +107,15 @@ impl AtomicAppendError {
 /// The records for one color.
 struct Part {
     name: String,
-    color: Color,
-    shard: ShardId,
+    place: Arc<Place>,
     records: Vec<Record>,
+}
+
+impl Part {
+    /// A color on several shards is refused by any of them.
+    fn shard(&self) -> ShardId {
+        self.place.nth_shard(0)
+    }
 }
 
 type Outcome = Result<Vec<Range<SeqNum>>, AtomicAppendError>;
@@ -146,7 +153,7 @@ impl Client {
                 return Err(AtomicAppendError::OtherClient { color });
             }
             check_bounds(&records).map_err(|source| AtomicAppendError::Invalid { color: color.clone(), source })?;
-            list.push(Part { name: color, color: log.color(), shard: log.shards()[0], records });
+            list.push(Part { name: color, place: log.first_place(), records });
         }
         if list.is_empty() {
             return Err(AtomicAppendError::Nothing);
@@ -158,27 +165,40 @@ impl Client {
     }
 }
 
-async fn run(handle: Handle, parts: Vec<Part>, reply: oneshot::Sender<Outcome>) {
+async fn run(handle: Handle, mut parts: Vec<Part>, reply: oneshot::Sender<Outcome>) {
     let deadline = handle.append_deadline();
     let mut reply = Some(reply);
     let mut before: Option<Token> = None;
     loop {
-        let decision = match handle.decision(parts[0].shard, deadline).await {
+        if follow(&handle, &mut parts).await {
+            before = None;
+        }
+        let decision = match handle.decision(parts[0].shard(), deadline).await {
             Some(Ok(decision)) => decision,
-            Some(Err(why)) => return send(&mut reply, Err(error(&handle, &parts, TogetherFailure::Part(0, why)))),
+            Some(Err(why)) => {
+                let why = TogetherFailure::Part(0, why);
+                if is_for_a_move(&handle, &parts, &why, deadline).await {
+                    continue;
+                }
+                return send(&mut reply, Err(error(&handle, &parts, why)));
+            }
             None => return,
         };
         // A session that has expired is found out by an append only. That one was aborted; this is in the next.
-        if before.is_some_and(|before| before.session == decision.session) {
+        if before.is_some_and(|before| (before.shard, before.session) == (decision.shard, decision.session)) {
             return send(&mut reply, Err(error(&handle, &parts, TogetherFailure::Aborted)));
         }
         let Some(outcomes) = append(&handle, &parts, decision, deadline).await else { return };
         let mut together = Together::new(outcomes);
+        let mut is_redone = false;
         loop {
             if handle.micros_until(deadline) == 0 {
                 together.give_up();
             }
-            if let Some(outcome) = together.outcome()
+            if let Some(Err(why)) = together.outcome().filter(|_| reply.is_some() && !is_redone) {
+                is_redone = is_for_a_move(&handle, &parts, why, deadline).await;
+            }
+            if let Some(outcome) = together.outcome().filter(|_| !is_redone)
                 && (before.is_some() || *outcome != Err(TogetherFailure::Aborted))
             {
                 let numbers = |firsts: &Vec<SeqNum>| {
@@ -194,7 +214,7 @@ async fn run(handle: Handle, parts: Vec<Part>, reply: oneshot::Sender<Outcome>) 
                 }
                 // The colors of the decision's shard know what is decided there.
                 Step::Resolve { commit } => {
-                    let others = parts.iter().filter(|part| part.shard != decision.shard);
+                    let others = parts.iter().filter(|part| part.shard() != decision.shard);
                     together.resolved(resolve(&handle, others, decision, commit).await);
                 }
                 Step::Abort => together.resolved(resolve(&handle, parts.iter(), decision, false).await),
@@ -211,6 +231,43 @@ async fn run(handle: Handle, parts: Vec<Part>, reply: oneshot::Sender<Outcome>) 
         }
         before = Some(decision);
     }
+}
+
+/// Puts the parts where their colors are known to be by now, behind earlier appends. Returns whether one was moved.
+async fn follow(handle: &Handle, parts: &mut [Part]) -> bool {
+    let mut is_moved = false;
+    for part in parts {
+        if let Some(place) = handle.moved(part.place.color) {
+            handle.await_hand_over(part.place.color).await;
+            (part.place, is_moved) = (place, true);
+        }
+    }
+    is_moved
+}
+
+/// Whether nothing was appended because a color was moved, so that all of it can be done again.
+async fn is_for_a_move(handle: &Handle, parts: &[Part], why: &TogetherFailure, deadline: Time) -> bool {
+    use AppendFailure::{Refused, RefusedLater};
+    let suspects = match why {
+        TogetherFailure::Part(nth, Refused(AppendRefusal::NoSuchColor) | RefusedLater(AppendRefusal::NoSuchColor)) => {
+            parts.get(*nth..=*nth).unwrap_or_default()
+        }
+        // A move aborts what is undecided in its color.
+        TogetherFailure::Aborted => parts,
+        TogetherFailure::Part(..) | TogetherFailure::Unknown => return false,
+    };
+    for part in suspects {
+        let color = part.place.color;
+        if handle.moved(color).is_none() {
+            // The tail of a color that is closed for a move is answered when that is over.
+            let tail = handle.call(deadline, To::Shard(part.shard()), |id| Request::Tail { id, color }).await;
+            if !is_missing(&tail) || !matches!(handle.relocate(color).await, Ok(Some(_))) {
+                continue;
+            }
+        }
+        return handle.micros_until(deadline) > 0;
+    }
+    false
 }
 
 fn send(reply: &mut Option<oneshot::Sender<Outcome>>, outcome: Outcome) {
@@ -230,8 +287,8 @@ async fn append(
     let mut waiting = Vec::with_capacity(parts.len());
     for part in parts {
         let guard = Some(Guard::One(Condition::Decided(decision)));
-        let append = Submission { color: part.color, records: part.records.clone(), guard, deadline };
-        waiting.push(handle.submit(&[part.shard], 0, append).await?);
+        let append = Submission { color: part.place.color, records: part.records.clone(), guard, deadline };
+        waiting.push(handle.submit(&[part.shard()], 0, append).await?);
     }
     let mut outcomes = Vec::with_capacity(parts.len());
     for waiting in waiting {
@@ -246,9 +303,11 @@ async fn append(
 /// Has the colors of these parts note what stands. Returns whether all have.
 async fn resolve(handle: &Handle, parts: impl Iterator<Item = &Part>, decision: Token, commit: bool) -> bool {
     let deadline = handle.deadline();
-    let note = |part: &Part| handle.note(deadline, part.shard, Note::Resolve { color: part.color, decision, commit });
+    let note =
+        |part: &Part| handle.note(deadline, part.shard(), Note::Resolve { color: part.place.color, decision, commit });
     let calls = parts.map(note).collect();
-    join(calls).await.iter().all(Result::is_ok)
+    // A color is dropped only after its move has resolved it by the decision that stands.
+    join(calls).await.iter().all(|noted| noted.is_ok() || is_missing(noted))
 }
 
 fn error(handle: &Handle, parts: &[Part], why: TogetherFailure) -> AtomicAppendError {

@@ -16,6 +16,7 @@ mod backoff;
 mod calls;
 mod ledger;
 mod merge;
+pub(crate) mod moves;
 pub mod nearest;
 mod nodes;
 mod session;
@@ -49,6 +50,7 @@ pub use subscriptions::MIN_PART_WINDOW;
 pub use window::Job;
 
 use calls::{CallOutcome, Calls};
+use moves::Moves;
 use nodes::{LOOKUP_AGAIN_MICROS, Routing};
 use session::ShardSession;
 use settling::{InDoubt, Step};
@@ -56,6 +58,7 @@ use silence::FailureDetector;
 use subscriptions::Subscriptions;
 #[cfg(test)]
 use tests::planted::Bug;
+use window::Queued;
 
 /// The most bytes of records that a shard's open appends may have together. One append more than that waits alone.
 pub const MAX_OPEN_BYTES: u64 = 32 << 20;
@@ -177,6 +180,10 @@ enum Caller<C> {
     Resolver(InDoubt, Step),
     /// The core, for idle streams at this shard.
     Probe(ShardId),
+    /// A user, or else the core for its appends: where is this color?
+    Locator(Color, Option<C>),
+    /// The core, for a color that is busy.
+    Watcher(Color),
 }
 
 /// The state of one client towards a cluster.
@@ -191,6 +198,9 @@ pub struct Core<A, C, S> {
     subscriptions: Subscriptions<S>,
     /// Records that are being resolved.
     in_doubt: Vec<InDoubt>,
+    moves: Moves,
+    /// How many appends were submitted, to all shards.
+    submitted: u64,
     /// Of calls and subscriptions; those of appends are with their sessions.
     outcomes: Outcomes<A, C, S>,
     detector: FailureDetector,
@@ -211,6 +221,8 @@ impl<A, C, S: Clone> Core<A, C, S> {
             calls: Calls::new(seed),
             subscriptions: Subscriptions::new(seed),
             in_doubt: Vec::new(),
+            moves: Moves::default(),
+            submitted: 0,
             outcomes: Outcomes::default(),
             detector: FailureDetector::default(),
             silent: Vec::new(),
@@ -265,6 +277,16 @@ impl<A, C, S: Clone> Core<A, C, S> {
 
     /// As [`Core::submit`], with this guard in place of the job's condition.
     pub fn submit_guarded(&mut self, shard: ShardId, job: Job<A>, guard: Option<Guard>) {
+        let color = job.color;
+        self.submitted += 1;
+        self.enqueue(shard, Queued { index: 0, order: self.submitted, job, guard, wants_durable: false });
+        self.follow_submission(shard, color);
+        if let Some(session) = self.sessions.get_mut(&shard) {
+            session.advance(&mut self.ids, &mut self.routing);
+        }
+    }
+
+    fn enqueue(&mut self, shard: ShardId, queued: Queued<A>) {
         let session = match self.sessions.entry(shard) {
             Entry::Occupied(session) => session.into_mut(),
             Entry::Vacant(free) => {
@@ -272,8 +294,7 @@ impl<A, C, S: Clone> Core<A, C, S> {
                 free.insert(ShardSession::new(shard, location, self.seed))
             }
         };
-        session.submit(job, guard);
-        session.advance(&mut self.ids, &mut self.routing);
+        session.submit(queued);
     }
 
     /// Names the append that was submitted to this shard last.
@@ -329,6 +350,7 @@ impl<A, C, S: Clone> Core<A, C, S> {
 
     fn ask(&mut self, deadline: Time, to: To, caller: Caller<C>, request: impl FnOnce(RequestId) -> Request) {
         let id = self.ids.request();
+        self.moves.is_due |= matches!(to, To::Shard(shard) if self.routing.is_removed(shard));
         self.calls.ask(id, request(id), to, deadline, caller, &mut self.routing);
     }
 
@@ -340,7 +362,15 @@ impl<A, C, S: Clone> Core<A, C, S> {
                 self.subscriptions.streams.move_idle(now, shard, &mut self.routing)
             }
             Caller::Router(shard) if leads_elsewhere(&outcome, shard) => self.routing.forget_name(shard),
-            Caller::Probe(_) | Caller::Router(_) => {}
+            Caller::Router(shard) => {
+                if matches!(&outcome, Ok(Answer::Status { status, .. }) if moves::is_removed(status, shard)) {
+                    self.routing.remove(shard);
+                    self.leave_removed_shards(now);
+                }
+            }
+            Caller::Locator(color, waiter) => self.located(now, color, waiter, outcome),
+            Caller::Watcher(color) => self.watched(now, color, &outcome),
+            Caller::Probe(_) => {}
         }
     }
 
@@ -349,6 +379,7 @@ impl<A, C, S: Clone> Core<A, C, S> {
     pub fn subscribe(&mut self, wanted: &Wanted, shards: &[ShardId], window: u64, handle: S) -> RequestId {
         let id = self.ids.request();
         self.ids.last_request += shards.len().saturating_sub(1) as u64;
+        self.moves.is_due |= shards.iter().any(|shard| self.routing.is_removed(*shard));
         self.subscriptions.begin(id..id + shards.len() as u64, wanted, shards, window, handle, &mut self.routing);
         id
     }
@@ -429,12 +460,14 @@ impl<A, C, S: Clone> Core<A, C, S> {
                 if why == AppendRefusal::NotReady {
                     self.routing.suspect(token.shard);
                 }
+                self.screen_refusal(now, token, why);
                 if let Some(session) = self.sessions.get_mut(&token.shard) {
                     session.refused(now, token, member, why);
                     session.advance(&mut self.ids, &mut self.routing);
                 }
             }
             answer => {
+                self.moves.take_in(now, &answer);
                 if let Some(report) = StagedReport::of(&answer) {
                     if let Some(session) = self.sessions.get_mut(&report.shard) {
                         session.staged(now, &report);
@@ -473,6 +506,9 @@ impl<A, C, S: Clone> Core<A, C, S> {
 
     /// Time has passed.
     pub fn tick(&mut self, now: Time) {
+        if self.moves.is_due {
+            self.leave_removed_shards(now);
+        }
         for session in self.sessions.values_mut() {
             if session.tick(now, &mut self.routing) {
                 self.silent.extend(session.nodes());
@@ -522,6 +558,7 @@ impl<A, C, S: Clone> Core<A, C, S> {
             self.subscriptions.streams.next_deadline(),
             self.routing.next_deadline(),
             self.detector.check_at.filter(|_| waits),
+            self.moves.is_due.then(Time::default),
         ];
         sessions.chain(others.into_iter().flatten()).min()
     }
@@ -569,6 +606,8 @@ impl<A, C, S: Clone> Core<A, C, S> {
 
     /// What is finished, or has come, since this was called last.
     pub fn take_outcomes(&mut self, into: &mut Outcomes<A, C, S>) {
+        // Here, so that it is done once for many answers.
+        self.hand_over();
         self.sessions.values_mut().for_each(|session| session.take_outcomes(&mut into.appends));
         into.calls.append(&mut self.outcomes.calls);
         into.deliveries.append(&mut self.outcomes.deliveries);
@@ -592,7 +631,7 @@ impl<A, C, S: Clone> Core<A, C, S> {
     }
 }
 
-/// Whether a lookup says that the color which led to a shard was deleted: its name is free, or that of a color on other shards.
+/// Whether a lookup says that the color which led to a shard was deleted or moved: its name is free, or that of a color on other shards.
 fn leads_elsewhere(outcome: &Result<Answer, CallFailure>, shard: ShardId) -> bool {
     match outcome {
         Ok(Answer::Color { info, .. }) => info.shards.iter().all(|info| info.shard != shard),

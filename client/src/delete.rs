@@ -4,7 +4,7 @@ use flexlog_protocol::api::{Answer, DeleteColor, Failure};
 
 use crate::error::{CallError, ColorError};
 use crate::log::Log;
-use crate::shell::Client;
+use crate::shell::{Client, is_missing};
 
 impl Client {
     /// Deletes the color `name` with its records, tags and cursors, for good. Returns whether there was one.
@@ -21,9 +21,18 @@ impl Client {
             Err(error) if error.is_no_such_color() => return Ok(false),
             log => log?,
         };
-        let deletion = DeleteColor { color: log.color() };
-        // One would do. Each shard that is asked refuses the color before it answers, and not only once it hears from the metadata.
-        let answers = log.ask_all(self.handle.deadline(), |id| deletion.to_request(id)).await;
+        let answers = loop {
+            let place = log.place();
+            let deletion = DeleteColor { color: place.color };
+            // One would do. Each shard that is asked refuses the color before it answers, and not only once it hears from the metadata.
+            let answers = log.ask_all(&place, self.handle.deadline(), |id| deletion.to_request(id)).await;
+            // An id that a move has left behind meanwhile looks deleted.
+            let is_gone = |answer| matches!(answer, &Ok(Answer::Noted { .. })) || is_missing(answer);
+            let error = |error| ColorError::new(error, self.address(), name.to_owned());
+            if !answers.iter().any(is_gone) || self.handle.relocate(place.color).await.map_err(error)?.is_none() {
+                break answers;
+            }
+        };
         if answers.iter().any(|answer| matches!(answer, Ok(Answer::Noted { .. }))) {
             return Ok(true);
         }
@@ -34,10 +43,12 @@ impl Client {
 
     /// Fails if the name of a log is not its color's any more.
     pub(crate) async fn check_not_deleted(&self, log: &Log) -> Result<(), ColorError> {
-        if self.color_info(log.name()).await?.color == log.color() {
+        let color = log.color();
+        let error = |error| ColorError::new(error, self.address(), log.name().to_owned());
+        if self.color_info(log.name()).await?.color == color || self.handle.leads_on(color).await.map_err(error)? {
             return Ok(());
         }
-        let why = Failure::deleted(log.color());
+        let why = Failure::deleted(color);
         Err(ColorError::Failed { color: log.name().to_owned(), address: self.address(), why })
     }
 }

@@ -11,6 +11,7 @@ use flexlog_protocol::limits::{MAX_RECORDS_PER_TOKEN, MAX_TOKEN_BYTES};
 use flexlog_protocol::{Color, Condition, Guard, Record, RecordError, SeqNum, ShardId, Time};
 use tokio::sync::oneshot;
 
+use crate::core::moves::Place;
 use crate::core::{AppendFailure, open_cost};
 use crate::error::AppendError;
 use crate::payload::IntoPayload;
@@ -39,9 +40,9 @@ pub struct Log {
 #[derive(Debug)]
 struct Inner {
     handle: Arc<Handle>,
-    color: Color,
     name: String,
-    shards: Vec<ShardId>,
+    /// As it was looked up. Appends are submitted to it, and the core keeps their order across moves.
+    first: Arc<Place>,
     /// Counts appends, so that the shards take turns.
     turn: AtomicUsize,
     /// Its members were seen to know extended guards.
@@ -50,7 +51,8 @@ struct Inner {
 
 impl Log {
     pub(crate) fn new(handle: Arc<Handle>, color: Color, name: String, shards: Vec<ShardId>) -> Self {
-        let inner = Inner { handle, color, name, shards, turn: 0.into(), knows_extended: false.into() };
+        let first = Arc::new(Place { color, shards });
+        let inner = Inner { handle, name, first, turn: 0.into(), knows_extended: false.into() };
         Self { inner: Arc::new(inner) }
     }
 
@@ -58,9 +60,14 @@ impl Log {
         &self.inner.handle
     }
 
-    /// At least one.
-    pub(crate) fn shards(&self) -> &[ShardId] {
-        &self.inner.shards
+    /// Where the color was when it was looked up.
+    pub(crate) fn first_place(&self) -> Arc<Place> {
+        Arc::clone(&self.inner.first)
+    }
+
+    /// Where the color is, as far as this client has heard.
+    pub(crate) fn place(&self) -> Arc<Place> {
+        self.handle().moved(self.inner.first.color).unwrap_or_else(|| self.first_place())
     }
 
     /// The color's name.
@@ -69,10 +76,10 @@ impl Log {
         &self.inner.name
     }
 
-    /// The color's id.
+    /// The color's id. A color that is moved gets another, which this gives once a request has met the move.
     #[must_use]
     pub fn color(&self) -> Color {
-        self.inner.color
+        self.place().color
     }
 
     /// Appends one record and returns its number, once it is on all replicas.
@@ -195,8 +202,8 @@ impl Log {
             .map_err(|source| self.invalid(source))?;
         let inner = &self.inner;
         let turn = inner.turn.fetch_add(1, Ordering::Relaxed);
-        let append = Submission { color: inner.color, records, guard, deadline };
-        match inner.handle.submit(&inner.shards, turn, append).await {
+        let append = Submission { color: inner.first.color, records, guard, deadline };
+        match inner.handle.submit(&inner.first.shards, turn, append).await {
             Some(Ok(submitted)) => Ok(Pending { submitted, progress: Progress::Unasked, log: self.clone() }),
             Some(Err(why)) => Err(self.append_error(why, None)),
             None => Err(AppendError::Stopped { address: inner.handle.address() }),
@@ -206,12 +213,16 @@ impl Log {
     /// Refuses `what` where a member would not understand its guard, and would hold up its shard.
     pub(crate) async fn require_extended(&self, what: &str) -> Result<(), AppendError> {
         let inner = &self.inner;
-        let [shard] = inner.shards[..] else {
+        if self.place().shards.len() > 1 {
+            // Only to hear of a move to one shard.
+            let _ = self.tail().await;
+        }
+        let [_] = self.place().shards[..] else {
             return Err(self.unsupported(format!("{what} in a color on several shards: create it with width 1")));
         };
         let deadline = inner.handle.append_deadline();
         while !inner.knows_extended.load(Ordering::Relaxed) {
-            match inner.handle.knows_extended(shard).await {
+            match inner.handle.knows_extended(self.place().nth_shard(0)).await {
                 Ok(true) => inner.knows_extended.store(true, Ordering::Relaxed),
                 Err(node) => return Err(self.unsupported(format!("{what}: update the node at {node}"))),
                 // Waits until a member is back, wherever that is.

@@ -4,14 +4,16 @@
 //! elsewhere; neighbours are asked for at all, and the answers are put together by [`crate::core::nearest`]. All calls of one
 //! operation share its deadline.
 
+use std::sync::Arc;
 use std::time::SystemTime;
 
 use bytes::Bytes;
 use flexlog_protocol::api::{Answer, Failure, Request, RequestId};
 use flexlog_protocol::limits::MAX_AUX_BYTES;
-use flexlog_protocol::{Record, SeqNum, ShardId, Tag, Time};
+use flexlog_protocol::{Color, Record, SeqNum, Tag, Time};
 
 use crate::core::To;
+use crate::core::moves::Place;
 use crate::core::nearest::{self, Nearest};
 use crate::error::{AuxError, CallError, ReadError};
 use crate::log::Log;
@@ -84,21 +86,21 @@ impl Log {
     /// # Errors
     /// [`ReadError`].
     pub async fn read(&self, number: SeqNum) -> Result<ReadOutcome, ReadError> {
-        self.read_number(number).await.map_err(|error| self.read_error(error, number))
+        self.following(|place| self.read_number(place, number)).await.map_err(|error| self.read_error(error, number))
     }
 
-    async fn read_number(&self, number: SeqNum) -> Result<ReadOutcome, CallError> {
-        let (color, deadline) = (self.color(), self.handle().deadline());
+    async fn read_number(&self, place: Arc<Place>, number: SeqNum) -> Result<ReadOutcome, CallError> {
+        let (color, deadline) = (place.color, self.handle().deadline());
         let ask = |shard| {
             let wait_micros = self.wait_micros(deadline);
             self.handle().call(deadline, To::Shard(shard), move |id| Request::Read { id, color, number, wait_micros })
         };
-        let first = self.nth_shard(number.counter().into());
+        let first = place.nth_shard(number.counter().into());
         let said = read_outcome(ask(first).await?)?;
-        if self.shards().len() < 2 || !others_may_know(said.as_ref(), number) {
+        if place.shards.len() < 2 || !others_may_know(said.as_ref(), number) {
             return said.ok_or(CallError::Unexpected);
         }
-        let others = self.shards().iter().copied().filter(|shard| *shard != first).map(ask).collect();
+        let others = place.shards.iter().copied().filter(|shard| *shard != first).map(ask).collect();
         let others = join(others).await.into_iter().map(|answer| answer.and_then(read_outcome));
         put_together(std::iter::once(Ok(said)).chain(others))
     }
@@ -113,8 +115,12 @@ impl Log {
 
     pub(crate) async fn next_of(&self, tag: Option<&Tag>, from: SeqNum) -> Result<NextOutcome, ReadError> {
         let error = |error| self.read_error(error, format!("what follows {from}"));
-        let (handle, color, deadline) = (self.handle(), self.color(), self.handle().deadline());
-        let mut next = nearest::Next::new(self.shards().len(), from);
+        self.following(|place| self.next_at(place, tag, from)).await.map_err(error)
+    }
+
+    async fn next_at(&self, place: Arc<Place>, tag: Option<&Tag>, from: SeqNum) -> Result<NextOutcome, CallError> {
+        let (handle, color, deadline) = (self.handle(), place.color, self.handle().deadline());
+        let mut next = nearest::Next::new(place.shards.len(), from);
         let whole = handle.micros_until(deadline);
         loop {
             let asks = next.asks();
@@ -125,18 +131,18 @@ impl Log {
             let wait_micros = self.wait_micros(deadline);
             let ask = |(nth, from): (usize, SeqNum)| {
                 let request = move |id| Request::ReadNext { id, color, tag: tag.cloned(), from, wait_micros };
-                handle.call(deadline, To::Shard(self.nth_shard(nth as u64)), request)
+                handle.call(deadline, To::Shard(place.nth_shard(nth as u64)), request)
             };
             let calls = asks.iter().copied().map(ask).collect();
             let answers = join(calls).await;
             for ((nth, _), answer) in asks.into_iter().zip(answers) {
                 next.answered(
                     nth,
-                    match answer.map_err(error)? {
+                    match answer? {
                         Answer::Record { number, record, .. } => Nearest::Record(number, record),
                         Answer::Trimmed { point, .. } => Nearest::Trimmed(point),
                         Answer::NotYet { tail, .. } => Nearest::None(tail),
-                        _ => return Err(error(CallError::Unexpected)),
+                        _ => return Err(CallError::Unexpected),
                     },
                 );
             }
@@ -158,16 +164,20 @@ impl Log {
 
     pub(crate) async fn prev_of(&self, tag: Option<&Tag>, upto: SeqNum) -> Result<PrevOutcome, ReadError> {
         let error = |error| self.read_error(error, format!("what precedes {upto}"));
-        let (color, deadline) = (self.color(), self.handle().deadline());
+        self.following(|place| self.prev_at(place, tag, upto)).await.map_err(error)
+    }
+
+    async fn prev_at(&self, place: Arc<Place>, tag: Option<&Tag>, upto: SeqNum) -> Result<PrevOutcome, CallError> {
+        let (color, deadline) = (place.color, self.handle().deadline());
         let wait_micros = self.wait_micros(deadline);
         let request = |id| Request::ReadPrev { id, color, tag: tag.cloned(), upto, wait_micros };
         let mut said = Vec::new();
-        for answer in self.ask_all(deadline, request).await {
-            said.push(match answer.map_err(error)? {
+        for answer in self.ask_all(&place, deadline, request).await {
+            said.push(match answer? {
                 Answer::Record { number, record, .. } => Some(Nearest::Record(number, record)),
                 Answer::Trimmed { point, .. } => Some(Nearest::Trimmed(point)),
                 Answer::NothingBefore { .. } => None,
-                _ => return Err(error(CallError::Unexpected)),
+                _ => return Err(CallError::Unexpected),
             });
         }
         Ok(match nearest::previous(said) {
@@ -187,7 +197,7 @@ impl Log {
 
     /// As [`Log::tail`], but under way before it is awaited.
     pub(crate) fn ask_tail(&self) -> impl Future<Output = Result<SeqNum, ReadError>> {
-        let answer = self.ask(self.handle().deadline().0, |id| Request::Tail { id, color: self.color() });
+        let answer = self.ask(self.handle().deadline().0, |id, color| Request::Tail { id, color });
         async {
             match answer.await {
                 Ok(Answer::Tail { tail, .. }) => Ok(tail),
@@ -204,7 +214,7 @@ impl Log {
     pub async fn since(&self, time: SystemTime) -> Result<SeqNum, ReadError> {
         // What is before 1970 is before everything.
         let unix_secs = time.duration_since(SystemTime::UNIX_EPOCH).map_or(0, |since| since.as_secs());
-        match self.ask(self.handle().deadline().0, |id| Request::Since { id, color: self.color(), unix_secs }).await {
+        match self.ask(self.handle().deadline().0, |id, color| Request::Since { id, color, unix_secs }).await {
             Ok(Answer::Since { number, .. }) => Ok(number),
             other => Err(self.read_error(CallError::of(other), "a time")),
         }
@@ -247,7 +257,8 @@ impl Log {
             let why = format!("auxiliary values of {bytes} bytes: the limit is {MAX_AUX_BYTES}");
             return Err(error(CallError::Failed(Failure::Unsupported(why))));
         }
-        match self.ask(number.counter().into(), |id| Request::Aux { id, color: self.color(), number, set }).await {
+        match self.ask(number.counter().into(), |id, color| Request::Aux { id, color, number, set: set.clone() }).await
+        {
             Ok(Answer::Aux { value, .. }) => Ok(value),
             other => Err(error(CallError::of(other))),
         }
@@ -258,28 +269,34 @@ impl Log {
         self.handle().micros_until(deadline) / 5 * 4
     }
 
-    /// Counts round: where any shard will do, they take turns by whatever number is at hand.
-    fn nth_shard(&self, nth: u64) -> ShardId {
-        self.shards()[(nth % self.shards().len() as u64) as usize]
+    /// See [`Handle::following`](crate::shell::Handle::following).
+    pub(crate) fn following<T, F: Future<Output = Result<T, CallError>>>(
+        &self,
+        attempt: impl Fn(Arc<Place>) -> F,
+    ) -> impl Future<Output = Result<T, CallError>> {
+        self.handle().following(self.place(), attempt)
     }
 
-    /// Calls the color's `nth` shard.
+    /// Calls the color's `nth` shard, wherever the color is.
     pub(crate) fn ask(
         &self,
         nth: u64,
-        request: impl FnOnce(RequestId) -> Request,
+        request: impl Fn(RequestId, Color) -> Request + Copy,
     ) -> impl Future<Output = Result<Answer, CallError>> {
-        self.handle().call(self.handle().deadline(), To::Shard(self.nth_shard(nth)), request)
+        self.following(move |place| {
+            let (to, color) = (To::Shard(place.nth_shard(nth)), place.color);
+            self.handle().call(self.handle().deadline(), to, move |id| request(id, color))
+        })
     }
 
-    /// Calls all its shards at once.
+    /// Calls all shards of a place at once.
     pub(crate) async fn ask_all(
         &self,
+        place: &Place,
         deadline: Time,
         request: impl Fn(RequestId) -> Request + Copy,
     ) -> Vec<Result<Answer, CallError>> {
-        let calls =
-            self.shards().iter().map(|shard| self.handle().call(deadline, To::Shard(*shard), request)).collect();
+        let calls = place.shards.iter().map(|shard| self.handle().call(deadline, To::Shard(*shard), request)).collect();
         join(calls).await
     }
 

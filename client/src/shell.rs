@@ -4,6 +4,7 @@ mod builder;
 mod client;
 mod failed;
 mod handle;
+mod moves;
 mod shared;
 mod task;
 
@@ -13,6 +14,7 @@ pub use builder::ClientBuilder;
 pub use client::{Client, ColorSpec};
 pub(crate) use failed::Failed;
 pub(crate) use handle::{Handle, Submission, Submitted, join};
+pub(crate) use moves::{Answered, is_missing};
 
 /// Knows how to get to a node by its address: what transport, and with which credentials.
 pub trait Dialer: std::fmt::Debug + Send + Sync + 'static {

@@ -1,11 +1,13 @@
 //! [`Log::stats`]: what a color holds.
 
+use std::sync::Arc;
 use std::time::SystemTime;
 
 use flexlog_protocol::SeqNum;
 use flexlog_protocol::api::{Failure, StatsQuery, StatsReport, Tally};
 
 use crate::core::To;
+use crate::core::moves::Place;
 use crate::error::{CallError, ReadError};
 use crate::log::Log;
 use crate::shell::join;
@@ -46,8 +48,10 @@ impl Log {
     /// # Errors
     /// [`ReadError`]; `Unsupported` from a node of an earlier release.
     pub async fn stats(&self) -> Result<ColorStats, ReadError> {
-        let Tally { records, bytes, first, last } =
-            self.tally().await.map_err(|error| self.read_error(error, "the statistics"))?;
+        let Tally { records, bytes, first, last } = self
+            .following(|place| self.tally(place))
+            .await
+            .map_err(|error| self.read_error(error, "the statistics"))?;
         Ok(ColorStats {
             count: records,
             bytes,
@@ -59,9 +63,9 @@ impl Log {
     }
 
     /// The sum over all shards, which count at the same time.
-    async fn tally(&self) -> Result<Tally, CallError> {
-        let (handle, color, mut sum) = (self.handle(), self.color(), Tally::default());
-        let mut left: Vec<_> = self.shards().iter().map(|shard| (*shard, SeqNum::MAX)).collect();
+    async fn tally(&self, place: Arc<Place>) -> Result<Tally, CallError> {
+        let (handle, color, mut sum) = (self.handle(), place.color, Tally::default());
+        let mut left: Vec<_> = place.shards.iter().map(|shard| (*shard, SeqNum::MAX)).collect();
         while !left.is_empty() {
             let ask = |&(shard, upto)| {
                 handle.call(handle.deadline(), To::Shard(shard), move |id| StatsQuery { color, upto }.to_request(id))

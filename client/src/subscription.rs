@@ -3,18 +3,19 @@
 use std::collections::VecDeque;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Poll, Waker, ready};
 use std::time::SystemTime;
 
 use futures_core::Stream;
 use parking_lot::Mutex;
 
-use flexlog_protocol::api::{RequestId, delivered_cost};
+use flexlog_protocol::api::{Failure, RequestId, delivered_cost};
 use flexlog_protocol::{Record, SeqNum, Tag};
 
 use crate::core::{Delivery, MIN_PART_WINDOW, Wanted};
-use crate::error::{ReadError, SubscribeError};
+use crate::error::{CallError, ReadError, SubscribeError};
 use crate::log::Log;
+use crate::shell::Answered;
 
 /// What a subscription brings.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -103,6 +104,11 @@ pub struct Subscription {
     log: Log,
     inbox: Arc<Inbox>,
     id: RequestId,
+    /// The color as it was asked for; `from` is the first number that has not come.
+    wanted: Wanted,
+    omitted: Vec<Tag>,
+    /// Its color is not where it was: why, and the answer to where it is.
+    locating: Option<(Failure, Answered)>,
     /// Records of the delivery that is being taken.
     records: VecDeque<(SeqNum, Record)>,
     /// How far everything has come, and whether the user was told.
@@ -115,7 +121,7 @@ pub struct Subscription {
 impl Log {
     /// All records from `from` on, in order, as they become stable; [`SeqNum::MIN`] begins with the first there is.
     ///
-    /// Returns at once. A subscription outlives lost connections, and ends with the color or when it is dropped.
+    /// Returns at once. A subscription outlives lost connections and moves of the color, and ends with the color or when it is dropped.
     #[must_use]
     pub fn subscribe(&self, from: SeqNum) -> Subscription {
         self.follow(None, from, &[])
@@ -141,9 +147,20 @@ impl Log {
 
     /// Records with one of the `omitted` tags are asked for without their payloads.
     pub(crate) fn follow(&self, tag: Option<&Tag>, from: SeqNum, omitted: &[Tag]) -> Subscription {
-        let (inbox, wanted) = (Arc::new(Inbox::default()), Wanted { color: self.color(), tag: tag.cloned(), from });
-        let id = self.handle().subscribe(&wanted, omitted, self.shards(), &inbox);
-        Subscription { log: self.clone(), inbox, id, records: VecDeque::new(), upto: None, taken: 0, over: false }
+        let mut subscription = Subscription {
+            log: self.clone(),
+            inbox: Arc::default(),
+            id: 0,
+            wanted: Wanted { color: self.color(), tag: tag.cloned(), from },
+            omitted: omitted.to_vec(),
+            locating: None,
+            records: VecDeque::new(),
+            upto: None,
+            taken: 0,
+            over: false,
+        };
+        subscription.begin();
+        subscription
     }
 }
 
@@ -151,6 +168,35 @@ impl Subscription {
     /// The next event; waits for it. After an error there is nothing more. Loses nothing when dropped.
     pub async fn next(&mut self) -> Option<Result<Event, SubscribeError>> {
         std::future::poll_fn(|context| self.poll_event(context)).await
+    }
+
+    /// Asks for what has not come, where the color is by now. All that came before was taken, so it has a whole window.
+    fn begin(&mut self) {
+        let place = self.log.place();
+        (self.wanted.color, self.taken) = (place.color, 0);
+        self.id = self.log.handle().subscribe(&self.wanted, &self.omitted, &place.shards, &self.inbox);
+    }
+
+    /// Goes on at the color's new place once that is known. An error: there is none.
+    fn poll_move(&mut self, context: &mut Context<'_>) -> Poll<Result<(), SubscribeError>> {
+        let Some((why, answer)) = &mut self.locating else { return Poll::Ready(Ok(())) };
+        let located = self.log.handle().located(self.wanted.color, ready!(Pin::new(answer).poll(context)));
+        let why = why.clone();
+        self.locating = None;
+        Poll::Ready(match located {
+            // Without an answer it meets the failure again, and asks again.
+            Ok(Some(_)) | Err(CallError::NoAnswer(_)) => {
+                self.begin();
+                Ok(())
+            }
+            Ok(None) | Err(CallError::Unexpected) => Err(self.failed(why)),
+            Err(CallError::Failed(why)) => Err(self.failed(why)),
+            Err(CallError::Stopped) => Err(SubscribeError::Stopped { address: self.log.handle().address() }),
+        })
+    }
+
+    fn failed(&self, why: Failure) -> SubscribeError {
+        SubscribeError::Failed { color: self.log.name().to_owned(), address: self.log.handle().address(), why }
     }
 
     fn poll_event(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Event, SubscribeError>>> {
@@ -162,22 +208,29 @@ impl Subscription {
                 self.take(delivered_cost(&record));
                 return Poll::Ready(Some(Ok(Event::Record { number, record })));
             }
+            if let Err(error) = ready!(self.poll_move(context)) {
+                self.over = true;
+                return Poll::Ready(Some(Err(error)));
+            }
             let mut state = self.inbox.state.lock();
             let event = match state.deliveries.pop_front() {
                 Some(Delivery::Records { records, upto }) => {
                     (self.records, self.upto) = (records.into(), Some(upto));
+                    self.wanted.from = upto;
                     continue;
                 }
                 Some(Delivery::Trimmed(point)) => {
                     // Perhaps nothing is behind it.
-                    self.upto = Some(point.above());
+                    (self.upto, self.wanted.from) = (Some(point.above()), point.above());
                     Ok(Event::Trimmed { point })
                 }
-                Some(Delivery::Failed(why)) => Err(SubscribeError::Failed {
-                    color: self.log.name().to_owned(),
-                    address: self.log.handle().address(),
-                    why,
-                }),
+                Some(Delivery::Failed(why @ Failure::NoSuchColor(_))) => {
+                    // The core fills the inbox under its own lock.
+                    drop(state);
+                    self.locating = Some((why, self.log.handle().locate(self.wanted.color)));
+                    continue;
+                }
+                Some(Delivery::Failed(why)) => Err(self.failed(why)),
                 None => match self.upto.take() {
                     Some(upto) => Ok(Event::Progress { upto }),
                     None if state.stopped => Err(SubscribeError::Stopped { address: self.log.handle().address() }),

@@ -1,8 +1,11 @@
 //! Trims of a color and of its tags, and the room that tags take. A trim is done when all shards of the color have done it.
 
+use std::sync::Arc;
+
 use flexlog_protocol::api::{Answer, Failure, Request, SpentTags};
 use flexlog_protocol::{Note, SeqNum, Tag};
 
+use crate::core::moves::Place;
 use crate::error::{CallError, ReadError, TrimError};
 use crate::log::Log;
 
@@ -16,13 +19,14 @@ impl Log {
     /// # Errors
     /// [`TrimError`]. Some shards of a color on several may have done it then; to ask again is safe.
     pub async fn trim(&self, upto: SeqNum) -> Result<SeqNum, TrimError> {
-        let mut least = SeqNum::MAX;
-        for answer in self.ask_all(self.handle().deadline(), |id| Request::Trim { id, color: self.color(), upto }).await
-        {
-            match answer {
-                Ok(Answer::TrimDone { point, .. }) => least = least.min(point),
-                other => return Err(self.trim_error(CallError::of(other), upto)),
-            }
+        self.following(|place| self.trim_at(place, upto)).await.map_err(|error| self.trim_error(error, upto))
+    }
+
+    async fn trim_at(&self, place: Arc<Place>, upto: SeqNum) -> Result<SeqNum, CallError> {
+        let (mut least, color) = (SeqNum::MAX, place.color);
+        for answer in self.ask_all(&place, self.handle().deadline(), |id| Request::Trim { id, color, upto }).await {
+            let Answer::TrimDone { point, .. } = answer? else { return Err(CallError::Unexpected) };
+            least = least.min(point);
         }
         Ok(least)
     }
@@ -34,17 +38,16 @@ impl Log {
     /// [`ReadError`].
     pub async fn spent_tags(&self) -> Result<SpentTags, ReadError> {
         // Only a narrow color has any, so the first shard will do.
-        let spent =
-            match self.ask(0, |id| Request::Aux { id, color: self.color(), number: SeqNum::MAX, set: None }).await {
-                Ok(Answer::Aux { value: Some(value), .. }) => {
-                    SpentTags::from_bytes(value).map_err(|_| CallError::Unexpected)
-                }
-                Ok(Answer::Aux { value: None, .. }) => {
-                    let why = "lists of tags whose records are trimmed: update the node".to_owned();
-                    Err(CallError::Failed(Failure::Unsupported(why)))
-                }
-                other => Err(CallError::of(other)),
-            };
+        let spent = match self.ask(0, |id, color| Request::Aux { id, color, number: SeqNum::MAX, set: None }).await {
+            Ok(Answer::Aux { value: Some(value), .. }) => {
+                SpentTags::from_bytes(value).map_err(|_| CallError::Unexpected)
+            }
+            Ok(Answer::Aux { value: None, .. }) => {
+                let why = "lists of tags whose records are trimmed: update the node".to_owned();
+                Err(CallError::Failed(Failure::Unsupported(why)))
+            }
+            other => Err(CallError::of(other)),
+        };
         spent.map_err(|error| self.read_error(error, "the tags without records"))
     }
 
@@ -53,9 +56,11 @@ impl Log {
     /// # Errors
     /// [`ReadError`].
     pub async fn tags_in_use(&self) -> Result<u64, ReadError> {
-        let tags = match self.ask(0, |id| Request::Status { id }).await {
+        // Only to hear of a move: a status names no color.
+        let _ = self.tail().await;
+        let tags = match self.ask(0, |id, _| Request::Status { id }).await {
             Ok(Answer::Status { status, .. }) => {
-                let shard = status.shards.iter().find(|of| of.shard == self.shards()[0]);
+                let shard = status.shards.iter().find(|of| of.shard == self.place().nth_shard(0));
                 shard.map(|shard| shard.tags).ok_or(CallError::Unexpected)
             }
             other => Err(CallError::of(other)),
@@ -78,18 +83,25 @@ impl Log {
         upto: SeqNum,
         forget: bool,
     ) -> Result<(), TrimError> {
-        let (mut tags, color) = (tags.into_iter(), self.color());
+        let mut tags = tags.into_iter();
         loop {
-            let deadline = self.handle().deadline();
-            let note = |tag| self.handle().note(deadline, self.shards()[0], Note::TrimTag { color, tag, upto, forget });
-            let calls: Vec<_> = tags.by_ref().take(TAGS_AT_ONCE).map(note).collect();
-            if calls.is_empty() {
+            let some: Vec<_> = tags.by_ref().take(TAGS_AT_ONCE).collect();
+            if some.is_empty() {
                 return Ok(());
             }
-            for call in calls {
-                call.await.map_err(|error| self.trim_error(error, upto))?;
-            }
+            let trimmed = self.following(|place| self.trim_tags_at(place, &some, upto, forget));
+            trimmed.await.map_err(|error| self.trim_error(error, upto))?;
         }
+    }
+
+    async fn trim_tags_at(&self, place: Arc<Place>, tags: &[Tag], upto: SeqNum, forget: bool) -> Result<(), CallError> {
+        let (color, deadline) = (place.color, self.handle().deadline());
+        let note = |tag| self.handle().note(deadline, place.nth_shard(0), Note::TrimTag { color, tag, upto, forget });
+        let calls: Vec<_> = tags.iter().cloned().map(note).collect();
+        for call in calls {
+            call.await?;
+        }
+        Ok(())
     }
 
     fn trim_error(&self, error: CallError, upto: SeqNum) -> TrimError {

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use flexlog_protocol::api::{Request, RetentionChange};
+use flexlog_protocol::api::{Answer, Failure, Request, RetentionChange};
 use flexlog_protocol::limits::TOKEN_WINDOW;
 use flexlog_protocol::{Condition, Extended, Guard, Record, SeqNum};
 
@@ -77,11 +77,23 @@ impl Tagged {
         let (handle, name) = (log.handle().fork(), log.name().to_owned());
         let lookup =
             |id| Request::Lookup { id, name: name.clone(), create: None, retention: RetentionChange::default() };
-        handle.call(handle.deadline(), To::Home, lookup).await.map_err(|error| match error {
+        let error = |error| match error {
             CallError::Failed(why) => log.append_error(AppendFailure::NoSession(why), None),
             _ => log.append_error(AppendFailure::NotSent, None),
-        })?;
-        let tagged = Log::new(handle, log.color(), name, log.shards().to_vec()).tag(self.tag().clone());
+        };
+        let color = log.color();
+        let info = match handle.call(handle.deadline(), To::Home, lookup).await {
+            Ok(Answer::Color { info, .. }) if !info.shards.is_empty() => info,
+            other => return Err(error(CallError::of(other))),
+        };
+        if info.color != color {
+            if !log.handle().leads_on(color).await.map_err(error)? {
+                return Err(error(CallError::Failed(Failure::deleted(color))));
+            }
+            log.require_extended("ordered writers").await?;
+        }
+        let shards = info.shards.iter().map(|info| info.shard).collect();
+        let tagged = Log::new(handle, info.color, name, shards).tag(self.tag().clone());
         Ok(Writer { tagged, open: VecDeque::new(), counted: 0, last, stopped: None })
     }
 }

@@ -6,6 +6,7 @@
 mod fake;
 mod interface;
 mod layers;
+mod moves;
 
 use std::collections::VecDeque;
 use std::future::Future;

@@ -50,6 +50,10 @@ impl Default for Keys {
 impl Keys {
     pub(crate) async fn append(&self, append: &Append, key: &Tag, log: &Log) -> Result<Outcome, Problem> {
         if log.color().is_wide() {
+            // Only to hear of a move to one shard.
+            let _ = log.tail().await;
+        }
+        if log.color().is_wide() {
             let problem = Problem::new(Code::UNSUPPORTED, "an Idempotency-Key needs a color that is on one shard");
             return Err(problem.next_step("Leave the key out, or create the color with width 1."));
         }

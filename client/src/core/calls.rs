@@ -169,6 +169,13 @@ impl<C> Calls<C> {
         None
     }
 
+    /// Ends the calls to `to` without an answer, and returns their waiters.
+    pub(super) fn take_all(&mut self, to: To) -> Vec<C> {
+        let waiters = self.open.extract_if(|_, call| call.to == to).map(|(_, call)| call.waiter).collect();
+        self.retain_later(|_| true);
+        waiters
+    }
+
     /// Ends the backoff of the calls that wait for a retry.
     pub(super) fn retry_now(&mut self, now: Time) {
         self.retry_at = self.retry_at.and(Some(now));

@@ -29,6 +29,8 @@ pub(super) struct Ledger<A> {
     pub stops: Stops,
     /// Not taken by the caller yet.
     pub outcomes: AppendOutcomes<A>,
+    /// The index of the newest append with a guard that has counted, and its last number: what a chained one stands behind.
+    pub last_guarded: Option<(u64, SeqNum)>,
 }
 
 impl<A> Ledger<A> {

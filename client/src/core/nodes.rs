@@ -231,6 +231,8 @@ pub(super) struct Routing {
     pub splits_shards: bool,
     seed_nodes: Route,
     locations: FxHashMap<ShardId, Location>,
+    /// Shards that have left the cluster. Their locations stay, for the logs that still name them.
+    removed: Vec<ShardId>,
     /// Whether some location may be stale.
     stale: bool,
     /// Where this client begins among the members of a shard, so that clients spread.
@@ -253,6 +255,7 @@ impl Routing {
             splits_shards: false,
             seed_nodes: Route::new(ids, 0),
             locations: FxHashMap::default(),
+            removed: Vec::new(),
             stale: false,
             // The top bits of a random uuid: its version is elsewhere.
             spread: (seed.as_u128() >> 96) as usize,
@@ -265,6 +268,7 @@ impl Routing {
         if self.locations.get(&info.shard).is_some_and(|location| location.view.number > info.view.number) {
             return false;
         }
+        self.removed.retain(|shard| *shard != info.shard);
         let moves = info.addresses.iter().any(|address| !address.is_empty());
         let from = if self.splits_shards && !moves { self.nodes.of_shard(from, info.shard) } else { from };
         let mut lanes: Vec<Lane> = Vec::new();
@@ -313,6 +317,21 @@ impl Routing {
         if let Some(location) = self.locations.get_mut(&shard) {
             (location.name, location.looked_up) = (String::new(), None);
         }
+    }
+
+    /// A shard has left the cluster, and is not looked up again.
+    pub(super) fn remove(&mut self, shard: ShardId) {
+        if !self.is_removed(shard) {
+            self.removed.push(shard);
+        }
+    }
+
+    pub(super) fn is_removed(&self, shard: ShardId) -> bool {
+        self.removed.contains(&shard)
+    }
+
+    pub(super) fn removed(&self) -> &[ShardId] {
+        &self.removed
     }
 
     /// Whether it is known where a shard is, and no color led there.
@@ -395,10 +414,15 @@ impl Routing {
         self.stale = false;
         let mut found = None;
         for (shard, location) in self.locations.iter_mut().filter(|(_, location)| location.is_stale()) {
+            if self.removed.contains(shard) {
+                (location.suspect, location.heard) = (false, location.view.number);
+                continue;
+            }
             self.stale = true;
             if found.is_none() && location.looked_up.is_none_or(|at| now >= at.after(LOOKUP_AGAIN_MICROS)) {
                 // In turns, as either may be silent for long.
-                let to = if location.tries.is_multiple_of(2) { To::Home } else { To::Shard(*shard) };
+                let is_away = location.moves && location.lanes.iter().all(|lane| self.nodes.is_away(lane.node));
+                let to = if is_away || location.tries.is_multiple_of(2) { To::Home } else { To::Shard(*shard) };
                 location.tries = location.tries.wrapping_add(1);
                 location.looked_up = Some(now);
                 found = Some((*shard, to, location.name.clone()));

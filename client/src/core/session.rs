@@ -12,19 +12,22 @@
 //! goes to the next session before all of its color in the last one have ended. Where one fails because the shard takes nothing
 //! (and not for its content), those behind it fail too.
 
+mod leaving;
+
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use rustc_hash::FxHashSet;
 use uuid::Uuid;
 
 use flexlog_protocol::api::{Answer, AppendRefusal, Appended, Failure, Request, RequestId, StagedReport};
 use flexlog_protocol::limits::TOKEN_WINDOW;
-use flexlog_protocol::{Append, Assign, Color, Guard, ReplicaId, SeqNum, ShardId, Time, Token};
+use flexlog_protocol::{Append, Assign, Color, ReplicaId, SeqNum, ShardId, Time, Token};
 
 use super::backoff::Backoff;
 use super::ledger::{Ledger, Stops};
 use super::nodes::{Lane, Location, NodeId, Routing, To};
-use super::window::{Job, Queued, Refused, Window};
+use super::window::{Queued, Refused, Window};
 use super::{AppendFailure, AppendOutcomes, Ids, MAX_OPEN_BYTES, NEVER, open_cost};
 
 /// The first and the longest wait before a member is asked again, in microseconds.
@@ -71,6 +74,8 @@ pub(super) struct ShardSession<A> {
     old: Option<Window<A>>,
     /// Appends without a token, in the order of submission.
     queued: VecDeque<Queued<A>>,
+    /// Moved colors, whose appends stay in the queue until they are handed over.
+    parked: FxHashSet<Color>,
     /// How many appends were submitted.
     pub submitted: u64,
     ledger: Ledger<A>,
@@ -100,8 +105,9 @@ impl<A> ShardSession<A> {
             state: State::Closed,
             old: None,
             queued: VecDeque::new(),
+            parked: FxHashSet::default(),
             submitted: 0,
-            ledger: Ledger { bytes: 0, stops: Stops::default(), outcomes: Vec::new() },
+            ledger: Ledger { bytes: 0, stops: Stops::default(), outcomes: Vec::new(), last_guarded: None },
             stopped: Vec::new(),
             refusing: Vec::new(),
             decisions: 0,
@@ -152,10 +158,11 @@ impl<A> ShardSession<A> {
         slots < TOKEN_WINDOW && (self.ledger.bytes == 0 || self.ledger.bytes + bytes <= MAX_OPEN_BYTES)
     }
 
-    pub(super) fn submit(&mut self, job: Job<A>, guard: Option<Guard>) {
-        self.ledger.bytes += open_cost(&job.records);
+    /// It gets its index here.
+    pub(super) fn submit(&mut self, queued: Queued<A>) {
+        self.ledger.bytes += open_cost(&queued.job.records);
         self.submitted += 1;
-        self.queued.push_back(Queued { index: self.submitted, job, guard, wants_durable: false });
+        self.queued.push_back(Queued { index: self.submitted, ..queued });
     }
 
     /// See [`Core::want_durable`](super::Core::want_durable).
@@ -237,6 +244,9 @@ impl<A> ShardSession<A> {
 
     /// Begins to open a session if appends wait for one, and wakes the nodes that have something to be sent.
     pub(super) fn advance(&mut self, ids: &mut Ids, routing: &mut Routing) {
+        if routing.is_removed(self.shard) {
+            return;
+        }
         if matches!(self.state, State::Closed) && !self.queued.is_empty() && self.retry_at.is_none() {
             self.state = State::Opening { id: ids.request(), nonce: ids.nonce(), asked: None, since: None };
         }
@@ -476,7 +486,7 @@ impl<A> ShardSession<A> {
         while window.has_room()
             && let Some(queued) = self.queued.pop_front()
         {
-            if held.contains(&queued.job.color) {
+            if held.contains(&queued.job.color) || self.parked.contains(&queued.job.color) {
                 waiting.push_back(queued);
             } else {
                 window.push(now, queued, &mut self.ledger);

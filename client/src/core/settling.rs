@@ -3,11 +3,12 @@
 //! The client that appended them may be gone. So the reader proposes an abort at the decision's shard, has the decision that stands
 //! there, which may be a commit, noted in its own color, and reads again. Each step is under way once at a time, however many
 //! readers wait for it, and is repeated as long as some do. If no color has led to the decision's shard, a node's status says where
-//! it is.
+//! it is. A shard is removed only once all of its commits are resolved, so a decision of one that is gone is an abort.
 
 use flexlog_protocol::api::{Answer, Request, ShardInfo, Status};
 use flexlog_protocol::{Color, Note, ReplicaId, ShardId, Time, Token};
 
+use super::moves::is_removed;
 use super::nodes::{NodeId, To};
 use super::{CallFailure, Caller, Core, LOOKUP_MICROS};
 
@@ -56,6 +57,12 @@ impl<A, C, S: Clone> Core<A, C, S> {
         match (step, outcome) {
             (Step::Find, Ok(Answer::Status { .. })) if self.routing.location(record.decision.shard).is_some() => {
                 return self.take_step(now, record, Step::Decide);
+            }
+            (Step::Find, Ok(Answer::Status { status, .. })) if is_removed(&status, record.decision.shard) => {
+                return self.take_step(now, record, Step::Resolve { commit: false });
+            }
+            (Step::Decide, Err(_)) if self.routing.is_removed(record.decision.shard) => {
+                return self.take_step(now, record, Step::Resolve { commit: false });
             }
             (Step::Decide, Ok(Answer::Noted { commit, .. })) => {
                 return self.take_step(now, record, Step::Resolve { commit });

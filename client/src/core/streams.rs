@@ -147,6 +147,11 @@ impl Streams {
         self.open.get(&id).map(|stream| stream.subscription)
     }
 
+    /// The streams at a shard, each behind its subscription.
+    pub(super) fn at(&self, shard: ShardId) -> Vec<(RequestId, RequestId)> {
+        self.open.iter().filter(|(_, it)| it.shard == shard).map(|(id, it)| (it.subscription, *id)).collect()
+    }
+
     pub(super) fn consumed(&mut self, id: RequestId, bytes: u64, routing: &mut Routing) {
         let Some(stream) = self.open.get_mut(&id) else { return };
         stream.held = stream.held.saturating_sub(bytes);

@@ -12,6 +12,7 @@ use AppendRefusal::{Busy, Conflict, Full, NotReady, SessionExpired, StorageFaile
 
 mod durable;
 mod lookups;
+mod moves;
 mod order;
 pub(super) mod planted;
 mod settling;

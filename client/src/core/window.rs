@@ -11,6 +11,7 @@
 //! out once.
 
 mod durable;
+mod leaving;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -54,6 +55,8 @@ pub struct Job<A> {
 pub(super) struct Queued<A> {
     /// Among all that were submitted to the shard.
     pub index: u64,
+    /// Among all that were submitted to any shard.
+    pub order: u64,
     pub job: Job<A>,
     /// Counts in place of the job's condition.
     pub guard: Option<Guard>,
@@ -80,6 +83,7 @@ type Met = Option<SeqNum>;
 struct Open<A> {
     append: Arc<Append>,
     index: u64,
+    order: u64,
     /// `None`: it is durable, and its user was told that the deadline has passed.
     waiter: Option<A>,
     deadline: Time,
@@ -93,6 +97,8 @@ struct Open<A> {
     refused: Vec<(ReplicaId, AppendRefusal)>,
     /// An append before it failed: it is not sent any more, and this is its outcome if no member has it.
     stopped: Option<AppendFailure>,
+    /// A member does not have its color, which may have been moved.
+    is_held: bool,
 }
 
 /// The open tokens of a session.
@@ -164,6 +170,10 @@ impl<A> Window<A> {
         Request::Append(Arc::new(AppendRequest { shard, session, low, members, appends }))
     }
 
+    fn open_mut(&mut self, seq: u64) -> Option<&mut Open<A>> {
+        self.slots.get_mut(usize::try_from(seq.checked_sub(self.base)?).ok()?)?.as_deref_mut()
+    }
+
     fn next_seq(&self) -> u64 {
         self.base + self.span()
     }
@@ -203,7 +213,7 @@ impl<A> Window<A> {
     /// Gives an append the next token.
     pub(super) fn push(&mut self, now: Time, queued: Queued<A>, ledger: &mut Ledger<A>) {
         debug_assert!(self.has_room());
-        let Queued { index, job, guard, wants_durable } = queued;
+        let Queued { index, order, job, guard, wants_durable } = queued;
         let (seq, cost) = (self.next_seq(), open_cost(&job.records));
         // The caller has checked the bounds; if not, dropping the waiter tells it.
         let Ok(append) = Append::guarded(self.token(seq), job.color, guard, job.records) else {
@@ -215,6 +225,7 @@ impl<A> Window<A> {
         self.slots.push_back(Some(Box::new(Open {
             append: Arc::new(append),
             index,
+            order,
             waiter: Some(job.waiter),
             deadline: job.deadline,
             entered: now,
@@ -223,6 +234,7 @@ impl<A> Window<A> {
             votes: Vec::new(),
             refused: Vec::new(),
             stopped: None,
+            is_held: false,
         })));
         self.index_offset = index.wrapping_sub(seq);
         if wants_durable {
@@ -387,6 +399,9 @@ impl<A> Window<A> {
         if !open.is_refused_by(members) {
             return (why.is_retryable() && open.stopped.is_none()).then_some(Refused::Retry);
         }
+        if open.is_held {
+            return None;
+        }
         let mut reasons = open.refused.iter().map(|(_, why)| *why);
         let for_good = reasons.clone().find(|why| !why.is_retryable() && *why != AppendRefusal::SessionExpired);
         let outcome = match for_good {
@@ -481,6 +496,10 @@ impl<A> Window<A> {
             let why = if is_link && why.of_those_behind().is_none() { &AppendFailure::NotSent } else { why };
             ledger.stop(open.append.color(), open.index, why);
         }
+        if let (Ok(first), Some(_)) = (&outcome, open.append.guard()) {
+            let last = first.plus(open.append.count() - 1);
+            ledger.last_guarded = ledger.last_guarded.max(last.map(|last| (open.index, last)));
+        }
         if open.is_durable() && outcome == Err(AppendFailure::Deadline) {
             open.deadline = NEVER;
             self.orphans += 1;
@@ -508,7 +527,7 @@ impl<A> Window<A> {
         let wants_durable = matches!(open.durability, Durability::Awaited { .. });
         let (color, records) = (open.append.color(), open.append.records().to_vec());
         let job = Job { color, records, condition: None, deadline: open.deadline, waiter: open.waiter? };
-        Some(Queued { index: open.index, job, guard: open.append.guard().cloned(), wants_durable })
+        Some(Queued { index: open.index, order: open.order, job, guard: open.append.guard().cloned(), wants_durable })
     }
 
     fn raise_low_mark(&mut self) {

@@ -224,7 +224,10 @@ impl Client {
         let error = |error| ColorError::new(error, self.address(), name.to_owned());
         match self.ask(|id| Request::Lookup { id, name: name.to_owned(), create, retention }).await.map_err(error)? {
             // A node that knows of no retention would pass over the change.
-            Answer::Color { info, .. } if retention.apply(info.retention) == info.retention => Ok(info),
+            Answer::Color { info, .. } if retention.apply(info.retention) == info.retention => {
+                self.handle.looked_up(&info).await.map_err(error)?;
+                Ok(info)
+            }
             _ => Err(error(CallError::Unexpected)),
         }
     }

@@ -10,6 +10,7 @@ use flexlog_protocol::{Color, ReplicaId};
 use rustc_hash::FxHashMap;
 
 use crate::core::AppendFailure;
+use crate::core::moves::Moves;
 
 /// Why an append has no number.
 #[derive(Debug)]
@@ -41,12 +42,13 @@ impl StoppedColors {
     }
 
     /// The outcome of an append to this color that is submitted now; `None`: it is taken.
-    pub(super) fn behind(&mut self, color: Color) -> Option<Failed> {
+    pub(super) fn behind(&mut self, color: Color, moves: &Moves) -> Option<Failed> {
         if self.0.is_empty() {
             return None;
         }
         self.0.retain(|_, (stop, _)| stop.strong_count() > 0);
-        let (_, why) = self.0.get(&color)?;
+        let under_other_id = || self.0.iter().find(|(other, _)| moves.is_same(**other, color)).map(|(_, stop)| stop);
+        let (_, why) = self.0.get(&color).or_else(under_other_id)?;
         Some(Failed::new(why.clone(), Some("an append before it failed".to_owned())))
     }
 }

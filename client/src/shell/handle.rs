@@ -11,6 +11,7 @@ use flexlog_protocol::transfer::Placement;
 use flexlog_protocol::{ClusterId, Color, Extended, Guard, Note, Record, ShardId, Tag, Time, Token, UnixNanos};
 
 use super::shared::{AppendResult, AppendWaiter, Config, Settings, Shared, State};
+use crate::core::moves::is_pinned;
 use crate::core::{AppendFailure, CallFailure, Job, NodeId, Ticket, To, Wanted, open_cost};
 use crate::error::{CallError, NoAnswer};
 use crate::subscription::Inbox;
@@ -37,7 +38,7 @@ pub(crate) struct Submitted {
 
 /// The client's tasks end some time after the users' handle is dropped.
 pub(crate) struct Handle {
-    shared: Arc<Shared>,
+    pub(super) shared: Arc<Shared>,
     /// It is a background task's: it works while the client is closing, and keeps the client open until it is dropped.
     is_background: bool,
 }
@@ -91,7 +92,11 @@ impl Handle {
     }
 
     /// Calls `ready` under the lock, and again whenever there may be room, until it gives something or the deadline has passed.
-    async fn wait_for<T>(&self, deadline: Option<Time>, mut ready: impl FnMut(&mut State) -> Option<T>) -> Option<T> {
+    pub(super) async fn wait_for<T>(
+        &self,
+        deadline: Option<Time>,
+        mut ready: impl FnMut(&mut State) -> Option<T>,
+    ) -> Option<T> {
         let shared = &*self.shared;
         loop {
             // Made before the look, so that no notification is missed.
@@ -186,7 +191,7 @@ impl Handle {
     }
 
     /// As [`Handle::input`], for new work. `None`: the client is closed.
-    fn begin<T>(&self, input: impl FnOnce(&mut State) -> T) -> Option<T> {
+    pub(super) fn begin<T>(&self, input: impl FnOnce(&mut State) -> T) -> Option<T> {
         self.input(|state| (!self.is_closed(state)).then(|| input(state)))
     }
 
@@ -204,16 +209,19 @@ impl Handle {
         for record in records.iter_mut().filter(|record| !is_import && record.attributes().time.is_none()) {
             record.change_attributes(|attributes| attributes.time = Some(now));
         }
-        let (before, from) = shards.split_at(turn % shards.len().max(1));
+        let follows = !is_pinned(guard.as_ref());
         let (bytes, (user, outcome)) = (open_cost(&records), oneshot::channel());
         let (mut append, mut ticket) = (Some((records, guard, user)), None);
         let is_taken = self.wait_for(Some(deadline), |state| {
             if self.is_closed(state) {
                 return Some(false);
             }
-            if let Some(failed) = state.stopped_colors.behind(color) {
+            if let Some(failed) = state.stopped_colors.behind(color, state.core.moves()) {
                 return append.take().map(|(.., user)| user.send(Err(failed)).is_ok());
             }
+            let moved = state.core.moves().forward(color).filter(|_| follows);
+            let (color, shards) = moved.map_or((color, shards), |place| (place.color, &place.shards));
+            let (before, from) = shards.split_at(turn % shards.len().max(1));
             let shard = *from.iter().chain(before).find(|shard| state.core.has_room(**shard, bytes))?;
             let (records, guard, user) = append.take()?;
             let waiter = AppendWaiter { user, shard, color, durable: None };
@@ -268,14 +276,17 @@ impl Handle {
             state.core.call(deadline, to, waiter, request);
             self.shared.tick_by(state, deadline);
         });
-        async {
-            answer.await.map_err(|_| CallError::Stopped)?.map_err(|failure| match failure {
-                CallFailure::Failed(why) => CallError::Failed(why),
-                CallFailure::Deadline(cause) => {
-                    CallError::NoAnswer(self.no_answer(self.settings().request_timeout, cause))
-                }
-            })
-        }
+        async { self.outcome_of(answer.await) }
+    }
+
+    pub(super) fn outcome_of(
+        &self,
+        answer: Result<Result<Answer, CallFailure>, oneshot::error::RecvError>,
+    ) -> Result<Answer, CallError> {
+        answer.map_err(|_| CallError::Stopped)?.map_err(|failure| match failure {
+            CallFailure::Failed(why) => CallError::Failed(why),
+            CallFailure::Deadline(cause) => CallError::NoAnswer(self.no_answer(self.settings().request_timeout, cause)),
+        })
     }
 
     /// Has a shard note something, at once as [`Handle::call`]. Of a decision, gives whether a commit stands.

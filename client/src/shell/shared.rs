@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use rustc_hash::FxHashMap;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 
@@ -82,6 +83,8 @@ pub(super) struct State {
     woken: Vec<NodeId>,
     pub stopped_colors: StoppedColors,
     pub notices: Notices,
+    /// What each name was last looked up as.
+    pub ids: FxHashMap<String, Color>,
     /// No user is left, or one has closed the client: the tasks end when the open appends and background tasks have.
     pub closing: bool,
     pub background_tasks: usize,
@@ -98,13 +101,18 @@ impl State {
         let mut stopped = Vec::new();
         self.core.take_stopped(&mut stopped);
         let mut explain = |AppendWaiter { shard, color, .. }: &AppendWaiter, why| {
-            let (why, notice) = self.notices.explain(*color, why);
-            let failed = Failed::new(why, notice.clone().or_else(|| cause_of(self.core.refusing(*shard))));
-            if let Some(first) = stopped.iter().position(|stopped| stopped == color) {
+            let moves = self.core.moves();
+            let (why, notice) = match (self.notices.explain(*color, why), moves.forward(*color)) {
+                ((why, None), Some(place)) => self.notices.explain(place.color, why),
+                (explained, _) => explained,
+            };
+            let shard = moves.forward(*color).map_or(*shard, |place| place.nth_shard(0));
+            let failed = Failed::new(why, notice.clone().or_else(|| cause_of(self.core.refusing(shard))));
+            if let Some(first) = stopped.iter().position(|stopped| moves.is_same(*stopped, *color)) {
                 return self.stopped_colors.stop(stopped.swap_remove(first), failed);
             }
             self.stopped_colors
-                .behind(*color)
+                .behind(*color, moves)
                 .filter(|behind| behind.why == failed.why && notice.is_none())
                 .unwrap_or(failed)
         };
@@ -124,8 +132,10 @@ pub(super) struct Shared {
     pub state: Mutex<State>,
     /// Notified when the manager may have something to do.
     pub manager: Notify,
-    /// Notified when appends or background tasks have ended, and when the client closes or stops.
+    /// Notified when appends or background tasks have ended, when appends are handed over, and when the client closes or stops.
     pub room: Notify,
+    /// Whether the core knows of any move. Until it does, a request needs no lock to find its color.
+    pub has_moves: AtomicBool,
     pub config: Config,
     /// Of the seed node that answered first.
     pub address: String,
@@ -137,7 +147,7 @@ impl Shared {
     /// Must be called on a tokio runtime. The seed nodes before `first` could not be reached.
     pub(super) fn new(config: Config, first: NodeId) -> Self {
         let addresses: Vec<_> = config.seed_nodes.iter().map(|node| node.address()).collect();
-        let mut core = Core::new(uuid::Uuid::new_v4(), &addresses).with_shard_connections();
+        let mut core = Core::new(uuid::Uuid::new_v4(), &addresses).with_shard_connections().following_moves();
         (0..first.0).map(NodeId).for_each(|node| core.unreachable(node));
         let state = State {
             core,
@@ -147,6 +157,7 @@ impl Shared {
             woken: Vec::new(),
             stopped_colors: StoppedColors::default(),
             notices: Notices::default(),
+            ids: FxHashMap::default(),
             closing: false,
             background_tasks: 0,
             stopped: false,
@@ -155,6 +166,7 @@ impl Shared {
             state: Mutex::new(state),
             manager: Notify::new(),
             room: Notify::new(),
+            has_moves: false.into(),
             config,
             address: addresses.get(first.0 as usize).cloned().unwrap_or_default(),
             start: Instant::now(),
@@ -198,6 +210,9 @@ impl Shared {
         if state.core.take_wanted_changed() {
             self.manager.notify_one();
         }
+        if state.core.moves().is_due {
+            self.tick_by(state, Time::default());
+        }
     }
 
     /// Has all tasks end, if the client is closing and nothing is open. Returns whether that is so.
@@ -223,6 +238,10 @@ impl Shared {
         let mut outcomes = Outcomes::default();
         let mut state = self.state.lock();
         input(&mut state);
+        if !state.core.moves().is_empty() {
+            self.has_moves.store(true, Ordering::Release);
+        }
+        let is_handing_over = state.core.moves().is_any_leaving();
         state.core.take_durable(|waiter| _ = waiter.durable.take().map(|user| user.send(())));
         state.core.take_outcomes(&mut outcomes);
         // Under the lock: the next deliveries, from another task, must not overtake these.
@@ -234,7 +253,7 @@ impl Shared {
         self.end_if_over(&state);
         drop(state);
 
-        let has_room = !appends.is_empty();
+        let has_room = is_handing_over || !appends.is_empty();
         // A waiter that is gone does not want to know.
         appends.into_iter().for_each(|(user, outcome)| drop(user.send(outcome)));
         outcomes.calls.into_iter().for_each(|(waiter, outcome)| drop(waiter.send(outcome)));

@@ -19,6 +19,7 @@ use flexlog_protocol::api::{
 use flexlog_protocol::entry::push_assign;
 use flexlog_protocol::limits::TOKEN_WINDOW;
 use flexlog_protocol::net::{ClientConnection, Connect, ConnectError, NodeConnection, in_process, tcp};
+use flexlog_protocol::transfer::Locate;
 use flexlog_protocol::{
     Append, Assign, ClusterId, Color, Condition, Epoch, Lsn, Note, Record, ReplicaId, SeqNum, SessionId, ShardId, Tag,
     Token, View, ViewNumber,
@@ -116,6 +117,8 @@ impl Log {
 #[derive(Default)]
 pub struct State {
     pub logs: BTreeMap<u64, Log>,
+    /// Ids that colors had before. One that leads nowhere is that of a deleted color.
+    moved: BTreeMap<u64, Option<u64>>,
     sessions: HashMap<Uuid, SessionId>,
     tokens: HashMap<Token, Became>,
     /// Appends are taken, and answered when this is over.
@@ -279,6 +282,9 @@ impl Node {
                 if !state.hold {
                     answers.append(&mut held);
                 }
+                for (id, sub) in subs.extract_if(.., |_, sub| state.moved.contains_key(&sub.color.0)) {
+                    answers.push(Answer::Failed { id, why: Failure::deleted(sub.color) });
+                }
                 for (id, sub) in &mut subs {
                     state.pump(which, *id, sub, &mut answers);
                 }
@@ -325,6 +331,10 @@ impl State {
         held: &mut Vec<Answer>,
         subs: &mut BTreeMap<RequestId, Sub>,
     ) -> bool {
+        if let Some(answer) = self.about_old_id(&request) {
+            answers.push(answer);
+            return false;
+        }
         let answer = match request {
             Request::Append(append) => return self.append(&append, held),
             Request::Lookup { id, name, create, retention: _ } => {
@@ -333,7 +343,7 @@ impl State {
                     Some(color) => Answer::Color { id, info: self.info(color) },
                     None => match create {
                         Some(placement) => {
-                            let color = self.logs.len() as u64 + 1;
+                            let color = self.next_id();
                             let owner = placement.owner.unwrap_or_else(|| "root".into());
                             let width = placement.width as usize;
                             self.logs.insert(color, Log { name, owner, width, ..Log::default() });
@@ -463,6 +473,42 @@ impl State {
         false
     }
 
+    fn next_id(&self) -> u64 {
+        (self.logs.len() + self.moved.len()) as u64 + 1
+    }
+
+    /// Gives a color a new id and this width; without a width, deletes it.
+    pub fn move_color(&mut self, name: &str, width: Option<usize>) {
+        let new = self.next_id();
+        let (old, log) = self.logs.extract_if(.., |_, log| log.name == name).next().unwrap();
+        self.moved.insert(old, width.map(|_| new));
+        self.logs.extend(width.map(|width| (new, Log { width, ..log })));
+    }
+
+    /// The answer to a call that names an id which its color does not have any more.
+    fn about_old_id(&self, request: &Request) -> Option<Answer> {
+        use Request::{Aux, Read, ReadNext, ReadPrev, Since, Tail, Trim};
+        let &(Read { id, color, .. }
+        | ReadNext { id, color, .. }
+        | ReadPrev { id, color, .. }
+        | Tail { id, color }
+        | Trim { id, color, .. }
+        | Since { id, color, .. }
+        | Aux { id, color, .. }
+        | Request::Note { id, note: Note::Resolve { color, .. } | Note::TrimTag { color, .. }, .. }) = request
+        else {
+            return None;
+        };
+        let mut newest = *self.moved.get(&color.0)?;
+        while let Some(next) = newest.and_then(|color| self.moved.get(&color)) {
+            newest = *next;
+        }
+        Some(match newest.filter(|_| *request == Locate { color }.to_request(id)) {
+            Some(color) => Answer::Color { id, info: self.info(color) },
+            None => Answer::Failed { id, why: Failure::deleted(color) },
+        })
+    }
+
     /// Closes all sessions there are.
     pub fn expire_sessions(&mut self) {
         self.expired.extend(self.sessions.values());
@@ -505,15 +551,19 @@ impl State {
         for append in &request.appends {
             let token = append.token();
             assert!(token.seq >= request.low && token.seq < request.low + TOKEN_WINDOW, "{token} of {}", request.low);
-            let log = self.logs.get_mut(&append.color().0).unwrap();
+            let log = self.logs.get_mut(&append.color().0);
+            let is_dropped = log.is_none() && !self.tokens.contains_key(&token);
             let needs_one_shard = matches!(append.condition(), Some(Condition::Tag { .. } | Condition::Decided(_)));
-            let unsupported = (needs_one_shard && log.width > 1).then_some(AppendRefusal::Unsupported);
+            let is_wide = log.as_ref().is_some_and(|log| log.width > 1);
+            let unsupported = (needs_one_shard && is_wide).then_some(AppendRefusal::Unsupported);
             let expired = self.expired.contains(&token.session).then_some(AppendRefusal::SessionExpired);
-            if let Some(why) = self.refuse.or(unsupported).or(expired) {
+            if let Some(why) =
+                is_dropped.then_some(AppendRefusal::NoSuchColor).or(self.refuse).or(unsupported).or(expired)
+            {
                 held.extend(request.members.iter().map(|member| Answer::AppendRefused { token, member: *member, why }));
                 continue;
             }
-            let (first, void) = *self.tokens.entry(token).or_insert_with(|| log.take(append));
+            let (first, void) = *self.tokens.entry(token).or_insert_with(|| log.unwrap().take(append));
             voids.extend(void.map(|met| (token, met)));
             if let Some(Condition::Decided(decision)) = append.condition().filter(|_| self.impatient) {
                 self.decisions.entry(*decision).or_insert(false);

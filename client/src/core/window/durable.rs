@@ -40,10 +40,6 @@ impl<A> Open<A> {
 }
 
 impl<A> Window<A> {
-    fn open_mut(&mut self, seq: u64) -> Option<&mut Open<A>> {
-        self.slots.get_mut(usize::try_from(seq.checked_sub(self.base)?).ok()?)?.as_deref_mut()
-    }
-
     /// The seq of the open append that was submitted with this index.
     pub(in crate::core) fn seq_of(&mut self, index: u64) -> Option<u64> {
         // Seqs and indexes go in step, but for appends that fail in the queue or change their session.

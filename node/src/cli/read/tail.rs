@@ -106,7 +106,7 @@ async fn tail(client: &Client, args: &TailArgs) -> Result<(), Stop> {
     let mut streams: Vec<Stream> = Vec::new();
     for color in &args.colors {
         let stream = Stream::open(client, color, args.tag.clone(), streams.len()).await?;
-        if streams.iter().all(|other| other.log.color() != stream.log.color()) {
+        if streams.iter().all(|other| other.log.name() != stream.log.name()) {
             streams.push(stream);
         }
     }

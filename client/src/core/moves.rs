@@ -1,0 +1,267 @@
+//! Follows colors that were moved: each has a new id then, and perhaps other shards.
+//!
+//! A refusal that a color is not there is held back until a node has said where the color is. If it was moved, its appends get no
+//! tokens at the old place any more, and those that cannot count there lose theirs. Once none is open there, they are all handed to the
+//! new place in the order of submission, and later ones go there directly. Until then they wait in the queues of their old sessions,
+//! with the bounds, deadlines and failures of any append.
+
+use std::sync::Arc;
+
+use rustc_hash::{FxHashMap, FxHashSet};
+
+use flexlog_protocol::access::{AccessRefusal, AppendNotice};
+use flexlog_protocol::api::{Answer, AppendRefusal, Failure, Request, Status};
+use flexlog_protocol::transfer::{Locate, Placement};
+use flexlog_protocol::{Color, Condition, Guard, ShardId, Time, Token};
+
+use super::nodes::To;
+use super::{AppendFailure, CallFailure, Caller, Core, Delivery, LOOKUP_MICROS};
+
+/// How long a node's notice explains its refusals, in microseconds. It repeats the notice while that holds.
+pub(crate) const NOTICE_MICROS: u64 = 3_000_000;
+/// The most colors that notices are kept of.
+pub(crate) const MAX_NOTICES: usize = 4096;
+
+/// A color's id, and its shards: at least one.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Place {
+    pub color: Color,
+    pub shards: Vec<ShardId>,
+}
+
+impl Place {
+    /// Counts round: where any shard will do, they take turns by whatever number is at hand.
+    pub(crate) fn nth_shard(&self, nth: u64) -> ShardId {
+        self.shards[(nth % self.shards.len() as u64) as usize]
+    }
+}
+
+#[derive(Debug)]
+struct Move {
+    to: Arc<Place>,
+    /// Appends go there directly. The first never does, since it may be chained to one at the old place.
+    is_handed_over: bool,
+}
+
+/// What a client knows of moves.
+#[derive(Debug, Default)]
+pub(crate) struct Moves {
+    pub(super) are_followed: bool,
+    /// By the old id.
+    known: FxHashMap<Color, Move>,
+    /// Old ids that may still have appends.
+    leaving: FxHashSet<Color>,
+    /// Colors whose appends wait for a `Locate`.
+    locating: FxHashSet<Color>,
+    /// Colors whose tail is awaited, since they are busy.
+    watched: FxHashSet<Color>,
+    /// Until when a refusal is for lack of rights, and proves nothing about an earlier sending.
+    denied: FxHashMap<Color, Time>,
+    /// Something waits for the next tick.
+    pub is_due: bool,
+}
+
+impl Moves {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.known.is_empty()
+    }
+
+    fn chain(&self, color: Color) -> impl Iterator<Item = &Move> {
+        std::iter::successors(self.known.get(&color), |last| self.known.get(&last.to.color))
+    }
+
+    /// Where a color is by now, if it was moved.
+    pub(crate) fn newest(&self, color: Color) -> Option<&Arc<Place>> {
+        self.chain(color).last().map(|last| &last.to)
+    }
+
+    /// Whether two ids are known to be of one color.
+    pub(crate) fn is_same(&self, one: Color, other: Color) -> bool {
+        let newest = |color| self.newest(color).map_or(color, |place| place.color);
+        newest(one) == newest(other)
+    }
+
+    /// Where an append to a color is to be submitted, if not under this id.
+    pub(crate) fn forward(&self, color: Color) -> Option<&Arc<Place>> {
+        self.chain(color).take_while(|next| next.is_handed_over).last().map(|last| &last.to)
+    }
+
+    /// Whether any appends are still to be handed over.
+    pub(crate) fn is_any_leaving(&self) -> bool {
+        !self.leaving.is_empty()
+    }
+
+    /// Whether an append under the color's newest id would overtake earlier ones.
+    pub(crate) fn is_leaving(&self, color: Color) -> bool {
+        self.leaving.contains(&color) || self.chain(color).any(|next| self.leaving.contains(&next.to.color))
+    }
+
+    /// Keeps an answer if it is a notice of a denial.
+    pub(super) fn take_in(&mut self, now: Time, answer: &Answer) {
+        let Some(AppendNotice { color, why }) = AppendNotice::of(answer) else { return };
+        if AccessRefusal::of_text(&why) != Some(AccessRefusal::OverLimit) {
+            if self.denied.len() >= MAX_NOTICES {
+                self.denied.clear();
+            }
+            self.denied.insert(color, now.after(NOTICE_MICROS));
+        }
+    }
+}
+
+/// Whether an append means something only where it was submitted: an import, or a part of an atomic append.
+pub(crate) fn is_pinned(guard: Option<&Guard>) -> bool {
+    guard.is_some_and(|guard| matches!(guard, Guard::One(Condition::Decided(_))) || Placement::of(guard).is_some())
+}
+
+/// Whether a failed `Locate` leaves open where the color is. Any other failure is that of a deleted color, or of an earlier release.
+pub(crate) fn is_inconclusive(why: &Failure) -> bool {
+    matches!(why, Failure::Metadata(_))
+        && why.access_refusal().is_none_or(|refusal| refusal == AccessRefusal::OverLimit)
+}
+
+/// Whether a status that was asked for after a shard was heard of shows that it was removed.
+pub(super) fn is_removed(status: &Status, shard: ShardId) -> bool {
+    let tree = &status.tree;
+    tree.stale.is_none() && !tree.shards.is_empty() && tree.shards.iter().all(|place| place.shard != shard)
+}
+
+impl<A, C, S: Clone> Core<A, C, S> {
+    /// The same, with appends that follow their colors when those are moved.
+    #[must_use]
+    pub fn following_moves(mut self) -> Self {
+        self.moves.are_followed = true;
+        self
+    }
+
+    pub(crate) fn moves(&self) -> &Moves {
+        &self.moves
+    }
+
+    /// A call that asks where a color is. If it was moved, [`Moves::newest`] knows by the time of the outcome.
+    pub(crate) fn locate(&mut self, deadline: Time, color: Color, waiter: Option<C>) {
+        self.ask(deadline, To::Home, Caller::Locator(color, waiter), |id| Locate { color }.to_request(id));
+    }
+
+    /// The appends to a color have met something that a move would explain.
+    pub(super) fn suspect_move(&mut self, now: Time, color: Color) {
+        if self.moves.known.contains_key(&color) {
+            self.moves.leaving.insert(color);
+        } else if self.moves.locating.insert(color) {
+            self.locate(now.after(LOOKUP_MICROS), color, None);
+        }
+    }
+
+    /// Looks at a refusal before its session does.
+    pub(super) fn screen_refusal(&mut self, now: Time, token: Token, why: AppendRefusal) {
+        let Some(session) = self.sessions.get_mut(&token.shard).filter(|_| self.moves.are_followed) else { return };
+        let Some(color) = session.color_of(token) else { return };
+        match why {
+            AppendRefusal::NoSuchColor if self.moves.denied.get(&color).is_none_or(|until| *until <= now) => {
+                session.hold(token);
+                self.suspect_move(now, color);
+            }
+            // A closed color keeps this waiting and fails it as soon as it is dropped, long before a grown backoff ends.
+            AppendRefusal::Busy if !session.is_backing_off() && self.moves.watched.insert(color) => {
+                let (until, to) = (now.after(LOOKUP_MICROS), To::Shard(token.shard));
+                self.ask(until, to, Caller::Watcher(color), |id| Request::Tail { id, color });
+            }
+            _ => {}
+        }
+    }
+
+    pub(super) fn watched(&mut self, now: Time, color: Color, outcome: &Result<Answer, CallFailure>) {
+        self.moves.watched.remove(&color);
+        if matches!(outcome, Err(CallFailure::Failed(Failure::NoSuchColor(_)))) {
+            self.suspect_move(now, color);
+        }
+    }
+
+    pub(super) fn located(&mut self, now: Time, color: Color, waiter: Option<C>, outcome: Result<Answer, CallFailure>) {
+        if let Ok(Answer::Color { info, .. }) = &outcome
+            && !self.moves.known.contains_key(&color)
+            && !self.moves.is_same(color, info.color)
+            && !info.shards.is_empty()
+        {
+            let to = Place { color: info.color, shards: info.shards.iter().map(|info| info.shard).collect() };
+            self.moves.known.insert(color, Move { to: Arc::new(to), is_handed_over: false });
+            self.moves.leaving.insert(color);
+        }
+        if let Some(waiter) = waiter {
+            return self.outcomes.calls.push((waiter, outcome));
+        }
+        self.moves.locating.remove(&color);
+        let why = match outcome {
+            _ if self.moves.known.contains_key(&color) => return,
+            Err(CallFailure::Deadline(_)) => {
+                if self.sessions.values().any(|session| session.has_color(color)) {
+                    self.suspect_move(now, color);
+                }
+                return;
+            }
+            Err(CallFailure::Failed(why)) if is_inconclusive(&why) => AppendFailure::NoSession(why),
+            _ => AppendFailure::Refused(AppendRefusal::NoSuchColor),
+        };
+        for (shard, session) in &mut self.sessions {
+            session.fail_held(color, &why, self.routing.is_removed(*shard));
+        }
+    }
+
+    /// An append was queued at this shard.
+    pub(super) fn follow_submission(&mut self, shard: ShardId, color: Color) {
+        self.moves.is_due |= self.routing.is_removed(shard);
+        if self.moves.known.contains_key(&color) && self.moves.leaving.insert(color) {
+            // It may fail there and then.
+            self.moves.is_due = true;
+            self.hand_over();
+        }
+    }
+
+    /// Hands the appends of moved colors to their new places, where none is open at the old one.
+    pub(super) fn hand_over(&mut self) {
+        while self.moves.is_any_leaving() {
+            let mut open = FxHashSet::default();
+            self.sessions.values_mut().for_each(|session| session.leave(&self.moves.leaving, &mut open));
+            let ready: Vec<_> = self.moves.leaving.extract_if(|color| !open.contains(color)).collect();
+            ready.iter().for_each(|color| self.hand_over_color(*color));
+            self.advance_sessions();
+            if ready.is_empty() {
+                return;
+            }
+        }
+    }
+
+    fn hand_over_color(&mut self, color: Color) {
+        let mut appends: Vec<_> = self.sessions.values_mut().flat_map(|session| session.take_color(color)).collect();
+        let Some(known) = self.moves.known.get_mut(&color).filter(|_| !appends.is_empty()) else { return };
+        known.is_handed_over = true;
+        let Some(to) = self.moves.forward(color).cloned() else { return };
+        appends.sort_unstable_by_key(|queued| queued.order);
+        for (turn, mut queued) in (0..).zip(appends) {
+            let shard = to.nth_shard(turn);
+            queued.job.color = to.color;
+            self.moves.is_due |= self.routing.is_removed(shard);
+            self.enqueue(shard, queued);
+        }
+        if self.moves.known.contains_key(&to.color) {
+            self.moves.leaving.insert(to.color);
+        }
+    }
+
+    /// Ends all waiting for shards that were removed. They had no colors left, so it ends as for a color that is not there.
+    pub(super) fn leave_removed_shards(&mut self, now: Time) {
+        self.moves.is_due = false;
+        for shard in self.routing.removed().to_vec() {
+            let why = Failure::NoSuchColor(format!("on shard {shard}, which was removed: look the color up again"));
+            for caller in self.calls.take_all(To::Shard(shard)) {
+                self.call_done(now, (caller, Err(CallFailure::Failed(why.clone()))));
+            }
+            for (subscription, stream) in self.subscriptions.streams.at(shard) {
+                let (failed, out) = (Delivery::Failed(why.clone()), &mut self.outcomes.deliveries);
+                self.subscriptions.deliver(subscription, stream, failed, &mut self.routing, out);
+            }
+            for color in self.sessions.get_mut(&shard).map(|session| session.abandon()).unwrap_or_default() {
+                self.suspect_move(now, color);
+            }
+        }
+    }
+}

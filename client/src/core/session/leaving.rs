@@ -1,0 +1,111 @@
+//! How appends leave a session whose shard does not have their color any more.
+
+use std::collections::VecDeque;
+
+use rustc_hash::FxHashSet;
+
+use flexlog_protocol::api::AppendRefusal;
+use flexlog_protocol::{Color, Condition, Extended, Guard, Token};
+
+use super::{ShardSession, State};
+use crate::core::moves::is_pinned;
+use crate::core::window::{Queued, Window};
+use crate::core::{AppendFailure, open_cost};
+
+const NOT_HERE: AppendFailure = AppendFailure::Refused(AppendRefusal::NoSuchColor);
+
+impl<A> ShardSession<A> {
+    fn window_of(&mut self, token: Token) -> Option<&mut Window<A>> {
+        self.state.window_mut().into_iter().chain(&mut self.old).find(|window| window.session == token.session)
+    }
+
+    /// The color of an open append.
+    pub(in crate::core) fn color_of(&mut self, token: Token) -> Option<Color> {
+        self.window_of(token)?.color_of(token.seq)
+    }
+
+    pub(in crate::core) fn has_color(&self, color: Color) -> bool {
+        self.queued.iter().any(|queued| queued.job.color == color)
+            || self.windows().any(|window| window.colors().contains(&color))
+    }
+
+    pub(in crate::core) fn is_backing_off(&self) -> bool {
+        self.retry_at.is_some()
+    }
+
+    /// A member does not have an append's color. Refusals do not fail it until it is known why.
+    pub(in crate::core) fn hold(&mut self, token: Token) {
+        if let Some(window) = self.window_of(token) {
+            window.hold(token.seq);
+        }
+    }
+
+    /// A color is not known to be anywhere else: what was held back fails. Where the shard was removed, all of its appends do.
+    pub(in crate::core) fn fail_held(&mut self, color: Color, why: &AppendFailure, is_removed: bool) {
+        for window in self.state.window_mut().into_iter().chain(&mut self.old) {
+            window.fail_held(color, why, &self.members, &mut self.ledger);
+        }
+        self.fail_queued(why, |queued| is_removed && queued.job.color == color);
+        self.apply_stops();
+    }
+
+    /// Takes their tokens from the appends to these colors that cannot count here.
+    fn release(&mut self, is_moved: impl Fn(Color) -> bool + Copy) {
+        let before = self.queued.len();
+        for window in self.state.window_mut().into_iter().chain(&mut self.old) {
+            self.queued.extend(window.release_moved(is_moved, &self.members, &mut self.ledger));
+        }
+        if self.queued.len() > before {
+            self.queued.make_contiguous().sort_by_key(|queued| queued.index);
+        }
+        self.apply_stops();
+    }
+
+    /// These colors were moved, and get no tokens here. Those that still have some go to `open`.
+    pub(in crate::core) fn leave(&mut self, moved: &FxHashSet<Color>, open: &mut FxHashSet<Color>) {
+        self.release(|color| moved.contains(&color));
+        let left: Vec<_> = self.windows().flat_map(Window::colors).filter(|color| moved.contains(color)).collect();
+        if left.iter().any(|color| !self.parked.contains(color)) {
+            // Members that were busy can tell by now.
+            self.backoff.reset();
+            self.retry_due.fill(true);
+        }
+        self.parked.clone_from(moved);
+        open.extend(left);
+    }
+
+    /// The appends to a moved color that go on at its new place, in order. None of them has a token.
+    pub(in crate::core) fn take_color(&mut self, color: Color) -> VecDeque<Queued<A>> {
+        self.parked.remove(&color);
+        self.fail_queued(&NOT_HERE, |queued| queued.job.color == color && is_pinned(queued.guard.as_ref()));
+        // The new place does not know this session's last append.
+        if let Some(first) = self.queued.iter_mut().find(|queued| queued.job.color == color)
+            && let Some(Guard::Extended(Extended::Chained(tag))) = &first.guard
+        {
+            let index = first.index;
+            match self.ledger.last_guarded.filter(|(before, _)| before + 1 == index) {
+                Some((_, last)) => {
+                    first.guard = Some(Guard::One(Condition::Tag { tag: tag.clone(), last: Some(last) }))
+                }
+                None => self.fail_queued(&AppendFailure::NotSent, |queued| queued.index == index),
+            }
+        }
+        self.apply_stops();
+        let taken = self.take_queued(|queued| queued.job.color == color);
+        self.ledger.bytes -= taken.iter().map(|queued| open_cost(&queued.job.records)).sum::<u64>();
+        taken
+    }
+
+    /// The shard was removed, and with it what its members knew of tokens. Returns the colors of the appends that can go elsewhere.
+    pub(in crate::core) fn abandon(&mut self) -> FxHashSet<Color> {
+        self.release(|_| true);
+        for window in self.state.window_mut().into_iter().chain(&mut self.old) {
+            window.fail_all(&AppendFailure::SessionExpired, &mut self.ledger);
+        }
+        (self.state, self.retry_at, self.probe) = (State::Closed, None, None);
+        self.retry_due.fill(false);
+        self.fail_queued(&NOT_HERE, |queued| queued.job.records.is_empty());
+        self.apply_stops();
+        self.queued.iter().map(|queued| queued.job.color).collect()
+    }
+}

@@ -1,0 +1,64 @@
+//! Open appends whose color may have been moved.
+//!
+//! Each needs a proof of its own that it does not count here: one behind an append that was refused for its content may have its
+//! numbers.
+
+use flexlog_protocol::api::AppendRefusal;
+use flexlog_protocol::{Color, ReplicaId};
+
+use super::{Queued, Window};
+use crate::core::AppendFailure;
+use crate::core::ledger::Ledger;
+
+impl<A> Window<A> {
+    pub(in crate::core) fn color_of(&mut self, seq: u64) -> Option<Color> {
+        Some(self.open_mut(seq)?.append.color())
+    }
+
+    pub(in crate::core) fn hold(&mut self, seq: u64) {
+        if let Some(open) = self.open_mut(seq) {
+            open.is_held = true;
+        }
+    }
+
+    /// Refusals of appends to this color count again: those that all members have refused fail.
+    pub(in crate::core) fn fail_held(
+        &mut self,
+        color: Color,
+        why: &AppendFailure,
+        members: &[ReplicaId],
+        ledger: &mut Ledger<A>,
+    ) {
+        self.fail_where(ledger, |_, open| {
+            let was_held = open.append.color() == color && std::mem::take(&mut open.is_held);
+            (was_held && open.is_refused_by(members)).then(|| match why {
+                _ if !open.sent_earlier => why.clone(),
+                AppendFailure::Refused(_) => AppendFailure::RefusedLater(AppendRefusal::NoSuchColor),
+                _ => AppendFailure::Deadline,
+            })
+        });
+    }
+
+    /// Gives back the appends to moved colors that do not count here and never will.
+    pub(in crate::core) fn release_moved(
+        &mut self,
+        is_moved: impl Fn(Color) -> bool,
+        members: &[ReplicaId],
+        ledger: &mut Ledger<A>,
+    ) -> Vec<Queued<A>> {
+        let (reach, mut released) = (self.reach(), Vec::new());
+        for (slot, seq) in (self.base..self.next_seq()).enumerate() {
+            let Some(open) = self.slots[slot].as_ref().filter(|open| is_moved(open.append.color())) else { continue };
+            // A member that has dropped a color still answers an append that has numbers with them.
+            if !open.is_held && (open.sent_earlier || seq < reach && !open.is_refused_by(members)) {
+                continue;
+            }
+            match open.stopped.clone() {
+                None if open.waiter.is_some() => released.extend(self.release(slot)),
+                stopped => self.finish(slot, Err(stopped.unwrap_or(AppendFailure::NotSent)), ledger),
+            }
+        }
+        self.raise_low_mark();
+        released
+    }
+}

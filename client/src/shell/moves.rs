@@ -1,0 +1,122 @@
+//! Requests that follow a moved color. Appends are followed by the core, which has to keep their order.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use tokio::sync::oneshot;
+
+use flexlog_protocol::Color;
+use flexlog_protocol::api::{Answer, ColorInfo, Failure};
+
+use super::Handle;
+use crate::core::CallFailure;
+use crate::core::moves::{Place, is_inconclusive};
+use crate::error::CallError;
+
+/// The most names whose ids are remembered: as many as a cluster can have colors.
+const MAX_NAMES: usize = 1 << 20;
+
+/// Where the answer to a call arrives.
+pub(crate) type Answered = oneshot::Receiver<Result<Answer, CallFailure>>;
+
+/// Whether a call has not found its color, which was moved or deleted.
+pub(crate) fn is_missing<T>(outcome: &Result<T, CallError>) -> bool {
+    matches!(outcome, Err(CallError::Failed(Failure::NoSuchColor(_))))
+}
+
+impl Handle {
+    /// Where a color is, if it is known to have been moved.
+    pub(crate) fn moved(&self, color: Color) -> Option<Arc<Place>> {
+        if !self.shared.has_moves.load(Ordering::Acquire) {
+            return None;
+        }
+        self.shared.state.lock().core.moves().newest(color).cloned()
+    }
+
+    /// Asks where a color is. The answer is for [`Handle::located`].
+    pub(crate) fn locate(&self, color: Color) -> Answered {
+        let ((waiter, answer), deadline) = (oneshot::channel(), self.deadline());
+        self.begin(|state| {
+            state.core.locate(deadline, color, Some(waiter));
+            self.shared.tick_by(state, deadline);
+        });
+        answer
+    }
+
+    /// Where a color was moved to. `None`: it was not, or it is deleted.
+    pub(crate) fn located(
+        &self,
+        color: Color,
+        answer: Result<Result<Answer, CallFailure>, oneshot::error::RecvError>,
+    ) -> Result<Option<Arc<Place>>, CallError> {
+        match (self.moved(color), self.outcome_of(answer)) {
+            (None, Err(CallError::Failed(why))) if !is_inconclusive(&why) => Ok(None),
+            (None, Err(error)) => Err(error),
+            (place, _) => Ok(place),
+        }
+    }
+
+    /// As [`Handle::located`], and asks unless it is known.
+    pub(crate) async fn relocate(&self, color: Color) -> Result<Option<Arc<Place>>, CallError> {
+        match self.moved(color) {
+            None => self.located(color, self.locate(color).await),
+            place => Ok(place),
+        }
+    }
+
+    /// Whether an id that its name does not lead to any more was moved, and its color is not deleted.
+    pub(crate) async fn leads_on(&self, color: Color) -> Result<bool, CallError> {
+        match self.outcome_of(self.locate(color).await) {
+            Ok(answer) => Ok(matches!(answer, Answer::Color { .. })),
+            Err(CallError::Failed(why)) if !is_inconclusive(&why) => Ok(false),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Does something that is safe to repeat at a color's place, and again wherever it turns out to have been moved. The first
+    /// attempt is made at once.
+    pub(crate) fn following<T, F: Future<Output = Result<T, CallError>>>(
+        &self,
+        place: Arc<Place>,
+        attempt: impl Fn(Arc<Place>) -> F,
+    ) -> impl Future<Output = Result<T, CallError>> {
+        let (mut color, first) = (place.color, attempt(place));
+        async move {
+            let mut outcome = first.await;
+            while is_missing(&outcome)
+                && let Some(place) = self.relocate(color).await?
+            {
+                color = place.color;
+                outcome = attempt(place).await;
+            }
+            outcome
+        }
+    }
+
+    /// Waits, as long as an append may, until appends under the color's newest id overtake none under this one.
+    pub(crate) async fn await_hand_over(&self, color: Color) {
+        let deadline = Some(self.append_deadline());
+        self.wait_for(deadline, |state| (!state.core.moves().is_leaving(color)).then_some(())).await;
+    }
+
+    /// A lookup was answered. If the name led to another id before, logs of both have to share one order.
+    pub(crate) async fn looked_up(&self, info: &ColorInfo) -> Result<(), CallError> {
+        let before = self.shared.state.lock().ids.get(&info.name).copied();
+        if before == Some(info.color) {
+            return Ok(());
+        }
+        if let Some(before) = before {
+            let newest = self.moved(before).map_or(before, |place| place.color);
+            if newest != info.color {
+                self.relocate(newest).await?;
+            }
+            self.await_hand_over(before).await;
+        }
+        let ids = &mut self.shared.state.lock().ids;
+        if ids.len() >= MAX_NAMES {
+            ids.clear();
+        }
+        ids.insert(info.name.clone(), info.color);
+        Ok(())
+    }
+}
