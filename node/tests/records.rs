@@ -1,10 +1,12 @@
 //! What the log says of its records beside their payloads, with the real program: times and trace contexts, the statistics of a
-//! color, and its deletion.
+//! color, its moves and its deletion.
 
 #![allow(clippy::unwrap_used, clippy::print_stderr, reason = "a test that panics has failed")]
 
 #[path = "records/deletion.rs"]
 mod deletion;
+#[path = "records/moves.rs"]
+mod moves;
 #[path = "records/stats.rs"]
 mod stats;
 mod support;
