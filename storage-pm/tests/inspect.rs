@@ -183,12 +183,12 @@ fn another_version_of_each_file_is_refused_by_name_and_left_as_it_is() {
     };
     // Of the area, one copy is enough.
     for (copy, version, advice) in
-        [(0, 8, "a newer flexlog"), (4096, 8, "a newer flexlog"), (0, 4, "the flexlog that wrote it")]
+        [(0, 99, "a newer flexlog"), (4096, 99, "a newer flexlog"), (0, 4, "the flexlog that wrote it")]
     {
         let mut area = area.clone();
         make_version(&mut area[copy..copy + 128], version);
         let (media, folder) = (media_of(&area), files());
-        let told = format!("format {version}, this program reads 5 to 7; use {advice}");
+        let told = format!("format {version}, this program reads 5 to 8; use {advice}");
         let error = open(&media, &folder).unwrap_err();
         assert!(matches!(error, OpenError::Version { .. }), "{error}");
         assert_eq!(error.to_string(), format!("sim has {told}. It was left as it is"));

@@ -194,9 +194,9 @@ mod tests {
         let node = Hello::node(one);
         assert_eq!(mismatch(&node, &Hello::client(one)), None);
         assert_eq!(mismatch(&node, &Hello::client(ClusterId::default())), None);
-        let why = mismatch(&node, &Hello { version: 7, ..Hello::client(one) }).unwrap();
+        let why = mismatch(&node, &Hello { version: 99, ..Hello::client(one) }).unwrap();
         assert!(
-            why.contains(&format!("the client speaks version 7 of the protocol, this node speaks {VERSIONS}")),
+            why.contains(&format!("the client speaks version 99 of the protocol, this node speaks {VERSIONS}")),
             "{why}"
         );
         assert!(mismatch(&node, &Hello::client(two)).unwrap().contains("cluster"));
