@@ -25,6 +25,10 @@ const UNSAFE_CODE: &[&str] = &[
 const SLEEPING_TESTS: &[(&str, &str)] = &[
     ("storage-pm/tests/kill.rs", "the moment of a kill is drawn at random: nothing waits for anything"),
     ("node/tests/chaos.rs", "how long faults last and how far apart they are, drawn from the seed"),
+    ("node/tests/chaos/backups.rs", "how far apart backups are, drawn from the seed"),
+    ("node/tests/chaos/changes.rs", "how far apart changes and kills are, drawn from the seed"),
+    ("node/tests/support/fleet/growth.rs", "the pace of an operator, who reads what a command has said so far"),
+    ("node/tests/support/fleet/update.rs", "the pace of an operator, who asks until a process is ready or drained"),
     ("node/tests/monitoring/scrape.rs", "the pace of a scraper, which asks until it has its answer"),
     ("node/tests/support/load.rs", "the pace of clients whose load lasts as long as the faults"),
     ("tree-config/src/embedded/raft/tests/simulation.rs", "faults and the pace of clients, by a simulated clock"),

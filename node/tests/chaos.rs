@@ -4,6 +4,9 @@
 //! must tolerate, or all are killed and come back. Any number of sequencers may be down. Afterwards the cluster must
 //! recover by itself, and every history must be linearizable.
 //!
+//! One cluster begins on the first release and is updated under kills; then an operator [changes](changes) it and takes
+//! [backups] amid all the other faults.
+//!
 //! `FLEXLOG_CHAOS_SECONDS` says for how long each test makes trouble, `FLEXLOG_CHAOS_SEED` what it is; the seed is printed.
 //! The order of faults follows from it, their moments do not: these are real processes. `FLEXLOG_CHAOS_KEEP` names a folder
 //! that gets what all processes said when a test fails. `ci/chaos` runs this for long.
@@ -11,15 +14,20 @@
 #![cfg(feature = "quic")]
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::print_stderr, reason = "tests")]
 
+#[path = "chaos/backups.rs"]
+mod backups;
+#[path = "chaos/changes.rs"]
+mod changes;
 mod support;
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::num::NonZeroU32;
 use std::process::{Child, Command, Stdio};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
+use backups::Backups;
 use flexlog_client::{AppendError, Client, ColorSpec};
 use rustix::process::Signal;
 use support::fleet::{Fleet, Metadata, Plan, REPLICAS, SHARDS};
@@ -54,8 +62,8 @@ struct Chaos {
     fleet: Fleet,
     load: Rc<Load>,
     begun: Instant,
-    until: Instant,
-    /// Sequencers that something is wrong with.
+    until: Cell<Instant>,
+    /// Processes that something is wrong with.
     busy: RefCell<BTreeSet<usize>>,
     counts: RefCell<std::collections::BTreeMap<&'static str, usize>>,
 }
@@ -78,8 +86,12 @@ fn between(seeded: &mut Seeded, from: u64, upto: u64) -> Duration {
 
 impl Chaos {
     fn tell(&self, what: &'static str, who: usize, more: &str) {
+        self.note(what, &self.fleet.name(who), more);
+    }
+
+    fn note(&self, what: &'static str, who: &str, more: &str) {
         *self.counts.borrow_mut().entry(what).or_default() += 1;
-        eprintln!("{:7.3} {} {what}{more}", self.begun.elapsed().as_secs_f64(), self.fleet.name(who));
+        eprintln!("{:7.3} {who} {what}{}", self.begun.elapsed().as_secs_f64(), more.trim_end());
     }
 
     /// How long the cluster may take to be whole again, on this machine now.
@@ -88,7 +100,7 @@ impl Chaos {
     }
 
     fn is_over(&self) -> bool {
-        Instant::now() >= self.until
+        Instant::now() >= self.until.get()
     }
 
     /// What may happen to any process. Afterwards it runs and is reached.
@@ -127,7 +139,11 @@ impl Chaos {
             if !self.busy.borrow_mut().insert(at) {
                 continue;
             }
-            self.any(at, &mut seeded).await;
+            if self.fleet.released.is_some() && seeded.below(4) == 0 {
+                self.drained(at, &[], &mut seeded).await;
+            } else {
+                self.any(at, &mut seeded).await;
+            }
             self.busy.borrow_mut().remove(&at);
         }
     }
@@ -138,7 +154,7 @@ impl Chaos {
         while !self.is_over() {
             sleep(between(&mut seeded, 100, 1500)).await;
             let at = self.fleet.replicas_of(shard)[seeded.below(REPLICAS as u64) as usize];
-            match seeded.below(12) {
+            match seeded.below(if self.fleet.released.is_some() { 15 } else { 12 }) {
                 0 | 1 => {
                     // A leaf that is cut off meanwhile may drop a good replica before it misses the one that is gone for
                     // good: then two are lost, which is more than is promised.
@@ -146,11 +162,14 @@ impl Chaos {
                     if leaves.iter().any(|leaf| self.busy.borrow().contains(leaf)) {
                         continue;
                     }
+                    // Not waited for: a change that is under way may need this shard whole.
+                    let Ok(changing) = self.fleet.changing.try_lock() else { continue };
                     self.busy.borrow_mut().extend(&leaves);
                     self.tell("replaced", at, "");
                     self.fleet.kill(at);
                     sleep(between(&mut seeded, 0, 1500)).await;
                     self.fleet.replace(at).await;
+                    drop(changing);
                     self.whole(&client, shard).await;
                     self.busy.borrow_mut().retain(|busy| !leaves.contains(busy));
                 }
@@ -169,6 +188,7 @@ impl Chaos {
                     self.busy.borrow_mut().retain(|busy| !leaves.contains(busy));
                 }
                 8 => self.frozen(at).await,
+                12.. => self.drained(at, &self.leaves(shard), &mut seeded).await,
                 _ => self.any(at, &mut seeded).await,
             }
             self.whole(&client, shard).await;
@@ -199,6 +219,7 @@ impl Chaos {
         let status = client.status().await.ok()?;
         let found = status.tree.shards.iter().find(|place| place.shard.0 as usize == shard + 1)?;
         let mut members: Vec<u32> = found.view.members.iter().map(|member| member.0).collect();
+        members.retain(|member| !self.fleet.is_guest(*member));
         members.sort_unstable();
         Some(members)
     }
@@ -393,17 +414,22 @@ async fn run(plan: Plan, fleet: Fleet, duration: Duration, seed: u64) -> Fleet {
         fleet,
         load: Rc::clone(&load),
         begun,
-        until: begun + duration,
+        until: Cell::new(begun + duration),
         busy: RefCell::default(),
         counts: RefCell::default(),
     });
-    let lanes = (0..SEQUENCERS_AT_ONCE)
-        .map(|lane| spawn_local(Rc::clone(&chaos).sequencers(Seeded::new(seed.wrapping_mul(100).wrapping_add(lane)))));
-    let mut lanes: Vec<_> = lanes.collect();
-    for shard in 0..SHARDS {
-        let seeded = Seeded::new(seed.wrapping_mul(100).wrapping_add(50 + shard as u64));
-        lanes.push(spawn_local(Rc::clone(&chaos).replicas(shard, seeded)));
+    let seeded = |lane| Seeded::new(seed.wrapping_mul(100).wrapping_add(lane));
+    let backups = Rc::new(Backups::default());
+    let mut lanes = Vec::new();
+    if plan.is_released {
+        chaos.update(seeded(70)).await;
+        chaos.until.set(Instant::now() + duration);
+        lanes.push(spawn_local(Rc::clone(&chaos).reshape(seeded(71))));
+        lanes.push(spawn_local(Rc::clone(&chaos).move_colors(seeded(72))));
+        lanes.push(spawn_local(Rc::clone(&backups).take(Rc::clone(&chaos), seeded(73))));
     }
+    lanes.extend((0..SEQUENCERS_AT_ONCE).map(|lane| spawn_local(Rc::clone(&chaos).sequencers(seeded(lane)))));
+    lanes.extend((0..SHARDS).map(|shard| spawn_local(Rc::clone(&chaos).replicas(shard, seeded(50 + shard as u64)))));
     // A fault may last until the cluster has gone on, and that may need a process which has ended over an old file.
     let restart = async {
         loop {
@@ -427,6 +453,12 @@ async fn run(plan: Plan, fleet: Fleet, duration: Duration, seed: u64) -> Fleet {
     eprintln!("{plan:?}: {total} records acknowledged, {unknown} appends unknown, {not_appended} refused; {counts:?}");
     let readers = [chaos.fleet.client(0, patient_for).await, chaos.fleet.client(4, patient_for).await];
     load.judge(&readers).await;
+    if plan.is_released {
+        backups.judge(&readers[0]).await;
+        for what in changes::ALL.into_iter().chain([backups::TAKEN]) {
+            assert!(counts.contains_key(what), "nothing was {what}: {counts:?}");
+        }
+    }
     // A claim that was under way may have cost a member its place since: it must be back before the folders are compared.
     chaos.heal().await;
     let Ok(chaos) = Rc::try_unwrap(chaos) else { panic!("somebody uses the cluster still") };
@@ -487,21 +519,26 @@ fn chaos(plan: Plan, otherwise: u64) {
 
 #[test]
 fn a_cluster_bears_chaos_over_tcp() {
-    chaos(Plan { is_quic: false, metadata: Metadata::InRoot }, 12);
+    chaos(Plan { is_quic: false, metadata: Metadata::InRoot, is_released: false }, 12);
 }
 
 #[test]
 fn a_cluster_bears_chaos_over_quic() {
-    chaos(Plan { is_quic: true, metadata: Metadata::InRoot }, 6);
+    chaos(Plan { is_quic: true, metadata: Metadata::InRoot, is_released: false }, 6);
 }
 
 #[test]
 fn a_cluster_bears_chaos_with_the_metadata_replicated() {
-    chaos(Plan { is_quic: false, metadata: Metadata::Replicated }, 12);
+    chaos(Plan { is_quic: false, metadata: Metadata::Replicated, is_released: false }, 12);
+}
+
+#[test]
+fn a_cluster_bears_chaos_while_it_is_changed() {
+    chaos(Plan { is_quic: false, metadata: Metadata::Replicated, is_released: true }, 6);
 }
 
 #[cfg(feature = "etcd")]
 #[test]
 fn a_cluster_bears_chaos_with_the_metadata_in_etcd() {
-    chaos(Plan { is_quic: false, metadata: Metadata::InEtcd }, 12);
+    chaos(Plan { is_quic: false, metadata: Metadata::InEtcd, is_released: false }, 12);
 }

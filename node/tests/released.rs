@@ -4,30 +4,18 @@
 #![allow(clippy::unwrap_used, clippy::print_stderr, reason = "tests")]
 
 mod support;
+#[cfg(feature = "quic")]
+#[path = "released/update.rs"]
+mod update;
 
-use std::fs::{self, File};
+use std::fs;
 use std::io::{BufRead, BufReader};
-use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use flexlog_client::{Client, Condition, Event, FeedOptions, PrevOutcome, Record, SeqNum, Tag};
-use support::{BINARY, On, Server, example, folder, free_addresses, run, skipped, text, tool, turn};
-
-const RELEASED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/ae97ad9");
-
-fn released(file: &str) -> PathBuf {
-    Path::new(RELEASED).join(file)
-}
-
-/// Whether this machine has these programs.
-fn has(tools: &[&str]) -> bool {
-    let missing = tools.iter().find(|name| tool(name).is_none());
-    if let Some(name) = missing {
-        skipped(&format!("no {name}"));
-    }
-    missing.is_none()
-}
+use support::release::{has, program, released};
+use support::{BINARY, On, Server, example, folder, free_addresses, run, text, turn};
 
 /// A folder as it was stored.
 fn unpack(archive: &str, to: &Path) -> bool {
@@ -37,23 +25,6 @@ fn unpack(archive: &str, to: &Path) -> bool {
     let status = Command::new("tar").args(["--zstd", "-xf"]).arg(released(archive)).arg("-C").arg(to).status();
     assert!(status.unwrap().success());
     true
-}
-
-/// A program as it was built.
-fn program(name: &str, folder: &Path) -> Option<PathBuf> {
-    if !cfg!(all(target_arch = "x86_64", target_os = "linux")) {
-        skipped("the released programs are for Linux on x86-64");
-        return None;
-    }
-    if !has(&["xz"]) {
-        return None;
-    }
-    let path = folder.join(name);
-    let mut unpack = Command::new("xz");
-    unpack.arg("-dc").arg(released(&format!("{name}.xz"))).stdout(File::create(&path).unwrap());
-    assert!(unpack.status().unwrap().success());
-    fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).unwrap();
-    Some(path)
 }
 
 /// Runs `program` with these words at `address`; it must end well.

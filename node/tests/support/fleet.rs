@@ -2,9 +2,13 @@
 //! leaves with a standby each, and two shards of three replicas. Where network namespaces can be made each process has one.
 //! What a process says goes to a file, the end of which is shown when a test fails.
 
+mod growth;
+mod update;
+
 use std::cell::{Cell, RefCell};
 use std::fmt::Write as _;
 use std::fs::{self, File};
+use std::os::unix::process::ExitStatusExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
@@ -14,10 +18,11 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tempfile::TempDir;
 
+use self::growth::{GUESTS, Growth};
 use super::cluster::{make_certificates, words};
 use super::history::{Dial, Etcd};
 use super::net::Net;
-use super::{BINARY, On, folder, free_addresses, json_lines, text};
+use super::{BINARY, On, folder, free_addresses, json_lines, release, text};
 
 pub const SHARDS: usize = 2;
 pub const REPLICAS: usize = 3;
@@ -28,6 +33,8 @@ const SEQUENCERS: [(&str, Option<&str>); 4] =
 const MAX_REPLICAS: u32 = 60;
 /// One attempt to connect: a node that is cut off is asked again soon.
 const CONNECT: Duration = Duration::from_secs(2);
+/// How long a command may take on a machine that is not busy, whatever happens to the cluster meanwhile.
+const COMMAND: Duration = Duration::from_secs(120);
 /// How many lines of each process are shown.
 const LAST_WORDS: usize = 25;
 /// A process that does nothing starts and ends in this time where it has a core for itself, in milliseconds.
@@ -38,6 +45,8 @@ const USUAL_START: u128 = 8;
 pub struct Plan {
     pub is_quic: bool,
     pub metadata: Metadata,
+    /// It begins on the first release, which has the metadata in the root, and has places to grow into.
+    pub is_released: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -51,7 +60,11 @@ pub enum Metadata {
 /// A slot for a process, which is killed and restarted in it and, if it is a replica, replaced.
 struct Place {
     /// Of its namespace.
+    space: String,
+    /// Of a sequencer's process.
     name: String,
+    /// Whether it runs the first release.
+    is_released: bool,
     address: String,
     child: Option<Child>,
     /// Of a replica: its number, and whether its folder is on a disk.
@@ -64,8 +77,13 @@ pub struct Fleet {
     file: PathBuf,
     places: RefCell<Vec<Place>>,
     next_replica: Cell<u32>,
-    /// One is replaced at a time: each time there is a new file.
-    replacing: tokio::sync::Mutex<()>,
+    /// To be held by whoever changes the cluster's shape: each time there is a new file.
+    pub changing: tokio::sync::Mutex<()>,
+    /// The program of the first release.
+    pub released: Option<PathBuf>,
+    /// Where the metadata is now.
+    metadata: Cell<Metadata>,
+    growth: RefCell<Growth>,
     dial: Dial,
     etcd: Option<Etcd>,
     pub net: Option<Net>,
@@ -87,6 +105,11 @@ impl Fleet {
         names.extend(with_standby.iter().map(|name| format!("{name}-standby-1")));
         let sequencers = names.len();
         names.extend((1..=SHARDS * REPLICAS).map(|slot| format!("place-{slot}")));
+        let (count, mut released) = (names.len(), None);
+        if plan.is_released {
+            released = Some(release::program("flexlog", disk.path())?);
+            names.extend((1..=GUESTS).map(|slot| format!("guest-{slot}")));
+        }
         let spaces: Vec<&str> = names.iter().map(String::as_str).chain(["etcd"]).collect();
         let net = Net::new(&spaces);
         let addresses = match &net {
@@ -98,9 +121,11 @@ impl Fleet {
             false => None,
         };
         let place = |(at, (name, address)): (usize, (&String, &String))| {
-            let replica = (at >= sequencers).then(|| (at - sequencers + 1) as u32);
+            let replica = (sequencers..count).contains(&at).then(|| (at - sequencers + 1) as u32);
             Place {
+                space: name.clone(),
                 name: name.clone(),
+                is_released: plan.is_released && at < count && name != "root-standby-1",
                 address: address.clone(),
                 child: None,
                 replica,
@@ -114,21 +139,38 @@ impl Fleet {
         let file = folder.path().join("cluster.toml");
         let next_replica = Cell::new((SHARDS * REPLICAS) as u32 + 1);
         let places = RefCell::new(places);
-        let replacing = tokio::sync::Mutex::default();
-        let slowness = slowness();
-        let fleet = Self { plan, file, places, next_replica, replacing, dial, etcd, net, slowness, disk, folder };
+        let fleet = Self {
+            plan,
+            file,
+            places,
+            next_replica,
+            changing: tokio::sync::Mutex::default(),
+            released,
+            metadata: Cell::new(if plan.is_released { Metadata::InRoot } else { plan.metadata }),
+            growth: RefCell::default(),
+            dial,
+            etcd,
+            net,
+            slowness: slowness(),
+            disk,
+            folder,
+        };
         fs::create_dir(fleet.folder.path().join("said")).unwrap();
         fs::create_dir(fleet.folder.path().join("data")).unwrap();
         fleet.write(&fleet.file);
-        for at in 0..fleet.count() {
+        // The first release does not know the key.
+        let known = fs::read_to_string(&fleet.file).unwrap().replace("access = \"open\"\n", "");
+        fs::write(fleet.file.with_extension("released"), known).unwrap();
+        for at in (0..fleet.count()).filter(|at| !plan.is_released || fleet.is_released(*at)) {
             fleet.make_folder(at);
             fleet.run(at);
         }
         Some(fleet)
     }
 
+    /// How many places it has for good. Those of its guests are behind them.
     pub fn count(&self) -> usize {
-        self.places.borrow().len()
+        self.places.borrow().len() - if self.plan.is_released { GUESTS } else { 0 }
     }
 
     pub fn name(&self, at: usize) -> String {
@@ -167,7 +209,7 @@ impl Fleet {
             writeln!(text, "[metadata]\nbackend = \"etcd\"\nendpoints = [\"{address}\"]\nprefix = \"flexlog/chaos\"")
                 .unwrap();
         }
-        if self.plan.metadata == Metadata::Replicated {
+        if self.metadata.get() == Metadata::Replicated {
             // Two of one shard, so that most voters are away now and then. Two are replaced at a time at most.
             let replicas = [self.replicas_of(0)[0], self.replicas_of(0)[REPLICAS - 1], self.replicas_of(1)[0]];
             let replicas = replicas.map(|at| format!("\"{}\"", self.name(at))).join(", ");
@@ -184,7 +226,8 @@ impl Fleet {
             if let Some(parent) = parent {
                 writeln!(text, "parent = \"{parent}\"").unwrap();
             }
-            if let Some(standby) = address(&format!("{name}-standby-1")) {
+            let may_have_one = parent.is_some() || self.metadata.get() != Metadata::InRoot;
+            if let Some(standby) = address(&format!("{name}-standby-1")).filter(|_| may_have_one) {
                 writeln!(text, "standbys = [\"{standby}\"]").unwrap();
             }
         }
@@ -194,8 +237,9 @@ impl Fleet {
             for (replica, address) in replicas.skip((shard - 1) * REPLICAS).take(REPLICAS) {
                 write!(text, "[[shard.replica]]\nid = {replica}\naddress = \"{address}\"\n").unwrap();
             }
+            text += &self.guest_of(shard);
         }
-        fs::write(file, text).unwrap();
+        fs::write(file, text + &self.guest_shard()).unwrap();
     }
 
     /// The folder of a replica, where its store is.
@@ -218,16 +262,23 @@ impl Fleet {
 
     fn command(&self, at: usize, program: &str) -> Command {
         match &self.net {
-            Some(net) => net.command(&self.places.borrow()[at].name, program),
+            Some(net) => net.command(&self.places.borrow()[at].space, program),
             None => Command::new(program),
         }
     }
 
+    /// The file that gets what a process or a command says.
+    fn said(&self, name: &str) -> PathBuf {
+        self.folder.path().join("said").join(name)
+    }
+
     pub fn run(&self, at: usize) {
-        let said = self.folder.path().join("said").join(self.name(at));
-        let said = File::options().create(true).append(true).open(said).unwrap();
-        let mut command = self.command(at, BINARY);
-        command.args(words(&self.name(at))).arg(&self.file);
+        let said = File::options().create(true).append(true).open(self.said(&self.name(at))).unwrap();
+        let file = if at < self.count() { self.file.clone() } else { self.file.with_extension("grown") };
+        let mut command = if self.is_released(at) { self.as_released(at) } else { self.command(at, BINARY) };
+        if !self.is_released(at) {
+            command.args(words(&self.name(at))).arg(file);
+        }
         command.env("FLEXLOG_LOG", std::env::var("FLEXLOG_LOG").unwrap_or_else(|_| "info".into()));
         command.stdin(Stdio::null()).stdout(said.try_clone().unwrap()).stderr(said);
         let child = command.spawn().unwrap();
@@ -242,7 +293,7 @@ impl Fleet {
             None => return,
         };
         let Some(status) = ended else { return };
-        let said = fs::read_to_string(self.folder.path().join("said").join(self.name(at))).unwrap();
+        let said = fs::read_to_string(self.said(&self.name(at))).unwrap();
         let last = said.rsplit("flexlog: ").next().unwrap();
         assert!(
             last.lines().next().is_some_and(|line| line.ends_with("is not the cluster that the metadata holds:")),
@@ -254,8 +305,12 @@ impl Fleet {
 
     /// Whether a process of this name has ever said that it is ready. A voter does so once it votes.
     pub fn was_ready(&self, at: usize) -> bool {
-        let said = fs::read_to_string(self.folder.path().join("said").join(self.name(at))).unwrap();
-        said.contains(&format!("ready {} ", self.name(at)))
+        self.times_ready(at) > 0
+    }
+
+    fn times_ready(&self, at: usize) -> usize {
+        let said = fs::read_to_string(self.said(&self.name(at))).unwrap();
+        said.matches(&format!("ready {} ", self.name(at))).count()
     }
 
     pub fn pid(&self, at: usize) -> Pid {
@@ -270,6 +325,15 @@ impl Fleet {
         child.wait().unwrap();
     }
 
+    /// SIGTERM, which must end it well. One that has only just been started has not asked for the signal yet.
+    pub async fn stop(&self, at: usize) {
+        self.signal(at, Signal::TERM);
+        let mut child = self.places.borrow_mut()[at].child.take().unwrap();
+        let status = tokio::task::spawn_blocking(move || child.wait().unwrap()).await.unwrap();
+        let is_well = status.success() || status.signal() == Some(Signal::TERM.as_raw());
+        assert!(is_well, "{} ended with {status} when it was asked to stop", self.name(at));
+    }
+
     pub fn signal(&self, at: usize, signal: Signal) {
         self.assert_runs(at);
         kill_process(self.pid(at), signal).unwrap();
@@ -278,14 +342,13 @@ impl Fleet {
     /// Cuts a process off, or joins it again.
     pub fn link(&self, at: usize, state: &str) {
         if let Some(net) = &self.net {
-            net.link(&self.places.borrow()[at].name, state);
+            net.link(&self.places.borrow()[at].space, state);
         }
     }
 
     /// Removes a killed replica's store, and gives its place to one with a new number. The command may have to wait for the
-    /// metadata, so it runs beside everything else.
+    /// metadata, so it runs beside everything else. The caller has [`Fleet::changing`].
     pub async fn replace(&self, at: usize) {
-        let _turn = self.replacing.lock().await;
         let (old, new) = (self.places.borrow()[at].replica.unwrap(), self.next_replica.get());
         assert!(new <= MAX_REPLICAS, "no more certificates");
         self.next_replica.set(new + 1);
@@ -314,8 +377,11 @@ impl Fleet {
     /// Where clients find the cluster, beginning with a replica of choice.
     fn addresses(&self, first: usize) -> String {
         let places = self.places.borrow();
-        let mut replicas: Vec<&str> =
-            places.iter().filter(|place| place.replica.is_some()).map(|place| place.address.as_str()).collect();
+        let mut replicas: Vec<&str> = places[..self.count()]
+            .iter()
+            .filter(|place| place.replica.is_some())
+            .map(|place| place.address.as_str())
+            .collect();
         let count = replicas.len();
         replicas.rotate_left(first % count);
         replicas.join(",")
@@ -341,19 +407,35 @@ impl Fleet {
         all
     }
 
-    /// `flexlog status --json`, of the processes that answer.
-    pub async fn status(&self) -> Result<Value, String> {
-        let mut command = Command::new(BINARY);
-        command.args(["status", "--json", "--interval", "0", "--cluster", &self.addresses(0)]);
+    /// Runs a command for this cluster: what it prints, or why it has failed. It is killed if this is dropped.
+    pub async fn ask(&self, words: &[&str]) -> Result<String, String> {
+        self.ask_as(Path::new(BINARY), words, Stdio::null()).await
+    }
+
+    /// The same by any program, with input. A command neither hangs nor crashes.
+    pub async fn ask_as(&self, program: &Path, words: &[&str], input: Stdio) -> Result<String, String> {
+        let mut command = tokio::process::Command::new(program);
+        command.args(words).args(["--cluster", &self.addresses(0)]);
         if self.plan.is_quic {
             command.arg("--certs").arg(self.folder.path().join("certs"));
         }
-        command.stdin(Stdio::null());
-        let output: Output = tokio::task::spawn_blocking(move || command.output().unwrap()).await.unwrap();
-        match output.status.success() {
-            true => Ok(json_lines(&text(&output.stdout)).remove(0)),
-            false => Err(text(&output.stderr)),
+        let ended = tokio::time::timeout(self.patience(), command.stdin(input).kill_on_drop(true).output()).await;
+        let output: Output = ended.unwrap_or_else(|_| panic!("{words:?} does not end")).unwrap();
+        match output.status.code() {
+            Some(0) => Ok(text(&output.stdout)),
+            Some(1) => Err(text(&output.stderr)),
+            _ => panic!("{words:?} ended with {}: {}", output.status, text(&output.stderr)),
         }
+    }
+
+    /// How long a command may take on this machine now.
+    pub fn patience(&self) -> Duration {
+        COMMAND * self.slowness
+    }
+
+    /// `flexlog status --json`, of the processes that answer.
+    pub async fn status(&self) -> Result<Value, String> {
+        Ok(json_lines(&self.ask(&["status", "--json", "--interval", "0"]).await?).remove(0))
     }
 
     /// Ends all in order, and gives each replica's report once its folder was found to have no fault: place and report.

@@ -53,6 +53,11 @@ impl Load {
         self.colors.values().map(|history| history.borrow().done.len()).collect()
     }
 
+    /// The numbers of a color that are acknowledged by now.
+    pub fn numbers(&self, name: &str) -> Vec<SeqNum> {
+        self.colors[name].borrow().done.iter().map(|done| done.number).collect()
+    }
+
     pub fn unknown(&self) -> usize {
         self.colors.values().map(|history| history.borrow().unknown.len()).sum()
     }

@@ -11,6 +11,7 @@ pub mod history;
 pub mod load;
 pub mod net;
 pub mod process;
+pub mod release;
 
 use std::fmt::Write as _;
 use std::fs;

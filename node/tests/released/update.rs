@@ -1,0 +1,131 @@
+//! A cluster of the first release is updated one process at a time, while clients of both releases use it.
+
+use std::cell::Cell;
+use std::collections::BTreeMap;
+use std::fs;
+use std::io::Write as _;
+use std::num::NonZeroU32;
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+use std::rc::Rc;
+use std::time::Duration;
+
+use flexlog_client::ColorSpec;
+use tokio::task::{LocalSet, spawn_local};
+
+use crate::support::fleet::{Fleet, Metadata, Plan, REPLICAS, SHARDS};
+use crate::support::load::Load;
+use crate::support::{On, folder, text, turn};
+
+/// Of the current client: name, owner, width.
+const COLORS: [(&str, &str, u32); 3] = [("of-leaf", "leaf-1", 1), ("of-root", "root", 1), ("wide", "inner", 2)];
+const PACE: Duration = Duration::from_millis(25);
+
+/// The released program appends lines one by one, and reads all of them back each time. Gives them.
+async fn use_released(fleet: &Fleet, is_over: &Cell<bool>) -> String {
+    let (program, mut lines) = (fleet.released.as_ref().unwrap(), String::new());
+    while !is_over.get() {
+        let (line, (input, mut pipe)) = (format!("line {}\n", lines.len()), std::io::pipe().unwrap());
+        pipe.write_all(line.as_bytes()).unwrap();
+        drop(pipe);
+        fleet.ask_as(program, &["append", "old"], input.into()).await.unwrap();
+        lines += &line;
+        assert_eq!(fleet.ask_as(program, &["read", "old"], Stdio::null()).await.as_ref(), Ok(&lines));
+    }
+    lines
+}
+
+/// What needs all processes to be updated.
+async fn changes(fleet: &Fleet, backup: &Path) -> [Result<String, String>; 3] {
+    [
+        fleet.ask(&["color", "move", "of-leaf", "--owner", "leaf-2"]).await,
+        fleet.ask(&["backup", backup.to_str().unwrap()]).await,
+        fleet.apply().await,
+    ]
+}
+
+/// Each file below a folder, with its bytes.
+fn contents(folder: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+    let paths = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
+    let of =
+        |path: PathBuf| if path.is_dir() { contents(&path) } else { [(path.clone(), fs::read(path).unwrap())].into() };
+    // A lock says who has had the folder last.
+    paths.filter(|path| !path.ends_with("lock")).flat_map(of).collect()
+}
+
+async fn update(fleet: &Fleet, backup: &Path) {
+    let (patience, released) = (fleet.patience(), fleet.released.as_ref().unwrap());
+    let client = fleet.client(0, patience).await;
+    for (name, owner, width) in COLORS.into_iter().chain([("old", "root", 2)]) {
+        client.ensure_color(ColorSpec::new(name).owner(owner).width(NonZeroU32::new(width))).await.unwrap();
+    }
+    let (load, mut tasks) = (Rc::new(Load::new(COLORS.iter().map(|(name, ..)| *name))), Vec::new());
+    for (name, ..) in COLORS {
+        tasks.push(spawn_local(Rc::clone(&load).write(client.clone(), name, 2, PACE, true)));
+        tasks.push(spawn_local(Rc::clone(&load).tail(client.clone(), name)));
+        tasks.push(spawn_local(Rc::clone(&load).ask(client.clone(), name, 2 * PACE)));
+    }
+    fleet.replicate();
+    let is_over = Cell::new(false);
+    let operate = async {
+        let mut drained = 0;
+        for at in fleet.order_of_update() {
+            load.grow(2, patience).await;
+            // The commands ask the first replica: once it is of the first release, and once it knows of others that are.
+            if fleet.replicas_of(0)[..2].contains(&at) {
+                for outcome in changes(fleet, backup).await {
+                    let said = outcome.unwrap_err();
+                    assert!(said.contains("of an earlier release") && said.contains("update"), "{said}");
+                }
+            }
+            drained += usize::from(fleet.update(at).await);
+        }
+        assert_eq!(drained, SHARDS * (1 + REPLICAS));
+        for outcome in changes(fleet, backup).await {
+            outcome.unwrap();
+        }
+        load.grow(2, patience).await;
+        is_over.set(true);
+    };
+    let ((), lines) = tokio::join!(operate, use_released(fleet, &is_over));
+    load.stop();
+    for task in tasks {
+        task.await.unwrap();
+    }
+    assert_eq!(load.not_appended.get(), 0, "appends have failed");
+    load.judge(&[client.clone(), fleet.client(REPLICAS, patience).await]).await;
+    assert_eq!(fleet.ask(&["read", "old"]).await, Ok(lines));
+    assert_eq!(client.color_info("of-leaf").await.unwrap().owner, "leaf-2");
+    let moved = fleet.ask_as(released, &["read", "of-leaf"], Stdio::null()).await.unwrap();
+    assert_eq!(fleet.ask(&["read", "of-leaf"]).await, Ok(moved));
+
+    for at in [fleet.place("replica-2"), fleet.place("leaf-1"), fleet.place("root")] {
+        fleet.stop(at).await;
+        let (name, folder) = (fleet.name(at), fleet.folder_of(at));
+        let look = || folder.exists().then(|| contents(&folder));
+        let (before, mut back) = (look(), tokio::process::Command::from(fleet.as_released(at)));
+        let ended = tokio::time::timeout(patience, back.stdin(Stdio::null()).kill_on_drop(true).output()).await;
+        let output = ended.unwrap_or_else(|_| panic!("the first release runs as {name}")).unwrap();
+        let said = text(&output.stderr);
+        assert!(!output.status.success() && said.contains("format"), "{name}: {said}");
+        assert!(look() == before, "the first release has changed the folder of {name}");
+        fleet.run_until_ready(at).await;
+    }
+}
+
+#[test]
+fn a_cluster_is_updated_under_load_and_then_refuses_the_release() {
+    let _turn = turn();
+    // A thread of its own: it stays in the client's namespace.
+    let test = std::thread::spawn(|| {
+        let Some(backup) = folder(On::Disk) else { return };
+        let plan = Plan { is_quic: false, metadata: Metadata::Replicated, is_released: true };
+        let Some(fleet) = Fleet::start(plan) else { return };
+        if let Some(net) = &fleet.net {
+            net.enter_client();
+        }
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        LocalSet::new().block_on(&runtime, update(&fleet, backup.path()));
+    });
+    test.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+}
