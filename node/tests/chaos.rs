@@ -398,15 +398,17 @@ async fn run(plan: Plan, fleet: Fleet, duration: Duration, seed: u64) -> Fleet {
     let (reader, asker) = (fleet.client(2, patient_for).await, fleet.client(5, Duration::from_secs(5)).await);
     // One that does not wait for outcomes has a client of its own: where one of its appends fails, those behind it do too.
     let streamer = fleet.client(3, HASTY).await;
+    // Moves and backups copy what was written, and have to catch up with it.
+    let pace = if plan.is_released { 4 * fleet.slowness * PACE } else { PACE };
     let mut tasks = Vec::new();
     for (name, _, width) in COLORS {
         if width == 1 {
-            tasks.push(spawn_local(Rc::clone(&load).stream(streamer.clone(), name, 64, PACE)));
+            tasks.push(spawn_local(Rc::clone(&load).stream(streamer.clone(), name, 64, pace)));
         }
-        tasks.push(spawn_local(Rc::clone(&load).write(patient.clone(), name, 1, PACE, true)));
-        tasks.push(spawn_local(Rc::clone(&load).write(hasty.clone(), name, 3, 2 * PACE, false)));
+        tasks.push(spawn_local(Rc::clone(&load).write(patient.clone(), name, 1, pace, true)));
+        tasks.push(spawn_local(Rc::clone(&load).write(hasty.clone(), name, 3, 2 * pace, false)));
         tasks.push(spawn_local(Rc::clone(&load).tail(reader.clone(), name)));
-        tasks.push(spawn_local(Rc::clone(&load).ask(asker.clone(), name, 2 * PACE)));
+        tasks.push(spawn_local(Rc::clone(&load).ask(asker.clone(), name, 2 * pace)));
     }
     load.grow(5, WHOLE * fleet.slowness).await;
     let begun = Instant::now();

@@ -11,11 +11,13 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use flexlog_client::ColorSpec;
+use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::task::{LocalSet, spawn_local};
+use tokio::time::timeout;
 
 use crate::support::fleet::{Fleet, Metadata, Plan, REPLICAS, SHARDS};
 use crate::support::load::Load;
-use crate::support::{On, folder, text, turn};
+use crate::support::{On, folder, turn};
 
 /// Of the current client: name, owner, width.
 const COLORS: [(&str, &str, u32); 3] = [("of-leaf", "leaf-1", 1), ("of-root", "root", 1), ("wide", "inner", 2)];
@@ -65,7 +67,7 @@ async fn update(fleet: &Fleet, backup: &Path) {
         tasks.push(spawn_local(Rc::clone(&load).tail(client.clone(), name)));
         tasks.push(spawn_local(Rc::clone(&load).ask(client.clone(), name, 2 * PACE)));
     }
-    fleet.replicate();
+    fleet.invite(0);
     let is_over = Cell::new(false);
     let operate = async {
         let mut drained = 0;
@@ -99,18 +101,27 @@ async fn update(fleet: &Fleet, backup: &Path) {
     let moved = fleet.ask_as(released, &["read", "of-leaf"], Stdio::null()).await.unwrap();
     assert_eq!(fleet.ask(&["read", "of-leaf"]).await, Ok(moved));
 
-    for at in [fleet.place("replica-2"), fleet.place("leaf-1"), fleet.place("root")] {
-        fleet.stop(at).await;
-        let (name, folder) = (fleet.name(at), fleet.folder_of(at));
-        let look = || folder.exists().then(|| contents(&folder));
-        let (before, mut back) = (look(), tokio::process::Command::from(fleet.as_released(at)));
-        let ended = tokio::time::timeout(patience, back.stdin(Stdio::null()).kill_on_drop(true).output()).await;
-        let output = ended.unwrap_or_else(|_| panic!("the first release runs as {name}")).unwrap();
-        let said = text(&output.stderr);
-        assert!(!output.status.success() && said.contains("format"), "{name}: {said}");
-        assert!(look() == before, "the first release has changed the folder of {name}");
-        fleet.run_until_ready(at).await;
+    // Only the root has the metadata in its folder. Any other waits for metadata that it can read, and serves nothing.
+    assert_refused(fleet, "replica-2", "the metadata in it cannot be read").await;
+    assert_refused(fleet, "root", "format 7").await;
+    let log = fleet.client(0, patience).await.existing_color("wide").await.unwrap();
+    log.append("after the attempts to go back").await.unwrap();
+}
+
+/// The first release says `why` in place of a process, and leaves its folder as it is.
+async fn assert_refused(fleet: &Fleet, name: &str, why: &str) {
+    let at = fleet.place(name);
+    fleet.stop(at).await;
+    let (before, mut back) = (contents(&fleet.folder_of(at)), tokio::process::Command::from(fleet.as_released(at)));
+    let mut child = back.stdin(Stdio::null()).stderr(Stdio::piped()).kill_on_drop(true).spawn().unwrap();
+    let (mut lines, mut said) = (BufReader::new(child.stderr.take().unwrap()).lines(), String::new());
+    while !said.contains(why) {
+        let Ok(Ok(Some(line))) = timeout(fleet.patience(), lines.next_line()).await else { panic!("{name}: {said}") };
+        said += &line;
     }
+    child.kill().await.unwrap();
+    assert!(contents(&fleet.folder_of(at)) == before, "the first release has changed the folder of {name}");
+    fleet.run_until_ready(at).await;
 }
 
 #[test]
@@ -119,7 +130,7 @@ fn a_cluster_is_updated_under_load_and_then_refuses_the_release() {
     // A thread of its own: it stays in the client's namespace.
     let test = std::thread::spawn(|| {
         let Some(backup) = folder(On::Disk) else { return };
-        let plan = Plan { is_quic: false, metadata: Metadata::Replicated, is_released: true };
+        let plan = Plan { is_quic: false, metadata: Metadata::InRoot, is_released: true };
         let Some(fleet) = Fleet::start(plan) else { return };
         if let Some(net) = &fleet.net {
             net.enter_client();

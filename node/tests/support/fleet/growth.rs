@@ -113,10 +113,9 @@ impl Fleet {
                 Some(_) => panic!("apply ended with {ended:?}: {said}"),
                 None => assert!(begun.elapsed() < self.patience(), "apply does not end: {said}"),
             }
-            let standby = self.place("root-standby-1");
-            if said.contains("`flexlog run root-standby-1 ") && !self.is_started(standby) {
+            if said.contains("`flexlog run root-standby-1 ") && !self.is_started(self.place("root-standby-1")) {
                 self.write_whole(&self.file);
-                self.run(standby);
+                self.run(self.place("root-standby-1"));
             }
             // It registers all guests at once.
             if is_growing && said.contains("`flexlog run ") {
