@@ -147,9 +147,21 @@ impl Cluster {
         Ok(cluster)
     }
 
+    pub(crate) fn file(&self) -> PathBuf {
+        self.folder.path().join("cluster.toml")
+    }
+
+    /// Stops one process with SIGTERM.
+    pub(crate) fn end(&mut self, words: &str) -> Outcome<()> {
+        let at = self.processes.iter().position(|(other, _)| other == words).ok_or("it does not run")?;
+        let (_, process) = self.processes.swap_remove(at);
+        process.ask_to_end()?;
+        process.ended()
+    }
+
     fn spawn(&self, words: &str) -> Outcome<Process> {
         let mut command = again(&["flexlog"])?;
-        command.args(words.split(' ')).arg("--config").arg(self.folder.path().join("cluster.toml"));
+        command.args(words.split(' ')).arg("--config").arg(self.file());
         Ok(Process::spawn(command.envs(self.traces.iter().map(|folder| ("FLEXLOG_TRACE_APPENDS", folder))))?)
     }
 
@@ -213,7 +225,7 @@ impl Cluster {
     }
 }
 
-fn run(args: &[&str]) -> Outcome<()> {
+pub(crate) fn run(args: &[&str]) -> Outcome<()> {
     let output = again(&["flexlog"])?.args(args).output()?;
     if output.status.success() {
         return Ok(());

@@ -8,6 +8,7 @@ mod api;
 mod append;
 mod appends;
 mod catchup;
+mod changes;
 mod cluster;
 mod cluster_append;
 #[cfg(feature = "peers")]
@@ -105,6 +106,8 @@ enum What {
     Failover(failover::FailoverArgs),
     /// For how long a cluster with replicated metadata is out when its root and a replica are killed.
     Voters(voters::VotersArgs),
+    /// The longest that a client waits during drains, changes of shape, moves and a backup, beside crashes.
+    Changes(changes::ChangesArgs),
     /// How start, list and status grow with the number of colors, while a thousand clients are connected.
     Size(size::SizeArgs),
     /// Where the tree stops scaling: a simulation of up to 1000 leaves, with costs that are measured here.
@@ -186,6 +189,7 @@ fn main() -> ExitCode {
         What::Failover(args) => failover::run(&args),
         What::Size(args) => size::run(&args),
         What::Scale(args) => ordering::scale::run(&args),
+        What::Changes(args) => changes::run(&args),
         What::Voters(args) => voters::run(&args),
         What::Catchup(args) => catchup::run(&args),
         What::Ordering(args) => ordering::run(&args),

@@ -1,6 +1,5 @@
 //! What the log says of its records beside their payloads, with the real program: times and trace contexts, the statistics of a
-//! color, and its deletion; and records in an archive.
-//! color, its moves and its deletion.
+//! color, its moves and its deletion; and records in an archive.
 
 #![allow(clippy::unwrap_used, clippy::print_stderr, reason = "a test that panics has failed")]
 

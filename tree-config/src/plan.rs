@@ -117,7 +117,6 @@ pub fn plan(present: &Present, topology: &Topology) -> Result<Vec<Step>, Vec<Str
             }
         }
     }
-    // Before any process is stopped for its address, so that the root has voters to move among.
     let names = |voters: &[Voter]| voters.iter().map(|voter| voter.name.clone()).collect::<Vec<_>>();
     let voters = (names(topology.voters()) != names(&cluster.voters()) && !topology.voters().is_empty())
         .then(|| Step::Voters(topology.voters().to_vec()));

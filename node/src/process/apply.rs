@@ -138,18 +138,7 @@ impl<'a> Apply<'a> {
                 Ok(operations::set_standbys(metadata, record.position, all).await?)
             }
             Step::MoveSequencer(name, address) => self.move_sequencer(name, address).await,
-            Step::MoveReplica(replica, address) => {
-                if operations::replica(metadata, *replica).await?.addresses == [address.as_str()] {
-                    return self.await_member(*replica).await;
-                }
-                let drained = drain::drain_replica(&self.cluster, *replica).await;
-                let state = drained.map_or_else(|error| format!("not drained ({error})"), |()| "drained".to_owned());
-                let name = Topology::replica_name(*replica);
-                Err(StepError::Waiting(format!(
-                    "{name} is {state}: stop it, then {}",
-                    self.how_to_start(&name, address)
-                )))
-            }
+            Step::MoveReplica(replica, address) => self.move_replica(*replica, address).await,
             Step::MinView(shard, min_view) => {
                 let waiting = || StepError::Waiting(format!("shard {shard} has fewer members: start its replicas"));
                 operations::set_min_view(metadata, *shard, *min_view).await?.then_some(()).ok_or_else(waiting)
@@ -245,6 +234,22 @@ impl<'a> Apply<'a> {
                 "'{name}' has no standby to hand over to: {start}, and it takes over. Then stop the old process"
             ),
         }))
+    }
+
+    async fn move_replica(&self, replica: ReplicaId, address: &str) -> Result<(), StepError> {
+        let (record, tree) = (operations::replica(&*self.metadata, replica).await?, self.tree().await?);
+        if record.addresses == [address] {
+            return self.await_member(replica).await;
+        }
+        let replicas = tree.replicas_of(record.shard).count();
+        let state = if tree.shard(record.shard).is_some_and(|shard| replicas > shard.min_view as usize) {
+            drain::drain_replica(&self.cluster, replica).await.map_err(waiting)?;
+            "is drained"
+        } else {
+            "cannot be spared, so appends will wait for it"
+        };
+        let name = Topology::replica_name(replica);
+        Err(StepError::Waiting(format!("{name} {state}: stop it, then {}", self.how_to_start(&name, address))))
     }
 
     async fn remove_shard(&self, shard: ShardId) -> Result<(), StepError> {

@@ -217,6 +217,7 @@ impl Host {
             role,
             revision,
             voting: Vec::new(),
+            wanted: Vec::new(),
             warnings: Vec::from_iter(lock(&self.trouble).clone()),
         };
         match self.copy.borrow().clone() {

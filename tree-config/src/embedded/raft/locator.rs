@@ -8,6 +8,7 @@ use async_trait::async_trait;
 use flexlog_protocol::ClusterId;
 use flexlog_protocol::net::ConnectError;
 use futures::StreamExt;
+use futures::future::Either;
 use futures::stream::FuturesUnordered;
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
@@ -137,14 +138,22 @@ impl Dial for Arc<Locator> {
             let asked = self.ask::<()>(self.connect_to(&voter.address), Call::Lead).await;
             asked.map_err(|why| format!("{} at {}: {why}", voter.name, voter.address))
         };
+        // The leader may be at a new address, which only the metadata has: the others' copies tell it.
+        let moved = async |voter: &Voter| {
+            tokio::time::sleep(self.detect).await;
+            let wanted = self.status(voter).await.map_err(|_| String::new())?.wanted;
+            let moved = wanted.iter().filter(|voter| !voters.contains(*voter));
+            let answers = futures::future::join_all(Vec::from_iter(moved.map(&lead))).await;
+            answers.into_iter().find_map(Result::ok).ok_or_else(String::new)
+        };
         let (mut asked, mut reasons) = (FuturesUnordered::new(), BTreeSet::new());
         for voter in &voters {
-            asked.push(lead(voter));
+            asked.extend([Either::Left(lead(voter)), Either::Right(moved(voter))]);
         }
         while let Some(answer) = asked.next().await {
             match answer {
                 Ok((connection, ())) => return Ok(connection),
-                Err(why) => reasons.insert(why),
+                Err(why) => !why.is_empty() && reasons.insert(why),
             };
         }
         let source = std::io::Error::other(format!("none of them leads ({})", Vec::from_iter(reasons).join("; ")));

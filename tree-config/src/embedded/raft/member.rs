@@ -137,6 +137,7 @@ impl Member {
             role,
             revision: self.storage.state().read().state.revision(),
             voting: voting.map(|voter| voter.name.clone()).collect(),
+            wanted: self.wanted(),
             warnings: self.trouble().into_iter().chain(absent).collect(),
         }
     }

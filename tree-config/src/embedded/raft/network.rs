@@ -88,6 +88,9 @@ pub struct VoterStatus {
     pub voting: Vec<String>,
     /// What an operator should see to.
     pub warnings: Vec<String>,
+    /// The voters that its copy names, with their addresses.
+    #[serde(default)]
+    pub wanted: Vec<Voter>,
 }
 
 pub(super) fn question(call: &Call) -> Result<Question, String> {
