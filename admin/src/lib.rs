@@ -5,9 +5,11 @@
 //! | [`cluster`] | the way to a cluster, and the [`operation`]s that its nodes carry out |
 //! | [`snapshot`], [`cut`] | read colors as of one moment |
 //! | [`import`] | writes a color with given numbers |
+//! | [`backup`] | keeps cuts in a folder or a bucket, and restores them |
 //! | [`mover`], [`balance`] | move colors, and decide which; the root's holder runs them as the [`steward`] |
 //! | [`drain`] | frees a process of its duties before it stops |
 
+pub mod backup;
 pub mod balance;
 pub mod cluster;
 pub mod cut;

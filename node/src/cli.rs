@@ -5,6 +5,7 @@
 mod amount;
 mod append;
 mod audit;
+mod backup;
 #[cfg(feature = "quic")]
 mod cert;
 mod cluster;
@@ -104,6 +105,10 @@ enum Command {
     /// Create and delete colors, and say how long their records are kept.
     #[command(subcommand)]
     Color(color::ColorCommand),
+    /// Copy the colors of a running cluster to a folder or a bucket; list, check or drop such backups.
+    Backup(backup::BackupArgs),
+    /// Bring the colors of a backup into a cluster that does not have them.
+    Restore(backup::RestoreArgs),
     /// Say how the cluster is.
     Status(status::StatusArgs),
     /// Turn rights on or off, and say what you may do.
@@ -308,6 +313,8 @@ fn run(command: Command) -> Result<(), Stop> {
             Command::Colors(args) => color::run_colors(args).await,
             Command::Info(args) => color::info::run(args).await,
             Command::Color(command) => color::run_color(command).await,
+            Command::Backup(args) => backup::run(args).await,
+            Command::Restore(args) => backup::run_restore(args).await,
             Command::Status(args) => status::run(args).await,
             Command::Rights(command) => rights::run(command).await,
             Command::Token(command) => token::run(command).await,

@@ -1,0 +1,30 @@
+//! Backups of a running cluster in a folder or a bucket, and restores from them.
+//!
+//! A backup is a *manifest*, which describes a [cut](crate::cut), and the *packs* that have its records. Objects never change, and the
+//! manifest is written last, so a backup is there whole or not at all. Later backups share the packs of earlier ones.
+
+mod error;
+mod format;
+mod keep;
+mod manifest;
+mod restore;
+mod store;
+mod take;
+mod verify;
+
+use std::time::Duration;
+
+pub use error::Error;
+pub use keep::{Kept, keep};
+pub use manifest::Summary;
+pub use restore::{Restored, restore};
+pub use store::Store;
+pub use take::take;
+pub use verify::{Verified, verify};
+
+/// How long attempts may fail without copying anything, and the pause after each.
+const GIVE_UP_AFTER: Duration = Duration::from_secs(60);
+const RETRY_AFTER: Duration = Duration::from_millis(250);
+
+/// Hears what went otherwise than the operator may expect.
+pub type Remarks<'a> = &'a dyn Fn(&str);

@@ -1,0 +1,83 @@
+//! The bytes of objects and of the records in them. Integers are little-endian.
+//!
+//! ```text
+//! object    "FLEXBKUP" 8 | format 4 | body | CRC32C of all before it 4
+//! pack      a body of chunks, each a row of records of one color
+//! record    number 8 | full checksum 4 | length of the attributes 1 | attributes | tags 1 | each: length 1, tag | length 4 | payload
+//! ```
+
+use bytes::{Buf, Bytes};
+use flexlog_protocol::checksum::crc32c;
+use flexlog_protocol::{Attributes, Record, SeqNum, Tag, Versions};
+
+use super::Error;
+use crate::snapshot::Records;
+
+const MAGIC: &[u8; 8] = b"FLEXBKUP";
+const FORMAT: u32 = 1;
+const FORMATS: Versions = Versions::new(1, FORMAT);
+/// Bytes before a body, and behind it.
+pub(super) const HEAD: usize = MAGIC.len() + 4;
+pub(super) const TAIL: usize = 4;
+
+/// An object whose body is yet to be added.
+pub(super) fn begin() -> Vec<u8> {
+    [&MAGIC[..], &FORMAT.to_le_bytes()].concat()
+}
+
+pub(super) fn seal(mut object: Vec<u8>) -> Vec<u8> {
+    object.extend(crc32c(&object).to_le_bytes());
+    object
+}
+
+/// Checks the object at `address`, and gives its body.
+pub(super) fn open(address: &str, object: &Bytes) -> Result<Bytes, Error> {
+    let damaged = |why| Error::Damaged { object: address.to_owned(), why };
+    let (mut rest, crc) = object.split_last_chunk::<TAIL>().ok_or_else(|| damaged("it is cut short"))?;
+    if crc32c(rest) != u32::from_le_bytes(*crc) {
+        return Err(damaged("its checksum does not match"));
+    }
+    rest = rest.strip_prefix(MAGIC).ok_or_else(|| damaged("it does not begin as an object of a backup"))?;
+    let format = rest.try_get_u32_le().map_err(|_| damaged("it is cut short"))?;
+    FORMATS.check(format).map_err(|version| Error::Version { object: address.to_owned(), version })?;
+    Ok(object.slice_ref(rest))
+}
+
+pub(super) fn put_record(into: &mut Vec<u8>, number: SeqNum, record: &Record) {
+    into.extend(number.to_raw().to_le_bytes());
+    into.extend(record.full_crc().to_le_bytes());
+    into.push(record.attributes().encoded_len() as u8);
+    record.attributes().encode(|piece| into.extend_from_slice(piece));
+    into.push(record.tags().len() as u8);
+    for tag in record.tags() {
+        into.push(tag.as_bytes().len() as u8);
+        into.extend_from_slice(tag.as_bytes());
+    }
+    into.extend((record.payload().len() as u32).to_le_bytes());
+    into.extend_from_slice(record.payload());
+}
+
+/// The records of a chunk; `None` unless each matches the checksum that its writer made.
+pub(super) fn records(mut chunk: Bytes) -> Option<Records> {
+    let mut records = Records::new();
+    while !chunk.is_empty() {
+        let (number, crc) = (SeqNum::from_raw(chunk.try_get_u64_le().ok()?), chunk.try_get_u32_le().ok()?);
+        let attributes = Attributes::decode(&short(&mut chunk)?)?;
+        let tags = (0..chunk.try_get_u8().ok()?).map(|_| Tag::new(short(&mut chunk)?).ok()).collect::<Option<_>>()?;
+        let record = Record::with_tags(long(&mut chunk)?, tags).ok()?;
+        records.push((number, record.with_checked_attributes(attributes, crc).ok()?));
+    }
+    Some(records)
+}
+
+/// Takes bytes behind a length of one byte.
+fn short(from: &mut Bytes) -> Option<Bytes> {
+    let len = from.try_get_u8().ok()?.into();
+    (len <= from.len()).then(|| from.split_to(len))
+}
+
+/// Takes bytes behind a length of four bytes.
+pub(super) fn long(from: &mut Bytes) -> Option<Bytes> {
+    let len = from.try_get_u32_le().ok()? as usize;
+    (len <= from.len()).then(|| from.split_to(len))
+}

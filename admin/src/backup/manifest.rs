@@ -1,0 +1,146 @@
+//! What a backup has, and where its records are.
+//!
+//! ```text
+//! body    length 4 | JSON: the summary and the entries | an `Image` as on the wire, with a color for each entry
+//! ```
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+
+use bytes::Bytes;
+use flexlog_protocol::api::{Retention, cursors_of};
+use flexlog_protocol::checksum::crc32c;
+use flexlog_protocol::transfer::{ColorImage, Image};
+use flexlog_protocol::{ClusterId, SeqNum};
+use flexlog_tree_config::access::composed;
+use serde::{Deserialize, Serialize};
+
+use super::{Error, format};
+use crate::snapshot::Records;
+
+/// A backup in short.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Summary {
+    /// Counts the backups at one address, from 1.
+    pub id: u64,
+    /// What it is of.
+    pub cluster: ClusterId,
+    /// When its cut was taken, in milliseconds since 1970 by the clock of the command.
+    pub time_ms: u64,
+    /// Whether it is of all colors, and not of chosen ones.
+    pub is_whole: bool,
+    /// How many colors it has.
+    pub colors: u64,
+    /// The bytes that a restore of all of them reads.
+    pub bytes: u64,
+    /// The records that it has uploaded.
+    pub new_records: u64,
+    /// Their bytes, as they are stored.
+    pub new_bytes: u64,
+}
+
+#[derive(Debug)]
+pub(super) struct Manifest {
+    pub summary: Summary,
+    /// In the order of their names.
+    pub entries: Vec<Entry>,
+}
+
+/// A color in a backup.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Entry {
+    pub name: String,
+    pub owner: String,
+    pub width: u32,
+    pub retention: Retention,
+    /// What the chunks have below this number holds for later cuts too. No chunk has records on both sides.
+    #[serde(with = "raw")]
+    pub settled: SeqNum,
+    /// Ascending. Only those of their records count that the image shows.
+    pub chunks: Vec<Chunk>,
+    #[serde(skip)]
+    pub image: ColorImage,
+}
+
+/// Names a pack: the backup that has written it, a number drawn for that run, and a count.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub(super) struct Pack(pub u64, pub u64, pub u32);
+
+/// Records of one color in a pack.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(super) struct Chunk {
+    pub pack: Pack,
+    pub offset: u32,
+    pub len: u32,
+    pub crc: u32,
+    /// The number of its last record.
+    #[serde(with = "raw")]
+    pub last: SeqNum,
+}
+
+impl Chunk {
+    pub fn range(&self) -> Range<u64> {
+        self.offset.into()..u64::from(self.offset) + u64::from(self.len)
+    }
+
+    /// Its records, from its bytes in the pack at `address`.
+    pub fn records(&self, address: &str, bytes: Option<Bytes>) -> Result<Records, Error> {
+        let records = bytes.filter(|bytes| crc32c(bytes) == self.crc).and_then(format::records);
+        records.ok_or_else(|| Error::Damaged { object: address.to_owned(), why: "records do not match their checksum" })
+    }
+}
+
+impl Manifest {
+    pub fn to_object(&self) -> Result<Vec<u8>, Error> {
+        let too_large = || Error::Impossible("the manifest is too large: back up fewer colors at a time".to_owned());
+        let json = serde_json::to_vec(&(&self.summary, &self.entries)).map_err(|_| too_large())?;
+        let colors = self.entries.iter().map(|entry| entry.image.clone()).collect();
+        let mut object = format::begin();
+        object.extend(u32::try_from(json.len()).map_err(|_| too_large())?.to_le_bytes());
+        object.extend(json);
+        object.extend_from_slice(&Image { colors, commits: Vec::new() }.to_bytes());
+        Ok(format::seal(object))
+    }
+
+    pub fn from_body(mut body: Bytes) -> Option<Self> {
+        let (summary, mut entries): (Summary, Vec<Entry>) = serde_json::from_slice(&format::long(&mut body)?).ok()?;
+        let images = Image::from_bytes(body).ok().filter(|image| image.colors.len() == entries.len())?.colors;
+        entries.iter_mut().zip(images).for_each(|(entry, image)| entry.image = image);
+        Some(Self { summary, entries })
+    }
+
+    /// The chunks of each pack that it needs.
+    pub fn packs(&self) -> BTreeMap<Pack, Vec<Chunk>> {
+        let mut packs = BTreeMap::<_, Vec<_>>::new();
+        for chunk in self.entries.iter().flat_map(|entry| &entry.chunks) {
+            packs.entry(chunk.pack).or_default().push(*chunk);
+        }
+        packs
+    }
+}
+
+/// The names of chosen colors and of their cursors, [`composed`].
+pub(super) fn with_cursors(names: &[String]) -> BTreeSet<String> {
+    names.iter().flat_map(|name| [composed(name).to_string(), composed(&cursors_of(name)).to_string()]).collect()
+}
+
+/// The first of the chosen names that is not among `known`.
+pub(super) fn first_unknown<'a, 'b>(
+    names: &'a [String],
+    known: impl Iterator<Item = &'b String>,
+) -> Option<&'a String> {
+    let known: BTreeSet<_> = known.map(|name| composed(name)).collect();
+    names.iter().find(|name| !known.contains(&composed(name)))
+}
+
+mod raw {
+    use super::{Deserialize, SeqNum};
+
+    pub fn serialize<S: serde::Serializer>(number: &SeqNum, to: S) -> Result<S::Ok, S::Error> {
+        to.serialize_u64(number.to_raw())
+    }
+
+    pub fn deserialize<'de, D: serde::Deserializer<'de>>(from: D) -> Result<SeqNum, D::Error> {
+        u64::deserialize(from).map(SeqNum::from_raw)
+    }
+}

@@ -1,0 +1,255 @@
+//! Restores the colors of a backup, each under no name until all of its records are checked and in.
+//!
+//! It keeps no state: that a color was restored already shows by its records.
+
+use std::cell::Cell;
+use std::collections::BTreeMap;
+use std::num::NonZeroU64;
+use std::time::Instant;
+
+use flexlog_client::{ColorInfo, Failure};
+use flexlog_protocol::api::{BoundChange, Retention, RetentionChange};
+use flexlog_protocol::transfer::Scope;
+use flexlog_protocol::{Record, SeqNum};
+use flexlog_tree_config::access::composed;
+use flexlog_tree_config::operations::MAX_TRANSFERS;
+use futures::{Stream, StreamExt, TryStreamExt, future, stream};
+use tokio::time::sleep;
+
+use super::manifest::{Entry, Manifest, first_unknown, with_cursors};
+use super::{Error, GIVE_UP_AFTER, RETRY_AFTER, Remarks, Store};
+use crate::Cluster;
+use crate::cluster::shards_of;
+use crate::import::Import;
+use crate::operation::{Operation, Survey, Target, Transfer};
+use crate::snapshot::{Records, Snapshot, shows};
+
+/// Colors that are restored at once. Each needs a snapshot now and then, of which a replica has 8.
+const COLORS: usize = 6;
+const _: () = assert!(COLORS < MAX_TRANSFERS);
+/// Chunks of a color that are read ahead.
+const CHUNKS: usize = 3;
+
+/// What was done.
+#[derive(Debug, Default)]
+pub struct Restored {
+    /// The backup.
+    pub id: u64,
+    /// The colors that were restored.
+    pub colors: u64,
+    /// Their records.
+    pub records: u64,
+    /// The colors that were there already.
+    pub skipped: u64,
+}
+
+/// Restores the colors of these names with their cursors, or without a name all, from the backup of this id or the newest.
+///
+/// # Errors
+/// [`Error`]. Nothing is changed if the cluster has another color under one of the names.
+pub async fn restore(
+    cluster: &Cluster,
+    store: &Store,
+    id: Option<u64>,
+    names: &[String],
+    remark: Remarks<'_>,
+) -> Result<Restored, Error> {
+    let Manifest { summary, mut entries } = store.chosen(id).await?;
+    let (id, chosen) = (summary.id, with_cursors(names));
+    if let Some(name) = first_unknown(names, entries.iter().map(|entry| &entry.name)) {
+        return Err(Error::Impossible(format!("backup {id} has no color '{name}': check the name, or `--id`")));
+    }
+    entries.retain(|entry| names.is_empty() || chosen.contains(&*composed(&entry.name)));
+    let shards = cluster.operate::<Survey>(&Operation::Survey).await?.shards.len() as u32;
+    let colors = cluster.client().colors().await?;
+    let existing: BTreeMap<_, _> = colors.iter().map(|info| (composed(&info.name), info)).collect();
+    let (mut there, mut missing) = (Vec::new(), Vec::new());
+    for entry in &entries {
+        match existing.get(&composed(&entry.name)) {
+            Some(info) => there.push((entry, *info)),
+            None => missing.push(entry),
+        }
+    }
+    let run = Run { cluster, store, shards, remark };
+    let is_origin = summary.cluster == cluster.client().cluster();
+    let compare = async |(entry, info): &(&Entry, &ColorInfo)| {
+        let is_original = is_origin && info.color == entry.image.color;
+        if !is_original && persist(&Cell::default(), async || run.is_restored(entry, info).await).await? {
+            return Ok(());
+        }
+        Err(Error::Impossible(format!(
+            "color '{}' exists, and was not restored from backup {id}, so nothing was changed: delete it, or choose \
+             others with --color",
+            entry.name
+        )))
+    };
+    stream::iter(&there).map(compare).buffered(COLORS).try_collect::<()>().await?;
+    // A restore may have been interrupted just before this step.
+    for (entry, _) in there.iter().filter(|(_, info)| info.retention.is_unlimited()) {
+        run.set_retention(entry).await?;
+    }
+
+    // After a failure those under way go on to their end, so that none is left half filled.
+    let (has_failed, mut failure) = (Cell::new(false), None);
+    let mut done = Restored { id, skipped: there.len() as u64, ..Restored::default() };
+    let wanted = stream::iter(missing).take_while(|_| future::ready(!has_failed.get()));
+    let mut restores = wanted.map(async |entry| (entry, run.restore(entry).await)).buffer_unordered(COLORS);
+    while let Some((entry, outcome)) = restores.next().await {
+        match outcome.map_err(|error| Error::NotRestored { name: entry.name.clone(), source: Box::new(error) }) {
+            Ok(records) => (done.colors, done.records) = (done.colors + 1, done.records + records),
+            Err(error) if has_failed.replace(true) => remark(&error.to_string()),
+            Err(error) => failure = Some(error),
+        }
+    }
+    failure.map_or(Ok(done), Err)
+}
+
+/// Repeats an attempt after transient errors, as long as `progress` has risen lately.
+async fn persist<T>(progress: &Cell<SeqNum>, mut attempt: impl AsyncFnMut() -> Result<T, Error>) -> Result<T, Error> {
+    let mut last = (Instant::now(), progress.get());
+    loop {
+        let outcome = attempt().await;
+        if progress.get() > last.1 {
+            last = (Instant::now(), progress.get());
+        }
+        match outcome {
+            Err(error) if error.is_transient() && last.0.elapsed() < GIVE_UP_AFTER => sleep(RETRY_AFTER).await,
+            outcome => return outcome,
+        }
+    }
+}
+
+struct Run<'a> {
+    cluster: &'a Cluster,
+    store: &'a Store,
+    /// How many take colors.
+    shards: u32,
+    remark: Remarks<'a>,
+}
+
+impl Run<'_> {
+    /// The records that a color had at the cut, from the chunk with `from` on.
+    fn records(&self, entry: &Entry, from: SeqNum) -> impl Stream<Item = Result<Records, Error>> + Unpin {
+        let chunks = stream::iter(&entry.chunks).filter(move |chunk| future::ready(chunk.last >= from));
+        chunks.map(|chunk| self.store.records(*chunk)).buffered(CHUNKS).map_ok(|mut records| {
+            records.retain(|(number, record)| shows(&entry.image, *number, record));
+            records
+        })
+    }
+
+    /// Gives how many records it has.
+    async fn restore(&self, entry: &Entry) -> Result<u64, Error> {
+        let (name, sent, records) = (&entry.name, Cell::default(), Cell::new(0));
+        let transfer = persist(&sent, async || self.begin(entry).await).await?;
+        let (to, mut first) = (transfer.to, Some(transfer));
+        let filled = persist(&sent, async || {
+            let transfer = match first.take() {
+                None => self.cluster.operate(&Operation::Claim(to)).await?,
+                first => first,
+            };
+            match transfer {
+                Some(transfer) => self.fill(entry, &transfer, &sent, &records).await,
+                // The answer to its last step was lost.
+                None => self.cluster.locate(to).await?.ok_or_else(|| {
+                    Error::Impossible("another process has cancelled that, or restores it too".to_owned())
+                }),
+            }
+        });
+        let info = match filled.await {
+            Ok(info) => info,
+            Err(error) => {
+                if let Err(why) = self.cluster.operate::<()>(&Operation::Abandon(to)).await {
+                    (self.remark)(&format!("a part of '{name}' takes room until `flexlog color move --cancel`: {why}"));
+                }
+                return Err(error);
+            }
+        };
+        let (owner, width) = (&info.owner, info.shards.len() as u32);
+        if (owner, width) != (&entry.owner, entry.width) {
+            (self.remark)(&format!(
+                "color '{name}' has the owner '{owner}' and the width {width}, as this cluster has no place for '{}' and {}",
+                entry.owner, entry.width
+            ));
+        }
+        self.set_retention(entry).await?;
+        Ok(records.get())
+    }
+
+    async fn begin(&self, entry: &Entry) -> Result<Transfer, Error> {
+        let begin = async |owner| {
+            let target = Target { owner, width: Some(entry.width.min(self.shards)), shards: Vec::new() };
+            self.cluster.operate(&Operation::Restore { name: entry.name.clone(), target }).await
+        };
+        match begin(Some(entry.owner.clone())).await {
+            Err(crate::Error::Failed(Failure::Placement(_))) => Ok(begin(None).await?),
+            begun => Ok(begun?),
+        }
+    }
+
+    /// `count` records below `sent` were sent, by this attempt or an earlier one.
+    async fn fill(
+        &self,
+        entry: &Entry,
+        transfer: &Transfer,
+        sent: &Cell<SeqNum>,
+        count: &Cell<u64>,
+    ) -> Result<ColorInfo, Error> {
+        let mut import = Import::begin(self.cluster, transfer).await?;
+        let mut chunks = self.records(entry, import.next_number());
+        while let Some(records) = chunks.try_next().await? {
+            count.set(count.get() + records.iter().filter(|(number, _)| *number >= sent.get()).count() as u64);
+            sent.set(records.last().map_or(SeqNum::MIN, |(last, _)| last.above()).max(sent.get()));
+            import.push(records).await?;
+        }
+        let info = import.info().clone();
+        import.finish(&entry.image, None).await?;
+        Ok(info)
+    }
+
+    async fn set_retention(&self, entry: &Entry) -> Result<(), Error> {
+        if entry.retention.is_unlimited() {
+            return Ok(());
+        }
+        let bound = |bound: Option<NonZeroU64>| bound.map_or(BoundChange::Keep, BoundChange::Set);
+        let Retention { max_age_secs, max_bytes } = entry.retention;
+        let change = RetentionChange { max_age_secs: bound(max_age_secs), max_bytes: bound(max_bytes) };
+        let set = async || Ok(self.cluster.client().set_retention(&entry.name, change).await?);
+        persist(&Cell::default(), set).await.map(drop)
+    }
+
+    /// Whether a color is what a restore makes of `entry`. It may have been appended to since, which is in a later epoch, and its
+    /// retention may have trimmed it.
+    async fn is_restored(&self, entry: &Entry, info: &ColorInfo) -> Result<bool, Error> {
+        self.cluster.operate::<()>(&Operation::Prepare).await?;
+        let snapshot = Snapshot::take(self.cluster, &shards_of(info), Scope::Color(info.color), false).await?;
+        let (image, Entry { image: wanted, retention, .. }) = (snapshot.color(info.color).unwrap_or_default(), entry);
+        let may_be_trimmed = !retention.is_unlimited() && *retention == info.retention;
+        if image.trim < wanted.trim || image.trim > wanted.trim && !may_be_trimmed {
+            return Ok(false);
+        }
+        let upto = match wanted.end.epoch().next() {
+            Some(next) if wanted.end > SeqNum::MIN => SeqNum::first_of(next),
+            _ => SeqNum::MAX,
+        };
+        let (mut reader, mut read) = (snapshot.read(info.color, SeqNum::MIN, upto), Records::new().into_iter());
+        let mut next = async || -> Result<Option<(SeqNum, Record)>, Error> {
+            if read.len() == 0 {
+                read = reader.next().await?.unwrap_or_default().into_iter();
+            }
+            Ok(read.next())
+        };
+        let is_trimmed = |number: SeqNum, record: &Record| {
+            Some(number) <= image.trim || !record.tags().is_empty() && !shows(&image, number, record)
+        };
+        let mut chunks = self.records(entry, image.trim.unwrap_or_default());
+        while let Some(records) = chunks.try_next().await? {
+            for (number, record) in records.iter().filter(|(number, record)| !is_trimmed(*number, record)) {
+                let is_same = |(at, own): (SeqNum, Record)| (at, own.full_crc()) == (*number, record.full_crc());
+                if !next().await?.is_some_and(is_same) {
+                    return Ok(false);
+                }
+            }
+        }
+        Ok(next().await?.is_none())
+    }
+}
