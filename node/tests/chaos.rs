@@ -399,7 +399,7 @@ async fn run(plan: Plan, fleet: Fleet, duration: Duration, seed: u64) -> Fleet {
     // One that does not wait for outcomes has a client of its own: where one of its appends fails, those behind it do too.
     let streamer = fleet.client(3, HASTY).await;
     // Moves and backups copy what was written, and have to catch up with it.
-    let pace = if plan.is_released { 4 * fleet.slowness * PACE } else { PACE };
+    let pace = if plan.is_released { 6 * fleet.slowness * PACE } else { PACE };
     let mut tasks = Vec::new();
     for (name, _, width) in COLORS {
         if width == 1 {

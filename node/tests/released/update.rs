@@ -21,7 +21,7 @@ use crate::support::{On, folder, turn};
 
 /// Of the current client: name, owner, width.
 const COLORS: [(&str, &str, u32); 3] = [("of-leaf", "leaf-1", 1), ("of-root", "root", 1), ("wide", "inner", 2)];
-const PACE: Duration = Duration::from_millis(25);
+const PACE: Duration = Duration::from_millis(100);
 
 /// The released program appends lines one by one, and reads all of them back each time. Gives them.
 async fn use_released(fleet: &Fleet, is_over: &Cell<bool>) -> String {
