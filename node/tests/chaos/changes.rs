@@ -17,7 +17,7 @@ const UPDATED: &str = "updated";
 const DRAINED: &str = "drained";
 const GROWN: &str = "grown";
 const SHRUNK: &str = "shrunk";
-const MOVED: &str = "moved";
+const MOVED: &str = "moved to a new shard";
 /// What must have succeeded in the end.
 pub const ALL: [&str; 5] = [UPDATED, DRAINED, GROWN, SHRUNK, MOVED];
 
@@ -126,6 +126,7 @@ impl Chaos {
                 }
             };
             tokio::join!(kill, settle);
+            self.note(MOVED, "of-inner", "");
 
             let changing = self.fleet.changing.lock().await;
             self.fleet.guests().for_each(|at| self.fleet.assert_runs(at));
@@ -141,14 +142,26 @@ impl Chaos {
     }
 
     async fn move_color(&self, name: &str, target: &[&str]) -> Result<(), String> {
-        let before = self.fleet.ask(&["colors", "--json"]).await?;
-        let moved = self.fleet.ask(&[&["color", "move", name, "--json"], target].concat()).await;
-        let said = moved.inspect_err(|said| self.note("not moved", name, &format!(" {target:?}: {said}")))?;
-        // The command succeeds too where the color is there already.
-        if !before.contains(&said) {
-            self.note(MOVED, name, &format!(" {target:?}"));
+        let moved = self.fleet.ask(&[&["color", "move", name], target].concat()).await;
+        let (Ok(said) | Err(said)) = &moved;
+        self.note(if moved.is_ok() { "placed" } else { "not moved" }, name, &format!(" {target:?}: {said}"));
+        moved.map(drop)
+    }
+
+    /// The root's holder carries moves out, so it dies in the middle of some.
+    async fn kill_root(&self, seeded: &mut Seeded) {
+        sleep(between(seeded, 0, 600)).await;
+        let mut both = vec![self.fleet.place("root"), self.fleet.place("root-standby-1")];
+        both.retain(|at| self.busy.borrow_mut().insert(*at));
+        for at in &both {
+            self.tell("killed during a move", *at, "");
+            self.fleet.kill(*at);
         }
-        Ok(())
+        for at in both {
+            sleep(between(seeded, 0, 700)).await;
+            self.fleet.run(at);
+            self.busy.borrow_mut().remove(&at);
+        }
     }
 
     /// The colors of the leaves stay, since a shard without appends does not miss a replica. The narrow ones stay narrow, since their
@@ -164,7 +177,11 @@ impl Chaos {
                 1 => vec!["--shard", &shard, "--owner", owner],
                 _ => vec!["--width", "2", "--owner", owner],
             };
-            let _ = self.move_color(name, &target).await;
+            if seeded.below(3) == 0 {
+                let _ = tokio::join!(self.move_color(name, &target), self.kill_root(&mut seeded));
+            } else {
+                let _ = self.move_color(name, &target).await;
+            }
             sleep(between(&mut seeded, 200, 2000)).await;
         }
     }
