@@ -26,6 +26,7 @@ const SLEEPING_TESTS: &[(&str, &str)] = &[
     ("storage-pm/tests/kill.rs", "the moment of a kill is drawn at random: nothing waits for anything"),
     ("node/tests/chaos.rs", "how long faults last and how far apart they are, drawn from the seed"),
     ("node/tests/monitoring/scrape.rs", "the pace of a scraper, which asks until it has its answer"),
+    ("node/tests/reshape/rig.rs", "the pace at which a condition is looked at"),
     ("node/tests/support/load.rs", "the pace of clients whose load lasts as long as the faults"),
     ("tree-config/src/embedded/raft/tests/simulation.rs", "faults and the pace of clients, by a simulated clock"),
     ("tree-config/src/embedded/raft/tests/world.rs", "the network's delays, by a simulated clock"),

@@ -392,7 +392,10 @@ impl Routing {
         if let Some(location) = self.locations.get_mut(&shard)
             && location.view.number < view.number
         {
-            location.heard = view.number.max(location.heard);
+            if location.heard < view.number {
+                // No lookup so far can have had it, and appends wait for a member that is not known.
+                (location.heard, location.looked_up) = (view.number, None);
+            }
             self.stale = true;
         }
     }
@@ -612,5 +615,7 @@ mod tests {
         routing.away(NodeId(0));
         let at = routing.next_deadline().unwrap();
         assert_eq!(routing.take_stale(at), Some(seed));
+        routing.heard_of(ShardId(7), &info(3, &["", ""]).view);
+        assert!(routing.take_stale(at).is_some(), "a further view is looked up at once");
     }
 }

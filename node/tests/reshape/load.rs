@@ -3,8 +3,10 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::thread::JoinHandle;
+use std::time::Duration;
 
 use flexlog_client::{Client, ClientBuilder, Event, SeqNum};
+use tokio::time::MissedTickBehavior;
 
 use crate::rig::{block_on, until};
 use crate::support::history::{Done, check, join_all, missing, read_all};
@@ -61,8 +63,10 @@ async fn run(client: &Client, color: &str, shared: &Shared, at: usize) {
     const LAST: &str = "last";
     let log = client.color(color).await.unwrap();
     let append = async {
-        let mut done: Vec<Done> = Vec::new();
+        let (mut done, mut pace) = (Vec::<Done>::new(), tokio::time::interval(Duration::from_millis(4)));
+        pace.set_missed_tick_behavior(MissedTickBehavior::Delay);
         while done.last().is_none_or(|last| last.payload != LAST) {
+            pace.tick().await;
             let payload = if shared.is_over.load(SeqCst) { LAST.to_owned() } else { format!("{color}-{}", done.len()) };
             let sent = shared.clock.fetch_add(1, SeqCst);
             let number = log.append(payload.clone()).await.unwrap();

@@ -24,7 +24,7 @@ pub fn until<T>(mut attempt: impl FnMut() -> Result<T, String>) -> T {
             Ok(done) => return done,
             Err(error) => assert!(begun.elapsed() < Duration::from_secs(120), "{error}"),
         }
-        std::thread::yield_now();
+        std::thread::sleep(Duration::from_millis(10));
     }
 }
 
