@@ -30,6 +30,7 @@ const SLEEPING_TESTS: &[(&str, &str)] = &[
     ("node/tests/support/fleet/growth.rs", "the pace of an operator, who reads what a command has said so far"),
     ("node/tests/support/fleet/update.rs", "the pace of an operator, who asks until a process is ready or drained"),
     ("node/tests/monitoring/scrape.rs", "the pace of a scraper, which asks until it has its answer"),
+    ("node/tests/reshape/rig.rs", "the pace at which a condition is looked at"),
     ("node/tests/support/load.rs", "the pace of clients whose load lasts as long as the faults"),
     ("tree-config/src/embedded/raft/tests/simulation.rs", "faults and the pace of clients, by a simulated clock"),
     ("tree-config/src/embedded/raft/tests/world.rs", "the network's delays, by a simulated clock"),
