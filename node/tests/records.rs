@@ -6,10 +6,14 @@
 
 #[path = "records/archive.rs"]
 mod archive;
+#[path = "records/backup.rs"]
+mod backup;
 #[path = "records/deletion.rs"]
 mod deletion;
 #[path = "records/moves.rs"]
 mod moves;
+#[path = "../../objects/tests/support/s3.rs"]
+mod s3;
 #[path = "records/stats.rs"]
 mod stats;
 mod support;

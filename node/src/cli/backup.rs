@@ -103,9 +103,9 @@ fn as_text(summary: &Summary) -> String {
         summary.id,
         moment::short(time_of(summary)),
         count(summary.colors, if summary.is_whole { "color" } else { "chosen color" }),
-        amount::of_bytes(summary.bytes),
+        count(summary.bytes, "byte"),
         count(summary.new_records, "record"),
-        amount::of_bytes(summary.new_bytes),
+        count(summary.new_bytes, "byte"),
     )
 }
 
@@ -144,6 +144,6 @@ async fn keep(store: &Store, newest: NonZeroUsize, common: &Common) -> Result<()
         note(&format!("backup {id} stays too: later ones are of chosen colors only"));
     }
     let (stay, went) = (count(kept.len(), "backup"), dropped.len());
-    let text = format!("kept {stay}, dropped {went}, freed {}", amount::of_bytes(freed_bytes));
+    let text = format!("kept {stay}, dropped {went}, freed {}", count(freed_bytes, "byte"));
     common.output().result(&json!({ "kept": kept, "dropped": dropped, "freed_bytes": freed_bytes }), [text])
 }

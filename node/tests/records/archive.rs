@@ -1,15 +1,12 @@
 //! Old records in a real S3 server: through a kill, a time without the server, a replaced replica and a trim.
 
-#[path = "../../../objects/tests/support/s3.rs"]
-mod s3;
-
 use std::path::Path;
 use std::process::{Command, Output};
 use std::time::Duration;
 
 use flexlog_client::{Client, Log, SeqNum, Status};
 
-use self::s3::S3Server;
+use crate::s3::S3Server;
 use crate::support::{BINARY, On, Server, folder, run, text};
 use crate::{connect, read_all, replicas, wait_for};
 
