@@ -300,7 +300,8 @@ fn a_cluster_of_processes_goes_through_a_bucket_to_a_smaller_one_with_rights() {
     }
     assert!(good(new.command(&["backup", backups]), admin).contains("new: 6 records"));
 
+    let before = file.run("root", &["read", "wide", "--numbers"], "");
     file.run("root", &["color", "delete", "wide", "--yes"], "");
     good(file.at("root", &["restore", backups, "--color", "wide"]), "");
-    assert_eq!(file.run("root", &["read", "wide"], ""), "one\ntwo\none\ntwo\n");
+    assert_eq!(file.run("root", &["read", "wide", "--numbers"], ""), before);
 }
