@@ -140,7 +140,7 @@ enum Command {
     /// Run a whole cluster as processes on this machine, for trying things.
     #[command(subcommand)]
     Cluster(cluster::ClusterCommand),
-    /// Replicate a cluster's metadata over some of its processes, and say how they are.
+    /// Replicate a cluster's metadata over some of its processes, say how they are, or bring an earlier copy forward.
     #[command(subcommand)]
     Metadata(metadata::MetadataCommand),
     /// Look at the file that describes a cluster.

@@ -95,7 +95,8 @@ pub enum StartError {
     /// The metadata knows less than the log of a replica.
     #[error(
         "{metadata} is an earlier copy, or another cluster's: {lacks} ({}). Nothing was started from it: put its newest copy \
-         back, then start again. If it is the newest that is left, start once with --rebuild-metadata",
+         back, then start again. If it is the newest that is left, see what `flexlog metadata forward` gives up, or start \
+         once with --rebuild-metadata",
         path.display()
     )]
     MetadataBehind {

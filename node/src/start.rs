@@ -70,8 +70,8 @@ async fn disputed(server: &Server) -> StartError {
             if is_ours {
                 return StartError::Disputed(format!(
                     "{what} is an earlier copy: the process at {peer} has seen it know more. Put its newest copy back, then start \
-                     '{name}' again. If it is the newest that is left, stop all other processes too, and start each replica \
-                     once with --rebuild-metadata"
+                     '{name}' again. If it is the newest that is left, stop all other processes too, and run \
+                     `flexlog metadata forward`, or start each replica once with --rebuild-metadata"
                 ));
             }
             // A process that dials the wrong address does not end a cluster that has records.

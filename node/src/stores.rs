@@ -204,7 +204,7 @@ type Log<'a> = (&'a Path, &'a Replica);
 /// What the metadata lacks of what the logs of a shard's replicas say, in words, and the folder of one that does. A view and a
 /// color are in the metadata before any log has them, and never leave it; so it is an earlier copy, or another one, that lacks
 /// them.
-async fn lacking<'a>(
+pub(crate) async fn lacking<'a>(
     metadata: &dyn Metadata,
     shard: ShardId,
     logs: &[Log<'a>],
@@ -227,7 +227,7 @@ async fn lacking<'a>(
 }
 
 /// The colors of the logs that the metadata does not have on this shard.
-async fn nameless_colors<'a>(
+pub(crate) async fn nameless_colors<'a>(
     metadata: &dyn Metadata,
     shard: ShardId,
     logs: &[Log<'a>],
@@ -251,7 +251,7 @@ async fn nameless_colors<'a>(
 }
 
 /// Gives the metadata what it lacks of the logs.
-async fn rebuild(metadata: &dyn Metadata, shard: ShardId, logs: &[Log<'_>]) -> Result<(), OperationError> {
+pub(crate) async fn rebuild(metadata: &dyn Metadata, shard: ShardId, logs: &[Log<'_>]) -> Result<(), OperationError> {
     for (_, core) in logs {
         if let Some(view) = core.view() {
             operations::trust_view(metadata, shard, view).await?;

@@ -105,6 +105,62 @@ fn up_refuses_metadata_that_is_not_its_records_and_takes_the_newest_back() {
 }
 
 #[test]
+fn an_earlier_copy_is_brought_forward_by_a_command_that_says_what_is_given_up() {
+    let _turn = turn();
+    let Some(root) = folder(On::Tmpfs) else { return };
+    let (data, two) = (root.path().join("data"), [&SMALL[..], &["--shards", "2"]].concat());
+    let (metadata, journal) = (data.join("metadata"), data.join("metadata/journal"));
+    let forward = |folders: &[&Path], more: &[&str]| {
+        let mut command = Command::new(BINARY);
+        command.args(["metadata", "forward"]).args(folders).args(more);
+        let output = run(command, b"");
+        (output.status.success(), text(&[output.stdout, output.stderr].concat()))
+    };
+    start(&data).terminate();
+    let of_one_shard = fs::read(&journal).unwrap();
+    let server = Server::spawn(up(&data, &two)).unwrap();
+    server.run_with(&["append", "first"], b"1\n");
+    server.run(&["color", "create", "moved", "--owner", "root"]);
+    server.run_with(&["append", "moved"], b"far\n");
+    server.terminate();
+    let earlier = fs::read(&journal).unwrap();
+    let server = Server::spawn(up(&data, &two)).unwrap();
+    server.run_with(&["append", "orders"], b"order\n");
+    server.run(&["color", "move", "moved", "--shard", "2"]);
+    assert!(forward(&[&data], &["--yes"]).1.contains("in use"));
+    server.terminate();
+
+    fs::write(&journal, of_one_shard).unwrap();
+    let (is_done, said) = forward(&[&data], &["--yes"]);
+    assert!(!is_done && said.contains("replica 4, which the metadata does not have"), "{said}");
+    fs::write(&journal, earlier).unwrap();
+    assert!(refused(up(&data, &two)).contains("flexlog metadata forward"));
+    let replicas: Vec<_> = (1..=6).map(|id| data.join(format!("replica-{id}"))).collect();
+    let (copy, before) = (contents(&metadata), contents(&replicas[0]));
+    let (is_done, said) = forward(&[&data], &[]);
+    for says in ["1 start of replica 6", "given up", "'moved' was moved", "add --yes"] {
+        assert!(is_done && said.contains(says), "{says}: {said}");
+    }
+    assert!(!said.contains("being filled"), "{said}");
+    assert!(contents(&metadata) == copy, "the metadata was changed");
+    for replica in &replicas {
+        let (is_done, said) = forward(&[&metadata, replica], &["--yes"]);
+        assert!(is_done && said.contains("was not read"), "{said}");
+    }
+    assert!(contents(&replicas[0]) == before, "a replica was changed");
+    assert!(forward(&[&data], &[]).1.contains("lacks nothing of 6 replicas"));
+
+    let server = Server::spawn(up(&data, &two)).unwrap();
+    let lost = said.lines().filter_map(|line| Some(line.split_once("called ")?.1));
+    let mut lost: Vec<_> = lost.map(|name| server.run(&["read", name])).collect();
+    lost.sort();
+    assert_eq!(lost, ["far\n", "order\n"]);
+    server.run(&["color", "delete", "moved", "--yes"]);
+    server.run_with(&["append", "first"], b"2\n");
+    assert_eq!(server.run(&["read", "first"]), "1\n2\n");
+}
+
+#[test]
 fn without_the_newest_metadata_it_is_made_up_for_when_that_is_wanted() {
     let _turn = turn();
     let Some(root) = folder(On::Tmpfs) else { return };

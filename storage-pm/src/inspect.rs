@@ -9,6 +9,7 @@
 mod area;
 mod lines;
 mod numbers;
+mod recover;
 mod report;
 mod ssd;
 mod twice;
@@ -29,6 +30,7 @@ use crate::superblock;
 
 pub use crate::superblock::Superblock;
 pub use lines::list_entries;
+pub use recover::recover;
 pub use report::{
     Checkpoint, ColorReport, EntryLine, Finding, KINDS, LogEnd, Numbers, Report, SegmentReport, SegmentState,
     SsdFileReport, SsdReport, SuperblockCopy,

@@ -26,6 +26,10 @@ pub(crate) struct Folders {
 }
 
 impl Folders {
+    pub(crate) fn at(dir: &Path) -> Self {
+        Self { dir: dir.to_owned(), ssd: None, json: false }
+    }
+
     /// Each replica's folder, and where its SSD files are if it is not the usual place.
     pub(crate) fn replicas(&self) -> Result<Vec<(PathBuf, Option<PathBuf>)>, Stop> {
         let dir = absolute(&self.dir);

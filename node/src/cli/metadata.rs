@@ -1,4 +1,6 @@
-//! `flexlog metadata`: the processes that replicate a cluster's metadata.
+//! `flexlog metadata`: the processes that replicate a cluster's metadata, and copies of it.
+
+mod forward;
 
 use std::io::Write;
 use std::path::PathBuf;
@@ -18,7 +20,7 @@ use crate::process::{Options, Voters};
 const APPLY_WITHIN: Duration = Duration::from_secs(30);
 const ASK_EVERY: Duration = Duration::from_millis(100);
 
-/// What is done with the metadata of a cluster of several processes.
+/// What is done with the metadata of a cluster.
 #[derive(Subcommand)]
 pub(crate) enum MetadataCommand {
     /// Say which voter leads, and how far each is. Exits with 1 unless all of them vote.
@@ -34,6 +36,8 @@ pub(crate) enum MetadataCommand {
         #[arg(long, value_name = "DIR")]
         to: PathBuf,
     },
+    /// Say what an earlier copy of a stopped cluster's metadata lacks, and with --yes bring it up to its replicas.
+    Forward(forward::ForwardArgs),
 }
 
 /// Which cluster, and how to print.
@@ -56,6 +60,7 @@ pub(crate) async fn run(command: MetadataCommand) -> Result<(), Stop> {
     let (args, applies) = match command {
         MetadataCommand::Status(args) => (args, false),
         MetadataCommand::Apply(args) => (args, true),
+        MetadataCommand::Forward(args) => return forward::run(args).await,
         MetadataCommand::Export { from, to } => {
             let newest = raft::export(&from, &to)?.display();
             return Ok(writeln!(std::io::stdout(), "{} has the metadata of {newest}", to.display())?);

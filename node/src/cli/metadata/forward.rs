@@ -1,0 +1,223 @@
+//! `flexlog metadata forward`: gives an earlier copy of the metadata what the replicas know, and says what they cannot tell.
+//!
+//! It does offline what `--rebuild-metadata` does at a start. What one replica adds does not depend on the others, so it may be
+//! run for one at a time.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use flexlog_protocol::transfer::Phase;
+use flexlog_protocol::{ClusterId, ShardId};
+use flexlog_replica::Replica;
+use flexlog_storage_pm::inspect::{self, Superblock};
+use flexlog_tree_config::metadata::MAX_PAGE;
+use flexlog_tree_config::operations::{self, Tree};
+use flexlog_tree_config::record::StoreState;
+use flexlog_tree_config::{Embedded, Metadata};
+
+use crate::cli::inspect::Folders;
+use crate::cli::output::Output;
+use crate::cli::{Stop, absolute, count};
+use crate::stores;
+
+const GIVEN_UP: &str = "given up, since only the newest metadata has it:
+  the names of colors that were created after the copy, and such colors without records
+  later changes of retention
+  later deletions: those colors are listed again, so delete them again
+  later changes of rights: revoked tokens and roles count again, and new ones do not
+  later moves, and changes of the cluster's shape";
+
+/// Arguments of `flexlog metadata forward`.
+#[derive(Args)]
+pub(crate) struct ForwardArgs {
+    /// The folder with the copy of the metadata; or the data folder of `flexlog up`, which has its replicas too.
+    #[arg(value_name = "METADATA_FOLDER")]
+    metadata: PathBuf,
+    /// Folders of stopped replicas, or folders that have such. They are only read.
+    #[arg(value_name = "REPLICA_FOLDER")]
+    replicas: Vec<PathBuf>,
+    /// Write to the metadata. Without it nothing is changed.
+    #[arg(long)]
+    yes: bool,
+}
+
+/// A replica as its folder has it.
+struct Found {
+    path: PathBuf,
+    store: Superblock,
+    /// How many of its openings the metadata knows.
+    known_opened: u64,
+    shard: ShardId,
+    core: Replica,
+}
+
+pub(super) async fn run(args: ForwardArgs) -> Result<(), Stop> {
+    let given = absolute(&args.metadata);
+    let no_metadata = || {
+        Stop::Failed(format!(
+            "{} has no metadata: name the folder with the copy of `journal`. Without any copy, start `flexlog up` once \
+             with --rebuild-metadata",
+            given.display()
+        ))
+    };
+    let folder = [given.join("metadata"), given.clone()].into_iter().find(|folder| folder.join("journal").is_file());
+    let folder = folder.ok_or_else(no_metadata)?;
+    if args.replicas.is_empty() && folder == given {
+        return Err(Stop::Usage("name the folders of the replicas behind that of the metadata".to_owned()));
+    }
+    let metadata = Embedded::open(&folder)?;
+    let cluster = operations::cluster(&metadata).await?.ok_or_else(no_metadata)?;
+    let (tree, mut all) = (operations::tree(&metadata).await?, Vec::new());
+    for above in if args.replicas.is_empty() { std::slice::from_ref(&given) } else { &args.replicas } {
+        for (path, _) in Folders::at(above).replicas()? {
+            all.push(read(path, cluster.id, &tree)?);
+        }
+    }
+    let (lacks, mut output) = (lacks(&metadata, &tree, &all).await?, Output::new(false));
+    if lacks.is_empty() {
+        output.line(&format!("{} lacks nothing of {}", metadata.describe(), count(all.len(), "replica")))?;
+    } else {
+        output.line(&format!("{} lacks:", metadata.describe()))?;
+        output.lines(lacks.iter().map(|line| format!("  {line}")))?;
+        output.lines(GIVEN_UP.lines().map(str::to_owned))?;
+    }
+    output.lines(moved_away(&metadata, &all).await?)?;
+    for transfer in cluster.transfers() {
+        let name = transfer.name;
+        output
+            .line(&format!("the copy is from amid a move or restore of '{name}': check that color after the start"))?;
+    }
+    let is_read = |replica| all.iter().any(|found| found.store.replica == replica);
+    for record in tree.replicas.iter().filter(|record| !is_read(record.replica)) {
+        output.line(&format!(
+            "replica {} was not read: before the start, this must have run for it too",
+            record.replica
+        ))?;
+    }
+    // Before it is written: a reader that has gone must not leave that half done.
+    output.flush()?;
+    if !lacks.is_empty() {
+        if args.yes {
+            write(&metadata, &all).await?;
+        }
+        output.line(if args.yes {
+            "it was brought forward"
+        } else {
+            "nothing was changed: add --yes to go on with this copy"
+        })?;
+    }
+    output.flush()
+}
+
+/// Reads a replica's folder, and refuses one that the metadata cannot be brought forward to.
+fn read(path: PathBuf, cluster: ClusterId, tree: &Tree) -> Result<Found, Stop> {
+    let refuse = |why: String| Stop::Failed(format!("{} {why}. Nothing was changed", path.display()));
+    let (store, mut recovered) = inspect::recover(&path)?;
+    // A store notes commits late, and the last entries may be those that end a move or a restore.
+    recovered.committed = recovered.entries.last().map_or(recovered.committed, |last| last.lsn);
+    let replica = store.replica;
+    if store.cluster != cluster {
+        let found = store.cluster;
+        return Err(refuse(format!("is of cluster {found}, and the metadata of {cluster}: name those of one cluster")));
+    }
+    let record = tree.replica(replica).ok_or_else(|| {
+        refuse(format!(
+            "has replica {replica}, which the metadata does not have. If it has replaced another, or was removed, leave \
+             its folder out. If its shard is new too, only `flexlog up --rebuild-metadata` can add that; a cluster of \
+             processes needs a newer copy"
+        ))
+    })?;
+    let known_opened = match record.store {
+        StoreState::Fresh => 0,
+        StoreState::Opened { store: id, n } | StoreState::Opening { store: id, n, .. } => {
+            if id != store.store || n > store.opened {
+                let why = "is not the folder that the cluster used last: name the newest one, or leave it out";
+                return Err(refuse(why.to_owned()));
+            }
+            n
+        }
+    };
+    let (core, _) = Replica::restore(replica, record.shard, recovered).map_err(|error| {
+        refuse(format!("has a log that cannot be used: {error}. Leave it out, and replace the replica"))
+    })?;
+    if let Some(color) = core.numbered_colors().find(|color| tree.position(color.owner()).is_none()) {
+        return Err(refuse(format!(
+            "has color {color} of a sequencer that the metadata does not have: use a newer copy"
+        )));
+    }
+    Ok(Found { path, store, known_opened, shard: record.shard, core })
+}
+
+impl Found {
+    fn log(&self) -> [(&Path, &Replica); 1] {
+        [(&self.path, &self.core)]
+    }
+}
+
+/// What [`write`] adds, in words.
+async fn lacks(metadata: &dyn Metadata, tree: &Tree, all: &[Found]) -> Result<Vec<String>, Stop> {
+    let (mut lines, mut views, mut colors) = (Vec::new(), BTreeMap::new(), BTreeMap::new());
+    for found @ Found { store, known_opened, shard, core, .. } in all {
+        if store.opened > *known_opened {
+            lines.push(format!("{} of replica {}", count(store.opened - known_opened, "start"), store.replica));
+        }
+        let known = tree.shard(*shard).map(|record| record.view.number);
+        if let Some(number) = core.view().map(|view| view.number).filter(|number| Some(*number) > known) {
+            views.entry(*shard).and_modify(|newest| *newest = number.max(*newest)).or_insert(number);
+        }
+        for color in stores::nameless_colors(metadata, *shard, &found.log()).await?.into_keys() {
+            // Another replica of the shard may be behind.
+            let phase = colors.entry((color, *shard)).or_insert(Phase::Importing);
+            *phase = core.phase(color).max(*phase);
+        }
+    }
+    lines.extend(views.iter().map(|(shard, number)| format!("view {number} of shard {shard}")));
+    lines.extend(colors.iter().map(|((color, shard), phase)| {
+        let state = match phase {
+            Phase::Open => "",
+            Phase::Importing => "; it was still being filled by a move or a restore",
+            Phase::Closing | Phase::Closed => "; it was being moved, and takes no appends",
+            Phase::Dropped => "; it was moved on or deleted, and has no records",
+        };
+        format!("the color with id {color} on shard {shard}: it will be called lost-{color}{state}")
+    }));
+    Ok(lines)
+}
+
+/// A line for each color that the metadata names, and that its shard does not serve any more.
+async fn moved_away(metadata: &dyn Metadata, all: &[Found]) -> Result<Vec<String>, Stop> {
+    let mut lines = Vec::new();
+    let mut after = None;
+    loop {
+        let page = operations::colors_by_name(metadata, after.as_ref(), MAX_PAGE).await?;
+        let Some(last) = page.last() else { return Ok(lines) };
+        after = Some(last.name.clone());
+        for record in &page {
+            let name = &record.name;
+            match all.iter().map(|found| found.core.phase(record.color)).max() {
+                Some(Phase::Dropped) => lines.push(format!(
+                    "'{name}' was moved or deleted after the copy, and cannot be used: if it was moved, its records are in \
+                     a color lost-ID. Delete '{name}' after the start"
+                )),
+                Some(Phase::Closing | Phase::Closed) => lines.push(format!(
+                    "'{name}' was closed for a move after the copy, and takes no appends: its records, and any later \
+                     ones, are in a color lost-ID if that move has ended"
+                )),
+                Some(Phase::Open | Phase::Importing) | None => {}
+            }
+        }
+    }
+}
+
+async fn write(metadata: &dyn Metadata, all: &[Found]) -> Result<(), Stop> {
+    for found @ Found { store, shard, .. } in all {
+        stores::rebuild(metadata, *shard, &found.log()).await?;
+        operations::trust_store(metadata, store.replica, store.store, store.opened).await?;
+        if let Some((path, lacks)) = stores::lacking(metadata, *shard, &found.log()).await? {
+            let (what, path) = (metadata.describe(), path.display());
+            return Err(Stop::Failed(format!("{what} contradicts {path}: {lacks}. Use another copy")));
+        }
+    }
+    Ok(())
+}

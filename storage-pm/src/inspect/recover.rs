@@ -1,0 +1,42 @@
+//! What a replica would be restored from, without opening its store.
+
+use std::path::Path;
+
+use flexlog_protocol::media::Recovered;
+
+use super::{Area, InspectError, Quiet, Superblock};
+use crate::open::find_superblock;
+use crate::recover::{Problem, Reader};
+use crate::replay::Replayed;
+use crate::superblock::Found;
+
+/// Reads the log in a replica's folder as an opening does, and writes nothing. It has all but records, so no SSD file is needed.
+///
+/// # Errors
+/// See [`InspectError`]; damage is `Io`.
+pub fn recover(folder: &Path) -> Result<(Superblock, Recovered), InspectError> {
+    let area = Area::open(folder)?;
+    let Some(_quiet) = Quiet::of(folder)? else { return Err(InspectError::InUse { path: folder.to_owned() }) };
+    let unread = |source| InspectError::Io { path: area.0.path.clone(), source };
+    let damaged = |at| unread(std::io::Error::other(format!("it is damaged at byte {at}: see `flexlog verify`")));
+    let named = |problem| match problem {
+        Problem::Corrupt(at) => damaged(at),
+        Problem::Io(source) => unread(source),
+    };
+    let superblock = match find_superblock(&area).map_err(unread)? {
+        Found::Superblock(superblock) => superblock,
+        Found::Version(version) => return Err(unread(std::io::Error::other(format!("it has {version}")))),
+        Found::Nothing | Found::Foreign => return Err(InspectError::NotAReplica { path: folder.to_owned() }),
+        Found::Damaged => return Err(damaged(0)),
+    };
+    let reader = Reader::new(&area, &superblock);
+    let mut found = reader.find().map_err(named)?;
+    let kept = std::mem::take(&mut found.kept);
+    let Replayed { staged, waiting, numbered: mut marks, entries, committed, fence, .. } =
+        Replayed::of(&reader, &found, kept, None).map_err(named)?;
+    marks.extend(waiting);
+    marks.sort_unstable_by_key(|(token, _)| *token);
+    let staged = staged.into_values().map(|(_, _, staged)| staged).collect();
+    let checkpoint = found.checkpoint.map(|(_, checkpoint)| (checkpoint.upto, checkpoint.state));
+    Ok((superblock, Recovered { fence, checkpoint, entries, committed, staged, marks }))
+}
