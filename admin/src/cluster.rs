@@ -3,7 +3,7 @@
 use flexlog_client::transport::Answer;
 use flexlog_client::{Client, ClientBuilder, ColorInfo, Failure};
 use flexlog_protocol::transfer::{Ask, Command, Phase, PhaseChange};
-use flexlog_protocol::{Color, ShardId};
+use flexlog_protocol::{Color, Epoch, Position, ShardId};
 use futures::future::try_join_all;
 use serde::de::DeserializeOwned;
 
@@ -80,6 +80,18 @@ impl Cluster {
             Err(Error::Failed(Failure::NoSuchColor(_))) => Ok(None),
             found => found.map(Some),
         }
+    }
+
+    /// Has a position serve in an epoch above `above`, and above the one that `after` has now. Gives that epoch.
+    ///
+    /// # Errors
+    /// Those of the operations.
+    pub async fn renew(&self, position: Position, mut above: Epoch, after: Option<Position>) -> Result<Epoch, Error> {
+        // Asked once: a repeated request must not outbid the claim that it has brought about.
+        if let Some(after) = after {
+            above = above.max(self.operate(&Operation::Epoch(after)).await?);
+        }
+        self.operate(&Operation::Renew { position, above }).await
     }
 }
 

@@ -18,12 +18,16 @@ const ASK_EVERY: Duration = Duration::from_millis(20);
 /// The tree as the metadata has it now.
 ///
 /// # Errors
-/// Those of the request; [`Error::Late`] while the metadata is away.
+/// Those of the request; [`Error::Late`] if the metadata stays away.
 pub async fn tree(cluster: &Cluster) -> Result<TreeInfo, Error> {
-    let tree = cluster.client().status().await?.tree;
-    match &tree.stale {
-        Some(why) => Err(Error::Late(format!("the metadata is away: {why}"))),
-        None => Ok(tree),
+    let begun = Instant::now();
+    loop {
+        let tree = cluster.client().status().await?.tree;
+        match &tree.stale {
+            None => return Ok(tree),
+            Some(why) if begun.elapsed() > WITHIN => return Err(Error::Late(format!("the metadata is away: {why}"))),
+            Some(_) => sleep(ASK_EVERY).await,
+        }
     }
 }
 

@@ -164,7 +164,7 @@ impl Import {
 
     /// Has the new color's owner count above `above`, and above all that the position `after` has counted.
     pub(crate) async fn renew(&self, above: Epoch, after: Option<Position>) -> Result<Epoch, Error> {
-        self.cluster.operate(&Operation::Renew { position: self.info.color.owner(), above, after }).await
+        self.cluster.renew(self.info.color.owner(), above, after).await
     }
 
     /// Gives the color the tags and the trim point of `source`, and its name. All records must have been pushed. `after` is the

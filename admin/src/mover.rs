@@ -12,7 +12,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::cluster::shards_of;
 use crate::import::Import;
-use crate::operation::{Operation, Outcome, Target, Transfer};
+use crate::operation::{Operation, Outcome, Survey, Target, Transfer};
 use crate::snapshot::Snapshot;
 use crate::{Cluster, Error};
 
@@ -65,7 +65,11 @@ pub(crate) async fn carry_out(cluster: &Cluster, to: Color) -> Result<(), Error>
             break transfer;
         }
         let mut attempt = Attempt { cluster, transfer: &transfer, copied, has_closed: false };
-        let Err(error) = attempt.run().await else { return Ok(()) };
+        let ended = tokio::select! {
+            ended = attempt.run() => ended,
+            () = cancelled(cluster, to) => continue,
+        };
+        let Err(error) = ended else { return Ok(()) };
         if attempt.copied > copied {
             (progress, copied) = (Instant::now(), attempt.copied);
         }
@@ -84,6 +88,17 @@ pub(crate) async fn carry_out(cluster: &Cluster, to: Color) -> Result<(), Error>
         cluster.enter(&source, transfer.attempt, Phase::Open).await?;
     }
     cluster.operate(&Operation::Abandon(to)).await
+}
+
+/// Ends once the move into `to` is given up.
+async fn cancelled(cluster: &Cluster, to: Color) {
+    loop {
+        sleep(RETRY_AFTER).await;
+        let survey = cluster.operate::<Survey>(&Operation::Survey).await;
+        if survey.is_ok_and(|survey| survey.transfers.iter().any(|it| it.to == to && it.failure.is_some())) {
+            return;
+        }
+    }
 }
 
 /// The color that is moved, unless it is deleted.

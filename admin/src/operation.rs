@@ -39,14 +39,14 @@ pub enum Operation {
     },
     /// Sets what the cluster spreads by load.
     Balance(Balance),
-    /// Waits until a position serves in an epoch above both of these. That epoch.
+    /// The epoch of a position's last claim.
+    Epoch(Position),
+    /// Waits until a position serves in an epoch above this one. That epoch.
     Renew {
         /// The position.
         position: Position,
         /// An epoch.
         above: Epoch,
-        /// A position whose present epoch counts.
-        after: Option<Position>,
     },
     /// A [`Survey`].
     Survey,

@@ -362,7 +362,7 @@ impl<S: LogStore> Engine<S> {
     /// anew.
     pub fn replaced(&mut self, peer: Peer) {
         match (peer, &self.cores) {
-            (Peer::Replica(replica), cores) => match cores.as_ref().and_then(|cores| cores.shard_of(replica)) {
+            (Peer::Replica(replica), cores) => match cores.as_ref().and_then(|cores| cores.shard_with(replica)) {
                 Some(shard) => {
                     self.queue.push_back(Message::Leader(shard, flexlog_sequencer::Input::Lost(replica)));
                     // It may still be there, and be taken in anew.

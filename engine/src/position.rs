@@ -141,6 +141,12 @@ impl PositionCores {
         self.config.shards.iter().find(|led| led.replicas.contains(&replica)).map(|led| led.shard)
     }
 
+    /// The same, also of a replica that is about to leave the view.
+    pub(crate) fn shard_with(&self, replica: ReplicaId) -> Option<ShardId> {
+        let has_member = |shard: &ShardId| self.view(*shard).is_some_and(|view| view.members.contains(&replica));
+        self.shard_of(replica).or_else(|| self.shards().find(has_member))
+    }
+
     /// The shard has these replicas.
     pub(crate) fn set_replicas(&mut self, shard: ShardId, replicas: Vec<ReplicaId>) {
         if let Some(led) = self.config.shards.iter_mut().find(|led| led.shard == shard) {

@@ -170,6 +170,11 @@ fn refusals(present: &Present, topology: &Topology) -> Vec<String> {
                 format!("shard {id} is led by '{leaf}' for good: add a new shard in its place, and its colors move");
             refuse(shard.line, why);
         }
+        let is_joining = tree.shard(id).is_some_and(|record| record.stage() == Stage::Joining);
+        if is_joining && tree.replicas_of(id).any(|record| topology.replica(record.replica).is_none()) {
+            let why = format!("shard {id} is being added with other replicas: give it and its replicas new ids");
+            refuse(shard.line, why);
+        }
         let new = shard.replicas.iter().filter(|replica| tree.replica(replica.id).is_none());
         if tree.replicas_of(id).count() + new.count() > MAX_VIEW_MEMBERS {
             refuse(

@@ -5,6 +5,7 @@ use rustc_hash::FxHashMap;
 use uuid::Uuid;
 
 use flexlog_protocol::api::{Answer, Failure, Request, RequestId};
+use flexlog_protocol::transfer::Locate;
 use flexlog_protocol::{Time, Token};
 
 use super::NEVER;
@@ -49,6 +50,12 @@ impl<C> Call<C> {
             _ => None,
         }
     }
+}
+
+/// A sequencer of a release without moves takes a `Locate` for a request to a replica, and would never be ready for it.
+fn is_unknown_to_node(request: &Request, not_ready: &str) -> bool {
+    matches!(request, Request::Aux { number: Locate::NUMBER, .. })
+        && not_ready.starts_with("this process has no replica")
 }
 
 /// The open calls.
@@ -142,6 +149,14 @@ impl<C> Calls<C> {
         routing: &mut Routing,
         in_doubt: &mut Option<InDoubt>,
     ) -> Option<CallOutcome<C>> {
+        let answer = match answer {
+            Answer::Failed { id, why: Failure::NotReady(why) }
+                if self.open.get(&id).is_some_and(|call| is_unknown_to_node(&call.request, &why)) =>
+            {
+                Answer::Failed { id, why: Failure::Unsupported("moves of colors".to_owned()) }
+            }
+            answer => answer,
+        };
         let (why, decision) = match answer {
             Answer::Failed { why: Failure::NotReady(why), .. } => (why, None),
             Answer::Pending { number, decision, .. } => {

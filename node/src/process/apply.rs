@@ -118,6 +118,10 @@ impl<'a> Apply<'a> {
     /// Does a step, or as much of it as can be done now.
     pub(crate) async fn take(&self, step: &Step) -> Result<(), StepError> {
         let metadata = &*self.metadata;
+        if let Step::RemoveReplica(..) | Step::RemoveShard(_) | Step::RemoveSequencer(_) = step {
+            // After an interruption the voters may be named, and those that go may still vote.
+            self.await_voters().await?;
+        }
         match step {
             Step::AddShard(shard) => self.add_shard(*shard).await,
             Step::AddSequencer(name) => {
@@ -145,12 +149,10 @@ impl<'a> Apply<'a> {
             }
             Step::Voters(wanted) => {
                 operations::set_voters(metadata, |_| wanted.clone()).await?;
-                let voters = Voters::of(self.options)?;
-                let waiting =
-                    || StepError::Waiting("not all voters vote yet: see `flexlog metadata status`".to_owned());
-                Voters::all_vote(&voters.statuses().await).then_some(()).ok_or_else(waiting)
+                self.await_voters().await
             }
             Step::RemoveReplica(replica, shard) => {
+                self.complete_view(*shard).await?;
                 if operations::remove_replica(metadata, *replica).await? {
                     return Ok(());
                 }
@@ -169,6 +171,33 @@ impl<'a> Apply<'a> {
         }
     }
 
+    /// The file's replicas that are not in their shards' views.
+    pub(crate) async fn absent(&self) -> Result<Vec<ReplicaId>, StepError> {
+        let tree = self.tree().await?;
+        let absent = tree.shards.iter().flat_map(|shard| outside_view(&tree, shard.shard));
+        Ok(absent.filter(|replica| self.topology.replica(*replica).is_some()).collect())
+    }
+
+    /// A leader lets a member go only once all other replicas are members. So of those that are not, the ones that the file lacks
+    /// are removed, and the others may join, also if an interrupted run has drained them.
+    async fn complete_view(&self, shard: ShardId) -> Result<(), StepError> {
+        for replica in outside_view(&self.tree().await?, shard) {
+            if self.topology.replica(replica).is_some() {
+                drain::set_drained(&self.cluster, replica, false).await.map_err(waiting)?;
+            } else {
+                operations::remove_replica(&*self.metadata, replica).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn await_voters(&self) -> Result<(), StepError> {
+        if self.topology.voters().is_empty() || Voters::all_vote(&Voters::of(self.options)?.statuses().await) {
+            return Ok(());
+        }
+        Err(StepError::Waiting("not all voters vote yet: see `flexlog metadata status`".to_owned()))
+    }
+
     fn how_to_start(&self, name: &str, address: &str) -> String {
         format!("start it at {address} with `flexlog run {name} --config {}`", self.topology.file.display())
     }
@@ -181,8 +210,7 @@ impl<'a> Apply<'a> {
 
     /// Waits until a position serves; if it `has_changed`, in an incarnation that knows of that.
     async fn await_serving(&self, position: Position, has_changed: bool) -> Result<(), StepError> {
-        let renew = Operation::Renew { position, above: Epoch(0), after: has_changed.then_some(position) };
-        Ok(self.cluster.operate::<Epoch>(&renew).await.map(drop)?)
+        Ok(self.cluster.renew(position, Epoch(0), has_changed.then_some(position)).await.map(drop)?)
     }
 
     /// Waits until a position does not wait for something that was removed below it, unless it has nothing else.
@@ -198,6 +226,7 @@ impl<'a> Apply<'a> {
             return Ok(());
         }
         self.running(&Topology::replica_name(replica), &record.addresses.concat()).await?;
+        drain::set_drained(&self.cluster, replica, false).await.map_err(waiting)?;
         Err(StepError::Waiting(format!("replica {replica} copies shard {}", record.shard)))
     }
 
@@ -241,7 +270,10 @@ impl<'a> Apply<'a> {
         if record.addresses == [address] {
             return self.await_member(replica).await;
         }
-        let replicas = tree.replicas_of(record.shard).count();
+        if tree.shard(record.shard).is_some_and(|shard| shard.view.members.contains(&replica)) {
+            self.complete_view(record.shard).await?;
+        }
+        let replicas = self.tree().await?.replicas_of(record.shard).count();
         let state = if tree.shard(record.shard).is_some_and(|shard| replicas > shard.min_view as usize) {
             drain::drain_replica(&self.cluster, replica).await.map_err(waiting)?;
             "is drained"
@@ -277,7 +309,10 @@ impl<'a> Apply<'a> {
             self.move_color(name, &Target { owner, width: None, shards: place.shards }).await?;
         }
         if has_served {
-            let others = tree.shards.iter().filter(|it| it.shard != shard && it.stage() != Stage::Joining);
+            // One below a sequencer that has not joined has had no color, and may have no leader.
+            let is_led = |leaf| tree.path(leaf).all(|position| position.stage() != Stage::Joining);
+            let others =
+                tree.shards.iter().filter(|it| it.shard != shard && it.stage() != Stage::Joining && is_led(it.leaf));
             mover::settle_decisions(&self.cluster, shard, &Vec::from_iter(others.map(|it| it.shard))).await?;
         }
         match operations::set_shard_stage(metadata, shard, Stage::Removed).await {
@@ -304,6 +339,11 @@ impl<'a> Apply<'a> {
             }
         }
     }
+}
+
+fn outside_view(tree: &Tree, shard: ShardId) -> Vec<ReplicaId> {
+    let is_member = |replica: &ReplicaId| tree.shard(shard).is_some_and(|it| it.view.members.contains(replica));
+    tree.replicas_of(shard).map(|record| record.replica).filter(|replica| !is_member(replica)).collect()
 }
 
 /// For what a failover or a restart mends.

@@ -52,7 +52,12 @@ impl Server {
     pub(super) async fn locate(&self, color: Color) -> Result<ColorInfo, Failure> {
         match operations::locate(&*self.metadata, color).await.map_err(failure)? {
             Some(record) if record.is_tombstone() => Err(Failure::deleted(color)),
-            Some(record) => Ok(self.catalog.info(record)),
+            Some(record) => {
+                // A mover would take some of the shards for all of them.
+                let (shards, info) = (record.shards.len(), self.catalog.info(record));
+                let behind = || Failure::NotReady(format!("'{}' does not know all shards of the color yet", self.name));
+                (info.shards.len() == shards).then_some(info).ok_or_else(behind)
+            }
             None => Err(NotServed::NoSuchColor.failure(color)),
         }
     }
@@ -68,16 +73,17 @@ impl Server {
         match operation {
             Operation::Prepare => reply(self.prepare().await?),
             Operation::Move { name, target } => reply(self.begin_move(&name, &target).await?),
-            Operation::Restore { name, target } => {
-                let (name, tree) = (color_name(&name)?, operations::tree(metadata).await.map_err(failure)?);
-                let placement = resolve(&tree, &name, &target, None)?;
-                reply(operations::begin_transfer(metadata, &name, None, &placement).await.map_err(failure)?)
-            }
+            Operation::Restore { name, target } => reply(self.begin_restore(&name, &target).await?),
             Operation::Balance(balance) => {
                 operations::set_balance(metadata, balance).await.map_err(failure)?;
-                reply(self.steward.wake())
+                self.steward.wake();
+                reply(())
             }
-            Operation::Renew { position, above, after } => reply(self.renew(position, above, after).await?),
+            Operation::Epoch(position) => {
+                let holder = operations::position(metadata, position).await.map_err(failure)?.holder;
+                reply(holder.map_or(Epoch(0), |holder| holder.epoch))
+            }
+            Operation::Renew { position, above } => reply(self.renew(position, above).await?),
             Operation::Survey => reply(self.survey().await.map_err(failure)?),
             Operation::Claim(to) => reply(operations::claim_transfer(metadata, to).await.map_err(failure)?),
             Operation::Finish { to, attempt } => {
@@ -88,15 +94,16 @@ impl Server {
             }
             Operation::Abandon(to) => {
                 operations::abandon_transfer(metadata, to).await.map_err(failure)?;
-                // The only server of a cluster does not follow its metadata.
-                let record = operations::color(metadata, to).await.map_err(failure)?;
-                reply(record.filter(ColorRecord::is_tombstone).iter().for_each(|record| self.color_deleted(record)))
+                reply(self.free_if_abandoned(to).await?)
             }
             Operation::Await(transfer) => {
                 reply(wait_for(async || self.outcome(&transfer).await).await?.unwrap_or(Outcome::UnderWay))
             }
             Operation::Drain { replica, is_drained } => reply(self.drain(replica, is_drained)?),
-            Operation::TakeOver => reply(self.drive_standby(Input::TakeOver)),
+            Operation::TakeOver => {
+                self.drive_standby(Input::TakeOver);
+                reply(())
+            }
         }
     }
 
@@ -148,18 +155,29 @@ impl Server {
         transfer.map(Some).map_err(failure)
     }
 
-    async fn renew(
-        self: &Rc<Self>,
-        position: Position,
-        above: Epoch,
-        after: Option<Position>,
-    ) -> Result<Epoch, Failure> {
+    /// It gives up an interrupted restore of the same name.
+    async fn begin_restore(self: &Rc<Self>, name: &str, target: &Target) -> Result<Transfer, Failure> {
+        let (name, metadata) = (color_name(name)?, &*self.metadata);
+        let placement = resolve(&operations::tree(metadata).await.map_err(failure)?, &name, target, None)?;
+        let before = operations::cluster(metadata).await.map_err(failure)?.map(|cluster| cluster.transfers());
+        let transfer = operations::begin_transfer(metadata, &name, None, &placement).await.map_err(failure)?;
+        for earlier in before.iter().flatten().filter(|earlier| earlier.name == transfer.name) {
+            self.free_if_abandoned(earlier.to).await?;
+        }
+        Ok(transfer)
+    }
+
+    /// The only server of a cluster does not follow its metadata, and would keep the records.
+    async fn free_if_abandoned(self: &Rc<Self>, color: Color) -> Result<(), Failure> {
+        let record = operations::color(&*self.metadata, color).await.map_err(failure)?;
+        if let Some(tombstone) = record.filter(ColorRecord::is_tombstone) {
+            self.color_deleted(&tombstone);
+        }
+        Ok(())
+    }
+
+    async fn renew(self: &Rc<Self>, position: Position, above: Epoch) -> Result<Epoch, Failure> {
         let metadata = &*self.metadata;
-        let holder = match after {
-            Some(after) => operations::position(metadata, after).await.map_err(failure)?.holder,
-            None => None,
-        };
-        let above = holder.map_or(above, |holder| holder.epoch.max(above));
         let record = operations::want_epoch(metadata, position, above).await.map_err(failure)?;
         let name = record.name.clone();
         if self.peers.is_none() {

@@ -127,6 +127,10 @@ impl Server {
                 }
                 Event::Up(peer) => {
                     tracing::info!(%peer, "connected");
+                    // Of a process that was never reached no restart is reported.
+                    if let Peer::Replica(replica) = peer {
+                        self.end_drain(replica);
+                    }
                     self.engine.borrow_mut().reached(peer);
                 }
                 Event::Down { peer, why } => {

@@ -84,7 +84,7 @@ impl Server {
         Ok(())
     }
 
-    /// A replica that was drained has restarted. [`Server::run`] comes next.
+    /// A replica that was drained has restarted, or is reached anew. [`Server::run`] comes next.
     pub(super) fn end_drain(&self, replica: ReplicaId) {
         let was_drained = self.holder.as_ref().is_some_and(|holder| holder.drained.borrow_mut().remove(&replica));
         let tree = self.catalog.tree();

@@ -83,7 +83,7 @@ pub async fn begin_transfer(
             return refused("64 moves and restores are under way: wait for some, which `flexlog status` names");
         }
         let (record, cluster) = new_color(store, cluster, name.clone(), placement).await?;
-        let transfer = Transfer { name, from, to: record.color, attempt: cluster.attempts() + 1, failure: None };
+        let transfer = Transfer { name, from, to: record.color, attempt: next_attempt(&cluster), failure: None };
         transfers.push(transfer.clone());
         let cluster = cluster.with_transfers(transfers).with_attempts(transfer.attempt);
         let transaction = Transaction::new().put(Key::Color(record.color), record);
@@ -93,6 +93,11 @@ pub async fn begin_transfer(
     }
 }
 
+/// Shards remember attempts. They begin with the epoch, so they go on upwards where the metadata is rebuilt or brought forward.
+fn next_attempt(cluster: &ClusterRecord) -> u64 {
+    (cluster.attempts() + 1).max(u64::from(cluster.next_epoch.0) << 32)
+}
+
 /// Changes the transfer into `to`, and gives it as it is then; `None` if it has ended.
 async fn change(
     store: &dyn Metadata,
@@ -100,8 +105,8 @@ async fn change(
     change: impl Fn(&mut Transfer, u64),
 ) -> Result<Option<Transfer>, OperationError> {
     let changed = |cluster: ClusterRecord| {
-        let (mut transfers, attempts) = (cluster.transfers(), cluster.attempts());
-        transfers.iter_mut().filter(|known| known.to == to).for_each(|known| change(known, attempts + 1));
+        let (mut transfers, attempts, next) = (cluster.transfers(), cluster.attempts(), next_attempt(&cluster));
+        transfers.iter_mut().filter(|known| known.to == to).for_each(|known| change(known, next));
         let attempts = transfers.iter().fold(attempts, |most, known| most.max(known.attempt));
         Ok(cluster.with_transfers(transfers).with_attempts(attempts))
     };

@@ -79,6 +79,11 @@ fn what_cannot_be_done_is_refused_with_its_line() {
         let said = refused(&present(), &text);
         assert!(said.contains(why), "{said}");
     }
+    let mut joining = present();
+    joining.tree.shards[0] = joining.tree.shards[0].clone().with_stage(Stage::Joining);
+    let said = refused(&joining, &FILE.replace("id = 1\naddress", "id = 6\naddress"));
+    assert!(said.contains("shard 1 is being added with other replicas"), "{said}");
+
     let without_right = FILE.split("[[sequencer]]\nname = \"right\"").next().unwrap();
     let mut present = Present { displaced: vec![color(0, &[1, 2, 3])], ..present() };
     present.cluster.set_voters(&[Voter { name: "right".into(), address: "h:3".into() }]);

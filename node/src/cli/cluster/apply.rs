@@ -40,6 +40,10 @@ pub(super) async fn run(args: ApplyArgs) -> Result<(), Stop> {
     let refused = |all: Vec<String>| Stop::Failed(format!("nothing was changed:\n{}", all.join("\n")));
     let steps = persist(args.timeout, async || apply.plan().await).await?.map_err(refused)?;
     if steps.is_empty() {
+        for name in persist(args.timeout, async || apply.absent().await).await?.into_iter().map(Topology::replica_name)
+        {
+            note(&format!("{name} is out of its view: start it, or if it runs, try `flexlog drain {name} --undo`"));
+        }
         return Ok(writeln!(io::stdout(), "the cluster is as {file} describes it")?);
     }
     steps.iter().try_for_each(|step| writeln!(io::stdout(), "{step}"))?;
@@ -51,6 +55,10 @@ pub(super) async fn run(args: ApplyArgs) -> Result<(), Stop> {
         persist(args.timeout, async || apply.take(step).await).await?;
         writeln!(io::stdout(), "done: {step}{}", afterwards(step))?;
     }
+    // Not before: they may have been voters.
+    if steps.iter().any(|step| matches!(step, Step::Standbys(..))) {
+        note(&format!("standbys that {file} does not name can be stopped"));
+    }
     let made = count(steps.len(), "change");
     Ok(writeln!(io::stdout(), "{made} made. Give every process {file} before its next start")?)
 }
@@ -61,7 +69,6 @@ fn afterwards(step: &Step) -> &'static str {
         Step::RemoveReplica(..) => ". Stop it; its folder can go",
         Step::RemoveShard(_) => ". Stop its replicas; their folders can go",
         Step::RemoveSequencer(_) => ". Stop its processes",
-        Step::Standbys(..) => ". Stop any other standby of it",
         _ => "",
     }
 }

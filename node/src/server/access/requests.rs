@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use flexlog_protocol::access::{AccessRequest, AppendNotice};
 use flexlog_protocol::api::{Answer, AppendRefusal, AppendRequest, Failure, Request};
+use flexlog_protocol::transfer::Placement;
 use flexlog_protocol::{Append, Color, Note};
 use flexlog_tree_config::access::composed;
 use flexlog_tree_config::operations;
@@ -190,7 +191,10 @@ impl Passage<'_> {
     async fn appends(&mut self, request: Arc<AppendRequest>) {
         for run in request.appends.chunk_by(|a, b| a.color() == b.color()) {
             let (color, caller) = (run[0].color(), self.server.caller(self.client));
-            let Verdict { name, refusal } = self.server.verdict(&caller, Action::Append, color).await;
+            // An import chooses its numbers, so it could replace the records of a color that is being moved.
+            let is_import = run.iter().any(|append| append.guard().and_then(Placement::of).is_some());
+            let action = if is_import { Action::Manage } else { Action::Append };
+            let Verdict { name, refusal } = self.server.verdict(&caller, action, color).await;
             let who = self.client.visitor.who(&caller);
             let deed = Deed { who, action: Action::Append.name(), color: name, outcome: Outcome::Allowed };
             let Some(why) = refusal else {
