@@ -215,6 +215,7 @@ fn root(criterion: &mut Criterion) {
     root.sequencer.start(&mut root.from_sequencer);
     root.leader.start(NOW, &mut root.from_leader);
     root.commits(&ToLeader::Sealed(Box::new(SealReport {
+        phases: Vec::new(),
         last: (Epoch(0), Lsn(0)),
         commit: Lsn(0),
         view: None,

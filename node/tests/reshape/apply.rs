@@ -158,3 +158,20 @@ fn a_drained_process_has_no_duties_until_it_restarts() {
     assert!(rig.run(&["drain", "replica-9"]).unwrap_err().contains("there is no replica 9"));
     load.check();
 }
+
+#[test]
+fn neither_a_dead_replica_that_goes_nor_a_drained_one_that_stays_holds_a_removal_up() {
+    let _turn = turn();
+    let Some(mut rig) = Rig::new(false) else { return };
+    rig.shards.insert(1, ("leaf-1", vec![1, 2, 3, 4, 5]));
+    rig.start_all();
+    until(|| rig.run(&["drain", "replica-3"]));
+    rig.kill("replica-5");
+    let load = Load::start(rig.builder(), rig.seeds(), &["a"]);
+    load.goes_on();
+    rig.shards.insert(1, ("leaf-1", vec![1, 2, 3]));
+    rig.write();
+    apply(&mut rig);
+    assert_eq!(rig.members(1), [1, 2, 3]);
+    load.check();
+}

@@ -49,6 +49,12 @@ async fn each_principal_does_what_its_roles_allow_below_their_prefixes() {
     let (c, d) = (writer.color("shop/c").await.unwrap(), writer.color("shop/d").await.unwrap());
     writer.append_atomic([part(&c), part(&d)]).await.unwrap();
 
+    // Records under numbers of one's own choice.
+    let (info, nowhere) = (writer.color_info("shop/c").await.unwrap(), SeqNum::MIN);
+    let placement = flexlog_protocol::transfer::Placement { after: nowhere, first: nowhere };
+    let import = writer.import(&info, info.shards[0].shard, placement, vec![Record::new("mine").unwrap()]);
+    assert_eq!(import.await.unwrap().await.unwrap_err().access_refusal(), DENIED);
+
     // Whether a color is there is not told.
     let said = async |name: &str| reader.existing_color(name).await.unwrap_err().to_string().replace(name, "");
     assert_eq!(said("secret").await, said("absent").await);
