@@ -90,8 +90,9 @@ impl Cut {
             };
             let is_blind = infos.iter().flat_map(shards_of).any(|shard| !shards.contains(&shard));
             let best = infos.into_iter().map(|info| (image_of(&info), info)).max_by_key(|(image, _)| rank(image));
-            let Some((image, info)) = best.filter(|(image, _)| rank(image) == 4 || rank(image) != 2 && !is_blind)
-            else {
+            let is_seen = |info: &ColorInfo| shards_of(info).iter().all(|shard| shards.contains(shard));
+            let best = best.filter(|(image, info)| rank(image) == 4 && is_seen(info) || rank(image) != 2 && !is_blind);
+            let Some((image, info)) = best else {
                 return Err(changed(&name).into());
             };
             let mut image = image.unwrap_or_else(|| ColorImage { color: info.color, ..ColorImage::default() });

@@ -9,6 +9,7 @@ use std::thread;
 use flexlog_protocol::api::ReplicaStatus;
 use flexlog_protocol::disk;
 use flexlog_protocol::media::{Recovered, StoreIdentity};
+use flexlog_protocol::transfer::Phase;
 use flexlog_protocol::{ClusterId, Color, ReplicaId, ShardId, StoreId, View};
 use flexlog_replica::{Damage, Replica};
 use flexlog_storage_pm::device::AnyDevice;
@@ -250,6 +251,15 @@ pub(crate) async fn nameless_colors<'a>(
     Ok(colors)
 }
 
+/// The colors that the metadata has as being filled, and that are open by the logs. To give their transfers up would delete them.
+pub(crate) async fn filled_colors(metadata: &dyn Metadata, logs: &[Log<'_>]) -> Result<Vec<Color>, OperationError> {
+    let transfers = operations::cluster(metadata).await?.map(|cluster| cluster.transfers()).unwrap_or_default();
+    let is_open = |to: &Color| {
+        logs.iter().any(|(_, core)| core.phase(*to) == Phase::Open && core.numbered_colors().any(|color| color == *to))
+    };
+    Ok(transfers.iter().filter(|it| it.failure.is_none()).map(|it| it.to).filter(is_open).collect())
+}
+
 /// Gives the metadata what it lacks of the logs.
 pub(crate) async fn rebuild(metadata: &dyn Metadata, shard: ShardId, logs: &[Log<'_>]) -> Result<(), OperationError> {
     for (_, core) in logs {
@@ -260,6 +270,12 @@ pub(crate) async fn rebuild(metadata: &dyn Metadata, shard: ShardId, logs: &[Log
     for color in nameless_colors(metadata, shard, logs).await?.into_keys() {
         operations::name_lost_color(metadata, color, shard).await?;
         tracing::warn!("the name of the color with id {color} is lost: it is called lost-{color} now");
+    }
+    for color in filled_colors(metadata, logs).await? {
+        operations::name_lost_transfer(metadata, color).await?;
+        tracing::warn!(
+            "a move or restore has ended after the metadata was copied: its color is called lost-{color} now"
+        );
     }
     Ok(())
 }

@@ -36,7 +36,7 @@ pub use self::reshape::{
 };
 pub use self::transfer::{
     MAX_TRANSFERS, abandon_transfer, begin_transfer, claim_transfer, fail_transfer, finish_transfer, locate,
-    note_served, prepare, set_balance, want_epoch,
+    name_lost_transfer, note_served, prepare, set_balance, want_epoch,
 };
 pub use self::tree::{Tree, tree};
 pub use self::view::{ViewChange, change_view};

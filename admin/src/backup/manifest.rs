@@ -76,6 +76,8 @@ pub(super) struct Chunk {
     /// The number of its last record.
     #[serde(with = "raw")]
     pub last: SeqNum,
+    /// That record's checksum.
+    pub last_crc: u32,
 }
 
 impl Chunk {

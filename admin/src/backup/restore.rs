@@ -73,7 +73,8 @@ pub async fn restore(
     let run = Run { cluster, store, shards, remark };
     let is_origin = summary.cluster == cluster.client().cluster();
     let compare = async |(entry, info): &(&Entry, &ColorInfo)| {
-        let is_original = is_origin && info.color == entry.image.color;
+        let now = if is_origin { cluster.locate(entry.image.color).await? } else { None };
+        let is_original = now.is_some_and(|now| now.color == info.color);
         if !is_original && persist(&Cell::default(), async || run.is_restored(entry, info).await).await? {
             return Ok(());
         }
@@ -85,8 +86,15 @@ pub async fn restore(
     };
     stream::iter(&there).map(compare).buffered(COLORS).try_collect::<()>().await?;
     // A restore may have been interrupted just before this step.
-    for (entry, _) in there.iter().filter(|(_, info)| info.retention.is_unlimited()) {
-        run.set_retention(entry).await?;
+    for (entry, info) in
+        there.iter().filter(|(entry, info)| info.retention.is_unlimited() && !entry.retention.is_unlimited())
+    {
+        let snapshot = Snapshot::take(cluster, &shards_of(info), Scope::Color(info.color), false).await?;
+        if snapshot.read(info.color, entry.image.end, SeqNum::MAX).next().await?.is_none() {
+            run.set_retention(entry).await?;
+        } else {
+            remark(&format!("color '{}' is in use, so it does not get the backup's retention", entry.name));
+        }
     }
 
     // After a failure those under way go on to their end, so that none is left half filled.

@@ -40,14 +40,14 @@ pub async fn take(cluster: &Cluster, store: &Store, names: &[String], remark: Re
     let id = ids.last().map_or(1, |last| last.saturating_add(1));
     let (entries, pack) = (earlier(store, &ids, of, remark).await?, Pack(id, Uuid::new_v4().as_u64_pair().1, 0));
     let packer = Packer { store, pack, object: format::begin(), upload: None, records: 0, bytes: 0 };
-    let mut run = Run { cluster, entries, packer };
+    let mut run = Run { cluster, entries, packer, goals: BTreeMap::new(), steps: 0 };
     let mut progress = (Instant::now(), 0);
     let time = loop {
         match run.copy_cut(names).await {
             Ok(time) => break time,
             Err(error) => {
-                if run.packer.bytes > progress.1 {
-                    progress = (Instant::now(), run.packer.bytes);
+                if run.steps > progress.1 {
+                    progress = (Instant::now(), run.steps);
                 }
                 if !error.is_transient() || progress.0.elapsed() > GIVE_UP_AFTER {
                     return Err(error);
@@ -137,6 +137,9 @@ struct Run<'a> {
     /// What is stored of each color: by earlier backups, and from earlier cuts of this one.
     entries: BTreeMap<String, Entry>,
     packer: Packer<'a>,
+    /// The end of each color in its first cut, and the steps towards those. Later appends would be progress for ever.
+    goals: BTreeMap<String, SeqNum>,
+    steps: u64,
 }
 
 /// What is to be read of a color: up to `settled.end` for good, and the rest for this cut alone.
@@ -152,6 +155,7 @@ struct Piece {
     bytes: Vec<u8>,
     records: u64,
     last: SeqNum,
+    last_crc: u32,
 }
 
 impl Run<'_> {
@@ -179,7 +183,7 @@ impl Run<'_> {
     }
 
     async fn copy(&mut self, cut: &Cut) -> Result<(), Error> {
-        let checks = stream::iter(&cut.colors).map(|color| self.is_continued(color));
+        let checks = stream::iter(&cut.colors).map(|color| self.is_continued(&cut.snapshot, color));
         let continued: Vec<bool> = checks.buffered(READERS).try_collect().await?;
         let (mut earlier, mut wanted) = (std::mem::take(&mut self.entries), Vec::new());
         for (CutColor { info, image }, is_continued) in cut.colors.iter().zip(continued) {
@@ -188,6 +192,7 @@ impl Run<'_> {
             chunks.retain(|chunk| chunk.last < from && Some(chunk.last) > image.trim);
             let (name, owner, width) = (info.name.clone(), info.owner.clone(), info.shards.len() as u32);
             let (retention, image) = (info.retention, image.clone());
+            self.goals.entry(name.clone()).or_insert(image.end);
             let settled = from..from.max(settled(&cut.snapshot, &image));
             wanted.push(Wanted { name: &info.name, color: info.color, settled });
             self.entries.insert(name.clone(), Entry { name, owner, width, retention, settled: from, chunks, image });
@@ -203,7 +208,8 @@ impl Run<'_> {
             let chunk = self.packer.add(&piece).await?;
             if let Some(entry) = self.entries.get_mut(wanted.name) {
                 entry.chunks.push(chunk);
-                entry.settled = wanted.settled.end.min(chunk.last.above());
+                let before = std::mem::replace(&mut entry.settled, wanted.settled.end.min(chunk.last.above()));
+                self.steps += u64::from(before < entry.settled && Some(&before) < self.goals.get(wanted.name));
             }
         }
         // Both are in the order of the names.
@@ -212,14 +218,21 @@ impl Run<'_> {
     }
 
     /// Whether what is stored under the name of a color is of that color.
-    async fn is_continued(&self, CutColor { info, image }: &CutColor) -> Result<bool, Error> {
-        let Some(Entry { image: before, .. }) = self.entries.get(&info.name) else { return Ok(false) };
-        if before.color == info.color {
-            return Ok(!has_gone_back(before, image));
-        }
-        // Both, since it may have been moved again after the cut.
-        let (old, new) = (self.cluster.locate(before.color).await?, self.cluster.locate(info.color).await?);
-        Ok(old.zip(new).is_some_and(|(old, new)| old.color == new.color))
+    async fn is_continued(&self, snapshot: &Snapshot, CutColor { info, image }: &CutColor) -> Result<bool, Error> {
+        let Some(entry @ Entry { image: before, .. }) = self.entries.get(&info.name) else { return Ok(false) };
+        let is_same = if before.color == info.color {
+            !has_gone_back(before, image)
+        } else {
+            // Both, since it may have been moved again after the cut.
+            let (old, new) = (self.cluster.locate(before.color).await?, self.cluster.locate(info.color).await?);
+            old.zip(new).is_some_and(|(old, new)| old.color == new.color)
+        };
+        // A cluster that has gone back gives the same numbers to other records.
+        let last = entry.chunks.iter().rfind(|chunk| chunk.last < entry.settled);
+        let Some(chunk) = last.filter(|chunk| is_same && Some(chunk.last) > image.trim) else { return Ok(is_same) };
+        let now = snapshot.read(info.color, chunk.last, chunk.last.above()).next().await?.unwrap_or_default();
+        let may_be_gone = || image.tags.iter().any(|tag| tag.trim >= Some(chunk.last));
+        Ok(now.first().map_or_else(may_be_gone, |(_, record)| record.full_crc() == chunk.last_crc))
     }
 }
 
@@ -245,7 +258,7 @@ fn pieces(snapshot: &Snapshot, color: Color, numbers: Range<SeqNum>) -> impl Str
         {
             for (number, record) in records {
                 format::put_record(&mut piece.bytes, number, &record);
-                (piece.records, piece.last) = (piece.records + 1, number);
+                (piece.records, piece.last, piece.last_crc) = (piece.records + 1, number, record.full_crc());
             }
         }
         Ok((piece.records > 0).then_some((piece, reader)))
@@ -264,14 +277,14 @@ struct Packer<'a> {
 }
 
 impl Packer<'_> {
-    async fn add(&mut self, Piece { bytes, records, last }: &Piece) -> Result<Chunk, Error> {
+    async fn add(&mut self, Piece { bytes, records, last, last_crc }: &Piece) -> Result<Chunk, Error> {
         if self.object.len() + bytes.len() > PACK_BYTES {
             self.send().await?;
         }
         let (offset, len) = (self.object.len() as u32, bytes.len() as u32);
         self.object.extend_from_slice(bytes);
         (self.records, self.bytes) = (self.records + records, self.bytes + u64::from(len));
-        Ok(Chunk { pack: self.pack, offset, len, crc: crc32c(bytes), last: *last })
+        Ok(Chunk { pack: self.pack, offset, len, crc: crc32c(bytes), last: *last, last_crc: *last_crc })
     }
 
     async fn send(&mut self) -> Result<(), Error> {

@@ -220,6 +220,55 @@ fn damage_is_named_and_no_color_is_made_of_it() {
     assert_eq!(said(&server, &["backup", backups, "--verify"])["records"], 2);
 }
 
+#[tokio::test]
+async fn a_cluster_that_has_gone_back_shares_no_records_with_its_earlier_backups() {
+    let Some(root) = folder(On::Tmpfs) else { return };
+    let (data, copy, backups) = (root.path().join("data"), root.path().join("copy"), &path(root.path(), "backups"));
+    let server = start(&data, "1");
+    server.run(&["color", "create", "c"]);
+    server.terminate();
+    assert!(Command::new("cp").arg("-a").args([&data, &copy]).status().unwrap().success());
+    let server = start(&data, "1");
+    server.run_with(&["append", "c"], b"given up\n");
+    server.run(&["backup", backups]);
+    server.terminate();
+
+    let server = start(&copy, "1");
+    server.run_with(&["append", "c"], b"one\ntwo\n");
+    server.run(&["backup", backups]);
+    let new = start(&root.path().join("new"), "1");
+    new.run(&["restore", backups]);
+    assert_same(&server, &new).await;
+}
+
+#[test]
+fn a_moved_color_is_not_taken_for_a_restored_one_nor_lost_with_metadata_from_amid_its_move() {
+    let Some(root) = folder(On::Tmpfs) else { return };
+    let (data, backups) = (root.path().join("data"), &path(root.path(), "backups"));
+    let server = start(&data, "2");
+    server.run(&["color", "create", "c", "--owner", "root"]);
+    server.run_with(&["append", "c"], b"before\n");
+    server.run(&["backup", backups]);
+    server.run(&["color", "move", "c", "--shard", "2"]);
+    assert!(server.fails(&["restore", backups], b"", 1).contains("'c' exists"));
+    server.run_with(&["append", "c"], b"after\n");
+    server.terminate();
+
+    let file = data.join("metadata/journal");
+    let journal = fs::read_to_string(&file).unwrap();
+    fs::write(&file, String::from_iter(journal.split_inclusive('\n').take_while(|line| !line.contains("moved_to"))))
+        .unwrap();
+    let mut forward = Command::new(crate::support::BINARY);
+    forward.args(["metadata", "forward", "--yes"]).arg(&data);
+    let output = run(forward, b"");
+    let said = text(&[output.stdout, output.stderr].concat());
+    let id = said.split_once("will be called lost-").unwrap_or_else(|| panic!("{said}")).1;
+    let lost = format!("lost-{}", id.split_whitespace().next().unwrap());
+    let server = start(&data, "2");
+    server.run(&["color", "delete", "c", "--yes"]);
+    assert_eq!(server.run(&["read", &lost]), "before\nafter\n");
+}
+
 /// Runs a command, and kills it once it has got so far.
 async fn kill_when(mut command: Command, is_far_enough: impl AsyncFn() -> bool) {
     let mut child: Child = command.stdout(Stdio::null()).spawn().unwrap();

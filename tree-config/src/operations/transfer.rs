@@ -163,6 +163,29 @@ pub async fn abandon_transfer(store: &dyn Metadata, to: Color) -> Result<(), Ope
     }
 }
 
+/// Ends a transfer in an earlier copy of the metadata, whose new color may have been used since. That is called `lost-` and its id.
+///
+/// # Errors
+/// Those of reading and committing.
+pub async fn name_lost_transfer(store: &dyn Metadata, to: Color) -> Result<(), OperationError> {
+    let name = ColorName::new(format!("lost-{to}")).map_err(|error| OperationError::Layout(error.to_string()))?;
+    loop {
+        let (version, cluster): (_, ClusterRecord) = read(store, &Key::Cluster).await?;
+        let mut transfers = cluster.transfers();
+        if transfers.extract_if(.., |known| known.to == to).next().is_none() {
+            return Ok(());
+        }
+        let (_, target): (_, ColorRecord) = read(store, &Key::Color(to)).await?;
+        let transaction = Transaction::new()
+            .replace(Key::Cluster, version, cluster.with_transfers(transfers))
+            .put(Key::Color(to), ColorRecord { name: name.clone(), ..target })
+            .put(Key::ColorName(name.clone()), to);
+        if try_commit(store, transaction).await? {
+            return Ok(());
+        }
+    }
+}
+
 /// Gives the new color its name, and the retention of the color that had it. That one becomes a tombstone which leads here.
 ///
 /// # Errors

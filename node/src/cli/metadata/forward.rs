@@ -166,7 +166,8 @@ async fn lacks(metadata: &dyn Metadata, tree: &Tree, all: &[Found]) -> Result<Ve
         if let Some(number) = core.view().map(|view| view.number).filter(|number| Some(*number) > known) {
             views.entry(*shard).and_modify(|newest| *newest = number.max(*newest)).or_insert(number);
         }
-        for color in stores::nameless_colors(metadata, *shard, &found.log()).await?.into_keys() {
+        let nameless = stores::nameless_colors(metadata, *shard, &found.log()).await?;
+        for color in nameless.into_keys().chain(stores::filled_colors(metadata, &found.log()).await?) {
             // Another replica of the shard may be behind.
             let phase = colors.entry((color, *shard)).or_insert(Phase::Importing);
             *phase = core.phase(color).max(*phase);
