@@ -36,10 +36,11 @@ fn relieve<P: Ord + Clone>(items: &mut [Item<P>]) -> Option<usize> {
     let moves = items.iter().enumerate().flat_map(|(at, item)| item.others.iter().map(move |to| (at, item, to)));
     let gains = moves.filter(|(_, item, _)| loads[&item.place] > limit).map(|(at, item, to)| {
         let (from, there) = (loads[&item.place], loads[to]);
-        (from - (from - item.load).max(there + item.load), from, at, to)
+        (from - (from - item.load).max(there + item.load), from, there, at, to)
     });
-    // A smaller gain may be noise.
-    let (.., at, to) = gains.filter(|(gain, from, ..)| *gain > from / 20.0).max_by(|a, b| a.0.total_cmp(&b.0))?;
+    // A smaller gain may be noise. Of equal gains, the one at the emptiest place leaves the least to be moved again.
+    let gains = gains.filter(|(gain, from, ..)| *gain > from / 20.0);
+    let (.., at, to) = gains.max_by(|a, b| a.0.total_cmp(&b.0).then(b.2.total_cmp(&a.2)))?;
     items[at].place = to.clone();
     items[at].others.clear();
     Some(at)
