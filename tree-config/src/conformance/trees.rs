@@ -124,7 +124,7 @@ pub(super) async fn adoption(fixture: &mut dyn Fixture) {
     // All at once: another name is one sequencer gone, one come, and a shard that is led by another.
     let renamed = differs(&text.replace("leaf-2", "other")).await;
     for says in [
-        "sequencer 'leaf-2' is in the metadata and not in c.toml: a cluster's sequencers cannot be removed by leaving them out",
+        "sequencer 'leaf-2' is in the metadata and not in c.toml: put it back, or remove sequencers with",
         "sequencer 'other' is in line",
         "shard 2 is led by 'leaf-2' in the metadata, and 'other' in line",
     ] {
