@@ -367,7 +367,7 @@ impl Replica {
         }
     }
 
-    /// Whoever asked tries again, or elsewhere. Nothing is repaired, and no peer is told that this copy is damaged.
+    /// The asker tries again, or elsewhere. Nothing is repaired, and no peer is told that this copy is damaged.
     fn on_unavailable(&mut self, fetch: FetchId, why: String) {
         if let Some(read) = self.readers.finish_fetch(fetch) {
             self.reads().fail(&read, Failure::NotReady(why));

@@ -77,7 +77,7 @@ pub struct Fleet {
     file: PathBuf,
     places: RefCell<Vec<Place>>,
     next_replica: Cell<u32>,
-    /// To be held by whoever changes the cluster's shape: each time there is a new file.
+    /// To be held by the thread that changes the cluster's shape: each time there is a new file.
     pub changing: tokio::sync::Mutex<()>,
     /// The program of the first release.
     pub released: Option<PathBuf>,
