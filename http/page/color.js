@@ -164,6 +164,8 @@ export function color(view, name) {
       draw();
       return /** @type {const} */ ("done");
     };
+    // A reload before the answer is there shows what was asked for.
+    if ("to" in range) view.remember({ to: range.to });
     view.repeat(2, load, stop());
   }
 

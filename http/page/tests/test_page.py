@@ -231,7 +231,10 @@ def test_records_are_followed_filtered_and_paged_within_bounds(page: Page, node:
     press(page, "Newer")
     expect(payloads(page)).to_have_text(newest_first(range(2901, 3001)))
     page.get_by_label("Up to").fill(str(numbers[10]))
+    page.route("**/records?*", lambda _: None)  # The reload comes before the answer.
     press(page, "Show")
+    expect(page).to_have_url(re.compile(f"to={re.escape(str(numbers[10]))}$"))
+    page.unroute("**/records?*")
     page.reload()
     expect(payloads(page)).to_have_text(newest_first(range(11)))
     expect(page.get_by_role("button", name="Older")).to_be_disabled()
