@@ -10,6 +10,7 @@ const CORES: &[(&str, &[&str])] = &[
     ("replica/src", &[]),
     ("engine/src", &[]),
     ("client/src/core", &[]),
+    ("cache/core/src", &[]),
     ("protocol/src", &["protocol/src/disk", "protocol/src/net", "protocol/src/record/time"]),
     (
         "tree-config/src",

@@ -51,6 +51,7 @@ const ALL: &[&str] = &[
     "http",
     "node",
     "functions",
+    "cache",
     "history",
     "sim",
 ];
@@ -69,6 +70,10 @@ const RULES: &[Rule] = &[
     Rule { member: "http", may_use: &["protocol", "tree-config", "client"], runtime: Runtime::Yes },
     Rule { member: "node", may_use: ALL, runtime: Runtime::Yes },
     Rule { member: "functions", may_use: &["protocol", "tree-config", "client", "node"], runtime: Runtime::Yes },
+    Rule { member: "cache", may_use: &["cache/core", "client", "node"], runtime: Runtime::Yes },
+    Rule { member: "cache/core", may_use: &[], runtime: Runtime::Never },
+    Rule { member: "cache/sim", may_use: &["cache/core"], runtime: Runtime::Never },
+    Rule { member: "cache/web", may_use: &["cache/core"], runtime: Runtime::Never },
     Rule { member: "sim", may_use: ALL, runtime: Runtime::Never },
     Rule { member: "history", may_use: &[], runtime: Runtime::Never },
     Rule { member: "model", may_use: &[], runtime: Runtime::Never },
@@ -81,7 +86,7 @@ const RULES: &[Rule] = &[
 /// passes the wish on.
 const WITHOUT_NET: &[&str] = &["protocol", "tree-config", "storage-pm", "sequencer", "replica", "engine", "sim"];
 /// Of those, the ones that have no business with chance either.
-const WITHOUT_CHANCE: &[&str] = &["sequencer", "replica", "engine"];
+const WITHOUT_CHANCE: &[&str] = &["sequencer", "replica", "engine", "cache/core"];
 /// The features of protocol that bring the network in.
 const NETWORK: &[&str] = &["net", "quic"];
 /// What runs futures or owns sockets; and everything whose name begins so.
@@ -89,7 +94,7 @@ const RUNTIMES: &[&str] =
     &["tokio", "async-std", "async-io", "smol", "mio", "quinn", "socket2", "hyper", "tonic", "etcd-client"];
 /// Where chance comes from.
 const CHANCE: &[&str] = &["rand", "rand_core", "fastrand", "getrandom", "oorandom"];
-/// What others keep records with: for comparison alone, and for the state that functions have besides the log.
+/// What others keep records with: for comparison alone, and for the state that functions and caches have besides the log.
 const BASELINES: &[&str] = &[
     "rocksdb",
     "librocksdb-sys",
@@ -123,7 +128,7 @@ struct Dependency<'a> {
 
 /// The name of the crate in the folder `member`.
 fn package_of(member: &str) -> String {
-    if member == "bench" { member.to_owned() } else { format!("flexlog-{member}") }
+    if member == "bench" { member.to_owned() } else { format!("flexlog-{}", member.replace('/', "-")) }
 }
 
 fn is_one_of(package: &str, list: &[&str]) -> bool {
@@ -185,7 +190,7 @@ fn check_member(rule: &Rule, file: &str, manifest: &Value, shared: Option<&Value
         if let Some(feature) = network.filter(|_| package == PROTOCOL && WITHOUT_NET.contains(&rule.member)) {
             wrong(format!("[{section}] '{own}' must not turn on the feature '{feature}' of '{PROTOCOL}'"));
         }
-        if is_one_of(package, BASELINES) && !matches!(rule.member, "bench" | "functions") {
+        if is_one_of(package, BASELINES) && !matches!(rule.member, "bench" | "functions" | "cache") {
             wrong(format!("[{section}] '{package}' is a baseline: only 'bench' may use it"));
         }
         if is_one_of(package, CHANCE) && WITHOUT_CHANCE.contains(&rule.member) {

@@ -103,6 +103,7 @@ fn tree_with(file: &str, text: &str) -> TempDir {
         put(&format!("{member}/src/lib.rs"), "//! tokio, std::fs and Instant are only spoken of here.\n");
     }
     put("client/src/core/mod.rs", "const TEXT: &str = \"std::net println! Instant\";\n");
+    put("cache/core/src/lib.rs", "//! A core.\n");
     put(file, text);
     root
 }

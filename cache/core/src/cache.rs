@@ -1,0 +1,343 @@
+//! The state machine of a cache.
+//!
+//! Its driver passes what happens to [`CacheCore::handle`], runs transactions on it, and after each of these does what
+//! [`CacheCore::outputs`] says. It calls that at [`CacheCore::deadline`] too.
+
+mod calls;
+mod interest;
+mod journal;
+mod link;
+mod outbox;
+mod replies;
+mod state;
+
+use std::sync::Arc;
+
+use self::calls::Calls;
+use self::interest::Interests;
+use self::journal::Journal;
+pub use self::journal::{LoadError, Save};
+use self::link::Links;
+use self::outbox::Outbox;
+use self::state::{Change, Entry, Run, State};
+use crate::limits::{MAX_QUEUE_BYTES, MAX_RUNS};
+use crate::message::Body;
+use crate::mistake::{Mistake, planted};
+use crate::{Blob, Draft, Json, Millis, Name, Refusal, Scope, Secret, Source, Stop, Store, Vector};
+
+/// How a cache is set up.
+#[derive(Debug, Clone)]
+pub struct Config {
+    /// How many sites it may connect to. They are known by their place, and the first is preferred.
+    pub sites: usize,
+    /// How many objects it keeps besides those that are held.
+    pub capacity: usize,
+    /// Whether there is a disk for [`Output::Save`].
+    pub has_disk: bool,
+    /// Must be random, and new at each start.
+    pub seed: Secret,
+}
+
+/// A connection to a site.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Connection(pub u32);
+
+/// A committed transaction's place among those of its disk, counted from 1.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, serde::Deserialize)]
+pub struct Ticket(pub u64);
+
+/// A call's place among those since the start.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct CallId(pub u32);
+
+/// What happens to a cache. What names a connection that is over is passed over.
+#[derive(Debug)]
+pub enum Input<'a> {
+    /// The connection of an [`Output::Dial`] stands, and this is the user's token.
+    Opened(Connection, String),
+    /// A frame has come.
+    Frame(Connection, &'a [u8]),
+    /// A connection has failed or ended, and why.
+    Closed(Connection, String),
+    /// The last [`Output::Save`] is on the disk, or why not.
+    Saved(Result<(), String>),
+    /// Asks for a new connection at once: the token has changed, or the network is back.
+    Reconnect,
+}
+
+/// What a cache's driver must do, in order.
+#[derive(Debug)]
+pub enum Output {
+    /// Get a token, and connect to the site at this place.
+    Dial(Connection, usize),
+    /// Send a frame.
+    Send(Connection, Vec<u8>),
+    /// End a connection, or the attempt at one.
+    Close(Connection),
+    /// Write to the disk in one step. The next comes after [`Input::Saved`].
+    Save(Save),
+    /// Tell the user.
+    Event(Event),
+    /// A Yjs update for the live documents of a name. They may have it already.
+    Edited(Name, Blob),
+    /// The live documents of a name have edits that are gone: they must be made anew, each with a new client id.
+    Discarded(Name),
+    /// A transaction will not become durable. Comes before [`Status::durable`] passes it.
+    Refused(Ticket, Refusal),
+    /// The outcome of a call.
+    Answered(CallId, Result<Json, Stop>),
+}
+
+/// What users are told.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Event {
+    /// These objects may read differently now.
+    Changed {
+        /// Their names, in order.
+        names: Vec<Name>,
+    },
+    /// A committed transaction was taken back.
+    Refused {
+        /// What it had written.
+        names: Vec<Name>,
+        /// Why.
+        why: Refusal,
+    },
+    /// The cache is connected to another site than before, or to its first.
+    Moved {
+        /// Its place in the list.
+        site: usize,
+    },
+    /// Some of what the cache has shown was lost with sites.
+    Rewound,
+}
+
+/// How a cache is.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Status {
+    /// The place of the site that it is connected to.
+    pub site: Option<usize>,
+    /// Whether it has tried all sites in vain since.
+    pub is_offline: bool,
+    /// Transactions that no site has acknowledged.
+    pub unsent: usize,
+    /// Transactions that are not known to be at enough sites.
+    pub undurable: usize,
+    /// All transactions up to this are on the disk. Without a disk all count as saved.
+    pub saved: Ticket,
+    /// All transactions up to this are durable, or were refused.
+    pub durable: Ticket,
+    /// Whether all that it has is on the disk.
+    pub is_saved: bool,
+    /// Why the disk takes nothing.
+    pub disk_problem: Option<String>,
+    /// Why it is not connected or its site takes nothing, with the place of the site.
+    pub site_problem: Option<(usize, String)>,
+}
+
+/// A cache.
+#[derive(Debug)]
+pub struct CacheCore {
+    config: Config,
+    /// What is on the disk, once the journal is saved.
+    state: State,
+    journal: Journal,
+    interests: Interests,
+    links: Links,
+    outbox: Outbox,
+    calls: Calls,
+    /// The run of the last transaction since the start, and its count.
+    run: Option<(Run, u64)>,
+    /// How often the seed was drawn from.
+    draws: u64,
+    /// A site has said that the token is of another user than the disk.
+    is_locked: bool,
+    outputs: Vec<Output>,
+}
+
+impl CacheCore {
+    /// Starts a cache on what its disk has: the bytes of each [`Save`] since the last that was whole. None for a new one.
+    ///
+    /// # Errors
+    /// [`LoadError`]; the disk is to be left as it is.
+    pub fn open(config: Config, saves: &[impl AsRef<[u8]>]) -> Result<Self, LoadError> {
+        let (state, journal) = Journal::load(saves, config.has_disk)?;
+        Ok(Self::with(config, state, journal))
+    }
+
+    /// Starts a cache for a new disk with the objects of another, and without its transactions.
+    ///
+    /// # Errors
+    /// As [`CacheCore::open`].
+    pub fn copy(config: Config, saves: &[impl AsRef<[u8]>]) -> Result<Self, LoadError> {
+        let (mut state, mut journal) = Journal::load(saves, config.has_disk)?;
+        state.clear_queue();
+        journal.rewrite();
+        Ok(Self::with(config, state, journal))
+    }
+
+    fn with(config: Config, state: State, journal: Journal) -> Self {
+        let last = state.queue.back().filter(|_| planted(Mistake::RunOutlivesStart));
+        Self {
+            interests: Interests::new(&state, config.capacity),
+            run: last.map(|entry| (entry.run, entry.count)),
+            config,
+            state,
+            journal,
+            links: Links::default(),
+            outbox: Outbox::default(),
+            calls: Calls::default(),
+            draws: 0,
+            is_locked: false,
+            outputs: Vec::new(),
+        }
+    }
+
+    /// Takes what has happened.
+    pub fn handle(&mut self, now: Millis, input: Input<'_>) {
+        match input {
+            Input::Opened(connection, token) => self.opened(now, connection, token),
+            Input::Frame(connection, frame) => self.frame(now, connection, frame),
+            Input::Closed(connection, why) => self.fail(now, connection, why),
+            Input::Saved(outcome) => self.journal.saved(now, outcome),
+            Input::Reconnect => self.reconnect(),
+        }
+    }
+
+    /// What is to be done by now.
+    pub fn outputs(&mut self, now: Millis) -> Vec<Output> {
+        self.keep_connected(now);
+        self.commit_next_call();
+        self.outputs.extend(self.journal.next_save(now, &self.state).map(Output::Save));
+        self.send_transactions(now);
+        std::mem::take(&mut self.outputs)
+    }
+
+    /// When [`CacheCore::outputs`] has more to say if nothing happens.
+    #[must_use]
+    pub fn deadline(&self) -> Millis {
+        let retries = [self.journal.retry_at(), self.outbox.retry_at()];
+        retries.into_iter().flatten().fold(self.links.deadline(self.config.sites), Millis::min)
+    }
+
+    /// Commits a transaction that has run on this cache as it is now. One that writes nothing has no ticket.
+    ///
+    /// # Errors
+    /// [`Stop::Miss`], [`Stop::TooLarge`], [`Stop::Full`].
+    pub fn commit(&mut self, draft: Draft) -> Result<Option<Ticket>, Stop> {
+        draft.needs().for_each(|scope| self.interests.touch(scope));
+        let writes = draft.finish()?;
+        if writes.is_empty() {
+            return Ok(None);
+        }
+        let entry = self.enqueue(Body::Writes(writes.clone()))?;
+        writes.iter().for_each(|write| self.tell_edits(&write.name, write.edits()));
+        self.tell_changed(writes.iter().map(|write| write.name.clone()).collect());
+        Ok(Some(entry.ticket))
+    }
+
+    fn enqueue(&mut self, body: Body) -> Result<Entry, Stop> {
+        if self.state.queue_bytes + body.cost() > MAX_QUEUE_BYTES {
+            return Err(Stop::Full);
+        }
+        // What is written offline has no day until a site tells one, so it cannot expire.
+        let day = self.links.day();
+        let (run, count) = match self.run {
+            Some((run, count)) if run.day == day || planted(Mistake::OneRun) => (run, count + 1),
+            _ if self.state.runs().count() >= MAX_RUNS => return Err(Stop::Full),
+            _ => (Run::new(Secret(self.draw()), day), 1),
+        };
+        self.run = Some((run, count));
+        let ticket = Ticket(self.state.last.0 + 1);
+        let entry = Entry { ticket, run, count, time: self.state.time.saturating_add(1), body };
+        self.change(Change::Committed(entry.clone()));
+        Ok(entry)
+    }
+
+    fn change(&mut self, change: Change) {
+        self.journal.record(&change);
+        self.state.apply(change);
+    }
+
+    fn draw(&mut self) -> [u8; 16] {
+        self.draws += 1;
+        self.config.seed.derive(&self.draws.to_le_bytes())
+    }
+
+    fn tell_changed(&mut self, mut names: Vec<Name>) {
+        if !names.is_empty() {
+            names.sort();
+            names.dedup();
+            self.outputs.push(Output::Event(Event::Changed { names }));
+        }
+    }
+
+    fn tell_edits<'a>(&mut self, name: &Name, updates: impl Iterator<Item = &'a Blob>) {
+        self.outputs.extend(updates.map(|update| Output::Edited(name.clone(), update.clone())));
+    }
+
+    /// How it is.
+    #[must_use]
+    pub fn status(&self) -> Status {
+        let queue = &self.state.queue;
+        Status {
+            site: self.links.site(),
+            is_offline: self.is_offline(),
+            unsent: queue.len() - self.outbox.taken(queue),
+            undurable: queue.len(),
+            saved: self.journal.saved_ticket(&self.state),
+            durable: queue.front().map_or(self.state.last, |entry| Ticket(entry.ticket.0.saturating_sub(1))),
+            is_saved: self.journal.is_saved(),
+            disk_problem: self.journal.problem().map(str::to_owned),
+            site_problem: self
+                .links
+                .problem()
+                .or_else(|| Some((self.links.site()?, self.outbox.problem()?.to_owned()))),
+        }
+    }
+
+    fn is_offline(&self) -> bool {
+        self.links.is_offline(self.config.sites)
+    }
+
+    /// The stable vector that its objects are as of.
+    #[must_use]
+    pub fn vector(&self) -> &Vector {
+        &self.state.point.vector
+    }
+
+    /// The transactions on top of that, the oldest first: ticket, run, count and what each does.
+    pub fn queue(&self) -> impl Iterator<Item = (Ticket, crate::RunId, u64, &Body)> {
+        self.state.queue.iter().map(|entry| (entry.ticket, entry.run.id, entry.count, &entry.body))
+    }
+
+    /// Calls a procedure, behind all that this cache has seen and done. [`Output::Answered`] has the outcome.
+    ///
+    /// # Errors
+    /// [`Stop::Offline`], [`Stop::TooLarge`], [`Stop::Full`]; then it is not called.
+    pub fn call(&mut self, procedure: &str, input: Json) -> Result<CallId, Stop> {
+        if self.is_offline() {
+            return Err(Stop::Offline(procedure.to_owned()));
+        }
+        self.calls.push(Arc::new(crate::message::Call { procedure: procedure.to_owned(), input, who: String::new() }))
+    }
+}
+
+impl Source for CacheCore {
+    fn store(&self) -> &Store {
+        &self.state.store
+    }
+
+    fn locate(&self, name: &str) -> Result<Option<&Scope>, Stop> {
+        if self.is_locked {
+            return Err(Stop::Denied(name.to_owned()));
+        }
+        self.state.covering(name).map(Some).ok_or(Stop::Miss)
+    }
+
+    fn may_write(&self, name: &str) -> bool {
+        // One that has never been connected leaves it to the site.
+        !self.is_locked && self.state.access.as_ref().is_none_or(|access| access.may_write(name))
+    }
+}

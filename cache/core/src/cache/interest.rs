@@ -1,0 +1,167 @@
+//! What a cache follows: scopes that are held, and others as long as there is room. Those go by the CLOCK approximation of LRU, and
+//! only while a site could bring them back.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use super::CacheCore;
+use super::state::{Change, State};
+use crate::message::{ToSite, Update};
+use crate::{Millis, Scope, Source, Stop};
+
+#[derive(Debug, Default)]
+struct Interest {
+    holds: usize,
+    /// Its objects when it last became idle: there, and not held. 0 while it is not.
+    weight: usize,
+    was_used: bool,
+    is_in_ring: bool,
+    failure: Option<Stop>,
+}
+
+#[derive(Debug)]
+pub(super) struct Interests {
+    /// All that the site is asked for.
+    all: BTreeMap<Scope, Interest>,
+    /// Has all that are idle.
+    ring: VecDeque<Scope>,
+    weight: usize,
+    capacity: usize,
+}
+
+impl Interests {
+    pub(super) fn new(state: &State, capacity: usize) -> Self {
+        let mut interests = Self { all: BTreeMap::new(), ring: VecDeque::new(), weight: 0, capacity };
+        for scope in &state.scopes {
+            interests.all.insert(scope.clone(), Interest::default());
+            interests.weigh(scope, state);
+        }
+        interests
+    }
+
+    pub(super) fn scopes(&self) -> impl Iterator<Item = &Scope> {
+        self.all.keys()
+    }
+
+    pub(super) fn touch(&mut self, scope: &Scope) {
+        if let Some(interest) = self.all.get_mut(scope) {
+            interest.was_used = true;
+        }
+    }
+
+    /// Notes that a scope was held or released, has arrived or failed.
+    fn weigh(&mut self, scope: &Scope, state: &State) {
+        let Some(interest) = self.all.get_mut(scope) else { return };
+        self.weight -= std::mem::take(&mut interest.weight);
+        if interest.holds > 0 {
+            return;
+        }
+        if state.scopes.contains(scope) {
+            interest.weight = state.store.within(scope).take(self.capacity.saturating_add(1)).count().max(1);
+            self.weight += interest.weight;
+            if !std::mem::replace(&mut interest.is_in_ring, true) {
+                self.ring.push_back(scope.clone());
+            }
+        } else if interest.failure.is_some() {
+            self.all.remove(scope);
+        }
+    }
+
+    /// Takes out the next that must go.
+    fn victim(&mut self) -> Option<Scope> {
+        while self.weight > self.capacity {
+            let scope = self.ring.pop_front()?;
+            let Some(interest) = self.all.get_mut(&scope) else { continue };
+            if interest.weight == 0 {
+                interest.is_in_ring = false;
+            } else if std::mem::take(&mut interest.was_used) {
+                self.ring.push_back(scope);
+            } else {
+                self.weight -= interest.weight;
+                self.all.remove(&scope);
+                return Some(scope);
+            }
+        }
+        None
+    }
+}
+
+impl CacheCore {
+    /// Fetches a scope if need be, and keeps it until [`CacheCore::release`] is called with what this returns.
+    pub fn hold(&mut self, now: Millis, scope: &Scope) -> Scope {
+        let scope = self.state.covering(scope.as_str()).unwrap_or(scope).clone();
+        let is_new = !self.interests.all.contains_key(&scope);
+        let interest = self.interests.all.entry(scope.clone()).or_default();
+        interest.holds += 1;
+        if interest.failure.take().is_some() || is_new {
+            self.ask(now, &scope);
+        }
+        self.interests.weigh(&scope, &self.state);
+        scope
+    }
+
+    /// Whether a held scope is there. It can change with each input.
+    ///
+    /// # Errors
+    /// Why it does not come: [`Stop::Offline`], [`Stop::Denied`], [`Stop::TooLarge`].
+    pub fn has(&self, held: &Scope) -> Result<bool, Stop> {
+        match (self.locate(held.as_str()), self.interests.all.get(held).and_then(|interest| interest.failure.as_ref()))
+        {
+            (Err(Stop::Miss), Some(failure)) => Err(failure.clone()),
+            (Err(Stop::Miss), None) if self.is_offline() => Err(Stop::Offline(held.to_string())),
+            (Err(Stop::Miss), None) => Ok(false),
+            (located, _) => located.map(|_| true),
+        }
+    }
+
+    /// Ends a hold. The scope stays until its room is needed.
+    pub fn release(&mut self, held: &Scope) {
+        let Some(interest) = self.interests.all.get_mut(held) else { return };
+        interest.holds = interest.holds.saturating_sub(1);
+        if interest.holds == 0 && !self.state.scopes.contains(held) && !self.links.was_asked(held) {
+            self.interests.all.remove(held);
+        }
+        self.interests.weigh(held, &self.state);
+    }
+
+    /// Evicts what is above the capacity. For the end of a transaction that has held something.
+    pub fn shrink(&mut self, now: Millis) {
+        while self.links.site().is_some()
+            && let Some(scope) = self.interests.victim()
+        {
+            self.send(now, &ToSite::Unfollow(scope.clone()));
+            self.change(Change::Evicted(scope));
+        }
+    }
+
+    /// Applies an update, and notes what it says of scopes.
+    pub(super) fn apply_update(&mut self, now: Millis, update: Box<Update>) {
+        let (arrived, failed) = (update.arrived.clone(), update.failed.clone());
+        let has_new = arrived.iter().any(|scope| !self.state.scopes.contains(scope));
+        let has_lost = failed.iter().any(|(scope, _)| self.state.scopes.contains(scope));
+        self.change(Change::Updated(update));
+        if has_lost {
+            self.journal.rewrite();
+        }
+        for (scope, failure) in arrived
+            .into_iter()
+            .map(|scope| (scope, None))
+            .chain(failed.into_iter().map(|(scope, stop)| (scope, Some(stop))))
+        {
+            self.links.answered(&scope);
+            self.interests.all.entry(scope.clone()).or_default().failure = failure;
+            self.interests.weigh(&scope, &self.state);
+        }
+        if has_new {
+            self.shrink(now);
+        }
+    }
+
+    /// Asks for what was held while the connection began.
+    pub(super) fn ask_for_missing(&mut self, now: Millis) {
+        let is_missing =
+            |(scope, interest): &(&Scope, &Interest)| interest.failure.is_none() && !self.state.scopes.contains(*scope);
+        let missing: Vec<Scope> =
+            self.interests.all.iter().filter(is_missing).map(|(scope, _)| scope.clone()).collect();
+        missing.iter().for_each(|scope| self.ask(now, scope));
+    }
+}

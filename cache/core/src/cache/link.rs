@@ -1,0 +1,277 @@
+//! A cache's connection: to the first site that answers and has all that the cache has seen, and back to a better one when that has.
+
+use std::collections::BTreeSet;
+
+use super::{CacheCore, Connection, Output};
+use crate::frame::{self, Assembler};
+use crate::limits::{MAX_REPLY_BYTES, PATIENCE};
+use crate::message::{Resume, ToCache, ToSite, VERSION};
+use crate::{Day, Millis, Name, Scope};
+
+/// How often a site that is preferred to the present one is asked.
+const PROBE_EVERY: Millis = 30_000;
+const PING_EVERY: Millis = 15_000;
+/// The pause after all sites have failed doubles from the first to the second; up to half of it again is added by chance.
+const PAUSES: (Millis, Millis) = (100, 3200);
+/// A connection that ends sooner after its welcome counts as a failed attempt.
+const SETTLED: Millis = 1000;
+
+#[derive(Debug)]
+enum Phase {
+    Dialing,
+    Probing,
+    /// With the hashes that were sent. No object changes until the welcome.
+    Resuming(Vec<([u8; 8], Name)>),
+    Ready {
+        day: Day,
+        since: Millis,
+    },
+}
+
+#[derive(Debug)]
+struct Link {
+    connection: Connection,
+    site: usize,
+    phase: Phase,
+    heard: Millis,
+    said: Millis,
+    assembler: Assembler,
+    /// Scopes that the site will answer for.
+    asked: BTreeSet<Scope>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Links {
+    main: Option<Link>,
+    /// To a better site, beside a main one that is ready.
+    probe: Option<Link>,
+    dialed: u32,
+    /// The site to try next, and when; with a main link that is ready, to probe.
+    next: (usize, Millis),
+    /// Attempts that have failed in a row.
+    failures: usize,
+    problem: Option<(usize, String)>,
+    /// The site of the last welcome.
+    last_site: Option<usize>,
+}
+
+impl Links {
+    fn ready(&self) -> Option<(&Link, Day)> {
+        self.main
+            .as_ref()
+            .and_then(|link| if let Phase::Ready { day, .. } = link.phase { Some((link, day)) } else { None })
+    }
+
+    pub(super) fn site(&self) -> Option<usize> {
+        self.ready().map(|(link, _)| link.site)
+    }
+
+    pub(super) fn day(&self) -> Option<Day> {
+        self.ready().map(|(_, day)| day)
+    }
+
+    pub(super) fn set_day(&mut self, today: Day) {
+        if let Some(Link { phase: Phase::Ready { day, .. }, .. }) = &mut self.main {
+            *day = today;
+        }
+    }
+
+    pub(super) fn is_offline(&self, sites: usize) -> bool {
+        self.ready().is_none() && self.failures >= sites
+    }
+
+    pub(super) fn problem(&self) -> Option<(usize, String)> {
+        self.problem.clone()
+    }
+
+    pub(super) fn was_asked(&self, scope: &Scope) -> bool {
+        self.main.as_ref().is_some_and(|link| link.asked.contains(scope))
+    }
+
+    pub(super) fn was_asked_around(&self, name: &str) -> bool {
+        self.main.as_ref().is_some_and(|link| Scope::around(name).any(|scope| link.asked.contains(scope)))
+    }
+
+    pub(super) fn answered(&mut self, scope: &Scope) {
+        self.main.iter_mut().for_each(|link| _ = link.asked.remove(scope));
+    }
+
+    fn rounds(&self, sites: usize) -> usize {
+        self.failures / sites.max(1)
+    }
+
+    /// When a link counts as dead. To begin may take longer with each round that has failed: the network may just be slow.
+    fn expiry(&self, link: &Link, sites: usize) -> Millis {
+        link.heard + if self.ready().is_some() { PATIENCE } else { PATIENCE << self.rounds(sites).min(2) }
+    }
+
+    /// Whether `next` is to be dialed when its time comes.
+    fn wants_dial(&self, sites: usize) -> bool {
+        self.main.is_none() && sites > 0 || self.probe.is_none() && self.site().is_some_and(|site| site > 0)
+    }
+
+    pub(super) fn deadline(&self, sites: usize) -> Millis {
+        let expiries = self.main.iter().chain(&self.probe).map(|link| self.expiry(link, sites));
+        expiries.chain(self.wants_dial(sites).then_some(self.next.1)).min().unwrap_or(Millis::MAX)
+    }
+
+    fn find(&mut self, connection: Connection) -> Option<&mut Link> {
+        self.main.iter_mut().chain(&mut self.probe).find(|link| link.connection == connection)
+    }
+
+    /// Makes the main link ready. Gives the hashes that it began with, and its site if that is another than the last.
+    pub(super) fn welcome(&mut self, now: Millis, day: Day) -> (Vec<([u8; 8], Name)>, Option<usize>) {
+        let Some(link) = &mut self.main else { return (Vec::new(), None) };
+        let moved = (self.last_site.replace(link.site) != Some(link.site)).then_some(link.site);
+        (self.problem, self.next) = (None, (0, now + PROBE_EVERY));
+        match std::mem::replace(&mut link.phase, Phase::Ready { day, since: now }) {
+            Phase::Resuming(hashes) => (hashes, moved),
+            _ => (Vec::new(), moved),
+        }
+    }
+}
+
+impl Link {
+    fn send(&mut self, now: Millis, message: &ToSite, outputs: &mut Vec<Output>) {
+        self.said = now;
+        outputs.extend(frame::split(message).map(|frame| Output::Send(self.connection, frame)));
+    }
+}
+
+impl CacheCore {
+    pub(super) fn send(&mut self, now: Millis, message: &ToSite) {
+        self.links.main.iter_mut().for_each(|link| link.send(now, message, &mut self.outputs));
+    }
+
+    /// Asks the site for a scope, if there is one.
+    pub(super) fn ask(&mut self, now: Millis, scope: &Scope) {
+        if self.links.site().is_some() && self.links.main.as_mut().is_some_and(|link| link.asked.insert(scope.clone()))
+        {
+            self.send(now, &ToSite::Follow(scope.clone()));
+        }
+    }
+
+    pub(super) fn keep_connected(&mut self, now: Millis) {
+        let (links, sites) = (&self.links, self.config.sites);
+        let silent = links.main.iter().chain(&links.probe).filter(|link| now >= links.expiry(link, sites));
+        for connection in silent.map(|link| link.connection).collect::<Vec<_>>() {
+            self.fail(now, connection, "it does not answer, or lacks what this cache has seen".to_owned());
+        }
+        let links = &mut self.links;
+        if links.wants_dial(sites) && now >= links.next.1 {
+            links.dialed = links.dialed.wrapping_add(1);
+            let (connection, site) = (Connection(links.dialed), links.next.0);
+            let (phase, assembler, asked) = (Phase::Dialing, Assembler::default(), BTreeSet::new());
+            let link = Some(Link { connection, site, phase, heard: now, said: now, assembler, asked });
+            *(if links.main.is_none() { &mut links.main } else { &mut links.probe }) = link;
+            self.outputs.push(Output::Dial(connection, site));
+        }
+    }
+
+    pub(super) fn opened(&mut self, now: Millis, connection: Connection, token: String) {
+        let is_probe = self.links.site().is_some();
+        let Some(link) = self.links.find(connection).filter(|link| matches!(link.phase, Phase::Dialing)) else {
+            return;
+        };
+        (link.heard, link.phase) = (now, Phase::Probing);
+        link.send(now, &ToSite::Hello { version: VERSION, token }, &mut self.outputs);
+        if is_probe {
+            link.send(now, &ToSite::Probe(self.state.point.clone()), &mut self.outputs);
+        } else {
+            self.resume(now);
+        }
+    }
+
+    fn resume(&mut self, now: Millis) {
+        let objects = self.state.store.objects();
+        let hashes: Vec<([u8; 8], Name)> =
+            objects.map(|(name, object)| (object.hash(name).to_le_bytes(), name.clone())).collect();
+        // The last run may go on, and an open call's answer may come after the call has left the queue.
+        let runs = self.state.runs().chain(self.run.map(|(run, _)| run)).chain(self.calls.open_run());
+        let resume = Resume {
+            point: self.state.point.clone(),
+            runs: runs.filter(|run| run.day.is_some()).map(|run| run.secret).collect(),
+            scopes: self.interests.scopes().cloned().collect(),
+            hashes: hashes.iter().map(|(hash, _)| *hash).collect(),
+        };
+        if let Some(link) = &mut self.links.main {
+            link.phase = Phase::Resuming(hashes);
+            link.asked.extend(resume.scopes.iter().cloned());
+        }
+        self.send(now, &ToSite::Resume(resume));
+    }
+
+    pub(super) fn frame(&mut self, now: Millis, connection: Connection, frame: &[u8]) {
+        let Some(link) = self.links.find(connection) else { return };
+        link.heard = now;
+        // Prompted by the site, since a browser slows the timers of a hidden tab.
+        if now >= link.said + PING_EVERY {
+            link.send(now, &ToSite::Ping, &mut self.outputs);
+        }
+        let message = match link.assembler.push(frame, MAX_REPLY_BYTES) {
+            Ok(Some((message, _))) => message,
+            Ok(None) => return,
+            Err(error) => {
+                return self.fail(now, connection, format!("{error}: check its address, or update the cache"));
+            }
+        };
+        match (message, &link.phase) {
+            (ToCache::Bye { renew: true, .. }, Phase::Ready { since, .. }) if now >= since + SETTLED => {
+                self.links.next = (link.site, now);
+                self.close_all();
+                self.links.failures = 0;
+            }
+            (ToCache::Bye { why, .. }, _) => self.fail(now, connection, why),
+            (ToCache::Fit, Phase::Probing) => {
+                let better = self.links.probe.take();
+                self.close_all();
+                (self.links.main, self.links.failures) = (better, 0);
+                self.resume(now);
+            }
+            (ToCache::Welcome(welcome), Phase::Resuming(_)) => {
+                if let Err(why) = self.welcomed(now, *welcome) {
+                    self.fail(now, connection, why);
+                }
+            }
+            (ToCache::Update(update), Phase::Ready { .. }) => self.updated(now, update),
+            (ToCache::Taken(run, count), Phase::Ready { .. }) => self.outbox.acknowledge(run, count),
+            (ToCache::Refused(run, count, why), Phase::Ready { .. }) => self.refused(now, run, count, &why),
+            (ToCache::Later(why), Phase::Ready { .. }) => self.outbox.pause(now, why),
+            _ => {
+                self.fail(now, connection, "it breaks the protocol: check its address, or update the cache".to_owned())
+            }
+        }
+    }
+
+    fn close_all(&mut self) {
+        let links = self.links.main.take().into_iter().chain(self.links.probe.take());
+        self.outputs.extend(links.map(|link| Output::Close(link.connection)));
+        self.outbox.disconnect();
+    }
+
+    pub(super) fn reconnect(&mut self) {
+        self.links.next = (self.links.site().unwrap_or(0), 0);
+        self.close_all();
+        self.links.failures = 0;
+    }
+
+    pub(super) fn fail(&mut self, now: Millis, connection: Connection, why: String) {
+        let (present, sites) = (self.links.site(), self.config.sites);
+        if let Some(probe) = self.links.probe.take_if(|probe| probe.connection == connection) {
+            let other = Some(probe.site + 1).filter(|other| Some(*other) < present);
+            self.links.next = other.map_or((0, now + PROBE_EVERY), |other| (other, now));
+            return self.outputs.push(Output::Close(connection));
+        }
+        let Some(link) = self.links.find(connection) else { return };
+        let (site, had_settled) =
+            (link.site, matches!(link.phase, Phase::Ready { since, .. } if now >= since + SETTLED));
+        self.close_all();
+        let [chance, ..] = self.draw();
+        let links = &mut self.links;
+        links.failures = if had_settled { 0 } else { links.failures + 1 };
+        let is_round_over = links.failures > 0 && links.failures.is_multiple_of(sites);
+        let pause = if is_round_over { (PAUSES.0 << (links.rounds(sites) - 1).min(8)).min(PAUSES.1) } else { 0 };
+        links.next = ((site + 1) % sites, now + pause + pause * Millis::from(chance) / 512);
+        links.problem = Some((site, why));
+    }
+}

@@ -1,0 +1,105 @@
+//! Sending a cache's queue: in order, each transaction once it is on the disk, and within a window.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use super::state::Entry;
+use super::{CacheCore, Ticket};
+use crate::limits::WINDOW_BYTES;
+use crate::message::ToSite;
+use crate::{Millis, RunId};
+
+/// How long a site that takes nothing is left alone.
+const PAUSE: Millis = 2000;
+
+#[derive(Debug, Default)]
+pub(super) struct Outbox {
+    /// The highest count of each run that the present site has, or the last one had.
+    taken: BTreeMap<RunId, u64>,
+    /// What was sent and not acknowledged, with its cost.
+    in_flight: VecDeque<(Ticket, usize)>,
+    in_flight_bytes: usize,
+    /// The run that the site was last told.
+    run: Option<RunId>,
+    /// When to send again.
+    paused: Option<Millis>,
+    problem: Option<String>,
+}
+
+impl Outbox {
+    pub(super) fn has(&self, run: RunId, count: u64) -> bool {
+        self.taken.get(&run).is_some_and(|taken| count <= *taken)
+    }
+
+    /// How many of the queue the site has. They are the first.
+    pub(super) fn taken(&self, queue: &VecDeque<Entry>) -> usize {
+        queue.partition_point(|entry| self.has(entry.run.id, entry.count))
+    }
+
+    pub(super) fn begin(&mut self, taken: Vec<(RunId, u64)>) {
+        *self = Self::default();
+        self.taken.extend(taken);
+    }
+
+    pub(super) fn disconnect(&mut self) {
+        *self = Self { taken: std::mem::take(&mut self.taken), ..Self::default() };
+    }
+
+    pub(super) fn acknowledge(&mut self, run: RunId, count: u64) {
+        let taken = self.taken.entry(run).or_default();
+        *taken = count.max(*taken);
+        if self.paused.is_none() {
+            self.problem = None;
+        }
+    }
+
+    pub(super) fn pause(&mut self, now: Millis, why: String) {
+        (self.paused, self.problem) = (Some(now + PAUSE), Some(why));
+    }
+
+    pub(super) fn retry_at(&self) -> Option<Millis> {
+        self.paused
+    }
+
+    pub(super) fn problem(&self) -> Option<&str> {
+        self.problem.as_deref()
+    }
+}
+
+impl CacheCore {
+    /// Begins again with the first transaction that is not acknowledged.
+    pub(super) fn send_again(&mut self, now: Millis) {
+        self.outbox.in_flight.clear();
+        (self.outbox.in_flight_bytes, self.outbox.paused) = (0, None);
+        self.send(now, &ToSite::Again);
+    }
+
+    pub(super) fn send_transactions(&mut self, now: Millis) {
+        match self.outbox.paused {
+            _ if self.links.site().is_none() => return,
+            Some(until) if now < until => return,
+            Some(_) => self.send_again(now),
+            None => {}
+        }
+        let (outbox, queue) = (&mut self.outbox, &self.state.queue);
+        let mut next = outbox.taken(queue);
+        let first = queue.get(next).map_or(Ticket(u64::MAX), |entry| entry.ticket);
+        while let Some((_, cost)) = outbox.in_flight.pop_front_if(|(ticket, _)| *ticket < first) {
+            outbox.in_flight_bytes -= cost;
+        }
+        if let Some((last, _)) = outbox.in_flight.back() {
+            next = queue.partition_point(|entry| entry.ticket <= *last);
+        }
+        let (sendable, mut messages) = (self.journal.sendable(&self.state), Vec::new());
+        for entry in queue.range(next..).take_while(|entry| entry.ticket <= sendable) {
+            let cost = entry.body.cost();
+            let Some(day) = entry.run.day.filter(|_| outbox.in_flight_bytes + cost <= WINDOW_BYTES) else { break };
+            if outbox.run.replace(entry.run.id) != Some(entry.run.id) {
+                messages.push(ToSite::Run { secret: entry.run.secret, day });
+            }
+            messages.push(ToSite::Submit { count: entry.count, time: entry.time, body: entry.body.clone() });
+            outbox.in_flight.push_back((entry.ticket, cost));
+            outbox.in_flight_bytes += cost;
+        }
+        messages.iter().for_each(|message| self.send(now, message));
+    }
+}

@@ -1,0 +1,155 @@
+//! What a cache makes of a site's welcome, updates and refusals.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use super::state::{Change, Entry};
+use super::{CacheCore, Event, Output};
+use crate::limits::RUN_DAYS;
+use crate::message::{Body, Update, Welcome};
+use crate::mistake::{Mistake, planted};
+use crate::{Millis, Name, Op, Refusal, RunId, Stamp, Stop, Write};
+
+impl CacheCore {
+    /// # Errors
+    /// Why this site is of no use.
+    pub(super) fn welcomed(&mut self, now: Millis, welcome: Welcome) -> Result<(), String> {
+        let Welcome { access, taken, is_rewound, stale, mut update } = welcome;
+        let owner = self.state.access.as_ref().map(|access| &access.who);
+        let owner = owner.filter(|owner| **owner != access.who && !planted(Mistake::AnyUser));
+        self.is_locked = owner.is_some();
+        if let Some(owner) = owner {
+            return Err(format!(
+                "the token is of '{}', and this cache of '{owner}': give each user a cache and a disk",
+                access.who
+            ));
+        }
+        let day = update.day;
+        let (hashes, moved) = self.links.welcome(now, day);
+        self.outputs.extend(moved.map(|site| Output::Event(Event::Moved { site })));
+        self.outbox.begin(taken);
+        if self.state.access.as_ref() != Some(&access) || self.state.runs().any(|run| run.day.is_none()) {
+            self.change(Change::Welcomed(access.clone(), day));
+        }
+        self.run.iter_mut().for_each(|(run, _)| _ = run.day.get_or_insert(day));
+
+        // What differs is emptied first, so that what the site does not send is gone.
+        let stale: BTreeSet<[u8; 8]> = stale.into_iter().collect();
+        let stale: BTreeSet<Name> =
+            hashes.into_iter().filter(|(hash, _)| stale.contains(hash)).map(|(_, name)| name).collect();
+        update.objects.splice(..0, stale.iter().map(|name| (name.clone(), Arc::default())));
+        // Without a copy of a text there is no telling whether an edit builds on lost ones.
+        let is_unsure = |name: &Name| stale.contains(name) || self.state.covering(name.as_str()).is_none();
+        let edits = self
+            .state
+            .queue
+            .iter()
+            .flat_map(|entry| entry.body.writes())
+            .filter(|write| write.edits().next().is_some());
+        let unsure: BTreeSet<Name> =
+            edits.map(|write| &write.name).filter(|name| is_rewound && is_unsure(name)).cloned().collect();
+        let is_expired = |entry: &Entry| entry.run.day.is_some_and(|run| run < day.minus(RUN_DAYS));
+        self.take_back(|entry| match entry.body.writes().iter().find(|write| !access.may_write(write.name.as_str())) {
+            _ if is_expired(entry) => Some(Refusal::Expired),
+            Some(write) => Some(Refusal::Denied(write.name.to_string())),
+            None => entry.body.writes().iter().any(|write| is_edit_of(write, &unsure)).then_some(Refusal::Lost),
+        });
+        if is_rewound {
+            let has_text =
+                |name: &&Name| self.state.store.get(name.as_str()).is_some_and(|object| !object.text.is_empty());
+            self.outputs.extend(stale.iter().filter(has_text).cloned().map(Output::Discarded));
+            self.outputs.push(Output::Event(Event::Rewound));
+            // Times may repeat from here on, so they are stamped with another run.
+            self.run = None;
+        }
+        self.updated(now, Box::new(update));
+        // A call that has left the queue was stable. If the site lacks it, it was lost or is forgotten.
+        if let Some((_, call)) = &self.calls.open
+            && !self.outbox.has(call.run.id, call.count)
+            && self.state.queue.front().is_none_or(|first| call.ticket < first.ticket)
+        {
+            let why = if is_expired(call) { Refusal::Expired } else { Refusal::Lost };
+            self.answer(call.run.id, call.count, Err(Stop::Refused(why)));
+        }
+        self.ask_for_missing(now);
+        Ok(())
+    }
+
+    pub(super) fn updated(&mut self, now: Millis, mut update: Box<Update>) {
+        self.links.set_day(update.day);
+        update.runs.iter().for_each(|(run, count)| self.outbox.acknowledge(*run, *count));
+        let answers = std::mem::take(&mut update.answers);
+        let (state, mut changed) = (&self.state, Vec::new());
+        let own = state.stable_by(&update).filter(|entry| entry.body != Body::Empty);
+        let own: BTreeSet<Stamp> = own.map(Entry::stamp).collect();
+        for (scope, _) in &update.failed {
+            changed.extend(state.store.within(scope).map(|(name, _)| name.clone()));
+        }
+        for (_, write) in update.writes.iter().filter(|(stamp, _)| !own.contains(stamp)) {
+            if self.state.covering(write.name.as_str()).is_some() {
+                changed.push(write.name.clone());
+                self.tell_edits(&write.name, write.edits());
+            }
+        }
+        // An object that the cache follows comes whole only to be compacted, or at a welcome.
+        for (name, object) in &update.objects {
+            if self.links.was_asked_around(name.as_str()) {
+                changed.push(name.clone());
+                self.tell_edits(name, object.updates());
+            }
+        }
+        self.apply_update(now, update);
+        self.tell_changed(changed);
+        answers.into_iter().for_each(|(run, count, outcome)| self.answer(run, count, outcome));
+    }
+
+    pub(super) fn refused(&mut self, now: Millis, run: RunId, count: u64, why: &Refusal) {
+        let is_meant = |entry: &Entry| entry.count == count || entry.count > count && *why == Refusal::Expired;
+        self.take_back(|entry| (entry.run.id == run && is_meant(entry)).then(|| why.clone()));
+        self.send_again(now);
+    }
+
+    /// Refuses those transactions that the site lacks and that `judge` has a reason against, and all that build on them.
+    fn take_back(&mut self, judge: impl Fn(&Entry) -> Option<Refusal>) {
+        let (mut stamps, mut texts) = (BTreeSet::new(), BTreeSet::new());
+        let mut refused = Vec::new();
+        for entry in self.state.queue.iter().filter(|entry| !self.outbox.has(entry.run.id, entry.count)) {
+            let replaces =
+                |op: &Op| matches!(op, Op::Put { seen, .. } if seen.iter().any(|seen| stamps.contains(seen)));
+            let builds_on = |write: &Arc<Write>| is_edit_of(write, &texts) || write.ops.iter().any(replaces);
+            let is_dependent = entry.body.writes().iter().any(builds_on) && !planted(Mistake::NoCascade);
+            let Some(why) = judge(entry).or(is_dependent.then_some(Refusal::Dependent)) else { continue };
+            stamps.insert(entry.stamp());
+            texts.extend(
+                entry
+                    .body
+                    .writes()
+                    .iter()
+                    .filter(|write| write.edits().next().is_some())
+                    .map(|write| write.name.clone()),
+            );
+            refused.push((entry.clone(), why));
+        }
+        if refused.is_empty() {
+            return;
+        }
+        let (mut emptied, mut dropped, mut changed) = (Vec::new(), Vec::new(), Vec::new());
+        self.outputs.extend(texts.into_iter().map(Output::Discarded));
+        for (entry, why) in refused {
+            (if why == Refusal::Expired { &mut dropped } else { &mut emptied }).push(entry.ticket);
+            if entry.body != Body::Empty {
+                let names: Vec<Name> = entry.body.writes().iter().map(|write| write.name.clone()).collect();
+                changed.extend_from_slice(&names);
+                self.answer(entry.run.id, entry.count, Err(Stop::Refused(why.clone())));
+                self.outputs.push(Output::Refused(entry.ticket, why.clone()));
+                self.outputs.push(Output::Event(Event::Refused { names, why }));
+            }
+        }
+        self.change(Change::Refused(emptied, dropped));
+        self.tell_changed(changed);
+    }
+}
+
+fn is_edit_of(write: &Write, texts: &BTreeSet<Name>) -> bool {
+    texts.contains(&write.name) && write.edits().next().is_some()
+}

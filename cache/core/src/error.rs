@@ -1,0 +1,66 @@
+//! Why a transaction does not commit, and why one that did is taken back.
+
+use serde::{Deserialize, Serialize};
+
+/// Why a transaction, a hold or a call did not go through. Pass it on with `?`: nothing is written.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+#[non_exhaustive]
+pub enum Stop {
+    /// An object is not in the cache. It is fetched, and the function runs again.
+    #[error("an object is not in the cache yet: pass this error on, and the transaction runs again")]
+    Miss,
+    /// This needs a site, and none answers.
+    #[error("'{0}' needs a site, and none answers: try again when the cache is online, or hold it beforehand")]
+    Offline(String),
+    /// The user may not read or write this name, or only procedures may write it.
+    #[error("no right to '{0}': reconnect with a token that has it, or call a procedure if the name is strict")]
+    Denied(String),
+    /// Too many transactions or calls wait for a site.
+    #[error("too much waits for the sites: try again once earlier transactions are durable")]
+    Full,
+    /// Something is above its limit.
+    #[error("{0} is too large: split it")]
+    TooLarge(String),
+    /// A name or a value is not well-formed.
+    #[error("{0}")]
+    Invalid(String),
+    /// The function's or the procedure's own reason.
+    #[error("{0}")]
+    Own(String),
+    /// It was committed, and taken back.
+    #[error("{0}")]
+    Refused(Refusal),
+    /// The cache is closed.
+    #[error("the cache is closed: open it again")]
+    Closed,
+}
+
+/// Why a committed transaction was taken back. If it had been sent to another site before, which took it, it counts all the same.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+#[non_exhaustive]
+pub enum Refusal {
+    /// The user may not write this name.
+    #[error(
+        "the site refused a write to '{0}', for lack of rights: reconnect with a token that has them, and write again"
+    )]
+    Denied(String),
+    /// The object of this name is at its limit.
+    #[error(
+        "the site refused a write to '{0}', which is at its size limit: remove from it, or write under another name"
+    )]
+    TooLarge(String),
+    /// It is not well-formed.
+    #[error("the site refused a write, as {0}: correct it, and write again")]
+    Invalid(String),
+    /// It was under way when the cache went offline, and sites have forgotten since whether they took it.
+    #[error(
+        "a write was under way more than 90 days ago, and may or may not have arrived: read it, and write again if need be"
+    )]
+    Expired,
+    /// It builds on something that was lost with sites.
+    #[error("a write builds on others that were lost with their sites: read what is left, and write again")]
+    Lost,
+    /// It removes what a refused one added, or edits a text after it.
+    #[error("a write builds on one that was refused: read what is left, and write again")]
+    Dependent,
+}

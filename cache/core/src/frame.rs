@@ -1,0 +1,87 @@
+//! Messages as bytes: postcard, cut into frames that are one WebSocket message each.
+//!
+//! A frame's first byte is 1 if the message goes on in the next, and 0 if not. So a long message on a slow link is not silence, and
+//! its receiver can stop it at a limit.
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+/// The longest frame.
+pub const MAX_FRAME_BYTES: usize = 16 << 10;
+
+/// The bytes of a value.
+#[must_use]
+pub fn encode(value: &impl Serialize) -> Vec<u8> {
+    // Only a sequence of unknown length fails, and no type here has one.
+    postcard::to_allocvec(value).unwrap_or_default()
+}
+
+/// The value that these bytes are, all of them.
+#[must_use]
+pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
+    postcard::take_from_bytes(bytes).ok().and_then(|(value, rest)| rest.is_empty().then_some(value))
+}
+
+/// The frames of a message.
+pub fn split<T: Serialize>(message: &T) -> impl Iterator<Item = Vec<u8>> + use<T> {
+    let (bytes, room) = (encode(message), MAX_FRAME_BYTES - 1);
+    (0..bytes.len().max(1)).step_by(room).map(move |start| {
+        let end = bytes.len().min(start + room);
+        [&[u8::from(end < bytes.len())], &bytes[start..end]].concat()
+    })
+}
+
+/// Frames that are no message.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum FrameError {
+    /// Above the limit.
+    #[error("a message is longer than {0} bytes")]
+    TooLong(usize),
+    /// Of another protocol.
+    #[error("a message is not of this version of the cache's protocol")]
+    Malformed,
+}
+
+/// Puts frames together again.
+#[derive(Debug, Default)]
+pub struct Assembler(Vec<u8>);
+
+impl Assembler {
+    /// Takes a frame, and gives the message that it completes, with its length.
+    ///
+    /// # Errors
+    /// [`FrameError`]; the connection is of no use then.
+    pub fn push<T: DeserializeOwned>(&mut self, frame: &[u8], limit: usize) -> Result<Option<(T, usize)>, FrameError> {
+        let (goes_on, part) = match frame {
+            [0, part @ ..] => (false, part),
+            [1, part @ ..] if frame.len() == MAX_FRAME_BYTES => (true, part),
+            _ => return Err(FrameError::Malformed),
+        };
+        if self.0.len() + part.len() > limit {
+            return Err(FrameError::TooLong(limit));
+        }
+        self.0.extend_from_slice(part);
+        if goes_on {
+            return Ok(None);
+        }
+        let bytes = std::mem::take(&mut self.0);
+        decode(&bytes).map(|message| Some((message, bytes.len()))).ok_or(FrameError::Malformed)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_message_of_any_length_comes_through_and_none_above_the_limit() {
+        for length in [0, 1, MAX_FRAME_BYTES - 4, MAX_FRAME_BYTES - 3, MAX_FRAME_BYTES - 2, 5 * MAX_FRAME_BYTES] {
+            let (text, mut assembler) = ("x".repeat(length), Assembler::default());
+            let come: Vec<(String, usize)> =
+                split(&text).filter_map(|frame| assembler.push(&frame, 1 << 20).unwrap()).collect();
+            assert_eq!(come, [(text.clone(), encode(&text).len())]);
+            let last = split(&text).map(|frame| assembler.push::<String>(&frame, length)).last();
+            assert_eq!(last, Some(Err(FrameError::TooLong(length))));
+        }
+    }
+}

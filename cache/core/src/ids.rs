@@ -1,0 +1,171 @@
+//! What names sites, runs and transactions, and the vectors that name sets of them.
+
+use std::fmt;
+use std::num::ParseIntError;
+use std::str::FromStr;
+
+use serde::{Deserialize, Serialize};
+use siphasher::sip128::SipHasher24;
+
+/// Milliseconds of a clock that never goes back.
+pub type Millis = u64;
+
+/// A day, counted from 1970 in UTC. Only sites know it.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Day(pub u32);
+
+impl Day {
+    /// The day so many days earlier.
+    #[must_use]
+    pub fn minus(self, days: u32) -> Self {
+        Self(self.0.saturating_sub(days))
+    }
+}
+
+/// A site. Random, and never used again.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct SiteId(#[serde(with = "postcard::fixint::le")] pub u64);
+
+impl fmt::Display for SiteId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:016x}", self.0)
+    }
+}
+
+impl fmt::Debug for SiteId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:x}", self.0)
+    }
+}
+
+impl FromStr for SiteId {
+    type Err = ParseIntError;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        u64::from_str_radix(text, 16).map(Self)
+    }
+}
+
+/// The `n`-th transaction or answer that was born at a site, counted from 1.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Dot {
+    /// Where.
+    pub site: SiteId,
+    /// Which.
+    pub n: u64,
+}
+
+/// A version vector: of each site, all dots up to a number.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Vector(Vec<Dot>);
+
+impl Vector {
+    /// The highest number that it has of a site; 0 for none.
+    #[must_use]
+    pub fn get(&self, site: SiteId) -> u64 {
+        self.dots().find(|dot| dot.site == site).map_or(0, |dot| dot.n)
+    }
+
+    /// The highest dot of each site.
+    pub fn dots(&self) -> impl Iterator<Item = Dot> {
+        self.0.iter().copied()
+    }
+
+    /// Whether it has a dot.
+    #[must_use]
+    pub fn has(&self, dot: Dot) -> bool {
+        dot.n <= self.get(dot.site)
+    }
+
+    /// Whether it has all dots of another.
+    #[must_use]
+    pub fn covers(&self, other: &Self) -> bool {
+        other.dots().all(|dot| self.has(dot))
+    }
+
+    /// Adds a dot, and all of its site before it.
+    pub fn add(&mut self, dot: Dot) {
+        match self.0.binary_search_by_key(&dot.site, |dot| dot.site) {
+            Ok(at) => self.0[at].n = self.0[at].n.max(dot.n),
+            Err(at) if dot.n > 0 => self.0.insert(at, dot),
+            Err(_) => {}
+        }
+    }
+
+    /// Adds all dots of another.
+    pub fn join(&mut self, other: &Self) {
+        other.dots().for_each(|dot| self.add(dot));
+    }
+
+    /// The dots that both have.
+    #[must_use]
+    pub fn meet(&self, other: &Self) -> Self {
+        Self(self.dots().map(|dot| Dot { n: dot.n.min(other.get(dot.site)), ..dot }).filter(|dot| dot.n > 0).collect())
+    }
+}
+
+/// Sixteen random bytes, and a key to derive more from.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Secret(pub [u8; 16]);
+
+impl Secret {
+    /// Bytes that nobody can tell without the secret.
+    #[must_use]
+    pub fn derive(&self, from: &[u8]) -> [u8; 16] {
+        SipHasher24::new_with_key(&self.0).hash(from).as_bytes()
+    }
+
+    pub(crate) fn number(&self, from: &[u8]) -> u64 {
+        u128::from_le_bytes(self.derive(from)) as u64
+    }
+
+    /// The run that this is the secret of. Everybody may learn a run; only who has its secret can write in it.
+    #[must_use]
+    pub fn run(&self) -> RunId {
+        let [id @ .., _, _, _, _] = self.derive(b"run");
+        RunId(id)
+    }
+}
+
+impl fmt::Debug for Secret {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Secret")
+    }
+}
+
+/// A hash that is the same on all machines.
+pub(crate) fn hash(value: &impl Serialize) -> u64 {
+    Secret([0; 16]).number(&crate::frame::encode(value))
+}
+
+/// A run: transactions of one cache, counted from 1. Sites tell duplicates by run and count.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct RunId(pub [u8; 12]);
+
+impl From<SiteId> for RunId {
+    /// What the writes of a site's procedures are stamped with.
+    fn from(site: SiteId) -> Self {
+        let mut id = [0; 12];
+        id[..8].copy_from_slice(&site.0.to_le_bytes());
+        Self(id)
+    }
+}
+
+impl fmt::Debug for RunId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0[..4].iter().try_for_each(|byte| write!(f, "{byte:02x}"))
+    }
+}
+
+/// A transaction's Lamport time and its run. It names what the transaction adds, and of two values the higher stamp shows.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Stamp {
+    /// Above that of all that the transaction saw.
+    pub time: u64,
+    /// Breaks ties.
+    pub run: RunId,
+}
+
+impl Stamp {
+    pub(crate) const MIN: Self = Self { time: 0, run: RunId([0; 12]) };
+}

@@ -1,0 +1,25 @@
+//! The protocol of a causal cache, after SwiftCloud (Middleware 2015): its data types, its messages, and the state machines of a
+//! [`cache`] and, with the feature `site`, of a site. `docs/CACHE-PROTOCOL.md` has the rules.
+//!
+//! Nothing here has a clock, a socket, a thread or chance. The Rust client, the npm package and the simulator drive the same code.
+
+pub mod cache;
+mod error;
+pub mod frame;
+mod ids;
+pub mod limits;
+pub mod message;
+pub mod mistake;
+mod name;
+mod object;
+#[cfg(feature = "site")]
+pub mod site;
+mod store;
+mod txn;
+
+pub use error::{Refusal, Stop};
+pub use ids::{Day, Dot, Millis, RunId, Secret, SiteId, Stamp, Vector};
+pub use name::{Access, Name, Scope};
+pub use object::{Blob, Json, Object, Op, Table, Write, Writes};
+pub use store::Store;
+pub use txn::{Draft, Source, Txn};

@@ -1,0 +1,40 @@
+//! The bounds that caches and sites agree on. Sizes count the bookkeeping of each object and entry too.
+
+use crate::Millis;
+
+/// Sites at one time.
+pub const MAX_SITES: usize = 8;
+/// A name or a prefix.
+pub const MAX_NAME_BYTES: usize = 512;
+/// A transaction, and the input of a call.
+pub const MAX_TXN_BYTES: usize = 1_000_000;
+/// What a procedure returns.
+pub const MAX_ANSWER_BYTES: usize = 32_000;
+/// Everything under one name.
+pub const MAX_OBJECT_BYTES: usize = 32 << 20;
+/// A cache's transactions that are not durable.
+pub const MAX_QUEUE_BYTES: usize = 64 << 20;
+/// The runs that those are of.
+pub const MAX_RUNS: usize = 50_000;
+/// Calls that wait in a cache for their turn.
+pub const MAX_CALLS: usize = 1024;
+/// The objects that a cache follows.
+pub const MAX_FOLLOWED_BYTES: usize = 128 << 20;
+/// Transactions that a cache has sent, and that the site has not acknowledged.
+pub const WINDOW_BYTES: usize = 2 << 20;
+/// A token, with the message around it.
+pub const MAX_HELLO_BYTES: usize = 16 << 10;
+/// Any later message to a site. The longest names all that a cache follows.
+pub const MAX_REQUEST_BYTES: usize = 16 << 20;
+/// A message to a cache.
+pub const MAX_REPLY_BYTES: usize = 2 * MAX_FOLLOWED_BYTES;
+/// Sites take transactions of a run for so many days.
+pub const RUN_DAYS: u32 = 90;
+/// Sites remember a run for so many days: two more, as their clocks are right only to a day.
+pub const REMEMBERED_DAYS: u32 = RUN_DAYS + 2;
+/// How far a transaction's time may be ahead of all that a site has. No cache can use up the times for the others.
+pub const MAX_TIME_STEP: u64 = 1 << 32;
+/// A site says something to each cache, and appends a mark, this often.
+pub const HEARTBEAT: Millis = 1000;
+/// A cache leaves a site that is silent for so long, and a site whose log is silent for so long sends its caches away.
+pub const PATIENCE: Millis = 3000;

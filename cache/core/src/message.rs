@@ -1,0 +1,210 @@
+//! What caches and sites say to each other. Variants are encoded by their place, so new ones come last; `Hello` and `Bye` stay as
+//! they are in all versions.
+
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use crate::object::ENTRY_BYTES;
+use crate::{Access, Day, Json, Name, Object, Refusal, RunId, Scope, Secret, Stamp, Stop, Vector, Write, Writes};
+
+/// The version of these messages.
+pub const VERSION: u32 = 1;
+
+/// A stable vector, with the proof that a site said so. Any site of the group that has these dots may count them as stable.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Point {
+    /// The vector.
+    pub vector: Vector,
+    /// Its MAC under the key of the group.
+    pub seal: [u8; 8],
+}
+
+/// A call of a procedure.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Call {
+    /// The procedure.
+    pub procedure: String,
+    /// What it is given.
+    pub input: Json,
+    /// The user. The site that takes the call fills it in.
+    pub who: String,
+}
+
+/// What a transaction does.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Body {
+    /// Nothing: it was refused.
+    Empty,
+    /// These writes.
+    Writes(Writes),
+    /// A call.
+    Call(Arc<Call>),
+}
+
+impl Body {
+    /// Its writes.
+    #[must_use]
+    pub fn writes(&self) -> &[Arc<Write>] {
+        if let Self::Writes(writes) = self { writes } else { &[] }
+    }
+
+    /// What it counts for in limits.
+    #[must_use]
+    pub fn size(&self) -> usize {
+        match self {
+            Self::Call(call) => call.procedure.len() + call.input.len(),
+            _ => self.writes().iter().map(|write| write.size()).sum(),
+        }
+    }
+
+    /// What it counts for in a queue.
+    #[must_use]
+    pub fn cost(&self) -> usize {
+        2 * ENTRY_BYTES + self.size()
+    }
+}
+
+/// From a cache to a site.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ToSite {
+    /// Comes first.
+    Hello {
+        /// [`VERSION`].
+        version: u32,
+        /// Says who the user is.
+        token: String,
+    },
+    /// Asks for [`ToCache::Fit`] once the site has this.
+    Probe(Point),
+    /// Asks for [`ToCache::Welcome`]. All that follows comes after that.
+    Resume(Resume),
+    /// Asks for the objects of a scope, and for all writes to them.
+    Follow(Scope),
+    /// Takes that back.
+    Unfollow(Scope),
+    /// Names the run of the transactions that follow.
+    Run {
+        /// Its secret.
+        secret: Secret,
+        /// The day on which it was first sent.
+        day: Day,
+    },
+    /// A transaction.
+    Submit {
+        /// Its place in the run.
+        count: u64,
+        /// Its Lamport time.
+        time: u64,
+        /// What it does.
+        body: Body,
+    },
+    /// After [`ToCache::Refused`] or [`ToCache::Later`] the site passes over all transactions until this comes.
+    Again,
+    /// Shows that the cache is there.
+    Ping,
+}
+
+/// Where a cache stands.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Resume {
+    /// What its objects are as of.
+    pub point: Point,
+    /// The runs that it waits for.
+    pub runs: Vec<Secret>,
+    /// What it follows.
+    pub scopes: Vec<Scope>,
+    /// [`Object::hash`] of each object that it has.
+    pub hashes: Vec<[u8; 8]>,
+}
+
+/// From a site to a cache.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub enum ToCache {
+    /// Comes last.
+    Bye {
+        /// Why, and what to do.
+        why: String,
+        /// Whether the same site will do, with a new token.
+        renew: bool,
+    },
+    /// The site has what [`ToSite::Probe`] asked for.
+    Fit,
+    /// The answer to [`ToSite::Resume`].
+    Welcome(Box<Welcome>),
+    /// What has become stable; at least every second.
+    Update(Box<Update>),
+    /// This transaction is in the site's history, and so are all before it.
+    Taken(RunId, u64),
+    /// The site will not take this transaction.
+    Refused(RunId, u64, Refusal),
+    /// The site takes no transactions now, and why. They are to be sent again later.
+    Later(String),
+}
+
+/// How a connection begins. The cache applies it in one step.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Welcome {
+    /// The user's rights.
+    pub access: Access,
+    /// The highest count that the site has of each of the cache's runs.
+    pub taken: Vec<(RunId, u64)>,
+    /// Whether some of what the cache has seen was lost with sites.
+    pub is_rewound: bool,
+    /// The hashes of the cache's objects that differ, or are gone.
+    pub stale: Vec<[u8; 8]>,
+    /// With the objects that the cache lacks.
+    pub update: Update,
+}
+
+/// A step from one stable vector to another. The cache applies it in one step.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct Update {
+    /// Where it leads.
+    pub point: Point,
+    /// The highest time in that.
+    pub time: u64,
+    /// The site's day.
+    pub day: Day,
+    /// Of the cache's runs, the highest counts in it, where they have changed.
+    pub runs: Vec<(RunId, u64)>,
+    /// The writes to what the cache has, in causal order.
+    pub writes: Vec<(Stamp, Arc<Write>)>,
+    /// Scopes that it has asked for, and has from now on.
+    pub arrived: Vec<Scope>,
+    /// Scopes that it cannot have.
+    pub failed: Vec<(Scope, Stop)>,
+    /// Whole objects as of `point`.
+    pub objects: Vec<(Name, Arc<Object>)>,
+    /// What procedures have answered to calls.
+    pub answers: Vec<(RunId, u64, Result<Json, Stop>)>,
+}
+
+impl Update {
+    /// Whether it says more than that time has passed.
+    #[must_use]
+    pub fn has_news(&self) -> bool {
+        self.runs.len() + self.writes.len() + self.arrived.len() + self.failed.len() + self.objects.len() > 0
+    }
+
+    fn size(&self) -> usize {
+        let writes = self.writes.iter().map(|(_, write)| write.size());
+        let objects = self.objects.iter().map(|(name, object)| name.as_str().len() + object.size());
+        let scopes =
+            self.arrived.iter().chain(self.failed.iter().map(|(scope, _)| scope)).map(|scope| 2 * scope.as_str().len());
+        let answers = self.answers.iter().map(|(.., answer)| answer.as_ref().map_or(0, |value| value.len()));
+        writes.chain(objects).chain(scopes).chain(answers).sum::<usize>() + ENTRY_BYTES * self.runs.len()
+    }
+}
+
+impl ToCache {
+    /// About what it takes in memory while it waits to be sent.
+    #[must_use]
+    pub fn size(&self) -> usize {
+        256 + match self {
+            Self::Welcome(welcome) => welcome.update.size() + 8 * welcome.stale.len(),
+            Self::Update(update) => update.size(),
+            _ => 0,
+        }
+    }
+}

@@ -1,0 +1,243 @@
+//! The data types: operation-based CRDTs without tombstones. Operations commute if they are concurrent, and each is applied once,
+//! after all that it saw.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+use crate::ids::hash;
+use crate::mistake::{Mistake, planted};
+use crate::{Name, Stamp};
+
+/// JSON in its canonical form (RFC 8785), so that equal values are equal texts.
+pub type Json = Arc<str>;
+
+/// What an operation or an entry counts for besides its bytes, and what an object does.
+pub(crate) const ENTRY_BYTES: usize = 48;
+const OBJECT_BYTES: usize = 160;
+/// A text is compacted once it has so many updates, and has doubled since the last time.
+const UPDATES_TO_COMPACT: usize = 64;
+
+/// Shared bytes: a Yjs update in its first encoding.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Blob(pub Arc<[u8]>);
+
+impl Serialize for Blob {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_bytes(&self.0)
+    }
+}
+
+impl<'de> Deserialize<'de> for Blob {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        <&[u8]>::deserialize(deserializer).map(|bytes| Self(bytes.into()))
+    }
+}
+
+/// The two types that have keys. A set is a map from its members to nothing.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Table {
+    /// Keys are [`Json`], and values are empty.
+    Set,
+    /// Keys are any text, and values are [`Json`].
+    Map,
+}
+
+/// An operation on one of the types under a name.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Op {
+    /// Adds to the counter, which wraps.
+    Count(i64),
+    /// Raises the maximum.
+    Raise(i64),
+    /// Sets the register.
+    Assign(Json),
+    /// Changes one key of the set or the map.
+    Put {
+        /// Which.
+        table: Table,
+        /// The key.
+        key: Arc<str>,
+        /// The puts that it replaces: those that it saw.
+        seen: Vec<Stamp>,
+        /// What comes in their place; nothing for a removal.
+        value: Option<Json>,
+    },
+    /// Edits the text.
+    Edit(Blob),
+}
+
+impl Op {
+    pub(crate) fn size(&self) -> usize {
+        ENTRY_BYTES
+            + match self {
+                Self::Count(_) | Self::Raise(_) => 0,
+                Self::Assign(value) => value.len(),
+                Self::Put { key, seen, value, .. } => {
+                    key.len() + 24 * seen.len() + value.as_deref().map_or(0, str::len)
+                }
+                Self::Edit(update) => update.0.len(),
+            }
+    }
+}
+
+/// All that a transaction does under one name.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Write {
+    /// The name.
+    pub name: Name,
+    /// At most one for each type and key, but for edits.
+    pub ops: Vec<Op>,
+}
+
+/// All that a transaction does.
+pub type Writes = Arc<[Arc<Write>]>;
+
+impl Write {
+    /// What it counts for in limits; no less than it takes in a message.
+    #[must_use]
+    pub fn size(&self) -> usize {
+        8 + self.name.as_str().len() + self.ops.iter().map(Op::size).sum::<usize>()
+    }
+
+    /// Its updates of the text.
+    pub fn edits(&self) -> impl Iterator<Item = &Blob> {
+        self.ops.iter().filter_map(|op| if let Op::Edit(update) = op { Some(update) } else { None })
+    }
+}
+
+/// A put to a set or a map.
+pub(crate) type Slot = (Table, Arc<str>, Stamp);
+
+/// Everything under one name: a counter, a maximum, a register, a set, a map and a text, each of which may be empty.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct Object {
+    pub(crate) counter: i64,
+    pub(crate) max: Option<i64>,
+    pub(crate) register: Option<(Stamp, Json)>,
+    /// The puts that none has replaced. Those that do not show stay, for when the one that does is removed.
+    pub(crate) puts: BTreeMap<Slot, Json>,
+    pub(crate) text: VecDeque<Blob>,
+    /// The sum of the hashes of `puts` and of all edits ever: it depends neither on their order nor on compaction.
+    digest: u64,
+    put_bytes: usize,
+    text_bytes: usize,
+    /// `text_bytes` after the last compaction.
+    compacted_bytes: usize,
+}
+
+impl Object {
+    /// Applies an operation of the transaction with this stamp.
+    pub fn apply(&mut self, stamp: Stamp, op: &Op) {
+        match op {
+            Op::Count(by) if planted(Mistake::Saturate) => self.counter = self.counter.saturating_add(*by),
+            Op::Count(by) => self.counter = self.counter.wrapping_add(*by),
+            Op::Raise(to) => self.max = self.max.max(Some(*to)),
+            Op::Assign(value) => {
+                if self.register.as_ref().is_none_or(|(shown, _)| *shown <= stamp) {
+                    self.register = Some((stamp, value.clone()));
+                }
+            }
+            Op::Put { table, key, seen, value } => {
+                seen.iter().for_each(|seen| self.remove(&(*table, key.clone(), *seen)));
+                if let Some(value) = value {
+                    self.insert((*table, key.clone(), stamp), value);
+                }
+                if planted(Mistake::MapKeepsWinner) && *table == Table::Map {
+                    let hidden: Vec<Slot> = self.puts_to(*table, key).map(|(slot, _)| slot.clone()).collect();
+                    hidden.iter().rev().skip(1).for_each(|slot| self.remove(slot));
+                }
+            }
+            Op::Edit(update) => {
+                self.digest = self.digest.wrapping_add(hash(&stamp));
+                self.text_bytes = self.text_bytes.saturating_add(ENTRY_BYTES + update.0.len());
+                self.text.push_back(update.clone());
+            }
+        }
+    }
+
+    /// Takes out what an operation added, as far as it would count twice beside the same operation in another object.
+    pub(crate) fn withdraw(&mut self, stamp: Stamp, op: &Op) {
+        match op {
+            Op::Count(by) => self.counter = self.counter.wrapping_sub(*by),
+            Op::Raise(_) | Op::Assign(_) => {}
+            Op::Put { table, key, .. } => self.remove(&(*table, key.clone(), stamp)),
+            Op::Edit(update) => {
+                if let Some(at) = self.text.iter().position(|other| Arc::ptr_eq(&other.0, &update.0)) {
+                    self.text.remove(at);
+                    self.text_bytes = self.text_bytes.saturating_sub(ENTRY_BYTES + update.0.len());
+                }
+            }
+        }
+    }
+
+    fn insert(&mut self, slot: Slot, value: &Json) {
+        self.remove(&slot);
+        self.digest = self.digest.wrapping_add(hash(&slot));
+        self.put_bytes = self.put_bytes.saturating_add(ENTRY_BYTES + slot.1.len() + value.len());
+        self.puts.insert(slot, value.clone());
+    }
+
+    fn remove(&mut self, slot: &Slot) {
+        if let Some(value) = self.puts.remove(slot) {
+            self.digest = self.digest.wrapping_sub(hash(slot));
+            self.put_bytes = self.put_bytes.saturating_sub(ENTRY_BYTES + slot.1.len() + value.len());
+        }
+    }
+
+    /// The puts to a table, by key and stamp.
+    pub fn puts_in(&self, table: Table) -> impl Iterator<Item = (&(Table, Arc<str>, Stamp), &Json)> {
+        self.puts.range((table, Arc::default(), Stamp::MIN)..).take_while(move |(slot, _)| slot.0 == table)
+    }
+
+    pub(crate) fn puts_to(&self, table: Table, key: &Arc<str>) -> impl Iterator<Item = (&Slot, &Json)> {
+        self.puts
+            .range((table, key.clone(), Stamp::MIN)..)
+            .take_while(move |(slot, _)| slot.0 == table && slot.1 == *key)
+    }
+
+    /// The updates that make up the text.
+    pub fn updates(&self) -> impl Iterator<Item = &Blob> {
+        self.text.iter()
+    }
+
+    /// Whether it reads like one that was never written. Such an object is not kept.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.counter == 0
+            && self.max.is_none()
+            && self.register.is_none()
+            && self.puts.is_empty()
+            && self.text.is_empty()
+    }
+
+    /// What it counts for in limits.
+    #[must_use]
+    pub fn size(&self) -> usize {
+        let register = self.register.as_ref().map_or(0, |(_, value)| value.len());
+        (OBJECT_BYTES + register).saturating_add(self.put_bytes).saturating_add(self.text_bytes)
+    }
+
+    /// Equal where name and contents are. Takes the same time for any size.
+    #[must_use]
+    pub fn hash(&self, name: &Name) -> u64 {
+        hash(&(name, self.counter, self.max, self.register.as_ref().map(|(stamp, _)| stamp), self.digest))
+    }
+
+    /// Whether the text is worth compacting.
+    #[must_use]
+    pub fn wants_compaction(&self) -> bool {
+        self.text.len() >= UPDATES_TO_COMPACT && self.text_bytes / 2 >= self.compacted_bytes
+    }
+
+    /// Puts one update in the place of the text's first `count`. With none, the text is left alone until it has doubled.
+    pub fn compact(&mut self, count: usize, merged: Option<Blob>) {
+        if let Some(merged) = merged.filter(|_| count <= self.text.len()) {
+            self.text.drain(..count);
+            self.text.push_front(merged);
+            self.text_bytes = self.text.iter().map(|update| ENTRY_BYTES + update.0.len()).sum();
+        }
+        self.compacted_bytes = self.text_bytes;
+    }
+}

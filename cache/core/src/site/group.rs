@@ -1,0 +1,84 @@
+//! The sites that replicate each other. What is known of them only grows, so marks spread it in any order.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use crate::limits::MAX_SITES;
+use crate::message::Point;
+use crate::{Secret, SiteId, Vector, frame};
+
+/// A site that was added and not removed.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Member {
+    /// Above that of all sites that were known where it was added. The lowest is the home.
+    pub number: u64,
+    /// How often its address was changed, and where other sites find its log.
+    pub address: (u32, String),
+    /// Whether all other sites know it. Until then it serves no caches, and its copies do not count.
+    pub has_begun: bool,
+}
+
+/// The sites.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Group {
+    /// Seals stable vectors.
+    pub key: Secret,
+    /// Those that are left.
+    pub members: BTreeMap<SiteId, Member>,
+    /// Those that were removed.
+    pub removed: BTreeSet<SiteId>,
+}
+
+impl Group {
+    /// Adds a site, unless there are too many; or changes its address.
+    pub fn add(&mut self, site: SiteId, address: String) {
+        let number = self.members.values().map(|member| member.number + 1).max().unwrap_or(0);
+        if let Some(member) = self.members.get_mut(&site) {
+            member.address = (member.address.0.saturating_add(u32::from(member.address.1 != address)), address);
+        } else if self.members.len() < MAX_SITES && !self.removed.contains(&site) {
+            self.members.insert(site, Member { number, address: (0, address), has_begun: false });
+        }
+    }
+
+    /// Removes a site.
+    pub fn remove(&mut self, site: SiteId) {
+        self.members.remove(&site);
+        self.removed.insert(site);
+    }
+
+    /// Learns what another site knows.
+    pub fn join(&mut self, other: &Self) {
+        other.removed.iter().for_each(|site| self.remove(*site));
+        for (site, theirs) in other.members.iter().filter(|(site, _)| !self.removed.contains(site)) {
+            let ours = self.members.entry(*site).or_insert_with(|| theirs.clone());
+            ours.number = ours.number.max(theirs.number);
+            ours.has_begun |= theirs.has_begun;
+            if theirs.address > ours.address {
+                ours.address = theirs.address.clone();
+            }
+        }
+    }
+
+    /// The site that runs calls.
+    #[must_use]
+    pub fn home(&self) -> Option<SiteId> {
+        self.members.iter().map(|(site, member)| (member.number, *site)).min().map(|(_, site)| site)
+    }
+
+    /// Whether a site is left and has begun.
+    #[must_use]
+    pub fn has_begun(&self, site: SiteId) -> bool {
+        self.members.get(&site).is_some_and(|member| member.has_begun)
+    }
+
+    pub(super) fn seal(&self, vector: &Vector) -> Point {
+        Point { vector: vector.clone(), seal: self.key.number(&frame::encode(vector)).to_le_bytes() }
+    }
+
+    /// Whether a site of this group has said so. A new cache has seen nothing.
+    pub(super) fn has_sealed(&self, point: &Point) -> bool {
+        *point == Point::default()
+            || u64::from_le_bytes(self.seal(&point.vector).seal) == u64::from_le_bytes(point.seal)
+    }
+}

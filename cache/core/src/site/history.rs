@@ -1,0 +1,241 @@
+//! The own history: reading along as a standby, taking over, and appending as the one writer.
+//!
+//! Each append is on condition that the tail is just behind what this process has read or written. After a failure it reads what
+//! is there. Its own records show that the append went through; another process's that it is deposed; none that it may try again.
+//! An earlier attempt that is still under way has the same condition or one that is false for good, so at most one counts.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use super::{End, FormatError, Mark, Output, Position, Record, SiteCore};
+use crate::limits::PATIENCE;
+use crate::{Dot, Millis};
+
+/// A standby takes over after so long without a record.
+const SILENCE: Millis = 2000;
+/// How often a standby reads, and a writer tries after it has failed twice.
+const POLL: Millis = 100;
+const BATCH_RECORDS: usize = 2048;
+const BATCH_BYTES: usize = 2 << 20;
+/// Above so much in the queue other sites wait, and above the second caches do.
+const QUEUE_BYTES: (usize, usize) = (8 << 20, 64 << 20);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Role {
+    Standby,
+    /// Its first mark is queued.
+    Candidate,
+    Writer,
+    Over,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Io {
+    WillRead,
+    Reading,
+    WillAppend,
+    Appending(usize),
+}
+
+#[derive(Debug)]
+pub(super) struct History {
+    role: Role,
+    io: Io,
+    /// No read begins before this.
+    read_at: Millis,
+    /// Behind all that was read or written.
+    next: Position,
+    /// Records that count in the ledger, and are not known to be in the history.
+    queue: VecDeque<(Arc<[u8]>, Option<Dot>)>,
+    queue_bytes: usize,
+    /// How many records have left the queue.
+    confirmed: u64,
+    /// When a writer's record was last seen to be there.
+    heard: Millis,
+    failures: u32,
+    problem: Option<String>,
+}
+
+impl History {
+    pub(super) fn new(now: Millis, first: Position) -> Self {
+        let (role, io, queue) = (Role::Standby, Io::WillRead, VecDeque::new());
+        Self {
+            role,
+            io,
+            read_at: now,
+            next: first,
+            queue,
+            queue_bytes: 0,
+            confirmed: 0,
+            heard: now,
+            failures: 0,
+            problem: None,
+        }
+    }
+
+    pub(super) fn is_writer(&self) -> bool {
+        self.role == Role::Writer
+    }
+
+    pub(super) fn is_over(&self) -> bool {
+        self.role == Role::Over
+    }
+
+    pub(super) fn close(&mut self) {
+        self.role = Role::Over;
+    }
+
+    /// Whether the log has taken nothing for too long.
+    pub(super) fn is_stuck(&self, now: Millis) -> bool {
+        !self.queue.is_empty() && now >= self.heard + PATIENCE
+    }
+
+    pub(super) fn has_room(&self) -> bool {
+        self.queue_bytes < QUEUE_BYTES.0
+    }
+
+    pub(super) fn has_room_for_caches(&self) -> bool {
+        self.queue_bytes < QUEUE_BYTES.1
+    }
+
+    /// How many records were ever queued, and how many of them are in the history.
+    pub(super) fn progress(&self) -> (u64, u64) {
+        (self.confirmed + self.queue.len() as u64, self.confirmed)
+    }
+
+    pub(super) fn problem(&self) -> Option<String> {
+        self.problem.as_ref().filter(|_| self.failures > 1).map(|why| format!("the log fails: {why}"))
+    }
+
+    fn fail(&mut self, now: Millis, why: String) {
+        self.read_at = if self.failures == 0 { now } else { now + POLL };
+        (self.io, self.problem, self.failures) = (Io::WillRead, Some(why), self.failures.saturating_add(1));
+    }
+}
+
+impl SiteCore {
+    /// Adds a record to the ledger and the queue; `bytes` are its, if they are at hand.
+    pub(super) fn queue(&mut self, record: Record, bytes: Option<Vec<u8>>) {
+        let bytes: Arc<[u8]> = bytes.unwrap_or_else(|| record.encode()).into();
+        self.history.queue_bytes += bytes.len();
+        self.pruning.grow(bytes.len());
+        self.history.queue.push_back((bytes, record.dot()));
+        self.ledger.add(record);
+    }
+
+    pub(super) fn drive_history(&mut self, now: Millis) {
+        let is_stuck = self.history.is_stuck(now);
+        if let Some(end) = self.end.clone().filter(|_| self.history.queue.is_empty() || is_stuck) {
+            return self.stop(end);
+        }
+        let history = &mut self.history;
+        match history.io {
+            Io::WillRead if now >= history.read_at => {
+                history.io = Io::Reading;
+                self.outputs.push(Output::Read(history.next));
+            }
+            Io::WillAppend if !history.queue.is_empty() => {
+                let mut bytes = 0;
+                let records = history.queue.iter().take(BATCH_RECORDS).map(|(record, _)| record.clone());
+                let fits = |record: &Arc<[u8]>| {
+                    bytes += record.len();
+                    bytes - record.len() < BATCH_BYTES
+                };
+                let records: Vec<Arc<[u8]>> = records.take_while(fits).collect();
+                history.io = Io::Appending(records.len());
+                self.outputs.push(Output::Append(history.next, records));
+            }
+            _ => {}
+        }
+    }
+
+    pub(super) fn appended(&mut self, now: Millis, outcome: Result<(), String>) {
+        let Io::Appending(count) = self.history.io else { return };
+        match outcome {
+            Ok(()) => {
+                (0..count).for_each(|_| self.confirm(now, self.history.next));
+                self.history.io = Io::WillAppend;
+            }
+            Err(why) => self.history.fail(now, why),
+        }
+    }
+
+    /// The first of the queue is in the history, at this position.
+    fn confirm(&mut self, now: Millis, position: Position) {
+        let history = &mut self.history;
+        let Some((bytes, dot)) = history.queue.pop_front() else { return };
+        history.queue_bytes -= bytes.len();
+        history.confirmed += 1;
+        (history.role, history.next, history.heard, history.failures) =
+            (Role::Writer, Position(position.0 + 1), now, 0);
+        dot.into_iter().for_each(|dot| self.durable.add(dot));
+        self.confirm_snapshot_mark(position);
+    }
+
+    pub(super) fn own_record(&mut self, now: Millis, position: Position, bytes: &[u8]) {
+        if self.history.queue.front().is_some_and(|(queued, _)| **queued == *bytes) {
+            return self.confirm(now, position);
+        }
+        self.history.next = Position(position.0 + 1);
+        let record = match Record::decode(bytes) {
+            Ok(Record::Add(site, address)) => return self.change_group(|group| group.add(site, address)),
+            Ok(Record::Remove(site)) => return self.change_group(|group| group.remove(site)),
+            Ok(record) => record,
+            // Somebody has appended to the wrong color. Were it a record of the site, its dot would be missed.
+            Err(FormatError::Foreign) => return,
+            Err(error) => return self.stop(End::Unreadable(position, error)),
+        };
+        match self.history.role {
+            Role::Standby => {}
+            // Its mark cannot get in any more, and has changed nothing.
+            Role::Candidate => {
+                (self.history.role, self.history.queue_bytes) = (Role::Standby, 0);
+                self.history.queue.clear();
+            }
+            Role::Writer | Role::Over => return self.stop(End::Deposed),
+        }
+        self.history.heard = now;
+        self.pruning.grow(bytes.len());
+        match (record.dot(), record) {
+            (Some(dot), record) if dot.n == self.ledger.vector().get(dot.site) + 1 => {
+                self.durable.add(dot);
+                self.ledger.add(record);
+            }
+            (None, Record::Mark(mark)) if mark.vector == *self.ledger.vector() => self.adopt(*mark),
+            _ => self.stop(End::Unreadable(position, FormatError::Foreign)),
+        }
+    }
+
+    /// Takes over what the writer knows.
+    fn adopt(&mut self, mut mark: Mark) {
+        if mark.forgotten > self.mark.forgotten {
+            self.ledger.forget(mark.forgotten);
+        }
+        self.stabilize(&mark.stable);
+        // An operator's record may stand before a mark that was queued without knowing it.
+        mark.group.join(&self.mark.group);
+        mark.day = mark.day.max(self.mark.day);
+        self.mark = mark;
+    }
+
+    pub(super) fn read_done(&mut self, now: Millis, outcome: Result<Position, String>) {
+        let history = &mut self.history;
+        match outcome {
+            _ if history.io != Io::Reading => return,
+            Ok(tail) => (history.next, history.io) = (history.next.max(tail), Io::WillAppend),
+            Err(why) => return history.fail(now, why),
+        }
+        if history.role != Role::Standby {
+            return;
+        }
+        history.failures = 0;
+        if self.mark.cluster != self.config.cluster {
+            self.stop(End::Restored);
+        } else if self.mark.writer.is_some() && now < history.heard + SILENCE {
+            (history.io, history.read_at) = (Io::WillRead, now + POLL);
+        } else {
+            history.role = Role::Candidate;
+            self.queue_mark(now);
+        }
+    }
+}

@@ -1,0 +1,97 @@
+//! Whether a transaction may be born. What comes from other sites is not judged again.
+
+use serde_json::Value;
+
+use super::{SiteCore, Transaction, is_update};
+use crate::limits::{MAX_NAME_BYTES, MAX_OBJECT_BYTES, MAX_TIME_STEP, MAX_TXN_BYTES, RUN_DAYS};
+use crate::message::Body;
+use crate::{Access, Json, Op, Refusal, Table, Write};
+
+/// The canonical form (RFC 8785) of a value.
+#[must_use]
+pub fn canonical(value: &Value) -> Json {
+    // Only keys that are no strings and numbers that are not finite fail, and a `Value` has neither.
+    serde_json_canonicalizer::to_string(value).unwrap_or_default().into()
+}
+
+/// Another form of a set's member could not be removed by anybody, and what is no JSON would stop those who read it.
+fn is_canonical(text: &str) -> bool {
+    serde_json::from_str(text).is_ok_and(|value| *canonical(&value) == *text)
+}
+
+pub(super) fn check_form(write: &Write) -> Result<(), String> {
+    let is_right = |op: &Op| match op {
+        Op::Count(_) | Op::Raise(_) => true,
+        Op::Assign(value) => is_canonical(value),
+        Op::Put { table: Table::Set, key, value, .. } => {
+            is_canonical(key) && value.as_deref().is_none_or(str::is_empty)
+        }
+        Op::Put { table: Table::Map, value, .. } => value.as_deref().is_none_or(is_canonical),
+        Op::Edit(update) => is_update(&update.0),
+    };
+    match write.ops.iter().find(|op| !is_right(op)) {
+        None if write.ops.is_empty() => Err(format!("it has no operation for '{}'", write.name)),
+        None => Ok(()),
+        Some(Op::Edit(_)) => Err(format!("an edit of '{}' is no Yjs update", write.name)),
+        Some(_) => Err(format!("a value for '{}' is no canonical JSON of at most 127 levels", write.name)),
+    }
+}
+
+/// Whether a write can take more room than it frees. What only removes is taken also where there is none.
+fn adds(write: &Write) -> bool {
+    write.ops.iter().any(|op| match op {
+        Op::Put { value, .. } => value.is_some(),
+        // An update begins with the number of clients that it has insertions of.
+        Op::Edit(update) => update.0.first() != Some(&0),
+        Op::Count(_) | Op::Raise(_) | Op::Assign(_) => true,
+    })
+}
+
+impl SiteCore {
+    pub(super) fn overfills(&self, write: &Write) -> bool {
+        // Deletions from a text take room until it is compacted.
+        let limit = if adds(write) { MAX_OBJECT_BYTES } else { 2 * MAX_OBJECT_BYTES };
+        (adds(write) || write.edits().next().is_some()) && self.ledger.size_of(&write.name) + write.size() > limit
+    }
+
+    pub(super) fn judge(&self, access: &Access, txn: &Transaction) -> Result<(), Refusal> {
+        let invalid = |why: &str| Err(Refusal::Invalid(why.to_owned()));
+        match &txn.body {
+            _ if txn.day < self.mark.day.minus(RUN_DAYS) => return Err(Refusal::Expired),
+            Body::Empty => return Ok(()),
+            _ if txn.time > self.ledger.time().saturating_add(MAX_TIME_STEP) => {
+                return invalid("its time is far ahead of all others");
+            }
+            body if body.size() > MAX_TXN_BYTES => return invalid("it is larger than a transaction may be"),
+            Body::Call(call) if call.procedure.len() > MAX_NAME_BYTES => {
+                return invalid("the procedure's name is too long");
+            }
+            Body::Call(call) if !is_canonical(&call.input) => return invalid("the call's input is no canonical JSON"),
+            Body::Writes(writes) if !writes.is_sorted_by(|a, b| a.name < b.name) => {
+                return invalid("its names are out of order");
+            }
+            Body::Call(_) | Body::Writes(_) => {}
+        }
+        for write in txn.body.writes() {
+            if !access.may_write(write.name.as_str()) {
+                return Err(Refusal::Denied(write.name.to_string()));
+            }
+            check_form(write).map_err(Refusal::Invalid)?;
+            if self.overfills(write) {
+                return Err(Refusal::TooLarge(write.name.to_string()));
+            }
+        }
+        Ok(())
+    }
+
+    /// Why the site cannot take a transaction now, whoever sends it.
+    pub(super) fn shortage(&self, body: &Body) -> Option<&'static str> {
+        let only_frees = matches!(body, Body::Empty)
+            || matches!(body, Body::Writes(writes) if !writes.iter().any(|write| adds(write)));
+        let limit = self.config.limits.site_bytes;
+        if self.ledger.bytes() > if only_frees { limit.saturating_add(limit / 8) } else { limit } {
+            return Some("it is full, so writes wait here: ask its operator for room");
+        }
+        (!self.history.has_room_for_caches()).then_some("its log is behind, so writes wait here for a moment")
+    }
+}

@@ -1,0 +1,93 @@
+//! Keeping the history short: a snapshot as of a mark, and a trim up to that mark once every site has all before it.
+
+use super::{Ledger, Output, Position, SiteCore};
+use crate::mistake::{Mistake, planted};
+use crate::{Millis, Vector};
+
+const RETRY: Millis = 10_000;
+
+#[derive(Debug)]
+enum Stage {
+    /// Until the history has grown enough, and not before this.
+    Idle(Millis),
+    /// The mark is the so-manieth record of the queue.
+    Marking(u64, Box<Ledger>),
+    Writing(Position, Vector),
+    Waiting(Position, Vector),
+    /// [`Mistake::MarkAfterSnapshot`]: the snapshot is taken, and its mark comes later.
+    Late(Millis, Box<Ledger>),
+}
+
+#[derive(Debug)]
+pub(super) struct Pruning {
+    stage: Stage,
+    /// Of the history since the last snapshot's mark.
+    grown: usize,
+    /// Of that snapshot.
+    size: usize,
+    problem: Option<String>,
+}
+
+impl Pruning {
+    pub(super) fn new(size: usize) -> Self {
+        Self { stage: Stage::Idle(0), grown: 0, size, problem: None }
+    }
+
+    pub(super) fn grow(&mut self, bytes: usize) {
+        self.grown = self.grown.saturating_add(bytes);
+    }
+
+    pub(super) fn problem(&self) -> Option<String> {
+        self.problem.as_ref().map(|why| format!("the history is not trimmed, as no snapshot can be written: {why}"))
+    }
+}
+
+impl SiteCore {
+    pub(super) fn prune(&mut self, now: Millis) {
+        let is_due = self.pruning.grown >= self.pruning.size.max(self.config.limits.snapshot_bytes);
+        self.pruning.stage = match std::mem::replace(&mut self.pruning.stage, Stage::Idle(now)) {
+            Stage::Idle(_) if is_due && planted(Mistake::MarkAfterSnapshot) => {
+                Stage::Late(now + 500, Box::new(self.ledger.clone()))
+            }
+            Stage::Idle(at) if is_due && now >= at => self.mark_snapshot(now, Box::new(self.ledger.clone())),
+            Stage::Late(at, ledger) if now >= at => self.mark_snapshot(now, ledger),
+            Stage::Waiting(position, vector) if self.peers.values().all(|peer| peer.vector.covers(&vector)) => {
+                self.outputs.push(Output::Trim(position));
+                Stage::Idle(now)
+            }
+            stage => stage,
+        };
+    }
+
+    fn mark_snapshot(&mut self, now: Millis, mut ledger: Box<Ledger>) -> Stage {
+        self.queue_mark(now);
+        ledger.forget(self.mark.forgotten);
+        Stage::Marking(self.history.progress().0, ledger)
+    }
+
+    /// The record at this position has just been confirmed.
+    pub(super) fn confirm_snapshot_mark(&mut self, position: Position) {
+        let confirmed = self.history.progress().1;
+        if matches!(self.pruning.stage, Stage::Marking(at, _) if at == confirmed)
+            && let Stage::Marking(_, ledger) = std::mem::replace(&mut self.pruning.stage, Stage::Idle(0))
+        {
+            (self.pruning.stage, self.pruning.grown) = (Stage::Writing(position, ledger.vector().clone()), 0);
+            self.outputs.push(Output::Snapshot(position, ledger));
+        }
+    }
+
+    pub(super) fn snapshot_done(&mut self, now: Millis, outcome: Result<usize, String>) {
+        let pruning = &mut self.pruning;
+        let Stage::Writing(position, vector) = &pruning.stage else { return };
+        (pruning.stage, pruning.problem) = match outcome {
+            Ok(size) => {
+                pruning.size = size;
+                (Stage::Waiting(*position, vector.clone()), None)
+            }
+            Err(why) => {
+                pruning.grown = usize::MAX;
+                (Stage::Idle(now + RETRY), Some(why))
+            }
+        };
+    }
+}

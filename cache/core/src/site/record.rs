@@ -1,0 +1,145 @@
+//! The records of a site's history: a format byte, then postcard. Variants are encoded by their place, so new ones come last.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use super::Group;
+use crate::message::Body;
+use crate::{Day, Dot, Json, RunId, Scope, SiteId, Stop, Vector, Writes, frame};
+
+/// Of records and of snapshots.
+const FORMAT: u8 = 1;
+
+/// The number of a record in a history. Those of one append follow each other.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Position(pub u64);
+
+impl fmt::Debug for Position {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}.{}", self.0 >> 32, self.0 as u32)
+    }
+}
+
+/// A cache's transaction, as a site took it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Transaction {
+    /// Its run.
+    pub run: RunId,
+    /// The run's day.
+    pub day: Day,
+    /// Its place in the run.
+    pub count: u64,
+    /// Its Lamport time.
+    pub time: u64,
+    /// What it does.
+    pub body: Body,
+}
+
+/// A record.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Record {
+    /// A transaction.
+    Txn(Dot, Transaction),
+    /// Another dot of the transaction with this run and count, which stands before it in full.
+    Alias(Dot, RunId, u64),
+    /// What a procedure made of a call.
+    Answer {
+        /// Its own.
+        dot: Dot,
+        /// The call's run and count.
+        call: (RunId, u64),
+        /// Its Lamport time.
+        time: u64,
+        /// What the procedure wrote.
+        writes: Writes,
+        /// What it returned.
+        outcome: Result<Json, Stop>,
+    },
+    /// What the site knows.
+    Mark(Box<Mark>),
+    /// An operator adds a site with this address, or gives one another address. The next mark says so.
+    Add(SiteId, String),
+    /// An operator removes a site. The next mark says so.
+    Remove(SiteId),
+}
+
+/// What a site knows as of a place in its history. Each history begins with one, also after a trim.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Mark {
+    /// The site.
+    pub site: SiteId,
+    /// The cluster that it was written in.
+    pub cluster: u128,
+    /// Who writes what follows; nobody where the next process need not wait.
+    pub writer: Option<u64>,
+    /// Whether the site began with it. Then its snapshot goes by the site, and else by its position.
+    pub is_first: bool,
+    /// All dots before it.
+    pub vector: Vector,
+    /// Those that are known to be stable.
+    pub stable: Vector,
+    /// The site's day, which never falls.
+    pub day: Day,
+    /// Runs of earlier days are forgotten.
+    pub forgotten: Day,
+    /// The sites.
+    pub group: Group,
+    /// What only procedures write.
+    pub strict: Vec<Scope>,
+    /// The last mark that was read of each other site.
+    pub read: BTreeMap<SiteId, Position>,
+    /// What is wrong, for operators.
+    pub problems: Vec<String>,
+}
+
+/// Bytes that are no record or snapshot.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum FormatError {
+    /// A later release wrote them.
+    #[error("has format {0}, and this release reads format {FORMAT}: update this site")]
+    Newer(u8),
+    /// Something else did.
+    #[error("is not what a site writes there: give the cache colors that nothing else appends to")]
+    Foreign,
+}
+
+pub(super) fn encode(value: &impl Serialize) -> Vec<u8> {
+    frame::encode(&(FORMAT, value))
+}
+
+pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, FormatError> {
+    match bytes {
+        [FORMAT, rest @ ..] => frame::decode(rest).ok_or(FormatError::Foreign),
+        // From here on it is more likely text.
+        [format @ 2..b'\t', ..] => Err(FormatError::Newer(*format)),
+        _ => Err(FormatError::Foreign),
+    }
+}
+
+impl Record {
+    /// Its bytes.
+    #[must_use]
+    pub fn encode(&self) -> Vec<u8> {
+        encode(self)
+    }
+
+    /// The record that these bytes are.
+    ///
+    /// # Errors
+    /// [`FormatError`].
+    pub fn decode(bytes: &[u8]) -> Result<Self, FormatError> {
+        decode(bytes)
+    }
+
+    /// Its dot.
+    #[must_use]
+    pub fn dot(&self) -> Option<Dot> {
+        match self {
+            Self::Txn(dot, _) | Self::Alias(dot, ..) | Self::Answer { dot, .. } => Some(*dot),
+            Self::Mark(_) | Self::Add(..) | Self::Remove(_) => None,
+        }
+    }
+}

@@ -1,0 +1,192 @@
+//! What a site tells its caches: acknowledgements, welcomes, and updates from one stable vector to the next.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::mem::take;
+use std::sync::Arc;
+
+use super::sessions::{News, Phase};
+use super::users::MESSAGE_BYTES;
+use super::{Output, SessionId, SiteCore};
+use crate::limits::{HEARTBEAT, MAX_FOLLOWED_BYTES};
+use crate::message::{Point, Resume, ToCache, Update, Welcome};
+use crate::mistake::{Mistake, planted};
+use crate::{Blob, Millis, Name, Object, Scope, Stop, Vector};
+
+impl SiteCore {
+    pub(super) fn serve(&mut self, now: Millis) {
+        self.users.set_day(self.mark.day);
+        if self.is_writing() {
+            self.stabilize(&self.replicated());
+        }
+        if self.sessions.all.is_empty() {
+            return;
+        }
+        if let Some(why) = self.unavailable(now) {
+            return self.send_all_away(&why);
+        }
+        self.acknowledge();
+        for id in self.sessions.waiting.clone() {
+            self.greet(now, id);
+        }
+        if now >= self.sessions.heartbeat_at {
+            self.sessions.heartbeat_at = now + HEARTBEAT / 4;
+            let strict = self.strict();
+            for (id, session) in &mut self.sessions.all {
+                if matches!(session.phase, Phase::Ready) && now >= session.told + HEARTBEAT * 3 / 4 {
+                    self.sessions.with_news.insert(*id);
+                }
+                if session.access.strict != strict {
+                    session.access.strict.clone_from(&strict);
+                }
+            }
+        }
+        if !self.sessions.with_news.is_empty() {
+            let point = self.mark.group.seal(self.ledger.stable());
+            for id in take(&mut self.sessions.with_news) {
+                let update = self.update(now, id, point.clone());
+                self.outputs.extend(update.map(|update| Output::Send(id, ToCache::Update(Box::new(update)))));
+            }
+        }
+    }
+
+    /// Counts more dots as stable, and notes for each cache what of that concerns it.
+    pub(super) fn stabilize(&mut self, more: &Vector) {
+        for effect in self.ledger.stabilize(more) {
+            let is_answer = effect.stamp.run != effect.run;
+            self.sessions.tell_watchers(effect.run, |news| {
+                news.runs.insert(effect.run);
+                news.answered.extend(is_answer.then_some(effect.run));
+            });
+            for write in effect.body.writes() {
+                self.sessions.tell_followers(&write.name, |news| news.writes.push((effect.stamp, write.clone())));
+                let object = write.edits().next().and_then(|_| self.ledger.store().get(write.name.as_str()));
+                if let Some(object) = object.filter(|object| object.wants_compaction())
+                    && self.sessions.compacting.insert(write.name.clone())
+                {
+                    self.outputs.push(Output::Compact(write.name.clone(), object.updates().cloned().collect()));
+                }
+            }
+        }
+    }
+
+    pub(super) fn compacted(&mut self, name: Name, count: usize, merged: Option<Blob>) {
+        if self.sessions.compacting.remove(&name) {
+            if merged.is_some() {
+                self.sessions.tell_followers(&name, |news| _ = news.compacted.insert(name.clone()));
+            }
+            self.ledger.compact(&name, count, merged);
+        }
+    }
+
+    fn acknowledge(&mut self) {
+        let confirmed = self.history.progress().1;
+        self.sessions.unacknowledged.retain(|id| {
+            let Some(session) = self.sessions.all.get_mut(id) else { return false };
+            while let Some((_, run, count, cost)) = session.unacknowledged.pop_front_if(|(due, ..)| *due <= confirmed) {
+                session.unacknowledged_bytes -= cost;
+                let is_implied = session
+                    .unacknowledged
+                    .front()
+                    .is_some_and(|next| next.0 <= confirmed && next.1 == run && next.2 > count);
+                if !is_implied {
+                    self.outputs.push(Output::Send(*id, ToCache::Taken(run, count)));
+                }
+            }
+            !session.unacknowledged.is_empty()
+        });
+    }
+
+    /// Whether the site has all that a cache has seen, as far as it is not lost.
+    fn has_seen(&self, seen: &Vector) -> bool {
+        let is_lost = |dot| self.mark.group.removed.contains(&dot) && self.are_removals_over();
+        let has_all_it_will = |site| self.durable.get(site) == self.ledger.vector().get(site);
+        planted(Mistake::NoWait)
+            || seen.dots().all(|dot| self.durable.has(dot) || is_lost(dot.site) && has_all_it_will(dot.site))
+    }
+
+    fn greet(&mut self, now: Millis, id: SessionId) {
+        let seen = match self.sessions.all.get(&id).map(|session| &session.phase) {
+            Some(Phase::Probing(point) | Phase::Resuming(Resume { point, .. })) if self.has_seen(&point.vector) => {
+                point.vector.clone()
+            }
+            _ => return,
+        };
+        self.sessions.waiting.remove(&id);
+        // A site had read of two copies of these. That site may be gone, so nobody else may ever tell.
+        self.stabilize(&seen.meet(&self.durable));
+        let Some(session) = self.sessions.all.get_mut(&id) else { return };
+        let Phase::Resuming(resume) = std::mem::replace(&mut session.phase, Phase::Entered) else {
+            return self.outputs.push(Output::Send(id, ToCache::Fit));
+        };
+        session.phase = Phase::Ready;
+        session.runs = resume.runs.iter().map(|secret| secret.run()).collect();
+        session.runs.iter().for_each(|run| self.sessions.watchers.insert(*run, id));
+        let (runs, asked) = (session.runs.clone(), resume.scopes.into_iter().collect());
+        let taken = runs.iter().map(|run| (*run, self.ledger.last(*run))).collect();
+        session.news = News { answered: runs.clone(), runs, asked, ..News::default() };
+        let access = session.access.clone();
+        let Some(mut update) = self.update(now, id, self.mark.group.seal(self.ledger.stable())) else { return };
+        let mut stale: BTreeSet<[u8; 8]> = resume.hashes.into_iter().collect();
+        update.objects.retain(|(name, object)| stale.is_empty() || !stale.remove(&object.hash(name).to_le_bytes()));
+        let is_rewound = !self.durable.covers(&seen) && !planted(Mistake::NoWait);
+        let welcome = Welcome { access, taken, is_rewound, stale: stale.into_iter().collect(), update };
+        self.outputs.push(Output::Send(id, ToCache::Welcome(Box::new(welcome))));
+    }
+
+    /// Makes a session's news into an update.
+    fn update(&mut self, now: Millis, id: SessionId, point: Point) -> Option<Update> {
+        let session = self.sessions.all.get_mut(&id)?;
+        session.told = now;
+        let News { writes, runs, answered, asked, compacted } = take(&mut session.news);
+        let mut update =
+            Update { point, time: self.ledger.stable_time(), day: self.mark.day, writes, ..Update::default() };
+        update.runs = runs.into_iter().filter_map(|run| Some((run, self.ledger.run(run)?.stable))).collect();
+        let answer = |run| self.ledger.run(run)?.answer.clone().map(|(count, outcome)| (run, count, outcome));
+        update.answers = answered.into_iter().filter_map(answer).collect();
+
+        let store = self.ledger.store();
+        let mut objects: BTreeMap<Name, Arc<Object>> = BTreeMap::new();
+        objects
+            .extend(compacted.into_iter().filter_map(|name| Some((name.clone(), store.get(name.as_str())?.clone()))));
+        let mut work = 0;
+        for scope in asked {
+            session.followed_bytes -= session.scopes.remove(&scope).unwrap_or(0);
+            self.sessions.followers.remove(&scope, id);
+            if !session.access.may_read(scope.as_str()) {
+                update.failed.push((scope.clone(), Stop::Denied(scope.to_string())));
+                continue;
+            }
+            // What was looked at in vain counts too, so that one message cannot ask for more work than that.
+            let room = MAX_FOLLOWED_BYTES
+                .saturating_sub(session.followed_bytes)
+                .min((2 * MAX_FOLLOWED_BYTES).saturating_sub(work));
+            let mut size = MESSAGE_BYTES + scope.as_str().len();
+            let fits = store.within(&scope).all(|(name, object)| {
+                size += name.as_str().len() + object.size();
+                size <= room
+            });
+            work += size.min(room);
+            if fits && size <= room {
+                objects.extend(store.within(&scope).map(|(name, object)| (name.clone(), object.clone())));
+                session.followed_bytes += size;
+                session.scopes.insert(scope.clone(), size);
+                self.sessions.followers.insert(scope.clone(), id);
+                update.arrived.push(scope);
+            } else {
+                update.failed.push((scope.clone(), too_large(&scope)));
+            }
+        }
+        update.objects = objects.into_iter().collect();
+        if work > 0 {
+            self.charge(now, id, work);
+        }
+        Some(update)
+    }
+}
+
+fn too_large(scope: &Scope) -> Stop {
+    Stop::TooLarge(format!(
+        "'{scope}', with all else that the cache follows (at most {} MiB),",
+        MAX_FOLLOWED_BYTES >> 20
+    ))
+}

@@ -1,0 +1,148 @@
+//! Objects as of a stable vector, and on top of them transactions that are not stable yet.
+//!
+//! What is on top is kept as a patch for each name, so a write costs the same however large its object is.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
+use std::sync::Arc;
+
+use crate::object::Slot;
+use crate::{Name, Object, Op, Scope, Stamp, Write};
+
+/// What the writes on top do to one object.
+#[derive(Debug, Default)]
+pub(crate) struct Patch {
+    /// They alone, applied to an empty object.
+    pub(crate) added: Object,
+    /// The puts below that they replace.
+    pub(crate) hidden: BTreeSet<Slot>,
+    writes: usize,
+}
+
+/// The objects of a cache or a site.
+#[derive(Debug, Default)]
+pub struct Store {
+    objects: BTreeMap<Name, Arc<Object>>,
+    patches: BTreeMap<Name, Patch>,
+    bytes: usize,
+}
+
+/// The entries of a map whose names are within a scope.
+fn within<'a, T>(map: &'a BTreeMap<Name, T>, scope: &Scope) -> impl Iterator<Item = (&'a Name, &'a T)> {
+    let from = map.range::<str, _>((Bound::Included(scope.start()), Bound::Unbounded));
+    from.take_while(|(name, _)| scope.contains(name.as_str()))
+}
+
+fn size_of_named(name: &Name, object: &Object) -> usize {
+    object.size().saturating_add(name.as_str().len())
+}
+
+impl Store {
+    /// Has these stable objects, none of them empty.
+    pub(crate) fn of(objects: Vec<(Name, Arc<Object>)>) -> Self {
+        let bytes = objects.iter().fold(0usize, |sum, (name, object)| sum.wrapping_add(size_of_named(name, object)));
+        Self { objects: objects.into_iter().collect(), patches: BTreeMap::new(), bytes }
+    }
+
+    /// The stable objects, by name.
+    pub fn objects(&self) -> impl ExactSizeIterator<Item = (&Name, &Arc<Object>)> {
+        self.objects.iter()
+    }
+
+    /// The stable objects within a scope.
+    pub fn within(&self, scope: &Scope) -> impl Iterator<Item = (&Name, &Arc<Object>)> {
+        within(&self.objects, scope)
+    }
+
+    /// A stable object, unless it is empty.
+    #[must_use]
+    pub fn get(&self, name: &str) -> Option<&Arc<Object>> {
+        self.objects.get(name)
+    }
+
+    /// The size of the stable objects.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    pub(crate) fn patch(&self, name: &str) -> Option<&Patch> {
+        self.patches.get(name)
+    }
+
+    pub(crate) fn patched(&self, scope: &Scope) -> impl Iterator<Item = &Name> {
+        within(&self.patches, scope).map(|(name, _)| name)
+    }
+
+    /// The stable objects, to be saved. They are shared until they change.
+    pub(crate) fn share(&self) -> Vec<(Name, Arc<Object>)> {
+        self.objects.iter().map(|(name, object)| (name.clone(), object.clone())).collect()
+    }
+
+    pub(crate) fn put(&mut self, name: &Name, object: Arc<Object>) {
+        if object.is_empty() {
+            return self.remove(name);
+        }
+        self.bytes = self.bytes.wrapping_add(size_of_named(name, &object));
+        let old = self.objects.insert(name.clone(), object);
+        self.bytes = self.bytes.wrapping_sub(old.map_or(0, |old| size_of_named(name, &old)));
+    }
+
+    pub(crate) fn remove(&mut self, name: &Name) {
+        let old = self.objects.remove(name);
+        self.bytes = self.bytes.wrapping_sub(old.map_or(0, |old| size_of_named(name, &old)));
+    }
+
+    /// Changes a stable object.
+    pub(crate) fn change(&mut self, name: &Name, change: impl FnOnce(&mut Object)) {
+        let object = Arc::make_mut(self.objects.entry(name.clone()).or_insert_with(|| {
+            self.bytes = self.bytes.wrapping_add(size_of_named(name, &Object::default()));
+            Arc::default()
+        }));
+        let before = object.size();
+        change(object);
+        self.bytes = self.bytes.wrapping_add(object.size()).wrapping_sub(before);
+        if object.is_empty() {
+            self.remove(name);
+        }
+    }
+
+    /// Applies a stable write.
+    pub(crate) fn apply(&mut self, stamp: Stamp, write: &Write) {
+        self.change(&write.name, |object| write.ops.iter().for_each(|op| object.apply(stamp, op)));
+    }
+
+    /// Lays a write on top.
+    pub(crate) fn push(&mut self, stamp: Stamp, write: &Write) {
+        let patch = self.patches.entry(write.name.clone()).or_default();
+        patch.writes += 1;
+        for op in &write.ops {
+            patch.added.apply(stamp, op);
+            patch.hidden.extend(replaced_by(op));
+        }
+    }
+
+    /// Takes a write from the top, as it has been applied below. So have all that it saw.
+    pub(crate) fn retire(&mut self, stamp: Stamp, write: &Write) {
+        let Some(patch) = self.patches.get_mut(&write.name) else { return };
+        patch.writes -= 1;
+        if patch.writes == 0 {
+            self.patches.remove(&write.name);
+            return;
+        }
+        for op in &write.ops {
+            patch.added.withdraw(stamp, op);
+            replaced_by(op).for_each(|slot| _ = patch.hidden.remove(&slot));
+        }
+    }
+
+    /// Takes all writes from the top.
+    pub(crate) fn clear_top(&mut self) {
+        self.patches.clear();
+    }
+}
+
+fn replaced_by(op: &Op) -> impl Iterator<Item = Slot> {
+    let put = if let Op::Put { table, key, seen, .. } = op { Some((table, key, seen)) } else { None };
+    put.into_iter().flat_map(|(table, key, seen)| seen.iter().map(|seen| (*table, key.clone(), *seen)))
+}
