@@ -1,1 +1,15 @@
-//! To come.
+#![doc = include_str!("../README.md")]
+
+mod client;
+#[cfg(feature = "site")]
+pub mod site;
+mod txn;
+
+pub use client::{Cache, CacheBuilder, Commit, Event, Events, Hold, OpenError, Status, Text};
+pub use flexlog_cache_core::{Refusal, Stop};
+pub use serde_json::{Value, json};
+#[cfg(feature = "site")]
+pub use site::{Site, SiteConfig};
+pub use txn::{Counter, Map, Max, Register, Set, Txn};
+/// The version of `yrs` that [`Text`] is made with.
+pub use yrs;

@@ -1,2 +1,211 @@
-//! x
-fn main(){}
+//! The command `flexlog-cache-site`: runs a site of the cache, and makes, adds and removes sites.
+
+#![allow(clippy::print_stdout, clippy::print_stderr, reason = "it is a command")]
+
+mod compactor;
+mod demo;
+mod log;
+mod up;
+
+use std::io::Write;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::time::{Duration, SystemTime};
+
+use clap::{Args, Parser, Subcommand};
+use flexlog_cache::site::admin::{self, SiteStatus};
+use flexlog_cache::site::{Jwt, Rights, SiteId};
+use flexlog_cache_core::Scope;
+use tokio::signal::unix::{SignalKind, signal};
+use tracing_subscriber::EnvFilter;
+
+use self::log::LogArgs;
+
+type Outcome<T = ()> = Result<T, Box<dyn std::error::Error + Send + Sync>>;
+
+/// Sites of the FlexLog cache. Each keeps all objects, with its history in a FlexLog cluster of its own.
+#[derive(Parser)]
+#[command(name = "flexlog-cache-site", version)]
+struct Cli {
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Subcommand)]
+enum Command {
+    /// Run sites with logs of their own in one process, and serve a shopping list that uses them.
+    Demo(demo::DemoArgs),
+    /// Make the first site of a new group, and print its id.
+    Init(NewSite),
+    /// Add a site to the group of a running one, and print its id. For a site of that group, change its address.
+    Add {
+        #[command(flatten)]
+        site: NewSite,
+        /// The log of a running site, whose snapshot is copied.
+        #[arg(long, value_name = "ADDR")]
+        from: String,
+    },
+    /// Run a process of a site. One of them serves; the others stand by.
+    Up(up::UpArgs),
+    /// Remove a site for good, alive or lost.
+    Remove {
+        /// Its id, as `status` prints it.
+        #[arg(value_parser = site_id)]
+        site: SiteId,
+        #[command(flatten)]
+        log: LogArgs,
+    },
+    /// Print what a site knows of itself and the others. Exits with 1 if it has a problem.
+    Status {
+        #[command(flatten)]
+        log: LogArgs,
+        /// As one JSON object.
+        #[arg(long)]
+        json: bool,
+    },
+    /// When no site is left: make a new one of a restored history, and remove all others.
+    Recover {
+        #[command(flatten)]
+        site: NewSite,
+        /// Give up what was written after the backup.
+        #[arg(long, required = true)]
+        give_up_other_sites: bool,
+    },
+    /// Print a token for a user, signed with a secret.
+    Token(TokenArgs),
+    #[command(name = compactor::COMMAND, hide = true)]
+    Compact,
+}
+
+#[derive(Args)]
+struct NewSite {
+    #[command(flatten)]
+    log: LogArgs,
+    /// Where other sites reach this log [default: as --log]
+    #[arg(long, value_name = "ADDR")]
+    address: Option<String>,
+}
+
+impl NewSite {
+    fn address(&self) -> &str {
+        self.address.as_deref().unwrap_or(&self.log.log)
+    }
+}
+
+#[derive(Args)]
+struct TokenArgs {
+    /// The file with the secret, as given to `up`.
+    #[arg(long, value_name = "FILE")]
+    key: PathBuf,
+    /// The user.
+    #[arg(long, value_name = "NAME", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    who: String,
+    /// A name, or a prefix that ends in '/', that may be read. May be repeated.
+    #[arg(long, value_name = "PREFIX", value_parser = scope)]
+    read: Vec<String>,
+    /// The same for writing.
+    #[arg(long, value_name = "PREFIX", value_parser = scope)]
+    write: Vec<String>,
+    /// How long it is valid.
+    #[arg(long, default_value_t = 3600)]
+    seconds: u32,
+}
+
+fn site_id(text: &str) -> Result<SiteId, &'static str> {
+    text.parse().map_err(|_| "give the 16 hexadecimal digits that `flexlog-cache-site status` prints")
+}
+
+fn scope(text: &str) -> Result<String, flexlog_cache::Stop> {
+    Scope::try_from(text).map(|_| text.to_owned())
+}
+
+fn read_file(path: &Path, what: &str) -> Outcome<Vec<u8>> {
+    Ok(std::fs::read(path)
+        .map_err(|error| format!("cannot read {what} from {}: {error}; name a file that has it", path.display()))?)
+}
+
+/// Prints a line. A reader that has gone is no failure.
+fn say(line: impl std::fmt::Display) {
+    let _ = writeln!(std::io::stdout(), "{line}");
+}
+
+/// Waits for an interrupt or a request to terminate. Listens from the call on.
+fn stop_signal() -> Outcome<impl Future<Output = ()>> {
+    let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+    Ok(async move {
+        tokio::select! {
+            _ = interrupt.recv() => {}
+            _ = terminate.recv() => {}
+        }
+    })
+}
+
+fn print_status(status: &SiteStatus) {
+    say(format!(
+        "site {}: {}, {} not stable",
+        status.site,
+        if status.running { "running" } else { "not running" },
+        status.unstable
+    ));
+    for (place, member) in status.sites.iter().enumerate() {
+        let role = [(place == 0, ", home"), (!member.begun, ", not begun")]
+            .map(|(is, role)| if is { role } else { "" })
+            .concat();
+        say(format!("  {}  {}  {} born{role}", member.site, member.address.escape_debug(), member.born));
+    }
+    status.removed.iter().for_each(|site| say(format!("  {site}  removed")));
+    status.problems.iter().for_each(|problem| say(format!("problem: {}", problem.replace(char::is_control, " "))));
+}
+
+async fn run(command: Command) -> Outcome<ExitCode> {
+    match command {
+        Command::Demo(args) => demo::run(args).await?,
+        Command::Up(args) => up::run(args).await?,
+        Command::Init(site) => say(admin::init(&site.log.connect().await?, &site.log.name, site.address()).await?),
+        Command::Add { site, from } => {
+            let (log, source) = (site.log.connect().await?, site.log.dial(from).await?);
+            say(admin::add(&log, &site.log.name, site.address(), &source).await?);
+        }
+        Command::Remove { site, log } => {
+            match admin::remove(&log.connect().await?, &log.name, site).await? {
+                true => say(format!("site {site} is removed")),
+                false => {
+                    let log = &log.log;
+                    return Err(format!("the removal of {site} is noted, but the site at {log} is not running: start it, or tell another").into());
+                }
+            }
+        }
+        Command::Status { log, json } => {
+            let status = admin::status(&log.connect().await?, &log.name).await?;
+            if json {
+                say(serde_json::to_string(&status)?)
+            } else {
+                print_status(&status)
+            }
+            return Ok(ExitCode::from(u8::from(!status.problems.is_empty())));
+        }
+        Command::Recover { site, .. } => {
+            say(admin::recover(&site.log.connect().await?, &site.log.name, site.address()).await?)
+        }
+        Command::Token(TokenArgs { key, who, read, write, seconds }) => {
+            let rights = Rights { who, read, write, until: SystemTime::now() + Duration::from_secs(seconds.into()) };
+            say(Jwt::sign(&read_file(&key, "the secret")?, &rights)
+                .map_err(|error| format!("{}: {error}", key.display()))?);
+        }
+        Command::Compact => return compactor::serve(),
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+fn main() -> ExitCode {
+    let cli = Cli::parse();
+    let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new("warn,flexlog_cache=info"));
+    let is_terminal = std::io::IsTerminal::is_terminal(&std::io::stderr());
+    tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).with_ansi(is_terminal).init();
+    let outcome =
+        tokio::runtime::Runtime::new().map_err(Into::into).and_then(|runtime| runtime.block_on(run(cli.command)));
+    outcome.unwrap_or_else(|error| {
+        eprintln!("flexlog-cache-site: {error}");
+        ExitCode::FAILURE
+    })
+}

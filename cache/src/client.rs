@@ -1,0 +1,256 @@
+//! [`Cache`]: the core behind a lock, with sockets, a disk and a timer around it. Transactions run in their caller's task.
+
+mod builder;
+mod disk;
+mod events;
+mod shared;
+pub(crate) mod socket;
+pub(crate) mod text;
+
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use flexlog_cache_core::cache::{Input, Ticket};
+use flexlog_cache_core::limits::PATIENCE;
+use flexlog_cache_core::{self as core, Draft, Scope};
+use serde_json::Value;
+use tokio::sync::oneshot;
+
+pub use self::builder::{CacheBuilder, OpenError};
+pub use self::events::{Event, Events};
+use self::shared::Shared;
+pub use self::text::Text;
+use crate::txn::{from_json, to_json};
+use crate::{Refusal, Stop, Txn};
+
+/// A user's copy of some objects. Clones share it; it closes with the last.
+#[derive(Clone)]
+pub struct Cache {
+    shared: Arc<Shared>,
+    _owner: Arc<Owner>,
+}
+
+struct Owner(Arc<Shared>);
+
+impl Drop for Owner {
+    fn drop(&mut self) {
+        self.0.close();
+    }
+}
+
+impl std::fmt::Debug for Cache {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("Cache").field(&self.status()).finish()
+    }
+}
+
+/// How a cache is.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Status {
+    /// The site that it is connected to.
+    pub site: Option<String>,
+    /// Whether it has tried all sites in vain since. It goes on trying.
+    pub is_offline: bool,
+    /// Transactions that no site has acknowledged.
+    pub unsent: usize,
+    /// Transactions that are not known to be at two sites, or at the only one.
+    pub undurable: usize,
+    /// Why its disk or its site takes nothing, or why it is not connected.
+    pub problem: Option<String>,
+}
+
+impl Cache {
+    /// Sets one up.
+    #[must_use]
+    pub fn builder() -> CacheBuilder {
+        CacheBuilder::default()
+    }
+
+    /// Runs a function as a transaction, and commits what it has written. That waits for nothing if its objects are in the cache.
+    /// After a miss they are fetched and it runs again, so it should have no other effect. It must not use the cache itself.
+    ///
+    /// # Errors
+    /// What the function returns, [`Stop::Offline`] and [`Stop::Denied`] for a miss, [`Stop::TooLarge`], [`Stop::Full`]. Then
+    /// nothing is written.
+    pub async fn transact<R>(
+        &self,
+        mut f: impl FnMut(&mut Txn<'_, '_>) -> Result<R, Stop>,
+    ) -> Result<(R, Commit), Stop> {
+        let mut pins = Hold::new(&self.shared, true);
+        loop {
+            let done = self.shared.act(|inner, now| {
+                let mut draft = Draft::default();
+                let outcome = f(&mut Txn { core: &mut core::Txn::new(&inner.core, &mut draft), who: None });
+                if !draft.has_missed() {
+                    return outcome.and_then(|value| Ok(Some((value, self.shared.commit(inner, draft)?))));
+                }
+                let held: Vec<Scope> = draft.needs().map(|scope| inner.core.hold(now, scope)).collect();
+                pins.scopes.extend(held);
+                Ok(None)
+            })?;
+            match done {
+                Some(done) => return Ok(done),
+                None => pins.arrival().await?,
+            }
+        }
+    }
+
+    /// Fetches an object, or all below a prefix that ends in `/`, and follows it until the [`Hold`] is dropped. What is on the disk
+    /// is there at once, offline too.
+    ///
+    /// # Errors
+    /// [`Stop::Offline`], [`Stop::Denied`], [`Stop::TooLarge`], [`Stop::Invalid`].
+    pub async fn hold(&self, name: &str) -> Result<Hold, Stop> {
+        let (scope, mut hold) = (Scope::try_from(name)?, Hold::new(&self.shared, false));
+        hold.scopes.push(self.shared.act(|inner, now| Ok(inner.core.hold(now, &scope)))?);
+        hold.arrival().await?;
+        Ok(hold)
+    }
+
+    /// Holds a text, and gives a live document of it.
+    ///
+    /// # Errors
+    /// As [`Cache::hold`].
+    pub async fn text(&self, name: &str) -> Result<Text, Stop> {
+        Ok(Text::new(name.try_into()?, self.hold(name).await?))
+    }
+
+    /// Runs a procedure at the home site, behind all that this cache has seen and done. Procedures are serializable, and run once.
+    ///
+    /// It waits as long as the home is away. To drop it does not take the call back.
+    ///
+    /// # Errors
+    /// What the procedure returns; [`Stop::Offline`], [`Stop::Full`] and [`Stop::TooLarge`] where it was not called;
+    /// [`Stop::Refused`] and [`Stop::Closed`] where it may have been.
+    pub async fn call(&self, procedure: &str, input: impl Into<Value>) -> Result<Value, Stop> {
+        let (input, (answer, answered)) = (to_json(&input.into())?, oneshot::channel());
+        self.shared.act(|inner, _| inner.core.call(procedure, input).map(|call| inner.calls.insert(call, answer)))?;
+        from_json(&answered.await.unwrap_or(Err(Stop::Closed))?)
+    }
+
+    /// What happens from now on.
+    #[must_use]
+    pub fn events(&self) -> Events {
+        self.shared.events()
+    }
+
+    /// How it is.
+    #[must_use]
+    pub fn status(&self) -> Status {
+        self.shared.status()
+    }
+
+    /// Connects again at once, with a new token: for when the user's rights have changed.
+    pub fn reconnect(&self) {
+        self.shared.handle(Input::Reconnect);
+    }
+
+    /// Closes it and all clones, and says what is left. Waits until all is on the disk, and while there is a site up to 3 s until all
+    /// is durable. What is left is sent after the next start; without a disk what is unsent is lost.
+    pub async fn close(self) -> Status {
+        let is_done = |status: core::cache::Status| status.undurable == 0 || status.is_offline;
+        let durable = self.shared.until(|inner| (inner.is_closed || is_done(inner.core.status())).then_some(()));
+        // What is not durable by then is in the status.
+        let _ = tokio::time::timeout(Duration::from_millis(PATIENCE), durable).await;
+        self.shared.close();
+        self.shared.until(|inner| inner.is_over().then_some(())).await;
+        self.status()
+    }
+}
+
+/// Keeps objects in the cache and up to date. Once it is dropped they stay until their room is needed.
+#[must_use = "it holds until it is dropped"]
+pub struct Hold {
+    shared: Arc<Shared>,
+    scopes: Vec<Scope>,
+    /// Whether it is a transaction's, which may have taken more than the capacity.
+    shrinks: bool,
+}
+
+impl Hold {
+    fn new(shared: &Arc<Shared>, shrinks: bool) -> Self {
+        Self { shared: shared.clone(), scopes: Vec::new(), shrinks }
+    }
+
+    async fn arrival(&self) -> Result<(), Stop> {
+        let mut missing = self.scopes.iter().peekable();
+        let check = |inner: &mut shared::Inner| {
+            while let Some(scope) = missing.peek() {
+                match inner.core.has(scope) {
+                    _ if inner.is_closed => return Some(Err(Stop::Closed)),
+                    Ok(true) => _ = missing.next(),
+                    Ok(false) => return None,
+                    Err(stop) => return Some(Err(stop)),
+                }
+            }
+            Some(Ok(()))
+        };
+        self.shared.until(check).await
+    }
+}
+
+impl Drop for Hold {
+    fn drop(&mut self) {
+        if !self.scopes.is_empty() {
+            // A cache that is closed holds nothing.
+            let _ = self.shared.act(|inner, now| {
+                self.scopes.iter().for_each(|scope| inner.core.release(scope));
+                if self.shrinks {
+                    inner.core.shrink(now);
+                }
+                Ok(())
+            });
+        }
+    }
+}
+
+impl std::fmt::Debug for Hold {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("Hold").field(&self.scopes).finish()
+    }
+}
+
+/// A transaction that is committed. It goes on its way whether this is kept or not.
+#[derive(Clone)]
+pub struct Commit {
+    shared: Arc<Shared>,
+    /// None if it has written nothing.
+    fate: Option<(Ticket, Arc<OnceLock<Refusal>>)>,
+}
+
+impl Commit {
+    /// Waits until it is on the cache's disk, from where it is sent also after a crash. Without a disk that is at once. While the
+    /// disk fails, [`Status::problem`] says why.
+    ///
+    /// # Errors
+    /// [`Stop::Closed`].
+    pub async fn saved(&self) -> Result<(), Stop> {
+        let Some((ticket, _)) = &self.fate else { return Ok(()) };
+        let check = |inner: &mut shared::Inner| match inner.core.status().saved >= *ticket {
+            true => Some(Ok(())),
+            false => inner.is_over().then_some(Err(Stop::Closed)),
+        };
+        self.shared.until(check).await
+    }
+
+    /// Waits until it is at two sites, or at the only one. From then on others see it.
+    ///
+    /// # Errors
+    /// [`Stop::Refused`], [`Stop::Closed`].
+    pub async fn durable(&self) -> Result<(), Stop> {
+        let Some((ticket, refusal)) = &self.fate else { return Ok(()) };
+        let check = |inner: &mut shared::Inner| match refusal.get() {
+            Some(refusal) => Some(Err(Stop::Refused(refusal.clone()))),
+            None if inner.core.status().durable >= *ticket => Some(Ok(())),
+            None => inner.is_closed.then_some(Err(Stop::Closed)),
+        };
+        self.shared.until(check).await
+    }
+}
+
+impl std::fmt::Debug for Commit {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("Commit").field(&self.fate).finish()
+    }
+}

@@ -1,0 +1,246 @@
+//! What a cache's handles and tasks share. Whoever changes the core also does what that says then, under the same lock.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
+
+use flexlog_cache_core::cache::{self as core, CacheCore, CallId, Connection, Input, Output, Save, Ticket};
+use flexlog_cache_core::{Draft, Json, Millis, Name};
+use parking_lot::Mutex;
+use tokio::runtime::Handle;
+use tokio::sync::{Notify, broadcast, mpsc, oneshot};
+use tokio::task::AbortHandle;
+use tokio::time::Instant;
+
+use super::disk::Disk;
+use super::socket::{self, Dialer};
+use super::text::Inboxes;
+use super::{Commit, Event, Events, Status};
+use crate::{Refusal, Stop};
+
+pub(super) struct Shared {
+    inner: Mutex<Inner>,
+    pub(super) dialer: Dialer,
+    runtime: Handle,
+    began: Instant,
+    /// Wakes all who wait for the core to get somewhere.
+    progress: Notify,
+    /// Wakes the timer, as its deadline is earlier.
+    alarm: Notify,
+}
+
+pub(super) struct Inner {
+    pub(super) core: CacheCore,
+    pub(super) calls: BTreeMap<CallId, oneshot::Sender<Result<Json, Stop>>>,
+    pub(super) texts: Inboxes,
+    pub(super) is_closed: bool,
+    /// What waits in a channel is bounded by the core's window, and by what the user holds.
+    sockets: BTreeMap<Connection, (mpsc::UnboundedSender<Vec<u8>>, AbortHandle)>,
+    /// None while a save has it, and once all is saved after the close.
+    disk: Option<Disk>,
+    is_saving: bool,
+    /// Where commits learn of their refusal, by ticket.
+    refusals: VecDeque<(Ticket, Weak<OnceLock<Refusal>>)>,
+    events: Option<broadcast::Sender<Event>>,
+    deadline: Millis,
+}
+
+impl Inner {
+    /// Whether it is closed, and its file is too.
+    pub(super) fn is_over(&self) -> bool {
+        self.is_closed && !self.is_saving && self.disk.is_none()
+    }
+}
+
+impl Shared {
+    pub(super) fn start(core: CacheCore, dialer: Dialer, disk: Option<Disk>) -> Arc<Self> {
+        let inner = Inner {
+            core,
+            calls: BTreeMap::new(),
+            texts: Inboxes::default(),
+            is_closed: false,
+            sockets: BTreeMap::new(),
+            disk,
+            is_saving: false,
+            refusals: VecDeque::new(),
+            events: Some(broadcast::Sender::new(Events::CAPACITY)),
+            deadline: 0,
+        };
+        let (progress, alarm) = (Notify::new(), Notify::new());
+        let shared = Arc::new(Self {
+            inner: Mutex::new(inner),
+            dialer,
+            runtime: Handle::current(),
+            began: Instant::now(),
+            progress,
+            alarm,
+        });
+        tokio::spawn(shared.clone().keep_time());
+        shared
+    }
+
+    fn now(&self) -> Millis {
+        self.began.elapsed().as_millis() as Millis
+    }
+
+    async fn keep_time(self: Arc<Self>) {
+        while let Ok(()) = self.act(|_, _| Ok(())) {
+            let deadline = {
+                let mut inner = self.inner.lock();
+                inner.deadline = inner.core.deadline().min(self.now() + 60_000);
+                self.began + Duration::from_millis(inner.deadline)
+            };
+            self.progress.notify_waiters();
+            // Either way the core is asked again.
+            let _ = tokio::time::timeout_at(deadline, self.alarm.notified()).await;
+        }
+    }
+
+    /// Does something with the core, unless the cache is closed.
+    pub(super) fn act<R>(self: &Arc<Self>, act: impl FnOnce(&mut Inner, Millis) -> Result<R, Stop>) -> Result<R, Stop> {
+        let mut inner = self.inner.lock();
+        if inner.is_closed {
+            return Err(Stop::Closed);
+        }
+        let outcome = act(&mut inner, self.now());
+        self.dispatch(&mut inner);
+        outcome
+    }
+
+    pub(super) fn handle(self: &Arc<Self>, input: Input<'_>) {
+        // After the close nothing matters but the disk.
+        let _ = self.act(|inner, now| {
+            inner.core.handle(now, input);
+            Ok(())
+        });
+        self.progress.notify_waiters();
+    }
+
+    /// Waits until a check has an outcome.
+    pub(super) async fn until<R>(&self, mut check: impl FnMut(&mut Inner) -> Option<R>) -> R {
+        loop {
+            let progress = self.progress.notified();
+            if let Some(outcome) = check(&mut self.inner.lock()) {
+                return outcome;
+            }
+            progress.await;
+        }
+    }
+
+    pub(super) fn inspect<R>(&self, look: impl FnOnce(&mut Inner) -> R) -> R {
+        look(&mut self.inner.lock())
+    }
+
+    pub(super) fn commit(self: &Arc<Self>, inner: &mut Inner, draft: Draft) -> Result<Commit, Stop> {
+        let fate = inner.core.commit(draft)?.map(|ticket| (ticket, Arc::default()));
+        if let Some((ticket, refusal)) = &fate {
+            let durable = inner.core.status().durable;
+            while inner.refusals.pop_front_if(|(ticket, _)| *ticket <= durable).is_some() {}
+            inner.refusals.push_back((*ticket, Arc::downgrade(refusal)));
+        }
+        Ok(Commit { shared: self.clone(), fate })
+    }
+
+    pub(super) fn events(&self) -> Events {
+        Events(self.inner.lock().events.as_ref().map_or_else(|| broadcast::channel(1).1, broadcast::Sender::subscribe))
+    }
+
+    pub(super) fn status(&self) -> Status {
+        let (status, is_closed) = self.inspect(|inner| (inner.core.status(), inner.is_closed));
+        let site_problem = status.site_problem.map(|(site, why)| format!("site {}: {why}", self.dialer.site(site)));
+        Status {
+            site: status.site.filter(|_| !is_closed).map(|site| self.dialer.site(site).to_owned()),
+            is_offline: status.is_offline,
+            unsent: status.unsent,
+            undurable: status.undurable,
+            problem: status.disk_problem.or(site_problem),
+        }
+    }
+
+    /// Ends connections and waits. What is not saved yet still is.
+    pub(super) fn close(self: &Arc<Self>) {
+        let mut inner = self.inner.lock();
+        if !std::mem::replace(&mut inner.is_closed, true) {
+            std::mem::take(&mut inner.sockets).into_values().for_each(|(_, task)| task.abort());
+            (inner.calls, inner.events) = (BTreeMap::new(), None);
+            let unsent = inner.core.status().unsent;
+            if unsent > 0 && inner.disk.is_none() && !inner.is_saving {
+                tracing::warn!(
+                    "{unsent} transactions are lost, as their cache is closed before it could send them: give it a disk"
+                );
+            }
+            self.dispatch(&mut inner);
+        }
+        drop(inner);
+        self.alarm.notify_one();
+        self.progress.notify_waiters();
+    }
+
+    pub(super) fn dispatch(self: &Arc<Self>, inner: &mut Inner) {
+        for output in inner.core.outputs(self.now()) {
+            match output {
+                Output::Save(save) => self.save(inner, save),
+                _ if inner.is_closed => {}
+                Output::Dial(connection, site) => {
+                    let (sender, frames) = mpsc::unbounded_channel();
+                    let task = self.runtime.spawn(socket::run(self.clone(), connection, site, frames));
+                    inner.sockets.insert(connection, (sender, task.abort_handle()));
+                }
+                // A socket that has ended says so by itself.
+                Output::Send(connection, frame) => {
+                    _ = inner.sockets.get(&connection).map(|(sender, _)| sender.send(frame))
+                }
+                Output::Close(connection) => {
+                    inner.sockets.remove(&connection).into_iter().for_each(|(_, task)| task.abort())
+                }
+                Output::Event(event) => self.tell(inner, event),
+                Output::Edited(name, update) => inner.texts.edited(&name, &update),
+                Output::Discarded(name) => inner.texts.discarded(&name),
+                Output::Refused(ticket, why) => {
+                    let at = inner.refusals.binary_search_by_key(&ticket, |(ticket, _)| *ticket);
+                    at.ok()
+                        .and_then(|at| inner.refusals[at].1.upgrade())
+                        .into_iter()
+                        .for_each(|refusal| _ = refusal.set(why.clone()));
+                }
+                Output::Answered(call, outcome) => _ = inner.calls.remove(&call).map(|answer| answer.send(outcome)),
+            }
+        }
+        if inner.is_closed {
+            inner.disk = None;
+        } else if inner.core.deadline() < inner.deadline {
+            inner.deadline = inner.core.deadline();
+            self.alarm.notify_one();
+        }
+    }
+
+    fn save(self: &Arc<Self>, inner: &mut Inner, save: Save) {
+        let (Some(mut disk), shared) = (inner.disk.take(), self.clone()) else { return };
+        inner.is_saving = true;
+        self.runtime.spawn_blocking(move || {
+            let outcome = disk.save(&save).inspect_err(|why| tracing::warn!("{why}"));
+            let mut inner = shared.inner.lock();
+            (inner.disk, inner.is_saving) = (Some(disk), false);
+            inner.core.handle(shared.now(), Input::Saved(outcome));
+            shared.dispatch(&mut inner);
+            drop(inner);
+            shared.progress.notify_waiters();
+        });
+    }
+
+    fn tell(&self, inner: &Inner, event: core::Event) {
+        if let core::Event::Refused { names, why } = &event {
+            tracing::warn!(?names, "{why}");
+        }
+        let Some(events) = inner.events.as_ref().filter(|events| events.receiver_count() > 0) else { return };
+        let texts = |names: Vec<Name>| names.iter().map(ToString::to_string).collect();
+        // Its last receiver may have gone just now.
+        let _ = events.send(match event {
+            core::Event::Changed { names } => Event::Changed { names: texts(names) },
+            core::Event::Refused { names, why } => Event::Refused { names: texts(names), why },
+            core::Event::Moved { site } => Event::Moved { site: self.dialer.site(site).to_owned() },
+            core::Event::Rewound => Event::Rewound,
+            _ => return,
+        });
+    }
+}

@@ -1,0 +1,235 @@
+//! What operators do to sites. Each works on the logs alone, so the logs' rights say who may.
+//!
+//! `name` is the color of the histories, and `address` is where other sites reach a log.
+
+use std::time::{Duration, SystemTime};
+
+use flexlog_cache_core::limits::MAX_SITES;
+use flexlog_cache_core::site::{Beginning, FormatError, Mark, Record};
+use flexlog_cache_core::{Secret, SiteId};
+use flexlog_client::{Client, Event};
+use serde::Serialize;
+
+use super::SiteError;
+use super::colors::{Colors, failed, number};
+
+/// How long a site's writer may take to say that it has read an operator's record: a takeover, and a margin.
+const PATIENCE: Duration = Duration::from_secs(10);
+/// A site whose newest mark is older has no process that writes.
+const SILENCE: Duration = Duration::from_secs(5);
+
+fn cluster(log: &Client) -> u128 {
+    log.cluster().0.as_u128()
+}
+
+/// The site in these colors, if there is one.
+async fn occupant(colors: &Colors) -> Result<Option<Mark>, SiteError> {
+    match colors.first().await {
+        Err(SiteError::NoSite { .. }) => Ok(None),
+        Err(error) => Err(error),
+        Ok(_) => colors.newest().await.map(|(mark, _)| Some(mark)),
+    }
+}
+
+fn occupied(log: &Client, name: &str, site: SiteId) -> SiteError {
+    SiteError::Refused(format!(
+        "the log at {} has site {site} in color '{name}' already: start it with `flexlog-cache-site up`, or for a new one delete \
+         the colors '{name}' and '{name}.snap' first",
+        log.address()
+    ))
+}
+
+/// Makes the first site of a new group.
+///
+/// # Errors
+/// [`SiteError::Refused`] where there is a site already.
+pub async fn init(log: &Client, name: &str, address: &str) -> Result<SiteId, SiteError> {
+    let colors = Colors::create(log, name).await?;
+    let tail = colors.history.tail().await.map_err(failed)?;
+    if let Some(mark) = occupant(&colors).await? {
+        return Err(occupied(log, name, mark.site));
+    }
+    let site = SiteId(rand::random());
+    colors.begin(Beginning::of_group(site, cluster(log), address.to_owned(), Secret(rand::random())), tail).await?;
+    Ok(site)
+}
+
+/// Appends an operator's record, and waits for a mark that shows its effect.
+async fn order(colors: &Colors, record: Record, is_done: impl Fn(&Mark) -> bool) -> Result<Option<Mark>, SiteError> {
+    let mut marks = colors.history.subscribe(colors.history.append(record.encode()).await.map_err(failed)?);
+    let done = async {
+        while let Some(event) = marks.next().await {
+            if let Event::Record { record, .. } = event.map_err(failed)?
+                && let Ok(Record::Mark(mark)) = Record::decode(record.payload())
+                && is_done(&mark)
+            {
+                return Ok(Some(*mark));
+            }
+        }
+        Ok(None)
+    };
+    tokio::time::timeout(PATIENCE, done).await.unwrap_or(Ok(None))
+}
+
+/// Adds a site in `log` to the group of the site in `source`, which must be running. The new one serves once it is started and has
+/// read all others. Where `log` has a site of that group already, this changes its address.
+///
+/// # Errors
+/// [`SiteError::Refused`] for a ninth site, a log with another site in it, or a source that is not running.
+pub async fn add(log: &Client, name: &str, address: &str, source: &Client) -> Result<SiteId, SiteError> {
+    let (theirs, colors) = (Colors::open(source, name).await?, Colors::create(log, name).await?);
+    let (known, tail) = (theirs.newest().await?.0.group, colors.history.tail().await.map_err(failed)?);
+    let occupant = occupant(&colors).await?;
+    let site = match &occupant {
+        Some(mark) if known.members.contains_key(&mark.site) && mark.cluster == cluster(log) => mark.site,
+        Some(mark) => return Err(occupied(log, name, mark.site)),
+        None if known.members.len() >= MAX_SITES => {
+            return Err(SiteError::Refused(format!(
+                "there are {MAX_SITES} sites, which is the limit: remove one first"
+            )));
+        }
+        None => SiteId(rand::random()),
+    };
+    let is_named = |mark: &Mark| mark.group.members.get(&site).is_some_and(|member| member.address.1 == address);
+    let joining = async {
+        let Some(newest) = order(&theirs, Record::Add(site, address.to_owned()), is_named).await? else {
+            let address = source.address();
+            return Err(SiteError::Refused(format!("the site at {address} does not answer: start it, and try again")));
+        };
+        if occupant.is_none() {
+            let ((_, first), ledger) = theirs.load().await?;
+            colors.begin(Beginning::of_member(site, cluster(log), &newest, (first, ledger)), tail).await?;
+        }
+        Ok(site)
+    };
+    let outcome = joining.await;
+    // The others would wait for a site that never begins.
+    if outcome.is_err()
+        && occupant.is_none()
+        && let Err(error) = theirs.history.append(Record::Remove(site).encode()).await
+    {
+        tracing::warn!(
+            "site {site} may have been added without a history: remove it with `flexlog-cache-site remove` ({error})"
+        );
+    }
+    outcome
+}
+
+/// Removes a site for good, alive or lost, by telling the one in `log`. False if that one is not running: then it acts on it when it
+/// starts.
+///
+/// # Errors
+/// [`SiteError::Refused`] for a site that is not known there, and for the last.
+pub async fn remove(log: &Client, name: &str, site: SiteId) -> Result<bool, SiteError> {
+    let colors = Colors::open(log, name).await?;
+    let Mark { group, site: own, .. } = colors.newest().await?.0;
+    let refuse = |why: String| Err(SiteError::Refused(why));
+    if group.removed.contains(&site) {
+        return Ok(true);
+    } else if group.removed.contains(&own) {
+        return refuse(format!("the site at {} was removed itself: give the log of one that is left", log.address()));
+    } else if !group.members.contains_key(&site) {
+        return refuse(format!(
+            "site {own} knows no site {site}: `flexlog-cache-site status` lists those that it knows"
+        ));
+    } else if !group.members.keys().any(|other| *other != site && group.has_begun(*other)) {
+        return refuse(format!("site {site} is the last that has all data: add another and start it first"));
+    }
+    Ok(order(&colors, Record::Remove(site), |mark| mark.group.removed.contains(&site)).await?.is_some())
+}
+
+/// Makes a new site of a history that was restored from a backup, and removes all others. For when none is left: what they had
+/// beyond the backup is lost, and caches that have seen it are rewound.
+///
+/// # Errors
+/// [`SiteError::Refused`] where a process writes the history.
+pub async fn recover(log: &Client, name: &str, address: &str) -> Result<SiteId, SiteError> {
+    let colors = Colors::open(log, name).await?;
+    let (newest, time) = colors.newest().await?;
+    if newest.cluster == cluster(log) && is_running(&newest, time) {
+        return Err(SiteError::Refused(format!(
+            "site {} is running, and needs no recovery: to recover it anyway, stop it",
+            newest.site
+        )));
+    }
+    let tail = colors.history.tail().await.map_err(failed)?;
+    let ((from, mark), ledger) = colors.load().await?;
+    let (mut all, mut feed) = (Beginning { mark, ledger }, colors.history.feed(number(from)).await.map_err(failed)?);
+    while let Event::Record { number, record } = feed.next().await.map_err(failed)? {
+        match Record::decode(record.payload()) {
+            Ok(record) => all.replay(record),
+            Err(FormatError::Foreign) => {}
+            Err(error) => return Err(colors.unreadable(number, error)),
+        }
+    }
+    let site = SiteId(rand::random());
+    colors.trim(colors.begin(all.alone(site, cluster(log), address.to_owned()), tail).await?).await?;
+    Ok(site)
+}
+
+fn is_running(mark: &Mark, time: Option<SystemTime>) -> bool {
+    mark.writer.is_some() && time.is_some_and(|time| time.elapsed().unwrap_or_default() < SILENCE)
+}
+
+/// What a site last wrote of itself and the others.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct SiteStatus {
+    /// Its id.
+    pub site: String,
+    /// Whether a process has written its history in the last seconds.
+    pub running: bool,
+    /// All sites that are left, the home first.
+    pub sites: Vec<MemberStatus>,
+    /// The ids of those that were removed.
+    pub removed: Vec<String>,
+    /// Transactions and answers that it does not know to be at two sites.
+    pub unstable: u64,
+    /// What is wrong, and what to do.
+    pub problems: Vec<String>,
+}
+
+/// A site, as another knows it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct MemberStatus {
+    /// Its id.
+    pub site: String,
+    /// Of its log.
+    pub address: String,
+    /// Whether all others know it, so that it serves and counts.
+    pub begun: bool,
+    /// How many transactions and answers that were born there have been copied.
+    pub born: u64,
+}
+
+/// What the site in `log` last wrote of itself and the others.
+///
+/// # Errors
+/// [`SiteError`].
+pub async fn status(log: &Client, name: &str) -> Result<SiteStatus, SiteError> {
+    let (mark, time) = Colors::open(log, name).await?.newest().await?;
+    let mut members: Vec<_> = mark.group.members.iter().collect();
+    members.sort_by_key(|(site, member)| (member.number, **site));
+    let sites = members.into_iter().map(|(site, member)| MemberStatus {
+        site: site.to_string(),
+        address: member.address.1.clone(),
+        begun: member.has_begun,
+        born: mark.vector.get(*site),
+    });
+    let running = mark.cluster == cluster(log) && is_running(&mark, time);
+    let problems = match running {
+        true => mark.problems.clone(),
+        false if mark.cluster != cluster(log) => vec![super::End::Restored.to_string()],
+        false if mark.group.removed.contains(&mark.site) => vec![super::End::Removed.to_string()],
+        false => vec!["no process of this site is running: start one with `flexlog-cache-site up`".to_owned()],
+    };
+    Ok(SiteStatus {
+        site: mark.site.to_string(),
+        running,
+        sites: sites.collect(),
+        removed: mark.group.removed.iter().map(ToString::to_string).collect(),
+        unstable: mark.vector.dots().map(|dot| dot.n.saturating_sub(mark.stable.get(dot.site))).sum(),
+        problems,
+    })
+}

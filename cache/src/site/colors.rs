@@ -1,0 +1,199 @@
+//! A site's two colors: its history, and its snapshots.
+//!
+//! A snapshot is cut into records. Each begins with the number of records that follow it (4 bytes, little-endian), and has the tags
+//! `chunk` and its snapshot's: `site-ID` for a site's first mark, else `mark-POSITION`.
+
+use std::fmt::Display;
+use std::time::SystemTime;
+
+use flexlog_cache_core::site::{Beginning, FormatError, Ledger, Mark, Position, Record};
+use flexlog_client::{self as log, Client, Condition, Event, FeedOptions, Log, NextOutcome, PrevOutcome, SeqNum, Tag};
+
+use super::SiteError;
+
+const CHUNK_BYTES: usize = 1_000_000;
+const CHUNK_TAG: &str = "chunk";
+
+pub(super) fn failed(error: impl Display) -> SiteError {
+    SiteError::Log(error.to_string())
+}
+
+pub(super) fn number(position: Position) -> SeqNum {
+    SeqNum::from_raw(position.0)
+}
+
+pub(super) fn position(number: SeqNum) -> Position {
+    Position(number.to_raw())
+}
+
+fn tag(text: String) -> Result<Tag, SiteError> {
+    Tag::new(text).map_err(failed)
+}
+
+/// The name of a mark's snapshot.
+pub(super) fn snapshot_name(at: Position, mark: Option<&Mark>) -> String {
+    mark.filter(|mark| mark.is_first)
+        .map_or_else(|| format!("mark-{}", number(at)), |mark| format!("site-{}", mark.site))
+}
+
+#[derive(Debug, Clone)]
+pub(super) struct Colors {
+    pub(super) history: Log,
+    snapshots: Log,
+    address: String,
+}
+
+impl Colors {
+    pub(super) async fn open(client: &Client, name: &str) -> Result<Self, SiteError> {
+        match client.existing_color(name).await {
+            Err(error) if error.is_no_such_color() => {
+                Err(SiteError::NoSite { address: client.address(), name: name.to_owned() })
+            }
+            history => Self::with(client, history.map_err(failed)?).await,
+        }
+    }
+
+    pub(super) async fn create(client: &Client, name: &str) -> Result<Self, SiteError> {
+        Self::with(client, client.color(name).await.map_err(failed)?).await
+    }
+
+    async fn with(client: &Client, history: Log) -> Result<Self, SiteError> {
+        let snapshots = client.color(&format!("{}.snap", history.name())).await.map_err(failed)?;
+        Ok(Self { history, snapshots, address: client.address() })
+    }
+
+    fn no_site(&self) -> SiteError {
+        SiteError::NoSite { address: self.address.clone(), name: self.history.name().to_owned() }
+    }
+
+    pub(super) fn unreadable(&self, at: SeqNum, why: impl Display) -> SiteError {
+        let what = format!("record {at} of color '{}'", self.history.name());
+        SiteError::Unreadable { what, address: self.address.clone(), why: why.to_string() }
+    }
+
+    /// The mark that the history begins with.
+    pub(super) async fn first(&self) -> Result<(Position, Mark), SiteError> {
+        let mut from = SeqNum::MIN;
+        loop {
+            match self.history.read_next(from).await.map_err(failed)? {
+                NextOutcome::Trimmed { point } => from = point.above(),
+                NextOutcome::NotYet { .. } => return Err(self.no_site()),
+                NextOutcome::Record { number, record } => {
+                    return match Record::decode(record.payload()) {
+                        Ok(Record::Mark(mark)) => Ok((position(number), *mark)),
+                        Ok(_) => Err(self.unreadable(number, TRIMMED)),
+                        Err(error) => Err(self.unreadable(number, error)),
+                    };
+                }
+            }
+        }
+    }
+
+    /// The newest mark, and when it was written.
+    pub(super) async fn newest(&self) -> Result<(Mark, Option<SystemTime>), SiteError> {
+        let mut upto = Some(SeqNum::MAX);
+        while let Some(at) = upto {
+            let PrevOutcome::Record { number, record } = self.history.read_prev(at).await.map_err(failed)? else {
+                break;
+            };
+            match Record::decode(record.payload()) {
+                Ok(Record::Mark(mark)) => return Ok((*mark, record.time())),
+                Err(error @ FormatError::Newer(_)) => return Err(self.unreadable(number, error)),
+                _ => upto = number.below(),
+            }
+        }
+        Err(self.no_site())
+    }
+
+    /// The first mark with its snapshot.
+    pub(super) async fn load(&self) -> Result<((Position, Mark), Ledger), SiteError> {
+        let mut first = self.first().await?;
+        loop {
+            let name = snapshot_name(first.0, Some(&first.1));
+            let chunks = self.snapshots.tag(tag(name.clone())?).read_all(SeqNum::MIN).await.map_err(failed)?.records;
+            let decoded = tokio::task::spawn_blocking(move || join(chunks).map(|bytes| Ledger::decode(&bytes)));
+            let why = match decoded.await.map_err(failed)? {
+                Some(Ok(ledger)) if *ledger.vector() == first.1.vector => return Ok((first, ledger)),
+                Some(Err(error @ FormatError::Newer(_))) => error.to_string(),
+                // The writer may have trimmed it meanwhile.
+                _ => match self.first().await? {
+                    later if later.0 != first.0 => {
+                        first = later;
+                        continue;
+                    }
+                    _ => format!("is not whole, so the history {TRIMMED}"),
+                },
+            };
+            let what = format!("the snapshot '{name}' of color '{}'", self.snapshots.name());
+            return Err(SiteError::Unreadable { what, address: self.address.clone(), why });
+        }
+    }
+
+    /// Gives its length.
+    pub(super) async fn write_snapshot(&self, name: String, ledger: Box<Ledger>) -> Result<usize, SiteError> {
+        let bytes = tokio::task::spawn_blocking(move || ledger.encode()).await.map_err(failed)?;
+        let (tags, chunks) = (vec![tag(name)?, tag(CHUNK_TAG.to_owned())?], bytes.chunks(CHUNK_BYTES));
+        for (chunk, left) in chunks.clone().zip((0..chunks.len() as u32).rev()) {
+            let record = log::Record::with_tags([&left.to_le_bytes(), chunk].concat(), tags.clone()).map_err(failed)?;
+            self.snapshots.append_record(record).await.map_err(failed)?;
+        }
+        Ok(bytes.len())
+    }
+
+    /// Writes a site's first snapshot and mark, if the history's tail is still this.
+    pub(super) async fn begin(
+        &self,
+        Beginning { mark, ledger }: Beginning,
+        tail: SeqNum,
+    ) -> Result<Position, SiteError> {
+        self.write_snapshot(snapshot_name(Position(0), Some(&mark)), Box::new(ledger)).await?;
+        let record = log::Record::new(Record::Mark(Box::new(mark)).encode()).map_err(failed)?;
+        match self.history.append_if(record.clone(), Condition::Tail(tail)).await {
+            // The tail was of an epoch that has ended since.
+            Err(log::AppendError::ConditionFailed { .. }) => {
+                let NextOutcome::NotYet { tail } = self.history.read_next(tail).await.map_err(failed)? else {
+                    return Err(SiteError::Refused(format!(
+                        "something else appends to color '{}': stop it, and try again",
+                        self.history.name()
+                    )));
+                };
+                self.history.append_if(record, Condition::Tail(tail)).await
+            }
+            outcome => outcome,
+        }
+        .map(position)
+        .map_err(failed)
+    }
+
+    /// Trims the history to before a mark, and the snapshots up to the first that is of that mark or a later one.
+    pub(super) async fn trim(&self, mark: Position) -> Result<(), SiteError> {
+        let Some(before) = number(mark).below() else { return Ok(()) };
+        self.history.trim(before).await.map_err(failed)?;
+        let options = FeedOptions::from(SeqNum::MIN).without_payloads([tag(CHUNK_TAG.to_owned())?]);
+        let (mut feed, mut last_old) = (self.snapshots.feed(options).await.map_err(failed)?, None);
+        let mark_of = |tag: &Tag| str::from_utf8(tag.as_bytes()).ok()?.strip_prefix("mark-")?.parse::<SeqNum>().ok();
+        loop {
+            match feed.next().await.map_err(failed)? {
+                Event::Record { record, .. } if record.tags().iter().filter_map(mark_of).any(|of| of > before) => break,
+                Event::Record { number, .. } => last_old = Some(number),
+                Event::Trimmed { .. } => {}
+                // The mark is a site's first, or a later trim has done more already.
+                Event::Progress { .. } => return Ok(()),
+            }
+        }
+        let Some(last_old) = last_old else { return Ok(()) };
+        self.snapshots.trim(last_old).await.map(drop).map_err(failed)
+    }
+}
+
+const TRIMMED: &str =
+    "was trimmed by something else than the site: take retention off its colors, delete them, and add it as a new site";
+
+/// None unless they are all of one snapshot.
+fn join(chunks: Vec<(SeqNum, log::Record)>) -> Option<Vec<u8>> {
+    let (mut bytes, count) = (Vec::new(), u32::try_from(chunks.len()).ok()?);
+    for ((_, chunk), left) in chunks.into_iter().zip((0..count).rev()) {
+        bytes.extend_from_slice(chunk.payload().strip_prefix(&left.to_le_bytes())?);
+    }
+    Some(bytes)
+}

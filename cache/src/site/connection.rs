@@ -1,0 +1,310 @@
+//! A cache's connection at a site, and the bounds on what waits in it, either way.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
+use std::time::{Duration, SystemTime};
+
+use flexlog_cache_core::frame::{self, Assembler};
+use flexlog_cache_core::limits::{
+    MAX_FOLLOWED_BYTES, MAX_HELLO_BYTES, MAX_NAME_BYTES, MAX_REPLY_BYTES, MAX_REQUEST_BYTES, MAX_TXN_BYTES,
+};
+use flexlog_cache_core::message::{ToCache, ToSite, VERSION};
+use flexlog_cache_core::site::{Input, Report, SessionId, User};
+use flexlog_cache_core::{Millis, Scope};
+use futures::stream::{SplitSink, SplitStream};
+use futures::{SinkExt, StreamExt};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc, watch};
+use tokio::time::timeout;
+use tokio_tungstenite::WebSocketStream;
+use tokio_tungstenite::tungstenite::Message;
+
+use super::{Gate, Rights};
+
+/// For each step before a cache has shown its token.
+pub(super) const GREETING: Duration = Duration::from_secs(10);
+/// A cache that sends nothing, or takes nothing, for so long is gone. One that is there pings every 15 s.
+const SILENCE: Duration = Duration::from_secs(60);
+/// How long a cache has to read why its connection ends.
+const FAREWELL: Duration = Duration::from_secs(2);
+/// What a connection may have waiting for the core, and what a message or a scope counts for in that at least.
+const INBOUND_BYTES: usize = 64 << 10;
+const MIN_BYTES: usize = 256;
+/// What may wait to be sent: to one user; and to all, beyond the little that each may have.
+const USER_OUTBOUND_BYTES: usize = MAX_REPLY_BYTES;
+const OUTBOUND_BYTES: usize = 2000 << 20;
+const LITTLE_BYTES: usize = 1 << 20;
+
+/// From a connection to the driver.
+pub(super) enum Request {
+    Enter(SessionId, User, Outbox),
+    Message(SessionId, ToSite, usize, OwnedSemaphorePermit),
+    Leave(SessionId),
+}
+
+#[derive(Default)]
+struct Signals {
+    /// No message is read before this.
+    throttled_until: AtomicU64,
+    /// Ends the connection at once.
+    overflow: Notify,
+}
+
+pub(super) struct Outbox {
+    /// Bounded by the charges.
+    sender: mpsc::UnboundedSender<(ToCache, Charge)>,
+    signals: Arc<Signals>,
+}
+
+/// Bytes that count for a user and for all until they are sent.
+struct Charge(usize, [Arc<AtomicUsize>; 2]);
+
+impl Drop for Charge {
+    fn drop(&mut self) {
+        self.1.iter().for_each(|sum| _ = sum.fetch_sub(self.0, Relaxed));
+    }
+}
+
+/// The driver's ends of the connections. A connection ends when its outbox is dropped and empty.
+#[derive(Default)]
+pub(super) struct Outboxes {
+    all: BTreeMap<SessionId, (Outbox, String)>,
+    /// Of each user, the sessions and what waits to be sent.
+    users: BTreeMap<String, (usize, Arc<AtomicUsize>)>,
+    waiting: Arc<AtomicUsize>,
+}
+
+impl Outboxes {
+    pub(super) fn admit(&mut self, request: Request) -> Input {
+        match request {
+            Request::Enter(session, user, outbox) => {
+                self.users.entry(user.who.clone()).or_default().0 += 1;
+                self.all.insert(session, (outbox, user.who.clone()));
+                Input::Entered(session, user)
+            }
+            Request::Message(session, message, length, _room) => Input::Message(session, message, length),
+            Request::Leave(session) => {
+                let who = self.all.remove(&session).map(|(_, who)| who).unwrap_or_default();
+                self.users.get_mut(&who).into_iter().for_each(|(sessions, _)| *sessions -= 1);
+                if self.users.get(&who).is_some_and(|(sessions, _)| *sessions == 0) {
+                    self.users.remove(&who);
+                }
+                Input::Left(session)
+            }
+        }
+    }
+
+    pub(super) fn send(&mut self, session: SessionId, message: ToCache) {
+        let Some((outbox, who)) = self.all.get_mut(&session) else { return };
+        let Some((_, user)) = self.users.get(who) else { return };
+        let charge = Charge(message.size(), [user.clone(), self.waiting.clone()]);
+        let [user, all] = charge.1.each_ref().map(|sum| sum.fetch_add(charge.0, Relaxed) + charge.0);
+        if user > USER_OUTBOUND_BYTES || all > OUTBOUND_BYTES && user > LITTLE_BYTES {
+            // Nothing may follow a message that is left out. The cache gets whole objects when it is back.
+            outbox.sender = mpsc::unbounded_channel().0;
+            outbox.signals.overflow.notify_one();
+        } else {
+            // A connection that has ended says so by itself.
+            let _ = outbox.sender.send((message, charge));
+        }
+    }
+
+    pub(super) fn throttle(&self, session: SessionId, until: Millis) {
+        self.all.get(&session).into_iter().for_each(|(outbox, _)| outbox.signals.throttled_until.store(until, Relaxed));
+    }
+}
+
+/// What all connections share.
+pub(super) struct Door {
+    gate: Box<dyn Gate>,
+    requests: mpsc::Sender<Request>,
+    report: watch::Receiver<Option<Report>>,
+    sessions: AtomicU64,
+}
+
+fn bye(why: impl Into<String>) -> Option<ToCache> {
+    Some(ToCache::Bye { why: why.into(), renew: false })
+}
+
+/// How a connection ends: with a last message, or without.
+type Ending = Option<ToCache>;
+
+impl Door {
+    pub(super) fn new(
+        gate: Box<dyn Gate>,
+        requests: mpsc::Sender<Request>,
+        report: watch::Receiver<Option<Report>>,
+    ) -> Self {
+        Self { gate, requests, report, sessions: AtomicU64::new(0) }
+    }
+
+    pub(super) fn unavailable(&self) -> Option<String> {
+        self.report
+            .borrow()
+            .as_ref()
+            .map_or_else(|| Some("it is starting, or has stopped".to_owned()), |report| report.unavailable.clone())
+    }
+
+    pub(super) async fn converse<S: AsyncRead + AsyncWrite + Unpin>(&self, socket: WebSocketStream<S>) {
+        let (sink, stream) = socket.split();
+        let (mut writer, mut reader) = (Writer(sink), Reader { stream, assembler: Assembler::default() });
+        let ending = match timeout(GREETING, self.greet(&mut reader)).await.unwrap_or(Err(None)) {
+            Ok((user, until)) => self.attend(user, until, &mut reader, &mut writer).await,
+            Err(ending) => ending,
+        };
+        // To close with something unread could throw the last message away.
+        let farewell = async {
+            writer.send(&ending?, true).await?;
+            writer.0.close().await.ok()?;
+            while reader.stream.next().await?.is_ok() {}
+            Some(())
+        };
+        let _ = timeout(FAREWELL, farewell).await;
+    }
+
+    async fn greet<S: AsyncRead + AsyncWrite + Unpin>(
+        &self,
+        reader: &mut Reader<S>,
+    ) -> Result<(User, SystemTime), Ending> {
+        let token = match reader.next(MAX_HELLO_BYTES).await? {
+            (ToSite::Hello { version: VERSION, token }, _) => token,
+            (ToSite::Hello { version, .. }, _) => {
+                return Err(bye(format!("it speaks version {VERSION}, and the cache {version}: update the older")));
+            }
+            _ => return Err(bye("the cache did not say hello: update it")),
+        };
+        let Rights { who, read, write, until } = self.gate.enter(&token).map_err(|denied| bye(denied.0))?;
+        if !(1..=MAX_NAME_BYTES).contains(&who.len()) {
+            return Err(bye(format!("the token's user has {} bytes: give it 1 to {MAX_NAME_BYTES}", who.len())));
+        }
+        let scopes =
+            |texts: Vec<String>| texts.iter().map(|text| Scope::try_from(text.as_str())).collect::<Result<Vec<_>, _>>();
+        let (read, write) = scopes(read)
+            .and_then(|read| Ok((read, scopes(write)?)))
+            .map_err(|stop| bye(format!("in the token, {stop}")))?;
+        if until <= SystemTime::now() {
+            return Err(bye("the token has expired: get a new one"));
+        }
+        // No core would answer.
+        if self.report.borrow().is_none() {
+            return Err(self.unavailable().and_then(bye));
+        }
+        Ok((User { who, read, write }, until))
+    }
+
+    async fn attend<S>(&self, user: User, until: SystemTime, reader: &mut Reader<S>, writer: &mut Writer<S>) -> Ending
+    where
+        S: AsyncRead + AsyncWrite + Unpin,
+    {
+        let session = SessionId(self.sessions.fetch_add(1, Relaxed));
+        let ((sender, mut outbox), signals) = (mpsc::unbounded_channel(), Arc::new(Signals::default()));
+        self.requests.send(Request::Enter(session, user, Outbox { sender, signals: signals.clone() })).await.ok()?;
+        let expiry = tokio::time::sleep(until.duration_since(SystemTime::now()).unwrap_or_default());
+        let write = async {
+            tokio::pin!(expiry);
+            loop {
+                let (message, _charge) = tokio::select! {
+                    biased;
+                    () = &mut expiry => return Some(ToCache::Bye { why: "the token has expired: get a new one".to_owned(), renew: true }),
+                    next = outbox.recv() => next?,
+                };
+                if matches!(message, ToCache::Bye { .. }) {
+                    return Some(message);
+                }
+                writer.send(&message, outbox.is_empty()).await?;
+            }
+        };
+        let ending = tokio::select! {
+            ending = write => ending,
+            Err(ending) = self.listen(session, until, reader, &signals) => ending,
+            () = signals.overflow.notified() => None,
+        };
+        // A driver that has ended knows no sessions.
+        let _ = self.requests.send(Request::Leave(session)).await;
+        ending
+    }
+
+    async fn listen<S>(
+        &self,
+        session: SessionId,
+        until: SystemTime,
+        reader: &mut Reader<S>,
+        signals: &Signals,
+    ) -> Result<(), Ending>
+    where
+        S: AsyncRead + AsyncWrite + Unpin,
+    {
+        let room = Arc::new(Semaphore::new(INBOUND_BYTES));
+        let mut limit = MAX_REQUEST_BYTES;
+        // The writer says that the token has expired, between two of its messages.
+        while SystemTime::now() < until {
+            let throttled_until = super::driver::instant(signals.throttled_until.load(Relaxed));
+            if throttled_until > tokio::time::Instant::now() {
+                tokio::time::sleep_until(throttled_until).await;
+            }
+            let (message, mut length) = reader.next(limit).await?;
+            // Decoded, a message takes many times its bytes. Only the one that resumes may be long.
+            match &message {
+                ToSite::Resume(resume) if resume.scopes.len() > MAX_FOLLOWED_BYTES / MIN_BYTES => {
+                    return Err(bye("the cache follows too many names: lower its capacity, or hold prefixes"));
+                }
+                ToSite::Resume(resume) => {
+                    (length, limit) = (length.max(resume.scopes.len() * MIN_BYTES), MAX_TXN_BYTES + MAX_HELLO_BYTES)
+                }
+                ToSite::Submit { body, .. } => length = length.max(body.size()),
+                _ => {}
+            }
+            let permit = room
+                .clone()
+                .acquire_many_owned(length.clamp(MIN_BYTES, INBOUND_BYTES) as u32)
+                .await
+                .map_err(|_| None)?;
+            self.requests.send(Request::Message(session, message, length, permit)).await.map_err(|_| None)?;
+        }
+        Ok(())
+    }
+}
+
+struct Reader<S> {
+    stream: SplitStream<WebSocketStream<S>>,
+    assembler: Assembler,
+}
+
+impl<S: AsyncRead + AsyncWrite + Unpin> Reader<S> {
+    async fn next(&mut self, limit: usize) -> Result<(ToSite, usize), Ending> {
+        loop {
+            let frame = match timeout(SILENCE, self.stream.next()).await {
+                Ok(Some(Ok(Message::Binary(frame)))) => frame,
+                // No cache sends these, but a proxy may. They cost time, so that they cannot come without end.
+                Ok(Some(Ok(Message::Ping(_) | Message::Pong(_)))) => {
+                    tokio::time::sleep(Duration::from_millis(10)).await;
+                    continue;
+                }
+                Ok(Some(Ok(Message::Text(_)))) => {
+                    return Err(bye("it takes only a cache's binary messages: use the package flexlog-cache"));
+                }
+                _ => return Err(None),
+            };
+            if let Some(message) =
+                self.assembler.push(&frame, limit).map_err(|error| bye(format!("{error}: update the cache")))?
+            {
+                return Ok(message);
+            }
+        }
+    }
+}
+
+struct Writer<S>(SplitSink<WebSocketStream<S>, Message>);
+
+impl<S: AsyncRead + AsyncWrite + Unpin> Writer<S> {
+    async fn send(&mut self, message: &ToCache, is_last: bool) -> Option<()> {
+        for frame in frame::split(message) {
+            timeout(SILENCE, self.0.feed(Message::binary(frame))).await.ok()?.ok()?;
+        }
+        if is_last {
+            timeout(SILENCE, self.0.flush()).await.ok()?.ok()?;
+        }
+        Some(())
+    }
+}

@@ -1,0 +1,270 @@
+//! Runs a site's core: gives it what comes from the logs and the caches, and does what it says in tasks that end with it.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, LazyLock};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use flexlog_cache_core::site::{End, Input, Output, Position, Report, SiteCore, Stream, TICK};
+use flexlog_cache_core::{Blob, Day, Millis, SiteId};
+use flexlog_client::{self as log, Condition, Event, Log};
+use tokio::sync::{Notify, Semaphore, mpsc, watch};
+use tokio::task::{AbortHandle, JoinSet};
+use tokio::time::{Instant, MissedTickBehavior};
+
+use super::colors::{Colors, number, position, snapshot_name};
+use super::config::Dial;
+use super::connection::{Outboxes, Request};
+use super::{SiteConfig, SiteError};
+
+/// Records of the own history, and of all others, that wait for the core.
+const RECORDS: usize = 64;
+/// So many inputs of one kind are taken before the core is asked what to do.
+const BATCH: usize = 512;
+const RELOAD_PAUSE: Duration = Duration::from_secs(1);
+
+static BEGAN: LazyLock<Instant> = LazyLock::new(Instant::now);
+
+/// The core takes 0 for "never".
+fn now() -> Millis {
+    BEGAN.elapsed().as_millis() as Millis + 1
+}
+
+pub(super) fn instant(millis: Millis) -> Instant {
+    *BEGAN + Duration::from_millis(millis)
+}
+
+fn today() -> Day {
+    Day((SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs() / 86_400) as u32)
+}
+
+pub(super) async fn load(config: &SiteConfig, colors: &Colors) -> Result<SiteCore, SiteError> {
+    let core = config.core()?;
+    let (first, ledger) = colors.load().await?;
+    Ok(SiteCore::new(core, now(), first, ledger))
+}
+
+/// Runs one core after the other, until one ends for good.
+pub(super) async fn run(
+    config: SiteConfig,
+    colors: Colors,
+    mut core: SiteCore,
+    mut requests: mpsc::Receiver<Request>,
+    reports: watch::Sender<Option<Report>>,
+    resign: Arc<Notify>,
+) -> Result<(), SiteError> {
+    loop {
+        let end = Driver::run(&config, &colors, core, &mut requests, &reports, &resign).await;
+        reports.send_replace(None);
+        match end {
+            End::Resigned => return Ok(()),
+            End::Deposed => {
+                tracing::warn!("another process has written or trimmed the history, so this one loads it again")
+            }
+            end => return Err(SiteError::Ended(end)),
+        }
+        let reload = async {
+            loop {
+                match load(&config, &colors).await {
+                    Err(SiteError::Log(why)) => tracing::warn!("cannot load the site, and will try again: {why}"),
+                    outcome => return outcome,
+                }
+                tokio::time::sleep(RELOAD_PAUSE).await;
+            }
+        };
+        core = tokio::select! {
+            core = reload => core?,
+            () = resign.notified() => return Ok(()),
+        };
+    }
+}
+
+struct Driver<'a> {
+    config: &'a SiteConfig,
+    colors: &'a Colors,
+    core: SiteCore,
+    outboxes: Outboxes,
+    tasks: JoinSet<()>,
+    streams: BTreeMap<SiteId, AbortHandle>,
+    /// From the own tasks. None says that the history was trimmed under a read.
+    own: mpsc::Sender<Option<Input>>,
+    peers: mpsc::Sender<Input>,
+    /// Texts are compacted one at a time.
+    compacting: Arc<Semaphore>,
+}
+
+impl<'a> Driver<'a> {
+    async fn run(
+        config: &'a SiteConfig,
+        colors: &'a Colors,
+        core: SiteCore,
+        requests: &mut mpsc::Receiver<Request>,
+        reports: &watch::Sender<Option<Report>>,
+        resign: &Notify,
+    ) -> End {
+        let ((own, mut from_own), (peers, mut from_peers)) = (mpsc::channel(RECORDS), mpsc::channel(RECORDS));
+        let (outboxes, tasks, compacting) = (Outboxes::default(), JoinSet::new(), Arc::new(Semaphore::new(1)));
+        let mut driver =
+            Self { config, colors, core, outboxes, tasks, streams: BTreeMap::new(), own, peers, compacting };
+        let mut ticks = tokio::time::interval(Duration::from_millis(TICK));
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
+        let (mut owns, mut inputs, mut asked) = (Vec::new(), Vec::new(), Vec::new());
+        driver.core.handle(now(), Input::Day(today()));
+        loop {
+            tokio::select! {
+                _ = from_own.recv_many(&mut owns, BATCH) => {}
+                _ = from_peers.recv_many(&mut inputs, BATCH), if driver.core.has_room() => {}
+                1.. = requests.recv_many(&mut asked, BATCH) => {}
+                () = tokio::task::yield_now(), if driver.core.is_busy() => {}
+                () = resign.notified() => inputs.push(Input::Resign),
+                _ = ticks.tick() => {
+                    inputs.push(Input::Day(today()));
+                    while driver.tasks.try_join_next().is_some() {}
+                    publish(reports, driver.core.report(now()));
+                }
+            }
+            for input in owns.drain(..).chain(inputs.drain(..).map(Some)) {
+                let Some(input) = input else { return End::Deposed };
+                driver.core.handle(now(), input);
+            }
+            for request in asked.drain(..) {
+                driver.core.handle(now(), driver.outboxes.admit(request));
+            }
+            for output in driver.core.outputs(now()) {
+                if let Some(end) = driver.perform(output) {
+                    return end;
+                }
+            }
+        }
+    }
+
+    /// Runs a job, and gives the core its outcome.
+    fn spawn(&mut self, job: impl Future<Output = Option<Input>> + Send + 'static) {
+        let own = self.own.clone();
+        self.tasks.spawn(async move { _ = own.send(job.await).await });
+    }
+
+    fn perform(&mut self, output: Output) -> Option<End> {
+        match output {
+            Output::Read(from) => {
+                let (history, own) = (self.colors.history.clone(), self.own.clone());
+                self.spawn(async move {
+                    read(&history, from, &own).await.map_err(|error| error.to_string()).transpose().map(Input::ReadDone)
+                });
+            }
+            Output::Append(at, records) => {
+                let history = self.colors.history.clone();
+                self.spawn(async move { Some(Input::Appended(append(&history, at, records).await)) });
+            }
+            Output::Follow(stream, address, from) => {
+                let (dial, name, peers) = (self.config.dial.clone(), self.config.name.clone(), self.peers.clone());
+                let task = self.tasks.spawn(async move {
+                    let why = follow(dial, address, &name, stream, from, &peers)
+                        .await
+                        .err()
+                        .unwrap_or_else(|| "its stream has ended".to_owned());
+                    _ = peers.send(Input::PeerFailed(stream, why)).await;
+                });
+                self.streams.insert(stream.site, task).iter().for_each(AbortHandle::abort);
+            }
+            Output::Unfollow(site) => self.streams.remove(&site).iter().for_each(AbortHandle::abort),
+            Output::Snapshot(at, ledger) => {
+                let colors = self.colors.clone();
+                self.spawn(async move {
+                    let written = colors.write_snapshot(snapshot_name(at, None), ledger).await;
+                    Some(Input::SnapshotDone(written.map_err(|error| error.to_string())))
+                });
+            }
+            Output::Trim(at) => {
+                let colors = self.colors.clone();
+                self.tasks.spawn(async move {
+                    match colors.trim(at).await {
+                        Ok(()) => tracing::debug!("the history is trimmed up to {}", number(at)),
+                        Err(error) => tracing::warn!("the history is not trimmed until the next snapshot: {error}"),
+                    }
+                });
+            }
+            Output::Compact(name, updates) => {
+                let (compactor, compacting) = (self.config.compactor.clone(), self.compacting.clone());
+                self.spawn(async move {
+                    let (_turn, count) = (compacting.acquire().await, updates.len());
+                    let merged = compactor(updates.into_iter().map(|update| update.0).collect()).await;
+                    if merged.is_none() {
+                        tracing::warn!(name = name.as_str(), "a text stays as it is, since its edits cannot be merged");
+                    }
+                    Some(Input::Compacted(name, count, merged.map(|merged| Blob(merged.into()))))
+                });
+            }
+            Output::Send(session, message) => self.outboxes.send(session, message),
+            Output::Throttle(session, until) => self.outboxes.throttle(session, until),
+            Output::End(end) => return Some(end),
+        }
+        None
+    }
+}
+
+/// Also logs what has changed for the worse or the better.
+fn publish(reports: &watch::Sender<Option<Report>>, report: Report) {
+    let old = reports.send_replace(Some(report.clone()));
+    let (was, old_problems) = old.map_or((None, Vec::new()), |old| (Some(old.unavailable), old.problems));
+    match &report.unavailable {
+        now if was.as_ref() == Some(now) => {}
+        None => tracing::info!("site {} serves caches", report.site),
+        Some(why) => tracing::info!("site {} serves no caches: {why}", report.site),
+    }
+    report
+        .problems
+        .iter()
+        .filter(|problem| !old_problems.contains(problem))
+        .for_each(|problem| tracing::warn!("{problem}"));
+    if report.problems.is_empty() && !old_problems.is_empty() {
+        tracing::info!("site {} has no more problems", report.site);
+    }
+}
+
+/// Passes on the records from a position to the end, and gives a tail. None if some of them were trimmed.
+async fn read(
+    history: &Log,
+    from: Position,
+    own: &mpsc::Sender<Option<Input>>,
+) -> Result<Option<Position>, log::ReadError> {
+    let tail = position(history.tail().await?);
+    if tail <= from {
+        return Ok(Some(tail));
+    }
+    let mut feed = history.feed(number(from)).await?;
+    loop {
+        match feed.next().await? {
+            Event::Record { number, record } => {
+                _ = own.send(Some(Input::Record(position(number), record.payload().to_vec()))).await
+            }
+            Event::Trimmed { .. } => return Ok(None),
+            Event::Progress { .. } => return Ok(Some(tail)),
+        }
+    }
+}
+
+async fn append(history: &Log, at: Position, records: Vec<Arc<[u8]>>) -> Result<(), String> {
+    let records: Result<_, _> =
+        records.into_iter().map(|record| log::Record::new(log::Bytes::from_owner(record))).collect();
+    let appended =
+        history.append_batch_if(records.map_err(|error| error.to_string())?, &[Condition::Tail(number(at))]).await;
+    appended.map(drop).map_err(|error| error.to_string())
+}
+
+async fn follow(
+    dial: Dial,
+    address: String,
+    name: &str,
+    stream: Stream,
+    from: Position,
+    peers: &mpsc::Sender<Input>,
+) -> Result<(), String> {
+    let client = dial(address).await?;
+    let mut records = client.existing_color(name).await.map_err(|error| error.to_string())?.subscribe(number(from));
+    while let Some(event) = records.next().await {
+        if let Event::Record { number, record } = event.map_err(|error| error.to_string())? {
+            _ = peers.send(Input::Peer(stream, position(number), record.payload().to_vec())).await;
+        }
+    }
+    Ok(())
+}
