@@ -307,7 +307,13 @@ impl CacheCore {
         &self.state.point.vector
     }
 
-    /// The transactions on top of that, the oldest first: ticket, run, count and what each does.
+    /// The highest Lamport time among all that it shows.
+    #[must_use]
+    pub fn time(&self) -> u64 {
+        self.state.time
+    }
+
+    /// The transactions on top of its vector, the oldest first: ticket, run, count and what each does.
     pub fn queue(&self) -> impl Iterator<Item = (Ticket, crate::RunId, u64, &Body)> {
         self.state.queue.iter().map(|entry| (entry.ticket, entry.run.id, entry.count, &entry.body))
     }

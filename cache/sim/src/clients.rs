@@ -1,0 +1,327 @@
+//! The driver of caches: it does what their cores say, on modelled disks, and looks at what they show after each step.
+
+use std::collections::BTreeMap;
+
+use flexlog_cache_core::cache::{self, CacheCore, CallId, Config, Connection, Input, Output, Save, Ticket};
+use flexlog_cache_core::message::Body;
+use flexlog_cache_core::{Day, Json, Millis, Scope, Source};
+
+use crate::DriverMistake;
+use crate::acts::Acts;
+use crate::invariants::{Check, Invariant, forward, kept, once, snapshot, told};
+use crate::model::{Act, Value};
+use crate::plan::PLACES;
+use crate::text::{self, Document, Pen};
+use crate::users::NAMES;
+use crate::workload::Pending;
+use crate::world::{Event, World};
+
+#[derive(Clone, Default)]
+pub(crate) struct Disk {
+    pub(crate) saves: Vec<Vec<u8>>,
+    /// Until when it fails.
+    pub(crate) failing: Millis,
+    /// The acts that were said to be saved on it, and not said to be lost since.
+    pub(crate) promised: Acts,
+    /// Whether a site has told it who its user is.
+    pub(crate) has_owner: bool,
+}
+
+impl Disk {
+    fn write(&mut self, save: Save) {
+        if save.is_whole {
+            self.saves.clear();
+        }
+        self.saves.push(save.bytes);
+    }
+}
+
+/// A device or a tab.
+#[derive(Default)]
+pub(crate) struct Client {
+    pub(crate) user: usize,
+    pub(crate) signed_in: usize,
+    pub(crate) disk: Option<usize>,
+    /// The place that it prefers. The others follow in a ring.
+    pub(crate) home: usize,
+    /// By place: until when its requests are lost, and the replies.
+    pub(crate) cuts: [(Millis, Millis); PLACES],
+    /// Whether it has yet to read all that it may, after healing.
+    pub(crate) owes_reading: bool,
+    pub(crate) app: Option<Box<App>>,
+    lives: u32,
+}
+
+/// What a crash takes.
+pub(crate) struct App {
+    pub(crate) core: CacheCore,
+    pub(crate) wires: BTreeMap<Connection, usize>,
+    saving: Option<Save>,
+    wakes_at: Millis,
+    pub(crate) pending: Option<Pending>,
+    pub(crate) holds: Vec<Scope>,
+    pub(crate) documents: BTreeMap<usize, Document>,
+    /// [`DriverMistake::OldClientId`]: those of discarded documents.
+    pub(crate) old_pens: BTreeMap<usize, Pen>,
+    /// The calls without an outcome: each one's input, and its act once it is committed.
+    pub(crate) calls: BTreeMap<CallId, (Json, Option<usize>)>,
+    tickets: BTreeMap<Ticket, usize>,
+    pub(crate) day: Option<Day>,
+    /// The acts that show, and those of them that are on top.
+    pub(crate) shown: Acts,
+    queued: Acts,
+    /// What each name read like, unless it was said to have changed since.
+    pub(crate) values: [Option<std::rc::Rc<Value>>; NAMES.len()],
+    is_rewound: bool,
+}
+
+impl World {
+    pub(crate) fn add_client(&mut self) {
+        let client = self.clients.len();
+        let disk = self.dice.percent(90).then(|| {
+            self.disks.push(Disk::default());
+            self.disks.len() - 1
+        });
+        let (user, home) = (client % 2, client % self.plan.sites);
+        self.clients.push(Client { user, signed_in: user, disk, home, ..Client::default() });
+        self.within(300, Event::Boot { client });
+    }
+
+    /// A new tab begins as a copy of another's disk.
+    pub(crate) fn add_tab(&mut self, of: usize) -> Check {
+        let Client { user, disk: Some(mut disk), home, .. } = self.clients[of] else { return Ok(()) };
+        let is_copy = !self.is_planted(DriverMistake::SharedDisk);
+        let original = disk;
+        if is_copy {
+            self.disks.push(Disk { saves: self.disks[original].saves.clone(), ..Disk::default() });
+            disk = self.disks.len() - 1;
+        }
+        self.clients.push(Client { user, signed_in: user, disk: Some(disk), home, ..Client::default() });
+        self.count("tabs");
+        self.boot(self.clients.len() - 1, is_copy)
+    }
+
+    pub(crate) fn boot(&mut self, client: usize, is_copy: bool) -> Check {
+        let Client { disk, app: None, .. } = self.clients[client] else { return Ok(()) };
+        let config =
+            Config { sites: PLACES, capacity: self.plan.capacity, has_disk: disk.is_some(), seed: self.dice.secret() };
+        let core = match disk.map(|disk| &mut self.disks[disk].saves) {
+            Some(saves) if is_copy => CacheCore::copy(config, &std::mem::take(saves)),
+            saves => CacheCore::open(config, saves.map_or(&[][..], |saves| saves)),
+        };
+        let core =
+            core.or_else(|error| Invariant::Kept.broken(format!("the disk of cache {client} is of no use: {error}")))?;
+        self.note(|| format!("cache {client} starts at {:?}", core.vector()));
+        self.clients[client].app = Some(Box::new(App {
+            core,
+            wires: BTreeMap::new(),
+            saving: None,
+            wakes_at: Millis::MAX,
+            pending: None,
+            holds: Vec::new(),
+            documents: BTreeMap::new(),
+            old_pens: BTreeMap::new(),
+            calls: BTreeMap::new(),
+            tickets: BTreeMap::new(),
+            day: None,
+            shown: Acts::NONE,
+            queued: Acts::NONE,
+            values: Default::default(),
+            is_rewound: false,
+        }));
+        self.drive_cache(client, true)
+    }
+
+    pub(crate) fn crash_cache(&mut self, client: usize, span: Millis) {
+        let Some(app) = self.clients[client].app.take() else { return };
+        self.clients[client].lives += 1;
+        app.wires.into_values().for_each(|wire| self.let_go(wire));
+        if let Some((save, disk)) = app.saving.zip(self.clients[client].disk).filter(|_| self.dice.percent(50)) {
+            self.disks[disk].write(save);
+        }
+        self.count("cache crashes");
+        self.after(span, Event::Boot { client });
+    }
+
+    fn let_go(&mut self, wire: usize) {
+        self.wires[wire].client = None;
+        self.request(wire, None);
+    }
+
+    pub(crate) fn sign_in(&mut self, client: usize, user: usize) -> Check {
+        if std::mem::replace(&mut self.clients[client].signed_in, user) == user {
+            return Ok(());
+        }
+        self.tell_cache(client, Input::Reconnect)
+    }
+
+    pub(crate) fn wake(&mut self, client: usize) -> Check {
+        let Some(app) = self.clients[client].app.as_mut().filter(|app| app.wakes_at <= self.now) else { return Ok(()) };
+        app.wakes_at = Millis::MAX;
+        self.drive_cache(client, false)?;
+        self.go_on(client)
+    }
+
+    /// A save that fails may be on the disk all the same.
+    pub(crate) fn store(&mut self, client: usize, life: u32) -> Check {
+        let Client { disk: Some(disk), app: Some(app), lives, .. } = &mut self.clients[client] else { return Ok(()) };
+        let Some(save) = app.saving.take_if(|_| *lives == life) else { return Ok(()) };
+        let disk = &mut self.disks[*disk];
+        let fails = self.now < disk.failing;
+        if !fails || self.dice.percent(30) {
+            disk.write(save);
+        }
+        self.tell_cache(client, Input::Saved(if fails { Err("the disk is full".to_owned()) } else { Ok(()) }))
+    }
+
+    pub(crate) fn tell_day(&mut self, client: usize, day: Day) {
+        let Some(app) = &mut self.clients[client].app else { return };
+        app.day = Some(day);
+        for act in app.queued.iter() {
+            let known = &mut self.model.acts[act].day;
+            *known = Some(known.map_or(day, |known| known.min(day)));
+        }
+    }
+
+    pub(crate) fn tell_cache(&mut self, client: usize, input: Input<'_>) -> Check {
+        let Some(app) = &mut self.clients[client].app else { return Ok(()) };
+        let may_change = matches!(input, Input::Frame(..));
+        app.core.handle(self.now, input);
+        self.drive_cache(client, may_change)?;
+        self.go_on(client)
+    }
+
+    /// Does what the core says, and checks it. All values are read if they may have changed.
+    pub(crate) fn drive_cache(&mut self, client: usize, may_change: bool) -> Check {
+        let Some(mut app) = self.clients[client].app.take() else { return Ok(()) };
+        let mut answers = Vec::new();
+        for output in app.core.outputs(self.now) {
+            match output {
+                Output::Answered(call, outcome) => answers.push((app.calls.remove(&call), outcome)),
+                output => self.obey_cache(client, &mut app, output)?,
+            }
+        }
+        self.observe(client, &mut app)?;
+        if may_change {
+            snapshot::check_values(self, client, &mut app)?;
+        }
+        for (call, outcome) in answers {
+            self.count(if outcome.is_ok() { "calls answered" } else { "calls failed" });
+            once::check_outcome(self, app.shown, call.map(|(_, act)| act), &outcome)?;
+        }
+        let deadline = app.core.deadline();
+        if deadline <= self.now {
+            return Invariant::Live.broken(format!("cache {client} asks to be called again at once"));
+        }
+        if deadline < app.wakes_at {
+            app.wakes_at = deadline;
+            self.after(deadline - self.now, Event::Wake { client });
+        }
+        self.clients[client].app = Some(app);
+        Ok(())
+    }
+
+    fn obey_cache(&mut self, client: usize, app: &mut App, output: Output) -> Check {
+        let Client { user, home, lives: life, .. } = self.clients[client];
+        let place = |name: &str| NAMES.iter().position(|other| *other == name);
+        if !matches!(output, Output::Send(..) | Output::Save(_)) {
+            self.note(|| format!("cache {client} says {output:?}"));
+        }
+        match output {
+            Output::Dial(connection, site) => {
+                let wire = self.dial(Some((client, connection)), user, (home + site) % PLACES);
+                app.wires.insert(connection, wire);
+                self.within(self.plan.network_delay, Event::Open { wire });
+            }
+            Output::Send(connection, frame) => {
+                if let Some(wire) = app.wires.get(&connection) {
+                    self.request(*wire, Some(frame));
+                }
+            }
+            Output::Close(connection) => app.wires.remove(&connection).into_iter().for_each(|wire| self.let_go(wire)),
+            Output::Save(save) => {
+                self.mix(&save.bytes);
+                if app.saving.replace(save).is_some() {
+                    return Invariant::Kept.broken(format!("cache {client} has two saves under way"));
+                }
+                self.within(self.plan.disk_delay, Event::Store { client, life });
+            }
+            Output::Edited(name, update) => {
+                if let Some(document) = place(name.as_str()).and_then(|name| app.documents.get_mut(&name)) {
+                    document.letters.extend(text::letters(&update));
+                }
+            }
+            Output::Discarded(name) => {
+                if let Some((name, document)) = place(name.as_str()).and_then(|name| app.documents.remove_entry(&name))
+                {
+                    app.core.release(&document.hold);
+                    app.old_pens.extend(self.is_planted(DriverMistake::OldClientId).then_some((name, document.pen)));
+                }
+            }
+            Output::Refused(ticket, why) => {
+                let act = app.tickets.get(&ticket).copied();
+                told::check_refusal(self, act, &why)?;
+                self.model.refused |= act.into_iter().collect();
+                app.shown = app.shown - act.into_iter().collect();
+                self.count(told::kind_of(&why));
+            }
+            Output::Event(cache::Event::Changed { names }) => {
+                names.iter().filter_map(|name| place(name.as_str())).for_each(|name| app.values[name] = None);
+            }
+            Output::Event(cache::Event::Moved { .. }) => self.count("moves"),
+            Output::Event(cache::Event::Rewound) => app.is_rewound = true,
+            Output::Event(_) | Output::Answered(..) => {}
+        }
+        Ok(())
+    }
+
+    /// Works out which acts show: those of the cache's vector, and its queue.
+    fn observe(&mut self, client: usize, app: &mut App) -> Check {
+        let (stable, status) = (self.model.within(app.core.vector()), app.core.status());
+        let (mut queued, mut saved) = (Acts::NONE, Acts::NONE);
+        for (ticket, run, count, body) in app.core.queue() {
+            // The core commits a call when its turn has come.
+            if let Body::Call(call) = body
+                && let Some((_, act @ None)) = app.calls.values_mut().find(|(input, _)| *input == call.input)
+            {
+                let (user, causes) = (self.clients[client].user, stable | queued);
+                let id = self.model.add(Act { user, causes, day: app.day, ..Act::default() });
+                self.model.by_count.insert((run, count), *act.insert(id));
+            }
+            let act = self.model.by_count.get(&(run, count)).copied().filter(|_| *body != Body::Empty);
+            app.tickets.extend(act.map(|act| (ticket, act)));
+            queued |= act.into_iter().collect();
+            saved |= act.filter(|_| ticket <= status.saved).into_iter().collect();
+        }
+        let (shown, is_rewound) = (stable | queued, std::mem::take(&mut app.is_rewound));
+        if is_rewound {
+            self.count("rewinds");
+            crate::invariants::k_safe::check_rewind(self, client)?;
+            app.queued.iter().for_each(|act| self.model.acts[act].causes = self.model.acts[act].causes & shown);
+        } else {
+            forward::check(client, app.shown, shown)?;
+        }
+        if let Some(disk) = self.clients[client].disk.map(|disk| &mut self.disks[disk]) {
+            disk.promised = saved | if is_rewound { disk.promised & shown } else { disk.promised };
+            disk.has_owner |= status.site.is_some() && status.is_saved;
+            // A start has nothing but the disk.
+            if app.shown.is_empty() {
+                kept::check(client, disk.promised - self.model.refused, shown)?;
+            }
+        }
+        if shown != app.shown {
+            self.note(|| format!("cache {client} shows {stable:?} and {queued:?}"));
+            snapshot::check_causes(&self.model, client, shown)?;
+        }
+        self.losses.exposed |= stable;
+        self.losses.exposed_in_any_form |= self.model.named_by(app.core.vector());
+        (app.shown, app.queued) = (shown, queued);
+        // A document ends with the right to read it.
+        for (_, document) in
+            app.documents.extract_if(.., |name, _| app.core.locate(NAMES[*name]).is_err()).collect::<Vec<_>>()
+        {
+            app.core.release(&document.hold);
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,69 @@
+//! What must hold: the invariants of `docs/CACHE-PROTOCOL.md`, and what else users are promised. Each has a file of its name.
+
+pub(crate) mod alike;
+pub(crate) mod closed;
+pub(crate) mod forward;
+pub(crate) mod gapless;
+pub(crate) mod k_safe;
+pub(crate) mod kept;
+pub(crate) mod live;
+pub(crate) mod once;
+pub(crate) mod rights;
+pub(crate) mod snapshot;
+pub(crate) mod told;
+
+use std::fmt;
+
+/// An invariant.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Invariant {
+    /// Each transaction and each call takes effect once.
+    Once,
+    /// A site's dots and a run's counts enter each history in order.
+    Gapless,
+    /// What stood before a record at its birth stands before it everywhere.
+    Closed,
+    /// A transaction sees whole ones, all that they depend on, and own ones.
+    Snapshot,
+    /// What a cache saw, or did without refusal, it goes on to see.
+    Forward,
+    /// One lost site takes nothing that was durable or seen by others.
+    KSafe,
+    /// Equal dots, equal objects.
+    Alike,
+    /// Users read and write only what they may.
+    Rights,
+    /// What was said to be saved outlives a crash.
+    Kept,
+    /// Users are told of each change, and of no refusal without a cause.
+    Told,
+    /// Once faults end, all converges.
+    Live,
+}
+
+/// An invariant that does not hold.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Violation {
+    /// Which.
+    pub invariant: Invariant,
+    /// How.
+    pub detail: String,
+}
+
+pub(crate) type Check = Result<(), Violation>;
+
+impl Invariant {
+    pub(crate) fn broken<T>(self, detail: String) -> Result<T, Violation> {
+        Err(Violation { invariant: self, detail })
+    }
+
+    fn require(self, holds: bool, detail: impl FnOnce() -> String) -> Check {
+        if holds { Ok(()) } else { self.broken(detail()) }
+    }
+}
+
+impl fmt::Display for Violation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:?}: {}", self.invariant, self.detail)
+    }
+}

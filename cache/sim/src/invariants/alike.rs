@@ -1,0 +1,52 @@
+//! Alike: a site's objects are what the model makes of its dots, whatever their order was. Stable objects of equal acts have equal
+//! hashes, and keep no put that was replaced.
+
+use std::collections::BTreeMap;
+
+use flexlog_cache_core::{Draft, Table, Txn};
+
+use super::Check;
+use super::Invariant::Alike;
+use crate::acts::Acts;
+use crate::model::Value;
+use crate::sites::Process;
+use crate::users::NAMES;
+use crate::world::World;
+
+/// By name and the acts that write it: an object's hash, and how many puts the model has.
+pub(crate) type Hashes = BTreeMap<(usize, Acts), (Option<u64>, usize)>;
+
+pub(crate) fn check(world: &mut World, process: usize) -> Check {
+    let Process { site, core: Some(core), logged, checked, .. } = &mut world.processes[process] else { return Ok(()) };
+    let (ledger, model) = (core.ledger(), &mut world.model);
+    let has_stabilized = *ledger.stable() != checked.1;
+    if has_stabilized {
+        checked.1 = ledger.stable().clone();
+        let stable = model.within(ledger.stable());
+        for (place, name) in NAMES.into_iter().enumerate() {
+            let object = ledger.store().objects().find(|(other, _)| other.as_str() == name);
+            let hash = object.map(|(name, object)| object.hash(name));
+            let puts =
+                object.map_or(0, |(_, object)| object.puts_in(Table::Set).chain(object.puts_in(Table::Map)).count());
+            let known = world.hashes.entry((place, model.writers(place, stable)));
+            let known = *known.or_insert_with(|| (hash, model.puts(place, stable).len()));
+            Alike.require(known == (hash, puts), || {
+                format!("'{name}' has hash and puts {:?} at site {site}, not {known:?}", (hash, puts))
+            })?;
+        }
+    }
+    if (has_stabilized || *ledger.vector() != checked.0)
+        && logged.as_ref().is_none_or(|logged| logged == ledger.vector())
+    {
+        checked.0 = ledger.vector().clone();
+        let acts = model.within(ledger.vector());
+        for (place, name) in NAMES.into_iter().enumerate() {
+            let (read, value) =
+                (Value::read(&mut Txn::new(ledger, &mut Draft::default()), name), model.value(place, acts));
+            Alike.require(read.as_ref() == Ok(&value), || {
+                format!("site {site} has '{name}' as {read:?}, not {value:?}")
+            })?;
+        }
+    }
+    Ok(())
+}

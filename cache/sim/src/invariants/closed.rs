@@ -1,0 +1,14 @@
+//! Closed: what stood before a record at its birth stands before it in every history.
+
+use flexlog_cache_core::Dot;
+
+use super::Check;
+use super::Invariant::Closed;
+use crate::world::World;
+
+/// For a record that enters a history.
+pub(crate) fn check(world: &World, site: usize, dot: Dot) -> Check {
+    let (vector, after) = (&world.sites[site].log.vector, world.model.birth(dot).map(|birth| &birth.after));
+    let is_closed = after.is_some_and(|after| vector.covers(after));
+    Closed.require(is_closed, || format!("{dot:?} was born after {after:?}, and enters site {site} after {vector:?}"))
+}

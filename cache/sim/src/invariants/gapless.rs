@@ -1,0 +1,23 @@
+//! Gapless: a site's dots enter each history in order, and none is born twice. So do a run's counts, but for those that were lost
+//! with sites.
+
+use flexlog_cache_core::Dot;
+use flexlog_cache_core::site::Record;
+
+use super::Check;
+use super::Invariant::Gapless;
+use crate::world::World;
+
+/// For a record that enters a history.
+pub(crate) fn check(world: &World, site: usize, dot: Dot, record: &Record) -> Check {
+    let (model, vector) = (&world.model, &world.sites[site].log.vector);
+    Gapless.require(dot.n == vector.get(dot.site) + 1, || format!("{dot:?} enters site {site} after {vector:?}"))?;
+    let is_birth = dot.site == world.sites[site].id;
+    Gapless.require(is_birth == model.birth(dot).is_none(), || format!("{dot:?} is born twice, or never"))?;
+    let Record::Txn(_, txn) = record else { return Ok(()) };
+    let Some(before) = model.by_count.get(&(txn.run, txn.count - 1)) else { return Ok(()) };
+    let was_lost = world.losses.may_rewind() && world.losses.exposed_in_any_form.has(*before);
+    Gapless.require(model.named_by(vector).has(*before) || was_lost, || {
+        format!("{dot:?} enters site {site} before act {before}")
+    })
+}

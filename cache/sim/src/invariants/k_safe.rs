@@ -1,0 +1,65 @@
+//! K-safe: a dot is stable only once two histories have it, or where its site is the only one. So one lost site takes nothing that
+//! was durable or seen by others, and no cache is rewound.
+
+use flexlog_cache_core::Vector;
+
+use super::Check;
+use super::Invariant::KSafe;
+use crate::acts::Acts;
+use crate::world::World;
+
+#[derive(Default)]
+pub(crate) struct Losses {
+    /// Sites that were burnt or removed.
+    pub(crate) count: usize,
+    /// The acts that have been in a cache's stable vector; and with those that were there only empty.
+    pub(crate) exposed: Acts,
+    pub(crate) exposed_in_any_form: Acts,
+    /// The dots that a site had while it knew of no other that had begun.
+    alone: Vector,
+    /// Whether a site that was lost had such dots.
+    was_alone: bool,
+}
+
+impl Losses {
+    pub(crate) fn may_rewind(&self) -> bool {
+        self.count >= 2 || self.count == 1 && self.was_alone
+    }
+
+    pub(crate) fn is_one_bearable(&self) -> bool {
+        self.count == 1 && !self.was_alone
+    }
+}
+
+pub(crate) fn check_site(world: &mut World, process: usize) -> Check {
+    let process = &world.processes[process];
+    let Some(core) = process.core.as_ref().filter(|core| *core.ledger().stable() != process.checked.1) else {
+        return Ok(());
+    };
+    let (site, group, losses) = (&world.sites[process.site], &core.mark().group, &mut world.losses);
+    if group.members.keys().all(|member| *member == site.id || !group.has_begun(*member)) {
+        losses.alone.join(&site.log.vector);
+        // One that is alone since the loss is the site that is left.
+        losses.was_alone |= losses.count == 0 || site.is_doomed;
+    }
+    core.ledger().stable().dots().try_for_each(|dot| {
+        let copies = world.sites.iter().filter(|site| site.log.vector.has(dot)).count();
+        KSafe.require(copies >= 2 || losses.alone.has(dot), || {
+            format!("{dot:?} is stable at site {} with {copies} copies", process.site)
+        })
+    })
+}
+
+pub(crate) fn check_rewind(world: &World, client: usize) -> Check {
+    KSafe.require(world.losses.may_rewind(), || {
+        format!("cache {client} is rewound, with {} sites lost", world.losses.count)
+    })
+}
+
+/// Once all has converged.
+pub(crate) fn check_end(world: &World) -> Check {
+    world.sites.iter().filter(|site| !site.is_doomed && !world.losses.may_rewind()).try_for_each(|site| {
+        let lost = world.losses.exposed - world.model.within(&site.log.vector);
+        KSafe.require(lost.is_empty(), || format!("{lost:?} were stable, and are lost"))
+    })
+}

@@ -1,0 +1,10 @@
+//! Kept: a transaction that was said to be saved shows after each start, unless the user was told that it was refused or lost. From
+//! there on Forward keeps it, and Live brings it to every site.
+
+use super::Check;
+use super::Invariant::Kept;
+use crate::acts::Acts;
+
+pub(crate) fn check(client: usize, promised: Acts, shown: Acts) -> Check {
+    Kept.require((promised - shown).is_empty(), || format!("cache {client} starts without {:?}", promised - shown))
+}

@@ -1,0 +1,40 @@
+//! Told: a value changes only with an event, a live document has just the letters of its text, and each refusal has a cause.
+
+use flexlog_cache_core::Refusal;
+use flexlog_cache_core::limits::RUN_DAYS;
+
+use super::Check;
+use super::Invariant::Told;
+use crate::clients::App;
+use crate::model::Value;
+use crate::users::NAMES;
+use crate::world::World;
+
+pub(crate) fn check_value(client: usize, app: &App, name: usize, read: &Value) -> Check {
+    let is_told = app.values[name].as_deref().is_none_or(|known| known == read);
+    Told.require(is_told, || format!("'{}' changes in cache {client} without an event", NAMES[name]))?;
+    let is_current = app.documents.get(&name).is_none_or(|document| document.letters.iter().eq(&read.text));
+    Told.require(is_current, || format!("the document of '{}' in cache {client} is not its text", NAMES[name]))
+}
+
+pub(crate) fn check_refusal(world: &World, act: Option<usize>, why: &Refusal) -> Check {
+    let has_cause = act.map(|act| &world.model.acts[act]).is_some_and(|act| match why {
+        // No user ever lacks these rights.
+        Refusal::Denied(name) => !name.starts_with("doc/a/") && *name != NAMES[4 + act.user],
+        // A site's clock may be a day ahead.
+        Refusal::Expired => act.day.is_some_and(|day| world.today.0 + 1 > day.0 + RUN_DAYS),
+        Refusal::Lost => world.losses.may_rewind(),
+        Refusal::Dependent => !(act.saw & world.model.refused).is_empty(),
+        _ => false,
+    });
+    Told.require(has_cause, || format!("act {act:?} is refused without a cause: {why:?}"))
+}
+
+pub(crate) fn kind_of(why: &Refusal) -> &'static str {
+    match why {
+        Refusal::Expired => "refused as expired",
+        Refusal::Lost => "refused as lost",
+        Refusal::Dependent => "refused as dependent",
+        _ => "refused as denied",
+    }
+}

@@ -1,0 +1,127 @@
+//! A site's history as FlexLog keeps it, with its snapshots: numbers with holes, epochs, conditions on the tail, and trims. Every
+//! record that enters one is checked, and told to the model.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+use flexlog_cache_core::message::Body;
+use flexlog_cache_core::site::{Beginning, Ledger, Mark, Position, Record};
+use flexlog_cache_core::{Dot, Vector};
+
+use crate::acts::Acts;
+use crate::invariants::{Check, Invariant, closed, gapless, once};
+use crate::model::{Act, Effect};
+use crate::users::STRICT;
+use crate::world::World;
+
+#[derive(Clone, Default)]
+pub(crate) struct Log {
+    records: VecDeque<(Position, Arc<[u8]>)>,
+    pub(crate) tail: Position,
+    pub(crate) snapshots: BTreeMap<Position, Vec<u8>>,
+    /// All dots, also those that were trimmed.
+    pub(crate) vector: Vector,
+    pub(crate) newest: Option<Box<Mark>>,
+}
+
+impl Log {
+    /// Drops all that it has.
+    pub(crate) fn begin(&mut self, Beginning { mark, ledger }: Beginning) {
+        *self = Self { tail: self.tail, vector: mark.vector.clone(), ..Self::default() };
+        self.next_epoch();
+        self.snapshots.insert(self.tail, ledger.encode());
+        self.push(Record::Mark(Box::new(mark.clone())).encode().into());
+        self.newest = Some(Box::new(mark));
+    }
+
+    pub(crate) fn next_epoch(&mut self) {
+        self.tail = Position(((self.tail.0 >> 32) + 1) << 32 | 1);
+    }
+
+    /// A false condition uses up a number.
+    pub(crate) fn skip(&mut self) {
+        self.tail.0 += 1;
+    }
+
+    fn push(&mut self, bytes: Arc<[u8]>) {
+        self.records.push_back((self.tail, bytes));
+        self.skip();
+    }
+
+    pub(crate) fn from(&self, start: Position) -> impl Iterator<Item = &(Position, Arc<[u8]>)> {
+        self.records.range(self.records.partition_point(|(position, _)| *position < start)..)
+    }
+
+    pub(crate) fn is_trimmed_at(&self, position: Position) -> bool {
+        self.records.front().is_some_and(|(first, _)| position < *first)
+    }
+
+    pub(crate) fn trim(&mut self, before: Position) {
+        self.records.retain(|(position, _)| *position >= before);
+        self.snapshots.retain(|position, _| *position >= before);
+    }
+
+    /// Its first mark, with the snapshot.
+    pub(crate) fn first(&self) -> Result<(Position, Beginning), crate::Violation> {
+        let first = self.records.front().and_then(|(position, bytes)| {
+            let Ok(Record::Mark(mark)) = Record::decode(bytes) else { return None };
+            Some((*position, Beginning { mark: *mark, ledger: Ledger::decode(self.snapshots.get(position)?).ok()? }))
+        });
+        first.map_or_else(
+            || Invariant::Gapless.broken("a history begins without a mark and its snapshot".to_owned()),
+            Ok,
+        )
+    }
+
+    /// Its state at its end.
+    pub(crate) fn replayed(&self) -> Result<Beginning, crate::Violation> {
+        let (_, mut beginning) = self.first()?;
+        let records = self.records.iter().skip(1).filter_map(|(_, bytes)| Record::decode(bytes).ok());
+        records.for_each(|record| beginning.replay(record));
+        Ok(beginning)
+    }
+}
+
+impl World {
+    pub(crate) fn append(&mut self, site: usize, bytes: Arc<[u8]>) -> Check {
+        let Ok(record) = Record::decode(&bytes) else {
+            return Invariant::Gapless.broken(format!("site {site} appends what is no record"));
+        };
+        self.note(|| format!("site {site} appends {record:?}"));
+        self.mix(&bytes);
+        if let Some(dot) = record.dot() {
+            gapless::check(self, site, dot, &record)?;
+            if dot.site == self.sites[site].id {
+                self.bear(site, dot, &record);
+            }
+            closed::check(self, site, dot)?;
+            once::check_record(self, site, &record)?;
+            self.sites[site].log.vector.add(dot);
+        }
+        self.sites[site].log.push(bytes);
+        match record {
+            Record::Mark(mark) => self.sites[site].log.newest = Some(mark),
+            Record::Alias(..) => self.count("aliases"),
+            Record::Answer { .. } => once::check_answers(self)?,
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn bear(&mut self, site: usize, dot: Dot, record: &Record) {
+        let model = &mut self.model;
+        let (act, is_full) = match record {
+            Record::Txn(_, txn) => (model.by_count.get(&(txn.run, txn.count)).copied(), txn.body != Body::Empty),
+            Record::Answer { call, outcome: Ok(value), .. } => {
+                let answer = model.by_count.get(call).copied().map(|call| {
+                    let (causes, effects) = (Acts::only(call), vec![(STRICT, Effect::Count(1))]);
+                    model.add(Act { causes, effects, answer: Some((call, value.clone())), ..Act::default() })
+                });
+                model.answers |= answer.into_iter().collect();
+                (answer, true)
+            }
+            _ => (None, false),
+        };
+        model.bear(dot.site, self.sites[site].log.vector.clone(), act, is_full);
+    }
+}

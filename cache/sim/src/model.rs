@@ -1,0 +1,195 @@
+//! The reference model. It keeps every act for ever, and works out a value from a set of them: with tombstones, and in no order. It
+//! shares no code with the data types of the core.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use flexlog_cache_core::{Day, Dot, Json, RunId, SiteId, Stamp, Stop, Table, Txn, Vector};
+
+use crate::acts::Acts;
+use crate::text::{self, Letter};
+use crate::users::NAMES;
+
+#[derive(Debug, Clone)]
+pub(crate) enum Effect {
+    Count(i64),
+    Raise(i64),
+    Assign(Json),
+    Put(Table, Arc<str>, Option<Json>),
+    Type(Letter),
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Act {
+    pub(crate) user: usize,
+    pub(crate) stamp: Option<Stamp>,
+    /// With the place of the name.
+    pub(crate) effects: Vec<(usize, Effect)>,
+    /// What showed where it was made.
+    pub(crate) saw: Acts,
+    /// The same, without what its cache was told to be lost.
+    pub(crate) causes: Acts,
+    /// The edits that its letters mean nothing without.
+    pub(crate) needs: Acts,
+    /// The earliest day that its cache was told with or after it.
+    pub(crate) day: Option<Day>,
+    /// Of an answer: the call, and what the procedure returned.
+    pub(crate) answer: Option<(usize, Json)>,
+}
+
+/// A put, by table, key and act.
+type Slot = (Table, Arc<str>, usize);
+
+/// All that can be read under a name.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Value {
+    counter: i64,
+    max: Option<i64>,
+    register: Option<Json>,
+    set: Vec<(Arc<str>, Json)>,
+    map: Vec<(Arc<str>, Json)>,
+    pub(crate) text: Vec<Letter>,
+}
+
+impl Value {
+    pub(crate) fn read(txn: &mut Txn<'_>, name: &str) -> Result<Self, Stop> {
+        let mut text: Vec<Letter> = txn.updates(name)?.iter().flat_map(text::letters).collect();
+        text.sort_unstable();
+        let (set, map) = (txn.entries(name, Table::Set)?, txn.entries(name, Table::Map)?);
+        Ok(Self { counter: txn.counter(name)?, max: txn.max(name)?, register: txn.register(name)?, set, map, text })
+    }
+}
+
+/// A dot, with what its site's dots come to up to it.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Birth {
+    /// What stood before it.
+    pub(crate) after: Vector,
+    full: Acts,
+    /// Those that came empty too.
+    any: Acts,
+}
+
+#[derive(Default)]
+pub(crate) struct Model {
+    pub(crate) acts: Vec<Act>,
+    pub(crate) by_count: BTreeMap<(RunId, u64), usize>,
+    pub(crate) answers: Acts,
+    /// The acts that a user was told to be taken back.
+    pub(crate) refused: Acts,
+    births: BTreeMap<SiteId, Vec<Birth>>,
+    /// By name: the acts that write it.
+    writers: [Acts; NAMES.len()],
+    /// By act and name: the puts that it has replaced or removed.
+    tombstones: BTreeMap<(usize, usize), Vec<Slot>>,
+    values: BTreeMap<(usize, Acts), Rc<Value>>,
+}
+
+impl Model {
+    pub(crate) fn add(&mut self, act: Act) -> usize {
+        let id = self.acts.len();
+        for (name, effect) in &act.effects {
+            if let Effect::Put(table, key, _) = effect {
+                let seen = self.puts(*name, act.saw).into_keys().filter(|slot| (slot.0, &slot.1) == (*table, key));
+                self.tombstones.entry((id, *name)).or_default().extend(seen);
+            }
+            self.writers[*name] |= Acts::only(id);
+        }
+        self.acts.push(act);
+        id
+    }
+
+    pub(crate) fn birth(&self, dot: Dot) -> Option<&Birth> {
+        self.births.get(&dot.site)?.get((dot.n as usize).checked_sub(1)?)
+    }
+
+    /// Notes a site's next dot. The liar's are of no act.
+    pub(crate) fn bear(&mut self, site: SiteId, after: Vector, act: Option<usize>, is_full: bool) {
+        let (births, act) = (self.births.entry(site).or_default(), act.into_iter().collect());
+        let (full, any) = births.last().map_or_else(Default::default, |last| (last.full, last.any));
+        births.push(Birth { after, full: if is_full { full | act } else { full }, any: any | act });
+    }
+
+    /// The acts that take effect by these dots.
+    pub(crate) fn within(&self, vector: &Vector) -> Acts {
+        vector.dots().filter_map(|dot| self.birth(dot)).fold(Acts::NONE, |acts, birth| acts | birth.full)
+    }
+
+    /// The acts that these dots are of, in full or empty.
+    pub(crate) fn named_by(&self, vector: &Vector) -> Acts {
+        vector.dots().filter_map(|dot| self.birth(dot)).fold(Acts::NONE, |acts, birth| acts | birth.any)
+    }
+
+    /// Those of these acts that write a name.
+    pub(crate) fn writers(&self, name: usize, acts: Acts) -> Acts {
+        acts & self.writers[name]
+    }
+
+    fn effects(&self, name: usize, acts: Acts) -> impl Iterator<Item = (usize, &Effect)> {
+        self.writers(name, acts).iter().flat_map(move |act| {
+            self.acts[act].effects.iter().filter(move |(of, _)| *of == name).map(move |(_, effect)| (act, effect))
+        })
+    }
+
+    /// Those of these acts that edit the text of a name.
+    pub(crate) fn editors(&self, name: usize, acts: Acts) -> Acts {
+        self.effects(name, acts).filter(|(_, effect)| matches!(effect, Effect::Type(_))).map(|(act, _)| act).collect()
+    }
+
+    /// The puts that have no tombstone.
+    pub(crate) fn puts(&self, name: usize, acts: Acts) -> BTreeMap<Slot, Json> {
+        let mut puts = BTreeMap::new();
+        for (act, effect) in self.effects(name, acts) {
+            match effect {
+                Effect::Put(table, key, Some(value)) => _ = puts.insert((*table, key.clone(), act), value.clone()),
+                Effect::Put(table, key, None) => _ = puts.remove(&(*table, key.clone(), act)),
+                _ => {}
+            }
+        }
+        let tombstones = self.writers(name, acts).iter().filter_map(|act| self.tombstones.get(&(act, name)));
+        tombstones.flatten().for_each(|slot| _ = puts.remove(slot));
+        puts
+    }
+
+    /// What a name reads like where these acts show.
+    pub(crate) fn value(&mut self, name: usize, acts: Acts) -> Rc<Value> {
+        let key = (name, self.writers(name, acts));
+        if let Some(value) = self.values.get(&key) {
+            return value.clone();
+        }
+        let value = Rc::new(self.work_out(name, acts));
+        self.values.insert(key, value.clone());
+        value
+    }
+
+    fn work_out(&self, name: usize, acts: Acts) -> Value {
+        let (mut value, mut assigned, mut overwritten) = (Value::default(), Vec::new(), Acts::NONE);
+        for (act, effect) in self.effects(name, acts) {
+            match effect {
+                Effect::Count(by) => value.counter = value.counter.wrapping_add(*by),
+                Effect::Raise(to) => value.max = value.max.max(Some(*to)),
+                Effect::Assign(json) => {
+                    assigned.push((act, json));
+                    overwritten |= self.acts[act].saw;
+                }
+                Effect::Put(..) => {}
+                Effect::Type(letter) => value.text.push(*letter),
+            }
+        }
+        value.text.sort_unstable();
+        // Stamps decide only among concurrent ones.
+        let concurrent = assigned.into_iter().filter(|(act, _)| !overwritten.has(*act));
+        value.register = concurrent.max_by_key(|(act, _)| self.acts[*act].stamp).map(|(_, json)| json.clone());
+        let mut puts: Vec<(Slot, Json)> = self.puts(name, acts).into_iter().collect();
+        puts.sort_by_key(|(slot, _)| self.acts[slot.2].stamp);
+        let entries = |table| {
+            let mut entries = BTreeMap::new();
+            for ((_, key, _), json) in puts.iter().filter(|(slot, _)| slot.0 == table) {
+                entries.insert(key.clone(), json.clone());
+            }
+            entries.into_iter().collect()
+        };
+        Value { set: entries(Table::Set), map: entries(Table::Map), ..value }
+    }
+}

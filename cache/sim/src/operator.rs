@@ -1,0 +1,186 @@
+//! The operator, who keeps to the manual: removes sites only at one that has begun and is to stay, never gives up the last such
+//! site unless there is a backup, and gives up a new site whose source goes before it has begun.
+
+use flexlog_cache_core::SiteId;
+use flexlog_cache_core::site::{Beginning, Record};
+
+use crate::DriverMistake;
+use crate::invariants::Check;
+use crate::log::Log;
+use crate::plan::PLACES;
+use crate::sites::Site;
+use crate::world::{Event, World};
+
+/// All that a seed ever has.
+const MAX_SITES: usize = 7;
+
+impl Site {
+    pub(crate) fn has_begun(&self) -> bool {
+        self.log.newest.as_ref().is_some_and(|mark| mark.group.has_begun(self.id))
+    }
+
+    fn is_pillar(&self) -> bool {
+        !self.is_doomed && self.has_begun()
+    }
+}
+
+impl World {
+    fn new_site(&mut self, place: usize, source: Option<usize>) -> usize {
+        self.sites.push(Site {
+            id: SiteId(self.dice.number()),
+            cluster: self.dice.number().into(),
+            place,
+            log: Log::default(),
+            outage: 0,
+            ahead: 0,
+            grants: Default::default(),
+            source,
+            is_doomed: false,
+            is_burnt: false,
+            is_restored: false,
+        });
+        self.sites.len() - 1
+    }
+
+    /// Several sites begin as if they had joined before anything was written.
+    pub(crate) fn found_group(&mut self) {
+        let key = self.dice.secret();
+        (0..self.plan.sites).for_each(|place| _ = self.new_site(place, None));
+        for site in 0..self.plan.sites {
+            let mut beginning = Beginning::of_group(self.sites[0].id, self.sites[site].cluster, "0".to_owned(), key);
+            beginning.mark.site = self.sites[site].id;
+            let group = &mut beginning.mark.group;
+            self.sites.iter().enumerate().for_each(|(at, other)| group.add(other.id, at.to_string()));
+            group.members.values_mut().for_each(|member| member.has_begun = self.plan.sites > 1);
+            self.sites[site].log.begin(beginning);
+            self.start_all(site);
+        }
+    }
+
+    fn instruct(&mut self, site: usize, record: &Record) -> Check {
+        self.append(site, record.encode().into())
+    }
+
+    pub(crate) fn add_site(&mut self, source: usize) -> Check {
+        let is_free = |place: &usize| self.sites.iter().all(|site| site.place != *place || site.is_burnt);
+        let is_new = |place: &usize| self.sites.iter().all(|site| site.place != *place);
+        let place = (0..PLACES).find(is_new).or((0..PLACES).find(is_free));
+        let Some(place) = place.filter(|_| self.sites[source].is_pillar() && self.sites.len() < MAX_SITES) else {
+            return Ok(());
+        };
+        let site = self.new_site(place, Some(source));
+        self.count("sites added");
+        self.found_member(site)
+    }
+
+    /// Asks the source to name a new site, until it has; then copies it.
+    pub(crate) fn found_member(&mut self, site: usize) -> Check {
+        let Site { id, cluster, source: Some(source), is_doomed: false, .. } = self.sites[site] else { return Ok(()) };
+        let log = &self.sites[source].log;
+        let Some(newest) = log.newest.as_ref().filter(|mark| mark.group.members.contains_key(&id)) else {
+            self.within(3000, Event::Found { site });
+            return self.instruct(source, &Record::Add(id, site.to_string()));
+        };
+        let mut first = if self.is_planted(DriverMistake::NewestState) { log.replayed()? } else { log.first()?.1 };
+        first.mark.vector = first.ledger.vector().clone();
+        let beginning = Beginning::of_member(id, cluster, newest, (first.mark, first.ledger));
+        self.sites[site].log.begin(beginning);
+        self.start_all(site);
+        Ok(())
+    }
+
+    /// Gives up a site, unless it is the last. Gives whether it is given up.
+    fn doom(&mut self, site: usize) -> bool {
+        let has_other = self.sites.iter().enumerate().any(|(at, other)| at != site && other.is_pillar());
+        if has_other && !self.sites[site].is_doomed {
+            self.sites[site].is_doomed = true;
+            self.losses.count += 1;
+            for orphan in 0..self.sites.len() {
+                if self.sites[orphan].source == Some(site) && !self.sites[orphan].has_begun() && self.doom(orphan) {
+                    self.burn(orphan);
+                }
+            }
+        }
+        self.sites[site].is_doomed
+    }
+
+    fn burn(&mut self, site: usize) {
+        (self.sites[site].is_doomed, self.sites[site].is_burnt) = (true, true);
+        let running: Vec<usize> = self.running(site).map(|(process, _)| process).collect();
+        running.into_iter().for_each(|process| self.kill(process, None));
+    }
+
+    pub(crate) fn lose_site(&mut self, site: usize) -> Check {
+        if self.is_planted(DriverMistake::OldId) {
+            return self.begin_under_old_id(site);
+        }
+        if !self.sites[site].is_burnt && self.doom(site) {
+            self.burn(site);
+            self.count("sites burnt");
+        }
+        Ok(())
+    }
+
+    fn begin_under_old_id(&mut self, site: usize) -> Check {
+        let Some(mut mark) = self.sites[site].log.newest.clone() else { return Ok(()) };
+        (mark.vector, mark.stable, mark.read) = Default::default();
+        let running: Vec<usize> = self.running(site).map(|(process, _)| process).collect();
+        running.into_iter().for_each(|process| self.kill(process, Some(1)));
+        self.sites[site].log.begin(Beginning { mark: *mark, ledger: Default::default() });
+        Ok(())
+    }
+
+    pub(crate) fn remove_site(&mut self, site: usize, at: usize) -> Check {
+        if site == at || !self.sites[at].is_pillar() || !self.doom(site) {
+            return Ok(());
+        }
+        self.count("removals");
+        self.instruct(at, &Record::Remove(self.sites[site].id))
+    }
+
+    /// Removes what is given up, at one site, and stops removed sites that have nobody to learn it from.
+    pub(crate) fn clean_up(&mut self) -> Check {
+        let Some(at) = self.sites.iter().position(Site::is_pillar) else { return Ok(()) };
+        for site in 0..self.sites.len() {
+            let Site { id, is_doomed: true, log, is_restored: false, .. } = &self.sites[site] else { continue };
+            let knows =
+                |other: &Site| log.newest.as_ref().is_some_and(|mark| mark.group.members.contains_key(&other.id));
+            let (id, can_learn) = (*id, self.sites.iter().any(|other| other.is_pillar() && knows(other)));
+            if !can_learn {
+                self.burn(site);
+            }
+            if self.sites[at].log.newest.as_ref().is_some_and(|mark| !mark.group.removed.contains(&id)) {
+                self.instruct(at, &Record::Remove(id))?;
+            }
+        }
+        Ok(())
+    }
+
+    pub(crate) fn back_up(&mut self, site: usize) {
+        if self.sites[site].is_pillar() {
+            self.backup = Some((site, self.sites[site].log.clone()));
+        }
+    }
+
+    /// The backup comes up in a new cluster, under its old id. Its processes must notice that.
+    pub(crate) fn restore(&mut self) {
+        let Some((of, log)) = self.backup.take() else { return };
+        (0..self.sites.len()).for_each(|site| self.burn(site));
+        self.losses.count += 2;
+        let (id, site) = (self.sites[of].id, self.new_site(self.sites[of].place, None));
+        let restored = &mut self.sites[site];
+        (restored.id, restored.log, restored.is_doomed, restored.is_restored) = (id, log, true, true);
+        self.start_all(site);
+    }
+
+    pub(crate) fn recover(&mut self, restored: usize) -> Check {
+        self.burn(restored);
+        self.count("recoveries");
+        let site = self.new_site(self.sites[restored].place, None);
+        let Site { id, cluster, .. } = self.sites[site];
+        let beginning = self.sites[restored].log.replayed()?.alone(id, cluster, site.to_string());
+        self.sites[site].log.begin(beginning);
+        self.start_all(site);
+        Ok(())
+    }
+}

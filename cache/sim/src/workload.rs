@@ -1,0 +1,253 @@
+//! What users do with their caches: transactions on all data types, calls, and holds of names and prefixes.
+
+use std::collections::BTreeSet;
+
+use flexlog_cache_core::{Draft, Json, Scope, Stamp, Stop, Table, Txn};
+
+use crate::DriverMistake;
+use crate::acts::Acts;
+use crate::clients::App;
+use crate::invariants::{Check, snapshot};
+use crate::model::{Act, Effect, Value};
+use crate::sites::PROCEDURE;
+use crate::text::{self, Document, Letter, Pen};
+use crate::users::{self, NAMES, PREFIXES, STRICT};
+use crate::world::{Event, World};
+
+/// A call's own act, and its answers: it runs again where they are lost with sites.
+const ACTS_OF_CALL: usize = 4;
+
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Task {
+    Transact,
+    Call,
+    Hold,
+    Release,
+    List,
+}
+
+/// Of a transaction's operations.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Kind {
+    Count,
+    CountFar,
+    Raise,
+    Assign,
+    Set,
+    Map,
+    Type,
+}
+
+impl Kind {
+    pub(crate) const ALL: [Self; 7] =
+        [Self::Count, Self::CountFar, Self::Raise, Self::Assign, Self::Set, Self::Map, Self::Type];
+}
+
+/// A transaction, until it is through.
+#[derive(Default)]
+pub(crate) struct Pending {
+    reads: Vec<usize>,
+    /// A prefix whose names it lists.
+    listed: Option<&'static str>,
+    /// The ids of letters are given as it runs.
+    writes: Vec<(usize, Effect)>,
+    values: Vec<(usize, Value)>,
+    pins: Vec<Scope>,
+    is_owed: bool,
+}
+
+impl World {
+    pub(crate) fn work(&mut self) -> Check {
+        if !self.is_stormy() {
+            return Ok(());
+        }
+        self.within(self.plan.pace, Event::Work);
+        let client = self.dice.below(self.clients.len());
+        let (task, name) = (self.dice.pick(&self.plan.tasks), self.dice.pick(&self.plan.names));
+        let pending = match task {
+            Task::Transact => Some(self.draw_transaction()),
+            Task::List => Some(Pending { listed: Some(self.dice.pick(&PREFIXES)), ..Pending::default() }),
+            _ => None,
+        };
+        let is_owner = self.clients[client].signed_in == self.clients[client].user;
+        let Some(app) = self.clients[client].app.as_mut().filter(|_| is_owner) else { return Ok(()) };
+        match task {
+            Task::Transact | Task::List if app.pending.is_none() => app.pending = pending,
+            Task::Call if self.budget >= ACTS_OF_CALL => {
+                let input: Json = self.budget.to_string().into();
+                if let Ok(call) = app.core.call(PROCEDURE, input.clone()) {
+                    app.calls.insert(call, (input, None));
+                    self.budget -= ACTS_OF_CALL;
+                }
+            }
+            Task::Hold => {
+                let scope = if self.dice.percent(50) { NAMES[name] } else { self.dice.pick(&PREFIXES) };
+                app.holds.extend(users::scopes(&[scope]).iter().map(|scope| app.core.hold(self.now, scope)));
+            }
+            Task::Release if !app.holds.is_empty() => {
+                app.core.release(&app.holds.swap_remove(self.dice.below(app.holds.len())));
+                app.core.shrink(self.now);
+            }
+            _ => {}
+        }
+        self.drive_cache(client, false)?;
+        self.go_on(client)
+    }
+
+    fn draw_transaction(&mut self) -> Pending {
+        let (dice, plan, mut pending) = (&mut self.dice, &self.plan, Pending::default());
+        pending.reads = (0..dice.pick(&[0, 0, 1, 2, 3])).map(|_| dice.pick(&plan.names)).collect();
+        for _ in 0..dice.pick(&[0, 1, 1, 1, 2, 2, 3]) {
+            let (name, key) = (dice.pick(&plan.names), dice.pick(&["1", "1", "2"]).into());
+            let (number, is_removal) = (dice.within(1..1000) as i64, dice.percent(40));
+            let (effect, times) = match dice.pick(&plan.kinds) {
+                Kind::Count => (Effect::Count(dice.pick(&[1, -1, number])), 1),
+                Kind::CountFar => (Effect::Count(dice.pick(&[i64::MAX - number, i64::MIN + number])), 1),
+                Kind::Raise => (Effect::Raise(number), 1),
+                // Now and then longer than a frame.
+                Kind::Assign if dice.percent(1) => (Effect::Assign(format!("\"{number:020000}\"").into()), 1),
+                Kind::Assign => (Effect::Assign(number.to_string().into()), 1),
+                Kind::Set => (Effect::Put(Table::Set, key, (!is_removal).then(Json::default)), 1),
+                Kind::Map => (Effect::Put(Table::Map, key, (!is_removal).then(|| number.to_string().into())), 1),
+                Kind::Type => (Effect::Type(Letter { client: 0, clock: 0 }), dice.pick(&[1, 1, 2, 12])),
+            };
+            pending.writes.extend(std::iter::repeat_n((name, effect), times));
+        }
+        pending
+    }
+
+    /// Begins a transaction that reads all that the user may, if the client still owes one.
+    pub(crate) fn read_all(&mut self, client: usize) -> Check {
+        let (owes, own) = (self.clients[client].owes_reading, 4 + self.clients[client].user);
+        if let Some(app) = self.clients[client].app.as_mut().filter(|app| owes && app.pending.is_none()) {
+            app.pending = Some(Pending { reads: vec![0, 1, 2, 3, own, STRICT], is_owed: true, ..Pending::default() });
+        }
+        self.go_on(client)
+    }
+
+    /// Runs the client's transaction, if what it has missed is there.
+    pub(crate) fn go_on(&mut self, client: usize) -> Check {
+        let is_waiting = |app: &App, pending: &Pending| pending.pins.iter().any(|pin| app.core.has(pin) == Ok(false));
+        let is_due = |app: &mut Box<App>| app.pending.as_ref().is_some_and(|pending| !is_waiting(app, pending));
+        let Some(mut app) = self.clients[client].app.take_if(is_due) else { return Ok(()) };
+        let mut pending = app.pending.take().unwrap_or_default();
+        let has_failed = pending.pins.iter().any(|pin| app.core.has(pin).is_err());
+        if has_failed || self.attempt(client, &mut app, &mut pending)? {
+            pending.pins.iter().for_each(|pin| app.core.release(pin));
+            app.core.shrink(self.now);
+        } else {
+            app.pending = Some(pending);
+        }
+        self.clients[client].app = Some(app);
+        self.drive_cache(client, true)
+    }
+
+    /// Gives whether the transaction is through.
+    fn attempt(&mut self, client: usize, app: &mut App, pending: &mut Pending) -> Result<bool, crate::Violation> {
+        if !self.is_planted(DriverMistake::KeepReads) {
+            pending.values.clear();
+        }
+        if self.budget == 0 {
+            pending.writes.clear();
+        }
+        let mut draft = Draft::default();
+        let ran = self.function(app, pending, &mut draft);
+        if draft.has_missed() {
+            self.pin(app, pending, &draft);
+            return Ok(false);
+        }
+        let Ok((listed, read_back)) = ran else { return Ok(true) };
+        for (name, value) in &pending.values {
+            snapshot::check_read(&mut self.model, client, app.shown, *name, value)?;
+        }
+        if let Some(prefix) = pending.listed {
+            snapshot::check_list(&mut self.model, client, app.shown, prefix, &listed)?;
+        }
+        self.clients[client].owes_reading &= !pending.is_owed;
+        let shown = match app.core.commit(draft) {
+            Ok(Some(_)) => app.shown | Acts::only(self.committed(client, app, std::mem::take(&mut pending.writes))),
+            _ => app.shown,
+        };
+        read_back
+            .iter()
+            .try_for_each(|(name, value)| snapshot::check_read(&mut self.model, client, shown, *name, value))?;
+        Ok(true)
+    }
+
+    /// Gives the names that it has listed, and what it has read after its writes.
+    fn function(&mut self, app: &mut App, pending: &mut Pending, draft: &mut Draft) -> Result<Readings, Stop> {
+        for (name, _) in pending.writes.iter().filter(|(_, effect)| matches!(effect, Effect::Type(_))) {
+            self.open_document(app, *name, draft)?;
+        }
+        let mut txn = Txn::new(&app.core, draft);
+        for name in &pending.reads[pending.values.len()..] {
+            pending.values.push((*name, Value::read(&mut txn, NAMES[*name])?));
+        }
+        let listed = pending.listed.map(|prefix| txn.names(prefix)).transpose()?.unwrap_or_default();
+        let mut typed = [0; NAMES.len()];
+        for (place, effect) in &mut pending.writes {
+            let name = NAMES[*place];
+            match effect {
+                Effect::Count(by) => txn.count(name, *by),
+                Effect::Raise(to) => txn.raise(name, *to),
+                Effect::Assign(value) => txn.assign(name, value.clone()),
+                Effect::Put(table, key, value) => txn.put(name, *table, key, value.clone()),
+                Effect::Type(letter) => {
+                    let next = app.documents.get(place).ok_or(Stop::Closed)?.pen.next;
+                    *letter = Letter { clock: next.clock + typed[*place], ..next };
+                    typed[*place] += 1;
+                    txn.edit(name, text::update(&[*letter]))
+                }
+            }?;
+        }
+        let read_back =
+            pending.reads.first().map(|name| Value::read(&mut txn, NAMES[*name]).map(|value| (*name, value)));
+        Ok((listed, read_back.transpose()?))
+    }
+
+    fn open_document(&mut self, app: &mut App, name: usize, draft: &mut Draft) -> Result<(), Stop> {
+        if !app.documents.contains_key(&name) {
+            let updates = Txn::new(&app.core, draft).updates(NAMES[name])?;
+            let letters: BTreeSet<Letter> = updates.iter().flat_map(text::letters).collect();
+            self.pens += 1;
+            let new = Pen { next: Letter { client: self.pens, clock: 0 }, last: Acts::NONE };
+            let (hold, pen) =
+                (app.core.hold(self.now, &NAMES[name].try_into()?), app.old_pens.remove(&name).unwrap_or(new));
+            app.documents.insert(name, Document { hold, pen, letters });
+        }
+        Ok(())
+    }
+
+    /// Holds all that a transaction has asked for, until it is through.
+    fn pin(&mut self, app: &mut App, pending: &mut Pending, draft: &Draft) {
+        self.count("misses");
+        let mut needs: Vec<&Scope> = draft.needs().collect();
+        if self.is_planted(DriverMistake::NoPins) {
+            needs.retain(|scope| app.core.has(scope) != Ok(true));
+        }
+        let pins = needs.into_iter().map(|scope| app.core.hold(self.now, scope)).collect();
+        std::mem::replace(&mut pending.pins, pins).iter().for_each(|pin| app.core.release(pin));
+    }
+
+    /// Tells the model of the last transaction in the queue.
+    fn committed(&mut self, client: usize, app: &mut App, effects: Vec<(usize, Effect)>) -> usize {
+        let (id, saw, mut needs) = (self.model.acts.len(), app.shown, Acts::NONE);
+        for (name, effect) in &effects {
+            if let (Effect::Type(_), Some(Document { pen, .. })) = (effect, app.documents.get_mut(name)) {
+                needs |= self.model.editors(*name, saw) | std::mem::replace(&mut pen.last, Acts::only(id));
+                pen.next.clock += 1;
+            }
+        }
+        let last = app.core.queue().last().map(|(_, run, count, _)| (run, count));
+        let stamp = last.map(|(run, _)| Stamp { time: app.core.time(), run });
+        let (user, day) = (self.clients[client].user, app.day.filter(|_| app.core.status().site.is_some()));
+        let act = Act { user, stamp, effects, saw, causes: saw, needs, day, answer: None };
+        self.note(|| format!("cache {client} commits {id} as {last:?}: {act:?}"));
+        self.model.by_count.extend(last.map(|last| (last, id)));
+        self.budget -= 1;
+        self.count("transactions");
+        self.model.add(act)
+    }
+}
+
+type Readings = (Vec<flexlog_cache_core::Name>, Option<(usize, Value)>);

@@ -1,0 +1,218 @@
+//! All that a seed has, and its clock: events happen one at a time, in the order of their times.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use flexlog_cache_core::site::{Input, Position};
+use flexlog_cache_core::{Day, Millis};
+
+use crate::clients::{Client, Disk};
+use crate::dice::Dice;
+use crate::faults::Fault;
+use crate::invariants::{Check, alike, k_safe, live};
+use crate::log::Log;
+use crate::model::Model;
+use crate::network::{Packet, Wire};
+use crate::plan::{Plan, STORM};
+use crate::sites::{Process, Site};
+use crate::{DriverMistake, Outcome, Plant, Violation};
+
+/// How long each stage of healing may take. A cache may try several dead places, for up to 12 s each.
+const HEALING: Millis = 120_000;
+
+/// Sites, processes, clients and wires go by their places in the [`World`].
+pub(crate) enum Event {
+    Start { site: usize },
+    Found { site: usize },
+    Trim { site: usize, before: Position },
+    Tick { process: usize },
+    Read { process: usize, from: Position },
+    Append { process: usize, tail: Position, records: Vec<Arc<[u8]>>, is_answered: bool },
+    Snapshot { process: usize, mark: Position, bytes: Vec<u8> },
+    Deliver { process: usize, inputs: Vec<Input> },
+    Open { wire: usize },
+    ToSite { wire: usize, frame: Option<Vec<u8>> },
+    ToCache { wire: usize, packet: Packet },
+    Boot { client: usize },
+    Wake { client: usize },
+    Store { client: usize, life: u32 },
+    SignBack { client: usize },
+    Work,
+    Lie,
+    Fault(Fault),
+}
+
+pub(crate) struct World {
+    pub(crate) now: Millis,
+    pub(crate) today: Day,
+    pub(crate) dice: Dice,
+    pub(crate) plan: Plan,
+    pub(crate) model: Model,
+    pub(crate) sites: Vec<Site>,
+    pub(crate) processes: Vec<Process>,
+    pub(crate) clients: Vec<Client>,
+    pub(crate) disks: Vec<Disk>,
+    pub(crate) wires: Vec<Wire>,
+    /// Until when the second site cannot read the first.
+    pub(crate) cuts: BTreeMap<(usize, usize), Millis>,
+    pub(crate) backup: Option<(usize, Log)>,
+    pub(crate) losses: k_safe::Losses,
+    pub(crate) hashes: alike::Hashes,
+    /// How many acts the workload may still cause.
+    pub(crate) budget: usize,
+    /// How many Yjs client ids were given out.
+    pub(crate) pens: u16,
+    plant: Option<Plant>,
+    events: BTreeMap<(Millis, u64), Event>,
+    scheduled: u64,
+    outcome: Outcome,
+    is_traced: bool,
+}
+
+impl World {
+    pub(crate) fn new(seed: u64, plant: Option<Plant>, is_traced: bool) -> Self {
+        let mut dice = Dice::new(seed);
+        Self {
+            now: 1,
+            today: Day(20_000),
+            plan: Plan::draw(&mut dice),
+            dice,
+            model: Model::default(),
+            sites: Vec::new(),
+            processes: Vec::new(),
+            clients: Vec::new(),
+            disks: Vec::new(),
+            wires: Vec::new(),
+            cuts: BTreeMap::new(),
+            backup: None,
+            losses: k_safe::Losses::default(),
+            hashes: alike::Hashes::new(),
+            budget: crate::acts::MAX_ACTS,
+            pens: 0,
+            plant,
+            events: BTreeMap::new(),
+            scheduled: 0,
+            outcome: Outcome { violation: None, counts: BTreeMap::new(), fingerprint: 0, trace: Vec::new() },
+            is_traced,
+        }
+    }
+
+    pub(crate) fn run(&mut self) -> Check {
+        let plan = self.is_traced.then(|| format!("{:?}", self.plan));
+        self.outcome.trace.extend(plan);
+        self.found_group();
+        (0..self.plan.clients).for_each(|_| self.add_client());
+        for (at, fault) in self.plan.faults.clone() {
+            self.after(at.min(STORM - 2), Event::Fault(fault));
+        }
+        self.after(0, Event::Work);
+        if self.plan.has_liar {
+            self.after(0, Event::Lie);
+        }
+        self.run_until(STORM)?;
+        self.heal()?;
+        if self.losses.is_one_bearable() {
+            self.count("losses borne");
+            self.await_end_of(live::SERVED)?;
+        }
+        self.await_end_of(live::SETTLED)?;
+        k_safe::check_end(self)
+    }
+
+    /// Runs until nothing is amiss. The operator removes lost sites only where all is to settle.
+    fn await_end_of(&mut self, goal: live::Goal) -> Check {
+        let start = self.now;
+        self.clients.iter_mut().for_each(|client| client.owes_reading = true);
+        loop {
+            if goal.needs_operator && (self.now - start).is_multiple_of(5000) {
+                self.clean_up()?;
+            }
+            (0..self.clients.len()).try_for_each(|client| self.read_all(client))?;
+            self.run_until(self.now + 500)?;
+            match (goal.amiss)(self) {
+                None => return Ok(()),
+                Some(what) if self.now > start + HEALING => return crate::Invariant::Live.broken(what),
+                Some(_) => {}
+            }
+        }
+    }
+
+    fn run_until(&mut self, end: Millis) -> Check {
+        while let Some(next) = self.events.first_entry().filter(|next| next.key().0 <= end) {
+            let ((at, order), event) = next.remove_entry();
+            self.now = at;
+            self.mix(&(at << 32 | order).to_le_bytes());
+            self.step(event)?;
+        }
+        self.now = end;
+        Ok(())
+    }
+
+    fn step(&mut self, event: Event) -> Check {
+        match event {
+            Event::Start { site } => self.start(site),
+            Event::Found { site } => self.found_member(site),
+            Event::Trim { site, before } => {
+                self.sites[site].log.trim(before);
+                self.count("trims");
+                Ok(())
+            }
+            Event::Tick { process } => self.tick(process),
+            Event::Read { process, from } => self.read(process, from),
+            Event::Append { process, tail, records, is_answered } => {
+                self.try_append(process, tail, records, is_answered)
+            }
+            Event::Snapshot { process, mark, bytes } => self.store_snapshot(process, mark, bytes),
+            Event::Deliver { process, inputs } => self.deliver(process, inputs),
+            Event::Open { wire } => self.open(wire),
+            Event::ToSite { wire, frame } => self.reach_site(wire, frame),
+            Event::ToCache { wire, packet } => self.reach_cache(wire, packet),
+            Event::Boot { client } => self.boot(client, false),
+            Event::Wake { client } => self.wake(client),
+            Event::Store { client, life } => self.store(client, life),
+            Event::SignBack { client } => self.sign_in(client, self.clients[client].user),
+            Event::Work => self.work(),
+            Event::Lie => self.lie(),
+            Event::Fault(fault) => self.inject(fault),
+        }
+    }
+
+    pub(crate) fn after(&mut self, delay: Millis, event: Event) {
+        self.scheduled += 1;
+        self.events.insert((self.now + delay, self.scheduled), event);
+    }
+
+    /// Schedules an event within a delay.
+    pub(crate) fn within(&mut self, longest: Millis, event: Event) {
+        let delay = self.dice.within(1..longest + 1);
+        self.after(delay, event);
+    }
+
+    pub(crate) fn is_stormy(&self) -> bool {
+        self.now < STORM
+    }
+
+    pub(crate) fn is_planted(&self, mistake: DriverMistake) -> bool {
+        self.plant == Some(Plant::Driver(mistake))
+    }
+
+    pub(crate) fn count(&mut self, what: &'static str) {
+        *self.outcome.counts.entry(what).or_default() += 1;
+    }
+
+    pub(crate) fn note(&mut self, line: impl FnOnce() -> String) {
+        if self.is_traced {
+            self.outcome.trace.push(format!("{:6} {}", self.now, line()));
+        }
+    }
+
+    /// Adds bytes to the fingerprint, by FNV-1a.
+    pub(crate) fn mix(&mut self, bytes: &[u8]) {
+        let mix = |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3);
+        self.outcome.fingerprint = bytes.iter().fold(self.outcome.fingerprint, mix);
+    }
+
+    pub(crate) fn outcome(self, violation: Option<Violation>) -> Outcome {
+        Outcome { violation, ..self.outcome }
+    }
+}
