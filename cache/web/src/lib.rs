@@ -1,1 +1,127 @@
-//! x
+//! The state machine of a cache for JavaScript: the WebAssembly module of the npm package `flexlog-cache`.
+//!
+//! It only translates. The code in `js/` has the clock, the sockets and the disk, and makes values canonical JSON before they come
+//! here. Times and tickets cross as numbers, which hold them exactly, and lists as one JSON text, which is faster than a string each.
+
+mod driver;
+mod error;
+mod json;
+mod txn;
+
+use flexlog_cache_core::cache::{CacheCore, Config, Connection, Input};
+use flexlog_cache_core::{Draft, Millis, Scope, Secret};
+use wasm_bindgen::prelude::wasm_bindgen;
+
+use crate::driver::Driver;
+use crate::error::CacheError;
+
+/// What a disk has, in order.
+#[wasm_bindgen]
+#[derive(Default)]
+pub struct Saves(Vec<Vec<u8>>);
+
+#[wasm_bindgen]
+impl Saves {
+    /// None.
+    #[wasm_bindgen(constructor)]
+    #[must_use]
+    pub fn new() -> Self {
+        Self::default()
+    }
+
+    /// Adds the next.
+    pub fn push(&mut self, save: Vec<u8>) {
+        self.0.push(save);
+    }
+}
+
+/// A [`CacheCore`], whose methods these are.
+#[wasm_bindgen]
+pub struct Core {
+    core: CacheCore,
+    /// Of the function that runs now.
+    draft: Draft,
+    /// Of the functions that it runs within: a listener may run a transaction.
+    outer: Vec<Draft>,
+}
+
+#[wasm_bindgen]
+impl Core {
+    /// Starts on the saves of its own disk, or with `is_copy` on those of another. `seed` is 16 random bytes.
+    #[wasm_bindgen(constructor)]
+    pub fn new(
+        sites: usize,
+        capacity: usize,
+        has_disk: bool,
+        seed: &[u8],
+        saves: Saves,
+        is_copy: bool,
+    ) -> Result<Self, CacheError> {
+        let seed = seed.try_into().map_err(|_| CacheError::new("invalid", "a seed has 16 bytes"))?;
+        let config = Config { sites, capacity, has_disk, seed: Secret(seed) };
+        let core = if is_copy { CacheCore::copy(config, &saves.0) } else { CacheCore::open(config, &saves.0) }?;
+        Ok(Self { core, draft: Draft::default(), outer: Vec::new() })
+    }
+
+    /// A connection stands.
+    pub fn opened(&mut self, now: f64, connection: u32, token: String) {
+        self.core.handle(now as Millis, Input::Opened(Connection(connection), token));
+    }
+
+    /// A frame has come.
+    pub fn frame(&mut self, now: f64, connection: u32, frame: &[u8]) {
+        self.core.handle(now as Millis, Input::Frame(Connection(connection), frame));
+    }
+
+    /// A connection has failed or ended.
+    pub fn closed(&mut self, now: f64, connection: u32, why: String) {
+        self.core.handle(now as Millis, Input::Closed(Connection(connection), why));
+    }
+
+    /// The last save is on the disk, unless there is a problem.
+    pub fn saved(&mut self, now: f64, problem: Option<String>) {
+        self.core.handle(now as Millis, Input::Saved(problem.map_or(Ok(()), Err)));
+    }
+
+    /// Asks for a new connection.
+    pub fn reconnect(&mut self, now: f64) {
+        self.core.handle(now as Millis, Input::Reconnect);
+    }
+
+    /// Tells the driver what is to be done, and gives the time at which to ask again.
+    pub fn drive(&mut self, now: f64, driver: &Driver) -> f64 {
+        self.core.outputs(now as Millis).into_iter().for_each(|output| driver.take(output));
+        self.core.deadline() as f64
+    }
+
+    /// Tells the driver how the cache is.
+    pub fn report(&self, driver: &Driver) {
+        driver.take_status(&self.core.status());
+    }
+
+    /// Holds a scope, and gives what to ask for and to release.
+    pub fn hold(&mut self, now: f64, scope: &str) -> Result<String, CacheError> {
+        Ok(self.core.hold(now as Millis, &Scope::try_from(scope)?).as_str().to_owned())
+    }
+
+    /// Whether what is held is there.
+    pub fn has(&self, held: &str) -> Result<bool, CacheError> {
+        Ok(self.core.has(&Scope::try_from(held)?)?)
+    }
+
+    /// Ends a hold.
+    pub fn release(&mut self, held: &str) -> Result<(), CacheError> {
+        self.core.release(&Scope::try_from(held)?);
+        Ok(())
+    }
+
+    /// Evicts what is above the capacity.
+    pub fn shrink(&mut self, now: f64) {
+        self.core.shrink(now as Millis);
+    }
+
+    /// Calls a procedure, and gives the number that the answer will have.
+    pub fn call(&mut self, procedure: &str, input: &str) -> Result<u32, CacheError> {
+        Ok(self.core.call(procedure, input.into())?.0)
+    }
+}

@@ -1,0 +1,215 @@
+/* tslint:disable */
+/* eslint-disable */
+
+/**
+ * A [`CacheCore`], whose methods these are.
+ */
+export class Core {
+    free(): void;
+    [Symbol.dispose](): void;
+    /**
+     * Ends the draft without effect.
+     */
+    abort(): void;
+    /**
+     * Sets the register.
+     */
+    assign(name: string, value: string): void;
+    /**
+     * Begins a draft.
+     */
+    begin(): void;
+    /**
+     * Calls a procedure, and gives the number that the answer will have.
+     */
+    call(procedure: string, input: string): number;
+    /**
+     * A connection has failed or ended.
+     */
+    closed(now: number, connection: number, why: string): void;
+    /**
+     * Ends the draft, and gives its ticket; 0 if it writes nothing.
+     */
+    commit(): number;
+    /**
+     * Adds to the counter.
+     */
+    count(name: string, by: bigint): void;
+    /**
+     * The counter.
+     */
+    counter(name: string): bigint;
+    /**
+     * Tells the driver what is to be done, and gives the time at which to ask again.
+     */
+    drive(now: number, driver: import('../js/driver.js').Outputs): number;
+    /**
+     * Adds a Yjs update to the text.
+     */
+    edit(name: string, update: Uint8Array | number[]): void;
+    /**
+     * The members of the set, or the keys and values of the map in turn.
+     */
+    entries(name: string, is_map: boolean): string;
+    /**
+     * A frame has come.
+     */
+    frame(now: number, connection: number, frame: Uint8Array | number[]): void;
+    /**
+     * The value of a key; for a member of the set it is empty.
+     */
+    get(name: string, is_map: boolean, key: string): string | undefined;
+    /**
+     * Whether what is held is there.
+     */
+    has(held: string): boolean;
+    /**
+     * Holds a scope, and gives what to ask for and to release.
+     */
+    hold(now: number, scope: string): string;
+    /**
+     * The maximum.
+     */
+    max(name: string): bigint | undefined;
+    /**
+     * If the draft has missed something, the scopes to hold for its next run.
+     */
+    missed(): string | undefined;
+    /**
+     * The names within a scope.
+     */
+    names(scope: string): string;
+    /**
+     * Asks for a scope.
+     */
+    need(scope: string): void;
+    /**
+     * Starts on the saves of its own disk, or with `is_copy` on those of another. `seed` is 16 random bytes.
+     */
+    constructor(sites: number, capacity: number, has_disk: boolean, seed: Uint8Array | number[], saves: Saves, is_copy: boolean);
+    /**
+     * A connection stands.
+     */
+    opened(now: number, connection: number, token: string): void;
+    /**
+     * Gives a key a value, or removes it.
+     */
+    put(name: string, is_map: boolean, key: string, value?: string | null): void;
+    /**
+     * Raises the maximum.
+     */
+    raise(name: string, to: bigint): void;
+    /**
+     * Asks for a new connection.
+     */
+    reconnect(now: number): void;
+    /**
+     * The register.
+     */
+    register(name: string): string | undefined;
+    /**
+     * Ends a hold.
+     */
+    release(held: string): void;
+    /**
+     * Tells the driver how the cache is.
+     */
+    report(driver: import('../js/driver.js').Outputs): void;
+    /**
+     * The last save is on the disk, unless there is a problem.
+     */
+    saved(now: number, problem?: string | null): void;
+    /**
+     * Evicts what is above the capacity.
+     */
+    shrink(now: number): void;
+    /**
+     * The Yjs updates that make up the text.
+     */
+    updates(name: string): Uint8Array[];
+}
+
+/**
+ * What a disk has, in order.
+ */
+export class Saves {
+    free(): void;
+    [Symbol.dispose](): void;
+    /**
+     * None.
+     */
+    constructor();
+    /**
+     * Adds the next.
+     */
+    push(save: Uint8Array | number[]): void;
+}
+
+export type InitInput = RequestInfo | URL | Response | BufferSource | WebAssembly.Module;
+
+export interface InitOutput {
+    readonly memory: WebAssembly.Memory;
+    readonly __wbg_core_free: (a: number, b: number) => void;
+    readonly __wbg_saves_free: (a: number, b: number) => void;
+    readonly core_abort: (a: number) => void;
+    readonly core_assign: (a: number, b: number, c: number, d: number, e: number) => [number, number];
+    readonly core_begin: (a: number) => void;
+    readonly core_call: (a: number, b: number, c: number, d: number, e: number) => [number, number, number];
+    readonly core_closed: (a: number, b: number, c: number, d: number, e: number) => void;
+    readonly core_commit: (a: number) => [number, number, number];
+    readonly core_count: (a: number, b: number, c: number, d: bigint) => [number, number];
+    readonly core_counter: (a: number, b: number, c: number) => [bigint, number, number];
+    readonly core_drive: (a: number, b: number, c: any) => number;
+    readonly core_edit: (a: number, b: number, c: number, d: number, e: number) => [number, number];
+    readonly core_entries: (a: number, b: number, c: number, d: number) => [number, number, number, number];
+    readonly core_frame: (a: number, b: number, c: number, d: number, e: number) => void;
+    readonly core_get: (a: number, b: number, c: number, d: number, e: number, f: number) => [number, number, number];
+    readonly core_has: (a: number, b: number, c: number) => [number, number, number];
+    readonly core_hold: (a: number, b: number, c: number, d: number) => [number, number, number, number];
+    readonly core_max: (a: number, b: number, c: number) => [number, bigint, number, number];
+    readonly core_missed: (a: number) => [number, number];
+    readonly core_names: (a: number, b: number, c: number) => [number, number, number, number];
+    readonly core_need: (a: number, b: number, c: number) => [number, number];
+    readonly core_new: (a: number, b: number, c: number, d: number, e: number, f: number, g: number) => [number, number, number];
+    readonly core_opened: (a: number, b: number, c: number, d: number, e: number) => void;
+    readonly core_put: (a: number, b: number, c: number, d: number, e: number, f: number, g: number, h: number) => [number, number];
+    readonly core_raise: (a: number, b: number, c: number, d: bigint) => [number, number];
+    readonly core_reconnect: (a: number, b: number) => void;
+    readonly core_register: (a: number, b: number, c: number) => [number, number, number];
+    readonly core_release: (a: number, b: number, c: number) => [number, number];
+    readonly core_report: (a: number, b: any) => void;
+    readonly core_saved: (a: number, b: number, c: number, d: number) => void;
+    readonly core_shrink: (a: number, b: number) => void;
+    readonly core_updates: (a: number, b: number, c: number) => [number, number, number, number];
+    readonly saves_new: () => number;
+    readonly saves_push: (a: number, b: number, c: number) => void;
+    readonly __wbindgen_free: (a: number, b: number, c: number) => void;
+    readonly __wbindgen_externrefs: WebAssembly.Table;
+    readonly __wbindgen_malloc: (a: number, b: number) => number;
+    readonly __wbindgen_realloc: (a: number, b: number, c: number, d: number) => number;
+    readonly __externref_table_dealloc: (a: number) => void;
+    readonly __externref_drop_slice: (a: number, b: number) => void;
+    readonly __wbindgen_start: () => void;
+}
+
+export type SyncInitInput = BufferSource | WebAssembly.Module;
+
+/**
+ * Instantiates the given `module`, which can either be bytes or
+ * a precompiled `WebAssembly.Module`.
+ *
+ * @param {{ module: SyncInitInput }} module - Passing `SyncInitInput` directly is deprecated.
+ *
+ * @returns {InitOutput}
+ */
+export function initSync(module: { module: SyncInitInput } | SyncInitInput): InitOutput;
+
+/**
+ * If `module_or_path` is {RequestInfo} or {URL}, makes a request and
+ * for everything else, calls `WebAssembly.instantiate` directly.
+ *
+ * @param {{ module_or_path: InitInput | Promise<InitInput> }} module_or_path - Passing `InitInput` directly is deprecated.
+ *
+ * @returns {Promise<InitOutput>}
+ */
+export default function __wbg_init (module_or_path: { module_or_path: InitInput | Promise<InitInput> } | InitInput | Promise<InitInput>): Promise<InitOutput>;

@@ -1,0 +1,181 @@
+// The cache that users hold: a driver, with the listeners, texts and events of a page around it.
+
+import { attempt, transaction } from "./draft.js";
+import { Driver } from "./driver.js";
+import { invalid } from "./error.js";
+import { Holds } from "./holds.js";
+import { Leftovers } from "./leftovers.js";
+import { Part } from "./parts.js";
+import { Texts } from "./texts.js";
+import { canonical, checkName, checkText } from "./values.js";
+import { Watchers } from "./watchers.js";
+
+/** @import { Core } from "../dist/core.js" */
+/** @import { CacheEventTarget, Commit, Disk, Json, Transaction, View } from "./api.js" */
+/** @import { Emit } from "./driver.js" */
+/** @import { Settings } from "./index.js" */
+
+const Target = /** @type {new () => CacheEventTarget} */ (EventTarget);
+
+export class Cache extends Target {
+  #driver;
+  #watchers;
+  #texts;
+  #part;
+  #leftovers;
+  #listening = new AbortController();
+  #isTransacting = false;
+  /** @type {Promise<void> | undefined} */
+  #closing;
+
+  /**
+   * @param {Core} core
+   * @param {Settings} settings
+   * @param {Disk | Part | undefined} disk
+   */
+  constructor(core, settings, disk) {
+    super();
+    this.#driver = new Driver(core, settings, disk, {
+      changed: (names) => this.#watchers.changed(names),
+      edited: (name, update) => this.#texts.edited(name, update),
+      discarded: (name) => this.#texts.discarded(name),
+      deliver: () => {
+        this.#texts.deliver();
+        this.#watchers.deliver();
+      },
+      emit: this.#emit,
+    });
+    this.#watchers = new Watchers(this.#driver, this.#emit);
+    this.#texts = new Texts(this.#driver, this.#emit);
+    if (disk instanceof Part) {
+      this.#part = disk;
+      this.#leftovers = new Leftovers(disk.database, settings, () => this.status.site !== null, this.#emit);
+      // What is not saved was to be deleted anyway.
+      disk.database.onDeleted = () => void this.close().catch(() => {});
+    }
+    const options = { signal: this.#listening.signal };
+    for (const type of ["online", "offline"]) globalThis.addEventListener?.(type, () => this.reconnect(), options);
+    // A phone may end a hidden page without `pagehide`.
+    for (const type of ["pagehide", "visibilitychange"]) globalThis.addEventListener?.(type, () => this.#texts.commit(), options);
+  }
+
+  /** @type {Emit} */
+  #emit = (type, detail) => {
+    const isUnhandled = this.dispatchEvent(new CustomEvent(type, { detail, cancelable: type === "error" }));
+    // oxlint-disable-next-line no-console -- nobody else can be told
+    if (type === "error" && isUnhandled) console.error(detail);
+  };
+
+  /**
+   * @template T
+   * @param {(tx: Transaction) => T} run
+   * @returns {Promise<Commit<T>>}
+   */
+  async transact(run) {
+    if (typeof run !== "function") throw invalid("transact was given no function: give it tx => ...");
+    if (this.#isTransacting) throw invalid("transact was called within a transaction: use that one's tx");
+    const driver = this.#driver;
+    const holds = new Holds(driver);
+    try {
+      for (;;) {
+        const outcome = attempt(driver.core, (core) => this.#run(run, transaction(core)));
+        if ("value" in outcome) {
+          const { value, ticket } = outcome;
+          if (ticket > 0) driver.schedule();
+          return { value, saved: () => driver.saved(ticket), durable: () => driver.durable(ticket) };
+        }
+        holds.add(outcome.needs);
+        await holds.arrival();
+      }
+    } finally {
+      holds.release();
+    }
+  }
+
+  /**
+   * @template T
+   * @param {(tx: Transaction) => T} run
+   * @param {Transaction} tx
+   */
+  #run(run, tx) {
+    this.#isTransacting = true;
+    try {
+      const value = run(tx);
+      if (!(value instanceof Promise)) return value;
+      // It fails once it goes on with the transaction, and the caller has the reason already.
+      value.catch(() => {});
+      throw invalid("the function of a transaction is async: await before transact, not within it");
+    } finally {
+      this.#isTransacting = false;
+    }
+  }
+
+  /** @param {string} scope */
+  async hold(scope) {
+    const holds = new Holds(this.#driver);
+    holds.add([checkName(scope)]);
+    try {
+      await holds.arrival();
+    } catch (error) {
+      holds.release();
+      throw error;
+    }
+    return { release: () => holds.release() };
+  }
+
+  /**
+   * @param {string} scope
+   * @param {(view: View, names: string[]) => void} listener
+   */
+  on(scope, listener) {
+    if (typeof listener !== "function") throw invalid("on was given no listener: give it (view, names) => ...");
+    return this.#watchers.add(checkName(scope), listener);
+  }
+
+  /**
+   * @param {string} procedure
+   * @param {Json} input
+   */
+  async call(procedure, input = null) {
+    // The procedure is to see them.
+    this.#texts.commit();
+    return this.#driver.call(checkText(procedure, "the procedure"), canonical(input));
+  }
+
+  /** @param {string} name */
+  async text(name) {
+    return this.#texts.open(checkName(name));
+  }
+
+  get status() {
+    return this.#driver.status;
+  }
+
+  reconnect() {
+    this.#driver.reconnect();
+    this.#leftovers?.pause();
+  }
+
+  disconnect() {
+    this.#driver.setOff(true);
+    this.#leftovers?.pause();
+  }
+
+  connect() {
+    this.#driver.setOff(false);
+  }
+
+  close() {
+    if (this.#closing) return this.#closing;
+    this.#listening.abort();
+    this.#texts.commit();
+    const ends = [this.#driver.close(), this.#leftovers?.stop()];
+    this.#closing = Promise.allSettled(ends).then(async () => {
+      await this.#part?.release();
+      this.#part?.database.close();
+      await Promise.all(ends);
+    });
+    this.#texts.destroy();
+    return this.#closing;
+  }
+}

@@ -1,0 +1,298 @@
+// Runs one core: gives it the time, its sockets and its disk, and does what it says once a microtask.
+//
+// The core is borrowed while it tells its outputs, so all that may run a user's code is kept until it is through.
+
+import { CacheError, closed, messageOf } from "./error.js";
+import { isLarge, pack } from "./packing.js";
+import { Sockets } from "./sockets.js";
+
+/** @import { Core } from "../dist/core.js" */
+/** @import { Disk, Events, Json, Status } from "./api.js" */
+/** @import { Network } from "./sockets.js" */
+
+/**
+ * @typedef {object} Outputs What the core calls; see `src/driver.rs`.
+ * @property {(connection: number, site: number) => void} dial
+ * @property {(connection: number, frame: Uint8Array) => void} send
+ * @property {(connection: number) => void} close
+ * @property {(bytes: Uint8Array, isWhole: boolean) => void} save
+ * @property {(names: string) => void} changed
+ * @property {(names: string, error: CacheError) => void} refused
+ * @property {(site: number) => void} moved
+ * @property {() => void} rewound
+ * @property {(name: string, update: Uint8Array) => void} edited
+ * @property {(name: string) => void} discarded
+ * @property {(ticket: number, error: CacheError) => void} dropped
+ * @property {(call: number, value: string) => void} answered
+ * @property {(call: number, error: CacheError) => void} failed
+ * @property {(unsent: number, undurable: number, saved: number, durable: number, isSaved: boolean) => void} progress
+ * @property {(site: number | undefined, offline: boolean, disk?: string, problemSite?: number, problem?: string) => void} health
+ *
+ * @typedef {object} Owner Who is told what happens. The first three are called while the core is borrowed.
+ * @property {(names: string) => void} [changed] With a JSON array.
+ * @property {(name: string, update: Uint8Array) => void} [edited] The bytes are valid only during the call.
+ * @property {(name: string) => void} [discarded]
+ * @property {() => void} [deliver] After each round of outputs.
+ * @property {Emit} emit
+ *
+ * @typedef {<K extends keyof Events>(type: K, detail: Events[K]) => void} Emit
+ */
+
+const MAX_TIMEOUT = 2 ** 31 - 1;
+
+export const now = () => performance.now();
+
+export class Driver {
+  #core;
+  #disk;
+  #owner;
+  #sockets;
+  #outputs;
+  /** @type {"open" | "closing" | "closed"} */
+  #phase = "open";
+  #isScheduled = false;
+  #isSaving = false;
+  /** @type {ReturnType<typeof setTimeout> | undefined} */
+  #timer;
+  #timerAt = Infinity;
+  /** @type {(() => void)[]} */
+  #events = [];
+  /** @type {Set<{ isDone: () => boolean, resolve: () => void, reject: (error: unknown) => void }>} */
+  #waiters = new Set();
+  /** @type {Map<number, { resolve: (value: Json) => void, reject: (error: unknown) => void }>} */
+  #calls = new Map();
+  /** @type {Map<number, CacheError>} By ticket. */
+  #refusals = new Map();
+  #tickets = { saved: 0, durable: 0 };
+  /** @type {Status} */
+  #status = {
+    site: null,
+    offline: false,
+    unsent: 0,
+    undurable: 0,
+    saved: true,
+    diskProblem: null,
+    siteProblem: null,
+    closed: false,
+  };
+  #toldStatus = { ...this.#status };
+
+  /**
+   * @param {Core} core
+   * @param {Network} network
+   * @param {Pick<Disk, "save"> | undefined} disk
+   * @param {Owner} owner
+   */
+  constructor(core, network, disk, owner) {
+    this.#core = core;
+    this.#disk = disk;
+    this.#owner = owner;
+    this.#sockets = new Sockets(network, {
+      opened: (connection, token) => this.ifOpen(() => core.opened(now(), connection, token)),
+      frame: (connection, frame) => this.ifOpen(() => core.frame(now(), connection, frame)),
+      closed: (connection, why) => this.ifOpen(() => core.closed(now(), connection, why)),
+    });
+    this.#outputs = this.#makeOutputs(network.sites);
+    this.schedule();
+  }
+
+  /**
+   * @param {readonly string[]} sites
+   * @returns {Outputs}
+   */
+  #makeOutputs(sites) {
+    const [owner, status] = [this.#owner, this.#status];
+    /** @type {Emit} */
+    const emit = (type, detail) => void this.#events.push(() => owner.emit(type, detail));
+    /** @param {number} call */
+    const endCall = (call) => {
+      const caller = this.#calls.get(call);
+      this.#calls.delete(call);
+      return caller;
+    };
+    return {
+      dial: (connection, site) => this.#sockets.dial(connection, site),
+      send: (connection, frame) => this.#sockets.send(connection, frame),
+      close: (connection) => this.#sockets.close(connection),
+      save: (bytes, isWhole) => void this.#save(bytes, isWhole),
+      changed: (names) => owner.changed?.(names),
+      refused: (names, error) => emit("refused", { names: JSON.parse(names), error }),
+      moved: (site) => emit("moved", { site: sites[site] ?? "" }),
+      rewound: () => emit("rewound", null),
+      edited: (name, update) => owner.edited?.(name, update),
+      discarded: (name) => owner.discarded?.(name),
+      dropped: (ticket, error) => void this.#refusals.set(ticket, error),
+      answered: (call, value) => endCall(call)?.resolve(JSON.parse(value)),
+      failed: (call, error) => endCall(call)?.reject(error),
+      progress: (unsent, undurable, saved, durable, isSaved) => {
+        Object.assign(status, { unsent, undurable, saved: isSaved });
+        this.#tickets = { saved, durable };
+      },
+      health: (site, offline, diskProblem, problemSite, problem) => {
+        status.site = site === undefined ? null : (sites[site] ?? null);
+        status.offline = offline;
+        status.diskProblem = diskProblem ?? null;
+        status.siteProblem = problemSite === undefined ? null : `${sites[problemSite]}: ${problem}`;
+      },
+    };
+  }
+
+  /** Who changes it must call `schedule`. */
+  get core() {
+    if (this.#phase !== "open") throw closed();
+    return this.#core;
+  }
+
+  /** @param {(core: Core) => void} change */
+  ifOpen(change) {
+    if (this.#phase !== "open") return;
+    change(this.#core);
+    this.schedule();
+  }
+
+  schedule() {
+    if (this.#isScheduled) return;
+    this.#isScheduled = true;
+    void Promise.resolve().then(this.#flush);
+  }
+
+  #flush = () => {
+    this.#isScheduled = false;
+    if (this.#phase === "closed") return;
+    const deadline = this.#core.drive(now(), this.#outputs);
+    if (this.#phase === "open") this.#owner.deliver?.();
+    this.#wakeAt(deadline);
+    this.#core.report(this.#outputs);
+    this.#tell();
+  };
+
+  #tell() {
+    for (const emit of this.#events.splice(0)) emit();
+    for (const waiter of this.#waiters) {
+      try {
+        if (!waiter.isDone()) continue;
+        waiter.resolve();
+      } catch (error) {
+        waiter.reject(error);
+      }
+      this.#waiters.delete(waiter);
+    }
+    const keys = /** @type {(keyof Status)[]} */ (Object.keys(this.#status));
+    if (keys.some((key) => this.#status[key] !== this.#toldStatus[key])) {
+      this.#toldStatus = { ...this.#status };
+      this.#owner.emit("status", { ...this.#status });
+    }
+  }
+
+  /**
+   * Each frame puts the deadline off, so a timer that is too early is left to run.
+   *
+   * @param {number} deadline
+   */
+  #wakeAt(deadline) {
+    if (deadline >= this.#timerAt) return;
+    clearTimeout(this.#timer);
+    this.#timerAt = deadline;
+    const wake = () => {
+      this.#timerAt = Infinity;
+      this.schedule();
+    };
+    this.#timer = setTimeout(wake, Math.min(Math.max(Math.ceil(deadline - now()), 0), MAX_TIMEOUT));
+  }
+
+  /**
+   * @param {Uint8Array} bytes
+   * @param {boolean} isWhole
+   */
+  async #save(bytes, isWhole) {
+    this.#isSaving = true;
+    let problem;
+    try {
+      const stored = await (isLarge(bytes) ? pack(bytes) : bytes);
+      await this.#disk?.save(stored, isWhole);
+    } catch (error) {
+      problem = messageOf(error);
+    }
+    this.#isSaving = false;
+    if (this.#phase === "closed") return;
+    this.#core.saved(now(), problem);
+    this.schedule();
+  }
+
+  /** @returns {Status} */
+  get status() {
+    if (this.#phase !== "closed") this.#core.report(this.#outputs);
+    return { ...this.#status };
+  }
+
+  /**
+   * Asks after each round of outputs, and rejects with what that throws.
+   *
+   * @param {() => boolean} isDone
+   * @returns {Promise<void>}
+   */
+  async until(isDone) {
+    if (isDone()) return;
+    if (this.#phase === "closed") throw closed();
+    await new Promise((resolve, reject) => this.#waiters.add({ isDone, resolve: () => resolve(undefined), reject }));
+  }
+
+  /** @param {number} ticket */
+  saved(ticket) {
+    return this.until(() => ticket <= this.#tickets.saved);
+  }
+
+  /** @param {number} ticket */
+  durable(ticket) {
+    return this.until(() => {
+      const refusal = this.#refusals.get(ticket);
+      if (refusal) throw refusal;
+      return ticket <= this.#tickets.durable;
+    });
+  }
+
+  /**
+   * @param {string} procedure
+   * @param {string} input
+   * @returns {Promise<Json>}
+   */
+  call(procedure, input) {
+    const call = this.core.call(procedure, input);
+    this.schedule();
+    return new Promise((resolve, reject) => this.#calls.set(call, { resolve, reject }));
+  }
+
+  reconnect() {
+    this.ifOpen((core) => core.reconnect(now()));
+  }
+
+  /** @param {boolean} isOff */
+  setOff(isOff) {
+    if (this.#sockets.isOff === isOff) return;
+    this.#sockets.isOff = isOff;
+    this.reconnect();
+  }
+
+  /** To be called once. Takes no more input, and saves and sends what there is. */
+  async close() {
+    this.#phase = "closing";
+    this.schedule();
+    await Promise.resolve();
+    await this.until(() => !this.#isSaving && (this.#status.saved || this.#status.diskProblem !== null));
+    this.#phase = "closed";
+    clearTimeout(this.#timer);
+    this.#sockets.closeAll();
+    this.#core.free();
+    Object.assign(this.#status, { site: null, closed: true });
+    this.#tell();
+    for (const { reject } of this.#waiters) reject(closed());
+    for (const { reject } of this.#calls.values()) {
+      reject(new CacheError("closed", "the cache was closed during a call, which may still run: read what it writes"));
+    }
+    this.#waiters.clear();
+    this.#calls.clear();
+    if (!this.#status.saved) {
+      throw new CacheError("disk", `the cache is closed without its last changes on the disk: ${this.#status.diskProblem}`);
+    }
+  }
+}

@@ -1,0 +1,40 @@
+// Scopes that are held together, and released together.
+
+import { now } from "./driver.js";
+
+/** @import { Driver } from "./driver.js" */
+
+export class Holds {
+  #driver;
+  /** @type {string[]} */
+  #held = [];
+
+  /** @param {Driver} driver */
+  constructor(driver) {
+    this.#driver = driver;
+  }
+
+  /** @param {string[]} scopes */
+  add(scopes) {
+    for (const scope of scopes) this.#held.push(this.#driver.core.hold(now(), scope));
+    this.#driver.schedule();
+  }
+
+  /** Throws why one does not come. */
+  areThere() {
+    return this.#held.every((scope) => this.#driver.core.has(scope));
+  }
+
+  arrival() {
+    return this.#driver.until(() => this.areThere());
+  }
+
+  release() {
+    if (this.#held.length === 0) return;
+    const held = this.#held.splice(0);
+    this.#driver.ifOpen((core) => {
+      for (const scope of held) core.release(scope);
+      core.shrink(now());
+    });
+  }
+}

@@ -1,0 +1,94 @@
+// The package's entry: checks the options, reads the disk, and starts a cache. `api.d.ts` describes the interface.
+
+import { Cache } from "./cache.js";
+import { Database, deleteDatabase } from "./database.js";
+import { CacheError, invalid, messageOf } from "./error.js";
+import { loadModule, startCore } from "./module.js";
+import { unpack } from "./packing.js";
+import { takePart } from "./parts.js";
+
+/** @import * as api from "./api.js" */
+
+/** @typedef {import("./sockets.js").Network & { capacity: number }} Settings */
+
+export { CacheError };
+
+/**
+ * @param {api.Options} options
+ * @returns {Settings}
+ */
+function settingsOf(options) {
+  const { sites, token, disk, capacity = 512, WebSocket = globalThis.WebSocket } = options ?? {};
+  if (!Array.isArray(sites) || sites.length === 0 || !sites.every((site) => /^wss?:\/\//.test(site))) {
+    throw invalid('the option sites is no list of addresses: give one like ["wss://example.org/cache"]');
+  }
+  if (typeof token !== "string" && typeof token !== "function") {
+    throw invalid("the option token is missing: give a string, or a function that fetches one");
+  }
+  const isDisk = typeof disk === "string" ? disk !== "" : typeof disk?.load === "function" && typeof disk.save === "function";
+  if (disk !== undefined && !isDisk) throw invalid("the option disk is no disk: give a name, or an object with load and save");
+  if (!(capacity >= 0)) throw invalid(`the option capacity is ${capacity}: give a number of objects`);
+  if (!WebSocket) throw invalid("there is no WebSocket here: give the class of the package ws as the option WebSocket");
+  return {
+    sites: sites.map(String),
+    token: typeof token === "string" ? () => token : token,
+    capacity: Math.min(capacity, 2 ** 31),
+    WebSocket: /** @type {typeof globalThis.WebSocket} */ (WebSocket),
+  };
+}
+
+/**
+ * @param {string} what
+ * @param {unknown} cause
+ */
+function diskError(what, cause) {
+  if (cause instanceof CacheError) return new CacheError(cause.code, `${what}: ${cause.message}`);
+  return new CacheError("disk", `${what} (${messageOf(cause)}): check that storage is allowed and has room`, { cause });
+}
+
+function checkBrowser() {
+  if (!globalThis.indexedDB || !globalThis.navigator?.locks) {
+    const advice = "serve the page over https or from localhost; outside of a browser give an object with load and save";
+    throw new CacheError("disk", `a disk with a name needs IndexedDB and Web Locks: ${advice}`);
+  }
+}
+
+/**
+ * @param {Settings} settings
+ * @param {string} name
+ */
+async function openInBrowser(settings, name) {
+  checkBrowser();
+  const database = new Database(name);
+  let taken;
+  try {
+    taken = await takePart(database);
+    return new Cache(startCore(settings, await unpack(taken.saves), taken.isCopy), settings, taken.part);
+  } catch (error) {
+    await taken?.part.release();
+    database.close();
+    throw diskError(`the disk '${name}' cannot be opened`, error);
+  }
+}
+
+/** @type {typeof api.open} */
+export async function open(options) {
+  const settings = settingsOf(options);
+  const { disk, wasm } = options;
+  await loadModule(wasm);
+  if (typeof disk === "string") return openInBrowser(settings, disk);
+  try {
+    return new Cache(startCore(settings, disk && (await unpack(await disk.load())), false), settings, disk);
+  } catch (error) {
+    throw diskError("the disk cannot be opened", error);
+  }
+}
+
+/** @type {typeof api.deleteDisk} */
+export async function deleteDisk(name) {
+  if (typeof name !== "string") throw invalid("deleteDisk was given no name: give that of the option disk");
+  checkBrowser();
+  await deleteDatabase(name).catch((error) => {
+    throw diskError(`the disk '${name}' cannot be deleted`, error);
+  });
+}

@@ -1,0 +1,38 @@
+// Loads the WebAssembly module, once for all caches of a page, and starts cores in it.
+
+import init, { Core, Saves } from "../dist/core.js";
+import { CacheError, messageOf } from "./error.js";
+
+/** @import { Options } from "./api.js" */
+
+/** @type {Promise<unknown> | undefined} */
+let loading;
+
+/** @param {Options["wasm"]} wasm */
+export function loadModule(wasm) {
+  loading ??= instantiate(wasm).catch((cause) => {
+    loading = undefined;
+    const advice = "serve flexlog-cache/core.wasm, and give its address as the option wasm";
+    throw new CacheError("setup", `the WebAssembly module cannot be loaded (${messageOf(cause)}): ${advice}`, { cause });
+  });
+  return loading;
+}
+
+/** @param {Options["wasm"]} wasm */
+async function instantiate(wasm) {
+  const source = wasm ?? new URL("../dist/core_bg.wasm", import.meta.url);
+  // Node does not fetch files, and bundlers would stumble over an import of its modules.
+  const files = source instanceof URL && source.protocol === "file:" && globalThis.process?.getBuiltinModule("node:fs");
+  return init({ module_or_path: files ? files.readFileSync(source) : source });
+}
+
+/**
+ * @param {{ sites: readonly string[], capacity: number }} settings
+ * @param {Uint8Array[] | undefined} saves None without a disk.
+ * @param {boolean} isCopy Whether they are of another disk.
+ */
+export function startCore({ sites, capacity }, saves, isCopy) {
+  const list = new Saves();
+  for (const save of saves ?? []) list.push(save);
+  return new Core(sites.length, capacity, saves !== undefined, crypto.getRandomValues(new Uint8Array(16)), list, isCopy);
+}

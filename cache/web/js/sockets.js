@@ -1,0 +1,107 @@
+// The WebSockets of one core, by its numbers for them. Nothing is told of one that the core has closed.
+
+import { messageOf } from "./error.js";
+
+/**
+ * @typedef {object} Network
+ * @property {readonly string[]} sites
+ * @property {() => string | Promise<string>} token
+ * @property {typeof WebSocket} WebSocket
+ *
+ * @typedef {object} Receiver Never called from within a method of `Sockets`.
+ * @property {(connection: number, token: string) => void} opened
+ * @property {(connection: number, frame: Uint8Array) => void} frame
+ * @property {(connection: number, why: string) => void} closed
+ */
+
+export class Sockets {
+  /** While this is set, each attempt fails. */
+  isOff = false;
+  #network;
+  #receiver;
+  /** @type {Map<number, WebSocket | undefined>} */
+  #sockets = new Map();
+
+  /**
+   * @param {Network} network
+   * @param {Receiver} receiver
+   */
+  constructor(network, receiver) {
+    this.#network = network;
+    this.#receiver = receiver;
+  }
+
+  /**
+   * @param {number} connection
+   * @param {number} site
+   */
+  dial(connection, site) {
+    this.#sockets.set(connection, undefined);
+    Promise.resolve()
+      .then(() => this.#connect(connection, site))
+      .catch((error) => this.#fail(connection, messageOf(error)));
+  }
+
+  /**
+   * @param {number} connection
+   * @param {number} site
+   */
+  async #connect(connection, site) {
+    if (!this.#sockets.has(connection)) return;
+    if (this.isOff) return this.#fail(connection, "the cache was told to work offline: call connect()");
+    const socket = new this.#network.WebSocket(this.#network.sites[site] ?? "");
+    this.#sockets.set(connection, socket);
+    socket.binaryType = "arraybuffer";
+    socket.addEventListener("message", ({ data }) => {
+      // The core takes an empty frame for one of another protocol, as a text is.
+      if (this.#sockets.has(connection)) this.#receiver.frame(connection, new Uint8Array(typeof data === "string" ? 0 : data));
+    });
+    const fail = () => this.#fail(connection, "the connection has failed: check the address, and that the site is up");
+    socket.addEventListener("error", fail);
+    socket.addEventListener("close", fail);
+    const opened = new Promise((resolve) => socket.addEventListener("open", resolve));
+    const token = await this.#token();
+    await opened;
+    if (this.#sockets.has(connection)) this.#receiver.opened(connection, token);
+  }
+
+  async #token() {
+    try {
+      const token = await this.#network.token();
+      if (typeof token !== "string") throw new TypeError("it gave no string");
+      return token.trim();
+    } catch (cause) {
+      throw new Error(`the function for the token has failed: ${messageOf(cause)}`, { cause });
+    }
+  }
+
+  /**
+   * @param {number} connection
+   * @param {string} why
+   */
+  #fail(connection, why) {
+    if (!this.#sockets.has(connection)) return;
+    this.close(connection);
+    this.#receiver.closed(connection, why);
+  }
+
+  /**
+   * @param {number} connection
+   * @param {Uint8Array} frame
+   */
+  send(connection, frame) {
+    const socket = this.#sockets.get(connection);
+    if (socket && socket.readyState === socket.OPEN) socket.send(frame);
+  }
+
+  /** @param {number} connection */
+  close(connection) {
+    const socket = this.#sockets.get(connection);
+    this.#sockets.delete(connection);
+    socket?.close();
+  }
+
+  closeAll() {
+    for (const connection of this.#sockets.keys()) this.close(connection);
+  }
+}

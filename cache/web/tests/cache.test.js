@@ -1,0 +1,273 @@
+// The interface, in Node, against two sites.
+
+import assert from "node:assert/strict";
+import { after, test } from "node:test";
+import { CacheError, open } from "flexlog-cache";
+import { WebSocket } from "ws";
+import * as Y from "yjs";
+import { MemoryDisk, next, openFor, reaches, shows } from "./support/caches.js";
+import { eventually, startDemo } from "./support/processes.js";
+
+/** @import { ErrorCode, Json, Transaction } from "flexlog-cache" */
+
+const demo = await startDemo();
+after(demo.kill);
+const ann = { sites: [demo.sites[0]], token: await demo.token("user=ann") };
+const bob = { sites: [demo.sites[1]], token: await demo.token("user=bob") };
+
+/** @type {(code: ErrorCode, message?: RegExp) => object} */
+const error = (code, message = /./) => ({ name: "CacheError", code, message });
+
+test("all types reach another site, whole", async (t) => {
+  const [writer, reader] = [await openFor(t, ann), await openFor(t, bob)];
+  const [name, key] = ['list/1/"a"\\\n😀', '"\\\u0000é'];
+  const value = { z: [1e21, 1e-7, 0.1 + 0.2, 5e-324, 2 ** 53 + 2, null, true], "\u{1f600}": "\u2028\u007f\b", "\ufb33": {}, 10: 1, 9: 2 };
+  await writer.transact((tx) => {
+    tx.counter(name).add(2 ** 53 - 1);
+    tx.counter(name).add(2n);
+    tx.counter("list/1/small").add(-3);
+    tx.max(name).raise(7);
+    tx.max(name).raise(5);
+    tx.register(name).set(value);
+    for (const member of [{ a: 1, b: 2 }, { b: 2, a: 1 }, "x", "gone"]) tx.set(name).add(member);
+    tx.set(name).remove("gone");
+    for (const each of [key, "__proto__", "gone"]) tx.map(name).set(each, [each]);
+    tx.map(name).remove("gone");
+  });
+  await shows(reader, "list/1/", (view) => view.counter("list/1/small") === -3);
+  const expected = [2n ** 53n + 1n, 7, value, ["x", { a: 1, b: 2 }], new Map([key, "__proto__"].map((each) => [each, [each]]))];
+  const { value: read } = await reader.transact((tx) => [
+    [tx.counter(name).get(), tx.max(name).get(), tx.register(name).get(), tx.set(name).values(), tx.map(name).entries()],
+    [tx.set(name).has({ b: 2, a: 1 }), tx.set(name).has("gone"), tx.map(name).get(key), tx.map(name).get("gone")],
+    [tx.counter("list/1/none").get(), tx.max("list/1/none").get(), tx.register("list/1/none").get()],
+    tx.names("list/1/"),
+  ]);
+  assert.deepEqual(read, [expected, [true, false, [key], undefined], [0, undefined, undefined], [name, "list/1/small"]]);
+  const viewed = await new Promise((resolve) => {
+    reader.on(name, (view) => resolve([view.counter(name), view.max(name), view.register(name), view.set(name), view.map(name)]));
+  });
+  assert.deepEqual(viewed, expected);
+});
+
+test("a transaction runs at once, and again after a miss, whatever it makes of that", async (t) => {
+  const cache = await openFor(t, { ...ann, capacity: 2 });
+  const names = Array.from({ length: 20 }, (_, at) => `list/2/${at}`);
+  let runs = 0;
+  const done = cache.transact((tx) => {
+    runs += 1;
+    tx.counter("list/2/0").add(1);
+    try {
+      tx.need(...names);
+    } catch {
+      throw new Error("something else");
+    }
+    return names.map((name) => tx.counter(name).get());
+  });
+  assert.equal(runs, 1);
+  assert.deepEqual([(await done).value, runs], [[1, ...Array(19).fill(0)], 2]);
+
+  cache.disconnect();
+  const kept = await Promise.allSettled(names.map((name) => cache.hold(name)));
+  assert.equal(kept.filter((hold) => hold.status === "fulfilled").length, 2);
+  await assert.rejects(cache.hold("list/2/"), error("offline", /'list\/2\/' needs a site/));
+});
+
+test("what is no value, no name or no transaction writes nothing", async (t) => {
+  const cache = await openFor(t, ann);
+  await cache.hold("list/3/");
+  /** @type {(depth: number) => Json} */
+  const nested = (depth) => (depth === 0 ? 0 : [nested(depth - 1)]);
+  /** @type {(value: any) => (tx: Transaction) => void} */
+  const assign = (value) => (tx) => tx.register("list/3/r").set(value);
+  const cycle = { inner: {} };
+  cycle.inner = cycle;
+  /** @type {[(tx: Transaction) => unknown, ErrorCode, RegExp][]} */
+  const cases = [
+    [assign(NaN), "invalid", /the value is NaN/],
+    [assign({ a: [0, undefined] }), "invalid", /the value at a\.1 is undefined/],
+    [assign(Array(1)), "invalid", /undefined/],
+    [assign(1n), "invalid", /a bigint/],
+    [assign(new Date()), "invalid", /an instance of Date/],
+    [assign(["\ud800"]), "invalid", /at 0 has a lone surrogate/],
+    [assign({ "\udc00": 1 }), "invalid", /a key has a lone surrogate/],
+    [assign(nested(101)), "invalid", /more than 100 deep/],
+    [assign(cycle), "invalid", /contains itself/],
+    [assign("x".repeat(1_000_000)), "too-large", /split it/],
+    [(tx) => tx.counter("list/3/n").add(0.5), "invalid", /0.5 is no integer/],
+    [(tx) => tx.max("list/3/n").raise(2n ** 63n), "invalid", /no integer of 64 bits/],
+    [(tx) => tx.counter("list/3/").add(1), "invalid", /is no name/],
+    [(tx) => tx.counter(/** @type {any} */ (7)).get(), "invalid", /give a string/],
+    [(tx) => tx.map("list/3/m").set("\ud800", 1), "invalid", /the key has a lone surrogate/],
+    [(tx) => tx.counter("receipts/count").add(1), "denied", /receipts\/count/],
+    [(tx) => tx.counter("secret").get(), "denied", /secret/],
+    [async (tx) => tx.counter(await Promise.resolve("list/3/n")).add(1), "invalid", /is async/],
+  ];
+  for (const [run, code, message] of cases) {
+    await assert.rejects(cache.transact((tx) => (tx.counter("list/3/n").add(1), run(tx))), error(code, message));
+  }
+  const own = new Error("own");
+  await assert.rejects(cache.transact((tx) => (tx.counter("list/3/n").add(1), assert.fail(own))), own);
+  const { value: late } = await cache.transact((tx) => ({ tx, inner: cache.transact(() => {}).catch((why) => why) }));
+  assert.throws(() => late.tx.counter("list/3/n").add(1), error("invalid", /after its function/));
+  assert((await late.inner) instanceof CacheError);
+  assert.deepEqual((await cache.transact((tx) => tx.names("list/3/"))).value, []);
+  await (await cache.transact(assign(nested(100)))).durable();
+});
+
+test("bad options are named", async () => {
+  /** @type {[object, ErrorCode, RegExp][]} */
+  const cases = [
+    [{ sites: "ws://127.0.0.1" }, "invalid", /option sites/],
+    [{ token: undefined }, "invalid", /option token/],
+    [{ disk: {} }, "invalid", /option disk/],
+    [{ capacity: NaN }, "invalid", /option capacity/],
+    [{ WebSocket: null }, "invalid", /package ws/],
+    [{ disk: "ann" }, "disk", /object with load and save/],
+  ];
+  for (const [bad, code, message] of cases) await assert.rejects(open({ ...ann, WebSocket, ...bad }), error(code, message));
+});
+
+test("a listener gets the names in its scope, may miss, write and throw, and ends", async (t) => {
+  const cache = await openFor(t, ann);
+  await (await cache.transact((tx) => ["list/4/a", "list/40"].map((name) => tx.counter(name).add(4)))).durable();
+  const [own, told] = [new Error("own"), next(cache, "error")];
+  const endThrowing = cache.on("list/4/", () => assert.fail(own));
+  /** @type {unknown[]} */
+  const calls = [];
+  const end = cache.on("list/4/", (view, names) => {
+    calls.push([names, view.counter("list/40")]);
+    if (calls.length === 1) void cache.transact((tx) => ["list/4/b", "list/41"].map((name) => tx.counter(name).add(1)));
+  });
+  assert.equal(await told, own);
+  endThrowing();
+  await eventually(() => calls.length === 2);
+  end();
+  await (await cache.transact((tx) => tx.counter("list/4/c").add(1))).durable();
+  assert.deepEqual(calls, [[["list/4/a"], 4], [["list/4/b"], 4]]);
+});
+
+test("a listener without the right is told so, and called once a token has it", async (t) => {
+  let token = await demo.token("user=ann&read=list/0/&write=list/0/");
+  const cache = await openFor(t, { ...ann, token: () => token });
+  const [told, shown] = [next(cache, "error"), shows(cache, "list/5/", () => true)];
+  assert.match(String(await told), /no right to 'list\/5\/'/);
+  token = ann.token;
+  cache.reconnect();
+  await shown;
+});
+
+test("a refused write is taken back with what builds on it, and later ones go through", async (t) => {
+  let token = ann.token;
+  const cache = await openFor(t, { ...ann, token: () => token });
+  await cache.hold("list/6/");
+  cache.disconnect();
+  const refused = await cache.transact((tx) => (tx.counter("list/6/no").add(1), tx.set("list/6/yes").add("x")));
+  const dependent = await cache.transact((tx) => tx.set("list/6/yes").remove("x"));
+  const later = await cache.transact((tx) => tx.set("list/6/yes").add("y"));
+  token = await demo.token("user=ann&read=list/&write=list/6/yes");
+  const told = next(cache, "refused");
+  cache.connect();
+  await later.durable();
+  await assert.rejects(refused.durable(), error("refused", /'list\/6\/no', for lack of rights/));
+  await assert.rejects(dependent.durable(), error("refused", /builds on/));
+  assert.deepEqual((await told).names, ["list/6/no", "list/6/yes"]);
+  await shows(cache, "list/6/", (view) => view.counter("list/6/no") === 0 && String(view.set("list/6/yes")) === "y");
+});
+
+test("a call sees the writes before it, and needs a site", async (t) => {
+  const cache = await openFor(t, bob);
+  await cache.transact((tx) => tx.set("list/7/items").add("milk"));
+  assert.deepEqual(await Promise.all([cache.call("checkout", "list/7/"), cache.call("checkout", "list/7/")]), [1, 2]);
+  await shows(cache, "list/7/", (view) => view.set("list/7/items").length === 0 && view.counter("receipts/count") === 2);
+  await assert.rejects(cache.call("nothing"), CacheError);
+  await assert.rejects(cache.call("checkout", NaN), error("invalid"));
+  cache.disconnect();
+  await assert.rejects(cache.call("checkout", "list/7/"), error("offline"));
+});
+
+test("a token that expires is renewed, and one that cannot be had shows in the status", async (t) => {
+  let [asked, isDown] = [0, true];
+  const token = () => (isDown ? Promise.reject(new Error("signed out")) : demo.token(asked++ ? "user=ann" : "user=ann&seconds=3"));
+  const cache = await openFor(t, { ...ann, token });
+  await reaches(cache, (status) => status.offline && status.siteProblem?.includes("signed out"));
+  isDown = false;
+  await eventually(() => asked > 1);
+  await (await cache.transact((tx) => tx.counter("list/8/n").add(1))).durable();
+});
+
+test("nothing counts as saved or is sent before the disk has it, and a failing disk is tried again", async (t) => {
+  const disk = new MemoryDisk();
+  const cache = await openFor(t, { ...ann, disk });
+  await reaches(cache, (status) => status.site && status.saved);
+  disk.gate = () => Promise.reject(new Error("no room"));
+  const commit = await cache.transact((tx) => tx.counter("list/9/n").add(1));
+  let isSaved = false;
+  void commit.saved().then(() => (isSaved = true));
+  await reaches(cache, (status) => status.diskProblem === "no room");
+  await cache.hold("list/9/");
+  assert.deepEqual([isSaved, cache.status.unsent], [false, 1]);
+  disk.gate = () => Promise.resolve();
+  await commit.durable();
+  assert.deepEqual([isSaved, cache.status.diskProblem], [true, null]);
+});
+
+test("closing saves, ends what waits, and says if the disk has failed", async (t) => {
+  const disk = new MemoryDisk();
+  const cache = await openFor(t, { ...ann, disk });
+  const doc = await cache.text("list/10/note");
+  cache.disconnect();
+  const commit = await cache.transact((tx) => tx.counter("list/10/n").add(1));
+  const waiting = assert.rejects(commit.durable(), error("closed"));
+  doc.getText().insert(0, "last words");
+  await Promise.all([cache.close(), waiting]);
+  await commit.saved();
+  assert(doc.isDestroyed);
+  await assert.rejects(cache.transact(() => {}), error("closed"));
+
+  const again = await open({ ...ann, disk, WebSocket });
+  again.disconnect();
+  assert.equal((await again.text("list/10/note")).getText().toJSON(), "last words");
+  disk.gate = () => Promise.reject(new Error("no room"));
+  await again.transact((tx) => tx.counter("list/10/n").add(1));
+  await assert.rejects(again.close(), error("disk", /no room/));
+});
+
+test("edits are merged, cut to the size of transactions, and reach all documents of a name", async (t) => {
+  const [writer, reader] = [await openFor(t, ann), await openFor(t, bob)];
+  const name = "list/11/note";
+  const [doc, twin, far] = await Promise.all([writer.text(name), writer.text(name), reader.text(name)]);
+  assert.notEqual(doc.clientID, twin.clientID);
+  writer.disconnect();
+  for (let at = 0; at < 100; at += 1) await Promise.resolve(doc.getText().insert(at, "a"));
+  assert.equal(writer.status.unsent, 1);
+  await reaches(writer, (status) => status.unsent === 2);
+  for (let at = 0; at < 12; at += 1) doc.getText().insert(0, "b".repeat(100_000));
+  doc.destroy();
+  writer.connect();
+  await eventually(() => [twin, far].every((other) => other.getText().length === 1_200_100));
+
+  const told = next(writer, "refused");
+  twin.getText().insert(0, "c".repeat(1_000_000));
+  assert.equal((await told).error.code, "too-large");
+  await eventually(() => twin.isDestroyed);
+});
+
+test("an observer that throws and an update that Yjs cannot apply leave the cache working", async (t) => {
+  const [writer, reader] = [await openFor(t, ann), await openFor(t, bob)];
+  const [doc, far] = await Promise.all([writer.text("list/12/note"), reader.text("list/12/note")]);
+  const [own, told] = [new Error("own"), next(reader, "error")];
+  const fail = () => assert.fail(own);
+  far.getText().observe(fail);
+  doc.getText().insert(0, "a");
+  assert.equal(await told, own);
+  far.getText().unobserve(fail);
+
+  // Well-formed: client 5 writes "x" behind its own letter 7, which it has not written.
+  const bad = Uint8Array.of(1, 1, 5, 0, 0x84, 5, 7, 1, 120, 0);
+  assert.throws(() => Y.applyUpdate(new Y.Doc(), bad));
+  const toldOfBad = next(reader, "error");
+  doc.emit("update", [bad, null, doc, /** @type {any} */ (null)]);
+  assert.match(String(await toldOfBad), /an update of the text 'list\/12\/note' is left out/);
+  doc.getText().insert(1, "b");
+  await eventually(() => far.getText().toJSON() === "ab");
+});

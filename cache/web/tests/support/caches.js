@@ -1,0 +1,81 @@
+// Caches in Node, and ways to wait for them.
+
+import { open } from "flexlog-cache";
+import { WebSocket } from "ws";
+
+/** @import { TestContext } from "node:test" */
+/** @import { Cache, Disk, Events, Options, Status, View } from "flexlog-cache" */
+
+/**
+ * One that is closed at the end of the test.
+ *
+ * @param {TestContext} test
+ * @param {Options} options
+ */
+export async function openFor(test, options) {
+  const cache = await open({ WebSocket, ...options });
+  test.after(() => cache.close());
+  return cache;
+}
+
+/**
+ * @template {keyof Events} K
+ * @param {Cache} cache
+ * @param {K} type
+ * @returns {Promise<Events[K]>}
+ */
+export function next(cache, type) {
+  return new Promise((resolve) => {
+    /** @param {CustomEvent<Events[K]>} event */
+    const take = (event) => {
+      event.preventDefault();
+      resolve(event.detail);
+    };
+    cache.addEventListener(type, take, { once: true });
+  });
+}
+
+/**
+ * @param {Cache} cache
+ * @param {(status: Status) => unknown} isMet
+ */
+export async function reaches(cache, isMet) {
+  while (!isMet(cache.status)) await next(cache, "status");
+}
+
+/**
+ * @param {Cache} cache
+ * @param {string} scope
+ * @param {(view: View) => unknown} isMet
+ * @returns {Promise<void>}
+ */
+export function shows(cache, scope, isMet) {
+  return new Promise((resolve) => {
+    const end = cache.on(scope, (view) => {
+      if (!isMet(view)) return;
+      end();
+      resolve();
+    });
+  });
+}
+
+/** @implements {Disk} */
+export class MemoryDisk {
+  /** @type {Uint8Array[]} */
+  saves = [];
+  /** What each save waits for, or fails with. */
+  gate = () => Promise.resolve();
+
+  async load() {
+    return this.saves;
+  }
+
+  /**
+   * @param {Uint8Array} bytes
+   * @param {boolean} isWhole
+   */
+  async save(bytes, isWhole) {
+    await this.gate();
+    this.saves = isWhole ? [bytes] : [...this.saves, bytes];
+  }
+}

@@ -1,0 +1,23 @@
+// The globals of `page.html`.
+
+import type * as api from "flexlog-cache";
+
+declare global {
+  var flexlog: typeof api;
+  var cache: api.Cache;
+  /** The code and the names of each event `refused`. */
+  var refusals: string[];
+  /** The token that the editor's cache is given next. */
+  var token: string;
+  /** Opens `cache`. */
+  var begin: (options: api.Options, isOffline?: boolean) => Promise<void>;
+  /** Adds to a counter, and waits for the disk. */
+  var count: (name: string, by: number) => Promise<void>;
+  var counter: (name: string) => Promise<api.Integer>;
+  /** The code and the message of a rejection. */
+  var failure: (promise: Promise<unknown>) => Promise<string>;
+  /** The values in a store of a disk, after an optional change to each. */
+  var stored: (disk: string, store: string, change?: (value: any) => unknown) => Promise<any[]>;
+  /** Shows a text in an editor. From `editor.js`. */
+  var edit: (name: string) => Promise<void>;
+}

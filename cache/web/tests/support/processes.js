@@ -1,0 +1,129 @@
+// Real logs and sites on loopback, from the programs that $FLEXLOG_PROGRAM and $FLEXLOG_CACHE_SITE name.
+
+import { execFile, spawn } from "node:child_process";
+import { randomBytes } from "node:crypto";
+import { once } from "node:events";
+import fs from "node:fs";
+import os from "node:os";
+import path from "node:path";
+import { createInterface } from "node:readline";
+import { setTimeout as pause } from "node:timers/promises";
+import { promisify } from "node:util";
+
+export const PACKAGE = path.resolve(import.meta.dirname, "../..");
+/** Milliseconds that anything may take, on a loaded machine. */
+export const PATIENCE = 60_000;
+
+/** @type {Set<import("node:child_process").ChildProcess>} */
+const children = new Set();
+const scratch = fs.mkdtempSync(path.join(os.tmpdir(), "flexlog-cache-"));
+process.on("exit", () => {
+  for (const child of children) child.kill("SIGKILL");
+  fs.rmSync(scratch, { recursive: true, force: true, maxRetries: 10 });
+});
+for (const signal of ["SIGINT", "SIGTERM"]) process.on(signal, () => process.exit(1));
+
+/** A new folder, which is removed at the end. */
+export const folder = () => fs.mkdtempSync(path.join(scratch, "data-"));
+
+/** @param {"FLEXLOG_PROGRAM" | "FLEXLOG_CACHE_SITE"} variable */
+function program(variable) {
+  const file = process.env[variable];
+  if (!file) throw new Error(`$${variable} is not set: run ci/cache-web`);
+  return file;
+}
+
+/**
+ * Runs a program to its end, which must be a good one, and gives what it printed.
+ *
+ * @param {string} file
+ * @param {string[]} words
+ * @param {string} [cwd]
+ */
+export async function run(file, words, cwd) {
+  return (await promisify(execFile)(file, words, { cwd })).stdout.trim();
+}
+
+/**
+ * Has a child end with this process at the latest, and gives what kills it.
+ *
+ * @param {import("node:child_process").ChildProcess} child
+ */
+export function adopt(child) {
+  children.add(child);
+  const gone = once(child, "exit");
+  return async () => {
+    child.kill("SIGKILL");
+    await gone;
+    children.delete(child);
+  };
+}
+
+/**
+ * Starts a program that prints `ready ADDRESS`.
+ *
+ * @param {string} file
+ * @param {string[]} words
+ */
+export async function start(file, words) {
+  const child = spawn(file, words, { stdio: ["ignore", "pipe", "pipe"] });
+  const kill = adopt(child);
+  let log = "";
+  child.stderr.on("data", (text) => (log = (log + text).slice(-10_000)));
+  for await (const line of createInterface(child.stdout)) {
+    if (!line.startsWith("ready ")) continue;
+    child.stdout.resume();
+    return { address: line.split(" ").at(-1) ?? "", kill };
+  }
+  throw new Error(`${words.join(" ")} did not start: ${log}`);
+}
+
+/**
+ * Asks until the answer is true, for what has no event.
+ *
+ * @param {() => unknown} isDone
+ */
+export async function eventually(isDone) {
+  for (const end = Date.now() + PATIENCE; !(await isDone()); await pause(20)) {
+    if (Date.now() > end) throw new Error(`never true: ${String(isDone)}`);
+  }
+}
+
+/**
+ * The demo, serving this package.
+ *
+ * @param {number} count Of sites.
+ */
+export async function startDemo(count = 2) {
+  const words = ["demo", "--dir", folder(), "--listen", "127.0.0.1:0", "--sites", String(count), "--web", PACKAGE];
+  const { address: url, kill } = await start(program("FLEXLOG_CACHE_SITE"), words);
+  /** @type {[string, string]} */
+  const sites = await (await fetch(`${url}sites`)).json();
+  /** @param {string} query Such as `user=ann&write=list/1/`. */
+  const token = async (query) => (await fetch(`${url}token?${query}`)).text();
+  return { url, sites, token, kill };
+}
+
+/**
+ * Sites that are processes, each with a log that is another.
+ *
+ * @param {number} count
+ */
+export async function startSites(count) {
+  const [site, key] = [program("FLEXLOG_CACHE_SITE"), path.join(folder(), "key")];
+  fs.writeFileSync(key, randomBytes(32).toString("hex"), { mode: 0o600 });
+  const small = ["--shards", "1", "--area-limit", "64MiB", "--segment", "8MiB"];
+  const startLog = () => start(program("FLEXLOG_PROGRAM"), ["up", "--dir", folder(), "--listen", "127.0.0.1:0", ...small]);
+  const logs = await Promise.all(Array.from({ length: count }, startLog));
+  /** @type {typeof logs} */
+  const sites = [];
+  for (const log of logs) {
+    const from = logs[0]?.address ?? "";
+    await run(site, log.address === from ? ["init", "--log", from] : ["add", "--log", log.address, "--from", from]);
+    const started = await start(site, ["up", "--log", log.address, "--listen", "127.0.0.1:0", "--key", key]);
+    await eventually(async () => (await fetch(new URL("/health", started.address.replace("ws:", "http:")))).ok);
+    sites.push(started);
+  }
+  const token = await run(site, ["token", "--key", key, "--who", "ann", "--read", "list/", "--write", "list/"]);
+  return { sites, token, kill: () => Promise.all([...sites, ...logs].map((child) => child.kill())) };
+}
