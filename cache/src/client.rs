@@ -62,7 +62,6 @@ pub struct Status {
 
 impl Cache {
     /// Sets one up.
-    #[must_use]
     pub fn builder() -> CacheBuilder {
         CacheBuilder::default()
     }

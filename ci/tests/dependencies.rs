@@ -36,6 +36,8 @@ const SLEEPING_TESTS: &[(&str, &str)] = &[
     ("tree-config/src/embedded/raft/tests/world.rs", "the network's delays, by a simulated clock"),
     ("functions/src/core/tests/rig.rs", "functions that sleep, by a simulated clock"),
     ("functions/tests/stores/chaos.rs", "how long faults last, and how far apart they are"),
+    ("cache/tests/cache/chaos.rs", "how long faults last and the pace of users, drawn from the seed"),
+    ("cache/tests/cache/rig.rs", "the pace at which a condition is looked at"),
     ("bench/src/consensus/load.rs", "the stall that is to be measured"),
     ("functions/tests/transfer.rs", "how far apart kills are, and how soon people try again"),
 ];

@@ -204,6 +204,8 @@ pub struct Report {
     pub site: SiteId,
     /// Whether this process is the writer.
     pub is_writer: bool,
+    /// Whether it has read the history to its end, and found another process to be the writer.
+    pub is_standby: bool,
     /// Why it serves no caches.
     pub unavailable: Option<String>,
     /// What is wrong with the log, with snapshots, and with other sites.
@@ -331,7 +333,8 @@ impl SiteCore {
     pub fn report(&self, now: Millis) -> Report {
         Report {
             site: self.mark.site,
-            is_writer: self.history.is_writer(),
+            is_writer: self.is_writing(),
+            is_standby: self.history.is_standby(),
             unavailable: self.unavailable(now),
             problems: self.problems(now),
             caches: self.sessions.len(),

@@ -24,7 +24,28 @@ macro_rules! files {
     ($($path:literal),*) => { &[$(($path, include_bytes!(concat!("../../web/", $path)))),*] };
 }
 /// The page and the npm package.
-const FILES: &[(&str, &[u8])] = files!["Cargo.toml"];
+const FILES: &[(&str, &[u8])] = files![
+    "demo/index.html",
+    "demo/list.js",
+    "demo/style.css",
+    "js/cache.js",
+    "js/database.js",
+    "js/draft.js",
+    "js/driver.js",
+    "js/error.js",
+    "js/holds.js",
+    "js/index.js",
+    "js/leftovers.js",
+    "js/module.js",
+    "js/packing.js",
+    "js/parts.js",
+    "js/sockets.js",
+    "js/texts.js",
+    "js/values.js",
+    "js/watchers.js",
+    "dist/core.js",
+    "dist/core_bg.wasm"
+];
 
 #[derive(Args)]
 pub(crate) struct DemoArgs {

@@ -105,9 +105,14 @@ pub(crate) async fn run(args: UpArgs) -> Outcome {
     });
     let mut site = Site::start(config, gate).await?;
     let stop = stop_signal()?;
-    say(format!("ready {}", site.url()));
+    let running = async {
+        if site.wait_for(|report| report.is_standby || report.is_writer).await.is_some() {
+            say(format!("ready {}", site.url()));
+        }
+        site.ended().await
+    };
     tokio::select! {
-        ended = site.ended() => Ok(ended?),
+        ended = running => Ok(ended?),
         () = stop => Ok(site.stop().await?),
     }
 }

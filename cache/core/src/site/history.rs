@@ -41,6 +41,8 @@ enum Io {
 pub(super) struct History {
     role: Role,
     io: Io,
+    /// Whether a read has come to the end.
+    has_read: bool,
     /// No read begins before this.
     read_at: Millis,
     /// Behind all that was read or written.
@@ -62,6 +64,7 @@ impl History {
         Self {
             role,
             io,
+            has_read: false,
             read_at: now,
             next: first,
             queue,
@@ -75,6 +78,10 @@ impl History {
 
     pub(super) fn is_writer(&self) -> bool {
         self.role == Role::Writer
+    }
+
+    pub(super) fn is_standby(&self) -> bool {
+        self.role == Role::Standby && self.has_read
     }
 
     pub(super) fn is_over(&self) -> bool {
@@ -228,7 +235,7 @@ impl SiteCore {
         if history.role != Role::Standby {
             return;
         }
-        history.failures = 0;
+        (history.failures, history.has_read) = (0, true);
         if self.mark.cluster != self.config.cluster {
             self.stop(End::Restored);
         } else if self.mark.writer.is_some() && now < history.heard + SILENCE {

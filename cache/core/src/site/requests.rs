@@ -20,7 +20,7 @@ impl SiteCore {
         if let Some(end) = &self.end {
             Some(format!("it is stopping: {end}"))
         } else if !self.history.is_writer() {
-            Some("it is a standby, or is starting".to_owned())
+            Some(if self.history.is_standby() { "it is a standby" } else { "it is starting" }.to_owned())
         } else if self.history.is_stuck(now) {
             Some("its log takes no appends".to_owned())
         } else if !self.mark.group.has_begun(self.mark.site) {

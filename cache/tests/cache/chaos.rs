@@ -1,0 +1,240 @@
+//! Three sites of real processes, each a cluster with a writer and a standby, are killed, stopped and cut off while caches write and
+//! are started again. In the end all sites are alike, and each counter is what was committed.
+//!
+//! `FLEXLOG_CHAOS_SECONDS` says how long the faults last, and `FLEXLOG_CHAOS_SEED` chooses them.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use flexlog_cache::{Cache, Event, Stop, Txn, Value, json};
+use futures::FutureExt;
+use futures::future::join_all;
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
+use rustix::process::Signal;
+use tokio::time::sleep;
+
+use crate::process::{SITE, Server, flexlog, succeeds};
+use crate::proxy::{Proxy, Wire};
+use crate::rig::{SECRET, counts, eventually, read, soon, status, token};
+
+const SITES: usize = 3;
+const CACHES: usize = 6;
+
+fn setting(name: &str, default: u64) -> u64 {
+    std::env::var(name).map_or(default, |text| text.parse().expect(name))
+}
+
+struct Center {
+    flexlog: PathBuf,
+    folder: PathBuf,
+    log: Option<Server>,
+    processes: [Option<Server>; 2],
+    /// Before the log: for its own processes, and for other sites.
+    inner: Proxy,
+    outer: Proxy,
+    fronts: [Proxy; 2],
+}
+
+impl Center {
+    async fn new(flexlog: &Path, folder: PathBuf, source: Option<&Self>) -> Self {
+        std::fs::create_dir(&folder).unwrap();
+        std::fs::write(folder.join("key"), SECRET).unwrap();
+        let (inner, outer, fronts) = (Proxy::new().await, Proxy::new().await, [Proxy::new().await, Proxy::new().await]);
+        let mut center =
+            Self { flexlog: flexlog.to_owned(), folder, log: None, processes: [None, None], inner, outer, fronts };
+        center.start_log().await;
+        let verb = source.map_or("init".to_owned(), |source| format!("add --from {}", source.outer.address));
+        succeeds(SITE, &center.folder, &format!("{verb} --log {}", center.outer.address)).await;
+        center.heal().await;
+        center
+    }
+
+    async fn start_log(&mut self) {
+        let log = Server::log(&self.flexlog, &self.folder, "log").await;
+        [&self.inner, &self.outer].into_iter().for_each(|proxy| proxy.point_at(log.address));
+        self.log = Some(log);
+    }
+
+    async fn heal(&mut self) {
+        self.fronts.iter().chain([&self.inner, &self.outer]).for_each(|proxy| proxy.set(Wire::Open));
+        self.processes.iter().chain([&self.log]).flatten().for_each(|server| server.signal(Signal::CONT));
+        if self.log.is_none() {
+            self.start_log().await;
+        }
+        let up = format!("up --log {} --listen 127.0.0.1:0 --key key --snapshot-every 32", self.inner.address);
+        for (process, front) in self.processes.iter_mut().zip(&self.fronts) {
+            if let Some(server) = process {
+                assert_eq!(
+                    server.child.try_wait().unwrap(),
+                    None,
+                    "{}",
+                    std::fs::read_to_string(self.folder.join("messages")).unwrap()
+                );
+            } else {
+                front.point_at(process.insert(Server::start(SITE, &self.folder, &up).await).address);
+            }
+        }
+    }
+
+    async fn harm(&mut self, rng: &mut StdRng) -> &'static str {
+        let (one, wire) = (rng.random_range(0..2), if rng.random() { Wire::Silent } else { Wire::Closed });
+        let (fault, killed) = match rng.random_range(0..7) {
+            0 => ("a process killed", vec![self.processes[one].take()]),
+            1 => ("a log killed", vec![self.log.take()]),
+            2 => ("a site killed", vec![self.log.take(), self.processes[0].take(), self.processes[1].take()]),
+            3 => {
+                self.processes[one].iter().for_each(|server| server.signal(Signal::STOP));
+                ("a process stopped", Vec::new())
+            }
+            4 => {
+                self.inner.set(wire);
+                ("cut from its log", Vec::new())
+            }
+            5 => {
+                self.outer.set(wire);
+                ("cut from other sites", Vec::new())
+            }
+            _ => {
+                self.fronts.iter().chain([&self.outer]).for_each(|proxy| proxy.set(wire));
+                ("cut from all", Vec::new())
+            }
+        };
+        for server in killed.into_iter().flatten() {
+            server.end(Signal::KILL).await;
+        }
+        fault
+    }
+}
+
+/// What all transactions keep true: the sum is that of the caches' counters.
+fn checked(tx: &mut Txn<'_, '_>) -> Result<Vec<i64>, Stop> {
+    let each: Vec<i64> =
+        (0..CACHES).map(|cache| tx.counter(&format!("shared/{cache}")).get()).collect::<Result<_, _>>()?;
+    assert_eq!(tx.counter("shared/sum").get()?, each.iter().sum::<i64>(), "half of a transaction shows");
+    // Each notes what it had seen of the others, which must show wherever the note does.
+    for seen in tx.map("shared/seen").entries()?.into_values() {
+        let seen: Vec<i64> = serde_json::from_value(seen).unwrap();
+        assert!(
+            seen.iter().zip(&each).all(|(then, now)| then <= now),
+            "an effect shows without its cause: {seen:?}, {each:?}"
+        );
+    }
+    Ok(each)
+}
+
+/// Gives how many transactions it has committed, and how often it has moved.
+async fn user(index: usize, urls: &[String], disk: PathBuf, seed: u64, is_over: &AtomicBool) -> (i64, usize) {
+    let (mut rng, mut committed, mut moves) = (StdRng::seed_from_u64(seed), 0, 0);
+    loop {
+        let builder = Cache::builder().fixed_token(token(&index.to_string(), &["/"], &["/"])).disk(&disk).capacity(2);
+        let cache = urls
+            .iter()
+            .cycle()
+            .skip(2 * index)
+            .take(urls.len())
+            .fold(builder, |builder, url| builder.site(url))
+            .open()
+            .await
+            .unwrap();
+        let (mut events, mut seen) = (cache.events(), vec![0; CACHES]);
+        let _hold = eventually("the first objects", async || cache.hold("shared/").await.ok()).await;
+        for _ in 0..rng.random_range(100..600) {
+            let (item, adds) = (rng.random_range(0..10), rng.random());
+            let step = cache.transact(|tx| {
+                let each = checked(tx)?;
+                tx.map("shared/seen").put(&index.to_string(), each.clone())?;
+                if adds { tx.set("shared/set").add(item) } else { tx.set("shared/set").remove(item).map(drop) }?;
+                tx.register("shared/last").put(index)?;
+                tx.counter(&format!("shared/{index}")).add(1)?;
+                tx.counter("shared/sum").add(1).map(|()| each)
+            });
+            let (each, _) = step.await.unwrap();
+            assert_eq!(each[index], committed, "cache {index} does not see its own writes once");
+            assert!(
+                seen.iter().zip(&each).all(|(then, now)| then <= now),
+                "cache {index} has gone back: {seen:?}, {each:?}"
+            );
+            (seen, committed) = (each, committed + 1);
+            while let Some(Some(event)) = events.next().now_or_never() {
+                assert!(!matches!(event, Event::Refused { .. } | Event::Rewound), "{event:?}");
+                moves += usize::from(matches!(event, Event::Moved { .. }));
+            }
+            if is_over.load(Ordering::Relaxed) {
+                status(&cache, |status| status.undurable == 0).await;
+                return (committed, moves);
+            }
+            sleep(Duration::from_millis(rng.random_range(0..40))).await;
+        }
+        cache.close().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn three_sites_end_alike_and_count_what_was_committed() {
+    let Some(flexlog) = flexlog() else { return };
+    let (seconds, seed) = (setting("FLEXLOG_CHAOS_SECONDS", 15), setting("FLEXLOG_CHAOS_SEED", 1));
+    println!("seed {seed}");
+    let (folder, mut centers) = (tempfile::tempdir().unwrap(), Vec::new());
+    for index in 0..SITES {
+        centers.push(Center::new(&flexlog, folder.path().join(index.to_string()), centers.first()).await);
+    }
+    let urls: Vec<String> = centers.iter().flat_map(|center| &center.fronts).map(Proxy::url).collect();
+    let is_over = AtomicBool::new(false);
+    let users = (0..CACHES).map(|index| {
+        user(index, &urls, folder.path().join(format!("cache-{index}")), seed * 100 + index as u64, &is_over)
+    });
+    let faults = async {
+        let (mut rng, began, mut faults) = (StdRng::seed_from_u64(seed), Instant::now(), BTreeMap::<_, u32>::new());
+        while began.elapsed().as_secs() < seconds {
+            for _ in 0..rng.random_range(1..=3) {
+                *faults.entry(centers[rng.random_range(0..SITES)].harm(&mut rng).await).or_default() += 1;
+                sleep(Duration::from_millis(rng.random_range(0..1500))).await;
+            }
+            sleep(Duration::from_millis(rng.random_range(0..3500))).await;
+            for center in &mut centers {
+                center.heal().await;
+            }
+            sleep(Duration::from_millis(rng.random_range(0..2500))).await;
+        }
+        is_over.store(true, Ordering::Relaxed);
+        faults
+    };
+    let (users, faults) = tokio::join!(join_all(users), faults);
+    let (committed, moves): (Vec<i64>, Vec<usize>) = users.into_iter().unzip();
+    println!("{committed:?} committed, {} connections to another site, {faults:?}", moves.iter().sum::<usize>());
+
+    let mut states: Vec<Value> = Vec::new();
+    for (center, urls) in centers.iter_mut().zip(urls.chunks(2)) {
+        center.heal().await;
+        let cache = Cache::builder()
+            .site(&urls[0])
+            .site(&urls[1])
+            .fixed_token(token("checker", &["/"], &[]))
+            .open()
+            .await
+            .unwrap();
+        counts(&cache, "shared/sum", committed.iter().sum()).await;
+        assert_eq!(read(&cache, checked).await, committed);
+        let state = |tx: &mut Txn<'_, '_>| {
+            Ok(json!([
+                tx.set("shared/set").get()?,
+                tx.map("shared/seen").entries()?,
+                tx.register("shared/last").get()?
+            ]))
+        };
+        states.push(read(&cache, state).await);
+        let log = soon("the log", flexlog_client::Client::connect(center.inner.address.to_string())).await.unwrap();
+        let history = log.color("cache").await.unwrap();
+        let is_trimmed = async || {
+            matches!(
+                history.read_next(flexlog_client::SeqNum::MIN).await,
+                Ok(flexlog_client::NextOutcome::Trimmed { .. })
+            )
+        };
+        eventually("the history is trimmed", async || is_trimmed().await.then_some(())).await;
+    }
+    assert!(states.iter().all(|state| *state == states[0]), "{states:?}");
+}

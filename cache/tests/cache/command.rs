@@ -1,0 +1,135 @@
+//! The command `flexlog-cache-site`.
+
+use std::fs;
+use std::net::SocketAddr;
+
+use flexlog_cache::{Cache, Event, Value, json};
+use rustix::process::Signal;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+
+use crate::process::{SITE, Server, fails, flexlog, succeeds};
+use crate::proxy::Proxy;
+use crate::rig::{SECRET, counts, event, eventually, read, soon, write};
+use crate::text::{insert, reads};
+
+/// The status and the body.
+async fn get(address: SocketAddr, path: &str) -> (u16, Vec<u8>) {
+    let (mut stream, mut answer) = (TcpStream::connect(address).await.unwrap(), Vec::new());
+    stream.write_all(format!("GET {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n").as_bytes()).await.unwrap();
+    soon(path, stream.read_to_end(&mut answer)).await.unwrap();
+    let body = answer.split_off(answer.windows(4).position(|end| end == b"\r\n\r\n").unwrap() + 4);
+    (str::from_utf8(&answer[9..12]).unwrap().parse().unwrap(), body)
+}
+
+#[tokio::test]
+async fn the_demo_serves_its_page_and_two_sites_and_keeps_their_data() {
+    let folder = tempfile::tempdir().unwrap();
+    for (start, signal, code) in [(1, Signal::KILL, None), (2, Signal::TERM, Some(0))] {
+        let demo = Server::start(SITE, folder.path(), "demo --listen 127.0.0.1:0").await;
+        let urls: Vec<String> = serde_json::from_slice(&get(demo.address, "/sites").await.1).unwrap();
+        let token = String::from_utf8(get(demo.address, "/token?user=ann").await.1).unwrap();
+        let open = |url: &String| Cache::builder().site(url).fixed_token(&token).open();
+        let (one, other) = (open(&urls[0]).await.unwrap(), open(&urls[1]).await.unwrap());
+        write(&one, |tx| tx.set("list/42/items").add("milk").and(tx.counter("list/42/bought").add(1))).await;
+        counts(&other, "list/42/bought", start).await;
+        assert_eq!(soon("a call", other.call("checkout", "list/42/")).await, Ok(json!(start)));
+        assert_eq!(read(&other, |tx| tx.set("list/42/items").get()).await, Vec::<Value>::new());
+
+        // Every file of the page and the package is built in.
+        let web = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("web");
+        for part in ["demo", "js", "dist"] {
+            for file in
+                fs::read_dir(web.join(part)).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap())
+            {
+                if !file.ends_with(".d.ts") && file != "SOURCES" {
+                    let served = get(demo.address, &format!("/{part}/{file}")).await;
+                    assert!(served == (200, fs::read(web.join(part).join(&file)).unwrap()), "{part}/{file}");
+                }
+            }
+        }
+        assert_eq!((get(demo.address, "/").await.0, get(demo.address, "/../Cargo.toml").await.0), (200, 404));
+        assert_eq!(demo.end(signal).await, code);
+    }
+}
+
+#[tokio::test]
+async fn an_operator_makes_runs_and_removes_sites() {
+    let Some(flexlog) = flexlog() else { return };
+    let folder = tempfile::tempdir().unwrap();
+    let here = folder.path();
+    fs::write(here.join("key"), [SECRET, b"\n"].concat()).unwrap();
+    fs::write(here.join("short"), "short").unwrap();
+    let logs = (Server::log(&flexlog, here, "a").await, Server::log(&flexlog, here, "b").await);
+    let (a, b) = (logs.0.address, logs.1.address);
+    let up = |log| format!("up --log {log} --listen 127.0.0.1:0 --key key");
+    fails(here, &up(a), "make the first with `flexlog-cache-site init`").await;
+    fails(here, &format!("up --log {a} --key short"), "short: the secret has 5 bytes").await;
+    let first = succeeds(SITE, here, &format!("init --log {a}")).await;
+    fails(here, &format!("init --log {a}"), &format!("has site {first} in color 'cache' already")).await;
+    fails(here, &format!("status --log {a}"), "no process of this site is running").await;
+    let mut one = Server::start(SITE, here, &up(a)).await;
+    fails(here, &format!("up --log {a} --listen {} --key key", one.address), "name another address").await;
+
+    // With a wrong address first, which is then corrected.
+    let second = succeeds(SITE, here, &format!("add --log {b} --from {a} --address {a}")).await;
+    let other = Server::start(SITE, here, &up(b)).await;
+    assert_eq!(succeeds(SITE, here, &format!("add --log {b} --from {a}")).await, second);
+    eventually("it is healthy", async || (get(other.address, "/health").await.0 == 200).then_some(())).await;
+    assert_eq!(get(other.address, "/cache").await.0, 400);
+    let token = succeeds(SITE, here, "token --key key --who ann --read a/ --write a/").await;
+    let cache = Cache::builder().site(one.url()).site(other.url()).fixed_token(&token).open().await.unwrap();
+    let mut text = cache.text("a/text").await.unwrap();
+    for _ in 0..100 {
+        soon("durable", insert(&mut text, 0, "x").durable()).await.unwrap();
+    }
+    let status: Value = serde_json::from_str(&succeeds(SITE, here, &format!("status --log {b} --json")).await).unwrap();
+    assert_eq!(
+        (&status["site"], &status["sites"][0]["site"], &status["problems"]),
+        (&json!(second), &json!(first), &json!([]))
+    );
+
+    fails(here, &format!("remove 00ff --log {a}"), "knows no site").await;
+    assert_eq!(succeeds(SITE, here, &format!("remove {first} --log {a}")).await, format!("site {first} is removed"));
+    assert_eq!(soon("it ends", one.child.wait()).await.unwrap().code(), Some(1));
+    fails(here, &up(a), "this site was removed").await;
+    soon("durable", insert(&mut text, 0, "y").durable()).await.unwrap();
+    let reader = Cache::builder().site(other.url()).fixed_token(token).open().await.unwrap();
+    reads(&mut reader.text("a/text").await.unwrap(), &format!("y{}", "x".repeat(100))).await;
+    assert_eq!(other.end(Signal::TERM).await, Some(0));
+    let messages = fs::read_to_string(here.join("messages")).unwrap();
+    assert!(!messages.contains("cannot be merged"), "{messages}");
+}
+
+#[tokio::test]
+async fn a_restored_history_serves_only_as_a_new_site() {
+    let Some(flexlog) = flexlog() else { return };
+    let (folder, front) = (tempfile::tempdir().unwrap(), Proxy::new().await);
+    let here = folder.path();
+    fs::write(here.join("key"), SECRET).unwrap();
+    let up = |log: &Server| format!("up --log {} --listen 127.0.0.1:0 --key key", log.address);
+    let recover = |log: &Server| format!("recover --log {} --give-up-other-sites", log.address);
+    let log = Server::log(&flexlog, here, "old").await;
+    succeeds(SITE, here, &format!("init --log {}", log.address)).await;
+    let site = Server::start(SITE, here, &up(&log)).await;
+    front.point_at(site.address);
+    let cache =
+        Cache::builder().site(front.url()).fixed_token(crate::rig::token("ann", &["/"], &["/"])).open().await.unwrap();
+    write(&cache, |tx| tx.counter("n").get().and(tx.counter("n").add(1))).await;
+    fails(here, &recover(&log), "needs no recovery").await;
+    succeeds(&flexlog, here, &format!("backup backups --cluster {}", log.address)).await;
+    write(&cache, |tx| tx.counter("n").add(10)).await;
+    let mut events = cache.events();
+    site.end(Signal::KILL).await;
+    log.end(Signal::KILL).await;
+
+    let log = Server::log(&flexlog, here, "new").await;
+    succeeds(&flexlog, here, &format!("restore backups --cluster {}", log.address)).await;
+    fails(here, &up(&log), "the history is a restored or older copy").await;
+    succeeds(SITE, here, &recover(&log)).await;
+    let site = Server::start(SITE, here, &up(&log)).await;
+    front.point_at(site.address);
+    event(&mut events, |event| *event == Event::Rewound).await;
+    write(&cache, |tx| tx.counter("n").add(100)).await;
+    counts(&cache, "n", 101).await;
+}

@@ -1,0 +1,174 @@
+//! Transactions, data types, holds and calls, as a program meets them.
+
+use flexlog_cache::{Cache, Event, OpenError, Stop, Value, json};
+
+use crate::proxy::Wire;
+use crate::rig::{Rig, counts, event, read, soon, status, write};
+
+#[tokio::test]
+async fn what_two_write_while_one_is_offline_merges_by_type() {
+    let rig = Rig::new(2).await;
+    let (ann, bob) = (rig.cache(&[0]).await, rig.cache(&[1]).await);
+    let _holds = (ann.hold("list/").await.unwrap(), bob.hold("list/").await.unwrap());
+    write(&ann, |tx| {
+        ["milk", "eggs"].into_iter().try_for_each(|item| tx.set("list/x").add(item))?;
+        ["a", "b"].into_iter().try_for_each(|key| tx.map("list/x").put(key, 1))?;
+        tx.counter("list/x").add(1)
+    })
+    .await;
+    counts(&bob, "list/x", 1).await;
+
+    rig.places[1].front.set(Wire::Closed);
+    status(&bob, |status| status.is_offline).await;
+    let offline = bob.transact(|tx| {
+        tx.set("list/x").add("milk")?;
+        assert!(tx.set("list/x").remove("eggs")?);
+        tx.map("list/x").put("a", json!({ "y": 1.0, "x": [null] }))?;
+        tx.max("list/x").raise(7)?;
+        tx.register("list/y").put("bob")?;
+        tx.counter("list/x").add(10)
+    });
+    let (_, commit) = offline.await.unwrap();
+    assert_eq!(bob.transact(|tx| tx.counter("other").get()).await.unwrap_err(), Stop::Offline("other".into()));
+    assert_eq!(bob.call("ticket", ()).await, Err(Stop::Offline("ticket".into())));
+    assert_eq!((read(&bob, |tx| tx.counter("list/x").get()).await, bob.status().unsent), (11, 1));
+    write(&ann, |tx| {
+        tx.set("list/x").remove("milk")?;
+        ["a", "b"].into_iter().try_for_each(|key| tx.map("list/x").remove(key).map(drop))?;
+        tx.max("list/x").raise(-3)?;
+        tx.counter("list/x").add(100)
+    })
+    .await;
+
+    rig.places[1].front.set(Wire::Open);
+    soon("it is durable", commit.durable()).await.unwrap();
+    for cache in [&ann, &bob] {
+        counts(cache, "list/x", 111).await;
+        let all = read(cache, |tx| {
+            Ok(json!([
+                tx.set("list/x").get()?,
+                tx.map("list/x").entries()?,
+                tx.max("list/x").get()?,
+                tx.register("list/y").get()?,
+                tx.names("list/")?
+            ]))
+        });
+        assert_eq!(all.await, json!([["milk"], { "a": { "x": [null], "y": 1 } }, 7, "bob", ["list/x", "list/y"]]));
+    }
+}
+
+#[tokio::test]
+async fn a_transaction_reads_more_than_the_capacity_and_never_half_of_another() {
+    let rig = Rig::new(1).await;
+    let (writer, reader) = (rig.cache(&[0]).await, rig.builder(&[0]).capacity(4).open().await.unwrap());
+    let names: Vec<String> = (0..20).map(|index| format!("n/{index}")).collect();
+    let writing = async {
+        for _ in 0..30 {
+            write(&writer, |tx| names.iter().try_for_each(|name| tx.counter(name).add(1))).await;
+        }
+    };
+    let reading = async {
+        loop {
+            let all =
+                read(&reader, |tx| names.iter().map(|name| tx.counter(name).get()).collect::<Result<Vec<_>, _>>())
+                    .await;
+            assert!(all.iter().all(|count| *count == all[0]), "{all:?}");
+            if all[0] == 30 {
+                return;
+            }
+        }
+    };
+    tokio::join!(writing, reading);
+
+    let mut runs = 0;
+    let fresh = rig.cache(&[0]).await;
+    read(&fresh, |tx| {
+        runs += 1;
+        tx.need(&names)
+    })
+    .await;
+    assert_eq!(runs, 2, "all that is needed comes at once");
+}
+
+#[tokio::test]
+async fn what_is_held_is_followed_and_told() {
+    let rig = Rig::new(1).await;
+    let (ann, bob) = (rig.cache(&[0]).await, rig.builder(&[0]).capacity(0).open().await.unwrap());
+    let (mut events, _hold) = (bob.events(), bob.hold("a/").await.unwrap());
+    write(&ann, |tx| ["a/1", "ab", "a/2/x"].into_iter().try_for_each(|name| tx.counter(name).add(1))).await;
+    let changed = event(&mut events, |event| matches!(event, Event::Changed { .. })).await;
+    assert_eq!(changed, Event::Changed { names: vec!["a/1".into(), "a/2/x".into()] });
+    assert_eq!(read(&bob, |tx| tx.counter("ab").get()).await, 1);
+
+    rig.places[0].front.set(Wire::Closed);
+    status(&bob, |status| status.is_offline).await;
+    assert_eq!(read(&bob, |tx| tx.counter("a/1").get()).await, 1);
+    assert!(matches!(bob.hold("ab").await, Err(Stop::Offline(_))), "it was above the capacity");
+    let other = bob.clone();
+    bob.close().await;
+    assert_eq!(other.transact(|_| Ok(())).await.unwrap_err(), Stop::Closed);
+    while soon("the events end", events.next()).await.is_some() {}
+}
+
+#[tokio::test]
+async fn what_is_wrong_or_too_large_writes_nothing() {
+    let rig = Rig::new(1).await;
+    let cache = rig.cache(&[0]).await;
+    let deep = (0..200).fold(Value::Null, |inner, _| json!([inner]));
+    for (name, value, said) in [
+        ("x/", json!(1), "is no name"),
+        ("", json!(1), "is no name"),
+        ("x", json!(u64::MAX), "write it as a string"),
+        ("x", deep, "flatten it"),
+        ("x", json!("x".repeat(1_000_000)), "too large: split it"),
+    ] {
+        let stop = cache
+            .transact(|tx| tx.counter("n").add(1).and_then(|()| tx.register(name).put(value.clone())))
+            .await
+            .unwrap_err();
+        assert!(stop.to_string().contains(said), "{stop}");
+    }
+    let own = cache.transact(|tx| tx.counter("n").add(1).and(Err::<(), _>(Stop::Own("no".into())))).await;
+    assert_eq!(own.unwrap_err(), Stop::Own("no".into()));
+
+    let values = [
+        json!(1e21),
+        json!(2f64.powi(60)),
+        json!(-0.1),
+        json!(5e-324),
+        json!("\u{0}<b>\u{1f600}"),
+        json!("x".repeat(999_000)),
+    ];
+    for value in values {
+        write(&cache, |tx| tx.register("x").put(value.clone())).await;
+        let back = read(&rig.cache(&[0]).await, |tx| tx.register("x").get()).await.unwrap();
+        assert_eq!(back, value);
+        write(&cache, |tx| tx.register("x").put(back.clone())).await;
+    }
+    assert_eq!(read(&cache, |tx| tx.counter("n").get()).await, 0);
+    assert_eq!(Cache::builder().open().await.unwrap_err(), OpenError::NoSite);
+    assert_eq!(Cache::builder().site("http://x/").open().await.unwrap_err(), OpenError::BadSite("http://x/".into()));
+}
+
+#[tokio::test]
+async fn calls_are_serializable_and_only_they_write_what_is_strict() {
+    let rig = Rig::new(2).await;
+    let caches = [rig.cache(&[0]).await, rig.cache(&[1]).await];
+    let calls = (0..20).map(|index| caches[index % 2].call("ticket", ()));
+    let mut numbers: Vec<i64> = soon("calls", futures::future::join_all(calls))
+        .await
+        .iter()
+        .map(|n| n.clone().unwrap().as_i64().unwrap())
+        .collect();
+    numbers.sort_unstable();
+    assert_eq!(numbers, (1..=20).collect::<Vec<_>>());
+
+    let cache = &caches[1];
+    assert_eq!(cache.call("ticket", "fail").await, Err(Stop::Own("sold out".into())));
+    assert!(cache.call("ticket", "panic").await.unwrap_err().to_string().contains("has panicked"));
+    assert!(cache.call("other", ()).await.unwrap_err().to_string().contains("no procedure 'other'"));
+    let seen = read(cache, |tx| Ok((tx.counter("strict/tickets").get()?, tx.register("strict/last").get()?))).await;
+    assert_eq!(seen, (20, Some(json!("ann"))));
+    let direct = cache.transact(|tx| tx.counter("strict/tickets").add(1)).await;
+    assert_eq!(direct.unwrap_err(), Stop::Denied("strict/tickets".into()));
+}

@@ -1,0 +1,203 @@
+//! Sites in this process, each with a log of its own, and a proxy before each of the two.
+
+use std::time::{Duration, SystemTime};
+
+use flexlog_cache::site::{DEFAULT_NAME, Jwt, Rights, SiteId, admin};
+use flexlog_cache::{Cache, CacheBuilder, Commit, Event, Events, Site, SiteConfig, Status, Stop, Txn, Value};
+use flexlog_client::Client;
+use flexlog_node::embedded::{Embedded, MIN_SEGMENT_BYTES, Options};
+use tempfile::TempDir;
+
+use crate::proxy::{Proxy, Wire};
+
+pub const SECRET: &[u8] = b"a secret that is long enough for the tests";
+
+/// Fails where something does not happen, however busy the machine is.
+pub async fn soon<T>(what: &str, future: impl Future<Output = T>) -> T {
+    tokio::time::timeout(Duration::from_secs(90), future)
+        .await
+        .unwrap_or_else(|_| panic!("this did not happen: {what}"))
+}
+
+/// Asks until a check has an outcome: for what tells of no change by itself.
+pub async fn eventually<T>(what: &str, mut check: impl AsyncFnMut() -> Option<T>) -> T {
+    let asking = async {
+        loop {
+            if let Some(outcome) = check().await {
+                return outcome;
+            }
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    soon(what, asking).await
+}
+
+pub fn rights(who: &str, read: &[&str], write: &[&str]) -> Rights {
+    let texts = |texts: &[&str]| texts.iter().map(ToString::to_string).collect();
+    Rights {
+        who: who.to_owned(),
+        read: texts(read),
+        write: texts(write),
+        until: SystemTime::now() + Duration::from_secs(3600),
+    }
+}
+
+pub fn token(who: &str, read: &[&str], write: &[&str]) -> String {
+    Jwt::sign(SECRET, &rights(who, read, write)).unwrap()
+}
+
+/// Tries again while the cache is offline: a busy machine can make it so for a moment.
+async fn online<T>(cache: &Cache, mut f: impl FnMut(&mut Txn<'_, '_>) -> Result<T, Stop>) -> (T, Commit) {
+    let attempt =
+        async || Some(cache.transact(&mut f).await).filter(|outcome| !matches!(outcome, Err(Stop::Offline(_))));
+    eventually("a transaction", attempt).await.unwrap()
+}
+
+pub async fn write(cache: &Cache, f: impl FnMut(&mut Txn<'_, '_>) -> Result<(), Stop>) {
+    soon("a transaction is durable", online(cache, f).await.1.durable()).await.unwrap();
+}
+
+pub async fn read<T>(cache: &Cache, f: impl FnMut(&mut Txn<'_, '_>) -> Result<T, Stop>) -> T {
+    online(cache, f).await.0
+}
+
+/// Waits until a counter has a value, and never sees a higher one.
+pub async fn counts(cache: &Cache, name: &str, wanted: i64) {
+    let check = async || {
+        let count = read(cache, |tx| tx.counter(name).get()).await;
+        assert!(count <= wanted, "{name} is {count}, above {wanted}");
+        (count == wanted).then_some(())
+    };
+    eventually(&format!("{name} is {wanted}"), check).await;
+}
+
+pub async fn status(cache: &Cache, is_wanted: impl Fn(&Status) -> bool) -> Status {
+    eventually("a status", async || Some(cache.status()).filter(&is_wanted)).await
+}
+
+pub async fn event(events: &mut Events, is_wanted: impl Fn(&Event) -> bool) -> Event {
+    loop {
+        let event = soon("an event", events.next()).await.unwrap();
+        if is_wanted(&event) {
+            return event;
+        }
+    }
+}
+
+/// Gives out the next number, to the caller.
+pub fn ticket(tx: &mut Txn<'_, '_>, input: Value) -> Result<Value, Stop> {
+    tx.counter("strict/tickets").add(1)?;
+    let (number, who) = (tx.counter("strict/tickets").get()?, tx.who().unwrap().to_owned());
+    tx.register("strict/last").put(who)?;
+    match input.as_str() {
+        Some("fail") => Err(Stop::Own("sold out".to_owned())),
+        Some("panic") => panic!("as asked"),
+        _ => Ok(number.into()),
+    }
+}
+
+pub struct Place {
+    pub id: SiteId,
+    pub site: Option<Site>,
+    pub client: Client,
+    /// What caches connect to.
+    pub front: Proxy,
+    /// What other sites read.
+    pub back: Proxy,
+    _log: Embedded,
+}
+
+pub struct Rig {
+    pub places: Vec<Place>,
+    configure: fn(SiteConfig) -> SiteConfig,
+    pub folder: TempDir,
+}
+
+impl Rig {
+    pub async fn new(sites: usize) -> Self {
+        Self::with(sites, |config| config).await
+    }
+
+    pub async fn with(sites: usize, configure: fn(SiteConfig) -> SiteConfig) -> Self {
+        let mut rig = Self { places: Vec::new(), configure, folder: tempfile::tempdir().unwrap() };
+        for _ in 0..sites {
+            rig.add(0).await;
+        }
+        // Each has read that the others have begun.
+        for place in &rig.places {
+            let all_begun = async || {
+                admin::status(&place.client, DEFAULT_NAME)
+                    .await
+                    .unwrap()
+                    .sites
+                    .iter()
+                    .all(|site| site.begun)
+                    .then_some(())
+            };
+            eventually("all have begun", all_begun).await;
+        }
+        rig
+    }
+
+    /// Adds a site as a copy of another, and waits until it serves.
+    pub async fn add(&mut self, source: usize) {
+        let options = Options {
+            replicas: Some(1),
+            shards: Some(1),
+            listen: Some("127.0.0.1:0".to_owned()),
+            segment_bytes: MIN_SEGMENT_BYTES,
+            ..Options::new(self.folder.path().join(self.places.len().to_string()))
+        };
+        let log = tokio::task::spawn_blocking(|| Embedded::start(options)).await.unwrap().unwrap();
+        let client = Client::builder().connect_with(log.ready().connector.clone()).await.unwrap();
+        let (front, back) = (Proxy::new().await, Proxy::new().await);
+        back.point_at(log.ready().address.unwrap());
+        let address = back.address.to_string();
+        let id = match self.places.get(source) {
+            None => admin::init(&client, DEFAULT_NAME, &address).await,
+            Some(source) => admin::add(&client, DEFAULT_NAME, &address, &source.client).await,
+        };
+        self.places.push(Place { id: id.unwrap(), site: None, client, front, back, _log: log });
+        self.start(self.places.len() - 1).await;
+    }
+
+    /// Another process of a site.
+    pub async fn process(&self, at: usize) -> Site {
+        let config = SiteConfig::new(self.places[at].client.clone())
+            .listen("127.0.0.1:0")
+            .strict("strict/")
+            .procedure("ticket", ticket);
+        Site::start((self.configure)(config), Jwt::new(SECRET).unwrap()).await.unwrap()
+    }
+
+    pub async fn start(&mut self, at: usize) {
+        let site = self.process(at).await;
+        assert!(soon("a site serves", site.serving()).await);
+        self.places[at].front.point_at(site.address());
+        self.places[at].site = Some(site);
+    }
+
+    pub fn site(&self, at: usize) -> &Site {
+        self.places[at].site.as_ref().unwrap()
+    }
+
+    /// Its process and its log are gone for all others.
+    pub fn burn(&mut self, at: usize) {
+        self.places[at].back.set(Wire::Closed);
+        self.places[at].site = None;
+    }
+
+    pub async fn remove(&self, which: usize, told: usize) {
+        assert!(admin::remove(&self.places[told].client, DEFAULT_NAME, self.places[which].id).await.unwrap());
+    }
+
+    /// For a user who may do everything, at these sites.
+    pub fn builder(&self, sites: &[usize]) -> CacheBuilder {
+        let builder = Cache::builder().fixed_token(token("ann", &["/"], &["/"]));
+        sites.iter().fold(builder, |builder, at| builder.site(self.places[*at].front.url()))
+    }
+
+    pub async fn cache(&self, sites: &[usize]) -> Cache {
+        self.builder(sites).open().await.unwrap()
+    }
+}

@@ -1,0 +1,158 @@
+//! Sites that fail, stand by, prune, come and go.
+
+use flexlog_cache::site::{DEFAULT_NAME, End, Limits, SiteError, admin};
+use flexlog_cache::{Cache, Event, SiteConfig, json};
+use flexlog_client::{NextOutcome, SeqNum};
+
+use crate::proxy::Wire;
+use crate::rig::{Rig, counts, event, eventually, read, soon, status, token, write};
+
+#[tokio::test]
+async fn a_cache_goes_on_at_the_other_of_two_sites_when_its_own_burns_down() {
+    let mut rig = Rig::new(2).await;
+    let cache = rig.cache(&[0, 1]).await;
+    write(&cache, |tx| tx.counter("n").add(1)).await;
+    // Taken, and perhaps copied, when the site dies.
+    for _ in 0..200 {
+        cache.transact(|tx| tx.counter("n").add(1)).await.unwrap();
+    }
+    status(&cache, |status| status.unsent == 0).await;
+    let mut events = cache.events();
+    rig.burn(0);
+    assert_eq!(
+        event(&mut events, |event| matches!(event, Event::Moved { .. })).await,
+        Event::Moved { site: rig.places[1].front.url() }
+    );
+    let (count, commit) =
+        soon("a miss", cache.transact(|tx| tx.counter("n").add(1).and(tx.counter("n").get()))).await.unwrap();
+    assert_eq!(count, 202);
+    assert!(status(&cache, |status| status.unsent == 0).await.undurable > 0, "one site is not two");
+    let said = rig.site(1).wait_for(|report| !report.problems.is_empty());
+    assert!(soon("a problem", said).await.unwrap().problems[0].contains(&rig.places[0].id.to_string()));
+
+    rig.remove(0, 1).await;
+    soon("durable", commit.durable()).await.unwrap();
+    counts(&rig.cache(&[1]).await, "n", 202).await;
+    assert_eq!(soon("the new home answers", cache.call("ticket", ())).await, Ok(json!(1)));
+    let last = admin::remove(&rig.places[1].client, DEFAULT_NAME, rig.places[1].id).await.unwrap_err();
+    assert!(last.to_string().contains("is the last"), "{last}");
+}
+
+#[tokio::test]
+async fn a_silent_site_is_left_and_a_standby_takes_over() {
+    let mut rig = Rig::new(1).await;
+    let standby = rig.process(0).await;
+    let cache = rig.builder(&[0]).site(standby.url()).open().await.unwrap();
+    write(&cache, |tx| tx.counter("n").add(1)).await;
+    assert!(!standby.report().unwrap().is_writer);
+
+    rig.places[0].front.set(Wire::Silent);
+    rig.places[0].site = None;
+    write(&cache, |tx| tx.counter("n").add(1)).await;
+    assert_eq!(cache.status().site.as_deref(), Some(standby.url()));
+    rig.places[0].front.set(Wire::Open);
+    standby.stop().await.unwrap();
+    rig.start(0).await;
+    write(&cache, |tx| tx.counter("n").add(1)).await;
+    counts(&rig.cache(&[0]).await, "n", 3).await;
+}
+
+fn pruning_often(config: SiteConfig) -> SiteConfig {
+    let mut limits = Limits::default();
+    limits.snapshot_bytes = 10_000;
+    config.limits(limits)
+}
+
+async fn is_trimmed(rig: &Rig, at: usize, color: &str) -> bool {
+    let log = rig.places[at].client.color(color).await.unwrap();
+    matches!(log.read_next(SeqNum::MIN).await.unwrap(), NextOutcome::Trimmed { .. })
+}
+
+#[tokio::test]
+async fn a_pruned_site_starts_again_and_is_copied_by_a_new_one() {
+    let mut rig = Rig::with(2, pruning_often).await;
+    let cache = rig.cache(&[0]).await;
+    // A snapshot of several records.
+    for index in 0..5 {
+        write(&cache, |tx| tx.register(&format!("big/{index}")).put("x".repeat(500_000)).and(tx.counter("n").add(1)))
+            .await;
+    }
+    for at in 0..2 {
+        eventually("a trim", async || {
+            (is_trimmed(&rig, at, "cache").await && is_trimmed(&rig, at, "cache.snap").await).then_some(())
+        })
+        .await;
+    }
+    rig.places[0].client.color("cache").await.unwrap().append("a stray record").await.unwrap();
+    rig.places[0].site.take().unwrap().stop().await.unwrap();
+    rig.start(0).await;
+    rig.add(1).await;
+    write(&cache, |tx| tx.counter("n").add(1)).await;
+
+    // The first goes alive, and the second is lost.
+    rig.remove(0, 2).await;
+    let ended = soon("it ends", rig.places[0].site.as_mut().unwrap().ended()).await;
+    assert!(matches!(ended, Err(SiteError::Ended(End::Removed))), "{ended:?}");
+    rig.burn(1);
+    rig.remove(1, 2).await;
+    let late = rig.cache(&[0, 1, 2]).await;
+    counts(&late, "n", 6).await;
+    assert_eq!(read(&late, |tx| tx.names("big/")).await.len(), 5);
+    let status = admin::status(&rig.places[2].client, DEFAULT_NAME).await.unwrap();
+    assert_eq!((status.sites.len(), status.removed.len(), status.running), (1, 2, true));
+}
+
+#[tokio::test]
+async fn a_cache_is_rewound_when_two_sites_take_what_it_saw_with_them() {
+    let mut rig = Rig::new(3).await;
+    let cache = rig.cache(&[0, 2]).await;
+    write(&cache, |tx| tx.counter("n").add(1)).await;
+    counts(&rig.cache(&[2]).await, "n", 1).await;
+    rig.places[2].site.take().unwrap().stop().await.unwrap();
+    write(&cache, |tx| tx.counter("n").add(10)).await;
+    counts(&cache, "n", 11).await;
+    let mut events = cache.events();
+    (0..2).for_each(|at| rig.burn(at));
+    let (_, commit) = cache.transact(|tx| tx.counter("n").add(100)).await.unwrap();
+
+    rig.start(2).await;
+    for lost in 0..2 {
+        rig.remove(lost, 2).await;
+    }
+    event(&mut events, |event| *event == Event::Rewound).await;
+    soon("durable", commit.durable()).await.unwrap();
+    counts(&cache, "n", 101).await;
+}
+
+#[tokio::test]
+async fn a_cache_of_another_group_is_sent_away() {
+    let (one, other) = tokio::join!(Rig::new(1), Rig::new(1));
+    let cache = one.builder(&[0]).site(other.places[0].front.url()).open().await.unwrap();
+    write(&cache, |tx| tx.counter("n").add(1)).await;
+    one.places[0].front.set(Wire::Closed);
+    status(&cache, |status| status.problem.as_ref().is_some_and(|problem| problem.contains("another group of sites")))
+        .await;
+}
+
+#[tokio::test]
+async fn a_user_over_its_limits_waits_and_others_go_on() {
+    let rig = Rig::with(1, |config| {
+        let mut limits = Limits::default();
+        (limits.user_bytes_per_day, limits.user_connections) = (10_000, 2);
+        config.limits(limits)
+    })
+    .await;
+    let greedy = rig.cache(&[0]).await;
+    greedy.transact(|tx| tx.register("x").put("x".repeat(20_000))).await.unwrap();
+    let has = |text: &'static str| {
+        move |status: &flexlog_cache::Status| status.problem.as_ref().is_some_and(|problem| problem.contains(text))
+    };
+    assert_eq!(status(&greedy, has("too much today")).await.unsent, 1);
+    assert_eq!(read(&greedy, |tx| tx.counter("n").get()).await, 0, "it may read on");
+    let second = rig.cache(&[0]).await;
+    status(&second, |status| status.site.is_some()).await;
+    status(&rig.cache(&[0]).await, has("'ann' has 2 connections")).await;
+    let bob: Cache = rig.builder(&[0]).fixed_token(token("bob", &["/"], &["/"])).open().await.unwrap();
+    write(&bob, |tx| tx.counter("n").add(1)).await;
+    counts(&greedy, "n", 1).await;
+}
