@@ -41,9 +41,10 @@ test-stores:
 test-peers:
     cargo test -p bench --features peers --test consensus
 
-# The simulator, and the protocol's models in full.
+# The simulators, and the protocol's models in full.
 simulate seeds="30000":
     cargo run --release -p flexlog-sim -- --seeds {{seeds}}
+    cargo run --release -p flexlog-cache-sim -- --seeds {{seeds}}
     cargo run --release -p flexlog-model
 
 # Processes that are killed, stopped, cut off and replaced for so many seconds.
@@ -56,6 +57,10 @@ build:
 # The Python package as a wheel, and the page in a browser: apt-get install chromium python3-venv
 python: build
     ci/python "${CARGO_TARGET_DIR:-target}/release/flexlog"
+
+# The npm package of the cache, built anew and tested in a browser: apt-get install chromium npm
+cache-web: build
+    ci/cache-web "${CARGO_TARGET_DIR:-target}/release/flexlog" "${CARGO_TARGET_DIR:-target}/release/flexlog-cache-site"
 
 # The static binary, the Debian package, the units and the image.
 package:

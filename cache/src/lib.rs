@@ -13,3 +13,7 @@ pub use site::{Site, SiteConfig};
 pub use txn::{Counter, Map, Max, Register, Set, Txn};
 /// The version of `yrs` that [`Text`] is made with.
 pub use yrs;
+
+#[cfg(all(doctest, feature = "program"))]
+#[doc = include_str!("../../docs/CACHE-SITES.md")]
+struct Manual;
