@@ -11,6 +11,9 @@ use crate::invariants::{Check, rights};
 use crate::users::{self, USERS};
 use crate::world::{Event, World};
 
+/// A site's driver ends a connection that is silent for so long. A cache that still hears the site has no other way to find out.
+const IDLE: Millis = 60_000;
+
 /// What reaches a cache.
 pub(crate) enum Packet {
     /// With the day that it tells, for the model.
@@ -79,11 +82,14 @@ impl World {
     pub(crate) fn request(&mut self, wire: usize, frame: Option<Vec<u8>>) {
         let (is_cut, delay) = (self.is_cut(wire).0, self.dice.within(1..self.plan.network_delay));
         let up = &mut self.wires[wire].up;
+        let was_silent = up.is_silent;
         up.is_silent |= is_cut;
         up.due = up.due.max(self.now + delay);
+        let delay = up.due - self.now;
         if !up.is_silent || frame.is_none() {
-            let delay = up.due - self.now;
             self.after(delay, Event::ToSite { wire, frame });
+        } else if !was_silent {
+            self.after(delay + IDLE, Event::ToSite { wire, frame: None });
         }
     }
 

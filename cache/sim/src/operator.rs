@@ -114,7 +114,7 @@ impl World {
         if self.is_planted(DriverMistake::OldId) {
             return self.begin_under_old_id(site);
         }
-        if !self.sites[site].is_burnt && self.doom(site) {
+        if !self.sites[site].is_burnt && !self.sites[site].is_restored && self.doom(site) {
             self.burn(site);
             self.count("sites burnt");
         }

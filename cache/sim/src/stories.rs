@@ -7,7 +7,7 @@ use crate::dice::Dice;
 use crate::faults::Fault;
 use crate::plan::{Plan, STORM};
 use crate::users::Grant;
-use crate::workload::Task;
+use crate::workload::{Kind, Task};
 
 /// Faults, each with the time since the one before.
 type Story = Vec<(Millis, Fault)>;
@@ -37,6 +37,7 @@ fn cut(from: usize, to: usize, span: Millis) -> (Millis, Fault) {
 /// A site takes transactions without an answer, and the next refuses them.
 fn taken_and_refused(plan: &mut Plan, dice: &mut Dice) -> Story {
     (plan.sites, plan.clients, plan.names) = (3, 2, vec![0, 2]);
+    plan.kinds.extend([dice.pick(&[Kind::Set, Kind::Map, Kind::Type]); 4]);
     let rights = |site| (0, Fault::Rights { site, user: 0, grant: Grant::Read });
     vec![
         rights(1),
@@ -97,6 +98,7 @@ fn two_are_added(plan: &mut Plan, dice: &mut Dice) -> Story {
     let span = dice.pick(&[2000, STORM]);
     let mut story =
         vec![cut(0, 1, span), cut(1, 0, span), (500, Fault::Add { source: 0 }), (0, Fault::Add { source: 1 })];
+    story.extend([(10, Fault::CutSites { from: 0, to: 3, span }), cut(1, 2, span)]);
     story.extend([(6000, Fault::Burn { site: 0 }), (0, Fault::Burn { site: 1 })]);
     story.extend([(0, 2), (1, 2), (0, 3), (1, 3)].map(|(site, at)| (100, Fault::Remove { site, at })));
     story

@@ -1,1 +1,8 @@
-//! Tests.
+//! All tests, in one binary: seeds of the simulator, the planted mistakes, and the bounds of the cores that no seed reaches.
+
+mod bench;
+mod cache_limits;
+mod damage;
+mod executions;
+mod seeds;
+mod site_limits;

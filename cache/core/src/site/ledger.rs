@@ -263,7 +263,9 @@ impl Ledger {
     /// Forgets the runs before a day, but for those that a cache may still wait for.
     pub(super) fn forget(&mut self, before: Day) {
         let books = &mut self.books;
-        books.runs.retain(|_, run| run.day >= before || run.stable < run.last);
+        let calls = books.calls.iter().map(|(run, ..)| *run);
+        let awaited: BTreeSet<RunId> = books.unstable.values().map(|effect| effect.run).chain(calls).collect();
+        books.runs.retain(|id, run| run.day >= before || awaited.contains(id));
         books.answer_bytes = books.runs.values().map(|run| answer_size(run.answer.as_ref())).sum();
     }
 

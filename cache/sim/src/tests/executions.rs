@@ -1,0 +1,62 @@
+//! The 32 executions of `docs/CACHE-PROTOCOL.md`: a seed finds the naive version of each, and passes without it.
+
+use flexlog_cache_core::mistake::Mistake::*;
+
+use crate::DriverMistake::*;
+use crate::Invariant::{self, *};
+use crate::Plant::{self, Core, Driver};
+use crate::run;
+
+/// Any change to a core or to the simulator changes what a seed does. Then so many are searched.
+const SEARCHED: u64 = 3000;
+
+/// The execution, its mistake, a seed that is known to find it, and by which invariant.
+const EXECUTIONS: [(usize, Plant, u64, Invariant); 32] = [
+    (1, Core(NoAlias), 1, Once),
+    (2, Core(FirstDotOnly), 1, Snapshot),
+    (3, Core(NoRelay), 3, Closed),
+    (4, Core(OwnStaysOnTop), 1, Snapshot),
+    (5, Core(NoWait), 1, Forward),
+    (6, Core(SnapshotWithoutRuns), 133, Once),
+    (7, Core(RunOutlivesStart), 77, Forward),
+    (8, Driver(BlindAppend), 1, Gapless),
+    (9, Core(CutAtRemoval), 3, Closed),
+    (10, Driver(OldId), 49, Gapless),
+    (11, Core(EmptyIsFinal), 23, Once),
+    (12, Core(NoCascade), 235, Snapshot),
+    (13, Core(EmptyAsAlias), 23, Alike),
+    (14, Driver(KeepReads), 1, Snapshot),
+    (15, Driver(NoPins), 1, Live),
+    (16, Driver(NewestState), 105, Live),
+    (17, Core(MarkAfterSnapshot), 1, Gapless),
+    (18, Core(MarksWithoutRemovals), 1, Live),
+    (19, Core(OneRun), 1, Told),
+    (20, Core(DayFalls), 40, Snapshot),
+    (21, Core(NoGaps), 5, Live),
+    (22, Core(OnlyHomeRemovalCounts), 3, Once),
+    (23, Core(BeginAtOnce), 42, Once),
+    (24, Core(TornSave), 18, Snapshot),
+    (25, Core(OwnTimeOnly), 2, Snapshot),
+    (26, Core(MapKeepsWinner), 21, Alike),
+    (27, Driver(SharedDisk), 2, Kept),
+    (28, Core(AnyUser), 33, Rights),
+    (29, Core(BarePrefix), 1, Rights),
+    (30, Driver(OldClientId), 14, Snapshot),
+    (31, Core(Saturate), 2, Alike),
+    (32, Core(AddWithoutReading), 2, Alike),
+];
+
+#[test]
+fn each_naive_version_is_found_by_a_seed_that_passes_without_it() {
+    for (at, (number, plant, known, invariant)) in EXECUTIONS.into_iter().enumerate() {
+        assert_eq!((number, Plant::numbered(number)), (at + 1, Some(plant)));
+        let finds =
+            |seed: &u64| run(*seed, Some(plant), false).violation.is_some_and(|found| found.invariant == invariant);
+        let seed = [known].into_iter().chain(0..SEARCHED).find(finds);
+        let seed = seed.unwrap_or_else(|| panic!("no seed finds {plant:?} by {invariant:?}"));
+        if seed != known {
+            println!("execution {number} is now found by seed {seed}");
+        }
+        assert_eq!(run(seed, None, false).violation, None, "seed {seed}, without {plant:?}");
+    }
+}
