@@ -142,6 +142,7 @@ export interface Status {
   diskProblem: string | null;
   /** Why the cache is not connected, or its site takes nothing. */
   siteProblem: string | null;
+  /** From the call of `close` on, or once any tab has deleted the disk. */
   closed: boolean;
 }
 

@@ -276,6 +276,7 @@ export class Driver {
   /** To be called once. Takes no more input, and saves and sends what there is. */
   async close() {
     this.#phase = "closing";
+    this.#status.closed = true;
     this.schedule();
     await Promise.resolve();
     await this.until(() => !this.#isSaving && (this.#status.saved || this.#status.diskProblem !== null));
@@ -283,7 +284,7 @@ export class Driver {
     clearTimeout(this.#timer);
     this.#sockets.closeAll();
     this.#core.free();
-    Object.assign(this.#status, { site: null, closed: true });
+    this.#status.site = null;
     this.#tell();
     for (const { reject } of this.#waiters) reject(closed());
     for (const { reject } of this.#calls.values()) {

@@ -14,6 +14,7 @@ import { Holds } from "./holds.js";
  * @property {Holds} hold
  * @property {Holds} missed What its last call has missed.
  * @property {Set<string> | undefined} names None before its first call, which gets all.
+ * @property {boolean} isChanged Since its last call. Then it may get by without what it has missed.
  * @property {boolean} isFailing So that a failure is told once.
  */
 
@@ -42,7 +43,7 @@ export class Watchers {
     const [hold, missed] = [new Holds(this.#driver), new Holds(this.#driver)];
     hold.add([scope]);
     /** @type {Watcher} */
-    const watcher = { scope, listener, hold, missed, names: undefined, isFailing: false };
+    const watcher = { scope, listener, hold, missed, names: undefined, isChanged: true, isFailing: false };
     const watchers = this.#byScope.get(scope) ?? new Set();
     this.#byScope.set(scope, watchers.add(watcher));
     this.#due.add(watcher);
@@ -51,7 +52,7 @@ export class Watchers {
       if (watchers.size === 0) this.#byScope.delete(scope);
       this.#due.delete(watcher);
       hold.release();
-      missed.release();
+      watcher.missed.release();
     };
   }
 
@@ -72,6 +73,7 @@ export class Watchers {
   #note(scope, name) {
     for (const watcher of this.#byScope.get(scope) ?? []) {
       watcher.names?.add(name);
+      watcher.isChanged = true;
       this.#due.add(watcher);
     }
   }
@@ -85,7 +87,7 @@ export class Watchers {
   /** @param {Watcher} watcher */
   #isReady(watcher) {
     try {
-      return watcher.hold.areThere() && watcher.missed.areThere();
+      return watcher.hold.areThere() && (watcher.isChanged || watcher.missed.areThere());
     } catch (error) {
       // A site or a new token may bring it later, so the listener goes on waiting.
       if (watcher.isFailing || (error instanceof CacheError && ["offline", "closed"].includes(error.code))) return false;
@@ -97,15 +99,18 @@ export class Watchers {
 
   /** @param {Watcher} watcher */
   #call(watcher) {
-    watcher.isFailing = false;
+    watcher.isChanged = watcher.isFailing = false;
     try {
       const outcome = attempt(this.#driver.core, (core) => {
         const given = view(core);
         watcher.listener(given, watcher.names ? [...watcher.names].toSorted() : given.names(watcher.scope));
       });
-      if ("needs" in outcome) {
-        if (this.#due.has(watcher)) watcher.missed.add(outcome.needs);
-        return;
+      // A listener that has ended itself is not due.
+      if ("needs" in outcome && this.#due.has(watcher)) {
+        const earlier = watcher.missed;
+        watcher.missed = new Holds(this.#driver);
+        watcher.missed.add(outcome.needs);
+        return earlier.release();
       }
     } catch (error) {
       this.#emit("error", error);

@@ -146,6 +146,17 @@ test("a listener gets the names in its scope, may miss, write and throw, and end
   assert.deepEqual(calls, [[["list/4/a"], 4], [["list/4/b"], 4]]);
 });
 
+test("a listener that has missed something offline is called again when its scope changes", async (t) => {
+  const cache = await openFor(t, ann);
+  await cache.hold("list/13/");
+  cache.disconnect();
+  await cache.transact((tx) => tx.set("list/13/links").add("list/14"));
+  const shown = shows(cache, "list/13/", (view) => view.set("list/13/links").map((link) => view.counter(String(link))));
+  await reaches(cache, (status) => status.offline);
+  await cache.transact((tx) => tx.set("list/13/links").remove("list/14"));
+  await shown;
+});
+
 test("a listener without the right is told so, and called once a token has it", async (t) => {
   let token = await demo.token("user=ann&read=list/0/&write=list/0/");
   const cache = await openFor(t, { ...ann, token: () => token });

@@ -118,4 +118,6 @@ test("after a refusal the editor has the text without the edits, and new ones ar
   await connectWith("user=user0");
   await type(ann, "End", " new");
   await read([ann, bob], "kept new");
+  await ann.evaluate(() => cache.close());
+  assert.equal(await ann.getByRole("textbox").count(), 0);
 });

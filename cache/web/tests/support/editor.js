@@ -10,6 +10,6 @@ self.edit = async (name) => {
   const editor = new EditorView({ doc: text.toJSON(), extensions, parent: document.body });
   doc.on("destroy", () => {
     editor.destroy();
-    void edit(name);
+    if (!cache.status.closed) void edit(name);
   });
 };

@@ -1,0 +1,142 @@
+// What `state-step.js` measures, for each peer.
+
+/** @import { Peer } from "./main.js" */
+/** @import { Task } from "./state.js" */
+
+/**
+ * @typedef {object} Store
+ * @property {() => Promise<void>} [begin] Not timed.
+ * @property {(letters: Iterable<readonly [number, string]>) => void} write
+ * @property {(entries: Iterable<readonly [string, string]>) => void} put
+ * @property {() => Uint8Array[] | Promise<Uint8Array[]>} save
+ * @property {() => Promise<Uint8Array[]>} [settle] Not timed. Gives what is stored in the end.
+ * @property {(saves: [Uint8Array]) => number | Promise<number>} load Reads all, and gives how many letters or entries there are.
+ */
+
+/** Entries that stay below the 1 MB of a transaction. */
+const BATCH = 10_000;
+
+/** @type {Record<Peer, (task: Task) => Promise<Store>>} */
+export const stores = {
+  // Makes and saves offline. What is stored and loaded is the same disk, once a site has all.
+  async flexlog({ shape, sites, token }) {
+    const [{ open }, { WebSocket }] = [await import("flexlog-cache"), await import("ws")];
+    const { MemoryDisk, reaches } = await import("../tests/support/caches.js");
+    // As the peers' imports do, this loads all code before anything is measured.
+    if (shape === "text") await import("yjs");
+    await (await open({ sites, token, WebSocket })).close();
+    const disk = new MemoryDisk();
+    /** @type {import("flexlog-cache").Cache} */
+    let cache;
+    /** @type {import("yjs").Doc} */
+    let doc;
+    return {
+      async begin() {
+        cache = await open({ sites, token, WebSocket, disk });
+        await cache.hold("list/");
+        if (shape === "text") doc = await cache.text("list/t");
+        cache.disconnect();
+        await reaches(cache, (status) => status.offline && status.saved);
+      },
+      write(letters) {
+        for (const [at, letter] of letters) doc.getText("t").insert(at, letter);
+        // This commits the edits.
+        doc.destroy();
+      },
+      put(entries) {
+        const all = [...entries];
+        for (let at = 0; at < all.length; at += BATCH) {
+          void cache.transact((tx) => {
+            const map = tx.map("list/m");
+            for (const [key, value] of all.slice(at, at + BATCH)) {
+              if (shape === "map") map.set(key, value);
+              else tx.register(`list/${key}`).set(value);
+            }
+          });
+        }
+      },
+      async save() {
+        await reaches(cache, (status) => status.saved);
+        return disk.saves;
+      },
+      async settle() {
+        cache.connect();
+        await reaches(cache, (status) => status.undurable === 0);
+        await cache.close();
+        return disk.saves;
+      },
+      async load(saves) {
+        disk.saves = saves;
+        cache = await open({ sites, token, WebSocket, disk });
+        cache.disconnect();
+        if (shape === "text") return (await cache.text("list/t")).getText("t").toJSON().length;
+        const { value } = await cache.transact((tx) =>
+          shape === "map" ? tx.map("list/m").entries().size : tx.names("list/").map((name) => tx.register(name).get()).length,
+        );
+        return value;
+      },
+    };
+  },
+
+  async yjs({ shape }) {
+    const Y = await import("yjs");
+    const doc = new Y.Doc();
+    return {
+      write(letters) {
+        for (const [at, letter] of letters) doc.getText("t").insert(at, letter);
+      },
+      put(entries) {
+        doc.transact(() => {
+          for (const [key, value] of entries) doc.getMap("m").set(key, value);
+        });
+      },
+      save: () => [Y.encodeStateAsUpdate(doc)],
+      load([bytes]) {
+        Y.applyUpdate(doc, bytes);
+        return (shape === "text" ? doc.getText("t").toJSON() : Object.keys(doc.getMap("m").toJSON())).length;
+      },
+    };
+  },
+
+  async automerge({ shape }) {
+    const A = await import("@automerge/automerge");
+    let doc = A.from({ t: "", m: /** @type {Record<string, string>} */ ({}) });
+    return {
+      write(letters) {
+        for (const [at, letter] of letters) doc = A.change(doc, (open) => A.splice(open, ["t"], at, 0, letter));
+      },
+      put(entries) {
+        doc = A.change(doc, (open) => {
+          for (const [key, value] of entries) open.m[key] = value;
+        });
+      },
+      save: () => [A.save(doc)],
+      load([bytes]) {
+        doc = A.load(bytes);
+        return (shape === "text" ? doc.t : Object.keys(doc.m)).length;
+      },
+    };
+  },
+
+  async loro({ shape }) {
+    const { LoroDoc } = await import("loro-crdt");
+    let doc = new LoroDoc();
+    return {
+      write(letters) {
+        for (const [at, letter] of letters) {
+          doc.getText("t").insert(at, letter);
+          doc.commit();
+        }
+      },
+      put(entries) {
+        for (const [key, value] of entries) doc.getMap("m").set(key, value);
+        doc.commit();
+      },
+      save: () => [doc.export({ mode: "snapshot" })],
+      load([bytes]) {
+        doc = LoroDoc.fromSnapshot(bytes);
+        return (shape === "text" ? doc.getText("t").toString() : Object.keys(doc.getMap("m").toJSON())).length;
+      },
+    };
+  },
+};
