@@ -7,6 +7,7 @@
 mod api;
 mod append;
 mod appends;
+mod cache;
 mod catchup;
 mod changes;
 mod cluster;
@@ -118,6 +119,8 @@ enum What {
     Writer(writer::WriterArgs),
     /// Functions that run exactly once, beside Restate, DBOS, and a runtime that logs everything.
     Functions(functions::FunctionsArgs),
+    /// The causal cache under SwiftCloud's workloads and YCSB, with injected delays, beside its targets.
+    Cache(cache::CacheArgs),
     /// The worker that `functions` calls.
     #[command(hide = true)]
     FunctionsWorker { folder: String },
@@ -184,6 +187,7 @@ fn main() -> ExitCode {
         What::Writer(args) => writer::run(&args),
         What::Functions(args) => functions::run(&args),
         What::FunctionsWorker { folder } => functions::serve(&folder),
+        What::Cache(args) => cache::run(&args),
         What::Memory(args) => memory::run(&args),
         What::Replication(args) => replication::run(&args),
         What::Failover(args) => failover::run(&args),

@@ -1,0 +1,87 @@
+//! A TCP proxy on loopback that delays each direction by half a round trip. It limits no bandwidth and loses nothing until it is cut.
+//! Its timers tick in milliseconds, so it may add one each way.
+
+use std::io;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::time::Duration;
+
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::tcp::{ReadHalf, WriteHalf};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::{mpsc, watch};
+use tokio::time::{Instant, sleep_until};
+
+use super::worker::Worker;
+use crate::Outcome;
+
+const CHUNK_BYTES: usize = 16 << 10;
+
+/// To drop it ends its connections.
+pub(super) struct Proxy {
+    pub(super) address: SocketAddr,
+    is_cut: watch::Sender<bool>,
+}
+
+impl Proxy {
+    pub(super) async fn start(network: &Worker, to: SocketAddr, round_trip: Duration) -> Outcome<Self> {
+        let listener = network.handle.spawn(TcpListener::bind((Ipv4Addr::LOCALHOST, 0))).await??;
+        let (address, (is_cut, watched)) = (listener.local_addr()?, watch::channel(false));
+        network.handle.spawn(accept(listener, to, round_trip / 2, watched));
+        Ok(Self { address, is_cut })
+    }
+
+    /// While it is cut it closes all connections, and what is under way in them is lost.
+    pub(super) fn cut(&self, is_cut: bool) {
+        self.is_cut.send_replace(is_cut);
+    }
+}
+
+async fn accept(listener: TcpListener, to: SocketAddr, delay: Duration, mut is_cut: watch::Receiver<bool>) {
+    loop {
+        tokio::select! {
+            Ok((near, _)) = listener.accept() => {
+                let mut is_cut = is_cut.clone();
+                tokio::spawn(async move {
+                    // However it ends, both sides see their connection close.
+                    tokio::select! {
+                        biased;
+                        _ = is_cut.wait_for(|is_cut| *is_cut) => {}
+                        _ = relay(near, to, delay) => {}
+                    }
+                });
+            }
+            changed = is_cut.changed() => if changed.is_err() {
+                return;
+            }
+        }
+    }
+}
+
+async fn relay(mut near: TcpStream, to: SocketAddr, delay: Duration) -> io::Result<()> {
+    let mut far = TcpStream::connect(to).await?;
+    near.set_nodelay(true)?;
+    far.set_nodelay(true)?;
+    let ((from_near, to_near), (from_far, to_far)) = (near.split(), far.split());
+    tokio::try_join!(carry(from_near, to_far, delay), carry(from_far, to_near, delay)).map(drop)
+}
+
+async fn carry(mut from: ReadHalf<'_>, mut to: WriteHalf<'_>, delay: Duration) -> io::Result<()> {
+    // The windows of the protocols bound what is under way.
+    let (sender, mut under_way) = mpsc::unbounded_channel();
+    let read = async move {
+        let mut buffer = vec![0; CHUNK_BYTES];
+        while let length @ 1.. = from.read(&mut buffer).await? {
+            // The receiver lives as long as this.
+            let _ = sender.send((Instant::now() + delay, buffer[..length].to_vec()));
+        }
+        Ok(())
+    };
+    let write = async {
+        while let Some((due, chunk)) = under_way.recv().await {
+            sleep_until(due).await;
+            to.write_all(&chunk).await?;
+        }
+        to.shutdown().await
+    };
+    tokio::try_join!(read, write).map(drop)
+}
