@@ -20,7 +20,7 @@ const clients = {
     const cache = await open({ sites: [url], token: given, WebSocket });
     await cache.hold("list/");
     cache.on("list/", (view, names) => names.forEach((name) => seen(view.register(name))));
-    return { set: (key, time) => cache.transact((tx) => tx.register(`list/${key}`).set(time)), forReader: given };
+    return { set: (key, time) => cache.transact((tx) => tx.register(`list/${key}`).put(time)), forReader: given };
   },
 
   async yjs() {

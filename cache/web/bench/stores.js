@@ -49,8 +49,8 @@ export const stores = {
           void cache.transact((tx) => {
             const map = tx.map("list/m");
             for (const [key, value] of all.slice(at, at + BATCH)) {
-              if (shape === "map") map.set(key, value);
-              else tx.register(`list/${key}`).set(value);
+              if (shape === "map") map.put(key, value);
+              else tx.register(`list/${key}`).put(value);
             }
           });
         }

@@ -92,9 +92,9 @@ export class Core {
      */
     opened(now: number, connection: number, token: string): void;
     /**
-     * Gives a key a value, or removes it.
+     * Gives a key a value.
      */
-    put(name: string, is_map: boolean, key: string, value?: string | null): void;
+    put(name: string, is_map: boolean, key: string, value: string): void;
     /**
      * Raises the maximum.
      */
@@ -111,6 +111,10 @@ export class Core {
      * Ends a hold.
      */
     release(held: string): void;
+    /**
+     * Removes a key, and gives whether it was there.
+     */
+    remove(name: string, is_map: boolean, key: string): boolean;
     /**
      * Tells the driver how the cache is.
      */
@@ -177,6 +181,7 @@ export interface InitOutput {
     readonly core_reconnect: (a: number, b: number) => void;
     readonly core_register: (a: number, b: number, c: number) => [number, number, number];
     readonly core_release: (a: number, b: number, c: number) => [number, number];
+    readonly core_remove: (a: number, b: number, c: number, d: number, e: number, f: number) => [number, number, number];
     readonly core_report: (a: number, b: any) => void;
     readonly core_saved: (a: number, b: number, c: number, d: number) => void;
     readonly core_shrink: (a: number, b: number) => void;

@@ -376,11 +376,11 @@ export class Core {
         wasm.core_opened(this.__wbg_ptr, val2, val3, ptr0, len0);
     }
     /**
-     * Gives a key a value, or removes it.
+     * Gives a key a value.
      * @param {string} name
      * @param {boolean} is_map
      * @param {string} key
-     * @param {string | null} [value]
+     * @param {string} value
      */
     put(name, is_map, key, value) {
         const val4 = +is_map;
@@ -390,7 +390,7 @@ export class Core {
             len0 = WASM_VECTOR_LEN;
             ptr1 = passStringToWasm0(key, wasm.__wbindgen_malloc, wasm.__wbindgen_realloc);
             len1 = WASM_VECTOR_LEN;
-            ptr2 = isLikeNone(value) ? 0 : passStringToWasm0(value, wasm.__wbindgen_malloc, wasm.__wbindgen_realloc);
+            ptr2 = passStringToWasm0(value, wasm.__wbindgen_malloc, wasm.__wbindgen_realloc);
             len2 = WASM_VECTOR_LEN;
         } catch (e) {
             if (ptr2) { wasm.__wbindgen_free(ptr2, len2 * 1, 1); }
@@ -449,6 +449,32 @@ export class Core {
         if (ret[1]) {
             throw takeFromExternrefTable0(ret[0]);
         }
+    }
+    /**
+     * Removes a key, and gives whether it was there.
+     * @param {string} name
+     * @param {boolean} is_map
+     * @param {string} key
+     * @returns {boolean}
+     */
+    remove(name, is_map, key) {
+        const val3 = +is_map;
+        let ptr0, len0, ptr1, len1;
+        try {
+            ptr0 = passStringToWasm0(name, wasm.__wbindgen_malloc, wasm.__wbindgen_realloc);
+            len0 = WASM_VECTOR_LEN;
+            ptr1 = passStringToWasm0(key, wasm.__wbindgen_malloc, wasm.__wbindgen_realloc);
+            len1 = WASM_VECTOR_LEN;
+        } catch (e) {
+            if (ptr1) { wasm.__wbindgen_free(ptr1, len1 * 1, 1); }
+            if (ptr0) { wasm.__wbindgen_free(ptr0, len0 * 1, 1); }
+            throw e;
+        }
+        const ret = wasm.core_remove(this.__wbg_ptr, ptr0, len0, val3, ptr1, len1);
+        if (ret[2]) {
+            throw takeFromExternrefTable0(ret[1]);
+        }
+        return ret[0] !== 0;
     }
     /**
      * Tells the driver how the cache is.

@@ -66,24 +66,26 @@ export interface Max {
 /** Of concurrent values one wins. */
 export interface Register {
   get(): Json | undefined;
-  set(value: Json): void;
+  put(value: Json): void;
 }
 
 /** An add wins over a concurrent remove. */
 export interface SharedSet {
   /** In the order of their JSON. */
-  values(): Json[];
+  get(): Json[];
   has(member: Json): boolean;
   add(member: Json): void;
-  remove(member: Json): void;
+  /** Gives whether it was there. */
+  remove(member: Json): boolean;
 }
 
 /** Of concurrent values of a key one wins, and any wins over a concurrent remove. */
 export interface SharedMap {
   entries(): Map<string, Json>;
   get(key: string): Json | undefined;
-  set(key: string, value: Json): void;
-  remove(key: string): void;
+  put(key: string, value: Json): void;
+  /** Gives whether it was there. */
+  remove(key: string): boolean;
 }
 
 /** Valid while its function runs. A scope is a name, or a prefix that ends in `/`. */

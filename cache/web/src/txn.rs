@@ -109,9 +109,16 @@ impl Core {
         Ok(text(self.txn().get(name, table(is_map), key)?))
     }
 
-    /// Gives a key a value, or removes it.
-    pub fn put(&mut self, name: &str, is_map: bool, key: &str, value: Option<String>) -> Result<(), CacheError> {
-        Ok(self.txn().put(name, table(is_map), key, value.map(Json::from))?)
+    /// Gives a key a value.
+    pub fn put(&mut self, name: &str, is_map: bool, key: &str, value: &str) -> Result<(), CacheError> {
+        Ok(self.txn().put(name, table(is_map), key, Some(value.into()))?)
+    }
+
+    /// Removes a key, and gives whether it was there.
+    pub fn remove(&mut self, name: &str, is_map: bool, key: &str) -> Result<bool, CacheError> {
+        let was_there = self.txn().get(name, table(is_map), key)?.is_some();
+        self.txn().put(name, table(is_map), key, None)?;
+        Ok(was_there)
     }
 
     /// The Yjs updates that make up the text.

@@ -28,16 +28,16 @@ test("all types reach another site, whole", async (t) => {
     tx.counter("list/1/small").add(-3);
     tx.max(name).raise(7);
     tx.max(name).raise(5);
-    tx.register(name).set(value);
+    tx.register(name).put(value);
     for (const member of [{ a: 1, b: 2 }, { b: 2, a: 1 }, "x", "gone"]) tx.set(name).add(member);
-    tx.set(name).remove("gone");
-    for (const each of [key, "__proto__", "gone"]) tx.map(name).set(each, [each]);
+    assert.deepEqual([tx.set(name).remove("gone"), tx.set(name).remove("gone")], [true, false]);
+    for (const each of [key, "__proto__", "gone"]) tx.map(name).put(each, [each]);
     tx.map(name).remove("gone");
   });
   await shows(reader, "list/1/", (view) => view.counter("list/1/small") === -3);
   const expected = [2n ** 53n + 1n, 7, value, ["x", { a: 1, b: 2 }], new Map([key, "__proto__"].map((each) => [each, [each]]))];
   const { value: read } = await reader.transact((tx) => [
-    [tx.counter(name).get(), tx.max(name).get(), tx.register(name).get(), tx.set(name).values(), tx.map(name).entries()],
+    [tx.counter(name).get(), tx.max(name).get(), tx.register(name).get(), tx.set(name).get(), tx.map(name).entries()],
     [tx.set(name).has({ b: 2, a: 1 }), tx.set(name).has("gone"), tx.map(name).get(key), tx.map(name).get("gone")],
     [tx.counter("list/1/none").get(), tx.max("list/1/none").get(), tx.register("list/1/none").get()],
     tx.names("list/1/"),
@@ -78,7 +78,7 @@ test("what is no value, no name or no transaction writes nothing", async (t) => 
   /** @type {(depth: number) => Json} */
   const nested = (depth) => (depth === 0 ? 0 : [nested(depth - 1)]);
   /** @type {(value: any) => (tx: Transaction) => void} */
-  const assign = (value) => (tx) => tx.register("list/3/r").set(value);
+  const assign = (value) => (tx) => tx.register("list/3/r").put(value);
   const cycle = { inner: {} };
   cycle.inner = cycle;
   /** @type {[(tx: Transaction) => unknown, ErrorCode, RegExp][]} */
@@ -97,7 +97,7 @@ test("what is no value, no name or no transaction writes nothing", async (t) => 
     [(tx) => tx.max("list/3/n").raise(2n ** 63n), "invalid", /no integer of 64 bits/],
     [(tx) => tx.counter("list/3/").add(1), "invalid", /is no name/],
     [(tx) => tx.counter(/** @type {any} */ (7)).get(), "invalid", /give a string/],
-    [(tx) => tx.map("list/3/m").set("\ud800", 1), "invalid", /the key has a lone surrogate/],
+    [(tx) => tx.map("list/3/m").put("\ud800", 1), "invalid", /the key has a lone surrogate/],
     [(tx) => tx.counter("receipts/count").add(1), "denied", /receipts\/count/],
     [(tx) => tx.counter("secret").get(), "denied", /secret/],
     [async (tx) => tx.counter(await Promise.resolve("list/3/n")).add(1), "invalid", /is async/],

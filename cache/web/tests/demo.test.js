@@ -86,3 +86,11 @@ test("markup stays text", async (t) => {
   await lists(bob, [markup], 0);
   assert.equal(await bob.locator("img, b").count(), 0);
 });
+
+test("the program embeds all that the page needs", async (t) => {
+  const embedded = await startDemo(1, []);
+  t.after(embedded.kill);
+  const page = await visit(await profile(t, browser), embedded.url);
+  await add(page, "milk");
+  await lists(page, ["milk"], 0);
+});

@@ -1,9 +1,9 @@
-// Sites as processes, one of which is killed. Of three the other two go on making writes durable.
+// Three sites as processes, of which one is killed, or two are lost for good.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { next, openFor, shows } from "./support/caches.js";
-import { startSites } from "./support/processes.js";
+import { MemoryDisk, next, openFor, shows } from "./support/caches.js";
+import { eventually, startSites } from "./support/processes.js";
 
 test("a cache moves on when its site is killed, and each write counts once", async (t) => {
   const { sites, token, kill } = await startSites(3);
@@ -22,4 +22,33 @@ test("a cache moves on when its site is killed, and each write counts once", asy
   assert.notEqual((await moved).site, addresses[0]);
   assert.equal((await cache.transact((tx) => tx.counter("list/n").get())).value, 52);
   await shows(other, "list/", (view) => view.counter("list/n") === 52);
+});
+
+test("a cache that has seen what is lost with two sites is rewound, and its text is made anew", async (t) => {
+  const { sites, logs, token, up, command, kill } = await startSites(3);
+  t.after(kill);
+  const [first, second, third] = sites;
+  assert(first && second && third);
+  const disk = new MemoryDisk();
+  const before = await openFor(t, { sites: [first.address], token, disk });
+  const text = (await before.text("list/note")).getText();
+  text.insert(0, "kept");
+  const far = await (await openFor(t, { sites: [third.address], token })).text("list/note");
+  await eventually(() => far.getText().length > 0);
+  await third.kill();
+  text.insert(4, " lost");
+  text.doc?.destroy();
+  await eventually(() => before.status.undurable === 0);
+  await before.close();
+
+  const lost = [];
+  for (const { log } of [first, second]) lost.push(JSON.parse(await command("status", "--log", log, "--json")).site);
+  await Promise.all([first, second, ...logs.slice(0, 2)].map((child) => child.kill()));
+  const cache = await openFor(t, { sites: [(await up(third.log)).address], token, disk });
+  const [rewound, doc] = [next(cache, "rewound"), await cache.text("list/note")];
+  assert.equal(doc.getText().toJSON(), "kept lost");
+  for (const id of lost) await command("remove", id, "--log", third.log);
+  await rewound;
+  assert(doc.isDestroyed);
+  assert.equal((await cache.text("list/note")).getText().toJSON(), "kept");
 });

@@ -148,7 +148,7 @@ test("a cache saves all anew when the browser has dropped the disk", async (t) =
 test("a large save is deflated; a damaged or newer disk is refused and left as it is", async (t) => {
   const page = await tab(await profile(t, browser), ann, true);
   await page.evaluate(async () => {
-    await cache.transact((tx) => tx.register("list/8/r").set("long ".repeat(100_000)));
+    await cache.transact((tx) => tx.register("list/8/r").put("long ".repeat(100_000)));
     await cache.close();
   });
   const saves = () => page.evaluate(async () => (await stored("ann", "saves")).map((save) => [...save]));

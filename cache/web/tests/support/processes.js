@@ -90,12 +90,13 @@ export async function eventually(isDone) {
 }
 
 /**
- * The demo, serving this package.
+ * The demo.
  *
  * @param {number} count Of sites.
+ * @param {string[]} more By default it serves this package, not the one that it embeds.
  */
-export async function startDemo(count = 2) {
-  const words = ["demo", "--dir", folder(), "--listen", "127.0.0.1:0", "--sites", String(count), "--web", PACKAGE];
+export async function startDemo(count = 2, more = ["--web", PACKAGE]) {
+  const words = ["demo", "--dir", folder(), "--listen", "127.0.0.1:0", "--sites", String(count), ...more];
   const { address: url, kill } = await start(program("FLEXLOG_CACHE_SITE"), words);
   /** @type {[string, string]} */
   const sites = await (await fetch(`${url}sites`)).json();
@@ -115,15 +116,22 @@ export async function startSites(count) {
   const small = ["--shards", "1", "--area-limit", "64MiB", "--segment", "8MiB"];
   const startLog = () => start(program("FLEXLOG_PROGRAM"), ["up", "--dir", folder(), "--listen", "127.0.0.1:0", ...small]);
   const logs = await Promise.all(Array.from({ length: count }, startLog));
-  /** @type {typeof logs} */
+  const started = [...logs];
+  /** @param {string} log */
+  const up = async (log) => {
+    const child = await start(site, ["up", "--log", log, "--listen", "127.0.0.1:0", "--key", key]);
+    started.push(child);
+    return { ...child, log };
+  };
   const sites = [];
-  for (const log of logs) {
-    const from = logs[0]?.address ?? "";
-    await run(site, log.address === from ? ["init", "--log", from] : ["add", "--log", log.address, "--from", from]);
-    const started = await start(site, ["up", "--log", log.address, "--listen", "127.0.0.1:0", "--key", key]);
-    await eventually(async () => (await fetch(new URL("/health", started.address.replace("ws:", "http:")))).ok);
-    sites.push(started);
+  for (const { address: log } of logs) {
+    await run(site, sites[0] ? ["add", "--log", log, "--from", sites[0].log] : ["init", "--log", log]);
+    const child = await up(log);
+    await eventually(async () => (await fetch(new URL("/health", child.address.replace("ws:", "http:")))).ok);
+    sites.push(child);
   }
   const token = await run(site, ["token", "--key", key, "--who", "ann", "--read", "list/", "--write", "list/"]);
-  return { sites, token, kill: () => Promise.all([...sites, ...logs].map((child) => child.kill())) };
+  /** @type {(...words: string[]) => Promise<string>} */
+  const command = (...words) => run(site, words);
+  return { sites, logs, token, up, command, kill: () => Promise.all(started.map((child) => child.kill())) };
 }
