@@ -7,6 +7,7 @@ mod shared;
 pub(crate) mod socket;
 pub(crate) mod text;
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -76,7 +77,7 @@ impl Cache {
         &self,
         mut f: impl FnMut(&mut Txn<'_, '_>) -> Result<R, Stop>,
     ) -> Result<(R, Commit), Stop> {
-        let mut pins = Hold::new(&self.shared, true);
+        let (mut pins, mut asked) = (Hold::new(&self.shared, true), BTreeSet::new());
         loop {
             let done = self.shared.act(|inner, now| {
                 let mut draft = Draft::default();
@@ -84,8 +85,8 @@ impl Cache {
                 if !draft.has_missed() {
                     return outcome.and_then(|value| Ok(Some((value, self.shared.commit(inner, draft)?))));
                 }
-                let held: Vec<Scope> = draft.needs().map(|scope| inner.core.hold(now, scope)).collect();
-                pins.scopes.extend(held);
+                let new = draft.needs().filter(|scope| asked.insert((*scope).clone()));
+                pins.scopes.extend(new.map(|scope| inner.core.hold(now, scope)));
                 Ok(None)
             })?;
             match done {

@@ -16,6 +16,8 @@ mod object;
 pub mod site;
 mod store;
 mod txn;
+#[cfg(feature = "yjs")]
+pub mod yjs;
 
 pub use error::{Refusal, Stop};
 pub use ids::{Day, Dot, Millis, RunId, Secret, SiteId, Stamp, Vector};
@@ -23,3 +25,10 @@ pub use name::{Access, Name, Scope};
 pub use object::{Blob, Json, Object, Op, Table, Write, Writes};
 pub use store::Store;
 pub use txn::{Draft, Source, Txn};
+
+/// Like `collect`, which for a B-tree brings a sort of its own along: 8 kB of the WebAssembly module each time.
+fn gather<T, C: Default + Extend<T>>(items: impl IntoIterator<Item = T>) -> C {
+    let mut all = C::default();
+    all.extend(items);
+    all
+}

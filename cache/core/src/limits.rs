@@ -24,8 +24,14 @@ pub const MAX_FOLLOWED_BYTES: usize = 128 << 20;
 pub const WINDOW_BYTES: usize = 2 << 20;
 /// A token, with the message around it.
 pub const MAX_HELLO_BYTES: usize = 16 << 10;
-/// Any later message to a site. The longest names all that a cache follows.
-pub const MAX_REQUEST_BYTES: usize = 16 << 20;
+/// Any later message to a site, but for the one that resumes.
+pub const MAX_REQUEST_BYTES: usize = MAX_TXN_BYTES + 1000;
+/// The scopes that a cache names as it resumes, and their bytes. It fetches all others again.
+pub const MAX_RESUMED_SCOPES: (usize, usize) = (100_000, 4 << 20);
+/// The objects that it sends hashes of. It fetches all others again.
+pub const MAX_RESUMED_OBJECTS: usize = 500_000;
+/// The message that has both, and the runs.
+pub const MAX_RESUME_BYTES: usize = 10 << 20;
 /// A message to a cache.
 pub const MAX_REPLY_BYTES: usize = 2 * MAX_FOLLOWED_BYTES;
 /// Sites take transactions of a run for so many days.

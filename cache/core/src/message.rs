@@ -1,10 +1,13 @@
 //! What caches and sites say to each other. Variants are encoded by their place, so new ones come last; `Hello` and `Bye` stay as
 //! they are in all versions.
 
+use std::fmt;
 use std::sync::Arc;
 
-use serde::{Deserialize, Serialize};
+use serde::de::{self, SeqAccess, Visitor};
+use serde::{Deserialize, Deserializer, Serialize};
 
+use crate::limits::{MAX_REQUEST_BYTES, MAX_RESUME_BYTES, MAX_RESUMED_SCOPES};
 use crate::object::ENTRY_BYTES;
 use crate::{Access, Day, Json, Name, Object, Refusal, RunId, Scope, Secret, Stamp, Stop, Vector, Write, Writes};
 
@@ -113,9 +116,37 @@ pub struct Resume {
     /// The runs that it waits for.
     pub runs: Vec<Secret>,
     /// What it follows.
+    #[serde(deserialize_with = "few_scopes")]
     pub scopes: Vec<Scope>,
     /// [`Object::hash`] of each object that it has.
     pub hashes: Vec<[u8; 8]>,
+}
+
+/// Decoded, a short scope takes many times its bytes, so they are counted as they come.
+fn few_scopes<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Scope>, D::Error> {
+    struct Few;
+    impl<'de> Visitor<'de> for Few {
+        type Value = Vec<Scope>;
+
+        fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+            f.write_str("no more scopes than a cache names")
+        }
+
+        fn visit_seq<A: SeqAccess<'de>>(self, mut scopes: A) -> Result<Vec<Scope>, A::Error> {
+            let all = std::iter::from_fn(|| scopes.next_element().transpose());
+            let all: Vec<Scope> = all.take(MAX_RESUMED_SCOPES.0 + 1).collect::<Result<_, _>>()?;
+            if all.len() > MAX_RESUMED_SCOPES.0 { Err(de::Error::invalid_length(all.len(), &self)) } else { Ok(all) }
+        }
+    }
+    deserializer.deserialize_seq(Few)
+}
+
+impl ToSite {
+    /// How long a message after the hello may be, by its first frame.
+    #[must_use]
+    pub fn limit(first_frame: &[u8]) -> usize {
+        if matches!(first_frame, [_, 2, ..]) { MAX_RESUME_BYTES } else { MAX_REQUEST_BYTES }
+    }
 }
 
 /// From a site to a cache.
@@ -140,6 +171,8 @@ pub enum ToCache {
     Refused(RunId, u64, Refusal),
     /// The site takes no transactions now, and why. They are to be sent again later.
     Later(String),
+    /// A long message of the cache is arriving.
+    Receiving,
 }
 
 /// How a connection begins. The cache applies it in one step.

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::ids::hash;
+use crate::limits::{MAX_OBJECT_BYTES, MAX_TXN_BYTES};
 use crate::mistake::{Mistake, planted};
 use crate::{Name, Stamp};
 
@@ -22,6 +23,13 @@ const UPDATES_TO_COMPACT: usize = 64;
 /// Shared bytes: a Yjs update in its first encoding.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Blob(pub Arc<[u8]>);
+
+impl Blob {
+    /// An update begins with the number of clients that it has insertions of.
+    pub(crate) fn only_deletes(&self) -> bool {
+        self.0.first() == Some(&0)
+    }
+}
 
 impl Serialize for Blob {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
@@ -228,7 +236,10 @@ impl Object {
     /// Whether the text is worth compacting.
     #[must_use]
     pub fn wants_compaction(&self) -> bool {
+        // One that is full cannot double, and has room again only once its deletions are merged.
+        let is_full = self.size().saturating_add(MAX_TXN_BYTES) > MAX_OBJECT_BYTES;
         self.text.len() >= UPDATES_TO_COMPACT && self.text_bytes / 2 >= self.compacted_bytes
+            || is_full && self.text.len() > 1 && self.text.back().is_some_and(Blob::only_deletes)
     }
 
     /// Puts one update in the place of the text's first `count`. With none, the text is left alone until it has doubled.

@@ -19,7 +19,6 @@ mod requests;
 mod serving;
 mod sessions;
 mod users;
-mod yjs;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -35,10 +34,10 @@ use self::pruning::Pruning;
 pub use self::record::{FormatError, Mark, Position, Record, Transaction};
 use self::sessions::Sessions;
 use self::users::Users;
-pub use self::yjs::is_update;
 use crate::limits::{HEARTBEAT, REMEMBERED_DAYS};
 use crate::message::{Call, ToCache, ToSite};
 use crate::mistake::{Mistake, planted};
+pub use crate::yjs::is_update;
 use crate::{Blob, Day, Json, Millis, Name, Scope, SiteId, Stop, Txn, Vector};
 
 /// How often [`SiteCore::outputs`] must be called.
@@ -313,7 +312,7 @@ impl SiteCore {
     /// Whether [`SiteCore::outputs`] has more to do at once.
     #[must_use]
     pub fn is_busy(&self) -> bool {
-        self.has_calls_to_answer()
+        self.has_calls_to_answer() || self.sessions.work >= serving::WORK_AT_ONCE
     }
 
     /// Its state.
@@ -382,7 +381,6 @@ impl SiteCore {
             is_first: false,
             vector: self.ledger.vector().clone(),
             stable: self.ledger.stable().clone(),
-            strict: self.config.strict.clone(),
             ..self.mark.clone()
         };
         if planted(Mistake::MarksWithoutRemovals) {
@@ -393,6 +391,7 @@ impl SiteCore {
 
     fn queue_mark(&mut self, now: Millis) {
         self.mark_at = now + HEARTBEAT;
+        self.mark.group.set_strict(self.mark.site, &self.config.strict);
         // No site takes a transaction of such a run any more, and all that any took have been read.
         let days = self.peers.values().map(|peer| peer.said.as_ref().map_or(Day(0), |said| said.day));
         let forgotten = days.fold(self.mark.day, Day::min).minus(REMEMBERED_DAYS);

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use crate::limits::MAX_TXN_BYTES;
 use crate::mistake::{Mistake, planted};
 use crate::object::{ENTRY_BYTES, Slot};
-use crate::{Blob, Json, Name, Object, Op, Scope, Stamp, Stop, Store, Table, Write, Writes};
+use crate::{Blob, Json, Name, Object, Op, Scope, Stamp, Stop, Store, Table, Write, Writes, gather};
 
 /// What a transaction runs on: a cache, or for a procedure the home site.
 pub trait Source {
@@ -148,7 +148,7 @@ impl<'a> Txn<'a> {
         let store = self.source.store();
         let own = self.draft.changes.keys().filter(|name| scope.contains(name.as_str()));
         let mut names: Vec<Name> = store.within(&scope).map(|(name, _)| name.clone()).collect();
-        let changed: BTreeSet<&Name> = store.patched(&scope).chain(own).collect();
+        let changed: BTreeSet<&Name> = gather(store.patched(&scope).chain(own));
         if !changed.is_empty() {
             names.retain(|name| !changed.contains(name));
             names.extend(changed.into_iter().filter(|name| !self.view(name.as_str()).is_empty()).cloned());
@@ -257,19 +257,19 @@ impl<'a> View<'a> {
     }
 
     fn entries(&self, table: Table) -> Vec<(Arc<str>, Json)> {
-        let mut puts: Vec<(&Slot, &Json)> = self.objects().flat_map(|object| object.puts_in(table)).collect();
-        puts.retain(|(slot, _)| self.shows(slot));
-        puts.sort_by_key(|(slot, _)| *slot);
-        // Of equal keys the last stays: the highest stamp.
-        let mut entries: BTreeMap<Arc<str>, Json> = BTreeMap::new();
-        entries.extend(puts.into_iter().map(|(slot, value)| (slot.1.clone(), value.clone())));
+        let puts = self.objects().flat_map(|object| object.puts_in(table)).filter(|(slot, _)| self.shows(slot));
+        let mut entries: BTreeMap<&Arc<str>, (Stamp, &Json)> = BTreeMap::new();
+        for ((_, key, stamp), value) in puts {
+            let shown = entries.entry(key).or_insert((*stamp, value));
+            *shown = (*stamp, value).max(*shown);
+        }
         for ((_, key), (_, value)) in self.own.iter().flat_map(|own| &own.puts).filter(|((of, _), _)| *of == table) {
             match value {
-                Some(value) => entries.insert(key.clone(), value.clone()),
+                Some(value) => entries.insert(key, (Stamp::MIN, value)),
                 None => entries.remove(key),
             };
         }
-        entries.into_iter().collect()
+        entries.into_iter().map(|(key, (_, value))| (key.clone(), value.clone())).collect()
     }
 
     fn updates(&self) -> impl Iterator<Item = &'a Blob> {

@@ -1,7 +1,9 @@
 //! A text as a live document of `yrs`.
 
 use std::collections::BTreeMap;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 
+use flexlog_cache_core::yjs::shared_types;
 use flexlog_cache_core::{self as core, Blob, Draft, Name};
 use yrs::updates::decoder::Decode;
 use yrs::{Doc, OffsetKind, Options, Transact, Transaction, TransactionMut, Update};
@@ -12,6 +14,9 @@ use crate::Stop;
 
 /// Above so many updates that a document has not taken, it is made anew.
 const INBOX_UPDATES: usize = 4096;
+const MIN_STACK_BYTES: usize = 2 << 20;
+const STACK_PER_TYPE: usize = 4 << 10;
+const FEW_TYPES: usize = 32;
 
 /// For each live document, the updates that it lacks; none where it must be made anew.
 #[derive(Default)]
@@ -44,12 +49,24 @@ pub struct Text {
     name: Name,
     id: u64,
     doc: Doc,
+    /// The shared types in all updates that it was given.
+    types: usize,
     hold: Hold,
 }
 
 /// With a new client id.
 pub(crate) fn new_doc() -> Doc {
     Doc::with_options(Options { offset_kind: OffsetKind::Utf16, ..Options::default() })
+}
+
+/// Runs `yrs` on a document with so many shared types. It recurses as deep as those are nested, which others decide, so with many it
+/// gets a stack of its own; only what is used of that takes memory. None if it panics.
+pub(crate) fn with_stack_for<R: Send>(types: usize, work: impl FnOnce() -> R + Send) -> Option<R> {
+    if types <= FEW_TYPES {
+        return catch_unwind(AssertUnwindSafe(work)).ok();
+    }
+    let builder = std::thread::Builder::new().stack_size(MIN_STACK_BYTES + STACK_PER_TYPE * types);
+    std::thread::scope(|scope| builder.spawn_scoped(scope, work).ok()?.join().ok())
 }
 
 impl Text {
@@ -59,7 +76,7 @@ impl Text {
             inner.texts.all.entry(name.clone()).or_default().insert(inner.texts.made, None);
             inner.texts.made
         });
-        Self { name, id, doc: new_doc(), hold }
+        Self { name, id, doc: new_doc(), types: 0, hold }
     }
 
     fn inbox<'a>(&self, inner: &'a mut Inner) -> &'a mut Option<Vec<Blob>> {
@@ -74,17 +91,22 @@ impl Text {
         let all = core::Txn::new(&inner.core, &mut Draft::default()).updates(self.name.as_str());
         // It is held, so it is missing only where it was taken away.
         let all = all.map_err(|stop| if stop == Stop::Miss { Stop::Denied(self.name.to_string()) } else { stop })?;
-        (self.doc, *self.inbox(inner)) = (new_doc(), Some(Vec::new()));
+        (self.doc, self.types, *self.inbox(inner)) = (new_doc(), 0, Some(Vec::new()));
         Ok(all)
     }
 
-    fn apply(&self, updates: &[Blob]) {
-        let mut txn = self.doc.transact_mut();
-        for update in updates {
-            let applied = Update::decode_v1(&update.0).map_err(|error| error.to_string());
-            if let Err(why) = applied.and_then(|update| txn.apply_update(update).map_err(|error| error.to_string())) {
-                tracing::warn!("an edit of '{}' is passed over, as it is wrong: {why}", self.name);
-            }
+    fn apply(&mut self, updates: &[Blob]) {
+        if updates.is_empty() {
+            return;
+        }
+        self.types += updates.iter().filter_map(|update| shared_types(&update.0)).sum::<usize>();
+        let wrong = with_stack_for(self.types, || {
+            let mut txn = self.doc.transact_mut();
+            let mut apply = |update: &Blob| txn.apply_update(Update::decode_v1(&update.0).ok()?).ok();
+            updates.iter().filter(|update| apply(update).is_none()).count()
+        });
+        if wrong != Some(0) {
+            tracing::warn!("edits of '{}' are passed over, as they are wrong", self.name);
         }
     }
 

@@ -1,18 +1,20 @@
 //! A site's two colors: its history, and its snapshots.
 //!
-//! A snapshot is cut into records. Each begins with the number of records that follow it (4 bytes, little-endian), and has the tags
+//! In the history marks have the tag `mark`. A snapshot is cut into records. Each begins with the number of records that follow it (4 bytes, little-endian), and has the tags
 //! `chunk` and its snapshot's: `site-ID` for a site's first mark, else `mark-POSITION`.
 
 use std::fmt::Display;
+use std::sync::Arc;
 use std::time::SystemTime;
 
 use flexlog_cache_core::site::{Beginning, FormatError, Ledger, Mark, Position, Record};
-use flexlog_client::{self as log, Client, Condition, Event, FeedOptions, Log, NextOutcome, PrevOutcome, SeqNum, Tag};
+use flexlog_client::{self as log, Client, Condition, Event, FeedOptions, Log, NextOutcome, SeqNum, Tag};
 
 use super::SiteError;
 
 const CHUNK_BYTES: usize = 1_000_000;
 const CHUNK_TAG: &str = "chunk";
+const MARK_TAG: &str = "mark";
 
 pub(super) fn failed(error: impl Display) -> SiteError {
     SiteError::Log(error.to_string())
@@ -28,6 +30,12 @@ pub(super) fn position(number: SeqNum) -> Position {
 
 fn tag(text: String) -> Result<Tag, SiteError> {
     Tag::new(text).map_err(failed)
+}
+
+/// A record of a history, as the log takes it.
+pub(super) fn for_log(bytes: Arc<[u8]>) -> Result<log::Record, SiteError> {
+    let tags = if Record::is_mark(&bytes) { vec![tag(MARK_TAG.to_owned())?] } else { Vec::new() };
+    log::Record::with_tags(log::Bytes::from_owner(bytes), tags).map_err(failed)
 }
 
 /// The name of a mark's snapshot.
@@ -91,18 +99,13 @@ impl Colors {
 
     /// The newest mark, and when it was written.
     pub(super) async fn newest(&self) -> Result<(Mark, Option<SystemTime>), SiteError> {
-        let mut upto = Some(SeqNum::MAX);
-        while let Some(at) = upto {
-            let PrevOutcome::Record { number, record } = self.history.read_prev(at).await.map_err(failed)? else {
-                break;
-            };
-            match Record::decode(record.payload()) {
-                Ok(Record::Mark(mark)) => return Ok((*mark, record.time())),
-                Err(error @ FormatError::Newer(_)) => return Err(self.unreadable(number, error)),
-                _ => upto = number.below(),
-            }
+        let Some((number, record)) = self.history.tag(tag(MARK_TAG.to_owned())?).last().await.map_err(failed)? else {
+            return Err(self.no_site());
+        };
+        match Record::decode(record.payload()) {
+            Ok(Record::Mark(mark)) => Ok((*mark, record.time())),
+            outcome => Err(self.unreadable(number, outcome.err().unwrap_or(FormatError::Foreign))),
         }
-        Err(self.no_site())
     }
 
     /// The first mark with its snapshot.
@@ -133,9 +136,20 @@ impl Colors {
     pub(super) async fn write_snapshot(&self, name: String, ledger: Box<Ledger>) -> Result<usize, SiteError> {
         let bytes = tokio::task::spawn_blocking(move || ledger.encode()).await.map_err(failed)?;
         let (tags, chunks) = (vec![tag(name)?, tag(CHUNK_TAG.to_owned())?], bytes.chunks(CHUNK_BYTES));
+        let mut last = None;
         for (chunk, left) in chunks.clone().zip((0..chunks.len() as u32).rev()) {
             let record = log::Record::with_tags([&left.to_le_bytes(), chunk].concat(), tags.clone()).map_err(failed)?;
-            self.snapshots.append_record(record).await.map_err(failed)?;
+            match (self.snapshots.append_record(record).await, last) {
+                (Ok(number), _) => last = Some(number),
+                (Err(error), None) => return Err(failed(error)),
+                (Err(error), Some(last)) => {
+                    // A record is gone once all of its tags are trimmed. Else the next trim of snapshots takes it.
+                    for tag in tags {
+                        _ = self.snapshots.tag(tag).trim(last).await;
+                    }
+                    return Err(failed(error));
+                }
+            }
         }
         Ok(bytes.len())
     }
@@ -147,7 +161,7 @@ impl Colors {
         tail: SeqNum,
     ) -> Result<Position, SiteError> {
         self.write_snapshot(snapshot_name(Position(0), Some(&mark)), Box::new(ledger)).await?;
-        let record = log::Record::new(Record::Mark(Box::new(mark)).encode()).map_err(failed)?;
+        let record = for_log(Record::Mark(Box::new(mark)).encode().into())?;
         match self.history.append_if(record.clone(), Condition::Tail(tail)).await {
             // The tail was of an epoch that has ended since.
             Err(log::AppendError::ConditionFailed { .. }) => {

@@ -2,17 +2,12 @@
 
 use std::sync::Arc;
 
-use flexlog_cache_core::site::is_update;
+use flexlog_cache_core::yjs::{is_update, shared_types};
 use tokio::sync::oneshot;
 use yrs::updates::decoder::Decode;
 use yrs::{ReadTxn, StateVector, Transact, Update};
 
-use crate::client::text::new_doc;
-
-/// `yrs` recurses as deep as shared types are nested. A level takes 6 bytes of an update at least; only what is used of a stack
-/// takes memory.
-const STACK_PER_BYTE: usize = 128;
-const MIN_STACK_BYTES: usize = 8 << 20;
+use crate::client::text::{new_doc, with_stack_for};
 
 /// Yjs updates as one, without what is deleted. None if any of them is wrong: then the text stays as it is.
 #[must_use]
@@ -24,16 +19,7 @@ pub fn compact(updates: &[Arc<[u8]>]) -> Option<Vec<u8>> {
         drop(txn);
         Some(doc.transact().encode_state_as_update_v1(&StateVector::default()))
     };
-    let stack = MIN_STACK_BYTES + STACK_PER_BYTE * updates.iter().map(|update| update.len()).sum::<usize>();
-    let merged = std::thread::scope(|scope| {
-        std::thread::Builder::new()
-            .name("compact".to_owned())
-            .stack_size(stack)
-            .spawn_scoped(scope, merge)
-            .ok()?
-            .join()
-            .ok()?
-    });
+    let merged = with_stack_for(updates.iter().map(|update| shared_types(update)).sum::<Option<usize>>()?, merge)?;
     merged.filter(|merged| is_update(merged))
 }
 

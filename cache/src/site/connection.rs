@@ -2,13 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::time::{Duration, SystemTime};
 
 use flexlog_cache_core::frame::{self, Assembler};
-use flexlog_cache_core::limits::{
-    MAX_FOLLOWED_BYTES, MAX_HELLO_BYTES, MAX_NAME_BYTES, MAX_REPLY_BYTES, MAX_REQUEST_BYTES, MAX_TXN_BYTES,
-};
+use flexlog_cache_core::limits::{MAX_HELLO_BYTES, MAX_NAME_BYTES, MAX_REPLY_BYTES, MAX_TXN_BYTES};
 use flexlog_cache_core::message::{ToCache, ToSite, VERSION};
 use flexlog_cache_core::site::{Input, Report, SessionId, User};
 use flexlog_cache_core::{Millis, Scope};
@@ -47,6 +45,8 @@ pub(super) enum Request {
 struct Signals {
     /// No message is read before this.
     throttled_until: AtomicU64,
+    /// Part of a message has come. On a slow link the cache must not take the wait for the rest for silence.
+    receiving: Notify,
     /// Ends the connection at once.
     overflow: Notify,
 }
@@ -146,11 +146,18 @@ impl Door {
             .map_or_else(|| Some("it is starting, or has stopped".to_owned()), |report| report.unavailable.clone())
     }
 
-    pub(super) async fn converse<S: AsyncRead + AsyncWrite + Unpin>(&self, socket: WebSocketStream<S>) {
+    pub(super) async fn converse<S: AsyncRead + AsyncWrite + Unpin>(
+        &self,
+        socket: WebSocketStream<S>,
+        has_entered: &AtomicBool,
+    ) {
         let (sink, stream) = socket.split();
         let (mut writer, mut reader) = (Writer(sink), Reader { stream, assembler: Assembler::default() });
         let ending = match timeout(GREETING, self.greet(&mut reader)).await.unwrap_or(Err(None)) {
-            Ok((user, until)) => self.attend(user, until, &mut reader, &mut writer).await,
+            Ok((user, until)) => {
+                has_entered.store(true, Relaxed);
+                self.attend(user, until, &mut reader, &mut writer).await
+            }
             Err(ending) => ending,
         };
         // To close with something unread could throw the last message away.
@@ -167,7 +174,7 @@ impl Door {
         &self,
         reader: &mut Reader<S>,
     ) -> Result<(User, SystemTime), Ending> {
-        let token = match reader.next(MAX_HELLO_BYTES).await? {
+        let token = match reader.next(|_| MAX_HELLO_BYTES, &Notify::new()).await? {
             (ToSite::Hello { version: VERSION, token }, _) => token,
             (ToSite::Hello { version, .. }, _) => {
                 return Err(bye(format!("it speaks version {VERSION}, and the cache {version}: update the older")));
@@ -208,6 +215,10 @@ impl Door {
                     biased;
                     () = &mut expiry => return Some(ToCache::Bye { why: "the token has expired: get a new one".to_owned(), renew: true }),
                     next = outbox.recv() => next?,
+                    () = signals.receiving.notified() => {
+                        writer.send(&ToCache::Receiving, true).await?;
+                        continue;
+                    }
                 };
                 if matches!(message, ToCache::Bye { .. }) {
                     return Some(message);
@@ -236,21 +247,18 @@ impl Door {
         S: AsyncRead + AsyncWrite + Unpin,
     {
         let room = Arc::new(Semaphore::new(INBOUND_BYTES));
-        let mut limit = MAX_REQUEST_BYTES;
         // The writer says that the token has expired, between two of its messages.
         while SystemTime::now() < until {
             let throttled_until = super::driver::instant(signals.throttled_until.load(Relaxed));
             if throttled_until > tokio::time::Instant::now() {
                 tokio::time::sleep_until(throttled_until).await;
             }
-            let (message, mut length) = reader.next(limit).await?;
-            // Decoded, a message takes many times its bytes. Only the one that resumes may be long.
+            let (message, mut length) = reader.next(ToSite::limit, &signals.receiving).await?;
+            // Decoded, a message takes many times its bytes.
             match &message {
-                ToSite::Resume(resume) if resume.scopes.len() > MAX_FOLLOWED_BYTES / MIN_BYTES => {
-                    return Err(bye("the cache follows too many names: lower its capacity, or hold prefixes"));
-                }
-                ToSite::Resume(resume) => {
-                    (length, limit) = (length.max(resume.scopes.len() * MIN_BYTES), MAX_TXN_BYTES + MAX_HELLO_BYTES)
+                ToSite::Resume(resume) => length = length.max(resume.scopes.len() * MIN_BYTES),
+                ToSite::Submit { body, .. } if body.size() > MAX_TXN_BYTES => {
+                    return Err(bye(format!("a transaction has more than {MAX_TXN_BYTES} bytes: update the cache")));
                 }
                 ToSite::Submit { body, .. } => length = length.max(body.size()),
                 _ => {}
@@ -272,7 +280,9 @@ struct Reader<S> {
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Reader<S> {
-    async fn next(&mut self, limit: usize) -> Result<(ToSite, usize), Ending> {
+    /// `limit_of` says how long a message may be, by its first frame.
+    async fn next(&mut self, limit_of: fn(&[u8]) -> usize, receiving: &Notify) -> Result<(ToSite, usize), Ending> {
+        let mut limit = None;
         loop {
             let frame = match timeout(SILENCE, self.stream.next()).await {
                 Ok(Some(Ok(Message::Binary(frame)))) => frame,
@@ -286,11 +296,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Reader<S> {
                 }
                 _ => return Err(None),
             };
+            let limit = *limit.get_or_insert_with(|| limit_of(&frame));
             if let Some(message) =
                 self.assembler.push(&frame, limit).map_err(|error| bye(format!("{error}: update the cache")))?
             {
                 return Ok(message);
             }
+            receiving.notify_one();
         }
     }
 }

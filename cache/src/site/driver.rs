@@ -11,7 +11,7 @@ use tokio::sync::{Notify, Semaphore, mpsc, watch};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, MissedTickBehavior};
 
-use super::colors::{Colors, number, position, snapshot_name};
+use super::colors::{Colors, for_log, number, position, snapshot_name};
 use super::config::Dial;
 use super::connection::{Outboxes, Request};
 use super::{SiteConfig, SiteError};
@@ -108,6 +108,7 @@ impl<'a> Driver<'a> {
         let mut ticks = tokio::time::interval(Duration::from_millis(TICK));
         ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
         let (mut owns, mut inputs, mut asked) = (Vec::new(), Vec::new(), Vec::new());
+        let mut has_resigned = false;
         driver.core.handle(now(), Input::Day(today()));
         loop {
             tokio::select! {
@@ -115,7 +116,12 @@ impl<'a> Driver<'a> {
                 _ = from_peers.recv_many(&mut inputs, BATCH), if driver.core.has_room() => {}
                 1.. = requests.recv_many(&mut asked, BATCH) => {}
                 () = tokio::task::yield_now(), if driver.core.is_busy() => {}
-                () = resign.notified() => inputs.push(Input::Resign),
+                () = resign.notified(), if !has_resigned => {
+                    // It holds for the next core too, if this one is deposed before it has resigned.
+                    resign.notify_one();
+                    has_resigned = true;
+                    inputs.push(Input::Resign);
+                }
                 _ = ticks.tick() => {
                     inputs.push(Input::Day(today()));
                     while driver.tasks.try_join_next().is_some() {}
@@ -244,8 +250,7 @@ async fn read(
 }
 
 async fn append(history: &Log, at: Position, records: Vec<Arc<[u8]>>) -> Result<(), String> {
-    let records: Result<_, _> =
-        records.into_iter().map(|record| log::Record::new(log::Bytes::from_owner(record))).collect();
+    let records: Result<_, _> = records.into_iter().map(for_log).collect();
     let appended =
         history.append_batch_if(records.map_err(|error| error.to_string())?, &[Condition::Tail(number(at))]).await;
     appended.map(drop).map_err(|error| error.to_string())

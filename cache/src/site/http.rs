@@ -1,7 +1,9 @@
 //! A site's port: WebSockets at `/cache`, and `/health`.
 
+use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use http_body_util::Full;
@@ -16,7 +18,7 @@ use parking_lot::Mutex;
 use serde_json::json;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::task::JoinSet;
+use tokio::task::{AbortHandle, JoinSet};
 use tokio_rustls::TlsAcceptor;
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::handshake::server::create_response_with_body;
@@ -32,37 +34,71 @@ const PAUSE: Duration = Duration::from_millis(100);
 /// Serves until it is dropped, and its connections end with it.
 pub(super) async fn serve(listener: TcpListener, door: Door, tls: Option<Arc<rustls::ServerConfig>>, limit: usize) {
     let (door, mut connections, mut was_full) = (Arc::new(door), JoinSet::new(), false);
+    // Those that may not have shown a token yet, the oldest first.
+    let mut strangers: VecDeque<(AbortHandle, Arc<AtomicBool>)> = VecDeque::new();
+    let is_settled = |(task, has_entered): &mut (AbortHandle, Arc<AtomicBool>)| {
+        task.is_finished() || has_entered.load(Ordering::Relaxed)
+    };
     loop {
-        let accepted = listener.accept().await;
+        let stream = match listener.accept().await {
+            Ok((stream, _)) => stream,
+            Err(error) => {
+                tracing::warn!("cannot accept a connection: {error}; raise the limit of open files");
+                tokio::time::sleep(PAUSE).await;
+                continue;
+            }
+        };
         while connections.try_join_next().is_some() {}
+        while strangers.pop_front_if(is_settled).is_some() {}
+        // Sockets without a token must not keep users out.
+        if (connections.len() >= limit || strangers.len() >= limit)
+            && let Some((oldest, _)) = strangers.pop_front()
+        {
+            oldest.abort();
+            if connections.len() >= limit {
+                connections.join_next().await;
+            }
+        }
         let is_full = connections.len() >= limit;
         if is_full && !was_full {
             tracing::warn!("the site has {limit} connections, and closes new ones: raise its limit, or add a site");
         }
         was_full = is_full;
-        match accepted {
-            Ok(_) if is_full => {}
-            Ok((stream, _)) => _ = connections.spawn(secure(stream, door.clone(), tls.clone())),
-            Err(error) => {
-                tracing::warn!("cannot accept a connection: {error}; raise the limit of open files");
-                tokio::time::sleep(PAUSE).await;
-            }
+        if !is_full {
+            let has_entered = Arc::new(AtomicBool::new(false));
+            strangers.push_back((
+                connections.spawn(secure(stream, door.clone(), tls.clone(), has_entered.clone())),
+                has_entered,
+            ));
         }
     }
 }
 
-async fn secure(stream: TcpStream, door: Arc<Door>, tls: Option<Arc<rustls::ServerConfig>>) -> Option<()> {
+async fn secure(
+    stream: TcpStream,
+    door: Arc<Door>,
+    tls: Option<Arc<rustls::ServerConfig>>,
+    has_entered: Arc<AtomicBool>,
+) -> Option<()> {
     stream.set_nodelay(true).ok()?;
     match tls {
-        None => connection(stream, &door).await,
+        None => connection(stream, &door, &has_entered).await,
         Some(tls) => {
-            connection(tokio::time::timeout(GREETING, TlsAcceptor::from(tls).accept(stream)).await.ok()?.ok()?, &door)
-                .await
+            connection(
+                tokio::time::timeout(GREETING, TlsAcceptor::from(tls).accept(stream)).await.ok()?.ok()?,
+                &door,
+                &has_entered,
+            )
+            .await
         }
     }
 }
 
-async fn connection(stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static, door: &Door) -> Option<()> {
+async fn connection(
+    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    door: &Door,
+    has_entered: &AtomicBool,
+) -> Option<()> {
     let upgrade = Mutex::new(None);
     let service = service_fn(|request| std::future::ready(Ok::<_, Infallible>(respond(request, door, &upgrade))));
     let http =
@@ -71,6 +107,7 @@ async fn connection(stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static
     let upgraded = TokioIo::new(upgrade.into_inner()?.await.ok()?);
     door.converse(
         WebSocketStream::from_raw_socket(upgraded, Role::Server, Some(crate::client::socket::config())).await,
+        has_entered,
     )
     .await;
     Some(())

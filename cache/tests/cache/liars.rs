@@ -1,6 +1,7 @@
 //! Clients that break the protocol get an answer or are sent away, and others are served on.
 
 use std::sync::Arc;
+use std::time::UNIX_EPOCH;
 
 use flexlog_cache::Refusal;
 use flexlog_cache_core::frame::{self, Assembler, MAX_FRAME_BYTES};
@@ -45,7 +46,7 @@ impl Liar {
         loop {
             let frame = soon("an answer", self.0.next()).await.unwrap().unwrap().into_data();
             match assembler.push(&frame, usize::MAX).unwrap() {
-                None | Some((ToCache::Update(_), _)) => {}
+                None | Some((ToCache::Update(_) | ToCache::Receiving, _)) => {}
                 Some((message, _)) => return message,
             }
         }
@@ -85,11 +86,11 @@ async fn what_breaks_the_protocol_ends_its_connection_alone() {
     }
     let mut forged = Point::default();
     forged.vector.add(Dot { site: SiteId(1), n: 1 });
-    let many = vec!["own/x".try_into().unwrap(); 600_000];
+    let many = vec!["own/x".try_into().unwrap(); 100_001];
     for (message, said) in [
         (submit("own/n", 1, Op::Count(1)), "breaks the protocol"),
         (ToSite::Resume(Resume { point: forged, ..Resume::default() }), "another group"),
-        (ToSite::Resume(Resume { scopes: many, ..Resume::default() }), "too many names"),
+        (ToSite::Resume(Resume { scopes: many, ..Resume::default() }), "not of this version"),
     ] {
         let mut liar = Liar::greeted(&rig).await;
         liar.say(message).await;
@@ -102,7 +103,11 @@ async fn what_breaks_the_protocol_ends_its_connection_alone() {
 async fn what_would_harm_its_readers_is_refused() {
     let rig = Rig::new(1).await;
     let mut liar = Liar::welcomed(&rig).await;
-    liar.say(ToSite::Run { secret: Secret([7; 16]), day: Day(u32::MAX) }).await;
+    liar.say(ToSite::Run {
+        secret: Secret([7; 16]),
+        day: Day((UNIX_EPOCH.elapsed().unwrap().as_secs() / 86_400) as u32),
+    })
+    .await;
     let nested = [&[1, 1, 5, 0, 8, 1, 1, b't', 1][..], &[117, 1].repeat(400_000), &[126, 0]].concat();
     for (message, said) in [
         (submit("other", 1, Op::Count(1)), "for lack of rights"),
@@ -124,5 +129,62 @@ async fn what_would_harm_its_readers_is_refused() {
     liar.say(ToSite::Run { secret: Secret([8; 16]), day: Day(1) }).await;
     liar.say(submit("own/n", 1, Op::Count(1))).await;
     assert!(matches!(liar.hear().await, ToCache::Refused(_, 1, Refusal::Expired)));
+    liar.say(ToSite::Again).await;
+    liar.say(ToSite::Run { secret: Secret([9; 16]), day: Day(u32::MAX) }).await;
+    liar.say(submit("own/n", 1, Op::Count(1))).await;
+    assert!(matches!(liar.hear().await, ToCache::Later(_)));
     counts(&rig.cache(&[0]).await, "own/n", 1).await;
+}
+
+#[tokio::test]
+async fn shared_types_that_are_nested_without_end_do_not_overflow_a_reader() {
+    const DEPTH: u32 = 50_000;
+    let number = |mut n: u32| {
+        std::iter::from_fn(move || {
+            (n > 0).then(|| {
+                (n & 0x7f) as u8
+                    | if {
+                        n >>= 7;
+                        n
+                    } > 0
+                    {
+                        0x80
+                    } else {
+                        0
+                    }
+            })
+        })
+    };
+    // Client 5 puts an array into the array "a", one into that, and so on; and deletes the first.
+    let mut update: Vec<u8> =
+        [1].into_iter().chain(number(DEPTH)).chain([5, 0, 7, 1, 1, b'a', 0, 7, 0, 5, 0, 0]).collect();
+    (1..DEPTH - 1).for_each(|parent| update.extend([7, 0, 5].into_iter().chain(number(parent)).chain([0])));
+    update.extend([1, 5, 1, 0, 1]);
+
+    let rig = Rig::new(1).await;
+    let (mut liar, cache) = (Liar::welcomed(&rig).await, rig.cache(&[0]).await);
+    liar.say(ToSite::Run {
+        secret: Secret([7; 16]),
+        day: Day((UNIX_EPOCH.elapsed().unwrap().as_secs() / 86_400) as u32),
+    })
+    .await;
+    liar.say(submit("own/text", 1, Op::Edit(Blob(update.clone().into())))).await;
+    assert!(matches!(liar.hear().await, ToCache::Taken(..)));
+    let mut text = cache.text("own/text").await.unwrap();
+    crate::text::insert(&mut text, 0, "fine");
+    crate::text::reads(&mut text, "fine").await;
+    assert!(flexlog_cache::site::compact(&[update.into()]).is_some_and(|merged| merged.len() < 100));
+}
+
+#[tokio::test]
+async fn sockets_without_a_token_keep_no_user_out() {
+    let rig = Rig::with(1, |config| config.connections(4)).await;
+    let (first, mut idle) = (rig.cache(&[0]).await, Vec::new());
+    write(&first, |tx| tx.counter("n").add(1)).await;
+    for _ in 0..20 {
+        idle.push(TcpStream::connect(rig.site(0).address()).await.unwrap());
+    }
+    let second = rig.cache(&[0]).await;
+    assert_eq!(soon("a read", second.transact(|tx| tx.counter("n").get())).await.unwrap().0, 1);
+    assert_eq!(first.status().problem, None);
 }

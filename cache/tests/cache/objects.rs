@@ -172,3 +172,19 @@ async fn calls_are_serializable_and_only_they_write_what_is_strict() {
     let direct = cache.transact(|tx| tx.counter("strict/tickets").add(1)).await;
     assert_eq!(direct.unwrap_err(), Stop::Denied("strict/tickets".into()));
 }
+
+#[tokio::test]
+async fn a_cache_that_follows_more_than_it_can_name_connects_again() {
+    let rig = Rig::new(1).await;
+    let (writer, cache) = (rig.cache(&[0]).await, rig.builder(&[0]).capacity(10_000).open().await.unwrap());
+    let names: Vec<String> = (0..9000).map(|index| format!("{index:0500}")).collect();
+    let (first, last) = (&names[0], &names[8999]);
+    write(&writer, |tx| tx.counter(first).add(1).and(tx.counter(last).add(1))).await;
+    read(&cache, |tx| tx.need(&names)).await;
+    rig.places[0].front.set(Wire::Closed);
+    status(&cache, |status| status.is_offline).await;
+    rig.places[0].front.set(Wire::Open);
+    write(&writer, |tx| tx.counter(first).add(1).and(tx.counter(last).add(1))).await;
+    counts(&cache, first, 2).await;
+    assert_eq!(read(&cache, |tx| tx.counter(last).get()).await, 2);
+}

@@ -156,3 +156,42 @@ async fn a_user_over_its_limits_waits_and_others_go_on() {
     write(&bob, |tx| tx.counter("n").add(1)).await;
     counts(&greedy, "n", 1).await;
 }
+
+#[tokio::test]
+async fn what_a_site_has_learnt_holds_after_a_start_while_another_is_away() {
+    let mut rig = Rig::new(4).await;
+    rig.burn(3);
+    rig.remove(3, 0).await;
+    let cache = rig.cache(&[0]).await;
+    assert_eq!(soon("the removal is over", cache.call("ticket", ())).await, Ok(json!(1)));
+    rig.burn(2);
+    rig.places[0].site.take().unwrap().stop().await.unwrap();
+
+    // Without a strict prefix of its own.
+    let config =
+        SiteConfig::new(rig.places[0].client.clone()).listen("127.0.0.1:0").procedure("ticket", crate::rig::ticket);
+    let site =
+        flexlog_cache::Site::start(config, |_: &str| Ok(crate::rig::rights("ann", &["/"], &["/"]))).await.unwrap();
+    assert!(soon("it serves", site.serving()).await);
+    let cache = Cache::builder().site(site.url()).open().await.unwrap();
+    assert_eq!(soon("the home answers", cache.call("ticket", ())).await, Ok(json!(2)));
+    let direct = cache.transact(|tx| tx.counter("strict/tickets").add(1)).await;
+    assert_eq!(direct.unwrap_err(), flexlog_cache::Stop::Denied("strict/tickets".into()));
+}
+
+#[tokio::test]
+async fn a_full_site_takes_what_makes_room() {
+    let rig = Rig::with(1, |config| {
+        let mut limits = Limits::default();
+        limits.site_bytes = 100_000;
+        config.limits(limits)
+    })
+    .await;
+    let (waiting, cleaning) = (rig.cache(&[0]).await, rig.cache(&[0]).await);
+    write(&waiting, |tx| tx.register("big").put("x".repeat(101_000))).await;
+    let (_, commit) = waiting.transact(|tx| tx.counter("n").add(1)).await.unwrap();
+    status(&waiting, |status| status.problem.as_ref().is_some_and(|problem| problem.contains("it is full"))).await;
+    write(&cleaning, |tx| tx.register("big").put(())).await;
+    soon("there is room", commit.durable()).await.unwrap();
+    counts(&cleaning, "n", 1).await;
+}

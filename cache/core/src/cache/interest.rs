@@ -156,7 +156,17 @@ impl CacheCore {
         }
     }
 
-    /// Asks for what was held while the connection began.
+    /// Evicts what there was no room to name as the connection began.
+    pub(super) fn evict_unnamed(&mut self) {
+        let unnamed: Vec<Scope> =
+            self.state.scopes.iter().filter(|scope| !self.links.was_asked(scope)).cloned().collect();
+        for scope in unnamed {
+            self.change(Change::Evicted(scope.clone()));
+            self.interests.weigh(&scope, &self.state);
+        }
+    }
+
+    /// Asks for what was not named as the connection began, or was held since.
     pub(super) fn ask_for_missing(&mut self, now: Millis) {
         let is_missing =
             |(scope, interest): &(&Scope, &Interest)| interest.failure.is_none() && !self.state.scopes.contains(*scope);

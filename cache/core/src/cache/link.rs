@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::{CacheCore, Connection, Output};
 use crate::frame::{self, Assembler};
-use crate::limits::{MAX_REPLY_BYTES, PATIENCE};
+use crate::limits::{MAX_REPLY_BYTES, MAX_RESUMED_OBJECTS, MAX_RESUMED_SCOPES, PATIENCE};
 use crate::message::{Resume, ToCache, ToSite, VERSION};
 use crate::{Day, Millis, Name, Scope};
 
@@ -188,11 +188,16 @@ impl CacheCore {
             objects.map(|(name, object)| (object.hash(name).to_le_bytes(), name.clone())).collect();
         // The last run may go on, and an open call's answer may come after the call has left the queue.
         let runs = self.state.runs().chain(self.run.map(|(run, _)| run)).chain(self.calls.open_run());
+        let mut bytes = 0;
+        let fits = |scope: &&Scope| {
+            bytes += scope.as_str().len();
+            bytes <= MAX_RESUMED_SCOPES.1
+        };
         let resume = Resume {
             point: self.state.point.clone(),
             runs: runs.filter(|run| run.day.is_some()).map(|run| run.secret).collect(),
-            scopes: self.interests.scopes().cloned().collect(),
-            hashes: hashes.iter().map(|(hash, _)| *hash).collect(),
+            scopes: self.interests.scopes().take(MAX_RESUMED_SCOPES.0).take_while(fits).cloned().collect(),
+            hashes: hashes.iter().take(MAX_RESUMED_OBJECTS).map(|(hash, _)| *hash).collect(),
         };
         if let Some(link) = &mut self.links.main {
             link.phase = Phase::Resuming(hashes);
@@ -222,6 +227,7 @@ impl CacheCore {
                 self.links.failures = 0;
             }
             (ToCache::Bye { why, .. }, _) => self.fail(now, connection, why),
+            (ToCache::Receiving, _) => {}
             (ToCache::Fit, Phase::Probing) => {
                 let better = self.links.probe.take();
                 self.close_all();

@@ -10,6 +10,7 @@ use crate::{Millis, RunId};
 
 /// How long a site that takes nothing is left alone.
 const PAUSE: Millis = 2000;
+const MIN_WINDOW_BYTES: usize = 4 << 10;
 
 #[derive(Debug, Default)]
 pub(super) struct Outbox {
@@ -18,6 +19,9 @@ pub(super) struct Outbox {
     /// What was sent and not acknowledged, with its cost.
     in_flight: VecDeque<(Ticket, usize)>,
     in_flight_bytes: usize,
+    /// By how much the window is narrower than it may be. It closes when a transaction is not taken, so that the next refusal does
+    /// not cost a whole window again, and doubles with each acknowledgement.
+    narrowed: usize,
     /// The run that the site was last told.
     run: Option<RunId>,
     /// When to send again.
@@ -47,6 +51,7 @@ impl Outbox {
     pub(super) fn acknowledge(&mut self, run: RunId, count: u64) {
         let taken = self.taken.entry(run).or_default();
         *taken = count.max(*taken);
+        self.narrowed = self.narrowed.saturating_sub((WINDOW_BYTES - self.narrowed).max(MIN_WINDOW_BYTES));
         if self.paused.is_none() {
             self.problem = None;
         }
@@ -69,7 +74,7 @@ impl CacheCore {
     /// Begins again with the first transaction that is not acknowledged.
     pub(super) fn send_again(&mut self, now: Millis) {
         self.outbox.in_flight.clear();
-        (self.outbox.in_flight_bytes, self.outbox.paused) = (0, None);
+        (self.outbox.in_flight_bytes, self.outbox.paused, self.outbox.narrowed) = (0, None, WINDOW_BYTES);
         self.send(now, &ToSite::Again);
     }
 
@@ -92,7 +97,8 @@ impl CacheCore {
         let (sendable, mut messages) = (self.journal.sendable(&self.state), Vec::new());
         for entry in queue.range(next..).take_while(|entry| entry.ticket <= sendable) {
             let cost = entry.body.cost();
-            let Some(day) = entry.run.day.filter(|_| outbox.in_flight_bytes + cost <= WINDOW_BYTES) else { break };
+            let fits = outbox.in_flight.is_empty() || outbox.in_flight_bytes + cost <= WINDOW_BYTES - outbox.narrowed;
+            let Some(day) = entry.run.day.filter(|_| fits) else { break };
             if outbox.run.replace(entry.run.id) != Some(entry.run.id) {
                 messages.push(ToSite::Run { secret: entry.run.secret, day });
             }

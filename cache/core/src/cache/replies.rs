@@ -1,14 +1,14 @@
 //! What a cache makes of a site's welcome, updates and refusals.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::state::{Change, Entry};
-use super::{CacheCore, Event, Output};
-use crate::limits::RUN_DAYS;
+use super::{CacheCore, Event, Output, Ticket};
+use crate::limits::{MAX_RESUMED_OBJECTS, RUN_DAYS};
 use crate::message::{Body, Update, Welcome};
 use crate::mistake::{Mistake, planted};
-use crate::{Millis, Name, Op, Refusal, RunId, Stamp, Stop, Write};
+use crate::{Millis, Name, Op, Refusal, RunId, Stamp, Stop, Write, gather};
 
 impl CacheCore {
     /// # Errors
@@ -33,26 +33,19 @@ impl CacheCore {
         }
         self.run.iter_mut().for_each(|(run, _)| _ = run.day.get_or_insert(day));
 
+        self.evict_unnamed();
         // What differs is emptied first, so that what the site does not send is gone.
-        let stale: BTreeSet<[u8; 8]> = stale.into_iter().collect();
-        let stale: BTreeSet<Name> =
-            hashes.into_iter().filter(|(hash, _)| stale.contains(hash)).map(|(_, name)| name).collect();
+        let stale: BTreeSet<[u8; 8]> = gather(stale);
+        let stale =
+            hashes.into_iter().enumerate().filter(|(at, (hash, _))| *at >= MAX_RESUMED_OBJECTS || stale.contains(hash));
+        let stale: BTreeSet<Name> = gather(stale.map(|(_, (_, name))| name));
         update.objects.splice(..0, stale.iter().map(|name| (name.clone(), Arc::default())));
-        // Without a copy of a text there is no telling whether an edit builds on lost ones.
-        let is_unsure = |name: &Name| stale.contains(name) || self.state.covering(name.as_str()).is_none();
-        let edits = self
-            .state
-            .queue
-            .iter()
-            .flat_map(|entry| entry.body.writes())
-            .filter(|write| write.edits().next().is_some());
-        let unsure: BTreeSet<Name> =
-            edits.map(|write| &write.name).filter(|name| is_rewound && is_unsure(name)).cloned().collect();
+        let uprooted = if is_rewound { self.built_on_lost(&stale, &update) } else { BTreeSet::new() };
         let is_expired = |entry: &Entry| entry.run.day.is_some_and(|run| run < day.minus(RUN_DAYS));
         self.take_back(|entry| match entry.body.writes().iter().find(|write| !access.may_write(write.name.as_str())) {
             _ if is_expired(entry) => Some(Refusal::Expired),
             Some(write) => Some(Refusal::Denied(write.name.to_string())),
-            None => entry.body.writes().iter().any(|write| is_edit_of(write, &unsure)).then_some(Refusal::Lost),
+            None => uprooted.contains(&entry.ticket).then_some(Refusal::Lost),
         });
         if is_rewound {
             let has_text =
@@ -61,8 +54,14 @@ impl CacheCore {
             self.outputs.push(Output::Event(Event::Rewound));
             // Times may repeat from here on, so they are stamped with another run.
             self.run = None;
+            // Lays the queue on top anew: registers and maxima there may still be those of lost transactions.
+            self.change(Change::Refused(Vec::new(), Vec::new()));
         }
+        // An object that others' writes have brought back to what it was does not come, and yet own ones leave its top.
+        let settled = self.state.stable_by(&update).flat_map(|entry| entry.body.writes());
+        let settled = settled.map(|write| write.name.clone()).collect();
         self.updated(now, Box::new(update));
+        self.tell_changed(settled);
         // A call that has left the queue was stable. If the site lacks it, it was lost or is forgotten.
         if let Some((_, call)) = &self.calls.open
             && !self.outbox.has(call.run.id, call.count)
@@ -75,13 +74,40 @@ impl CacheCore {
         Ok(())
     }
 
+    /// The transactions that may build on what was lost with sites. Its author may send that again, and it would come after them.
+    fn built_on_lost(&self, stale: &BTreeSet<Name>, update: &Update) -> BTreeSet<Ticket> {
+        let own: BTreeSet<Stamp> = gather(self.state.queue.iter().map(Entry::stamp));
+        // Of equal names the last counts.
+        let mut fresh = BTreeMap::new();
+        fresh.extend(update.objects.iter().map(|(name, object)| (name, object)));
+        let is_unsure = |name: &Name, op: &Op| match op {
+            Op::Put { table, key, seen, .. } => {
+                let object = fresh.get(name).copied().or_else(|| self.state.store.get(name.as_str()));
+                let is_left =
+                    |put: &Stamp| object.is_some_and(|left| left.puts.contains_key(&(*table, key.clone(), *put)));
+                !seen.iter().all(|put| own.contains(put) || is_left(put))
+            }
+            // Without a copy of a text there is no telling.
+            Op::Edit(_) => stale.contains(name) || self.state.covering(name.as_str()).is_none(),
+            Op::Count(_) | Op::Raise(_) | Op::Assign(_) => false,
+        };
+        let builds_on = |write: &Arc<Write>| write.ops.iter().any(|op| is_unsure(&write.name, op));
+        gather(
+            self.state
+                .queue
+                .iter()
+                .filter(|entry| entry.is_far_ahead_of(update.time) || entry.body.writes().iter().any(builds_on))
+                .map(|entry| entry.ticket),
+        )
+    }
+
     pub(super) fn updated(&mut self, now: Millis, mut update: Box<Update>) {
         self.links.set_day(update.day);
         update.runs.iter().for_each(|(run, count)| self.outbox.acknowledge(*run, *count));
         let answers = std::mem::take(&mut update.answers);
         let (state, mut changed) = (&self.state, Vec::new());
         let own = state.stable_by(&update).filter(|entry| entry.body != Body::Empty);
-        let own: BTreeSet<Stamp> = own.map(Entry::stamp).collect();
+        let own: BTreeSet<Stamp> = gather(own.map(Entry::stamp));
         for (scope, _) in &update.failed {
             changed.extend(state.store.within(scope).map(|(name, _)| name.clone()));
         }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::Ticket;
+use crate::limits::MAX_TIME_STEP;
 use crate::message::{Body, Point, Update};
 use crate::mistake::{Mistake, planted};
 use crate::{Access, Day, Name, Object, RunId, Scope, Secret, Stamp, Store};
@@ -37,6 +38,11 @@ pub(super) struct Entry {
 impl Entry {
     pub(super) fn stamp(&self) -> Stamp {
         Stamp { time: self.time, run: self.run.id }
+    }
+
+    /// Whether a site whose highest time is this would refuse it.
+    pub(super) fn is_far_ahead_of(&self, time: u64) -> bool {
+        self.time > time.saturating_add(MAX_TIME_STEP)
     }
 }
 
@@ -153,7 +159,9 @@ impl State {
 
     fn push(&mut self, entry: Entry) {
         entry.body.writes().iter().for_each(|write| self.store.push(entry.stamp(), write));
-        self.time = self.time.max(entry.time);
+        if entry.body != Body::Empty {
+            self.time = self.time.max(entry.time);
+        }
         self.last = self.last.max(entry.ticket);
         self.queue_bytes += entry.body.cost();
         self.queue.push_back(entry);
@@ -182,7 +190,9 @@ impl State {
         }
         self.point = update.point;
         if !planted(Mistake::OwnTimeOnly) {
-            self.time = self.queue.back().map_or(0, |entry| entry.time).max(update.time);
+            // Were the next to follow one that was taken back for its time, it would be refused too.
+            let counts = |entry: &&Entry| entry.body != Body::Empty || !entry.is_far_ahead_of(update.time);
+            self.time = self.queue.iter().rfind(counts).map_or(0, |entry| entry.time).max(update.time);
         }
     }
 

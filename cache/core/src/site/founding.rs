@@ -30,7 +30,7 @@ impl Beginning {
             day: Day(0),
             forgotten: Day(0),
             group,
-            strict: Vec::new(),
+            settled: 0,
             read: BTreeMap::new(),
             problems: Vec::new(),
         };
@@ -44,10 +44,10 @@ impl Beginning {
         ledger.stabilize(&first.vector.meet(&newest.stable));
         let (mut group, day) = (newest.group.clone(), newest.day);
         group.join(&first.group);
-        let (stable, strict) = (ledger.stable().clone(), newest.strict.clone());
+        let (stable, settled) = (ledger.stable().clone(), 0);
         let (read, problems) = (BTreeMap::new(), Vec::new());
         let mark =
-            Mark { site, cluster, writer: None, is_first: true, stable, day, group, strict, read, problems, ..first };
+            Mark { site, cluster, writer: None, is_first: true, stable, day, group, settled, read, problems, ..first };
         Self { mark, ledger }
     }
 

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::limits::MAX_SITES;
 use crate::message::Point;
-use crate::{Secret, SiteId, Vector, frame};
+use crate::{Scope, Secret, SiteId, Vector, frame};
 
 /// A site that was added and not removed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -15,6 +15,8 @@ pub struct Member {
     pub number: u64,
     /// How often its address was changed, and where other sites find its log.
     pub address: (u32, String),
+    /// How often it has changed what only procedures write, and what that is. It counts at all sites.
+    pub strict: (u32, Vec<Scope>),
     /// Whether all other sites know it. Until then it serves no caches, and its copies do not count.
     pub has_begun: bool,
 }
@@ -37,7 +39,8 @@ impl Group {
         if let Some(member) = self.members.get_mut(&site) {
             member.address = (member.address.0.saturating_add(u32::from(member.address.1 != address)), address);
         } else if self.members.len() < MAX_SITES && !self.removed.contains(&site) {
-            self.members.insert(site, Member { number, address: (0, address), has_begun: false });
+            self.members
+                .insert(site, Member { number, address: (0, address), strict: (0, Vec::new()), has_begun: false });
         }
     }
 
@@ -57,6 +60,22 @@ impl Group {
             if theirs.address > ours.address {
                 ours.address = theirs.address.clone();
             }
+            if theirs.strict > ours.strict {
+                ours.strict = theirs.strict.clone();
+            }
+        }
+    }
+
+    /// What only procedures write.
+    #[must_use]
+    pub fn strict(&self) -> Vec<Scope> {
+        let all: BTreeSet<&Scope> = self.members.values().flat_map(|member| &member.strict.1).collect();
+        all.into_iter().cloned().collect()
+    }
+
+    pub(super) fn set_strict(&mut self, site: SiteId, strict: &[Scope]) {
+        if let Some(member) = self.members.get_mut(&site).filter(|member| member.strict.1 != strict) {
+            member.strict = (member.strict.0.saturating_add(1), strict.to_vec());
         }
     }
 

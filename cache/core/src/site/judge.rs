@@ -37,21 +37,28 @@ pub(super) fn check_form(write: &Write) -> Result<(), String> {
     }
 }
 
-/// Whether a write can take more room than it frees. What only removes is taken also where there is none.
-fn adds(write: &Write) -> bool {
-    write.ops.iter().any(|op| match op {
-        Op::Put { value, .. } => value.is_some(),
-        // An update begins with the number of clients that it has insertions of.
-        Op::Edit(update) => update.0.first() != Some(&0),
-        Op::Count(_) | Op::Raise(_) | Op::Assign(_) => true,
-    })
-}
-
 impl SiteCore {
+    /// Whether a write can take more room than it frees. One that cannot is taken also where there is none.
+    fn adds(&self, write: &Write) -> bool {
+        let object = self.ledger.store().get(write.name.as_str());
+        let is_shorter = |old: &Json, new: &Json| new.len() <= old.len();
+        write.ops.iter().any(|op| match (op, object) {
+            (Op::Put { value: None, .. }, _) => false,
+            (Op::Edit(update), _) => !update.only_deletes(),
+            (_, None) => true,
+            (Op::Count(_) | Op::Raise(_), Some(_)) => false,
+            (Op::Assign(new), Some(object)) => !object.register.as_ref().is_some_and(|(_, old)| is_shorter(old, new)),
+            (Op::Put { table, key, seen, value: Some(new) }, Some(object)) => {
+                !object.puts_to(*table, key).any(|(slot, old)| seen.contains(&slot.2) && is_shorter(old, new))
+            }
+        })
+    }
+
     pub(super) fn overfills(&self, write: &Write) -> bool {
         // Deletions from a text take room until it is compacted.
-        let limit = if adds(write) { MAX_OBJECT_BYTES } else { 2 * MAX_OBJECT_BYTES };
-        (adds(write) || write.edits().next().is_some()) && self.ledger.size_of(&write.name) + write.size() > limit
+        let adds = self.adds(write);
+        let limit = if adds { MAX_OBJECT_BYTES } else { 2 * MAX_OBJECT_BYTES };
+        (adds || write.edits().next().is_some()) && self.ledger.size_of(&write.name) + write.size() > limit
     }
 
     pub(super) fn judge(&self, access: &Access, txn: &Transaction) -> Result<(), Refusal> {
@@ -86,8 +93,8 @@ impl SiteCore {
 
     /// Why the site cannot take a transaction now, whoever sends it.
     pub(super) fn shortage(&self, body: &Body) -> Option<&'static str> {
-        let only_frees = matches!(body, Body::Empty)
-            || matches!(body, Body::Writes(writes) if !writes.iter().any(|write| adds(write)));
+        // A call may be what cleans up.
+        let only_frees = !body.writes().iter().any(|write| self.adds(write));
         let limit = self.config.limits.site_bytes;
         if self.ledger.bytes() > if only_frees { limit.saturating_add(limit / 8) } else { limit } {
             return Some("it is full, so writes wait here: ask its operator for room");

@@ -4,7 +4,7 @@ use super::{End, FormatError, Group, Mark, Output, Position, Record, SiteCore, S
 use crate::limits::PATIENCE;
 use crate::message::Body;
 use crate::mistake::{Mistake, planted};
-use crate::{Day, Millis, Scope, SiteId, Vector};
+use crate::{Day, Millis, SiteId, Vector};
 
 const RETRY: Millis = 500;
 /// A stream that brings nothing for so long is begun again, from a new connection.
@@ -53,6 +53,9 @@ impl SiteCore {
             return self.wind_up(End::Removed);
         }
         self.update_peers(now);
+        if self.mark.settled != self.mark.group.removed.len() && self.are_removals_over() {
+            (self.mark.settled, self.mark_at) = (self.mark.group.removed.len(), 0);
+        }
         for (site, peer) in &mut self.peers {
             let Some((_, address)) = self.mark.group.members.get(site).map(|member| &member.address) else { continue };
             if peer.heard == 0 || !self.history.has_room() {
@@ -116,7 +119,9 @@ impl SiteCore {
     fn peer_mark(&mut self, now: Millis, position: Position, mark: Box<Mark>) -> Result<(), String> {
         let own = self.mark.site;
         if mark.group.removed.contains(&own) {
+            // That site has not waited for this one to trim, so nothing more of it may be copied.
             self.change_group(|group| group.remove(own));
+            self.wind_up(End::Removed);
             return Ok(());
         }
         self.check_vector(&mark.vector)?;
@@ -192,16 +197,13 @@ impl SiteCore {
     }
 
     pub(super) fn are_removals_over(&self) -> bool {
-        self.all_have_removed(self.mark.group.removed.iter())
+        let removed = &self.mark.group.removed;
+        removed.len() == self.mark.settled || self.all_have_removed(removed.iter())
     }
 
-    /// What only procedures write, here or at any other site.
-    pub(super) fn strict(&self) -> Vec<Scope> {
-        let said = self.peers.values().flat_map(|peer| &peer.said).flat_map(|said| &said.strict);
-        let mut strict: Vec<Scope> = self.config.strict.iter().chain(said).cloned().collect();
-        strict.sort();
-        strict.dedup();
-        strict
+    /// Whether each other site has written lately, and this one has read it.
+    pub(super) fn hears_all(&self, now: Millis) -> bool {
+        self.peers.values().all(|peer| peer.said.is_some() && now < peer.heard + PATIENCE)
     }
 
     pub(super) fn peer_problems(&self, now: Millis) -> impl Iterator<Item = String> {

@@ -4,7 +4,7 @@ use super::{Ledger, Output, Position, SiteCore};
 use crate::mistake::{Mistake, planted};
 use crate::{Millis, Vector};
 
-const RETRY: Millis = 10_000;
+const RETRY: Millis = 30_000;
 
 #[derive(Debug)]
 enum Stage {
@@ -25,12 +25,14 @@ pub(super) struct Pruning {
     grown: usize,
     /// Of that snapshot.
     size: usize,
+    /// How many sites its mark names as removed.
+    removed: usize,
     problem: Option<String>,
 }
 
 impl Pruning {
     pub(super) fn new(size: usize) -> Self {
-        Self { stage: Stage::Idle(0), grown: 0, size, problem: None }
+        Self { stage: Stage::Idle(0), grown: 0, size, removed: 0, problem: None }
     }
 
     pub(super) fn grow(&mut self, bytes: usize) {
@@ -49,8 +51,16 @@ impl SiteCore {
             Stage::Idle(_) if is_due && planted(Mistake::MarkAfterSnapshot) => {
                 Stage::Late(now + 500, Box::new(self.ledger.clone()))
             }
-            Stage::Idle(at) if is_due && now >= at => self.mark_snapshot(now, Box::new(self.ledger.clone())),
+            // While a site is away no snapshot could be used, and each new writer would add one.
+            Stage::Idle(at) if is_due && now >= at && self.hears_all(now) => {
+                self.mark_snapshot(now, Box::new(self.ledger.clone()))
+            }
             Stage::Late(at, ledger) if now >= at => self.mark_snapshot(now, ledger),
+            // A removed site that is alive cannot read past a first mark that has more than it has, so that mark must tell it.
+            Stage::Waiting(..) if self.pruning.removed != self.mark.group.removed.len() => {
+                self.pruning.grown = usize::MAX;
+                Stage::Idle(now)
+            }
             Stage::Waiting(position, vector) if self.peers.values().all(|peer| peer.vector.covers(&vector)) => {
                 self.outputs.push(Output::Trim(position));
                 Stage::Idle(now)
@@ -61,6 +71,7 @@ impl SiteCore {
 
     fn mark_snapshot(&mut self, now: Millis, mut ledger: Box<Ledger>) -> Stage {
         self.queue_mark(now);
+        self.pruning.removed = self.mark.group.removed.len();
         ledger.forget(self.mark.forgotten);
         Stage::Marking(self.history.progress().0, ledger)
     }

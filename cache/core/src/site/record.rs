@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Group;
 use crate::message::Body;
-use crate::{Day, Dot, Json, RunId, Scope, SiteId, Stop, Vector, Writes, frame};
+use crate::{Day, Dot, Json, RunId, SiteId, Stop, Vector, Writes, frame};
 
 /// Of records and of snapshots.
 const FORMAT: u8 = 1;
@@ -87,8 +87,8 @@ pub struct Mark {
     pub forgotten: Day,
     /// The sites.
     pub group: Group,
-    /// What only procedures write.
-    pub strict: Vec<Scope>,
+    /// How many sites were removed when removals were last seen to be over.
+    pub settled: usize,
     /// The last mark that was read of each other site.
     pub read: BTreeMap<SiteId, Position>,
     /// What is wrong, for operators.
@@ -132,6 +132,12 @@ impl Record {
     /// [`FormatError`].
     pub fn decode(bytes: &[u8]) -> Result<Self, FormatError> {
         decode(bytes)
+    }
+
+    /// Whether these are the bytes of a mark.
+    #[must_use]
+    pub fn is_mark(bytes: &[u8]) -> bool {
+        matches!(bytes, [FORMAT, 3, ..])
     }
 
     /// Its dot.

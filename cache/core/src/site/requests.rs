@@ -34,7 +34,10 @@ impl SiteCore {
     pub(super) fn entered(&mut self, now: Millis, id: SessionId, User { who, read, write }: User) {
         match self.unavailable(now).map_or_else(|| self.users.enter(now, &who, &self.config.limits), Err) {
             Ok(()) => {
-                _ = self.sessions.all.insert(id, Session::new(Access { who, read, write, strict: self.strict() }))
+                _ = self
+                    .sessions
+                    .all
+                    .insert(id, Session::new(Access { who, read, write, strict: self.mark.group.strict() }))
             }
             Err(why) => self.outputs.push(Output::Send(id, ToCache::Bye { why, renew: false })),
         }
@@ -134,6 +137,10 @@ impl SiteCore {
         let later = |why: &str| ToCache::Later(why.to_owned());
         let Some(access) = self.sessions.all.get(&id).map(|session| &session.access) else { return Ok(()) };
         self.judge(access, &txn).map_err(|why| ToCache::Refused(txn.run, txn.count, why))?;
+        // A run of the future would never be forgotten. Clocks that are right to a day differ by two at most.
+        if txn.day.minus(2) > self.mark.day {
+            return Err(later("its clock is days behind another site's, so writes wait here: tell its operator"));
+        }
         if let Some(why) = self.shortage(&txn.body) {
             return Err(later(why));
         }

@@ -1,6 +1,6 @@
 //! What a site tells its caches: acknowledgements, welcomes, and updates from one stable vector to the next.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::mem::take;
 use std::sync::Arc;
 
@@ -12,9 +12,13 @@ use crate::message::{Point, Resume, ToCache, Update, Welcome};
 use crate::mistake::{Mistake, planted};
 use crate::{Blob, Millis, Name, Object, Scope, Stop, Vector};
 
+/// After so many bytes of objects for caches, marks and heartbeats get their turn.
+pub(super) const WORK_AT_ONCE: usize = 32 << 20;
+
 impl SiteCore {
     pub(super) fn serve(&mut self, now: Millis) {
         self.users.set_day(self.mark.day);
+        self.sessions.work = 0;
         if self.is_writing() {
             self.stabilize(&self.replicated());
         }
@@ -26,11 +30,13 @@ impl SiteCore {
         }
         self.acknowledge();
         for id in self.sessions.waiting.clone() {
-            self.greet(now, id);
+            if self.may_fetch(now, id) {
+                self.greet(now, id);
+            }
         }
         if now >= self.sessions.heartbeat_at {
             self.sessions.heartbeat_at = now + HEARTBEAT / 4;
-            let strict = self.strict();
+            let strict = self.mark.group.strict();
             for (id, session) in &mut self.sessions.all {
                 if matches!(session.phase, Phase::Ready) && now >= session.told + HEARTBEAT * 3 / 4 {
                     self.sessions.with_news.insert(*id);
@@ -43,10 +49,24 @@ impl SiteCore {
         if !self.sessions.with_news.is_empty() {
             let point = self.mark.group.seal(self.ledger.stable());
             for id in take(&mut self.sessions.with_news) {
+                // What it has asked for may have to wait, but the rest need not.
+                let may_fetch = self.may_fetch(now, id);
+                let Some(news) = self.sessions.all.get_mut(&id).map(|session| &mut session.news) else { continue };
+                let asked = if may_fetch { BTreeSet::new() } else { take(&mut news.asked) };
                 let update = self.update(now, id, point.clone());
+                if let Some(session) = self.sessions.all.get_mut(&id).filter(|_| !asked.is_empty()) {
+                    session.news.asked = asked;
+                    self.sessions.with_news.extend((self.sessions.work >= WORK_AT_ONCE).then_some(id));
+                }
                 self.outputs.extend(update.map(|update| Output::Send(id, ToCache::Update(Box::new(update)))));
             }
         }
+    }
+
+    fn may_fetch(&self, now: Millis, id: SessionId) -> bool {
+        let is_in_debt =
+            self.sessions.all.get(&id).is_some_and(|session| self.users.is_in_debt(now, &session.access.who));
+        self.sessions.work < WORK_AT_ONCE && !is_in_debt
     }
 
     /// Counts more dots as stable, and notes for each cache what of that concerns it.
@@ -71,10 +91,12 @@ impl SiteCore {
 
     pub(super) fn compacted(&mut self, name: Name, count: usize, merged: Option<Blob>) {
         if self.sessions.compacting.remove(&name) {
-            if merged.is_some() {
+            let before = self.ledger.size_of(&name);
+            self.ledger.compact(&name, count, merged);
+            // Caches have no other way to drop what is deleted, but that must be worth sending it all.
+            if self.ledger.size_of(&name) <= before - before / 8 {
                 self.sessions.tell_followers(&name, |news| _ = news.compacted.insert(name.clone()));
             }
-            self.ledger.compact(&name, count, merged);
         }
     }
 
@@ -145,7 +167,7 @@ impl SiteCore {
         update.answers = answered.into_iter().filter_map(answer).collect();
 
         let store = self.ledger.store();
-        let mut objects: BTreeMap<Name, Arc<Object>> = BTreeMap::new();
+        let mut objects: Vec<(Name, Arc<Object>)> = Vec::new();
         objects
             .extend(compacted.into_iter().filter_map(|name| Some((name.clone(), store.get(name.as_str())?.clone()))));
         let mut work = 0;
@@ -176,8 +198,11 @@ impl SiteCore {
                 update.failed.push((scope.clone(), too_large(&scope)));
             }
         }
-        update.objects = objects.into_iter().collect();
+        objects.sort_by(|a, b| a.0.cmp(&b.0));
+        objects.dedup_by(|a, b| a.0 == b.0);
+        update.objects = objects;
         if work > 0 {
+            self.sessions.work += work;
             self.charge(now, id, work);
         }
         Some(update)

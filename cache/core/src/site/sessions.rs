@@ -59,6 +59,8 @@ pub(super) struct Sessions {
     pub(super) unacknowledged: BTreeSet<SessionId>,
     /// When all are looked at next, for those that have not been told anything for a while.
     pub(super) heartbeat_at: Millis,
+    /// The bytes of objects that were looked at since the core was last asked what to do.
+    pub(super) work: usize,
     /// Texts that are being compacted.
     pub(super) compacting: BTreeSet<Name>,
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::Limits;
+use crate::limits::HEARTBEAT;
 use crate::{Day, Millis};
 
 /// What a message counts for besides its bytes.
@@ -49,6 +50,11 @@ impl Users {
         let micros = (bytes as u64).saturating_mul(1_000_000) / limits.user_bytes_per_second.max(1) as u64;
         usage.busy_until = usage.busy_until.max(now * 1000).saturating_add(micros);
         Some(usage.busy_until.saturating_sub(BURST_MICROS) / 1000).filter(|until| *until > now)
+    }
+
+    /// Whether it is so far over its rate that what it has asked for must wait too.
+    pub(super) fn is_in_debt(&self, now: Millis, who: &str) -> bool {
+        self.all.get(who).is_some_and(|usage| usage.busy_until > (now + HEARTBEAT) * 1000 + BURST_MICROS)
     }
 
     /// Counts what it writes, unless that is too much for today.

@@ -11,11 +11,18 @@ const MAX_CLOCK: u64 = i32::MAX as u64;
 /// Whether these bytes are an update, all of them.
 #[must_use]
 pub fn is_update(bytes: &[u8]) -> bool {
-    let mut reader = Reader(bytes);
-    reader.update().is_some() && reader.0.is_empty()
+    shared_types(bytes).is_some()
 }
 
-struct Reader<'a>(&'a [u8]);
+/// How many shared types an update makes. A document nests no deeper than its updates have made types. None if it is no update.
+#[must_use]
+pub fn shared_types(bytes: &[u8]) -> Option<usize> {
+    let mut reader = Reader(bytes, 0);
+    reader.update().filter(|()| reader.0.is_empty()).map(|()| reader.1)
+}
+
+/// What is left to read, and the shared types so far.
+struct Reader<'a>(&'a [u8], usize);
 
 impl<'a> Reader<'a> {
     fn take(&mut self, count: usize) -> Option<&'a [u8]> {
@@ -102,10 +109,10 @@ impl<'a> Reader<'a> {
             4 => return self.text().map(|text| text.encode_utf16().count() as u64),
             5 => self.json(),
             6 => self.text().and_then(|_| self.json()),
-            7 => match self.number(6)? {
-                3 | 5 => self.text().map(drop),
-                _ => Some(()),
-            },
+            7 => {
+                self.1 += 1;
+                if matches!(self.number(6)?, 3 | 5) { self.text().map(drop) } else { Some(()) }
+            }
             8 => return self.count().and_then(|count| (0..count).try_for_each(|_| self.any(0)).map(|()| count as u64)),
             9 => self.text().and_then(|_| self.any(0)),
             _ => None,
