@@ -1,7 +1,7 @@
 //! Told: a value changes only with an event, a live document has just the letters of its text, and each refusal has a cause.
 
 use flexlog_cache_core::Refusal;
-use flexlog_cache_core::limits::{MAX_TIME_STEP, RUN_DAYS};
+use flexlog_cache_core::limits::RUN_DAYS;
 
 use super::Check;
 use super::Invariant::Told;
@@ -24,8 +24,6 @@ pub(crate) fn check_refusal(world: &World, act: Option<usize>, why: &Refusal) ->
         // A site's clock may be a day ahead.
         Refusal::Expired => act.day.is_some_and(|day| world.today.0 + 1 > day.0 + RUN_DAYS),
         Refusal::Lost => world.losses.may_rewind(),
-        // Its time builds on the liar's, and those are lost.
-        Refusal::Invalid(_) => world.losses.may_rewind() && act.stamp.is_some_and(|stamp| stamp.time > MAX_TIME_STEP),
         Refusal::Dependent => !(act.saw & world.model.refused).is_empty(),
         _ => false,
     });
@@ -37,7 +35,6 @@ pub(crate) fn kind_of(why: &Refusal) -> &'static str {
         Refusal::Expired => "refused as expired",
         Refusal::Lost => "refused as lost",
         Refusal::Dependent => "refused as dependent",
-        Refusal::Denied(_) => "refused as denied",
-        _ => "refused for their time",
+        _ => "refused as denied",
     }
 }
