@@ -80,8 +80,8 @@ mod tests {
             let come: Vec<(String, usize)> =
                 split(&text).filter_map(|frame| assembler.push(&frame, 1 << 20).unwrap()).collect();
             assert_eq!(come, [(text.clone(), encode(&text).len())]);
-            let last = split(&text).map(|frame| assembler.push::<String>(&frame, length)).last();
-            assert_eq!(last, Some(Err(FrameError::TooLong(length))));
+            let error = split(&text).find_map(|frame| assembler.push::<String>(&frame, length).err());
+            assert_eq!(error, Some(FrameError::TooLong(length)));
         }
     }
 }

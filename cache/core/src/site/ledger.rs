@@ -7,7 +7,6 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::record::{self, FormatError, Record, Transaction};
-use crate::limits::MAX_TIME_STEP;
 use crate::message::{Body, Call};
 use crate::mistake::{Mistake, planted};
 use crate::{Blob, Day, Dot, Json, Name, Object, RunId, Scope, Source, Stamp, Stop, Store, Vector};
@@ -184,7 +183,7 @@ impl Ledger {
         let books = &mut self.books;
         record.dot().into_iter().for_each(|dot| books.vector.add(dot));
         match record {
-            Record::Txn(dot, Transaction { run: id, day, count, mut time, body }) => {
+            Record::Txn(dot, Transaction { run: id, day, count, time, body }) => {
                 let run = books.runs.entry(id).or_default();
                 match &body {
                     Body::Empty if count > run.last => _ = run.empty.insert(count),
@@ -195,10 +194,6 @@ impl Ledger {
                 if let Body::Call(call) = &body {
                     books.waiting_bytes += body.cost();
                     books.calls.push_back((id, count, call.clone()));
-                }
-                // It may have been refused for its time.
-                if body == Body::Empty && time > books.times.0.saturating_add(MAX_TIME_STEP) {
-                    time = 0;
                 }
                 self.hold(dot, Effect { stamp: Stamp { time, run: id }, run: id, count, body, answer: None });
             }

@@ -6,7 +6,7 @@ use super::ledger::RUN_BYTES;
 use super::sessions::{Phase, Session};
 use super::users::MESSAGE_BYTES;
 use super::{Output, Record, SessionId, SiteCore, Transaction, User};
-use crate::limits::{MAX_RUNS, WINDOW_BYTES};
+use crate::limits::{MAX_RUNS, MAX_TIME_STEP, WINDOW_BYTES};
 use crate::message::{Body, ToCache, ToSite};
 use crate::mistake::{Mistake, planted};
 use crate::{Access, Millis};
@@ -150,6 +150,10 @@ impl SiteCore {
         let cost = txn.body.cost() + if self.ledger.run(txn.run).is_none() { RUN_BYTES } else { 0 };
         if !self.users.write(&access.who, cost, &self.config.limits) {
             return Err(later("the user has written too much today, so writes wait here until tomorrow"));
+        }
+        // An empty one may have been refused for its time. That is dropped here, so that it counts the same at all sites.
+        if txn.time > self.ledger.time().saturating_add(MAX_TIME_STEP) {
+            txn.time = 0;
         }
         if let Body::Call(call) = &mut txn.body {
             Arc::make_mut(call).who.clone_from(&access.who);
