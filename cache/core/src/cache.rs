@@ -61,6 +61,8 @@ pub enum Input<'a> {
     Closed(Connection, String),
     /// The last [`Output::Save`] is on the disk, or why not.
     Saved(Result<(), String>),
+    /// The disk has lost what it had: all is saved anew.
+    DiskLost,
     /// Asks for a new connection at once: the token has changed, or the network is back.
     Reconnect,
 }
@@ -201,6 +203,7 @@ impl CacheCore {
             Input::Frame(connection, frame) => self.frame(now, connection, frame),
             Input::Closed(connection, why) => self.fail(now, connection, why),
             Input::Saved(outcome) => self.journal.saved(now, outcome),
+            Input::DiskLost => self.journal.rewrite(),
             Input::Reconnect => self.reconnect(),
         }
     }

@@ -348,7 +348,10 @@ impl SiteCore {
         let is_full = self.ledger.bytes() > self.config.limits.site_bytes;
         let full = is_full.then(|| "the site is full: remove objects, or raise its limit".to_owned());
         let own = [self.history.problem(), self.pruning.problem(), full].into_iter().flatten();
-        own.chain(self.peer_problems(now)).collect()
+        let unknown = self.unknown_site().map(|site| {
+            format!("caches wait for what they have seen of site {site}, which this one does not know: if it is lost, remove it with --unknown")
+        });
+        own.chain(self.peer_problems(now)).chain(unknown).collect()
     }
 
     /// Whether it may add to the history.

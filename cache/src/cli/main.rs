@@ -52,6 +52,9 @@ enum Command {
         /// Its id, as `status` prints it.
         #[arg(value_parser = site_id)]
         site: SiteId,
+        /// Though the site in this log does not know it: one that was added after the backup that it was recovered from.
+        #[arg(long)]
+        unknown: bool,
         #[command(flatten)]
         log: LogArgs,
     },
@@ -166,14 +169,20 @@ async fn run(command: Command) -> Outcome<ExitCode> {
             let (log, source) = (site.log.connect().await?, site.log.dial(from).await?);
             say(admin::add(&log, &site.log.name, site.address(), &source).await?);
         }
-        Command::Remove { site, log } => {
-            match admin::remove(&log.connect().await?, &log.name, site).await? {
-                true => say(format!("site {site} is removed")),
-                false => {
-                    let log = &log.log;
-                    return Err(format!("the removal of {site} is noted, but the site at {log} is not running: start it, or tell another").into());
-                }
+        Command::Remove { site, unknown, log } => {
+            let (client, LogArgs { log, name, .. }) = (log.connect().await?, &log);
+            let removed = if unknown {
+                admin::remove_unknown(&client, name, site).await
+            } else {
+                admin::remove(&client, name, site).await
+            };
+            if !removed? {
+                return Err(format!(
+                    "the removal of {site} is noted, but the site at {log} is not running: start it, or tell another"
+                )
+                .into());
             }
+            say(format!("site {site} is removed"));
         }
         Command::Status { log, json } => {
             let status = admin::status(&log.connect().await?, &log.name).await?;

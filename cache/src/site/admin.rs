@@ -121,6 +121,18 @@ pub async fn add(log: &Client, name: &str, address: &str, source: &Client) -> Re
 /// # Errors
 /// [`SiteError::Refused`] for a site that is not known there, and for the last.
 pub async fn remove(log: &Client, name: &str, site: SiteId) -> Result<bool, SiteError> {
+    remove_if(log, name, site, true).await
+}
+
+/// As [`remove`], for a site that the one in `log` does not know: one that was added after the backup that it was recovered from.
+///
+/// # Errors
+/// [`SiteError`].
+pub async fn remove_unknown(log: &Client, name: &str, site: SiteId) -> Result<bool, SiteError> {
+    remove_if(log, name, site, false).await
+}
+
+async fn remove_if(log: &Client, name: &str, site: SiteId, must_be_known: bool) -> Result<bool, SiteError> {
     let colors = Colors::open(log, name).await?;
     let Mark { group, site: own, .. } = colors.newest().await?.0;
     let refuse = |why: String| Err(SiteError::Refused(why));
@@ -128,7 +140,7 @@ pub async fn remove(log: &Client, name: &str, site: SiteId) -> Result<bool, Site
         return Ok(true);
     } else if group.removed.contains(&own) {
         return refuse(format!("the site at {} was removed itself: give the log of one that is left", log.address()));
-    } else if !group.members.contains_key(&site) {
+    } else if must_be_known && !group.members.contains_key(&site) {
         return refuse(format!(
             "site {own} knows no site {site}: `flexlog-cache-site status` lists those that it knows"
         ));

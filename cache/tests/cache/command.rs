@@ -118,7 +118,19 @@ async fn a_restored_history_serves_only_as_a_new_site() {
     write(&cache, |tx| tx.counter("n").get().and(tx.counter("n").add(1))).await;
     fails(here, &recover(&log), "needs no recovery").await;
     succeeds(&flexlog, here, &format!("backup backups --cluster {}", log.address)).await;
-    write(&cache, |tx| tx.counter("n").add(10)).await;
+    // A site that the backup does not know, and a write of it that the cache sees.
+    let later_log = Server::log(&flexlog, here, "later").await;
+    let later = succeeds(SITE, here, &format!("add --log {} --from {}", later_log.address, log.address)).await;
+    let later_site = Server::start(SITE, here, &up(&later_log)).await;
+    let there = Cache::builder()
+        .site(later_site.url())
+        .fixed_token(crate::rig::token("bob", &[], &["/"]))
+        .open()
+        .await
+        .unwrap();
+    write(&there, |tx| tx.counter("n").add(10)).await;
+    counts(&cache, "n", 11).await;
+    later_site.end(Signal::KILL).await;
     let mut events = cache.events();
     site.end(Signal::KILL).await;
     log.end(Signal::KILL).await;
@@ -129,6 +141,13 @@ async fn a_restored_history_serves_only_as_a_new_site() {
     succeeds(SITE, here, &recover(&log)).await;
     let site = Server::start(SITE, here, &up(&log)).await;
     front.point_at(site.address);
+    let client = flexlog_client::Client::connect(log.address.to_string()).await.unwrap();
+    let problems = async || flexlog_cache::site::admin::status(&client, "cache").await.unwrap().problems;
+    eventually("it names that site", async || {
+        problems().await.iter().any(|problem| problem.contains(&later)).then_some(())
+    })
+    .await;
+    succeeds(SITE, here, &format!("remove {later} --unknown --log {}", log.address)).await;
     event(&mut events, |event| *event == Event::Rewound).await;
     write(&cache, |tx| tx.counter("n").add(100)).await;
     counts(&cache, "n", 101).await;

@@ -153,3 +153,23 @@ async fn a_site_speaks_tls_to_caches_that_trust_it() {
     let problem = status(&wary, |status| status.is_offline).await.problem.unwrap();
     assert!(problem.contains("certificate"), "{problem}");
 }
+
+#[tokio::test]
+async fn a_name_is_followed_on_when_the_right_to_its_prefix_ends() {
+    let rig = Rig::new(1).await;
+    let current = Arc::new(Mutex::new(token("bob", &["a/"], &[])));
+    let source = current.clone();
+    let cache = rig
+        .builder(&[0])
+        .token(move || std::future::ready(Ok::<_, String>(source.lock().clone())))
+        .open()
+        .await
+        .unwrap();
+    let _holds = (cache.hold("a/").await.unwrap(), cache.hold("a/n").await.unwrap());
+    *current.lock() = token("bob", &["a/n"], &[]);
+    cache.reconnect();
+    status(&cache, |status| status.site.is_some()).await;
+    let mut events = cache.events();
+    write(&rig.cache(&[0]).await, |tx| tx.counter("a/n").add(1).and(tx.counter("a/other").add(1))).await;
+    assert_eq!(event(&mut events, |_| true).await, Event::Changed { names: vec!["a/n".into()] });
+}

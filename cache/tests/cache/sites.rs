@@ -195,3 +195,18 @@ async fn a_full_site_takes_what_makes_room() {
     soon("there is room", commit.durable()).await.unwrap();
     counts(&cleaning, "n", 1).await;
 }
+
+#[tokio::test]
+async fn a_site_that_was_removed_while_away_learns_it_from_a_trimmed_history() {
+    let mut rig = Rig::with(3, pruning_often).await;
+    let cache = rig.cache(&[0]).await;
+    rig.places[2].site.take().unwrap().stop().await.unwrap();
+    // A snapshot is due, and its trim waits for the site that is away.
+    write(&cache, |tx| tx.register("big").put("x".repeat(50_000))).await;
+    rig.remove(2, 0).await;
+    for at in 0..2 {
+        eventually("a trim", async || is_trimmed(&rig, at, "cache").await.then_some(())).await;
+    }
+    let ended = soon("it ends", rig.process(2).await.ended()).await;
+    assert!(matches!(ended, Err(SiteError::Ended(End::Removed))), "{ended:?}");
+}

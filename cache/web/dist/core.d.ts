@@ -40,6 +40,10 @@ export class Core {
      */
     counter(name: string): bigint;
     /**
+     * The browser has dropped the disk.
+     */
+    diskLost(now: number): void;
+    /**
      * Tells the driver what is to be done, and gives the time at which to ask again.
      */
     drive(now: number, driver: import('../js/driver.js').Outputs): number;
@@ -163,6 +167,7 @@ export interface InitOutput {
     readonly core_commit: (a: number) => [number, number, number];
     readonly core_count: (a: number, b: number, c: number, d: bigint) => [number, number];
     readonly core_counter: (a: number, b: number, c: number) => [bigint, number, number];
+    readonly core_diskLost: (a: number, b: number) => void;
     readonly core_drive: (a: number, b: number, c: any) => number;
     readonly core_edit: (a: number, b: number, c: number, d: number, e: number) => [number, number];
     readonly core_entries: (a: number, b: number, c: number, d: number) => [number, number, number, number];

@@ -127,6 +127,13 @@ export class Core {
         return ret[0];
     }
     /**
+     * The browser has dropped the disk.
+     * @param {number} now
+     */
+    diskLost(now) {
+        wasm.core_diskLost(this.__wbg_ptr, now);
+    }
+    /**
      * Tells the driver what is to be done, and gives the time at which to ask again.
      * @param {number} now
      * @param {import('../js/driver.js').Outputs} driver

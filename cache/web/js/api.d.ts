@@ -21,6 +21,7 @@ export type ErrorCode =
   | "damaged" // the disk, or an update of a text
   | "newer" // a later release wrote the disk
   | "disk"
+  | "undurable" // a disk is not deleted, as it has such writes
   | "setup" // the WebAssembly module or Yjs cannot be loaded
   | "miss"; // only within a transaction or a listener: let it pass
 
@@ -34,8 +35,11 @@ export class CacheError extends Error {
 export interface Disk {
   /** The last whole save and all after it, in order. */
   load(): Promise<Uint8Array[]>;
-  /** Resolves once the bytes outlast a crash. Whole ones replace all earlier ones, in one step. */
-  save(bytes: Uint8Array, isWhole: boolean): Promise<void>;
+  /**
+   * Resolves once the bytes outlast a crash. Whole ones replace all earlier ones, in one step. With them the disk has so many
+   * transactions that are not durable.
+   */
+  save(bytes: Uint8Array, isWhole: boolean, undurable: number): Promise<void>;
 }
 
 export interface Options {
@@ -202,5 +206,8 @@ export interface Cache extends CacheEventTarget {
 /** Resolves once the disk is read. It does not wait for a site. */
 export function open(options: Options): Promise<Cache>;
 
-/** Deletes a disk of the browser, with what is unsent, and closes the caches of all tabs that use it. */
-export function deleteDisk(name: string): Promise<void>;
+/**
+ * Deletes a disk of the browser, and closes the caches of all tabs that use it. Without `force` it fails with `undurable` while any
+ * tab, open or closed, has writes there that are not durable.
+ */
+export function deleteDisk(name: string, options?: { force?: boolean }): Promise<void>;

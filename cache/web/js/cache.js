@@ -43,6 +43,7 @@ export class Cache extends Target {
         this.#texts.deliver();
         this.#watchers.deliver();
       },
+      hasEdits: () => this.#texts.havePending(),
       emit: this.#emit,
     });
     this.#watchers = new Watchers(this.#driver, this.#emit);
@@ -50,6 +51,7 @@ export class Cache extends Target {
     if (disk instanceof Part) {
       this.#part = disk;
       this.#leftovers = new Leftovers(disk.database, settings, () => this.status.site !== null, this.#emit);
+      disk.database.onLost = () => this.#driver.diskLost();
       // What is not saved was to be deleted anyway.
       disk.database.onDeleted = () => void this.close().catch(() => {});
     }
@@ -169,6 +171,8 @@ export class Cache extends Target {
     if (this.#closing) return this.#closing;
     this.#listening.abort();
     this.#texts.commit();
+    // A listener for a refusal may have closed it.
+    if (this.#closing) return this.#closing;
     const ends = [this.#driver.close(), this.#leftovers?.stop()];
     this.#closing = Promise.allSettled(ends).then(async () => {
       await this.#part?.release();

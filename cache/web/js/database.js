@@ -3,11 +3,13 @@
 // | store | key | value |
 // |---|---|---|
 // | saves | [part, place] | the bytes of a save |
-// | parts | part | { id, used }, with the time of its last save |
+// | parts | part | { id, used, undurable }: the time of its last save, and its transactions that are not durable |
 
 import { CacheError } from "./error.js";
 
 const VERSION = 1;
+/** Milliseconds to wait for other tabs, which cannot let go of the database while they are frozen. */
+const PATIENCE = 20_000;
 const STORES = ["saves", "parts"];
 
 /** @param {string} disk */
@@ -25,17 +27,36 @@ function outcome(request) {
   });
 }
 
+/**
+ * @param {IDBOpenDBRequest} request
+ * @returns {Promise<IDBDatabase>}
+ */
+function unlessBlocked(request) {
+  return new Promise((resolve, reject) => {
+    let isLate = false;
+    const timer = setTimeout(() => {
+      isLate = true;
+      reject(new CacheError("disk", "another tab does not let go of it: close the other tabs of this site"));
+    }, PATIENCE);
+    outcome(request)
+      .then((connection) => (isLate ? connection?.close() : resolve(connection)), reject)
+      .finally(() => clearTimeout(timer));
+  });
+}
+
 /** @param {string} part */
 const savesOf = (part) => IDBKeyRange.bound([part, 0], [part, Infinity]);
 
 /** @param {string} disk */
 export async function deleteDatabase(disk) {
-  await outcome(indexedDB.deleteDatabase(databaseName(disk)));
+  await unlessBlocked(indexedDB.deleteDatabase(databaseName(disk)));
 }
 
 export class Database {
   /** Called when any tab deletes the disk, or a later release takes it over. */
   onDeleted = () => {};
+  /** Called when the browser has closed the connection. */
+  onLost = () => {};
   /** How often the browser has closed the connection, as it does when it drops the data. */
   losses = 0;
   /** @type {IDBDatabase | undefined} */
@@ -54,7 +75,7 @@ export class Database {
       request.result.createObjectStore("saves");
       request.result.createObjectStore("parts", { keyPath: "id" });
     });
-    const connection = await outcome(request).catch((error) => {
+    const connection = await unlessBlocked(request).catch((error) => {
       throw error?.name === "VersionError" ? new CacheError("newer", "a later release wrote it: update the cache") : error;
     });
     connection.addEventListener("versionchange", () => {
@@ -65,17 +86,30 @@ export class Database {
     connection.addEventListener("close", () => {
       this.#connection = undefined;
       this.losses += 1;
+      this.onLost();
     });
     if (this.#isClosed) connection.close();
     return (this.#connection = connection);
   }
 
+  get isClosed() {
+    return this.#isClosed;
+  }
+
+  /** @returns {Promise<{ id: string, used: number, undurable: number }[]>} */
+  async #parts() {
+    const connection = this.#connection ?? (await this.#connect());
+    return outcome(connection.transaction("parts").objectStore("parts").getAll());
+  }
+
   /** The ids of the parts, the most recently used first. */
   async parts() {
-    const connection = this.#connection ?? (await this.#connect());
-    /** @type {{ id: string, used: number }[]} */
-    const parts = await outcome(connection.transaction("parts").objectStore("parts").getAll());
-    return parts.toSorted((a, b) => b.used - a.used).map((part) => part.id);
+    return (await this.#parts()).toSorted((a, b) => b.used - a.used).map((part) => part.id);
+  }
+
+  /** The transactions in all parts that are not durable. */
+  async undurable() {
+    return (await this.#parts()).reduce((sum, part) => sum + part.undurable, 0);
   }
 
   /**
@@ -93,13 +127,21 @@ export class Database {
    * @param {string} part
    * @param {number} place
    * @param {Uint8Array} bytes
+   * @param {number} undurable
    */
-  write(part, place, bytes) {
-    return this.#change((saves, parts) => {
-      if (place === 0) saves.delete(savesOf(part));
-      saves.put(bytes, [part, place]);
-      parts.put({ id: part, used: Date.now() });
-    });
+  async write(part, place, bytes, undurable) {
+    try {
+      await this.#change((saves, parts) => {
+        if (place === 0) saves.delete(savesOf(part));
+        saves.put(bytes, [part, place]);
+        parts.put({ id: part, used: Date.now(), undurable });
+      });
+    } catch (error) {
+      // A connection can die without saying so. The next attempt gets a new one.
+      this.#connection?.close();
+      this.#connection = undefined;
+      throw error;
+    }
   }
 
   /** @param {string} part */

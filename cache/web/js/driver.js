@@ -33,7 +33,10 @@ import { Sockets } from "./sockets.js";
  * @property {(name: string, update: Uint8Array) => void} [edited] The bytes are valid only during the call.
  * @property {(name: string) => void} [discarded]
  * @property {() => void} [deliver] After each round of outputs.
+ * @property {() => boolean} [hasEdits] That are not committed yet.
  * @property {Emit} emit
+ *
+ * @typedef {{ isDone: () => boolean, resolve: () => void, reject: (error: unknown) => void }} Waiter
  *
  * @typedef {<K extends keyof Events>(type: K, detail: Events[K]) => void} Emit
  */
@@ -41,6 +44,19 @@ import { Sockets } from "./sockets.js";
 const MAX_TIMEOUT = 2 ** 31 - 1;
 
 export const now = () => performance.now();
+
+/** @param {Set<Waiter>} waiters */
+function settle(waiters) {
+  for (const waiter of waiters) {
+    try {
+      if (!waiter.isDone()) continue;
+      waiter.resolve();
+    } catch (error) {
+      waiter.reject(error);
+    }
+    waiters.delete(waiter);
+  }
+}
 
 export class Driver {
   #core;
@@ -57,8 +73,11 @@ export class Driver {
   #timerAt = Infinity;
   /** @type {(() => void)[]} */
   #events = [];
-  /** @type {Set<{ isDone: () => boolean, resolve: () => void, reject: (error: unknown) => void }>} */
+  /** @type {Set<Waiter>} */
   #waiters = new Set();
+  /** @type {Set<Waiter>} Those for commits, of which there may be very many. They are asked only once tickets have moved. */
+  #commitWaiters = new Set();
+  #haveTicketsMoved = false;
   /** @type {Map<number, { resolve: (value: Json) => void, reject: (error: unknown) => void }>} */
   #calls = new Map();
   /** @type {Map<number, CacheError>} By ticket. */
@@ -121,11 +140,15 @@ export class Driver {
       rewound: () => emit("rewound", null),
       edited: (name, update) => owner.edited?.(name, update),
       discarded: (name) => owner.discarded?.(name),
-      dropped: (ticket, error) => void this.#refusals.set(ticket, error),
+      dropped: (ticket, error) => {
+        this.#refusals.set(ticket, error);
+        this.#haveTicketsMoved = true;
+      },
       answered: (call, value) => endCall(call)?.resolve(JSON.parse(value)),
       failed: (call, error) => endCall(call)?.reject(error),
       progress: (unsent, undurable, saved, durable, isSaved) => {
-        Object.assign(status, { unsent, undurable, saved: isSaved });
+        Object.assign(status, { unsent, undurable, saved: isSaved && !owner.hasEdits?.() });
+        this.#haveTicketsMoved ||= saved !== this.#tickets.saved && this.#disk !== undefined || durable !== this.#tickets.durable;
         this.#tickets = { saved, durable };
       },
       health: (site, offline, diskProblem, problemSite, problem) => {
@@ -168,15 +191,9 @@ export class Driver {
 
   #tell() {
     for (const emit of this.#events.splice(0)) emit();
-    for (const waiter of this.#waiters) {
-      try {
-        if (!waiter.isDone()) continue;
-        waiter.resolve();
-      } catch (error) {
-        waiter.reject(error);
-      }
-      this.#waiters.delete(waiter);
-    }
+    settle(this.#waiters);
+    if (this.#haveTicketsMoved) settle(this.#commitWaiters);
+    this.#haveTicketsMoved = false;
     const keys = /** @type {(keyof Status)[]} */ (Object.keys(this.#status));
     if (keys.some((key) => this.#status[key] !== this.#toldStatus[key])) {
       this.#toldStatus = { ...this.#status };
@@ -207,9 +224,11 @@ export class Driver {
   async #save(bytes, isWhole) {
     this.#isSaving = true;
     let problem;
+    // The status is brought up to date right after the outputs.
+    const undurable = Promise.resolve().then(() => this.#status.undurable);
     try {
       const stored = await (isLarge(bytes) ? pack(bytes) : bytes);
-      await this.#disk?.save(stored, isWhole);
+      await this.#disk?.save(stored, isWhole, await undurable);
     } catch (error) {
       problem = messageOf(error);
     }
@@ -231,15 +250,15 @@ export class Driver {
    * @param {() => boolean} isDone
    * @returns {Promise<void>}
    */
-  async until(isDone) {
+  async until(isDone, waiters = this.#waiters) {
     if (isDone()) return;
     if (this.#phase === "closed") throw closed();
-    await new Promise((resolve, reject) => this.#waiters.add({ isDone, resolve: () => resolve(undefined), reject }));
+    await new Promise((resolve, reject) => waiters.add({ isDone, resolve: () => resolve(undefined), reject }));
   }
 
   /** @param {number} ticket */
   saved(ticket) {
-    return this.until(() => ticket <= this.#tickets.saved);
+    return this.until(() => this.#disk === undefined || ticket <= this.#tickets.saved, this.#commitWaiters);
   }
 
   /** @param {number} ticket */
@@ -248,7 +267,7 @@ export class Driver {
       const refusal = this.#refusals.get(ticket);
       if (refusal) throw refusal;
       return ticket <= this.#tickets.durable;
-    });
+    }, this.#commitWaiters);
   }
 
   /**
@@ -260,6 +279,10 @@ export class Driver {
     const call = this.core.call(procedure, input);
     this.schedule();
     return new Promise((resolve, reject) => this.#calls.set(call, { resolve, reject }));
+  }
+
+  diskLost() {
+    this.ifOpen((core) => core.diskLost(now()));
   }
 
   reconnect() {
@@ -286,11 +309,12 @@ export class Driver {
     this.#core.free();
     this.#status.site = null;
     this.#tell();
-    for (const { reject } of this.#waiters) reject(closed());
+    for (const { reject } of [...this.#waiters, ...this.#commitWaiters]) reject(closed());
     for (const { reject } of this.#calls.values()) {
       reject(new CacheError("closed", "the cache was closed during a call, which may still run: read what it writes"));
     }
     this.#waiters.clear();
+    this.#commitWaiters.clear();
     this.#calls.clear();
     if (!this.#status.saved) {
       throw new CacheError("disk", `the cache is closed without its last changes on the disk: ${this.#status.diskProblem}`);

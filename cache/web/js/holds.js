@@ -8,6 +8,8 @@ export class Holds {
   #driver;
   /** @type {string[]} */
   #held = [];
+  /** @type {Set<string>} */
+  #asked = new Set();
 
   /** @param {Driver} driver */
   constructor(driver) {
@@ -16,7 +18,10 @@ export class Holds {
 
   /** @param {string[]} scopes */
   add(scopes) {
-    for (const scope of scopes) this.#held.push(this.#driver.core.hold(now(), scope));
+    for (const scope of scopes) {
+      if (!this.#asked.has(scope)) this.#held.push(this.#driver.core.hold(now(), scope));
+      this.#asked.add(scope);
+    }
     this.#driver.schedule();
   }
 
@@ -32,6 +37,7 @@ export class Holds {
   release() {
     if (this.#held.length === 0) return;
     const held = this.#held.splice(0);
+    this.#asked.clear();
     this.#driver.ifOpen((core) => {
       for (const scope of held) core.release(scope);
       core.shrink(now());

@@ -60,15 +60,32 @@ function checkBrowser() {
 async function openInBrowser(settings, name) {
   checkBrowser();
   const database = new Database(name);
-  let taken;
-  try {
-    taken = await takePart(database);
-    return new Cache(startCore(settings, await unpack(taken.saves), taken.isCopy), settings, taken.part);
-  } catch (error) {
-    await taken?.part.release();
-    database.close();
-    throw diskError(`the disk '${name}' cannot be opened`, error);
+  /** @type {Set<string>} */
+  const damaged = new Set();
+  for (;;) {
+    let taken;
+    try {
+      taken = await takePart(database, damaged);
+      const { part, saves, source } = taken;
+      const unpacked = await unpack(saves);
+      if (database.isClosed) throw new Error("it was deleted meanwhile");
+      return new Cache(startCore(settings, unpacked, source !== undefined && source !== part.id), settings, part);
+    } catch (error) {
+      await taken?.part.release();
+      // Other parts may have writes to send. The tab that finds this one free tells of it.
+      const source = error instanceof CacheError && error.code === "damaged" ? taken?.source : undefined;
+      if (source !== undefined && damaged.add(source) && (await database.parts()).some((id) => !damaged.has(id))) continue;
+      database.close();
+      throw diskError(`the disk '${name}' cannot be opened`, error);
+    }
   }
+}
+
+/** @param {string} name */
+async function checkDurable(name) {
+  const database = new Database(name);
+  const count = await database.undurable().finally(() => database.close());
+  if (count > 0) throw new CacheError("undurable", `${count} writes on it are not durable: let a tab send them, or give { force: true }`);
 }
 
 /** @type {typeof api.open} */
@@ -85,10 +102,13 @@ export async function open(options) {
 }
 
 /** @type {typeof api.deleteDisk} */
-export async function deleteDisk(name) {
+export async function deleteDisk(name, { force = false } = {}) {
   if (typeof name !== "string") throw invalid("deleteDisk was given no name: give that of the option disk");
   checkBrowser();
-  await deleteDatabase(name).catch((error) => {
+  try {
+    if (!force) await checkDurable(name);
+    await deleteDatabase(name);
+  } catch (error) {
     throw diskError(`the disk '${name}' cannot be deleted`, error);
-  });
+  }
 }

@@ -13,6 +13,8 @@ import { freeParts, Part } from "./parts.js";
 
 /** Milliseconds between looks. A part is taken if it is free at two in a row, so that a tab that reloads gets its own back. */
 const PERIOD = 2000;
+/** So many parts are run at once. */
+const AT_ONCE = 4;
 
 export class Leftovers {
   #database;
@@ -20,6 +22,8 @@ export class Leftovers {
   #isOnline;
   #emit;
   #timer;
+  /** Where a tab that comes back asks for its part. */
+  #channel;
   /** @type {string[]} Free at the last look. */
   #free = [];
   /** @type {Set<string>} These are left as they are. */
@@ -40,6 +44,8 @@ export class Leftovers {
     this.#isOnline = isOnline;
     this.#emit = emit;
     this.#timer = setInterval(() => void this.#look(), PERIOD);
+    this.#channel = new BroadcastChannel(database.name);
+    this.#channel.addEventListener("message", () => this.pause());
   }
 
   async #look() {
@@ -48,7 +54,8 @@ export class Leftovers {
     // A disk that fails shows in the status of this tab's own cache.
     const free = await freeParts(this.#database).catch(() => []);
     if (signal.aborted) return;
-    for (const id of free.filter((part) => this.#free.includes(part) && !this.#unreadable.has(part))) {
+    const due = free.filter((part) => this.#free.includes(part) && !this.#unreadable.has(part));
+    for (const id of due.slice(0, AT_ONCE - this.#running.size)) {
       const run = this.#send(id, signal).finally(() => this.#running.delete(run));
       this.#running.add(run);
     }
@@ -104,6 +111,7 @@ export class Leftovers {
 
   async stop() {
     clearInterval(this.#timer);
+    this.#channel.close();
     this.pause();
     await Promise.all(this.#running);
   }

@@ -49,12 +49,13 @@ export class Part {
   /**
    * @param {Uint8Array} bytes
    * @param {boolean} isWhole
+   * @param {number} undurable
    */
-  async save(bytes, isWhole) {
+  async save(bytes, isWhole, undurable) {
     if (isWhole) [this.#place, this.#losses] = [0, this.database.losses];
     // After a failure the core saves all.
     if (this.#losses !== this.database.losses) throw new Error("the browser has dropped the disk");
-    await this.database.write(this.id, this.#place++, bytes);
+    await this.database.write(this.id, this.#place++, bytes, undurable);
   }
 }
 
@@ -88,11 +89,20 @@ function session() {
  * Takes this tab's earlier part, or else the free one that was used last, or else a new one with the saves of another.
  *
  * @param {Database} database
- * @returns {Promise<{ part: Part, saves: unknown[], isCopy: boolean }>}
+ * @param {Set<string>} skipped Neither taken nor copied.
+ * @returns {Promise<{ part: Part, saves: unknown[], source: string | undefined }>} With the part that the saves are of.
  */
-export async function takePart(database) {
+export async function takePart(database, skipped) {
+  const usable = async () => (await database.parts()).filter((id) => !skipped.has(id));
   const own = session()?.getItem(database.name);
-  const ids = await database.parts();
+  const ids = await usable();
+  // Another tab may be sending what this one had left.
+  if (own && ids.includes(own)) {
+    const channel = new BroadcastChannel(database.name);
+    // oxlint-disable-next-line unicorn/require-post-message-target-origin -- a channel has none
+    channel.postMessage(own);
+    channel.close();
+  }
   for (const id of own && ids.includes(own) ? new Set([own, ...ids]) : ids) {
     const part = await Part.lock(database, id, id === own ? { signal: AbortSignal.timeout(PATIENCE) } : undefined);
     if (!part) continue;
@@ -100,15 +110,15 @@ export async function takePart(database) {
       await part.release();
       throw error;
     });
-    if (saves.length > 0) return { part: remember(part), saves, isCopy: false };
+    if (saves.length > 0) return { part: remember(part), saves, source: id };
     // Another tab has sent and deleted it meanwhile.
     await part.release();
   }
-  const [model] = await database.parts();
+  const [model] = await usable();
   const saves = model === undefined ? [] : await database.read(model);
   const part = await Part.lock(database, crypto.randomUUID());
   if (!part) throw new Error("the browser gives no lock");
-  return { part: remember(part), saves, isCopy: saves.length > 0 };
+  return { part: remember(part), saves, source: saves.length > 0 ? model : undefined };
 }
 
 /** @param {Part} part */

@@ -92,6 +92,10 @@ class LiveText {
     void Promise.resolve().then(() => this.commit());
   }
 
+  get hasPending() {
+    return this.#pending.length > 0 && !this.isDiscarded;
+  }
+
   #endPeriod = () => {
     this.#timer = this.#pending.length > 0 ? setTimeout(this.#endPeriod, PERIOD) : undefined;
     this.commit();
@@ -221,6 +225,10 @@ export class Texts {
 
   deliver() {
     for (const text of this.#live.keys()) text.deliver();
+  }
+
+  havePending() {
+    return [...this.#live.keys()].some((text) => text.hasPending);
   }
 
   commit() {

@@ -88,6 +88,12 @@ impl Core {
         self.core.handle(now as Millis, Input::Reconnect);
     }
 
+    /// The browser has dropped the disk.
+    #[wasm_bindgen(js_name = diskLost)]
+    pub fn disk_lost(&mut self, now: f64) {
+        self.core.handle(now as Millis, Input::DiskLost);
+    }
+
     /// Tells the driver what is to be done, and gives the time at which to ask again.
     pub fn drive(&mut self, now: f64, driver: &Driver) -> f64 {
         self.core.outputs(now as Millis).into_iter().for_each(|output| driver.take(output));

@@ -1,9 +1,11 @@
 // The demo's shopping list, as its users see it.
 
 import assert from "node:assert/strict";
+import fs from "node:fs";
+import path from "node:path";
 import { after, test } from "node:test";
 import { launch, profile, visit } from "./support/browser.js";
-import { eventually, startDemo } from "./support/processes.js";
+import { eventually, folder, PACKAGE, startDemo } from "./support/processes.js";
 
 /** @import { Page } from "playwright-core" */
 
@@ -59,6 +61,21 @@ test("two users change a list, one of them offline, and then see the same", asyn
   await bob.getByRole("button", { name: "Check out" }).click();
   await bob.getByText("Checked out, with receipt 1.").waitFor();
   for (const page of [ann, bob]) await lists(page, [], 1);
+});
+
+test("the manual's page works as it is written", async (t) => {
+  const manual = fs.readFileSync(process.env["FLEXLOG_MANUAL"] ?? path.join(PACKAGE, "../../docs/CACHE.md"), "utf8");
+  const web = folder();
+  fs.writeFileSync(path.join(web, "index.html"), /```html\n(.*?)```/s.exec(manual)?.[1] ?? "");
+  const own = await startDemo(1, ["--web", web]);
+  t.after(own.kill);
+  const [one, other] = [await visit(await profile(t, browser), own.url), await visit(await profile(t, browser), own.url)];
+  await one.waitForFunction(() => document.querySelector("input")?.onchange);
+  await one.getByLabel("New item").fill("<b>milk");
+  await one.keyboard.press("Enter");
+  await other.getByText("<b>milk").click();
+  await one.getByText("<b>milk").waitFor({ state: "detached" });
+  assert.equal(await other.getByRole("listitem").count(), 0);
 });
 
 test("the list works by keyboard, and with the switch on", async (t) => {

@@ -89,7 +89,8 @@ test("edits that wait for their turn are committed when the page goes", async (t
     await Promise.resolve();
     text.insert(5, " last");
   });
-  await page.waitForFunction(() => cache.status.saved && cache.status.unsent === 1);
+  await eventually(() => page.evaluate(async () => (await stored("own", "parts"))[0]?.undurable === 1));
+  assert.equal(await page.evaluate(() => cache.status.saved), false);
   await page.reload();
   await read([await showEditor(page, "list/2/note", 0, true)], "first last");
 });

@@ -128,7 +128,8 @@ test("deleting a disk closes the caches of all tabs", async (t) => {
   const context = await profile(t, browser);
   const [one, other] = [await tab(context, ann, true), await tab(context, ann, true)];
   for (const page of [one, other]) await page.evaluate(() => count("list/6/n", 1));
-  await one.evaluate(() => flexlog.deleteDisk("ann"));
+  assert.match(await one.evaluate(() => failure(flexlog.deleteDisk("ann"))), /^undurable: .* 2 writes on it are not durable/);
+  await one.evaluate(() => flexlog.deleteDisk("ann", { force: true }));
   for (const page of [one, other]) await page.waitForFunction(() => cache.status.closed, null, { polling: 20 });
   assert.deepEqual(await one.evaluate(() => indexedDB.databases()), []);
 });
@@ -139,10 +140,40 @@ test("a cache saves all anew when the browser has dropped the disk", async (t) =
   await page.evaluate(() => count("list/7/n", 1));
   const tools = await context.newCDPSession(page);
   await tools.send("Storage.clearDataForOrigin", { origin: new URL(url).origin, storageTypes: "indexeddb" });
+  await eventually(async () => (await page.evaluate(() => indexedDB.databases())).length === 1 && (await parts(page)) === 1);
   await page.evaluate(() => count("list/7/n", 1));
   await page.reload();
   await start(page, ann, true);
   assert.equal(await page.evaluate(() => cache.status.unsent), 2);
+});
+
+test("a tab that comes back gets its part from the one that is sending it", async (t) => {
+  const context = await profile(t, browser);
+  const [stays, leaves] = [await tab(context, ann, true), await tab(context, ann, true)];
+  await stays.evaluate(() => count("list/9/other", 1));
+  await leaves.evaluate(() => count("list/9/n", 1).then(() => cache.close()));
+  // Only the first connection gets a token, so what was left is taken and never sent.
+  await stays.evaluate(async (options) => {
+    await cache.close();
+    let asked = 0;
+    await begin({ ...options, token: () => (asked++ === 0 ? options.token : new Promise(() => {})) });
+  }, ann);
+  await eventually(() => stays.evaluate(async () => (await navigator.locks.query()).held?.length === 2));
+  await start(leaves, ann, true);
+  assert.equal(await leaves.evaluate(() => cache.status.unsent), 1);
+});
+
+test("a damaged part does not keep the writes of another from being sent", async (t) => {
+  const context = await profile(t, browser);
+  const [whole, damaged] = [await tab(context, ann, true), await tab(context, ann, true)];
+  await whole.evaluate(() => count("list/10/n", 1).then(() => cache.close()));
+  await damaged.evaluate(async () => {
+    await (await cache.transact((tx) => tx.register("list/10/r").put("x".repeat(2000)))).saved();
+    await cache.close();
+    await stored("ann", "saves", (save) => (save.length > 2000 ? save.slice(0, -1) : save));
+  });
+  await settles(await start(damaged, ann));
+  assert.equal(await damaged.evaluate(() => counter("list/10/n")), 1);
 });
 
 test("a large save is deflated; a damaged or newer disk is refused and left as it is", async (t) => {
@@ -172,6 +203,6 @@ test("a large save is deflated; a damaged or newer disk is refused and left as i
     request.result.close();
   });
   assert.match(await opening(), /^newer: .* update the cache/);
-  await page.evaluate(() => flexlog.deleteDisk("ann"));
+  await page.evaluate(() => flexlog.deleteDisk("ann", { force: true }));
   assert.equal(await opening(), "none");
 });

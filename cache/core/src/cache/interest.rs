@@ -88,7 +88,8 @@ impl Interests {
 impl CacheCore {
     /// Fetches a scope if need be, and keeps it until [`CacheCore::release`] is called with what this returns.
     pub fn hold(&mut self, now: Millis, scope: &Scope) -> Scope {
-        let scope = self.state.covering(scope.as_str()).unwrap_or(scope).clone();
+        // Also within a prefix that it has: the right to that may end, and the one to this go on.
+        let scope = scope.clone();
         let is_new = !self.interests.all.contains_key(&scope);
         let interest = self.interests.all.entry(scope.clone()).or_default();
         interest.holds += 1;

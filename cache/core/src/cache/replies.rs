@@ -124,7 +124,12 @@ impl CacheCore {
                 self.tell_edits(name, object.updates());
             }
         }
+        let texts = update.failed.iter().flat_map(|(scope, _)| self.state.store.within(scope));
+        let texts: Vec<Name> =
+            texts.filter(|(_, object)| !object.text.is_empty()).map(|(name, _)| name.clone()).collect();
         self.apply_update(now, update);
+        let lost = texts.into_iter().filter(|name| self.state.covering(name.as_str()).is_none());
+        self.outputs.extend(lost.map(Output::Discarded));
         self.tell_changed(changed);
         answers.into_iter().for_each(|(run, count, outcome)| self.answer(run, count, outcome));
     }

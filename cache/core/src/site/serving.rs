@@ -10,7 +10,7 @@ use super::{Output, SessionId, SiteCore};
 use crate::limits::{HEARTBEAT, MAX_FOLLOWED_BYTES};
 use crate::message::{Point, Resume, ToCache, Update, Welcome};
 use crate::mistake::{Mistake, planted};
-use crate::{Blob, Millis, Name, Object, Scope, Stop, Vector};
+use crate::{Blob, Millis, Name, Object, Scope, SiteId, Stop, Vector};
 
 /// After so many bytes of objects for caches, marks and heartbeats get their turn.
 pub(super) const WORK_AT_ONCE: usize = 32 << 20;
@@ -124,6 +124,17 @@ impl SiteCore {
         let has_all_it_will = |site| self.durable.get(site) == self.ledger.vector().get(site);
         planted(Mistake::NoWait)
             || seen.dots().all(|dot| self.durable.has(dot) || is_lost(dot.site) && has_all_it_will(dot.site))
+    }
+
+    /// A site that waiting caches have seen, and this one has never heard of: after a recovery, one that came after the backup.
+    pub(super) fn unknown_site(&self) -> Option<SiteId> {
+        let points = self.sessions.waiting.iter().filter_map(|id| match &self.sessions.all.get(id)?.phase {
+            Phase::Probing(point) | Phase::Resuming(Resume { point, .. }) => Some(point),
+            Phase::Entered | Phase::Ready => None,
+        });
+        let group = &self.mark.group;
+        let mut seen = points.flat_map(|point| point.vector.dots()).map(|dot| dot.site);
+        seen.find(|site| !group.members.contains_key(site) && !group.removed.contains(site))
     }
 
     fn greet(&mut self, now: Millis, id: SessionId) {

@@ -18,7 +18,7 @@ const EXECUTIONS: [(usize, Plant, u64, Invariant); 32] = [
     (4, Core(OwnStaysOnTop), 1, Snapshot),
     (5, Core(NoWait), 3, Forward),
     (6, Core(SnapshotWithoutRuns), 161, Once),
-    (7, Core(RunOutlivesStart), 18, Gapless),
+    (7, Core(RunOutlivesStart), 77, Gapless),
     (8, Driver(BlindAppend), 1, Gapless),
     (9, Core(CutAtRemoval), 3, Closed),
     (10, Driver(OldId), 0, Gapless),

@@ -3,7 +3,7 @@
 use flexlog_cache_core::limits::{MAX_OBJECT_BYTES, MAX_TIME_STEP, MAX_TXN_BYTES, WINDOW_BYTES};
 use flexlog_cache_core::message::{Body, ToCache, ToSite};
 use flexlog_cache_core::site::{Input, SessionId};
-use flexlog_cache_core::{Blob, Day, Op, Refusal, Secret, Stamp, Table};
+use flexlog_cache_core::{Blob, Day, Object, Op, Refusal, RunId, Secret, Stamp, Table};
 
 use super::bench::{Site, TODAY, body, json};
 
@@ -113,4 +113,28 @@ fn a_cache_that_sends_far_beyond_the_window_is_sent_away() {
     let last =
         (1..20).find(|count| matches!(site.submit(session, *count, put(*count, 990_000)), Some(ToCache::Bye { .. })));
     assert_eq!(last, Some((4 * WINDOW_BYTES / 990_000 + 2) as u64));
+}
+
+#[test]
+fn what_a_user_over_its_rate_asks_for_waits_and_others_are_served() {
+    let mut site = Site::new(|limits| limits.user_bytes_per_second = 1000);
+    let (ann, bob) = (site.connect("ann"), site.connect("bob"));
+    assert!(is_taken(site.submit(ann, 1, put(1, 100_000))));
+    for (session, is_served) in [(ann, false), (bob, true)] {
+        site.handle(Input::Message(session, ToSite::Follow("m".try_into().unwrap()), 4));
+        let has_arrived = |reply: &ToCache| matches!(reply, ToCache::Update(update) if !update.arrived.is_empty());
+        assert_eq!(site.replies(session).iter().any(has_arrived), is_served);
+    }
+}
+
+#[test]
+fn a_text_that_is_full_is_compacted_after_a_deletion() {
+    let (mut text, stamp) = (Object::default(), Stamp { time: 1, run: RunId([0; 12]) });
+    let edit = |text: &mut Object, first: u8, length| text.apply(stamp, &Op::Edit(Blob(vec![first; length].into())));
+    edit(&mut text, 1, MAX_OBJECT_BYTES - 1000);
+    text.compact(1, None);
+    edit(&mut text, 1, 10);
+    assert!(!text.wants_compaction());
+    edit(&mut text, 0, 10);
+    assert!(text.wants_compaction());
 }
