@@ -48,6 +48,11 @@ pub enum KeyError {
     /// A secret that could be guessed.
     #[error("the secret has {0} bytes: give at least {MIN_SECRET_BYTES}, such as from `openssl rand -hex 32`")]
     Short(usize),
+    /// Something that may be a public key in another form.
+    #[error(
+        "the key is neither PEM nor a secret of one line in ASCII: convert it, or make one with `openssl rand -hex 32`"
+    )]
+    Unknown,
     /// PEM of another kind.
     #[error("the PEM is no public key for RSA, ECDSA or Ed25519: give what `openssl pkey -pubout` prints")]
     NotPublic,
@@ -83,10 +88,13 @@ fn has(key: &[u8], text: &[u8]) -> bool {
     key.windows(text.len()).any(|window| window == text)
 }
 
-/// The secret that a key is, without the white space around it. A public key must never pass for one.
+/// The secret that a key is, without the white space around it. A public key must never pass for one, in whatever form: everybody
+/// could sign with it.
 fn secret(key: &[u8]) -> Result<&[u8], KeyError> {
-    match key.trim_ascii() {
+    let is_text = |secret: &[u8]| secret.iter().all(|byte| matches!(byte, b' '..=b'~'));
+    match key.strip_prefix("\u{feff}".as_bytes()).unwrap_or(key).trim_ascii() {
         _ if has(key, b"-----BEGIN") => Err(KeyError::NotSecret),
+        secret if !is_text(secret) || secret.starts_with(b"{") || secret.starts_with(b"ssh-") => Err(KeyError::Unknown),
         secret if secret.len() < MIN_SECRET_BYTES => Err(KeyError::Short(secret.len())),
         secret => Ok(secret),
     }

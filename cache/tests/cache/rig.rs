@@ -1,11 +1,13 @@
 //! Sites in this process, each with a log of its own, and a proxy before each of the two.
 
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use flexlog_cache::site::{DEFAULT_NAME, Jwt, Rights, SiteId, admin};
 use flexlog_cache::{Cache, CacheBuilder, Commit, Event, Events, Site, SiteConfig, Status, Stop, Txn, Value};
 use flexlog_client::Client;
 use flexlog_node::embedded::{Embedded, MIN_SEGMENT_BYTES, Options};
+use parking_lot::Mutex;
 use tempfile::TempDir;
 
 use crate::proxy::{Proxy, Wire};
@@ -195,6 +197,14 @@ impl Rig {
     pub fn builder(&self, sites: &[usize]) -> CacheBuilder {
         let builder = Cache::builder().fixed_token(token("ann", &["/"], &["/"]));
         sites.iter().fold(builder, |builder, at| builder.site(self.places[*at].front.url()))
+    }
+
+    /// One at the first site, whose next token can be changed.
+    pub async fn cache_with(&self, first: String) -> (Cache, Arc<Mutex<String>>) {
+        let current = Arc::new(Mutex::new(first));
+        let source = current.clone();
+        let token = move || std::future::ready(Ok::<_, String>(source.lock().clone()));
+        (self.builder(&[0]).token(token).open().await.unwrap(), current)
     }
 
     pub async fn cache(&self, sites: &[usize]) -> Cache {

@@ -7,7 +7,6 @@ use std::time::{Duration, SystemTime};
 use flexlog_cache::site::{Gate, Jwt, KeyError, Rights};
 use flexlog_cache::{Cache, Event, Refusal, Site, SiteConfig, Stop, json};
 use jsonwebtoken::{Algorithm, EncodingKey, Header};
-use parking_lot::Mutex;
 
 use crate::proxy::Wire;
 use crate::rig::{Rig, SECRET, counts, event, read, rights, soon, status, token, write};
@@ -27,14 +26,7 @@ async fn a_right_to_a_name_is_none_to_names_that_begin_like_it() {
 #[tokio::test]
 async fn a_write_whose_right_is_gone_is_taken_back_with_what_builds_on_it() {
     let rig = Rig::new(1).await;
-    let current = Arc::new(Mutex::new(token("ann", &["/"], &["/"])));
-    let source = current.clone();
-    let cache = rig
-        .builder(&[0])
-        .token(move || std::future::ready(Ok::<_, String>(source.lock().clone())))
-        .open()
-        .await
-        .unwrap();
+    let (cache, current) = rig.cache_with(token("ann", &["/"], &["/"])).await;
     let _holds = (cache.hold("a/").await.unwrap(), cache.hold("b/").await.unwrap());
     write(&cache, |tx| tx.counter("b/old").add(1)).await;
     rig.places[0].front.set(Wire::Closed);
@@ -107,11 +99,20 @@ fn a_key_verifies_only_what_it_has_signed() {
             let confused = sign(Algorithm::HS256, &claims, &EncodingKey::from_secret(secret).unwrap());
             assert!(gate.enter(&confused).is_err(), "a public key is no secret");
         }
+        let utf16: Vec<u8> = public.iter().flat_map(|byte| [*byte, 0]).collect();
+        for other in [
+            &utf16[..],
+            &rcgen::PublicKeyData::subject_public_key_info(&pair),
+            br#"{"kty":"OKP","crv":"Ed25519","x":"AAAAAAAA"}"#,
+        ] {
+            assert_eq!(Jwt::new(other).unwrap_err(), KeyError::Unknown);
+        }
         assert_eq!(Jwt::new(&private).unwrap_err(), KeyError::NotPublic);
     }
     assert_eq!(Jwt::new(b"short\n").unwrap_err(), KeyError::Short(5));
 
-    let (gate, key) = (Jwt::new(SECRET).unwrap(), EncodingKey::from_secret(SECRET).unwrap());
+    let (gate, key) =
+        (Jwt::new(&[b"\xef\xbb\xbf", SECRET, b"\r\n"].concat()).unwrap(), EncodingKey::from_secret(SECRET).unwrap());
     // {"alg":"none"}, and the claims of a good token.
     let good = sign(Algorithm::HS256, &claims, &key);
     assert!(gate.enter(&format!("eyJhbGciOiJub25lIn0.{}.", good.split('.').nth(1).unwrap())).is_err());
@@ -157,14 +158,7 @@ async fn a_site_speaks_tls_to_caches_that_trust_it() {
 #[tokio::test]
 async fn a_name_is_followed_on_when_the_right_to_its_prefix_ends() {
     let rig = Rig::new(1).await;
-    let current = Arc::new(Mutex::new(token("bob", &["a/"], &[])));
-    let source = current.clone();
-    let cache = rig
-        .builder(&[0])
-        .token(move || std::future::ready(Ok::<_, String>(source.lock().clone())))
-        .open()
-        .await
-        .unwrap();
+    let (cache, current) = rig.cache_with(token("bob", &["a/"], &[])).await;
     let _holds = (cache.hold("a/").await.unwrap(), cache.hold("a/n").await.unwrap());
     *current.lock() = token("bob", &["a/n"], &[]);
     cache.reconnect();

@@ -1,10 +1,7 @@
 //! Texts as live documents.
 
-use std::sync::Arc;
-
 use flexlog_cache::yrs::{GetString, ReadTxn, Text as _, WriteTxn};
 use flexlog_cache::{Commit, Refusal, Stop, Text};
-use parking_lot::Mutex;
 
 use crate::proxy::Wire;
 use crate::rig::{Rig, eventually, soon, status, token};
@@ -47,14 +44,7 @@ async fn two_edit_one_text_and_the_site_compacts_it() {
 #[tokio::test]
 async fn letters_after_refused_ones_do_not_wait_for_them() {
     let rig = Rig::new(1).await;
-    let current = Arc::new(Mutex::new(token("ann", &["/"], &["/"])));
-    let source = current.clone();
-    let cache = rig
-        .builder(&[0])
-        .token(move || std::future::ready(Ok::<_, String>(source.lock().clone())))
-        .open()
-        .await
-        .unwrap();
+    let (cache, current) = rig.cache_with(token("ann", &["/"], &["/"])).await;
     let mut text = cache.text("note").await.unwrap();
     soon("durable", insert(&mut text, 0, "kept").durable()).await.unwrap();
     rig.places[0].front.set(Wire::Closed);
