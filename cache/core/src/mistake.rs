@@ -47,7 +47,7 @@ pub enum Mistake {
     OwnTimeOnly = 25,
     /// A map keeps only the put that shows.
     MapKeepsWinner = 26,
-    /// A disk serves whoever signs in.
+    /// A disk serves any user who signs in.
     AnyUser = 28,
     /// A right to a name is one to all names that begin like it.
     BarePrefix = 29,

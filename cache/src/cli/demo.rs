@@ -1,5 +1,5 @@
-//! `flexlog-cache-site demo`: sites with logs of their own in one process, and a shopping list on them. It gives a token to whoever
-//! asks.
+//! `flexlog-cache-site demo`: sites with logs of their own in one process, and a shopping list on them. It gives out tokens
+//! without a password.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

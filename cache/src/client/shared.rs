@@ -1,4 +1,4 @@
-//! What a cache's handles and tasks share. Whoever changes the core also does what that says then, under the same lock.
+//! What a cache's handles and tasks share. A task that changes the core also does what that says then, under the same lock.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, OnceLock, Weak};

@@ -91,7 +91,7 @@ impl SiteCore {
         Ok(())
     }
 
-    /// Why the site cannot take a transaction now, whoever sends it.
+    /// Why the site cannot take a transaction now, from any user.
     pub(super) fn shortage(&self, body: &Body) -> Option<&'static str> {
         // A call may be what cleans up.
         let only_frees = !body.writes().iter().any(|write| self.adds(write));
