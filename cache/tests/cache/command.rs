@@ -152,3 +152,47 @@ async fn a_restored_history_serves_only_as_a_new_site() {
     write(&cache, |tx| tx.counter("n").add(100)).await;
     counts(&cache, "n", 101).await;
 }
+
+#[tokio::test]
+async fn sites_work_on_logs_with_rights_and_speak_tls() {
+    let Some(flexlog) = flexlog() else { return };
+    let folder = tempfile::tempdir().unwrap();
+    let here = folder.path();
+    let made = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
+    for (file, bytes) in [
+        ("key", SECRET),
+        ("cert.pem", made.cert.pem().as_bytes()),
+        ("private.pem", made.signing_key.serialize_pem().as_bytes()),
+    ] {
+        fs::write(here.join(file), bytes).unwrap();
+    }
+    let logs = [Server::log(&flexlog, here, "a").await, Server::log(&flexlog, here, "b").await];
+    for (log, name) in logs.iter().zip(["a", "b"]) {
+        succeeds(&flexlog, here, &format!("rights enable --out {name}.admin --cluster {}", log.address)).await;
+        let (own, peer) =
+            (format!("token create own --out {name}.own"), format!("token create peer --out {name}.peer"));
+        for command in ["role grant own read,append,trim cache", "role grant peer read cache", &own, &peer] {
+            succeeds(&flexlog, here, &format!("{command} --token-file {name}.admin --cluster {}", log.address)).await;
+        }
+    }
+    let [a, b] = [logs[0].address, logs[1].address];
+    let at_a = format!("--log {a} --token-file a.own --token-file {b}=b.peer");
+    let at_b = format!("--log {b} --token-file b.own --token-file {a}=a.peer");
+    fails(here, &format!("init --log {a}"), "token").await;
+    succeeds(SITE, here, &format!("init {at_a}")).await;
+    let up = "up --listen 127.0.0.1:0 --key key --tls-cert cert.pem --tls-key";
+    fails(here, &format!("{up} cert.pem {at_a}"), "give a certificate and its private key in PEM").await;
+    let one = Server::start(SITE, here, &format!("{up} private.pem {at_a}")).await;
+    succeeds(SITE, here, &format!("add --log {b} --from {a} --token-file b.own --token-file {a}=a.own")).await;
+    let other = Server::start(SITE, here, &format!("{up} private.pem {at_b}")).await;
+
+    let mut roots = rustls::RootCertStore::empty();
+    roots.add(made.cert.der().clone()).unwrap();
+    let tls = std::sync::Arc::new(rustls::ClientConfig::builder().with_root_certificates(roots).with_no_client_auth());
+    let open = |site: &Server| {
+        let builder = Cache::builder().site(format!("wss://{}/cache", site.address)).tls(tls.clone());
+        builder.fixed_token(crate::rig::token("ann", &["/"], &["/"])).open()
+    };
+    write(&open(&other).await.unwrap(), |tx| tx.counter("n").add(1)).await;
+    counts(&open(&one).await.unwrap(), "n", 1).await;
+}
