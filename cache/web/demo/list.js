@@ -79,9 +79,10 @@ function showStatus(status, sites) {
   const place = status.site ? `Online at site ${sites.indexOf(status.site) + 1}` : status.offline ? "Offline" : "Connecting";
   const line = element("status", HTMLElement);
   const text = [place, user, `${status.unsent} unsent`, status.diskProblem && `not saved: ${status.diskProblem}`];
+  // Unless the user knows why.
+  if (status.offline && navigator.onLine && !offline.checked) text.push(status.siteProblem);
   line.textContent = text.filter(Boolean).join(" · ");
   line.className = status.diskProblem ? "bad" : status.site ? "good" : "warn";
-  line.title = status.siteProblem ?? "";
   // A call needs a site.
   checkout.disabled = status.offline;
 }
