@@ -18,8 +18,10 @@ import { Watchers } from "./watchers.js";
 const Target = /** @type {new () => CacheEventTarget} */ (EventTarget);
 
 export class Cache extends Target {
+  /** @type {Driver} */
   #driver;
   #watchers;
+  /** @type {Texts} */
   #texts;
   #part;
   #leftovers;
