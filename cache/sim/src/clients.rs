@@ -202,6 +202,10 @@ impl World {
             }
         }
         self.observe(client, &mut app)?;
+        // No event is due for what was evicted, and comes again.
+        for (value, name) in app.values.iter_mut().zip(NAMES) {
+            value.take_if(|_| app.core.locate(name).is_err());
+        }
         if may_change {
             snapshot::check_values(self, client, &mut app)?;
         }

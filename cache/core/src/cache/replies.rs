@@ -56,6 +56,8 @@ impl CacheCore {
             self.run = None;
             // Lays the queue on top anew: registers and maxima there may still be those of lost transactions.
             self.change(Change::Refused(Vec::new(), Vec::new()));
+            let queued = self.state.queue.iter().flat_map(|entry| entry.body.writes());
+            self.tell_changed(queued.map(|write| write.name.clone()).collect());
         }
         // An object that others' writes have brought back to what it was does not come, and yet own ones leave its top.
         let settled = self.state.stable_by(&update).flat_map(|entry| entry.body.writes());
@@ -168,6 +170,8 @@ impl CacheCore {
         self.outputs.extend(texts.into_iter().map(Output::Discarded));
         for (entry, why) in refused {
             (if why == Refusal::Expired { &mut dropped } else { &mut emptied }).push(entry.ticket);
+            // Its run has a gap now, so it must not go on at a site whose clock is behind.
+            self.run.take_if(|(run, _)| why == Refusal::Expired && run.id == entry.run.id);
             if entry.body != Body::Empty {
                 let names: Vec<Name> = entry.body.writes().iter().map(|write| write.name.clone()).collect();
                 changed.extend_from_slice(&names);

@@ -29,3 +29,11 @@ fn all_invariants_hold_and_the_rare_things_happen() {
                 refused as expired, refused as lost, rewinds, sites added, tabs, throttles, trims, writers deposed";
     rare.split(", ").for_each(|what| assert!(happened.contains(what), "no {what}"));
 }
+
+/// A run that expires at one site and not at the next, and objects that are evicted before a rewind.
+#[test]
+fn seeds_with_rare_situations_pass() {
+    for seed in [102_599, 108_793, 112_470, 117_531] {
+        assert_eq!(run(seed, None, false).violation, None, "seed {seed}");
+    }
+}
