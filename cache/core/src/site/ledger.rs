@@ -127,12 +127,6 @@ impl Ledger {
         &self.store
     }
 
-    /// How many runs it remembers.
-    #[must_use]
-    pub fn runs(&self) -> usize {
-        self.books.runs.len()
-    }
-
     pub(super) fn time(&self) -> u64 {
         self.books.times.0
     }
