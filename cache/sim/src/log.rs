@@ -63,7 +63,12 @@ impl Log {
 
     /// Its first mark, with the snapshot.
     pub(crate) fn first(&self) -> Result<(Position, Beginning), crate::Violation> {
-        let first = self.records.front().and_then(|(position, bytes)| {
+        self.first_from(Position::default())
+    }
+
+    /// As [`Log::first`], if what is before `start` counts as trimmed.
+    pub(crate) fn first_from(&self, start: Position) -> Result<(Position, Beginning), crate::Violation> {
+        let first = self.from(start).next().and_then(|(position, bytes)| {
             let Ok(Record::Mark(mark)) = Record::decode(bytes) else { return None };
             Some((*position, Beginning { mark: *mark, ledger: Ledger::decode(self.snapshots.get(position)?).ok()? }))
         });

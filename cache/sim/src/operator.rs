@@ -81,7 +81,8 @@ impl World {
             self.within(3000, Event::Found { site });
             return self.instruct(source, &Record::Add(id, site.to_string()));
         };
-        let mut first = if self.is_planted(DriverMistake::NewestState) { log.replayed()? } else { log.first()?.1 };
+        let mut first =
+            if self.is_planted(DriverMistake::NewestState) { log.replayed()? } else { log.first_from(newest.start)?.1 };
         first.mark.vector = first.ledger.vector().clone();
         let beginning = Beginning::of_member(id, cluster, newest, (first.mark, first.ledger));
         self.sites[site].log.begin(beginning);

@@ -205,7 +205,7 @@ impl World {
             Output::Snapshot(mark, ledger) => {
                 self.within(800, Event::Snapshot { process, mark, bytes: ledger.encode() })
             }
-            Output::Trim(before) => self.within(300, Event::Trim { site, before }),
+            Output::Trim(before) => self.within(40 * delay, Event::Trim { site, before }),
             Output::Compact(name, updates) => {
                 let merged = self.dice.percent(90).then(|| text::merge(&updates));
                 self.within(

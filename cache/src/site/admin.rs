@@ -5,7 +5,7 @@
 use std::time::{Duration, SystemTime};
 
 use flexlog_cache_core::limits::MAX_SITES;
-use flexlog_cache_core::site::{Beginning, FormatError, Mark, Record};
+use flexlog_cache_core::site::{Beginning, FormatError, Mark, Position, Record};
 use flexlog_cache_core::{Secret, SiteId};
 use flexlog_client::{Client, Event};
 use serde::Serialize;
@@ -24,7 +24,7 @@ fn cluster(log: &Client) -> u128 {
 
 /// The site in these colors, if there is one.
 async fn occupant(colors: &Colors) -> Result<Option<Mark>, SiteError> {
-    match colors.first().await {
+    match colors.first(Position::default()).await {
         Err(SiteError::NoSite { .. }) => Ok(None),
         Err(error) => Err(error),
         Ok(_) => colors.newest().await.map(|(mark, _)| Some(mark)),
@@ -97,7 +97,7 @@ pub async fn add(log: &Client, name: &str, address: &str, source: &Client) -> Re
             return Err(SiteError::Refused(format!("the site at {address} does not answer: start it, and try again")));
         };
         if occupant.is_none() {
-            let ((_, first), ledger) = theirs.load().await?;
+            let ((_, first), ledger) = theirs.load_from(newest.start).await?;
             colors.begin(Beginning::of_member(site, cluster(log), &newest, (first, ledger)), tail).await?;
         }
         Ok(site)

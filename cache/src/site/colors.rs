@@ -79,9 +79,9 @@ impl Colors {
         SiteError::Unreadable { what, address: self.address.clone(), why: why.to_string() }
     }
 
-    /// The mark that the history begins with.
-    pub(super) async fn first(&self) -> Result<(Position, Mark), SiteError> {
-        let mut from = SeqNum::MIN;
+    /// The mark that the history begins with, if what is before `start` counts as trimmed.
+    pub(super) async fn first(&self, start: Position) -> Result<(Position, Mark), SiteError> {
+        let mut from = number(start);
         loop {
             match self.history.read_next(from).await.map_err(failed)? {
                 NextOutcome::Trimmed { point } => from = point.above(),
@@ -110,7 +110,12 @@ impl Colors {
 
     /// The first mark with its snapshot.
     pub(super) async fn load(&self) -> Result<((Position, Mark), Ledger), SiteError> {
-        let mut first = self.first().await?;
+        self.load_from(Position::default()).await
+    }
+
+    /// As [`Colors::load`], if what is before `start` counts as trimmed.
+    pub(super) async fn load_from(&self, start: Position) -> Result<((Position, Mark), Ledger), SiteError> {
+        let mut first = self.first(start).await?;
         loop {
             let name = snapshot_name(first.0, Some(&first.1));
             let chunks = self.snapshots.tag(tag(name.clone())?).read_all(SeqNum::MIN).await.map_err(failed)?.records;
@@ -119,7 +124,7 @@ impl Colors {
                 Some(Ok(ledger)) if *ledger.vector() == first.1.vector => return Ok((first, ledger)),
                 Some(Err(error @ FormatError::Newer(_))) => error.to_string(),
                 // The writer may have trimmed it meanwhile.
-                _ => match self.first().await? {
+                _ => match self.first(start).await? {
                     later if later.0 != first.0 => {
                         first = later;
                         continue;

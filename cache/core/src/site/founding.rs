@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Group, Ledger, Mark, Record};
+use super::{Group, Ledger, Mark, Position, Record};
 use crate::{Day, Secret, SiteId, Vector};
 
 /// What to write for a new site: first the snapshot, then the mark.
@@ -25,6 +25,7 @@ impl Beginning {
             cluster,
             writer: None,
             is_first: true,
+            start: Position::default(),
             vector: Vector::default(),
             stable: Vector::default(),
             day: Day(0),
@@ -37,17 +38,30 @@ impl Beginning {
         Self { mark, ledger: Ledger::default() }
     }
 
-    /// A site that joins. `newest` is a mark of another site that names it. `first` is that site's first mark with its snapshot, read
-    /// after that: all sites have what stands before it, so none needs records that the new one never had.
+    /// A site that joins. `newest` is a mark of another site that names it. `first` is that site's first mark from
+    /// `newest.start` on, with its snapshot, read after that. All sites have what stands before it, so none needs records that the new
+    /// one never had; and what follows it is not trimmed until the new one has it.
     #[must_use]
     pub fn of_member(site: SiteId, cluster: u128, newest: &Mark, (first, mut ledger): (Mark, Ledger)) -> Self {
         ledger.stabilize(&first.vector.meet(&newest.stable));
         let (mut group, day) = (newest.group.clone(), newest.day);
         group.join(&first.group);
-        let (stable, settled) = (ledger.stable().clone(), 0);
+        let (start, stable, settled) = (Position::default(), ledger.stable().clone(), 0);
         let (read, problems) = (BTreeMap::new(), Vec::new());
-        let mark =
-            Mark { site, cluster, writer: None, is_first: true, stable, day, group, settled, read, problems, ..first };
+        let mark = Mark {
+            site,
+            cluster,
+            writer: None,
+            is_first: true,
+            start,
+            stable,
+            day,
+            group,
+            settled,
+            read,
+            problems,
+            ..first
+        };
         Self { mark, ledger }
     }
 
@@ -70,9 +84,20 @@ impl Beginning {
         let mut group = self.mark.group;
         group.removed.extend(std::mem::take(&mut group.members).into_keys());
         group.add(site, address);
-        let (stable, read, problems) = (vector.clone(), BTreeMap::new(), Vec::new());
-        let mark =
-            Mark { site, cluster, writer: None, is_first: true, vector, stable, group, read, problems, ..self.mark };
+        let (start, stable, read, problems) = (Position::default(), vector.clone(), BTreeMap::new(), Vec::new());
+        let mark = Mark {
+            site,
+            cluster,
+            writer: None,
+            is_first: true,
+            start,
+            vector,
+            stable,
+            group,
+            read,
+            problems,
+            ..self.mark
+        };
         Self { mark, ledger: self.ledger }
     }
 }

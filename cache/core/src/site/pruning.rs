@@ -1,4 +1,7 @@
 //! Keeping the history short: a snapshot as of a mark, and a trim up to that mark once every site has all before it.
+//!
+//! A trim may land long after it was decided, and a site that is added meanwhile must not need what it takes. So a later mark says
+//! how far it goes, and it begins only once that one is in the history.
 
 use super::{Ledger, Output, Position, SiteCore};
 use crate::mistake::{Mistake, planted};
@@ -14,6 +17,8 @@ enum Stage {
     Marking(u64, Box<Ledger>),
     Writing(Position, Vector),
     Waiting(Position, Vector),
+    /// The mark that announces the trim is the so-manieth record of the queue.
+    Announcing(u64, Position),
     /// [`Mistake::MarkAfterSnapshot`]: the snapshot is taken, and its mark comes later.
     Late(Millis, Box<Ledger>),
 }
@@ -61,7 +66,15 @@ impl SiteCore {
                 self.pruning.grown = usize::MAX;
                 Stage::Idle(now)
             }
-            Stage::Waiting(position, vector) if self.peers.values().all(|peer| peer.vector.covers(&vector)) => {
+            // With a mark that is due anyway: one more would grow the history, and could bring on the next snapshot without end.
+            Stage::Waiting(position, vector)
+                if now >= self.mark_at && self.peers.values().all(|peer| peer.vector.covers(&vector)) =>
+            {
+                self.mark.start = position;
+                self.queue_mark(now);
+                Stage::Announcing(self.history.progress().0, position)
+            }
+            Stage::Announcing(at, position) if self.history.progress().1 >= at => {
                 self.outputs.push(Output::Trim(position));
                 Stage::Idle(now)
             }

@@ -77,6 +77,8 @@ pub struct Mark {
     pub writer: Option<u64>,
     /// Whether the site began with it. Then its snapshot goes by the site, and else by its position.
     pub is_first: bool,
+    /// The history may be trimmed to before the mark at this position, at any time. That one has a snapshot.
+    pub start: Position,
     /// All dots before it.
     pub vector: Vector,
     /// Those that are known to be stable.

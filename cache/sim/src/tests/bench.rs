@@ -20,6 +20,7 @@ pub(super) struct Site {
     /// Whether appends stay without an outcome.
     pub(super) is_stalled: bool,
     pub(super) throttles: Vec<Millis>,
+    pub(super) trims: Vec<Position>,
     pub(super) end: Option<flexlog_cache_core::site::End>,
     replies: BTreeMap<SessionId, Vec<ToCache>>,
     sessions: u64,
@@ -49,8 +50,9 @@ impl Site {
     /// Starts on a snapshot, and the records behind its mark.
     pub(super) fn start(limits: Limits, log: Vec<Vec<u8>>, ledger: Ledger) -> Self {
         let core = SiteCore::new(sites::config(log.len() as u64, 1, limits), 0, (Position(0), first_mark()), ledger);
-        let (replies, throttles) = Default::default();
-        let mut site = Self { core, now: 5000, log, is_stalled: false, throttles, end: None, replies, sessions: 0 };
+        let (replies, throttles, trims) = Default::default();
+        let mut site =
+            Self { core, now: 5000, log, is_stalled: false, throttles, trims, end: None, replies, sessions: 0 };
         site.handle(Input::Day(TODAY));
         site
     }
@@ -80,6 +82,7 @@ impl Site {
             }
             Output::Send(session, message) => self.replies.entry(session).or_default().push(message),
             Output::Throttle(_, until) => self.throttles.push(until),
+            Output::Trim(before) => self.trims.push(before),
             Output::End(end) => self.end = Some(end),
             _ => {}
         }

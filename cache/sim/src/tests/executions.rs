@@ -12,7 +12,7 @@ const SEARCHED: u64 = 3000;
 
 /// The execution, its mistake, a seed that is known to find it, and by which invariant.
 const EXECUTIONS: [(usize, Plant, u64, Invariant); 32] = [
-    (1, Core(NoAlias), 1, Once),
+    (1, Core(NoAlias), 9, Once),
     (2, Core(FirstDotOnly), 23, Alike),
     (3, Core(NoRelay), 3, Closed),
     (4, Core(OwnStaysOnTop), 1, Snapshot),
@@ -23,15 +23,15 @@ const EXECUTIONS: [(usize, Plant, u64, Invariant); 32] = [
     (9, Core(CutAtRemoval), 3, Closed),
     (10, Driver(OldId), 0, Gapless),
     (11, Core(EmptyIsFinal), 9, Once),
-    (12, Core(NoCascade), 9, Snapshot),
+    (12, Core(NoCascade), 23, Snapshot),
     (13, Core(EmptyAsAlias), 9, Alike),
     (14, Driver(KeepReads), 2, Snapshot),
     (15, Driver(NoPins), 1, Live),
     (16, Driver(NewestState), 162, Live),
-    (17, Core(MarkAfterSnapshot), 1, Gapless),
+    (17, Core(MarkAfterSnapshot), 0, Gapless),
     (18, Core(MarksWithoutRemovals), 1, Live),
     (19, Core(OneRun), 1, Told),
-    (20, Core(DayFalls), 40, Once),
+    (20, Core(DayFalls), 57, Once),
     (21, Core(NoGaps), 14, Live),
     (22, Core(OnlyHomeRemovalCounts), 3, Once),
     (23, Core(BeginAtOnce), 42, Once),

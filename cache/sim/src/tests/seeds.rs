@@ -2,7 +2,13 @@
 
 use std::collections::BTreeSet;
 
+use flexlog_cache_core::limits::HEARTBEAT;
+use flexlog_cache_core::site::{Input, Ledger, Limits, Position};
+
+use super::bench::{Site, TODAY};
+use crate::faults::Fault;
 use crate::run;
+use crate::world::World;
 
 #[test]
 fn the_same_seed_gives_the_same_trace() {
@@ -36,4 +42,35 @@ fn seeds_with_rare_situations_pass() {
     for seed in [102_599, 108_793, 112_470, 117_531] {
         assert_eq!(run(seed, None, false).violation, None, "seed {seed}");
     }
+}
+
+/// Snapshots are frequent and trims slow, so the source mostly has one under way when it is copied.
+#[test]
+fn a_site_that_is_added_during_a_trim_begins() {
+    for seed in 0..20 {
+        let mut world = World::new(seed, None, false);
+        let plan = &mut world.plan;
+        (plan.sites, plan.snapshot_bytes, plan.log_delay) = (1 + seed as usize % 2, 1, 120);
+        plan.faults = vec![(6000, Fault::Add { source: 0 })];
+        assert_eq!(world.run(), Ok(()), "seed {seed}");
+        assert!(world.sites.last().is_some_and(|site| site.source.is_some() && site.has_begun()), "seed {seed}");
+    }
+}
+
+/// Else a deposed writer could trim what no mark tells a new site of.
+#[test]
+fn a_trim_waits_until_a_mark_in_the_history_announces_it() {
+    let mut site = Site::new(|limits| limits.snapshot_bytes = 1);
+    site.handle(Input::SnapshotDone(Ok(usize::MAX)));
+    (site.now, site.is_stalled) = (site.now + HEARTBEAT, true);
+    site.handle(Input::Day(TODAY));
+    let start = site.core.mark().start;
+    assert_ne!(start, Position::default());
+    assert_eq!(site.trims, []);
+
+    site.is_stalled = false;
+    site.handle(Input::Appended(Err("it timed out".to_owned())));
+    assert_eq!(site.trims, [start]);
+    let next_writer = Site::start(Limits::default(), site.log, Ledger::default());
+    assert_eq!(next_writer.core.mark().start, start);
 }
