@@ -595,8 +595,9 @@ impl<D: Device> Advanced<D> {
             );
         }
         let (head, end) = found.end();
-        let resume =
-            Resume { end, head: head.filter(|_| found.clean), fenced: found.fenced, next_generation: self.generation };
+        // A segment may have moved before the next one was durable. What is added to it would be taken for moved too.
+        let head = head.filter(|_| found.clean && !replayed.has_moved(end.generation));
+        let resume = Resume { end, head, fenced: found.fenced, next_generation: self.generation };
         let segments = std::mem::take(&mut replayed.segments);
         let log = Log::resume(device, segments, what, superblock, options.limit_bytes, resume)?;
         Ok(Store::resume(log, found, replayed, tier, &options, lock)?)

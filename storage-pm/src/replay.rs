@@ -104,6 +104,11 @@ impl Replayed {
         Ok(replayed)
     }
 
+    /// Whether records moved to SSD files from the segment of this generation.
+    pub(crate) fn has_moved(&self, generation: u32) -> bool {
+        self.moved.contains_key(&generation)
+    }
+
     /// The next entry of the log. `None`: it cannot be there.
     fn take(&mut self, found: &Found, stored: Stored<'_>) -> Option<()> {
         let Stored { place, body, .. } = stored;
@@ -200,7 +205,7 @@ impl Replayed {
 
     fn copied(&mut self, stored: Stored<'_>) -> Option<()> {
         let (meta, first) = codec::decode_copied(stored.body)?;
-        if !self.moved.contains_key(&stored.place.generation) {
+        if !self.has_moved(stored.place.generation) {
             self.index.insert(meta.staged.color, first, meta.staged.records, stored.at);
         }
         self.settled(stored, meta, first)
@@ -215,7 +220,7 @@ impl Replayed {
             let generation = self.segments.get(layout::slot_of(before.entry(), self.segment_bytes)).generation;
             self.segments.stand_in(stored.slot, generation);
         }
-        if self.moved.contains_key(&stored.place.generation) {
+        if self.has_moved(stored.place.generation) {
             // What took its place is in an SSD file.
             before.into_iter().for_each(|before| self.index.forget(color, number, before));
         } else {
@@ -228,7 +233,7 @@ impl Replayed {
     fn settled(&mut self, stored: Stored<'_>, meta: StagedMeta, first: SeqNum) -> Option<()> {
         let (Staged { color, records, .. }, slot) = (meta.staged, stored.slot);
         let tags = if meta.is_marked() { meta.marks(stored.body)?.tags } else { Vec::new() };
-        if self.moved.contains_key(&stored.place.generation) {
+        if self.has_moved(stored.place.generation) {
             let append = StagedAt { entry: stored.at, color, records };
             self.departed.push(Departed { slot, by: slot, append, first, tags });
         } else {

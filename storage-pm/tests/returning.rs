@@ -181,6 +181,35 @@ fn copied_records_move_to_ssd_files_without_any_entry() {
     assert_eq!(read_all(&store, 1), numbered(n(150), &all[150..]));
 }
 
+/// A segment may move before anything of the next one is durable. After a crash the log ends in it, with room to spare.
+#[test]
+fn what_is_copied_behind_a_segment_that_moved_is_not_taken_for_moved() {
+    let (media, folder) = (SimMedia::new(1 << 20), SimFolder::new());
+    let options = Options { high_mark: 1, ..options(4096, 16) };
+    let (mut store, _) = open_tiered(&media, &folder, options).unwrap();
+    let all = [3000, 10, 2000].map(|bytes| Record::new(vec![7; bytes]).unwrap());
+    store.copy(Color(1), n(0), &all[..1]).unwrap();
+    fence_any(&mut store);
+    store.copy(Color(1), n(1), &all[1..]).unwrap();
+    while let Some(work) = store.background(Time(0), Lsn(0)).unwrap() {
+        work();
+    }
+    assert_eq!(store.usage().ssd_records, 1);
+    drop(store);
+
+    let media = media.crash_with(0);
+    let (mut store, _) = open_tiered(&media, &folder, options).unwrap();
+    assert_eq!(read_all(&store, 1), numbered(n(0), &all[..1]));
+    store.copy(Color(1), n(1), &all[1..2]).unwrap();
+    store.copy(Color(1), n(2), &all[2..]).unwrap();
+    fence_any(&mut store);
+    drop(store);
+
+    let (store, _) = open_tiered(&media, &folder, options).unwrap();
+    assert_eq!(read_all(&store, 1), numbered(n(0), &all));
+    assert_eq!(look(&media, Some(&folder)).findings, vec![]);
+}
+
 /// Entries 1 to 2 that stay, and 3 to 5 that go: three appends got numbers, one of them two records.
 fn half_settled(store: &mut dyn LogStore) -> Vec<Arc<Entry>> {
     for (seq, payloads) in [(1, 1), (2, 2), (3, 1), (4, 1), (5, 1)] {
