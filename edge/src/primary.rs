@@ -1,0 +1,211 @@
+//! A primary's part in one domain: it stands by, leads, and stands by again.
+//!
+//! [`run`] is one future that does all of it through a [`Host`], so the simulator runs the same code as a node does.
+
+mod chain;
+mod checkpoint;
+mod host;
+mod leader;
+mod locks;
+mod standby;
+
+use std::convert::Infallible;
+use std::pin::pin;
+use std::time::Duration;
+
+use futures::future::{Either, Fuse, FusedFuture, select};
+use futures::{FutureExt, select_biased};
+
+use self::chain::{Batch, persist};
+pub use self::host::{
+    Appended, Connection, Encoded, Event, Host, Job, Last, LogError, Notice, Output, Read, RunId, Status,
+};
+use self::leader::{Leader, Question};
+use crate::record::{Checkpoint, FormatError, Home, Number, Term};
+use crate::state::State;
+use crate::system::Code;
+
+/// Events that are taken in before a batch is made, if they are there.
+const EVENTS_AT_ONCE: usize = 256;
+
+/// A primary's settings for one domain.
+#[derive(Debug, Clone)]
+pub struct Config {
+    /// Where the domain began.
+    pub first_home: Home,
+    /// Where edges reach this primary.
+    pub address: String,
+    /// Its site.
+    pub site: String,
+    /// An idle leader appends a record this often.
+    pub beat: Duration,
+    /// A standby reads this often.
+    pub poll: Duration,
+    /// The silence after which a standby of the domain's site takes over.
+    pub takeover: Duration,
+    /// The same for a standby of another site.
+    pub takeover_from_afar: Duration,
+    /// How long an intent that nobody waits for is left to its edge.
+    pub intent_timeout: Duration,
+    /// How long the reply to a call with an idempotency key is kept.
+    pub once_lifetime: Duration,
+    /// The calls that may be under way.
+    pub calls: usize,
+    /// Their bytes.
+    pub call_bytes: usize,
+    /// The bytes of commits that are kept for copies of their calls.
+    pub commit_bytes: usize,
+    /// The size at which the domain is full.
+    pub domain_bytes: u64,
+    /// A checkpoint is written when the log since the last one exceeds both this and the data.
+    pub checkpoint_bytes: u64,
+    /// The size of a checkpoint's parts; 512 KiB at most.
+    pub part_bytes: usize,
+}
+
+impl Config {
+    /// With the default bounds and times.
+    #[must_use]
+    pub fn new(first_home: Home, address: String, site: String) -> Self {
+        Self {
+            first_home,
+            address,
+            site,
+            beat: Duration::from_millis(300),
+            poll: Duration::from_millis(50),
+            takeover: Duration::from_secs(1),
+            takeover_from_afar: Duration::from_secs(10),
+            intent_timeout: Duration::from_secs(5),
+            once_lifetime: Duration::from_secs(24 * 60 * 60),
+            calls: 10_000,
+            call_bytes: 256 << 20,
+            commit_bytes: 64 << 20,
+            domain_bytes: 4 << 30,
+            checkpoint_bytes: 64 << 20,
+            part_bytes: checkpoint::PART_BYTES,
+        }
+    }
+}
+
+/// Why a standby does not have the state.
+#[derive(Debug, thiserror::Error)]
+enum Trouble {
+    #[error(transparent)]
+    Log(#[from] LogError),
+    #[error("records of color '{0}' are gone: take retention off the domain's colors, and restore them from a backup")]
+    Gone(String),
+    #[error("a record of color '{0}' {1}")]
+    Unreadable(String, FormatError),
+}
+
+/// Serves a domain until it is dropped.
+pub async fn run(host: &impl Host, config: &Config) -> Infallible {
+    let mut known = None;
+    loop {
+        let (state, term) = match select(pin!(standby::take_over(host, config, known)), pin!(turn_away(host))).await {
+            Either::Left((taken, _)) => taken,
+            Either::Right((never, _)) => return never,
+        };
+        let state = lead(host, config, state, term).await;
+        host.emit(Output::Status(status(&state, false, 0)));
+        host.emit(Output::Deposed);
+        known = Some(state);
+    }
+}
+
+async fn turn_away(host: &impl Host) -> Infallible {
+    loop {
+        if let Event::Connected(connection) | Event::Request(connection, _) = host.event().await {
+            host.emit(Output::Close(connection));
+        }
+    }
+}
+
+/// What has come of a [`Question`].
+enum Proof {
+    Appended(Batch, Number),
+    Alone,
+    Deposed,
+}
+
+/// Leads until another does, or the domain has moved. Gives what the log is known to have.
+async fn lead(host: &impl Host, config: &Config, state: State, term: Term) -> State {
+    let mut leader = Leader::new(config, state, term, host.now());
+    let (mut proof, mut upkeep) = (pin!(Fuse::terminated()), pin!(Fuse::terminated()));
+    loop {
+        leader.tick(host.now(), host.date());
+        if proof.is_terminated()
+            && let Some(question) = leader.question()
+        {
+            proof.set(ask(host, question).fuse());
+        }
+        if upkeep.is_terminated()
+            && let Some(work) = leader.upkeep()
+        {
+            upkeep.set(keep_up(host, config, work).fuse());
+        }
+        leader.outputs().for_each(|output| host.emit(output));
+        select_biased! {
+            proof = proof => {
+                let goes_on = match proof {
+                    Proof::Appended(batch, last) => leader.proven(host.now(), batch.numbered(last)),
+                    Proof::Alone => leader.proven(host.now(), std::iter::empty()),
+                    Proof::Deposed => false,
+                };
+                if !goes_on {
+                    leader.outputs().for_each(|output| host.emit(output));
+                    return leader.into_state();
+                }
+            }
+            written = upkeep => leader.kept_up(written),
+            event = host.event().fuse() => {
+                let more = std::iter::from_fn(|| host.event().now_or_never()).take(EVENTS_AT_ONCE);
+                std::iter::once(event).chain(more).for_each(|event| leader.take(event));
+            }
+            () = host.sleep_until(leader.wake_at()).fuse() => {}
+        }
+    }
+}
+
+async fn ask(host: &impl Host, question: Question) -> Proof {
+    match question {
+        Question::Append(batch) => batch.append(host).await.map_or(Proof::Deposed, |last| Proof::Appended(batch, last)),
+        Question::EndsBefore(color, from) => {
+            if persist(host, || host.ends_before(&color, from)).await {
+                Proof::Alone
+            } else {
+                Proof::Deposed
+            }
+        }
+    }
+}
+
+/// What a leader does beside its calls, one at a time.
+enum Upkeep {
+    Checkpoint(Box<State>),
+    Trim(Home, Vec<(Home, Number)>),
+}
+
+async fn keep_up(host: &impl Host, config: &Config, work: Upkeep) -> Option<Checkpoint> {
+    match work {
+        Upkeep::Checkpoint(state) => Some(checkpoint::write(host, *state, config.part_bytes).await),
+        Upkeep::Trim(home, former) => {
+            checkpoint::trim(host, home, former).await;
+            None
+        }
+    }
+}
+
+fn status(state: &State, is_leading: bool, calls: usize) -> Status {
+    Status {
+        is_leading,
+        leader: state.head.leader.clone(),
+        home: state.head.home.clone(),
+        place: state.place(),
+        code: Code::in_data(&state.data),
+        keys: state.data.keys() as u64,
+        bytes: state.data.bytes(),
+        intents: state.intents.len() as u64,
+        calls: calls as u64,
+    }
+}

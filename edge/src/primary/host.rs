@@ -1,0 +1,196 @@
+//! What a primary needs of the world, and what it tells it.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use crate::call::{Exec, Input};
+use crate::data::{Place, Value};
+use crate::message::{Answer, Request};
+use crate::record::{Home, Number};
+use crate::run::{Outcome, Snapshot};
+use crate::system::Code;
+
+/// The log, clocks, chance, edges, and threads for runs. Futures of the log may be dropped at any time, and their operation may
+/// take effect even so.
+pub trait Host {
+    /// Appends all records or none, with consecutive numbers, if the color's last record is `after`, trimmed or not.
+    fn append(
+        &self,
+        color: &str,
+        after: Option<Number>,
+        records: &[Encoded],
+    ) -> impl Future<Output = Result<Appended, LogError>>;
+
+    /// Appends a part of a checkpoint, without a condition.
+    fn put(&self, color: &str, part: Value) -> impl Future<Output = Result<Number, LogError>>;
+
+    /// The color's last record that is not trimmed.
+    fn last(&self, color: &str, which: Last) -> impl Future<Output = Result<Option<(Number, Value)>, LogError>>;
+
+    /// The first records at or after a number. It sees all that was acknowledged before it was called.
+    fn read(&self, color: &str, from: Number) -> impl Future<Output = Result<Read, LogError>>;
+
+    /// Whether [`Host::read`] would find no record and no trim.
+    fn ends_before(&self, color: &str, from: Number) -> impl Future<Output = Result<bool, LogError>>;
+
+    /// Forgets all records up to and including a number.
+    fn trim(&self, color: &str, upto: Number) -> impl Future<Output = Result<(), LogError>>;
+
+    /// The time on a clock that does not go back.
+    fn now(&self) -> Duration;
+
+    /// The time since 1970. It says only when replies to retries expire.
+    fn date(&self) -> Duration;
+
+    /// Waits until [`Host::now`] has come to a time.
+    fn sleep_until(&self, time: Duration) -> impl Future<Output = ()>;
+
+    /// 128 random bits.
+    fn random(&self) -> u128;
+
+    /// The next event. Loses none when dropped.
+    fn event(&self) -> impl Future<Output = Event>;
+
+    /// Does what is to be done, without waiting.
+    fn emit(&self, output: Output);
+}
+
+/// A record as the log takes it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Encoded {
+    /// Its bytes.
+    pub bytes: Value,
+    /// Whether [`Last::Checkpoint`] finds it.
+    pub is_checkpoint: bool,
+}
+
+/// Of which records the last is wanted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Last {
+    /// Of all.
+    Record,
+    /// Of the checkpoints.
+    Checkpoint,
+}
+
+/// What an append came to.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Appended {
+    /// The last of its records has this number.
+    Upto(Number),
+    /// Its condition was false.
+    Conflict,
+}
+
+/// What a read has found.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Read {
+    /// These, in order; none at the color's end.
+    Records(Vec<(Number, Value)>),
+    /// What was asked for is trimmed, up to this number.
+    Trimmed(Number),
+}
+
+/// An operation has no answer. It may have taken effect, or may still.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct LogError(pub String);
+
+/// An edge's connection.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Connection(pub u64);
+
+/// A run at the primary. No two have the same.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct RunId {
+    pub(super) exec: Exec,
+    pub(super) nth: u128,
+}
+
+/// What happens to a primary.
+#[derive(Debug)]
+pub enum Event {
+    /// An edge has connected. It is welcomed or [closed](Output::Close).
+    Connected(Connection),
+    /// It has sent this.
+    Request(Connection, Request),
+    /// A [`Job`] has ended.
+    Ran(RunId, Outcome),
+    /// The domain is to move to a color that was never used. A primary that does not lead does nothing.
+    Move(Home),
+}
+
+/// What a primary wants done.
+#[derive(Debug)]
+pub enum Output {
+    /// Send this.
+    Send(Connection, Answer),
+    /// Send [`Answer::Alive`] to all edges that were welcomed.
+    Alive(Place),
+    /// End a connection: this primary does not lead.
+    Close(Connection),
+    /// End all connections, and stop all runs.
+    Deposed,
+    /// Run a function, and tell of its end.
+    Run(Job),
+    /// A run is of no use any more.
+    Cancel(RunId),
+    /// How things are now.
+    Status(Status),
+    /// For logs and metrics.
+    Notice(Notice),
+}
+
+/// A run that a primary asks for.
+#[derive(Debug, Clone)]
+pub struct Job {
+    /// Its name.
+    pub id: RunId,
+    /// The call.
+    pub input: Input,
+    /// What it reads. The module is in there too.
+    pub snapshot: Snapshot,
+    /// It finishes an intent, so it must get through wherever an edge's run does: it has twice the fuel and stack.
+    pub is_finish: bool,
+}
+
+/// How a domain is, as one primary sees it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Status {
+    /// Whether this primary leads it.
+    pub is_leading: bool,
+    /// The address in the last `Lead`.
+    pub leader: Option<String>,
+    /// Where it is.
+    pub home: Home,
+    /// The place of its last record.
+    pub place: Place,
+    /// What is deployed.
+    pub code: Option<Code>,
+    /// The keys that have a value.
+    pub keys: u64,
+    /// What they take in memory.
+    pub bytes: u64,
+    /// Open intents.
+    pub intents: u64,
+    /// Calls in the leader's list.
+    pub calls: u64,
+}
+
+/// Something that operators want to know.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Notice {
+    /// Something has failed, and is tried again. It says what to do.
+    Trouble(String),
+    /// An intent has ended by its edge's `Done`.
+    Done,
+    /// An intent has ended by a run of the primary.
+    Finished,
+    /// Two runs of an intent of this function gave different results.
+    Differs(Exec),
+    /// A run's result did not count at once, and the call has joined the list again.
+    Again,
+    /// A checkpoint counts.
+    Checkpoint,
+}

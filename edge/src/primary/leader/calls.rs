@@ -1,0 +1,190 @@
+//! A call from its arrival to its verdict.
+
+use imbl::OrdSet;
+
+use super::{Asker, Leader, Unproven};
+use crate::call::{Exec, Input, Reply};
+use crate::data::{Key, Place, Versions, Writes};
+use crate::message::{Call, Then, Verdict};
+use crate::primary::host::{Connection, Notice, RunId};
+use crate::primary::locks::Claim;
+use crate::record::{Body, Commit, Intent};
+use crate::run::{Outcome, Snapshot, Stop};
+use crate::system;
+
+/// The runs after which a call claims all keys, so that the next one counts.
+const RUNS: u32 = 4;
+
+/// A call in the list.
+#[derive(Debug)]
+pub(super) struct Entry {
+    /// `None` for the leader's own.
+    pub(super) asker: Option<Asker>,
+    input: Input,
+    /// What the edge has read, and what follows if that is current.
+    reads: Versions,
+    then: Then,
+    /// The last run of the primary.
+    outcome: Option<Outcome>,
+    runs: u32,
+    /// The run under way, and the keys that others held at its snapshot.
+    running: Option<(RunId, OrdSet<Key>)>,
+    claim: Claim,
+    /// The first question to the log since it came.
+    proof: u64,
+    pub(super) bytes: usize,
+}
+
+impl Entry {
+    fn verdict(&self, version: Place) -> Verdict {
+        let Some((outcome, reply)) = self.outcome.as_ref().and_then(|outcome| Some((outcome, outcome.reply()?))) else {
+            return Verdict::Valid(version);
+        };
+        let fresh = if self.input.is_system() { Vec::new() } else { outcome.fresh(&self.reads, version) };
+        Verdict::Ran { reply: reply.clone(), fresh }
+    }
+}
+
+impl Leader<'_> {
+    pub(super) fn called(&mut self, from: Option<Connection>, call: Call) {
+        let (exec, asker) = (call.exec, from.map(|connection| Asker { connection, copy: call.copy }));
+        if let Some(entry) = self.calls.get_mut(&exec) {
+            if entry.asker.is_none_or(|known| known.copy < call.copy) {
+                entry.asker = asker;
+            }
+            return;
+        }
+        let bytes = call.bytes();
+        let at_once = if let Some(open) = self.state.intents.get(&exec) {
+            Verdict::Valid(open.place)
+        } else if let Some(kept) = self.state.commits.get(&exec) {
+            kept.verdict()
+        } else if exec.place < self.state.head.forgotten {
+            Verdict::Old
+        } else if !call.is_within_limits() {
+            Verdict::Ran { reply: Reply::error(413, "the call is too large: send less"), fresh: Vec::new() }
+        } else if self.load.0 >= self.config.calls || self.load.1 + bytes > self.config.call_bytes {
+            Verdict::Busy
+        } else {
+            let Call { input, reads, then, .. } = call;
+            let claim = Claim { reads: reads.keys().cloned().collect(), writes: then.keys(), is_all: false };
+            self.load = (self.load.0 + 1, self.load.1 + bytes);
+            self.join(exec, claim.clone());
+            let proof = self.asked + 1;
+            let entry = Entry { asker, input, reads, then, outcome: None, runs: 0, running: None, claim, proof, bytes };
+            self.calls.insert(exec, entry);
+            return;
+        };
+        self.answer(exec, asker, at_once);
+    }
+
+    /// Keys are held for a run, not for a trip: an intent that is in the way is finished here.
+    fn join(&mut self, exec: Exec, claim: Claim) {
+        self.locks.join(exec, claim).into_iter().for_each(|holder| self.run_intent(holder));
+    }
+
+    pub(super) fn start_calls(&mut self) {
+        while let Some((exec, held)) = self.locks.start_next() {
+            self.start(exec, held);
+        }
+    }
+
+    /// The moment at which a call happens. Nobody else holds a key that it has claimed.
+    fn start(&mut self, exec: Exec, held_by_others: OrdSet<Key>) {
+        let is_full = self.is_full();
+        let Some(entry) = self.calls.get_mut(&exec) else { return };
+        let data = &self.state.data;
+        // A run of the primary that did not count at once is validated like an edge's.
+        if let Some(outcome) = entry.outcome.take() {
+            if outcome.reply().is_some() && data.has_versions(&outcome.versions()) {
+                return self.count(exec, outcome);
+            }
+        } else if data.has_versions(&entry.reads) && (!is_full || entry.claim.writes.is_empty()) {
+            match &mut entry.then {
+                Then::Keys(keys) if keys.is_empty() => return self.decide(exec, Writes::new()),
+                Then::Keys(keys) => {
+                    let (input, reads, keys) = (entry.input.clone(), entry.reads.clone(), keys.clone());
+                    return self.queue.push_back(Body::Intent(Intent { exec, input, reads, keys }));
+                }
+                Then::Values(writes) => {
+                    let writes = std::mem::take(writes);
+                    return self.decide(exec, writes);
+                }
+                Then::Unknown(_) => {}
+            }
+        }
+        let held = (!entry.claim.is_all).then(|| entry.claim.writes.clone());
+        let (input, snapshot) = (entry.input.clone(), Snapshot { data: data.clone(), held });
+        let id = self.start_run(exec, input, snapshot, false);
+        self.calls.entry(exec).and_modify(|entry| entry.running = Some((id, held_by_others)));
+    }
+
+    fn is_full(&self) -> bool {
+        self.state.data.bytes() >= self.config.domain_bytes
+    }
+
+    pub(super) fn ran(&mut self, id: RunId, mut outcome: Outcome) {
+        let exec = id.exec;
+        let Some(entry) = self.calls.get_mut(&exec) else { return };
+        let Some((_, held_by_others)) = entry.running.take_if(|(running, _)| *running == id) else { return };
+        let claim = &mut entry.claim;
+        if claim.is_all && outcome.reply().is_none() {
+            outcome.end = Err(Stop::Failed(Reply::error(503, "the primary cannot run the function now: try again")));
+        }
+        let holds_writes = claim.is_all || outcome.writes.keys().all(|key| claim.writes.contains(key));
+        if outcome.reply().is_some() && holds_writes && !outcome.reads.keys().any(|key| held_by_others.contains(key)) {
+            return self.count(exec, outcome);
+        }
+        entry.runs += 1;
+        claim.reads.extend(outcome.reads.keys().cloned());
+        claim.writes.extend(outcome.keys.iter().cloned());
+        claim.is_all = entry.runs >= RUNS;
+        entry.outcome = Some(outcome);
+        let claim = claim.clone();
+        self.locks.leave(exec);
+        self.join(exec, claim);
+        self.notice(Notice::Again);
+    }
+
+    /// A run of the primary counts, if there is room for what it wrote.
+    fn count(&mut self, exec: Exec, mut outcome: Outcome) {
+        let is_deployment = outcome.writes.keys().all(|key| system::is_deployment(key));
+        if self.is_full() && !is_deployment && self.state.data.grows_by(&outcome.writes) {
+            let why =
+                "the domain is full, and nothing was written: delete values, or raise the primaries' --domain-mib";
+            (outcome.writes, outcome.end) = (Writes::new(), Err(Stop::Failed(Reply::error(507, why))));
+        }
+        let writes = outcome.writes.clone();
+        self.calls.entry(exec).and_modify(|entry| entry.outcome = Some(outcome));
+        self.decide(exec, writes);
+    }
+
+    fn decide(&mut self, exec: Exec, writes: Writes) {
+        let Some(entry) = self.calls.get(&exec) else { return };
+        // An older copy may still come, and must find that the call is over.
+        let has_copies = entry.asker.is_some_and(|asker| asker.copy > 1);
+        if has_copies || !writes.is_empty() {
+            let reply = entry.outcome.as_ref().and_then(Outcome::reply).cloned();
+            return self.queue.push_back(Body::Commit(Commit { exec, writes, reply }));
+        }
+        let Some(entry) = self.calls.remove(&exec) else { return };
+        self.locks.leave(exec);
+        match entry.asker {
+            Some(asker) => {
+                self.after_proof(
+                    entry.proof,
+                    Unproven::Verdict(exec, asker, entry.verdict(Place::ABSENT), entry.bytes),
+                );
+            }
+            None => self.unload(entry.bytes),
+        }
+    }
+
+    /// The commit of a call without an intent is in the log.
+    pub(super) fn committed(&mut self, exec: Exec, place: Place) {
+        let Some(entry) = self.calls.remove(&exec) else { return };
+        self.locks.leave(exec);
+        self.unload(entry.bytes);
+        self.answer(exec, entry.asker, entry.verdict(place));
+    }
+}

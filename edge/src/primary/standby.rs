@@ -1,0 +1,134 @@
+//! A primary that does not lead: it loads the state, follows the log, and takes over when the leader falls silent.
+
+use std::time::Duration;
+
+use super::chain::{Batch, complain};
+use super::host::{Host, Last, Output, Read};
+use super::{Config, Trouble, checkpoint, status};
+use crate::record::{self, Body, Home, Record, Term};
+use crate::state::State;
+
+/// Returns once this primary leads. `known`: the state that it had as a leader.
+pub(super) async fn take_over(host: &impl Host, config: &Config, mut known: Option<State>) -> (State, Term) {
+    let (mut is_start, mut has_missed) = (known.is_none(), false);
+    let mut heard = host.now();
+    loop {
+        let turn = async {
+            let state = match &mut known {
+                Some(state) => state,
+                None => {
+                    heard = host.now();
+                    known.insert(load(host, config).await?)
+                }
+            };
+            // Only a silence that the log has seen counts, not the time that it took to ask.
+            let asked = host.now();
+            let has_news = follow(host, state).await?;
+            host.emit(Output::Status(status(state, false, 0)));
+            if has_news {
+                heard = host.now();
+            }
+            // The leader of that address was this process before its restart.
+            let is_heir = is_start && state.head.leader.as_ref() == Some(&config.address);
+            if is_heir || asked >= heard + patience(config, state) {
+                let term = claim(host, config, state).await;
+                heard = host.now();
+                return Ok(term);
+            }
+            Ok(None)
+        };
+        match turn.await {
+            Ok(term) => {
+                if let Some(term) = term
+                    && let Some(state) = known.take()
+                {
+                    return (state, term);
+                }
+                (is_start, has_missed) = (false, false);
+                host.sleep_until(host.now() + config.poll).await;
+            }
+            Err(trouble @ Trouble::Gone(_)) => {
+                // A checkpoint may have overtaken it, which is no fault.
+                known = None;
+                if std::mem::replace(&mut has_missed, true) {
+                    complain(host, trouble).await;
+                }
+            }
+            Err(trouble) => {
+                complain(host, trouble).await;
+                heard = host.now();
+            }
+        }
+    }
+}
+
+/// The silence after which this primary takes over.
+fn patience(config: &Config, state: &State) -> Duration {
+    match (state.head.home.site == config.site, &state.head.leader) {
+        (true, None) => Duration::ZERO,
+        (true, Some(_)) => config.takeover,
+        (false, _) => config.takeover_from_afar,
+    }
+}
+
+/// The state of the last checkpoint in the domain's last home that was led.
+async fn load(host: &impl Host, config: &Config) -> Result<State, Trouble> {
+    let mut home = config.first_home.clone();
+    while let Some(next) = next_home(host, &home).await? {
+        home = next;
+    }
+    let last = checkpoint::last(host, &home).await?.map_err(|why| Trouble::Unreadable(home.color.clone(), why))?;
+    let mut state = State::new(home, config.commit_bytes);
+    if let Some(last) = last {
+        checkpoint::read(host, last, &mut state).await?;
+    }
+    Ok(state)
+}
+
+async fn next_home(host: &impl Host, home: &Home) -> Result<Option<Home>, Trouble> {
+    let Some((_, bytes)) = host.last(&home.color, Last::Record).await? else { return Ok(None) };
+    match record::decode(&bytes).map_err(|why| Trouble::Unreadable(home.color.clone(), why))? {
+        Record { body: Body::Moved(to), .. } => Ok(host.last(&to.color, Last::Record).await?.map(|_| to)),
+        _ => Ok(None),
+    }
+}
+
+/// Takes in what the log has, a read at a time. Returns whether there was anything.
+async fn follow(host: &impl Host, state: &mut State) -> Result<bool, Trouble> {
+    let mut has_news = false;
+    loop {
+        let color = state.head.home.color.clone();
+        let Read::Records(records) = host.read(&color, record::Number::behind(state.head.last)).await? else {
+            return Err(Trouble::Gone(color));
+        };
+        if records.is_empty() {
+            return Ok(has_news);
+        }
+        let is_far_behind = records.iter().map(|(_, bytes)| bytes.len()).sum::<usize>() >= 1 << 20;
+        for (number, bytes) in records {
+            let record: Record = record::decode(&bytes).map_err(|why| Trouble::Unreadable(color.clone(), why))?;
+            if record.place != state.place().next() {
+                return Err(Trouble::Gone(color));
+            }
+            state.apply(number, record, bytes.len());
+        }
+        has_news = true;
+        // Behind a busy leader there is always more.
+        if !is_far_behind && state.head.home.color == color {
+            return Ok(true);
+        }
+    }
+}
+
+/// Appends `Lead`. In a new home the state goes with it, so that the former one can be trimmed.
+async fn claim(host: &impl Host, config: &Config, state: &mut State) -> Option<Term> {
+    let term = Term(host.random());
+    let mut batch = Batch::new(state, term);
+    batch.push(Body::Lead(config.address.clone()));
+    if state.head.last.is_none() && !state.head.former.is_empty() {
+        batch.push(Body::Checkpoint(checkpoint::write(host, state.clone(), config.part_bytes).await));
+    }
+    let last = batch.append(host).await?;
+    batch.numbered(last).for_each(|(number, record, bytes)| state.apply(number, record, bytes));
+    Some(term)
+}

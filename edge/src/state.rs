@@ -1,0 +1,170 @@
+//! What follows from a domain's records.
+
+use imbl::{OrdMap, Vector};
+use serde::{Deserialize, Serialize};
+
+use crate::call::{Exec, Reply};
+use crate::data::{Data, ENTRY_BYTES, Place, Versioned, Writes};
+use crate::message::{Lineage, Verdict};
+use crate::record::{Body, Commit, Home, Intent, Number, Record, Term, to_bytes};
+
+/// The terms that edges are told of. One that was away for more of them empties its cache.
+const TERMS: usize = 64;
+/// What a record takes in the log beside its bytes.
+const RECORD_BYTES: u64 = 64;
+
+/// A domain as of a record. A clone is a snapshot, and takes constant time.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct State {
+    pub(crate) head: Head,
+    pub(crate) data: Data,
+    pub(crate) intents: OrdMap<Exec, OpenIntent>,
+    /// The last commits, for copies of their calls.
+    pub(crate) commits: OrdMap<Exec, Kept>,
+    /// Their names, the oldest first.
+    pub(crate) order: Vector<Exec>,
+    commit_bytes: usize,
+    most_commit_bytes: usize,
+}
+
+/// The small parts of a [`State`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Head {
+    pub(crate) home: Home,
+    /// The last record in the home's color.
+    pub(crate) last: Option<Number>,
+    pub(crate) place: Place,
+    /// The place of the last commit that is not kept.
+    pub(crate) forgotten: Place,
+    pub(crate) leader: Option<String>,
+    terms: Vec<(Term, Place)>,
+    /// Earlier homes, each with its `Moved`.
+    pub(crate) former: Vec<(Home, Number)>,
+    /// What was appended since the last checkpoint.
+    pub(crate) log_bytes: u64,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct OpenIntent {
+    pub(crate) intent: Intent,
+    pub(crate) place: Place,
+    /// Has what it reads, and its module.
+    pub(crate) snapshot: Data,
+}
+
+/// What is remembered of a commit.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Kept {
+    place: Place,
+    version: Place,
+    pub(crate) reply: Option<Reply>,
+    /// Of the writes of an intent that the primary has finished.
+    pub(crate) digest: Option<Digest>,
+}
+
+pub(crate) type Digest = [u8; 32];
+
+pub(crate) fn digest(writes: &Writes) -> Digest {
+    blake3::hash(&to_bytes(writes)).into()
+}
+
+impl Kept {
+    pub(crate) fn verdict(&self) -> Verdict {
+        self.reply.clone().map_or(Verdict::Valid(self.version), |reply| Verdict::Ran { reply, fresh: Vec::new() })
+    }
+
+    fn bytes(&self) -> usize {
+        2 * ENTRY_BYTES + self.reply.as_ref().map_or(0, Reply::bytes)
+    }
+}
+
+impl State {
+    /// Of a domain without records. It will keep so many bytes of commits.
+    #[must_use]
+    pub fn new(home: Home, most_commit_bytes: usize) -> Self {
+        let (place, forgotten) = (Place::default(), Place::default());
+        let head = Head {
+            home,
+            last: None,
+            place,
+            forgotten,
+            leader: None,
+            terms: Vec::new(),
+            former: Vec::new(),
+            log_bytes: 0,
+        };
+        Self {
+            head,
+            data: Data::default(),
+            intents: OrdMap::new(),
+            commits: OrdMap::new(),
+            order: Vector::new(),
+            commit_bytes: 0,
+            most_commit_bytes,
+        }
+    }
+
+    /// The values, without what open intents are going to write.
+    #[must_use]
+    pub fn data(&self) -> &Data {
+        &self.data
+    }
+
+    /// The place of the last record.
+    #[must_use]
+    pub fn place(&self) -> Place {
+        self.head.place
+    }
+
+    /// Takes in the next record, which had so many bytes.
+    pub fn apply(&mut self, number: Number, Record { term, place, body }: Record, bytes: usize) {
+        let head = &mut self.head;
+        (head.last, head.place) = (Some(number), place);
+        head.log_bytes += RECORD_BYTES + bytes as u64;
+        match body {
+            Body::Lead(address) => {
+                head.leader = Some(address);
+                head.terms.push((term, place));
+                head.terms.drain(..head.terms.len().saturating_sub(TERMS));
+            }
+            Body::Beat => {}
+            Body::Intent(intent) => {
+                self.intents.insert(intent.exec, OpenIntent { intent, place, snapshot: self.data.clone() });
+            }
+            Body::Commit(commit) => self.commit(commit, place),
+            Body::Checkpoint(_) => head.log_bytes = 0,
+            Body::Moved(to) => {
+                head.former.push((std::mem::replace(&mut head.home, to), number));
+                (head.last, head.leader) = (None, None);
+            }
+        }
+    }
+
+    fn commit(&mut self, Commit { exec, writes, reply }: Commit, place: Place) {
+        let intent = self.intents.remove(&exec);
+        let version = intent.as_ref().map_or(place, |intent| intent.place);
+        let digest = (intent.is_some() && reply.is_some()).then(|| digest(&writes));
+        for (key, value) in writes {
+            self.data.set(key, Versioned::written(value, version));
+        }
+        self.keep(exec, Kept { place, version, reply, digest });
+    }
+
+    pub(crate) fn keep(&mut self, exec: Exec, kept: Kept) {
+        self.commit_bytes += kept.bytes();
+        self.commits.insert(exec, kept);
+        self.order.push_back(exec);
+        while self.commit_bytes > self.most_commit_bytes
+            && let Some(oldest) = self.order.pop_front()
+        {
+            if let Some(kept) = self.commits.remove(&oldest) {
+                self.commit_bytes -= kept.bytes();
+                self.head.forgotten = kept.place;
+            }
+        }
+    }
+
+    pub(crate) fn lineage(&self) -> Lineage {
+        Lineage { terms: self.head.terms.clone(), place: self.head.place }
+    }
+}
