@@ -24,6 +24,8 @@
 //! A number may name no record though an append got it: its condition did not hold. To its client that is an
 //! [`Operation::Failed`], and to readers a [`Operation::Hole`].
 
+pub mod calls;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Debug};
 
