@@ -1,0 +1,48 @@
+//! What a function answers.
+
+use serde::Serialize;
+
+/// An HTTP response of at most 256 KiB. Whatever its status, the call's writes count.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Reply {
+    /// The HTTP status.
+    pub status: u16,
+    /// Names and values.
+    pub headers: Vec<(String, String)>,
+    /// The body.
+    pub body: Vec<u8>,
+}
+
+impl Reply {
+    /// Plain text.
+    #[must_use]
+    pub fn text(status: u16, text: impl Into<String>) -> Self {
+        Self::bytes(status, text.into()).with_header("content-type", "text/plain; charset=utf-8")
+    }
+
+    /// A value as JSON.
+    ///
+    /// # Panics
+    /// The value has no JSON form.
+    #[must_use]
+    pub fn json<T: Serialize + ?Sized>(status: u16, value: &T) -> Self {
+        Self::bytes(status, crate::db::to_json(value)).with_header("content-type", "application/json")
+    }
+
+    /// Bytes, without a header.
+    #[must_use]
+    pub fn bytes(status: u16, body: impl Into<Vec<u8>>) -> Self {
+        Self { status, headers: Vec::new(), body: body.into() }
+    }
+
+    /// The same with one more header. A `content-type` replaces the one before.
+    #[must_use]
+    pub fn with_header(mut self, name: &str, value: impl Into<String>) -> Self {
+        let name = name.to_ascii_lowercase();
+        if name == "content-type" {
+            self.headers.retain(|(other, _)| *other != name);
+        }
+        self.headers.push((name, value.into()));
+        self
+    }
+}
