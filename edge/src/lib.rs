@@ -8,6 +8,7 @@ mod data;
 pub mod edge;
 pub mod limits;
 pub mod message;
+pub mod mistake;
 pub mod primary;
 pub mod record;
 pub mod run;

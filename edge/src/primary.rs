@@ -113,6 +113,14 @@ pub async fn run(host: &impl Host, config: &Config) -> Infallible {
     }
 }
 
+/// Reads a domain's state as a starting primary does, and appends nothing. It returns once a read finds no more records.
+///
+/// # Errors
+/// The log does not answer, or does not have the state.
+pub async fn read_state(host: &impl Host, config: &Config) -> Result<State, String> {
+    standby::read_state(host, config).await.map_err(|trouble| trouble.to_string())
+}
+
 async fn turn_away(host: &impl Host) -> Infallible {
     loop {
         if let Event::Connected(connection) | Event::Request(connection, _) = host.event().await {

@@ -1,1 +1,51 @@
-//! x
+//! A seeded simulator of one domain: primaries, edges, users and a log, with all that can go wrong between them.
+//!
+//! Primaries and edges are the real cores. A seed draws the bounds, the calls and the faults; then all gets calm, and the domain must
+//! recover. `docs/EDGE-PROTOCOL.md` names the invariants.
+
+mod dice;
+mod edges;
+mod function;
+mod host;
+mod judge;
+mod log;
+mod network;
+mod primaries;
+mod scenario;
+#[cfg(test)]
+mod tests;
+mod world;
+
+use std::collections::BTreeMap;
+
+pub use flexlog_edge::mistake::Mistake;
+use flexlog_edge::mistake::plant;
+
+use self::world::World;
+
+/// What came of a seed.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Report {
+    /// The first invariant that was broken, and how.
+    pub violation: Option<String>,
+    /// How often things happened.
+    pub counts: BTreeMap<&'static str, u64>,
+    /// What happened, if that was asked for.
+    pub trace: Vec<String>,
+}
+
+/// Runs a seed.
+#[must_use]
+pub fn run(seed: u64, mistake: Option<Mistake>, is_traced: bool) -> Report {
+    plant(mistake);
+    let mut world = World::new(seed, is_traced);
+    let violation = world.play().err();
+    plant(None);
+    Report { violation, counts: world.counts, trace: world.trace.unwrap_or_default() }
+}
+
+/// An error names the invariant that is broken.
+type Checked<T = ()> = Result<T, String>;
+
+/// Milliseconds since the seed began.
+type Time = u64;

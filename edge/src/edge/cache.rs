@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use crate::data::{ENTRY_BYTES, Key, Versioned, bytes_of};
+use crate::mistake::{Mistake, planted};
 
 /// Bounded in bytes. What was not used for the longest time goes first.
 #[derive(Debug, Default)]
@@ -35,6 +36,9 @@ impl Cache {
     }
 
     pub(super) fn put(&mut self, key: Key, held: Versioned) {
+        if planted(Mistake::NeverHealed) && self.values.get(&key).is_some_and(|(had, _)| had.version > held.version) {
+            return;
+        }
         self.remove(&key);
         self.uses += 1;
         self.bytes += weight(&key, &held);

@@ -12,6 +12,7 @@ use super::chain::persist;
 use super::host::{Host, Last, LogError, Read};
 use crate::call::Exec;
 use crate::data::{Key, Keys, Place, Value, Versioned};
+use crate::mistake::{Mistake, planted};
 use crate::record::{self, Checkpoint, FormatError, Home, Intent, Number};
 use crate::state::{Head, Kept, OpenIntent, State};
 use crate::system::Code;
@@ -45,6 +46,7 @@ fn items(state: &State) -> impl Iterator<Item = Item> {
         let module = Code::in_data(snapshot).into_iter().flat_map(|code| code.parts());
         let needed: Keys = intent.reads.keys().cloned().chain(module).collect();
         let changed = needed.into_iter().filter(|key| snapshot.get(key).version != state.data.get(key).version);
+        let changed = changed.filter(|_| !planted(Mistake::TrimmedInput));
         let before = changed.map(|key| Item::Before(intent.exec, key.clone(), snapshot.get(&key)));
         std::iter::once(Item::Intent(intent.clone(), *place)).chain(before)
     });
@@ -67,6 +69,9 @@ pub(super) async fn write(host: &impl Host, state: State, part_bytes: usize) -> 
         }
         checkpoint.parts += 1;
     }
+    if let Some(upto) = checkpoint.upto.filter(|_| planted(Mistake::EarlyTrim)) {
+        persist(host, || host.trim(&state.head.home.color, upto)).await;
+    }
     checkpoint
 }
 
@@ -81,7 +86,7 @@ pub(super) async fn read(host: &impl Host, checkpoint: Checkpoint, state: &mut S
         for (number, bytes) in records {
             let unreadable = |why| Trouble::Unreadable(color.clone(), why);
             let part: Part = record::decode(&bytes).map_err(unreadable)?;
-            if (part.snapshot, part.nth) == (checkpoint.snapshot, next) {
+            if part.nth == next && (part.snapshot == checkpoint.snapshot || planted(Mistake::MixedSnapshot)) {
                 take_in(state, &part.items).map_err(|_| unreadable(FormatError::Foreign))?;
                 next += 1;
             }

@@ -108,6 +108,14 @@ pub struct RunId {
     pub(super) nth: u128,
 }
 
+impl RunId {
+    /// The call that is run.
+    #[must_use]
+    pub fn exec(&self) -> Exec {
+        self.exec
+    }
+}
+
 /// What happens to a primary.
 #[derive(Debug)]
 pub enum Event {

@@ -9,6 +9,7 @@ use imbl::OrdSet;
 
 use crate::call::Exec;
 use crate::data::{Key, Keys};
+use crate::mistake::{Mistake, planted};
 
 /// A place in the list.
 type Ticket = u64;
@@ -52,7 +53,10 @@ pub(super) struct Locks {
 
 impl Locks {
     /// Puts a call at the end. Returns the holders that it waits for.
-    pub(super) fn join(&mut self, exec: Exec, claim: Claim) -> Vec<Exec> {
+    pub(super) fn join(&mut self, exec: Exec, mut claim: Claim) -> Vec<Exec> {
+        if planted(Mistake::ReadThenWrite) {
+            claim.writes.retain(|key| !claim.reads.contains(key));
+        }
         let ticket = self.next;
         self.next += 1;
         let in_way: Vec<&Ticket> = if claim.is_all {

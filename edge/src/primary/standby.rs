@@ -5,6 +5,7 @@ use std::time::Duration;
 use super::chain::{Batch, complain};
 use super::host::{Host, Last, Output, Read};
 use super::{Config, Trouble, checkpoint, status};
+use crate::mistake::{Mistake, planted};
 use crate::record::{self, Body, Home, Record, Term};
 use crate::state::State;
 
@@ -62,6 +63,13 @@ pub(super) async fn take_over(host: &impl Host, config: &Config, mut known: Opti
     }
 }
 
+/// The state as of the log's end, which must not move on all the time.
+pub(super) async fn read_state(host: &impl Host, config: &Config) -> Result<State, Trouble> {
+    let mut state = load(host, config).await?;
+    while follow(host, &mut state).await? {}
+    Ok(state)
+}
+
 /// The silence after which this primary takes over.
 fn patience(config: &Config, state: &State) -> Duration {
     match (state.head.home.site == config.site, &state.head.leader) {
@@ -98,8 +106,13 @@ async fn follow(host: &impl Host, state: &mut State) -> Result<bool, Trouble> {
     let mut has_news = false;
     loop {
         let color = state.head.home.color.clone();
-        let Read::Records(records) = host.read(&color, record::Number::behind(state.head.last)).await? else {
-            return Err(Trouble::Gone(color));
+        let records = match host.read(&color, record::Number::behind(state.head.last)).await? {
+            Read::Records(records) => records,
+            Read::Trimmed(upto) if planted(Mistake::Gap) => {
+                state.head.last = Some(upto);
+                continue;
+            }
+            Read::Trimmed(_) => return Err(Trouble::Gone(color)),
         };
         if records.is_empty() {
             return Ok(has_news);
@@ -107,7 +120,7 @@ async fn follow(host: &impl Host, state: &mut State) -> Result<bool, Trouble> {
         let is_far_behind = records.iter().map(|(_, bytes)| bytes.len()).sum::<usize>() >= 1 << 20;
         for (number, bytes) in records {
             let record: Record = record::decode(&bytes).map_err(|why| Trouble::Unreadable(color.clone(), why))?;
-            if record.place != state.place().next() {
+            if record.place != state.place().next() && !planted(Mistake::Gap) {
                 return Err(Trouble::Gone(color));
             }
             state.apply(number, record, bytes.len());

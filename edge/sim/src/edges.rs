@@ -1,0 +1,183 @@
+//! Edges and their users' calls.
+//!
+//! A run takes time, and the cache changes under it. So it is repeated for each of its steps: what it was told before comes from a
+//! tape, one more question goes to the edge, and the next one pauses it.
+
+use std::time::Duration;
+
+use flexlog_edge::edge::{End, Output};
+use flexlog_edge::message::Answer;
+use flexlog_edge::run::{Outcome, Source};
+use flexlog_edge::{CallId, Edge, Input, Key, Keys, Versioned, Versions};
+
+use crate::dice::Dice;
+use crate::function::{Program, Trap};
+use crate::scenario::Setup;
+use crate::world::World;
+use crate::{Checked, Time};
+
+const TICK: Time = 100;
+
+pub(crate) struct Site {
+    pub(crate) edge: Edge,
+    pub(crate) link: Option<usize>,
+    /// When it last heard of a leader, or connected.
+    pub(crate) heard: Time,
+    /// From the primaries.
+    pub(crate) distance: Time,
+    /// The silence after which it hangs up.
+    patience: Time,
+}
+
+impl Site {
+    pub(crate) fn new(setup: &Setup, dice: &mut Dice) -> Self {
+        let (distance, patience) = (dice.pick(&[1, 5, 15, 40]), dice.pick(&[800, 800, 2500]));
+        Self { edge: Edge::new(setup.edge.clone()), link: None, heard: 0, distance, patience }
+    }
+}
+
+pub(crate) struct UserCall {
+    pub(crate) site: usize,
+    pub(crate) input: Input,
+    pub(crate) program: Program,
+    pub(crate) called: Time,
+    /// A call whose edge was killed ends as unknown.
+    pub(crate) end: Option<(Time, End)>,
+    pub(crate) edge_run: Option<Outcome>,
+    pub(crate) primary_runs: Vec<Outcome>,
+    /// What its user calls once it has ended.
+    pub(crate) next: Option<Input>,
+}
+
+/// A run at an edge, between its steps.
+struct Paused {
+    call: usize,
+    tape: Vec<Option<Versioned>>,
+    trap: Trap,
+    has_module: bool,
+}
+
+struct Step<'a> {
+    edge: &'a mut Edge,
+    id: CallId,
+    tape: &'a mut Vec<Option<Versioned>>,
+    /// The questions of earlier steps, and those so far in this one.
+    known: usize,
+    asked: &'a mut usize,
+}
+
+impl Step<'_> {
+    fn ask(&mut self, question: impl FnOnce(&mut Edge) -> Option<Versioned>) -> Option<Versioned> {
+        if *self.asked == self.known {
+            self.tape.push(question(self.edge));
+        }
+        *self.asked += 1;
+        self.tape.get(*self.asked - 1)?.clone()
+    }
+}
+
+impl Source for Step<'_> {
+    fn get(&mut self, key: &Key) -> Option<Versioned> {
+        self.ask(|edge| edge.cached(key))
+    }
+
+    fn declare(&mut self, reads: &Versions, keys: &Keys) -> bool {
+        let id = self.id;
+        self.ask(|edge| edge.declared(id, reads, keys).then(Versioned::default)).is_some()
+    }
+}
+
+impl World {
+    /// How long a function works.
+    pub(crate) fn work(&mut self) -> Time {
+        let longest = if self.fails(10) { 10 * self.setup.work } else { self.setup.work };
+        self.dice.within(0..longest)
+    }
+
+    /// A user calls. Returns the call's number.
+    pub(crate) fn call(&mut self, site: usize, mut input: Input, program: Program, next: Option<Input>) -> usize {
+        let (call, called) = (self.calls.len(), self.now);
+        self.note(format_args!("call {call} at edge {site}: {program:?}"));
+        input.time = Duration::from_millis(called);
+        if self.sites[site].edge.begin(input.time, CallId(call as u128), input.clone()) {
+            let run = Paused { call, tape: Vec::new(), trap: Trap::draw(&mut self.dice), has_module: !self.fails(3) };
+            self.after(0, |world| world.step(run));
+        }
+        let primary_runs = Vec::new();
+        self.calls.push(UserCall { site, input, program, called, end: None, edge_run: None, primary_runs, next });
+        self.drain(site);
+        call
+    }
+
+    fn step(&mut self, mut run: Paused) -> Checked {
+        let (call, id) = (&mut self.calls[run.call], CallId(run.call as u128));
+        if call.end.is_some() {
+            return Ok(());
+        }
+        let (site, known, mut asked) = (call.site, run.tape.len(), 0);
+        let edge = &mut self.sites[site].edge;
+        let step = Step { edge, id, tape: &mut run.tape, known, asked: &mut asked };
+        let outcome = call.program.execute(step, &call.input, run.trap, |_| run.has_module);
+        if asked == known {
+            call.edge_run = Some(outcome.clone());
+            edge.ended(id, outcome);
+        } else {
+            let time = if asked == run.tape.len() || self.dice.percent(15) { self.work() } else { 0 };
+            self.after(time, |world| world.step(run));
+        }
+        self.drain(site);
+        Ok(())
+    }
+
+    pub(crate) fn hear(&mut self, site: usize, answer: Answer) -> Checked {
+        self.note(format_args!("edge {site} hears {answer:?}"));
+        self.sites[site].heard = self.now;
+        self.sites[site].edge.received(answer);
+        self.drain(site);
+        Ok(())
+    }
+
+    pub(crate) fn tick(&mut self) -> Checked {
+        for site in 0..self.sites.len() {
+            if self.now > self.sites[site].heard + self.sites[site].patience {
+                self.hang_up(site);
+            }
+            self.sites[site].edge.tick(Duration::from_millis(self.now));
+            self.drain(site);
+        }
+        self.after(TICK, Self::tick);
+        Ok(())
+    }
+
+    pub(crate) fn restart_edge(&mut self, site: usize) {
+        self.hang_up(site);
+        self.sites[site].edge = Edge::new(self.setup.edge.clone());
+        for call in self.calls.iter_mut().filter(|call| call.site == site) {
+            call.end.get_or_insert((self.now, End::Unknown));
+        }
+    }
+
+    fn drain(&mut self, site: usize) {
+        for output in self.sites[site].edge.outputs() {
+            match output {
+                Output::Send(request) => self.request(site, request),
+                Output::End(id, end) => self.end(id.0 as usize, end),
+            }
+        }
+    }
+
+    fn end(&mut self, call: usize, end: End) {
+        self.note(format_args!("call {call} ends: {end:?}"));
+        self.count(match &end {
+            End::Ran(reply) if reply.status == 507 => "calls without room",
+            End::Valid(_) => "calls valid",
+            End::Ran(_) => "calls run by a primary",
+            End::Busy | End::NoLeader => "calls refused",
+            End::Unknown => "calls unknown",
+        });
+        self.calls[call].end = Some((self.now, end));
+        if let Some(next) = self.calls[call].next.take() {
+            self.call(self.calls[call].site, next, Program::default(), None);
+        }
+    }
+}

@@ -1,0 +1,125 @@
+//! What a primary's future sees of the world: trays that the simulator fills and empties between polls.
+
+use std::cell::{Cell, RefCell};
+use std::collections::VecDeque;
+use std::future::poll_fn;
+use std::rc::Rc;
+use std::task::Poll;
+use std::time::Duration;
+
+use flexlog_edge::Value;
+use flexlog_edge::primary::{Appended, Encoded, Event, Host, Last, LogError, Output, Read};
+use flexlog_edge::record::Number;
+
+use crate::Time;
+use crate::dice::Dice;
+use crate::log::{Operation, Response};
+
+/// Where the response to an operation is put.
+pub(crate) type Slot = Rc<Cell<Option<Result<Response, LogError>>>>;
+
+/// An operation on its way to the log.
+pub(crate) struct Asked {
+    pub(crate) color: String,
+    pub(crate) operation: Operation,
+    pub(crate) slot: Slot,
+}
+
+pub(crate) struct Trays {
+    pub(crate) now: Cell<Time>,
+    /// The earliest time that the last poll has waited for.
+    pub(crate) alarm: Cell<Option<Time>>,
+    pub(crate) events: RefCell<VecDeque<Event>>,
+    pub(crate) asked: RefCell<Vec<Asked>>,
+    pub(crate) outputs: RefCell<Vec<Output>>,
+    dice: RefCell<Dice>,
+}
+
+impl Trays {
+    pub(crate) fn new(seed: u64) -> Self {
+        Self {
+            now: Cell::default(),
+            alarm: Cell::default(),
+            events: RefCell::default(),
+            asked: RefCell::default(),
+            outputs: RefCell::default(),
+            dice: RefCell::new(Dice::new(seed)),
+        }
+    }
+
+    async fn ask(&self, color: &str, operation: Operation) -> Result<Response, LogError> {
+        let slot = Slot::default();
+        self.asked.borrow_mut().push(Asked { color: color.to_owned(), operation, slot: slot.clone() });
+        poll_fn(|_| slot.take().map_or(Poll::Pending, Poll::Ready)).await
+    }
+}
+
+impl Host for Trays {
+    async fn append(&self, color: &str, after: Option<Number>, records: &[Encoded]) -> Result<Appended, LogError> {
+        match self.ask(color, Operation::Append(after, records.to_vec())).await? {
+            Response::Appended(appended) => Ok(appended),
+            other => unreachable!("an append came to {other:?}"),
+        }
+    }
+
+    async fn put(&self, color: &str, part: Value) -> Result<Number, LogError> {
+        match self.ask(color, Operation::Put(part)).await? {
+            Response::Appended(Appended::Upto(number)) => Ok(number),
+            other => unreachable!("a put came to {other:?}"),
+        }
+    }
+
+    async fn last(&self, color: &str, which: Last) -> Result<Option<(Number, Value)>, LogError> {
+        match self.ask(color, Operation::Last(which)).await? {
+            Response::Last(last) => Ok(last),
+            other => unreachable!("the last record is {other:?}"),
+        }
+    }
+
+    async fn read(&self, color: &str, from: Number) -> Result<Read, LogError> {
+        match self.ask(color, Operation::Read(from)).await? {
+            Response::Read(read) => Ok(read),
+            other => unreachable!("a read came to {other:?}"),
+        }
+    }
+
+    async fn ends_before(&self, color: &str, from: Number) -> Result<bool, LogError> {
+        Ok(self.read(color, from).await? == Read::Records(Vec::new()))
+    }
+
+    async fn trim(&self, color: &str, upto: Number) -> Result<(), LogError> {
+        self.ask(color, Operation::Trim(upto)).await.map(drop)
+    }
+
+    fn now(&self) -> Duration {
+        Duration::from_millis(self.now.get())
+    }
+
+    fn date(&self) -> Duration {
+        self.now()
+    }
+
+    fn sleep_until(&self, time: Duration) -> impl Future<Output = ()> {
+        let time = time.as_millis() as Time;
+        poll_fn(move |_| {
+            if self.now.get() >= time {
+                return Poll::Ready(());
+            }
+            self.alarm.set(Some(self.alarm.get().map_or(time, |alarm| alarm.min(time))));
+            Poll::Pending
+        })
+    }
+
+    fn random(&self) -> u128 {
+        let mut dice = self.dice.borrow_mut();
+        u128::from(dice.bits()) << 64 | u128::from(dice.bits())
+    }
+
+    fn event(&self) -> impl Future<Output = Event> {
+        poll_fn(|_| self.events.borrow_mut().pop_front().map_or(Poll::Pending, Poll::Ready))
+    }
+
+    fn emit(&self, output: Output) {
+        self.outputs.borrow_mut().push(output);
+    }
+}

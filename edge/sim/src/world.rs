@@ -1,0 +1,92 @@
+//! All of a seed, and the order in which things happen in it.
+
+use std::collections::BTreeMap;
+use std::fmt::Arguments;
+
+use crate::dice::Dice;
+use crate::edges::{Site, UserCall};
+use crate::judge::Judge;
+use crate::log::Log;
+use crate::network::Link;
+use crate::primaries::Primary;
+use crate::scenario::Setup;
+use crate::{Checked, Time};
+
+type Action = Box<dyn FnOnce(&mut World) -> Checked>;
+
+pub(crate) struct World {
+    pub(crate) dice: Dice,
+    pub(crate) setup: Setup,
+    pub(crate) now: Time,
+    /// Nothing goes wrong any more.
+    pub(crate) is_calm: bool,
+    pub(crate) log: Log,
+    pub(crate) primaries: Vec<Primary>,
+    pub(crate) sites: Vec<Site>,
+    pub(crate) links: Vec<Link>,
+    /// By their `CallId`.
+    pub(crate) calls: Vec<UserCall>,
+    pub(crate) judge: Judge,
+    pub(crate) counts: BTreeMap<&'static str, u64>,
+    pub(crate) trace: Option<Vec<String>>,
+    agenda: BTreeMap<(Time, u64), Action>,
+    planned: u64,
+}
+
+impl World {
+    pub(crate) fn new(seed: u64, is_traced: bool) -> Self {
+        let mut dice = Dice::new(seed);
+        let setup = Setup::draw(&mut dice);
+        Self {
+            now: 0,
+            is_calm: true,
+            log: Log::default(),
+            primaries: (0..setup.primaries).map(|_| Primary::default()).collect(),
+            sites: (0..3).map(|_| Site::new(&setup, &mut dice)).collect(),
+            links: Vec::new(),
+            calls: Vec::new(),
+            judge: Judge::new(&setup.primary),
+            counts: BTreeMap::new(),
+            trace: is_traced.then(Vec::new),
+            agenda: BTreeMap::new(),
+            planned: 0,
+            dice,
+            setup,
+        }
+    }
+
+    /// Plans something. What is planned for the same time happens in the order of planning.
+    pub(crate) fn after(&mut self, delay: Time, action: impl FnOnce(&mut Self) -> Checked + 'static) {
+        self.planned += 1;
+        self.agenda.insert((self.now + delay, self.planned), Box::new(action));
+    }
+
+    /// Lets time pass until something is so, and returns whether it is.
+    pub(crate) fn wait(&mut self, at_most: Time, is_so: impl Fn(&Self) -> bool) -> Checked<bool> {
+        let end = self.now + at_most;
+        while !is_so(self) {
+            let Some(next) = self.agenda.first_entry().filter(|next| next.key().0 <= end) else {
+                self.now = end;
+                return Ok(false);
+            };
+            self.now = next.key().0;
+            next.remove()(self)?;
+        }
+        Ok(true)
+    }
+
+    /// Whether something goes wrong that does so with this chance in percent.
+    pub(crate) fn fails(&mut self, chance: u64) -> bool {
+        !self.is_calm && self.dice.percent(chance)
+    }
+
+    pub(crate) fn count(&mut self, what: &'static str) {
+        *self.counts.entry(what).or_default() += 1;
+    }
+
+    pub(crate) fn note(&mut self, what: Arguments<'_>) {
+        if let Some(trace) = &mut self.trace {
+            trace.push(format!("{:6} {what}", self.now));
+        }
+    }
+}
