@@ -5,12 +5,10 @@
 //! make it fail.
 
 mod audit;
-mod chance;
 mod client;
 mod direct;
 mod failover;
 mod load;
-mod proxy;
 mod report;
 mod responsiveness;
 mod rig;
@@ -19,7 +17,6 @@ mod staleness;
 #[cfg(test)]
 mod tests;
 mod tpcw;
-mod worker;
 mod ycsb;
 
 use std::path::PathBuf;
@@ -116,11 +113,11 @@ pub(crate) struct CacheArgs {
     output: Output,
 }
 
-fn at_least(least: u64) -> RangedU64ValueParser<usize> {
+pub(crate) fn at_least(least: u64) -> RangedU64ValueParser<usize> {
     (least..=10_000_000).into()
 }
 
-fn positive(text: &str) -> Result<f64, &'static str> {
+pub(crate) fn positive(text: &str) -> Result<f64, &'static str> {
     text.parse().ok().filter(|number| *number > 0.0 && *number <= 3600.0).ok_or("give a number above 0, up to 3600")
 }
 

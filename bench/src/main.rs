@@ -9,12 +9,14 @@ mod append;
 mod appends;
 mod cache;
 mod catchup;
+mod chance;
 mod changes;
 mod cluster;
 mod cluster_append;
 #[cfg(feature = "peers")]
 mod consensus;
 mod echo;
+mod edge;
 mod etcd;
 mod failover;
 mod functions;
@@ -22,6 +24,7 @@ mod measure;
 mod memory;
 mod ordering;
 mod plot;
+mod proxy;
 mod reads;
 mod recovery;
 mod replication;
@@ -34,6 +37,7 @@ mod storage;
 mod stores;
 mod tiers;
 mod voters;
+mod worker;
 mod writer;
 
 use std::process::ExitCode;
@@ -121,6 +125,8 @@ enum What {
     Functions(functions::FunctionsArgs),
     /// The causal cache under SwiftCloud's workloads and YCSB, with injected delays, beside its targets.
     Cache(cache::CacheArgs),
+    /// Functions near their users, with injected delays: beside running them at the primary, and beside workerd.
+    Edge(edge::EdgeArgs),
     /// The worker that `functions` calls.
     #[command(hide = true)]
     FunctionsWorker { folder: String },
@@ -188,6 +194,7 @@ fn main() -> ExitCode {
         What::Functions(args) => functions::run(&args),
         What::FunctionsWorker { folder } => functions::serve(&folder),
         What::Cache(args) => cache::run(&args),
+        What::Edge(args) => edge::run(&args),
         What::Memory(args) => memory::run(&args),
         What::Replication(args) => replication::run(&args),
         What::Failover(args) => failover::run(&args),

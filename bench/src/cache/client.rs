@@ -7,9 +7,9 @@ use flexlog_cache::{Cache, CacheBuilder, Commit, Stop, Txn};
 use futures::future::try_join_all;
 use futures::{StreamExt, TryStreamExt, stream};
 
-use super::proxy::Proxy;
 use super::rig::{Rig, patiently};
 use crate::Outcome;
+use crate::proxy::Proxy;
 
 /// More would overflow the backlog of a site's listener.
 const OPENED_AT_ONCE: usize = 256;

@@ -14,10 +14,10 @@ use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 
 use super::CacheArgs;
-use super::proxy::Proxy;
-use super::worker::Worker;
 use crate::Outcome;
 use crate::measure::folder_in;
+use crate::proxy::Proxy;
+use crate::worker::Worker;
 
 /// What is not done after so long never will be.
 const PATIENCE: Duration = Duration::from_secs(120);

@@ -12,11 +12,11 @@ use tokio::time::{sleep, timeout_at};
 
 use super::CacheArgs;
 use super::audit::{self, Tally};
-use super::chance::Chance;
 use super::client::{self, Timed, Way, timed, verify};
-use super::proxy::Proxy;
 use super::rig::{Links, Rig};
 use crate::Outcome;
+use crate::chance::Chance;
+use crate::proxy::Proxy;
 
 const FRIENDS: usize = 25;
 /// A wall keeps so many posts, so that a transaction costs the same all through a run.

@@ -12,12 +12,12 @@ use flexlog_cache::{Cache, Commit, SiteConfig, Stop, Txn, Value, json};
 
 use super::CacheArgs;
 use super::audit::{self, Tally};
-use super::chance::{Chance, Zipf};
 use super::client::{self, Way, timed, verify};
-use super::proxy::Proxy;
 use super::report::{Figures, Findings, Row, percent};
 use super::rig::{Links, NEAR, Rig, patiently};
 use crate::Outcome;
+use crate::chance::{Chance, Zipf};
+use crate::proxy::Proxy;
 
 const SUBJECTS: usize = 24;
 /// Of each item at first: so few that the most wanted ones sell out.

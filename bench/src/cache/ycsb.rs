@@ -8,13 +8,13 @@ use flexlog_cache::{Cache, Commit, Value};
 
 use super::CacheArgs;
 use super::audit::{self, Tally};
-use super::chance::{Chance, Zipf};
 use super::client::{self, Way, timed, verify};
-use super::proxy::Proxy;
 use super::report::{Figures, Findings, Row, percent};
 use super::rig::{Links, NEAR, Rig};
 use crate::Outcome;
+use crate::chance::{Chance, Zipf};
 use crate::measure::folder_in;
+use crate::proxy::Proxy;
 
 const RECORD_BYTES: usize = 1000;
 const THINK: Duration = Duration::from_millis(1);

@@ -11,19 +11,19 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep_until};
 
-use super::worker::Worker;
 use crate::Outcome;
+use crate::worker::Worker;
 
 const CHUNK_BYTES: usize = 16 << 10;
 
 /// To drop it ends its connections.
-pub(super) struct Proxy {
-    pub(super) address: SocketAddr,
+pub(crate) struct Proxy {
+    pub(crate) address: SocketAddr,
     is_cut: watch::Sender<bool>,
 }
 
 impl Proxy {
-    pub(super) async fn start(network: &Worker, to: SocketAddr, round_trip: Duration) -> Outcome<Self> {
+    pub(crate) async fn start(network: &Worker, to: SocketAddr, round_trip: Duration) -> Outcome<Self> {
         let listener = network.handle.spawn(TcpListener::bind((Ipv4Addr::LOCALHOST, 0))).await??;
         let (address, (is_cut, watched)) = (listener.local_addr()?, watch::channel(false));
         network.handle.spawn(accept(listener, to, round_trip / 2, watched));
@@ -31,7 +31,7 @@ impl Proxy {
     }
 
     /// While it is cut it closes all connections, and what is under way in them is lost.
-    pub(super) fn cut(&self, is_cut: bool) {
+    pub(crate) fn cut(&self, is_cut: bool) {
         self.is_cut.send_replace(is_cut);
     }
 }

@@ -11,19 +11,19 @@ use crate::Outcome;
 use crate::measure::runtime;
 
 /// To drop it ends its tasks, and waits for the thread.
-pub(super) struct Worker {
-    pub(super) handle: Handle,
+pub(crate) struct Worker {
+    pub(crate) handle: Handle,
     running: Option<(oneshot::Sender<()>, JoinHandle<()>)>,
 }
 
 impl Worker {
     /// One that only runs what it is given later.
-    pub(super) fn idle(name: &str) -> Outcome<Self> {
+    pub(crate) fn idle(name: &str) -> Outcome<Self> {
         Self::start(name, async |stopped| _ = stopped.await)
     }
 
     /// `body` must end once its argument is ready.
-    pub(super) fn start(name: &str, body: impl AsyncFnOnce(oneshot::Receiver<()>) + Send + 'static) -> Outcome<Self> {
+    pub(crate) fn start(name: &str, body: impl AsyncFnOnce(oneshot::Receiver<()>) + Send + 'static) -> Outcome<Self> {
         let (runtime, (stop, stopped)) = (runtime()?, oneshot::channel());
         let handle = runtime.handle().clone();
         let thread = thread::Builder::new().name(name.to_owned()).spawn(move || runtime.block_on(body(stopped)))?;
@@ -31,7 +31,7 @@ impl Worker {
     }
 
     /// Since its start, in the kernel too.
-    pub(super) async fn processor_time(&self) -> Outcome<Duration> {
+    pub(crate) async fn processor_time(&self) -> Outcome<Duration> {
         Ok(self.handle.spawn(async { clock_gettime(ClockId::ThreadCPUTime) }).await?.try_into()?)
     }
 }

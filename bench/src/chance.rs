@@ -4,24 +4,24 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// SplitMix64.
-pub(super) struct Chance(pub(super) u64);
+pub(crate) struct Chance(pub(super) u64);
 
 impl Chance {
     /// At least 0, and below 1.
-    pub(super) fn fraction(&mut self) -> f64 {
+    pub(crate) fn fraction(&mut self) -> f64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mixed = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
         ((mixed ^ (mixed >> 31)) >> 11) as f64 / (1_u64 << 53) as f64
     }
 
-    pub(super) fn below(&mut self, count: usize) -> usize {
+    pub(crate) fn below(&mut self, count: usize) -> usize {
         (self.fraction() * count as f64) as usize
     }
 
     /// Pauses for an exponentially distributed time, so that the load is steady from the start. Other tasks get their turn even
     /// with a mean of 0.
-    pub(super) async fn think(&mut self, mean: Duration) {
+    pub(crate) async fn think(&mut self, mean: Duration) {
         match mean {
             Duration::ZERO => tokio::task::yield_now().await,
             _ => tokio::time::sleep(mean.mul_f64(-(1.0 - self.fraction()).ln())).await,
@@ -30,7 +30,7 @@ impl Chance {
 
     /// What an LRU cache of this capacity has after long use: the names of the last draws, the least recent first. Fewer where the
     /// others are too rare.
-    pub(super) fn recent(&mut self, capacity: usize, mut draw: impl FnMut(&mut Self) -> Vec<String>) -> Vec<String> {
+    pub(crate) fn recent(&mut self, capacity: usize, mut draw: impl FnMut(&mut Self) -> Vec<String>) -> Vec<String> {
         let (mut names, mut known) = (Vec::new(), BTreeSet::new());
         for _ in 0..capacity.saturating_mul(100) {
             if names.len() >= capacity {
@@ -45,10 +45,10 @@ impl Chance {
 }
 
 /// The Zipf distribution, as the sums of its weights.
-pub(super) struct Zipf(Vec<f64>);
+pub(crate) struct Zipf(Vec<f64>);
 
 impl Zipf {
-    pub(super) fn new(count: usize, exponent: f64) -> Self {
+    pub(crate) fn new(count: usize, exponent: f64) -> Self {
         let sums = (1..=count).scan(0.0, |sum, rank| {
             *sum += (rank as f64).powf(-exponent);
             Some(*sum)
@@ -57,7 +57,7 @@ impl Zipf {
     }
 
     /// A rank, from 0 for the most frequent.
-    pub(super) fn draw(&self, chance: &mut Chance) -> usize {
+    pub(crate) fn draw(&self, chance: &mut Chance) -> usize {
         let point = chance.fraction() * self.0.last().copied().unwrap_or_default();
         self.0.partition_point(|sum| *sum < point)
     }
