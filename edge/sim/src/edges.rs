@@ -31,7 +31,7 @@ pub(crate) struct Site {
 
 impl Site {
     pub(crate) fn new(setup: &Setup, dice: &mut Dice) -> Self {
-        let (distance, patience) = (dice.pick(&[1, 5, 15, 40]), dice.pick(&[800, 800, 2500]));
+        let (distance, patience) = (dice.pick(&[1, 5, 15, 40]), dice.pick(&[setup.takeover + 50, 800, 3000]));
         Self { edge: Edge::new(setup.edge.clone()), link: None, heard: 0, distance, patience }
     }
 }

@@ -72,6 +72,11 @@ impl Program {
         Self { keys, reads: (0..keys).map(Some).collect(), ..Self::default() }
     }
 
+    #[cfg(test)]
+    pub(crate) fn declaring_a_write() -> Self {
+        Self { keys: 1, writes: vec![Some(0)], declares: true, ..Self::default() }
+    }
+
     /// Runs a call of this program, or of the system. `has_module` says whether this machine can run the code.
     pub(crate) fn execute<S: Source>(
         &self,

@@ -21,6 +21,7 @@ use std::collections::BTreeMap;
 pub use flexlog_edge::mistake::Mistake;
 use flexlog_edge::mistake::plant;
 
+use self::scenario::Plot;
 use self::world::World;
 
 /// What came of a seed.
@@ -37,9 +38,12 @@ pub struct Report {
 /// Runs a seed.
 #[must_use]
 pub fn run(seed: u64, mistake: Option<Mistake>, is_traced: bool) -> Report {
+    play(World::new(seed, is_traced), World::storm, mistake)
+}
+
+fn play(mut world: World, plot: Plot, mistake: Option<Mistake>) -> Report {
     plant(mistake);
-    let mut world = World::new(seed, is_traced);
-    let violation = world.play().err();
+    let violation = world.play(plot).err();
     plant(None);
     Report { violation, counts: world.counts, trace: world.trace.unwrap_or_default() }
 }

@@ -184,6 +184,7 @@ impl World {
                     self.judge.appended(self.now, color, record)?;
                 }
             }
+            (Operation::Put(_), _) => self.count("parts"),
             (_, Response::Trimmed(true)) => {
                 self.note(format_args!("primary {at} in {color}: {operation:?}"));
                 self.audit()?;

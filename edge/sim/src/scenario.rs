@@ -19,6 +19,9 @@ const STORM: Time = 5000;
 const AFTERMATH: Time = 3000;
 const SITES: [&str; 3] = ["near", "near", "far"];
 
+/// What happens to a domain that is set up.
+pub(crate) type Plot = fn(&mut World) -> Checked;
+
 #[derive(Debug, Clone, Copy)]
 enum Fault {
     Kill,
@@ -61,17 +64,17 @@ impl Setup {
             takeover_from_afar: millis(2 * takeover),
             intent_timeout: millis(dice.pick(&[50, 500, 1500])),
             once_lifetime: millis(dice.pick(&[300, 1500, 1_000_000])),
-            calls: dice.pick(&[3, 8, 1000, 1000]),
-            call_bytes: dice.pick(&[2000, 1 << 20, 1 << 20]),
+            calls: dice.pick(&[3, 8, 1000, 1000, 1000, 1000]),
+            call_bytes: dice.pick(&[2000, 1 << 20, 1 << 20, 1 << 20, 1 << 20]),
             commit_bytes: dice.pick(&[0, 1000, 5000, 1 << 20]),
-            domain_bytes: dice.pick(&[900, 2000, 1 << 20, 1 << 20, 1 << 20]),
+            domain_bytes: dice.pick(&[900, 2000, 1 << 20, 1 << 20, 1 << 20, 1 << 20, 1 << 20]),
             checkpoint_bytes: dice.pick(&[0, 0, 4000, 1 << 20]),
             part_bytes: dice.pick(&[100, 400, 1 << 19]),
             ..primary::Config::new(home, String::new(), String::new())
         };
         let edge = edge::Config {
             cache_bytes: dice.pick(&[1500, 1 << 20, 1 << 20, 1 << 20]),
-            calls: dice.pick(&[4, 1000, 1000]),
+            calls: dice.pick(&[4, 1000, 1000, 1000, 1000, 1000]),
             leader_timeout: millis(1000),
             call_timeout: millis(2500),
         };
@@ -84,11 +87,11 @@ impl Setup {
             primary,
             edge,
             takeover,
-            work: dice.pick(&[3, 20, 80]),
+            work: dice.pick(&[3, 10, 20, 60]),
             log_delay: dice.pick(&[1, 3, 12]),
             log_faults: dice.pick(&[0, 1, 5]),
             stops_in_checkpoints: dice.pick(&[0, 0, 8]),
-            unable: dice.pick(&[0, 3, 30]),
+            unable: dice.pick(&[0, 0, 3, 30]),
             keys: dice.pick(&[2, 4, 7, 12]),
             calls: dice.pick(&[60, 150, 300]),
             writers: dice.pick(&[25, 60, 90]),
@@ -103,13 +106,14 @@ impl Setup {
 }
 
 impl World {
-    pub(crate) fn play(&mut self) -> Checked {
+    /// Sets the domain up, lets something happen to it, and judges what comes of that.
+    pub(crate) fn play(&mut self, plot: Plot) -> Checked {
         (0..self.primaries.len()).try_for_each(|at| self.start(at))?;
         (0..self.sites.len()).for_each(|site| self.connect(site));
         self.tick()?;
         self.deploy();
         self.wait(STORM, Self::have_all_ended)?;
-        self.storm()?;
+        plot(self)?;
         let recovery = self.recover();
         // What users saw says more than a domain that is stuck.
         self.judge.check(&self.calls).and(recovery)
@@ -119,12 +123,16 @@ impl World {
         self.calls.iter().all(|call| call.end.is_some())
     }
 
-    fn storm(&mut self) -> Checked {
-        self.is_calm = false;
+    pub(crate) fn plan_calls(&mut self) {
         for _ in 0..self.setup.calls {
             let time = self.dice.within(0..STORM);
             self.after(time, Self::use_it);
         }
+    }
+
+    pub(crate) fn storm(&mut self) -> Checked {
+        self.is_calm = false;
+        self.plan_calls();
         for fault in std::mem::take(&mut self.setup.faults) {
             let time = self.dice.within(0..STORM);
             self.after(time, move |world| world.strike(fault));
@@ -134,7 +142,7 @@ impl World {
         Ok(())
     }
 
-    fn input(&mut self, is_idempotent: bool) -> Input {
+    pub(crate) fn input(&mut self, is_idempotent: bool) -> Input {
         let bytes = Value::from(self.calls.len().to_string().into_bytes());
         let once = is_idempotent.then(|| once_key([&*bytes]));
         Input { function: "function".into(), once, time: Duration::ZERO, bytes }
@@ -175,7 +183,7 @@ impl World {
 
     fn strike(&mut self, fault: Fault) -> Checked {
         let at = if self.dice.percent(70) { self.judge.leader } else { self.dice.below(self.primaries.len()) };
-        let (site, time) = (self.dice.below(self.sites.len()), self.dice.within(1..3 * self.setup.takeover));
+        let (site, time) = (self.dice.below(self.sites.len()), self.dice.within(1..5 * self.setup.takeover));
         match fault {
             Fault::Kill => {
                 self.count("kills");
@@ -225,7 +233,7 @@ impl World {
     }
 
     /// Returns whether the edge's run counted.
-    fn read_all(&mut self, site: usize) -> Checked<bool> {
+    pub(crate) fn read_all(&mut self, site: usize) -> Checked<bool> {
         for _ in 0..5 {
             let input = self.input(false);
             let call = self.call(site, input, Program::reading_all(self.setup.keys), None);

@@ -1,1 +1,170 @@
+//! Each execution of `docs/EDGE-PROTOCOL.md`: its mistake is found, and the same seed passes without it.
 
+use std::time::Duration;
+
+use flexlog_edge::edge::{self, End, Output};
+use flexlog_edge::limits::{READ_BYTES, VALUE_BYTES};
+use flexlog_edge::message::{Answer, Lineage, Request, Verdict};
+use flexlog_edge::mistake::plant;
+use flexlog_edge::record::{Term, to_bytes};
+use flexlog_edge::run::{Outcome, Source, execute};
+use flexlog_edge::system::{CODE, Code, SystemCall};
+use flexlog_edge::{CallId, Edge, Input, Key, Keys, Place, Reply, Value, Versioned, Versions};
+
+use crate::function::Program;
+use crate::scenario::{Plot, Setup};
+use crate::world::World;
+use crate::{Mistake, play, run};
+
+/// `first` is the first seed that finds it. A change of the cores or the simulator moves that, so later ones are tried too.
+fn finds_in(mistake: Mistake, first: u64, adjust: fn(&mut Setup), plot: Plot) {
+    let violation = |seed, mistake| {
+        let mut world = World::new(seed, false);
+        adjust(&mut world.setup);
+        play(world, plot, mistake).violation
+    };
+    let seed = (first..first + 3000).find(|seed| violation(*seed, Some(mistake)).is_some()).expect("no seed finds it");
+    println!("{mistake:?} is found by seed {seed}");
+    assert_eq!(violation(seed, None), None, "seed {seed}");
+}
+
+macro_rules! found_by_seed {
+    ($($name:ident: $mistake:ident, $first:literal;)*) => {$(
+        #[test]
+        fn $name() {
+            finds_in(Mistake::$mistake, $first, |_| {}, World::storm);
+        }
+    )*};
+}
+
+found_by_seed! {
+    torn_read: TornRead, 2;
+    read_then_write: ReadThenWrite, 0;
+    unread_key: UnreadKey, 2;
+    reborn_key: RebornKey, 2;
+    never_healed: NeverHealed, 1;
+    guessed_version: GuessedVersion, 118;
+    deposed_reader: DeposedReader, 108;
+    late_done: LateDone, 1;
+    moved_input: MovedInput, 2;
+    other_key: OtherKey, 1;
+    write_skew: WriteSkew, 10;
+    twice_in_list: TwiceInList, 4;
+    late_copy: LateCopy, 17;
+    forgotten_name: ForgottenName, 13;
+    refused_twice: RefusedTwice, 13;
+    retry_runs_again: RetryRunsAgain, 0;
+    early_service: EarlyService, 1;
+    second_intent: SecondIntent, 3;
+    trimmed_input: TrimmedInput, 245;
+    early_trim: EarlyTrim, 1;
+    gap: Gap, 1;
+    moved_version: MovedVersion, 0;
+    two_homes: TwoHomes, 47;
+    slow_finish: SlowFinish, 4;
+    new_code: NewCode, 45;
+    full_domain: FullDomain, 6;
+}
+
+/// A leader is cut off while it finishes an intent, and is back just when its successor has finished it too.
+#[test]
+fn same_bytes() {
+    let adjust = |setup: &mut Setup| (setup.primary.intent_timeout, setup.work) = (Duration::from_millis(1), 2);
+    finds_in(Mistake::SameBytes, 0, adjust, |world| {
+        world.read_all(0)?;
+        let input = world.input(false);
+        world.call(0, input, Program::declaring_a_write(), None);
+        world.wait(1000, |world| !world.judge.has_no_intents())?;
+        let leader = world.judge.leader;
+        world.primaries[leader].cut_until = u64::MAX;
+        world.restart_edge(0);
+        world.wait(5000, |world| world.judge.has_no_intents())?;
+        world.primaries[leader].cut_until = 0;
+        Ok(())
+    });
+}
+
+/// A leader stops behind the first part of a checkpoint, and goes on behind the first part of a later one of its successor.
+#[test]
+fn mixed_snapshot() {
+    fn next(world: &mut World, what: &str) -> crate::Checked<bool> {
+        let before = world.counts.get(what).copied();
+        world.wait(2000, |world| world.counts.get(what).copied() > before)
+    }
+    let adjust = |setup: &mut Setup| (setup.primary.checkpoint_bytes, setup.primary.part_bytes) = (0, 100);
+    finds_in(Mistake::MixedSnapshot, 0, adjust, |world| {
+        world.plan_calls();
+        next(world, "checkpoints")?;
+        next(world, "parts")?;
+        let leader = world.judge.leader;
+        world.freeze(leader, 10_000);
+        next(world, "checkpoints")?;
+        next(world, "parts")?;
+        world.freeze(leader, 0);
+        world.wait(5000, |_| false).map(drop)
+    });
+}
+
+/// Every key has the largest value.
+struct Large;
+
+impl Source for Large {
+    fn get(&mut self, key: &Key) -> Option<Versioned> {
+        let value = if **key == *CODE { to_bytes(&Code::of(b"", 1)) } else { vec![0; VALUE_BYTES] };
+        Some(Versioned::written(Some(value.into()), Place(1)))
+    }
+
+    fn declare(&mut self, _: &Versions, _: &Keys) -> bool {
+        true
+    }
+}
+
+/// The answer to a stale call has all that the primary's run has read.
+#[test]
+fn endless_answer() {
+    let fits = |mistake| {
+        plant(mistake);
+        let input = Input { function: "all".into(), once: None, time: Duration::ZERO, bytes: Value::default() };
+        let outcome = execute(Large, &input, |mut run, _| {
+            let read = (0..40).try_for_each(|key| run.get(&key.to_string()).map(drop));
+            (run, read.map(|()| Reply::new(200, Value::default())))
+        });
+        let verdict =
+            Verdict::Ran { reply: outcome.reply().unwrap().clone(), fresh: outcome.reads.into_iter().collect() };
+        to_bytes(&verdict).len() <= READ_BYTES + 2 * VALUE_BYTES
+    };
+    assert_eq!((fits(Some(Mistake::EndlessAnswer)), fits(None)), (false, true));
+}
+
+#[test]
+fn an_edge_keeps_its_cache_only_if_the_new_leaders_log_has_all_that_it_heard_of() {
+    let keeps = |successor_begins| {
+        let (mut edge, key, first) = (Edge::new(edge::Config::default()), Key::from("a"), (Term(1), Place(1)));
+        edge.received(Answer::Welcome(Lineage { terms: vec![first], place: Place(1) }));
+        for id in [CallId(1), CallId(2)] {
+            edge.begin(Duration::ZERO, id, SystemCall::Get(key.clone()).input());
+            edge.ended(id, Outcome::incomplete());
+        }
+        let Output::Send(Request::Call(call)) = edge.outputs().remove(0) else { panic!("no call is sent") };
+        let fresh = vec![(key.clone(), Versioned::written(Some(Value::default()), Place(9)))];
+        let verdict = Verdict::Ran { reply: Reply::new(200, Value::default()), fresh };
+        edge.received(Answer::Verdict { exec: call.exec, copy: 1, place: Place(9), verdict });
+        edge.disconnected();
+        let terms = vec![first, (Term(2), Place(successor_begins))];
+        edge.received(Answer::Welcome(Lineage { terms, place: Place(20) }));
+        (edge.cached(&key).is_some(), !edge.outputs().contains(&Output::End(CallId(2), End::Unknown)))
+    };
+    assert_eq!((keeps(10), keeps(9)), ((true, true), (false, false)));
+}
+
+#[test]
+fn seeds_pass() {
+    for seed in 0..150 {
+        assert_eq!(run(seed, None, false).violation, None, "seed {seed}");
+    }
+}
+
+#[test]
+fn a_seed_always_does_the_same() {
+    assert_eq!(run(1, None, true), run(1, None, true));
+}

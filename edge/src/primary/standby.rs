@@ -9,6 +9,9 @@ use crate::mistake::{Mistake, planted};
 use crate::record::{self, Body, Home, Record, Term};
 use crate::state::State;
 
+/// After a read of so many records or bytes, the next follows without a pause.
+const FAR_BEHIND: (usize, usize) = (256, 1 << 20);
+
 /// Returns once this primary leads. `known`: the state that it had as a leader.
 pub(super) async fn take_over(host: &impl Host, config: &Config, mut known: Option<State>) -> (State, Term) {
     let (mut is_start, mut has_missed) = (known.is_none(), false);
@@ -117,7 +120,8 @@ async fn follow(host: &impl Host, state: &mut State) -> Result<bool, Trouble> {
         if records.is_empty() {
             return Ok(has_news);
         }
-        let is_far_behind = records.iter().map(|(_, bytes)| bytes.len()).sum::<usize>() >= 1 << 20;
+        let bytes: usize = records.iter().map(|(_, bytes)| bytes.len()).sum();
+        let is_far_behind = records.len() >= FAR_BEHIND.0 || bytes >= FAR_BEHIND.1;
         for (number, bytes) in records {
             let record: Record = record::decode(&bytes).map_err(|why| Trouble::Unreadable(color.clone(), why))?;
             if record.place != state.place().next() && !planted(Mistake::Gap) {
