@@ -45,6 +45,7 @@ test-peers:
 simulate seeds="30000":
     cargo run --release -p flexlog-sim -- --seeds {{seeds}}
     cargo run --release -p flexlog-cache-sim -- --seeds {{seeds}}
+    cargo run --release -p flexlog-edge-sim -- --seeds {{seeds}}
     cargo run --release -p flexlog-model
 
 # Processes that are killed, stopped, cut off and replaced for so many seconds.

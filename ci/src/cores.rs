@@ -11,6 +11,7 @@ const CORES: &[(&str, &[&str])] = &[
     ("engine/src", &[]),
     ("client/src/core", &[]),
     ("cache/core/src", &[]),
+    ("edge/src", &[]),
     ("protocol/src", &["protocol/src/disk", "protocol/src/net", "protocol/src/record/time"]),
     (
         "tree-config/src",

@@ -74,6 +74,12 @@ const RULES: &[Rule] = &[
     Rule { member: "cache/core", may_use: &[], runtime: Runtime::Never },
     Rule { member: "cache/sim", may_use: &["cache/core"], runtime: Runtime::Never },
     Rule { member: "cache/web", may_use: &["cache/core"], runtime: Runtime::Never },
+    Rule { member: "edge", may_use: &[], runtime: Runtime::Never },
+    Rule { member: "edge/sim", may_use: &["edge", "history"], runtime: Runtime::Never },
+    Rule { member: "edge-fn", may_use: &[], runtime: Runtime::Never },
+    Rule { member: "edge-node", may_use: &["edge", "protocol", "client", "node", "functions", "history"], runtime: Runtime::Yes },
+    Rule { member: "examples/hotel", may_use: &["edge-fn"], runtime: Runtime::Never },
+    Rule { member: "bench/edge", may_use: &["edge-fn"], runtime: Runtime::Never },
     Rule { member: "sim", may_use: ALL, runtime: Runtime::Never },
     Rule { member: "history", may_use: &[], runtime: Runtime::Never },
     Rule { member: "model", may_use: &[], runtime: Runtime::Never },
@@ -86,7 +92,7 @@ const RULES: &[Rule] = &[
 /// passes the wish on.
 const WITHOUT_NET: &[&str] = &["protocol", "tree-config", "storage-pm", "sequencer", "replica", "engine", "sim"];
 /// Of those, the ones that have no business with chance either.
-const WITHOUT_CHANCE: &[&str] = &["sequencer", "replica", "engine", "cache/core"];
+const WITHOUT_CHANCE: &[&str] = &["sequencer", "replica", "engine", "cache/core", "edge"];
 /// The features of protocol that bring the network in.
 const NETWORK: &[&str] = &["net", "quic"];
 /// What runs futures or owns sockets; and everything whose name begins so.

@@ -41,6 +41,7 @@ pub use crate::core::record::{Id, NoId};
 pub use crate::core::{Cell, Store, StoreError};
 pub use crate::error::Error;
 pub use crate::names::{Fun, Keyed, Named, Table, Target};
+pub use crate::shell::edge::{Edge, EdgeReply};
 pub use crate::shell::functions::{Functions, Start};
 #[cfg(feature = "postgres")]
 pub use crate::shell::postgres::Postgres;

@@ -1,6 +1,7 @@
 //! The runtime's real environment: the log's client, stores, HTTP, clocks and threads.
 
 mod admin;
+pub(crate) mod edge;
 pub(crate) mod functions;
 mod host;
 mod http;

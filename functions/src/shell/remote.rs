@@ -218,39 +218,46 @@ struct Open {
     is_read: bool,
 }
 
+pub(super) type HttpClient = Client<HttpsConnector<HttpConnector>, Full<Bytes>>;
+
+/// The URL of a function, and a client that reaches it.
+pub(super) fn http_client(url: &str) -> Result<(Uri, HttpClient), String> {
+    let uri: Uri = url.parse().map_err(|error| format!("'{url}' is no URL: {error}"))?;
+    let is_encrypted = uri.scheme_str() == Some("https");
+    let is_known = is_encrypted || uri.scheme_str() == Some("http");
+    if !is_known || uri.authority().is_none_or(|host| host.as_str().contains('@')) {
+        return Err(format!("'{url}' is no URL of a function: write it as http://127.0.0.1:9000/transfer"));
+    }
+    let mut connector = HttpConnector::new();
+    connector.set_connect_timeout(Some(LONGEST_PAUSE));
+    connector.set_nodelay(true);
+    connector.enforce_http(false);
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let tls = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
+    let tls = tls.map_err(|error| error.to_string())?;
+    let tls = if is_encrypted {
+        tls.with_native_roots()
+            .map_err(|error| format!("{url}: this machine's certificates cannot be read: {error}"))?
+    } else {
+        tls.with_root_certificates(RootCertStore::empty())
+    };
+    let tls = HttpsConnectorBuilder::new().with_tls_config(tls.with_no_client_auth());
+    let connector = tls.https_or_http().enable_http1().wrap_connector(connector);
+    Ok((uri, Client::builder(TokioExecutor::new()).build(connector)))
+}
+
 /// The code of a function, elsewhere.
 pub(super) struct Code {
     url: Uri,
     is_keyed: bool,
     /// Whether a text is a result of the function; if not, why.
     check: fn(&str) -> Result<(), String>,
-    client: Client<HttpsConnector<HttpConnector>, Full<Bytes>>,
+    client: HttpClient,
 }
 
 impl Code {
     pub fn new(url: &str, is_keyed: bool, check: fn(&str) -> Result<(), String>) -> Result<Arc<Self>, String> {
-        let uri: Uri = url.parse().map_err(|error| format!("'{url}' is no URL: {error}"))?;
-        let is_encrypted = uri.scheme_str() == Some("https");
-        let is_known = is_encrypted || uri.scheme_str() == Some("http");
-        if !is_known || uri.authority().is_none_or(|host| host.as_str().contains('@')) {
-            return Err(format!("'{url}' is no URL of a function: write it as http://127.0.0.1:9000/transfer"));
-        }
-        let mut connector = HttpConnector::new();
-        connector.set_connect_timeout(Some(LONGEST_PAUSE));
-        connector.set_nodelay(true);
-        connector.enforce_http(false);
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
-        let tls = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
-        let tls = tls.map_err(|error| error.to_string())?;
-        let tls = if is_encrypted {
-            tls.with_native_roots()
-                .map_err(|error| format!("{url}: this machine's certificates cannot be read: {error}"))?
-        } else {
-            tls.with_root_certificates(RootCertStore::empty())
-        };
-        let tls = HttpsConnectorBuilder::new().with_tls_config(tls.with_no_client_auth());
-        let connector = tls.https_or_http().enable_http1().wrap_connector(connector);
-        let client = Client::builder(TokioExecutor::new()).build(connector);
+        let (uri, client) = http_client(url)?;
         Ok(Arc::new(Self { url: uri, is_keyed, check, client }))
     }
 
@@ -420,7 +427,7 @@ fn json<T: Serialize>(
 }
 
 /// An error with all that lies behind it.
-fn causes(error: &(dyn std::error::Error + 'static)) -> String {
+pub(super) fn causes(error: &(dyn std::error::Error + 'static)) -> String {
     let causes = std::iter::successors(Some(error), |error| error.source());
     causes.map(ToString::to_string).collect::<Vec<_>>().join(": ")
 }

@@ -1,0 +1,136 @@
+//! `flexlog-edge edge`: the node near users.
+
+mod connection;
+mod http;
+mod link;
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use clap::Args;
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+pub(crate) use self::connection::Route;
+pub(crate) use self::link::Link;
+use crate::metrics::Metrics;
+use crate::net::{self, Ask, CertArgs};
+use crate::wasm::{self, Engine, Functions, RunArgs};
+use crate::{Result, serve_until_stopped, server};
+
+#[derive(Args)]
+pub(crate) struct EdgeArgs {
+    #[command(flatten)]
+    primaries: PrimaryList,
+    /// Where users call functions.
+    #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:8080")]
+    listen: String,
+    #[command(flatten)]
+    options: Options,
+    /// Serve /metrics at this address.
+    #[arg(long, value_name = "ADDR")]
+    metrics: Option<String>,
+}
+
+/// How primaries are reached.
+#[derive(Args)]
+pub(crate) struct PrimaryList {
+    /// The primaries, with commas.
+    #[arg(long, env = "FLEXLOG_EDGE_PRIMARY", value_name = "ADDR", default_value = net::PRIMARY, value_delimiter = ',')]
+    primary: Vec<String>,
+    #[command(flatten)]
+    certs: CertArgs,
+}
+
+impl PrimaryList {
+    pub(crate) fn route(&self, certificate: &str) -> Result<Route> {
+        Ok(Route { primaries: self.primary.clone(), transport: self.certs.load(certificate)?, rtt: Duration::ZERO })
+    }
+}
+
+#[derive(Args, Clone)]
+pub(crate) struct Options {
+    /// Add this round trip to the primary, such as 70ms, to try a distance on one machine.
+    #[arg(long, value_name = "TIME", default_value = "0ms", value_parser = round_trip)]
+    rtt: Duration,
+    /// The size of the cache. Domains have equal shares.
+    #[arg(long, value_name = "MIB", default_value_t = 1024)]
+    cache_mib: u32,
+    #[command(flatten)]
+    pub(crate) runs: RunArgs,
+}
+
+fn round_trip(text: &str) -> Result<Duration, String> {
+    let millis = text.strip_suffix("ms").and_then(|millis| millis.parse().ok()).filter(|millis| *millis <= 1000);
+    millis.map(Duration::from_millis).ok_or_else(|| "write whole milliseconds up to 1000, such as 70ms".to_owned())
+}
+
+/// An edge's domains.
+pub(crate) struct Domains {
+    route: Route,
+    options: Options,
+    engine: Arc<Engine>,
+    metrics: Arc<Metrics>,
+    links: Mutex<BTreeMap<String, Arc<Link>>>,
+    /// When a primary was last asked for its domains, and what was in the way.
+    asked: tokio::sync::Mutex<Option<(Instant, Result<(), String>)>>,
+}
+
+impl Domains {
+    /// `None` where no primary knows the name.
+    async fn link(&self, domain: &str) -> Result<Option<Arc<Link>>, String> {
+        let known = || self.links.lock().get(domain).cloned();
+        if let Some(link) = known() {
+            return Ok(Some(link));
+        }
+        self.refresh().await?;
+        Ok(known())
+    }
+
+    /// All that wait here share the next question, so that made-up names cannot flood a primary.
+    async fn refresh(&self) -> Result<(), String> {
+        let since = Instant::now();
+        let mut asked = self.asked.lock().await;
+        if let Some((_, outcome)) = asked.as_ref().filter(|(at, _)| *at >= since) {
+            return outcome.clone();
+        }
+        let at = Instant::now();
+        let outcome = self.route.transport.ask(&self.route.primaries, &Ask::Report).await.map(|report| {
+            let mut links = self.links.lock();
+            for domain in report.domains {
+                links.entry(domain.name).or_insert_with_key(|name| {
+                    let functions = Functions::new(name, self.engine.clone(), &self.options.runs, self.metrics.clone());
+                    Link::start(name, self.route.clone(), Some((functions, self.metrics.clone())))
+                });
+            }
+            let share = ((self.options.cache_mib as usize) << 20) / links.len().max(1);
+            links.values().for_each(|link| link.resize_cache(share));
+        });
+        if let Err(why) = &outcome
+            && asked.as_ref().is_none_or(|(_, before)| *before != outcome)
+        {
+            tracing::warn!("{why}");
+        }
+        asked.insert((at, outcome)).1.clone()
+    }
+}
+
+/// Serves users in the background, and gives the address.
+pub(crate) async fn start(listen: &str, route: Route, options: Options, metrics: Arc<Metrics>) -> Result<SocketAddr> {
+    let listener = net::bind(listen).await?;
+    let address = listener.local_addr()?;
+    let engine = Engine::new(wasm::RUNS, wasm::EDGE_STACK_BYTES, options.runs.allow_pause)?;
+    let (route, links, asked) = (Route { rtt: options.rtt, ..route }, Mutex::default(), tokio::sync::Mutex::default());
+    let domains = Arc::new(Domains { route, options, engine, metrics, links, asked });
+    let early = domains.clone();
+    tokio::spawn(async move { early.refresh().await });
+    tokio::spawn(server::serve(listener, move |request| http::respond(domains.clone(), request)));
+    Ok(address)
+}
+
+pub(crate) async fn run(args: EdgeArgs) -> Result {
+    let (route, metrics) = (args.primaries.route("edge")?, Metrics::start(args.metrics.as_deref()).await?);
+    serve_until_stopped(&start(&args.listen, route, args.options, metrics).await?.to_string()).await
+}

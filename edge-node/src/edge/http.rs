@@ -1,0 +1,121 @@
+//! From a request to a call, and from its end to a response.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use flexlog_edge::edge::End;
+use flexlog_edge::limits::INPUT_BYTES;
+use flexlog_edge::system::once_key;
+use flexlog_edge::{Input, Reply};
+use http_body_util::{BodyExt, LengthLimitError, Limited};
+use hyper::Request;
+use hyper::body::Incoming;
+use hyper::header::{self, HeaderName, HeaderValue};
+use hyper::http::request::Parts;
+use percent_encoding::percent_decode_str;
+use tokio::time::Instant;
+
+use super::Domains;
+use crate::server::{self, READ_TIMEOUT, Response};
+use crate::wasm::{abi, is_function_name};
+
+/// A key and its request get the reply, so it must be hard to guess.
+const KEY_BYTES: std::ops::RangeInclusive<usize> = 16..=255;
+/// Says whose run counts.
+const RAN: &str = "flexlog-ran";
+/// The headers that are the server's.
+const RESERVED: [&str; 6] = ["connection", "content-length", "trailer", "transfer-encoding", "upgrade", RAN];
+
+pub(super) async fn respond(domains: Arc<Domains>, request: Request<Incoming>) -> Response {
+    match call(&domains, request).await {
+        Ok((reply, ran)) => response(reply, Some(ran)),
+        Err(refusal) => response(refusal, None),
+    }
+}
+
+async fn call(domains: &Domains, request: Request<Incoming>) -> Result<(Reply, &'static str), Reply> {
+    let (head, body) = request.into_parts();
+    let mut segments = head.uri.path().split('/').skip(1);
+    let (Some(domain), Some(function)) = (segments.next(), segments.next().filter(|name| is_function_name(name)))
+    else {
+        return Err(Reply::error(404, "no function is named: call /DOMAIN/FUNCTION/ARGUMENTS"));
+    };
+    let args = segments.map(decode).collect::<Result<Vec<_>, _>>()?;
+    let body = match tokio::time::timeout(READ_TIMEOUT, Limited::new(body, INPUT_BYTES).collect()).await {
+        Ok(Ok(body)) => body.to_bytes(),
+        Ok(Err(error)) if error.is::<LengthLimitError>() => return Err(too_large()),
+        Ok(Err(_)) | Err(_) => return Err(Reply::error(400, "the body did not come whole: send the request again")),
+    };
+    let (input, since) = (input(&head, function, &args, &body)?, Instant::now());
+    let away = || Reply::error(503, "the primary is away, and nothing was written: try again");
+    let link = domains.link(domain).await.map_err(|_| away())?;
+    let link = link.ok_or_else(|| Reply::error(404, "there is no such domain: `flexlog-edge deploy` makes one"))?;
+    let (end, answer) = match link.call(input).await {
+        End::Valid(reply) => ("valid", Ok((reply, "edge"))),
+        End::Ran(reply) => ("ran", Ok((reply, "primary"))),
+        End::Busy => {
+            ("busy", Err(Reply::error(503, "too many calls are under way, and nothing was written: try again")))
+        }
+        End::NoLeader => ("away", Err(away())),
+        End::Unknown => {
+            let why = "the primary has not answered, and the call may have happened: send it again if it has an Idempotency-Key";
+            ("unknown", Err(Reply::error(504, why)))
+        }
+    };
+    let function = link.label(function);
+    domains.metrics.calls.with_label_values(&[domain, function, end]).inc();
+    domains.metrics.call_seconds.with_label_values(&[domain, function]).observe(since.elapsed().as_secs_f64());
+    answer
+}
+
+fn too_large() -> Reply {
+    let why =
+        format!("path, headers and body have more than {INPUT_BYTES} bytes: put large things into an object store");
+    Reply::error(413, why)
+}
+
+fn decode(text: &str) -> Result<String, Reply> {
+    let decoded = percent_decode_str(text).decode_utf8();
+    decoded.map(Into::into).map_err(|_| Reply::error(400, "the path or query is not UTF-8: encode it as that"))
+}
+
+/// The time and the seed are drawn here, once, so that every run has the same.
+fn input(head: &Parts, function: &str, args: &[String], body: &[u8]) -> Result<Input, Reply> {
+    let pairs = head.uri.query().unwrap_or("").split('&').filter(|pair| !pair.is_empty());
+    let query = pairs.flat_map(|pair| <[&str; 2]>::from(pair.split_once('=').unwrap_or((pair, ""))));
+    let query = query.map(|text| decode(&text.replace('+', " "))).collect::<Result<Vec<_>, _>>()?;
+    let header = |(name, value): (&HeaderName, &HeaderValue)| {
+        [name.to_string(), String::from_utf8_lossy(value.as_bytes()).into()]
+    };
+    let headers: Vec<String> = head.headers.iter().flat_map(header).collect();
+    let time = crate::date();
+    let mut bytes = [time.as_millis() as u64, rand::random()].map(u64::to_le_bytes).concat();
+    abi::put(&mut bytes, head.method.as_str().as_bytes());
+    [args, &query, &headers].into_iter().for_each(|list| abi::put_list(&mut bytes, list));
+    abi::put(&mut bytes, body);
+    if bytes.len() > INPUT_BYTES {
+        return Err(too_large());
+    }
+    let once = match head.headers.get("idempotency-key").map(HeaderValue::as_bytes) {
+        Some(key) if !KEY_BYTES.contains(&key.len()) => {
+            return Err(Reply::error(400, "an Idempotency-Key has 16 to 255 bytes: take a new UUID for each request"));
+        }
+        Some(key) => {
+            let target = head.uri.path_and_query().map_or("", |target| target.as_str());
+            Some(once_key([key, head.method.as_str().as_bytes(), target.as_bytes(), body]))
+        }
+        None => None,
+    };
+    Ok(Input { function: function.into(), once, time, bytes: bytes.into() })
+}
+
+fn response(Reply { status, headers, body }: Reply, ran: Option<&'static str>) -> Response {
+    let mut response = server::text(status, Bytes::copy_from_slice(&body));
+    let own = headers.into_iter().filter_map(|(name, value)| Some((name.parse().ok()?, value.parse().ok()?)));
+    let own = own.filter(|(name, _): &(HeaderName, HeaderValue)| !RESERVED.contains(&name.as_str()));
+    response.headers_mut().extend(own.collect::<header::HeaderMap>());
+    if let Some(ran) = ran {
+        response.headers_mut().insert(RAN, HeaderValue::from_static(ran));
+    }
+    response
+}

@@ -1,0 +1,220 @@
+//! Connections to primaries: the log's own transports, TCP or QUIC, with one message in each frame.
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use bytes::{BufMut, Bytes, BytesMut};
+use clap::Args;
+use flexlog_edge::message::{Answer, Request};
+use flexlog_edge::primary::Status;
+use flexlog_edge::record::{self, FormatError};
+use flexlog_protocol::ClusterId;
+use flexlog_protocol::api::{Hello, Role};
+use flexlog_protocol::limits::MAX_FRAME_BYTES;
+use flexlog_protocol::net::quic::{self, Credentials};
+use flexlog_protocol::net::{ConnectError, Connection, tcp};
+use flexlog_protocol::wire::{Message, WireError};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use tokio::net::{TcpListener, TcpStream};
+
+use crate::Result;
+
+/// The time for a handshake.
+const PATIENCE: Duration = Duration::from_secs(2);
+/// The time for the answer to an [`Ask`].
+const ASK_TIMEOUT: Duration = Duration::from_secs(10);
+/// The default address of a primary.
+pub(crate) const PRIMARY: &str = "127.0.0.1:7580";
+
+/// What is sent to a primary.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum ToPrimary {
+    /// The first message of a connection for the calls of a domain.
+    Open(String),
+    Request(Request),
+    /// The only message of its connection.
+    Ask(Ask),
+}
+
+/// Each is answered by a [`Report`].
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) enum Ask {
+    Report,
+    Create { domain: String, owner: Option<String> },
+    Move { domain: String, site: String, owner: Option<String> },
+}
+
+/// What a primary sends.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum FromPrimary {
+    Answer(Answer),
+    /// It does not lead the domain, and the last that did is at this address.
+    Elsewhere(Option<String>),
+    Report(Report),
+    Refused(String),
+}
+
+/// What a primary knows.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Report {
+    pub(crate) site: String,
+    pub(crate) domains: Vec<DomainReport>,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct DomainReport {
+    pub(crate) name: String,
+    /// `None` while it is loaded.
+    pub(crate) status: Option<Status>,
+    pub(crate) problem: Option<String>,
+}
+
+/// A message as the transports take it.
+pub(crate) struct Frame<T>(pub(crate) T);
+
+impl<T: Serialize + DeserializeOwned + Send + 'static> Message for Frame<T> {
+    fn encode(batch: &[Self], out: &mut BytesMut) -> Result<(), WireError> {
+        let before = out.len();
+        for Self(message) in batch {
+            let bytes = record::encode(message);
+            if bytes.len() > MAX_FRAME_BYTES {
+                out.truncate(before);
+                return Err(WireError::MessageTooLarge { bytes: bytes.len() });
+            }
+            out.put_u32_le(bytes.len() as u32);
+            out.put_slice(&bytes);
+        }
+        Ok(())
+    }
+
+    fn decode(frame: Bytes, into: &mut Vec<Self>) -> Result<(), WireError> {
+        into.push(Self(record::decode(&frame).map_err(|error| match error {
+            FormatError::Newer(_) => WireError::Malformed("it is of a later release: update this flexlog-edge"),
+            FormatError::Foreign => WireError::Malformed("it is not of flexlog-edge: check the address"),
+        })?));
+        Ok(())
+    }
+}
+
+pub(crate) type Dialed = Connection<Frame<ToPrimary>, Frame<FromPrimary>>;
+pub(crate) type Accepted = Connection<Frame<FromPrimary>, Frame<ToPrimary>>;
+
+/// No log has this id, so the handshake refuses who mistakes a primary for a node of the log, or the reverse.
+fn hello() -> Hello {
+    Hello { role: Role::Node, ..Hello::client(ClusterId(uuid::Uuid::from_bytes(*b"flexlog-edge\0\0\0\0"))) }
+}
+
+#[derive(Args, Clone, Default)]
+pub(crate) struct CertArgs {
+    /// Speak QUIC between edges and primaries, with a certificate from this folder; `flexlog cert` makes them.
+    #[arg(long, env = "FLEXLOG_EDGE_CERTS", value_name = "DIR")]
+    certs: Option<PathBuf>,
+    /// The name of that certificate [default: primary, edge or client].
+    #[arg(long = "as", value_name = "NAME", requires = "certs")]
+    name: Option<String>,
+}
+
+impl CertArgs {
+    pub(crate) fn load(&self, default_name: &str) -> Result<Transport> {
+        let load = |folder: &PathBuf| Credentials::load(folder, self.name.as_deref().unwrap_or(default_name));
+        Ok(Transport(self.certs.as_ref().map(load).transpose()?))
+    }
+}
+
+/// QUIC with credentials, TCP without.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Transport(pub(crate) Option<Credentials>);
+
+impl Transport {
+    /// A connection on which the first message has been sent.
+    pub(crate) async fn dial(&self, address: &str, first: ToPrimary) -> Result<Dialed, String> {
+        let dialed: Result<Dialed, _> = match &self.0 {
+            Some(credentials) => quic::connect_as(address, credentials, &hello(), PATIENCE).await,
+            None => tcp::connect_as(address, &hello(), PATIENCE).await,
+        };
+        let mut connection = dialed.map_err(|error| match error {
+            ConnectError::Unreachable { source, .. } => {
+                format!(
+                    "cannot reach a primary at {address}: {source}. Start `flexlog-edge primary`, or correct --primary"
+                )
+            }
+            other => format!("no connection to a primary: {other}"),
+        })?;
+        connection.sender.send(&mut vec![Frame(first)]).await.map_err(|error| error.to_string())?;
+        Ok(connection)
+    }
+
+    /// Asks the first of these primaries that is there.
+    pub(crate) async fn ask(&self, addresses: &[String], ask: &Ask) -> Result<Report, String> {
+        let mut trouble = "no primary was named: give --primary".to_owned();
+        for address in addresses {
+            let mut connection = match self.dial(address, ToPrimary::Ask(ask.clone())).await {
+                Ok(connection) => connection,
+                Err(error) => {
+                    trouble = error;
+                    continue;
+                }
+            };
+            let mut came = Vec::new();
+            _ = tokio::time::timeout(ASK_TIMEOUT, connection.receiver.recv(&mut came)).await;
+            trouble = match came.pop() {
+                Some(Frame(FromPrimary::Report(report))) => return Ok(report),
+                Some(Frame(FromPrimary::Refused(why))) => why,
+                _ => format!("the primary at {address} has not answered: see its log, and try again"),
+            };
+        }
+        Err(trouble)
+    }
+
+    pub(crate) async fn listen(&self, address: &str) -> Result<Listener> {
+        Ok(match &self.0 {
+            Some(credentials) => Listener::Quic(quic::Listener::bind(address, credentials.clone()).await?),
+            None => Listener::Tcp(bind(address).await?),
+        })
+    }
+}
+
+pub(crate) async fn bind(address: &str) -> Result<TcpListener> {
+    let failed =
+        |error| format!("cannot listen at {address}: {error}. Choose another address, or stop what has this one");
+    Ok(TcpListener::bind(address).await.map_err(failed)?)
+}
+
+pub(crate) enum Listener {
+    Tcp(TcpListener),
+    Quic(quic::Listener),
+}
+
+/// A connection before its handshake.
+pub(crate) enum Incoming {
+    Tcp(TcpStream),
+    Quic(quic::Incoming),
+}
+
+impl Listener {
+    pub(crate) fn address(&self) -> std::io::Result<SocketAddr> {
+        match self {
+            Self::Tcp(listener) => listener.local_addr(),
+            Self::Quic(listener) => Ok(listener.local_addr()),
+        }
+    }
+
+    pub(crate) async fn accept(&self) -> std::io::Result<Incoming> {
+        match self {
+            Self::Tcp(listener) => Ok(Incoming::Tcp(listener.accept().await?.0)),
+            Self::Quic(listener) => listener.accept().await.map(Incoming::Quic),
+        }
+    }
+}
+
+impl Incoming {
+    pub(crate) async fn greet(self) -> Result<Accepted, ConnectError> {
+        let accepted = match self {
+            Self::Tcp(stream) => tcp::accept(stream, &hello(), PATIENCE).await?,
+            Self::Quic(incoming) => quic::accept(incoming, &hello(), PATIENCE).await?,
+        };
+        Ok(accepted.into_connection())
+    }
+}

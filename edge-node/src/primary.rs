@@ -1,0 +1,182 @@
+//! `flexlog-edge primary`: the node beside the log.
+
+mod domain;
+mod log;
+mod registry;
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use clap::Args;
+use flexlog_client::{Authority, Client, Connect, Credentials, Dialer, QuicConnector};
+use tokio::sync::Semaphore;
+
+use self::registry::Registry;
+use crate::metrics::Metrics;
+use crate::net::{self, Accepted, Ask, CertArgs, Frame, FromPrimary, Incoming, ToPrimary, Transport};
+use crate::wasm::{self, Engine, RunArgs};
+use crate::{Result, serve_until_stopped, server};
+
+const CONNECTIONS: usize = 16_384;
+/// For a connection's first message, and for an answer of the log.
+const PATIENCE: Duration = Duration::from_secs(5);
+
+#[derive(Args)]
+pub(crate) struct PrimaryArgs {
+    #[command(flatten)]
+    log: LogArgs,
+    /// Where edges connect.
+    #[arg(long, value_name = "ADDR", default_value = net::PRIMARY)]
+    listen: String,
+    #[command(flatten)]
+    certs: CertArgs,
+    #[command(flatten)]
+    options: Options,
+    #[command(flatten)]
+    runs: RunArgs,
+    /// Serve /metrics at this address.
+    #[arg(long, value_name = "ADDR")]
+    metrics: Option<String>,
+}
+
+#[derive(Args, Clone)]
+#[group(skip)]
+pub(crate) struct Options {
+    /// The address by which edges reach it, if that is not the one of --listen.
+    #[arg(long, value_name = "ADDR")]
+    advertise: Option<String>,
+    /// Where it is. The primaries of a domain's site are the first to lead it.
+    #[arg(long, value_name = "NAME", default_value = "main", value_parser = crate::admin::name)]
+    site: String,
+    /// The size at which a domain is full.
+    #[arg(long, value_name = "MIB", default_value_t = 4096, value_parser = clap::value_parser!(u32).range(1..))]
+    domain_mib: u32,
+    /// A checkpoint is written when a domain's log has grown by this, and by the size of its data.
+    #[arg(long, value_name = "KIB", default_value_t = 65_536, value_parser = clap::value_parser!(u32).range(1..))]
+    checkpoint_kib: u32,
+}
+
+#[derive(Args)]
+struct LogArgs {
+    /// The FlexLog cluster: an address, or several with commas.
+    #[arg(long, env = "FLEXLOG_CLUSTER", value_name = "ADDR", default_value = "127.0.0.1:7480")]
+    log: String,
+    /// For a log with rights, the file with a token that may administer the colors `edge.`.
+    #[arg(long, env = "FLEXLOG_TOKEN_FILE", value_name = "FILE")]
+    log_token_file: Option<PathBuf>,
+    /// For a log with rights that speaks QUIC, the file with its CA's certificate.
+    #[arg(long, env = "FLEXLOG_CA", value_name = "FILE")]
+    log_ca: Option<PathBuf>,
+    /// For a log that speaks QUIC, the folder with its CA and the certificate `client`.
+    #[arg(long, env = "FLEXLOG_CERTS", value_name = "DIR")]
+    log_certs: Option<PathBuf>,
+}
+
+#[derive(Debug)]
+struct Certified(Credentials);
+
+impl Dialer for Certified {
+    fn dial(&self, address: &str) -> Box<dyn Connect> {
+        Box::new(QuicConnector::new(address, self.0.clone(), PATIENCE))
+    }
+}
+
+impl LogArgs {
+    async fn connect(&self) -> Result<Client> {
+        let mut builder = Client::builder().append_timeout(PATIENCE).request_timeout(PATIENCE);
+        if let Some(file) = &self.log_token_file {
+            let unreadable = |error| format!("cannot read {}: {error}. Correct --log-token-file", file.display());
+            builder = builder.token(std::fs::read_to_string(file).map_err(unreadable)?.trim());
+        }
+        if let Some(file) = &self.log_ca {
+            builder = builder.tls(Authority::load(file)?);
+        }
+        if let Some(folder) = &self.log_certs {
+            builder = builder.dialer(Certified(Credentials::load(folder, "client")?));
+        }
+        Ok(builder.connect(&self.log).await?)
+    }
+}
+
+/// What the domains of a primary share.
+struct Node {
+    client: Client,
+    address: String,
+    options: Options,
+    runs: RunArgs,
+    engine: Arc<Engine>,
+    metrics: Arc<Metrics>,
+}
+
+/// Serves all domains of a log in the background, and gives the address.
+pub(crate) async fn start(
+    client: Client,
+    (listen, transport): (&str, &Transport),
+    (options, runs): (Options, RunArgs),
+    metrics: Arc<Metrics>,
+) -> Result<SocketAddr> {
+    let listener = transport.listen(listen).await?;
+    let bound = listener.address()?;
+    if bound.ip().is_unspecified() && options.advertise.is_none() {
+        return Err(format!("edges cannot be sent to {bound}: give this machine's address with --advertise").into());
+    }
+    if !bound.ip().is_loopback() && transport.0.is_none() {
+        tracing::warn!("{bound} is open: everybody who reaches it may read, write and deploy. Give --certs");
+    }
+    let address = options.advertise.clone().unwrap_or_else(|| bound.to_string());
+    let engine = Engine::new(wasm::RUNS, 2 * wasm::EDGE_STACK_BYTES, runs.allow_pause)?;
+    let registry = Registry::start(Node { client, address, options, runs, engine, metrics }).await?;
+    let room = Arc::new(Semaphore::new(CONNECTIONS));
+    tokio::spawn(async move {
+        while let Ok(place) = room.clone().acquire_owned().await {
+            match listener.accept().await {
+                Ok(incoming) => {
+                    let registry = registry.clone();
+                    tokio::spawn(async move { (serve(&registry, incoming).await, place) });
+                }
+                Err(error) => server::cannot_accept(error).await,
+            }
+        }
+    });
+    Ok(bound)
+}
+
+async fn serve(registry: &Registry, incoming: Incoming) {
+    let mut connection: Accepted = match incoming.greet().await {
+        Ok(connection) => connection,
+        Err(error) => return tracing::debug!("{error}"),
+    };
+    let mut came = Vec::new();
+    let first = tokio::time::timeout(PATIENCE, connection.receiver.recv(&mut came)).await;
+    let last = match (came.into_iter().next(), first) {
+        (Some(Frame(ToPrimary::Open(name))), _) => match registry.domain(&name).await {
+            Ok(domain) => domain.serve(&mut connection).await,
+            Err(why) => FromPrimary::Refused(why),
+        },
+        (Some(Frame(ToPrimary::Ask(ask))), _) => {
+            let done = match ask {
+                Ask::Report => registry.refresh().await,
+                Ask::Create { domain, owner } => registry.create(&domain, owner).await,
+                Ask::Move { domain, site, owner } => registry.relocate(&domain, site, owner).await,
+            };
+            done.map_or_else(FromPrimary::Refused, |()| FromPrimary::Report(registry.report()))
+        }
+        (None, Ok(Err(error))) => FromPrimary::Refused(format!("the primary cannot read the request: {error}")),
+        _ => return,
+    };
+    let goodbye = async {
+        if connection.sender.send(&mut vec![Frame(last)]).await.is_ok() && connection.sender.finish().await.is_ok() {
+            connection.receiver.discard().await;
+        }
+    };
+    _ = tokio::time::timeout(PATIENCE, goodbye).await;
+}
+
+pub(crate) async fn run(args: PrimaryArgs) -> Result {
+    let (transport, metrics) = (args.certs.load("primary")?, Metrics::start(args.metrics.as_deref()).await?);
+    let address =
+        start(args.log.connect().await?, (&args.listen, &transport), (args.options, args.runs), metrics).await?;
+    serve_until_stopped(&address.to_string()).await
+}

@@ -1,0 +1,96 @@
+//! The hotel, as its guests and its programmers meet it.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+
+use flexlog_functions::{Ctx, Edge, Fun, Worker};
+use tokio::io::{AsyncReadExt, copy};
+use tokio::net::{TcpListener, TcpStream};
+
+use crate::rig::{ANY, Process, Rig, deploy, edge, free_rooms, hotel, post, put_room, request, run, until, warm};
+
+#[test]
+fn the_last_room_goes_once_and_a_retry_counts_once() {
+    let folder = tempfile::tempdir().unwrap();
+    let (module, dir) = (hotel(), folder.path().to_str().unwrap());
+    let at = ["--listen", ANY, "--primary", ANY, "--metrics", ANY, "--dir", dir];
+    let dev = Process::start(&[&["dev", &module, "--domain", "hotel", "--rtt", "70ms"], &at[..]].concat());
+    let (primary, (one, two)) = (dev.printed("primary"), dev.address().split_once(' ').unwrap());
+    for night in 0..3 {
+        put_room(primary, &format!("7/{night}"), 1);
+        for edge in [one, two] {
+            warm(edge, &format!("/hotel/room/7/{night}")).is(200, r#""free":1"#);
+        }
+        let path = &format!("/hotel/book/7/{night}");
+        let mut both = std::thread::scope(|scope| {
+            [one, two].map(|edge| scope.spawn(move || post(edge, path))).map(|guest| guest.join().unwrap())
+        });
+        both.sort_by_key(|response| response.status);
+        assert!(both[0].status == 200 && both[0].is_speculative(), "{both:?}");
+        both[1].is(409, "fully booked");
+        post(two, &format!("/hotel/room/7/{night}")).is(200, &format!(r#"{{"free":0,"codes":["{}"]}}"#, both[0].body));
+    }
+
+    put_room(primary, "8/1", 5);
+    let book =
+        |edge, key: &str| request(edge, "POST /hotel/book/8/1", &format!("idempotency-key: {key}\r\n"), b"").unwrap();
+    let codes = [one, two, one, two].map(|edge| book(edge, "0f8fad5b-d9cb-469f-a165-70867728950e").body);
+    assert!(codes.iter().all(|code| *code == codes[0]), "{codes:?}");
+    assert_ne!(book(one, "7c9e6679-7425-40de-944b-e07fc1f90ae7").body, codes[0]);
+    book(one, "1").is(400, "take a new UUID");
+    assert_eq!(free_rooms(primary, "8/1"), 3);
+
+    post(one, "/hotel/burn").is(404, "only: book, cancel, room");
+    post(one, "/motel/book").is(404, "no such domain");
+    post(one, "/hotel/~system").is(404, "no function is named");
+    post(one, "/hotel/room/%ff").is(400, "not UTF-8");
+    request(one, "POST /hotel/book/8/1", "", &vec![b'x'; 256 << 10]).unwrap().is(413, "object store");
+    assert!(run(&["put", "hotel", "~code", "x", "--primary", primary]).unwrap_err().contains("does not begin with ~"));
+    run(&["delete", "hotel", "room/8/1", "--primary", primary]).unwrap();
+    assert!(run(&["get", "hotel", "room/8/1", "--primary", primary]).unwrap_err().contains("has no value"));
+
+    assert!(dev.metric(r#"calls_total{domain="hotel",end="valid",function="book"}"#) >= 3.0);
+    assert_eq!(dev.metric(r#"function="burn""#), 0.0);
+    let runs = r#"runs_total{domain="hotel",end="replied",function="room"}"#;
+    until("each call has run twice", || {
+        (dev.metric(runs) >= 2.0 * dev.metric(r#"end="valid",function="room"}"#)).then_some(())
+    });
+    assert_eq!(dev.metric("differs"), 0.0);
+}
+
+/// Passes requests on, and loses the first two responses.
+async fn lossy(listener: TcpListener, edge: String, tries: Arc<AtomicU32>) {
+    while let Ok((mut worker, _)) = listener.accept().await {
+        let (mut edge, is_lost) = (TcpStream::connect(&edge).await.unwrap(), tries.fetch_add(1, Ordering::SeqCst) < 2);
+        tokio::spawn(async move {
+            let ((mut asked, mut answer), (mut answered, mut ask)) = (worker.split(), edge.split());
+            let back = async {
+                if is_lost { answered.read_u8().await.map(u64::from) } else { copy(&mut answered, &mut answer).await }
+            };
+            tokio::select! { _ = copy(&mut asked, &mut ask) => {}, _ = back => {} }
+        });
+    }
+}
+
+#[test]
+fn a_step_books_once_though_its_answers_are_lost() {
+    const TRAVEL: Fun<String, (u16, String)> = Fun::new("travel");
+    let rig = Rig::new();
+    let primary = rig.primary(&[]);
+    deploy(primary.address(), "hotel", hotel(), &[]).unwrap();
+    put_room(primary.address(), "by the sea/1", 5);
+    let (edge, tries) = (edge(primary.address(), &[]), Arc::<AtomicU32>::default());
+    let (status, code) = tokio::runtime::Runtime::new().unwrap().block_on(async {
+        let listener = TcpListener::bind(ANY).await.unwrap();
+        let hotel = Edge::new(&format!("http://{}/hotel", listener.local_addr().unwrap())).unwrap();
+        tokio::spawn(lossy(listener, edge.address().to_owned(), tries.clone()));
+        let travel = move |ctx: Ctx, room: String| {
+            let hotel = hotel.clone();
+            async move { hotel.call(&ctx, "book", &[&room, "1"], "").await.map(|booked| (booked.status, booked.body)) }
+        };
+        let functions = Worker::local(rig.folder.path().join("worker")).on(TRAVEL, travel).start().await.unwrap();
+        functions.call(TRAVEL, &"by the sea".to_owned()).await.unwrap()
+    });
+    assert_eq!((status, tries.load(Ordering::SeqCst)), (200, 3));
+    edge.post("/hotel/room/by%20the%20sea/1").is(200, &format!(r#"{{"free":4,"codes":["{code}"]}}"#));
+}

@@ -1,0 +1,125 @@
+//! Modules that are none, and functions that go wrong.
+
+use crate::rig::{ANY, Process, Rig, deploy, edge, hotel, run, until};
+
+/// A module whose function `hello` replies with `word`, and whose others each write the key `k` before they do harm.
+fn harmful(word: &str, padding: usize) -> Vec<u8> {
+    let harms = [
+        ("spin", "(loop (br 0))"),
+        (
+            "fill",
+            "(drop (memory.grow (i32.const 900))) (loop (memory.fill (i32.const 0) (i32.const 1) (i32.const 50000000)) (br 0))",
+        ),
+        ("grow", "(loop (drop (memory.grow (i32.const 1))) (br 0))"),
+        ("panic", "(call $log (i32.const 200) (i32.const 7)) unreachable"),
+        ("divide", "(drop (i32.div_u (i32.const 1) (i32.const 0)))"),
+        ("recurse", "(call $deep)"),
+        ("mute", ""),
+        ("outside", "(call $reply (i32.const -8) (i32.const 100))"),
+        ("large", "(call $put (i32.const 0) (i32.const 1) (i32.const 0) (i32.const 262145))"),
+        ("system", "(drop (call $get (i32.const 1) (i32.const 5)))"),
+        ("late", "(call $will_write (i32.const 300) (i32.const 4)) (drop (call $get (i32.const 2) (i32.const 4)))"),
+        ("status", "(call $reply (i32.const 300) (i32.const 12))"),
+    ];
+    let put = "(call $put (i32.const 0) (i32.const 1) (i32.const 0) (i32.const 1))";
+    let harms = harms.map(|(name, harm)| format!(r#"(func (export "edge1:{name}") {put} {harm})"#)).concat();
+    let text = format!(
+        r#"(module
+            (import "edge1" "get" (func $get (param i32 i32) (result i32)))
+            (import "edge1" "put" (func $put (param i32 i32 i32 i32)))
+            (import "edge1" "will_write" (func $will_write (param i32 i32)))
+            (import "edge1" "reply" (func $reply (param i32 i32)))
+            (import "edge1" "log" (func $log (param i32 i32)))
+            (memory (export "memory") 16)
+            (data (i32.const 0) "k~code")
+            (data (i32.const 100) "\c8\00\00\00\00\00\00\00\03\00\00\00{word}")
+            (data (i32.const 200) "why\0anot")
+            (data (i32.const 1000) "{}")
+            (func $deep (call $deep))
+            (func (export "edge1:hello") (call $reply (i32.const 100) (i32.const 15)))
+            {harms})"#,
+        "x".repeat(padding)
+    );
+    wat::parse_str(text).unwrap()
+}
+
+#[test]
+fn a_function_that_goes_wrong_writes_nothing_and_harms_no_other() {
+    let rig = Rig::new();
+    let primary = rig.primary(&[]);
+    let (at, edge) = (primary.address(), edge(primary.address(), &[]));
+    deploy(at, "d", rig.file("d.wasm", &harmful("one", 0)), &["--fuel", "100000000"]).unwrap();
+    edge.warm("/d/hello").is(200, "one");
+    for (function, why) in [
+        ("spin", "ran out of fuel"),
+        ("fill", "ran out of fuel"),
+        ("grow", "more than 64 MiB"),
+        ("panic", "panicked"),
+        ("divide", "divide by zero"),
+        ("recurse", "ran out of stack"),
+        ("mute", "without a reply"),
+        ("outside", "outside its memory"),
+        ("large", "into one value"),
+        ("system", "begins with ~"),
+        ("late", "after will_write"),
+        ("status", "HTTP does not have"),
+    ] {
+        edge.post(&format!("/d/{function}")).is(500, why);
+        edge.post("/d/hello").is(200, "one");
+    }
+    assert!(run(&["get", "d", "k", "--primary", at]).unwrap_err().contains("has no value"));
+    assert_eq!(primary.metric("intent_finished"), 1.0);
+    assert!(edge.log().contains(r#"function="panic" line="why\nnot""#), "{}", edge.log());
+
+    // A deployment is a write: the next call sees it. This one has three parts, and they go with the next.
+    deploy(at, "d", rig.file("d.wasm", &harmful("two", 600_000)), &[]).unwrap();
+    edge.post("/d/hello").is(200, "two");
+    edge.warm("/d/hello").is(200, "two");
+    deploy(at, "d", rig.file("d.wasm", &harmful("six", 0)), &[]).unwrap();
+    edge.post("/d/hello").is(200, "six");
+    until("the parts are gone", || (primary.metric("data_bytes") < 10_000.0).then_some(()));
+}
+
+#[test]
+fn what_is_no_deterministic_module_is_refused_before_anything_is_sent() {
+    let rig = Rig::new();
+    let module = |inner: &str| wat::parse_str(format!(r#"(module {inner} (func (export "edge1:f")))"#)).unwrap();
+    let memory = r#"(memory (export "memory") 1)"#;
+    let relaxed = "(func (param v128) (result v128) (i32x4.relaxed_trunc_f32x4_s (local.get 0)))";
+    for (bytes, why) in [
+        (Vec::new(), "is not a core WebAssembly module"),
+        (b"fn main() {}".to_vec(), "is not a core WebAssembly module"),
+        (std::fs::read(hotel()).unwrap()[..999].to_vec(), "is damaged"),
+        (vec![0; 4_000_001], "more than 4000000 bytes"),
+        (module(""), "no memory"),
+        (module(&format!(r#"(import "wasi_snapshot_preview1" "random_get" (func)) {memory}"#)), "random_get"),
+        (module(&format!(r#"(import "edge1_bench" "pause" (func (param i32))) {memory}"#)), "must be deterministic"),
+        (module(&format!("{memory} {relaxed}")), "not deterministic"),
+        (module(r#"(memory (export "memory") 1 1 shared)"#), "not deterministic"),
+        (module(r#"(memory (export "memory") 1025)"#), "too large"),
+    ] {
+        let said = deploy(&rig.address, "d", rig.file("d.wasm", &bytes), &[]).unwrap_err();
+        assert!(said.contains("d.wasm") && said.contains(why), "not '{why}': {said}");
+    }
+    let said = deploy(&rig.address, "d", rig.file("d.wasm", &module(memory)), &[]).unwrap_err();
+    assert!(said.contains("no connection to a primary"), "{said}");
+}
+
+#[test]
+fn dev_tells_of_a_function_whose_runs_differ() {
+    let rig = Rig::new();
+    let module = wat::parse_str(
+        r#"(module
+            (import "edge1_bench" "chance" (func $chance (result i64)))
+            (import "edge1" "reply" (func $reply (param i32 i32)))
+            (memory (export "memory") 1)
+            (data (i32.const 0) "\c8\00\00\00\00\00\00\00\08\00\00\00")
+            (func (export "edge1:roll") (i64.store (i32.const 12) (call $chance)) (call $reply (i32.const 0) (i32.const 20))))"#,
+    );
+    let (file, dir) = (rig.file("dice.wasm", &module.unwrap()), rig.folder.path().join("dev"));
+    let at = ["--listen", ANY, "--primary", ANY, "--edges", "1", "--dir", dir.to_str().unwrap()];
+    let dev = Process::start(&[&["dev", file.to_str().unwrap(), "--allow-pause"], &at[..]].concat());
+    dev.post("/dice/roll").is(200, "");
+    let is_told = |line: &str| line.contains("different results") && line.contains(r#"function="roll""#);
+    until("it is logged", || dev.log().lines().any(is_told).then_some(()));
+}

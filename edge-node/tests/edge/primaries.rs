@@ -1,0 +1,102 @@
+//! Primaries that die, freeze, fill up and move, and their certificates.
+
+use std::path::Path;
+use std::process::Command;
+
+use flexlog_client::{Client, NextOutcome, SeqNum};
+use rustix::process::Signal;
+
+use crate::rig::{Rig, deploy, edge, free_rooms, hotel, put_room, run, status, until};
+
+fn is_trimmed(rig: &Rig, color: &str) -> bool {
+    tokio::runtime::Runtime::new().unwrap().block_on(async {
+        let log = Client::connect(&rig.address).await.unwrap().existing_color(color).await.unwrap();
+        matches!(log.read_next(SeqNum::MIN).await.unwrap(), NextOutcome::Trimmed { .. })
+    })
+}
+
+#[test]
+fn a_domain_outlives_its_primaries_and_its_first_site() {
+    let (rig, small) = (Rig::new(), ["--checkpoint-kib", "1"]);
+    let first = rig.primary(&small);
+    deploy(first.address(), "hotel", hotel(), &[]).unwrap();
+    put_room(first.address(), "7/1", 9);
+    let (second, far) = (rig.primary(&small), rig.primary(&["--site", "far"]));
+    let all = [first.address(), second.address(), far.address()].join(",");
+    let edge = edge(&all, &[]);
+    let book = |left| {
+        until("a booking is answered", || Some(edge.post("/hotel/book/7/1")).filter(|booked| booked.status != 503))
+            .is(200, "");
+        assert_eq!(free_rooms(&all, "7/1"), left);
+    };
+    edge.warm("/hotel/room/7/1");
+    book(8);
+
+    first.signal(Signal::STOP);
+    until("the standby leads", || (second.metric("leading") == 1.0).then_some(()));
+    edge.warm("/hotel/room/7/1").is(200, r#""free":8"#);
+    first.signal(Signal::CONT);
+    book(7);
+    until("the first knows that it is deposed", || (first.metric("leading") == 0.0).then_some(()));
+
+    let color = status(second.address())["color"].as_str().unwrap().to_owned();
+    for _ in 0..3 {
+        run(&["put", "hotel", "filler", &"x".repeat(100_000), "--primary", &all]).unwrap();
+    }
+    until("a checkpoint trims the log", || is_trimmed(&rig, &color).then_some(()));
+    let moved = until("it moves", || run(&["move", "hotel", "--to", far.address(), "--primary", &all]).ok());
+    assert!(moved.contains("at site far") && !moved.contains(&color), "{moved}");
+    book(6);
+    until("the former home is trimmed", || is_trimmed(&rig, &format!("{color}.state")).then_some(()));
+
+    let address = far.address().to_owned();
+    drop((first, second, far));
+    // One that was sent before the edge knew is in doubt.
+    until("the edge knows", || (edge.metric("connected") == 0.0).then_some(()));
+    edge.post("/hotel/book/7/1").is(503, "the primary is away, and nothing was written");
+    assert!(run(&["status", "--primary", &address]).unwrap_err().contains("Start `flexlog-edge primary`"));
+    let _again = rig.primary_at(&address, &["--site", "far"]);
+    book(5);
+}
+
+#[test]
+fn a_full_domain_refuses_what_adds_and_serves_the_rest() {
+    let rig = Rig::new();
+    let primary = rig.primary(&["--domain-mib", "1"]);
+    let (at, edge) = (primary.address(), edge(primary.address(), &[]));
+    deploy(at, "hotel", hotel(), &[]).unwrap();
+    put_room(at, "7/1", 2);
+    let fill = |nth| run(&["put", "hotel", &format!("filler/{nth}"), &"x".repeat(100_000), "--primary", at]);
+    assert!((0..12).find_map(|nth| fill(nth).err()).unwrap().contains("the domain is full"));
+    edge.warm("/hotel/room/7/1").is(200, r#""free":2"#);
+    edge.post("/hotel/book/7/1").is(507, "delete values");
+    run(&["delete", "hotel", "filler/0", "--primary", at]).unwrap();
+    edge.post("/hotel/book/7/1").is(200, "");
+    assert_eq!(free_rooms(at, "7/1"), 1);
+}
+
+#[test]
+fn only_certificates_of_the_primarys_ca_reach_it() {
+    let flexlog = Path::new(env!("CARGO_BIN_EXE_flexlog-edge")).with_file_name("flexlog");
+    if !flexlog.exists() {
+        assert!(std::env::var_os("FLEXLOG_REQUIRE_ALL").is_none(), "{} is missing", flexlog.display());
+        return println!("SKIPPED: `cargo build` makes the command flexlog, which makes certificates");
+    }
+    let rig = Rig::new();
+    let [own, other] = ["own", "other"].map(|name| {
+        let folder = rig.folder.path().join(name).to_str().unwrap().to_owned();
+        for args in ["init", "issue primary --host 127.0.0.1", "issue edge", "issue client"] {
+            let made =
+                Command::new(&flexlog).arg("cert").args(args.split(' ')).args(["--dir", &folder]).output().unwrap();
+            assert!(made.status.success(), "{made:?}");
+        }
+        folder
+    });
+    let primary = rig.primary(&["--certs", &own]);
+    let at = primary.address();
+    deploy(at, "hotel", hotel(), &["--certs", &own]).unwrap();
+    edge(at, &["--certs", &own]).warm("/hotel/room/7/1").is(404, "no such room");
+    assert!(run(&["status", "--primary", at]).unwrap_err().contains("--certs"));
+    assert!(run(&["status", "--primary", at, "--certs", &other]).unwrap_err().contains("certificate"));
+    edge(at, &["--certs", &other]).post("/hotel/room/7/1").is(503, "away");
+}
