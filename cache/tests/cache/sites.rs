@@ -191,6 +191,8 @@ async fn a_full_site_takes_what_makes_room() {
     write(&waiting, |tx| tx.register("big").put("x".repeat(101_000))).await;
     let (_, commit) = waiting.transact(|tx| tx.counter("n").add(1)).await.unwrap();
     status(&waiting, |status| status.problem.as_ref().is_some_and(|problem| problem.contains("it is full"))).await;
+    // A put that has not seen the large value is concurrent with it, and may lose.
+    assert!(read(&cleaning, |tx| tx.register("big").get()).await.is_some());
     write(&cleaning, |tx| tx.register("big").put(())).await;
     soon("there is room", commit.durable()).await.unwrap();
     counts(&cleaning, "n", 1).await;
