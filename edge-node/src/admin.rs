@@ -17,8 +17,8 @@ use crate::net::{Ask, DomainReport, Report};
 use crate::wasm::{self, Engine};
 use crate::{Result, say};
 
-/// Some five seconds of work.
-pub(crate) const FUEL: u64 = 10_000_000_000;
+/// One to five seconds of work.
+pub(crate) const FUEL: u64 = 2_000_000_000;
 const NAME_BYTES: usize = 48;
 const MOVE_TIMEOUT: Duration = Duration::from_secs(300);
 
@@ -31,7 +31,7 @@ pub(crate) enum Command {
         /// The module.
         file: PathBuf,
         /// What one call may use; a unit is about one instruction.
-        #[arg(long, value_name = "N", default_value_t = FUEL, value_parser = clap::value_parser!(u64).range(1..=6 * FUEL))]
+        #[arg(long, value_name = "N", default_value_t = FUEL, value_parser = clap::value_parser!(u64).range(1..=10 * FUEL))]
         fuel: u64,
         /// For a new domain, the sequencer of the log that numbers its records.
         #[arg(long, value_name = "POSITION")]

@@ -4,12 +4,13 @@ mod connection;
 mod http;
 mod link;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
+use flexlog_edge::edge::Config;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -73,6 +74,8 @@ pub(crate) struct Domains {
     options: Options,
     engine: Arc<Engine>,
     metrics: Arc<Metrics>,
+    /// Those that a primary has named, and those of them that were called.
+    names: Mutex<BTreeSet<String>>,
     links: Mutex<BTreeMap<String, Arc<Link>>>,
     /// When a primary was last asked for its domains, and what was in the way.
     asked: tokio::sync::Mutex<Option<(Instant, Result<(), String>)>>,
@@ -81,12 +84,22 @@ pub(crate) struct Domains {
 impl Domains {
     /// `None` where no primary knows the name.
     async fn link(&self, domain: &str) -> Result<Option<Arc<Link>>, String> {
-        let known = || self.links.lock().get(domain).cloned();
-        if let Some(link) = known() {
-            return Ok(Some(link));
+        if !self.names.lock().contains(domain) {
+            let refresh = tokio::time::timeout(Config::default().leader_timeout, self.refresh());
+            refresh.await.map_err(|late| late.to_string())??;
+            if !self.names.lock().contains(domain) {
+                return Ok(None);
+            }
         }
-        self.refresh().await?;
-        Ok(known())
+        let mut links = self.links.lock();
+        if !links.contains_key(domain) {
+            let functions = Functions::new(domain, self.engine.clone(), &self.options.runs, self.metrics.clone());
+            let link = Link::start(domain, self.route.clone(), Some((functions, self.metrics.clone())));
+            links.insert(domain.to_owned(), link);
+            let share = ((self.options.cache_mib as usize) << 20) / links.len();
+            links.values().for_each(|link| link.resize_cache(share));
+        }
+        Ok(links.get(domain).cloned())
     }
 
     /// All that wait here share the next question, so that made-up names cannot flood a primary.
@@ -97,17 +110,9 @@ impl Domains {
             return outcome.clone();
         }
         let at = Instant::now();
-        let outcome = self.route.transport.ask(&self.route.primaries, &Ask::Report).await.map(|report| {
-            let mut links = self.links.lock();
-            for domain in report.domains {
-                links.entry(domain.name).or_insert_with_key(|name| {
-                    let functions = Functions::new(name, self.engine.clone(), &self.options.runs, self.metrics.clone());
-                    Link::start(name, self.route.clone(), Some((functions, self.metrics.clone())))
-                });
-            }
-            let share = ((self.options.cache_mib as usize) << 20) / links.len().max(1);
-            links.values().for_each(|link| link.resize_cache(share));
-        });
+        let report = self.route.transport.ask(&self.route.primaries, &Ask::Report).await;
+        let outcome =
+            report.map(|report| self.names.lock().extend(report.domains.into_iter().map(|domain| domain.name)));
         if let Err(why) = &outcome
             && asked.as_ref().is_none_or(|(_, before)| *before != outcome)
         {
@@ -123,7 +128,7 @@ pub(crate) async fn start(listen: &str, route: Route, options: Options, metrics:
     let address = listener.local_addr()?;
     let engine = Engine::new(wasm::RUNS, wasm::EDGE_STACK_BYTES, options.runs.allow_pause)?;
     let (route, links, asked) = (Route { rtt: options.rtt, ..route }, Mutex::default(), tokio::sync::Mutex::default());
-    let domains = Arc::new(Domains { route, options, engine, metrics, links, asked });
+    let domains = Arc::new(Domains { route, options, engine, metrics, names: Mutex::default(), links, asked });
     let early = domains.clone();
     tokio::spawn(async move { early.refresh().await });
     tokio::spawn(server::serve(listener, move |request| http::respond(domains.clone(), request)));

@@ -211,9 +211,13 @@ impl Listener {
 
 impl Incoming {
     pub(crate) async fn greet(self) -> Result<Accepted, ConnectError> {
+        let judge = |theirs: &Hello| {
+            let why = "this is a primary of flexlog-edge, not a node of the log: check the address";
+            (theirs.cluster != hello().cluster).then(|| why.to_owned())
+        };
         let accepted = match self {
-            Self::Tcp(stream) => tcp::accept(stream, &hello(), PATIENCE).await?,
-            Self::Quic(incoming) => quic::accept(incoming, &hello(), PATIENCE).await?,
+            Self::Tcp(stream) => tcp::accept_if(stream, &hello(), PATIENCE, judge).await?,
+            Self::Quic(incoming) => quic::accept_if(incoming, &hello(), PATIENCE, judge).await?,
         };
         Ok(accepted.into_connection())
     }

@@ -131,6 +131,11 @@ pub(crate) async fn start(
     let room = Arc::new(Semaphore::new(CONNECTIONS));
     tokio::spawn(async move {
         while let Ok(place) = room.clone().acquire_owned().await {
+            if room.available_permits() == 0 {
+                tracing::warn!(
+                    "there are {CONNECTIONS} connections, and new ones wait: spread the domains over more logs"
+                );
+            }
             match listener.accept().await {
                 Ok(incoming) => {
                     let registry = registry.clone();
@@ -157,7 +162,11 @@ async fn serve(registry: &Registry, incoming: Incoming) {
         },
         (Some(Frame(ToPrimary::Ask(ask))), _) => {
             let done = match ask {
-                Ask::Report => registry.refresh().await,
+                Ask::Report => {
+                    // While the log is away it tells what it knows, and the domains' problems with that.
+                    _ = tokio::time::timeout(PATIENCE / 5, registry.refresh()).await;
+                    Ok(())
+                }
                 Ask::Create { domain, owner } => registry.create(&domain, owner).await,
                 Ask::Move { domain, site, owner } => registry.relocate(&domain, site, owner).await,
             };

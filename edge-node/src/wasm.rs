@@ -7,18 +7,21 @@ mod host;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use clap::Args;
 use flexlog_edge::run::{self, Outcome, Source, Stop};
 use flexlog_edge::system::Code;
 use flexlog_edge::{Data, Input, Key, Keys, Versioned, Versions};
 use parking_lot::Mutex;
-use tokio::sync::Semaphore;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 pub(crate) use self::engine::{EDGE_STACK_BYTES, Engine, Module, RUNS, THREAD_STACK_BYTES, is_function_name};
 use self::host::AnySource;
 use crate::metrics::Metrics;
 
+/// A run that finds no room in this time does not begin.
+const QUEUE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Compiled modules that a domain keeps: intents may need earlier ones.
 const MODULES: usize = 4;
 /// The label of a function that no module here has. Users must not be able to make labels up.
@@ -54,7 +57,8 @@ pub(crate) struct Task {
     pub(crate) source: Box<dyn Source + Send>,
     /// Where the module is found if it is not compiled yet.
     pub(crate) data: Option<Data>,
-    pub(crate) fuel_factor: u64,
+    /// It finishes an intent, whose user may have been answered.
+    pub(crate) is_finish: bool,
     pub(crate) cancel: Cancel,
 }
 
@@ -67,14 +71,16 @@ pub(crate) struct Functions {
     /// By hash, the one that was used last at the end.
     modules: Mutex<Vec<([u8; 32], Slot)>>,
     room: Arc<Semaphore>,
+    finish_room: Arc<Semaphore>,
     runs_twice: bool,
     metrics: Arc<Metrics>,
 }
 
 impl Functions {
     pub(crate) fn new(domain: &str, engine: Arc<Engine>, args: &RunArgs, metrics: Arc<Metrics>) -> Arc<Self> {
-        let (domain, room) = (domain.to_owned(), Arc::new(Semaphore::new(args.runs.into())));
-        Arc::new(Self { domain, engine, modules: Mutex::default(), room, runs_twice: args.runs_twice, metrics })
+        let [room, finish_room] = [(); 2].map(|()| Arc::new(Semaphore::new(args.runs.into())));
+        let (domain, runs_twice) = (domain.to_owned(), args.runs_twice);
+        Arc::new(Self { domain, engine, modules: Mutex::default(), room, finish_room, runs_twice, metrics })
     }
 
     pub(crate) fn cancel(&self, run: &Cancel) {
@@ -89,7 +95,7 @@ impl Functions {
     /// Takes its time.
     pub(crate) fn compile(&self, code: &Code, module: &[u8]) {
         if let Err(why) = self.slot(code).get_or_init(|| self.engine.compile(module)) {
-            tracing::warn!(domain = self.domain, "the module {why}; its calls run at the primary");
+            tracing::warn!(domain = self.domain, "the module {why}");
         }
     }
 
@@ -115,15 +121,17 @@ impl Functions {
     pub(crate) fn spawn(self: &Arc<Self>, task: Task, ended: impl FnOnce(Outcome, Vec<String>) + Send + 'static) {
         let this = self.clone();
         tokio::spawn(async move {
-            let room = (this.room.clone().acquire_owned().await, this.engine.room().await);
+            let Ok(room) = tokio::time::timeout(QUEUE_TIMEOUT, this.room(&task.input, task.is_finish)).await else {
+                return drop(tokio::task::spawn_blocking(move || ended(Outcome::incomplete(), Vec::new())));
+            };
             tokio::task::spawn_blocking(move || {
-                let (input, data, fuel_factor) = (task.input.clone(), task.data.clone(), task.fuel_factor);
+                let (input, data, is_finish) = (task.input.clone(), task.data.clone(), task.is_finish);
                 let (outcome, lines) = this.run(task);
                 let first = (this.runs_twice && outcome.reply().is_some()).then(|| outcome.clone());
                 ended(outcome, lines);
                 if let Some(first) = first {
                     let source = Box::new(Replay(first.reads.clone()));
-                    let task = Task { input: input.clone(), source, data, fuel_factor, cancel: Cancel::default() };
+                    let task = Task { input: input.clone(), source, data, is_finish, cancel: Cancel::default() };
                     if this.run(task).0 != first {
                         this.differs(Some(&input.function));
                     }
@@ -131,6 +139,15 @@ impl Functions {
                 drop(room);
             });
         });
+    }
+
+    /// Functions that run away keep neither the system's calls nor the ends of intents waiting.
+    async fn room(&self, input: &Input, is_finish: bool) -> Option<[OwnedSemaphorePermit; 2]> {
+        if input.is_system() {
+            return None;
+        }
+        let own = if is_finish { &self.finish_room } else { &self.room };
+        Some([own.clone().acquire_owned().await.ok()?, self.engine.room().await?])
     }
 
     pub(crate) fn differs(&self, function: Option<&str>) {
@@ -146,7 +163,7 @@ impl Functions {
         }
     }
 
-    fn run(&self, Task { input, source, data, fuel_factor, cancel }: Task) -> (Outcome, Vec<String>) {
+    fn run(&self, Task { input, source, data, is_finish, cancel }: Task) -> (Outcome, Vec<String>) {
         let mut lines = Vec::new();
         let outcome = run::execute(AnySource(source), &input, |run, code| {
             let slot = self.slot(code);
@@ -158,11 +175,15 @@ impl Functions {
             {
                 Some(Ok(module)) if !cancel.is_set() => module,
                 Some(Err(why)) if data.is_some() => {
-                    return (run, Err(Stop::trap(format_args!("has a module that {why}"))));
+                    // The cause may pass, such as want of memory, and must not undo what a user was told.
+                    tracing::error!(domain = self.domain, "the module {why}");
+                    self.modules.lock().retain(|(hash, _)| *hash != code.hash);
+                    let failed = Stop::trap(format_args!("has a module that {why}"));
+                    return (run, Err(if is_finish { Stop::Incomplete } else { failed }));
                 }
                 _ => return (run, Err(Stop::Incomplete)),
             };
-            let ended = host::call(module, run, &input, code.fuel.saturating_mul(fuel_factor), cancel);
+            let ended = host::call(module, run, &input, code.fuel.saturating_mul(1 + u64::from(is_finish)), cancel);
             let function = if module.has(&input.function) { &input.function } else { OTHER };
             let end = match &ended.end {
                 Ok(_) => "replied",

@@ -8,6 +8,9 @@ use serde::{Deserialize, Serialize};
 use crate::data::{Key, Place, Value};
 use crate::limits::{INPUT_BYTES, KEY_BYTES, NAME_BYTES};
 
+/// Marks a refusal. HTTP has no such header, so no function can set it.
+const REFUSED: &str = "~refused";
+
 /// 128 random bits, which the edge draws for each call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct CallId(pub u128);
@@ -36,7 +39,9 @@ pub struct Input {
 }
 
 impl Input {
-    pub(crate) fn is_system(&self) -> bool {
+    /// Whether it is a call of the system.
+    #[must_use]
+    pub fn is_system(&self) -> bool {
         self.function.starts_with('~')
     }
 
@@ -69,6 +74,17 @@ impl Reply {
     /// One that says in a line why the call has failed.
     pub fn error(status: u16, why: impl std::fmt::Display) -> Self {
         Self::new(status, format!("{why}\n").into_bytes())
+    }
+
+    /// A failure that is the primary's and passes: nothing was written, and a retry may go well.
+    pub(crate) fn refusal(status: u16, why: &str) -> Self {
+        Self { headers: vec![(REFUSED.to_owned(), String::new())], ..Self::error(status, why) }
+    }
+
+    /// Whether the primary has refused the call, so that this is not what its function replies.
+    #[must_use]
+    pub fn is_refusal(&self) -> bool {
+        self.headers.iter().any(|(name, _)| name == REFUSED)
     }
 
     pub(crate) fn bytes(&self) -> usize {

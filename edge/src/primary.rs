@@ -47,6 +47,8 @@ pub struct Config {
     pub takeover_from_afar: Duration,
     /// How long an intent that nobody waits for is left to its edge.
     pub intent_timeout: Duration,
+    /// No run begins for a call that has waited this long.
+    pub call_timeout: Duration,
     /// How long the reply to a call with an idempotency key is kept.
     pub once_lifetime: Duration,
     /// The calls that may be under way.
@@ -76,6 +78,7 @@ impl Config {
             takeover: Duration::from_secs(1),
             takeover_from_afar: Duration::from_secs(10),
             intent_timeout: Duration::from_secs(5),
+            call_timeout: Duration::from_secs(30),
             once_lifetime: Duration::from_secs(24 * 60 * 60),
             calls: 10_000,
             call_bytes: 256 << 20,

@@ -52,6 +52,7 @@ async fn call(domains: &Domains, request: Request<Incoming>) -> Result<(Reply, &
     let link = link.ok_or_else(|| Reply::error(404, "there is no such domain: `flexlog-edge deploy` makes one"))?;
     let (end, answer) = match link.call(input).await {
         End::Valid(reply) => ("valid", Ok((reply, "edge"))),
+        End::Ran(reply) if reply.is_refusal() => ("refused", Err(reply)),
         End::Ran(reply) => ("ran", Ok((reply, "primary"))),
         End::Busy => {
             ("busy", Err(Reply::error(503, "too many calls are under way, and nothing was written: try again")))

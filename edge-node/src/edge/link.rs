@@ -75,7 +75,7 @@ impl Link {
         let (is_begun, answer) = self.begin(id, &input, Some(cancel.clone()));
         let (function, link) = (input.function.clone(), self.clone());
         if is_begun {
-            let task = Task { input, source: Box::new(Cached(self.clone(), id)), data: None, fuel_factor: 1, cancel };
+            let task = Task { input, source: Box::new(Cached(self.clone(), id)), data: None, is_finish: false, cancel };
             functions.spawn(task, move |outcome, lines| link.ended(id, outcome, lines));
         }
         let (end, lines) = answer.await.unwrap_or((End::Unknown, Vec::new()));
@@ -146,7 +146,7 @@ impl Link {
         }
         self.with(|inner| {
             answers.into_iter().for_each(|answer| inner.edge.received(answer));
-            if inner.edge.is_connected() && inner.trouble.take().is_some() {
+            if inner.edge.is_connected() && inner.trouble.take().is_some() && self.node.is_some() {
                 tracing::info!(domain = self.domain, "a leader is reached");
             }
         });
@@ -156,7 +156,7 @@ impl Link {
         let mut inner = self.inner.lock();
         inner.edge.disconnected();
         inner.outbox = None;
-        if inner.trouble.is_none() {
+        if inner.trouble.is_none() && self.node.is_some() {
             tracing::warn!(domain = self.domain, "no leader: {why}");
         }
         inner.trouble = Some(why);

@@ -10,6 +10,7 @@ use flexlog_edge::primary::{
     self, Appended, Config, Connection, Encoded, Event, Host, Job, Last, LogError, Notice, Output, Read, RunId, Status,
 };
 use flexlog_edge::record::{Home, Number};
+use flexlog_edge::system::{CODE, Code};
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
@@ -169,12 +170,18 @@ impl Domain {
 
     fn run(self: &Arc<Self>, cancel: Cancel, Job { id, input, snapshot, is_finish }: Job) {
         let (domain, function, data) = (self.clone(), input.function.clone(), Some(snapshot.data.clone()));
-        let task = Task { input, source: Box::new(snapshot), data, fuel_factor: 1 + u64::from(is_finish), cancel };
+        let task = Task { input, source: Box::new(snapshot), data, is_finish, cancel };
+        let data = task.data.clone();
         self.functions.spawn(task, move |outcome, lines| {
+            let deployed = outcome.writes.get(CODE).and_then(|code| postcard::from_bytes::<Code>(code.as_ref()?).ok());
             if domain.shared.lock().runs.remove(&id).is_some() && outcome.reply().is_some() {
                 domain.functions.log(&function, &lines);
             }
             _ = domain.events.blocking_send(Event::Ran(id, outcome));
+            // Else the first call would compile it while it holds keys.
+            if let Some((code, module)) = deployed.and_then(|code| Some((code, code.module(&data?)?))) {
+                domain.functions.compile(&code, &module);
+            }
         });
     }
 

@@ -1,6 +1,6 @@
 //! Modules that are none, and functions that go wrong.
 
-use crate::rig::{ANY, Process, Rig, deploy, edge, hotel, run, until};
+use crate::rig::{ANY, Process, Rig, deploy, edge, hotel, request, run, until};
 
 /// A module whose function `hello` replies with `word`, and whose others each write the key `k` before they do harm.
 fn harmful(word: &str, padding: usize) -> Vec<u8> {
@@ -122,4 +122,19 @@ fn dev_tells_of_a_function_whose_runs_differ() {
     dev.post("/dice/roll").is(200, "");
     let is_told = |line: &str| line.contains("different results") && line.contains(r#"function="roll""#);
     until("it is logged", || dev.log().lines().any(is_told).then_some(()));
+}
+
+#[test]
+fn a_function_that_runs_away_does_not_keep_its_mend_from_being_deployed() {
+    let rig = Rig::new();
+    let primary = rig.primary(&["--runs", "1"]);
+    let (at, edge) = (primary.address(), edge(primary.address(), &[]));
+    deploy(at, "d", rig.file("d.wasm", &harmful("one", 0)), &["--fuel", "20000000000"]).unwrap();
+    let address = edge.address().to_owned();
+    let user = std::thread::spawn(move || request(&address, "POST /d/spin", "", b""));
+    until("it runs", || (primary.metric("waiting_calls") == 1.0).then_some(()));
+    deploy(at, "d", rig.file("d.wasm", &harmful("two", 0)), &[]).unwrap();
+    assert_eq!(primary.metric("runs_total"), 0.0);
+    drop(edge);
+    assert_eq!(user.join().unwrap(), None);
 }

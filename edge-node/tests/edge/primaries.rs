@@ -69,7 +69,10 @@ fn a_full_domain_refuses_what_adds_and_serves_the_rest() {
     let fill = |nth| run(&["put", "hotel", &format!("filler/{nth}"), &"x".repeat(100_000), "--primary", at]);
     assert!((0..12).find_map(|nth| fill(nth).err()).unwrap().contains("the domain is full"));
     edge.warm("/hotel/room/7/1").is(200, r#""free":2"#);
-    edge.post("/hotel/book/7/1").is(507, "delete values");
+    let refused = edge.post("/hotel/book/7/1");
+    refused.is(507, "delete values");
+    // Steps tell by this that it is not the function's reply, and try again.
+    assert!(!refused.head.contains("flexlog-ran"));
     run(&["delete", "hotel", "filler/0", "--primary", at]).unwrap();
     edge.post("/hotel/book/7/1").is(200, "");
     assert_eq!(free_rooms(at, "7/1"), 1);
@@ -99,4 +102,19 @@ fn only_certificates_of_the_primarys_ca_reach_it() {
     assert!(run(&["status", "--primary", at]).unwrap_err().contains("--certs"));
     assert!(run(&["status", "--primary", at, "--certs", &other]).unwrap_err().contains("certificate"));
     edge(at, &["--certs", &other]).post("/hotel/room/7/1").is(503, "away");
+}
+
+#[test]
+fn status_tells_of_a_log_that_is_away() {
+    let mut rig = Rig::new();
+    let primary = rig.primary(&[]);
+    let at = primary.address();
+    deploy(at, "hotel", hotel(), &[]).unwrap();
+    assert!(run(&["primary", "--log", at]).unwrap_err().contains("not a node of the log"));
+    rig.log.take().unwrap().stop();
+    until("it is a problem", || {
+        run(&["status", "--primary", at]).err().filter(|said| said.contains("'hotel' has a problem"))
+    });
+    rig.start_log();
+    until("it serves again", || run(&["put", "hotel", "k", "v", "--primary", at]).ok());
 }

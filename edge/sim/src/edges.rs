@@ -170,6 +170,7 @@ impl World {
         self.note(format_args!("call {call} ends: {end:?}"));
         self.count(match &end {
             End::Ran(reply) if reply.status == 507 => "calls without room",
+            End::Ran(reply) if reply.is_refusal() => "calls too late",
             End::Valid(_) => "calls valid",
             End::Ran(_) => "calls run by a primary",
             End::Busy | End::NoLeader => "calls refused",

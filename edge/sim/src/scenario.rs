@@ -63,6 +63,7 @@ impl Setup {
             takeover: millis(takeover),
             takeover_from_afar: millis(2 * takeover),
             intent_timeout: millis(dice.pick(&[50, 500, 1500])),
+            call_timeout: millis(if takeover == 250 { 600 } else { 2500 }),
             once_lifetime: millis(dice.pick(&[300, 1500, 1_000_000])),
             calls: dice.pick(&[3, 8, 1000, 1000, 1000, 1000]),
             call_bytes: dice.pick(&[2000, 1 << 20, 1 << 20, 1 << 20, 1 << 20]),

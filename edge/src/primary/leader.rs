@@ -75,6 +75,8 @@ pub(super) struct Leader<'a> {
     expiry: Expiry,
     /// Runs and calls of its own so far.
     count: u128,
+    /// As of the last tick.
+    now: Duration,
     next_beat: Duration,
     /// Whether a batch has gone out since the last beat was due.
     has_appended: bool,
@@ -101,6 +103,7 @@ impl<'a> Leader<'a> {
             checkpointing: Checkpointing::Counted,
             expiry: Expiry::default(),
             count: 0,
+            now,
             next_beat: now + config.beat,
             has_appended: false,
             next_alive: now,
@@ -137,6 +140,7 @@ impl<'a> Leader<'a> {
     }
 
     pub(super) fn tick(&mut self, now: Duration, date: Duration) {
+        self.now = now;
         while let Some((_, exec)) = self.deadlines.pop_front_if(|(deadline, _)| *deadline <= now) {
             self.run_intent(exec);
         }

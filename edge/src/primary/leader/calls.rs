@@ -1,5 +1,7 @@
 //! A call from its arrival to its verdict.
 
+use std::time::Duration;
+
 use imbl::OrdSet;
 
 use super::{Asker, Leader, Unproven};
@@ -31,6 +33,7 @@ pub(super) struct Entry {
     /// The run under way, and the keys that others held at its snapshot.
     running: Option<(RunId, OrdSet<Key>)>,
     claim: Claim,
+    since: Duration,
     /// The first question to the log since it came.
     proof: u64,
     pub(super) bytes: usize,
@@ -75,7 +78,9 @@ impl Leader<'_> {
             self.load = (self.load.0 + 1, self.load.1 + bytes);
             self.join(exec, claim.clone());
             let proof = if planted(Mistake::DeposedReader) { self.proven } else { self.asked + 1 };
-            let entry = Entry { asker, input, reads, then, outcome: None, runs: 0, running: None, claim, proof, bytes };
+            let since = self.now;
+            let entry =
+                Entry { asker, input, reads, then, outcome: None, runs: 0, running: None, claim, since, proof, bytes };
             self.calls.insert(exec, entry);
             return;
         };
@@ -117,6 +122,11 @@ impl Leader<'_> {
                 Then::Unknown(_) => {}
             }
         }
+        // Its user has gone, and a long queue of such runs would keep out the deployment that mends them.
+        if self.now >= entry.since + self.config.call_timeout {
+            let late = Reply::refusal(503, "the call has waited too long, and nothing was written: try again");
+            return self.count(exec, Outcome { end: Err(Stop::Failed(late)), ..Outcome::incomplete() });
+        }
         let held = (!entry.claim.is_all).then(|| entry.claim.writes.clone());
         let (input, snapshot) = (entry.input.clone(), Snapshot { data: data.clone(), held });
         let id = self.start_run(exec, input, snapshot, false);
@@ -133,7 +143,7 @@ impl Leader<'_> {
         let Some((_, held_by_others)) = entry.running.take_if(|(running, _)| *running == id) else { return };
         let claim = &mut entry.claim;
         if claim.is_all && outcome.reply().is_none() {
-            outcome.end = Err(Stop::Failed(Reply::error(503, "the primary cannot run the function now: try again")));
+            outcome.end = Err(Stop::Failed(Reply::refusal(503, "the primary cannot run the function now: try again")));
         }
         let holds_writes = claim.is_all || outcome.writes.keys().all(|key| claim.writes.contains(key));
         let has_read_held = outcome.reads.keys().any(|key| held_by_others.contains(key));
@@ -160,7 +170,7 @@ impl Leader<'_> {
         if self.is_full() && !is_deployment && self.state.data.grows_by(&outcome.writes) {
             let why =
                 "the domain is full, and nothing was written: delete values, or raise the primaries' --domain-mib";
-            (outcome.writes, outcome.end) = (Writes::new(), Err(Stop::Failed(Reply::error(507, why))));
+            (outcome.writes, outcome.end) = (Writes::new(), Err(Stop::Failed(Reply::refusal(507, why))));
         }
         let writes = outcome.writes.clone();
         self.calls.entry(exec).and_modify(|entry| entry.outcome = Some(outcome));
