@@ -67,7 +67,7 @@ fn post_only() -> Reply {
     Reply::text(405, "use POST").with_header("allow", "POST")
 }
 
-/// Stands for real work: about 20 ms.
+/// Stands for real work: about 30 ms.
 fn slow_code(seed: u64) -> String {
     (0..std::hint::black_box(20_000_000)).fold(seed, |x, i| x.rotate_left(5) ^ i).to_string()
 }
