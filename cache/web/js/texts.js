@@ -86,7 +86,11 @@ class LiveText {
   #edit(update) {
     if (this.isDiscarded) return;
     this.#pending.push(update);
-    if (this.#timer !== undefined) return;
+    if (this.#timer !== undefined) {
+      // The status must say that something is not saved.
+      if (this.#pending.length === 1) this.#driver.schedule();
+      return;
+    }
     this.#timer = setTimeout(this.#endPeriod, PERIOD);
     // Not here, as Yjs is in the middle of a transaction, and the cache may be.
     void Promise.resolve().then(() => this.commit());

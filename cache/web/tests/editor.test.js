@@ -80,16 +80,16 @@ test("two users type, and undo takes back only one's own", async (t) => {
 
 test("edits that wait for their turn are committed when the page goes", async (t) => {
   const page = await editor(t, "list/2/note", 0);
-  await page.evaluate(async () => {
+  const typed = await page.evaluateHandle(async () => {
     cache.disconnect();
     const text = (await cache.text("list/2/note")).getText();
     // No timer ends the period.
     Object.assign(globalThis, { setTimeout: () => 0 });
     text.insert(0, "first");
-    await Promise.resolve();
-    text.insert(5, " last");
+    return text;
   });
-  await eventually(() => page.evaluate(async () => (await stored("own", "parts"))[0]?.undurable === 1));
+  await eventually(() => page.evaluate(async () => (await stored("own", "parts"))[0]?.undurable === 1 && cache.status.saved));
+  await typed.evaluate((text) => text.insert(5, " last"));
   assert.equal(await page.evaluate(() => cache.status.saved), false);
   await page.reload();
   await read([await showEditor(page, "list/2/note", 0, true)], "first last");
@@ -106,9 +106,11 @@ test("after a refusal the editor has the text without the edits, and new ones ar
   await read([bob], "kept");
   await ann.evaluate(() => cache.disconnect());
   await type(ann, "End", " lost");
+  // An edit that still waits would be denied by the cache, not refused by the site.
+  await eventually(() => ann.evaluate(() => cache.status.saved));
   await connectWith("user=user0&read=list/&write=list/0/");
   await read([ann], "kept");
-  assert.equal(await ann.evaluate(() => refusals.splice(0)[0]), "refused list/3/note");
+  assert.deepEqual([...new Set(await ann.evaluate(() => refusals.splice(0)))], ["refused list/3/note"]);
 
   // Now the cache knows, and does not commit.
   await type(ann, "End", "?");
