@@ -191,6 +191,7 @@ impl Edge {
             Answer::Welcome(lineage) => self.welcomed(&lineage),
             Answer::Alive(place) => self.place = self.place.max(place),
             Answer::Differs(_) => self.cache.clear(),
+            Answer::Written(values) => values.into_iter().for_each(|(key, held)| self.cache.refresh(&key, held)),
             Answer::Verdict { exec, copy, place, verdict } => {
                 self.place = self.place.max(place);
                 self.judged(exec, copy, verdict);
@@ -270,7 +271,10 @@ impl Edge {
             return self.send(id);
         }
         for (key, value) in &outcome.writes {
-            self.cache.put(key.clone(), Versioned::written(value.clone(), version));
+            // The primary may have finished the intent, and pushed a later write.
+            if self.cache.version(key) <= Some(version) {
+                self.cache.put(key.clone(), Versioned::written(value.clone(), version));
+            }
         }
         if call.has_intent() && self.is_connected {
             self.outputs.push(Output::Send(Request::Done { exec, writes: outcome.writes.clone() }));

@@ -117,6 +117,8 @@ pub enum Answer {
     },
     /// The edge's run of this intent wrote other bytes than the primary's, which counts.
     Differs(Exec),
+    /// These were written, and are for a cache that has their keys. Any may be left out.
+    Written(Vec<(Key, Versioned)>),
 }
 
 /// See [`Answer::Verdict`].
@@ -141,8 +143,12 @@ impl Answer {
     /// About how large it is.
     #[must_use]
     pub fn bytes(&self) -> usize {
-        let Self::Verdict { verdict: Verdict::Ran { reply, fresh }, .. } = self else { return OVERHEAD };
-        OVERHEAD + reply.bytes() + fresh.iter().map(|(key, fresh)| bytes_of(key, fresh.value.as_ref())).sum::<usize>()
+        let (reply, values) = match self {
+            Self::Verdict { verdict: Verdict::Ran { reply, fresh }, .. } => (reply.bytes(), &fresh[..]),
+            Self::Written(values) => (0, &values[..]),
+            _ => return OVERHEAD,
+        };
+        OVERHEAD + reply + values.iter().map(|(key, held)| bytes_of(key, held.value.as_ref())).sum::<usize>()
     }
 }
 

@@ -57,6 +57,8 @@ pub struct Config {
     pub call_bytes: usize,
     /// The bytes of commits that are kept for copies of their calls.
     pub commit_bytes: usize,
+    /// The bytes of a batch's writes that are pushed to edges; 1 MiB at most.
+    pub push_bytes: usize,
     /// The size at which the domain is full.
     pub domain_bytes: u64,
     /// A checkpoint is written when the log since the last one exceeds both this and the data.
@@ -83,6 +85,7 @@ impl Config {
             calls: 10_000,
             call_bytes: 256 << 20,
             commit_bytes: 64 << 20,
+            push_bytes: 64 << 10,
             domain_bytes: 4 << 30,
             checkpoint_bytes: 64 << 20,
             part_bytes: checkpoint::PART_BYTES,

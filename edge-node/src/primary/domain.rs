@@ -24,6 +24,8 @@ use crate::wasm::{Cancel, Functions, Task};
 
 /// Events that wait for the protocol; beyond them connections are not read.
 const EVENTS: usize = 256;
+/// Nothing is pushed to an edge for which more bytes wait, since its answers would wait behind that.
+const PUSH_BACKLOG: usize = 64 << 10;
 /// A trouble is logged once in this time, and is a problem for as long.
 const TROUBLE: Duration = Duration::from_secs(10);
 
@@ -56,10 +58,12 @@ impl Peer {
     fn send(&mut self, mut answer: Answer) -> bool {
         self.is_welcome |= matches!(answer, Answer::Welcome(_));
         // What is only for the cache gives way first.
-        if let Answer::Verdict { verdict: Verdict::Ran { fresh, .. }, .. } = &mut answer
-            && self.outbox.bytes() > outbox::BYTES / 16
-        {
-            fresh.clear();
+        match &mut answer {
+            Answer::Written(_) if self.outbox.bytes() > PUSH_BACKLOG => return true,
+            Answer::Verdict { verdict: Verdict::Ran { fresh, .. }, .. } if self.outbox.bytes() > outbox::BYTES / 16 => {
+                fresh.clear();
+            }
+            _ => {}
         }
         let bytes = answer.bytes();
         self.outbox.push(FromPrimary::Answer(answer), bytes)
@@ -73,6 +77,7 @@ impl Domain {
         let (name, metrics) = (name.to_owned(), node.metrics.clone());
         let domain = Arc::new(Self { name, events, functions, metrics, shared: Mutex::default() });
         let config = Config {
+            push_bytes: usize::from(node.options.push_kib) << 10,
             domain_bytes: u64::from(node.options.domain_mib) << 20,
             checkpoint_bytes: u64::from(node.options.checkpoint_kib) << 10,
             ..Config::new(first_home, node.address.clone(), node.options.site.clone())
@@ -141,7 +146,7 @@ impl Domain {
                     shared.edges.remove(&id);
                 }
             }
-            Output::Alive(place) => shared.edges.retain(|_, edge| !edge.is_welcome || edge.send(Answer::Alive(place))),
+            Output::Broadcast(answer) => shared.edges.retain(|_, edge| !edge.is_welcome || edge.send(answer.clone())),
             Output::Close(id) => drop(shared.edges.remove(&id)),
             Output::Deposed => {
                 shared.edges.clear();

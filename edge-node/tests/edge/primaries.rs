@@ -60,6 +60,52 @@ fn a_domain_outlives_its_primaries_and_its_first_site() {
 }
 
 #[test]
+fn writes_are_pushed_to_edges_unless_that_is_turned_off() {
+    for (options, is_pushed) in [(&[][..], true), (&["--push-kib", "0"], false)] {
+        let rig = Rig::new();
+        let primary = rig.primary(options);
+        let (at, edge) = (primary.address(), edge(primary.address(), &[]));
+        deploy(at, "hotel", hotel(), &[]).unwrap();
+        edge.warm("/hotel/room/7/1").is(404, "no such room");
+        put_room(at, "7/1", 5);
+        // Its answer comes behind the push.
+        edge.post("/hotel/room/7/2").is(404, "no such room");
+        let read = edge.post("/hotel/room/7/1");
+        read.is(200, r#""free":5"#);
+        assert_eq!(read.is_speculative(), is_pushed);
+    }
+}
+
+#[test]
+fn an_edge_empties_its_cache_when_the_log_is_put_back() {
+    let mut rig = Rig::new();
+    let (folder, copy) = (rig.folder.path().join("log"), rig.folder.path().join("copy"));
+    let primary = rig.primary(&[]);
+    let at = primary.address().to_owned();
+    deploy(&at, "hotel", hotel(), &[]).unwrap();
+    put_room(&at, "7/1", 1);
+    put_room(&at, "7/2", 2);
+    rig.log.take().unwrap().stop();
+    assert!(Command::new("cp").arg("-a").args([&folder, &copy]).status().unwrap().success());
+    rig.start_log();
+    until("it serves again", || run(&["delete", "hotel", "room/7/2", "--primary", &at]).ok());
+    let edge = edge(&at, &[]);
+    edge.warm("/hotel/room/7/1").is(200, r#""free":1"#);
+    edge.warm("/hotel/room/7/2").is(404, "no such room");
+
+    drop(primary);
+    until("the edge knows", || (edge.metric("connected") == 0.0).then_some(()));
+    rig.log.take().unwrap().stop();
+    std::fs::remove_dir_all(&folder).unwrap();
+    std::fs::rename(&copy, &folder).unwrap();
+    rig.start_log();
+    let _again = rig.primary_at(&at, &[]);
+    until("the edge is welcomed", || (edge.metric("connected") == 1.0).then_some(()));
+    assert!(!edge.post("/hotel/room/7/1").is_speculative());
+    edge.warm("/hotel/room/7/2").is(200, r#""free":2"#);
+}
+
+#[test]
 fn a_full_domain_refuses_what_adds_and_serves_the_rest() {
     let rig = Rig::new();
     let primary = rig.primary(&["--domain-mib", "1"]);

@@ -90,7 +90,8 @@ impl World {
     fn carry_out(&mut self, at: usize, output: Output) -> Checked {
         match output {
             Output::Send(connection, answer) => self.answer(connection.0 as usize, answer),
-            Output::Alive(place) => self.answer_all(at, &Answer::Alive(place)),
+            Output::Broadcast(Answer::Written(_)) if self.dice.percent(self.setup.lost_pushes) => {}
+            Output::Broadcast(answer) => self.answer_all(at, &answer),
             Output::Close(connection) => self.close(connection.0 as usize),
             Output::Deposed => {
                 self.note(format_args!("primary {at} is deposed"));

@@ -46,6 +46,7 @@ pub(crate) struct Setup {
     pub(crate) stops_in_checkpoints: u64,
     /// A primary cannot run a function.
     pub(crate) unable: u64,
+    pub(crate) lost_pushes: u64,
     keys: usize,
     calls: u64,
     writers: u64,
@@ -68,6 +69,7 @@ impl Setup {
             calls: dice.pick(&[3, 8, 1000, 1000, 1000, 1000]),
             call_bytes: dice.pick(&[2000, 1 << 20, 1 << 20, 1 << 20, 1 << 20]),
             commit_bytes: dice.pick(&[0, 1000, 5000, 1 << 20]),
+            push_bytes: dice.pick(&[0, 0, 20, 1 << 20]),
             domain_bytes: dice.pick(&[900, 2000, 1 << 20, 1 << 20, 1 << 20, 1 << 20, 1 << 20]),
             checkpoint_bytes: dice.pick(&[0, 0, 4000, 1 << 20]),
             part_bytes: dice.pick(&[100, 400, 1 << 19]),
@@ -93,6 +95,7 @@ impl Setup {
             log_faults: dice.pick(&[0, 1, 5]),
             stops_in_checkpoints: dice.pick(&[0, 0, 8]),
             unable: dice.pick(&[0, 0, 3, 30]),
+            lost_pushes: dice.pick(&[0, 30]),
             keys: dice.pick(&[2, 4, 7, 12]),
             calls: dice.pick(&[60, 150, 300]),
             writers: dice.pick(&[25, 60, 90]),

@@ -6,12 +6,13 @@ use flexlog_edge::edge::{self, End, Output};
 use flexlog_edge::limits::{READ_BYTES, VALUE_BYTES};
 use flexlog_edge::message::{Answer, Lineage, Request, Verdict};
 use flexlog_edge::mistake::plant;
+use flexlog_edge::primary;
 use flexlog_edge::record::{Term, to_bytes};
 use flexlog_edge::run::{Outcome, Source, execute};
 use flexlog_edge::system::{CODE, Code, SystemCall};
 use flexlog_edge::{CallId, Edge, Input, Key, Keys, Place, Reply, Value, Versioned, Versions};
 
-use crate::function::Program;
+use crate::function::{KEYS, Program};
 use crate::scenario::{Plot, Setup};
 use crate::world::World;
 use crate::{Mistake, play, run};
@@ -38,32 +39,32 @@ macro_rules! found_by_seed {
 }
 
 found_by_seed! {
-    torn_read: TornRead, 2;
+    torn_read: TornRead, 166;
     read_then_write: ReadThenWrite, 0;
     unread_key: UnreadKey, 2;
     reborn_key: RebornKey, 2;
-    never_healed: NeverHealed, 1;
-    guessed_version: GuessedVersion, 118;
-    deposed_reader: DeposedReader, 108;
+    never_healed: NeverHealed, 2;
+    guessed_version: GuessedVersion, 145;
+    deposed_reader: DeposedReader, 125;
     late_done: LateDone, 1;
-    moved_input: MovedInput, 2;
-    other_key: OtherKey, 1;
-    write_skew: WriteSkew, 10;
-    twice_in_list: TwiceInList, 4;
-    late_copy: LateCopy, 17;
+    moved_input: MovedInput, 6;
+    other_key: OtherKey, 3;
+    write_skew: WriteSkew, 22;
+    twice_in_list: TwiceInList, 11;
+    late_copy: LateCopy, 175;
     forgotten_name: ForgottenName, 13;
-    refused_twice: RefusedTwice, 13;
+    refused_twice: RefusedTwice, 35;
     retry_runs_again: RetryRunsAgain, 0;
     early_service: EarlyService, 1;
-    second_intent: SecondIntent, 3;
-    trimmed_input: TrimmedInput, 245;
+    second_intent: SecondIntent, 4;
+    trimmed_input: TrimmedInput, 489;
     early_trim: EarlyTrim, 1;
-    gap: Gap, 1;
+    gap: Gap, 3;
     moved_version: MovedVersion, 0;
-    two_homes: TwoHomes, 47;
-    slow_finish: SlowFinish, 4;
-    new_code: NewCode, 45;
-    full_domain: FullDomain, 6;
+    two_homes: TwoHomes, 60;
+    slow_finish: SlowFinish, 8;
+    new_code: NewCode, 93;
+    full_domain: FullDomain, 9;
 }
 
 /// A leader is cut off while it finishes an intent, and is back just when its successor has finished it too.
@@ -155,6 +156,35 @@ fn an_edge_keeps_its_cache_only_if_the_new_leaders_log_has_all_that_it_heard_of(
         (edge.cached(&key).is_some(), !edge.outputs().contains(&Output::End(CallId(2), End::Unknown)))
     };
     assert_eq!((keeps(10), keeps(9)), ((true, true), (false, false)));
+}
+
+#[test]
+fn a_pushed_write_keeps_another_edges_run_valid() {
+    let stays_valid = |push_bytes| {
+        let mut world = World::new(0, false);
+        let setup = &mut world.setup;
+        setup.primary = primary::Config { push_bytes, domain_bytes: 1 << 20, ..setup.primary.clone() };
+        (setup.edge.cache_bytes, setup.lost_pushes) = (1 << 20, 0);
+        let plot: Plot = |world| {
+            world.read_all(1)?;
+            let put = SystemCall::Put(KEYS[0].into(), Some(b"new".to_vec().into()));
+            world.call(0, put.input(), Program::default(), None);
+            world.wait(1000, |_| false)?;
+            world.read_all(1)?.then_some(()).ok_or_else(|| "stale".to_owned())
+        };
+        play(world, plot, None).violation
+    };
+    assert_eq!(stays_valid(1000), None);
+    for too_little in [0, 3] {
+        assert!(stays_valid(too_little).is_some_and(|violation| violation.contains("stale")));
+    }
+}
+
+#[test]
+fn a_push_adds_no_key_to_a_cache() {
+    let mut edge = Edge::new(edge::Config::default());
+    edge.received(Answer::Written(vec![("a".into(), Versioned::written(Some(Value::default()), Place(1)))]));
+    assert_eq!((edge.cached(&"a".into()), edge.cache_bytes()), (None, 0));
 }
 
 #[test]

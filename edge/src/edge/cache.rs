@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::data::{ENTRY_BYTES, Key, Versioned, bytes_of};
+use crate::data::{ENTRY_BYTES, Key, Place, Versioned, bytes_of};
 use crate::mistake::{Mistake, planted};
 
 /// Bounded in bytes. What was not used for the longest time goes first.
@@ -35,8 +35,20 @@ impl Cache {
         Some(held.clone())
     }
 
+    pub(super) fn version(&self, key: &str) -> Option<Place> {
+        self.values.get(key).map(|(held, _)| held.version)
+    }
+
+    /// Replaces the value of a key that it has. That is no use of the key, so others' writes keep nothing in the cache.
+    pub(super) fn refresh(&mut self, key: &str, held: Versioned) {
+        let Some((had, _)) = self.values.get_mut(key) else { return };
+        self.bytes = self.bytes - weight(key, had) + weight(key, &held);
+        *had = held;
+        self.resize(self.most_bytes);
+    }
+
     pub(super) fn put(&mut self, key: Key, held: Versioned) {
-        if planted(Mistake::NeverHealed) && self.values.get(&key).is_some_and(|(had, _)| had.version > held.version) {
+        if planted(Mistake::NeverHealed) && self.version(&key) > Some(held.version) {
             return;
         }
         self.remove(&key);

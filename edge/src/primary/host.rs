@@ -134,8 +134,8 @@ pub enum Event {
 pub enum Output {
     /// Send this.
     Send(Connection, Answer),
-    /// Send [`Answer::Alive`] to all edges that were welcomed.
-    Alive(Place),
+    /// Send this to all edges that were welcomed.
+    Broadcast(Answer),
     /// End a connection: this primary does not lead.
     Close(Connection),
     /// End all connections, and stop all runs.

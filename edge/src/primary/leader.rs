@@ -18,6 +18,7 @@ use super::host::{Connection, Event, Job, Notice, Output, RunId};
 use super::locks::Locks;
 use super::{Config, Upkeep, status};
 use crate::call::{Exec, Input};
+use crate::data::{Keys, bytes_of};
 use crate::message::{Answer, Request, Verdict};
 use crate::record::{Body, Checkpoint, Number, Record, Term};
 use crate::run::Snapshot;
@@ -182,11 +183,15 @@ impl<'a> Leader<'a> {
     /// The question has shown that it leads, and has appended these. Returns whether it goes on leading.
     pub(super) fn proven(&mut self, now: Duration, records: impl Iterator<Item = (Number, Record, usize)>) -> bool {
         self.proven = self.asked;
+        let mut written = Keys::new();
         for (number, record, bytes) in records {
             let (place, body) = (record.place, &record.body);
             let (intent, commit) = match body {
                 Body::Intent(intent) => (Some(intent.exec), None),
-                Body::Commit(commit) => (None, Some(commit.exec)),
+                Body::Commit(commit) => {
+                    written.extend(commit.writes.keys().cloned());
+                    (None, Some(commit.exec))
+                }
                 _ => (None, None),
             };
             if matches!(body, Body::Checkpoint(_)) {
@@ -204,12 +209,28 @@ impl<'a> Leader<'a> {
         while let Some(due) = self.unproven.first_entry().filter(|due| *due.key() <= self.proven) {
             due.remove().into_iter().for_each(|answer| self.release(answer));
         }
+        self.push(written);
         let has_moved = self.state.head.last.is_none();
         if !has_moved {
             self.start_calls();
             self.report(now);
         }
         !has_moved
+    }
+
+    /// Tells edges of values, so that their next runs are not stale. The system's keys are large, or of use to one edge.
+    fn push(&mut self, keys: Keys) {
+        let (mut room, mut values) = (self.config.push_bytes, Vec::new());
+        for key in keys.into_iter().filter(|key| !key.starts_with('~')) {
+            let held = self.state.data.get(&key);
+            if let Some(left) = room.checked_sub(bytes_of(&key, held.value.as_ref())) {
+                room = left;
+                values.push((key, held));
+            }
+        }
+        if !values.is_empty() {
+            self.outputs.push(Output::Broadcast(Answer::Written(values)));
+        }
     }
 
     /// What to do beside, once what was done before is over.
@@ -237,7 +258,7 @@ impl<'a> Leader<'a> {
         if now >= self.next_alive {
             self.next_alive = now + self.config.beat / 2;
             self.outputs.push(Output::Status(status(&self.state, true, self.calls.len())));
-            self.outputs.push(Output::Alive(self.state.place()));
+            self.outputs.push(Output::Broadcast(Answer::Alive(self.state.place())));
         }
     }
 

@@ -6,7 +6,7 @@ use imbl::OrdSet;
 
 use super::{Asker, Leader, Unproven};
 use crate::call::{Exec, Input, Reply};
-use crate::data::{Key, Place, Versions, Writes};
+use crate::data::{Data, Key, Place, Versions, Writes};
 use crate::message::{Call, Then, Verdict};
 use crate::mistake::{Mistake, planted};
 use crate::primary::host::{Connection, Notice, RunId};
@@ -40,11 +40,13 @@ pub(super) struct Entry {
 }
 
 impl Entry {
-    fn verdict(&self, version: Place) -> Verdict {
+    fn verdict(&self, version: Place, data: &Data) -> Verdict {
         let Some((outcome, reply)) = self.outcome.as_ref().and_then(|outcome| Some((outcome, outcome.reply()?))) else {
             return Verdict::Valid(version);
         };
-        let fresh = if self.input.is_system() { Vec::new() } else { outcome.fresh(&self.reads, version) };
+        let mut fresh = if self.input.is_system() { Vec::new() } else { outcome.fresh(&self.reads, version) };
+        // What was written during the run has been pushed, and an older value would take its place.
+        fresh.retain(|(key, held)| data.get(key).version == held.version);
         Verdict::Ran { reply: reply.clone(), fresh }
     }
 }
@@ -189,10 +191,8 @@ impl Leader<'_> {
         self.locks.leave(exec);
         match entry.asker {
             Some(asker) => {
-                self.after_proof(
-                    entry.proof,
-                    Unproven::Verdict(exec, asker, entry.verdict(Place::ABSENT), entry.bytes),
-                );
+                let verdict = entry.verdict(Place::ABSENT, &self.state.data);
+                self.after_proof(entry.proof, Unproven::Verdict(exec, asker, verdict, entry.bytes));
             }
             None => self.unload(entry.bytes),
         }
@@ -203,6 +203,6 @@ impl Leader<'_> {
         let Some(entry) = self.calls.remove(&exec) else { return };
         self.locks.leave(exec);
         self.unload(entry.bytes);
-        self.answer(exec, entry.asker, entry.verdict(place));
+        self.answer(exec, entry.asker, entry.verdict(place, &self.state.data));
     }
 }
