@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use flexlog_functions::{Ctx, Edge, Fun, Worker};
-use tokio::io::{AsyncReadExt, copy};
+use tokio::io::{AsyncReadExt, AsyncWriteExt, copy};
 use tokio::net::{TcpListener, TcpStream};
 
 use crate::rig::{ANY, Process, Rig, deploy, edge, free_rooms, hotel, post, put_room, request, run, until, warm};
@@ -58,8 +58,11 @@ fn the_last_room_goes_once_and_a_retry_counts_once() {
     assert_eq!(dev.metric("differs"), 0.0);
 }
 
-/// Passes requests on, and loses the first two responses.
+/// Refuses a request as an edge does before the first deployment. Then passes requests on, and loses the first two responses.
 async fn lossy(listener: TcpListener, edge: String, tries: Arc<AtomicU32>) {
+    let (mut first, _) = listener.accept().await.unwrap();
+    first.read_u8().await.unwrap();
+    first.write_all(b"HTTP/1.1 404 Not Found\r\nconnection: close\r\ncontent-length: 0\r\n\r\n").await.unwrap();
     while let Ok((mut worker, _)) = listener.accept().await {
         let (mut edge, is_lost) = (TcpStream::connect(&edge).await.unwrap(), tries.fetch_add(1, Ordering::SeqCst) < 2);
         tokio::spawn(async move {

@@ -51,7 +51,8 @@ impl Edge {
     }
 
     /// A step that posts `body` to a function. The function takes effect once, however often the step is tried within a day: all
-    /// tries have the step's idempotency key. It is tried until an edge gives the function's reply, whatever status that has.
+    /// tries have the step's idempotency key. It is tried until an edge gives the function's reply, whatever status that has,
+    /// or 413 for a request that is too large.
     pub fn call(&self, ctx: &Ctx, function: &str, args: &[&str], body: impl Into<Bytes>) -> Run<EdgeReply> {
         let path = [&function].into_iter().chain(args).map(|text| format!("/{}", utf8_percent_encode(text, ESCAPED)));
         let url = format!("{}{}", self.url, path.collect::<String>());
@@ -68,7 +69,8 @@ async fn post(client: Arc<HttpClient>, url: String, once: String, body: Bytes) -
     let body = Limited::new(response.into_body(), MAX_BYTES).collect().await.map_err(|error| causes(&*error))?;
     let body = String::from_utf8_lossy(&body.to_bytes()).into_owned();
     // What an edge or a proxy says by itself may pass, and after a 504 only a retry tells what has happened.
-    if !has_run && (status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS) {
+    let is_failure = status.is_client_error() || status.is_server_error();
+    if !has_run && is_failure && status != StatusCode::PAYLOAD_TOO_LARGE {
         return Err(format!("{url} answered {status}: {body:.200}"));
     }
     Ok(EdgeReply { status: status.as_u16(), body })
