@@ -56,7 +56,7 @@ pub(crate) struct Options {
     /// A checkpoint is written when a domain's log has grown by this, and by the size of its data.
     #[arg(long, value_name = "KIB", default_value_t = 65_536, value_parser = clap::value_parser!(u32).range(1..))]
     checkpoint_kib: u32,
-    /// How much of each batch of writes is sent to all edges, to keep their caches current; 0 for none.
+    /// How much of a domain's writes is sent to each edge within 300 ms, to keep its cache current; 0 for none.
     #[arg(long, value_name = "KIB", default_value_t = 64, value_parser = clap::value_parser!(u16).range(..=1024))]
     push_kib: u16,
 }

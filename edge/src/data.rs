@@ -142,6 +142,16 @@ impl Data {
         }
     }
 
+    /// The values of those keys that fit into `room`, which is left with the rest.
+    pub(crate) fn within(&self, keys: impl Iterator<Item = Key>, room: &mut usize) -> Vec<(Key, Versioned)> {
+        let fitting = keys.filter_map(|key| {
+            let held = self.get(&key);
+            *room = room.checked_sub(bytes_of(&key, held.value.as_ref()))?;
+            Some((key, held))
+        });
+        fitting.collect()
+    }
+
     pub(crate) fn has_versions(&self, versions: &Versions) -> bool {
         versions.iter().all(|(key, version)| self.get(key).version == *version)
     }

@@ -191,7 +191,10 @@ impl Edge {
             Answer::Welcome(lineage) => self.welcomed(&lineage),
             Answer::Alive(place) => self.place = self.place.max(place),
             Answer::Differs(_) => self.cache.clear(),
-            Answer::Written(values) => values.into_iter().for_each(|(key, held)| self.cache.refresh(&key, held)),
+            Answer::Written(place, values) => {
+                self.place = self.place.max(place);
+                values.into_iter().for_each(|(key, held)| self.cache.refresh(&key, held));
+            }
             Answer::Verdict { exec, copy, place, verdict } => {
                 self.place = self.place.max(place);
                 self.judged(exec, copy, verdict);

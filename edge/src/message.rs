@@ -117,8 +117,8 @@ pub enum Answer {
     },
     /// The edge's run of this intent wrote other bytes than the primary's, which counts.
     Differs(Exec),
-    /// These were written, and are for a cache that has their keys. Any may be left out.
-    Written(Vec<(Key, Versioned)>),
+    /// Values as of this place that were just written, for a cache that has their keys. Any may be left out.
+    Written(Place, Vec<(Key, Versioned)>),
 }
 
 /// See [`Answer::Verdict`].
@@ -145,7 +145,7 @@ impl Answer {
     pub fn bytes(&self) -> usize {
         let (reply, values) = match self {
             Self::Verdict { verdict: Verdict::Ran { reply, fresh }, .. } => (reply.bytes(), &fresh[..]),
-            Self::Written(values) => (0, &values[..]),
+            Self::Written(_, values) => (0, &values[..]),
             _ => return OVERHEAD,
         };
         OVERHEAD + reply + values.iter().map(|(key, held)| bytes_of(key, held.value.as_ref())).sum::<usize>()

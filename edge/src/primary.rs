@@ -57,7 +57,7 @@ pub struct Config {
     pub call_bytes: usize,
     /// The bytes of commits that are kept for copies of their calls.
     pub commit_bytes: usize,
-    /// The bytes of a batch's writes that are pushed to edges; 1 MiB at most.
+    /// The bytes of writes that are pushed to edges within a beat; 1 MiB at most.
     pub push_bytes: usize,
     /// The size at which the domain is full.
     pub domain_bytes: u64,

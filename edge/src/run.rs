@@ -1,11 +1,11 @@
 //! One run of a function: what it sees, what it may do, and what comes of it. Edges and primaries share this, so a run that is
 //! repeated on the same versions gives the same bytes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::call::{Input, Reply};
-use crate::data::{Data, Key, Keys, Place, Value, Versioned, Versions, Writes, bytes_of};
-use crate::limits::{KEY_BYTES, KEYS, READ_BYTES, REPLY_BYTES, VALUE_BYTES, WRITE_BYTES};
+use crate::data::{Data, Key, Keys, Value, Versioned, Versions, Writes, bytes_of};
+use crate::limits::{KEY_BYTES, KEYS, KEYS_OF_CALL, READ_BYTES, REPLY_BYTES, VALUE_BYTES, WRITE_BYTES};
 use crate::mistake::{Mistake, planted};
 use crate::system::{self, CODE, Code, Once};
 
@@ -86,14 +86,12 @@ impl Outcome {
         versions(&self.reads)
     }
 
-    /// What an edge that has read `known` lacks, once the writes have this version.
-    pub(crate) fn fresh(&self, known: &Versions, version: Place) -> Vec<(Key, Versioned)> {
-        let read = self
-            .reads
-            .iter()
-            .filter(|(key, read)| known.get(*key) != Some(&read.version) && !self.writes.contains_key(*key));
-        let written = self.writes.iter().map(|(key, value)| (key.clone(), Versioned::written(value.clone(), version)));
-        read.map(|(key, read)| (key.clone(), read.clone())).chain(written).collect()
+    /// What an edge that has read `known` lacks, once the run counts. The values are those of `data`, since the run's own may be
+    /// older than what was pushed meanwhile; if they have outgrown what a call may touch, some are left out.
+    pub(crate) fn fresh(&self, known: &Versions, data: &Data) -> Vec<(Key, Versioned)> {
+        let is_stale = |key: &&Key| known.get(*key) != Some(&data.get(key).version);
+        let keys: BTreeSet<_> = self.reads.keys().filter(is_stale).chain(self.writes.keys()).collect();
+        data.within(keys.into_iter().cloned(), &mut (READ_BYTES + WRITE_BYTES + 2 * KEYS_OF_CALL * KEY_BYTES))
     }
 }
 

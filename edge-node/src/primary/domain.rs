@@ -59,7 +59,7 @@ impl Peer {
         self.is_welcome |= matches!(answer, Answer::Welcome(_));
         // What is only for the cache gives way first.
         match &mut answer {
-            Answer::Written(_) if self.outbox.bytes() > PUSH_BACKLOG => return true,
+            Answer::Written(..) if self.outbox.bytes() > PUSH_BACKLOG => return true,
             Answer::Verdict { verdict: Verdict::Ran { fresh, .. }, .. } if self.outbox.bytes() > outbox::BYTES / 16 => {
                 fresh.clear();
             }

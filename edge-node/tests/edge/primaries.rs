@@ -6,7 +6,7 @@ use std::process::Command;
 use flexlog_client::{Client, NextOutcome, SeqNum};
 use rustix::process::Signal;
 
-use crate::rig::{Rig, deploy, edge, free_rooms, hotel, put_room, run, status, until};
+use crate::rig::{APPS, Process, Rig, deploy, edge, free_rooms, hotel, put_room, run, status, until};
 
 fn is_trimmed(rig: &Rig, color: &str) -> bool {
     tokio::runtime::Runtime::new().unwrap().block_on(async {
@@ -59,49 +59,75 @@ fn a_domain_outlives_its_primaries_and_its_first_site() {
     book(5);
 }
 
+/// Whether the edge's own run counts on a counter that was set to 7 before. A connection that is made anew loses pushes, so callers
+/// try again with another counter.
+fn is_current(edge: &Process, counter: u32) -> bool {
+    // Its answer comes behind the push.
+    edge.post("/d/read/other/0");
+    let read = edge.post(&format!("/d/read/{counter}/0"));
+    read.is(200, "7");
+    read.is_speculative()
+}
+
 #[test]
 fn writes_are_pushed_to_edges_unless_that_is_turned_off() {
-    for (options, is_pushed) in [(&[][..], true), (&["--push-kib", "0"], false)] {
+    for (kib, is_pushed) in [("64", true), ("0", false)] {
         let rig = Rig::new();
-        let primary = rig.primary(options);
-        let (at, edge) = (primary.address(), edge(primary.address(), &[]));
-        deploy(at, "hotel", hotel(), &[]).unwrap();
-        edge.warm("/hotel/room/7/1").is(404, "no such room");
-        put_room(at, "7/1", 5);
-        // Its answer comes behind the push.
-        edge.post("/hotel/room/7/2").is(404, "no such room");
-        let read = edge.post("/hotel/room/7/1");
-        read.is(200, r#""free":5"#);
-        assert_eq!(read.is_speculative(), is_pushed);
+        let primary = rig.primary(&["--allow-pause", "--push-kib", kib]);
+        let (at, edge) = (primary.address(), edge(primary.address(), &["--allow-pause"]));
+        deploy(at, "d", APPS, &["--allow-pause"]).unwrap();
+        let is_ever_current = (0..5).any(|counter| {
+            edge.warm(&format!("/d/read/{counter}/0")).is(200, "0");
+            run(&["put", "d", &format!("counter/{counter}"), "7", "--primary", at]).unwrap();
+            is_current(&edge, counter)
+        });
+        assert_eq!(is_ever_current, is_pushed);
     }
 }
 
 #[test]
-fn an_edge_empties_its_cache_when_the_log_is_put_back() {
+fn a_key_that_is_written_during_the_primarys_run_is_cached_with_its_new_value() {
+    let rig = Rig::new();
+    let primary = rig.primary(&["--allow-pause"]);
+    let (at, edge) = (primary.address(), edge(primary.address(), &["--allow-pause"]));
+    deploy(at, "d", APPS, &["--allow-pause"]).unwrap();
+    edge.warm("/d/read/other/0");
+    assert!((0..3).any(|counter| {
+        std::thread::scope(|scope| {
+            let reader = scope.spawn(|| edge.post(&format!("/d/read/{counter}/2000")));
+            until("it runs", || (primary.metric("waiting_calls") > 0.0 || reader.is_finished()).then_some(()));
+            run(&["put", "d", &format!("counter/{counter}"), "7", "--primary", at]).unwrap();
+        });
+        is_current(&edge, counter)
+    }));
+}
+
+#[test]
+fn primaries_and_edges_forget_what_a_log_that_is_put_back_has_lost() {
     let mut rig = Rig::new();
     let (folder, copy) = (rig.folder.path().join("log"), rig.folder.path().join("copy"));
     let primary = rig.primary(&[]);
-    let at = primary.address().to_owned();
-    deploy(&at, "hotel", hotel(), &[]).unwrap();
-    put_room(&at, "7/1", 1);
-    put_room(&at, "7/2", 2);
+    let at = primary.address();
+    deploy(at, "hotel", hotel(), &[]).unwrap();
+    put_room(at, "7/1", 1);
+    put_room(at, "7/2", 2);
     rig.log.take().unwrap().stop();
     assert!(Command::new("cp").arg("-a").args([&folder, &copy]).status().unwrap().success());
     rig.start_log();
-    until("it serves again", || run(&["delete", "hotel", "room/7/2", "--primary", &at]).ok());
-    let edge = edge(&at, &[]);
+    until("it serves again", || run(&["delete", "hotel", "room/7/2", "--primary", at]).ok());
+    let edge = edge(at, &[]);
     edge.warm("/hotel/room/7/1").is(200, r#""free":1"#);
     edge.warm("/hotel/room/7/2").is(404, "no such room");
 
-    drop(primary);
-    until("the edge knows", || (edge.metric("connected") == 0.0).then_some(()));
     rig.log.take().unwrap().stop();
+    until("the edge knows", || (edge.metric("connected") == 0.0).then_some(()));
     std::fs::remove_dir_all(&folder).unwrap();
     std::fs::rename(&copy, &folder).unwrap();
     rig.start_log();
-    let _again = rig.primary_at(&at, &[]);
     until("the edge is welcomed", || (edge.metric("connected") == 1.0).then_some(()));
-    assert!(!edge.post("/hotel/room/7/1").is_speculative());
+    let unchanged = edge.post("/hotel/room/7/1");
+    unchanged.is(200, r#""free":1"#);
+    assert!(!unchanged.is_speculative());
     edge.warm("/hotel/room/7/2").is(200, r#""free":2"#);
 }
 

@@ -4,6 +4,7 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::{Duration, Instant};
 
 use flexlog_node::embedded::{Embedded, Options};
@@ -114,7 +115,11 @@ pub struct Rig {
 
 impl Rig {
     pub fn new() -> Self {
-        let mut rig = Self { log: None, address: ANY.to_owned(), folder: TempDir::new().unwrap() };
+        // An address of its own, so that no other socket takes the port while the log is down.
+        static NEXT: AtomicU8 = AtomicU8::new(10);
+        let [high, low] = (std::process::id() as u16).to_be_bytes();
+        let address = format!("127.{high}.{low}.{}:0", NEXT.fetch_add(1, Ordering::Relaxed));
+        let mut rig = Self { log: None, address, folder: TempDir::new().unwrap() };
         rig.start_log();
         rig
     }

@@ -1,6 +1,7 @@
 //! The invariants. The judge sees every record when it is appended, and in the end what each user was told.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
 
 use flexlog_edge::edge::End;
 use flexlog_edge::primary::Config;
@@ -127,6 +128,10 @@ impl Judge {
     }
 
     /// Of the calls with one idempotency key, one counts as long as its reply must be kept.
+    pub(crate) fn has_no_replies(&self) -> bool {
+        !self.state.data().above(Bound::Unbounded).any(|(key, _)| key.starts_with("~once/"))
+    }
+
     fn check_retries(&self, calls: &[UserCall]) -> Checked {
         let mut last = BTreeMap::new();
         for (id, call) in (0..).map(CallId).zip(calls) {

@@ -90,7 +90,7 @@ impl World {
     fn carry_out(&mut self, at: usize, output: Output) -> Checked {
         match output {
             Output::Send(connection, answer) => self.answer(connection.0 as usize, answer),
-            Output::Broadcast(Answer::Written(_)) if self.dice.percent(self.setup.lost_pushes) => {}
+            Output::Broadcast(Answer::Written(..)) if self.dice.percent(self.setup.lost_pushes) => {}
             Output::Broadcast(answer) => self.answer_all(at, &answer),
             Output::Close(connection) => self.close(connection.0 as usize),
             Output::Deposed => {

@@ -69,7 +69,7 @@ impl Setup {
             calls: dice.pick(&[3, 8, 1000, 1000, 1000, 1000]),
             call_bytes: dice.pick(&[2000, 1 << 20, 1 << 20, 1 << 20, 1 << 20]),
             commit_bytes: dice.pick(&[0, 1000, 5000, 1 << 20]),
-            push_bytes: dice.pick(&[0, 0, 20, 1 << 20]),
+            push_bytes: dice.pick(&[0, 0, 60, 1 << 20]),
             domain_bytes: dice.pick(&[900, 2000, 1 << 20, 1 << 20, 1 << 20, 1 << 20, 1 << 20]),
             checkpoint_bytes: dice.pick(&[0, 0, 4000, 1 << 20]),
             part_bytes: dice.pick(&[100, 400, 1 << 19]),
@@ -220,6 +220,10 @@ impl World {
         };
         if !self.wait(4 * STORM, is_idle)? {
             return Err("N8: calls or intents do not end, or nobody leads".to_owned());
+        }
+        let do_replies_expire = self.setup.primary.once_lifetime < Duration::from_millis(STORM);
+        if do_replies_expire && !self.wait(4 * STORM, |world| world.judge.has_no_replies())? {
+            return Err("N8: old replies to retries are kept for ever".to_owned());
         }
         for site in 0..self.sites.len() {
             self.sites[site].edge.resize_cache(1 << 20);

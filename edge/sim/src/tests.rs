@@ -10,7 +10,7 @@ use flexlog_edge::primary;
 use flexlog_edge::record::{Term, to_bytes};
 use flexlog_edge::run::{Outcome, Source, execute};
 use flexlog_edge::system::{CODE, Code, SystemCall};
-use flexlog_edge::{CallId, Edge, Input, Key, Keys, Place, Reply, Value, Versioned, Versions};
+use flexlog_edge::{CallId, Edge, Exec, Input, Key, Keys, Place, Reply, Value, Versioned, Versions};
 
 use crate::function::{KEYS, Program};
 use crate::scenario::{Plot, Setup};
@@ -39,10 +39,10 @@ macro_rules! found_by_seed {
 }
 
 found_by_seed! {
-    torn_read: TornRead, 166;
+    torn_read: TornRead, 268;
     read_then_write: ReadThenWrite, 0;
-    unread_key: UnreadKey, 2;
-    reborn_key: RebornKey, 2;
+    unread_key: UnreadKey, 3;
+    reborn_key: RebornKey, 3;
     never_healed: NeverHealed, 2;
     guessed_version: GuessedVersion, 145;
     deposed_reader: DeposedReader, 125;
@@ -53,7 +53,7 @@ found_by_seed! {
     twice_in_list: TwiceInList, 11;
     late_copy: LateCopy, 175;
     forgotten_name: ForgottenName, 13;
-    refused_twice: RefusedTwice, 35;
+    refused_twice: RefusedTwice, 38;
     retry_runs_again: RetryRunsAgain, 0;
     early_service: EarlyService, 1;
     second_intent: SecondIntent, 4;
@@ -137,25 +137,63 @@ fn endless_answer() {
     assert_eq!((fits(Some(Mistake::EndlessAnswer)), fits(None)), (false, true));
 }
 
+const FIRST: (Term, Place) = (Term(1), Place(1));
+
+fn key_a() -> Key {
+    KEYS[0].into()
+}
+
+fn a_at(version: u64) -> Vec<(Key, Versioned)> {
+    vec![(key_a(), Versioned::written(Some(Value::default()), Place(version)))]
+}
+
+/// Sends a call whose run has come to this.
+fn ask(edge: &mut Edge, id: u128, outcome: Outcome) -> Exec {
+    edge.begin(Duration::ZERO, CallId(id), SystemCall::Get(key_a()).input());
+    edge.ended(CallId(id), outcome);
+    let Some(Output::Send(Request::Call(call))) = edge.outputs().pop() else { panic!("no call is sent") };
+    call.exec
+}
+
+/// An edge that was told a version of a key, at that place.
+fn edge_with_a(version: u64) -> Edge {
+    let mut edge = Edge::new(edge::Config::default());
+    edge.received(Answer::Welcome(Lineage { terms: vec![FIRST], place: Place(1) }));
+    let exec = ask(&mut edge, 1, Outcome::incomplete());
+    let verdict = Verdict::Ran { reply: Reply::new(200, Value::default()), fresh: a_at(version) };
+    edge.received(Answer::Verdict { exec, copy: 1, place: Place(version), verdict });
+    edge
+}
+
 #[test]
 fn an_edge_keeps_its_cache_only_if_the_new_leaders_log_has_all_that_it_heard_of() {
-    let keeps = |successor_begins| {
-        let (mut edge, key, first) = (Edge::new(edge::Config::default()), Key::from("a"), (Term(1), Place(1)));
-        edge.received(Answer::Welcome(Lineage { terms: vec![first], place: Place(1) }));
-        for id in [CallId(1), CallId(2)] {
-            edge.begin(Duration::ZERO, id, SystemCall::Get(key.clone()).input());
-            edge.ended(id, Outcome::incomplete());
-        }
-        let Output::Send(Request::Call(call)) = edge.outputs().remove(0) else { panic!("no call is sent") };
-        let fresh = vec![(key.clone(), Versioned::written(Some(Value::default()), Place(9)))];
-        let verdict = Verdict::Ran { reply: Reply::new(200, Value::default()), fresh };
-        edge.received(Answer::Verdict { exec: call.exec, copy: 1, place: Place(9), verdict });
+    let keeps = |mut edge: Edge, successor_begins| {
+        ask(&mut edge, 2, Outcome::incomplete());
         edge.disconnected();
-        let terms = vec![first, (Term(2), Place(successor_begins))];
+        let terms = vec![FIRST, (Term(2), Place(successor_begins))];
         edge.received(Answer::Welcome(Lineage { terms, place: Place(20) }));
-        (edge.cached(&key).is_some(), !edge.outputs().contains(&Output::End(CallId(2), End::Unknown)))
+        (edge.cached(&key_a()).is_some(), !edge.outputs().contains(&Output::End(CallId(2), End::Unknown)))
     };
-    assert_eq!((keeps(10), keeps(9)), ((true, true), (false, false)));
+    let pushed_to = |version| {
+        let mut edge = edge_with_a(5);
+        edge.received(Answer::Written(Place(version), a_at(version)));
+        edge
+    };
+    for heard_of in [edge_with_a, pushed_to] {
+        assert_eq!((keeps(heard_of(9), 10), keeps(heard_of(9), 9)), ((true, true), (false, false)));
+    }
+}
+
+#[test]
+fn an_edges_own_write_does_not_replace_a_later_one() {
+    let cached_after = |own| {
+        let mut edge = edge_with_a(9);
+        let (writes, end) = ([(key_a(), Some(Value::default()))].into(), Ok(Reply::new(200, Value::default())));
+        let exec = ask(&mut edge, 2, Outcome { writes, end, ..Outcome::incomplete() });
+        edge.received(Answer::Verdict { exec, copy: 1, place: Place(10), verdict: Verdict::Valid(Place(own)) });
+        edge.cached(&key_a()).unwrap().version
+    };
+    assert_eq!((cached_after(8), cached_after(10)), (Place(9), Place(10)));
 }
 
 #[test]
@@ -167,7 +205,7 @@ fn a_pushed_write_keeps_another_edges_run_valid() {
         (setup.edge.cache_bytes, setup.lost_pushes) = (1 << 20, 0);
         let plot: Plot = |world| {
             world.read_all(1)?;
-            let put = SystemCall::Put(KEYS[0].into(), Some(b"new".to_vec().into()));
+            let put = SystemCall::Put(key_a(), Some(b"new".to_vec().into()));
             world.call(0, put.input(), Program::default(), None);
             world.wait(1000, |_| false)?;
             world.read_all(1)?.then_some(()).ok_or_else(|| "stale".to_owned())
@@ -183,8 +221,8 @@ fn a_pushed_write_keeps_another_edges_run_valid() {
 #[test]
 fn a_push_adds_no_key_to_a_cache() {
     let mut edge = Edge::new(edge::Config::default());
-    edge.received(Answer::Written(vec![("a".into(), Versioned::written(Some(Value::default()), Place(1)))]));
-    assert_eq!((edge.cached(&"a".into()), edge.cache_bytes()), (None, 0));
+    edge.received(Answer::Written(Place(1), a_at(1)));
+    assert_eq!((edge.cached(&key_a()), edge.cache_bytes()), (None, 0));
 }
 
 #[test]

@@ -18,7 +18,7 @@ use super::host::{Connection, Event, Job, Notice, Output, RunId};
 use super::locks::Locks;
 use super::{Config, Upkeep, status};
 use crate::call::{Exec, Input};
-use crate::data::{Keys, bytes_of};
+use crate::data::Keys;
 use crate::message::{Answer, Request, Verdict};
 use crate::record::{Body, Checkpoint, Number, Record, Term};
 use crate::run::Snapshot;
@@ -82,6 +82,8 @@ pub(super) struct Leader<'a> {
     /// Whether a batch has gone out since the last beat was due.
     has_appended: bool,
     next_alive: Duration,
+    /// The bytes that may be pushed until the next beat.
+    push_room: usize,
     outputs: Vec<Output>,
 }
 
@@ -108,6 +110,7 @@ impl<'a> Leader<'a> {
             next_beat: now + config.beat,
             has_appended: false,
             next_alive: now,
+            push_room: config.push_bytes,
             outputs: Vec::new(),
         };
         leader.inherit_intents(now);
@@ -147,7 +150,7 @@ impl<'a> Leader<'a> {
         }
         let is_beat = now >= self.next_beat;
         if is_beat {
-            self.next_beat = now + self.config.beat;
+            (self.next_beat, self.push_room) = (now + self.config.beat, self.config.push_bytes);
             if !std::mem::take(&mut self.has_appended) && self.queue.is_empty() {
                 self.queue.push_back(Body::Beat);
             }
@@ -220,16 +223,9 @@ impl<'a> Leader<'a> {
 
     /// Tells edges of values, so that their next runs are not stale. The system's keys are large, or of use to one edge.
     fn push(&mut self, keys: Keys) {
-        let (mut room, mut values) = (self.config.push_bytes, Vec::new());
-        for key in keys.into_iter().filter(|key| !key.starts_with('~')) {
-            let held = self.state.data.get(&key);
-            if let Some(left) = room.checked_sub(bytes_of(&key, held.value.as_ref())) {
-                room = left;
-                values.push((key, held));
-            }
-        }
+        let values = self.state.data.within(keys.into_iter().filter(|key| !key.starts_with('~')), &mut self.push_room);
         if !values.is_empty() {
-            self.outputs.push(Output::Broadcast(Answer::Written(values)));
+            self.outputs.push(Output::Broadcast(Answer::Written(self.state.place(), values)));
         }
     }
 

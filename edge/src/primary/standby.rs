@@ -14,7 +14,7 @@ const FAR_BEHIND: (usize, usize) = (256, 1 << 20);
 
 /// Returns once this primary leads. `known`: the state that it had as a leader.
 pub(super) async fn take_over(host: &impl Host, config: &Config, mut known: Option<State>) -> (State, Term) {
-    let (mut is_start, mut has_missed) = (known.is_none(), false);
+    let (mut is_start, mut has_missed, mut has_lost) = (known.is_none(), false, false);
     let mut heard = host.now();
     loop {
         let turn = async {
@@ -28,6 +28,10 @@ pub(super) async fn take_over(host: &impl Host, config: &Config, mut known: Opti
             // Only a silence that the log has seen counts, not the time that it took to ask.
             let asked = host.now();
             let has_news = follow(host, state).await?;
+            // Nobody has appended, and yet the claim has failed: the log was put back behind this state.
+            if std::mem::take(&mut has_lost) && !has_news {
+                return Err(Trouble::Gone(state.head.home.color.clone()));
+            }
             host.emit(Output::Status(status(state, false, 0)));
             if has_news {
                 heard = host.now();
@@ -36,7 +40,7 @@ pub(super) async fn take_over(host: &impl Host, config: &Config, mut known: Opti
             let is_heir = is_start && state.head.leader.as_ref() == Some(&config.address);
             if is_heir || asked >= heard + patience(config, state) {
                 let term = claim(host, config, state).await;
-                heard = host.now();
+                (heard, has_lost) = (host.now(), term.is_none());
                 return Ok(term);
             }
             Ok(None)

@@ -44,9 +44,7 @@ impl Entry {
         let Some((outcome, reply)) = self.outcome.as_ref().and_then(|outcome| Some((outcome, outcome.reply()?))) else {
             return Verdict::Valid(version);
         };
-        let mut fresh = if self.input.is_system() { Vec::new() } else { outcome.fresh(&self.reads, version) };
-        // What was written during the run has been pushed, and an older value would take its place.
-        fresh.retain(|(key, held)| data.get(key).version == held.version);
+        let fresh = if self.input.is_system() { Vec::new() } else { outcome.fresh(&self.reads, data) };
         Verdict::Ran { reply: reply.clone(), fresh }
     }
 }
