@@ -69,6 +69,9 @@ struct LogArgs {
     /// For a log with rights, the file with a token that may administer the colors `edge.`.
     #[arg(long, env = "FLEXLOG_TOKEN_FILE", value_name = "FILE")]
     log_token_file: Option<PathBuf>,
+    /// That token itself, where no file is given.
+    #[arg(long, alias = "token", env = "FLEXLOG_TOKEN", value_name = "TOKEN", hide_env_values = true)]
+    log_token: Option<String>,
     /// For a log with rights that speaks QUIC, the file with its CA's certificate.
     #[arg(long, env = "FLEXLOG_CA", value_name = "FILE")]
     log_ca: Option<PathBuf>,
@@ -92,6 +95,8 @@ impl LogArgs {
         if let Some(file) = &self.log_token_file {
             let unreadable = |error| format!("cannot read {}: {error}. Correct --log-token-file", file.display());
             builder = builder.token(std::fs::read_to_string(file).map_err(unreadable)?.trim());
+        } else if let Some(token) = &self.log_token {
+            builder = builder.token(token.as_str());
         }
         if let Some(file) = &self.log_ca {
             builder = builder.tls(Authority::load(file)?);

@@ -54,12 +54,16 @@ pub struct Process {
 
 impl Process {
     pub fn start(args: &[&str]) -> Self {
+        Self::of(command(args))
+    }
+
+    pub fn of(mut command: Command) -> Self {
         let log = NamedTempFile::new().unwrap();
-        let mut child = command(args).stdout(Stdio::piped()).stderr(log.reopen().unwrap()).spawn().unwrap();
+        let mut child = command.stdout(Stdio::piped()).stderr(log.reopen().unwrap()).spawn().unwrap();
         let mut printed = BufReader::new(child.stdout.take().unwrap()).lines();
         let mut process = Self { child, lines: Vec::new(), log };
         while !process.lines.last().is_some_and(|line| line.starts_with("ready ")) {
-            process.lines.push(printed.next().unwrap_or_else(|| panic!("{args:?} has ended")).unwrap());
+            process.lines.push(printed.next().unwrap_or_else(|| panic!("{command:?} has ended")).unwrap());
         }
         process
     }

@@ -23,6 +23,7 @@ use crate::message::{Answer, Request, Verdict};
 use crate::record::{Body, Checkpoint, Number, Record, Term};
 use crate::run::Snapshot;
 use crate::state::State;
+use crate::system::CODE;
 
 /// What the log is asked.
 pub(super) enum Question {
@@ -211,6 +212,10 @@ impl<'a> Leader<'a> {
         }
         while let Some(due) = self.unproven.first_entry().filter(|due| *due.key() <= self.proven) {
             due.remove().into_iter().for_each(|answer| self.release(answer));
+        }
+        if written.contains(CODE) {
+            // The status shows a deployment at once.
+            self.next_alive = now;
         }
         self.push(written);
         let has_moved = self.state.head.last.is_none();
