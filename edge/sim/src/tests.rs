@@ -39,21 +39,21 @@ macro_rules! found_by_seed {
 }
 
 found_by_seed! {
-    torn_read: TornRead, 268;
+    torn_read: TornRead, 288;
     read_then_write: ReadThenWrite, 0;
     unread_key: UnreadKey, 3;
     reborn_key: RebornKey, 3;
     never_healed: NeverHealed, 2;
     guessed_version: GuessedVersion, 145;
-    deposed_reader: DeposedReader, 125;
+    deposed_reader: DeposedReader, 295;
     late_done: LateDone, 1;
-    moved_input: MovedInput, 6;
+    moved_input: MovedInput, 7;
     other_key: OtherKey, 3;
     write_skew: WriteSkew, 22;
-    twice_in_list: TwiceInList, 11;
-    late_copy: LateCopy, 175;
+    twice_in_list: TwiceInList, 12;
+    late_copy: LateCopy, 298;
     forgotten_name: ForgottenName, 13;
-    refused_twice: RefusedTwice, 38;
+    refused_twice: RefusedTwice, 40;
     retry_runs_again: RetryRunsAgain, 0;
     early_service: EarlyService, 1;
     second_intent: SecondIntent, 4;
@@ -63,8 +63,8 @@ found_by_seed! {
     moved_version: MovedVersion, 0;
     two_homes: TwoHomes, 60;
     slow_finish: SlowFinish, 8;
-    new_code: NewCode, 93;
-    full_domain: FullDomain, 9;
+    new_code: NewCode, 144;
+    full_domain: FullDomain, 11;
 }
 
 /// A leader is cut off while it finishes an intent, and is back just when its successor has finished it too.
@@ -223,6 +223,25 @@ fn a_push_adds_no_key_to_a_cache() {
     let mut edge = Edge::new(edge::Config::default());
     edge.received(Answer::Written(Place(1), a_at(1)));
     assert_eq!((edge.cached(&key_a()), edge.cache_bytes()), (None, 0));
+}
+
+#[test]
+fn old_replies_go_though_their_deletion_exceeds_the_bound_on_calls() {
+    let mut world = World::new(0, false);
+    let (call_bytes, once_lifetime) = (2000, Duration::from_secs(4));
+    world.setup.primary = primary::Config { call_bytes, once_lifetime, domain_bytes: 1 << 20, ..world.setup.primary };
+    let plot: Plot = |world| {
+        for _ in 0..40 {
+            let input = world.input(true);
+            let call = world.call(0, input, Program::default(), None);
+            world.wait(1000, |world| world.calls[call].end.is_some())?;
+        }
+        // Meanwhile all of them get old.
+        (0..world.primaries.len()).for_each(|at| world.kill(at));
+        world.wait(5000, |_| false)?;
+        (0..world.primaries.len()).try_for_each(|at| world.start(at))
+    };
+    assert_eq!(play(world, plot, None).violation, None);
 }
 
 #[test]

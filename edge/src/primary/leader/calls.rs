@@ -62,6 +62,7 @@ impl Leader<'_> {
             return;
         }
         let bytes = call.bytes();
+        let is_overloaded = self.load.0 >= self.config.calls || self.load.1 + bytes > self.config.call_bytes;
         let at_once = if let Some(open) = self.state.intents.get(&exec) {
             Verdict::Valid(open.place)
         } else if let Some(kept) = self.state.commits.get(&exec) {
@@ -70,7 +71,8 @@ impl Leader<'_> {
             Verdict::Old
         } else if !call.is_within_limits() {
             Verdict::Ran { reply: Reply::error(413, "the call is too large: send less"), fresh: Vec::new() }
-        } else if self.load.0 >= self.config.calls || self.load.1 + bytes > self.config.call_bytes {
+        } else if is_overloaded && from.is_some() {
+            // The leader's own come one at a time, and make room in the domain.
             Verdict::Busy
         } else {
             let Call { input, reads, then, .. } = call;
