@@ -55,6 +55,8 @@ pub enum Mistake {
     Saturate = 31,
     /// An add to a set replaces none.
     AddWithoutReading = 32,
+    /// A writer that meets own dots which it lacks takes its history for an older copy, without reading it.
+    RestoredAtOnce = 33,
 }
 
 #[cfg(feature = "mistakes")]

@@ -37,7 +37,7 @@ pub enum Invariant {
     Kept,
     /// Users are told of each change, and of no refusal without a cause.
     Told,
-    /// Once faults end, all converges.
+    /// No process ends without a cause, and once faults end, all converges.
     Live,
 }
 

@@ -17,7 +17,7 @@ struct Arguments {
     /// The first seed.
     #[arg(long, default_value_t = 0)]
     from: u64,
-    /// Plants the naive version of this execution, 1 to 32.
+    /// Plants the naive version of this execution, 1 to 33.
     #[arg(long, value_parser = plant)]
     plant: Option<Plant>,
     /// Prints what happens in each seed.
@@ -26,7 +26,7 @@ struct Arguments {
 }
 
 fn plant(text: &str) -> Result<Plant, &'static str> {
-    text.parse().ok().and_then(Plant::numbered).ok_or("give a number from 1 to 32")
+    text.parse().ok().and_then(Plant::numbered).ok_or("give a number from 1 to 33")
 }
 
 fn main() -> ExitCode {

@@ -1,4 +1,4 @@
-//! The naive versions of the 32 executions in `docs/CACHE-PROTOCOL.md`: mistakes of the cores, and of what drives them.
+//! The naive versions of the 33 executions in `docs/CACHE-PROTOCOL.md`: mistakes of the cores, and of what drives them.
 
 use flexlog_cache_core::mistake::Mistake;
 
@@ -68,6 +68,7 @@ impl Plant {
             Driver(OldClientId),
             Core(Saturate),
             Core(AddWithoutReading),
+            Core(RestoredAtOnce),
         ];
         all.into_iter().find(|plant| plant.number() == number)
     }

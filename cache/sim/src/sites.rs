@@ -229,7 +229,11 @@ impl World {
             End::Deposed => self.count("writers deposed"),
             End::Restored if self.sites[site].is_restored => return self.recover(site),
             End::Unreadable(..) => return Invariant::Gapless.broken(format!("at site {site} {end}")),
-            End::Resigned | End::Removed | End::Restored => {}
+            End::Resigned => {}
+            End::Removed if self.sites[site].is_doomed => {}
+            End::Removed | End::Restored => {
+                return Invariant::Live.broken(format!("a process of site {site} ends without a cause: {end}"));
+            }
         }
         Ok(())
     }

@@ -6,3 +6,4 @@ mod damage;
 mod executions;
 mod seeds;
 mod site_limits;
+mod takeover;

@@ -27,6 +27,10 @@ fn setting(name: &str, default: u64) -> u64 {
     std::env::var(name).map_or(default, |text| text.parse().expect(name))
 }
 
+fn messages(folder: &Path) -> String {
+    std::fs::read_to_string(folder.join("messages")).unwrap()
+}
+
 struct Center {
     flexlog: PathBuf,
     folder: PathBuf,
@@ -67,12 +71,7 @@ impl Center {
         let up = format!("up --log {} --listen 127.0.0.1:0 --key key --snapshot-every 32", self.inner.address);
         for (process, front) in self.processes.iter_mut().zip(&self.fronts) {
             if let Some(server) = process {
-                assert_eq!(
-                    server.child.try_wait().unwrap(),
-                    None,
-                    "{}",
-                    std::fs::read_to_string(self.folder.join("messages")).unwrap()
-                );
+                assert_eq!(server.child.try_wait().unwrap(), None, "{}", messages(&self.folder));
             } else {
                 front.point_at(process.insert(Server::start(SITE, &self.folder, &up).await).address);
             }
@@ -103,7 +102,7 @@ impl Center {
             }
         };
         for server in killed.into_iter().flatten() {
-            server.end(Signal::KILL).await;
+            assert_eq!(server.end(Signal::KILL).await, None, "it had ended by itself: {}", messages(&self.folder));
         }
         fault
     }

@@ -9,7 +9,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use crate::process::{SITE, Server, fails, flexlog, succeeds};
-use crate::proxy::Proxy;
+use crate::proxy::{Proxy, Wire};
 use crate::rig::{SECRET, counts, event, eventually, read, soon, write};
 use crate::text::{insert, reads};
 
@@ -99,6 +99,42 @@ async fn an_operator_makes_runs_and_removes_sites() {
     assert_eq!(other.end(Signal::TERM).await, Some(0));
     let messages = fs::read_to_string(here.join("messages")).unwrap();
     assert!(!messages.contains("cannot be merged"), "{messages}");
+}
+
+#[tokio::test]
+async fn a_writer_that_learns_of_its_successor_from_another_site_stands_by() {
+    let Some(flexlog) = flexlog() else { return };
+    let (folder, wire) = (tempfile::tempdir().unwrap(), Proxy::new().await);
+    let here = folder.path();
+    fs::write(here.join("key"), SECRET).unwrap();
+    let logs = (Server::log(&flexlog, here, "a").await, Server::log(&flexlog, here, "b").await);
+    let (a, b) = (logs.0.address, logs.1.address);
+    let up = async |log| Server::start(SITE, here, &format!("up --log {log} --listen 127.0.0.1:0 --key key")).await;
+    let says = async |server: &Server, what: &str| {
+        let has = async || str::from_utf8(&get(server.address, "/health").await.1).unwrap().contains(what);
+        eventually(what, async || has().await.then_some(())).await;
+    };
+    let count = async |server: &Server| {
+        let cache = Cache::builder().site(server.url()).fixed_token(crate::rig::token("ann", &["/"], &["/"]));
+        let cache = cache.open().await.unwrap();
+        write(&cache, |tx| tx.counter("n").add(1)).await;
+        cache
+    };
+    succeeds(SITE, here, &format!("init --log {a}")).await;
+    wire.point_at(a);
+    let first = up(wire.address).await;
+    succeeds(SITE, here, &format!("add --log {b} --from {a}")).await;
+    let _other = up(b).await;
+    count(&first).await;
+
+    wire.set(Wire::Silent);
+    let second = up(a).await;
+    count(&second).await;
+    says(&first, "reads its log again").await;
+    wire.set(Wire::Open);
+    says(&first, "it is a standby").await;
+    second.end(Signal::KILL).await;
+    counts(&count(&first).await, "n", 3).await;
 }
 
 #[tokio::test]

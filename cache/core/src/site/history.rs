@@ -26,6 +26,10 @@ enum Role {
     /// Its first mark is queued.
     Candidate,
     Writer,
+    /// Another site has dots of this one that it lacks: it is deposed, or the history is an older copy. It appends no more.
+    Behind,
+    /// A read has begun since then. If that finds no other writer, the history is an older copy.
+    Checking,
     Over,
 }
 
@@ -84,6 +88,14 @@ impl History {
         self.role == Role::Standby && self.has_read
     }
 
+    pub(super) fn is_behind(&self) -> bool {
+        matches!(self.role, Role::Behind | Role::Checking)
+    }
+
+    pub(super) fn fall_behind(&mut self) {
+        self.role = Role::Behind;
+    }
+
     pub(super) fn is_over(&self) -> bool {
         self.role == Role::Over
     }
@@ -136,6 +148,9 @@ impl SiteCore {
             return self.stop(end);
         }
         let history = &mut self.history;
+        if history.role == Role::Behind && matches!(history.io, Io::WillRead | Io::WillAppend) {
+            (history.role, history.io) = (Role::Checking, Io::WillRead);
+        }
         match history.io {
             Io::WillRead if now >= history.read_at => {
                 history.io = Io::Reading;
@@ -173,8 +188,10 @@ impl SiteCore {
         let Some((bytes, dot)) = history.queue.pop_front() else { return };
         history.queue_bytes -= bytes.len();
         history.confirmed += 1;
-        (history.role, history.next, history.heard, history.failures) =
-            (Role::Writer, Position(position.0 + 1), now, 0);
+        (history.next, history.heard, history.failures) = (Position(position.0 + 1), now, 0);
+        if history.role == Role::Candidate {
+            history.role = Role::Writer;
+        }
         dot.into_iter().for_each(|dot| self.durable.add(dot));
         self.confirm_snapshot_mark(position);
     }
@@ -199,7 +216,7 @@ impl SiteCore {
                 (self.history.role, self.history.queue_bytes) = (Role::Standby, 0);
                 self.history.queue.clear();
             }
-            Role::Writer | Role::Over => return self.stop(End::Deposed),
+            Role::Writer | Role::Behind | Role::Checking | Role::Over => return self.stop(End::Deposed),
         }
         self.history.heard = now;
         self.pruning.grow(bytes.len());
@@ -232,8 +249,10 @@ impl SiteCore {
             Ok(tail) => (history.next, history.io) = (history.next.max(tail), Io::WillAppend),
             Err(why) => return history.fail(now, why),
         }
-        if history.role != Role::Standby {
-            return;
+        match history.role {
+            Role::Standby => {}
+            Role::Checking => return self.stop(End::Restored),
+            _ => return,
         }
         (history.failures, history.has_read) = (0, true);
         if self.mark.cluster != self.config.cluster {

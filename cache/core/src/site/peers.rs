@@ -148,7 +148,11 @@ impl SiteCore {
             return Ok(());
         }
         if theirs.get(own) > ours.get(own) {
-            self.stop(End::Restored);
+            if planted(Mistake::RestoredAtOnce) {
+                self.stop(End::Restored);
+            } else {
+                self.history.fall_behind();
+            }
         }
         Err("it has trimmed what this site lacks; unless that comes by another site, remove this one and add it anew"
             .to_owned())

@@ -19,6 +19,8 @@ impl SiteCore {
     pub(super) fn unavailable(&self, now: Millis) -> Option<String> {
         if let Some(end) = &self.end {
             Some(format!("it is stopping: {end}"))
+        } else if self.history.is_behind() {
+            Some("another site has more of its history, so it reads its log again".to_owned())
         } else if !self.history.is_writer() {
             Some(if self.history.is_standby() { "it is a standby" } else { "it is starting" }.to_owned())
         } else if self.history.is_stuck(now) {

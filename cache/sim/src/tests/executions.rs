@@ -1,4 +1,4 @@
-//! The 32 executions of `docs/CACHE-PROTOCOL.md`: a seed finds the naive version of each, and passes without it.
+//! The 33 executions of `docs/CACHE-PROTOCOL.md`: a seed finds the naive version of each, and passes without it.
 
 use flexlog_cache_core::mistake::Mistake::*;
 
@@ -11,7 +11,7 @@ use crate::run;
 const SEARCHED: u64 = 3000;
 
 /// The execution, its mistake, a seed that is known to find it, and by which invariant.
-const EXECUTIONS: [(usize, Plant, u64, Invariant); 32] = [
+const EXECUTIONS: [(usize, Plant, u64, Invariant); 33] = [
     (1, Core(NoAlias), 9, Once),
     (2, Core(FirstDotOnly), 23, Alike),
     (3, Core(NoRelay), 3, Closed),
@@ -44,6 +44,7 @@ const EXECUTIONS: [(usize, Plant, u64, Invariant); 32] = [
     (30, Driver(OldClientId), 9, Snapshot),
     (31, Core(Saturate), 1, Alike),
     (32, Core(AddWithoutReading), 2, Alike),
+    (33, Core(RestoredAtOnce), 38, Live),
 ];
 
 #[test]
