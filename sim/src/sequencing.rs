@@ -48,8 +48,8 @@ impl World {
             }
         }
         let process = &self.sequencers[at];
-        // One that is replaced may find anything.
-        match process.engine.stopped().filter(|_| self.metadata.holders[process.place] == Some(process.incarnation)) {
+        // Also one that is replaced: a process that is still starting would end with it.
+        match process.engine.stopped() {
             Some(why) => self.stopped(&format!("a leader of epoch {}", process.incarnation.epoch), why),
             None => Ok(()),
         }

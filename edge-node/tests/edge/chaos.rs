@@ -115,6 +115,7 @@ fn calls_are_linearizable_whatever_dies() {
         let (start, over) = (Instant::now(), Over(&world.is_over));
         while start.elapsed().as_secs() < seconds {
             sleep(Duration::from_millis(chance.random_range(500..2500)));
+            edges.iter_mut().chain(&mut primaries).for_each(Process::assert_runs);
             let (primary, nth, lasts) =
                 (chance.random_range(0..2), chance.random_range(0..3), chance.random_range(100..2500));
             let freeze = |process: &Process| {
@@ -151,6 +152,16 @@ fn calls_are_linearizable_whatever_dies() {
         users.into_iter().flat_map(|user| user.join().unwrap()).collect()
     });
 
+    for edge in &edges {
+        until("each edge serves", || (edge.post("/d/value/k0").status < 500).then_some(()));
+    }
+    // Each write has left a key, so one that follows the log no more has fewer.
+    let keys_at = |address: &String| {
+        let status = run(&["status", "--json", "--primary", address]).ok()?;
+        serde_json::from_str::<serde_json::Value>(&status).unwrap()["keys"].as_u64()
+    };
+    until("the primaries agree", || (keys_at(&addresses[0])? == keys_at(&addresses[1])?).then_some(()));
+    edges.iter_mut().chain(&mut primaries).for_each(Process::assert_runs);
     let differs: f64 = primaries.iter().map(|primary| primary.metric("differs")).sum();
     // What is checked is what a new primary finds in the log. No copy of a call outlives the old ones.
     drop((edges, primaries));

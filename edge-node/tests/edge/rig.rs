@@ -87,6 +87,12 @@ impl Process {
         series.map(|line| line.rsplit(' ').next().unwrap().parse::<f64>().unwrap()).sum()
     }
 
+    /// Neither it nor a thread of it has ended by itself.
+    #[track_caller]
+    pub fn assert_runs(&mut self) {
+        assert!(self.child.try_wait().unwrap().is_none() && !self.log().contains("panicked at"), "it has ended");
+    }
+
     pub fn signal(&self, signal: Signal) {
         kill_process(Pid::from_child(&self.child), signal).unwrap();
     }

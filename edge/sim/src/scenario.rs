@@ -232,6 +232,11 @@ impl World {
                 return Err(format!("healing: the cache of edge {site} stays stale"));
             }
         }
+        let place = |world: &Self, at: usize| world.primaries[at].status.as_ref().map(|status| status.place);
+        let reached = place(self, self.judge.leader);
+        if !self.wait(STORM, |world| (0..world.primaries.len()).all(|at| place(world, at) >= reached))? {
+            return Err("N8: a primary follows the log no more".to_owned());
+        }
         (0..self.primaries.len()).for_each(|at| self.kill(at));
         let heir = self.dice.below(self.primaries.len());
         self.start(heir)?;
