@@ -8,10 +8,10 @@ use crate::tree::SourceFile;
 const CORES: &[(&str, &[&str])] = &[
     ("sequencer/src", &[]),
     ("replica/src", &[]),
-    ("engine/src", &[]),
+    ("node/engine/src", &[]),
     ("client/src/core", &[]),
     ("cache/core/src", &[]),
-    ("edge/src", &[]),
+    ("edge/core/src", &[]),
     ("protocol/src", &["protocol/src/disk", "protocol/src/net", "protocol/src/record/time"]),
     (
         "tree-config/src",

@@ -21,7 +21,7 @@ use toml::Value;
 use crate::Finding;
 
 struct Rule {
-    /// The folder of the crate, see [`package_of`].
+    /// The name of the crate without `flexlog-`.
     member: &'static str,
     /// Members that it may depend on.
     may_use: &'static [&'static str],
@@ -70,16 +70,16 @@ const RULES: &[Rule] = &[
     Rule { member: "http", may_use: &["protocol", "tree-config", "client"], runtime: Runtime::Yes },
     Rule { member: "node", may_use: ALL, runtime: Runtime::Yes },
     Rule { member: "functions", may_use: &["protocol", "tree-config", "client", "node"], runtime: Runtime::Yes },
-    Rule { member: "cache", may_use: &["cache/core", "client", "node"], runtime: Runtime::Yes },
-    Rule { member: "cache/core", may_use: &[], runtime: Runtime::Never },
-    Rule { member: "cache/sim", may_use: &["cache/core"], runtime: Runtime::Never },
-    Rule { member: "cache/web", may_use: &["cache/core"], runtime: Runtime::Never },
+    Rule { member: "cache", may_use: &["cache-core", "client", "node"], runtime: Runtime::Yes },
+    Rule { member: "cache-core", may_use: &[], runtime: Runtime::Never },
+    Rule { member: "cache-sim", may_use: &["cache-core"], runtime: Runtime::Never },
+    Rule { member: "cache-web", may_use: &["cache-core"], runtime: Runtime::Never },
     Rule { member: "edge", may_use: &[], runtime: Runtime::Never },
-    Rule { member: "edge/sim", may_use: &["edge", "history"], runtime: Runtime::Never },
+    Rule { member: "edge-sim", may_use: &["edge", "history"], runtime: Runtime::Never },
     Rule { member: "edge-fn", may_use: &[], runtime: Runtime::Never },
     Rule { member: "edge-node", may_use: &["edge", "protocol", "client", "node", "functions", "history"], runtime: Runtime::Yes },
-    Rule { member: "examples/hotel", may_use: &["edge-fn"], runtime: Runtime::Never },
-    Rule { member: "bench/edge", may_use: &["edge-fn"], runtime: Runtime::Never },
+    Rule { member: "examples-hotel", may_use: &["edge-fn"], runtime: Runtime::Never },
+    Rule { member: "bench-edge", may_use: &["edge-fn"], runtime: Runtime::Never },
     Rule { member: "sim", may_use: ALL, runtime: Runtime::Never },
     Rule { member: "history", may_use: &[], runtime: Runtime::Never },
     Rule { member: "model", may_use: &[], runtime: Runtime::Never },
@@ -92,7 +92,7 @@ const RULES: &[Rule] = &[
 /// passes the wish on.
 const WITHOUT_NET: &[&str] = &["protocol", "tree-config", "storage-pm", "sequencer", "replica", "engine", "sim"];
 /// Of those, the ones that have no business with chance either.
-const WITHOUT_CHANCE: &[&str] = &["sequencer", "replica", "engine", "cache/core", "edge"];
+const WITHOUT_CHANCE: &[&str] = &["sequencer", "replica", "engine", "cache-core", "edge"];
 /// The features of protocol that bring the network in.
 const NETWORK: &[&str] = &["net", "quic"];
 /// What runs futures or owns sockets; and everything whose name begins so.
@@ -132,9 +132,9 @@ struct Dependency<'a> {
     features: Vec<&'a str>,
 }
 
-/// The name of the crate in the folder `member`.
+/// The full name of a crate.
 fn package_of(member: &str) -> String {
-    if member == "bench" { member.to_owned() } else { format!("flexlog-{}", member.replace('/', "-")) }
+    if member == "bench" { member.to_owned() } else { format!("flexlog-{member}") }
 }
 
 fn is_one_of(package: &str, list: &[&str]) -> bool {
@@ -171,7 +171,8 @@ pub fn check(root: &Path) -> io::Result<Vec<Finding>> {
     for member in &members {
         let file = format!("{member}/Cargo.toml");
         let manifest = read(&root.join(&file))?;
-        match RULES.iter().find(|rule| rule.member == *member) {
+        let package = manifest.get("package").and_then(|package| package.get("name")?.as_str());
+        match RULES.iter().find(|rule| package == Some(&package_of(rule.member))) {
             Some(rule) => check_member(rule, &file, &manifest, workspace("dependencies"), &mut findings),
             None => findings.push(Finding::new(&file, 0, format!("no rule says what '{member}' may use: add one"))),
         }
@@ -182,10 +183,6 @@ pub fn check(root: &Path) -> io::Result<Vec<Finding>> {
 fn check_member(rule: &Rule, file: &str, manifest: &Value, shared: Option<&Value>, findings: &mut Vec<Finding>) {
     let mut wrong = |what: String| findings.push(Finding::new(file, 0, what));
     let own = package_of(rule.member);
-    let found = manifest.get("package").and_then(|package| package.get("name")?.as_str());
-    if found != Some(&own) {
-        wrong(format!("the package is {found:?}, and the rules know it as '{own}'"));
-    }
     for Dependency { package, name, section, optional, features } in dependencies(manifest, shared) {
         let of_tests = section.ends_with("dev-dependencies");
         let internal = RULES.iter().find(|other| package_of(other.member) == package);

@@ -11,7 +11,7 @@ use tempfile::TempDir;
 
 /// The only files with `unsafe` code. Each is small, and says of each block why it is sound.
 const UNSAFE_CODE: &[&str] = &[
-    "edge-fn/src/host.rs",
+    "edge/fn/src/host.rs",
     "protocol/src/checksum.rs",
     "protocol/src/net/presence.rs",
     "protocol/src/net/shm/ring.rs",
@@ -39,8 +39,8 @@ const SLEEPING_TESTS: &[(&str, &str)] = &[
     ("functions/tests/stores/chaos.rs", "how long faults last, and how far apart they are"),
     ("cache/tests/cache/chaos.rs", "how long faults last and the pace of users, drawn from the seed"),
     ("cache/tests/cache/rig.rs", "the pace at which a condition is looked at"),
-    ("edge-node/tests/edge/chaos.rs", "how long faults last and the pace of users, drawn from the seed"),
-    ("edge-node/tests/edge/rig.rs", "the pace at which a condition is looked at"),
+    ("edge/node/tests/edge/chaos.rs", "how long faults last and the pace of users, drawn from the seed"),
+    ("edge/node/tests/edge/rig.rs", "the pace at which a condition is looked at"),
     ("bench/src/consensus/load.rs", "the stall that is to be measured"),
     ("functions/tests/transfer.rs", "how far apart kills are, and how soon people try again"),
 ];
@@ -109,7 +109,8 @@ fn tree_with(file: &str, text: &str) -> TempDir {
     }
     put("client/src/core/mod.rs", "const TEXT: &str = \"std::net println! Instant\";\n");
     put("cache/core/src/lib.rs", "//! A core.\n");
-    put("edge/src/lib.rs", "//! A core.\n");
+    put("edge/core/src/lib.rs", "//! A core.\n");
+    put("node/engine/src/lib.rs", "//! A core.\n");
     put(file, text);
     root
 }

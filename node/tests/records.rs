@@ -11,7 +11,7 @@ mod backup;
 mod deletion;
 #[path = "records/moves.rs"]
 mod moves;
-#[path = "../../objects/tests/support/s3.rs"]
+#[path = "../objects/tests/support/s3.rs"]
 mod s3;
 #[path = "records/stats.rs"]
 mod stats;

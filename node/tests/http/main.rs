@@ -1,4 +1,4 @@
-//! The HTTP API of the real program, with curl as its client. Every answer is held to `http/openapi.json`.
+//! The HTTP API of the real program, with curl as its client. Every answer is held to `node/http/openapi.json`.
 
 #![allow(clippy::unwrap_used, clippy::print_stderr, reason = "helpers of tests are tests")]
 

@@ -10,8 +10,8 @@ use serde_json::Value;
 use crate::scrape::{Port, Scrape, start, until};
 use crate::support::{On, folder, run, skipped, text, tool};
 
-const DASHBOARD: &str = include_str!("../../../dashboards/flexlog.json");
-const ALERTS: &str = include_str!("../../../dashboards/alerts.yml");
+const DASHBOARD: &str = include_str!("../../../packaging/dashboards/flexlog.json");
+const ALERTS: &str = include_str!("../../../packaging/dashboards/alerts.yml");
 const MANUAL: &str = include_str!("../../../docs/MONITORING.md");
 
 /// Two shards have all kinds of series, links too.

@@ -7,7 +7,7 @@ use std::process::Command;
 
 use super::{skipped, tool};
 
-const RELEASED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/ae97ad9");
+const RELEASED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../testing/released/ae97ad9");
 
 pub fn released(file: &str) -> PathBuf {
     Path::new(RELEASED).join(file)

@@ -11,12 +11,12 @@ use flexlog_node::embedded::{Embedded, Options};
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::{NamedTempFile, TempDir};
 
-pub const APPS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../bench/edge/apps.wasm");
+pub const APPS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../bench/edge/apps.wasm");
 pub const ANY: &str = "127.0.0.1:0";
 
 /// The committed module, or one that was built anew.
 pub fn hotel() -> String {
-    let committed = concat!(env!("CARGO_MANIFEST_DIR"), "/../examples/hotel/hotel.wasm");
+    let committed = concat!(env!("CARGO_MANIFEST_DIR"), "/../../examples/hotel/hotel.wasm");
     std::env::var("FLEXLOG_HOTEL").unwrap_or_else(|_| committed.to_owned())
 }
 
