@@ -300,7 +300,7 @@ impl Pending {
     /// After `Ok` the records get their numbers and become readable even if this process and any sequencers die, as long as one of
     /// those replicas keeps its store and stays in the shard's view until then. Do not append them again, even if waiting for the
     /// number fails with an unknown outcome. They have no place in the order yet: a read may miss them, and what another client
-    /// appends later may come before them. `docs/API.md` has the promise in full.
+    /// appends later may come before them. `docs/develop/appends.md` has the promise in full.
     ///
     /// It waits for the number where the replicas cannot promise that: for a conditional append, while the shard changes its view
     /// or its leader, after half a minute without an append to the shard, and with replicas of an earlier release.

@@ -1,4 +1,4 @@
-//! What `--json` prints is what docs/JSON.md says: its commands are run as they stand there. Programs rely on each field, so
+//! What `--json` prints is what docs/reference/json.md says: its commands are run as they stand there. Programs rely on each field, so
 //! none of them goes, from there or from the output.
 
 #![allow(clippy::unwrap_used, clippy::print_stderr, reason = "tests")]
@@ -12,7 +12,7 @@ use std::process::Command;
 use serde_json::{Deserializer, Value};
 use support::{BINARY, On, Server, folder, run, text, turn};
 
-const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/JSON.md");
+const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/json.md");
 
 /// The commands of the page, each with the objects that it prints there.
 fn examples(page: &str) -> Vec<(&str, Vec<Value>)> {
@@ -40,7 +40,7 @@ fn compare(at: &str, told: &Value, found: &Value) {
                 compare(&format!("{at}.{name}"), told, found);
             }
             let new = found.keys().find(|name| !told.contains_key(*name));
-            assert_eq!(new, None, "docs/JSON.md does not say it of {at}");
+            assert_eq!(new, None, "docs/reference/json.md does not say it of {at}");
         }
         (Value::Array(told), Value::Array(found)) => {
             if let Some(told) = told.first() {

@@ -1,4 +1,4 @@
-"""docs/PYTHON.md, run as it is written."""
+"""docs/start/python.md, run as it is written."""
 
 import os
 import re
@@ -8,7 +8,7 @@ from pathlib import Path
 
 from nodes import up
 
-PAGE = Path(__file__).parents[2] / "docs" / "PYTHON.md"
+PAGE = Path(__file__).parents[2] / "docs" / "start" / "python.md"
 
 
 def test_the_examples_print_what_stands_below_them(tmp_path: Path) -> None:

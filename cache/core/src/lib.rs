@@ -1,5 +1,5 @@
 //! The protocol of a causal cache, after SwiftCloud (Middleware 2015): its data types, its messages, and the state machines of a
-//! [`cache`] and, with the feature `site`, of a site. `docs/CACHE-PROTOCOL.md` has the rules.
+//! [`cache`] and, with the feature `site`, of a site. `docs/internals/cache-protocol.md` has the rules.
 //!
 //! Nothing here has a clock, a socket, a thread or chance. The Rust client, the npm package and the simulator drive the same code.
 

@@ -1,7 +1,7 @@
 //! Naive versions of the rules, which the simulator plants to show that it finds them. Without the feature `mistakes` they are not
 //! compiled in.
 
-/// A mistake, by the number of the execution in `docs/CACHE-PROTOCOL.md` that it fails. The numbers that are missing here are
+/// A mistake, by the number of the execution in `docs/internals/cache-protocol.md` that it fails. The numbers that are missing here are
 /// mistakes of what drives a core.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Mistake {

@@ -2,7 +2,7 @@
 //! snapshots and saves, on modelled logs, disks and networks. After each step it compares them with a naive reference model.
 //!
 //! A seed decides all: the faults, the workload and each delay. After the faults all heals, and must converge. A [`Plant`] makes a
-//! core or a driver commit one of the mistakes of `docs/CACHE-PROTOCOL.md`, to show that the simulator finds it.
+//! core or a driver commit one of the mistakes of `docs/internals/cache-protocol.md`, to show that the simulator finds it.
 
 mod acts;
 mod clients;

@@ -1,4 +1,4 @@
-//! The naive versions of the 33 executions in `docs/CACHE-PROTOCOL.md`: mistakes of the cores, and of what drives them.
+//! The naive versions of the 33 executions in `docs/internals/cache-protocol.md`: mistakes of the cores, and of what drives them.
 
 use flexlog_cache_core::mistake::Mistake;
 

@@ -1,7 +1,7 @@
 //! The protocol of functions near their users, without clocks, sockets, threads or chance.
 //!
 //! An [`Edge`] runs a function on cached data while one message asks the [`primary`] whether that data is current. Both sides run
-//! functions through [`run::execute`], so a run is the same everywhere. `docs/EDGE-PROTOCOL.md` has the rules and their reasons.
+//! functions through [`run::execute`], so a run is the same everywhere. `docs/internals/edge-protocol.md` has the rules and their reasons.
 
 mod call;
 mod data;

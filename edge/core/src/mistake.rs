@@ -1,7 +1,7 @@
 //! Naive versions of the rules, which the simulator plants to show that it finds them. Without the feature `mistakes` they are not
 //! compiled in.
 
-/// A mistake, by the number of the execution in `docs/EDGE-PROTOCOL.md` that it fails.
+/// A mistake, by the number of the execution in `docs/internals/edge-protocol.md` that it fails.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Mistake {
     /// A key that a run reads again is taken from the cache again.

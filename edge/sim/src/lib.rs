@@ -1,7 +1,7 @@
 //! A seeded simulator of one domain: primaries, edges, users and a log, with all that can go wrong between them.
 //!
 //! Primaries and edges are the real cores. A seed draws the bounds, the calls and the faults; then all gets calm, and the domain must
-//! recover. `docs/EDGE-PROTOCOL.md` names the invariants.
+//! recover. `docs/internals/edge-protocol.md` names the invariants.
 
 mod dice;
 mod edges;

@@ -1,4 +1,4 @@
-//! Each execution of `docs/EDGE-PROTOCOL.md`: its mistake is found, and the same seed passes without it.
+//! Each execution of `docs/internals/edge-protocol.md`: its mistake is found, and the same seed passes without it.
 
 use std::time::Duration;
 

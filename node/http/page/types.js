@@ -1,4 +1,4 @@
-// What the node answers, as far as the page uses it. `openapi.json` and `docs/JSON.md` describe it. Only the type checker reads this.
+// What the node answers, as far as the page uses it. `openapi.json` and `docs/reference/json.md` describe it. Only the type checker reads this.
 
 /** @typedef {string | { base64: string }} Bytes */
 /** @typedef {{ number: string, time: string | null, data: Bytes, tags: Bytes[], traceparent?: string }} LogRecord */

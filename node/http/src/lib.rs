@@ -1,7 +1,7 @@
 //! The HTTP API of a FlexLog node, and its web page.
 //!
 //! It is a client of the log like any other: it sees nothing of the server, and passes a request's token on, so that the node alone
-//! decides what a caller may do. `openapi.json` describes the API, and `docs/HTTP.md` shows how it is used.
+//! decides what a caller may do. `openapi.json` describes the API, and `docs/reference/http.md` shows how it is used.
 //!
 //! A request goes from `server` (connections) through `front` (origin, caller, body) to its route.
 

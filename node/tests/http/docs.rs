@@ -1,4 +1,4 @@
-//! The examples of docs/HTTP.md, run as they are written.
+//! The examples of docs/reference/http.md, run as they are written.
 
 use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
@@ -16,7 +16,7 @@ fn is_like(line: &str, pattern: &str) -> bool {
 fn the_examples_print_what_the_manual_says() {
     let Some(folder) = place() else { return };
     let node = Node::up(&folder.path().join("data"), &[]);
-    let blocks = include_str!("../../../docs/HTTP.md").split("```console").skip(1);
+    let blocks = include_str!("../../../docs/reference/http.md").split("```console").skip(1);
     let examples: Vec<_> = blocks.flat_map(|block| block.split("```").next().unwrap().split("\n$ ").skip(1)).collect();
     assert!(examples.len() >= 15);
     for example in examples {

@@ -3,7 +3,7 @@
 //! `shard` is one shard: leaves that take over from one another, members that are dropped, restart and come back as
 //! learners, changes of view in doubt. `tree` is what stands above: a root, perhaps an inner position, and two leaves,
 //! any of which is replaced. Both are written from the protocol's description and share no code with the cores: what is
-//! checked is the protocol, not its implementation, which the simulator runs. `docs/MODEL.md` says what is modelled and
+//! checked is the protocol, not its implementation, which the simulator runs. `docs/internals/model.md` says what is modelled and
 //! what is left out.
 //!
 //! **Relies on** stateright, which looks at every state within the bounds. **Promises** that a model with a rule broken on

@@ -1,4 +1,4 @@
-//! The 33 executions of `docs/CACHE-PROTOCOL.md`: a seed finds the naive version of each, and passes without it.
+//! The 33 executions of `docs/internals/cache-protocol.md`: a seed finds the naive version of each, and passes without it.
 
 use flexlog_cache_core::mistake::Mistake::*;
 
