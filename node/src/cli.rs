@@ -51,10 +51,9 @@ use flexlog_client::{Client, ClientBuilder};
 use flexlog_client::{Connect, Credentials, Dialer, QuicConnector};
 use flexlog_protocol::SeqNum;
 use flexlog_protocol::limits::DEFAULT_PORT;
+use flexlog_server::files;
 
 use self::output::Output;
-pub(crate) use self::status::as_json as status_as_json;
-use crate::files;
 
 /// Why a command did not do what it was asked.
 #[derive(Debug)]

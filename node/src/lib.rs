@@ -1,26 +1,18 @@
-//! A FlexLog node: server sockets, clocks, the embedded cluster and the flexlog command.
+//! The `flexlog` command, and the public modules of [`flexlog_server`] under their released paths.
 
-mod access;
-mod archive;
-mod auxiliary;
 pub mod cli;
-pub mod embedded;
-pub mod engine;
-mod error;
-mod files;
-mod http;
-pub mod links;
-pub mod metrics;
-mod options;
-mod pipe;
-pub mod process;
-mod retention;
-mod rollback;
-mod server;
-mod start;
-mod stores;
-mod telemetry;
-mod threads;
-mod trace;
-mod transport;
-mod writer;
+
+pub use flexlog_server::{engine, links, metrics};
+
+/// A cluster in one process.
+pub mod embedded {
+    pub use flexlog_server::embedded::{
+        AgesError, DEFAULT_REPLICAS, Embedded, MIN_SEGMENT_BYTES, Options, Ready, SsdPlace, StartError, run,
+        suitable_shards,
+    };
+}
+
+/// One process of a cluster, as the topology file describes it: a sequencer, a standby or a replica.
+pub mod process {
+    pub use flexlog_server::process::{Options, ProcessRole, Ready, What, replace, run, run_together};
+}

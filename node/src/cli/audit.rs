@@ -1,14 +1,14 @@
 //! `flexlog audit`: the audit logs of all processes, merged by time.
 
 use clap::Args;
+use flexlog_server::access::audit::{Entry, MAX_ENTRIES, Query, time_text};
+use flexlog_server::access::command::Command;
 use jiff::Timestamp;
 use serde_json::json;
 
 use super::moment::{self, Moment};
 use super::rights::{self, Processes};
 use super::{CONNECT_TIMEOUT, Common, Stop, amount, count, note};
-use crate::access::audit::{Entry, MAX_ENTRIES, Query, time_text};
-use crate::access::command::Command;
 
 /// Arguments of `flexlog audit`.
 #[derive(Args)]

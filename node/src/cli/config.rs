@@ -5,15 +5,15 @@
 use std::path::PathBuf;
 
 use clap::Subcommand;
+use flexlog_server::access::exposure::{ModeOption, is_loopback};
+use flexlog_server::process::built_without;
+use flexlog_server::rollback::check_folder;
 use flexlog_tree_config::access::AccessMode;
 use flexlog_tree_config::topology::{Device, MetadataPlace, Sequencer, Shard, Topology, TopologyError, Transport};
 use serde_json::{Value, json};
 
 use super::output::{Output, object};
 use super::{Stop, count};
-use crate::access::exposure::{ModeOption, is_loopback};
-use crate::process::built_without;
-use crate::rollback::check_folder;
 
 /// Arguments of `flexlog config`.
 #[derive(Subcommand)]

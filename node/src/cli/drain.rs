@@ -2,11 +2,11 @@
 
 use clap::Args;
 use flexlog_admin::{Cluster, drain};
+use flexlog_server::process::ProcessRole;
 use serde_json::json;
 
 use super::process::named::role_of;
 use super::{Common, Stop};
-use crate::process::ProcessRole;
 
 /// Arguments of `flexlog drain`.
 #[derive(Args)]

@@ -7,13 +7,13 @@ use std::sync::Arc;
 use clap::Args;
 use flexlog_client::ClientBuilder;
 use flexlog_http::Config;
+use flexlog_server::access::exposure::HttpDoor;
+use flexlog_server::error::not_listening;
+use flexlog_server::http::{ClusterStatus, Entrance, Gateway, Port};
 use rustls::ServerConfig;
 use tokio::sync::SetOnce;
 
 use super::{Stop, address};
-use crate::access::exposure::HttpDoor;
-use crate::error::not_listening;
-use crate::http::{Entrance, Gateway, Port};
 
 /// The default port is so far above the node's own, so that nodes on neighbouring ports do not meet.
 const PORT_OFFSET: u16 = 1000;
@@ -82,7 +82,8 @@ impl HttpArgs {
             None => listen_by_default(own, others)?,
         };
         let entrance = Arc::new(SetOnce::new());
-        let mut config = Config::new(Arc::new(Gateway { builder, entrance: Arc::clone(&entrance) }));
+        let status: ClusterStatus = |client, builder| Box::pin(super::status::as_json(client, builder));
+        let mut config = Config::new(Arc::new(Gateway { builder, entrance: Arc::clone(&entrance), status }));
         config.hosts.clone_from(&self.hosts);
         config.tls = self.certificate.as_deref().map(tls).transpose()?;
         let line = format!("{} {}", if config.tls.is_some() { "https" } else { "http" }, listener.local_addr()?);

@@ -9,6 +9,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use clap::{Args, ValueEnum};
+use flexlog_server::telemetry::Exporter;
 use tracing::callsite::Identifier;
 use tracing::{Event, Level, Subscriber};
 use tracing_subscriber::EnvFilter;
@@ -18,7 +19,6 @@ use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields};
 use tracing_subscriber::registry::LookupSpan;
 
 use super::note;
-use crate::telemetry::Exporter;
 
 /// openraft logs each message that is lost as an error. What an operator should know of that, the voters log themselves.
 const DEFAULT_FILTER: &str = "warn,openraft=off";

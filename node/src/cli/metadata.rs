@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
+use flexlog_server::process::{Options, Voters};
 use flexlog_tree_config::raft::{self, Role, VoterStatus};
 use flexlog_tree_config::record::Voter;
 use flexlog_tree_config::topology::Topology;
@@ -14,7 +15,6 @@ use serde_json::json;
 
 use super::process::named::role_of;
 use super::{Stop, note};
-use crate::process::{Options, Voters};
 
 /// How long `apply` waits for all voters to have a copy, and how often it asks.
 const APPLY_WITHIN: Duration = Duration::from_secs(30);

@@ -8,14 +8,14 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 use flexlog_client::Client;
 use flexlog_protocol::{ReplicaId, SeqNum};
+use flexlog_server::http::Entrance;
+use flexlog_server::process::{self, Options, ProcessRole, Ready};
 use flexlog_tree_config::topology::Topology;
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::http::{Http, HttpArgs};
 use super::output::announce;
 use super::{Stop, log};
-use crate::http::Entrance;
-use crate::process::{self, Options, ProcessRole, Ready};
 
 /// Where the cluster is described.
 #[derive(Args)]

@@ -6,16 +6,16 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum};
 use flexlog_client::{Client, ClientBuilder, Failure, StatusError};
+use flexlog_server::access::command::{Command, Prepared, Standing};
+use flexlog_server::access::exposure::HttpDoor;
+use flexlog_server::access::secret;
+use flexlog_server::embedded::Security;
 use flexlog_tree_config::access::{ADMIN, ANYONE, AccessMode, Change, Policy};
 use serde::de::DeserializeOwned;
 use serde_json::json;
 
 use super::token::Delivery;
 use super::{CONNECT_TIMEOUT, Common, Stop, note, role, status};
-use crate::access::command::{Command, Prepared, Standing};
-use crate::access::exposure::HttpDoor;
-use crate::access::secret;
-use crate::embedded::Security;
 
 /// How long one of the cluster's other processes may take to connect.
 const OTHERS_TIMEOUT: Duration = Duration::from_secs(2);
@@ -88,7 +88,7 @@ impl SecurityArgs {
         #[cfg(feature = "quic")]
         if let Some(folder) = &self.certs {
             let credentials = flexlog_client::Credentials::load(&super::absolute(folder), "root")?;
-            return Ok(Security { transport: crate::transport::Transport::Quic(credentials), ..security });
+            return Ok(Security { transport: flexlog_server::transport::Transport::Quic(credentials), ..security });
         }
         Ok(security)
     }

@@ -4,13 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU64;
 
 use clap::{Args, Subcommand};
+use flexlog_server::access::audit::roles_text;
 use flexlog_tree_config::access::{Change, Limit, Role, Subject};
 use flexlog_tree_config::amount;
 use serde_json::json;
 
 use super::amount::of_bytes;
 use super::{Common, Stop, rights};
-use crate::access::audit::roles_text;
 
 /// Commands of `flexlog role`.
 #[derive(Subcommand)]

@@ -4,14 +4,14 @@ use std::num::NonZeroU64;
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
+use flexlog_server::access::{secret, unix_now};
+use flexlog_server::rollback::is_missing;
 use flexlog_tree_config::access::{Change, TokenRecord, token_id};
 use flexlog_tree_config::amount;
 use jiff::Timestamp;
 use serde_json::json;
 
 use super::{Common, Stop, note, rights};
-use crate::access::{secret, unix_now};
-use crate::rollback::is_missing;
 
 /// Commands of `flexlog token`.
 #[derive(Subcommand)]

@@ -9,15 +9,15 @@ use flexlog_objects::Location;
 use flexlog_protocol::limits::{
     AREA_LIMIT_BYTES, AUX_CACHE_BYTES, CACHE_BYTES, DEFAULT_PORT, MAX_LOCAL_SHARDS, SCRUB_MIB_S, SEGMENT_BYTES,
 };
+use flexlog_server::embedded::{self, Options, Ready, SsdPlace};
+use flexlog_server::http::{Entrance, Local};
+use flexlog_server::options::SSD_LIMIT_BYTES;
 use flexlog_storage_pm::device::DeviceKind;
 
 use super::http::HttpArgs;
 use super::output::{announce, things_to_try};
 use super::process::stopped;
 use super::{Stop, absolute, address, amount, count, log};
-use crate::embedded::{self, Options, Ready, SsdPlace};
-use crate::http::{Entrance, Local};
-use crate::options::SSD_LIMIT_BYTES;
 
 /// Arguments of `flexlog up`.
 #[derive(Args)]

@@ -3,13 +3,13 @@
 //! Exit codes: 0 all is well, 1 there are faults, 2 the folder could not be read.
 
 use clap::Args;
+use flexlog_server::archive::Archives;
 use flexlog_storage_pm::inspect::{self, ColorReport, Report};
 use serde_json::{Value, json};
 
 use super::Stop;
 use super::inspect::{Folders, color_json, finding_json, numbers_json, unreadable};
 use super::output::{Output, object};
-use crate::archive::Archives;
 
 /// Arguments of `flexlog verify`.
 #[derive(Args)]

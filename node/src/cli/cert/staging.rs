@@ -6,8 +6,9 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
+use flexlog_server::rollback::check_folder;
+
 use super::super::Stop;
-use crate::rollback::check_folder;
 
 /// What a file was: its bytes and its mode.
 type Before = (Vec<u8>, u32);

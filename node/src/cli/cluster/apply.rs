@@ -5,12 +5,12 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use flexlog_server::process::{Apply, Options, StepError};
 use flexlog_tree_config::plan::Step;
 use flexlog_tree_config::topology::Topology;
 
 use crate::cli::process::named::role_of;
 use crate::cli::{Stop, amount, count, note};
-use crate::process::{Apply, Options, StepError};
 
 /// How often a step that waits is tried, and after how long it says what for.
 const TRY_EVERY: Duration = Duration::from_millis(100);

@@ -10,6 +10,7 @@ use clap::Args;
 use flexlog_protocol::transfer::Phase;
 use flexlog_protocol::{ClusterId, ShardId};
 use flexlog_replica::Replica;
+use flexlog_server::stores;
 use flexlog_storage_pm::inspect::{self, Superblock};
 use flexlog_tree_config::metadata::MAX_PAGE;
 use flexlog_tree_config::operations::{self, Tree};
@@ -19,7 +20,6 @@ use flexlog_tree_config::{Embedded, Metadata};
 use crate::cli::inspect::Folders;
 use crate::cli::output::Output;
 use crate::cli::{Stop, absolute, count};
-use crate::stores;
 
 const GIVEN_UP: &str = "given up, since only the newest metadata has it:
   the names of colors that were created after the copy, and such colors without records

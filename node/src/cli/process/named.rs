@@ -2,10 +2,10 @@
 
 use clap::Args;
 use flexlog_protocol::ReplicaId;
+use flexlog_server::process::ProcessRole;
 
 use super::FileArgs;
 use crate::cli::Stop;
-use crate::process::ProcessRole;
 
 /// Arguments of `flexlog run`.
 #[derive(Args)]

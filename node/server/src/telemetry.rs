@@ -77,7 +77,7 @@ fn emit(span: Span) {
 }
 
 /// Sends spans for as long as it lives, and the last ones when it is dropped.
-pub(crate) struct Exporter {
+pub struct Exporter {
     stop: Option<oneshot::Sender<()>>,
     /// Disconnected when the thread has ended.
     ended: std::sync::mpsc::Receiver<()>,
@@ -88,7 +88,7 @@ impl Exporter {
     ///
     /// # Errors
     /// What is wrong with the environment, or the machine.
-    pub(crate) fn start() -> Result<Option<Self>, String> {
+    pub fn start() -> Result<Option<Self>, String> {
         let Some(settings) = Settings::read(|name| std::env::var(name).ok())? else { return Ok(None) };
         let collector = Collector::new(settings)?;
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();

@@ -205,7 +205,7 @@ type Log<'a> = (&'a Path, &'a Replica);
 /// What the metadata lacks of what the logs of a shard's replicas say, in words, and the folder of one that does. A view and a
 /// color are in the metadata before any log has them, and never leave it; so it is an earlier copy, or another one, that lacks
 /// them.
-pub(crate) async fn lacking<'a>(
+pub async fn lacking<'a>(
     metadata: &dyn Metadata,
     shard: ShardId,
     logs: &[Log<'a>],
@@ -228,7 +228,7 @@ pub(crate) async fn lacking<'a>(
 }
 
 /// The colors of the logs that the metadata does not have on this shard.
-pub(crate) async fn nameless_colors<'a>(
+pub async fn nameless_colors<'a>(
     metadata: &dyn Metadata,
     shard: ShardId,
     logs: &[Log<'a>],
@@ -252,7 +252,7 @@ pub(crate) async fn nameless_colors<'a>(
 }
 
 /// The colors that the metadata has as being filled, and that are open by the logs. To give their transfers up would delete them.
-pub(crate) async fn filled_colors(metadata: &dyn Metadata, logs: &[Log<'_>]) -> Result<Vec<Color>, OperationError> {
+pub async fn filled_colors(metadata: &dyn Metadata, logs: &[Log<'_>]) -> Result<Vec<Color>, OperationError> {
     let transfers = operations::cluster(metadata).await?.map(|cluster| cluster.transfers()).unwrap_or_default();
     let is_open = |to: &Color| {
         logs.iter().any(|(_, core)| core.phase(*to) == Phase::Open && core.numbered_colors().any(|color| color == *to))
@@ -261,7 +261,7 @@ pub(crate) async fn filled_colors(metadata: &dyn Metadata, logs: &[Log<'_>]) -> 
 }
 
 /// Gives the metadata what it lacks of the logs.
-pub(crate) async fn rebuild(metadata: &dyn Metadata, shard: ShardId, logs: &[Log<'_>]) -> Result<(), OperationError> {
+pub async fn rebuild(metadata: &dyn Metadata, shard: ShardId, logs: &[Log<'_>]) -> Result<(), OperationError> {
     for (_, core) in logs {
         if let Some(view) = core.view() {
             operations::trust_view(metadata, shard, view).await?;

@@ -11,6 +11,7 @@ use flexlog_client::{Client, ClientBuilder, ClientConnection, Connect, ConnectEr
 use flexlog_http::{Config, Node, Problem};
 use flexlog_protocol::api::Failure;
 use flexlog_protocol::net::in_process::Connector;
+use futures::future::BoxFuture;
 use tokio::sync::SetOnce;
 use tokio::time::timeout;
 
@@ -22,14 +23,19 @@ use crate::threads::Threads;
 const START_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How the port reaches the log.
-pub(crate) struct Gateway {
-    pub(crate) builder: ClientBuilder,
+pub struct Gateway {
+    pub builder: ClientBuilder,
     /// Set when the node is ready: by then it has checked that the port may be where it is.
-    pub(crate) entrance: Arc<SetOnce<Entrance>>,
+    pub entrance: Arc<SetOnce<Entrance>>,
+    pub status: ClusterStatus,
 }
 
+/// Collects the status of the whole cluster as JSON. The client is connected to this process, and the builder connects
+/// to the others.
+pub type ClusterStatus = for<'a> fn(&'a Client, ClientBuilder) -> BoxFuture<'a, Result<serde_json::Value, Problem>>;
+
 /// Where clients of the port connect.
-pub(crate) enum Entrance {
+pub enum Entrance {
     InProcess(Local),
     /// The process's own addresses.
     At(Vec<String>),
@@ -37,11 +43,11 @@ pub(crate) enum Entrance {
 
 /// A cluster in this process, under the address at which others reach it.
 #[derive(Clone)]
-pub(crate) struct Local {
-    pub(crate) connector: Connector,
-    pub(crate) address: SocketAddr,
+pub struct Local {
+    pub connector: Connector,
+    pub address: SocketAddr,
     /// Of a cluster that asks others for certificates while rights are off. Callers of the port have none.
-    pub(crate) needs_rights: Option<Arc<Access>>,
+    pub needs_rights: Option<Arc<Access>>,
 }
 
 #[async_trait]
@@ -76,7 +82,7 @@ impl Node for Gateway {
     }
 
     async fn status(&self, client: &Client, token: Option<&str>) -> Result<serde_json::Value, Problem> {
-        crate::cli::status_as_json(client, self.builder(token)).await
+        (self.status)(client, self.builder(token)).await
     }
 
     fn admits_append(&self, token: Option<&str>, color: &str) -> Result<(), Problem> {
@@ -86,10 +92,10 @@ impl Node for Gateway {
 }
 
 /// A port that is served. It stops when this is dropped.
-pub(crate) struct Port(Threads<()>);
+pub struct Port(Threads<()>);
 
 impl Port {
-    pub(crate) fn start(listener: TcpListener, mut config: Config) -> Result<Self, StartError> {
+    pub fn start(listener: TcpListener, mut config: Config) -> Result<Self, StartError> {
         config.routes = crate::metrics::router().merge(flexlog_http::page::router());
         let mut thread = Threads::new(1);
         thread.spawn("http".to_owned(), async move |life| {
@@ -103,7 +109,7 @@ impl Port {
     }
 
     /// Waits for `stopped`, then for the requests that are open: they need the node, which stops next.
-    pub(crate) async fn until(mut self, stopped: impl Future<Output = ()>) {
+    pub async fn until(mut self, stopped: impl Future<Output = ()>) {
         let failure = async {
             if let Err(error) = self.0.next_ready().await {
                 tracing::error!(%error, "HTTP is not served any more: start the process again");

@@ -24,11 +24,11 @@ const TIMEOUT: Duration = Duration::from_secs(4);
 const ATTEMPTS: u32 = 2;
 
 /// The archive of all stores of a process.
-pub(crate) struct Archives(Objects);
+pub struct Archives(Objects);
 
 impl Archives {
     /// Sends nothing: an archive that is away keeps nothing from starting.
-    pub(crate) fn open(address: &str) -> Result<Self, Error> {
+    pub fn open(address: &str) -> Result<Self, Error> {
         let settings = Settings { timeout: TIMEOUT, attempts: ATTEMPTS, ..Settings::from_env() };
         Objects::open_with(&Location::parse(address)?, &settings).map(Self)
     }
@@ -45,7 +45,7 @@ impl Archives {
     }
 
     /// The part that is one store's.
-    pub(crate) fn of_store(&self, Owner { cluster, replica }: Owner, store: StoreId) -> Arc<dyn Archive> {
+    pub fn of_store(&self, Owner { cluster, replica }: Owner, store: StoreId) -> Arc<dyn Archive> {
         Arc::new(OfStore { objects: self.0.clone(), prefix: format!("{}/replica-{replica}/{}/", cluster.0, store.0) })
     }
 

@@ -154,7 +154,7 @@ fn other_folder(source: &io::Error) -> &'static str {
 }
 
 /// What to look at where an address cannot be listened on; `in_use`: where another process does.
-pub(crate) fn not_listening<'a>(source: &io::Error, in_use: &'a str) -> &'a str {
+pub fn not_listening<'a>(source: &io::Error, in_use: &'a str) -> &'a str {
     match source.kind() {
         io::ErrorKind::AddrInUse => in_use,
         io::ErrorKind::PermissionDenied => "Ports below 1024 are for the administrator.",

@@ -28,7 +28,7 @@ const WARN_EVERY: Duration = Duration::from_secs(86_400);
 
 /// How connections are made.
 #[derive(Clone, Debug)]
-pub(crate) enum Transport {
+pub enum Transport {
     Tcp,
     #[cfg(feature = "quic")]
     Quic(Credentials),

@@ -32,12 +32,12 @@ fn draw(mark: &str) -> io::Result<String> {
 }
 
 /// A new token.
-pub(crate) fn new_token() -> io::Result<String> {
+pub fn new_token() -> io::Result<String> {
     draw(TOKEN_MARK)
 }
 
 /// What the metadata keeps of a token.
-pub(crate) fn hash(secret: &[u8]) -> String {
+pub fn hash(secret: &[u8]) -> String {
     hex(digest(&SHA256, secret).as_ref())
 }
 
@@ -47,7 +47,7 @@ pub(crate) fn fingerprint(bytes: &[u8]) -> u64 {
 }
 
 /// Writes a secret to a new file that only its owner can read. The file is whole or not there.
-pub(crate) fn write_new(path: &Path, secret: &str) -> io::Result<()> {
+pub fn write_new(path: &Path, secret: &str) -> io::Result<()> {
     let draft = path.with_file_name(format!(".{}", Uuid::new_v4()));
     let mut file = File::options().write(true).create_new(true).mode(0o600).open(&draft)?;
     let linked = writeln!(file, "{secret}").and_then(|()| file.sync_all()).and_then(|()| fs::hard_link(&draft, path));

@@ -21,13 +21,13 @@ pub(crate) struct Rollback {
 }
 
 /// Whether there is nothing of this name. What cannot be looked at may be there.
-pub(crate) fn is_missing(path: &Path) -> bool {
+pub fn is_missing(path: &Path) -> bool {
     fs::symlink_metadata(path).is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
 }
 
 /// Whether a folder can be there, or be made, as far as its name says. A shell puts nothing in for `~` in `--dir=~/data`, and
 /// nothing does in a file: a folder of that name was not meant.
-pub(crate) fn check_folder(path: &Path) -> Result<(), StartError> {
+pub fn check_folder(path: &Path) -> Result<(), StartError> {
     let is_unfilled = |name: &OsStr| {
         let name = name.to_string_lossy();
         name == "~" || name.starts_with('$') || name.trim().is_empty()

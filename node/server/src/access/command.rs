@@ -8,7 +8,7 @@ use super::audit::Query;
 /// A command. Each says what its reply is.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub(crate) enum Command {
+pub enum Command {
     /// [`Standing`]. For everybody.
     Show,
     /// The version of the policy that the process goes by, once that is this one or after a while. For everybody.
@@ -25,18 +25,18 @@ pub(crate) enum Command {
 
 /// Who the caller is.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(crate) struct Standing {
-    pub(crate) is_on: bool,
-    pub(crate) principal: String,
+pub struct Standing {
+    pub is_on: bool,
+    pub principal: String,
     /// Each with its prefix.
-    pub(crate) roles: Vec<(String, Role)>,
+    pub roles: Vec<(String, Role)>,
 }
 
 /// A process that is ready for rights.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(crate) struct Prepared {
+pub struct Prepared {
     /// The file of its node key.
-    pub(crate) key_file: String,
+    pub key_file: String,
     /// Of that key, where the processes know each other by it.
-    pub(crate) fingerprint: Option<u64>,
+    pub fingerprint: Option<u64>,
 }

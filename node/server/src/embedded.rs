@@ -24,7 +24,8 @@ use tokio::task::spawn_local;
 use uuid::Uuid;
 
 use self::folder::Folder;
-pub(crate) use self::security::Security;
+#[doc(hidden)]
+pub use self::security::Security;
 use crate::access::Access;
 use crate::access::caller::Credential;
 pub use crate::error::StartError;
@@ -87,7 +88,8 @@ pub async fn run(
 }
 
 /// As [`run`], with the rights and the transport that `security` says.
-pub(crate) async fn run_secured(
+#[doc(hidden)]
+pub async fn run_secured(
     options: Options,
     security: Security,
     ready: impl FnOnce(Ready),

@@ -27,7 +27,7 @@ const FILES: usize = 4;
 const CHANGES: &str = "changes";
 const REQUESTS: &str = "requests";
 /// The most entries of one reply. So many fit into a frame.
-pub(crate) const MAX_ENTRIES: usize = 5000;
+pub const MAX_ENTRIES: usize = 5000;
 
 /// Who has asked.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -48,7 +48,7 @@ impl Who {
 /// What rights and limits have said to a request. One that was allowed may have failed for another reason.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub(crate) enum Outcome {
+pub enum Outcome {
     Allowed,
     Denied,
     Unauthenticated,
@@ -73,38 +73,38 @@ struct Sum {
 
 /// A line of the log.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(crate) struct Entry {
+pub struct Entry {
     /// Of the first request, in UTC and of a fixed width, so that texts are ordered as times are.
-    pub(crate) time: String,
-    pub(crate) process: String,
-    pub(crate) principal: String,
-    pub(crate) token: Option<String>,
-    pub(crate) from: Option<String>,
-    pub(crate) action: String,
-    pub(crate) color: Option<String>,
-    pub(crate) outcome: Outcome,
+    pub time: String,
+    pub process: String,
+    pub principal: String,
+    pub token: Option<String>,
+    pub from: Option<String>,
+    pub action: String,
+    pub color: Option<String>,
+    pub outcome: Outcome,
     /// Requests; of appends also their records and bytes.
-    pub(crate) count: u64,
-    pub(crate) records: u64,
-    pub(crate) bytes: u64,
+    pub count: u64,
+    pub records: u64,
+    pub bytes: u64,
     /// Of the last request.
-    pub(crate) detail: Option<String>,
+    pub detail: Option<String>,
 }
 
 /// As [`Entry::time`].
-pub(crate) fn time_text(time: Timestamp) -> String {
+pub fn time_text(time: Timestamp) -> String {
     format!("{time:.3}")
 }
 
 /// Which entries are wanted.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Query {
+pub struct Query {
     /// As [`Entry::time`].
-    pub(crate) since: Option<String>,
-    pub(crate) principal: Option<String>,
-    pub(crate) only_refused: bool,
+    pub since: Option<String>,
+    pub principal: Option<String>,
+    pub only_refused: bool,
     /// The newest so many, at most [`MAX_ENTRIES`].
-    pub(crate) last: usize,
+    pub last: usize,
 }
 
 impl Query {
@@ -257,7 +257,7 @@ impl Audit {
 }
 
 /// Roles as they are typed.
-pub(crate) fn roles_text<'a>(roles: impl IntoIterator<Item = &'a Role>) -> String {
+pub fn roles_text<'a>(roles: impl IntoIterator<Item = &'a Role>) -> String {
     roles.into_iter().map(Role::to_string).collect::<Vec<_>>().join(",")
 }
 

@@ -31,8 +31,10 @@ use flexlog_tree_config::{Metadata, Value};
 use uuid::Uuid;
 
 pub use self::ProcessRole as What;
-pub(crate) use self::apply::{Apply, StepError};
-pub(crate) use self::voters::Voters;
+#[doc(hidden)]
+pub use self::apply::{Apply, StepError};
+#[doc(hidden)]
+pub use self::voters::Voters;
 use crate::access::exposure::{Exposure, HttpDoor, ModeOption, is_loopback};
 use crate::access::secret::NodeKey;
 use crate::access::{Access, Setup};
@@ -112,7 +114,8 @@ pub async fn run(
 }
 
 /// As [`run`], in a process that also serves HTTP.
-pub(crate) async fn run_behind(
+#[doc(hidden)]
+pub async fn run_behind(
     http: Option<HttpDoor>,
     options: Options,
     ready: impl FnOnce(Ready),
@@ -156,7 +159,8 @@ pub async fn run_together(
 }
 
 /// As [`run_together`], in a process that also serves HTTP.
-pub(crate) async fn run_together_behind(
+#[doc(hidden)]
+pub async fn run_together_behind(
     http: Option<HttpDoor>,
     all: Vec<Options>,
     mut ready: impl FnMut(Ready),
@@ -475,7 +479,8 @@ impl<'a> Process<'a> {
 }
 
 /// The error says what the topology has instead.
-pub(crate) fn name_and_address(topology: &Topology, role: &ProcessRole) -> Result<(String, String), String> {
+#[doc(hidden)]
+pub fn name_and_address(topology: &Topology, role: &ProcessRole) -> Result<(String, String), String> {
     let file = topology.file.display();
     let sequencer = |name: &str| {
         topology.sequencer(name).ok_or_else(|| {
@@ -505,7 +510,8 @@ pub(crate) fn name_and_address(topology: &Topology, role: &ProcessRole) -> Resul
 }
 
 /// The topology `needs` a feature that this build lacks.
-pub(crate) fn built_without(topology: &Topology, needs: &str, feature: &str) -> StartError {
+#[doc(hidden)]
+pub fn built_without(topology: &Topology, needs: &str, feature: &str) -> StartError {
     let file = topology.file.display();
     StartError::Topology(format!(
         "{file} {needs}, and this program was built without: build it with the feature {feature}"

@@ -27,7 +27,8 @@ const MOVE_TRIES: usize = 3;
 
 /// Why a step is not done.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum StepError {
+#[doc(hidden)]
+pub enum StepError {
     /// It waits for something; the text says what, and what the operator can do.
     #[error("{0}")]
     Waiting(String),
@@ -41,7 +42,7 @@ pub(crate) enum StepError {
 
 impl StepError {
     /// Whether the step is to be tried again.
-    pub(crate) fn passes(&self) -> bool {
+    pub fn passes(&self) -> bool {
         match self {
             Self::Waiting(_) => true,
             Self::Metadata(error) | Self::Start(StartError::Operation(error)) => is_transient(error),
@@ -52,15 +53,17 @@ impl StepError {
 }
 
 /// A cluster and the file that it is to follow. Asks with the certificate of the process that the options name.
-pub(crate) struct Apply<'a> {
+#[doc(hidden)]
+pub struct Apply<'a> {
     options: &'a Options,
     topology: &'a Topology,
     metadata: Arc<dyn Metadata>,
     cluster: Cluster,
 }
 
+#[doc(hidden)]
 impl<'a> Apply<'a> {
-    pub(crate) async fn connect(options: &'a Options) -> Result<Self, StepError> {
+    pub async fn connect(options: &'a Options) -> Result<Self, StepError> {
         let (process, topology) = (Process::find(options)?, &options.topology);
         let builder = Client::builder().connect_timeout(CONNECT_TIMEOUT);
         let builder = builder.dialer(NodeDialer::new(process.transport.clone(), process.key()));
@@ -76,7 +79,7 @@ impl<'a> Apply<'a> {
     }
 
     /// The steps; or all that cannot be done.
-    pub(crate) async fn plan(&self) -> Result<Result<Vec<Step>, Vec<String>>, StepError> {
+    pub async fn plan(&self) -> Result<Result<Vec<Step>, Vec<String>>, StepError> {
         let metadata = &*self.metadata;
         let cluster =
             operations::cluster(metadata).await?.ok_or(OperationError::Missing(flexlog_tree_config::Key::Cluster))?;
@@ -91,7 +94,7 @@ impl<'a> Apply<'a> {
     }
 
     /// What comes before all steps. From here on the file's new processes can start, and shards that go get no new colors.
-    pub(crate) async fn begin(&self) -> Result<(), StepError> {
+    pub async fn begin(&self) -> Result<(), StepError> {
         let metadata = &*self.metadata;
         self.cluster.operate::<()>(&Operation::Prepare).await?;
         operations::allow_other_files(metadata).await?;
@@ -116,7 +119,7 @@ impl<'a> Apply<'a> {
     }
 
     /// Does a step, or as much of it as can be done now.
-    pub(crate) async fn take(&self, step: &Step) -> Result<(), StepError> {
+    pub async fn take(&self, step: &Step) -> Result<(), StepError> {
         let metadata = &*self.metadata;
         if let Step::RemoveReplica(..) | Step::RemoveShard(_) | Step::RemoveSequencer(_) = step {
             // After an interruption the voters may be named, and those that go may still vote.
@@ -172,7 +175,7 @@ impl<'a> Apply<'a> {
     }
 
     /// The file's replicas that are not in their shards' views.
-    pub(crate) async fn absent(&self) -> Result<Vec<ReplicaId>, StepError> {
+    pub async fn absent(&self) -> Result<Vec<ReplicaId>, StepError> {
         let tree = self.tree().await?;
         let absent = tree.shards.iter().flat_map(|shard| outside_view(&tree, shard.shard));
         Ok(absent.filter(|replica| self.topology.replica(*replica).is_some()).collect())

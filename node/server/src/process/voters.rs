@@ -12,13 +12,15 @@ use super::{Options, Process};
 use crate::error::StartError;
 
 /// The voters of a cluster. Asks with the certificate of the process that the options name.
-pub(crate) struct Voters<'a> {
+#[doc(hidden)]
+pub struct Voters<'a> {
     process: Process<'a>,
     locator: Arc<Locator>,
 }
 
+#[doc(hidden)]
 impl<'a> Voters<'a> {
-    pub(crate) fn of(options: &'a Options) -> Result<Self, StartError> {
+    pub fn of(options: &'a Options) -> Result<Self, StartError> {
         if options.topology.metadata != MetadataPlace::Embedded {
             let file = options.topology.file.display();
             return Err(StartError::Topology(format!("{file} keeps its metadata in etcd: use etcdctl")));
@@ -28,14 +30,14 @@ impl<'a> Voters<'a> {
     }
 
     /// Reads who the voters are. Until that has succeeded, they are taken to be those of the file.
-    pub(crate) async fn learn(&self) -> Result<(), StartError> {
+    pub async fn learn(&self) -> Result<(), StartError> {
         let cluster = operations::cluster(&*self.process.remote_metadata(&self.locator).await?).await?;
         self.locator.learn(cluster.map(|cluster| cluster.voters()).unwrap_or_default());
         Ok(())
     }
 
     /// Names the file's voters in the metadata.
-    pub(crate) async fn apply(&self) -> Result<(), StartError> {
+    pub async fn apply(&self) -> Result<(), StartError> {
         let (topology, metadata) = (self.process.topology, self.process.remote_metadata(&self.locator).await?);
         if topology.voters().is_empty() {
             return Err(StartError::Topology(format!(
@@ -51,7 +53,7 @@ impl<'a> Voters<'a> {
     }
 
     /// Whether one serves, and the others and no more vote with it.
-    pub(crate) fn all_vote(statuses: &[(Voter, Result<VoterStatus, String>)]) -> bool {
+    pub fn all_vote(statuses: &[(Voter, Result<VoterStatus, String>)]) -> bool {
         let is_whole = |status: &VoterStatus| {
             status.voting.len() == statuses.len()
                 && statuses.iter().all(|(voter, _)| status.voting.contains(&voter.name))
@@ -66,7 +68,7 @@ impl<'a> Voters<'a> {
     }
 
     /// What each says of itself; the root alone where there are no voters.
-    pub(crate) async fn statuses(&self) -> Vec<(Voter, Result<VoterStatus, String>)> {
+    pub async fn statuses(&self) -> Vec<(Voter, Result<VoterStatus, String>)> {
         let (mut voters, root) = (self.locator.voters(), self.process.topology.root());
         if voters.is_empty() {
             voters.push(Voter { name: root.name.clone(), address: root.address.clone() });

@@ -21,14 +21,15 @@ const GUARD_FILE: &str = "never-open";
 
 /// What `flexlog up` is told beside its [`Options`].
 #[derive(Clone)]
-pub(crate) struct Security {
-    pub(crate) mode: Option<AccessMode>,
-    pub(crate) transport: Transport,
+#[doc(hidden)]
+pub struct Security {
+    pub mode: Option<AccessMode>,
+    pub transport: Transport,
     /// An address beyond loopback needs rights or a mode. A program that embeds a cluster is only warned.
-    pub(crate) is_strict: bool,
-    pub(crate) http: Option<HttpDoor>,
+    pub is_strict: bool,
+    pub http: Option<HttpDoor>,
     /// Gets the rights of a cluster that lets in nobody without a certificate while they are off.
-    pub(crate) needs_rights: Arc<OnceLock<Arc<Access>>>,
+    pub needs_rights: Arc<OnceLock<Arc<Access>>>,
 }
 
 impl Default for Security {

@@ -3,12 +3,12 @@
 //! [`Access`] holds the newest policy that the process has seen, and goes on with it while the metadata is away. What a policy
 //! means for a request is decided in `caller.rs` and `buckets.rs`, which have no clock and do no I/O.
 
-pub(crate) mod audit;
+pub mod audit;
 pub(crate) mod buckets;
 pub(crate) mod caller;
-pub(crate) mod command;
-pub(crate) mod exposure;
-pub(crate) mod secret;
+pub mod command;
+pub mod exposure;
+pub mod secret;
 
 use std::convert::Infallible;
 use std::path::PathBuf;
@@ -44,7 +44,7 @@ pub(crate) struct Setup {
 }
 
 /// See the module.
-pub(crate) struct Access {
+pub struct Access {
     is_on: AtomicBool,
     policy: watch::Sender<Arc<Policy>>,
     buckets: Mutex<Buckets>,
@@ -63,7 +63,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 /// Seconds since 1970.
-pub(crate) fn unix_now() -> u64 {
+pub fn unix_now() -> u64 {
     SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs()
 }
 

@@ -10,7 +10,7 @@ use crate::error::StartError;
 
 /// Where the operator gives an [`AccessMode`].
 #[derive(Clone, Debug)]
-pub(crate) enum ModeOption {
+pub enum ModeOption {
     /// Of `flexlog up`.
     Flag,
     /// In this topology file.
@@ -36,13 +36,13 @@ impl ModeOption {
     }
 
     /// The refusal of an address beyond loopback.
-    pub(crate) fn refusal(&self, address: &str) -> StartError {
+    pub fn refusal(&self, address: &str) -> StartError {
         StartError::Access(self.danger(address))
     }
 }
 
 /// Whether only this machine reaches `host:port`. No name but `localhost` is believed: what one stands for can change.
-pub(crate) fn is_loopback(address: &str) -> bool {
+pub fn is_loopback(address: &str) -> bool {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
     host.eq_ignore_ascii_case("localhost") || host.parse().is_ok_and(|ip: IpAddr| ip.to_canonical().is_loopback())
 }
@@ -57,9 +57,9 @@ pub(crate) struct Exposure {
 
 /// Where a process serves HTTP.
 #[derive(Clone, Debug)]
-pub(crate) struct HttpDoor {
-    pub(crate) address: String,
-    pub(crate) is_encrypted: bool,
+pub struct HttpDoor {
+    pub address: String,
+    pub is_encrypted: bool,
 }
 
 impl Access {

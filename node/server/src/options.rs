@@ -10,7 +10,7 @@ use flexlog_storage_pm::device::DeviceKind;
 pub const MIN_SEGMENT_BYTES: u64 = 2 * limits::MAX_TOKEN_BYTES as u64;
 
 /// The default of [`Options::ssd_limit`].
-pub(crate) const SSD_LIMIT_BYTES: u64 = 10 << 30;
+pub const SSD_LIMIT_BYTES: u64 = 10 << 30;
 
 /// The shard that every cluster of one process has. The root leads it.
 pub(crate) const FIRST_SHARD: ShardId = ShardId(1);

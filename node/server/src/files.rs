@@ -7,14 +7,14 @@ use rustix::io::Errno;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 /// Allows as many as the system lets this process have: the usual soft limit is meant for programs of another time.
-pub(crate) fn raise_limit() {
+pub fn raise_limit() {
     let maximum = getrlimit(Resource::Nofile).maximum;
     // Without it the cluster makes do with what there is.
     let _ = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
 }
 
 /// What to do where an error comes from having too many open.
-pub(crate) fn advice(error: &(dyn Error + 'static)) -> Option<String> {
+pub fn advice(error: &(dyn Error + 'static)) -> Option<String> {
     let mut causes = std::iter::successors(Some(error), |error: &&(dyn Error + 'static)| (*error).source());
     let code = causes.find_map(|cause| cause.downcast_ref::<io::Error>()?.raw_os_error())?;
     if code == Errno::MFILE.raw_os_error() {
