@@ -26,6 +26,7 @@ use self::buckets::{Buckets, Cost, Turn, over_limit};
 use self::caller::{Action, Caller, Credential};
 use self::secret::NodeKey;
 use crate::error::StartError;
+use crate::logging;
 use crate::server;
 
 /// How long to wait before a watch that ended is begun again.
@@ -82,7 +83,7 @@ impl Access {
         }
         if policy.is_on && policy.tokens.is_empty() {
             let (lost, key) = (if is_lost { ", as before the metadata was lost" } else { "" }, &setup.key);
-            tracing::warn!(
+            logging::warn!(
                 "rights are on{lost}, and there is no token: `flexlog token create admin --token-file {key}`"
             );
         }
@@ -120,7 +121,7 @@ impl Access {
     pub(crate) fn take(&self, policy: Policy) {
         if policy.is_on && !self.is_on() {
             // The key is the way back in, and the audit log's folder shows a later start that there were rights.
-            self.key.create().and_then(|()| self.audit.create()).unwrap_or_else(|why| tracing::error!("{why}"));
+            self.key.create().and_then(|()| self.audit.create()).unwrap_or_else(|why| logging::error!("{why}"));
         }
         self.policy.send_if_modified(|known| {
             let is_newer = policy.version > known.version;
@@ -164,7 +165,7 @@ impl Access {
     pub(crate) async fn follow(self: Arc<Self>, metadata: Arc<dyn Metadata>) {
         loop {
             let Err(error) = self.watch(&*metadata).await;
-            tracing::debug!(%error, "the rights are not followed: going on with those that are known, and trying again");
+            logging::debug!(%error, "the rights are not followed: going on with those that are known, and trying again");
             tokio::time::sleep(RETRY_AFTER).await;
         }
     }

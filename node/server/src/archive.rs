@@ -12,6 +12,7 @@ use flexlog_storage_pm::Owner;
 use flexlog_storage_pm::ssd::{Archive, Archiver, Archiving};
 
 use crate::error::StartError;
+use crate::logging;
 use crate::options::{Options, SsdPlace};
 
 /// The pause between two rounds. It doubles after each that fails, up to the longest: each may upload a file in vain.
@@ -102,10 +103,10 @@ fn run(replica: ReplicaId, mut archiver: Archiver) {
         pause = if archiver.round() { PAUSE } else { (pause * 2).min(LONGEST_PAUSE) };
         match archiver.warning() {
             Some(warning) if said.is_none_or(|said| said.elapsed() >= SAY_AGAIN) => {
-                tracing::warn!(%replica, "its archive: {warning}");
+                logging::warn!(%replica, "its archive: {warning}");
                 said = Some(Instant::now());
             }
-            None if said.take().is_some() => tracing::warn!(%replica, "its archive works again"),
+            None if said.take().is_some() => logging::warn!(%replica, "its archive works again"),
             _ => {}
         }
         thread::sleep(pause);

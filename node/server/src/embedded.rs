@@ -29,6 +29,7 @@ pub use self::security::Security;
 use crate::access::Access;
 use crate::access::caller::Credential;
 pub use crate::error::StartError;
+use crate::logging;
 use crate::options::FIRST_SHARD;
 pub use crate::options::{MIN_SEGMENT_BYTES, Options, SsdPlace};
 pub use crate::retention::file::ReadError as AgesError;
@@ -274,7 +275,7 @@ impl Drop for Embedded {
         if let Some(thread) = self.thread.take()
             && let Ok(Err(error)) = thread.join()
         {
-            tracing::error!(%error, "the cluster ended");
+            logging::error!(%error, "the cluster ended");
         }
     }
 }

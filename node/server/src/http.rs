@@ -17,6 +17,7 @@ use tokio::time::timeout;
 
 use crate::access::Access;
 use crate::error::StartError;
+use crate::logging;
 use crate::threads::Threads;
 
 /// How long a request waits for a node that starts.
@@ -112,7 +113,7 @@ impl Port {
     pub async fn until(mut self, stopped: impl Future<Output = ()>) {
         let failure = async {
             if let Err(error) = self.0.next_ready().await {
-                tracing::error!(%error, "HTTP is not served any more: start the process again");
+                logging::error!(%error, "HTTP is not served any more: start the process again");
             }
             std::future::pending().await
         };
@@ -121,7 +122,7 @@ impl Port {
             () = failure => {}
         }
         if let Err(error) = self.0.join().await {
-            tracing::error!(%error, "HTTP did not stop cleanly");
+            logging::error!(%error, "HTTP did not stop cleanly");
         }
     }
 }

@@ -16,6 +16,7 @@ pub mod files;
 #[doc(hidden)]
 pub mod http;
 pub mod links;
+mod logging;
 pub mod metrics;
 #[doc(hidden)]
 pub mod options;

@@ -29,6 +29,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 use uuid::Uuid;
 
+use crate::logging;
 use crate::writer::Writer;
 
 pub use flexlog_protocol::api::LinkStatus;
@@ -384,7 +385,7 @@ impl Shared {
             link.outgoing.borrow_mut().disconnected();
             let was_up = link.down.replace(Some(why.clone())).is_none();
             if was_up || !failed {
-                tracing::info!(peer = %link.peer, "no connection: {why}");
+                logging::info!(peer = %link.peer, "no connection: {why}");
                 self.inbox.push(Event::Down { peer: link.peer, why }, 0);
             }
             if link.forgotten.get() {
@@ -467,7 +468,7 @@ impl Shared {
             self.closers.borrow_mut().remove(&via);
         }
         if let Err(reason) = outcome {
-            tracing::warn!(%peer, "a link from another node is closed: {reason}");
+            logging::warn!(%peer, "a link from another node is closed: {reason}");
             let goodbye = async {
                 let sent = sender.send(&mut vec![LinkFrame::Refused { reason }]).await;
                 if sent.is_ok() && sender.finish().await.is_ok() {

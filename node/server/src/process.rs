@@ -40,6 +40,7 @@ use crate::access::secret::NodeKey;
 use crate::access::{Access, Setup};
 use crate::error::{StartError, is_transient, not_listening};
 use crate::links::{Dial, Links, Peer};
+use crate::logging;
 use crate::options::{Options as Settings, SsdPlace};
 use crate::rollback::{Rollback, is_missing};
 use crate::server::{self, Candidacy, Opened, Peers, Server, bounds_of, hello, trimmed_by};
@@ -428,7 +429,7 @@ impl<'a> Process<'a> {
             operations::adopt_as(metadata, ClusterId(Uuid::new_v4()), self.topology, |name| name == self.name).await?;
         if cluster.is_reshaped() && operations::agree(&operations::tree(metadata).await?, self.topology).is_err() {
             let file = self.topology.file.display();
-            tracing::warn!(
+            logging::warn!(
                 "the cluster goes by its metadata, which differs: `flexlog cluster apply {file} --dry-run` says how"
             );
         }
@@ -530,7 +531,7 @@ async fn retry<T>(mut act: impl AsyncFnMut() -> Result<T, StartError>) -> Result
         };
         if warned.is_none_or(|warned| warned.elapsed() >= WARN_EVERY) {
             warned = Some(Instant::now());
-            tracing::warn!(%error, "waiting for the metadata");
+            logging::warn!(%error, "waiting for the metadata");
         }
         tokio::time::sleep(RETRY_AFTER).await;
     }

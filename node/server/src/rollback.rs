@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use flexlog_protocol::disk;
 
 use crate::error::StartError;
+use crate::logging;
 
 /// What this start created.
 #[derive(Debug, Default)]
@@ -78,7 +79,7 @@ impl Rollback {
             if let Err(error) = removed
                 && error.kind() != io::ErrorKind::NotFound
             {
-                tracing::warn!(path = %path.display(), %error, "this was made by a start that was refused, and is left behind");
+                logging::warn!(path = %path.display(), %error, "this was made by a start that was refused, and is left behind");
             }
         }
         // The innermost first. One that others have used meanwhile stays.

@@ -10,6 +10,7 @@ use flexlog_tree_config::{operations, served};
 use tokio::task::LocalSet;
 
 use crate::error::StartError;
+use crate::logging;
 use crate::options::Options;
 use crate::server::{Opened, Server};
 use crate::transport::{Listener, Transport};
@@ -83,7 +84,7 @@ async fn disputed(server: &Server) -> StartError {
                      right folder. For a new cluster, stop the processes of the other one first"
                 ));
             }
-            tracing::error!(
+            logging::error!(
                 peer,
                 "a process of another cluster takes this one's metadata for its own: is its file right, or this folder?"
             );

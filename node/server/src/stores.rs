@@ -24,6 +24,7 @@ use uuid::Uuid;
 use crate::archive::{self, Archives};
 use crate::engine::Member;
 use crate::error::StartError;
+use crate::logging;
 use crate::options::{MIN_SEGMENT_BYTES, Options, SsdPlace};
 use crate::rollback::check_folder;
 
@@ -108,7 +109,7 @@ pub(crate) async fn open(
     }
     let each = || shards.iter().enumerate().flat_map(|(at, local)| local.here.iter().map(move |here| (at, here)));
     if let Some((_, (_, folder))) = each().find(|(_, (_, folder))| is_cleaned(folder)) {
-        tracing::warn!(
+        logging::warn!(
             "{} is in /dev/shm: systemd removes a user's files there at the last logout (RemoveIPC= in logind.conf; not those of \
              system users), and all is gone when the machine restarts. Choose a folder on a disk for records that are to stay",
             folder.display()
@@ -269,11 +270,11 @@ pub async fn rebuild(metadata: &dyn Metadata, shard: ShardId, logs: &[Log<'_>]) 
     }
     for color in nameless_colors(metadata, shard, logs).await?.into_keys() {
         operations::name_lost_color(metadata, color, shard).await?;
-        tracing::warn!("the name of the color with id {color} is lost: it is called lost-{color} now");
+        logging::warn!("the name of the color with id {color} is lost: it is called lost-{color} now");
     }
     for color in filled_colors(metadata, logs).await? {
         operations::name_lost_transfer(metadata, color).await?;
-        tracing::warn!(
+        logging::warn!(
             "a move or restore has ended after the metadata was copied: its color is called lost-{color} now"
         );
     }

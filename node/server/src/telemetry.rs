@@ -19,6 +19,7 @@ use tracing::Level;
 pub(crate) use self::appends::AppendSpans;
 use self::otlp::Collector;
 use self::settings::Settings;
+use crate::logging;
 
 /// Spans that may wait, and that go in one request.
 const MAX_QUEUED: usize = 4096;
@@ -55,12 +56,12 @@ struct Span {
 
 /// Whether spans go anywhere.
 fn is_on() -> bool {
-    QUEUE.get().is_some() || tracing::enabled!(Level::DEBUG)
+    QUEUE.get().is_some() || tracing::enabled!(target: logging::target!(), Level::DEBUG)
 }
 
 /// Logs a span that has ended, and has it sent. Never waits for the collector.
 fn emit(span: Span) {
-    tracing::debug!(
+    logging::debug!(
         trace_id = %format_args!("{:032x}", span.trace_id),
         span_id = %format_args!("{:016x}", span.span_id),
         parent_span_id = %format_args!("{:016x}", span.parent_id),
@@ -109,7 +110,7 @@ impl Drop for Exporter {
     fn drop(&mut self) {
         self.stop.take();
         if self.ended.recv_timeout(FLUSH_TIMEOUT) == Err(std::sync::mpsc::RecvTimeoutError::Timeout) {
-            tracing::warn!("the collector does not answer: the last spans are dropped");
+            logging::warn!("the collector does not answer: the last spans are dropped");
         }
     }
 }
@@ -141,7 +142,7 @@ async fn send(collector: &Collector, batch: &mut Vec<Span>) {
     let all = batch.len() as u64;
     let (failed, why) = collector.send(batch).await.err().unwrap_or_default();
     if failed > 0 {
-        tracing::warn!(why, "spans are dropped: see that the collector runs, and takes OTLP over HTTP at that address");
+        logging::warn!(why, "spans are dropped: see that the collector runs, and takes OTLP over HTTP at that address");
     }
     FAILED.fetch_add(failed, Ordering::Relaxed);
     EXPORTED.fetch_add(all - failed, Ordering::Relaxed);

@@ -10,6 +10,8 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use flexlog_engine::{Mark, Tracer};
 
+use crate::logging;
+
 /// Names the folder.
 pub(crate) const VARIABLE: &str = "FLEXLOG_TRACE_APPENDS";
 /// The most moments that are kept.
@@ -42,7 +44,7 @@ impl Drop for Trace {
     fn drop(&mut self) {
         let text: String = self.marks.iter().map(|(mark, at)| format!("{} {at}\n", mark.name())).collect();
         if let Err(error) = std::fs::write(&self.file, text) {
-            tracing::error!(file = %self.file.display(), %error, "the times of appends were not written");
+            logging::error!(file = %self.file.display(), %error, "the times of appends were not written");
         }
     }
 }

@@ -17,6 +17,7 @@ use flexlog_protocol::net::quic::{self, ClientCertificate, Credentials};
 
 use crate::access::secret::NodeKey;
 use crate::error::StartError;
+use crate::logging;
 
 /// How long a connection to another process may take, the handshake included.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -93,7 +94,7 @@ impl Transport {
             logged.retain(|warning, since| warnings.contains(warning) && since.elapsed() < WARN_EVERY);
             for warning in warnings {
                 logged.entry(warning).or_insert_with_key(|warning| {
-                    tracing::warn!("{warning}");
+                    logging::warn!("{warning}");
                     Instant::now()
                 });
             }
@@ -143,10 +144,10 @@ impl Connect for NodeDialer {
 fn shared_memory_beside(listener: &TcpListener) -> Option<UnixListener> {
     if !shm::is_wanted() {
         let given = std::env::var_os(shm::VARIABLE).filter(|given| given != "0")?;
-        tracing::warn!("{} is {given:?}, so shared memory is off: set it to 1 or 0", shm::VARIABLE);
+        logging::warn!("{} is {given:?}, so shared memory is off: set it to 1 or 0", shm::VARIABLE);
         return None;
     }
-    let failed = |error: &_| tracing::warn!(%error, "shared memory cannot be offered, so all connections are by TCP");
+    let failed = |error: &_| logging::warn!(%error, "shared memory cannot be offered, so all connections are by TCP");
     listener.local_addr().and_then(shm::listen).inspect_err(failed).ok()
 }
 

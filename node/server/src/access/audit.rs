@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use super::buckets::Cost;
 use super::lock;
+use crate::logging;
 
 /// The most sums between two writes. What is beyond them is summed up by principal alone.
 const MAX_SUMS: usize = 4096;
@@ -210,7 +211,7 @@ impl Audit {
     fn write(&self, kind: &str, entries: &[Entry]) {
         if let Err(error) = self.append(kind, entries) {
             let (file, lost) = (self.file(kind, 0), entries.len());
-            tracing::error!(file = %file.display(), %error, lost, "entries of the audit log are lost: make room for it");
+            logging::error!(file = %file.display(), %error, lost, "entries of the audit log are lost: make room for it");
         }
     }
 

@@ -7,6 +7,7 @@ use flexlog_tree_config::access::AccessMode;
 
 use super::{Access, lock};
 use crate::error::StartError;
+use crate::logging;
 
 /// Where the operator gives an [`AccessMode`].
 #[derive(Clone, Debug)]
@@ -75,16 +76,16 @@ impl Access {
         }
         match (self.is_on(), self.mode) {
             (true, _) if exposure.is_encrypted => {}
-            (true, _) => tracing::warn!(
+            (true, _) => logging::warn!(
                 "{address} is beyond loopback and not encrypted: whoever can watch the network sees tokens and records. \
                  Use certificates (`flexlog cert`), for HTTP with --http-cert"
             ),
             (false, Some(AccessMode::Open)) => {
-                tracing::warn!(
+                logging::warn!(
                     "{address} is open: everybody who reaches it may read, append, trim and delete everything"
                 );
             }
-            (false, _) if exposure.is_habit => tracing::warn!("{}", self.option.danger(address)),
+            (false, _) if exposure.is_habit => logging::warn!("{}", self.option.danger(address)),
             (false, _) => return Err(self.option.refusal(address)),
         }
         lock(&self.exposed).push(address.to_owned());

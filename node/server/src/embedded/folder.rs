@@ -21,6 +21,7 @@ use uuid::Uuid;
 
 use super::DEFAULT_REPLICAS;
 use crate::error::StartError;
+use crate::logging;
 use crate::options::{FIRST_SHARD, Options, SsdPlace};
 use crate::rollback::{Rollback, is_missing};
 use crate::stores::{self, Damaged, LocalReplicas, Stores, is_cleaned, replica_folder};
@@ -109,7 +110,7 @@ async fn open_metadata(
     rollback.add(missing_folders(options, (1..=shards * replicas).map(ReplicaId)));
     if is_cleaned(directory) {
         let directory = directory.display();
-        tracing::warn!("{directory} has no cluster: a new, empty one is made. If there was one, it is gone");
+        logging::warn!("{directory} has no cluster: a new, empty one is made. If there was one, it is gone");
     }
     let cluster = ClusterId(Uuid::new_v4());
     operations::create_cluster(&*metadata, cluster, &Layout::single(replicas, min_view(replicas))).await?;
@@ -308,7 +309,7 @@ fn check_enough(directory: &Path, shard: &ShardRecord, stores: &mut Stores) -> R
     let has_all = members.iter().any(|member| shard.view.members.contains(&member.id()));
     if damaged.is_empty() || (members.len() >= shard.min_view as usize && has_all) {
         for Damaged { replica, error, .. } in damaged {
-            tracing::error!(%replica, %error, "the cluster starts without this replica");
+            logging::error!(%replica, %error, "the cluster starts without this replica");
         }
         return Ok(());
     }
@@ -335,7 +336,7 @@ async fn replace_lost(directory: &Path, metadata: &dyn Metadata, tree: &Tree) ->
     }
     for (old, new) in lost.into_iter().zip(next_replicas(metadata).await?) {
         operations::replace_replica(metadata, old, new, Vec::new()).await?;
-        tracing::warn!(
+        logging::warn!(
             "the folder {} is gone: replica {new} takes the place of replica {old}, and copies its data from the others",
             folder(old).display()
         );

@@ -11,6 +11,7 @@ use flexlog_protocol::api::{Answer, AppendRefusal, AppendRequest, Appended, Fail
 use flexlog_protocol::{Assign, Token};
 
 use super::report::{Count, Report};
+use crate::logging;
 use crate::telemetry::AppendSpans;
 
 /// One of so many requests of a server is timed; but each of the first so many of a connection.
@@ -149,8 +150,8 @@ impl Meter {
                     self.reads.push_back((*id, Instant::now()));
                 }
             }
-            Request::Trim { color, upto, .. } => tracing::info!(%color, %upto, "a client asks for a trim"),
-            Request::Subscribe { color, from, .. } => tracing::debug!(%color, %from, "a client subscribes"),
+            Request::Trim { color, upto, .. } => logging::info!(%color, %upto, "a client asks for a trim"),
+            Request::Subscribe { color, from, .. } => logging::debug!(%color, %from, "a client subscribes"),
             _ => {}
         }
     }
@@ -179,7 +180,7 @@ impl Meter {
             Answer::AppendRefused { token, member, why } => {
                 self.notice = notice.filter(|_| *why == AppendRefusal::NoSuchColor);
                 let reason = self.notice.map_or(refusal_label(*why), access_label);
-                tracing::debug!(%token, replica = %member, reason, "an append is refused");
+                logging::debug!(%token, replica = %member, reason, "an append is refused");
                 add_to(&REFUSALS, &counts.refusals, reason, 1);
                 self.appends.retain(|timed| timed.token != *token);
                 self.spans.iter_mut().for_each(|spans| spans.end(*token, Err(reason)));
@@ -205,7 +206,7 @@ impl Meter {
             | Answer::Pending { id, .. } => self.read_ended(*id),
             Answer::Failed { id, why } => {
                 let reason = failure_label(why);
-                tracing::debug!(reason, why = why.to_string(), "a request fails");
+                logging::debug!(reason, why = why.to_string(), "a request fails");
                 add_to(&FAILURES, &counts.failures, reason, 1);
                 self.reads.retain(|(timed, _)| timed != id);
             }

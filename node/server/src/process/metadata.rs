@@ -20,6 +20,7 @@ use tokio::task::spawn_local;
 use super::{Process, retry};
 use crate::access::secret::NodeKey;
 use crate::error::StartError;
+use crate::logging;
 use crate::server::{HANDSHAKE_TIMEOUT, hello, is_process_name};
 use crate::transport::{Incoming, Listener, Transport};
 
@@ -93,7 +94,7 @@ impl Process<'_> {
         };
         let voters = retry(async || Ok(operations::set_voters(metadata, change).await?)).await?;
         if voters != wanted {
-            tracing::warn!(
+            logging::warn!(
                 "the metadata has other voters than {0}: update that file, or run `flexlog metadata apply --config {0}`",
                 self.topology.file.display()
             );

@@ -23,6 +23,7 @@ use super::reaper::Reaper;
 use super::times::Times;
 use super::{Planner, Sample};
 use crate::engine::Engine;
+use crate::logging;
 
 /// The most requests under way at once.
 const MAX_ASKED: usize = 1024;
@@ -76,7 +77,7 @@ impl Enforcer {
         let Start { clock, shift, warning } =
             Clock::start(snapshot.time, Anchor::read(&anchor_file(path)), seen.clone());
         if let Some(warning) = warning {
-            tracing::warn!("{warning}");
+            logging::warn!("{warning}");
         }
         for (color, samples) in snapshot.colors {
             let samples = samples.into_iter().map(|sample| Sample { at: sample.at + shift, ..sample });
@@ -184,7 +185,7 @@ impl Enforcer {
         let now = Reading::of_clocks();
         let set = now.set_since(&self.seen);
         if set != 0 {
-            tracing::info!(seconds = set, "the clock was set");
+            logging::info!(seconds = set, "the clock was set");
             self.times.set(set);
         }
         self.seen = now;
@@ -250,7 +251,7 @@ impl Enforcer {
         let Some(answer) = self.reaper.answered(answer) else { return };
         let (id, end) = match answer {
             Answer::TrimDone { id, point } => {
-                tracing::debug!(color = id, %point, "trimmed, as the color's retention says");
+                logging::debug!(color = id, %point, "trimmed, as the color's retention says");
                 self.changed |= self.planner.trimmed(Color(id), point);
                 (id, None)
             }
@@ -258,7 +259,7 @@ impl Enforcer {
             Answer::NothingBefore { id } | Answer::Trimmed { id, .. } => (id, Some(None)),
             // It is asked again when the color is looked at again.
             Answer::Failed { id, why } => {
-                tracing::warn!(color = id, %why, "how far the color is cannot be told now: its retention waits");
+                logging::warn!(color = id, %why, "how far the color is cannot be told now: its retention waits");
                 (id, None)
             }
             Answer::NotYet { id, .. }
@@ -293,7 +294,7 @@ impl Enforcer {
     pub(crate) fn write_failed(&mut self, error: &io::Error) {
         self.changed = true;
         let path = self.path.display();
-        tracing::warn!(%error, "cannot write {path}: if the node stops before it can, records live longer than they should");
+        logging::warn!(%error, "cannot write {path}: if the node stops before it can, records live longer than they should");
     }
 
     /// What is to be written when the node stops: as of now.

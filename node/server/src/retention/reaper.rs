@@ -13,6 +13,7 @@ use flexlog_replica::Replica;
 use rustc_hash::FxHashSet;
 
 use crate::engine::Engine;
+use crate::logging;
 
 /// The id of its requests. Those of the enforcer have the id of their color, which is not 0.
 const ID: RequestId = 0;
@@ -70,7 +71,7 @@ impl Reaper {
         match answer {
             Answer::TrimDone { id: ID, .. } | Answer::Noted { id: ID, .. } => {}
             // The color stays pending.
-            Answer::Failed { id: ID, why } => tracing::debug!(%why, "the room of a deleted color is given back later"),
+            Answer::Failed { id: ID, why } => logging::debug!(%why, "the room of a deleted color is given back later"),
             other => return Some(other),
         }
         self.asked = self.asked.saturating_sub(1);

@@ -10,6 +10,8 @@ use flexlog_tree_config::operations::{self, OperationError, Placement, Tree};
 use flexlog_tree_config::{ColorName, ColorRecord, Metadata};
 use rustc_hash::{FxHashMap, FxHashSet};
 
+use crate::logging;
+
 /// Colors in one page of the list.
 const COLORS_PER_PAGE: usize = 1000;
 
@@ -107,7 +109,7 @@ impl Catalog {
             return Err(NotServed::Deleted);
         }
         let found = operations::color(&*self.metadata, color).await.map_err(|error| {
-            tracing::warn!(%color, %error, "it is not known whether there is such a color");
+            logging::warn!(%color, %error, "it is not known whether there is such a color");
             NotServed::Unknown(error)
         })?;
         self.admit(&found.ok_or(NotServed::NoSuchColor)?)

@@ -24,6 +24,7 @@ use super::throttle::Throttle;
 use crate::access::caller::Credential;
 use crate::engine::Engine;
 use crate::files;
+use crate::logging;
 use crate::transport::{Incoming, Listener};
 
 /// How long a handshake may take.
@@ -94,7 +95,7 @@ impl Server {
                 Err(error) => {
                     // Out of file descriptors, as a rule: others may close some.
                     let advice = files::advice(&error).unwrap_or_default();
-                    tracing::warn!(%error, advice, "a connection could not be accepted");
+                    logging::warn!(%error, advice, "a connection could not be accepted");
                     tokio::time::sleep(Duration::from_millis(50)).await;
                 }
             }
@@ -128,7 +129,7 @@ impl Server {
         let accepted = match incoming.handshake(&self.hello(), HANDSHAKE_TIMEOUT, policy.is_on, refusal).await {
             Ok(accepted) => accepted,
             Err(error) if self.connections.refusals.admits(&error.to_string()) => {
-                return tracing::warn!(%error, "a connection was refused; the same is not logged again for a minute");
+                return logging::warn!(%error, "a connection was refused; the same is not logged again for a minute");
             }
             Err(_) => return,
         };
@@ -148,7 +149,7 @@ impl Server {
                     () = self.rights_are_on(), if is_unproven => Ok(()),
                 };
                 if let Err(error) = served {
-                    tracing::info!(peer, %error, "a connection for metadata ends");
+                    logging::info!(peer, %error, "a connection for metadata ends");
                 }
             }
             _ => self.place(accepted, origin).await,
@@ -166,7 +167,7 @@ impl Server {
         let (conn, outbox) = (client.conn, &client.outbox);
         outbox.writer.open(sender);
         outbox.report_to(&self.monitor.report);
-        tracing::debug!(peer, "a client has connected");
+        logging::debug!(peer, "a client has connected");
 
         let read = async {
             let mut relays = self.siblings.as_ref().map(|siblings| Relays::new(siblings, &self.catalog, &client));
@@ -213,7 +214,7 @@ impl Server {
         if let Some(reason) = reason
             && let Some(mut sender) = outbox.writer.take()
         {
-            tracing::info!(peer, reason, "a connection ends");
+            logging::info!(peer, reason, "a connection ends");
             net::close(&mut *sender, &mut *receiver, reason).await;
         }
         self.connections.clients.borrow_mut().remove(&conn);

@@ -15,6 +15,7 @@ use tokio::time::{Interval, MissedTickBehavior};
 use super::polling::BusyPoll;
 use super::{Server, State};
 use crate::engine::{Engine, Event, SlowRead, StoreAt};
+use crate::logging;
 
 /// Threads that read SSD files.
 const SLOW_READERS: usize = 4;
@@ -116,7 +117,7 @@ impl Server {
                     spawn_local(Rc::clone(self).change_view(by, shard, from, to));
                 }
                 // The metadata names the new holder, and is followed.
-                Event::Deposed => tracing::warn!("another process holds the position"),
+                Event::Deposed => logging::warn!("another process holds the position"),
             }
         }
         if serves {
@@ -147,7 +148,7 @@ impl Server {
         let Ok(_permit) = self.driver.readers.acquire().await else { return };
         match spawn_blocking(move || read.run()).await {
             Ok(done) => self.engine.borrow_mut().read_done(done),
-            Err(error) => tracing::error!(%error, "a read of SSD files did not end"),
+            Err(error) => logging::error!(%error, "a read of SSD files did not end"),
         }
         self.run();
     }
@@ -155,7 +156,7 @@ impl Server {
     async fn work(self: Rc<Self>, store: StoreAt, work: Background) {
         let Ok(_permit) = self.driver.worker.acquire().await else { return };
         if let Err(error) = spawn_blocking(work).await {
-            tracing::error!(%error, "background work did not end");
+            logging::error!(%error, "background work did not end");
         }
         self.step(|engine| engine.work_done(store));
     }

@@ -21,6 +21,7 @@ use super::retention::{bounds_of, trimmed_by};
 use super::throttle::Throttle;
 use super::{Peers, Server};
 use crate::links::Peer;
+use crate::logging;
 
 /// How long to wait before a watch that ended is begun again.
 const RETRY_AFTER: Duration = Duration::from_millis(200);
@@ -48,7 +49,7 @@ pub(super) async fn follow(server: Rc<Server>) {
         let Err(error) = follower.watch().await;
         // Another reason may have another remedy.
         if reasons.admits(&error.to_string()) | !mem::replace(&mut follower.warned, true) {
-            tracing::warn!(%error, "the metadata is not followed: going on with what is known, and trying again");
+            logging::warn!(%error, "the metadata is not followed: going on with what is known, and trying again");
         }
         tokio::time::sleep(RETRY_AFTER).await;
     }
@@ -70,7 +71,7 @@ impl Follower<'_> {
         let (server, metadata) = (self.server, &*self.server.metadata);
         let mut watch = metadata.watch(self.after).await?;
         if mem::take(&mut self.warned) {
-            tracing::info!("the metadata is followed again");
+            logging::info!("the metadata is followed again");
         }
         loop {
             if self.stale_bounds {
@@ -169,7 +170,7 @@ impl Follower<'_> {
 
     fn position_removed(&self, position: Position) {
         if self.server.holder.as_ref().is_some_and(|holder| holder.position() == position) {
-            tracing::warn!("the sequencer of this process was removed from the cluster: stop it");
+            logging::warn!("the sequencer of this process was removed from the cluster: stop it");
         } else {
             self.peers.links.forget(Peer::Position(position));
         }
@@ -179,7 +180,7 @@ impl Follower<'_> {
     fn remove(&self, replica: ReplicaId) {
         if let Some(record) = self.server.catalog.update_tree(|tree| tree.remove_replica(replica)) {
             if self.peers.replica.is_some_and(|(own, _)| own == replica) {
-                tracing::warn!("the replica of this process was replaced, or removed from the cluster: stop it");
+                logging::warn!("the replica of this process was replaced, or removed from the cluster: stop it");
             }
             self.server.replicas_changed(record.shard);
             self.forget_replaced();
@@ -194,7 +195,7 @@ impl Follower<'_> {
                 && tree.replica(replica).is_none()
                 && tree.shards.iter().all(|shard| !shard.view.members.contains(&replica))
             {
-                tracing::info!(%replica, "it was replaced: no link to it is kept any more");
+                logging::info!(%replica, "it was replaced: no link to it is kept any more");
                 self.peers.links.forget(link.peer);
             }
         }

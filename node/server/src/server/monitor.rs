@@ -18,6 +18,7 @@ use super::driver::ticks;
 use super::throttle::Throttle;
 use super::{Server, State};
 use crate::engine::Engine;
+use crate::logging;
 use crate::metrics::{self, Finding, Forecast, Link, Phase, PositionState, Report, ShardState, Snapshot, findings};
 
 /// How often a snapshot is taken.
@@ -91,10 +92,10 @@ impl Monitor {
 impl Server {
     pub(super) fn start_monitor(self: &Rc<Self>) {
         let (process, directory, cluster) = (&self.name, &self.directory, self.cluster);
-        tracing::info!(process, version = env!("CARGO_PKG_VERSION"), %cluster, directory, "starting");
+        logging::info!(process, version = env!("CARGO_PKG_VERSION"), %cluster, directory, "starting");
         for status in self.engine.borrow().shards().iter().flat_map(|shard| &shard.replicas) {
             let (replica, records) = (status.replica, status.records + status.ssd_records);
-            tracing::info!(%replica, state = status.state, records, device = status.device, path = status.path, "store");
+            logging::info!(%replica, state = status.state, records, device = status.device, path = status.path, "store");
         }
         let server = Rc::clone(self);
         spawn_local(async move {
@@ -127,23 +128,23 @@ impl Server {
         let old = match (before.phase, snapshot.phase) {
             (Phase::Running, Phase::Running) => findings(&before, before.taken),
             (Phase::Starting, Phase::Running) => {
-                tracing::info!(process, millis = self.driver.now().0 / 1000, "started");
+                logging::info!(process, millis = self.driver.now().0 / 1000, "started");
                 Vec::new()
             }
-            (Phase::Starting | Phase::Running, Phase::Stopping) => return tracing::info!(process, "stopping"),
+            (Phase::Starting | Phase::Running, Phase::Stopping) => return logging::info!(process, "stopping"),
             _ => return,
         };
         let new = findings(&snapshot, snapshot.taken);
         let lacks = |all: &[Finding], one: &Finding| all.iter().all(|other| other.reason != one.reason);
         for finding @ Finding { reason, detail, .. } in new.iter().filter(|finding| lacks(&old, finding)) {
             if finding.is_foresight() && self.monitor.foresights.admits(reason) {
-                tracing::warn!(process, reason, "a problem: {detail}");
+                logging::warn!(process, reason, "a problem: {detail}");
             } else {
-                tracing::info!(process, reason, "a problem: {detail}");
+                logging::info!(process, reason, "a problem: {detail}");
             }
         }
         for Finding { reason, .. } in old.iter().filter(|finding| lacks(&new, finding)) {
-            tracing::info!(process, reason, "a problem is over");
+            logging::info!(process, reason, "a problem is over");
         }
     }
 

@@ -18,6 +18,7 @@ use super::follow::follow;
 use super::piggyback::{MAX_DELAY_MICROS, Piggyback};
 use crate::engine::Engine;
 use crate::links::{Event, Links, Peer};
+use crate::logging;
 use crate::transport::Transport;
 
 /// Capacity that a peer's buffer of messages keeps between two runs of the engine.
@@ -61,11 +62,11 @@ impl Server {
                 (Ok(()), _) => {}
                 // A replaced replica stays in the view until the new one has copied everything, and in logs for longer.
                 (Err(_), Peer::Replica(replica)) if self.catalog.tree().replica(replica).is_none() => {
-                    tracing::info!(%replica, "the cluster does not have it any more, or not yet: nothing is sent there");
+                    logging::info!(%replica, "the cluster does not have it any more, or not yet: nothing is sent there");
                     links.forget(peer);
                 }
                 (Err(error), _) => {
-                    tracing::error!(%error, "messages were not sent: is the topology file of this process an old one?");
+                    logging::error!(%error, "messages were not sent: is the topology file of this process an old one?");
                 }
             }
             messages.clear();
@@ -112,21 +113,21 @@ impl Server {
                     self.engine.borrow_mut().remote(message);
                 }
                 Event::Restarted(peer) => {
-                    tracing::info!(%peer, "it was restarted, or lost messages");
+                    logging::info!(%peer, "it was restarted, or lost messages");
                     if let Peer::Replica(replica) = peer {
                         self.end_drain(replica);
                     }
                     self.engine.borrow_mut().replaced(peer);
                 }
                 Event::Overflowed(peer) => {
-                    tracing::warn!(%peer, "it does not take its messages: the link starts anew");
+                    logging::warn!(%peer, "it does not take its messages: the link starts anew");
                     self.engine.borrow_mut().replaced(peer);
                     if !matches!(peer, Peer::Replica(_)) {
                         self.drive_standby(standby::Input::Again);
                     }
                 }
                 Event::Up(peer) => {
-                    tracing::info!(%peer, "connected");
+                    logging::info!(%peer, "connected");
                     // Of a process that was never reached no restart is reported.
                     if let Peer::Replica(replica) = peer {
                         self.end_drain(replica);
@@ -134,7 +135,7 @@ impl Server {
                     self.engine.borrow_mut().reached(peer);
                 }
                 Event::Down { peer, why } => {
-                    tracing::info!(%peer, why, "not connected");
+                    logging::info!(%peer, why, "not connected");
                     self.engine.borrow_mut().unreached(peer);
                 }
             }

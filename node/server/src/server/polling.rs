@@ -9,6 +9,7 @@ use flexlog_protocol::net::shm;
 use tokio::sync::Notify;
 
 use super::Server;
+use crate::logging;
 
 const VARIABLE: &str = "FLEXLOG_BUSY_POLL_US";
 
@@ -24,7 +25,7 @@ impl BusyPoll {
     pub(super) fn wanted() -> Option<Self> {
         let given = std::env::var_os(VARIABLE)?;
         let Some(micros) = given.to_str().and_then(|given| given.parse::<u32>().ok()) else {
-            tracing::warn!("{VARIABLE} is {given:?}, so busy polling is off: set it to microseconds, such as 200");
+            logging::warn!("{VARIABLE} is {given:?}, so busy polling is off: set it to microseconds, such as 200");
             return None;
         };
         (micros > 0).then(|| Self { micros: micros.into(), until: Cell::default(), began: Notify::new() })

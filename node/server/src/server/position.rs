@@ -29,6 +29,7 @@ use super::{Server, State, address_of, hello};
 use crate::engine::Engine;
 use crate::error::is_transient;
 use crate::links::Peer;
+use crate::logging;
 
 /// How long to wait before the metadata is asked again.
 const RETRY_AFTER: Duration = Duration::from_millis(200);
@@ -172,21 +173,21 @@ impl Server {
                 Output::Beat { epoch, address } => self.beat(holder, epoch, address),
                 Output::Read | Output::Claim(_) => _ = spawn_local(Rc::clone(self).read_or_claim(output)),
                 Output::Lead(epoch) => {
-                    tracing::info!(%position, %epoch, "claimed");
+                    logging::info!(%position, %epoch, "claimed");
                     holder.claims.set(holder.claims.get() + 1);
                     holder.failovers.set(holder.failovers.get() + u64::from(holder.is_successor.take()));
                     holder.heartbeats.take();
                     spawn_local(Rc::clone(self).lead(epoch));
                 }
                 Output::Depose => {
-                    tracing::warn!(%position, "another process has claimed the position: this one stands by for it");
+                    logging::warn!(%position, "another process has claimed the position: this one stands by for it");
                     holder.is_successor.set(true);
                     holder.drained.take();
                     self.step(Engine::depose);
                     self.steward.wake();
                 }
                 Output::StandBy => {
-                    tracing::info!(%position, "its holder answers: this process stands by for it");
+                    logging::info!(%position, "its holder answers: this process stands by for it");
                     holder.is_successor.set(true);
                     self.state.send_replace(State::Ready);
                 }
@@ -255,7 +256,7 @@ impl Server {
     fn metadata_failed(&self, holder: &PositionHolder, error: &OperationError) {
         if !holder.warned.replace(true) {
             let position = holder.position();
-            tracing::warn!(%position, %error, "the position cannot be claimed, or is not known to be: trying again");
+            logging::warn!(%position, %error, "the position cannot be claimed, or is not known to be: trying again");
         }
         // A store in this process that failed stays so until the process is started again.
         let is_remote = !self.is_one_process() && !self.host().is_some_and(Host::is_single);
@@ -271,7 +272,7 @@ impl Server {
         if holder.leadership.get() == Leadership::Sound {
             holder.leadership.set(Leadership::Stalled);
             if holder.stalls.admits(&why) {
-                tracing::error!(why, "this process holds the position and cannot lead: it steps down, and tries again");
+                logging::error!(why, "this process holds the position and cannot lead: it steps down, and tries again");
             }
             spawn_local(Rc::clone(self).step_down());
         }

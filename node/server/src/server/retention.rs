@@ -15,6 +15,7 @@ use super::Server;
 use super::catalog::metadata_failure;
 use super::driver::ticks;
 use crate::engine::Engine;
+use crate::logging;
 use crate::retention::enforcer::{Enforcer, PendingWrite};
 
 /// How often colors are checked against their retention, and how often the file is written at most.
@@ -78,7 +79,7 @@ impl Server {
         if let Some(task) = task
             && let Err(error) = task.await
         {
-            tracing::error!(%error, "the task that enforces retentions ended");
+            logging::error!(%error, "the task that enforces retentions ended");
         }
         let last = self.retention.enforcer().take_last(&mut self.engine.borrow_mut());
         self.retention.write(last).await;

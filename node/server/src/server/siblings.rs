@@ -25,6 +25,7 @@ use super::access::Origin;
 use super::{Peers, Server, hello};
 use crate::access::caller::Credential;
 use crate::links::{Dial, LinkConnection, Links, Peer};
+use crate::logging;
 use crate::pipe;
 use crate::stores::Stores;
 use crate::transport::Transport;
@@ -183,7 +184,7 @@ impl Server {
         match arrival {
             Arrival::Socket(accepted, origin) => match accepted.register_here() {
                 Ok(accepted) => self.serve(accepted.into_connection(), Vec::new(), origin).await,
-                Err(error) => tracing::warn!(%error, "a connection could not be moved to its shard's thread"),
+                Err(error) => logging::warn!(%error, "a connection could not be moved to its shard's thread"),
             },
             Arrival::Client(connection, requests, origin) => self.serve(connection, requests, origin).await,
             Arrival::Link(connection) => {

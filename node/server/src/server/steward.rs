@@ -16,6 +16,7 @@ use tokio::task::spawn_local;
 use super::Server;
 use crate::access::caller::Credential;
 use crate::error::StartError;
+use crate::logging;
 use crate::threads::Threads;
 use crate::transport::NodeDialer;
 
@@ -58,7 +59,7 @@ impl Server {
     pub(super) async fn run_steward(self: Rc<Self>) {
         while self.until_stopped(self.steward.wanted.notified()).await.is_some() {
             if let Err(error) = self.work_as_steward().await {
-                tracing::debug!(%error, "it is not known whether colors are to be moved");
+                logging::debug!(%error, "it is not known whether colors are to be moved");
                 tokio::time::sleep(RETRY_AFTER).await;
                 self.steward.wake();
             }

@@ -12,6 +12,7 @@ use tokio::time::timeout;
 
 use super::{Server, revision};
 use crate::engine::Engine;
+use crate::logging;
 
 /// How long to wait before a change of a shard's view is tried, or asked for, again.
 const RETRY_AFTER: Duration = Duration::from_millis(100);
@@ -29,7 +30,7 @@ impl Server {
         let adds_only = from.members.iter().all(|member| to.members.contains(member));
         // The shard stands still from when a learner has caught up until this is decided.
         if adds_only && !self.metadata_answers().await {
-            tracing::info!(%shard, "the metadata does not answer: a replica is taken in later");
+            logging::info!(%shard, "the metadata does not answer: a replica is taken in later");
             self.step(|engine| engine.view_decided(by, shard, ViewOutcome::Away));
             // The learner's pause grows with each attempt, though none was its fault: the pause ends with the outage.
             if !holder.awaits_metadata.replace(true) {
@@ -49,13 +50,13 @@ impl Server {
                 Ok(ViewChange::Refused) => break ViewOutcome::Refused,
                 Ok(ViewChange::Deposed) => break ViewOutcome::Deposed,
                 Err(error) if adds_only && !is_stuck && !is_in_doubt(&error) => {
-                    tracing::warn!(%shard, %error, "a replica cannot be taken in now: it is later");
+                    logging::warn!(%shard, %error, "a replica cannot be taken in now: it is later");
                     break ViewOutcome::Away;
                 }
                 Err(error) if !is_stuck => {
                     is_stuck = true;
                     stuck.set(stuck.get() + 1);
-                    tracing::warn!(%shard, %error, "the view cannot be changed now: trying until it is known");
+                    logging::warn!(%shard, %error, "the view cannot be changed now: trying until it is known");
                 }
                 Err(_) => {}
             }
@@ -70,7 +71,7 @@ impl Server {
         if let Some(known) = known.filter(|_| outcome == ViewOutcome::Applied && self.peers.is_none()) {
             self.catalog.update_tree(|tree| tree.take(&Value::from(ShardRecord { view: to.clone(), ..known })));
         }
-        tracing::info!(%shard, view = %to.number, members = ?to.members, ?outcome, "change of view");
+        logging::info!(%shard, view = %to.number, members = ?to.members, ?outcome, "change of view");
         self.step(|engine| engine.view_decided(by, shard, outcome));
     }
 }
