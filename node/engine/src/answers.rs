@@ -1,5 +1,5 @@
-//! What the cores say to clients, until it is handed over; and which clients have so much to take that nothing more is read
-//! for them.
+//! Buffers answers to clients until the server sends them, and applies backpressure: no more records are read for a
+//! client whose outbound buffer is full.
 
 use flexlog_protocol::api::{Answer, Appended, StagedReport, delivered_cost};
 use flexlog_protocol::limits::MAX_OUTBOUND_BYTES;
@@ -9,21 +9,22 @@ use rustc_hash::{FxHashMap, FxHashSet};
 
 use crate::{Engine, Mark, Message};
 
-/// A client that has more to take is full. As much again may be said to it by then.
+/// Outbound bytes above which a client counts as full. Half the limit, because as much again may be queued before the
+/// backpressure takes effect.
 pub const FULL_BYTES: usize = MAX_OUTBOUND_BYTES / 2;
-/// What an answer takes beside its payload, about.
+/// Approximate size of an answer without its payload, in bytes.
 const ANSWER_BYTES: usize = 64;
 
-/// What is to be handed over to one client.
+/// Answers buffered for one client.
 #[derive(Default)]
-struct Waiting {
+struct Pending {
     answers: Vec<Answer>,
-    /// They become answers when they are handed over: until then other members may join in.
+    /// Converted to answers only when taken, so that the reports of other members can be merged into them until then.
     staged: Vec<StagedReport>,
     bytes: usize,
 }
 
-impl Waiting {
+impl Pending {
     fn into_answers(mut self) -> Vec<Answer> {
         self.answers.extend(self.staged.iter().map(StagedReport::to_answer));
         self.answers
@@ -32,29 +33,28 @@ impl Waiting {
 
 #[derive(Default)]
 pub(crate) struct Answers {
-    waiting: FxHashMap<ConnId, Waiting>,
+    pending: FxHashMap<ConnId, Pending>,
     full: FxHashSet<ConnId>,
 }
 
 impl Answers {
     pub(crate) fn is_empty(&self) -> bool {
-        self.waiting.is_empty()
+        self.pending.is_empty()
     }
 }
 
 impl<S: LogStore> Engine<S> {
-    /// Puts an answer to those that wait for the same connection. Members that say the same of the same appends say it
-    /// in one message.
+    /// Buffers an answer for a connection. Identical acknowledgements from several members are merged into one message.
     pub(crate) fn answer(&mut self, to: ConnId, answer: Answer) {
         if matches!(answer, Answer::Appended(_)) {
             self.trace(Mark::Answered);
         }
-        let waiting = self.answers.waiting.entry(to).or_default();
+        let pending = self.answers.pending.entry(to).or_default();
         if let Answer::Appended(new) = &answer {
             let same = |old: &Appended| {
                 old.settled == new.settled && old.view.number == new.view.number && old.runs == new.runs
             };
-            let old = waiting.answers.iter_mut().rev().take(2).find_map(|old| match old {
+            let old = pending.answers.iter_mut().rev().take(2).find_map(|old| match old {
                 Answer::Appended(old) if same(old) => Some(old),
                 _ => None,
             });
@@ -66,54 +66,56 @@ impl<S: LogStore> Engine<S> {
                 self.appends += new.runs.iter().map(|run| u64::from(run.tokens)).sum::<u64>();
             }
         }
-        waiting.bytes += cost(&answer);
-        waiting.answers.push(answer);
-        if waiting.bytes > FULL_BYTES {
+        pending.bytes += cost(&answer);
+        pending.answers.push(answer);
+        if pending.bytes > FULL_BYTES {
             self.set_full(to, true);
         }
     }
 
-    /// As [`Engine::answer`], for a report of what is staged.
+    /// Like [`Engine::answer`], for a report of staged appends.
     pub(crate) fn report_staged(&mut self, to: ConnId, new: StagedReport) {
-        let waiting = self.answers.waiting.entry(to).or_default();
+        let pending = self.answers.pending.entry(to).or_default();
         let same = |old: &&mut StagedReport| {
             (old.shard, old.session, old.view.number, &old.seqs) == (new.shard, new.session, new.view.number, &new.seqs)
         };
-        if let Some(old) = waiting.staged.iter_mut().rev().take(2).find(same) {
+        if let Some(old) = pending.staged.iter_mut().rev().take(2).find(same) {
             old.members.extend(new.members);
             return;
         }
-        waiting.bytes += ANSWER_BYTES + size_of_val(&new.seqs[..]);
-        waiting.staged.push(new);
-        if waiting.bytes > FULL_BYTES {
+        pending.bytes += ANSWER_BYTES + size_of_val(&new.seqs[..]);
+        pending.staged.push(new);
+        if pending.bytes > FULL_BYTES {
             self.set_full(to, true);
         }
     }
 
-    /// What to say to clients, by connection. The server hands it over, and calls [`Engine::set_full`] for each of them.
+    /// Takes the buffered answers, by connection. The caller sends them, then calls [`Engine::set_full`] for each
+    /// connection.
     pub fn take_answers(&mut self) -> impl Iterator<Item = (ConnId, Vec<Answer>)> + use<'_, S> {
-        self.answers.waiting.drain().map(|(to, waiting)| (to, waiting.into_answers()))
+        self.answers.pending.drain().map(|(to, pending)| (to, pending.into_answers()))
     }
 
-    /// Whether a client has more to take than it should. While it has, nothing is read for it. [`Engine::run`] comes next.
+    /// Sets whether a client's outbound buffer is full. No records are read for a full client. Call [`Engine::run`]
+    /// next.
     pub fn set_full(&mut self, client: ConnId, is_full: bool) {
         let full = &mut self.answers.full;
-        let is_news = if is_full { full.insert(client) } else { !full.is_empty() && full.remove(&client) };
-        if is_news {
-            // What was said before and is not handled yet would come after this.
+        let has_changed = if is_full { full.insert(client) } else { !full.is_empty() && full.remove(&client) };
+        if has_changed {
+            // An older notice that is still queued would be handled after this one, and undo it.
             self.queue.retain(
                 |message| !matches!(message, Message::Member(_, Input::Full(of) | Input::Taken(of)) if *of == client),
             );
-            for at in 0..self.members.len() {
+            for index in 0..self.members.len() {
                 let input = if is_full { Input::Full(client) } else { Input::Taken(client) };
-                // Before anything that would have more read.
-                self.queue.push_front(Message::Member(at, input));
+                // At the front, ahead of any message that would read more records.
+                self.queue.push_front(Message::Member(index, input));
             }
         }
     }
 }
 
-/// What an answer takes until it is sent, in bytes, about.
+/// The approximate memory that an answer occupies until it is sent, in bytes.
 pub fn cost(answer: &Answer) -> usize {
     let payload = match answer {
         Answer::Delivered { records, .. } => records.iter().map(|(_, record)| delivered_cost(record) as usize).sum(),

@@ -1,6 +1,6 @@
-//! Appends on their way to the members of this process: one by one to each that they are for, or, while some store is about
-//! to have room again (records move to SSD files, or a checkpoint gives space back), not yet. Where none will come every member
-//! refuses them alike.
+//! Admission of appends: each is dispatched to the members that it addresses, or held while a store is about to free
+//! space (records are moving to SSD files, or a checkpoint is due). If no space will be freed, all members refuse the
+//! append alike.
 
 use std::mem;
 use std::sync::Arc;
@@ -12,9 +12,9 @@ use flexlog_replica::{ConnId, Input};
 
 use crate::{Engine, Member, Message};
 
-/// The most bytes of appends that wait for room in a store; more are passed on, and may be refused for now.
+/// The most bytes of appends held while a store frees space. The excess is dispatched, and may be refused temporarily.
 const MAX_HELD_BYTES: usize = 64 << 20;
-/// The most that a store writes beside an append's bytes: for the append, and for each of its records.
+/// Upper bounds on the bytes that a store adds to an append, and to each of its records.
 const APPEND_OVERHEAD: usize = 256;
 const RECORD_OVERHEAD: usize = 16;
 
@@ -22,11 +22,11 @@ impl<S: LogStore> Engine<S> {
     pub(crate) fn append(&mut self, from: ConnId, request: &Arc<AppendRequest>) {
         if self.room() == Room::None {
             for member in &mut self.members {
-                // A checkpoint that had no room has some too.
+                // New space also unblocks a checkpoint that did not fit.
                 member.checkpoint_blocked &= !member.store.look_for_room();
             }
         }
-        // Those that wait go first, so that a session's appends arrive in their order.
+        // Held appends go first, so that a session's appends stay in order.
         if self.room() == Room::Soon || !self.held.is_empty() || !self.fits(bytes_of(request)) {
             self.held_bytes += bytes_of(request);
             self.held.push_back((from, Arc::clone(request)));
@@ -35,24 +35,25 @@ impl<S: LogStore> Engine<S> {
             }
         } else {
             self.tell_room(self.room());
-            self.pass_on(from, request);
+            self.dispatch(from, request);
         }
     }
 
-    /// What room there is for appends: an append needs some at every member.
+    /// The space available for appends: the minimum over all members, since each must store every append.
     fn room(&self) -> Room {
         self.members.iter().map(Member::room).min().unwrap_or_default()
     }
 
-    /// Whether every member's store has room for so many bytes besides those that were passed on. What only some of them took
-    /// could neither get a number nor move to SSD files.
+    /// Whether every member's store can take `bytes` on top of the appends already dispatched. An append that only some
+    /// members stored could neither be numbered nor move to SSD files.
     fn fits(&self, bytes: usize) -> bool {
         let members = self.members.iter().filter(|member| member.failed.is_none() && !member.replica.is_outside());
-        let sure = members.map(|member| member.store.sure_bytes()).min().unwrap_or(u64::MAX);
-        (self.passed_bytes + bytes) as u64 <= sure
+        let guaranteed = members.map(|member| member.store.sure_bytes()).min().unwrap_or(u64::MAX);
+        (self.passed_bytes + bytes) as u64 <= guaranteed
     }
 
-    /// Members are to refuse alike what there is no room for: what only some of them take would wait there for the others.
+    /// Gives all members the same verdict on space, so that they refuse the same appends. An append that only some of
+    /// them accepted would wait there for the others.
     pub(crate) fn tell_room(&mut self, room: Room) {
         if mem::replace(&mut self.told_room, room) != room {
             if room == Room::None {
@@ -62,15 +63,15 @@ impl<S: LogStore> Engine<S> {
         }
     }
 
-    /// Passes on appends that wait, if they need not any more.
+    /// Dispatches held appends, unless a store is still freeing space.
     pub(crate) fn release_held(&mut self) {
         if !self.held.is_empty() && self.room() != Room::Soon {
             self.release();
         }
     }
 
-    /// Passes on appends that wait: as many as there is room for before the stores are looked at again, and one at least. Where
-    /// members refuse them it is as many as cannot wait.
+    /// Dispatches as many held appends as fit before the stores are checked again, and at least one. While a store is
+    /// still freeing space, members refuse them, so only the excess over [`MAX_HELD_BYTES`] is dispatched.
     fn release(&mut self) {
         let room = self.room();
         self.tell_room(room);
@@ -80,7 +81,7 @@ impl<S: LogStore> Engine<S> {
             if room == Room::Enough && !self.fits(bytes_of(&request)) {
                 let (now, later) = self.split(&request, first);
                 if !now.appends.is_empty() {
-                    self.pass_on(from, &now);
+                    self.dispatch(from, &now);
                 }
                 if let Some(later) = later {
                     self.held_bytes += bytes_of(&later);
@@ -88,7 +89,7 @@ impl<S: LogStore> Engine<S> {
                 }
                 return;
             }
-            self.pass_on(from, &request);
+            self.dispatch(from, &request);
             if room == Room::Soon && self.held_bytes <= MAX_HELD_BYTES {
                 return;
             }
@@ -96,12 +97,14 @@ impl<S: LogStore> Engine<S> {
         }
     }
 
-    /// A request in two: the appends that there is room for now, with the first in any case if `one` says so, and the others.
-    fn split(&self, request: &AppendRequest, one: bool) -> (Arc<AppendRequest>, Option<Arc<AppendRequest>>) {
-        let (mut count, mut bytes) = (0, 0);
+    /// Splits a request into the appends that fit now and the rest. With `at_least_one`, the first append always counts
+    /// as fitting.
+    fn split(&self, request: &AppendRequest, at_least_one: bool) -> (Arc<AppendRequest>, Option<Arc<AppendRequest>>) {
+        let mut count = 0;
+        let mut bytes = 0;
         for append in &request.appends {
             bytes += stored_bytes(append);
-            if !(self.fits(bytes) || one && count == 0) {
+            if !(self.fits(bytes) || at_least_one && count == 0) {
                 break;
             }
             count += 1;
@@ -114,20 +117,21 @@ impl<S: LogStore> Engine<S> {
         (part(now), Some(later).filter(|later| !later.is_empty()).map(part))
     }
 
-    fn pass_on(&mut self, from: ConnId, request: &Arc<AppendRequest>) {
+    fn dispatch(&mut self, from: ConnId, request: &Arc<AppendRequest>) {
         self.passed_bytes += bytes_of(request);
-        for (at, member) in self.members.iter().enumerate() {
+        for (index, member) in self.members.iter().enumerate() {
             if request.members.contains(&member.id) {
                 let input = Input::Append { from, request: Arc::clone(request) };
-                self.queue.push_back(Message::Member(at, input));
+                self.queue.push_back(Message::Member(index, input));
             }
         }
-        // One that was replaced: its client is to look up who is there now.
-        let is_here = |id: &ReplicaId| self.members.iter().any(|member| member.id == *id);
-        let gone: Vec<ReplicaId> = request.members.iter().copied().filter(|id| !is_here(id)).collect();
-        for member in gone {
+        // The request names a replica that was replaced: the refusal makes the client look up the current members.
+        let is_local = |id: &ReplicaId| self.members.iter().any(|member| member.id == *id);
+        let replaced: Vec<ReplicaId> = request.members.iter().copied().filter(|id| !is_local(id)).collect();
+        for member in replaced {
             for append in &request.appends {
-                let (token, why) = (append.token(), AppendRefusal::NotReady);
+                let token = append.token();
+                let why = AppendRefusal::NotReady;
                 self.answer(from, Answer::AppendRefused { token, member, why });
             }
         }
@@ -138,7 +142,7 @@ fn bytes_of(request: &AppendRequest) -> usize {
     request.appends.iter().map(|append| stored_bytes(append)).sum()
 }
 
-/// No less than what a store writes for an append.
+/// An upper bound on the bytes that a store writes for an append.
 fn stored_bytes(append: &Append) -> usize {
     append.stored_len() + APPEND_OVERHEAD + append.records().len() * RECORD_OVERHEAD
 }

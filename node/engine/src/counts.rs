@@ -1,4 +1,4 @@
-//! What the engine counts for monitoring: plain numbers, which the node reads and exports.
+//! Counters for monitoring: plain numbers that the server reads and exports.
 
 use flexlog_protocol::media::LogStore;
 use flexlog_protocol::{Body, ReplicaId, Time};
@@ -6,23 +6,25 @@ use flexlog_replica::Persist;
 
 use crate::Engine;
 
-/// A member's memory fences are timed no closer than this, in microseconds: in memory, the clock costs as much as one of them.
-const TIME_EVERY_MICROS: u64 = 1_000;
+/// Minimum interval between timed memory fences of a member, in microseconds. They are sampled because, on a memory
+/// device, reading the clock costs as much as a fence.
+const SAMPLE_INTERVAL_MICROS: u64 = 1_000;
 
-/// What was appended to the shard since the start. One member counts for all of the process, and none while it catches up.
+/// Totals appended to the shard since the process started. One member counts for the whole process, except while it is
+/// catching up.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 pub struct Written {
-    /// Appends that were given numbers.
+    /// Appends that were numbered.
     pub appends: u64,
-    /// Their records.
+    /// Records in those appends.
     pub records: u64,
-    /// Bytes of payload that were staged.
+    /// Payload bytes that were staged.
     pub bytes: u64,
 }
 
 impl Written {
-    pub(crate) fn add(&mut self, what: &Persist) {
-        match what {
+    pub(crate) fn add(&mut self, write: &Persist) {
+        match write {
             Persist::Stage(append) => {
                 self.bytes += append.records().iter().map(|record| record.payload().len() as u64).sum::<u64>();
             }
@@ -38,33 +40,33 @@ impl Written {
     }
 }
 
-/// Times memory fences. It reads the clock, which the engine does not.
+/// Times memory fences on behalf of the engine, which never reads a clock.
 pub trait Stopwatch: Send {
-    /// A fence is about to begin.
+    /// Called just before a fence starts.
     fn start(&mut self);
-    /// That fence is done. Not called for one that failed.
+    /// Called when that fence completes; not called if it fails.
     fn stop(&mut self);
 }
 
-/// The memory fences of one member.
+/// Count and timing of one member's memory fences.
 #[derive(Default)]
 pub(crate) struct Fences {
     done: u64,
-    /// When the last one began.
+    /// Start of the latest fence.
     began: Time,
     pub(crate) stopwatch: Option<Box<dyn Stopwatch>>,
     is_timed: bool,
-    time_from: Time,
+    next_sample: Time,
 }
 
 impl Fences {
     pub(crate) fn begin(&mut self, now: Time) {
         self.began = now;
-        self.is_timed = now >= self.time_from;
+        self.is_timed = now >= self.next_sample;
         if self.is_timed
             && let Some(stopwatch) = &mut self.stopwatch
         {
-            self.time_from = now.after(TIME_EVERY_MICROS);
+            self.next_sample = now.after(SAMPLE_INTERVAL_MICROS);
             stopwatch.start();
         }
     }
@@ -79,36 +81,36 @@ impl Fences {
     }
 }
 
-/// How a member is, beyond its status.
+/// A member's state for monitoring, in addition to its `ReplicaStatus`.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 pub struct MemberState {
-    /// Which one it is.
+    /// The member's id.
     pub replica: ReplicaId,
-    /// It follows a leader.
+    /// Whether it follows a leader.
     pub is_led: bool,
-    /// It is in no view, as far as it knows.
+    /// Whether it is outside the view, as far as it knows.
     pub is_outside: bool,
-    /// It copies what it lacks.
+    /// Whether it is a learner, copying the records that it lacks.
     pub is_learning: bool,
-    /// Memory fences that are done.
+    /// Completed memory fences.
     pub fences: u64,
-    /// How long the one under way has taken, in microseconds; 0 without one.
+    /// Age of the fence in flight, in microseconds; 0 if there is none.
     pub fence_micros: u64,
 }
 
 impl<S: LogStore> Engine<S> {
-    /// What was appended since the start.
+    /// Totals appended since the process started.
     #[must_use]
     pub fn written(&self) -> Written {
         self.written
     }
 
-    /// Gives each member a stopwatch for a sample of its memory fences.
+    /// Gives each member a stopwatch, which times at most one of its memory fences per millisecond.
     pub fn time_fences(&mut self, mut stopwatch: impl FnMut(ReplicaId) -> Box<dyn Stopwatch>) {
         self.members.iter_mut().for_each(|member| member.fences.stopwatch = Some(stopwatch(member.id)));
     }
 
-    /// How the members are.
+    /// The state of each member.
     pub fn member_states(&self, now: Time) -> impl Iterator<Item = MemberState> {
         self.members.iter().map(move |member| MemberState {
             replica: member.id,

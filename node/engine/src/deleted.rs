@@ -1,4 +1,4 @@
-//! What a node needs of its engine for colors that were deleted.
+//! Engine operations that the server needs to delete a color.
 
 use flexlog_protocol::Color;
 use flexlog_protocol::media::LogStore;
@@ -7,12 +7,12 @@ use flexlog_replica::{Input, Replica};
 use crate::{Engine, OWN};
 
 impl<S: LogStore> Engine<S> {
-    /// Ends the reads and subscriptions of a color that was deleted. [`Engine::run`] comes next.
+    /// Ends the reads and subscriptions of a deleted color. Call [`Engine::run`] next.
     pub fn color_deleted(&mut self, color: Color) {
         self.tell_members(|| Input::ColorDeleted(color));
     }
 
-    /// The member that answers the node's own requests, if it knows all that its shard has committed.
+    /// The member that answers the server's internal requests, if it knows everything that its shard has committed.
     #[must_use]
     pub fn current_member(&self) -> Option<&Replica> {
         let member = self.members.get(self.reader_of(OWN)).map(|member| &member.replica);

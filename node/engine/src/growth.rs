@@ -1,25 +1,26 @@
-//! How colors grow at this process: the bytes of those that have a bound, and which have got numbers.
+//! Tracks the growth of colors in this process, for retention.
 
 use std::mem;
 
 use flexlog_protocol::{Append, Color, SeqNum};
 use rustc_hash::FxHashMap;
 
-/// A color whose bytes are counted.
+/// The byte counter of one color.
 #[derive(Clone, Copy, Debug)]
 struct Counted {
-    /// Bytes of payload staged.
+    /// Payload bytes staged.
     bytes: u64,
-    /// Once there are so many, [`Growth::take_marked`] says so, once.
+    /// The threshold at which [`Growth::take_marked`] reports the color, once.
     mark: u64,
 }
 
-/// See the module.
+/// Byte counters of the colors that have a size limit, and the tails of the colors that were recently appended to.
 #[derive(Debug, Default)]
 pub struct Growth {
     counted: FxHashMap<Color, Counted>,
     marked: Vec<Color>,
-    /// Where the numbers end that were given to the colors which have got some.
+    /// The exclusive end of the assigned numbers, for each color that was assigned any since the last call of
+    /// [`Growth::take_moved`].
     moved: FxHashMap<Color, SeqNum>,
 }
 
@@ -34,47 +35,49 @@ impl Growth {
         }
     }
 
-    /// Counts the bytes of a color from now on, from `bytes` on; those of other colors cost nothing.
+    /// Starts counting a color's payload bytes, with `bytes` as the initial value. Does nothing if it is counted
+    /// already. Colors that are not counted cost nothing.
     pub fn start_counting(&mut self, color: Color, bytes: u64) {
         self.counted.entry(color).or_insert(Counted { bytes, mark: u64::MAX });
     }
 
-    /// The bytes of a color are of no interest any more.
+    /// Stops counting a color's bytes.
     pub fn stop_counting(&mut self, color: Color) {
         self.counted.remove(&color);
     }
 
-    /// Bytes of payload of a color that is counted, those included that are staged and have no number yet.
+    /// Payload bytes of a color, including staged records that have no number yet; `None` if the color is not counted.
     #[must_use]
     pub fn bytes(&self, color: Color) -> Option<u64> {
         self.counted.get(&color).map(|counted| counted.bytes)
     }
 
-    /// Asks to be told, by [`Growth::take_marked`], once a color that is counted has `bytes`.
+    /// Sets the threshold at which [`Growth::take_marked`] reports a counted color.
     pub fn mark(&mut self, color: Color, bytes: u64) {
         if let Some(counted) = self.counted.get_mut(&color) {
             counted.mark = bytes;
         }
     }
 
-    /// Colors that have reached their marks since this was called last.
+    /// Takes the colors that have reached their thresholds since the last call.
     pub fn take_marked(&mut self) -> Vec<Color> {
         mem::take(&mut self.marked)
     }
 
-    /// Whether some colors have reached their marks.
+    /// Whether any color has reached its threshold.
     #[must_use]
     pub fn has_marked(&self) -> bool {
         !self.marked.is_empty()
     }
 
-    /// Numbers below `end` were given to records of a color.
+    /// Records that a color's numbers below `end` have been assigned.
     pub fn has_moved(&mut self, color: Color, end: SeqNum) {
         let before = self.moved.entry(color).or_default();
         *before = end.max(*before);
     }
 
-    /// The colors to which numbers were given since this was called last, and where these end; they may not be settled yet.
+    /// Takes the colors that were assigned numbers since the last call, each with the exclusive end of those numbers.
+    /// The numbers may not be settled yet.
     pub fn take_moved(&mut self) -> FxHashMap<Color, SeqNum> {
         mem::take(&mut self.moved)
     }

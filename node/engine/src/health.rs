@@ -1,5 +1,5 @@
-//! How the replicas of this process are: which of them a shard that begins to be led does without, what keeps it from being
-//! led at all, and what the operator is told.
+//! Health of this process's replicas: which ones a starting leader skips, why a shard cannot be led, and the status
+//! shown to the operator.
 
 use flexlog_protocol::api::{PositionStatus, ShardStatus};
 use flexlog_protocol::media::LogStore;
@@ -11,7 +11,7 @@ use crate::members::Member;
 use crate::position::PositionCores;
 
 impl<S: LogStore> Engine<S> {
-    /// A shard that is about to be led does not wait for this replica.
+    /// Tells a starting shard leader not to wait for this replica.
     pub(crate) fn do_without(&mut self, replica: ReplicaId) {
         let Some(cores) = &mut self.cores else { return };
         let Some(shard) = cores.shard_of(replica) else { return };
@@ -21,46 +21,46 @@ impl<S: LogStore> Engine<S> {
         }
     }
 
-    /// Shards that begin to be led do not wait for replicas whose stores did not open, or have failed.
+    /// Tells starting shard leaders not to wait for replicas whose stores failed or did not open.
     pub(crate) fn do_without_failed(&mut self) {
         let failed = self.members.iter().filter(|member| member.failed.is_some()).map(|member| member.id);
-        let gone: Vec<ReplicaId> = self.unopened.iter().map(|status| status.replica).chain(failed).collect();
-        gone.into_iter().for_each(|replica| self.do_without(replica));
+        let unavailable: Vec<ReplicaId> = self.unopened.iter().map(|status| status.replica).chain(failed).collect();
+        unavailable.into_iter().for_each(|replica| self.do_without(replica));
     }
 
-    /// Whether the shard's view has the member. A replica alone does not know better.
+    /// Whether the member is in its shard's view. A process without the leader does not know the view, and assumes so.
     pub(crate) fn is_in_view(&self, member: &Member<S>) -> bool {
         let view = self.cores.as_ref().and_then(|cores| cores.view(member.replica.shard()));
         view.is_none_or(|view| view.members.contains(&member.id))
     }
 
-    /// Why the shard does not serve and never will, if that is so.
+    /// The reason why the shard is permanently unable to serve, if it is.
     #[must_use]
     pub fn trouble(&self) -> Option<String> {
-        let whole = self.members.iter().filter(|member| member.failed.is_none());
-        let least = |cores: &PositionCores| cores.config.shards.iter().map(|led| led.min_view as usize).max();
-        let is_enough = self.cores.as_ref().and_then(least).is_some_and(|least| whole.count() >= least);
+        let healthy = self.members.iter().filter(|member| member.failed.is_none());
+        let min_view = |cores: &PositionCores| cores.config.shards.iter().map(|led| led.min_view as usize).max();
+        let is_enough = self.cores.as_ref().and_then(min_view).is_some_and(|min_view| healthy.count() >= min_view);
         self.stopped.clone().or_else(|| self.failed().filter(|_| !is_enough))
     }
 
-    /// Why a shard of this process's position cannot be led, if that is so.
+    /// The reason why a shard of this process's position cannot be led, if one cannot.
     pub fn stopped(&self) -> Option<&str> {
         self.stopped.as_deref()
     }
 
-    /// Which store of a member of the view failed and why, if one did.
+    /// Describes the first failed store among the members of the view.
     pub(crate) fn failed(&self) -> Option<String> {
         let failed = |member: &Member<S>| Some(format!("replica {}: {}", member.id, member.failed.as_ref()?));
         self.members.iter().filter(|member| self.is_in_view(member)).find_map(failed)
     }
 
-    /// How the position is that this process holds or is about to, human-readable; without its name.
+    /// The status of the position that this process holds or is about to hold. The name is left empty.
     #[must_use]
     pub fn position(&self) -> Option<PositionStatus> {
         self.cores.as_ref().map(PositionCores::status)
     }
 
-    /// The shards that this process has members or the leader of, human-readable.
+    /// The status of each shard that has a member or its leader in this process.
     #[must_use]
     pub fn shards(&self) -> Vec<ShardStatus> {
         let led = self.cores.iter().flat_map(PositionCores::shards);
@@ -84,8 +84,8 @@ impl<S: LogStore> Engine<S> {
         };
         let summary = followed.map(|(_, summary)| summary).unwrap_or_default();
         let view = cores.and_then(|cores| cores.view(shard)).map_or(summary.view, |view| view.number);
-        let is_its = |at: &usize| self.members[*at].replica.shard() == shard;
-        let replicas = (0..self.members.len()).filter(is_its).map(|at| self.replica(at));
+        let is_of_shard = |index: &usize| self.members[*index].replica.shard() == shard;
+        let replicas = (0..self.members.len()).filter(is_of_shard).map(|index| self.replica(index));
         ShardStatus {
             shard,
             epoch: leader.as_ref().map_or(summary.epoch, |leader| leader.epoch),

@@ -1,4 +1,4 @@
-//! The members of a process with their stores: writes and fences, reads, and what is done elsewhere meanwhile.
+//! The members of a process and their stores: writes, memory fences, reads and background work.
 
 use std::mem;
 
@@ -16,45 +16,46 @@ use crate::room::Told;
 use crate::scrub::Scrub;
 use crate::{Engine, MAX_SEARCHES, Message, OWN};
 
-/// How long what a member copies waits for room in its store.
+/// How long a learner holds copied records while its store frees space, in microseconds.
 const HOLD_MICROS: u64 = 100_000;
 
-/// What a store is read for.
+/// The reason for a read of a store.
 pub(crate) enum Purpose {
     Fetch(Fetch),
     Scrub(Color),
 }
 
-/// A read that may wait for a disk.
+/// A read that may block on a disk, and so must run off the engine's thread.
 pub struct SlowRead {
-    pub(crate) at: usize,
+    pub(crate) index: usize,
     pub(crate) purpose: Purpose,
     pub(crate) read: LaterRead,
 }
 
-/// What a [`SlowRead`] came to.
+/// The result of a [`SlowRead`], for [`Engine::read_done`].
 pub struct ReadDone {
-    at: usize,
+    index: usize,
     purpose: Purpose,
     late: Late,
 }
 
 impl SlowRead {
-    /// Reads. To be called on another thread.
+    /// Performs the read. Call it on another thread.
     #[must_use]
     pub fn run(self) -> ReadDone {
-        ReadDone { at: self.at, purpose: self.purpose, late: (self.read)() }
+        ReadDone { index: self.index, purpose: self.purpose, late: (self.read)() }
     }
 }
 
-/// Names the store that background work is for.
+/// Identifies the store that a piece of background work belongs to.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct StoreAt(pub(crate) usize);
 
-/// A replica as its store has recovered it. The store is told again what the log has trimmed, voided and dropped.
+/// Rebuilds a replica from the state that its store recovered, and replays the log's trims, voids and drops to the
+/// store.
 ///
 /// # Errors
-/// What was recovered is no state of a replica.
+/// The recovered data is not a valid replica state.
 pub fn restore(
     id: ReplicaId,
     shard: ShardId,
@@ -66,59 +67,61 @@ pub fn restore(
     Ok(replica)
 }
 
-/// Tells a store what is gone.
+/// Applies a trim, void or drop to a store.
 pub(crate) fn discard(store: &mut impl LogStore, output: Output) {
     match output {
         Output::Trim { color, upto } => store.trim(color, upto),
         Output::TrimTag { color, tag, upto } => store.trim_tag(color, &tag, upto),
         Output::Void { color, first, count } => store.void(color, first, count),
         Output::DropStaged(tokens) => store.drop_staged(&tokens),
-        // Only `restore` passes on whatever it gets.
-        other => tracing::error!(?other, "a replica wants more than its store when it starts"),
+        // Only `restore` passes its outputs on unfiltered.
+        other => {
+            tracing::error!(?other, "ignored an unexpected output of a replica during recovery; please report this bug")
+        }
     }
 }
 
-/// A member and its store.
+/// A replica's core and its store.
 pub struct Member<S> {
     pub(crate) id: ReplicaId,
     pub(crate) replica: Replica,
     pub(crate) store: S,
-    /// Human-readable.
+    /// The store's location, for messages.
     pub(crate) path: String,
-    /// Bytes that the file system at a path can still give.
+    /// Returns the free bytes of the file system at a path.
     pub(crate) free_bytes: fn(&str) -> Option<u64>,
     pub(crate) opened: u64,
-    /// Writes that the store was given.
+    /// Number of writes submitted to the store.
     pub(crate) written: u64,
-    /// Appends that it had no room for, until the member has heard.
+    /// Appends refused for lack of space, until the replica has handled the refusal.
     pub(crate) refusing: Refusing,
-    /// Writes that a fence was started for.
+    /// Number of writes for which a fence was started.
     pub(crate) covered: u64,
-    /// The fence under way, which covers them.
+    /// The fence in flight, which covers those writes.
     pub(crate) fence: Option<FenceId>,
     pub(crate) fences: Fences,
-    /// The last checkpoint had no room: the next is tried once more was given up.
+    /// The last checkpoint did not fit; the next is tried only after space was freed.
     pub(crate) checkpoint_blocked: bool,
-    /// Records that it copies from another replica, until its store has room, or this time has come.
-    copied: Option<(Time, Input)>,
-    /// The last of them had no room at all.
+    /// Records copied from a donor, held until the store has space or until this deadline.
+    held_copy: Option<(Time, Input)>,
+    /// The last copy was refused for lack of space.
     copy_refused: bool,
-    /// What the operator was told of the room that it has.
+    /// Rate limiting of the low-space warning.
     pub(crate) told: Told,
-    /// Work of its store is under way elsewhere.
+    /// The store has background work in flight.
     pub(crate) working: bool,
     pub(crate) failed: Option<String>,
     pub(crate) scrub: Scrub,
-    /// What was found to be damaged when the store was opened, until the replica is told.
+    /// Damage found when the store was opened, until it is reported to the replica.
     pub(crate) damage: Vec<Damage>,
-    /// Records that were found damaged, written again, and lost, since the start.
+    /// Records found damaged, repaired and lost since the process started.
     pub(crate) damaged: u64,
     pub(crate) repaired: u64,
     pub(crate) lost: u64,
 }
 
 impl<S: LogStore> Member<S> {
-    /// A member over an opened store, which lies at `path` and was opened `opened` times.
+    /// A member over an open store, which is located at `path` and has been opened `opened` times.
     pub fn new(id: ReplicaId, replica: Replica, store: S, path: String, opened: u64) -> Self {
         Self {
             id,
@@ -133,7 +136,7 @@ impl<S: LogStore> Member<S> {
             fence: None,
             fences: Fences::default(),
             checkpoint_blocked: false,
-            copied: None,
+            held_copy: None,
             copy_refused: false,
             told: Told::default(),
             working: false,
@@ -146,93 +149,94 @@ impl<S: LogStore> Member<S> {
         }
     }
 
-    /// Which replica it is.
+    /// The replica's id.
     pub fn id(&self) -> ReplicaId {
         self.id
     }
 
-    /// Its core.
+    /// The replica's core.
     pub fn replica(&self) -> &Replica {
         &self.replica
     }
 
-    /// Its store.
+    /// The replica's store.
     pub fn store(&self) -> &S {
         &self.store
     }
 
-    /// The same, for what is not of [`LogStore`]: the engine counts on making all writes and fences itself.
+    /// The store, for operations outside [`LogStore`] only: the engine relies on making all writes and fences itself.
     pub fn store_mut(&mut self) -> &mut S {
         &mut self.store
     }
 
-    /// Why it takes nothing any more, if that is so.
+    /// The reason why the member no longer accepts writes, if it has failed.
     pub fn failure(&self) -> Option<&str> {
         self.failed.as_deref()
     }
 
-    /// Damaged records that no replica had whole, since the start.
+    /// Number of damaged records for which no replica had an intact copy, since the process started.
     pub fn lost(&self) -> u64 {
         self.lost
     }
 
-    /// The same, with a way to ask how many bytes the file system at its path can still give.
+    /// Sets the function that returns the free bytes of the file system at the store's path.
     #[must_use]
     pub fn with_free_bytes(mut self, free_bytes: fn(&str) -> Option<u64>) -> Self {
         self.free_bytes = free_bytes;
         self
     }
 
-    /// The same, whose store had these damaged records when it was opened.
+    /// Sets the damaged records that were found when the store was opened.
     #[must_use]
     pub fn with_damage(mut self, damage: Vec<Damage>) -> Self {
         self.damage = damage;
         self
     }
 
-    /// The same, whose store is read through at so many bytes a second to find what is damaged; 0 for not at all.
+    /// Sets the rate at which the store is scrubbed for damage, in bytes per second; 0 turns scrubbing off.
     #[must_use]
     pub fn with_scrub(mut self, bytes_per_second: u64) -> Self {
         self.start_scrub(bytes_per_second);
         self
     }
 
-    /// What room its store has for appends, if it takes part in them.
+    /// The store's space for appends. A member that takes no part in appends never limits them.
     pub(crate) fn room(&self) -> Room {
         if self.failed.is_some() || self.replica.is_outside() {
             return Room::Enough;
         }
         match self.store.room() {
-            // Without another checkpoint nothing is given back.
+            // No space is freed without another checkpoint.
             Room::Soon if self.checkpoint_blocked && !self.working => Room::None,
             room => room,
         }
     }
 
-    /// Keeps what it copies while its store is about to have room for that, but for no longer than a moment: a store that has
-    /// none refuses it, and the replica asks again. There is one such message at a time: the next is asked for when this one
-    /// was written.
+    /// Holds back a batch of copied records while the store is short of space, for at most [`HOLD_MICROS`]; returns any
+    /// other input. If the store is still full then, it refuses the batch and the replica requests it again.
+    ///
+    /// At most one batch is held, because the next is requested only after this one was written.
     pub(crate) fn hold_copy(&mut self, now: Time, input: Input) -> Option<Input> {
         let is_copy = matches!(&input, Input::Peer { message: PeerMessage::Copied { .. }, .. });
         if !is_copy || !self.replica.is_learning() || self.failed.is_some() || !self.store.is_short_of_space() {
             return Some(input);
         }
-        self.copied = Some((now.after(HOLD_MICROS), input));
+        self.held_copy = Some((now.after(HOLD_MICROS), input));
         None
     }
 
-    /// When what it copies is handed on at the latest.
+    /// The time at which the held batch of copied records is released at the latest.
     pub(crate) fn copy_at(&self) -> Option<Time> {
-        self.copied.as_ref().map(|(until, _)| *until)
+        self.held_copy.as_ref().map(|(until, _)| *until)
     }
 }
 
 impl<S: LogStore> Engine<S> {
-    /// How a replica is, human-readable.
-    pub(crate) fn replica(&self, at: usize) -> ReplicaStatus {
-        let member = &self.members[at];
+    /// The status of the replica at `index`.
+    pub(crate) fn replica(&self, index: usize) -> ReplicaStatus {
+        let member = &self.members[index];
         let usage = member.store.usage();
-        let (left, shortage) = self.shortage(at);
+        let (left, shortage) = self.shortage(index);
         ReplicaStatus {
             replica: member.id,
             state: member.failed.clone().unwrap_or_else(|| "ok".to_owned()),
@@ -259,91 +263,93 @@ impl<S: LogStore> Engine<S> {
         }
     }
 
-    /// Tells the replicas what was found to be damaged when their stores were opened.
+    /// Reports to the replicas the damage that was found when their stores were opened.
     pub(crate) fn tell_damage(&mut self) {
-        for (at, member) in self.members.iter_mut().enumerate() {
+        for (index, member) in self.members.iter_mut().enumerate() {
             let since = member.replica.newest_fetch();
-            let told = |damage| Message::Member(at, Input::Damaged { damage, since });
-            self.queue.extend(mem::take(&mut member.damage).into_iter().map(told));
+            let report = |damage| Message::Member(index, Input::Damaged { damage, since });
+            self.queue.extend(mem::take(&mut member.damage).into_iter().map(report));
         }
     }
 
-    /// A read has ended. [`Engine::run`] comes next.
-    pub fn read_done(&mut self, ReadDone { at, purpose, late }: ReadDone) {
+    /// Takes the result of a [`SlowRead`]. Call [`Engine::run`] next.
+    pub fn read_done(&mut self, ReadDone { index, purpose, late }: ReadDone) {
         match purpose {
-            Purpose::Scrub(color) => self.scrub_read(at, color, late),
+            Purpose::Scrub(color) => self.scrub_read(index, color, late),
             Purpose::Fetch(mut fetch)
                 if late.error.is_none() && late.records.is_empty() && late.covered < fetch.query.upto =>
             {
                 fetch.query.from = late.covered;
-                self.read(at, fetch);
+                self.read(index, fetch);
             }
-            Purpose::Fetch(fetch) => self.fetched(at, fetch.id, late.records, late.error),
+            Purpose::Fetch(fetch) => self.fetched(index, fetch.id, late.records, late.error),
         }
     }
 
-    /// Work of a store has ended. [`Engine::run`] comes next.
+    /// Reports that a store's background work has finished. Call [`Engine::run`] next.
     pub fn work_done(&mut self, store: StoreAt) {
         self.members[store.0].working = false;
-        // What moved may have made room for a checkpoint.
+        // Moving records to SSD files may have freed space for a checkpoint.
         self.members[store.0].checkpoint_blocked = false;
     }
 
-    /// Hands on what was held for want of room.
+    /// Releases held copies whose store has space now, or whose deadline has passed.
     pub(crate) fn copy_on(&mut self, now: Time) {
-        for at in 0..self.members.len() {
-            let member = &mut self.members[at];
+        for index in 0..self.members.len() {
+            let member = &mut self.members[index];
             let has_room = !member.store.is_short_of_space();
-            if let Some((_, input)) = member.copied.take_if(|(until, _)| has_room || *until <= now) {
+            if let Some((_, input)) = member.held_copy.take_if(|(until, _)| has_room || *until <= now) {
                 member.replica.handle(now, input, &mut self.member_out);
-                self.route_member(at);
+                self.route_member(index);
             }
         }
     }
 
     pub(crate) fn want_work(&mut self, now: Time) {
-        for at in 0..self.members.len() {
-            let member = &mut self.members[at];
+        for index in 0..self.members.len() {
+            let member = &mut self.members[index];
             if member.working || member.failed.is_some() {
                 continue;
             }
             match member.store.background(now, member.replica.commit()) {
                 Ok(Some(work)) => {
                     member.working = true;
-                    self.work.push((StoreAt(at), work));
+                    self.work.push((StoreAt(index), work));
                 }
                 Ok(None) => {}
-                Err(error) => self.fail(at, &error.to_string()),
+                Err(error) => self.fail(index, &error.to_string()),
             }
         }
     }
 
-    /// Does some of the searches by tag that wait. Each may bring others: what a member must not show is passed by.
+    /// Runs a bounded number of the queued searches by tag. A search may start others, to skip records that the member
+    /// must not show.
     pub fn search_on(&mut self) {
         self.searched = 0;
         for _ in 0..self.searches.len().min(MAX_SEARCHES) {
-            let Some((at, search)) = self.searches.pop_front() else { break };
-            self.fetch(at, search);
+            let Some((index, search)) = self.searches.pop_front() else { break };
+            self.fetch(index, search);
         }
     }
 
-    /// Whether searches by tag wait for the next call of [`Engine::run`].
+    /// Whether searches by tag are queued for the next call of [`Engine::run`].
     #[must_use]
     pub fn is_searching(&self) -> bool {
         !self.searches.is_empty()
     }
 
-    /// Begins a read, or keeps it for the next call of [`Engine::run`] if it is one search too many for this one.
-    pub(crate) fn fetch(&mut self, at: usize, fetch: Fetch) {
+    /// Starts a read. A search by tag beyond [`MAX_SEARCHES`] is queued for the next call of [`Engine::run`].
+    pub(crate) fn fetch(&mut self, index: usize, fetch: Fetch) {
         if fetch.tag.is_some() && self.searched >= MAX_SEARCHES {
-            self.searches.push_back((at, fetch));
+            self.searches.push_back((index, fetch));
         } else {
-            self.read(at, fetch);
+            self.read(index, fetch);
         }
     }
 
-    fn read(&mut self, at: usize, mut fetch: Fetch) {
-        let (store, mut records) = (&self.members[at].store, Vec::new());
+    fn read(&mut self, index: usize, mut fetch: Fetch) {
+        let store = &self.members[index].store;
+        let mut records = Vec::new();
         let query @ Query { color, tag, from, upto, .. } = fetch.query.with_tag(fetch.tag.as_ref());
         self.searched += usize::from(tag.is_some());
         let read = if fetch.is_backward {
@@ -353,37 +359,37 @@ impl<S: LogStore> Engine<S> {
         };
         let is_unfinished = tag.is_some() && !fetch.is_backward && records.is_empty();
         match read {
-            // No deeper than `MAX_SEARCHES`.
+            // The recursion is bounded by `MAX_SEARCHES`.
             Ok(Reading::Done { covered }) if is_unfinished && from < covered && covered < upto => {
                 fetch.query.from = covered;
-                self.fetch(at, fetch);
+                self.fetch(index, fetch);
             }
-            Ok(Reading::Later(read)) => self.reads.push(SlowRead { at, purpose: Purpose::Fetch(fetch), read }),
-            read => self.fetched(at, fetch.id, records, read.err()),
+            Ok(Reading::Later(read)) => self.reads.push(SlowRead { index, purpose: Purpose::Fetch(fetch), read }),
+            read => self.fetched(index, fetch.id, records, read.err()),
         }
     }
 
-    fn fetched(&mut self, at: usize, fetch: FetchId, records: Vec<(SeqNum, Record)>, error: Option<ReadError>) {
-        // What was read goes out; the one that cannot be read is met again, first, by the next fetch.
+    fn fetched(&mut self, index: usize, fetch: FetchId, records: Vec<(SeqNum, Record)>, error: Option<ReadError>) {
+        // Deliver the records that were read. The next fetch starts at the unreadable one, and reports the error.
         let input = match error.filter(|_| records.is_empty()) {
             Some(error @ ReadError::Unavailable { .. }) => Input::Unavailable { fetch, why: error.to_string() },
             error => Input::Fetched { fetch, result: error.map_or(Ok(records), |error| Err(Damage::from(error))) },
         };
-        self.queue.push_back(Message::Member(at, input));
+        self.queue.push_back(Message::Member(index, input));
     }
 
-    pub(crate) fn write(&mut self, at: usize, what: Persist) {
-        let is_counted = at == self.reader_of(OWN);
+    pub(crate) fn write(&mut self, index: usize, write: Persist) {
+        let is_counted = index == self.reader_of(OWN);
         if is_counted {
-            self.note_numbered(&what);
+            self.note_numbered(&write);
         }
-        let member = &mut self.members[at];
+        let member = &mut self.members[index];
         member.written += 1;
         if member.failed.is_some() {
             return;
         }
-        let result = match &what {
-            Persist::Stage(append) if member.refusing.stands_before(append) => return self.refuse(at, append),
+        let result = match &write {
+            Persist::Stage(append) if member.refusing.stands_before(append) => return self.refuse(index, append),
             Persist::Stage(append) => member.store.stage(append),
             Persist::Entry(entry) => member.store.append(entry),
             Persist::Fence(incarnation) => member.store.seal(*incarnation),
@@ -399,48 +405,51 @@ impl<S: LogStore> Engine<S> {
             Persist::Checkpoint { upto, state } => member.store.checkpoint(*upto, state),
         };
         if is_counted && result.is_ok() && !member.replica.is_learning() {
-            self.written.add(&what);
+            self.written.add(&write);
         }
-        match (result, &what) {
-            // Every member stages the same, so what one stages is counted.
-            (Ok(()), Persist::Stage(append)) if at == 0 => self.growth.count(append),
-            // Where there is room for this there may be for a checkpoint.
-            (Ok(()), Persist::Copy { .. }) => (member.copy_refused, member.checkpoint_blocked) = (false, false),
+        match (result, &write) {
+            // All members stage the same appends, so only the first one counts them.
+            (Ok(()), Persist::Stage(append)) if index == 0 => self.growth.count(append),
+            // If the copy fitted, a checkpoint may fit too.
+            (Ok(()), Persist::Copy { .. }) => {
+                member.copy_refused = false;
+                member.checkpoint_blocked = false;
+            }
             (Ok(()), _) => {}
             (Err(StoreError::Full { .. }), Persist::Stage(append)) => {
-                // What there is may be less than what the store knew before it tried.
+                // The store may have less space than it assumed before the attempt.
                 let room = member.store.room().min(Room::Soon);
                 self.tell_room(room);
-                self.refuse(at, append);
+                self.refuse(index, append);
             }
             (Err(error @ StoreError::Full { .. }), Persist::Copy { .. }) => {
                 if !mem::replace(&mut member.copy_refused, true) {
-                    tracing::warn!(replica = %member.id, %error, "no room for what is copied from another replica");
+                    tracing::warn!(replica = %member.id, %error, "no space for records copied from another replica; trim colors or add space");
                 }
-                self.queue.push_back(Message::Member(at, Input::CopyRefused));
+                self.queue.push_back(Message::Member(index, Input::CopyRefused));
             }
             (Err(error @ StoreError::Full { .. }), Persist::Repair { color, number, .. }) => {
-                tracing::warn!(store = member.path, %color, %number, %error, "no room to write a damaged record again");
+                tracing::warn!(store = member.path, %color, %number, %error, "no space to repair a damaged record; trim colors or add space");
             }
-            // The space kept back for checkpoints is gone: the next one may find more, once more was trimmed.
+            // The space reserved for checkpoints is used up. The next attempt may succeed after a trim.
             (Err(error @ StoreError::Full { .. }), Persist::Checkpoint { .. }) => {
-                tracing::warn!(replica = %member.id, %error, "no room for a checkpoint");
+                tracing::warn!(replica = %member.id, %error, "no room for a checkpoint; trim colors or add space");
                 member.checkpoint_blocked = true;
-                self.queue.push_back(Message::Member(at, Input::CheckpointRefused));
+                self.queue.push_back(Message::Member(index, Input::CheckpointRefused));
             }
-            (Err(error), _) => self.fail(at, &error.to_string()),
+            (Err(error), _) => self.fail(index, &error.to_string()),
         }
     }
 
-    /// The store has no room for an append.
-    fn refuse(&mut self, at: usize, append: &Append) {
-        self.members[at].refusing.refused(append);
-        self.queue.push_back(Message::Member(at, Input::StageRefused(append.token())));
+    /// Refuses an append for lack of space.
+    fn refuse(&mut self, index: usize, append: &Append) {
+        self.members[index].refusing.refused(append);
+        self.queue.push_back(Message::Member(index, Input::StageRefused(append.token())));
     }
 
-    /// Notes which colors are given numbers by this.
-    fn note_numbered(&mut self, what: &Persist) {
-        match what {
+    /// Records which colors this write assigns numbers to.
+    fn note_numbered(&mut self, write: &Persist) {
+        match write {
             Persist::Entry(entry) => {
                 if let Body::Assign(runs) = &entry.body {
                     runs.iter().for_each(|run| self.growth.has_moved(run.color, run.end()));
@@ -453,16 +462,16 @@ impl<S: LogStore> Engine<S> {
         }
     }
 
-    pub(crate) fn fail(&mut self, at: usize, why: &str) {
-        let member = &mut self.members[at];
+    pub(crate) fn fail(&mut self, index: usize, why: &str) {
+        let member = &mut self.members[index];
         if member.failed.is_some() {
             return;
         }
         tracing::error!(replica = %member.id, why, "a store failed");
         member.failed = Some(why.to_owned());
-        self.queue.push_back(Message::Member(at, Input::StoreFailed(why.to_owned())));
+        self.queue.push_back(Message::Member(index, Input::StoreFailed(why.to_owned())));
         let replica = member.id;
-        // In one process members wait for each other for as long as it takes, but not for one that is lost.
+        // Members in one process normally wait for each other without a timeout, but must not wait for a failed one.
         if let Some(cores) = &mut self.cores {
             cores.drop_after(limits::REPLICA_TIMEOUT_MICROS);
         }
@@ -470,78 +479,82 @@ impl<S: LogStore> Engine<S> {
             self.do_without(replica);
         }
         if !self.is_stuck() {
-            self.queue.push_back(Message::Member(at, Input::LeftOut));
+            self.queue.push_back(Message::Member(index, Input::LeftOut));
         }
     }
 
-    /// One fence for everything that a store was given since the last; none while one is under way.
+    /// Starts one fence per store for all writes since the previous fence, unless one is still in flight.
     pub(crate) fn start_fences(&mut self) {
-        for at in 0..self.members.len() {
-            let member = &mut self.members[at];
+        for index in 0..self.members.len() {
+            let member = &mut self.members[index];
             if member.fence.is_some() || member.written == member.covered || member.failed.is_some() {
                 continue;
             }
             member.fences.begin(self.now);
             match member.store.fence() {
-                Ok(id) => (member.fence, member.covered) = (Some(id), member.written),
-                Err(error) => self.fail(at, &error.to_string()),
+                Ok(id) => {
+                    member.fence = Some(id);
+                    member.covered = member.written;
+                }
+                Err(error) => self.fail(index, &error.to_string()),
             }
         }
         self.fenced();
     }
 
-    /// Whether stores failed that the shard cannot do without.
+    /// Whether so many stores have failed that the shard's view would fall below `min_view`.
     pub(crate) fn is_stuck(&self) -> bool {
         let failed = self.members.iter().filter(|member| member.failed.is_some());
         let failed: Vec<ReplicaId> = failed.map(|member| member.id).collect();
-        let spares = |cores: &PositionCores| {
+        let has_enough_members = |cores: &PositionCores| {
             self.members.iter().all(|member| cores.can_do_without(member.replica.shard(), &failed))
         };
-        !failed.is_empty() && !self.cores.as_ref().is_some_and(spares)
+        !failed.is_empty() && !self.cores.as_ref().is_some_and(has_enough_members)
     }
 
-    /// Looks whether what the stores are on is still there. To be called now and then; [`Engine::run`] comes next.
+    /// Checks that the medium under each store is still present. Call it periodically, then call [`Engine::run`].
     pub fn check_stores(&mut self) {
-        for at in 0..self.members.len() {
-            if self.members[at].failed.is_none()
-                && let Err(error) = self.members[at].store.check_medium()
+        for index in 0..self.members.len() {
+            if self.members[index].failed.is_none()
+                && let Err(error) = self.members[index].store.check_medium()
             {
-                self.fail(at, &error.to_string());
+                self.fail(index, &error.to_string());
             }
         }
     }
 
-    /// Some store's fence may be done.
+    /// Polls the stores for completed fences. Call it whenever a fence may have completed.
     pub fn fenced(&mut self) {
-        for at in 0..self.members.len() {
-            let member = &mut self.members[at];
+        for index in 0..self.members.len() {
+            let member = &mut self.members[index];
             let Some(id) = member.fence else { continue };
             match member.store.fenced() {
                 Ok(done) if done >= id => {
                     member.fence = None;
                     member.fences.end();
-                    self.queue.push_back(Message::Member(at, Input::Durable { upto: member.covered }));
+                    self.queue.push_back(Message::Member(index, Input::Durable { upto: member.covered }));
                 }
                 Ok(_) => {}
                 Err(error) => {
                     member.fence = None;
-                    self.fail(at, &error.to_string());
+                    self.fail(index, &error.to_string());
                 }
             }
         }
     }
 
     pub(crate) fn want_checkpoints(&mut self) {
-        for (at, member) in self.members.iter_mut().enumerate() {
-            // The next one waits until this one is durable: only then does the store know whether it wants another.
+        for (index, member) in self.members.iter_mut().enumerate() {
+            // Wait until the previous checkpoint is durable: only then does the store know whether it needs another.
             let idle = member.fence.is_none() && !member.checkpoint_blocked && member.failed.is_none();
-            // Before it is led nothing new is known to be committed. One that learns, or waits for records, gives back what it has
-            // moved on to SSD files.
+            // A replica without a leader learns of no new commits, so a checkpoint gains nothing, unless the replica is
+            // a learner or is waiting for records: then it frees the space of records that moved to SSD files.
             let replica = &member.replica;
-            let is_of_use = replica.is_led() || replica.is_learning() || replica.is_waiting_for_records();
-            // It is asked for again at once until it is written, so one that will not be is not asked for.
-            if idle && is_of_use && replica.may_write_checkpoint() && member.store.checkpoint_wanted() {
-                self.queue.push_back(Message::Member(at, Input::CheckpointWanted));
+            let is_useful = replica.is_led() || replica.is_learning() || replica.is_waiting_for_records();
+            // The request repeats immediately until the checkpoint is written, so never request one that cannot be
+            // written.
+            if idle && is_useful && replica.may_write_checkpoint() && member.store.checkpoint_wanted() {
+                self.queue.push_back(Message::Member(index, Input::CheckpointWanted));
             }
         }
     }

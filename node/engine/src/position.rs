@@ -1,4 +1,4 @@
-//! A position of the tree as one process holds it: its sequencer, and the leaders of its shards, all of one incarnation.
+//! A position of the tree within one process: its sequencer and its shard leaders, all of the same incarnation.
 
 use flexlog_protocol::api::PositionStatus;
 use flexlog_protocol::peer::Child;
@@ -7,52 +7,52 @@ use flexlog_sequencer::{LeaderPhase, Sequencer, ShardLeader, StopReason, tree};
 use flexlog_tree_config::operations::Tree;
 use flexlog_tree_config::record::{PositionRecord, ShardRecord};
 
-/// What a position is, and what its incarnation has below it.
+/// A position's place in the tree, its shards and its limits.
 #[derive(Clone, Debug)]
 pub struct PositionConfig {
-    /// Which one it is.
+    /// The position's id.
     pub position: Position,
-    /// `None` at the root.
+    /// The parent position; `None` at the root.
     pub parent: Option<Position>,
-    /// The positions right below.
+    /// The child positions.
     pub children: Vec<Position>,
-    /// Its shards, as metadata has them.
+    /// The position's shards, as recorded in the metadata.
     pub shards: Vec<ShardConfig>,
-    /// How long a member that owes an answer may make no progress, in microseconds.
+    /// How long a member with an outstanding answer may make no progress, in microseconds.
     pub replica_timeout: u64,
-    /// As in [`Sequencer::with_limit`].
+    /// The most numbers that a color gets in one epoch; see [`Sequencer::with_limit`].
     pub numbers_per_epoch: u32,
 }
 
 /// A shard that a position leads.
 #[derive(Clone, Debug)]
 pub struct ShardConfig {
-    /// Which one it is.
+    /// The shard's id.
     pub shard: ShardId,
-    /// The view decided last.
+    /// The most recently decided view.
     pub view: View,
-    /// The fewest members that it may have.
+    /// The fewest members that a view may have.
     pub min_view: u32,
-    /// Every replica that holds the shard or is to hold it.
+    /// All replicas assigned to the shard, whether or not they are members yet.
     pub replicas: Vec<ReplicaId>,
 }
 
-/// What the metadata had once a position was claimed: nobody else changes the first any more.
+/// The metadata as read after a position was claimed. From then on only the claimant changes the shards' views.
 #[derive(Clone, Debug)]
 pub struct Claimed {
     /// The position's shards.
     pub shards: Vec<ShardConfig>,
-    /// The epochs of those who hold the positions right above and below.
+    /// The holders' epochs of the parent and child positions.
     pub neighbours: Vec<(Position, Epoch)>,
 }
 
 impl Claimed {
-    /// Of a position in this tree, which was read after the claim.
+    /// Extracts the state of `position` from `tree`, which must have been read after the claim.
     pub fn by(tree: &Tree, position: Position) -> Self {
         let parent = tree.position(position).and_then(|record| record.parent);
-        let near = |other: &&PositionRecord| Some(other.position) == parent || other.parent == Some(position);
+        let is_neighbour = |other: &&PositionRecord| Some(other.position) == parent || other.parent == Some(position);
         let epoch = |other: &PositionRecord| Some((other.position, other.holder.as_ref()?.epoch));
-        let neighbours = tree.positions.iter().filter(near).filter_map(epoch).collect();
+        let neighbours = tree.positions.iter().filter(is_neighbour).filter_map(epoch).collect();
         Self { shards: ShardConfig::by(tree, position), neighbours }
     }
 }
@@ -72,11 +72,11 @@ impl ShardConfig {
 
 pub(crate) struct PositionCores {
     pub(crate) config: PositionConfig,
-    /// The incarnation that holds it, and its sequencer.
+    /// The incarnation that holds the position, and its sequencer.
     pub(crate) held: Option<(Incarnation, Sequencer)>,
-    /// Of the same incarnation; none while it is not held.
+    /// The shard leaders of that incarnation; empty while the position is not held.
     pub(crate) leaders: Vec<(ShardId, ShardLeader)>,
-    /// Numbers that incarnations before granted.
+    /// Count of numbers granted by earlier incarnations in this process.
     granted: u64,
 }
 
@@ -85,7 +85,7 @@ impl PositionCores {
         Self { config, held: None, leaders: Vec::new(), granted: 0 }
     }
 
-    /// Starts the sequencer of a new incarnation, in place of all cores before; its leaders are to be started next.
+    /// Replaces all cores with those of a new incarnation and starts its sequencer. The caller starts the leaders.
     pub(crate) fn lead(&mut self, me: Incarnation, claimed: Claimed, out: &mut Vec<tree::Output>) {
         self.depose();
         self.config.shards = claimed.shards;
@@ -104,23 +104,23 @@ impl PositionCores {
         self.held = Some((me, sequencer));
     }
 
-    /// Drops the cores of the incarnation that held it.
+    /// Drops the cores of the current incarnation.
     pub(crate) fn depose(&mut self) {
         self.granted += self.held.take().map_or(0, |(_, sequencer)| sequencer.status().granted);
         self.leaders.clear();
     }
 
-    /// Members are given no longer than this from now on.
+    /// Lowers the members' timeout to at most `timeout_micros`.
     pub(crate) fn drop_after(&mut self, timeout_micros: u64) {
         self.config.replica_timeout = self.config.replica_timeout.min(timeout_micros);
         self.leaders.iter_mut().for_each(|(_, leader)| leader.drop_after(timeout_micros));
     }
 
-    /// Whether a shard can do without these members of its view.
+    /// Whether a shard's view keeps at least `min_view` members without these.
     pub(crate) fn can_do_without(&self, shard: ShardId, members: &[ReplicaId]) -> bool {
         let min_view = self.shard(shard).map_or(u32::MAX, |led| led.min_view);
-        let left = |view: &View| view.members.iter().filter(|member| !members.contains(member)).count();
-        self.view(shard).is_some_and(|view| left(view) >= min_view as usize)
+        let remaining = |view: &View| view.members.iter().filter(|member| !members.contains(member)).count();
+        self.view(shard).is_some_and(|view| remaining(view) >= min_view as usize)
     }
 
     fn shard(&self, shard: ShardId) -> Option<&ShardConfig> {
@@ -131,30 +131,30 @@ impl PositionCores {
         self.config.shards.iter().map(|led| led.shard)
     }
 
-    /// The view in which a shard is led.
+    /// A shard's current view: the leader's, or else the one from the metadata.
     pub(crate) fn view(&self, shard: ShardId) -> Option<&View> {
         self.leader(shard).map(ShardLeader::view).or_else(|| Some(&self.shard(shard)?.view))
     }
 
-    /// The shard of its own that a replica holds.
+    /// The shard of this position to which a replica is assigned.
     pub(crate) fn shard_of(&self, replica: ReplicaId) -> Option<ShardId> {
         self.config.shards.iter().find(|led| led.replicas.contains(&replica)).map(|led| led.shard)
     }
 
-    /// The same, also of a replica that is about to leave the view.
+    /// Like [`Self::shard_of`], but also finds a replica that is no longer assigned and has yet to leave the view.
     pub(crate) fn shard_with(&self, replica: ReplicaId) -> Option<ShardId> {
         let has_member = |shard: &ShardId| self.view(*shard).is_some_and(|view| view.members.contains(&replica));
         self.shard_of(replica).or_else(|| self.shards().find(has_member))
     }
 
-    /// The shard has these replicas.
+    /// Sets the replicas assigned to a shard.
     pub(crate) fn set_replicas(&mut self, shard: ShardId, replicas: Vec<ReplicaId>) {
         if let Some(led) = self.config.shards.iter_mut().find(|led| led.shard == shard) {
             led.replicas = replicas;
         }
     }
 
-    /// The incarnation that holds it.
+    /// The incarnation that holds the position.
     pub(crate) fn incarnation(&self) -> Option<Incarnation> {
         self.held.as_ref().map(|(me, _)| *me)
     }
@@ -171,7 +171,7 @@ impl PositionCores {
         self.leaders.iter_mut().find(|(other, _)| *other == shard).map(|(_, leader)| leader)
     }
 
-    /// Human-readable. The name is the caller's to know.
+    /// The position's status. The caller fills in the name.
     pub(crate) fn status(&self) -> PositionStatus {
         let position = self.config.position;
         let Some((_, sequencer)) = &self.held else {
@@ -193,20 +193,20 @@ impl PositionCores {
         }
     }
 
-    /// Whether all below has reported, and every shard is led.
+    /// Whether all children have reported and every shard leader is serving.
     pub(crate) fn serves(&self) -> bool {
         self.held.as_ref().is_some_and(|(_, sequencer)| sequencer.serves())
             && self.leaders.iter().all(|(_, leader)| leader.status().phase == LeaderPhase::Serving)
     }
 }
 
-/// Why a shard cannot be led, and what helps.
+/// Describes why a shard cannot be led, and how to recover.
 pub(crate) fn with_advice(reason: StopReason) -> String {
     match reason {
-        // The shard does without a member with such a log where another one has all that is committed.
+        // The leader drops a member with such a log if another member has all committed entries, so here none has.
         StopReason::Lost { .. } | StopReason::Gap { .. } | StopReason::Diverged { .. } => format!(
-            "{reason}, and no other member has all that is committed. Put back a copy of the folder of a replica that has, \
-             and start that replica again, then this process"
+            "{reason}, and no other member has all that is committed. Restore a copy of the folder of a replica that \
+             has every committed entry, restart that replica, then restart this process"
         ),
         _ => reason.to_string(),
     }

@@ -1,119 +1,127 @@
-//! What the operator is told before a store has no room, and when it has none.
+//! Warns the operator when a store is nearly full or full.
 
 use flexlog_protocol::Time;
 use flexlog_protocol::media::{LogStore, Room, Usage};
 
 use crate::Engine;
 
-/// How often it is looked whether the operator is to be told, and after which time they are told the same again, in microseconds.
-const LOOK_MICROS: u64 = 1_000_000;
-const SAY_AGAIN_MICROS: u64 = 600_000_000;
+/// Intervals between checks of free space and between repeats of the same warning, in microseconds.
+const CHECK_INTERVAL_MICROS: u64 = 1_000_000;
+const REPEAT_INTERVAL_MICROS: u64 = 600_000_000;
 
-/// What a replica is short of.
+/// A store's lack of space.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Shortage {
-    /// It refuses appends.
+    /// The store refuses appends.
     pub(crate) full: bool,
-    /// What is the matter, and what to do.
+    /// The problem and its remedy, for the operator.
     pub(crate) says: String,
 }
 
-/// When the operator was told last that a member is short of room, and whether it was full.
+/// When a member's space was last checked, and the time of the last warning with whether the store was full then.
 #[derive(Clone, Copy, Default, Debug)]
 pub(crate) struct Told {
-    looked: Time,
-    said: Option<(Time, bool)>,
+    checked_at: Time,
+    last_logged: Option<(Time, bool)>,
 }
 
 impl Told {
-    /// Appends are refused from now on: that is said at once.
+    /// Makes the next check due at once, so that the operator learns immediately that appends are refused.
     pub(crate) fn is_due(&mut self) {
-        self.looked = Time::default();
+        self.checked_at = Time::default();
     }
 }
 
-/// What a store can still take.
+/// A store's remaining capacity.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Left {
-    /// Bytes of appends.
+pub(crate) struct Remaining {
+    /// Bytes of appends that still fit.
     pub(crate) bytes: u64,
-    /// The same of an empty one.
-    of: u64,
-    /// The area may grow by more than its file system has.
-    is_on_full: bool,
+    /// Bytes of appends that fit when the store is empty.
+    capacity: u64,
+    /// The area's limit exceeds what its file system can provide.
+    is_limited_by_disk: bool,
 }
 
-impl Left {
-    /// `free`: bytes that the area's file system has. So many stores share that, and the file system of the SSD files.
+impl Remaining {
+    /// `free` is the free bytes of the area's file system. That file system and the one of the SSD files are shared by
+    /// `stores` stores.
     pub(crate) fn new(usage: &Usage, free: Option<u64>, stores: u64) -> Self {
-        let grows = free.map_or(u64::MAX, |free| free / stores + usage.area_bytes.saturating_sub(usage.used_bytes));
-        let (mut bytes, mut of) = (usage.free_bytes.min(grows), usage.limit_bytes);
+        let growth = free.map_or(u64::MAX, |free| free / stores + usage.area_bytes.saturating_sub(usage.used_bytes));
+        let mut bytes = usage.free_bytes.min(growth);
+        let mut capacity = usage.limit_bytes;
         if let Some((free, all)) = usage.ssd_room.filter(|_| usage.ssd_refusal.is_none()) {
             bytes += free / stores;
-            of += all / stores;
+            capacity += all / stores;
         }
-        let is_on_full = free.is_some_and(|free| free / stores < usage.limit_bytes.saturating_sub(usage.area_bytes));
-        Self { bytes, of, is_on_full }
+        let is_limited_by_disk =
+            free.is_some_and(|free| free / stores < usage.limit_bytes.saturating_sub(usage.area_bytes));
+        Self { bytes, capacity, is_limited_by_disk }
     }
 
-    /// Less than a tenth, and less than four areas.
-    fn is_little(self, usage: &Usage) -> bool {
-        self.bytes < (self.of / 10).min(4 * usage.limit_bytes)
+    /// Whether less than a tenth of the capacity remains, and also less than four areas.
+    fn is_low(self, usage: &Usage) -> bool {
+        self.bytes < (self.capacity / 10).min(4 * usage.limit_bytes)
     }
 }
 
-/// What is to be said of a store that is full, or nearly.
-pub(crate) fn shortage(usage: &Usage, left: Left) -> Option<Shortage> {
-    const MORE: &str = "Trim colors (`flexlog trim COLOR N`), or start it with a larger area (`--area-limit`, or `area_limit` \
+/// The warning for a store that is full or nearly full.
+pub(crate) fn shortage(usage: &Usage, remaining: Remaining) -> Option<Shortage> {
+    const ADVICE: &str = "Trim colors (`flexlog trim COLOR N`), or start it with a larger area (`--area-limit`, or `area_limit` \
                         in the cluster's file)";
     let full = usage.room == Room::None;
-    let how = match full {
+    let state = match full {
         true => "it refuses appends".to_owned(),
-        false => format!("it takes about {} MiB more", left.bytes >> 20),
+        false => format!("it takes about {} MiB more", remaining.bytes >> 20),
     };
     let says = match (&usage.ssd_refusal, usage.ssd_room) {
-        (Some(why), _) => format!("{how}, since no records can move to SSD files: {why}"),
-        _ if !full && !left.is_little(usage) => return None,
-        (None, Some(_)) => format!("{how}. Trim colors (`flexlog trim COLOR N`), or make room where its SSD files are"),
-        (None, None) if left.is_on_full => {
-            format!("{how}. Trim colors (`flexlog trim COLOR N`), or make room on the file system of its area")
+        (Some(why), _) => format!("{state}, since no records can move to SSD files: {why}"),
+        _ if !full && !remaining.is_low(usage) => return None,
+        (None, Some(_)) => {
+            format!("{state}. Trim colors (`flexlog trim COLOR N`), or make room where its SSD files are")
         }
-        (None, None) => format!("{how}. {MORE}, or with SSD files"),
+        (None, None) if remaining.is_limited_by_disk => {
+            format!("{state}. Trim colors (`flexlog trim COLOR N`), or make room on the file system of its area")
+        }
+        (None, None) => format!("{state}. {ADVICE}, or with SSD files"),
     };
     Some(Shortage { full, says })
 }
 
 impl<S: LogStore> Engine<S> {
-    /// What the members' stores can still take, and what each is short of. Asks their file systems.
-    pub(crate) fn shortage(&self, at: usize) -> (Left, Option<Shortage>) {
-        let member = &self.members[at];
+    /// The remaining capacity of a member's store, and its shortage if any. Queries the file system.
+    pub(crate) fn shortage(&self, index: usize) -> (Remaining, Option<Shortage>) {
+        let member = &self.members[index];
         let usage = member.store.usage();
-        let left = Left::new(&usage, (member.free_bytes)(&member.path), self.members.len() as u64);
-        (left, shortage(&usage, left))
+        let remaining = Remaining::new(&usage, (member.free_bytes)(&member.path), self.members.len() as u64);
+        (remaining, shortage(&usage, remaining))
     }
 
-    /// What is wrong with the archives of the members' stores, human-readable.
+    /// Warnings about the archives of the members' stores, for the operator.
     pub fn archive_warnings(&self) -> impl Iterator<Item = String> {
         self.members.iter().filter_map(|member| {
             Some(format!("the archive of replica {}: {}", member.id, member.store.usage().archive_warning?))
         })
     }
 
-    /// Tells the operator, now and then, when a store is full or nearly.
+    /// Periodically logs a warning for each store that is full or nearly full.
     pub(crate) fn watch_room(&mut self, now: Time) {
-        for at in 0..self.members.len() {
-            let told = self.members[at].told;
-            if now < told.looked.after(LOOK_MICROS) || self.members[at].failed.is_some() {
+        for index in 0..self.members.len() {
+            let warning = self.members[index].told;
+            if now < warning.checked_at.after(CHECK_INTERVAL_MICROS) || self.members[index].failed.is_some() {
                 continue;
             }
-            let (_, shortage) = self.shortage(at);
-            let member = &mut self.members[at];
-            member.told.looked = now;
+            let (_, shortage) = self.shortage(index);
+            let member = &mut self.members[index];
+            member.told.checked_at = now;
             let Some(Shortage { full, says }) = shortage else { continue };
-            if told.said.is_none_or(|(when, was)| (full && !was) || now >= when.after(SAY_AGAIN_MICROS)) {
-                member.told.said = Some((now, full));
-                let how = if full { "full" } else { "nearly full" };
-                tracing::warn!(replica = %member.id, "its storage is {how}: {says}");
+            if warning
+                .last_logged
+                .is_none_or(|(when, was_full)| (full && !was_full) || now >= when.after(REPEAT_INTERVAL_MICROS))
+            {
+                member.told.last_logged = Some((now, full));
+                let state = if full { "full" } else { "nearly full" };
+                tracing::warn!(replica = %member.id, "its storage is {state}: {says}");
             }
         }
     }

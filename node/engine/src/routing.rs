@@ -1,5 +1,5 @@
-//! Carries out what the cores want: a message goes into the queue, or to those for another process; a write or a read to
-//! the member's store.
+//! Routes the cores' outputs: messages to the local queue or to another process's batch, reads and writes to the
+//! member's store.
 
 use std::mem;
 use std::sync::Arc;
@@ -20,13 +20,13 @@ impl<S: LogStore> Engine<S> {
         let Some(cores) = &self.cores else { return };
         for output in self.sequencer_out.drain(..) {
             match output {
-                Output::Child { to, message } => tell(&mut self.remote, NodeMessage::Down { to, message }),
+                Output::Child { to, message } => push_remote(&mut self.remote, NodeMessage::Down { to, message }),
                 Output::Shard { to, message } => {
                     self.queue.push_back(Message::Leader(to, flexlog_sequencer::Input::Parent(message)));
                 }
                 Output::Parent(message) => {
                     if let Some(to) = cores.config.parent {
-                        tell(&mut self.remote, NodeMessage::Up { to, message });
+                        push_remote(&mut self.remote, NodeMessage::Up { to, message });
                     }
                 }
                 Output::Serving => {}
@@ -59,7 +59,7 @@ impl<S: LogStore> Engine<S> {
         self.leader_out = outputs;
         let leader = self.cores.as_mut().and_then(|cores| cores.leader_mut(shard));
         for why in leader.map(ShardLeader::take_unfit).unwrap_or_default() {
-            tracing::warn!(%shard, "{why}. The shard goes on without it until it has copied what it lacks");
+            tracing::warn!(%shard, "{why}. The shard continues without this replica until it has caught up");
         }
         self.check_serving();
     }
@@ -76,8 +76,8 @@ impl<S: LogStore> Engine<S> {
             self.trace(Mark::Assigned);
         }
         match self.members.iter().position(|member| member.id == to) {
-            Some(at) => self.queue.push_back(Message::Member(at, Input::Leader(message))),
-            None => tell(&mut self.remote, NodeMessage::ToMember { shard, to, message }),
+            Some(index) => self.queue.push_back(Message::Member(index, Input::Leader(message))),
+            None => push_remote(&mut self.remote, NodeMessage::ToMember { shard, to, message }),
         }
     }
 
@@ -90,49 +90,49 @@ impl<S: LogStore> Engine<S> {
         if self.holds(message.leader.position) {
             self.queue.push_back(Message::Leader(shard, flexlog_sequencer::Input::Member { from, message }));
         } else {
-            tell(&mut self.remote, NodeMessage::ToLeader { shard, from, message });
+            push_remote(&mut self.remote, NodeMessage::ToLeader { shard, from, message });
         }
     }
 
-    pub(crate) fn route_member(&mut self, at: usize) {
+    pub(crate) fn route_member(&mut self, index: usize) {
         use flexlog_replica::Output;
-        let from = self.members[at].id;
+        let from = self.members[index].id;
         let mut outputs = mem::take(&mut self.member_out);
         for output in outputs.drain(..) {
             match output {
-                Output::Persist(what) => self.write(at, what),
-                Output::Fetch(fetch) => self.fetch(at, fetch),
+                Output::Persist(write) => self.write(index, write),
+                Output::Fetch(fetch) => self.fetch(index, fetch),
                 Output::FetchStaged { token, to } => {
-                    let message = match self.members[at].store.read_staged(token) {
+                    let message = match self.members[index].store.read_staged(token) {
                         Ok(Some(append)) => PeerMessage::Pulled(Arc::new(append)),
                         Ok(None) => PeerMessage::NotHere { token },
                         Err(error) => {
-                            tracing::error!(%error, %token, "a staged record cannot be read");
+                            tracing::error!(%error, %token, "cannot read a staged record");
                             PeerMessage::NotHere { token }
                         }
                     };
                     self.send_to_peer(from, to, message);
                 }
-                Output::Void { .. } => discard(&mut self.members[at].store, output),
+                Output::Void { .. } => discard(&mut self.members[index].store, output),
                 Output::Trim { .. } | Output::TrimTag { .. } | Output::DropStaged(_) => {
-                    discard(&mut self.members[at].store, output);
-                    self.members[at].checkpoint_blocked = false;
+                    discard(&mut self.members[index].store, output);
+                    self.members[index].checkpoint_blocked = false;
                 }
-                Output::ToLeader(message) => self.send_to_leader(self.members[at].replica.shard(), from, message),
+                Output::ToLeader(message) => self.send_to_leader(self.members[index].replica.shard(), from, message),
                 Output::ToPeer { to, message } => self.send_to_peer(from, to, message),
                 Output::Answer { to, answer } => self.answer(to, answer),
                 Output::Staged { to, report } => self.report_staged(to, report),
                 Output::Damaged(damage) => {
-                    self.members[at].damaged += 1;
-                    tracing::warn!(replica = %from, why = damage.why, "asks another replica for a damaged record");
+                    self.members[index].damaged += 1;
+                    tracing::warn!(replica = %from, why = damage.why, "found a damaged record; fetching it from another replica");
                 }
                 Output::Lost(damage) => {
-                    self.members[at].lost += 1;
-                    tracing::error!(replica = %from, why = damage.why, "no replica has this record whole");
+                    self.members[index].lost += 1;
+                    tracing::error!(replica = %from, why = damage.why, "no replica has an intact copy of this record; restore it from a backup");
                 }
                 Output::Stopped(why) => {
                     tracing::error!(replica = %from, why, "a replica stopped");
-                    self.members[at].failed.get_or_insert(why);
+                    self.members[index].failed.get_or_insert(why);
                 }
             }
         }
@@ -141,18 +141,18 @@ impl<S: LogStore> Engine<S> {
 
     pub(crate) fn send_to_peer(&mut self, from: ReplicaId, to: ReplicaId, message: PeerMessage) {
         match self.members.iter().position(|member| member.id == to) {
-            Some(at) => self.queue.push_back(Message::Member(at, Input::Peer { from, message })),
+            Some(index) => self.queue.push_back(Message::Member(index, Input::Peer { from, message })),
             None => {
-                // Only members speak to members, and those of a process are all of one shard.
+                // Only members send to members, and all members of an engine belong to one shard.
                 let Some(shard) = self.members.first().map(|member| member.replica.shard()) else { return };
-                tell(&mut self.remote, NodeMessage::Peer { shard, from, to, message });
+                push_remote(&mut self.remote, NodeMessage::Peer { shard, from, to, message });
             }
         }
     }
 }
 
-/// Puts a message to those that are for the same process.
-fn tell(remote: &mut Vec<(Peer, Vec<NodeMessage>)>, message: NodeMessage) {
+/// Adds a message to the batch for its destination process.
+fn push_remote(remote: &mut Vec<(Peer, Vec<NodeMessage>)>, message: NodeMessage) {
     let to = message.addressee();
     match remote.iter_mut().find(|(peer, _)| *peer == to) {
         Some((_, messages)) => messages.push(message),

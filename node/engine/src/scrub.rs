@@ -1,8 +1,8 @@
-//! Reading all that the stores of this process hold, to find what is damaged before somebody needs it.
+//! Scrubbing: reads all records in this process's stores to find damage before a reader meets it.
 //!
-//! A store is read color by color, a bounded piece at a time and so many bytes a second, like a client would read it: what
-//! is in the area on this thread, what is in SSD files on those of other slow reads. What cannot be read goes to the
-//! member, which has it from another one. When all was read, a store is left alone for a while.
+//! A store is read color by color, in bounded chunks and at a limited rate, by the same paths as a client's read: the
+//! area on the engine's thread, SSD files on the threads for slow reads. Damage is reported to the member, which
+//! repairs it from another member. After a full pass the scrub pauses.
 
 use flexlog_protocol::media::{Late, LogStore, Query, ReadError, Reading};
 use flexlog_protocol::{Color, Record, SeqNum, Time};
@@ -11,86 +11,88 @@ use flexlog_replica::{Damage, FetchId, Input};
 use crate::members::{Member, Purpose, SlowRead};
 use crate::{Engine, Message};
 
-/// Bytes that are read at a time.
-const PIECE_BYTES: usize = 128 << 10;
-/// Records that are read at a time.
-const PIECE_RECORDS: usize = 1024;
-/// What a read counts for at least: a block of a file.
+/// The most bytes read in one chunk.
+const CHUNK_BYTES: usize = 128 << 10;
+/// The most records read in one chunk.
+const CHUNK_RECORDS: usize = 1024;
+/// The fewest bytes that a read is charged for: one file system block.
 const READ_COST: u64 = 4096;
-/// No pass begins sooner after the one before began, in microseconds: 10 min.
+/// Minimum interval between the starts of two passes, in microseconds: 10 min.
 const PASS_MICROS: u64 = 600_000_000;
 
-/// How far a store was read.
+/// Progress of one store's scrub.
 #[derive(Debug, Default)]
 pub(crate) struct Scrub {
-    /// Bytes a second; 0 for none.
+    /// Bytes per second; 0 turns scrubbing off.
     rate: u64,
-    /// Colors that are yet to be read, and where the one that is read now is.
-    left: Vec<Color>,
-    at: Option<(Color, SeqNum)>,
-    /// A read is under way elsewhere.
+    /// Colors not yet read in this pass, and the cursor in the current color.
+    remaining: Vec<Color>,
+    cursor: Option<(Color, SeqNum)>,
+    /// A slow read is in flight.
     reading: bool,
     /// The member's newest fetch when the last read began.
     since: FetchId,
-    /// A pass is under way; it began then.
+    /// Start of the current pass, if one is running.
     began: Option<Time>,
     due: Time,
-    /// Payload that was read, passes that were ended, and the end of the last.
+    /// Payload bytes read, passes completed, and the end of the last pass.
     pub(crate) bytes: u64,
     pub(crate) passes: u64,
     pub(crate) ended: Option<Time>,
 }
 
 impl<S: LogStore> Member<S> {
-    /// Has the store read through at so many bytes a second, with the next pass due at once.
+    /// Sets the scrub rate in bytes per second (0 turns scrubbing off), and makes the next read due at once.
     pub fn start_scrub(&mut self, bytes_per_second: u64) {
-        (self.scrub.rate, self.scrub.due) = (bytes_per_second, Time::default());
+        self.scrub.rate = bytes_per_second;
+        self.scrub.due = Time::default();
     }
 
-    /// When the store is to be read on. Not before the replica is led: until then it does not know all of its colors. And not
-    /// while it has as much to mend as it can.
+    /// When the next scrub read is due. Scrubbing waits until the replica has a leader, because it does not know all
+    /// its colors before, and pauses while the replica's repair queue is full.
     pub(crate) fn scrub_at(&self) -> Option<Time> {
         let is_idle = self.scrub.rate > 0 && !self.scrub.reading && self.failed.is_none();
         (is_idle && self.replica.is_led() && !self.replica.has_much_to_repair()).then_some(self.scrub.due)
     }
 
-    /// The next place that is to be read, if this pass has any.
+    /// The color and number to read next, if the current pass has any left.
     fn next_scrub(&mut self, now: Time) -> Option<(Color, SeqNum)> {
         let scrub = &mut self.scrub;
         let Some(began) = scrub.began else {
             scrub.began = Some(now);
-            scrub.left = self.replica.colors().collect();
+            scrub.remaining = self.replica.colors().collect();
             return None;
         };
-        scrub.at = scrub.at.or_else(|| scrub.left.pop().map(|color| (color, SeqNum::MIN)));
-        if scrub.at.is_none() {
+        scrub.cursor = scrub.cursor.or_else(|| scrub.remaining.pop().map(|color| (color, SeqNum::MIN)));
+        if scrub.cursor.is_none() {
             scrub.began = None;
             scrub.passes += 1;
             scrub.ended = Some(now);
             scrub.due = began.after(PASS_MICROS).max(now);
         }
-        scrub.at
+        scrub.cursor
     }
 
-    /// Payload was read, and the next read of the color is to begin at `next`; there is no more where that is `None`.
-    fn scrubbed(&mut self, now: Time, records: &[(SeqNum, Record)], color: Color, next: Option<SeqNum>) {
+    /// Accounts for a chunk that was read. `next` is where the color continues, or `None` at its end.
+    fn advance_scrub(&mut self, now: Time, records: &[(SeqNum, Record)], color: Color, next: Option<SeqNum>) {
         let bytes: u64 = records.iter().map(|(_, record)| record.payload().len() as u64).sum();
         let scrub = &mut self.scrub;
         scrub.bytes += bytes;
-        scrub.at = next.map(|next| (color, next));
+        scrub.cursor = next.map(|next| (color, next));
         let micros = bytes.max(READ_COST).saturating_mul(1_000_000) / scrub.rate.max(1);
         scrub.due = scrub.due.max(now).after(micros);
     }
 }
 
 impl<S: LogStore> Engine<S> {
-    /// Reads on where it is time.
+    /// Continues each scrub that is due.
     pub(crate) fn scrub(&mut self, now: Time) {
-        for at in 0..self.members.len() {
-            let mut budget = PIECE_BYTES as u64;
-            while budget > 0 && self.members[at].scrub_at().is_some_and(|due| due <= now || budget < PIECE_BYTES as u64)
+        for index in 0..self.members.len() {
+            let mut budget = CHUNK_BYTES as u64;
+            while budget > 0
+                && self.members[index].scrub_at().is_some_and(|due| due <= now || budget < CHUNK_BYTES as u64)
             {
-                let member = &mut self.members[at];
+                let member = &mut self.members[index];
                 let Some((color, from)) = member.next_scrub(now) else {
                     if member.scrub.began.is_none() {
                         break;
@@ -100,43 +102,50 @@ impl<S: LogStore> Engine<S> {
                 let before = member.scrub.bytes;
                 let mut records = Vec::new();
                 member.scrub.since = member.replica.newest_fetch();
-                let query = Query::new(color, from..SeqNum::MAX).limit(PIECE_RECORDS, budget as usize);
+                let query = Query::new(color, from..SeqNum::MAX).limit(CHUNK_RECORDS, budget as usize);
                 match member.store.scrub(query, &mut records) {
                     Ok(Reading::Later(read)) => {
                         member.scrub.reading = true;
-                        self.reads.push(SlowRead { at, purpose: Purpose::Scrub(color), read });
+                        self.reads.push(SlowRead { index, purpose: Purpose::Scrub(color), read });
                         break;
                     }
                     Ok(Reading::Done { .. }) => {
                         let next = records.last().filter(|(last, _)| *last < SeqNum::MAX).map(|(last, _)| last.above());
-                        member.scrubbed(now, &records, color, next);
+                        member.advance_scrub(now, &records, color, next);
                     }
-                    Err(error) => self.scrub_found(now, at, color, &records, error),
+                    Err(error) => self.report_scrub_damage(now, index, color, &records, error),
                 }
-                let read = self.members[at].scrub.bytes - before;
+                let read = self.members[index].scrub.bytes - before;
                 budget = budget.saturating_sub(read.max(READ_COST));
             }
         }
     }
 
-    /// A read of a scrub that was done elsewhere has ended.
-    pub(crate) fn scrub_read(&mut self, at: usize, color: Color, late: Late) {
+    /// Takes the result of a scrub's slow read.
+    pub(crate) fn scrub_read(&mut self, index: usize, color: Color, late: Late) {
         let now = self.now;
-        self.members[at].scrub.reading = false;
+        self.members[index].scrub.reading = false;
         match late.error {
-            Some(error) => self.scrub_found(now, at, color, &late.records, error),
+            Some(error) => self.report_scrub_damage(now, index, color, &late.records, error),
             None => {
                 let next = Some(late.covered).filter(|covered| *covered < SeqNum::MAX);
-                self.members[at].scrubbed(now, &late.records, color, next);
+                self.members[index].advance_scrub(now, &late.records, color, next);
             }
         }
     }
 
-    fn scrub_found(&mut self, now: Time, at: usize, color: Color, records: &[(SeqNum, Record)], error: ReadError) {
+    fn report_scrub_damage(
+        &mut self,
+        now: Time,
+        index: usize,
+        color: Color,
+        records: &[(SeqNum, Record)],
+        error: ReadError,
+    ) {
         let damage = Damage::from(error);
         let next = Some(damage.number.above().max(damage.end)).filter(|next| *next < SeqNum::MAX);
-        self.members[at].scrubbed(now, records, color, next);
-        let since = self.members[at].scrub.since;
-        self.queue.push_back(Message::Member(at, Input::Damaged { damage, since }));
+        self.members[index].advance_scrub(now, records, color, next);
+        let since = self.members[index].scrub.since;
+        self.queue.push_back(Message::Member(index, Input::Damaged { damage, since }));
     }
 }

@@ -1,23 +1,27 @@
-//! Who holds a position of the tree, as one of the processes sees it that may: the first one, or a standby.
+//! Failure detection and failover for a position of the tree, as run by each candidate: the primary and its standbys.
 //!
-//! It relies on being told what the metadata says of the position, in any order and more than once; which heartbeats were
-//! answered; what became of its claims; and when its deadline has come. It promises that a process claims a position only
-//! in place of the holder that it knows, and only when that one has not answered for as long as it may be silent, or
-//! there is none, or it ran at this process's own address, or an operator asks for it; that it leads from each claim that was made, and stops leading
-//! as soon as it hears of another holder. Nothing that is safe depends on any of this: each claim takes a fresh epoch,
-//! and all others refuse what older ones say (I9, I11).
+//! It relies on being given the position's holder from the metadata (in any order, and possibly repeatedly), the
+//! answers to its heartbeats, the outcomes of its claims, and a tick at its deadline.
 //!
-//! Silence is counted in heartbeats and not in time: a process that did not run itself for a while has not asked, so it
-//! takes nobody for dead.
+//! It promises that a process:
+//! - claims the position only from the holder that it knows, and only if that holder has missed its heartbeats for the
+//!   detection time, there is no holder, the holder ran at this process's own address, or an operator asks for it;
+//! - leads after each successful claim, and stops as soon as it learns of a newer holder.
+//!
+//! Safety depends on none of this: each claim takes a fresh epoch, and all other processes reject messages from older
+//! epochs (I9, I11).
+//!
+//! Silence is counted in heartbeats, not in time. A process that was itself paused has sent none, so it suspects no
+//! holder.
 //!
 //! ```text
-//! start ─▶ waiting: listening ◀──answer── backing off ──▶ reading ──▶ claiming ──made──▶ holding
-//!              │        ▲  silent for long ──▲   ▲                       │                 │
-//!              │        └───── another holder ───┴──── not made ─────────┘                 │
+//! start ─▶ waiting: listening ◀──answer── backing off ──▶ reading ──▶ claiming ──won───▶ holding
+//!              │        ▲  silent too long ──▲   ▲                       │                 │
+//!              │        └───── another holder ───┴────── lost ───────────┘                 │
 //!              └─────────────────────────── another holder ◀───────────────────────────────┘
 //! ```
 //!
-//! It is pure: time, answers and chance (a seed) are given to it.
+//! It is pure: time, answers and randomness (a seed) are inputs.
 
 use std::mem;
 
@@ -25,85 +29,85 @@ use flexlog_protocol::{Epoch, Time};
 use flexlog_tree_config::Holder;
 use uuid::Uuid;
 
-/// Heartbeats in the time that a holder may be silent.
+/// Heartbeats per detection time.
 const BEATS: u64 = 6;
-/// A claim by a holder that could not be made is tried again after this time, in microseconds.
-const CLAIM_AGAIN_MICROS: u64 = 500_000;
+/// Delay before a holder retries a claim that the metadata did not answer, in microseconds.
+const CLAIM_RETRY_MICROS: u64 = 500_000;
 
-/// What the process is told.
+/// An input to [`Standby::handle`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Input {
-    /// This is the holder, as the metadata had it not long ago.
+    /// The holder according to a recent notification from the metadata.
     Told(Option<Holder>),
     /// The answer to [`Output::Read`].
     Read(Option<Holder>),
-    /// The holder of this epoch answered a heartbeat: it holds the position.
+    /// The holder of this epoch answered a heartbeat, confirming that it holds the position.
     Answered(Epoch),
-    /// The claim was made, with this epoch.
+    /// The claim succeeded, with this epoch.
     Claimed(Epoch),
-    /// The claim was not made: somebody else holds the position meanwhile.
+    /// The claim failed because another process claimed the position first.
     Lost,
     /// The metadata did not answer a read or a claim.
     Away,
-    /// The position is to be claimed again by this process, if it holds it.
+    /// Claim the position again in a fresh epoch, if this process holds it.
     Again,
-    /// The same, unless it holds it in a later epoch than this or is claiming it already.
+    /// Like [`Input::Again`], unless this process holds a later epoch than this one or is already claiming.
     Renew(Epoch),
-    /// The position is to be claimed now, though its holder answers.
+    /// Claim the position now, even if its holder answers.
     TakeOver,
-    /// [`Standby::next_deadline`] has come.
+    /// [`Standby::next_deadline`] has passed.
     Tick,
 }
 
-/// What is to be done.
+/// An action for the caller of [`Standby::handle`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Output {
     /// Send a heartbeat to the holder of this epoch.
     Beat {
-        /// Its epoch.
+        /// The holder's epoch.
         epoch: Epoch,
-        /// Where it is.
+        /// The holder's address.
         address: String,
     },
     /// Read the holder from the metadata.
     Read,
-    /// Claim the position from the holder of this epoch, or from nobody.
+    /// Claim the position from the holder of this epoch; `None` if it has no holder.
     Claim(Option<Epoch>),
     /// Lead with this epoch from now on.
     Lead(Epoch),
     /// Stop leading.
     Depose,
-    /// There is a holder that answers: this process stands by for it. Said once for each time of waiting.
+    /// The holder answers, and this process is its standby. Emitted once for each holder that it waits for.
     StandBy,
 }
 
-/// How a process takes part in a position.
+/// The configuration of a candidate for a position.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct CandidateConfig {
-    /// Drawn by the process.
+    /// A random id, chosen by the process.
     pub uuid: Uuid,
-    /// Where it listens; no other process that may hold the position listens there.
+    /// The address that the process listens on; unique among the position's candidates.
     pub address: String,
-    /// Whether it is the first one and not a standby: then it claims a position that nobody holds at once.
+    /// Whether this is the primary rather than a standby. The primary claims a vacant position at once.
     pub is_first: bool,
-    /// Whether no other process may hold the position: then it claims it at once, from any holder.
+    /// Whether this is the only candidate. It then claims the position at once, from any holder.
     pub is_alone: bool,
-    /// How long a holder may be silent, in microseconds.
+    /// The detection time: how long a holder may be silent, in microseconds.
     pub detect_micros: u64,
 }
 
-/// The state of one process.
+/// The failover state machine of one candidate.
 #[derive(Debug)]
 pub struct Standby {
-    me: CandidateConfig,
-    /// What the next draw comes from.
+    config: CandidateConfig,
+    /// State of the random number generator.
     seed: u64,
     phase: Phase,
 }
 
 #[derive(Debug)]
 enum Phase {
-    /// The metadata has not been heard of.
+    /// No input from the metadata yet.
     Starting,
     Waiting(Waiting),
     Holding {
@@ -112,17 +116,17 @@ enum Phase {
     },
 }
 
-/// For a holder, or for nobody.
+/// The state of a candidate that monitors the holder, or a vacant position.
 #[derive(Debug)]
 struct Waiting {
     holder: Option<Holder>,
-    /// It has answered, and [`Output::StandBy`] was said.
+    /// The holder has answered, and [`Output::StandBy`] was emitted.
     stands_by: bool,
-    /// It has answered since the last heartbeat.
-    heard: bool,
-    /// Heartbeats in a row that were not answered.
-    silent: u64,
-    /// When the next one is due.
+    /// The holder has answered since the last heartbeat.
+    has_answered: bool,
+    /// Consecutive unanswered heartbeats.
+    missed: u64,
+    /// When the next heartbeat is due.
     beat_at: Time,
     step: Step,
 }
@@ -130,7 +134,7 @@ struct Waiting {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Step {
     Listening,
-    /// It was silent for too long; another standby may have seen that too.
+    /// The holder timed out. Wait a random time, because another standby may have noticed too.
     BackingOff {
         until: Time,
     },
@@ -138,25 +142,25 @@ enum Step {
     Claiming,
 }
 
-/// Of a holder, for a fresh epoch.
+/// A holder's claim of a fresh epoch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Claim {
     None,
-    /// Under way; and whether one more is due after that.
-    UnderWay {
+    /// In flight; `again` if another claim is due after it.
+    InFlight {
         again: bool,
     },
-    /// To be made at this time.
+    /// To be retried at this time.
     At(Time),
 }
 
 impl Standby {
-    /// A process that knows nothing yet. `seed` is drawn for it.
-    pub fn new(me: CandidateConfig, seed: u64) -> Self {
-        Self { me, seed, phase: Phase::Starting }
+    /// A candidate that does not know the holder yet. `seed` is a random number for its backoff.
+    pub fn new(config: CandidateConfig, seed: u64) -> Self {
+        Self { config, seed, phase: Phase::Starting }
     }
 
-    /// The epoch in which this process holds the position, if it does as far as it knows.
+    /// The epoch in which this process holds the position, as far as it knows.
     pub fn holds(&self) -> Option<Epoch> {
         match &self.phase {
             Phase::Holding { epoch, .. } => Some(*epoch),
@@ -164,12 +168,12 @@ impl Standby {
         }
     }
 
-    /// Whether it waits for a holder that has answered.
+    /// Whether this process is the standby of a holder that has answered.
     pub fn stands_by(&self) -> bool {
         matches!(&self.phase, Phase::Waiting(waiting) if waiting.stands_by)
     }
 
-    /// When to give [`Input::Tick`], if nothing else comes before.
+    /// When to pass [`Input::Tick`], unless another input comes first.
     pub fn next_deadline(&self) -> Option<Time> {
         match &self.phase {
             Phase::Starting => None,
@@ -180,21 +184,21 @@ impl Standby {
         }
     }
 
-    /// Takes one input, and says what is to be done, in this order.
+    /// Handles one input, and returns the actions to perform, in order.
     pub fn handle(&mut self, now: Time, input: Input) -> Vec<Output> {
         let mut out = Vec::new();
         match input {
-            Input::Told(holder) => self.told(now, holder, &mut out),
-            Input::Read(holder) => self.read(now, holder, &mut out),
-            Input::Answered(epoch) => self.answered(epoch, &mut out),
-            Input::Claimed(epoch) => self.claimed(epoch, &mut out),
+            Input::Told(holder) => self.on_holder(now, holder, &mut out),
+            Input::Read(holder) => self.on_read(now, holder, &mut out),
+            Input::Answered(epoch) => self.on_heartbeat_answer(epoch, &mut out),
+            Input::Claimed(epoch) => self.on_claimed(epoch, &mut out),
             Input::Lost => match &mut self.phase {
                 Phase::Waiting(waiting) if waiting.step == Step::Claiming => {
                     waiting.step = Step::Reading;
                     out.push(Output::Read);
                 }
-                // Who holds it now will be told.
-                Phase::Holding { claim: claim @ Claim::UnderWay { .. }, .. } => {
+                // The read tells who holds the position now.
+                Phase::Holding { claim: claim @ Claim::InFlight { .. }, .. } => {
                     *claim = Claim::None;
                     out.push(Output::Read);
                 }
@@ -204,17 +208,17 @@ impl Standby {
                 Phase::Waiting(waiting) if matches!(waiting.step, Step::Reading | Step::Claiming) => {
                     waiting.step = Step::Listening;
                 }
-                Phase::Holding { claim: claim @ Claim::UnderWay { .. }, .. } => {
-                    *claim = Claim::At(now.after(CLAIM_AGAIN_MICROS));
+                Phase::Holding { claim: claim @ Claim::InFlight { .. }, .. } => {
+                    *claim = Claim::At(now.after(CLAIM_RETRY_MICROS));
                 }
                 _ => {}
             },
             Input::Again => match &mut self.phase {
                 Phase::Holding { epoch, claim: claim @ Claim::None } => {
-                    *claim = Claim::UnderWay { again: false };
+                    *claim = Claim::InFlight { again: false };
                     out.push(Output::Claim(Some(*epoch)));
                 }
-                Phase::Holding { claim: Claim::UnderWay { again }, .. } => *again = true,
+                Phase::Holding { claim: Claim::InFlight { again }, .. } => *again = true,
                 _ => {}
             },
             Input::Renew(known) => {
@@ -231,20 +235,20 @@ impl Standby {
         out
     }
 
-    fn told(&mut self, now: Time, holder: Option<Holder>, out: &mut Vec<Output>) {
-        let told = holder.as_ref().map(|holder| holder.epoch);
+    fn on_holder(&mut self, now: Time, holder: Option<Holder>, out: &mut Vec<Output>) {
+        let reported = holder.as_ref().map(|holder| holder.epoch);
         let known = match &self.phase {
             Phase::Starting => return self.start(now, holder, out),
             Phase::Waiting(waiting) => waiting.holder.as_ref().map(|holder| holder.epoch),
             Phase::Holding { epoch, .. } => Some(*epoch),
         };
-        // What was so before changes nothing: claims take ever higher epochs.
-        if told <= known {
+        // Ignore stale notifications: each claim takes a higher epoch.
+        if reported <= known {
             return;
         }
         match holder {
-            // A claim whose outcome this process has not heard yet.
-            Some(holder) if holder.uuid == self.me.uuid => self.claimed(holder.epoch, out),
+            // This process's own claim, whose outcome has not arrived yet.
+            Some(holder) if holder.uuid == self.config.uuid => self.on_claimed(holder.epoch, out),
             holder => {
                 if self.holds().is_some() {
                     out.push(Output::Depose);
@@ -255,13 +259,13 @@ impl Standby {
     }
 
     fn start(&mut self, now: Time, holder: Option<Holder>, out: &mut Vec<Output>) {
-        let nobody = match &holder {
-            None => self.me.is_first,
-            // An earlier process; this one listens there now.
-            Some(holder) => holder.address == self.me.address,
+        let is_vacant = match &holder {
+            None => self.config.is_first,
+            // The holder was an earlier process at the address where this one now listens.
+            Some(holder) => holder.address == self.config.address,
         };
         self.wait_for(now, holder, out);
-        if (nobody || self.me.is_alone)
+        if (is_vacant || self.config.is_alone)
             && let Phase::Waiting(waiting) = &mut self.phase
         {
             out.clear();
@@ -273,25 +277,25 @@ impl Standby {
         let mut waiting = Waiting {
             holder,
             stands_by: false,
-            // The first heartbeat goes out now; it counts when the second is due.
-            heard: true,
-            silent: 0,
+            // The first heartbeat is only sent now, so it cannot count as missed until the second is due.
+            has_answered: true,
+            missed: 0,
             beat_at: now,
             step: Step::Listening,
         };
-        waiting.beat(now, self.me.detect_micros, out);
+        waiting.beat(now, self.config.detect_micros, out);
         self.phase = Phase::Waiting(waiting);
     }
 
-    fn read(&mut self, now: Time, holder: Option<Holder>, out: &mut Vec<Output>) {
+    fn on_read(&mut self, now: Time, holder: Option<Holder>, out: &mut Vec<Output>) {
         if let Phase::Waiting(waiting) = &mut self.phase
             && waiting.step == Step::Reading
             && waiting.holder.as_ref().map(|holder| holder.epoch) == holder.as_ref().map(|holder| holder.epoch)
         {
             return waiting.claim(out);
         }
-        self.told(now, holder, out);
-        // What was read is older than what is known: it is not what to go by.
+        self.on_holder(now, holder, out);
+        // The read returned an older holder than the known one, so it is no basis for a claim.
         if let Phase::Waiting(waiting) = &mut self.phase
             && waiting.step == Step::Reading
         {
@@ -299,13 +303,13 @@ impl Standby {
         }
     }
 
-    fn answered(&mut self, epoch: Epoch, out: &mut Vec<Output>) {
+    fn on_heartbeat_answer(&mut self, epoch: Epoch, out: &mut Vec<Output>) {
         let Phase::Waiting(waiting) = &mut self.phase else { return };
         if waiting.holder.as_ref().is_none_or(|holder| holder.epoch != epoch) {
             return;
         }
-        waiting.heard = true;
-        waiting.silent = 0;
+        waiting.has_answered = true;
+        waiting.missed = 0;
         if matches!(waiting.step, Step::BackingOff { .. } | Step::Reading) {
             waiting.step = Step::Listening;
         }
@@ -314,14 +318,14 @@ impl Standby {
         }
     }
 
-    fn claimed(&mut self, epoch: Epoch, out: &mut Vec<Output>) {
+    fn on_claimed(&mut self, epoch: Epoch, out: &mut Vec<Output>) {
         let mut again = false;
         match &self.phase {
-            // It was heard of in another way first.
+            // A notification from the metadata reported this claim first.
             Phase::Holding { epoch: known, .. } if *known >= epoch => return,
-            // Meanwhile somebody else has claimed the position.
+            // Another process has claimed the position since.
             Phase::Waiting(waiting) if waiting.holder.as_ref().is_some_and(|holder| holder.epoch > epoch) => return,
-            Phase::Holding { claim, .. } => again = *claim == Claim::UnderWay { again: true },
+            Phase::Holding { claim, .. } => again = *claim == Claim::InFlight { again: true },
             Phase::Starting | Phase::Waiting(_) => {}
         }
         out.push(Output::Lead(epoch));
@@ -332,12 +336,12 @@ impl Standby {
     }
 
     fn tick(&mut self, now: Time, out: &mut Vec<Output>) {
-        let detect = self.me.detect_micros;
+        let detect = self.config.detect_micros;
         match &mut self.phase {
             Phase::Starting => {}
             Phase::Holding { epoch, claim } => {
                 if matches!(claim, Claim::At(at) if *at <= now) {
-                    *claim = Claim::UnderWay { again: false };
+                    *claim = Claim::InFlight { again: false };
                     out.push(Output::Claim(Some(*epoch)));
                 }
             }
@@ -346,8 +350,8 @@ impl Standby {
                     waiting.beat(now, detect, out);
                 }
                 match waiting.step {
-                    Step::Listening if waiting.silent >= BEATS => {
-                        let wait = draw(&mut self.seed) % (detect / 3 + 1);
+                    Step::Listening if waiting.missed >= BEATS => {
+                        let wait = next_random(&mut self.seed) % (detect / 3 + 1);
                         waiting.step = Step::BackingOff { until: now.after(wait) };
                     }
                     Step::BackingOff { until } if until <= now => {
@@ -362,9 +366,9 @@ impl Standby {
 }
 
 impl Waiting {
-    /// A heartbeat is due: counts the one before, and sends the next.
+    /// Counts the previous heartbeat as answered or missed, and sends the next.
     fn beat(&mut self, now: Time, detect_micros: u64, out: &mut Vec<Output>) {
-        self.silent = if mem::replace(&mut self.heard, false) { 0 } else { self.silent + 1 };
+        self.missed = if mem::replace(&mut self.has_answered, false) { 0 } else { self.missed + 1 };
         self.beat_at = now.after((detect_micros / BEATS).max(1));
         if let Some(Holder { epoch, address, .. }) = &self.holder {
             out.push(Output::Beat { epoch: *epoch, address: address.clone() });
@@ -377,8 +381,8 @@ impl Waiting {
     }
 }
 
-/// A number of 64 bits: SplitMix64 (Steele, Lea, Flood, OOPSLA 2014).
-fn draw(seed: &mut u64) -> u64 {
+/// The next 64-bit random number: SplitMix64 (Steele, Lea, Flood, OOPSLA 2014).
+fn next_random(seed: &mut u64) -> u64 {
     *seed = seed.wrapping_add(0x9e37_79b9_7f4a_7c15);
     let n = (*seed ^ (*seed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     let n = (n ^ (n >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);

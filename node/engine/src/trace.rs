@@ -1,31 +1,31 @@
-//! The steps of an append through a process, for measurements of where its time goes.
+//! Trace points on an append's path through a process, for measuring where its time goes.
 
 use crate::Engine;
 
-/// Called at each step. It reads the clock, which the engine does not.
+/// A callback for each trace point. It reads the clock, which the engine never does.
 pub type Tracer = Box<dyn FnMut(Mark)>;
 
-/// What happened.
+/// A trace point on the append path.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Mark {
-    /// A member got an append from a client.
+    /// A member received an append from a client.
     Received,
-    /// A member told its leader that records are persisted.
+    /// A member reported persisted records to its leader.
     Staged,
-    /// A leader was told so.
+    /// A leader received that report.
     Heard,
-    /// A leader told a member of entries.
+    /// A leader sent entries to a member.
     Assigned,
-    /// A member was told of entries.
+    /// A member received entries.
     Told,
-    /// A member told its leader that entries are persisted.
+    /// A member acknowledged persisted entries to its leader.
     Acked,
     /// A member answered a client.
     Answered,
 }
 
 impl Mark {
-    /// In lower case.
+    /// The variant's name in lower case.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -41,7 +41,7 @@ impl Mark {
 }
 
 impl<S> Engine<S> {
-    /// Tells this tracer of appends from now on, and drops the one before.
+    /// Replaces the tracer; `None` turns tracing off.
     pub fn set_tracer(&mut self, tracer: Option<Tracer>) {
         self.tracer = tracer;
     }
