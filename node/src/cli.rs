@@ -282,10 +282,20 @@ pub fn main() -> ExitCode {
     main_with(std::env::args_os())
 }
 
+/// Like [`main`], but `--version` prints `version` after the program's name. `-V` prints the crate's version alone.
+#[must_use]
+pub fn main_with_version(version: &'static str) -> ExitCode {
+    parse_and_run(Cli::command().long_version(version), std::env::args_os())
+}
+
 /// Runs a command given as its words, the program's name first.
 #[must_use]
 pub fn main_with(words: impl IntoIterator<Item = impl Into<OsString> + Clone>) -> ExitCode {
-    let matches = with_minus(Cli::command()).get_matches_from(words);
+    parse_and_run(Cli::command(), words)
+}
+
+fn parse_and_run(command: clap::Command, words: impl IntoIterator<Item = impl Into<OsString> + Clone>) -> ExitCode {
+    let matches = with_minus(command).get_matches_from(words);
     let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     files::raise_limit();
     let (message, code) = match run(cli.command) {

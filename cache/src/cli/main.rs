@@ -25,7 +25,7 @@ type Outcome<T = ()> = Result<T, Box<dyn std::error::Error + Send + Sync>>;
 
 /// Sites of the FlexLog cache. Each keeps all objects, with its history in a FlexLog cluster of its own.
 #[derive(Parser)]
-#[command(name = "flexlog-cache-site", version)]
+#[command(name = "flexlog-cache-site", version, long_version = flexlog_version::with_commit!())]
 struct Cli {
     #[command(subcommand)]
     command: Command,

@@ -26,7 +26,7 @@ type Result<T = (), E = Box<dyn std::error::Error + Send + Sync>> = std::result:
 /// Functions near their users, as consistent as at home. An edge runs a function on cached data while the primary, beside the log,
 /// checks that this data is current.
 #[derive(Parser)]
-#[command(name = "flexlog-edge", version)]
+#[command(name = "flexlog-edge", version, long_version = flexlog_version::with_commit!())]
 struct Cli {
     #[command(subcommand)]
     command: Command,

@@ -20,7 +20,7 @@ type Outcome<T> = Result<T, Box<dyn std::error::Error>>;
 
 /// Functions that run exactly once: serve them, look at their calls, repair those that are stuck.
 #[derive(Parser)]
-#[command(name = "flexlog-functions", version)]
+#[command(name = "flexlog-functions", version, long_version = flexlog_version::with_commit!())]
 struct Cli {
     /// Where a worker has its routes for operators.
     #[arg(long, global = true, env = "FLEXLOG_WORKER", default_value = "127.0.0.1:8080", value_name = "ADDRESS")]
