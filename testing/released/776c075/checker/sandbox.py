@@ -1,0 +1,149 @@
+"""A temporary folder and the processes that run in it."""
+
+import contextlib
+import json
+import os
+import re
+import shutil
+import signal
+import subprocess
+import tempfile
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+from typing import ClassVar, Self
+
+from . import DATA
+from .expect import TIMEOUT_SECONDS, Broken, Json, need, until
+
+Word = str | int | Path
+Env = Mapping[str, str]
+ANY_PORT = "127.0.0.1:0"
+# The caller's settings must not reach the programs under test.
+ENV = {
+    name: value
+    for name, value in os.environ.items()
+    if not re.match(r"FLEXLOG_|AWS_|OTEL_|ETCD|PG|RUST_LOG|(https?|all)_proxy", name, re.I)
+} | {"FLEXLOG_HTTP": "none", "PYTHONDONTWRITEBYTECODE": "1"}
+
+
+def short_name(words: Sequence[Word]) -> str:
+    return " ".join(Path(str(word)).name for word in words)
+
+
+class Server:
+    """A process in a group of its own, whose output goes to a file."""
+
+    def __init__(self, words: Sequence[Word], output: Path, env: Env, user: str | None) -> None:
+        self.name = short_name(words[:2])
+        self.output = output
+        self.kill_signal = signal.SIGKILL
+        with output.open("wb") as file:
+            self.process = subprocess.Popen(
+                [str(word) for word in words],
+                cwd=output.parent,
+                env={**ENV, **env},
+                stdin=subprocess.DEVNULL,
+                stdout=file,
+                stderr=file,
+                start_new_session=True,
+                user=user,
+            )
+
+    def wait_for(self, pattern: str = r"^ready (.*)") -> str:
+        """Waits for a line of output that matches, and returns the pattern's first group."""
+
+        def search() -> re.Match[str] | None:
+            has_exited = self.process.poll() is not None
+            text = self.output.read_text(errors="replace")
+            match = re.search(pattern + r".*\n", text, re.M)
+            if has_exited and not match:
+                raise Broken(f"{self.name} does not start: {text.strip()[-400:]}")
+            return match
+
+        return until(f"{self.name} prints {pattern}", search)[1]
+
+    def http_url(self) -> str:
+        return "http://" + self.wait_for(r"^http (\S+)")
+
+    def stop(self, how: signal.Signals = signal.SIGTERM) -> None:
+        if self.process.poll() is None:
+            os.killpg(self.process.pid, how)
+            self.process.wait(TIMEOUT_SECONDS)
+
+    def kill(self) -> None:
+        self.stop(self.kill_signal)
+
+
+class Sandbox:
+    """Leaving the `with` block kills the servers and removes the folder."""
+
+    instances: ClassVar[list["Sandbox"]] = []
+
+    def __init__(self) -> None:
+        self.dir = Path(tempfile.mkdtemp())
+        self.servers: list[Server] = []
+        self.instances.append(self)
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        for server in self.servers:
+            with contextlib.suppress(OSError):
+                server.kill()
+        shutil.rmtree(self.dir, ignore_errors=True)
+
+    def start(self, *words: Word, env: Env | None = None, user: str | None = None) -> Server:
+        server = Server(words, self.dir / f"server-{len(self.servers)}.out", env or {}, user)
+        self.servers.append(server)
+        return server
+
+    def try_run(
+        self, *words: Word, stdin: str = "", env: Env | None = None, user: str | None = None
+    ) -> subprocess.CompletedProcess[str]:
+        """Runs a command, whatever its exit code."""
+        command = [str(word) for word in words]
+        done = subprocess.run(
+            command,
+            cwd=self.dir,
+            env={**ENV, **(env or {})},
+            input=stdin.encode(),
+            capture_output=True,
+            timeout=TIMEOUT_SECONDS,
+            user=user,
+        )
+        # Decoded here, because text mode would change line endings.
+        stdout, stderr = (output.decode(errors="replace") for output in (done.stdout, done.stderr))
+        return subprocess.CompletedProcess(command, done.returncode, stdout, stderr)
+
+    def run(self, *words: Word, stdin: str = "", code: int = 0, env: Env | None = None, user: str | None = None) -> str:
+        """Runs a command that must exit with `code`, and returns its standard output."""
+        done = self.try_run(*words, stdin=stdin, env=env, user=user)
+        if done.returncode != code:
+            message = (done.stderr or done.stdout).strip()[-400:]
+            raise Broken(f"{short_name(words[:4])}: exit code {done.returncode}, not {code}: {message}")
+        return done.stdout
+
+    def extract(self, archive: Path, folder: str = ".") -> Path:
+        need("zstd")
+        (self.dir / folder).mkdir(exist_ok=True)
+        self.run("tar", "--zstd", "--touch", "--no-same-owner", "-C", folder, "-xf", archive)
+        return self.dir / folder
+
+    def unpack(self, fixture: str) -> Json:
+        """Extracts a fixture in place of any earlier one, and returns its expected values."""
+        shutil.rmtree(self.dir / "data", ignore_errors=True)
+        self.extract(DATA / f"{fixture}.tar.zst")
+        return json.loads((DATA / f"{fixture}.json").read_text())
+
+
+def clean_up_on_signals() -> None:
+    """Servers have process groups of their own, so a signal to the checker does not reach them."""
+
+    def clean_up(number: int, _: object) -> None:
+        for sandbox in Sandbox.instances:
+            sandbox.__exit__()
+        os._exit(128 + number)
+
+    for number in signal.SIGINT, signal.SIGTERM, signal.SIGHUP:
+        signal.signal(number, clean_up)

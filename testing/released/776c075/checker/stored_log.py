@@ -1,0 +1,179 @@
+"""The log's fixtures: folders of `flexlog up`, backups, and clusters of several processes."""
+
+import lzma
+import os
+from collections.abc import Iterable
+from dataclasses import replace
+from pathlib import Path
+
+from .context import Context
+from .expect import Json, same, until
+from .log import Client, start_log
+from .sandbox import ANY_PORT, Sandbox, Server
+from .servers import restore_etcd
+from .web import http
+
+
+def check_colors(what: str, client: Client, expected: Json, omit: Iterable[str] = ()) -> None:
+    same(what, expected, client.describe(expected["tags"], omit))
+
+
+def check_appends(client: Client, colors: Iterable[str]) -> None:
+    for color in colors:
+        client.run("append", color, stdin="new\n")
+        same(f"a new record of {color}", "new\n", client.run("tail", color, "--last", 1))
+
+
+def check_resumes(context: Context, client: Client, url: str, expected: Json, **bearer: str) -> None:
+    """Checks the state beside the records (cursors, idempotency keys, the last numbers of tags), and appends."""
+    same("the cursor", "job 4\njob 5\n", client.run("tail", "queue", "--cursor", "billing"))
+    payments = f"{url}/v1/colors/payments/records"
+    retry = http("POST", payments, b"EUR 20", Idempotency_Key="order-17", **bearer)
+    same("a retry", [{"number": expected["payment"]}, "true"], [retry.body, retry.headers["Idempotent-Replayed"]])
+    same("a key with another body", 422, http("POST", payments, b"EUR 30", Idempotency_Key="order-17", **bearer).status)
+    failed = client.json("append", "trimmed", "--tag", "old", "--if-none", "old", stdin="no", code=1)
+    context.names.record("flexlog append: ", failed)
+    same("the last number of a trimmed tag", [{"met": expected["last of the tag old"]}], failed)
+    client.run("append", "trimmed", "--tag", "forgotten", "--if-none", "forgotten", stdin="again\n")
+    check_appends(client, ["orders", "wide", "moved", "unused"])
+
+
+def admin_bearer(sandbox: Sandbox) -> dict[str, str]:
+    return {"Authorization": f"Bearer {(sandbox.dir / 'admin.token').read_text().strip()}"}
+
+
+def check_with_rights(context: Context, sandbox: Sandbox, fixture: str) -> None:
+    record = context.names.record
+    expected = sandbox.unpack(fixture)
+    archive = "--archive", sandbox.dir / "archive"
+    offline = Client(sandbox, context.flexlog)
+    same("verify", [{"sound": True}], record("flexlog verify: ", offline.json("verify", "data", *archive)))
+    record("flexlog inspect: ", offline.json("inspect", "data"))
+    log = start_log(sandbox, context.flexlog, "data", *archive, "--ssd-limit", "10MiB")
+    admin = log.client.with_env(FLEXLOG_TOKEN_FILE="admin.token")
+    check_colors(fixture, admin, expected["log"])
+    same("rights", expected["rights"], record("flexlog list of ", admin.rights()))
+    audit = record("flexlog audit: ", admin.json("audit", "--last", 5000))
+    same("the audit log", expected["audit"], audit[: len(expected["audit"])])
+    for token, color, code in (
+        ("shop.token", "shop/orders", 0),
+        ("data/node.key", "orders", 0),
+        ("shop.token", "orders", 1),
+        ("expired.token", "shop/orders", 1),
+        ("revoked.token", "shop/orders", 1),
+    ):
+        log.client.with_env(FLEXLOG_TOKEN_FILE=token).run("read", color, code=code)
+    log.client.run("read", "kept")
+    log.client.run("read", "orders", code=1)
+    record("flexlog rights: ", admin.json("rights", "show"))
+    check_resumes(context, admin, log.url, expected, **admin_bearer(sandbox))
+    context.names.scrape(log.url, **admin_bearer(sandbox))
+
+
+def up(context: Context, sandbox: Sandbox) -> None:
+    check_with_rights(context, sandbox, "up")
+
+
+def up_killed(context: Context, sandbox: Sandbox) -> None:
+    check_with_rights(context, sandbox, "up-killed")
+
+
+def released_flexlog(sandbox: Sandbox) -> Path | None:
+    """`flexlog` or `flexlog.xz` from the folder that FLEXLOG_RELEASED_BINARIES names."""
+    if not (folder := os.environ.get("FLEXLOG_RELEASED_BINARIES")):
+        return None
+    program = Path(folder).absolute() / "flexlog"
+    if program.is_file():
+        return program
+    if not program.with_suffix(".xz").is_file():
+        return None
+    unpacked = sandbox.dir / "flexlog"
+    unpacked.write_bytes(lzma.decompress(program.with_suffix(".xz").read_bytes()))
+    unpacked.chmod(0o755)
+    return unpacked
+
+
+def up_shards(context: Context, sandbox: Sandbox) -> None:
+    """Also runs the released command against the current server, and the current command against the released one."""
+
+    def check(server: Path, commands: list[Path]) -> None:
+        expected = sandbox.unpack("up-shards")
+        log = start_log(sandbox, server, "data")
+        clients = [replace(log.client, program=command) for command in commands]
+        for client in clients:
+            check_colors("up-shards", client, expected["log"])
+        check_resumes(context, clients[-1], log.url, expected)
+        log.server.stop()
+
+    if released := released_flexlog(sandbox):
+        check(context.flexlog, [context.flexlog, released])
+        check(released, [context.flexlog])
+    else:
+        context.skipped["the released binary"] = "FLEXLOG_RELEASED_BINARIES names no folder with flexlog or flexlog.xz"
+        check(context.flexlog, [context.flexlog])
+
+
+def backup(context: Context, sandbox: Sandbox) -> None:
+    record = context.names.record
+    expected = sandbox.unpack("backup")
+    offline = Client(sandbox, context.flexlog)
+    same("the list", expected["list"], record("flexlog backup: ", offline.json("backup", "backup", "--list")))
+    for number, colors in expected["backups"].items():
+        verified = offline.json("backup", "backup", "--verify", "--id", number)
+        same("--verify", [{"faults": []}], record("flexlog backup --verify: ", verified))
+        log = start_log(sandbox, context.flexlog, f"data-{number}", "--shards", 2, "--replicas", 1)
+        record("flexlog restore: ", log.client.json("restore", "backup", "--id", number))
+        check_colors(f"backup {number}", log.client, colors, omit=["id"])
+        check_resumes(context, log.client, log.url, expected)
+    same("a further backup", [{"backup": 4}], log.client.json("backup", "backup"))
+    record("flexlog backup --keep: ", offline.json("backup", "backup", "--keep", 1))
+    same("--verify", [{"faults": []}], offline.json("backup", "backup", "--verify"))
+
+
+def start_cluster(context: Context, sandbox: Sandbox, processes: list[str]) -> list[Server]:
+    flags = "--config", "cluster.toml", "--http", ANY_PORT
+    servers = [sandbox.start(context.flexlog, "run", name, *flags) for name in processes]
+    for server in servers:
+        server.wait_for()
+        server.http_url()
+    return servers
+
+
+def check_cluster_resumes(fixture: str, client: Client, expected: Json) -> None:
+    until("the cluster is healthy", lambda: client.succeeds("status", "--check", "--interval", 0))
+    check_colors(fixture, client, expected["log"])
+    same("rights", expected["rights"], client.rights())
+    check_appends(client, [*expected["log"]["names"], "created now"])
+
+
+def cluster(context: Context, sandbox: Sandbox) -> None:
+    record = context.names.record
+    processes = ["root", "root-standby-1", "left", "right", "replica-1", "replica-2", "replica-3", "replica-5"]
+    client = Client(sandbox, context.flexlog, "127.0.0.1:27110", {"FLEXLOG_TOKEN_FILE": "admin.token"})
+    for fixture in "cluster", "cluster-killed":
+        expected = sandbox.unpack(fixture)
+        servers = start_cluster(context, sandbox, processes)
+        check_cluster_resumes(fixture, client, expected)
+        same("balance", expected["balance"], record("flexlog cluster balance: ", client.json("cluster", "balance")))
+        until("all voters vote", lambda: client.succeeds("metadata", "status"))
+        same("voters", 3, len(record("flexlog metadata: ", client.json("metadata", "status"))))
+        record("flexlog status of a cluster: ", client.json("status"))
+        record("flexlog config: ", client.json("config", "check", "cluster.toml"))
+        for server in servers:
+            context.names.scrape(server.http_url(), **admin_bearer(sandbox))
+        for server in servers:
+            server.kill()
+
+
+def cluster_etcd(context: Context, sandbox: Sandbox) -> None:
+    expected = sandbox.unpack("cluster-etcd")
+    restore_etcd(sandbox, "etcd.snapshot")
+    start_cluster(context, sandbox, ["root", "replica-1", "replica-2"])
+    anonymous = Client(sandbox, context.flexlog, "127.0.0.1:27130")
+    client = anonymous.with_env(FLEXLOG_CERTS="certs", FLEXLOG_AS="ann")
+    check_cluster_resumes("cluster-etcd", client, expected)
+    anonymous.with_env(FLEXLOG_CA="certs/ca.pem", FLEXLOG_TOKEN_FILE="ann.token").run("read", "near")
+    sandbox.run(context.flexlog, "cert", "issue", "ann", "--renew", "--dir", "certs")
+    client.run("read", "near")
+    certificates = context.names.record("flexlog cert: ", client.json("cert", "show", "--dir", "certs"))
+    same("faults of certificates", {None}, {line["fault"] for line in certificates})
