@@ -15,5 +15,5 @@ pub use txn::{Counter, Map, Max, Register, Set, Txn};
 pub use yrs;
 
 #[cfg(all(doctest, feature = "program"))]
-#[doc = include_str!("../../docs/operate/cache.md")]
+#[doc = include_str!("../../docs/develop/cache.md")]
 struct Manual;

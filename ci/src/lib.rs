@@ -3,9 +3,11 @@
 //! Rules that the compiler does not know, as functions over the root of a source tree: which crate may depend on which
 //! ([`manifests`]), what protocol cores may not touch ([`cores`]), and what no file may hold ([`files`]). Each answers
 //! with all that it found wrong. `tests/dependencies.rs` runs them on this tree, and on small trees with a fault in each.
+//! [`links`] checks that links and cited paths exist.
 
 pub mod cores;
 pub mod files;
+pub mod links;
 pub mod manifests;
 pub mod tokens;
 pub mod tree;

@@ -301,7 +301,7 @@ fn planted_faults_in_files_are_caught() {
         ("node/src/x/tests.rs", "async fn f() { tokio::time::sleep_until(d).await }".to_owned()),
         ("node/src/a.rs", "#[cfg(test)]\nmod tests { fn f() { sleep(d) } }".to_owned()),
         ("node/src/a.rs", "// x\n".repeat(files::MAX_LINES + 1)),
-        ("docs/a.md", format!("see {home}")),
+        ("notes/a.md", format!("see {home}")),
         ("node/src/a.rs", format!("const X: &str = \"{home}\";")),
         (".ci/run", format!("cd /{}/x", "root")),
     ] {
@@ -318,7 +318,7 @@ fn files_without_faults_are_let_pass() {
         ("node/src/a.rs", "async fn f() { tokio::time::sleep(d).await }\n#[cfg(test)]\nmod tests {}".to_owned()),
         ("node/src/a.rs", "// x\n".repeat(files::MAX_LINES)),
         ("node/src/a.rs", format!("// This file is @generated.\n{}", "// x\n".repeat(files::MAX_LINES))),
-        ("docs/a.md", format!("$HOME/{0}/x and a/{0}/b and http://host/{0}", "home")),
+        ("notes/a.md", format!("$HOME/{0}/x and a/{0}/b and http://host/{0}", "home")),
         ("target/debug/a.rs", "todo!()".to_owned()),
     ] {
         assert_none(file_findings(file, &text, NOTHING));

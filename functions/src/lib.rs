@@ -30,7 +30,7 @@ mod names;
 mod shell;
 
 #[cfg(all(doctest, feature = "local"))]
-#[doc = include_str!("../../docs/develop/functions.md")]
+#[doc = include_str!("../../docs/start/functions.md")]
 struct Manual;
 
 pub use crate::core::admin::{CallInfo, Filter, JournalInfo, OperationInfo, Stuck};

@@ -190,7 +190,7 @@ fn a_cluster_of_processes_opens_whole() {
     assert_whole(&root, "cluster.expected.tsv");
 }
 
-/// As docs/operate/cluster.md says it: while the cluster is in use, its replicas first, the root last; and back the other way. Its
+/// As docs/operate/upgrade.md says it: while the cluster is in use, its replicas first, the root last; and back the other way. Its
 /// writers are not updated, since records with times would bar the way back.
 #[test]
 fn a_cluster_is_updated_process_by_process_and_goes_back() {

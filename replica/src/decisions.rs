@@ -4,7 +4,7 @@
 //! subscription gets it or passes it by until its color has noted what was decided. The decision is noted in the log of the
 //! shard that its name says, and what is noted there first stands. A reader that would wait for longer than
 //! [`PENDING_MICROS`] is told of the decision instead, and may have it noted that the records do not count: so none
-//! waits for a client that is gone. How a client goes about it is in `docs/develop/appends.md`.
+//! waits for a client that is gone. How a client goes about it is in `docs/internals/streams.md`.
 //!
 //! A decision that they do not count is forgotten with the session that it is named by: of one whose session is closed it
 //! stands that they do not. That they do is kept until a client says that all colors have noted it.

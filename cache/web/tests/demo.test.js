@@ -64,7 +64,7 @@ test("two users change a list, one of them offline, and then see the same", asyn
 });
 
 test("the manual's page works as it is written", async (t) => {
-  const manual = fs.readFileSync(process.env["FLEXLOG_MANUAL"] ?? path.join(PACKAGE, "../../docs/develop/cache.md"), "utf8");
+  const manual = fs.readFileSync(process.env["FLEXLOG_MANUAL"] ?? path.join(PACKAGE, "../../docs/start/cache.md"), "utf8");
   const web = folder();
   fs.writeFileSync(path.join(web, "index.html"), /```html\n(.*?)```/s.exec(manual)?.[1] ?? "");
   const own = await startDemo(1, ["--web", web]);
