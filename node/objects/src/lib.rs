@@ -9,8 +9,10 @@
 
 mod error;
 mod folder;
+#[cfg(feature = "s3")]
 mod http;
 mod location;
+#[cfg(feature = "s3")]
 mod s3;
 mod settings;
 
@@ -46,6 +48,17 @@ trait Backend: Send + Sync + Debug {
     fn delete(&self, name: &str) -> Result<(), Failure>;
 }
 
+#[cfg(feature = "s3")]
+fn open_bucket(bucket: &str, prefix: &str, settings: &Settings) -> Result<Arc<dyn Backend>, Failure> {
+    Ok(Arc::new(s3::S3::new(bucket, prefix, settings)?))
+}
+
+#[cfg(not(feature = "s3"))]
+fn open_bucket(_: &str, _: &str, _: &Settings) -> Result<Arc<dyn Backend>, Failure> {
+    let next = "Build it with the feature s3, or use a folder";
+    Err(Failure::new(ErrorKind::Invalid, "this program was built without S3", next))
+}
+
 /// The objects at a [`Location`]. Clones share their connections.
 ///
 /// Every call blocks its thread. Each can fail as [`ErrorKind::Transient`], [`ErrorKind::Refused`] or [`ErrorKind::Invalid`];
@@ -60,7 +73,7 @@ impl Objects {
     /// Opens `location` with [`Settings::from_env`]. Nothing is read, made or sent yet.
     ///
     /// # Errors
-    /// `Invalid`: a bucket needs credentials, and an endpoint that is a URL.
+    /// `Invalid`: a bucket needs the feature `s3`, credentials, and an endpoint that is a URL.
     pub fn open(location: &Location) -> Result<Self, Error> {
         Self::open_with(location, &Settings::from_env())
     }
@@ -73,7 +86,7 @@ impl Objects {
         let backend: Arc<dyn Backend> = match location {
             Location::Folder(path) => Arc::new(folder::Folder::new(path.clone())),
             Location::S3 { bucket, prefix } => {
-                Arc::new(s3::S3::new(bucket, prefix, settings).map_err(|failure| failure.of("use", location))?)
+                open_bucket(bucket, prefix, settings).map_err(|failure| failure.of("use", location))?
             }
         };
         Ok(Self { location: Arc::new(location.clone()), backend })

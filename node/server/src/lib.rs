@@ -1,4 +1,16 @@
-//! The FlexLog server as a library: a cluster in one process ([`embedded`]), or one process of a cluster ([`process`]).
+//! The FlexLog server as a library: a cluster in one process ([`embedded`]), or one process of a cluster (`process`).
+//!
+//! | feature | adds |
+//! |---|---|
+//! | `raft` | the module `process`: clusters of several processes, which store or replicate their own metadata |
+//! | `etcd` | metadata in etcd; implies `raft` |
+//! | `s3` | archives in S3 buckets; archives in folders need no feature |
+//! | `http` | the HTTP port, `metrics::router` and the export of spans |
+//! | `quic` | connections by QUIC, with certificates |
+//! | `pmem2` | persistent memory through libpmem2 |
+//!
+//! All but `pmem2` are on by default. A configuration that needs a missing feature fails at start, and the error names
+//! the feature.
 //!
 //! Hidden items are public for the `flexlog` command only, and may change in any release.
 
@@ -13,14 +25,17 @@ pub mod engine;
 pub mod error;
 #[doc(hidden)]
 pub mod files;
+#[cfg(feature = "http")]
 #[doc(hidden)]
 pub mod http;
 pub mod links;
 mod logging;
+mod metadata_host;
 pub mod metrics;
 #[doc(hidden)]
 pub mod options;
 mod pipe;
+#[cfg(feature = "raft")]
 pub mod process;
 mod retention;
 #[doc(hidden)]

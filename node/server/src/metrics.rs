@@ -5,57 +5,36 @@
 //! that has grown old shows that a thread is stuck. Labels name shards, replicas, processes and reasons, and nothing that a client
 //! chooses.
 
+#[cfg(feature = "http")]
 mod export;
 mod forecast;
+#[cfg(feature = "http")]
 mod guard;
 mod health;
 mod meter;
+#[cfg(feature = "http")]
 pub(crate) mod recent;
 mod report;
+#[cfg(feature = "http")]
+mod routes;
+#[cfg(feature = "http")]
 mod system;
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Instant;
 
-use axum::http::{StatusCode, header};
-use axum::response::{IntoResponse, Response};
-use axum::routing::get;
-use axum::{Json, Router};
-
 pub(crate) use self::forecast::Forecast;
-use self::guard::guarded;
 pub(crate) use self::health::{Finding, findings};
-use self::health::{Severity, Verdict};
 pub(crate) use self::meter::Meter;
 pub(crate) use self::report::{Link, Phase, PositionState, Report, ShardState, Snapshot};
+#[cfg(feature = "http")]
+pub use self::routes::router;
 
 /// The reports of the servers in this process.
 static REPORTS: Mutex<Vec<Weak<Report>>> = Mutex::new(Vec::new());
 /// Servers that have no report yet.
 static OPENING: AtomicUsize = AtomicUsize::new(0);
-
-/// `/metrics`, `/health` and `/ready`.
-pub fn router() -> Router {
-    system::start_time();
-    guarded(Router::new().route("/metrics", get(async || metrics())))
-        .route("/health", get(async || probe(Severity::Unhealthy)))
-        .route("/ready", get(async || probe(Severity::Unready)))
-}
-
-fn metrics() -> Response {
-    match export::text(&View::now()) {
-        Ok(text) => ([(header::CONTENT_TYPE, prometheus::TEXT_FORMAT)], text).into_response(),
-        Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()).into_response(),
-    }
-}
-
-/// Fails if something is as bad as `limit`.
-fn probe(limit: Severity) -> Response {
-    let verdict = Verdict::of(&View::now(), limit);
-    let status = if verdict.ok { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
-    (status, [(header::CACHE_CONTROL, "no-store")], Json(verdict)).into_response()
-}
 
 /// Shows a report for as long as it lives.
 pub(crate) fn register(report: &Arc<Report>) {

@@ -41,6 +41,7 @@ use crate::access::{Access, Setup};
 use crate::error::{StartError, is_transient, not_listening};
 use crate::links::{Dial, Links, Peer};
 use crate::logging;
+use crate::metadata_host::MetadataHost;
 use crate::options::{Options as Settings, SsdPlace};
 use crate::rollback::{Rollback, is_missing};
 use crate::server::{self, Candidacy, Opened, Peers, Server, bounds_of, hello, trimmed_by};
@@ -341,7 +342,8 @@ impl<'a> Process<'a> {
         let deleted = retry(async || Ok(operations::tombstones(&*metadata).await?)).await?;
         let sequencers = self.topology.sequencers().iter();
         let standbys = sequencers.map(|sequencer| (sequencer.name.clone(), sequencer.standbys.clone())).collect();
-        let (transport, host) = (self.transport.clone(), self.host.get().cloned());
+        let transport = self.transport.clone();
+        let host = self.host.get().map(|host| Arc::clone(host) as Arc<dyn MetadataHost>);
         let links = links(&tree, here, transport.clone(), self.key(), cluster);
         let peers = Some(Peers { links, transport, host, revision, replica, standbys });
         Ok(Opened {

@@ -36,7 +36,6 @@ use std::sync::Arc;
 use flexlog_protocol::api::{Hello, Retention, Role};
 use flexlog_protocol::{ClusterId, Color, wire};
 use flexlog_tree_config::operations::Tree;
-use flexlog_tree_config::raft::Host;
 use flexlog_tree_config::{ColorRecord, Metadata};
 use tokio::sync::watch;
 use tokio::task::spawn_local;
@@ -61,6 +60,7 @@ use crate::access::Access;
 use crate::auxiliary::Auxiliary;
 use crate::engine::Engine;
 use crate::error::StartError;
+use crate::metadata_host::MetadataHost;
 use crate::metrics::Report;
 use crate::options::{FIRST_SHARD, Options};
 use crate::retention::enforcer::Enforcer;
@@ -210,7 +210,7 @@ impl Server {
     }
 
     /// What this process has of the embedded metadata, in a cluster of several.
-    pub(crate) fn host(&self) -> Option<&Host> {
+    pub(crate) fn host(&self) -> Option<&dyn MetadataHost> {
         self.peers.as_ref()?.host.as_deref()
     }
 

@@ -43,7 +43,7 @@ pub(crate) async fn run(
         let serve = async {
             server.serves().await.map_err(|why| StartError::Shard { path: options.directory.clone(), why })?;
             if let Some(host) = server.host() {
-                host.votes().await;
+                host.wait_until_voting().await;
             }
             ready(&server, address);
             std::future::pending().await

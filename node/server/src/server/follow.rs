@@ -134,7 +134,7 @@ impl Follower<'_> {
                 }
             }
             Value::Cluster(record) => {
-                server.host().into_iter().for_each(|host| host.locator().learn(record.voters()));
+                server.host().into_iter().for_each(|host| host.learn_voters(record.voters()));
                 server.steward.consider(&record);
             }
             _ if !is_changed => {}

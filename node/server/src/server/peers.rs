@@ -9,7 +9,6 @@ use std::time::Duration;
 use flexlog_engine::standby;
 use flexlog_protocol::{ReplicaId, ShardId, Time};
 use flexlog_tree_config::Revision;
-use flexlog_tree_config::raft::Host;
 use tokio::sync::Notify;
 use tokio::task::spawn_local;
 
@@ -19,6 +18,7 @@ use super::piggyback::{MAX_DELAY_MICROS, Piggyback};
 use crate::engine::Engine;
 use crate::links::{Event, Links, Peer};
 use crate::logging;
+use crate::metadata_host::MetadataHost;
 use crate::transport::Transport;
 
 /// Capacity that a peer's buffer of messages keeps between two runs of the engine.
@@ -29,7 +29,7 @@ pub(crate) struct Peers {
     pub(crate) links: Links,
     pub(crate) transport: Transport,
     /// What this process has of the metadata, where that is embedded.
-    pub(crate) host: Option<Arc<Host>>,
+    pub(crate) host: Option<Arc<dyn MetadataHost>>,
     /// The metadata is followed from here on; the tree is no older.
     pub(crate) revision: Revision,
     /// This process's replica and its shard, if it is a replica's.

@@ -19,7 +19,6 @@ use flexlog_protocol::api::{Answer, Request, Role};
 use flexlog_protocol::net::Connection;
 use flexlog_protocol::{Epoch, Incarnation, Position, ReplicaId};
 use flexlog_tree_config::operations::{self, OperationError, Tree};
-use flexlog_tree_config::raft::Host;
 use tokio::sync::Notify;
 use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::{sleep, timeout};
@@ -259,7 +258,7 @@ impl Server {
             logging::warn!(%position, %error, "the position cannot be claimed, or is not known to be: trying again");
         }
         // A store in this process that failed stays so until the process is started again.
-        let is_remote = !self.is_one_process() && !self.host().is_some_and(Host::is_single);
+        let is_remote = !self.is_one_process() && !self.host().is_some_and(|host| host.is_single());
         if self.is_starting() && !(is_transient(error) && is_remote) {
             self.state.send_replace(State::Failed(error.to_string()));
         }

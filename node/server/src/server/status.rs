@@ -65,7 +65,7 @@ impl Server {
             appends: engine.appends(),
             shards: engine.shards(),
             warnings: (self.peers.iter().flat_map(|peers| peers.transport.warnings()))
-                .chain(self.host().into_iter().flat_map(|host| host.status().warnings))
+                .chain(self.host().into_iter().flat_map(|host| host.warnings()))
                 .chain(self.foresights())
                 .chain(transfers.iter().filter(|_| self.holds_root()).map(in_words))
                 .chain(engine.archive_warnings())
