@@ -59,6 +59,39 @@ fn crates_use_only_what_they_may() {
     assert_none(manifests::check(&root()).unwrap());
 }
 
+/// The crates that a plain build of `package` compiles, apart from build dependencies.
+fn dependency_tree(package: &str, options: &[&str]) -> Vec<String> {
+    let output = std::process::Command::new(env!("CARGO"))
+        .current_dir(root())
+        .env_remove("CARGO_RESOLVER_FEATURE_UNIFICATION")
+        .args(["tree", "--locked", "--edges", "normal", "--prefix", "none", "--package", package])
+        .args(options)
+        .output()
+        .unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let tree = String::from_utf8(output.stdout).unwrap();
+    tree.lines().filter_map(|line| line.split(' ').next()).map(str::to_owned).collect()
+}
+
+#[test]
+fn embedding_a_log_pulls_in_neither_the_command_nor_optional_backends() {
+    let heavy = ["flexlog-node", "flexlog-http", "clap_mangen", "openraft", "tonic", "rusty-s3"];
+    let server_only = ["axum", "clap", "hyper", "quinn", "rustls"];
+    let present = |tree: &[String], names: &[&'static str]| -> Vec<&'static str> {
+        names.iter().copied().filter(|name| tree.iter().any(|package| package == name)).collect()
+    };
+    // The command has them all, so no name in the lists is stale.
+    let command = dependency_tree("flexlog-node", &[]);
+    assert_eq!(present(&command, &heavy), heavy);
+    assert_eq!(present(&command, &server_only), server_only);
+
+    let server = dependency_tree("flexlog-server", &["--no-default-features"]);
+    assert_eq!(present(&server, &[&heavy[..], &server_only].concat()), [""; 0], "flexlog-server");
+    for layer in ["flexlog-functions", "flexlog-cache", "flexlog-edge-node"] {
+        assert_eq!(present(&dependency_tree(layer, &[]), &heavy), [""; 0], "{layer}");
+    }
+}
+
 #[test]
 fn protocol_cores_are_pure() {
     assert_none(cores::check(&tree::read(&root()).unwrap()));

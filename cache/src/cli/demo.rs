@@ -15,7 +15,7 @@ use clap::Args;
 use flexlog_cache::site::{DEFAULT_NAME, Jwt, Rights, SiteError, admin};
 use flexlog_cache::{Site, SiteConfig, Stop, Txn, Value};
 use flexlog_client::Client;
-use flexlog_node::embedded::{Embedded, Options};
+use flexlog_server::embedded::{Embedded, Options};
 use tokio::net::TcpListener;
 
 use crate::{Outcome, compactor, say, stop_signal};

@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime};
 use flexlog_cache::site::{DEFAULT_NAME, Jwt, Rights, SiteId, admin};
 use flexlog_cache::{Cache, CacheBuilder, Commit, Event, Events, Site, SiteConfig, Status, Stop, Txn, Value};
 use flexlog_client::Client;
-use flexlog_node::embedded::{Embedded, MIN_SEGMENT_BYTES, Options};
+use flexlog_server::embedded::{Embedded, MIN_SEGMENT_BYTES, Options};
 use parking_lot::Mutex;
 use tempfile::TempDir;
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use clap::Args;
 use flexlog_client::Client;
-use flexlog_node::embedded::{Embedded, Options};
+use flexlog_server::embedded::{Embedded, Options};
 
 use crate::edge::{self, Route};
 use crate::metrics::Metrics;

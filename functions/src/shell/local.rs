@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use flexlog_client::Client;
-use flexlog_node::embedded::{Embedded, Options};
+use flexlog_server::embedded::{Embedded, Options};
 
 use super::functions::Held;
 use super::redb::Redb;

@@ -14,6 +14,9 @@
 //!
 //! Hidden items are public for the `flexlog` command only, and may change in any release.
 
+// Shared modules have helpers that only `process` or the HTTP routes call. The full build finds real dead code.
+#![cfg_attr(not(all(feature = "http", feature = "raft")), allow(dead_code))]
+
 #[doc(hidden)]
 pub mod access;
 #[doc(hidden)]

@@ -41,9 +41,11 @@ use tokio::sync::watch;
 use tokio::task::spawn_local;
 
 use self::access::Gate;
+#[cfg(feature = "raft")]
 pub(crate) use self::access::is_process_name;
 use self::catalog::Catalog;
 use self::connections::Connections;
+#[cfg(feature = "raft")]
 pub(crate) use self::connections::HANDSHAKE_TIMEOUT;
 use self::driver::Driver;
 pub(crate) use self::follow::{address_of, revision};
@@ -53,7 +55,9 @@ pub(crate) use self::peers::Peers;
 pub(crate) use self::position::Candidacy;
 use self::position::PositionHolder;
 use self::retention::RetentionTask;
-pub(crate) use self::retention::{bounds_of, trimmed_by};
+pub(crate) use self::retention::bounds_of;
+#[cfg(feature = "raft")]
+pub(crate) use self::retention::trimmed_by;
 pub(crate) use self::siblings::Siblings;
 use self::steward::Steward;
 use crate::access::Access;

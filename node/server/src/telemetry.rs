@@ -71,4 +71,3 @@ fn emit(span: Span) {
         OVERFLOWED.fetch_add(1, Ordering::Relaxed);
     }
 }
-

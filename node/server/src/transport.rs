@@ -84,10 +84,13 @@ impl Transport {
 
     /// Logs which certificates expire soon, and checks renewed ones, so that their faults are logged before a peer connects.
     pub(crate) async fn watch_certificates(self) {
+        if !self.has_certificates() {
+            return;
+        }
         let mut logged: BTreeMap<String, Instant> = BTreeMap::new();
         loop {
-            let warnings = match &self {
-                Self::Tcp => return,
+            let warnings: Vec<String> = match &self {
+                Self::Tcp => Vec::new(),
                 #[cfg(feature = "quic")]
                 Self::Quic(credentials) => credentials.due(),
             };

@@ -30,4 +30,3 @@ fn probe(limit: Severity) -> Response {
     let status = if verdict.ok { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
     (status, [(header::CACHE_CONTROL, "no-store")], Json(verdict)).into_response()
 }
-
