@@ -70,24 +70,35 @@ impl Secret {
 
 /// What nodes have said lately of why they refuse or delay appends.
 #[derive(Debug, Default)]
-pub(crate) struct Notices(FxHashMap<Color, (String, Instant)>);
+pub(crate) struct Notices(FxHashMap<Color, Notice>);
+
+/// An [`AppendNotice`], decoded on receipt.
+#[derive(Debug)]
+struct Notice {
+    refusal: Option<AccessRefusal>,
+    text: String,
+    received: Instant,
+}
 
 impl Notices {
     /// Keeps an answer if it is a notice.
     pub(crate) fn take_in(&mut self, answer: &Answer) {
-        let Some(AppendNotice { color, why }) = AppendNotice::of(answer) else { return };
+        let Some(notice) = AppendNotice::of(answer) else { return };
         if self.0.len() >= MAX_NOTICES {
             self.0.clear();
         }
-        self.0.insert(color, (why, Instant::now()));
+        let refusal = notice.refusal();
+        self.0.insert(notice.color, Notice { refusal, text: notice.why, received: Instant::now() });
     }
 
     /// The failure of an append to `color` and its cause, by what was said of that color.
     pub(crate) fn explain(&self, color: Color, why: AppendFailure) -> (AppendFailure, Option<String>) {
-        let Some((text, _)) = self.0.get(&color).filter(|(_, at)| at.elapsed() < NOTICE_LIFE) else {
+        let Some(Notice { refusal, text, .. }) =
+            self.0.get(&color).filter(|notice| notice.received.elapsed() < NOTICE_LIFE)
+        else {
             return (why, None);
         };
-        let is_delay = AccessRefusal::of_text(text) == Some(AccessRefusal::OverLimit);
+        let is_delay = *refusal == Some(AccessRefusal::OverLimit);
         let why = match why {
             AppendFailure::Refused(AppendRefusal::NoSuchColor) if !is_delay => {
                 AppendFailure::NoSession(Failure::Metadata(text.clone()))

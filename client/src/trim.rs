@@ -38,7 +38,7 @@ impl Log {
     /// [`ReadError`].
     pub async fn spent_tags(&self) -> Result<SpentTags, ReadError> {
         // Only a narrow color has any, so the first shard will do.
-        let spent = match self.ask(0, |id, color| Request::Aux { id, color, number: SeqNum::MAX, set: None }).await {
+        let spent = match self.ask(0, SpentTags::request).await {
             Ok(Answer::Aux { value: Some(value), .. }) => {
                 SpentTags::from_bytes(value).map_err(|_| CallError::Unexpected)
             }

@@ -113,6 +113,12 @@ impl AppendNotice {
     /// The id of its answer, which no request has.
     const ID: RequestId = RequestId::MAX - 64;
 
+    /// The kind of the refusal. `None` for a kind of a later release.
+    #[must_use]
+    pub fn refusal(&self) -> Option<AccessRefusal> {
+        AccessRefusal::of_text(&self.why)
+    }
+
     /// The answer that carries it: the color, little-endian, then the text.
     #[must_use]
     pub fn to_answer(&self) -> Answer {

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use uuid::Uuid;
 
+use crate::decoded::DecodedRequest;
 use crate::entry::{Assign, Note};
 use crate::ids::{ClusterId, Color, ReplicaId, SeqNum, SessionId, ShardId, Token, View};
 use crate::record::{Append, Record, Tag};
@@ -194,64 +195,76 @@ impl Request {
     pub fn bind(shard: ShardId) -> Self {
         Self::CloseSession { shard, session: SessionId::default() }
     }
-
-    /// The shard of a [`Request::bind`].
-    #[must_use]
-    pub fn bound_shard(&self) -> Option<ShardId> {
-        match self {
-            Self::CloseSession { shard, session } if *session == SessionId::default() => Some(*shard),
-            _ => None,
-        }
-    }
-
-    /// The name of a request that is answered by this name.
-    #[must_use]
-    pub fn awaited(&self) -> Option<RequestId> {
-        match self {
-            Self::Lookup { id, .. }
-            | Self::Colors { id, .. }
-            | Self::Status { id }
-            | Self::Ping { id }
-            | Self::OpenSession { id, .. }
-            | Self::Read { id, .. }
-            | Self::ReadNext { id, .. }
-            | Self::ReadPrev { id, .. }
-            | Self::Tail { id, .. }
-            | Self::Trim { id, .. }
-            | Self::Note { id, .. }
-            | Self::Aux { id, .. }
-            | Self::Since { id, .. }
-            | Self::Subscribe { id, .. } => Some(*id),
-            Self::CloseSession { .. } | Self::Append(_) | Self::Credit { .. } | Self::Unsubscribe { .. } => None,
-        }
-    }
-
-    /// The color that a request other than an append is about, by its id.
-    #[must_use]
-    pub fn color(&self) -> Option<Color> {
-        match self {
-            Self::Read { color, .. }
-            | Self::ReadNext { color, .. }
-            | Self::ReadPrev { color, .. }
-            | Self::Tail { color, .. }
-            | Self::Trim { color, .. }
-            | Self::Note { note: Note::Resolve { color, .. } | Note::TrimTag { color, .. }, .. }
-            | Self::Aux { color, .. }
-            | Self::Since { color, .. }
-            | Self::Subscribe { color, .. } => Some(*color),
-            Self::Lookup { .. }
-            | Self::Colors { .. }
-            | Self::Status { .. }
-            | Self::Ping { .. }
-            | Self::OpenSession { .. }
-            | Self::CloseSession { .. }
-            | Self::Append(_)
-            | Self::Note { note: Note::Decide { .. } | Note::Forget { .. }, .. }
-            | Self::Credit { .. }
-            | Self::Unsubscribe { .. } => None,
-        }
-    }
 }
+
+/// Implements the accessors that [`Request`] and [`DecodedRequest`] share.
+macro_rules! accessors {
+    ($request:ty) => {
+        impl $request {
+            /// The shard of a [`Request::bind`].
+            #[must_use]
+            pub fn bound_shard(&self) -> Option<ShardId> {
+                match self {
+                    Self::CloseSession { shard, session } if *session == SessionId::default() => Some(*shard),
+                    _ => None,
+                }
+            }
+
+            /// The name of a request that is answered by this name.
+            #[must_use]
+            pub fn awaited(&self) -> Option<RequestId> {
+                match self {
+                    Self::Lookup { id, .. }
+                    | Self::Colors { id, .. }
+                    | Self::Status { id }
+                    | Self::Ping { id }
+                    | Self::OpenSession { id, .. }
+                    | Self::Read { id, .. }
+                    | Self::ReadNext { id, .. }
+                    | Self::ReadPrev { id, .. }
+                    | Self::Tail { id, .. }
+                    | Self::Trim { id, .. }
+                    | Self::Note { id, .. }
+                    | Self::Aux { id, .. }
+                    | Self::Since { id, .. }
+                    | Self::Subscribe { id, .. } => Some(*id),
+                    Self::CloseSession { .. } | Self::Append(_) | Self::Credit { .. } | Self::Unsubscribe { .. } => {
+                        None
+                    }
+                }
+            }
+
+            /// The color that a request other than an append is about, by its id.
+            #[must_use]
+            pub fn color(&self) -> Option<Color> {
+                match self {
+                    Self::Read { color, .. }
+                    | Self::ReadNext { color, .. }
+                    | Self::ReadPrev { color, .. }
+                    | Self::Tail { color, .. }
+                    | Self::Trim { color, .. }
+                    | Self::Note { note: Note::Resolve { color, .. } | Note::TrimTag { color, .. }, .. }
+                    | Self::Aux { color, .. }
+                    | Self::Since { color, .. }
+                    | Self::Subscribe { color, .. } => Some(*color),
+                    Self::Lookup { .. }
+                    | Self::Colors { .. }
+                    | Self::Status { .. }
+                    | Self::Ping { .. }
+                    | Self::OpenSession { .. }
+                    | Self::CloseSession { .. }
+                    | Self::Append(_)
+                    | Self::Note { note: Note::Decide { .. } | Note::Forget { .. }, .. }
+                    | Self::Credit { .. }
+                    | Self::Unsubscribe { .. } => None,
+                }
+            }
+        }
+    };
+}
+
+accessors!(Request);
+accessors!(DecodedRequest);
 
 /// Some of the tags of a color whose records are all trimmed; none where there are no more.
 ///
@@ -615,6 +628,23 @@ pub enum Failure {
     /// The node cannot do this now; try again.
     #[error("the node is not ready: {0}")]
     NotReady(String),
+}
+
+impl Failure {
+    /// The start of the text of [`Failure::no_replica`]. It is part of the protocol.
+    const NO_REPLICA: &str = "this process has no replica";
+
+    /// The failure of a request for a replica at a process that has none.
+    #[must_use]
+    pub fn no_replica() -> Self {
+        Self::NotReady(format!("{}: ask one of the color's", Self::NO_REPLICA))
+    }
+
+    /// Whether this is a [`Failure::no_replica`].
+    #[must_use]
+    pub fn is_no_replica(&self) -> bool {
+        matches!(self, Self::NotReady(text) if text.starts_with(Self::NO_REPLICA))
+    }
 }
 
 /// A color, as clients need to know it.

@@ -9,6 +9,8 @@
 pub mod access;
 pub mod api;
 pub mod checksum;
+#[doc(hidden)]
+pub mod decoded;
 #[cfg(feature = "disk")]
 pub mod disk;
 pub mod entry;

@@ -11,12 +11,11 @@ mod role;
 
 use std::sync::Arc;
 
-use flexlog_protocol::api::{
-    AppendRefusal, AppendRequest, Failure, PayloadFilter, Request, SpentTags, StagedQuery, StatsQuery,
-};
+use flexlog_protocol::api::{AppendRefusal, AppendRequest, Failure, RequestId, SpentTags, StagedQuery};
+use flexlog_protocol::decoded::{AuxRequest, DecodedRequest};
 use flexlog_protocol::media::Recovered;
 use flexlog_protocol::peer::{PeerMessage, ToLeader};
-use flexlog_protocol::transfer::{Phase, ShardRequest};
+use flexlog_protocol::transfer::Phase;
 use flexlog_protocol::{Color, Lsn, ReplicaId, SeqNum, ShardId, Time, View, limits};
 
 use crate::appenders::Appenders;
@@ -152,7 +151,8 @@ impl Replica {
 
     fn dispatch(&mut self, input: Input) {
         match input {
-            Input::Request { from, request } => self.on_request(from, request),
+            Input::Request { from, request } => self.on_request(from, request.into()),
+            Input::Decoded { from, request } => self.on_request(from, request),
             Input::Append { from, request } => self.on_append(from, &request),
             Input::Disconnected(conn) => {
                 self.appenders.disconnect(conn);
@@ -209,69 +209,85 @@ impl Replica {
         RepairHandler { repairs, readers, donor, state, io, is_member, is_led }
     }
 
-    fn on_request(&mut self, from: ConnId, request: Request) {
-        if let Some(filter) = PayloadFilter::of(&request) {
-            if let Some(subscription) = self.readers.subscriptions.get_mut((from, filter.subscription)) {
-                subscription.omitted = filter.tags;
-            }
-            return;
-        }
-        if let Some(query) = StagedQuery::of(&request) {
-            return self.on_staged_query(from, query);
-        }
-        if let Some(id) = request.awaited().filter(|_| !self.role.is_member()) {
+    fn on_request(&mut self, from: ConnId, request: DecodedRequest) {
+        // These two get no answer, so they are not refused either.
+        let is_hint = matches!(
+            request,
+            DecodedRequest::Aux { request: AuxRequest::PayloadFilter(_) | AuxRequest::StagedQuery(_), .. }
+        );
+        if let Some(id) = request.awaited().filter(|_| !is_hint && !self.role.is_member()) {
             return self.io.fail((from, id), self.io.catching_up());
         }
-        if let Some((id, StatsQuery { color, upto })) = request.awaited().zip(StatsQuery::of(&request)) {
-            return self.reads().query((from, id), color, Kind::Stats(upto), None, 0);
-        }
-        match request.awaited().zip(ShardRequest::of(&request)) {
-            Some((id, ShardRequest { shard, .. })) if shard != self.io.shard => {
-                return self.io.fail((from, id), Failure::NoSuchShard(shard));
-            }
-            Some((id, ShardRequest { ask, .. })) => return self.exports.on_request((from, id), ask, &mut self.io),
-            None => {}
-        }
         match request {
-            Request::Append(request) => self.on_append(from, &request),
-            Request::OpenSession { id, shard, .. } if shard != self.io.shard => {
+            DecodedRequest::Append(request) => self.on_append(from, &request),
+            DecodedRequest::OpenSession { id, shard, .. } if shard != self.io.shard => {
                 self.io.fail((from, id), Failure::NoSuchShard(shard));
             }
-            Request::OpenSession { id, nonce, .. } => {
+            DecodedRequest::OpenSession { id, nonce, .. } => {
                 self.appenders.open_session((from, id), nonce, &self.state, &mut self.io);
             }
-            Request::CloseSession { shard, session } => {
+            DecodedRequest::CloseSession { shard, session } => {
                 if shard == self.io.shard && self.state.sessions.open.contains_key(&session) {
                     self.io.send_leader(ToLeader::CloseSession { session });
                 }
             }
-            Request::Read { id, color, number, wait_micros } => {
+            DecodedRequest::Read { id, color, number, wait_micros } => {
                 self.reads().query((from, id), color, Kind::Read(number), None, wait_micros);
             }
-            Request::ReadNext { id, color, tag, from: first, wait_micros } => {
+            DecodedRequest::ReadNext { id, color, tag, from: first, wait_micros } => {
                 self.reads().query((from, id), color, Kind::Next(first), tag, wait_micros);
             }
-            Request::ReadPrev { id, color, tag, upto, wait_micros } => {
+            DecodedRequest::ReadPrev { id, color, tag, upto, wait_micros } => {
                 self.reads().query((from, id), color, Kind::Prev(upto), tag, wait_micros);
             }
-            Request::Tail { id, color } => self.reads().query((from, id), color, Kind::Tail, None, 0),
-            Request::Trim { id, color, upto } => self.reads().query((from, id), color, Kind::Trim(upto), None, 0),
-            Request::Note { id, shard, note } => self.reads().note((from, id), shard, note),
-            Request::Subscribe { id, color, tag, from: first, credit } => {
+            DecodedRequest::Tail { id, color } => self.reads().query((from, id), color, Kind::Tail, None, 0),
+            DecodedRequest::Trim { id, color, upto } => {
+                self.reads().query((from, id), color, Kind::Trim(upto), None, 0)
+            }
+            DecodedRequest::Note { id, shard, note } => self.reads().note((from, id), shard, note),
+            DecodedRequest::Subscribe { id, color, tag, from: first, credit } => {
                 self.reads().subscribe((from, id), color, tag, first, credit);
             }
-            Request::Credit { id, bytes } => self.reads().feed_after((from, id), |it| it.add_credit(bytes)),
-            Request::Unsubscribe { id } => self.readers.unsubscribe((from, id)),
-            // The node answers these itself.
-            Request::Lookup { id, .. }
-            | Request::Colors { id, .. }
-            | Request::Status { id }
-            | Request::Ping { id }
-            | Request::Aux { id, .. }
-            | Request::Since { id, .. } => {
-                self.io.fail((from, id), Failure::Unsupported("this request at a replica".into()))
-            }
+            DecodedRequest::Credit { id, bytes } => self.reads().feed_after((from, id), |it| it.add_credit(bytes)),
+            DecodedRequest::Unsubscribe { id } => self.readers.unsubscribe((from, id)),
+            DecodedRequest::Aux { id, color, request } => self.on_aux_request((from, id), color, request),
+            // The server answers these itself.
+            DecodedRequest::Lookup { id, .. }
+            | DecodedRequest::Colors { id, .. }
+            | DecodedRequest::Status { id }
+            | DecodedRequest::Ping { id }
+            | DecodedRequest::Since { id, .. } => self.refuse_unsupported((from, id)),
         }
+    }
+
+    fn on_aux_request(&mut self, requester: (ConnId, RequestId), color: Color, request: AuxRequest) {
+        let (from, _) = requester;
+        match request {
+            AuxRequest::PayloadFilter(filter) => {
+                if let Some(subscription) = self.readers.subscriptions.get_mut((from, filter.subscription)) {
+                    subscription.omitted = filter.tags;
+                }
+            }
+            AuxRequest::StagedQuery(query) => self.on_staged_query(from, query),
+            AuxRequest::Stats { upto } => self.reads().query(requester, color, Kind::Stats(upto), None, 0),
+            AuxRequest::Shard(request) if request.shard != self.io.shard => {
+                self.io.fail(requester, Failure::NoSuchShard(request.shard));
+            }
+            AuxRequest::Shard(request) => self.exports.on_request(requester, request.ask, &mut self.io),
+            AuxRequest::Malformed(_) => self.refuse_unsupported(requester),
+            // The server answers these itself.
+            AuxRequest::Value { .. }
+            | AuxRequest::Unknown { .. }
+            | AuxRequest::SpentTags
+            | AuxRequest::DeleteColor
+            | AuxRequest::Locate
+            | AuxRequest::Operation(_)
+            | AuxRequest::Access(_) => self.refuse_unsupported(requester),
+        }
+    }
+
+    fn refuse_unsupported(&mut self, requester: (ConnId, RequestId)) {
+        self.io.fail(requester, Failure::Unsupported("this request at a replica".into()));
     }
 
     fn on_append(&mut self, from: ConnId, request: &AppendRequest) {

@@ -53,9 +53,8 @@ impl<C> Call<C> {
 }
 
 /// A sequencer of a release without moves takes a `Locate` for a request to a replica, and would never be ready for it.
-fn is_unknown_to_node(request: &Request, not_ready: &str) -> bool {
-    matches!(request, Request::Aux { number: Locate::NUMBER, .. })
-        && not_ready.starts_with("this process has no replica")
+fn is_unknown_to_node(request: &Request, why: &Failure) -> bool {
+    Locate::of(request).is_some() && why.is_no_replica()
 }
 
 /// The open calls.
@@ -150,7 +149,7 @@ impl<C> Calls<C> {
         in_doubt: &mut Option<InDoubt>,
     ) -> Option<CallOutcome<C>> {
         let answer = match answer {
-            Answer::Failed { id, why: Failure::NotReady(why) }
+            Answer::Failed { id, why }
                 if self.open.get(&id).is_some_and(|call| is_unknown_to_node(&call.request, &why)) =>
             {
                 Answer::Failed { id, why: Failure::Unsupported("moves of colors".to_owned()) }

@@ -98,12 +98,12 @@ impl Moves {
 
     /// Keeps an answer if it is a notice of a denial.
     pub(super) fn take_in(&mut self, now: Time, answer: &Answer) {
-        let Some(AppendNotice { color, why }) = AppendNotice::of(answer) else { return };
-        if AccessRefusal::of_text(&why) != Some(AccessRefusal::OverLimit) {
+        let Some(notice) = AppendNotice::of(answer) else { return };
+        if notice.refusal() != Some(AccessRefusal::OverLimit) {
             if self.denied.len() >= MAX_NOTICES {
                 self.denied.clear();
             }
-            self.denied.insert(color, now.after(NOTICE_MICROS));
+            self.denied.insert(notice.color, now.after(NOTICE_MICROS));
         }
     }
 }

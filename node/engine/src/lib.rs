@@ -22,7 +22,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::mem;
 use std::sync::Arc;
 
-use flexlog_protocol::api::{Answer, AppendRequest, Failure, ReplicaStatus, Request, SpentTags, StagedQuery};
+use flexlog_protocol::api::{Answer, AppendRequest, Failure, ReplicaStatus, Request, SpentTags};
+use flexlog_protocol::decoded::{AuxRequest, DecodedRequest};
 use flexlog_protocol::media::{Background, LogStore, Room};
 use flexlog_protocol::peer::{NodeMessage, Peer, ToLeader};
 use flexlog_protocol::{Color, Incarnation, Position, ReplicaId, SeqNum, ShardId, Time, View};
@@ -400,33 +401,42 @@ impl<S: LogStore> Engine<S> {
         (0..count).map(|i| first.wrapping_add(i) % count).find(serves).unwrap_or(first % count)
     }
 
-    /// Takes a client's request. [`Engine::run`] comes next.
+    /// Decodes and queues a client's request. Call [`Engine::run`] next.
     pub fn request(&mut self, from: ConnId, request: Request) {
+        self.decoded_request(from, request.into());
+    }
+
+    /// As [`Engine::request`], for a request that is already decoded.
+    #[doc(hidden)]
+    pub fn decoded_request(&mut self, from: ConnId, request: DecodedRequest) {
         match request {
-            Request::Append(request) => {
+            DecodedRequest::Append(request) => {
                 self.trace(Mark::Received);
                 self.append(from, &request);
             }
-            // Records are at replicas; a position that leads some has none.
+            // Only replicas have records; a position that leads them has none.
             request if self.members.is_empty() => {
                 if let Some(id) = request.awaited() {
-                    let why = Failure::NotReady("this process has no replica: ask one of the color's".into());
-                    self.answer(from, Answer::Failed { id, why });
+                    self.answer(from, Answer::Failed { id, why: Failure::no_replica() });
                 }
             }
-            Request::OpenSession { id, .. } | Request::Trim { id, .. } | Request::Note { id, .. }
+            DecodedRequest::OpenSession { id, .. }
+            | DecodedRequest::Trim { id, .. }
+            | DecodedRequest::Note { id, .. }
                 if self.is_stuck() =>
             {
-                // Entries commit on all members or not at all: a client that waited for this one would never hear why not.
+                // Entries commit on all members or on none, so the client would wait without ever learning why.
                 let why = Failure::StorageFailed(self.failed().unwrap_or_default());
                 self.answer(from, Answer::Failed { id, why });
             }
-            // Another member may serve the connection than when it subscribed. Those that do not know the subscription pass
-            // over this. Of what is staged each member speaks for itself.
-            Request::Credit { .. } | Request::Unsubscribe { .. } | Request::Aux { number: StagedQuery::NUMBER, .. } => {
-                self.tell_members(|| Input::Request { from, request: request.clone() });
+            // The connection's reader may have changed since it subscribed; members ignore unknown subscriptions.
+            // Each member reports its own staged appends.
+            DecodedRequest::Credit { .. }
+            | DecodedRequest::Unsubscribe { .. }
+            | DecodedRequest::Aux { request: AuxRequest::StagedQuery(_), .. } => {
+                self.tell_members(|| Input::Decoded { from, request: request.clone() });
             }
-            request => self.queue.push_back(Message::Member(self.reader_of(from), Input::Request { from, request })),
+            request => self.queue.push_back(Message::Member(self.reader_of(from), Input::Decoded { from, request })),
         }
     }
 

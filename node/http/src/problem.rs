@@ -214,7 +214,7 @@ impl From<AppendError> for Problem {
 impl From<ConnectError> for Problem {
     fn from(error: ConnectError) -> Self {
         match &error {
-            ConnectError::Refused { reason, .. } => match AccessRefusal::of_text(reason) {
+            ConnectError::Refused { reason, .. } => match error.access_refusal() {
                 Some(refusal) => Self::refused(refusal, reason),
                 None => Self::new(Code::DENIED, format!("the node does not let its HTTP port in: {reason}")).next_step(
                     "A cluster with certificates serves HTTP only with rights: run `flexlog rights enable`.",

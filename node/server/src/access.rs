@@ -8,6 +8,8 @@ pub(crate) mod buckets;
 pub(crate) mod caller;
 pub mod command;
 pub mod exposure;
+pub(crate) mod refusal;
+pub(crate) mod requirement;
 pub mod secret;
 
 use std::convert::Infallible;
@@ -150,7 +152,7 @@ impl Access {
     }
 
     /// Why an append of this token to this color would have to wait long, if so. Takes nothing.
-    pub(crate) fn append_delay(&self, token: Option<&[u8]>, color: &str) -> Option<String> {
+    pub(crate) fn append_delay(&self, token: Option<&[u8]>, color: &str) -> Option<refusal::Refusal> {
         let caller = (self.is_on() && !self.policy().limits.is_empty()).then(|| self.bearer(token))?;
         let (color, least) = (access::composed(color), Cost { records: 1, bytes: 1 });
         match lock(&self.buckets).peek(self.started.elapsed(), &caller.principal, Some(&color), least) {

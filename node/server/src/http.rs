@@ -88,7 +88,7 @@ impl Node for Gateway {
 
     fn admits_append(&self, token: Option<&str>, color: &str) -> Result<(), Problem> {
         let delay = |access: &Arc<Access>| access.append_delay(token.map(str::as_bytes), color);
-        crate::metrics::accesses().iter().find_map(delay).map_or(Ok(()), |why| Err((&Failure::Metadata(why)).into()))
+        crate::metrics::accesses().iter().find_map(delay).map_or(Ok(()), |why| Err((&Failure::from(why)).into()))
     }
 }
 

@@ -200,3 +200,19 @@ pub struct ReplicaStatus {
     /// Where it does, or is about to: what is the matter, and what to do.
     pub shortage: String,
 }
+
+impl ShardStatus {
+    /// Whether its state is `serving`.
+    #[must_use]
+    pub fn is_serving(&self) -> bool {
+        self.state == "serving"
+    }
+}
+
+impl ReplicaStatus {
+    /// Whether its store is open and has not failed. Otherwise [`ReplicaStatus::state`] is the error.
+    #[must_use]
+    pub fn is_ok(&self) -> bool {
+        self.state == "ok"
+    }
+}

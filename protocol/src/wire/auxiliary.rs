@@ -13,6 +13,15 @@ use crate::record::Tag;
 wire! { SpentTags { point, tags } }
 
 impl SpentTags {
+    /// The reserved number of its request.
+    pub(crate) const NUMBER: SeqNum = SeqNum::MAX;
+
+    /// The request for the spent tags of `color`.
+    #[must_use]
+    pub fn request(id: RequestId, color: Color) -> Request {
+        Request::Aux { id, color, number: Self::NUMBER, set: None }
+    }
+
     /// As the value beside a number.
     #[must_use]
     pub fn to_bytes(&self) -> Bytes {

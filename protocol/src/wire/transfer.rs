@@ -113,6 +113,13 @@ impl Locate {
     pub fn to_request(self, id: RequestId) -> Request {
         Request::Aux { id, color: self.color, number: Self::NUMBER, set: None }
     }
+
+    /// The `Locate` that a request carries, if any.
+    #[must_use]
+    pub fn of(request: &Request) -> Option<Self> {
+        let Request::Aux { color, number: Self::NUMBER, .. } = request else { return None };
+        Some(Self { color: *color })
+    }
 }
 
 impl Operation {

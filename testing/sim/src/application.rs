@@ -164,7 +164,7 @@ impl World {
         match *request {
             Request::Ping { id } => Some(Answer::Pong { id, holder: false }),
             // Applications take the new id of a color themselves.
-            Request::Aux { id, number: Locate::NUMBER, .. } => Some(Answer::Aux { id, value: None }),
+            Request::Aux { id, .. } if Locate::of(request).is_some() => Some(Answer::Aux { id, value: None }),
             Request::Lookup { id, .. } if self.net.away_until > self.history.event => {
                 Some(Answer::Failed { id, why: Failure::Metadata("it is away".to_owned()) })
             }

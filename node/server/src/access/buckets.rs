@@ -10,6 +10,8 @@ use std::time::Duration;
 use flexlog_protocol::access::AccessRefusal;
 use flexlog_tree_config::access::{Limit, Subject};
 
+use super::refusal::Refusal;
+
 /// A bucket holds what flows in within this time.
 const BURST: Duration = Duration::from_secs(1);
 /// No turn is given that is further off: a client that leaves before its turn would have others wait for nothing.
@@ -122,8 +124,11 @@ impl Buckets {
 }
 
 /// Why a request of `subject` waits, or is refused.
-pub(crate) fn over_limit(subject: &Subject) -> String {
-    AccessRefusal::OverLimit.text(format!("{subject} may take no more now: send less, or see `flexlog limit list`"))
+pub(crate) fn over_limit(subject: &Subject) -> Refusal {
+    Refusal::new(
+        AccessRefusal::OverLimit,
+        format!("{subject} may take no more now: send less, or see `flexlog limit list`"),
+    )
 }
 
 #[cfg(test)]

@@ -3,19 +3,15 @@
 use std::sync::Arc;
 
 use flexlog_protocol::access::AccessRefusal;
-use flexlog_protocol::api::{DeleteColor, Failure, PayloadFilter, Request, StagedQuery, StatsQuery};
 use flexlog_protocol::limits::{MAX_CONNECTIONS, MAX_SESSIONS};
-use flexlog_protocol::transfer::{Locate, Operation, ShardRequest};
-use flexlog_protocol::{Color, Note, SeqNum};
 use flexlog_tree_config::access::{ANYONE, Limit, NODE, Policy, Role, Subject, token_id};
 use uuid::Uuid;
 
+use super::refusal::Refusal;
 use super::secret::fingerprint;
 
 /// What the names of the colors end with in which clients keep cursors.
-const CURSORS: &str = ".cursors";
-/// Auxiliary values from this number on are no records': they carry requests of other kinds.
-const RESERVED: SeqNum = SeqNum::from_raw(u64::MAX - 255);
+const CURSORS_SUFFIX: &str = ".cursors";
 
 /// Where the first half of a UUID has its version, and that of the nonces of principals: 8, custom. Clients draw version 4.
 const VERSION_BITS: u64 = 0xf000;
@@ -38,7 +34,7 @@ pub(crate) enum Credential {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Action {
     /// Learn where it is, and how far its numbers go.
-    Look,
+    Describe,
     Read,
     Append,
     Create,
@@ -59,7 +55,7 @@ impl Action {
     /// As the audit log names it.
     pub(crate) fn name(self) -> &'static str {
         match self {
-            Self::Look => "look",
+            Self::Describe => "look",
             Self::Read | Self::ListTags => "read",
             Self::Append => "append",
             Self::Create => "create",
@@ -75,69 +71,15 @@ impl Action {
     /// The roles of which any allows it, beside that of an admin.
     fn roles(self, color: &str) -> &'static [Role] {
         match self {
-            Self::Look => &[Role::Read, Role::Append, Role::Trim],
+            Self::Describe => &[Role::Read, Role::Append, Role::Trim],
             Self::Read => &[Role::Read],
             Self::Append | Self::Create | Self::Annotate => &[Role::Append],
             Self::Resolve => &[Role::Read, Role::Append],
             // Saving a cursor trims what was saved before.
-            Self::TrimTag if color.ends_with(CURSORS) => &[Role::Trim, Role::Append],
+            Self::TrimTag if color.ends_with(CURSORS_SUFFIX) => &[Role::Trim, Role::Append],
             Self::Trim | Self::TrimTag => &[Role::Trim],
             Self::ListTags => &[Role::Read, Role::Trim],
             Self::Delete | Self::Manage => &[],
-        }
-    }
-}
-
-/// What a request needs.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Need<'a> {
-    /// It concerns only what its own connection or session has, which is checked where the engine takes it.
-    Nothing,
-    /// The action on some color, whichever. The text names the request in the audit log.
-    Anywhere(Action, &'static str),
-    Named(Action, &'a str),
-    On(Action, Color),
-    /// As `On`, for what goes with a request that was counted already.
-    Behind(Action, Color),
-}
-
-impl<'a> Need<'a> {
-    /// That of a request. Each of its appends needs [`Action::Append`] on its own color besides.
-    pub(crate) fn of(request: &'a Request) -> Self {
-        match *request {
-            Request::Ping { .. }
-            | Request::Credit { .. }
-            | Request::Unsubscribe { .. }
-            | Request::CloseSession { .. }
-            | Request::Append(_) => Self::Nothing,
-            Request::Aux { id: 0, color, number: StagedQuery::NUMBER, .. } => Self::Behind(Action::Append, color),
-            Request::Status { .. } => Self::Anywhere(Action::Look, "status"),
-            Request::Colors { .. } => Self::Anywhere(Action::Look, "list"),
-            Request::OpenSession { .. } => Self::Anywhere(Action::Append, "open-session"),
-            Request::Note { note: Note::Decide { .. } | Note::Forget { .. }, .. } => {
-                Self::Anywhere(Action::Resolve, "decide")
-            }
-            Request::Lookup { ref name, retention, .. } => {
-                Self::Named(if retention.is_nothing() { Action::Look } else { Action::Manage }, name)
-            }
-            Request::Tail { color, .. } | Request::Since { color, .. } => Self::On(Action::Look, color),
-            Request::Read { color, .. }
-            | Request::ReadNext { color, .. }
-            | Request::ReadPrev { color, .. }
-            | Request::Subscribe { color, .. }
-            | Request::Aux { color, number: PayloadFilter::NUMBER | StatsQuery::NUMBER, .. } => {
-                Self::On(Action::Read, color)
-            }
-            Request::Trim { color, .. } => Self::On(Action::Trim, color),
-            Request::Note { note: Note::TrimTag { color, .. }, .. } => Self::On(Action::TrimTag, color),
-            Request::Note { note: Note::Resolve { color, .. }, .. } => Self::On(Action::Resolve, color),
-            Request::Aux { color, number: SeqNum::MAX, set: None, .. } => Self::On(Action::ListTags, color),
-            Request::Aux { color, number: DeleteColor::NUMBER, .. } => Self::On(Action::Delete, color),
-            Request::Aux { color, number: Locate::NUMBER, .. } => Self::On(Action::Look, color),
-            Request::Aux { number: Operation::NUMBER | ShardRequest::NUMBER, .. } => Self::Named(Action::Manage, ""),
-            Request::Aux { color, number, .. } if number >= RESERVED => Self::On(Action::Manage, color),
-            Request::Aux { color, set: None, .. } => Self::On(Action::Read, color),
-            Request::Aux { color, set: Some(_), .. } => Self::On(Action::Annotate, color),
         }
     }
 }
@@ -153,16 +95,16 @@ pub(crate) struct Caller {
     /// Each with a prefix: its own, and those of everybody.
     pub(crate) roles: Vec<(String, Role)>,
     /// Why its token is refused. It has no roles then.
-    pub(crate) fault: Option<String>,
+    pub(crate) token_error: Option<String>,
     limit: Limit,
     /// What the nonces of its sessions begin with.
-    mark: u64,
+    nonce_prefix: u64,
 }
 
 impl Caller {
     /// Who has shown `credential`, at `now` in seconds since 1970.
     pub(crate) fn new(policy: &Policy, credential: &Credential, now: u64) -> Self {
-        let (mut token, mut expires, mut fault) = (None, None, None);
+        let (mut token, mut expires, mut token_error) = (None, None, None);
         let principal = match credential {
             Credential::Node => NODE,
             Credential::Certificate(name) if name != NODE => name,
@@ -170,16 +112,18 @@ impl Caller {
             Credential::Token(hash) => match policy.tokens.get(hash) {
                 Some(record) => {
                     (token, expires) = (Some(token_id(hash).into()), record.expires.filter(|expires| now < *expires));
-                    fault = (expires != record.expires).then(|| format!("the token {} has expired", token_id(hash)));
+                    token_error =
+                        (expires != record.expires).then(|| format!("the token {} has expired", token_id(hash)));
                     &record.principal
                 }
                 None => {
-                    fault = Some("the token is unknown, or was revoked".to_owned());
+                    token_error = Some("the token is unknown, or was revoked".to_owned());
                     ANYONE
                 }
             },
         };
-        let grants = [principal, ANYONE].into_iter().filter(|_| fault.is_none()).filter_map(|of| policy.grants.get(of));
+        let grants =
+            [principal, ANYONE].into_iter().filter(|_| token_error.is_none()).filter_map(|of| policy.grants.get(of));
         let roles = grants.flatten().flat_map(|(prefix, roles)| roles.iter().map(|role| (prefix.clone(), *role)));
         let mut roles: Vec<_> = roles.chain((principal == NODE).then(|| (String::new(), Role::Admin))).collect();
         roles.sort();
@@ -191,9 +135,9 @@ impl Caller {
             token,
             expires,
             roles,
-            fault,
+            token_error,
             limit,
-            mark: fingerprint(principal.as_bytes()) & !VERSION_BITS | OWNED,
+            nonce_prefix: fingerprint(principal.as_bytes()) & !VERSION_BITS | OWNED,
         }
     }
 
@@ -216,7 +160,7 @@ impl Caller {
 
     /// Whether there can be a color with which it may do this.
     pub(crate) fn may_anywhere(&self, action: Action) -> bool {
-        self.roles.iter().any(|(_, role)| *role == Role::Admin || action.roles(CURSORS).contains(role))
+        self.roles.iter().any(|(_, role)| *role == Role::Admin || action.roles(CURSORS_SUFFIX).contains(role))
     }
 
     /// Whether it lacks a role that it had `before`.
@@ -228,38 +172,41 @@ impl Caller {
     }
 
     /// Why it may not do this. `color` is the name, where the caller may know it.
-    pub(crate) fn refusal(&self, action: Action, color: Option<&str>) -> Failure {
+    pub(crate) fn refusal(&self, action: Action, color: Option<&str>) -> Refusal {
         match color {
-            Some("") => self.lacks(action, "all colors", "'*'"),
-            Some(color) => self.lacks(action, &format!("color '{}'", color.escape_debug()), "PREFIX"),
-            None => self.lacks(action, "this color", "PREFIX"),
+            Some("") => self.missing_role(action, "all colors", "'*'"),
+            Some(color) => self.missing_role(action, &format!("color '{}'", color.escape_debug()), "PREFIX"),
+            None => self.missing_role(action, "this color", "PREFIX"),
         }
     }
 
     /// Why it may do this with no color at all.
-    pub(crate) fn refusal_everywhere(&self, action: Action) -> Failure {
-        self.lacks(action, "any color", "PREFIX")
+    pub(crate) fn refusal_everywhere(&self, action: Action) -> Refusal {
+        self.missing_role(action, "any color", "PREFIX")
     }
 
-    fn lacks(&self, action: Action, on: &str, prefix: &str) -> Failure {
-        if let Some(fault) = &self.fault {
-            return AccessRefusal::Unauthenticated.failure(format!("{fault}: ask an admin for a new one"));
+    fn missing_role(&self, action: Action, on: &str, prefix: &str) -> Refusal {
+        if let Some(token_error) = &self.token_error {
+            return Refusal::new(AccessRefusal::Unauthenticated, format!("{token_error}: ask an admin for a new one"));
         }
         if &*self.principal == ANYONE {
-            return AccessRefusal::Unauthenticated
-                .failure("this cluster checks rights: give a token (--token, FLEXLOG_TOKEN; older programs cannot)");
+            return Refusal::new(
+                AccessRefusal::Unauthenticated,
+                "this cluster checks rights: give a token (--token, FLEXLOG_TOKEN; older programs cannot)",
+            );
         }
         let (principal, role) = (&self.principal, action.roles("").first().unwrap_or(&Role::Admin));
-        AccessRefusal::Denied.failure(match action {
+        let reason = match action {
             // Every use of a color begins with this, and any role allows it.
-            Action::Look => format!(
+            Action::Describe => format!(
                 "'{principal}' has no role on {on}: an admin gives the one that it needs (read, append or trim) by `flexlog role \
                  grant {principal} ROLE {prefix}`"
             ),
             _ => format!(
                 "'{principal}' has no role {role} on {on}: an admin gives it by `flexlog role grant {principal} {role} {prefix}`"
             ),
-        })
+        };
+        Refusal::new(AccessRefusal::Denied, reason)
     }
 
     /// The most connections that it may have to one thread. Without a limit, half of all.
@@ -272,10 +219,10 @@ impl Caller {
         self.limit.sessions.map_or(MAX_SESSIONS / 2, |limit| limit.get() as usize)
     }
 
-    /// The nonce that its session is opened with, in place of the one that it has drawn. Members keep the nonce with the session,
+    /// The nonce that its session is opened with, in place of the one that it has proposed. Members keep the nonce with the session,
     /// so all of them know its owner, also after a restart.
-    pub(crate) fn nonce(&self, drawn: Uuid) -> Uuid {
-        Uuid::from_u64_pair(self.mark, fingerprint(drawn.as_bytes()))
+    pub(crate) fn nonce(&self, proposed: Uuid) -> Uuid {
+        Uuid::from_u64_pair(self.nonce_prefix, fingerprint(proposed.as_bytes()))
     }
 
     /// Whether a nonce is some principal's, and not one that a client has drawn while rights were off.
@@ -285,7 +232,7 @@ impl Caller {
 
     /// Whether the session with this nonce is its own.
     pub(crate) fn owns(&self, nonce: Uuid) -> bool {
-        nonce.as_u64_pair().0 == self.mark
+        nonce.as_u64_pair().0 == self.nonce_prefix
     }
 }
 
@@ -312,12 +259,12 @@ mod tests {
 
     #[test]
     fn each_role_allows_its_own_actions_below_its_own_prefix() {
-        use Action::{Annotate, Append, Create, ListTags, Look, Manage, Read, Resolve, Trim, TrimTag};
-        let all = [Look, Read, Append, Create, Annotate, Resolve, Trim, TrimTag, ListTags, Manage];
+        use Action::{Annotate, Append, Create, Describe, ListTags, Manage, Read, Resolve, Trim, TrimTag};
+        let all = [Describe, Read, Append, Create, Annotate, Resolve, Trim, TrimTag, ListTags, Manage];
         for (role, expected) in [
-            (Role::Read, &[Look, Read, Resolve, ListTags][..]),
-            (Role::Append, &[Look, Append, Create, Annotate, Resolve]),
-            (Role::Trim, &[Look, Trim, TrimTag, ListTags]),
+            (Role::Read, &[Describe, Read, Resolve, ListTags][..]),
+            (Role::Append, &[Describe, Append, Create, Annotate, Resolve]),
+            (Role::Trim, &[Describe, Trim, TrimTag, ListTags]),
             (Role::Admin, &all),
         ] {
             let caller = app(&policy(&[("app", role, "a/")]), 0);
@@ -335,7 +282,7 @@ mod tests {
         assert!(app(&policy, 9).may(Action::Read, "x") && app(&policy, 9).may(Action::Append, "x"));
         for refused in [app(&policy, 10), of(Credential::Token("b".repeat(64)))] {
             assert!(refused.roles.is_empty() && refused.has_lost(&app(&policy, 9)));
-            assert_eq!(refused.refusal(Action::Read, None).access_refusal(), Some(AccessRefusal::Unauthenticated));
+            assert_eq!(refused.refusal(Action::Read, None).kind, AccessRefusal::Unauthenticated);
         }
         assert_eq!(of(Credential::Certificate(NODE.into())), of(Credential::Nothing));
         assert!(of(Credential::Node).is_admin() && !of(Credential::Nothing).may(Action::Append, "x"));
@@ -348,11 +295,5 @@ mod tests {
         assert!(of("a").owns(nonce) && !of("b").owns(nonce) && !of("a").owns(of("b").nonce(nonce)));
         assert!(Caller::is_owned(nonce) && !Caller::is_owned(Uuid::new_v4()));
         assert_ne!(nonce, of("a").nonce(Uuid::from_u128(2)));
-    }
-
-    #[test]
-    fn a_request_of_an_unknown_kind_needs_an_admin() {
-        let request = Request::Aux { id: 1, color: Color(7), number: SeqNum::from_raw(u64::MAX - 200), set: None };
-        assert_eq!(Need::of(&request), Need::On(Action::Manage, Color(7)));
     }
 }

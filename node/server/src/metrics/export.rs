@@ -130,7 +130,7 @@ fn replica(families: &mut Families, report: &Report, state: &ShardState, status:
     let (shard, replica) = (state.status.shard.to_string(), status.replica.to_string());
     let (shard, replica) = (("shard", shard.as_str()), ("replica", replica.as_str()));
     let mut out = families.with(&[shard, replica]);
-    out.gauge("flexlog_storage_failed", "Whether the store has failed, or did not open.", status.state != "ok");
+    out.gauge("flexlog_storage_failed", "Whether the store has failed, or did not open.", !status.is_ok());
     let Some(member) = state.members.iter().find(|member| member.replica == status.replica) else { return };
     out.gauge("flexlog_storage_full", "Whether it refuses appends for want of room.", status.full);
     out.gauge("flexlog_storage_available_bytes", "Room for appends, SSD files included.", status.left_bytes);

@@ -38,5 +38,5 @@ fn refusal(access: &Access, token: Option<&[u8]>) -> Option<Failure> {
         return None;
     }
     let caller = access.bearer(token);
-    (!caller.may_anywhere(Action::Look)).then(|| caller.refusal_everywhere(Action::Look))
+    (!caller.may_anywhere(Action::Describe)).then(|| caller.refusal_everywhere(Action::Describe).into())
 }

@@ -175,7 +175,7 @@ impl Findings {
         let is_in_view = shard.view.contains(&id);
         // A process with all replicas of a shard serves without those that the view does without.
         let severity = if is_in_view || snapshot.position.is_none() { Severity::Unready } else { Severity::Warning };
-        if status.state != "ok" {
+        if !status.is_ok() {
             let detail = format!("the storage of replica {id} has failed: `flexlog status` says why");
             self.add(severity, "storage_failed", detail);
         } else if !is_in_view || state.is_outside {

@@ -7,7 +7,8 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use flexlog_protocol::access::{AccessRefusal, AppendNotice};
-use flexlog_protocol::api::{Answer, AppendRefusal, AppendRequest, Appended, Failure, Request, RequestId};
+use flexlog_protocol::api::{Answer, AppendRefusal, AppendRequest, Appended, Failure, RequestId};
+use flexlog_protocol::decoded::DecodedRequest;
 use flexlog_protocol::{Assign, Token};
 
 use super::report::{Count, Report};
@@ -135,23 +136,25 @@ impl Meter {
     }
 
     /// The server takes up a request.
-    pub(crate) fn asked(&mut self, request: &Request) {
+    pub(crate) fn asked(&mut self, request: &DecodedRequest) {
         let counts = &self.report.counts;
         match request {
-            Request::Append(request) => {
+            DecodedRequest::Append(request) => {
                 if is_sampled(&counts.append_requests, &mut self.requests) {
                     self.time_append(request);
                 }
                 self.spans.iter_mut().for_each(|spans| spans.begin(request));
             }
-            Request::Read { id, .. } | Request::ReadNext { id, .. } | Request::ReadPrev { id, .. } => {
+            DecodedRequest::Read { id, .. }
+            | DecodedRequest::ReadNext { id, .. }
+            | DecodedRequest::ReadPrev { id, .. } => {
                 let is_timed = is_sampled(&counts.reads, &mut self.requests);
                 if is_timed && self.reads.len() < MAX_TIMED {
                     self.reads.push_back((*id, Instant::now()));
                 }
             }
-            Request::Trim { color, upto, .. } => logging::info!(%color, %upto, "a client asks for a trim"),
-            Request::Subscribe { color, from, .. } => logging::debug!(%color, %from, "a client subscribes"),
+            DecodedRequest::Trim { color, upto, .. } => logging::info!(%color, %upto, "a client asks for a trim"),
+            DecodedRequest::Subscribe { color, from, .. } => logging::debug!(%color, %from, "a client subscribes"),
             _ => {}
         }
     }
@@ -185,7 +188,7 @@ impl Meter {
                 self.appends.retain(|timed| timed.token != *token);
                 self.spans.iter_mut().for_each(|spans| spans.end(*token, Err(reason)));
             }
-            Answer::Aux { .. } => match AppendNotice::of(answer).and_then(|it| AccessRefusal::of_text(&it.why)) {
+            Answer::Aux { .. } => match AppendNotice::of(answer).and_then(|notice| notice.refusal()) {
                 // Such appends are delayed, so no refusal follows.
                 Some(why @ AccessRefusal::OverLimit) => add_to(&REFUSALS, &counts.refusals, access_label(why), 1),
                 notice => self.notice = notice,

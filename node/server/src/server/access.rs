@@ -17,7 +17,8 @@ use std::time::{Duration, Instant};
 
 use flexlog_protocol::Color;
 use flexlog_protocol::access::{AccessRefusal, AccessRequest};
-use flexlog_protocol::api::{Answer, Failure, Request};
+use flexlog_protocol::api::Answer;
+use flexlog_protocol::decoded::{AuxRequest, DecodedRequest};
 use flexlog_protocol::net::Shown;
 use flexlog_tree_config::access::{ANYONE, Policy};
 use quick_cache::unsync::Cache;
@@ -30,13 +31,14 @@ use super::requests::Client;
 use crate::access::audit::{Deed, Outcome, Who};
 use crate::access::buckets::Cost;
 use crate::access::caller::{Action, Caller, Credential};
+use crate::access::refusal::Refusal;
 use crate::access::{Access, secret, unix_now};
 use crate::options::FIRST_SHARD;
 
 /// How often connections are looked at for tokens that have expired.
 const REVIEW_EVERY: Duration = Duration::from_secs(1);
 /// How long a connection may stay that has no role at all.
-const MAX_IDLE_STRANGER: Duration = Duration::from_secs(10);
+const MAX_UNAUTHORIZED_AGE: Duration = Duration::from_secs(10);
 /// How often the audit log is written.
 const AUDIT_EVERY: Duration = Duration::from_secs(10);
 /// The most names of colors that a thread remembers.
@@ -77,28 +79,39 @@ impl Origin {
 }
 
 /// What is known of a client's rights.
-pub(super) struct Visitor {
+pub(super) struct ClientAuth {
     origin: RefCell<Origin>,
     arrived: Instant,
     /// By the policy of this version.
     caller: RefCell<Option<(u64, Rc<Caller>)>>,
     /// It has sent a request other than those that may precede a token.
-    has_begun: Cell<bool>,
+    is_past_token: Cell<bool>,
     /// It is changing the rights, and is to get the reply even if the change closes its connection.
-    is_changing: Cell<bool>,
+    is_changing_policy: Cell<bool>,
     /// Why its connection is to be closed.
-    dismissal: RefCell<Option<String>>,
+    close_reason: RefCell<Option<CloseReason>>,
 }
 
-impl Visitor {
+/// Why the server closes a connection for rights.
+#[derive(Clone, Debug, thiserror::Error)]
+pub(super) enum CloseReason {
+    #[error("its principal has lost a role")]
+    LostRole,
+    #[error("rights were turned {}", if *.is_on { "on" } else { "off" })]
+    RightsSwitched { is_on: bool },
+    #[error("{0}")]
+    Refused(Refusal),
+}
+
+impl ClientAuth {
     pub(super) fn new(origin: Origin) -> Self {
         Self {
             origin: RefCell::new(origin),
             arrived: Instant::now(),
             caller: RefCell::default(),
-            has_begun: Cell::new(false),
-            is_changing: Cell::new(false),
-            dismissal: RefCell::default(),
+            is_past_token: Cell::new(false),
+            is_changing_policy: Cell::new(false),
+            close_reason: RefCell::default(),
         }
     }
 
@@ -107,14 +120,14 @@ impl Visitor {
     }
 
     /// Why its connection is to be closed, if it is.
-    pub(super) fn dismissal(&self) -> Option<String> {
-        self.dismissal.borrow().clone().filter(|_| !self.is_changing.get())
+    pub(super) fn close_reason(&self) -> Option<CloseReason> {
+        self.close_reason.borrow().clone().filter(|_| !self.is_changing_policy.get())
     }
 
     /// Whether it takes one of the connections that this principal may have.
     fn counts_for(&self, principal: &str) -> bool {
         let is_its = |(_, caller): &(u64, Rc<Caller>)| *caller.principal == *principal && !caller.roles.is_empty();
-        self.dismissal.borrow().is_none() && self.caller.borrow().as_ref().is_some_and(is_its)
+        self.close_reason.borrow().is_none() && self.caller.borrow().as_ref().is_some_and(is_its)
     }
 
     fn who(&self, caller: &Caller) -> Who {
@@ -123,18 +136,10 @@ impl Visitor {
     }
 }
 
-fn dismiss(client: &Client, reason: String) {
-    client.visitor.dismissal.borrow_mut().get_or_insert(reason);
+fn close_connection(client: &Client, reason: CloseReason) {
+    client.auth.close_reason.borrow_mut().get_or_insert(reason);
     // Its task waits for this anyway. A signal of its own would be polled with every request.
     client.outbox.emptied.notify_waiters();
-}
-
-fn outcome_of(why: &Failure) -> Option<Outcome> {
-    why.access_refusal().map(|refusal| match refusal {
-        AccessRefusal::Unauthenticated => Outcome::Unauthenticated,
-        AccessRefusal::OverLimit => Outcome::OverLimit,
-        _ => Outcome::Denied,
-    })
 }
 
 /// Whether a name is that of a process: a position's, one of its standbys', or any replica's. A replica's certificate is used
@@ -199,57 +204,72 @@ impl Server {
         let _ = self.access.changes().wait_for(|policy| policy.is_on).await;
     }
 
-    /// Takes the token out of a connection's first requests, and answers it.
+    /// Removes the token from a connection's first requests, and answers it.
     #[inline]
-    pub(super) fn take_token(&self, client: &Client, requests: &mut Vec<Request>) {
-        if client.visitor.has_begun.get() {
+    pub(super) fn authenticate(&self, client: &Client, requests: &mut Vec<DecodedRequest>) {
+        if client.auth.is_past_token.get() {
             return;
         }
         let Some(first) = requests.iter().position(|request| request.bound_shard().is_none()) else { return };
-        client.visitor.has_begun.set(true);
-        let Some((id, AccessRequest::Authenticate(secret))) = AccessRequest::of(&requests[first]) else { return };
-        requests.remove(first);
-        client.visitor.caller.take();
-        client.visitor.origin.borrow_mut().credential = match &secret[..] {
+        client.auth.is_past_token.set(true);
+        let DecodedRequest::Aux { id, request: AuxRequest::Access(AccessRequest::Authenticate(ref secret)), .. } =
+            requests[first]
+        else {
+            return;
+        };
+        client.auth.caller.take();
+        client.auth.origin.borrow_mut().credential = match &secret[..] {
             [] => Credential::Nothing,
             secret if self.access.key.is(secret) => Credential::Node,
             secret => Credential::Token(secret::hash(secret)),
         };
-        let refusal = self.access.is_on().then(|| self.caller(client)).and_then(|caller| {
-            let is_over = |why: &String| AccessRefusal::of_text(why).is_some();
-            let over = client.visitor.dismissal().filter(is_over).map(Failure::Metadata);
-            let refusal = caller.fault.as_ref().map(|_| caller.refusal_everywhere(Action::Look));
-            let outcome = refusal.as_ref().and_then(outcome_of).unwrap_or(Outcome::Allowed);
-            over.is_none().then(|| self.audit(client, &caller, "connect", None, outcome, None));
-            refusal.or(over)
-        });
-        client.outbox.send([refusal.map_or(Answer::Aux { id, value: None }, |why| Answer::Failed { id, why })]);
+        requests.remove(first);
+        let answer = match self.check_token(client) {
+            Ok(()) => Answer::Aux { id, value: None },
+            Err(refusal) => Answer::Failed { id, why: refusal.into() },
+        };
+        client.outbox.send([answer]);
+    }
+
+    /// Refuses an invalid token, and a connection beyond its principal's limit.
+    fn check_token(&self, client: &Client) -> Result<(), Refusal> {
+        if !self.access.is_on() {
+            return Ok(());
+        }
+        let caller = self.caller(client);
+        let invalid = caller.token_error.as_ref().map(|_| caller.refusal_everywhere(Action::Describe));
+        if let Some(CloseReason::Refused(refusal)) = client.auth.close_reason() {
+            return Err(invalid.unwrap_or(refusal));
+        }
+        let outcome = invalid.as_ref().map_or(Outcome::Allowed, Refusal::outcome);
+        self.audit(client, &caller, "connect", None, outcome, None);
+        invalid.map_or(Ok(()), Err)
     }
 
     /// Who a client is now. Dismisses one that has lost a role, or whose principal has too many connections.
     fn caller(&self, client: &Client) -> Rc<Caller> {
-        let (visitor, policy) = (&client.visitor, self.access.policy());
-        let before = visitor.caller.borrow().clone();
+        let (auth, policy) = (&client.auth, self.access.policy());
+        let before = auth.caller.borrow().clone();
         if let Some((version, caller)) = &before
             && *version == policy.version
             && caller.expires.is_none_or(|expires| unix_now() < expires)
         {
             return Rc::clone(caller);
         }
-        let caller = Rc::new(Caller::new(&policy, &visitor.origin.borrow().credential, unix_now()));
-        let (principal, most) = (&*caller.principal, caller.max_connections());
+        let caller = Rc::new(Caller::new(&policy, &auth.origin.borrow().credential, unix_now()));
+        let (principal, limit) = (&*caller.principal, caller.max_connections());
         if before.is_some_and(|(_, before)| caller.has_lost(&before)) {
-            dismiss(client, "its principal has lost a role".to_owned());
+            close_connection(client, CloseReason::LostRole);
         } else if !caller.is_node()
             && !caller.roles.is_empty()
-            && !visitor.counts_for(principal)
-            && self.connections.all().iter().filter(|other| other.visitor.counts_for(principal)).count() >= most
+            && !auth.counts_for(principal)
+            && self.connections.all().iter().filter(|other| other.auth.counts_for(principal)).count() >= limit
         {
             self.audit(client, &caller, "connect", None, Outcome::OverLimit, None);
-            let why = format!("'{principal}' has {most} connections here: close some, or see `flexlog limit set`");
-            dismiss(client, AccessRefusal::OverLimit.text(why));
+            let why = format!("'{principal}' has {limit} connections here: close some, or see `flexlog limit set`");
+            close_connection(client, CloseReason::Refused(Refusal::new(AccessRefusal::OverLimit, why)));
         }
-        visitor.caller.replace(Some((policy.version, Rc::clone(&caller))));
+        auth.caller.replace(Some((policy.version, Rc::clone(&caller))));
         caller
     }
 
@@ -263,7 +283,7 @@ impl Server {
         outcome: Outcome,
         detail: Option<String>,
     ) {
-        let deed = Deed { who: client.visitor.who(caller), action, color, outcome };
+        let deed = Deed { who: client.auth.who(caller), action, color, outcome };
         self.access.audit.count(deed, 1, Cost { records: 0, bytes: 0 }, detail);
     }
 
@@ -286,15 +306,15 @@ impl Server {
     }
 
     fn review(&self, client: &Client, policy: &Policy) {
-        let visitor = &client.visitor;
-        let age = visitor.arrived.elapsed();
-        if visitor.origin.borrow().since != policy.since {
-            dismiss(client, format!("rights were turned {}", if policy.is_on { "on" } else { "off" }));
+        let auth = &client.auth;
+        let age = auth.arrived.elapsed();
+        if auth.origin.borrow().since != policy.since {
+            close_connection(client, CloseReason::RightsSwitched { is_on: policy.is_on });
         // A new connection's token may be on its way.
-        } else if policy.is_on && (visitor.has_begun.get() || age >= REVIEW_EVERY) {
+        } else if policy.is_on && (auth.is_past_token.get() || age >= REVIEW_EVERY) {
             let caller = self.caller(client);
-            if caller.roles.is_empty() && age >= MAX_IDLE_STRANGER {
-                dismiss(client, caller.refusal_everywhere(Action::Look).to_string());
+            if caller.roles.is_empty() && age >= MAX_UNAUTHORIZED_AGE {
+                close_connection(client, CloseReason::Refused(caller.refusal_everywhere(Action::Describe)));
             }
         }
     }

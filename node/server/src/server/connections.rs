@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use flexlog_engine::OWN;
 use flexlog_protocol::api::{Answer, Hello, Request, Role};
+use flexlog_protocol::decoded::DecodedRequest;
 use flexlog_protocol::limits::MAX_CONNECTIONS;
 use flexlog_protocol::net::{self, NodeConnection, Shown, in_process};
 use flexlog_replica::ConnId;
@@ -171,17 +172,19 @@ impl Server {
 
         let read = async {
             let mut relays = self.siblings.as_ref().map(|siblings| Relays::new(siblings, &self.catalog, &client));
+            let mut decoded = Vec::new();
             while !requests.is_empty() || receiver.recv(&mut requests).await? {
+                decoded.extend(requests.drain(..).map(DecodedRequest::from));
                 let handled = async {
-                    self.take_token(&client, &mut requests);
+                    self.authenticate(&client, &mut decoded);
                     if let Some(relays) = &mut relays {
-                        relays.pass_on(&mut requests).await?;
+                        relays.forward(&mut decoded).await?;
                     }
                     if self.access.is_on() {
                         // Boxed, so that it adds nothing to what a connection without rights keeps and moves.
-                        Box::pin(self.handle_checked(&client, &mut requests)).await;
+                        Box::pin(self.handle_checked(&client, &mut decoded)).await;
                     } else {
-                        self.handle(&client, &mut requests).await;
+                        self.handle(&client, &mut decoded).await;
                     }
                     outbox.room().await;
                     Ok::<(), net::NetError>(())
@@ -196,8 +199,8 @@ impl Server {
         };
         let resume_reads = async {
             loop {
-                if let Some(reason) = client.visitor.dismissal() {
-                    return reason;
+                if let Some(reason) = client.auth.close_reason() {
+                    return reason.to_string();
                 }
                 // Before the first wait too: the outbox may have filled and emptied before this was first polled.
                 self.step(|engine| engine.set_full(conn, outbox.is_full()));

@@ -77,7 +77,7 @@ impl Monitor {
         };
         Some(ShardState {
             slow: engine.slow_member(status.shard, now),
-            full_in: status.replicas.iter().filter(|it| it.state == "ok" && !it.full).filter_map(lasts).collect(),
+            full_in: status.replicas.iter().filter(|it| it.is_ok() && !it.full).filter_map(lasts).collect(),
             leaf: Peer::Position(record.leaf),
             view: leader.map_or(&record.view, |leader| leader.view()).members.clone(),
             min_view: record.min_view,

@@ -9,7 +9,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flexlog_engine::{FULL_BYTES, cost};
-use flexlog_protocol::api::{Answer, Request};
+use flexlog_protocol::api::Answer;
+use flexlog_protocol::decoded::DecodedRequest;
 use flexlog_protocol::net::NetError;
 use tokio::sync::Notify;
 
@@ -39,7 +40,7 @@ impl Outbox {
     }
 
     /// A request is taken up, whose answer is to be timed.
-    pub(super) fn asked(&self, request: &Request) {
+    pub(super) fn asked(&self, request: &DecodedRequest) {
         self.meter.borrow_mut().iter_mut().for_each(|meter| meter.asked(request));
     }
 

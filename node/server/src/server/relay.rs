@@ -1,24 +1,24 @@
-//! One connection's requests for the shards of other threads. Clients that know nothing of threads send all on one connection.
+//! Forwards a connection's requests to the shards of other threads, for clients that send everything on one connection.
 //!
-//! Each such shard gets a connection of its own, a relay, on which its server sees an ordinary client, with the same rights. So requests keep their
-//! order for each shard, the bounds of a connection hold for each relay, and a client that does not read slows itself alone: its
-//! relays are not read from while its outbox is full.
+//! Each such shard gets its own connection, a relay, on which its server sees an ordinary client with the same rights.
+//! So requests keep their order per shard, and a connection's bounds hold for each relay. A client that does not read
+//! slows only itself: its relays are not read while its outbox is full.
 
 use std::collections::{BTreeMap, btree_map};
 use std::mem;
 use std::rc::Rc;
 
 use flexlog_protocol::ShardId;
-use flexlog_protocol::api::{Answer, Failure, Request, StagedQuery};
+use flexlog_protocol::api::{Answer, Failure, Request};
+use flexlog_protocol::decoded::{AuxKind, AuxRequest, DecodedRequest};
 use flexlog_protocol::net::{Connection, NetError, Receiver, Sender};
-use flexlog_protocol::transfer::{Locate, Operation, ShardRequest};
 use tokio::task::JoinSet;
 
 use super::catalog::Catalog;
 use super::requests::Client;
 use super::siblings::Siblings;
 
-/// The relays of one connection. They end when this is dropped.
+/// The relays of one connection. They close when this is dropped.
 pub(super) struct Relays<'a> {
     siblings: &'a Siblings,
     catalog: &'a Catalog,
@@ -39,13 +39,13 @@ impl<'a> Relays<'a> {
         Self { siblings, catalog, client, bound: None, open: BTreeMap::new(), readers: JoinSet::new() }
     }
 
-    /// Takes the requests for other shards out, and sends them there.
+    /// Removes the requests for other shards from `requests`, and sends them there.
     ///
     /// # Errors
-    /// A relay has ended, and so must the connection: the client then repeats what was not answered.
-    pub(super) async fn pass_on(&mut self, requests: &mut Vec<Request>) -> Result<(), NetError> {
+    /// A relay has closed. The connection must close too, so that the client retries its unanswered requests.
+    pub(super) async fn forward(&mut self, requests: &mut Vec<DecodedRequest>) -> Result<(), NetError> {
         let own = self.siblings.own();
-        if requests.iter().all(|request| matches!(request, Request::Append(append) if append.shard == own)) {
+        if requests.iter().all(|request| matches!(request, DecodedRequest::Append(append) if append.shard == own)) {
             return Ok(());
         }
         for request in mem::take(requests) {
@@ -53,13 +53,13 @@ impl<'a> Relays<'a> {
                 self.bound = Some(shard);
                 continue;
             }
-            if matches!(request, Request::Credit { .. } | Request::Unsubscribe { .. }) {
-                // Shards that do not know the subscription pass over it.
-                self.open.values_mut().for_each(|relay| relay.batch.push(request.clone()));
+            if matches!(request, DecodedRequest::Credit { .. } | DecodedRequest::Unsubscribe { .. }) {
+                // Shards ignore unknown subscriptions.
+                self.open.values_mut().for_each(|relay| relay.batch.push(request.clone().into()));
             }
             match self.shard_of(&request).await {
-                Ok(Some(shard)) if self.siblings.has(shard) => self.relay(shard).await?.batch.push(request),
-                // This thread also refuses what names a shard or a color that there is not.
+                Ok(Some(shard)) if self.siblings.has(shard) => self.relay(shard).await?.batch.push(request.into()),
+                // This thread also refuses requests for shards and colors that do not exist.
                 Ok(_) => requests.push(request),
                 Err(why) => self.client.outbox.send(request.awaited().map(|id| Answer::Failed { id, why })),
             }
@@ -70,48 +70,68 @@ impl<'a> Relays<'a> {
         Ok(())
     }
 
-    /// The shard that a request is for, if it is for one.
-    async fn shard_of(&self, request: &Request) -> Result<Option<ShardId>, Failure> {
-        if let Some(query) = StagedQuery::of(request) {
-            return Ok(Some(query.shard));
+    /// The shard that must handle a request; `None` if any thread can.
+    async fn shard_of(&self, request: &DecodedRequest) -> Result<Option<ShardId>, Failure> {
+        let color = match request {
+            DecodedRequest::Append(append) => return Ok(Some(append.shard)),
+            DecodedRequest::OpenSession { shard, .. }
+            | DecodedRequest::CloseSession { shard, .. }
+            | DecodedRequest::Note { shard, .. } => return Ok(Some(*shard)),
+            DecodedRequest::Lookup { .. }
+            | DecodedRequest::Colors { .. }
+            | DecodedRequest::Status { .. }
+            | DecodedRequest::Ping { .. }
+            | DecodedRequest::Credit { .. }
+            | DecodedRequest::Unsubscribe { .. } => return Ok(None),
+            DecodedRequest::Read { color, .. }
+            | DecodedRequest::ReadNext { color, .. }
+            | DecodedRequest::ReadPrev { color, .. }
+            | DecodedRequest::Tail { color, .. }
+            | DecodedRequest::Trim { color, .. }
+            | DecodedRequest::Since { color, .. }
+            | DecodedRequest::Subscribe { color, .. } => *color,
+            DecodedRequest::Aux { color, request, .. } => match request {
+                AuxRequest::StagedQuery(query) => return Ok(Some(query.shard)),
+                AuxRequest::Shard(request) => return Ok(Some(request.shard)),
+                AuxRequest::Locate
+                | AuxRequest::Operation(_)
+                | AuxRequest::Access(_)
+                | AuxRequest::Malformed(AuxKind::Operation) => return Ok(None),
+                AuxRequest::Value { .. }
+                | AuxRequest::Unknown { .. }
+                | AuxRequest::SpentTags
+                | AuxRequest::PayloadFilter(_)
+                | AuxRequest::Stats { .. }
+                | AuxRequest::DeleteColor
+                | AuxRequest::Malformed(_) => *color,
+            },
+        };
+        if color.is_wide() && self.bound.is_some() {
+            return Ok(self.bound);
         }
-        if let Some(request) = ShardRequest::of(request) {
-            return Ok(Some(request.shard));
+        // Only the tail is the same at each shard. For other requests a wrong guess would return holes for records.
+        if color.is_wide() && !matches!(request, DecodedRequest::Tail { .. }) {
+            let what = "reading or trimming a color on several shards of one process: update the client";
+            return Err(Failure::Unsupported(what.to_owned()));
         }
-        match (request, request.color()) {
-            (Request::Aux { number: Locate::NUMBER | Operation::NUMBER, .. }, _) => Ok(None),
-            (Request::Append(append), _) => Ok(Some(append.shard)),
-            (
-                Request::OpenSession { shard, .. } | Request::CloseSession { shard, .. } | Request::Note { shard, .. },
-                _,
-            ) => Ok(Some(*shard)),
-            (_, Some(color)) if color.is_wide() && self.bound.is_some() => Ok(self.bound),
-            // Only the tail is the same at each shard. For all else a guess would give holes in place of records.
-            (_, Some(color)) if color.is_wide() && !matches!(request, Request::Tail { .. }) => {
-                Err(Failure::Unsupported(
-                    "reading or trimming a color on several shards of one process: update the client".to_owned(),
-                ))
-            }
-            (_, Some(color)) => Ok(self.catalog.shard_of(color).await),
-            (_, None) => Ok(None),
-        }
+        Ok(self.catalog.shard_of(color).await)
     }
 
     async fn relay(&mut self, shard: ShardId) -> Result<&mut Relay, NetError> {
         Ok(match self.open.entry(shard) {
             btree_map::Entry::Occupied(relay) => relay.into_mut(),
-            btree_map::Entry::Vacant(free) => {
+            btree_map::Entry::Vacant(entry) => {
                 let Connection { sender, receiver, peer, .. } =
-                    self.siblings.connect(shard, self.client.visitor.origin()).await?;
-                self.readers.spawn_local(pass_back(receiver, peer, Rc::clone(self.client)));
-                free.insert(Relay { sender, batch: Vec::new() })
+                    self.siblings.connect(shard, self.client.auth.origin()).await?;
+                self.readers.spawn_local(forward_answers(receiver, peer, Rc::clone(self.client)));
+                entry.insert(Relay { sender, batch: Vec::new() })
             }
         })
     }
 }
 
-/// Gives the client the answers of a relay, as fast as it takes them.
-async fn pass_back(mut relay: Box<dyn Receiver<Answer>>, name: String, client: Rc<Client>) {
+/// Forwards a relay's answers as fast as the client reads them.
+async fn forward_answers(mut relay: Box<dyn Receiver<Answer>>, name: String, client: Rc<Client>) {
     let mut answers = Vec::new();
     while let Ok(true) = relay.recv(&mut answers).await {
         client.outbox.room().await;

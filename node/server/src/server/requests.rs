@@ -1,109 +1,113 @@
-//! A client's requests, handled where they arrive: by the engine, by the catalog, or from this process's memory.
+//! Routes a client's requests: to the engine, to the metadata, or to this process's memory.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 
-use flexlog_protocol::access::AccessRequest;
-use flexlog_protocol::api::{
-    Answer, AppendRequest, DeleteColor, Failure, PayloadFilter, Request, StagedQuery, StatsQuery,
-};
+use bytes::Bytes;
+use flexlog_protocol::Color;
+use flexlog_protocol::api::{Answer, AppendRequest, Failure, Placement, RequestId, RetentionChange};
+use flexlog_protocol::decoded::{AuxKind, AuxRequest, DecodedRequest};
 use flexlog_protocol::limits::MAX_AUX_BYTES;
-use flexlog_protocol::transfer::{Locate, Operation, ShardRequest};
-use flexlog_protocol::{Color, SeqNum};
 use flexlog_replica::ConnId;
 use tokio::sync::Semaphore;
 use tokio::task::spawn_local;
 
 use super::Server;
-use super::access::{Origin, Visitor};
+use super::access::{ClientAuth, Origin};
 use super::catalog::NotServed;
 use super::outbox::Outbox;
 use super::position::PositionHolder;
 
-/// Requests of one client that wait for the metadata at once.
-const MAX_LOOKUPS: usize = 64;
+/// The most metadata requests that one client may have in flight.
+const MAX_METADATA_REQUESTS: usize = 64;
 
 /// One connected client.
 pub(super) struct Client {
     pub(super) conn: ConnId,
     pub(super) outbox: Outbox,
-    pub(super) visitor: Visitor,
-    lookups: Arc<Semaphore>,
-    /// Whether it has sent pings alone; `None` before its first request.
+    pub(super) auth: ClientAuth,
+    metadata_permits: Arc<Semaphore>,
+    /// Whether all its requests were pings; `None` before the first.
     only_pings: Cell<Option<bool>>,
 }
 
 impl Client {
     pub(super) fn new(conn: ConnId, origin: Origin) -> Self {
-        let lookups = Arc::new(Semaphore::new(MAX_LOOKUPS));
-        Self { conn, outbox: Outbox::default(), visitor: Visitor::new(origin), lookups, only_pings: Cell::new(None) }
+        Self {
+            conn,
+            outbox: Outbox::default(),
+            auth: ClientAuth::new(origin),
+            metadata_permits: Arc::new(Semaphore::new(MAX_METADATA_REQUESTS)),
+            only_pings: Cell::new(None),
+        }
     }
 
-    /// Standbys send their heartbeats as clients do, and nothing else.
+    /// A standby connects as a client, and sends only heartbeats.
     pub(super) fn is_standby(&self) -> bool {
         self.only_pings.get() == Some(true)
     }
 }
 
+/// A request that is answered from the metadata.
+pub(super) enum MetadataRequest {
+    Lookup { name: String, create: Option<Placement>, retention: RetentionChange },
+    Colors { after: Option<String> },
+    Status,
+    Locate(Color),
+    DeleteColor(Color),
+    Operation(Bytes),
+}
+
 impl Server {
-    /// Handles the requests of one read, in their order.
-    pub(super) async fn handle(self: &Rc<Self>, client: &Rc<Client>, requests: &mut Vec<Request>) {
+    /// Handles a batch of requests in order.
+    pub(super) async fn handle(self: &Rc<Self>, client: &Rc<Client>, requests: &mut Vec<DecodedRequest>) {
         let outbox = &client.outbox;
         for request in requests.drain(..) {
             outbox.asked(&request);
-            let is_ping = matches!(request, Request::Ping { .. });
+            let is_ping = matches!(request, DecodedRequest::Ping { .. });
             client.only_pings.set(Some(is_ping && client.only_pings.get() != Some(false)));
             if outbox.is_full() {
                 self.run();
                 outbox.room().await;
             }
             match request {
-                Request::Append(request) if request.appends.iter().any(|append| !self.knows(append.color())) => {
-                    self.run();
-                    self.append_checked(client, &request).await;
+                DecodedRequest::Append(request) if request.appends.iter().all(|append| self.knows(append.color())) => {
+                    self.dispatch(client, DecodedRequest::Append(request));
                 }
-                request @ (Request::Lookup { .. }
-                | Request::Colors { .. }
-                | Request::Status { .. }
-                | Request::Aux {
-                    number: DeleteColor::NUMBER | Locate::NUMBER | Operation::NUMBER, ..
-                }) => {
+                DecodedRequest::Append(request) => {
                     self.run();
-                    // The semaphore is never closed.
-                    let Ok(permit) = Arc::clone(&client.lookups).acquire_owned().await else { return };
-                    let (server, client) = (Rc::clone(self), Rc::clone(client));
-                    // The metadata may be away, which must not delay the requests behind this one.
-                    spawn_local(async move {
-                        client.outbox.send(server.ask_metadata_for(&client, request).await);
-                        drop(permit);
-                    });
+                    self.append_to_checked_colors(client, &request).await;
                 }
-                request @ Request::Aux { .. } if AccessRequest::of(&request).is_some() => {
-                    self.run();
-                    self.command(client, &request).await;
+                DecodedRequest::Lookup { id, name, create, retention } => {
+                    self.spawn_metadata_request(client, id, MetadataRequest::Lookup { name, create, retention }).await;
                 }
-                request @ Request::Aux { id, number: ShardRequest::NUMBER, .. } => {
-                    self.run();
-                    match self.check_prepared().await {
-                        Ok(()) => self.engine.borrow_mut().request(client.conn, request),
-                        Err(why) => outbox.send([Answer::Failed { id, why }]),
-                    }
+                DecodedRequest::Colors { id, after } => {
+                    self.spawn_metadata_request(client, id, MetadataRequest::Colors { after }).await;
                 }
-                Request::Ping { id } => {
+                DecodedRequest::Status { id } => self.spawn_metadata_request(client, id, MetadataRequest::Status).await,
+                DecodedRequest::Ping { id } => {
                     let holder = self.holder.as_ref().is_some_and(PositionHolder::asserts_hold);
                     outbox.send([Answer::Pong { id, holder }]);
                 }
-                request => {
+                DecodedRequest::Aux { id, color, request } => self.handle_aux(client, id, color, request).await,
+                DecodedRequest::OpenSession { .. }
+                | DecodedRequest::CloseSession { .. }
+                | DecodedRequest::Read { .. }
+                | DecodedRequest::ReadNext { .. }
+                | DecodedRequest::ReadPrev { .. }
+                | DecodedRequest::Tail { .. }
+                | DecodedRequest::Trim { .. }
+                | DecodedRequest::Note { .. }
+                | DecodedRequest::Since { .. }
+                | DecodedRequest::Subscribe { .. }
+                | DecodedRequest::Credit { .. }
+                | DecodedRequest::Unsubscribe { .. } => {
                     if let Some((id, color)) = request.awaited().zip(request.color())
-                        && !self.knows(color)
+                        && !self.require_color(client, id, color).await
                     {
-                        self.run();
-                        if let Err(why) = self.check_color(color).await {
-                            outbox.send([Answer::Failed { id, why: why.failure(color) }]);
-                            continue;
-                        }
+                        continue;
                     }
                     self.dispatch(client, request);
                 }
@@ -112,77 +116,126 @@ impl Server {
         self.run();
     }
 
-    /// Answers a request that needs the metadata.
-    pub(super) async fn ask_metadata(self: &Rc<Self>, request: Request) -> Option<Answer> {
-        let id = request.awaited()?;
-        let answer = match request {
-            Request::Lookup { name, create, retention, .. } => {
-                let record = match self.catalog.lookup(&name, create).await {
-                    Ok(record) if !retention.is_nothing() => self.set_retention(record.color, retention).await,
-                    found => found,
-                };
-                record.map(|record| Answer::Color { id, info: self.catalog.info(record) })
+    async fn handle_aux(self: &Rc<Self>, client: &Rc<Client>, id: RequestId, color: Color, request: AuxRequest) {
+        match request {
+            AuxRequest::Locate => self.spawn_metadata_request(client, id, MetadataRequest::Locate(color)).await,
+            AuxRequest::DeleteColor => {
+                self.spawn_metadata_request(client, id, MetadataRequest::DeleteColor(color)).await;
             }
-            Request::Colors { after, .. } => {
-                self.catalog.page(after.as_deref()).await.map(|colors| Answer::Colors { id, colors })
+            AuxRequest::Operation(json) => {
+                self.spawn_metadata_request(client, id, MetadataRequest::Operation(json)).await;
             }
-            Request::Status { .. } => Ok(Answer::Status { id, status: Box::new(self.status().await) }),
-            Request::Aux { color, number: Locate::NUMBER, .. } => {
-                self.locate(color).await.map(|info| Answer::Color { id, info })
+            AuxRequest::Malformed(AuxKind::DeleteColor | AuxKind::Operation) => {
+                client.outbox.send([Answer::Aux { id, value: None }]);
             }
-            Request::Aux { color: Color(0), number: Operation::NUMBER, set: Some(json), .. } => {
-                self.operate(&json).await.map(|reply| Answer::Aux { id, value: Some(reply) })
+            AuxRequest::Access(request) => {
+                self.run();
+                self.handle_access_request(client, id, request).await;
             }
-            _ => match DeleteColor::of(&request) {
-                Some(DeleteColor { color }) => {
-                    self.delete_color(color).await.map(|()| Answer::Noted { id, commit: true })
+            AuxRequest::Shard(_) | AuxRequest::Malformed(AuxKind::Shard) => {
+                self.run();
+                match self.check_prepared().await {
+                    Ok(()) => self.dispatch(client, DecodedRequest::Aux { id, color, request }),
+                    Err(why) => client.outbox.send([Answer::Failed { id, why }]),
                 }
-                None => Ok(Answer::Aux { id, value: None }),
-            },
-        };
-        Some(answer.unwrap_or_else(|why| Answer::Failed { id, why }))
+            }
+            AuxRequest::Value { .. }
+            | AuxRequest::Unknown { .. }
+            | AuxRequest::SpentTags
+            | AuxRequest::PayloadFilter(_)
+            | AuxRequest::StagedQuery(_)
+            | AuxRequest::Stats { .. }
+            | AuxRequest::Malformed(AuxKind::PayloadFilter | AuxKind::StagedQuery | AuxKind::Stats) => {
+                if self.require_color(client, id, color).await {
+                    self.dispatch(client, DecodedRequest::Aux { id, color, request });
+                }
+            }
+        }
+    }
+
+    /// Answers in a task of its own: the metadata may be unreachable, which must not delay later requests.
+    async fn spawn_metadata_request(self: &Rc<Self>, client: &Rc<Client>, id: RequestId, request: MetadataRequest) {
+        self.run();
+        // The semaphore is never closed.
+        let Ok(permit) = Arc::clone(&client.metadata_permits).acquire_owned().await else { return };
+        let server = Rc::clone(self);
+        let client = Rc::clone(client);
+        spawn_local(async move {
+            let answer = server.ask_metadata_for(&client, id, request).await;
+            client.outbox.send([answer.unwrap_or_else(|why| Answer::Failed { id, why })]);
+            drop(permit);
+        });
+    }
+
+    /// Answers a request from the metadata, without regard to rights.
+    pub(super) async fn ask_metadata(
+        self: &Rc<Self>,
+        id: RequestId,
+        request: MetadataRequest,
+    ) -> Result<Answer, Failure> {
+        Ok(match request {
+            MetadataRequest::Lookup { name, create, retention } => {
+                let mut record = self.catalog.lookup(&name, create).await?;
+                if !retention.is_nothing() {
+                    record = self.set_retention(record.color, retention).await?;
+                }
+                Answer::Color { id, info: self.catalog.info(record) }
+            }
+            MetadataRequest::Colors { after } => {
+                Answer::Colors { id, colors: self.catalog.page(after.as_deref()).await? }
+            }
+            MetadataRequest::Status => Answer::Status { id, status: Box::new(self.status().await) },
+            MetadataRequest::Locate(color) => Answer::Color { id, info: self.locate(color).await? },
+            MetadataRequest::DeleteColor(color) => {
+                self.delete_color(color).await?;
+                Answer::Noted { id, commit: true }
+            }
+            MetadataRequest::Operation(json) => Answer::Aux { id, value: Some(self.operate(&json).await?) },
+        })
     }
 
     /// Answers a request from this process's memory, or passes it to the engine.
-    fn dispatch(&self, client: &Client, mut request: Request) {
+    fn dispatch(&self, client: &Client, mut request: DecodedRequest) {
         if self.access.is_on() {
             let Some(checked) = self.check_session(client, request) else { return };
             request = checked;
         }
         let mut engine = self.engine.borrow_mut();
         let answer = match request {
-            // Over the wire it does not come this far.
-            Request::Aux { id, set: Some(value), .. } if value.len() > MAX_AUX_BYTES => {
-                let why = Failure::Unsupported(format!("more than {MAX_AUX_BYTES} bytes beside a record"));
-                Answer::Failed { id, why }
+            DecodedRequest::Aux {
+                id,
+                color,
+                request: AuxRequest::Value { number, set } | AuxRequest::Unknown { number, set },
+            } if engine.has_members() => {
+                // The wire format enforces this limit, but clients in this process do not use it.
+                if set.as_ref().is_some_and(|value| value.len() > MAX_AUX_BYTES) {
+                    let why = Failure::Unsupported(format!("more than {MAX_AUX_BYTES} bytes beside a record"));
+                    Answer::Failed { id, why }
+                } else {
+                    let trimmed = engine.trim_point(color);
+                    Answer::Aux { id, value: self.auxiliary.borrow_mut().ask(color, number, set, trimmed) }
+                }
             }
-            request @ Request::Aux { id: 0, number: StagedQuery::NUMBER, .. } => {
-                return engine.request(client.conn, request);
-            }
-            request @ Request::Aux { number: StatsQuery::NUMBER, .. } => return engine.request(client.conn, request),
-            Request::Aux { id, color, number: SeqNum::MAX, set: None } if engine.has_members() => {
+            DecodedRequest::Aux { id, color, request: AuxRequest::SpentTags } if engine.has_members() => {
                 Answer::Aux { id, value: engine.spent_tags(color).map(|spent| spent.to_bytes()) }
             }
-            Request::Aux { id, color, number, set } if engine.has_members() && number != PayloadFilter::NUMBER => {
-                let trimmed = engine.trim_point(color);
-                Answer::Aux { id, value: self.auxiliary.borrow_mut().ask(color, number, set, trimmed) }
-            }
-            Request::Since { id, color, unix_secs } if engine.has_members() => {
+            DecodedRequest::Since { id, color, unix_secs } if engine.has_members() => {
                 Answer::Since { id, number: self.retention.enforcer().since(&engine, color, unix_secs) }
             }
-            request => return engine.request(client.conn, request),
+            request => return engine.decoded_request(client.conn, request),
         };
         client.outbox.send([answer]);
     }
 
-    /// Refuses the appends to colors that are not served here, and passes on the others.
-    async fn append_checked(&self, client: &Client, request: &AppendRequest) {
+    /// Refuses the appends to colors that are not served here, and dispatches the others.
+    async fn append_to_checked_colors(&self, client: &Client, request: &AppendRequest) {
         let colors: BTreeSet<Color> = request.appends.iter().map(|append| append.color()).collect();
         let mut refused = BTreeMap::new();
         for color in colors {
             refused.extend(self.check_color(color).await.err().map(|why| (color, why.refusal())));
         }
-        let (mut appends, mut answers) = (Vec::new(), Vec::new());
+        let mut appends = Vec::new();
+        let mut answers = Vec::new();
         for append in &request.appends {
             let token = append.token();
             match refused.get(&append.color()) {
@@ -193,11 +246,22 @@ impl Server {
             }
         }
         client.outbox.send(answers);
-        self.dispatch(client, Request::Append(Arc::new(AppendRequest { appends, ..request.clone() })));
+        self.dispatch(client, DecodedRequest::Append(Arc::new(AppendRequest { appends, ..request.clone() })));
     }
 
-    /// Whether a color is served here, as far as is known without the metadata, which may be away. A replica hears only of
-    /// colors that were checked.
+    /// Whether `color` is served here. If not, fails the request `id`.
+    async fn require_color(self: &Rc<Self>, client: &Client, id: RequestId, color: Color) -> bool {
+        if self.knows(color) {
+            return true;
+        }
+        self.run();
+        let Err(why) = self.check_color(color).await else { return true };
+        client.outbox.send([Answer::Failed { id, why: why.failure(color) }]);
+        false
+    }
+
+    /// Whether a color is known to be served here without asking the metadata, which may be unreachable. Only checked
+    /// colors reach a replica.
     fn knows(&self, color: Color) -> bool {
         self.catalog.knows(color) || self.engine.borrow().knows(color) && !self.catalog.is_deleted(color)
     }

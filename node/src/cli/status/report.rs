@@ -56,7 +56,7 @@ pub(super) fn processes_of(info: &PositionInfo) -> impl Iterator<Item = (String,
 
 /// Whether a replica takes appends, and has room for some time.
 pub(super) fn is_well(status: &ReplicaStatus) -> bool {
-    status.state == "ok" && !status.full && status.shortage.is_empty()
+    status.is_ok() && !status.full && status.shortage.is_empty()
 }
 
 impl Report {
@@ -248,7 +248,7 @@ impl Report {
     }
 
     pub(super) fn shard_serves(&self, place: &ShardPlace) -> bool {
-        self.shard(place).is_some_and(|shard| shard.state == "serving")
+        self.shard(place).is_some_and(|shard| shard.is_serving())
     }
 
     pub(super) fn replica_is_well(&self, replica: ReplicaId) -> bool {

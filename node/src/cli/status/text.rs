@@ -57,7 +57,7 @@ fn one_process(report: &Report) -> Lines {
             "shard {}    {}: epoch {}, view {}, log at {} (committed {}), {} sessions",
             shard.shard, shard.state, shard.epoch, shard.view, shard.last, shard.commit, shard.sessions
         );
-        lines.push((style_of(shard.state == "serving"), line));
+        lines.push((style_of(shard.is_serving()), line));
         if let Some(low) = report.tags_low(shard.shard) {
             add(WARNING, "  ", &low, &mut lines);
         }
@@ -244,8 +244,8 @@ fn store(status: &ReplicaStatus) -> String {
 /// `ok`, or what it is not.
 fn state(status: &ReplicaStatus) -> &str {
     match status.state.as_str() {
-        "ok" if status.full => "full",
-        "ok" if !status.shortage.is_empty() => "nearly full",
+        _ if status.is_ok() && status.full => "full",
+        _ if status.is_ok() && !status.shortage.is_empty() => "nearly full",
         state => state,
     }
 }

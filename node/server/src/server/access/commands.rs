@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use flexlog_protocol::access::AccessRequest;
-use flexlog_protocol::api::{Answer, Failure, Request};
+use flexlog_protocol::api::{Answer, Failure, RequestId};
 use flexlog_tree_config::CommitError;
 use flexlog_tree_config::access::{self, Change, ChangeError};
 use flexlog_tree_config::operations::OperationError;
@@ -13,7 +13,7 @@ use serde::Serialize;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
-use super::{dismiss, outcome_of};
+use super::close_connection;
 use crate::access::audit::Who;
 use crate::access::caller::Action;
 use crate::access::command::{Command, Prepared, Standing};
@@ -40,32 +40,36 @@ fn reply(value: &impl Serialize) -> Result<Bytes, Failure> {
 
 impl Server {
     /// Answers a request about rights.
-    pub(in crate::server) async fn command(&self, client: &Client, request: &Request) {
-        let Some((id, request)) = AccessRequest::of(request) else { return };
+    pub(in crate::server) async fn handle_access_request(
+        &self,
+        client: &Client,
+        id: RequestId,
+        request: AccessRequest,
+    ) {
         let replied = match request {
             AccessRequest::Authenticate(_) => Err(failed("a token counts only as a connection's first request")),
             AccessRequest::Administer(json) => match serde_json::from_slice(&json) {
-                Ok(command) => self.carry_out(client, command).await,
+                Ok(command) => self.run_command(client, command).await,
                 Err(_) => Err(Failure::Unsupported("this command: update the node".to_owned())),
             },
         };
         let answer =
             replied.map_or_else(|why| Answer::Failed { id, why }, |value| Answer::Aux { id, value: Some(value) });
         client.outbox.send([answer]);
-        client.visitor.is_changing.set(false);
-        if let Some(reason) = client.visitor.dismissal() {
-            dismiss(client, reason);
+        client.auth.is_changing_policy.set(false);
+        if let Some(reason) = client.auth.close_reason() {
+            close_connection(client, reason);
             // Before a further command can put it off again.
             std::future::pending().await
         }
     }
 
-    async fn carry_out(&self, client: &Client, command: Command) -> Result<Bytes, Failure> {
+    async fn run_command(&self, client: &Client, command: Command) -> Result<Bytes, Failure> {
         let (is_on, caller) = (self.access.is_on(), self.caller(client));
         if is_on && !caller.is_admin() && !matches!(command, Command::Show | Command::Await(_)) {
-            let why = caller.refusal(Action::Manage, Some(""));
-            outcome_of(&why).inspect(|outcome| self.audit(client, &caller, "administer", None, *outcome, None));
-            return Err(why);
+            let refusal = caller.refusal(Action::Manage, Some(""));
+            self.audit(client, &caller, "administer", None, refusal.outcome(), None);
+            return Err(refusal.into());
         }
         match command {
             Command::Show => {
@@ -92,8 +96,8 @@ impl Server {
                 reply(&policy)
             }
             Command::Change(change) => {
-                client.visitor.is_changing.set(true);
-                reply(&self.change(client.visitor.who(&caller), is_on, change).await?)
+                client.auth.is_changing_policy.set(true);
+                reply(&self.change(client.auth.who(&caller), is_on, change).await?)
             }
             Command::Audit(query) => {
                 let access = Arc::clone(&self.access);

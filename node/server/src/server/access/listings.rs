@@ -2,14 +2,14 @@
 
 use std::rc::Rc;
 
-use flexlog_protocol::api::{Answer, Failure, Request, Status};
+use flexlog_protocol::api::{Answer, Failure, RequestId, Status};
 use flexlog_tree_config::access::composed;
 
-use super::outcome_of;
 use crate::access::audit::Outcome;
 use crate::access::caller::Action;
+use crate::access::refusal::Refusal;
 use crate::server::Server;
-use crate::server::requests::Client;
+use crate::server::requests::{Client, MetadataRequest};
 
 /// Leaves where the shards are, and what the metrics show too. Paths and warnings are for an admin.
 fn redact(status: &mut Status) {
@@ -21,54 +21,56 @@ fn redact(status: &mut Status) {
 }
 
 impl Server {
-    /// As [`Server::ask_metadata`], for a client whose request has passed.
+    /// As [`Server::ask_metadata`], limited by the client's rights. The request has passed authorization.
     pub(in crate::server) async fn ask_metadata_for(
         self: &Rc<Self>,
         client: &Client,
-        request: Request,
-    ) -> Option<Answer> {
+        id: RequestId,
+        request: MetadataRequest,
+    ) -> Result<Answer, Failure> {
         if !self.access.is_on() {
-            return self.ask_metadata(request).await;
+            return self.ask_metadata(id, request).await;
         }
         let caller = self.caller(client);
         match request {
-            // Clients ask to create a color also where they only read.
-            Request::Lookup { id, ref name, create: Some(_), retention } => {
-                let found =
-                    self.ask_metadata(Request::Lookup { id, name: name.clone(), create: None, retention }).await;
-                if !matches!(found, Some(Answer::Failed { why: Failure::NoSuchColor(_), .. })) {
+            // Clients ask to create a color even if they only read, so that right is checked only for a missing color.
+            MetadataRequest::Lookup { ref name, create: Some(_), retention } => {
+                let lookup = MetadataRequest::Lookup { name: name.clone(), create: None, retention };
+                let found = self.ask_metadata(id, lookup).await;
+                if !matches!(found, Err(Failure::NoSuchColor(_))) {
                     return found;
                 }
                 let name = composed(name);
                 let refusal = (!caller.may(Action::Create, &name)).then(|| caller.refusal(Action::Create, Some(&name)));
-                let outcome = refusal.as_ref().and_then(outcome_of).unwrap_or(Outcome::Allowed);
+                let outcome = refusal.as_ref().map_or(Outcome::Allowed, Refusal::outcome);
                 self.audit(client, &caller, Action::Create.name(), Some(name.into()), outcome, None);
                 match refusal {
-                    Some(why) => {
-                        Some(Answer::Failed { id, why: Failure::Metadata(format!("{why}. The color does not exist")) })
-                    }
-                    None => self.ask_metadata(request).await,
+                    Some(Refusal { kind, reason }) => Err(kind.failure(format!("{reason}. The color does not exist"))),
+                    None => self.ask_metadata(id, request).await,
                 }
             }
-            // An empty page ends the list.
-            Request::Colors { id, mut after } => loop {
-                let mut answer = self.ask_metadata(Request::Colors { id, after }).await;
-                let Some(Answer::Colors { colors, .. }) = &mut answer else { return answer };
+            // An empty page ends the list, so pages without a visible color are skipped.
+            MetadataRequest::Colors { mut after } => loop {
+                let mut answer = self.ask_metadata(id, MetadataRequest::Colors { after }).await?;
+                let Answer::Colors { colors, .. } = &mut answer else { return Ok(answer) };
                 after = colors.last().map(|last| last.name.clone());
-                colors.retain(|info| caller.may(Action::Look, &composed(&info.name)));
+                colors.retain(|info| caller.may(Action::Describe, &composed(&info.name)));
                 if after.is_none() || !colors.is_empty() {
-                    return answer;
+                    return Ok(answer);
                 }
-                // Metadata in this process answers without waiting.
+                // Metadata in this process answers without yielding.
                 tokio::task::yield_now().await;
             },
-            request => {
-                let mut answer = self.ask_metadata(request).await;
-                if let Some(Answer::Status { status, .. }) = answer.as_mut().filter(|_| !caller.is_admin()) {
-                    redact(status);
-                }
-                answer
+            MetadataRequest::Status if !caller.is_admin() => {
+                let mut status = self.status().await;
+                redact(&mut status);
+                Ok(Answer::Status { id, status: Box::new(status) })
             }
+            MetadataRequest::Lookup { create: None, .. }
+            | MetadataRequest::Status
+            | MetadataRequest::Locate(_)
+            | MetadataRequest::DeleteColor(_)
+            | MetadataRequest::Operation(_) => self.ask_metadata(id, request).await,
         }
     }
 }

@@ -8,18 +8,21 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use flexlog_protocol::access::{AccessRequest, AppendNotice};
-use flexlog_protocol::api::{Answer, AppendRefusal, AppendRequest, Failure, Request};
+use flexlog_protocol::access::AppendNotice;
+use flexlog_protocol::api::{Answer, AppendRefusal, AppendRequest, Failure};
+use flexlog_protocol::decoded::DecodedRequest;
 use flexlog_protocol::transfer::Placement;
 use flexlog_protocol::{Append, Color, Note};
 use flexlog_tree_config::access::composed;
 use flexlog_tree_config::operations;
 use tokio::time::{Instant, sleep};
 
-use super::outcome_of;
+use super::sessions::refusals;
 use crate::access::audit::{Deed, Outcome};
 use crate::access::buckets::{Cost, HORIZON, Turn, over_limit};
-use crate::access::caller::{Action, Caller, Need};
+use crate::access::caller::{Action, Caller};
+use crate::access::refusal::Refusal;
+use crate::access::requirement::Requirement;
 use crate::server::Server;
 use crate::server::requests::Client;
 
@@ -29,19 +32,19 @@ const NOTICE_EVERY: Duration = Duration::from_secs(1);
 const MAX_NAME_CHARS: usize = 257;
 
 /// The requests of one read on their way through the gate.
-struct Passage<'a> {
+struct Admission<'a> {
     server: &'a Rc<Server>,
     client: &'a Rc<Client>,
     /// Allowed, and not handled yet.
-    passed: Vec<Request>,
+    admitted: Vec<DecodedRequest>,
     /// The color whose appends were last said to wait, and when.
-    noticed: Option<(Color, Instant)>,
+    last_notice: Option<(Color, Instant)>,
 }
 
 /// Whether an action is allowed on a color, and the color's name where it has one.
-struct Verdict {
+struct Authorization {
     name: Option<Arc<str>>,
-    refusal: Option<Failure>,
+    refusal: Option<Refusal>,
 }
 
 fn cost_of(appends: &[Arc<Append>]) -> Cost {
@@ -50,39 +53,41 @@ fn cost_of(appends: &[Arc<Append>]) -> Cost {
 }
 
 /// What the audit log says of a request beside its action.
-fn detail_of(request: &Request) -> Option<String> {
+fn detail_of(request: &DecodedRequest) -> Option<String> {
     match request {
-        Request::Trim { upto, .. } | Request::Note { note: Note::TrimTag { upto, .. }, .. } => {
+        DecodedRequest::Trim { upto, .. } | DecodedRequest::Note { note: Note::TrimTag { upto, .. }, .. } => {
             Some(format!("up to {upto}"))
         }
-        Request::Subscribe { from, .. } => Some(format!("subscribed from {from}")),
-        Request::Lookup { retention, .. } if !retention.is_nothing() => Some("retention".to_owned()),
+        DecodedRequest::Subscribe { from, .. } => Some(format!("subscribed from {from}")),
+        DecodedRequest::Lookup { retention, .. } if !retention.is_nothing() => Some("retention".to_owned()),
         _ => None,
     }
 }
 
 impl Server {
     /// As [`Server::handle`], for the requests that are allowed. The others are refused.
-    pub(in crate::server) async fn handle_checked(self: &Rc<Self>, client: &Rc<Client>, requests: &mut Vec<Request>) {
-        let mut passage = Passage { server: self, client, passed: Vec::new(), noticed: None };
+    pub(in crate::server) async fn handle_checked(
+        self: &Rc<Self>,
+        client: &Rc<Client>,
+        requests: &mut Vec<DecodedRequest>,
+    ) {
+        let mut admission = Admission { server: self, client, admitted: Vec::new(), last_notice: None };
         for request in mem::take(requests) {
             if client.outbox.is_full() {
-                passage.flush().await;
+                admission.flush().await;
                 client.outbox.room().await;
             }
             match request {
-                Request::Append(request) => passage.appends(request).await,
-                // Commands are checked where they are carried out.
-                request if AccessRequest::of(&request).is_some() => passage.passed.push(request),
+                DecodedRequest::Append(request) => admission.appends(request).await,
                 request => {
                     let id = request.awaited();
-                    if let Err(why) = passage.request(request).await {
+                    if let Err(why) = admission.request(request).await {
                         client.outbox.send(id.map(|id| Answer::Failed { id, why }));
                     }
                 }
             }
         }
-        passage.flush().await;
+        admission.flush().await;
     }
 
     /// The name of a color, in its composed form; `None` where there is no such color.
@@ -98,25 +103,27 @@ impl Server {
         Ok(name)
     }
 
-    /// Judges by a color's id, which a client may have guessed: it learns neither the name nor whether there is such a color.
-    async fn verdict(&self, caller: &Caller, action: Action, color: Color) -> Verdict {
-        // A stranger does not get the metadata asked.
+    /// Authorizes an action by a color's id. A client that has guessed the id learns neither the color's name nor
+    /// whether it exists.
+    ///
+    /// # Errors
+    /// The decision depends on the name, and the metadata is unreachable.
+    async fn authorize(&self, caller: &Caller, action: Action, color: Color) -> Result<Authorization, Failure> {
+        // A caller without roles must not cause reads of the metadata.
         let name = if caller.roles.is_empty() { Ok(None) } else { self.name_of(color).await };
-        match name {
-            Err(why) if caller.may_anywhere(action) => Verdict { name: None, refusal: Some(why) },
-            name => {
-                let name = name.unwrap_or_default();
-                let known = name.as_deref().filter(|name| caller.may(Action::Look, name));
-                let is_allowed = caller.may(action, name.as_deref().unwrap_or_default());
-                Verdict { refusal: (!is_allowed).then(|| caller.refusal(action, known)), name }
-            }
-        }
+        let name = match name {
+            Err(why) if caller.may_anywhere(action) => return Err(why),
+            name => name.unwrap_or_default(),
+        };
+        let visible_name = name.as_deref().filter(|name| caller.may(Action::Describe, name));
+        let is_allowed = caller.may(action, name.as_deref().unwrap_or_default());
+        Ok(Authorization { refusal: (!is_allowed).then(|| caller.refusal(action, visible_name)), name })
     }
 }
 
-impl Passage<'_> {
+impl Admission<'_> {
     async fn flush(&mut self) {
-        self.server.handle(self.client, &mut self.passed).await;
+        self.server.handle(self.client, &mut self.admitted).await;
     }
 
     async fn wait(&mut self, time: Duration) {
@@ -125,50 +132,49 @@ impl Passage<'_> {
     }
 
     /// Lets a request other than an append pass, or says why not.
-    async fn request(&mut self, mut request: Request) -> Result<(), Failure> {
+    async fn request(&mut self, mut request: DecodedRequest) -> Result<(), Failure> {
         let (server, caller) = (self.server, self.server.caller(self.client));
-        let (action, Verdict { name, refusal }) = match Need::of(&request) {
-            Need::Nothing => {
-                self.passed.push(request);
+        let (action, Authorization { name, refusal }) = match Requirement::of(&request) {
+            Requirement::Nothing => {
+                self.admitted.push(request);
                 return Ok(());
             }
-            Need::Behind(action, color) => {
-                server.verdict(&caller, action, color).await.refusal.map_or(Ok(()), Err)?;
-                self.passed.push(request);
+            Requirement::Uncounted(action, color) => {
+                server.authorize(&caller, action, color).await?.refusal.map_or(Ok(()), Err)?;
+                self.admitted.push(request);
                 return Ok(());
             }
-            Need::Anywhere(action, what) => {
+            Requirement::AnyColor(action, what) => {
                 let refusal = (!caller.may_anywhere(action)).then(|| caller.refusal_everywhere(action));
-                (what, Verdict { name: None, refusal })
+                (what, Authorization { name: None, refusal })
             }
-            Need::Named(action, name) => {
+            Requirement::ByName(action, name) => {
                 let name = composed(&name.chars().take(MAX_NAME_CHARS).collect::<String>());
                 let refusal = (!caller.may(action, &name)).then(|| caller.refusal(action, Some(&name)));
-                (action.name(), Verdict { name: Some(name.into()), refusal })
+                (action.name(), Authorization { name: Some(name.into()), refusal })
             }
-            Need::On(action, color) => (action.name(), server.verdict(&caller, action, color).await),
+            Requirement::ById(action, color) => (action.name(), server.authorize(&caller, action, color).await?),
         };
         let allowed = match refusal {
             Some(why) => Err(why),
-            None => self.take_turn(&caller, name.as_deref(), matches!(request, Request::Note { .. })).await,
+            None => self.wait_for_limit(&caller, name.as_deref(), matches!(request, DecodedRequest::Note { .. })).await,
         };
-        if let Some(outcome) = allowed.as_ref().map_or_else(outcome_of, |()| Some(Outcome::Allowed)) {
-            server.audit(self.client, &caller, action, name.clone(), outcome, detail_of(&request));
-        }
+        let outcome = allowed.as_ref().map_or_else(Refusal::outcome, |()| Outcome::Allowed);
+        server.audit(self.client, &caller, action, name.clone(), outcome, detail_of(&request));
         allowed?;
-        if let Request::Note { note: Note::Resolve { decision, commit, .. }, .. } = &mut request
+        if let DecodedRequest::Note { note: Note::Resolve { decision, commit, .. }, .. } = &mut request
             && !caller.may(Action::Append, name.as_deref().unwrap_or_default())
         {
             // A reader passes a decision on, and is not believed what it is.
             self.flush().await;
-            *commit = server.decided(*decision).await?;
+            *commit = server.fetch_decision(*decision).await?;
         }
-        self.passed.push(request);
+        self.admitted.push(request);
         Ok(())
     }
 
     /// Waits for the turn of a request, or refuses it where that is far off. One that `must_wait` is a step of something begun.
-    async fn take_turn(&mut self, caller: &Caller, color: Option<&str>, must_wait: bool) -> Result<(), Failure> {
+    async fn wait_for_limit(&mut self, caller: &Caller, color: Option<&str>, must_wait: bool) -> Result<(), Refusal> {
         loop {
             match self.turn(caller, color, Cost::REQUEST) {
                 Turn::Now => return Ok(()),
@@ -177,7 +183,7 @@ impl Passage<'_> {
                     return Ok(());
                 }
                 Turn::Later(_) if must_wait => self.wait(HORIZON).await,
-                Turn::Later(subject) => return Err(Failure::Metadata(over_limit(&subject))),
+                Turn::Later(subject) => return Err(over_limit(&subject)),
             }
         }
     }
@@ -194,25 +200,25 @@ impl Passage<'_> {
             // An import chooses its numbers, so it could replace the records of a color that is being moved.
             let is_import = run.iter().any(|append| append.guard().and_then(Placement::of).is_some());
             let action = if is_import { Action::Manage } else { Action::Append };
-            let Verdict { name, refusal } = self.server.verdict(&caller, action, color).await;
-            let who = self.client.visitor.who(&caller);
-            let deed = Deed { who, action: Action::Append.name(), color: name, outcome: Outcome::Allowed };
-            let Some(why) = refusal else {
-                self.pace(&request, run, &caller, &deed).await;
+            let Ok(Authorization { name, refusal }) = self.server.authorize(&caller, action, color).await else {
+                self.client.outbox.send(refusals(&request, run, AppendRefusal::NotReady));
                 continue;
             };
-            let mut refusal = AppendRefusal::NotReady;
-            if let Some(outcome) = outcome_of(&why) {
-                refusal = AppendRefusal::NoSuchColor;
-                self.server.access.audit.count(Deed { outcome, ..deed }, run.len() as u64, cost_of(run), None);
-                self.client.outbox.send([AppendNotice { color, why: why.to_string() }.to_answer()]);
-            }
-            self.client.outbox.send(super::sessions::refusals(&request, run, refusal));
+            let who = self.client.auth.who(&caller);
+            let deed = Deed { who, action: Action::Append.name(), color: name, outcome: Outcome::Allowed };
+            let Some(refusal) = refusal else {
+                self.admit_at_rate(&request, run, &caller, &deed).await;
+                continue;
+            };
+            let refused = Deed { outcome: refusal.outcome(), ..deed };
+            self.server.access.audit.count(refused, run.len() as u64, cost_of(run), None);
+            self.client.outbox.send([AppendNotice { color, why: refusal.to_string() }.to_answer()]);
+            self.client.outbox.send(refusals(&request, run, AppendRefusal::NoSuchColor));
         }
     }
 
     /// Lets appends to one color pass as fast as the limits allow.
-    async fn pace(&mut self, request: &Arc<AppendRequest>, run: &[Arc<Append>], caller: &Caller, deed: &Deed) {
+    async fn admit_at_rate(&mut self, request: &Arc<AppendRequest>, run: &[Arc<Append>], caller: &Caller, deed: &Deed) {
         let (mut passed, mut at) = (0, 0);
         while let Some(append) = run.get(at) {
             let (time, subject, is_taken) = match self.turn(caller, deed.color.as_deref(), cost_of(&run[at..=at])) {
@@ -223,27 +229,27 @@ impl Passage<'_> {
                 Turn::After(time, subject) => (time, subject, true),
                 Turn::Later(subject) => (HORIZON, subject, false),
             };
-            self.pass(request, &run[passed..at], deed);
+            self.admit(request, &run[passed..at], deed);
             let color = append.color();
-            if self.noticed.is_none_or(|(last, at)| last != color || at.elapsed() >= NOTICE_EVERY) {
-                self.noticed = Some((color, Instant::now()));
-                self.client.outbox.send([AppendNotice { color, why: over_limit(&subject) }.to_answer()]);
+            if self.last_notice.is_none_or(|(last, at)| last != color || at.elapsed() >= NOTICE_EVERY) {
+                self.last_notice = Some((color, Instant::now()));
+                self.client.outbox.send([AppendNotice { color, why: over_limit(&subject).to_string() }.to_answer()]);
                 let detail = Some(format!("delayed for {subject}"));
                 self.server.audit(self.client, caller, deed.action, deed.color.clone(), Outcome::OverLimit, detail);
             }
             self.wait(time).await;
             (passed, at) = (at, at + usize::from(is_taken));
         }
-        self.pass(request, &run[passed..], deed);
+        self.admit(request, &run[passed..], deed);
     }
 
-    fn pass(&mut self, request: &Arc<AppendRequest>, appends: &[Arc<Append>], deed: &Deed) {
+    fn admit(&mut self, request: &Arc<AppendRequest>, appends: &[Arc<Append>], deed: &Deed) {
         if appends.is_empty() {
             return;
         }
         self.server.access.audit.count(deed.clone(), appends.len() as u64, cost_of(appends), None);
         let AppendRequest { shard, session, low, ref members, .. } = **request;
-        self.passed.push(Request::Append(if appends.len() == request.appends.len() {
+        self.admitted.push(DecodedRequest::Append(if appends.len() == request.appends.len() {
             Arc::clone(request)
         } else {
             Arc::new(AppendRequest { shard, session, low, members: members.clone(), appends: appends.to_vec() })

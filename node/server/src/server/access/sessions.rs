@@ -7,7 +7,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use flexlog_protocol::access::AccessRefusal;
-use flexlog_protocol::api::{Answer, AppendRefusal, AppendRequest, Failure, Request, Role, StagedQuery};
+use flexlog_protocol::api::{Answer, AppendRefusal, AppendRequest, Failure, Request, Role};
+use flexlog_protocol::decoded::{AuxRequest, DecodedRequest};
 use flexlog_protocol::net::ClientConnection;
 use flexlog_protocol::{Append, Note, SessionId, ShardId, Token};
 use tokio::task::spawn_local;
@@ -46,9 +47,13 @@ pub(super) fn refusals(
 impl Server {
     /// Refuses a request that names another principal's session, and makes a new session its caller's. The engine must take the
     /// request next: a session that is not there yet may be another's a moment later.
-    pub(in crate::server) fn check_session(&self, client: &Client, mut request: Request) -> Option<Request> {
+    pub(in crate::server) fn check_session(
+        &self,
+        client: &Client,
+        mut request: DecodedRequest,
+    ) -> Option<DecodedRequest> {
         let (session, must_exist) = match &mut request {
-            Request::OpenSession { id, nonce, .. } => {
+            DecodedRequest::OpenSession { id, nonce, .. } => {
                 let caller = self.caller(client);
                 *nonce = caller.nonce(*nonce);
                 if let Err(why) = self.count_session(&caller, *nonce) {
@@ -58,16 +63,14 @@ impl Server {
                 }
                 return Some(request);
             }
-            Request::Append(append) => (append.session, false),
-            Request::CloseSession { session, .. } => (*session, false),
+            DecodedRequest::Append(append) => (append.session, false),
+            DecodedRequest::CloseSession { session, .. } => (*session, false),
             // Any reader may propose an abort.
-            Request::Note { note: Note::Decide { decision, commit: true }, .. } => (decision.session, false),
+            DecodedRequest::Note { note: Note::Decide { decision, commit: true }, .. } => (decision.session, false),
             // Readers of a client that is gone still need its decision.
-            Request::Note { note: Note::Forget { decision }, .. } => (decision.session, true),
-            other => match StagedQuery::of(other) {
-                Some(query) => (query.session, false),
-                None => return Some(request),
-            },
+            DecodedRequest::Note { note: Note::Forget { decision }, .. } => (decision.session, true),
+            DecodedRequest::Aux { request: AuxRequest::StagedQuery(query), .. } => (query.session, false),
+            _ => return Some(request),
         };
         let caller = self.caller(client);
         match self.nonce_of(session) {
@@ -79,7 +82,7 @@ impl Server {
             _ => {}
         }
         self.audit(client, &caller, "use-session", None, Outcome::Denied, None);
-        if let Request::Append(append) = &request {
+        if let DecodedRequest::Append(append) = &request {
             // A client that has lost its session to another opens a new one.
             client.outbox.send(refusals(append, &append.appends, AppendRefusal::SessionExpired));
         } else {
@@ -115,10 +118,10 @@ impl Server {
         let mut others: Vec<Uuid> = open.chain(opening.keys().copied()).filter(|it| caller.owns(*it)).collect();
         others.sort_unstable();
         others.dedup();
-        let (principal, most) = (&caller.principal, caller.max_sessions());
-        if others.len() >= most && !others.contains(&nonce) {
+        let (principal, limit) = (&caller.principal, caller.max_sessions());
+        if others.len() >= limit && !others.contains(&nonce) {
             return Err(AccessRefusal::OverLimit.failure(format!(
-                "'{principal}' has {most} sessions at this shard: close clients, wait until idle ones expire, or see \
+                "'{principal}' has {limit} sessions at this shard: close clients, wait until idle ones expire, or see \
                  `flexlog limit set`"
             )));
         }
@@ -127,7 +130,7 @@ impl Server {
     }
 
     /// Whether the parts of an atomic append count, as the decision's shard says. Aborts it unless it is decided, as its reader has.
-    pub(super) async fn decided(self: &Rc<Self>, decision: Token) -> Result<bool, Failure> {
+    pub(super) async fn fetch_decision(self: &Rc<Self>, decision: Token) -> Result<bool, Failure> {
         let shard = decision.shard;
         let addresses =
             self.catalog.tree().replicas_of(shard).map(|it| it.addresses.first().cloned()).collect::<Vec<_>>();
