@@ -24,7 +24,7 @@ const UNSAFE_CODE: &[&str] = &[
 ];
 /// Files whose tests may sleep, and why.
 const SLEEPING_TESTS: &[(&str, &str)] = &[
-    ("storage-pm/tests/kill.rs", "the moment of a kill is drawn at random: nothing waits for anything"),
+    ("storage-pm/tests/long/kill.rs", "the moment of a kill is drawn at random: nothing waits for anything"),
     ("node/tests/chaos.rs", "how long faults last and how far apart they are, drawn from the seed"),
     ("node/tests/chaos/backups.rs", "how far apart backups are, drawn from the seed"),
     ("node/tests/chaos/changes.rs", "how far apart changes and kills are, drawn from the seed"),

@@ -1,12 +1,7 @@
 //! The store's rules one by one.
-#![allow(clippy::unwrap_used, clippy::expect_used)]
 
-mod common;
-#[path = "common/each.rs"]
-mod each;
-
-use common::{OWNER, STORE, append, open, open_tiered, options, read_all, session, token};
-use each::{assign, entry, fence_any, n, with_each};
+use crate::common::{OWNER, STORE, append, open, open_tiered, options, read_all, session, token};
+use crate::each::{assign, entry, fence_any, n, with_each};
 use flexlog_protocol::media::{Device, LogStore, Query, ReadError, StoreError};
 use flexlog_protocol::{Body, Color, Condition, Epoch, Incarnation, Lsn, Position, Record, SeqNum, Tag, Time, limits};
 use flexlog_storage_pm::device::{AnyDevice, DeviceKind, Fences, SimDevice, SimMedia};

@@ -7,7 +7,6 @@
 //!
 //! A kill leaves the page cache, so this shows the order of writes within a process and not that of the medium; the
 //! simulated devices do that (`store.rs`, `ssd_crash.rs`).
-#![allow(clippy::unwrap_used, clippy::expect_used, reason = "tests")]
 
 use std::io::{self, BufRead, BufReader, Write};
 use std::path::Path;
@@ -455,7 +454,7 @@ struct Victim {
 impl Victim {
     fn start(folder: &Path, told: Told, class: Class, seed: u64) -> Self {
         let mut command = Command::new(std::env::current_exe().unwrap());
-        command.args(["--exact", "child", "--nocapture", "--test-threads", "1"]).stdout(Stdio::piped());
+        command.args(["--exact", "kill::child", "--nocapture", "--test-threads", "1"]).stdout(Stdio::piped());
         command.env(FOLDER, folder).env(TOLD, told.line()).env(CLASS, class.name()).env(SEED, seed.to_string());
         let mut process = command.spawn().unwrap();
         let lines = BufReader::new(process.stdout.take().unwrap()).lines();

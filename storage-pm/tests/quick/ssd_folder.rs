@@ -1,5 +1,4 @@
 //! What every [`Folder`] must do, on a real disk, on tmpfs and simulated; and what a simulated crash may leave.
-#![allow(clippy::unwrap_used, clippy::expect_used, clippy::print_stderr, reason = "tests")]
 
 use std::collections::BTreeSet;
 use std::io::ErrorKind;

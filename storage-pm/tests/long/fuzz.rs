@@ -1,15 +1,12 @@
 //! Fuzz targets for what comes from the SSD tier's disk: runs a while inside `cargo test`, and as long as one likes under
 //! `cargo bolero test`.
-#![allow(clippy::unwrap_used, clippy::expect_used, reason = "tests")]
-
-mod ssd_common;
 
 use std::sync::Arc;
 
+use crate::ssd_common::*;
 use flexlog_protocol::media::Query;
 use flexlog_protocol::{Color, Lsn, SeqNum, Tag};
 use flexlog_storage_pm::ssd::{FileMeta, Manifest, SimFolder, SsdFile};
-use ssd_common::*;
 
 const FILE: &str = "0000000001.ssd";
 

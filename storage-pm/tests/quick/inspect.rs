@@ -1,17 +1,12 @@
 //! What an inspection of a store reports, and the bytes of the formats.
-#![allow(clippy::unwrap_used, clippy::expect_used, clippy::print_stderr, reason = "tests")]
 
-mod common;
-#[path = "common/small.rs"]
-mod small;
-
+use crate::small::{COLORS, FILE, Small, look, media_of, n, open, small};
 use flexlog_protocol::checksum::crc32c;
 use flexlog_protocol::media::LogStore;
 use flexlog_protocol::{Color, Condition, Lsn, Tag};
 use flexlog_storage_pm::OpenError;
 use flexlog_storage_pm::inspect::{Depth, KINDS, SegmentState, examine, list_entries};
 use flexlog_storage_pm::ssd::{Refusal, SimFolder, SsdError};
-use small::{COLORS, FILE, Small, look, media_of, n, open, small};
 
 #[test]
 fn a_sound_store_has_no_faults_and_all_of_it_is_told() {
@@ -152,12 +147,12 @@ fn golden_files_of_version_5_are_read_and_written() {
     for color in COLORS {
         let wanted = written.records.iter().filter(|((c, number), _)| c.0 == color && (color != 2 || *number > n(2)));
         let wanted: Vec<_> = wanted.map(|((_, number), record)| (*number, record.clone())).collect();
-        assert_eq!(common::read_all(&store, color), wanted, "color {color}");
+        assert_eq!(crate::common::read_all(&store, color), wanted, "color {color}");
     }
     assert!(store.read_staged(recovered.staged[0].token).unwrap().is_some());
     let conditions: Vec<_> = recovered.marks.iter().filter_map(|(_, marks)| marks.condition.clone()).collect();
     let tag = Tag::new("tag").unwrap();
-    let decided = Condition::Decided(common::token(77));
+    let decided = Condition::Decided(crate::common::token(77));
     assert_eq!(
         conditions,
         [Condition::Tag { tag, last: Some(n(8)) }, Condition::Tail(n(9)), decided].map(flexlog_protocol::Guard::One)

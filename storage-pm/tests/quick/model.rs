@@ -1,9 +1,6 @@
 //! Random walks of the store beside its model, with crashes that lose any part of what was not fenced.
-#![allow(clippy::unwrap_used, clippy::expect_used)]
 
-mod common;
-
-use common::{World, options};
+use crate::common::{World, options};
 use flexlog_storage_pm::device::{Fences, SplitMix};
 use proptest::prelude::*;
 

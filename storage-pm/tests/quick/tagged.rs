@@ -1,21 +1,14 @@
 //! Records by tag, conditions that recovery tells, and space that tag trims and voids give back.
-#![allow(clippy::unwrap_used, clippy::expect_used)]
 
-mod common;
-#[path = "common/each.rs"]
-mod each;
-#[path = "ssd_common/mod.rs"]
-mod ssd_common;
-
-use common::{World, options, read_all, read_all_tagged, token};
-use each::{assign, entry, fence_any, n, with_each};
+use crate::common::{World, options, read_all, read_all_tagged, token};
+use crate::each::{assign, entry, fence_any, n, with_each};
+use crate::ssd_common::{Model, add, open, record};
 use flexlog_protocol::media::{LogStore, Query, ReadError, Reading};
 use flexlog_protocol::{Append, Assign, Body, Color, Condition, Epoch, Lsn, Marks, Note, Record, SeqNum, Tag};
 use flexlog_storage_pm::Options;
 use flexlog_storage_pm::device::SplitMix;
 use flexlog_storage_pm::inspect::{Depth, examine};
 use proptest::prelude::*;
-use ssd_common::{Model, add, open, record};
 
 const COLOR: Color = Color(1);
 
@@ -32,7 +25,7 @@ fn numbers(found: &[(SeqNum, Record)]) -> Vec<u32> {
 }
 
 fn last(store: &dyn LogStore, name: &str, upto: u32) -> Option<u32> {
-    let found = common::prev(store, COLOR, Some(&tag(name)), n(upto)).unwrap();
+    let found = crate::common::prev(store, COLOR, Some(&tag(name)), n(upto)).unwrap();
     found.map(|(number, _)| number.counter())
 }
 
@@ -295,7 +288,7 @@ fn damage_in_a_file_costs_only_what_has_the_tag() {
 #[test]
 fn a_damaged_record_in_the_area_is_told_under_its_tags_alone() {
     let media = flexlog_storage_pm::device::SimMedia::new(1 << 20);
-    let (mut store, _) = common::open(&media, options(65536, 8)).unwrap();
+    let (mut store, _) = crate::common::open(&media, options(65536, 8)).unwrap();
     for i in 0..4_u32 {
         let name: &[u8] = if i == 2 { b"b" } else { b"a" };
         store.stage(&append(u64::from(i) + 1, None, vec![record(format!("record {i}"), &[name])])).unwrap();

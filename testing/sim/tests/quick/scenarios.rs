@@ -1,7 +1,5 @@
 //! Every scenario comes to its end with every seed, and the rule that it is about is caught where it is broken.
 
-#![allow(clippy::unwrap_used, reason = "helpers of tests are tests")]
-
 use flexlog_sim::{Bug, Config, Invariant, Scenario, run};
 
 /// Seeds of each scenario, and seeds within which it finds a planted mistake.

@@ -1,17 +1,12 @@
 //! Room for appends, and what a store needs of its medium: with SSD files it never refuses for good, however small its area is;
 //! it uses again what is free before it grows; and an opening reads what is stored, once.
-#![allow(clippy::unwrap_used, clippy::expect_used, reason = "tests")]
-
-mod common;
-#[path = "common/each.rs"]
-mod each;
 
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use common::{OWNER, STORE, append, open, open_tiered, options, read_all};
-use each::{assign, entry, fence_any, n};
+use crate::common::{OWNER, STORE, append, open, open_tiered, options, read_all};
+use crate::each::{assign, entry, fence_any, n};
 use flexlog_protocol::media::{AreaReader, Device, FenceId, LogStore, Room, StoreError};
 use flexlog_protocol::{Body, Color, Incarnation, Lsn, Position, Time};
 use flexlog_storage_pm::device::{SimDevice, SimMedia};

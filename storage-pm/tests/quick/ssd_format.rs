@@ -1,14 +1,11 @@
 //! The bytes of the SSD tier: golden files of each format version, and damage of every kind to small files.
-#![allow(clippy::unwrap_used, clippy::expect_used, clippy::print_stderr, reason = "tests")]
-
-mod ssd_common;
 
 use std::sync::Arc;
 
+use crate::ssd_common::*;
 use flexlog_protocol::media::Query;
 use flexlog_protocol::{Color, Lsn, Record, SeqNum, Tag};
 use flexlog_storage_pm::ssd::{FileMeta, Folder, Manifest, Refusal, SimFolder, SsdError, SsdFile, Tier, Writer};
-use ssd_common::*;
 
 const FILE: &str = "0000000001.ssd";
 

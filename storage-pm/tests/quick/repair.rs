@@ -1,14 +1,9 @@
 //! Records that are damaged where they are, in the area or in an SSD file, and written again.
-#![allow(clippy::unwrap_used, clippy::expect_used, clippy::print_stderr, reason = "tests")]
-
-mod common;
-#[path = "common/each.rs"]
-mod each;
 
 use std::collections::BTreeMap;
 
-use common::{append, open_tiered, options, read_all, token};
-use each::{assign, entry, fence_any, n};
+use crate::common::{append, open_tiered, options, read_all, token};
+use crate::each::{assign, entry, fence_any, n};
 use flexlog_protocol::media::{LogStore, Query, ReadError, StoreError};
 use flexlog_protocol::{Append, Assign, Body, Color, Lsn, Record, SeqNum, Time};
 use flexlog_storage_pm::device::{SimDevice, SimMedia, SplitMix};
@@ -173,7 +168,7 @@ impl World {
             let wanted: Vec<_> = wanted.into_iter().map(|((_, number), record)| (*number, record.clone())).collect();
             assert_eq!(read_all(&self.store, color), wanted);
             for (number, record) in wanted.iter().step_by(5) {
-                let last = common::prev(&self.store, Color(color), None, *number).unwrap();
+                let last = crate::common::prev(&self.store, Color(color), None, *number).unwrap();
                 assert_eq!(last, Some((*number, record.clone())));
             }
         }

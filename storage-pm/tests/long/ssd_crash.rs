@@ -1,15 +1,12 @@
 //! Power cuts at every step of adding and trimming: the tier opens, and what was reported added is whole.
-#![allow(clippy::unwrap_used, clippy::expect_used, clippy::print_stderr, reason = "tests")]
-
-mod ssd_common;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
+use crate::ssd_common::*;
 use flexlog_protocol::{Color, SeqNum};
 use flexlog_storage_pm::device::SplitMix;
 use flexlog_storage_pm::ssd::{PlantedBug, SimFolder};
-use ssd_common::*;
 
 /// What the crash images are compared with.
 #[derive(Clone, Default)]

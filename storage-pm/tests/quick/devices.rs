@@ -1,5 +1,4 @@
 //! One suite that every device passes.
-#![allow(clippy::unwrap_used, clippy::expect_used, reason = "tests")]
 
 use std::io::ErrorKind;
 #[cfg(feature = "pmem2")]
@@ -32,7 +31,8 @@ fn is_child() -> bool {
 fn passes_in_child(tests: &[&str], variables: &[(&str, &str)]) {
     // A write beyond a limit then returns an error, and does not end the process.
     let mut child = Command::new("sh");
-    child.args(["-c", "trap '' XFSZ; exec \"$0\" --exact \"$@\""]).arg(std::env::current_exe().unwrap()).args(tests);
+    child.args(["-c", "trap '' XFSZ; exec \"$0\" --exact \"$@\""]).arg(std::env::current_exe().unwrap());
+    child.args(tests.iter().map(|test| format!("devices::{test}")));
     child.env_remove(FORCE_GRANULARITY).env_remove("FLEXLOG_FLUSH").env(CHILD, "1").envs(variables.iter().copied());
     let Output { status, stdout, stderr } = child.output().unwrap();
     let said = String::from_utf8_lossy(&stdout).into_owned() + &String::from_utf8_lossy(&stderr);

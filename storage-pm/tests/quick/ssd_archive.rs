@@ -1,13 +1,11 @@
 //! SSD files in a simulated archive: power cuts at every step, an archive that is away, lies or loses, and a store above it.
-#![allow(clippy::unwrap_used, clippy::expect_used, reason = "tests")]
-
-mod ssd_common;
 
 use std::collections::BTreeMap;
 use std::io::{self, Read};
 use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard};
 
+use crate::ssd_common::*;
 use flexlog_protocol::media::{LogStore, Query, ReadError};
 use flexlog_protocol::{
     Append, Assign, Body, ClusterId, Color, Entry, Epoch, Lsn, ReplicaId, SeqNum, SessionId, ShardId, Tag, Time, Token,
@@ -15,7 +13,6 @@ use flexlog_protocol::{
 use flexlog_storage_pm::device::{SimDevice, SimMedia};
 use flexlog_storage_pm::ssd::{Archive, Archiving, Folder, PlantedBug, Refusal, SimFolder, SsdError, Tier};
 use flexlog_storage_pm::{Closed, OpenError, Options, Owner, Store};
-use ssd_common::*;
 use uuid::Uuid;
 
 const FIRST: &str = "0000000001.ssd";

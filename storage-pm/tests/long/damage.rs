@@ -6,16 +6,12 @@
 //!
 //! Bits that mean nothing are those of no entry of the log: the superblocks' pages behind the copies, the padding of
 //! entries to a multiple of 8, what stands behind the last entry of a segment, and segments that are not in the log.
-#![allow(clippy::unwrap_used, clippy::expect_used, clippy::print_stderr, reason = "tests")]
-
-mod common;
-#[path = "common/small.rs"]
-mod small;
 
 use std::io::Write;
 use std::ops::{AddAssign, Range};
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use crate::small::{COLORS, FILE, Small, look, media_of, open, small};
 use flexlog_protocol::Color;
 use flexlog_protocol::media::{LogStore, Query, ReadError, Recovered};
 use flexlog_protocol::{Attributes, Record, SeqNum, TraceContext};
@@ -23,7 +19,6 @@ use flexlog_storage_pm::OpenError;
 use flexlog_storage_pm::device::SimMedia;
 use flexlog_storage_pm::inspect::list_entries;
 use flexlog_storage_pm::ssd::SimFolder;
-use small::{COLORS, FILE, Small, look, media_of, open, small};
 
 /// What became of damaged copies.
 #[derive(Default, Debug)]
@@ -77,7 +72,7 @@ impl Before {
         })
         .unwrap();
         let (store, recovered) = open(&small.media.copy(), &small.folder.copy()).unwrap();
-        let found = COLORS.iter().map(|color| common::read_all(&store, *color)).collect();
+        let found = COLORS.iter().map(|color| crate::common::read_all(&store, *color)).collect();
         Self { small, area, recovered, found, meaning }
     }
 
@@ -266,18 +261,18 @@ fn attributes_raise_the_version_and_each_of_their_bits_is_guarded() {
     let Small { media, folder, .. } = small();
     let version = || look(&media, &folder).identity.unwrap().version;
     assert_eq!(version(), 5);
-    let (color, number, trace) = (Color(9), small::n(0), TraceContext::new([0xab; 16], [0xcd; 8], 1).unwrap());
+    let (color, number, trace) = (Color(9), crate::small::n(0), TraceContext::new([0xab; 16], [0xcd; 8], 1).unwrap());
     let plain = Record::new("payload").unwrap();
     let record = plain.clone().with_time(std::time::SystemTime::UNIX_EPOCH).with_trace_context(trace);
     let (mut store, _) = open(&media, &folder).unwrap();
     // The second copy is from a replica that keeps no attributes. What follows says that both were durable.
-    for (number, record) in [(number, &record), (number, &plain), (small::n(1), &plain)] {
+    for (number, record) in [(number, &record), (number, &plain), (crate::small::n(1), &plain)] {
         store.copy(color, number, std::slice::from_ref(record)).unwrap();
         let fence = store.fence().unwrap();
         store.wait(fence).unwrap();
     }
     assert_eq!((version(), look(&media, &folder).faults().count()), (7, 0));
-    assert_eq!(common::read_all(&store, color.0)[0].1.attributes(), record.attributes());
+    assert_eq!(crate::common::read_all(&store, color.0)[0].1.attributes(), record.attributes());
 
     let area = media.bytes();
     let first = area.windows(16).position(|bytes| bytes == trace.trace_id()).unwrap() - 9;

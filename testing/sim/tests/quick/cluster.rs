@@ -1,7 +1,5 @@
 //! The cluster under the scheduler: many short seeds, one device that loses lines, and the proof that a run is its seed.
 
-#![allow(clippy::unwrap_used, reason = "helpers of tests are tests")]
-
 use flexlog_sim::{Config, Counts, Report, run};
 
 /// So many seeds from `first` on under `FLEXLOG_EXHAUSTIVE=1`, else a tenth of them.

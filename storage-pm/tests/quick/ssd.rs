@@ -1,17 +1,14 @@
 //! The SSD tier beside a model: reading over several files, tags, limits, trim, a full disk, and what is refused.
-#![allow(clippy::unwrap_used, clippy::expect_used, reason = "tests")]
-
-mod ssd_common;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use crate::ssd_common::*;
 use flexlog_protocol::media::Query;
 use flexlog_protocol::{Color, Lsn, SeqNum, StoreId, Tag};
 use flexlog_storage_pm::device::SplitMix;
 use flexlog_storage_pm::ssd::{DirFolder, Folder, Refusal, SimFolder, SsdError, Tier};
 use proptest::prelude::*;
-use ssd_common::*;
 use uuid::Uuid;
 
 /// Some records in some files, numbers of a color spread over them, some in two.

@@ -1,7 +1,5 @@
 //! Each planted fault is found, soon, and by an invariant that it breaks.
 
-#![allow(clippy::unwrap_used, reason = "helpers of tests are tests")]
-
 use clap::ValueEnum;
 use flexlog_sim::{Bug, Config, Invariant, run};
 

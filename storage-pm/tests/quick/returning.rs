@@ -1,15 +1,10 @@
 //! What a member that comes back does with its store: it takes back what never settled, copies what it lacks, and goes on
 //! behind a checkpoint far above its last entry.
-#![allow(clippy::unwrap_used, clippy::expect_used, reason = "tests")]
-
-mod common;
-#[path = "common/each.rs"]
-mod each;
 
 use std::sync::Arc;
 
-use common::{append, open, open_tiered, options, read_all, token};
-use each::{assign, entry, fence_any, n, with_each};
+use crate::common::{append, open, open_tiered, options, read_all, token};
+use crate::each::{assign, entry, fence_any, n, with_each};
 use flexlog_protocol::media::{LogStore, Recovered, StoreError};
 use flexlog_protocol::{Assign, Body, Color, Entry, Epoch, Lsn, Record, SeqNum, Tag, Time, limits};
 use flexlog_storage_pm::Options;
@@ -68,7 +63,11 @@ fn copied_records_read_like_numbered_ones_on_every_device() {
         let check = |store: &dyn LogStore, when: &str| {
             assert!(read_all(store, 1) == one, "{name}, {when}");
             assert_eq!(read_all(store, 2), two, "{name}, {when}");
-            assert_eq!(common::prev(store, Color(2), None, at(4, 9)).unwrap(), two.first().cloned(), "{name}, {when}");
+            assert_eq!(
+                crate::common::prev(store, Color(2), None, at(4, 9)).unwrap(),
+                two.first().cloned(),
+                "{name}, {when}"
+            );
             assert_eq!((store.usage().records, store.usage().staged_tokens), (307, 0), "{name}, {when}");
         };
         check(&*store, "before any fence");
@@ -476,14 +475,18 @@ fn a_number_that_is_given_again_is_not_read_from_the_cache() {
         // Twice, so that the cache has them.
         for _ in 0..2 {
             assert_eq!(
-                common::prev(&*store, Color(1), None, n(0)).unwrap().unwrap().1.payload()[..],
+                crate::common::prev(&*store, Color(1), None, n(0)).unwrap().unwrap().1.payload()[..],
                 [2; 30],
                 "{name}"
             );
         }
         store.truncate(Lsn(0), &go).unwrap();
         store.append(&later(1, 2, one(3, n(0), 1))).unwrap();
-        assert_eq!(common::prev(&*store, Color(1), None, n(0)).unwrap().unwrap().1.payload()[..], [3; 30], "{name}");
+        assert_eq!(
+            crate::common::prev(&*store, Color(1), None, n(0)).unwrap().unwrap().1.payload()[..],
+            [3; 30],
+            "{name}"
+        );
     });
 }
 

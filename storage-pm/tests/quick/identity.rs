@@ -1,9 +1,6 @@
 //! Whose store it is, and the two-step opening.
-#![allow(clippy::unwrap_used, clippy::expect_used)]
 
-mod common;
-
-use common::{OWNER, STORE, append, open, options, token};
+use crate::common::{OWNER, STORE, append, open, options, token};
 use flexlog_protocol::media::LogStore;
 use flexlog_protocol::{ClusterId, ReplicaId, StoreId};
 use flexlog_storage_pm::device::{SimDevice, SimMedia};

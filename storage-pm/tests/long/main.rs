@@ -1,0 +1,15 @@
+//! The store under exhaustive damage, power cuts, fuzzing and `kill -9`.
+
+#![allow(clippy::unwrap_used, clippy::expect_used, clippy::print_stderr, reason = "tests")]
+
+#[path = "../common/mod.rs"]
+mod common;
+#[path = "../common/small.rs"]
+mod small;
+#[path = "../ssd_common/mod.rs"]
+mod ssd_common;
+
+mod damage;
+mod fuzz;
+mod kill;
+mod ssd_crash;
