@@ -72,13 +72,19 @@ fn check_unfinished(file: &SourceFile, code: &[Token], findings: &mut Vec<Findin
     for (at, token) in code.iter().enumerate() {
         let what = if is(at, &["todo", "!"]) || is(at, &["unimplemented", "!"]) {
             "unfinished code is not kept: finish it, or refuse with an error"
-        } else if is(at, &["#", "[", "ignore"]) {
-            "a test that is not run is not kept: mend it, or delete it"
+        } else if is(at, &["#", "[", "ignore"]) && !is_long_unit_test(file, token.line) {
+            "an ignored test never runs: fix it, or delete it. A slow unit test is `#[ignore = \"long: REASON\"]`"
         } else {
             continue;
         };
         findings.push(Finding::new(&file.path, token.line, what));
     }
+}
+
+/// Whether the attribute in this line puts a unit test into the long tier, where `ci/long` runs it.
+fn is_long_unit_test(file: &SourceFile, line: usize) -> bool {
+    let attribute = file.text.lines().nth(line - 1).unwrap_or_default();
+    file.path.contains("/src/") && attribute.trim_start().starts_with("#[ignore = \"long: ")
 }
 
 /// Whether all of the file is test code.

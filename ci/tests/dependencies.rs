@@ -329,6 +329,7 @@ fn planted_faults_in_files_are_caught() {
         ("node/tests/a.rs", "fn f() { unimplemented!(\"later\") }".to_owned()),
         ("node/src/a.rs", "#[test]\n#[ignore]\nfn f() {}".to_owned()),
         ("node/src/a.rs", "#[ignore = \"slow\"]\nfn f() {}".to_owned()),
+        ("node/tests/a.rs", "#[ignore = \"long: slow\"]\nfn f() {}".to_owned()),
         ("node/tests/a.rs", "fn f() { std::thread::sleep(d); }".to_owned()),
         ("node/tests/a/b.rs", "use tokio::time::{sleep, timeout};".to_owned()),
         ("node/src/x/tests.rs", "async fn f() { tokio::time::sleep_until(d).await }".to_owned()),
@@ -352,6 +353,7 @@ fn files_without_faults_are_let_pass() {
         ("node/src/a.rs", "// x\n".repeat(files::MAX_LINES)),
         ("node/src/a.rs", format!("// This file is @generated.\n{}", "// x\n".repeat(files::MAX_LINES))),
         ("notes/a.md", format!("$HOME/{0}/x and a/{0}/b and http://host/{0}", "home")),
+        ("node/src/a.rs", "#[ignore = \"long: slow\"]\nfn f() {}".to_owned()),
         ("target/debug/a.rs", "todo!()".to_owned()),
     ] {
         assert_none(file_findings(file, &text, NOTHING));

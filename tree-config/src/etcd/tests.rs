@@ -150,6 +150,7 @@ impl Fixture for Kept {
 }
 
 #[test]
+#[ignore = "long: needs etcd"]
 fn the_common_suite() {
     with_etcd(async {
         let server = Server::start().await;
@@ -183,6 +184,7 @@ async fn patient_get(store: &Etcd, text: &str) -> Option<Versioned> {
 }
 
 #[test]
+#[ignore = "long: needs etcd"]
 fn killed_in_the_middle_it_keeps_what_it_answered_and_watches_go_on() {
     with_etcd(async {
         let mut server = Server::start().await;
@@ -228,6 +230,7 @@ fn killed_in_the_middle_it_keeps_what_it_answered_and_watches_go_on() {
 }
 
 #[test]
+#[ignore = "long: needs etcd"]
 fn a_commit_to_a_stopped_etcd_is_in_doubt_and_the_doubt_ends_before_anything_is_read() {
     with_etcd(async {
         let server = Server::start().await;
@@ -268,6 +271,7 @@ fn a_commit_to_a_stopped_etcd_is_in_doubt_and_the_doubt_ends_before_anything_is_
 }
 
 #[test]
+#[ignore = "long: needs etcd"]
 fn what_was_sent_before_a_doubt_ended_is_not_done_any_more() {
     with_etcd(async {
         let server = Server::start().await;
@@ -300,6 +304,7 @@ fn what_was_sent_before_a_doubt_ended_is_not_done_any_more() {
 }
 
 #[test]
+#[ignore = "long: needs etcd"]
 fn what_was_compacted_is_lagged() {
     with_etcd(async {
         let server = Server::start().await;
@@ -318,6 +323,7 @@ fn what_was_compacted_is_lagged() {
 }
 
 #[test]
+#[ignore = "long: needs etcd"]
 fn another_format_is_refused_whatever_is_asked() {
     with_etcd(async {
         let server = Server::start().await;
@@ -347,6 +353,7 @@ fn another_format_is_refused_whatever_is_asked() {
 }
 
 #[test]
+#[ignore = "long: needs etcd"]
 fn what_others_wrote_there_is_named() {
     with_etcd(async {
         let server = Server::start().await;
@@ -363,6 +370,7 @@ fn what_others_wrote_there_is_named() {
 }
 
 #[test]
+#[ignore = "long: needs etcd"]
 fn one_of_several_endpoints_is_enough() {
     with_etcd(async {
         let server = Server::start().await;
@@ -376,6 +384,7 @@ fn one_of_several_endpoints_is_enough() {
 }
 
 #[test]
+#[ignore = "long: needs etcd"]
 fn a_full_etcd_is_read_and_says_so_and_goes_on_once_it_has_room() {
     with_etcd(async {
         let server = Server::start_with(&["--quota-backend-bytes", "262144"]).await;
@@ -406,6 +415,7 @@ fn a_full_etcd_is_read_and_says_so_and_goes_on_once_it_has_room() {
 }
 
 #[test]
+#[ignore = "long: needs etcd"]
 fn an_endpoint_that_is_silent_leaves_nothing_in_doubt() {
     with_etcd(async {
         let server = Server::start().await;
@@ -429,6 +439,7 @@ fn an_endpoint_that_is_silent_leaves_nothing_in_doubt() {
 }
 
 #[test]
+#[ignore = "long: needs etcd"]
 fn a_transaction_that_finds_nothing_to_delete_has_its_place_all_the_same() {
     with_etcd(async {
         let server = Server::start().await;
@@ -443,6 +454,7 @@ fn a_transaction_that_finds_nothing_to_delete_has_its_place_all_the_same() {
 }
 
 #[test]
+#[ignore = "long: needs etcd"]
 fn the_largest_transaction_fits() {
     with_etcd(async {
         let server = Server::start().await;
