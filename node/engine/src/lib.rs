@@ -38,10 +38,10 @@ mod growth;
 mod health;
 mod members;
 mod position;
-mod room;
 mod routing;
 mod scrub;
 mod slow;
+mod space;
 pub mod standby;
 mod trace;
 

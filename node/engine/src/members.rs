@@ -12,8 +12,8 @@ use flexlog_replica::{Damage, Fetch, FetchId, Input, Output, Persist, Refusing, 
 
 use crate::counts::Fences;
 use crate::position::PositionCores;
-use crate::room::Told;
 use crate::scrub::Scrub;
+use crate::space::Told;
 use crate::{Engine, MAX_SEARCHES, Message, OWN};
 
 /// How long a learner holds copied records while its store frees space, in microseconds.

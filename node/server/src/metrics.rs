@@ -6,10 +6,10 @@
 //! chooses.
 
 #[cfg(feature = "http")]
+mod auth;
+#[cfg(feature = "http")]
 mod export;
 mod forecast;
-#[cfg(feature = "http")]
-mod guard;
 mod health;
 mod meter;
 #[cfg(feature = "http")]

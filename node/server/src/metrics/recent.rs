@@ -10,7 +10,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
-use super::guard::guarded;
+use super::auth::guarded;
 use super::{View, lock};
 
 const INTERVAL: Duration = Duration::from_secs(2);

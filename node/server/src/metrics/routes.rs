@@ -5,7 +5,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Json, Router};
 
-use super::guard::guarded;
+use super::auth::guarded;
 use super::health::{Severity, Verdict};
 use super::{View, export, system};
 
