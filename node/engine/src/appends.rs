@@ -34,7 +34,7 @@ impl<S: LogStore> Engine<S> {
                 self.release();
             }
         } else {
-            self.tell_room(self.room());
+            self.announce_space(self.room());
             self.dispatch(from, request);
         }
     }
@@ -49,17 +49,17 @@ impl<S: LogStore> Engine<S> {
     fn fits(&self, bytes: usize) -> bool {
         let members = self.members.iter().filter(|member| member.failed.is_none() && !member.replica.is_outside());
         let guaranteed = members.map(|member| member.store.sure_bytes()).min().unwrap_or(u64::MAX);
-        (self.passed_bytes + bytes) as u64 <= guaranteed
+        (self.dispatched_bytes + bytes) as u64 <= guaranteed
     }
 
     /// Gives all members the same verdict on space, so that they refuse the same appends. An append that only some of
     /// them accepted would wait there for the others.
-    pub(crate) fn tell_room(&mut self, room: Room) {
-        if mem::replace(&mut self.told_room, room) != room {
+    pub(crate) fn announce_space(&mut self, room: Room) {
+        if mem::replace(&mut self.announced_space, room) != room {
             if room == Room::None {
-                self.members.iter_mut().for_each(|member| member.told.is_due());
+                self.members.iter_mut().for_each(|member| member.space_warning.make_due());
             }
-            self.tell_members(|| Input::Room(room));
+            self.broadcast(|| Input::Room(room));
         }
     }
 
@@ -74,7 +74,7 @@ impl<S: LogStore> Engine<S> {
     /// still freeing space, members refuse them, so only the excess over [`MAX_HELD_BYTES`] is dispatched.
     fn release(&mut self) {
         let room = self.room();
-        self.tell_room(room);
+        self.announce_space(room);
         let mut first = true;
         while let Some((from, request)) = self.held.pop_front() {
             self.held_bytes -= bytes_of(&request);
@@ -118,7 +118,7 @@ impl<S: LogStore> Engine<S> {
     }
 
     fn dispatch(&mut self, from: ConnId, request: &Arc<AppendRequest>) {
-        self.passed_bytes += bytes_of(request);
+        self.dispatched_bytes += bytes_of(request);
         for (index, member) in self.members.iter().enumerate() {
             if request.members.contains(&member.id) {
                 let input = Input::Append { from, request: Arc::clone(request) };

@@ -9,7 +9,7 @@ use crate::{Engine, OWN};
 impl<S: LogStore> Engine<S> {
     /// Ends the reads and subscriptions of a deleted color. Call [`Engine::run`] next.
     pub fn color_deleted(&mut self, color: Color) {
-        self.tell_members(|| Input::ColorDeleted(color));
+        self.broadcast(|| Input::ColorDeleted(color));
     }
 
     /// The member that answers the server's internal requests, if it knows everything that its shard has committed.

@@ -22,7 +22,7 @@ impl<S: LogStore> Engine<S> {
     }
 
     /// Tells starting shard leaders not to wait for replicas whose stores failed or did not open.
-    pub(crate) fn do_without_failed(&mut self) {
+    pub(crate) fn skip_failed_replicas(&mut self) {
         let failed = self.members.iter().filter(|member| member.failed.is_some()).map(|member| member.id);
         let unavailable: Vec<ReplicaId> = self.unopened.iter().map(|status| status.replica).chain(failed).collect();
         unavailable.into_iter().for_each(|replica| self.do_without(replica));

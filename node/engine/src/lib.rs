@@ -1,22 +1,23 @@
-//! The cores of one process, on one thread: members with their stores, a position of the tree with the leaders of its
-//! shards, or both.
+//! Runs the cores of one process on one thread: members with their stores, a position of the tree with its shard
+//! leaders, or both.
 //!
-//! Cores of one process speak to each other through one queue that is emptied before anything waits: in the embedded
-//! cluster a record that a client sent is staged on all members, numbered, and in every member's log when [`Engine::run`]
-//! returns, where the device is memory; where it is a file, as far as the fences that are done allow. Nothing is sent
-//! from one thread to another on that way. What is for a core of another process collects ([`Engine::remote_messages`]).
+//! The cores exchange messages through one queue, which is drained before anything waits. In a single-process cluster
+//! on a memory device, a client's record is therefore staged on all members, numbered and in every member's log when
+//! [`Engine::run`] returns; on a file device it gets as far as the completed fences allow. No message crosses a thread
+//! on that path. Messages for other processes are batched ([`Engine::remote_messages`]).
 //!
-//! It is pure: it has no socket, clock, thread or chance, and reaches storage through [`LogStore`] alone. A node calls
-//! [`Engine::run`]; the simulator calls its parts, [`Engine::step`] and [`Engine::idle`], and looks at every message between.
+//! The engine is pure: it has no socket, clock, thread or randomness, and reaches storage only through [`LogStore`].
+//! The server calls [`Engine::run`]; the simulator calls its parts, [`Engine::step`] and [`Engine::idle`], and inspects
+//! every message in between.
 //!
-//! What takes its time is handed out to be done elsewhere: reads of SSD files ([`Engine::take_reads`]) and what stores do
-//! in the background ([`Engine::take_work`]). Searches by tag, of which one answer may take many, are done a few at a time.
-//! While a store is about to have room again, appends wait here.
+//! Slow operations are handed to the caller to run on other threads: reads of SSD files ([`Engine::take_reads`]) and
+//! the stores' background work ([`Engine::take_work`]). Searches by tag, of which one answer may need many, run in
+//! bounded batches. Appends are held while a store is freeing space.
 //!
-//! It relies on being told when a fence of a store may be done ([`Engine::fenced`]), when what it handed out has ended, and
-//! when a deadline has come ([`Engine::next_deadline`]). It promises that writes reach each store in the order in which its
-//! member made them, that a member hears of durable writes only after the fence that covers them, and one fence for all
-//! that is queued.
+//! It relies on being called when a store's fence may have completed ([`Engine::fenced`]), when a slow operation has
+//! finished, and at its deadline ([`Engine::next_deadline`]). It promises that writes reach each store in the order in
+//! which its member issued them, that a member learns of durable writes only after the fence that covers them, and that
+//! one fence covers all queued writes.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::mem;
@@ -56,13 +57,13 @@ use routing::has_entries;
 pub use slow::Slow;
 pub use trace::{Mark, Tracer};
 
-/// Searches by tag in one call of [`Engine::run`].
+/// The most searches by tag in one call of [`Engine::run`].
 const MAX_SEARCHES: usize = 64;
 
-/// The connection of the node's own requests: those that keep to the colors' retentions. No client has it.
+/// The connection id of the server's internal requests, which enforce retention. No client has this id.
 pub const OWN: ConnId = ConnId(u64::MAX);
 
-/// One message inside the process, and the core that it is for.
+/// A message inside the process, and the core that it is addressed to.
 #[derive(Debug)]
 pub enum Message {
     /// For the member at this index.
@@ -73,66 +74,66 @@ pub enum Message {
     Sequencer(tree::Input),
 }
 
-/// What the engine needs from outside.
+/// An event that the engine's caller must handle.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Event {
-    /// The position serves, and all of its shards.
+    /// The position and all its shards are serving.
     Serving,
-    /// The position is to be claimed again, and [`Engine::lead`] called with that: its epoch is used up, somebody that
-    /// it leads lost what was said, or a shard can do without a member that is gone only under a new leader.
+    /// The caller must claim the position again and pass the result to [`Engine::lead`]: the epoch's numbers are used
+    /// up, a child or member lost messages, or a shard can drop an unreachable member only under a new leader.
     ClaimAgain,
-    /// A shard's view is to be changed in metadata, if this incarnation still holds the position; what became of it goes to
-    /// [`Engine::view_decided`].
+    /// The caller must change a shard's view in the metadata, provided that this incarnation still holds the position,
+    /// and pass the outcome to [`Engine::view_decided`].
     ChangeView {
-        /// Who wants it.
+        /// The incarnation that requests the change.
         by: Incarnation,
         /// The shard.
         shard: ShardId,
-        /// The view that metadata has.
+        /// The view that the metadata is expected to have.
         from: View,
-        /// The one that it shall have.
+        /// The new view.
         to: View,
     },
     /// Another process holds the position.
     Deposed,
 }
 
-/// The cores of one process.
+/// The cores of one process, their stores and the message queue between them.
 pub struct Engine<S> {
     members: Vec<Member<S>>,
-    /// Replicas of this process whose stores did not open, human-readable.
+    /// Status of this process's replicas whose stores did not open.
     unopened: Vec<ReplicaStatus>,
     cores: Option<PositionCores>,
     queue: VecDeque<Message>,
-    /// What is for other processes, in order for each.
+    /// Outgoing messages, in order for each destination process.
     remote: Vec<(Peer, Vec<NodeMessage>)>,
     answers: Answers,
     reads: Vec<SlowRead>,
     work: Vec<(StoreAt, Background)>,
-    /// Searches by tag that wait for the next call, with the members that want them; and how many this one has done.
+    /// Searches by tag deferred to the next run, with their members' indexes; and the number done in this run.
     searches: VecDeque<(usize, Fetch)>,
     searched: usize,
-    /// Appends that wait for room, oldest first, and their bytes.
+    /// Appends held until there is space, oldest first, and their total bytes.
     held: VecDeque<(ConnId, Arc<AppendRequest>)>,
     held_bytes: usize,
-    /// Bytes of appends that were passed on and may not be in the stores yet.
-    passed_bytes: usize,
-    /// What the members were told of the room that there is for appends.
-    told_room: Room,
+    /// Bytes of dispatched appends that may not have reached the stores yet.
+    dispatched_bytes: usize,
+    /// The space for appends as last announced to the members.
+    announced_space: Room,
     events: Vec<Event>,
     stopped: Option<String>,
     serving: bool,
-    /// How long what goes up the tree waits for more, in microseconds; and until when what is there does.
+    /// How long the sequencer batches messages for its parent, in microseconds; and when the current batch is due.
     linger_micros: u64,
     flush_due: Option<Time>,
-    /// Replicas that there is a connection to.
+    /// Replicas that are connected.
     reached: BTreeSet<ReplicaId>,
     appends: u64,
     written: Written,
     growth: Growth,
     probes: BTreeMap<ShardId, slow::Probes>,
     tracer: Option<Tracer>,
-    /// When [`Engine::run`] was called last.
+    /// The time passed to the latest call of [`Engine::run`].
     now: Time,
     member_out: Vec<flexlog_replica::Output>,
     leader_out: Vec<flexlog_sequencer::Output>,
@@ -140,11 +141,11 @@ pub struct Engine<S> {
 }
 
 impl<S: LogStore> Engine<S> {
-    /// Members, in the order of their shard's view, which follow no leader yet; and a place of the tree that nobody holds
-    /// yet.
+    /// An engine with `members`, in the order of their shard's view and without a leader yet, and optionally a
+    /// position, which is not held until [`Engine::lead`] is called.
     #[must_use]
     pub fn new(members: Vec<Member<S>>, position: Option<PositionConfig>) -> Self {
-        // Those of this process need no connection.
+        // Local members need no connection.
         let reached = members.iter().map(|member| member.id).collect();
         let mut engine = Self {
             members,
@@ -159,8 +160,8 @@ impl<S: LogStore> Engine<S> {
             searched: 0,
             held: VecDeque::new(),
             held_bytes: 0,
-            passed_bytes: 0,
-            told_room: Room::default(),
+            dispatched_bytes: 0,
+            announced_space: Room::default(),
             events: Vec::new(),
             stopped: None,
             serving: false,
@@ -177,11 +178,11 @@ impl<S: LogStore> Engine<S> {
             leader_out: Vec::new(),
             sequencer_out: Vec::new(),
         };
-        engine.tell_damage();
+        engine.report_damage();
         engine
     }
 
-    /// The same beside these replicas, whose stores did not open.
+    /// Adds the status of replicas whose stores did not open.
     #[must_use]
     pub fn with_unopened(self, unopened: Vec<ReplicaStatus>) -> Self {
         Self { unopened, ..self }
@@ -193,12 +194,12 @@ impl<S: LogStore> Engine<S> {
         &self.members
     }
 
-    /// Their cores.
+    /// The members' cores.
     pub fn replicas(&self) -> impl Iterator<Item = &flexlog_replica::Replica> {
         self.members.iter().map(|member| &member.replica)
     }
 
-    /// The members, for their stores.
+    /// The members, for access to their stores.
     pub fn members_mut(&mut self) -> &mut [Member<S>] {
         &mut self.members
     }
@@ -215,47 +216,47 @@ impl<S: LogStore> Engine<S> {
         self.cores.as_ref()?.leader(shard)
     }
 
-    /// The incarnation that holds the position, and what it has below it.
+    /// The incarnation and configuration of the position, while this process holds it.
     #[must_use]
     pub fn holding(&self) -> Option<(Incarnation, &PositionConfig)> {
         self.cores.as_ref().and_then(|cores| Some((cores.incarnation()?, &cores.config)))
     }
 
-    /// The positions right below are these. [`Engine::lead`] comes next.
+    /// Sets the child positions. Call [`Engine::lead`] next.
     pub fn set_children(&mut self, children: Vec<Position>) {
         if let Some(cores) = &mut self.cores {
             cores.config.children = children;
         }
     }
 
-    /// The metadata has this view of a shard. A member that it leaves out hears of that from no leader, and its readers would wait
-    /// in vain. [`Engine::run`] comes next.
+    /// Reports a shard's view from the metadata. No leader tells a member that it was removed, so without this its
+    /// readers would wait forever. Call [`Engine::run`] next.
     pub fn view_known(&mut self, shard: ShardId, view: &View) {
-        for (at, Member { id, replica, .. }) in self.members.iter().enumerate() {
+        for (index, Member { id, replica, .. }) in self.members.iter().enumerate() {
             let is_newer = replica.view().is_some_and(|known| known.number < view.number);
             if replica.shard() == shard && is_newer && !view.members.contains(id) && !replica.is_outside() {
-                self.queue.push_back(Message::Member(at, Input::LeftOut));
+                self.queue.push_back(Message::Member(index, Input::LeftOut));
             }
         }
     }
 
-    /// Holds the position as `incarnation`, in place of the one before, with what metadata had once that was claimed.
-    /// [`Engine::run`] comes next.
+    /// Starts holding the position as `incarnation`, replacing any earlier one. `claimed` is the metadata as read after
+    /// the claim. Call [`Engine::run`] next.
     pub fn lead(&mut self, now: Time, incarnation: Incarnation, claimed: Claimed) {
         let Some(cores) = &mut self.cores else { return };
-        // What the cores before were about to be told is not for these.
+        // Messages queued for the old sequencer and leaders must not reach the new ones.
         self.queue.retain(|message| matches!(message, Message::Member(..)));
         self.serving = false;
         self.stopped = None;
         cores.lead(incarnation, claimed, &mut self.sequencer_out);
         self.route_sequencer();
         self.now = now;
-        self.each_leader(|leader, out| leader.start(now, out));
-        self.do_without_failed();
+        self.for_each_leader(|leader, out| leader.start(now, out));
+        self.skip_failed_replicas();
         self.present_all();
     }
 
-    /// There is a connection to a replica: one that is no member of its shard can be taken in.
+    /// Reports that a peer is connected. A replica outside its shard's view can then be added to it.
     pub fn reached(&mut self, peer: Peer) {
         if let Peer::Replica(replica) = peer {
             self.reached.insert(replica);
@@ -263,20 +264,20 @@ impl<S: LogStore> Engine<S> {
         }
     }
 
-    /// There is no connection to it.
+    /// Reports that a peer is no longer connected.
     pub fn unreached(&mut self, peer: Peer) {
         if let Peer::Replica(replica) = peer {
             self.reached.remove(&replica);
         }
     }
 
-    /// Tells the leaders of every replica that there is a connection to: one that waits out a pause is tried again soon.
-    /// [`Engine::run`] comes next.
+    /// Announces every connected replica to its leader, so that one in backoff is retried soon. Call [`Engine::run`]
+    /// next.
     pub fn present_all(&mut self) {
         self.reached.clone().into_iter().for_each(|replica| self.present(replica));
     }
 
-    /// Tells the leader of its shard of a replica, if there is a connection to it.
+    /// Announces a replica to its shard's leader, if the replica is connected.
     fn present(&mut self, replica: ReplicaId) {
         let shard = self.cores.as_ref().and_then(|cores| cores.shard_of(replica));
         if let Some(shard) = shard.filter(|_| self.reached.contains(&replica)) {
@@ -284,7 +285,7 @@ impl<S: LogStore> Engine<S> {
         }
     }
 
-    /// A shard that the position leads has these replicas from now on, members and others.
+    /// Sets the replicas assigned to one of the position's shards, members or not.
     pub fn set_replicas(&mut self, shard: ShardId, replicas: Vec<ReplicaId>) {
         if let Some(cores) = &mut self.cores {
             cores.set_replicas(shard, replicas.clone());
@@ -293,19 +294,20 @@ impl<S: LogStore> Engine<S> {
         replicas.into_iter().for_each(|replica| self.present(replica));
     }
 
-    /// What became of an [`Event::ChangeView`]. [`Engine::run`] comes next.
+    /// Takes the outcome of an [`Event::ChangeView`]. Call [`Engine::run`] next.
     pub fn view_decided(&mut self, by: Incarnation, shard: ShardId, outcome: ViewOutcome) {
         if self.cores.as_ref().and_then(PositionCores::incarnation) == Some(by) {
             self.queue.push_back(Message::Leader(shard, flexlog_sequencer::Input::View(outcome)));
-            // A member that was dropped may be within reach all along: no link says so again. A learner that was given up has its pause.
+            // A dropped member may have stayed connected, and then no link announces it again. An abandoned learner
+            // still waits out its backoff.
             if outcome == ViewOutcome::Applied {
                 self.present_all();
             }
         }
     }
 
-    /// Does not hold the position any more: somebody else has claimed it. Members are left alone, and so is what is under
-    /// way to other processes: they refuse what this incarnation says from now on. [`Engine::run`] comes next.
+    /// Stops holding the position, because another process has claimed it. Members and messages in flight are left
+    /// alone: receivers reject this incarnation's messages from now on. Call [`Engine::run`] next.
     pub fn depose(&mut self) {
         let Some(cores) = &mut self.cores else { return };
         cores.depose();
@@ -315,25 +317,27 @@ impl<S: LogStore> Engine<S> {
         self.flush_due = None;
     }
 
-    /// Has every leader do something, and passes on what it says.
-    fn each_leader(&mut self, what: impl Fn(&mut ShardLeader, &mut Vec<flexlog_sequencer::Output>)) {
-        let mut at = 0;
-        while let Some(&mut (shard, ref mut leader)) = self.cores.as_mut().and_then(|cores| cores.leaders.get_mut(at)) {
-            what(leader, &mut self.leader_out);
+    /// Applies `action` to every shard leader, and routes the outputs.
+    fn for_each_leader(&mut self, action: impl Fn(&mut ShardLeader, &mut Vec<flexlog_sequencer::Output>)) {
+        let mut index = 0;
+        while let Some(&mut (shard, ref mut leader)) =
+            self.cores.as_mut().and_then(|cores| cores.leaders.get_mut(index))
+        {
+            action(leader, &mut self.leader_out);
             self.route_leader(shard);
-            at += 1;
+            index += 1;
         }
     }
 
-    /// A core of another process says something. [`Engine::run`] comes next.
+    /// Takes a message from a core of another process. Call [`Engine::run`] next.
     pub fn remote(&mut self, message: NodeMessage) {
         match message {
             NodeMessage::ToMember { to, message, .. } => {
                 if has_entries(&message) {
                     self.trace(Mark::Told);
                 }
-                if let Some(at) = self.members.iter().position(|member| member.id == to) {
-                    self.queue.push_back(Message::Member(at, Input::Leader(message)));
+                if let Some(index) = self.members.iter().position(|member| member.id == to) {
+                    self.queue.push_back(Message::Member(index, Input::Leader(message)));
                 }
             }
             NodeMessage::ToLeader { shard, from, message } => {
@@ -350,7 +354,7 @@ impl<S: LogStore> Engine<S> {
             NodeMessage::Down { to, message } if self.holds(to) => {
                 self.queue.push_back(Message::Sequencer(tree::Input::Parent(message)));
             }
-            // It was sent to an address that another position had before.
+            // Sent to another position that had this address before.
             NodeMessage::Up { .. } | NodeMessage::Down { .. } => {}
         }
     }
@@ -359,17 +363,16 @@ impl<S: LogStore> Engine<S> {
         self.cores.as_ref().is_some_and(|cores| cores.config.position == position)
     }
 
-    /// The process of a peer is another one than before, or lost what was said to it: what it is to know must be said
-    /// anew.
+    /// Reports that a peer restarted, was replaced or lost messages, so the state that it needs must be sent again.
     pub fn replaced(&mut self, peer: Peer) {
         match (peer, &self.cores) {
             (Peer::Replica(replica), cores) => match cores.as_ref().and_then(|cores| cores.shard_with(replica)) {
                 Some(shard) => {
                     self.queue.push_back(Message::Leader(shard, flexlog_sequencer::Input::Lost(replica)));
-                    // It may still be there, and be taken in anew.
+                    // The replica may still be connected, and can then rejoin.
                     self.present(replica);
                 }
-                None => self.tell_members(|| Input::PeerReplaced(replica)),
+                None => self.broadcast(|| Input::PeerReplaced(replica)),
             },
             (Peer::Position(position), Some(cores)) if cores.config.parent == Some(position) => {
                 self.queue.push_back(Message::Sequencer(tree::Input::ParentReplaced));
@@ -377,11 +380,11 @@ impl<S: LogStore> Engine<S> {
             (Peer::Position(position), Some(_)) => {
                 self.queue.push_back(Message::Sequencer(tree::Input::ChildReplaced(position)));
             }
-            (Peer::Position(position), None) => self.tell_members(|| Input::LeaderReplaced(position)),
+            (Peer::Position(position), None) => self.broadcast(|| Input::LeaderReplaced(position)),
         }
     }
 
-    /// What is to be said to cores of other processes, in order for each. The caller clears the lists.
+    /// Outgoing messages, in order for each destination process. The caller clears the lists.
     pub fn remote_messages(&mut self) -> impl Iterator<Item = (Peer, &mut Vec<NodeMessage>)> {
         self.remote.iter_mut().filter(|(_, messages)| !messages.is_empty()).map(|(peer, messages)| (*peer, messages))
     }
@@ -392,12 +395,13 @@ impl<S: LogStore> Engine<S> {
         !self.members.is_empty()
     }
 
-    /// The member that answers a connection's reads.
+    /// The index of the member that serves a connection's reads.
     fn reader_of(&self, conn: ConnId) -> usize {
-        // A connection stays with one member, so that what it has read there it can read again there.
-        let (first, count) = (conn.0 as usize, self.members.len().max(1));
-        let is_there = |member: &Member<S>| !member.replica.is_outside() && self.is_in_view(member);
-        let serves = |at: &usize| self.members.get(*at).is_some_and(is_there);
+        // A connection sticks to one member, so that a record that it has read stays readable for it.
+        let first = conn.0 as usize;
+        let count = self.members.len().max(1);
+        let is_available = |member: &Member<S>| !member.replica.is_outside() && self.is_in_view(member);
+        let serves = |index: &usize| self.members.get(*index).is_some_and(is_available);
         (0..count).map(|i| first.wrapping_add(i) % count).find(serves).unwrap_or(first % count)
     }
 
@@ -434,50 +438,51 @@ impl<S: LogStore> Engine<S> {
             DecodedRequest::Credit { .. }
             | DecodedRequest::Unsubscribe { .. }
             | DecodedRequest::Aux { request: AuxRequest::StagedQuery(_), .. } => {
-                self.tell_members(|| Input::Decoded { from, request: request.clone() });
+                self.broadcast(|| Input::Decoded { from, request: request.clone() });
             }
             request => self.queue.push_back(Message::Member(self.reader_of(from), Input::Decoded { from, request })),
         }
     }
 
-    /// Acknowledgements and commits are about to be delayed: members whose readers wait for one ask for the tail, which ends
-    /// that. [`Engine::run`] comes next.
+    /// Reports that acknowledgements and commits are about to be delayed. Members whose readers wait for a commit then
+    /// ask for the tail, which ends the delay. Call [`Engine::run`] next.
     pub fn commits_delayed(&mut self) {
-        self.tell_members(|| Input::CommitsDelayed);
+        self.broadcast(|| Input::CommitsDelayed);
     }
 
-    /// A client is gone. What it appended goes on.
+    /// Reports that a client has disconnected. Its appends continue.
     pub fn disconnected(&mut self, conn: ConnId) {
         self.set_full(conn, false);
-        self.tell_members(|| Input::Disconnected(conn));
+        self.broadcast(|| Input::Disconnected(conn));
     }
 
-    fn tell_members(&mut self, input: impl Fn() -> Input) {
-        self.queue.extend((0..self.members.len()).map(|at| Message::Member(at, input())));
+    fn broadcast(&mut self, input: impl Fn() -> Input) {
+        self.queue.extend((0..self.members.len()).map(|index| Message::Member(index, input())));
     }
 
-    /// The deadline has come.
+    /// Reports that [`Engine::next_deadline`] has passed.
     pub fn tick(&mut self) {
-        self.tell_members(|| Input::Tick);
+        self.broadcast(|| Input::Tick);
         let shards = self.cores.iter().flat_map(PositionCores::shards);
         self.queue.extend(shards.map(|shard| Message::Leader(shard, flexlog_sequencer::Input::Tick)));
     }
 
-    /// When to call [`Engine::tick`], if nothing else happens before.
+    /// When to call [`Engine::tick`], unless something else happens first.
     #[must_use]
     pub fn next_deadline(&self) -> Option<Time> {
         let members = self.members.iter().filter_map(|member| member.replica.next_deadline());
         let stores = self.members.iter().filter(|member| !member.working && member.failed.is_none());
         let stores = stores.filter_map(|member| member.store.background_at());
         let leaders = self.cores.iter().flat_map(|cores| &cores.leaders).filter_map(|(_, it)| it.next_deadline());
-        let scrubs = self.members.iter().filter_map(Member::scrub_at);
-        let copies = self.members.iter().filter_map(Member::copy_at);
+        let scrubs = self.members.iter().filter_map(Member::scrub_deadline);
+        let copies = self.members.iter().filter_map(Member::copy_deadline);
         members.chain(stores).chain(scrubs).chain(copies).chain(leaders).chain(self.flush_due).min()
     }
 
-    /// Works until there are answers to send, or nothing is left to do but to wait for fences, deadlines and clients.
+    /// Runs until there are answers to send, or until all remaining work waits for fences, deadlines or clients.
     ///
-    /// Returns whether there is more to do at once: a client that has waited for an answer need not wait for that too.
+    /// Returns whether to call it again at once. It returns early so that a client's answer is not delayed by other
+    /// work.
     pub fn run(&mut self, now: Time) -> bool {
         self.now = now;
         self.search_on();
@@ -495,7 +500,7 @@ impl<S: LogStore> Engine<S> {
         }
     }
 
-    /// The messages that wait for their [`Engine::step`], the next one first.
+    /// The messages waiting for [`Engine::step`], oldest first.
     pub fn queued(&self) -> &VecDeque<Message> {
         &self.queue
     }
@@ -504,16 +509,16 @@ impl<S: LogStore> Engine<S> {
     pub fn next_message(&mut self) -> Option<Message> {
         let next = self.queue.pop_front();
         if next.is_none() {
-            self.passed_bytes = 0;
+            self.dispatched_bytes = 0;
         }
         next
     }
 
-    /// Does what waits for an empty queue, so that it is done once for many messages: leaders and sequencer send what has
-    /// collected, stores are fenced and looked after. It stops as soon as that brings messages.
+    /// Does the work that is batched until the queue is empty: flushes the leaders and the sequencer, then fences and
+    /// maintains the stores. Stops as soon as a step queues messages.
     pub fn idle(&mut self, now: Time) {
         self.now = now;
-        self.each_leader(ShardLeader::flush);
+        self.for_each_leader(ShardLeader::flush);
         self.probe(now);
         let has_lingered = self.linger_micros == 0 || self.flush_due.is_some_and(|due| due <= now);
         if has_lingered && let Some(sequencer) = self.cores.as_mut().and_then(PositionCores::sequencer) {
@@ -524,55 +529,55 @@ impl<S: LogStore> Engine<S> {
         if self.queue.is_empty() {
             self.start_fences();
         }
-        // In this order: what stores learn by the first may make them want the second.
+        // The order matters: starting background work can change what a store reports about its space.
         if self.queue.is_empty() {
-            self.want_work(now);
-            self.watch_room(now);
+            self.schedule_background_work(now);
+            self.check_space(now);
         }
         if self.queue.is_empty() {
-            self.want_checkpoints();
+            self.request_checkpoints();
         }
         if self.queue.is_empty() {
             self.release_held();
-            self.copy_on(now);
+            self.release_copies(now);
         }
         if self.queue.is_empty() {
             self.scrub(now);
         }
     }
 
-    /// Has what goes up the tree wait so long for more of its kind.
+    /// Makes the sequencer batch messages for its parent for up to `micros` microseconds.
     #[must_use]
     pub fn with_linger(self, micros: u64) -> Self {
         Self { linger_micros: micros, ..self }
     }
 
-    /// Reads to be done elsewhere; what they came to goes to [`Engine::read_done`].
+    /// Takes the reads to run on another thread. Pass each result to [`Engine::read_done`].
     pub fn take_reads(&mut self) -> Vec<SlowRead> {
         mem::take(&mut self.reads)
     }
 
-    /// Work to be done elsewhere, one after the other; each is followed by [`Engine::work_done`].
+    /// Takes the background work to run on another thread, in order. Call [`Engine::work_done`] after each item.
     pub fn take_work(&mut self) -> Vec<(StoreAt, Background)> {
         mem::take(&mut self.work)
     }
 
-    /// What happened that the engine cannot handle itself.
+    /// Takes the events that the caller must handle.
     pub fn take_events(&mut self) -> Vec<Event> {
         mem::take(&mut self.events)
     }
 
-    /// Has one core handle one message, and carries out what it wants.
+    /// Delivers one message to its core, and routes the core's outputs.
     pub fn step(&mut self, now: Time, message: Message) {
         self.now = now;
         match message {
-            Message::Member(at, input) => {
+            Message::Member(index, input) => {
                 if matches!(input, Input::StageRefused(_)) {
-                    self.members[at].refusing.told();
+                    self.members[index].refusing.told();
                 }
-                let Some(input) = self.members[at].hold_copy(now, input) else { return };
-                self.members[at].replica.handle(now, input, &mut self.member_out);
-                self.route_member(at);
+                let Some(input) = self.members[index].hold_copy(now, input) else { return };
+                self.members[index].replica.handle(now, input, &mut self.member_out);
+                self.route_member(index);
             }
             Message::Leader(shard, input) => {
                 if let Some(leader) = self.cores.as_mut().and_then(|cores| cores.leader_mut(shard)) {
@@ -592,42 +597,42 @@ impl<S: LogStore> Engine<S> {
         }
     }
 
-    /// Whether a replica here has heard of a color.
+    /// Whether any local replica knows the color.
     #[must_use]
     pub fn knows(&self, color: Color) -> bool {
         self.members.iter().any(|member| member.replica.knows(color))
     }
 
-    /// Everything below this number of a color is settled at the member that answers the node's own requests.
+    /// The color's stable number (exclusive) at the member that answers the server's internal requests.
     #[must_use]
     pub fn stable(&self, color: Color) -> SeqNum {
         self.members.get(self.reader_of(OWN)).map_or(SeqNum::MIN, |member| member.replica.stable(color))
     }
 
-    /// Everything up to this number of a color is gone.
+    /// The color's trim point (inclusive), if it was ever trimmed.
     #[must_use]
     pub fn trim_point(&self, color: Color) -> Option<SeqNum> {
         self.members.get(self.reader_of(OWN)).and_then(|member| member.replica.trim_point(color))
     }
 
-    /// Some tags of a color whose records are all trimmed.
+    /// A batch of the color's tags whose records are all trimmed.
     #[must_use]
     pub fn spent_tags(&self, color: Color) -> Option<SpentTags> {
         self.members.get(self.reader_of(OWN)).map(|member| member.replica.spent_tags(color))
     }
 
-    /// How the colors grow, for their retentions.
+    /// The growth of colors, for retention.
     #[must_use]
     pub fn growth(&self) -> &Growth {
         &self.growth
     }
 
-    /// The same, to say what is of interest.
+    /// The growth of colors, for setting counters and thresholds.
     pub fn growth_mut(&mut self) -> &mut Growth {
         &mut self.growth
     }
 
-    /// How many appends were numbered since the start.
+    /// Number of appends that were numbered since the process started.
     #[must_use]
     pub fn appends(&self) -> u64 {
         self.appends

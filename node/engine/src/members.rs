@@ -13,7 +13,7 @@ use flexlog_replica::{Damage, Fetch, FetchId, Input, Output, Persist, Refusing, 
 use crate::counts::Fences;
 use crate::position::PositionCores;
 use crate::scrub::Scrub;
-use crate::space::Told;
+use crate::space::SpaceWarning;
 use crate::{Engine, MAX_SEARCHES, Message, OWN};
 
 /// How long a learner holds copied records while its store frees space, in microseconds.
@@ -107,7 +107,7 @@ pub struct Member<S> {
     /// The last copy was refused for lack of space.
     copy_refused: bool,
     /// Rate limiting of the low-space warning.
-    pub(crate) told: Told,
+    pub(crate) space_warning: SpaceWarning,
     /// The store has background work in flight.
     pub(crate) working: bool,
     pub(crate) failed: Option<String>,
@@ -138,7 +138,7 @@ impl<S: LogStore> Member<S> {
             checkpoint_blocked: false,
             held_copy: None,
             copy_refused: false,
-            told: Told::default(),
+            space_warning: SpaceWarning::default(),
             working: false,
             failed: None,
             scrub: Scrub::default(),
@@ -226,7 +226,7 @@ impl<S: LogStore> Member<S> {
     }
 
     /// The time at which the held batch of copied records is released at the latest.
-    pub(crate) fn copy_at(&self) -> Option<Time> {
+    pub(crate) fn copy_deadline(&self) -> Option<Time> {
         self.held_copy.as_ref().map(|(until, _)| *until)
     }
 }
@@ -259,12 +259,12 @@ impl<S: LogStore> Engine<S> {
             scrub_ended_secs: member.scrub.ended.map_or(0, |ended| self.now.0.saturating_sub(ended.0) / 1_000_000),
             left_bytes: left.bytes,
             full: shortage.as_ref().is_some_and(|shortage| shortage.full),
-            shortage: shortage.map(|shortage| shortage.says).unwrap_or_default(),
+            shortage: shortage.map(|shortage| shortage.message).unwrap_or_default(),
         }
     }
 
     /// Reports to the replicas the damage that was found when their stores were opened.
-    pub(crate) fn tell_damage(&mut self) {
+    pub(crate) fn report_damage(&mut self) {
         for (index, member) in self.members.iter_mut().enumerate() {
             let since = member.replica.newest_fetch();
             let report = |damage| Message::Member(index, Input::Damaged { damage, since });
@@ -294,7 +294,7 @@ impl<S: LogStore> Engine<S> {
     }
 
     /// Releases held copies whose store has space now, or whose deadline has passed.
-    pub(crate) fn copy_on(&mut self, now: Time) {
+    pub(crate) fn release_copies(&mut self, now: Time) {
         for index in 0..self.members.len() {
             let member = &mut self.members[index];
             let has_room = !member.store.is_short_of_space();
@@ -305,7 +305,7 @@ impl<S: LogStore> Engine<S> {
         }
     }
 
-    pub(crate) fn want_work(&mut self, now: Time) {
+    pub(crate) fn schedule_background_work(&mut self, now: Time) {
         for index in 0..self.members.len() {
             let member = &mut self.members[index];
             if member.working || member.failed.is_some() {
@@ -419,17 +419,21 @@ impl<S: LogStore> Engine<S> {
             (Err(StoreError::Full { .. }), Persist::Stage(append)) => {
                 // The store may have less space than it assumed before the attempt.
                 let room = member.store.room().min(Room::Soon);
-                self.tell_room(room);
+                self.announce_space(room);
                 self.refuse(index, append);
             }
             (Err(error @ StoreError::Full { .. }), Persist::Copy { .. }) => {
                 if !mem::replace(&mut member.copy_refused, true) {
-                    tracing::warn!(replica = %member.id, %error, "no space for records copied from another replica; trim colors or add space");
+                    tracing::warn!(
+                        replica = %member.id, %error, "no space for records copied from another replica; trim colors or add space"
+                    );
                 }
                 self.queue.push_back(Message::Member(index, Input::CopyRefused));
             }
             (Err(error @ StoreError::Full { .. }), Persist::Repair { color, number, .. }) => {
-                tracing::warn!(store = member.path, %color, %number, %error, "no space to repair a damaged record; trim colors or add space");
+                tracing::warn!(
+                    store = member.path, %color, %number, %error, "no space to repair a damaged record; trim colors or add space"
+                );
             }
             // The space reserved for checkpoints is used up. The next attempt may succeed after a trim.
             (Err(error @ StoreError::Full { .. }), Persist::Checkpoint { .. }) => {
@@ -543,7 +547,7 @@ impl<S: LogStore> Engine<S> {
         }
     }
 
-    pub(crate) fn want_checkpoints(&mut self) {
+    pub(crate) fn request_checkpoints(&mut self) {
         for (index, member) in self.members.iter_mut().enumerate() {
             // Wait until the previous checkpoint is durable: only then does the store know whether it needs another.
             let idle = member.fence.is_none() && !member.checkpoint_blocked && member.failed.is_none();

@@ -124,11 +124,15 @@ impl<S: LogStore> Engine<S> {
                 Output::Staged { to, report } => self.report_staged(to, report),
                 Output::Damaged(damage) => {
                     self.members[index].damaged += 1;
-                    tracing::warn!(replica = %from, why = damage.why, "found a damaged record; fetching it from another replica");
+                    tracing::warn!(
+                        replica = %from, why = damage.why, "found a damaged record; fetching it from another replica"
+                    );
                 }
                 Output::Lost(damage) => {
                     self.members[index].lost += 1;
-                    tracing::error!(replica = %from, why = damage.why, "no replica has an intact copy of this record; restore it from a backup");
+                    tracing::error!(
+                        replica = %from, why = damage.why, "no replica has an intact copy of this record; restore it from a backup"
+                    );
                 }
                 Output::Stopped(why) => {
                     tracing::error!(replica = %from, why, "a replica stopped");

@@ -50,7 +50,7 @@ impl<S: LogStore> Member<S> {
 
     /// When the next scrub read is due. Scrubbing waits until the replica has a leader, because it does not know all
     /// its colors before, and pauses while the replica's repair queue is full.
-    pub(crate) fn scrub_at(&self) -> Option<Time> {
+    pub(crate) fn scrub_deadline(&self) -> Option<Time> {
         let is_idle = self.scrub.rate > 0 && !self.scrub.reading && self.failed.is_none();
         (is_idle && self.replica.is_led() && !self.replica.has_much_to_repair()).then_some(self.scrub.due)
     }
@@ -90,7 +90,7 @@ impl<S: LogStore> Engine<S> {
         for index in 0..self.members.len() {
             let mut budget = CHUNK_BYTES as u64;
             while budget > 0
-                && self.members[index].scrub_at().is_some_and(|due| due <= now || budget < CHUNK_BYTES as u64)
+                && self.members[index].scrub_deadline().is_some_and(|due| due <= now || budget < CHUNK_BYTES as u64)
             {
                 let member = &mut self.members[index];
                 let Some((color, from)) = member.next_scrub(now) else {

@@ -15,19 +15,19 @@ pub(crate) struct Shortage {
     /// The store refuses appends.
     pub(crate) full: bool,
     /// The problem and its remedy, for the operator.
-    pub(crate) says: String,
+    pub(crate) message: String,
 }
 
 /// When a member's space was last checked, and the time of the last warning with whether the store was full then.
 #[derive(Clone, Copy, Default, Debug)]
-pub(crate) struct Told {
+pub(crate) struct SpaceWarning {
     checked_at: Time,
     last_logged: Option<(Time, bool)>,
 }
 
-impl Told {
+impl SpaceWarning {
     /// Makes the next check due at once, so that the operator learns immediately that appends are refused.
-    pub(crate) fn is_due(&mut self) {
+    pub(crate) fn make_due(&mut self) {
         self.checked_at = Time::default();
     }
 }
@@ -67,14 +67,14 @@ impl Remaining {
 
 /// The warning for a store that is full or nearly full.
 pub(crate) fn shortage(usage: &Usage, remaining: Remaining) -> Option<Shortage> {
-    const ADVICE: &str = "Trim colors (`flexlog trim COLOR N`), or start it with a larger area (`--area-limit`, or `area_limit` \
-                        in the cluster's file)";
+    const ADVICE: &str = "Trim colors (`flexlog trim COLOR N`), or start it with a larger area (`--area-limit`, or \
+         `area_limit` in the cluster's file)";
     let full = usage.room == Room::None;
     let state = match full {
         true => "it refuses appends".to_owned(),
         false => format!("it takes about {} MiB more", remaining.bytes >> 20),
     };
-    let says = match (&usage.ssd_refusal, usage.ssd_room) {
+    let message = match (&usage.ssd_refusal, usage.ssd_room) {
         (Some(why), _) => format!("{state}, since no records can move to SSD files: {why}"),
         _ if !full && !remaining.is_low(usage) => return None,
         (None, Some(_)) => {
@@ -85,7 +85,7 @@ pub(crate) fn shortage(usage: &Usage, remaining: Remaining) -> Option<Shortage> 
         }
         (None, None) => format!("{state}. {ADVICE}, or with SSD files"),
     };
-    Some(Shortage { full, says })
+    Some(Shortage { full, message })
 }
 
 impl<S: LogStore> Engine<S> {
@@ -105,23 +105,23 @@ impl<S: LogStore> Engine<S> {
     }
 
     /// Periodically logs a warning for each store that is full or nearly full.
-    pub(crate) fn watch_room(&mut self, now: Time) {
+    pub(crate) fn check_space(&mut self, now: Time) {
         for index in 0..self.members.len() {
-            let warning = self.members[index].told;
+            let warning = self.members[index].space_warning;
             if now < warning.checked_at.after(CHECK_INTERVAL_MICROS) || self.members[index].failed.is_some() {
                 continue;
             }
             let (_, shortage) = self.shortage(index);
             let member = &mut self.members[index];
-            member.told.checked_at = now;
-            let Some(Shortage { full, says }) = shortage else { continue };
+            member.space_warning.checked_at = now;
+            let Some(Shortage { full, message }) = shortage else { continue };
             if warning
                 .last_logged
                 .is_none_or(|(when, was_full)| (full && !was_full) || now >= when.after(REPEAT_INTERVAL_MICROS))
             {
-                member.told.last_logged = Some((now, full));
+                member.space_warning.last_logged = Some((now, full));
                 let state = if full { "full" } else { "nearly full" };
-                tracing::warn!(replica = %member.id, "its storage is {state}: {says}");
+                tracing::warn!(replica = %member.id, "its storage is {state}: {message}");
             }
         }
     }

@@ -313,7 +313,9 @@ proptest! {
                 Event::Pause(n) => group.processes[n].1 = false,
                 Event::Resume(n) => group.processes[n].1 = true,
                 Event::Unreachable(unreachable) => group.unreachable = unreachable,
-                Event::Notify(n) if group.processes[n].1 && !group.unreachable => group.deliver(n, Input::Told(group.holder.clone())),
+                Event::Notify(n) if group.processes[n].1 && !group.unreachable => {
+                    group.deliver(n, Input::Told(group.holder.clone()));
+                }
                 Event::Again(n) if group.processes[n].1 => group.deliver(n, Input::Again),
                 Event::Notify(_) | Event::Again(_) => {}
             }
