@@ -212,7 +212,7 @@ fn a_running_cluster_moves_over_and_changes_its_voters() {
     outcome(cluster.command(&["metadata", "apply"]), "").unwrap();
     assert_eq!(cluster.voters(), ["leaf", "replica-1", "replica-2"]);
     cluster.append("three");
-    assert!(!cluster.said("leaf").contains("not followed"), "{}", cluster.said("leaf"));
+    assert!(!cluster.said("leaf").contains("cannot watch the metadata"), "{}", cluster.said("leaf"));
 
     cluster.edit(|_| with_standby);
     cluster.start(&["leaf-standby-1"]);

@@ -114,7 +114,7 @@ fn a_folder_grows_whole_or_not_at_all_and_never_shrinks() {
     assert_eq!(server.run(&["read", "root"]), "root\nroot\n");
     server.terminate();
     let said = up(folder.path(), &["--shards", "1"]).err().unwrap();
-    assert!(said.contains("has 2 shards") && said.contains("leave --shards"), "{said}");
+    assert!(said.contains("has 2 shards") && said.contains("omit --shards"), "{said}");
     assert_eq!(up(folder.path(), &[]).unwrap().run(&["read", "shard-2"]), "shard-2\n");
 }
 

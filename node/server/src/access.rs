@@ -1,7 +1,7 @@
-//! Rights: what all threads of a process share of them. `server/access.rs` enforces them.
+//! Access control state shared by all threads of a process; `server/access.rs` enforces it.
 //!
-//! [`Access`] holds the newest policy that the process has seen, and goes on with it while the metadata is away. What a policy
-//! means for a request is decided in `caller.rs` and `buckets.rs`, which have no clock and do no I/O.
+//! [`Access`] holds the newest policy that the process has seen, and keeps using it while the metadata is unreachable.
+//! The decisions for a request are made in `caller.rs` and `buckets.rs`, which have no clock and do no I/O.
 
 pub mod audit;
 pub(crate) mod buckets;
@@ -24,29 +24,29 @@ use flexlog_tree_config::{Event, Metadata, Value};
 use tokio::sync::watch;
 
 use self::audit::Audit;
-use self::buckets::{Buckets, Cost, Turn, over_limit};
+use self::buckets::{Buckets, Cost, RateDecision, over_limit};
 use self::caller::{Action, Caller, Credential};
 use self::secret::NodeKey;
 use crate::error::StartError;
 use crate::logging;
 use crate::server;
 
-/// How long to wait before a watch that ended is begun again.
+/// Delay before a metadata watch that ended is restarted.
 const RETRY_AFTER: Duration = Duration::from_millis(200);
 
-/// What a process knows of its rights before it has read the metadata.
+/// The access control settings that a process has before it reads the metadata.
 pub(crate) struct Setup {
     /// The name of the process.
     pub(crate) name: String,
-    /// Its folder.
+    /// The process's data folder.
     pub(crate) folder: PathBuf,
     pub(crate) key: NodeKey,
     pub(crate) mode: Option<AccessMode>,
-    /// How the operator gives a mode, for messages.
+    /// How the operator sets the access mode, for use in messages.
     pub(crate) option: exposure::ModeOption,
 }
 
-/// See the module.
+/// The policy, rate limiters, node key and audit log of a process.
 pub struct Access {
     is_on: AtomicBool,
     policy: watch::Sender<Arc<Policy>>,
@@ -56,11 +56,11 @@ pub struct Access {
     pub(crate) audit: Audit,
     mode: Option<AccessMode>,
     option: exposure::ModeOption,
-    /// Addresses beyond loopback that nothing but rights guards.
+    /// Non-loopback addresses that only rights protect.
     exposed: Mutex<Vec<String>>,
 }
 
-/// Nothing panics between two changes that belong together.
+/// Ignores poisoning: no code panics between two updates that belong together.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -71,20 +71,22 @@ pub fn unix_now() -> u64 {
 }
 
 impl Access {
-    /// Reads the policy, and turns rights on where the setup wants that.
+    /// Reads the policy, and turns rights on if the setup requires them.
     pub(crate) async fn open(setup: &Setup, metadata: &dyn Metadata) -> Result<Arc<Self>, StartError> {
-        let (audit, mut policy) = (Audit::new(&setup.folder, &setup.name), access::policy(metadata).await?);
-        // Metadata that was rebuilt, or is an earlier copy, must not open the cluster.
+        let audit = Audit::new(&setup.folder, &setup.name);
+        let mut policy = access::policy(metadata).await?;
+        // Rebuilt metadata, or an older copy of it, must not leave the cluster unprotected.
         let is_lost = policy.version == 0 && audit.exists();
         if !policy.is_on && (is_lost || setup.mode == Some(AccessMode::Rights)) {
             setup.key.create().map_err(StartError::Access)?;
             let enable = Change::Enable { token: None, keep_open: false };
             let changed = access::change(metadata, &enable, unix_now()).await?;
             policy = changed.map_err(|error| StartError::Access(error.to_string()))?;
-            audit.changed(&audit::Who::node(), &enable);
+            audit.changed(&audit::Requester::node(), &enable);
         }
         if policy.is_on && policy.tokens.is_empty() {
-            let (lost, key) = (if is_lost { ", as before the metadata was lost" } else { "" }, &setup.key);
+            let lost = if is_lost { ", as before the metadata was lost" } else { "" };
+            let key = &setup.key;
             logging::warn!(
                 "rights are on{lost}, and there is no token: `flexlog token create admin --token-file {key}`"
             );
@@ -100,7 +102,7 @@ impl Access {
             option: setup.option.clone(),
             exposed: Mutex::default(),
         };
-        access.take(policy);
+        access.install(policy);
         Ok(Arc::new(access))
     }
 
@@ -114,15 +116,15 @@ impl Access {
         Arc::clone(&self.policy.borrow())
     }
 
-    /// Tells of every later policy.
+    /// Subscribes to policy changes.
     pub(crate) fn changes(&self) -> watch::Receiver<Arc<Policy>> {
         self.policy.subscribe()
     }
 
-    /// Goes by `policy` from now on, unless a later one is known.
-    pub(crate) fn take(&self, policy: Policy) {
+    /// Installs `policy`, unless a newer one is installed.
+    pub(crate) fn install(&self, policy: Policy) {
         if policy.is_on && !self.is_on() {
-            // The key is the way back in, and the audit log's folder shows a later start that there were rights.
+            // The node key lets the operator regain access. The audit folder tells later starts that rights were on.
             self.key.create().and_then(|()| self.audit.create()).unwrap_or_else(|why| logging::error!("{why}"));
         }
         self.policy.send_if_modified(|known| {
@@ -136,12 +138,12 @@ impl Access {
         });
     }
 
-    /// Asks the limits of a principal, and of a color if there is one, for a turn.
-    pub(crate) fn turn(&self, principal: &str, color: Option<&str>, cost: Cost) -> Turn {
-        lock(&self.buckets).turn(self.started.elapsed(), principal, color, cost)
+    /// Charges a request to the rate limits of a principal, and of a color if one is given.
+    pub(crate) fn acquire(&self, principal: &str, color: Option<&str>, cost: Cost) -> RateDecision {
+        lock(&self.buckets).acquire(self.started.elapsed(), principal, color, cost)
     }
 
-    /// Who has shown this token to the HTTP port.
+    /// Identifies the caller that presented this bearer token to the HTTP port.
     pub(crate) fn bearer(&self, token: Option<&[u8]>) -> Caller {
         let credential = match token {
             None => Credential::Nothing,
@@ -151,23 +153,25 @@ impl Access {
         Caller::new(&self.policy(), &credential, unix_now())
     }
 
-    /// Why an append of this token to this color would have to wait long, if so. Takes nothing.
+    /// The refusal for an append with this token to this color, if rate limits would delay it for too long. Charges
+    /// nothing.
     pub(crate) fn append_delay(&self, token: Option<&[u8]>, color: &str) -> Option<refusal::Refusal> {
         let caller = (self.is_on() && !self.policy().limits.is_empty()).then(|| self.bearer(token))?;
-        let (color, least) = (access::composed(color), Cost { records: 1, bytes: 1 });
-        match lock(&self.buckets).peek(self.started.elapsed(), &caller.principal, Some(&color), least) {
-            Turn::Later(subject) if caller.may(Action::Append, &color) && !caller.is_node() => {
+        let color = access::composed(color);
+        let min_cost = Cost { records: 1, bytes: 1 };
+        match lock(&self.buckets).peek(self.started.elapsed(), &caller.principal, Some(&color), min_cost) {
+            RateDecision::Later(subject) if caller.may(Action::Append, &color) && !caller.is_node() => {
                 Some(over_limit(&subject))
             }
             _ => None,
         }
     }
 
-    /// Follows the policy for as long as the process runs. That the metadata is away is logged by others.
+    /// Watches the policy for the lifetime of the process. Other tasks log that the metadata is unreachable.
     pub(crate) async fn follow(self: Arc<Self>, metadata: Arc<dyn Metadata>) {
         loop {
             let Err(error) = self.watch(&*metadata).await;
-            logging::debug!(%error, "the rights are not followed: going on with those that are known, and trying again");
+            logging::debug!(%error, "cannot watch the access policy; using the last known one and retrying");
             tokio::time::sleep(RETRY_AFTER).await;
         }
     }
@@ -175,11 +179,11 @@ impl Access {
     async fn watch(&self, metadata: &dyn Metadata) -> Result<Infallible, OperationError> {
         let mut watch = metadata.watch(server::revision(metadata).await?).await?;
         loop {
-            self.take(access::policy(metadata).await?);
+            self.install(access::policy(metadata).await?);
             while let Event::Changes(changes) = watch.next().await? {
                 for change in &changes.changes {
                     if let Some(Value::Access(policy)) = &change.value {
-                        self.take(policy.clone());
+                        self.install(policy.clone());
                     }
                 }
             }

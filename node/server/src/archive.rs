@@ -1,4 +1,4 @@
-//! A replica's archive: where in a bucket or folder its objects are, and the thread that moves SSD files there.
+//! A replica's archive: the location of its objects in a bucket or folder, and the thread that uploads SSD files.
 
 use std::io::{self, Read};
 use std::ops::Range;
@@ -15,12 +15,13 @@ use crate::error::StartError;
 use crate::logging;
 use crate::options::{Options, SsdPlace};
 
-/// The pause between two rounds. It doubles after each that fails, up to the longest: each may upload a file in vain.
+/// The pause between two rounds. It doubles after each failed round, up to the maximum, because each failure may waste
+/// an upload.
 const PAUSE: Duration = Duration::from_secs(1);
-const LONGEST_PAUSE: Duration = Duration::from_secs(30);
-/// After this time the log says again what is wrong.
-const SAY_AGAIN: Duration = Duration::from_secs(600);
-/// A reader that waits holds a thread which also reads local files, and its client can ask another replica.
+const MAX_PAUSE: Duration = Duration::from_secs(30);
+/// Interval between repeats of the same warning.
+const WARN_EVERY: Duration = Duration::from_secs(600);
+/// Short, because a blocked read occupies a thread that also reads local files, and the client can ask another replica.
 const TIMEOUT: Duration = Duration::from_secs(4);
 const ATTEMPTS: u32 = 2;
 
@@ -28,26 +29,29 @@ const ATTEMPTS: u32 = 2;
 pub struct Archives(Objects);
 
 impl Archives {
-    /// Sends nothing: an archive that is away keeps nothing from starting.
+    /// Sends no request, so an unreachable archive does not prevent a start.
     pub fn open(address: &str) -> Result<Self, Error> {
         let settings = Settings { timeout: TIMEOUT, attempts: ATTEMPTS, ..Settings::from_env() };
         Objects::open_with(&Location::parse(address)?, &settings).map(Self)
     }
 
-    /// The one that `options` name.
+    /// Opens the archive that `options` name, if any.
     pub(crate) fn of(options: &Options) -> Result<Option<Self>, StartError> {
         let Some(address) = &options.archive else { return Ok(None) };
         if options.ssd == SsdPlace::Nowhere {
             let why =
-                "only SSD files move to an archive, and there are to be none: leave out `--ssd none` or `--archive`";
+                "only SSD files move to an archive, and they are turned off: leave out `--ssd none` or `--archive`";
             return Err(StartError::Archive(why.to_owned()));
         }
         Self::open(address).map(Some).map_err(|error| StartError::Archive(format!("the archive: {error}")))
     }
 
-    /// The part that is one store's.
+    /// The part of the archive that belongs to one store.
     pub fn of_store(&self, Owner { cluster, replica }: Owner, store: StoreId) -> Arc<dyn Archive> {
-        Arc::new(OfStore { objects: self.0.clone(), prefix: format!("{}/replica-{replica}/{}/", cluster.0, store.0) })
+        Arc::new(StoreArchive {
+            objects: self.0.clone(),
+            prefix: format!("{}/replica-{replica}/{}/", cluster.0, store.0),
+        })
     }
 
     pub(crate) fn archiving(&self, options: &Options, owner: Owner, store: StoreId) -> Archiving {
@@ -56,18 +60,18 @@ impl Archives {
 }
 
 #[derive(Debug)]
-struct OfStore {
+struct StoreArchive {
     objects: Objects,
     prefix: String,
 }
 
-impl OfStore {
+impl StoreArchive {
     fn key(&self, name: &str) -> String {
         format!("{}{name}", self.prefix)
     }
 }
 
-impl Archive for OfStore {
+impl Archive for StoreArchive {
     fn put(&self, name: &str, from: &mut dyn Read) -> io::Result<()> {
         Ok(self.objects.put_from(&self.key(name), from).map(drop)?)
     }
@@ -90,23 +94,24 @@ impl Archive for OfStore {
     }
 }
 
-/// Starts the thread of a replica's archiver. It ends after the store does; nobody waits for that, since it may be waiting for
-/// the archive, and changes the folder no more.
+/// Starts a replica's archiver thread. It ends after the store is closed and is not joined: it may be blocked on the
+/// archive, and no longer changes the folder.
 pub(crate) fn start(replica: ReplicaId, archiver: Archiver) -> Result<(), StartError> {
     let started = thread::Builder::new().name(format!("archive-{replica}")).spawn(move || run(replica, archiver));
     started.map(drop).map_err(|error| StartError::Thread(format!("the archive of replica {replica}: {error}")))
 }
 
 fn run(replica: ReplicaId, mut archiver: Archiver) {
-    let (mut pause, mut said) = (PAUSE, None::<Instant>);
+    let mut pause = PAUSE;
+    let mut last_warned = None::<Instant>;
     while !archiver.is_stopped() {
-        pause = if archiver.round() { PAUSE } else { (pause * 2).min(LONGEST_PAUSE) };
+        pause = if archiver.round() { PAUSE } else { (pause * 2).min(MAX_PAUSE) };
         match archiver.warning() {
-            Some(warning) if said.is_none_or(|said| said.elapsed() >= SAY_AGAIN) => {
+            Some(warning) if last_warned.is_none_or(|last_warned| last_warned.elapsed() >= WARN_EVERY) => {
                 logging::warn!(%replica, "its archive: {warning}");
-                said = Some(Instant::now());
+                last_warned = Some(Instant::now());
             }
-            None if said.take().is_some() => logging::warn!(%replica, "its archive works again"),
+            None if last_warned.take().is_some() => logging::warn!(%replica, "its archive works again"),
             _ => {}
         }
         thread::sleep(pause);

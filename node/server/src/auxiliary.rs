@@ -1,18 +1,19 @@
-//! Small values that clients keep beside records, in this process's memory: the state of a view as of a record, for one.
+//! An in-memory cache of auxiliary data: small values that clients attach to records, such as the state of a
+//! materialized view as of that record.
 //!
-//! Nothing follows from a value's being there or not. What was kept goes when room is needed and with the process, and no
-//! other process knows of it; a client that finds none makes it anew from the log. So it needs no care where a color is trimmed:
-//! what is kept beside a number that was trimmed before is not given any more, and goes by itself once room is needed.
+//! No guarantee depends on the presence of a value. Values are evicted under memory pressure, lost with the process and
+//! unknown to other processes; a client that finds none recomputes it from the log. Trims therefore need no special
+//! handling: the value of a trimmed record is no longer returned, and is evicted eventually.
 
 use bytes::Bytes;
 use flexlog_protocol::{Color, SeqNum};
 use quick_cache::Weighter;
 use quick_cache::unsync::Cache;
 
-/// What a value costs beside its bytes.
+/// Bytes charged for each value in addition to its length.
 const OVERHEAD: u64 = 96;
-/// The size of a value that the number of places is reckoned by.
-const USUAL_BYTES: u64 = 256;
+/// The typical size of a value, for estimating the number of entries.
+const TYPICAL_BYTES: u64 = 256;
 
 #[derive(Clone, Debug)]
 struct Weight;
@@ -23,20 +24,20 @@ impl Weighter<(Color, SeqNum), Bytes> for Weight {
     }
 }
 
-/// See the module.
+/// A bounded cache of auxiliary values, by color and number.
 pub(crate) struct Auxiliary(Option<Cache<(Color, SeqNum), Bytes, Weight>>);
 
 impl Auxiliary {
-    /// Room for so many bytes, what surrounds the values included; none is kept with 0.
+    /// A cache of `bytes` bytes, including overhead; 0 turns it off.
     pub(crate) fn new(bytes: u64) -> Self {
-        let places = (bytes / USUAL_BYTES).clamp(16, 1 << 20) as usize;
-        Self((bytes > 0).then(|| Cache::with_weighter(places, bytes, Weight)))
+        let entries = (bytes / TYPICAL_BYTES).clamp(16, 1 << 20) as usize;
+        Self((bytes > 0).then(|| Cache::with_weighter(entries, bytes, Weight)))
     }
 
-    /// Puts `set` beside a number, where there is something to put. Returns what is there from then on.
+    /// Stores `set` for a record, if it is given, and returns the record's current value.
     ///
-    /// `trimmed` is the color's trim point: beside what is gone nothing is kept.
-    pub(crate) fn ask(
+    /// `trimmed` is the color's trim point: nothing is kept for trimmed records.
+    pub(crate) fn get_or_set(
         &mut self,
         color: Color,
         number: SeqNum,
@@ -49,7 +50,7 @@ impl Auxiliary {
             return None;
         }
         if let Some(value) = set {
-            // The bytes are a part of the message that brought them, and would keep all of that.
+            // Copy, because the value is a slice of the request's buffer and would keep all of it alive.
             cache.insert((color, number), Bytes::copy_from_slice(&value));
         }
         cache.get(&(color, number)).cloned()
@@ -72,33 +73,36 @@ mod tests {
     }
 
     #[test]
-    fn the_last_value_is_there_beside_its_own_number_alone() {
-        let mut kept = Auxiliary::new(1 << 20);
-        assert_eq!(kept.ask(RED, n(1), None, None), None);
-        assert_eq!(kept.ask(RED, n(1), value(1), None), value(1));
-        assert_eq!(kept.ask(RED, n(1), value(2), None), value(2));
-        assert_eq!(kept.ask(RED, n(1), None, None), value(2));
-        assert_eq!((kept.ask(RED, n(2), None, None), kept.ask(Color(2), n(1), None, None)), (None, None));
-        assert_eq!(kept.ask(RED, n(1), Some(Bytes::new()), None), Some(Bytes::new()), "empty is a value");
+    fn each_record_has_its_own_latest_value() {
+        let mut cache = Auxiliary::new(1 << 20);
+        assert_eq!(cache.get_or_set(RED, n(1), None, None), None);
+        assert_eq!(cache.get_or_set(RED, n(1), value(1), None), value(1));
+        assert_eq!(cache.get_or_set(RED, n(1), value(2), None), value(2));
+        assert_eq!(cache.get_or_set(RED, n(1), None, None), value(2));
+        assert_eq!(
+            (cache.get_or_set(RED, n(2), None, None), cache.get_or_set(Color(2), n(1), None, None)),
+            (None, None)
+        );
+        assert_eq!(cache.get_or_set(RED, n(1), Some(Bytes::new()), None), Some(Bytes::new()), "empty is a value");
     }
 
     #[test]
-    fn beside_what_is_trimmed_there_is_nothing() {
-        let mut kept = Auxiliary::new(1 << 20);
-        kept.ask(RED, n(1), value(1), None);
-        kept.ask(RED, n(2), value(2), None);
-        assert_eq!(kept.ask(RED, n(1), None, Some(n(1))), None);
-        assert_eq!(kept.ask(RED, n(1), value(1), Some(n(1))), None);
-        assert_eq!(kept.ask(RED, n(2), None, Some(n(1))), value(2));
+    fn trimmed_records_have_no_value() {
+        let mut cache = Auxiliary::new(1 << 20);
+        cache.get_or_set(RED, n(1), value(1), None);
+        cache.get_or_set(RED, n(2), value(2), None);
+        assert_eq!(cache.get_or_set(RED, n(1), None, Some(n(1))), None);
+        assert_eq!(cache.get_or_set(RED, n(1), value(1), Some(n(1))), None);
+        assert_eq!(cache.get_or_set(RED, n(2), None, Some(n(1))), value(2));
     }
 
     #[test]
-    fn it_holds_no_more_than_it_may() {
-        let most = 64 << 10;
-        let mut kept = Auxiliary::new(most);
-        (0..1000).for_each(|at| _ = kept.ask(RED, n(at), value(1), None));
-        let left = (0..1000).filter(|at| kept.ask(RED, n(*at), None, None).is_some()).count() as u64;
-        assert!(left > 0 && left * (1000 + OVERHEAD) <= most, "{left}");
-        assert_eq!(Auxiliary::new(0).ask(RED, n(1), value(1), None), None);
+    fn the_cache_stays_within_its_capacity() {
+        let capacity = 64 << 10;
+        let mut cache = Auxiliary::new(capacity);
+        (0..1000).for_each(|at| _ = cache.get_or_set(RED, n(at), value(1), None));
+        let left = (0..1000).filter(|at| cache.get_or_set(RED, n(*at), None, None).is_some()).count() as u64;
+        assert!(left > 0 && left * (1000 + OVERHEAD) <= capacity, "{left}");
+        assert_eq!(Auxiliary::new(0).get_or_set(RED, n(1), value(1), None), None);
     }
 }

@@ -1,8 +1,10 @@
-//! A cluster in one process: what is in a folder, served by a thread for each shard.
+//! The single-process cluster: all shards of one data folder, each served by its own thread. It is what `flexlog up`
+//! runs, and what a program embeds with [`Embedded`]. (It is unrelated to the embedded metadata store of
+//! `flexlog_tree_config`.)
 //!
-//! The folder is opened first (`embedded/folder.rs`). Then each shard's thread claims its position, which takes a fresh epoch,
-//! seals the members and recovers the shard. Only then is anything served. The first shard is on the calling thread, with the
-//! root and the listener; `server/siblings.rs` says how the threads work together.
+//! The folder is opened first (`embedded/folder.rs`). Then each shard's thread claims its position, which takes a fresh
+//! epoch, seals the members and recovers the shard. Only then are clients served. The first shard runs on the calling
+//! thread, with the root and the listener; `server/siblings.rs` describes how the threads cooperate.
 
 mod folder;
 mod security;
@@ -40,46 +42,46 @@ use crate::stores::{self, Stores};
 use crate::threads::Threads;
 use crate::transport::Transport;
 
-/// The replicas of each shard of a new cluster unless told otherwise.
+/// The default number of replicas of each shard in a new cluster.
 pub const DEFAULT_REPLICAS: u32 = 3;
-/// The most shards that [`suitable_shards`] gives: a cluster can grow, but never shrink.
+/// The most shards that [`suitable_shards`] suggests, because a cluster can grow but never shrink.
 const MAX_SUITABLE_SHARDS: u64 = 8;
 
-/// A cluster that serves.
+/// The addresses and properties of a cluster that has started serving.
 #[derive(Clone, Debug)]
 pub struct Ready {
-    /// Where it listens, if it does.
+    /// The address that it listens on, if any.
     pub address: Option<SocketAddr>,
-    /// Connects to it within the process.
+    /// A connector for clients in the same process.
     pub connector: Connector,
-    /// What the replicas' devices are and promise.
+    /// A description of each replica's device and its durability guarantee.
     pub devices: Vec<String>,
-    /// How many shards it has.
+    /// The number of shards.
     pub shards: u32,
 }
 
-/// How many shards suit this machine, for [`Options::shards`]: half its cores, at most 8, and no more than the file system has
-/// room for when all areas are full. `None` where the folder has a cluster already.
+/// The suggested [`Options::shards`] for this machine: half its cores, at most 8, and no more than fit on the file
+/// system when all areas are full, but at least 1. `None` if the folder already holds a cluster.
 #[must_use]
 pub fn suitable_shards(options: &Options) -> Option<u32> {
     let cores = thread::available_parallelism().map_or(1, |cores| cores.get() as u64);
-    // The folder may be yet to be made.
-    let there = std::path::absolute(&options.directory).ok()?;
-    let free_bytes = there.ancestors().find(|path| path.exists()).and_then(stores::free_bytes);
+    // The folder may not exist yet.
+    let directory = std::path::absolute(&options.directory).ok()?;
+    let free_bytes = directory.ancestors().find(|path| path.exists()).and_then(stores::free_bytes);
     folder::is_new(&options.directory).then(|| shards_for(options, cores, free_bytes))
 }
 
 fn shards_for(options: &Options, cores: u64, free_bytes: Option<u64>) -> u32 {
     let shard_bytes = options.area_limit.saturating_mul(options.replicas.unwrap_or(DEFAULT_REPLICAS).into());
-    let room = free_bytes.and_then(|free| free.checked_div(shard_bytes)).unwrap_or(u64::MAX);
-    // The other half is for clients, the kernel's part of the network, and the threads that write and read files.
-    (cores / 2).min(room).clamp(1, MAX_SUITABLE_SHARDS) as u32
+    let max_by_space = free_bytes.and_then(|free| free.checked_div(shard_bytes)).unwrap_or(u64::MAX);
+    // The other half is for clients, the kernel's network stack, and the threads that read and write files.
+    (cores / 2).min(max_by_space).clamp(1, MAX_SUITABLE_SHARDS) as u32
 }
 
-/// Runs a cluster until `stopped` is done. Calls `ready` once it serves.
+/// Runs a single-process cluster until `stopped` completes. Calls `ready` once it serves.
 ///
 /// # Errors
-/// [`StartError`], before `ready` was called; afterwards only where the thread of a shard fails.
+/// [`StartError`] if the start fails. After `ready` was called, only if a shard's thread fails.
 pub async fn run(
     options: Options,
     ready: impl FnOnce(Ready),
@@ -88,7 +90,7 @@ pub async fn run(
     run_secured(options, Security::default(), ready, stopped).await
 }
 
-/// As [`run`], with the rights and the transport that `security` says.
+/// Like [`run`], with the access mode and transport from `security`.
 #[doc(hidden)]
 pub async fn run_secured(
     options: Options,
@@ -96,9 +98,12 @@ pub async fn run_secured(
     ready: impl FnOnce(Ready),
     stopped: impl Future<Output = ()>,
 ) -> Result<(), StartError> {
-    let (mut rollback, mut threads) = (Rollback::default(), Threads::new(limits::MAX_LOCAL_SHARDS as usize));
-    let ((opened, further), (serves, first_ready)) = (oneshot::channel(), oneshot::channel());
-    let (has_served, mut supervised) = (Cell::new(false), Ok(()));
+    let mut rollback = Rollback::default();
+    let mut threads = Threads::new(limits::MAX_LOCAL_SHARDS as usize);
+    let (opened, further) = oneshot::channel();
+    let (serves, first_ready) = oneshot::channel();
+    let has_served = Cell::new(false);
+    let mut supervised = Ok(());
     let open = async {
         let start = security::Start::new(&security, &options);
         start.check()?;
@@ -113,12 +118,12 @@ pub async fn run_secured(
     let first_serves = |server: &Rc<Server>, address| {
         has_served.set(true);
         let (connector, listener) = in_process::listen(options.directory.display().to_string(), server.hello());
-        // A gateway in this process speaks for others.
+        // In-process clients get no rights of their own: a gateway in this process acts for other callers.
         spawn_local(Rc::clone(server).listen_in_process(listener, Credential::Nothing));
         spawn_local(security.transport.clone().watch_certificates());
         let _ = serves.send(Ready { address, connector, devices: server.devices(), shards: 1 });
     };
-    // The start waits for no other process, so only a failure cuts it short.
+    // The start waits for no other process, so only a failure interrupts it.
     let stopped = async {
         supervised = supervise(&options, &mut threads, further, first_ready, ready, stopped).await;
         threads.stop();
@@ -131,8 +136,8 @@ pub async fn run_secured(
     ended
 }
 
-/// Starts a thread for each of the `further` shards, calls `ready` when they and the first one serve, and waits until `stopped` is
-/// done or one of them fails.
+/// Starts a thread for each of the `further` shards, calls `ready` when all shards serve, and waits until `stopped`
+/// completes or a shard fails.
 async fn supervise(
     options: &Options,
     threads: &mut Threads<Vec<String>>,
@@ -141,14 +146,15 @@ async fn supervise(
     ready: impl FnOnce(Ready),
     stopped: impl Future<Output = ()>,
 ) -> Result<(), StartError> {
-    // A start that drops a sender says why itself, and drops this future.
+    // If the start fails it drops the sender, reports the error itself, and drops this future.
     let Ok(further) = further.await else { return std::future::pending().await };
-    let (count, mut devices) = (further.len() as u32, Vec::new());
+    let count = further.len() as u32;
+    let mut devices = Vec::new();
     for shard in further {
         let options = Options { listen: None, ..options.clone() };
-        threads.spawn(format!("shard-{}", shard.id), async move |life| {
-            let serves = |server: &Rc<Server>, _| life.ready(server.devices());
-            start::run(&options, &Transport::Tcp, async |_| shard.open().await, serves, life.stopped()).await
+        threads.spawn(format!("shard-{}", shard.id), async move |context| {
+            let serves = |server: &Rc<Server>, _| context.ready(server.devices());
+            start::run(&options, &Transport::Tcp, async |_| shard.open().await, serves, context.stopped()).await
         })?;
     }
     for _ in 0..count {
@@ -165,14 +171,14 @@ async fn supervise(
     }
 }
 
-/// A shard on its way to its thread.
+/// The resources of a shard, to be moved to its thread.
 struct Shard {
     id: ShardId,
     cluster: ClusterId,
     metadata: Arc<dyn Metadata>,
     access: Arc<Access>,
     stores: Stores,
-    /// `None` if it is the only one.
+    /// `None` if this is the only shard.
     siblings: Option<Siblings>,
 }
 
@@ -192,19 +198,22 @@ async fn shards(Folder { metadata, cluster, stores }: Folder, access: &Arc<Acces
 }
 
 impl Shard {
-    /// What its server starts from. To be run on its thread.
+    /// Reads the state that the shard's server starts from. Must run on the shard's thread.
     async fn open(self) -> Result<Opened, StartError> {
         let Self { id, cluster, metadata, access, stores, siblings } = self;
-        // Changes behind the revision are followed, so it is read first.
+        // Read the revision first: the watch delivers every change after it.
         let revision = server::revision(&*metadata).await.map_err(OperationError::Read)?;
-        let (tree, shard) = (operations::tree(&*metadata).await?, operations::shard(&*metadata, id).await?);
-        let is_whole = tree.replicas_of(id).all(|record| shard.view.members.contains(&record.replica));
-        let (uuid, detect_micros) = (Uuid::new_v4(), DEFAULT_DETECT_MS * 1000);
+        let tree = operations::tree(&*metadata).await?;
+        let shard = operations::shard(&*metadata, id).await?;
+        let is_view_complete = tree.replicas_of(id).all(|record| shard.view.members.contains(&record.replica));
+        let uuid = Uuid::new_v4();
+        let detect_micros = DEFAULT_DETECT_MS * 1000;
         let candidacy = Candidacy {
             position: shard.leaf,
             candidate: CandidateConfig { uuid, address: String::new(), is_first: true, is_alone: true, detect_micros },
-            // One process has them all: none is lost alone, but for one whose folder is gone. Then the view is to change.
-            replica_timeout: if is_whole { u64::MAX } else { limits::REPLICA_TIMEOUT_MICROS },
+            // Replicas in one process fail together, so they need no timeout, except to drop a replica whose folder was
+            // lost from the view.
+            replica_timeout: if is_view_complete { u64::MAX } else { limits::REPLICA_TIMEOUT_MICROS },
             linger_micros: 0,
         };
         Ok(Opened {
@@ -223,7 +232,8 @@ impl Shard {
     }
 }
 
-/// A cluster on a thread of its own, for programs that have it in their own process, and for tests.
+/// A single-process cluster on a background thread, for programs that embed the log and for tests. Dropping it stops
+/// the cluster.
 pub struct Embedded {
     ready: Ready,
     stop: Option<oneshot::Sender<()>>,
@@ -234,14 +244,14 @@ impl Embedded {
     /// Starts the cluster, and returns once it serves.
     ///
     /// # Errors
-    /// [`StartError`].
+    /// [`StartError`] if the options are invalid, or the folder, address or thread cannot be set up.
     pub fn start(options: Options) -> Result<Self, StartError> {
         let (stop, stopped) = oneshot::channel();
         let (announce, ready) = std::sync::mpsc::channel();
         let failed = |error: std::io::Error| StartError::Thread(error.to_string());
         let body = move || {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(failed)?;
-            // The caller waits for `Ready`; and an `Embedded` that was dropped has stopped too.
+            // Both results can be ignored: the caller waits for `Ready`, and dropping the `Embedded` also means stop.
             runtime.block_on(run(options, move |ready| _ = announce.send(ready), async { _ = stopped.await }))
         };
         let thread = thread::Builder::new().name("flexlog".to_owned()).spawn(body).map_err(failed)?;
@@ -254,13 +264,13 @@ impl Embedded {
         }
     }
 
-    /// What there is to know of a cluster that serves.
+    /// The cluster's address, connector and properties.
     #[must_use]
     pub fn ready(&self) -> &Ready {
         &self.ready
     }
 
-    /// Stops it, and waits until its files are closed.
+    /// Stops the cluster, and waits until its files are closed.
     pub fn stop(self) {
         drop(self);
     }
@@ -269,13 +279,13 @@ impl Embedded {
 impl Drop for Embedded {
     fn drop(&mut self) {
         if let Some(stop) = self.stop.take() {
-            // It may have ended by itself.
+            // The cluster may have stopped already.
             let _ = stop.send(());
         }
         if let Some(thread) = self.thread.take()
             && let Ok(Err(error)) = thread.join()
         {
-            logging::error!(%error, "the cluster ended");
+            logging::error!(%error, "the embedded cluster stopped with an error");
         }
     }
 }
@@ -285,7 +295,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_new_folder_gets_half_the_cores_as_far_as_there_is_room() {
+    fn a_new_folder_gets_half_the_cores_limited_by_disk_space() {
         let options = Options::new("data");
         assert_eq!([1, 2, 3, 4, 16, 128].map(|cores| shards_for(&options, cores, None)), [1, 1, 1, 2, 8, 8]);
         let with_gib = |options: &Options, gib: u64| shards_for(options, 16, Some(gib << 30));

@@ -1,4 +1,4 @@
-//! [`flexlog_engine`] over the stores that a node has.
+//! [`flexlog_engine`] instantiated with the server's store type.
 
 pub use flexlog_engine::{Event, ReadDone, SlowRead, StoreAt};
 use flexlog_storage_pm::Store;
@@ -21,8 +21,9 @@ mod tests {
     use super::Engine;
 
     #[test]
-    fn an_append_for_a_member_who_is_not_here_is_refused_for_now() {
-        let (shard, session) = (ShardId(1), SessionId::default());
+    fn an_append_for_an_unknown_member_is_refused_as_not_ready() {
+        let shard = ShardId(1);
+        let session = SessionId::default();
         let token = Token { shard, session, seq: 1 };
         let record = Record::new("x").unwrap();
         let appends = vec![Arc::new(Append::new(token, Color(2), None, vec![record]).unwrap())];

@@ -1,4 +1,4 @@
-//! Why a process does not start.
+//! Errors that prevent a process from starting.
 
 use std::io;
 use std::path::PathBuf;
@@ -12,11 +12,11 @@ use flexlog_tree_config::{CommitError, ReadError};
 use crate::options::MIN_SEGMENT_BYTES;
 use crate::retention::file::ReadError as AgesError;
 
-/// Why a cluster does not start.
+/// The reason why a cluster or one of its processes failed to start.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// The folder cannot be made.
-    #[error("cannot make the folder {}: {source}. {}", path.display(), other_folder(source))]
+    /// A folder cannot be created.
+    #[error("cannot create the folder {}: {source}. {}", path.display(), folder_advice(source))]
     Folder {
         /// The folder.
         path: PathBuf,
@@ -38,10 +38,10 @@ pub enum StartError {
     #[cfg(feature = "quic")]
     #[error(transparent)]
     Credentials(#[from] flexlog_protocol::net::quic::CredentialsError),
-    /// Something in the topology does not go with this process.
+    /// The topology does not match this process.
     #[error("{0}")]
     Topology(String),
-    /// An address needs rights, or they cannot be turned on.
+    /// An address requires rights, or rights cannot be turned on.
     #[error("{0}")]
     Access(String),
     /// The archive's address or credentials cannot be used.
@@ -50,86 +50,84 @@ pub enum StartError {
     /// The topology file cannot be used.
     #[error(transparent)]
     TopologyFile(#[from] flexlog_tree_config::topology::TopologyError),
-    /// The number of replicas is not possible, or not the one that the cluster has.
+    /// The number of replicas is out of range, or differs from the cluster's.
     #[error("{0}")]
     Replicas(String),
-    /// The number of shards is not possible, or below the one that the cluster has.
+    /// The number of shards is out of range, or lower than the cluster's.
     #[error("{0}")]
     Shards(String),
-    /// An append would not fit into a segment, or an area cannot have such ones.
-    #[error(
-        "a segment of {0} bytes is not possible: it has a multiple of 4096 from {MIN_SEGMENT_BYTES} (8MiB) to 1GiB"
-    )]
+    /// The segment size is invalid: it must be a multiple of 4096 from 8 MiB to 1 GiB.
+    #[error("invalid segment size of {0} bytes: expected a multiple of 4096 from {MIN_SEGMENT_BYTES} (8MiB) to 1GiB")]
     Segment(u64),
     /// The metadata cannot be opened.
     #[error(transparent)]
     Metadata(#[from] flexlog_tree_config::embedded::OpenError),
-    /// There are records, and no metadata.
+    /// Replicas hold records, but the metadata is missing.
     #[error(
-        "{} is missing, but {} has records, and nobody else knows whose they are. Nothing was changed: put the newest copy of \
-         {} back, or choose another folder. If there is none, start once with --rebuild-metadata",
+        "{} is missing, but {} has records, which only the metadata can name. Nothing was changed: put the newest \
+         copy of {} back, or choose another folder. If there is none, start once with --rebuild-metadata",
         journal.display(), replica.display(), journal.parent().unwrap_or(journal).display()
     )]
     NoMetadata {
-        /// The file that should be there.
+        /// The missing file.
         journal: PathBuf,
         /// The folder of a replica.
         replica: PathBuf,
     },
-    /// The metadata is that of another cluster than a replica.
+    /// The metadata and a replica belong to different clusters.
     #[error(
-        "{metadata} is of cluster {found}, but {} has records of cluster {wanted}: one of them is another folder's, or the \
-         metadata was lost and made anew. Nothing was changed: put the newest copy of the right one back",
+        "{metadata} is of cluster {found}, but {} has records of cluster {wanted}: one of them is another folder's, \
+         or the metadata was lost and created again. Nothing was changed: put the newest copy of the right one back",
         path.display()
     )]
     OtherMetadata {
-        /// The metadata.
+        /// A description of the metadata store.
         metadata: String,
-        /// Its cluster.
+        /// The metadata's cluster.
         found: ClusterId,
         /// The folder of a replica.
         path: PathBuf,
-        /// The cluster that it is of.
+        /// The replica's cluster.
         wanted: ClusterId,
     },
-    /// The metadata knows less than the log of a replica.
+    /// The metadata is older than a replica's log.
     #[error(
-        "{metadata} is an earlier copy, or another cluster's: {lacks} ({}). Nothing was started from it: put its newest copy \
-         back, then start again. If it is the newest that is left, see what `flexlog metadata forward` gives up, or start \
-         once with --rebuild-metadata",
+        "{metadata} is an earlier copy, or another cluster's: {lacks} ({}). Nothing was started from it: put its \
+         newest copy back, then start again. If it is the newest that is left, see what `flexlog metadata forward` \
+         gives up, or start once with --rebuild-metadata",
         path.display()
     )]
     MetadataBehind {
-        /// The metadata.
+        /// A description of the metadata store.
         metadata: String,
         /// The folder of the replica.
         path: PathBuf,
-        /// In words; the folder follows.
+        /// A description of the missing state.
         lacks: String,
     },
-    /// Another process knew more of the metadata that this one keeps.
+    /// Another process has seen a newer version of the metadata that this process stores.
     #[error("{0}")]
     Disputed(String),
-    /// This process has made a new cluster, where there is one.
+    /// This process created a new cluster, although one exists.
     #[error("{0}")]
     NewCluster(String),
-    /// The metadata does not do what is asked.
+    /// An operation on the metadata failed.
     #[error(transparent)]
     Operation(#[from] OperationError),
     /// A replica's store cannot be opened.
     #[error(transparent)]
     Store(#[from] OpenError),
-    /// What is known of the ages of records cannot be read.
+    /// The retention file, which records the ages of records, cannot be read.
     #[error(transparent)]
     Ages(#[from] AgesError),
-    /// A replica cannot start from what its store holds.
+    /// A replica cannot recover from the contents of its store.
     #[error("replica {replica} in {}: {source}", path.display())]
     Restore {
         /// The replica.
         replica: ReplicaId,
         /// Its folder.
         path: PathBuf,
-        /// Why.
+        /// The cause.
         source: RestoreError,
     },
     /// The shard cannot serve.
@@ -137,15 +135,15 @@ pub enum StartError {
     Shard {
         /// The folder.
         path: PathBuf,
-        /// Why.
+        /// The cause.
         why: String,
     },
-    /// The thread that the cluster was to run on cannot be started, or ended.
+    /// A thread of the cluster cannot be started, or ended unexpectedly.
     #[error("the cluster's thread: {0}")]
     Thread(String),
 }
 
-fn other_folder(source: &io::Error) -> &'static str {
+fn folder_advice(source: &io::Error) -> &'static str {
     match source.kind() {
         io::ErrorKind::AlreadyExists | io::ErrorKind::NotADirectory => "A file is in its place: choose another folder",
         io::ErrorKind::InvalidInput => "Write it in full, or choose another folder",
@@ -153,16 +151,16 @@ fn other_folder(source: &io::Error) -> &'static str {
     }
 }
 
-/// What to look at where an address cannot be listened on; `in_use`: where another process does.
+/// Advice for a failure to listen. `in_use` is the advice if another process has the address.
 pub fn not_listening<'a>(source: &io::Error, in_use: &'a str) -> &'a str {
     match source.kind() {
         io::ErrorKind::AddrInUse => in_use,
-        io::ErrorKind::PermissionDenied => "Ports below 1024 are for the administrator.",
+        io::ErrorKind::PermissionDenied => "Ports below 1024 need administrator privileges.",
         _ => "Is it an address of this machine?",
     }
 }
 
-/// Whether the metadata is away or a change is in doubt, so that another try may succeed.
+/// Whether a retry may succeed: the metadata is unreachable, or a change is in doubt.
 pub(crate) fn is_transient(error: &OperationError) -> bool {
     use CommitError::{Refused, Unavailable, Unknown};
     matches!(

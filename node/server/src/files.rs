@@ -1,4 +1,4 @@
-//! Open files: every connection and every SSD file takes one of those that the process may have.
+//! The limit on open files. Every connection and every SSD file uses one descriptor.
 
 use std::error::Error;
 use std::io;
@@ -6,14 +6,14 @@ use std::io;
 use rustix::io::Errno;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// Allows as many as the system lets this process have: the usual soft limit is meant for programs of another time.
+/// Raises the soft limit to the hard limit. The usual soft limit exists only for legacy programs.
 pub fn raise_limit() {
     let maximum = getrlimit(Resource::Nofile).maximum;
-    // Without it the cluster makes do with what there is.
+    // On failure the process runs with the current limit.
     let _ = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
 }
 
-/// What to do where an error comes from having too many open.
+/// Advice for an error that was caused by too many open files.
 pub fn advice(error: &(dyn Error + 'static)) -> Option<String> {
     let mut causes = std::iter::successors(Some(error), |error: &&(dyn Error + 'static)| (*error).source());
     let code = causes.find_map(|cause| cause.downcast_ref::<io::Error>()?.raw_os_error())?;
@@ -32,7 +32,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_limit_is_named_where_it_is_the_cause() {
+    fn advice_names_the_limit_only_if_it_is_the_cause() {
         let error = io::Error::from_raw_os_error(Errno::MFILE.raw_os_error());
         let advice = advice(&error).unwrap();
         assert!(

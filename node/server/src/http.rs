@@ -1,6 +1,7 @@
-//! The HTTP port of a process: its thread, and its way to the log.
+//! The HTTP port of a process: its thread, and its connection to the log.
 //!
-//! It never acts as the node. Every client that it connects shows its caller's token, or an empty one, which is nobody's, and no certificate.
+//! It never acts with a node's rights. Each client that it connects presents its caller's token, or an empty one for an
+//! anonymous caller, and no certificate.
 
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
@@ -20,13 +21,13 @@ use crate::error::StartError;
 use crate::logging;
 use crate::threads::Threads;
 
-/// How long a request waits for a node that starts.
+/// How long a request waits for a node that is still starting.
 const START_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How the port reaches the log.
+/// Connects the HTTP port's clients to the log.
 pub struct Gateway {
     pub builder: ClientBuilder,
-    /// Set when the node is ready: by then it has checked that the port may be where it is.
+    /// Set when the node is ready, by which time it has checked that the port's address is allowed.
     pub entrance: Arc<SetOnce<Entrance>>,
     pub status: ClusterStatus,
 }
@@ -35,19 +36,19 @@ pub struct Gateway {
 /// to the others.
 pub type ClusterStatus = for<'a> fn(&'a Client, ClientBuilder) -> BoxFuture<'a, Result<serde_json::Value, Problem>>;
 
-/// Where clients of the port connect.
+/// The endpoint that the port's clients connect to.
 pub enum Entrance {
     InProcess(Local),
     /// The process's own addresses.
     At(Vec<String>),
 }
 
-/// A cluster in this process, under the address at which others reach it.
+/// A connector to the cluster in this process, which reports the cluster's external address.
 #[derive(Clone)]
 pub struct Local {
     pub connector: Connector,
     pub address: SocketAddr,
-    /// Of a cluster that asks others for certificates while rights are off. Callers of the port have none.
+    /// Set for a cluster that requires certificates while rights are off. HTTP callers have none.
     pub needs_rights: Option<Arc<Access>>,
 }
 
@@ -92,28 +93,28 @@ impl Node for Gateway {
     }
 }
 
-/// A port that is served. It stops when this is dropped.
+/// A running HTTP port. Dropping it stops the port.
 pub struct Port(Threads<()>);
 
 impl Port {
     pub fn start(listener: TcpListener, mut config: Config) -> Result<Self, StartError> {
         config.routes = crate::metrics::router().merge(flexlog_http::page::router());
         let mut thread = Threads::new(1);
-        thread.spawn("http".to_owned(), async move |life| {
+        thread.spawn("http".to_owned(), async move |context| {
             let listener = listener.set_nonblocking(true).and_then(|()| tokio::net::TcpListener::from_std(listener));
             let listener = listener.map_err(|error| StartError::Thread(format!("http: {error}")))?;
             config.routes = config.routes.merge(crate::metrics::recent::router());
-            flexlog_http::serve(listener, config, life.stopped()).await;
+            flexlog_http::serve(listener, config, context.stopped()).await;
             Ok(())
         })?;
         Ok(Self(thread))
     }
 
-    /// Waits for `stopped`, then for the requests that are open: they need the node, which stops next.
+    /// Waits for `stopped`, then for the open requests: they need the node, which stops next.
     pub async fn until(mut self, stopped: impl Future<Output = ()>) {
         let failure = async {
             if let Err(error) = self.0.next_ready().await {
-                logging::error!(%error, "HTTP is not served any more: start the process again");
+                logging::error!(%error, "the HTTP server stopped; restart the process");
             }
             std::future::pending().await
         };

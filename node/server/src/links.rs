@@ -1,15 +1,15 @@
-//! Links to the other processes of a cluster: a message of the engine to a replica or a position goes to the process at its
-//! address, over connections that are made, lost and made again without the engine's doing.
+//! Links to the other processes of a cluster. A message for a replica or position goes to the process at its address,
+//! over connections that are opened and reopened without involving the engine.
 //!
-//! This is the shell of [`flexlog_protocol::link`]. It relies on one thread (a `LocalSet`) and on connections that
-//! come from the given [`Dial`], or that the node accepted and hands to [`Links::incoming`]. It promises: what is sent
-//! to a peer arrives there once and in order, or [`Event::Restarted`] or [`Event::Overflowed`] says that some of it was
-//! lost; and what is sent between such a loss and the moment when the engine takes the event counts as lost too, so
-//! that a peer never sees a message behind one that it missed before the engine knows.
+//! This is the I/O shell of [`flexlog_protocol::link`]. It relies on running on one thread (a `LocalSet`), with
+//! connections that come from the given [`Dial`] or that the server accepts and passes to [`Links::incoming`]. It
+//! promises that messages to a peer arrive exactly once and in order, or else [`Event::Restarted`] or
+//! [`Event::Overflowed`] reports a loss. Messages sent between a loss and the moment when the engine takes that event
+//! are dropped too, so a peer never sees a message after a gap that the engine does not know about.
 //!
-//! A pair of processes has one connection for each direction. All messages that the engine sends at once go out with one
-//! write, by the task that runs the engine; all that arrive with one read reach the engine at once, which the task that read
-//! may run itself ([`Links::on_arrival`]). No timer is on that way.
+//! Two processes have one connection in each direction. All messages that the engine sends at once go out in one write,
+//! from the task that runs the engine. All messages of one read reach the engine together, and the reading task may run
+//! the engine itself ([`Links::on_arrival`]). No timer is on that path.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
@@ -35,44 +35,43 @@ use crate::writer::Writer;
 pub use flexlog_protocol::api::LinkStatus;
 pub use flexlog_protocol::peer::Peer;
 
-/// Wait before the second attempt to connect; it doubles with each.
+/// Delay before the second connection attempt; it doubles with each failure.
 const FIRST_BACKOFF: Duration = Duration::from_millis(10);
-/// The longest wait between two attempts.
-const LAST_BACKOFF: Duration = Duration::from_secs(1);
-/// The time for an answer to the opening of a link, and for one to learn why it was refused.
+/// The longest delay between two attempts.
+const MAX_BACKOFF: Duration = Duration::from_secs(1);
+/// Timeout for the answer to a link's opening, and for delivering the reason of a refusal.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
-/// A connection by which nothing is acknowledged for twice this time, though something waits, is given up: its other end
-/// may be gone without a word.
-const STALL: Duration = Duration::from_secs(3);
-/// What was received is acknowledged within this time.
+/// A connection is abandoned if it has unacknowledged data and gets no acknowledgement for twice this time: the other
+/// end may have vanished without closing it.
+const STALL_INTERVAL: Duration = Duration::from_secs(3);
+/// Received data is acknowledged within this time.
 const ACK_DELAY: Duration = Duration::from_millis(100);
-/// Bytes of messages that may wait for the engine before no more are read.
+/// Bytes of messages that may be queued for the engine before reading pauses.
 const MAX_INBOX_BYTES: usize = 16 << 20;
 
-/// A connection of a link.
+/// A connection that carries a link.
 pub type LinkConnection = Connection<LinkFrame, LinkFrame>;
-/// An attempt to connect.
+/// A connection attempt in progress.
 pub type Dialing = Pin<Box<dyn Future<Output = Result<LinkConnection, ConnectError>>>>;
-/// Connects to an address; the handshake and the timeout are its own.
+/// Connects to an address, including the handshake and a timeout.
 pub type Dial = Box<dyn Fn(String) -> Dialing>;
 
-/// What the engine hears.
+/// An event for the engine: a message, or a change of a link.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Event {
-    /// A message to a peer of this process.
+    /// A message for a core of this process.
     Message(NodeMessage),
-    /// Another process is at the peer's end, or it lost the stream: what was sent before and not answered may not have
-    /// arrived.
+    /// The peer restarted or lost the stream. Earlier messages that were not answered may not have arrived.
     Restarted(Peer),
-    /// More waited for the peer than may: what was sent before and not answered may not have arrived.
+    /// The peer's send queue overflowed. Earlier messages that were not answered may not have arrived.
     Overflowed(Peer),
-    /// There is a connection to the peer.
+    /// The peer is connected.
     Up(Peer),
-    /// There is no connection to the peer any more, or the first attempt failed. Attempts go on.
+    /// The connection to the peer was lost, or the first attempt failed. Attempts continue.
     Down {
         /// The peer.
         peer: Peer,
-        /// In words.
+        /// The cause, for the operator.
         why: String,
     },
 }
@@ -92,21 +91,21 @@ pub struct Links {
 struct Shared {
     process: Uuid,
     dial: Dial,
-    /// The peers of this process.
+    /// The peers that this process hosts.
     here: RefCell<BTreeSet<Peer>>,
     addresses: RefCell<BTreeMap<Peer, String>>,
-    /// Peers that are gone for good.
+    /// Peers that were removed permanently.
     forgotten: RefCell<BTreeSet<Peer>>,
     links: RefCell<BTreeMap<Peer, Rc<Link>>>,
     incoming: RefCell<Incoming>,
-    /// What closes each accepted connection, with or without a stream.
+    /// The close signal of each accepted connection, with or without a stream.
     accepted: RefCell<Vec<std::rc::Weak<Notify>>>,
-    /// Ends the connection that a stream comes by.
+    /// The close signal of the connection that carries each stream.
     closers: RefCell<HashMap<Via, Rc<Notify>>>,
-    /// Some process has begun a stream to this one.
-    newcomer: Notify,
+    /// Notified when another process starts a new stream to this one.
+    new_stream: Notify,
     inbox: Inbox,
-    /// Called when messages have come, by the task that read them.
+    /// Called by the reading task when messages have arrived.
     arrived: RefCell<Option<Box<dyn Fn()>>>,
 }
 
@@ -116,19 +115,19 @@ impl fmt::Debug for Shared {
     }
 }
 
-/// One direction, to one peer.
+/// The outgoing link to one peer.
 struct Link {
     peer: Peer,
     address: RefCell<String>,
     outgoing: RefCell<Outgoing>,
-    /// The engine has not heard yet that messages were lost.
+    /// Messages were lost, and the engine has not taken that event yet.
     lost: Cell<bool>,
-    /// `None` when there is a connection.
+    /// The reason for the lack of a connection; `None` while connected.
     down: RefCell<Option<String>>,
-    /// Where frames go out while there is a connection.
+    /// Writes frames while there is a connection.
     writer: Writer<LinkFrame>,
-    /// The connection is to be made anew; or not, if the peer is forgotten.
-    cut: Notify,
+    /// Signals that the connection must be dropped, and reopened unless the peer is forgotten.
+    reconnect: Notify,
     forgotten: Cell<bool>,
 }
 
@@ -138,10 +137,10 @@ impl Link {
     }
 }
 
-/// What waits for the engine.
+/// Events queued for the engine.
 #[derive(Default)]
 struct Inbox {
-    /// Each with the bytes that it is counted with.
+    /// Each event with the bytes charged for it.
     events: RefCell<VecDeque<(Event, usize)>>,
     bytes: Cell<usize>,
     filled: Notify,
@@ -155,7 +154,7 @@ impl Inbox {
         self.filled.notify_one();
     }
 
-    /// Events that came as one. The first of them stands for the bytes of all. The caller notifies the engine.
+    /// Queues events that arrived together, charging all their bytes to the first. The caller notifies the engine.
     fn extend(&self, events: impl Iterator<Item = Event>, mut bytes: usize) {
         self.bytes.set(self.bytes.get() + bytes);
         self.events.borrow_mut().extend(events.map(|event| (event, std::mem::take(&mut bytes))));
@@ -170,8 +169,8 @@ impl Inbox {
         Some(event)
     }
 
-    async fn room(&self) {
-        // All on one thread: nothing is taken out between the check and the wait.
+    async fn wait_for_space(&self) {
+        // Single-threaded, so nothing is removed between the check and the wait.
         while self.bytes.get() > MAX_INBOX_BYTES {
             self.emptied.notified().await;
         }
@@ -179,8 +178,8 @@ impl Inbox {
 }
 
 impl Links {
-    /// Links of this `process`, a uuid drawn at its start, where the peers `here` are. `addresses` says where others are,
-    /// `dial` connects to them.
+    /// Creates the links of a process. `process` is a random id chosen at its start, `here` lists the peers that it
+    /// hosts, `addresses` locates the others, and `dial` connects to them.
     #[must_use]
     pub fn new(
         process: Uuid,
@@ -198,26 +197,26 @@ impl Links {
             incoming: RefCell::new(Incoming::new(process)),
             closers: RefCell::default(),
             accepted: RefCell::default(),
-            newcomer: Notify::new(),
+            new_stream: Notify::new(),
             inbox: Inbox::default(),
             arrived: RefCell::default(),
         };
         Self { shared: Rc::new(shared), tasks: RefCell::default() }
     }
 
-    /// From now on `arrived` is called when messages have come, by the task that read them, for it to take them with
-    /// [`Links::next`] without another task's doing. [`Links::ready`] tells of everything else as before.
+    /// Sets a callback that the reading task calls when messages have arrived, so that it can take them with
+    /// [`Links::next`] without a task switch. [`Links::ready`] still signals all other events.
     pub fn on_arrival(&self, arrived: impl Fn() + 'static) {
         self.shared.arrived.replace(Some(Box::new(arrived)));
     }
 
-    /// From now on `peer` is here too: messages to it are taken in.
+    /// Adds `peer` to those that this process hosts, so that messages for it are accepted.
     pub fn answer_to(&self, peer: Peer) {
         self.shared.here.borrow_mut().insert(peer);
     }
 
-    /// `peer` is at `address` from now on. A connection to another address is cut; its stream goes on at the new one, or
-    /// is lost.
+    /// Sets the address of `peer`. A connection to its old address is closed; the stream resumes at the new one, or is
+    /// reported lost.
     pub fn locate(&self, peer: Peer, address: impl Into<String>) {
         let address = address.into();
         self.shared.forgotten.borrow_mut().remove(&peer);
@@ -225,45 +224,45 @@ impl Links {
         if let Some(link) = self.shared.links.borrow().get(&peer)
             && link.address.replace(address.clone()) != address
         {
-            link.cut.notify_one();
+            link.reconnect.notify_one();
         }
     }
 
-    /// `peer` is gone for good: no connection to it is kept or tried, and what is sent there goes nowhere; unless it
-    /// is located again.
+    /// Removes `peer`: its connection is closed and not reopened, and messages for it are dropped, until it is located
+    /// again.
     pub fn forget(&self, peer: Peer) {
         self.shared.addresses.borrow_mut().remove(&peer);
         self.shared.forgotten.borrow_mut().insert(peer);
         if let Some(link) = self.shared.links.borrow_mut().remove(&peer) {
             link.forgotten.set(true);
-            link.cut.notify_one();
+            link.reconnect.notify_one();
         }
     }
 
-    /// Sends `messages` to `peer`, with one write as long as it takes them. Returns at once; what becomes of them is told
-    /// by events. The first message to a peer has it dialed. Must be called inside a `LocalSet`.
+    /// Sends `messages` to `peer`, in one write if the connection accepts them. Returns at once; losses are reported as
+    /// events. The first message to a peer opens the connection. Must be called inside a `LocalSet`.
     ///
     /// # Errors
-    /// `NoAddress`; nothing is sent then.
+    /// [`NoAddress`] if the peer's address is unknown. Nothing is sent then.
     pub fn send(&self, peer: Peer, messages: &[NodeMessage]) -> Result<(), NoAddress> {
-        self.put(peer, messages).map(|link| link.iter().for_each(|link| link.write()))
+        self.enqueue(peer, messages).map(|link| link.iter().for_each(|link| link.write()))
     }
 
-    /// As [`Links::send`], but the messages go out with the next ones to `peer`, or at [`Links::flush`].
+    /// Like [`Links::send`], but the messages are written with the next ones to `peer`, or at [`Links::flush`].
     ///
     /// # Errors
-    /// `NoAddress`; nothing is sent then.
+    /// [`NoAddress`] if the peer's address is unknown. Nothing is sent then.
     pub fn send_later(&self, peer: Peer, messages: &[NodeMessage]) -> Result<(), NoAddress> {
-        self.put(peer, messages).map(drop)
+        self.enqueue(peer, messages).map(drop)
     }
 
-    /// Writes all that was to be sent later.
+    /// Writes all messages queued by [`Links::send_later`].
     pub fn flush(&self) {
         self.shared.links.borrow().values().for_each(|link| link.write());
     }
 
-    /// Puts messages into their stream. Gives its link, unless they are lost.
-    fn put(&self, peer: Peer, messages: &[NodeMessage]) -> Result<Option<Rc<Link>>, NoAddress> {
+    /// Appends messages to the peer's stream. Returns its link, or `None` if they were dropped.
+    fn enqueue(&self, peer: Peer, messages: &[NodeMessage]) -> Result<Option<Rc<Link>>, NoAddress> {
         let known = self.shared.links.borrow().get(&peer).cloned();
         let link = match known {
             Some(link) => link,
@@ -279,7 +278,7 @@ impl Links {
             let sent = link.outgoing.borrow_mut().send(|out| run = wire::encode_node_messages(rest, out));
             if sent.is_err() {
                 link.outgoing.borrow_mut().restart(Uuid::new_v4());
-                link.cut.notify_one();
+                link.reconnect.notify_one();
                 self.shared.lost(&link, Event::Overflowed(peer));
                 return Ok(None);
             }
@@ -288,7 +287,7 @@ impl Links {
         Ok(Some(link))
     }
 
-    /// Has a connection to `peer` made, if its address is known, and kept. Must be called inside a `LocalSet`.
+    /// Opens and maintains a connection to `peer`, if its address is known. Must be called inside a `LocalSet`.
     pub fn reach(&self, peer: Peer) {
         if !self.shared.links.borrow().contains_key(&peer) {
             // Without an address it cannot be reached yet.
@@ -305,21 +304,21 @@ impl Links {
             lost: Cell::new(false),
             down: RefCell::new(Some("not connected yet".into())),
             writer: Writer::default(),
-            cut: Notify::new(),
+            reconnect: Notify::new(),
             forgotten: Cell::new(false),
         });
         self.shared.links.borrow_mut().insert(peer, Rc::clone(&link));
-        self.spawn(Rc::clone(&self.shared).keep(Rc::clone(&link)));
+        self.spawn(Rc::clone(&self.shared).maintain(Rc::clone(&link)));
         Ok(link)
     }
 
-    /// Takes messages in from a connection that was accepted from a process of the cluster. Must be called inside a
+    /// Receives messages from a connection accepted from another process of the cluster. Must be called inside a
     /// `LocalSet`.
     pub fn incoming(&self, connection: LinkConnection) {
         self.spawn(Rc::clone(&self.shared).receive(connection));
     }
 
-    /// Closes the connections that were accepted. Their streams go on over new ones.
+    /// Closes all accepted connections. Their streams resume over new ones.
     pub(crate) fn close_incoming(&self) {
         self.shared.accepted.take().iter().filter_map(std::rc::Weak::upgrade).for_each(|closer| closer.notify_one());
     }
@@ -330,15 +329,15 @@ impl Links {
         tasks.spawn_local(task);
     }
 
-    /// Waits until there is an event. Loses nothing when dropped.
+    /// Waits until there is an event. Cancel safe.
     pub async fn ready(&self) {
         while self.shared.inbox.events.borrow().is_empty() {
             self.shared.inbox.filled.notified().await;
         }
     }
 
-    /// The next event. After [`Links::ready`], call it until there is none. From the moment that it returns a loss,
-    /// messages to that peer go out again.
+    /// Takes the next event. After [`Links::ready`], call it until it returns `None`. Once it has returned a loss,
+    /// messages to that peer are sent again.
     #[must_use]
     pub fn next(&self) -> Option<Event> {
         let event = self.shared.inbox.pop()?;
@@ -350,7 +349,7 @@ impl Links {
         Some(event)
     }
 
-    /// How every link does, in the order of the peers.
+    /// The status of every link, ordered by peer.
     #[must_use]
     pub fn status(&self) -> Vec<LinkStatus> {
         let status = |link: &Rc<Link>| LinkStatus {
@@ -364,22 +363,24 @@ impl Links {
 }
 
 impl Shared {
-    /// Messages were lost. The engine hears it once, however often it happens until then.
+    /// Reports lost messages. Further losses before the engine takes the event are not reported again.
     fn lost(&self, link: &Link, event: Event) {
         if !link.lost.replace(true) {
             self.inbox.push(event, 0);
         }
     }
 
-    /// Keeps a connection to the peer.
-    async fn keep(self: Rc<Self>, link: Rc<Link>) {
-        let (mut backoff, mut failed) = (FIRST_BACKOFF, false);
+    /// Maintains a connection to the peer, reconnecting with backoff.
+    async fn maintain(self: Rc<Self>, link: Rc<Link>) {
+        let mut backoff = FIRST_BACKOFF;
+        let mut failed = false;
         loop {
             let address = link.address.borrow().clone();
-            let (acks, newcomer) = (Cell::new(0), self.newcomer.notified());
+            let acks = Cell::new(0);
+            let new_stream = self.new_stream.notified();
             let why = select! {
                 Err(why) = self.connection(&link, address, &acks) => why,
-                () = link.cut.notified() => "it is made anew".to_owned(),
+                () = link.reconnect.notified() => "reconnecting".to_owned(),
             };
             link.writer.take();
             link.outgoing.borrow_mut().disconnected();
@@ -396,10 +397,11 @@ impl Shared {
                 backoff = FIRST_BACKOFF;
             }
             select! {
-                () = sleep(backoff) => backoff = (backoff * 2).min(LAST_BACKOFF),
-                () = link.cut.notified() => backoff = FIRST_BACKOFF,
-                // It may be this peer, started again: a leader would take a member for lost that waits out its pause.
-                () = newcomer => sleep(FIRST_BACKOFF).await,
+                () = sleep(backoff) => backoff = (backoff * 2).min(MAX_BACKOFF),
+                () = link.reconnect.notified() => backoff = FIRST_BACKOFF,
+                // The new stream may come from this peer after a restart. Retry soon, or a leader could time out a
+                // member that is still in backoff.
+                () = new_stream => sleep(FIRST_BACKOFF).await,
             }
             if link.forgotten.get() {
                 return;
@@ -407,11 +409,12 @@ impl Shared {
         }
     }
 
-    /// One connection to the peer, until it ends. Returns why, and counts in `acks` how often something arrived by it.
+    /// Runs one connection until it ends, and returns the reason. Counts in `acks` the acknowledgements that made
+    /// progress.
     async fn connection(&self, link: &Link, address: String, acks: &Cell<u64>) -> Result<Infallible, String> {
-        let Connection { mut sender, mut receiver, .. } = (self.dial)(address).await.map_err(in_words)?;
-        let greeted = timeout(OPEN_TIMEOUT, self.greet(link, &mut *sender, &mut *receiver)).await;
-        greeted.map_err(|_| format!("{} did not answer within {} s", link.peer, OPEN_TIMEOUT.as_secs()))??;
+        let Connection { mut sender, mut receiver, .. } = (self.dial)(address).await.map_err(to_text)?;
+        let handshake = timeout(OPEN_TIMEOUT, self.handshake(link, &mut *sender, &mut *receiver)).await;
+        handshake.map_err(|_| format!("{} did not answer within {} s", link.peer, OPEN_TIMEOUT.as_secs()))??;
         link.down.replace(None);
         self.inbox.push(Event::Up(link.peer), 0);
         link.writer.open(sender);
@@ -423,8 +426,8 @@ impl Shared {
         }
     }
 
-    /// The opening of a link: afterwards the stream goes on, or another one has begun.
-    async fn greet(
+    /// Performs the link handshake, which either resumes the stream or starts a new one.
+    async fn handshake(
         &self,
         link: &Link,
         sender: &mut dyn Sender<LinkFrame>,
@@ -433,7 +436,7 @@ impl Shared {
         let mut frames = Vec::new();
         loop {
             let open = link.outgoing.borrow_mut().open(self.process, &link.peer.to_string());
-            sender.send(&mut vec![open]).await.map_err(in_words)?;
+            sender.send(&mut vec![open]).await.map_err(to_text)?;
             read_frames(link, receiver, &mut frames).await?;
             match frames.drain(..).next() {
                 Some(LinkFrame::Welcome { process, next }) => {
@@ -450,7 +453,7 @@ impl Shared {
         }
     }
 
-    /// Takes in what comes by one connection.
+    /// Receives from one accepted connection until it ends.
     async fn receive(self: Rc<Self>, connection: LinkConnection) {
         let Connection { mut sender, mut receiver, peer, .. } = connection;
         let closer = Rc::new(Notify::new());
@@ -459,23 +462,23 @@ impl Shared {
         let via = Cell::new(None);
         let outcome = select! {
             outcome = self.serve(&mut *sender, &mut *receiver, &via, &closer) => outcome,
-            () = closer.notified() => Err("the stream goes on over another connection".to_owned()),
+            () = closer.notified() => Err("the stream continues over another connection".to_owned()),
         };
-        // What had come before the end.
+        // Deliver the messages that arrived before the end.
         self.notify_arrival();
         if let Some(via) = via.get() {
             self.incoming.borrow_mut().closed(via);
             self.closers.borrow_mut().remove(&via);
         }
         if let Err(reason) = outcome {
-            logging::warn!(%peer, "a link from another node is closed: {reason}");
+            logging::warn!(%peer, "closed a link from another node: {reason}");
             let goodbye = async {
                 let sent = sender.send(&mut vec![LinkFrame::Refused { reason }]).await;
                 if sent.is_ok() && sender.finish().await.is_ok() {
                     receiver.discard().await;
                 }
             };
-            // Whether the other side heard it makes no difference here.
+            // Best effort: nothing here depends on the other side receiving the reason.
             let _ = timeout(OPEN_TIMEOUT, goodbye).await;
         }
     }
@@ -487,17 +490,18 @@ impl Shared {
         via: &Cell<Option<Via>>,
         closer: &Rc<Notify>,
     ) -> Result<(), String> {
-        let (mut frames, mut messages) = (Vec::new(), Vec::new());
+        let mut frames = Vec::new();
+        let mut messages = Vec::new();
         let mut due = pin!(sleep(ACK_DELAY));
-        let mut owes = false;
+        let mut is_ack_pending = false;
         loop {
             let more = select! {
                 more = async {
-                    self.inbox.room().await;
+                    self.inbox.wait_for_space().await;
                     receiver.recv(&mut frames).await
-                } => more.map_err(in_words)?,
-                () = &mut due, if owes => {
-                    owes = false;
+                } => more.map_err(to_text)?,
+                () = &mut due, if is_ack_pending => {
+                    is_ack_pending = false;
                     self.ack(via.get(), sender).await?;
                     continue;
                 }
@@ -508,8 +512,8 @@ impl Shared {
             for frame in frames.drain(..) {
                 match frame {
                     LinkFrame::Data(parcel) => {
-                        let via = via.get().ok_or("messages came before the opening of the link")?;
-                        let whole = self.incoming.borrow_mut().data(via, parcel).map_err(in_words)?;
+                        let via = via.get().ok_or("messages arrived before the link was opened")?;
+                        let whole = self.incoming.borrow_mut().data(via, parcel).map_err(to_text)?;
                         if let Some(bytes) = whole {
                             self.deliver(via, &bytes, &mut messages)?;
                         }
@@ -519,9 +523,9 @@ impl Shared {
                             return Err(format!("{to} is not at this address, check the addresses of the cluster"));
                         }
                         let opened = self.incoming.borrow_mut().open(process, stream, &to, first);
-                        let (fresh, welcome, superseded) = opened.map_err(in_words)?;
+                        let (fresh, welcome, superseded) = opened.map_err(to_text)?;
                         if first.is_none() {
-                            self.newcomer.notify_waiters();
+                            self.new_stream.notify_waiters();
                         }
                         if let Some(before) = via.replace(Some(fresh)) {
                             self.closers.borrow_mut().remove(&before);
@@ -530,17 +534,17 @@ impl Shared {
                             older.notify_one();
                         }
                         self.closers.borrow_mut().insert(fresh, Rc::clone(closer));
-                        sender.send(&mut vec![welcome]).await.map_err(in_words)?;
+                        sender.send(&mut vec![welcome]).await.map_err(to_text)?;
                     }
-                    frame => return Err(format!("{frame:?} is not for the side that was dialed")),
+                    frame => return Err(format!("unexpected frame {frame:?} on an accepted link")),
                 }
             }
             self.notify_arrival();
             if via.get().is_some_and(|via| self.incoming.borrow().ack_is_due(via)) {
-                owes = false;
+                is_ack_pending = false;
                 self.ack(via.get(), sender).await?;
-            } else if !owes {
-                owes = true;
+            } else if !is_ack_pending {
+                is_ack_pending = true;
                 due.as_mut().reset(Instant::now() + ACK_DELAY);
             }
         }
@@ -557,12 +561,12 @@ impl Shared {
 
     async fn ack(&self, via: Option<Via>, sender: &mut dyn Sender<LinkFrame>) -> Result<(), String> {
         let Some(ack) = via.and_then(|via| self.incoming.borrow_mut().ack(via)) else { return Ok(()) };
-        sender.send(&mut vec![ack]).await.map_err(in_words)
+        sender.send(&mut vec![ack]).await.map_err(to_text)
     }
 
     fn deliver(&self, via: Via, bytes: &bytes::Bytes, messages: &mut Vec<NodeMessage>) -> Result<(), String> {
         if let Err(error) = wire::decode_node_messages(bytes, messages) {
-            // It would come again for ever; so the sender hears that it did not arrive.
+            // The sender would resend it forever. Forgetting the stream makes the sender report a loss instead.
             self.incoming.borrow_mut().forget(via);
             return Err(error.to_string());
         }
@@ -571,7 +575,7 @@ impl Shared {
     }
 }
 
-fn in_words(error: impl fmt::Display) -> String {
+fn to_text(error: impl fmt::Display) -> String {
     error.to_string()
 }
 
@@ -579,7 +583,7 @@ fn refused(link: &Link, reason: &str) -> String {
     format!("{} refuses: {reason}", link.peer)
 }
 
-/// Takes in acknowledgements until the connection ends.
+/// Processes acknowledgements until the connection ends.
 async fn read_acks(
     link: &Link,
     receiver: &mut dyn Receiver<LinkFrame>,
@@ -589,30 +593,30 @@ async fn read_acks(
     loop {
         read_frames(link, receiver, &mut frames).await?;
         for frame in frames.drain(..) {
-            let is_news = match frame {
+            let has_advanced = match frame {
                 LinkFrame::Ack { upto } => link.outgoing.borrow_mut().acked(upto),
                 LinkFrame::Refused { reason } => return Err(refused(link, &reason)),
-                frame => return Err(format!("{} sent {frame:?}, which is not for the side that dialed", link.peer)),
+                frame => return Err(format!("{} sent the unexpected frame {frame:?} on an outgoing link", link.peer)),
             };
-            acks.set(acks.get() + u64::from(is_news.map_err(|error| format!("{}: {error}", link.peer))?));
+            acks.set(acks.get() + u64::from(has_advanced.map_err(|error| format!("{}: {error}", link.peer))?));
         }
     }
 }
 
 async fn read_frames(link: &Link, from: &mut dyn Receiver<LinkFrame>, into: &mut Vec<LinkFrame>) -> Result<(), String> {
-    let is_open = from.recv(into).await.map_err(in_words)?;
+    let is_open = from.recv(into).await.map_err(to_text)?;
     if is_open { Ok(()) } else { Err(format!("{} closed the connection", link.peer)) }
 }
 
-/// Returns when the other side has not acknowledged anything for long.
+/// Completes when the other side has acknowledged nothing for twice [`STALL_INTERVAL`].
 async fn stall(link: &Link, acks: &Cell<u64>) -> String {
     let mut silent = 0;
     loop {
         let before = acks.get();
-        sleep(STALL).await;
+        sleep(STALL_INTERVAL).await;
         silent = if acks.get() == before && link.outgoing.borrow().awaits_ack() { silent + 1 } else { 0 };
         if silent == 2 {
-            return format!("{} has not acknowledged anything for {} s", link.peer, 2 * STALL.as_secs());
+            return format!("{} has not acknowledged anything for {} s", link.peer, 2 * STALL_INTERVAL.as_secs());
         }
     }
 }

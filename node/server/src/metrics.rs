@@ -1,9 +1,9 @@
-//! How the process is, for machines: `/metrics` in Prometheus' text format, `/health` and `/ready`.
+//! The monitoring routes: `/metrics` in Prometheus' text format, `/health` and `/ready`.
 //!
-//! Each server of the process has a `Report`, which its thread writes and the routes read: counters as they change, all else as
-//! a `Snapshot` once a second. So a request never waits for a server or the metadata, and gives a server no work; a snapshot
-//! that has grown old shows that a thread is stuck. Labels name shards, replicas, processes and reasons, and nothing that a client
-//! chooses.
+//! Each server of the process has a `Report`, which its thread writes and the routes read: counters as they change, and
+//! everything else as a `Snapshot` once a second. A request therefore never waits for a server or the metadata, and
+//! causes a server no work; a stale snapshot reveals a stuck thread. Labels name shards, replicas, processes and
+//! reasons, but nothing that a client chooses.
 
 #[cfg(feature = "http")]
 mod auth;
@@ -33,22 +33,22 @@ pub use self::routes::router;
 
 /// The reports of the servers in this process.
 static REPORTS: Mutex<Vec<Weak<Report>>> = Mutex::new(Vec::new());
-/// Servers that have no report yet.
+/// The number of starting servers that have no report yet.
 static OPENING: AtomicUsize = AtomicUsize::new(0);
 
-/// Shows a report for as long as it lives.
+/// Exposes a report until it is dropped.
 pub(crate) fn register(report: &Arc<Report>) {
     let mut reports = lock(&REPORTS);
     reports.retain(|report| report.strong_count() > 0);
     reports.push(Arc::downgrade(report));
 }
 
-/// The rights and limits of each server in this process.
+/// The access control state of each server in this process.
 pub(crate) fn accesses() -> Vec<Arc<crate::access::Access>> {
     lock(&REPORTS).iter().filter_map(Weak::upgrade).map(|report| Arc::clone(&report.access)).collect()
 }
 
-/// The process is not ready while this lives: one of its servers opens its stores, or waits for the metadata.
+/// A guard that keeps the process unready while one of its servers opens its stores or waits for the metadata.
 pub(crate) struct Opening(());
 
 impl Opening {
@@ -64,7 +64,7 @@ impl Drop for Opening {
     }
 }
 
-/// The process at one moment.
+/// The state of all servers of the process at one moment.
 struct View {
     now: Instant,
     is_opening: bool,
@@ -73,7 +73,7 @@ struct View {
 
 impl View {
     fn now() -> Self {
-        // First: a server registers before its opening ends.
+        // Read this first, because a server registers its report before its guard is dropped.
         let is_opening = OPENING.load(Ordering::SeqCst) > 0;
         let mut reports: Vec<_> = lock(&REPORTS).iter().filter_map(Weak::upgrade).collect();
         reports.sort_by(|a, b| a.process.cmp(&b.process));
@@ -82,7 +82,7 @@ impl View {
     }
 }
 
-/// Nothing that these locks guard is ever half changed.
+/// Ignores poisoning: the data under these locks is never left half updated.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,4 +1,5 @@
-//! The settings of a process. A cluster of one process is given them; a process of a larger one takes them from its topology.
+//! The settings of a process: given directly for a single-process cluster, and derived from the topology file
+//! otherwise.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -6,70 +7,71 @@ use std::time::Duration;
 use flexlog_protocol::{SeqNum, ShardId, limits};
 use flexlog_storage_pm::device::DeviceKind;
 
-/// The smallest segment: the largest append and the largest entry fit into one.
+/// The smallest segment size, in bytes. The largest append and the largest entry fit in it.
 pub const MIN_SEGMENT_BYTES: u64 = 2 * limits::MAX_TOKEN_BYTES as u64;
 
 /// The default of [`Options::ssd_limit`].
 pub const SSD_LIMIT_BYTES: u64 = 10 << 30;
 
-/// The shard that every cluster of one process has. The root leads it.
+/// The shard that every single-process cluster has. The root leads it.
 pub(crate) const FIRST_SHARD: ShardId = ShardId(1);
 
-/// Where older records go when a replica's area fills.
+/// The location of the SSD files, to which older records move when a replica's area fills.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub enum SsdPlace {
-    /// Into a folder `ssd` beside the area.
+    /// A folder `ssd` next to the area.
     #[default]
     Beside,
-    /// Into a folder of each replica's in this one.
+    /// A subfolder for each replica inside this folder.
     In(PathBuf),
-    /// Nowhere: a full area takes no more until something is trimmed. Not for replicas that have SSD files.
+    /// No SSD files: a full area refuses appends until records are trimmed. Invalid for replicas that already have SSD
+    /// files.
     Nowhere,
 }
 
-/// How a cluster is to be started.
+/// The settings of a single-process cluster.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// The folder that holds everything; made if need be.
+    /// The data folder; created if it does not exist.
     pub directory: PathBuf,
-    /// Where to listen for clients; within the process alone where it is `None`.
+    /// The address to listen on for clients; with `None`, only clients in this process can connect.
     pub listen: Option<String>,
-    /// How many replicas each shard of a new cluster has: 1 to 15. An existing one must have as many, where it is given.
+    /// Replicas per shard in a new cluster: 1 to 15. If set, an existing cluster must have the same number.
     pub replicas: Option<u32>,
-    /// How many shards the cluster has, each on a thread of its own: 1 to 64. An existing one grows to as many, and is refused if
-    /// it has more. Where it is `None`, an existing one keeps its number and a new one has one shard.
+    /// The number of shards, each on its own thread: 1 to 64. An existing cluster grows to this number, and is refused
+    /// if it has more. With `None`, an existing cluster keeps its shards and a new one gets one.
     pub shards: Option<u32>,
-    /// Bytes that each replica's area may grow to.
+    /// The size limit of each replica's area, in bytes.
     pub area_limit: u64,
-    /// Bytes of a segment of a new replica's area: a multiple of 4096, at least [`MIN_SEGMENT_BYTES`].
+    /// The segment size of a new replica's area, in bytes: a multiple of 4096 from [`MIN_SEGMENT_BYTES`] to 1 GiB.
     pub segment_bytes: u64,
-    /// The device of every replica's area; the one that suits its file system where it is `None`.
+    /// The device for every replica's area; with `None`, it is chosen to suit the file system.
     pub device: Option<DeviceKind>,
-    /// Where older records go.
+    /// The location of the SSD files.
     pub ssd: SsdPlace,
-    /// Where the oldest SSD files go: `s3://BUCKET/PREFIX`, with the `AWS_` variables of the environment, or a folder.
+    /// The archive for the oldest SSD files: a folder, or `s3://BUCKET/PREFIX` with the `AWS_` environment variables.
     pub archive: Option<String>,
-    /// Bytes of each replica's SSD files above which they do, if there is an archive.
+    /// Bytes of SSD files per replica above which the oldest move to the archive, if there is one.
     pub ssd_limit: u64,
     /// Percent of an area, 1 to 99, above which its oldest records move to SSD files.
     pub high_mark: u8,
-    /// Bytes of memory in which each replica keeps records that were read.
+    /// The size of each replica's read cache, in bytes.
     pub cache_bytes: u64,
-    /// Bytes of memory for what clients keep beside records, in equal parts for the shards; 0 for none.
+    /// The size of the cache for auxiliary data, in bytes, divided equally among the shards; 0 turns it off.
     pub aux_bytes: u64,
-    /// MiB a second that are read of each replica's records to find what is damaged; 0 for none.
+    /// The rate at which each replica's records are scrubbed for damage, in MiB per second; 0 turns scrubbing off.
     pub scrub_mib_s: u32,
-    /// The most numbers of a color in one epoch; lower than the largest possible only in tests.
+    /// The most numbers that a color gets in one epoch. Only tests lower it.
     pub numbers_per_epoch: u32,
-    /// How often the progress of colors is sampled; more often than every 10 s only in tests.
+    /// The interval at which the colors' tails are sampled for lookups by time. Only tests lower it from 10 s.
     pub sample_every: Duration,
-    /// Make up for what the metadata lacks from what the replicas know, in place of refusing it: for when its newest copy is
-    /// lost. Colors whose names are lost are called `lost-` and their id.
+    /// Rebuild missing metadata from the replicas instead of refusing to start; for use when the newest copy is lost.
+    /// Colors whose names are lost are named `lost-` followed by their id.
     pub rebuild_metadata: bool,
 }
 
 impl Options {
-    /// A cluster in `directory` with the defaults.
+    /// The default settings for a cluster in `directory`.
     #[must_use]
     pub fn new(directory: impl Into<PathBuf>) -> Self {
         Self {
@@ -93,7 +95,7 @@ impl Options {
         }
     }
 
-    /// Where the ages of records are stored: those of a process of a larger cluster as those of the first shard.
+    /// The path of a shard's retention file. A process of a multi-process cluster uses that of the first shard.
     pub(crate) fn retention_file(&self, shard: ShardId) -> PathBuf {
         self.directory.join(match shard {
             FIRST_SHARD => "retention.json".to_owned(),

@@ -1,9 +1,9 @@
-//! One process of a cluster of several: a position of the tree, or a replica, as the topology file describes it.
+//! One process of a multi-process cluster: a position of the tree or a replica, as described by the topology file.
 //!
-//! The order at start: take the address; find the metadata, and the cluster in it, which the file makes where there is
-//! none; for a replica, open its store in the steps that keep its identity; then accept connections, and for a position
-//! claim it and seal what is below, or stand by for the process that holds it. Processes may be started in any order: each
-//! waits for those that it needs. From then on each follows what changes in the metadata (`server/follow.rs`).
+//! A process starts in this order: bind the address; find the metadata, and create the cluster from the file if there
+//! is none; for a replica, open its store in the steps that protect its identity; accept connections; for a position,
+//! claim it and seal its children, or stand by for its holder. Processes may start in any order, because each waits for
+//! those that it needs. From then on each watches the metadata for changes (`server/follow.rs`).
 
 mod apply;
 mod metadata;
@@ -35,7 +35,7 @@ pub use self::ProcessRole as What;
 pub use self::apply::{Apply, StepError};
 #[doc(hidden)]
 pub use self::voters::Voters;
-use crate::access::exposure::{Exposure, HttpDoor, ModeOption, is_loopback};
+use crate::access::exposure::{Exposure, HttpEndpoint, ModeOption, is_loopback};
 use crate::access::secret::NodeKey;
 use crate::access::{Access, Setup};
 use crate::error::{StartError, is_transient, not_listening};
@@ -50,75 +50,75 @@ use crate::stores::{self, LocalReplicas, Stores};
 use crate::threads::Threads;
 use crate::transport::{Listener, Transport};
 
-/// How long to wait before the metadata is asked again.
+/// Delay before a metadata operation is retried.
 const RETRY_AFTER: Duration = Duration::from_millis(200);
-/// How often it is logged that the metadata still does not answer.
+/// Interval between warnings that the metadata is still unreachable.
 const WARN_EVERY: Duration = Duration::from_secs(5);
 
-/// What a process of a cluster is.
+/// The role of a process in its cluster.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ProcessRole {
-    /// The first process of the position of this name.
+    /// The primary process of the position with this name.
     Sequencer(String),
-    /// A standby of it.
+    /// A standby for a position.
     Standby {
         /// The name of the position.
         of: String,
-        /// Which of its standbys, from 1 up.
+        /// The standby's number, starting at 1.
         number: usize,
     },
     /// A replica.
     Replica(ReplicaId),
 }
 
-/// What there is to know of a process that serves.
+/// The name and address of a process that has started serving.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Ready {
-    /// Its name in the topology: of its folder, and its certificate.
+    /// Its name in the topology, which also names its folder and its certificate.
     pub name: String,
-    /// Where it listens.
+    /// The address that it listens on.
     pub address: Option<SocketAddr>,
 }
 
-/// How a process is to be started.
+/// The settings of one process of a multi-process cluster.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// The cluster.
+    /// The cluster's topology.
     pub topology: Topology,
-    /// Which of its processes.
+    /// The process to run.
     pub what: ProcessRole,
-    /// The most numbers of a color in one epoch; lower than the largest possible only in tests.
+    /// The most numbers that a color gets in one epoch. Only tests lower it.
     pub numbers_per_epoch: u32,
-    /// Of a replica: make up for what the metadata lacks from what it knows, as in [`crate::embedded::Options`].
+    /// For a replica: rebuild missing metadata from its store, as in [`crate::embedded::Options`].
     pub rebuild_metadata: bool,
 }
 
 impl Options {
-    /// A process of this cluster with the defaults.
+    /// The default settings for one process of this cluster.
     #[must_use]
     pub fn new(topology: Topology, what: ProcessRole) -> Self {
         Self { topology, what, numbers_per_epoch: SeqNum::MAX_COUNT, rebuild_metadata: false }
     }
 }
 
-/// Runs a process until `stopped` is done. Calls `ready` once it serves: a position when everything below it has
-/// reported, or when another process that holds it answers, a replica when it has recovered and accepts connections.
+/// Runs a process until `stopped` completes. Calls `ready` once it serves: for a position, when all its children have
+/// reported or another holder answers; for a replica, when it has recovered and accepts connections.
 ///
 /// # Errors
-/// [`StartError`], before `ready` was called; afterwards only where the metadata that the process keeps turns out to be an earlier
-/// copy.
+/// [`StartError`] if the start fails. After `ready` was called, only if the metadata that this process stores turns out
+/// to be an older copy.
 pub async fn run(
     options: Options,
     ready: impl FnOnce(Ready),
     stopped: impl Future<Output = ()>,
 ) -> Result<(), StartError> {
-    run_behind(None, options, ready, stopped).await
+    run_with_http(None, options, ready, stopped).await
 }
 
-/// As [`run`], in a process that also serves HTTP.
+/// Like [`run`], in a process that also serves HTTP.
 #[doc(hidden)]
-pub async fn run_behind(
-    http: Option<HttpDoor>,
+pub async fn run_with_http(
+    http: Option<HttpEndpoint>,
     options: Options,
     ready: impl FnOnce(Ready),
     stopped: impl Future<Output = ()>,
@@ -147,28 +147,30 @@ pub async fn run_behind(
     })
 }
 
-/// Runs replicas of different shards in one process until `stopped` is done, each on a thread of its own as [`run`] runs it: at
-/// its own address, in its own folder. Calls `ready` for each of them. They end together.
+/// Runs replicas of different shards in one process until `stopped` completes. Each runs on its own thread as with
+/// [`run`], with its own address and folder. Calls `ready` for each. They all stop together.
 ///
 /// # Errors
-/// [`StartError::Replicas`] where two are of one shard; else as [`run`], of the first that fails.
+/// [`StartError::Replicas`] if two belong to the same shard; otherwise the error of the first that fails, as for
+/// [`run`].
 pub async fn run_together(
     all: Vec<Options>,
     ready: impl FnMut(Ready),
     stopped: impl Future<Output = ()>,
 ) -> Result<(), StartError> {
-    run_together_behind(None, all, ready, stopped).await
+    run_together_with_http(None, all, ready, stopped).await
 }
 
-/// As [`run_together`], in a process that also serves HTTP.
+/// Like [`run_together`], in a process that also serves HTTP.
 #[doc(hidden)]
-pub async fn run_together_behind(
-    http: Option<HttpDoor>,
+pub async fn run_together_with_http(
+    http: Option<HttpEndpoint>,
     all: Vec<Options>,
     mut ready: impl FnMut(Ready),
     stopped: impl Future<Output = ()>,
 ) -> Result<(), StartError> {
-    let (mut names, mut shards) = (Vec::new(), BTreeMap::new());
+    let mut names = Vec::new();
+    let mut shards = BTreeMap::new();
     for Options { topology, what, .. } in &all {
         names.push(name_and_address(topology, what).map_err(StartError::Topology)?.0);
         if let ProcessRole::Replica(id) = *what
@@ -176,15 +178,19 @@ pub async fn run_together_behind(
             && let Some(other) = shards.insert(shard.id, id)
         {
             return Err(StartError::Replicas(format!(
-                "replicas {other} and {id} are both of shard {}, and would fail together: name one replica of each shard",
+                "replicas {other} and {id} are both of shard {}, and would fail together: name one replica of each \
+                 shard",
                 shard.id
             )));
         }
     }
-    let (mut threads, mut stopped) = (Threads::new(all.len()), pin!(stopped));
+    let mut threads = Threads::new(all.len());
+    let mut stopped = pin!(stopped);
     for (name, options) in names.into_iter().zip(all) {
         let http = http.clone();
-        threads.spawn(name, async |life| run_behind(http, options, |it| life.ready(it), life.stopped()).await)?;
+        threads.spawn(name, async |context| {
+            run_with_http(http, options, |it| context.ready(it), context.stopped()).await
+        })?;
     }
     let ended = loop {
         tokio::select! {
@@ -198,10 +204,10 @@ pub async fn run_together_behind(
     ended.and(threads.join().await)
 }
 
-/// Puts `new`, which the topology has, in the place of `old`, which it has no more.
+/// Replaces replica `old` with `new` in the metadata. The topology must already list `new` and not `old`.
 ///
 /// # Errors
-/// [`StartError`] where the file is another one, or the metadata refuses it.
+/// [`StartError`] if the topology differs from the metadata in any other way, or the metadata refuses the change.
 pub async fn replace(topology: &Topology, old: ReplicaId, new: ReplicaId) -> Result<ReplicaRecord, StartError> {
     let file = topology.file.display();
     if topology.replica(old).is_some() {
@@ -221,11 +227,12 @@ pub async fn replace(topology: &Topology, old: ReplicaId, new: ReplicaId) -> Res
         }
         tree.take(&Value::from(ReplicaRecord { replica: new, ..known }));
     }
-    // No process starts with a file that does not go with the metadata.
+    // No process would start with a file that disagrees with the metadata.
     operations::agree(&tree, topology)?;
     process.check_exposure(&*metadata).await?;
     let record = operations::replace_replica(&*metadata, old, new, vec![process.address.clone()]).await?;
-    let (old, new) = (Topology::replica_name(old), Voter { name: process.name, address: process.address });
+    let old = Topology::replica_name(old);
+    let new = Voter { name: process.name, address: process.address };
     let successor = |voter: &Voter| if voter.name == old { new.clone() } else { voter.clone() };
     operations::set_voters(&*metadata, |voters| voters.iter().map(successor).collect()).await?;
     Ok(record)
@@ -235,15 +242,15 @@ pub async fn replace(topology: &Topology, old: ReplicaId, new: ReplicaId) -> Res
 struct Process<'a> {
     topology: &'a Topology,
     role: &'a ProcessRole,
-    /// Also that of its folder and its certificate.
+    /// Also names its folder and its certificate.
     name: String,
     address: String,
     settings: Settings,
     transport: Transport,
-    http: Option<HttpDoor>,
-    /// Its cluster, once it has one.
+    http: Option<HttpEndpoint>,
+    /// The cluster's id, once it is known.
     cluster: Arc<OnceLock<ClusterId>>,
-    /// What it has of the embedded metadata, once that is open.
+    /// This process's part of the embedded metadata store, once it is open.
     host: OnceCell<Arc<Host>>,
 }
 
@@ -294,7 +301,7 @@ impl<'a> Process<'a> {
     async fn open(&self, listener: Option<&Listener>, rollback: &mut Rollback) -> Result<Opened, StartError> {
         let folder = &self.settings.directory;
         rollback.create_folder(folder)?;
-        // A voter's copy stays, whatever becomes of this start: others may count on its vote.
+        // A voter's copy is kept even if this start fails, because others may rely on its vote.
         if self.is_root() && self.topology.voters().is_empty() {
             rollback.add(Some(folder.join("metadata")).filter(|path| is_missing(path)));
         }
@@ -314,13 +321,13 @@ impl<'a> Process<'a> {
         }
     }
 
-    /// `stored`: the cluster whose records are in the folder.
+    /// `stored` is the cluster whose records are in the folder.
     async fn open_by_metadata(&self, stored: Option<ClusterId>, rollback: &mut Rollback) -> Result<Opened, StartError> {
         let metadata = self.own_metadata().await?;
         let cluster = retry(async || self.join(&*metadata, stored).await).await?;
         self.cluster.get_or_init(|| cluster);
         let access = self.access(&*metadata).await?;
-        // Changes behind the revision are followed, so it is read first.
+        // Read the revision first: the watch delivers every change after it.
         let (revision, tree) = retry(async || {
             let revision = server::revision(&*metadata).await.map_err(OperationError::Read)?;
             Ok((revision, operations::tree(&*metadata).await?))
@@ -383,21 +390,21 @@ impl<'a> Process<'a> {
         };
         let access = retry(async || Access::open(&setup, metadata).await).await?;
         if !self.transport.has_certificates() {
-            // What may not start was refused before the metadata took its address.
-            access.check_address(&self.address, Exposure { is_encrypted: false, is_habit: true })?;
+            // A new exposed address was already refused before it could be written to the metadata.
+            access.check_address(&self.address, Exposure { is_encrypted: false, is_grandfathered: true })?;
         }
-        // With certificates and without rights, HTTP has no way to the log.
+        // With certificates and without rights, HTTP clients cannot reach the log.
         if access.is_on() || !self.transport.has_certificates() {
             self.http.iter().try_for_each(|http| access.check_http(http))?;
         }
         Ok(access)
     }
 
-    /// Refuses to take a cluster beyond loopback that has no rights and no certificates, unless its file says so. One that is there
-    /// already goes on.
+    /// Refuses to move a cluster that has neither rights nor certificates to non-loopback addresses, unless its file
+    /// sets an access mode. A cluster that already has such addresses is accepted.
     async fn check_exposure(&self, metadata: &dyn Metadata) -> Result<(), StartError> {
-        let is_said = self.topology.access().is_some() || self.transport.has_certificates();
-        let Some(address) = self.topology.addresses().find(|address| !is_said && !is_loopback(address)) else {
+        let is_configured = self.topology.access().is_some() || self.transport.has_certificates();
+        let Some(address) = self.topology.addresses().find(|address| !is_configured && !is_loopback(address)) else {
             return Ok(());
         };
         if operations::cluster(metadata).await?.is_some() {
@@ -405,7 +412,7 @@ impl<'a> Process<'a> {
             let holders = tree.positions.iter().flat_map(|record| [&*record.address, server::address_of(record)]);
             let mut known =
                 holders.chain(tree.replicas.iter().flat_map(|record| &record.addresses).map(String::as_str));
-            // The metadata does not know where standbys are.
+            // The metadata does not record the addresses of standbys.
             let is_standby = self.topology.standbys().any(|(_, standby)| standby == address);
             if is_standby
                 || known.any(|known| !is_loopback(known))
@@ -417,12 +424,14 @@ impl<'a> Process<'a> {
         Err(self.mode_option().refusal(address))
     }
 
-    /// The cluster of the topology, created where there is none. `stored`: the cluster whose records are in the folder.
+    /// Returns the topology's cluster, creating it if there is none. `stored` is the cluster whose records are in the
+    /// folder.
     async fn join(&self, metadata: &dyn Metadata, stored: Option<ClusterId>) -> Result<ClusterId, StartError> {
         if let Some(wanted) = stored {
             let found = operations::cluster(metadata).await?.map(|cluster| cluster.id).unwrap_or_default();
             if found != wanted {
-                let (metadata, path) = (metadata.describe(), self.settings.directory.clone());
+                let metadata = metadata.describe();
+                let path = self.settings.directory.clone();
                 return Err(StartError::OtherMetadata { metadata, found, path, wanted });
             }
         }
@@ -432,14 +441,14 @@ impl<'a> Process<'a> {
         if cluster.is_reshaped() && operations::agree(&operations::tree(metadata).await?, self.topology).is_err() {
             let file = self.topology.file.display();
             logging::warn!(
-                "the cluster goes by its metadata, which differs: `flexlog cluster apply {file} --dry-run` says how"
+                "the cluster uses its metadata, which differs: `flexlog cluster apply {file} --dry-run` says how"
             );
         }
         Ok(cluster.id)
     }
 
     fn candidacy(&self, tree: &Tree, name: &str) -> Result<Candidacy, StartError> {
-        // The file was found to agree with the metadata.
+        // The file was already checked against the metadata.
         let (record, sequencer) = (tree.position_named(name).zip(self.topology.sequencer(name))).ok_or_else(|| {
             StartError::Topology(format!("the cluster has no sequencer '{name}': see `flexlog cluster apply`"))
         })?;
@@ -467,13 +476,14 @@ impl<'a> Process<'a> {
         let shard = tree.replica(id).and_then(|record| tree.shard(record.shard)).ok_or_else(missing)?;
         let new = ["area", "lock", "ssd"].map(|name| Some(folder.join(name)).filter(|path| is_missing(path)));
         let opened = retry(async || {
-            let (members, here) = (shard.view.members.len(), vec![(id, folder.clone())]);
+            let members = shard.view.members.len();
+            let here = vec![(id, folder.clone())];
             let local = LocalReplicas { cluster, shard: shard.shard, members, here };
             let mut stores = stores::open(&self.settings, metadata, &[local]).await?.pop().unwrap_or_default();
             stores.damaged.pop().map_or(Ok(stores), |damaged| Err(damaged.error))
         })
         .await;
-        // A store that the metadata has not heard of belongs to no replica.
+        // A store that the metadata never recorded belongs to no replica, so it is safe to remove.
         if opened.is_err() && operations::replica(metadata, id).await.is_ok_and(|it| it.store == StoreState::Fresh) {
             rollback.add(new.into_iter().flatten());
         }
@@ -481,7 +491,7 @@ impl<'a> Process<'a> {
     }
 }
 
-/// The error says what the topology has instead.
+/// The name and address of a process. The error lists the processes that the topology has.
 #[doc(hidden)]
 pub fn name_and_address(topology: &Topology, role: &ProcessRole) -> Result<(String, String), String> {
     let file = topology.file.display();
@@ -512,7 +522,7 @@ pub fn name_and_address(topology: &Topology, role: &ProcessRole) -> Result<(Stri
     }
 }
 
-/// The topology `needs` a feature that this build lacks.
+/// The error for a topology that `needs` a feature which this build lacks.
 #[doc(hidden)]
 pub fn built_without(topology: &Topology, needs: &str, feature: &str) -> StartError {
     let file = topology.file.display();
@@ -521,12 +531,12 @@ pub fn built_without(topology: &Topology, needs: &str, feature: &str) -> StartEr
     ))
 }
 
-/// Repeats `act` from its beginning while the metadata is away or a change is in doubt: processes are started in any order, and
-/// the one that stores the metadata may be restarted meanwhile.
-async fn retry<T>(mut act: impl AsyncFnMut() -> Result<T, StartError>) -> Result<T, StartError> {
+/// Retries `action` from the beginning while the metadata is unreachable or a change is in doubt. Processes start in
+/// any order, and the one that stores the metadata may restart meanwhile.
+async fn retry<T>(mut action: impl AsyncFnMut() -> Result<T, StartError>) -> Result<T, StartError> {
     let mut warned: Option<Instant> = None;
     loop {
-        let error = match act().await {
+        let error = match action().await {
             Err(StartError::Operation(error)) if is_transient(&error) => error,
             Err(StartError::Operation(error @ OperationError::BeingCreated)) => error,
             done => return done,
@@ -539,13 +549,14 @@ async fn retry<T>(mut act: impl AsyncFnMut() -> Result<T, StartError>) -> Result
     }
 }
 
-/// Links to all other processes of the cluster.
+/// Creates the links to all other processes of the cluster.
 fn links(tree: &Tree, here: Peer, transport: Transport, key: NodeKey, cluster: ClusterId) -> Links {
     let address = |record| server::address_of(record).to_owned();
     let positions = tree.positions.iter().map(|record| (Peer::Position(record.position), address(record)));
     let replica = |record: &ReplicaRecord| Some((Peer::Replica(record.replica), record.addresses.first()?.clone()));
     let dial: Dial = Box::new(move |address| {
-        let (transport, key) = (transport.clone(), key.clone());
+        let transport = transport.clone();
+        let key = key.clone();
         Box::pin(async move { transport.dial(&address, &hello(cluster, Role::Node), &key).await })
     });
     Links::new(Uuid::new_v4(), [here], positions.chain(tree.replicas.iter().filter_map(replica)), dial)
@@ -557,26 +568,27 @@ mod tests {
 
     use super::*;
 
-    fn away() -> StartError {
+    fn unavailable_error() -> StartError {
         let unavailable = ReadError::Unavailable { what: "the metadata".to_owned(), why: "away".to_owned() };
         OperationError::Read(unavailable).into()
     }
 
     #[tokio::test]
-    async fn a_start_waits_for_metadata_that_is_away_and_ends_by_what_metadata_says() {
+    async fn a_start_retries_transient_metadata_errors_only() {
         let mut tried = 0;
-        let mut act = async || {
+        let mut action = async || {
             tried += 1;
             match tried {
-                1 => Err(away()),
+                1 => Err(unavailable_error()),
                 2 => {
-                    let (what, why) = ("the metadata".to_owned(), "lost on the way".to_owned());
+                    let what = "the metadata".to_owned();
+                    let why = "lost on the way".to_owned();
                     Err(OperationError::Commit(CommitError::Unknown { what, why }).into())
                 }
                 _ => Ok(tried),
             }
         };
-        assert_eq!(retry(&mut act).await.unwrap(), 3);
+        assert_eq!(retry(&mut action).await.unwrap(), 3);
         let refused = retry(async || Err::<(), _>(OperationError::Width(0).into())).await;
         assert!(matches!(refused, Err(StartError::Operation(OperationError::Width(0)))));
     }

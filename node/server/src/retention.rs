@@ -1,19 +1,19 @@
-//! Which records of a color may be forgotten, by its [`Retention`].
+//! Decides which records of a color to trim under its [`Retention`].
 //!
-//! [`Planner`] remembers, of each color with a bound, a few [`Sample`]s: at this time this was the last settled number,
-//! and so many bytes had been appended. A record at or below a sample's number was appended no later than the sample
-//! was taken, so once the sample is too old, or enough bytes came after it, all of those may go. Nothing is remembered
-//! of a single record, and a color without a bound is not known here at all.
+//! For each color with a limit, [`Planner`] keeps a few [`Sample`]s: a time, the last settled number at that time, and
+//! the bytes appended until then. A record at or below a sample's number was appended no later than the sample, so all
+//! such records can be trimmed once the sample is too old or enough bytes have followed it. Nothing is stored per
+//! record, and nothing for a color without limits.
 //!
-//! It is pure: time, numbers and bytes are told to it. It relies on nothing for safety; what it promises is that it
-//! errs to one side. A record goes late, by about a 64th of the bound and a little more, and never early:
-//! - a sample that is lost or merged into a later one lets records live longer;
-//! - bytes count from when they are staged, so that a sample has counted at least what is below its number;
-//! - time never goes back here: it is the highest that was told. Which time that is, is the matter of [`clock`].
+//! It is pure: time, numbers and bytes are inputs. It relies on nothing for safety, and promises to err on one side. A
+//! record is trimmed late, by a little more than a 64th of the limit, and never early:
+//! - losing a sample, or merging it into a later one, only keeps records longer;
+//! - bytes count from when they are staged, so a sample includes at least all records below its number;
+//! - time never goes back here: it is the highest seen. [`clock`] defines which time that is.
 //!
-//! What a trim says is an entry of the shard log, so members agree on what is gone whatever this decides (I5, I6, I11).
-//! [`enforcer`] plugs it into a node, and [`file`] has it outlive the process. Both do so for [`times`] too, which knows of all
-//! colors how far they had come when.
+//! A trim is an entry of the shard log, so members agree on the trim point whatever is decided here (I5, I6, I11).
+//! [`enforcer`] connects the planner to a server, and [`file`] persists it. Both do the same for [`times`], which maps
+//! times to numbers for all colors.
 
 mod clock;
 pub(crate) mod enforcer;
@@ -27,14 +27,14 @@ use flexlog_protocol::api::Retention;
 use flexlog_protocol::{Color, SeqNum};
 use serde::{Deserialize, Serialize};
 
-/// The most samples of a color.
+/// The most samples per color.
 pub(crate) const MAX_SAMPLES: usize = 128;
-/// Into how many samples a bound is divided.
+/// The number of samples that span a limit.
 const PARTS: u64 = 64;
-/// A color is not looked at out of turn before so many bytes came: 1 MiB.
+/// The fewest appended bytes that trigger an unscheduled check of a color: 1 MiB.
 const MIN_MARK_BYTES: u64 = 1 << 20;
 
-/// What was so at some time. On disk it is `[at, last, bytes]`.
+/// A color's progress at one time. Stored as `[at, last, bytes]`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(from = "(u64, u64, u64)", into = "(u64, u64, u64)")]
 pub(crate) struct Sample {
@@ -42,7 +42,7 @@ pub(crate) struct Sample {
     pub(crate) at: u64,
     /// The last settled number, or one a little below it.
     pub(crate) last: SeqNum,
-    /// Bytes of payload appended so far, since some beginning.
+    /// Payload bytes appended so far, from an arbitrary origin.
     pub(crate) bytes: u64,
 }
 
@@ -58,27 +58,27 @@ impl From<Sample> for (u64, u64, u64) {
     }
 }
 
-/// One color with a bound.
+/// The samples of one color that has a limit.
 #[derive(Debug)]
 struct Track {
     bounds: Retention,
-    /// Ascending in every part, in `last` strictly. None at or below `trimmed`.
+    /// Ascending in every field, and strictly in `last`. None is at or below `trimmed`.
     samples: VecDeque<Sample>,
     trimmed: Option<SeqNum>,
-    /// As observed last.
+    /// The byte count at the latest observation.
     bytes: u64,
 }
 
-/// What may be forgotten, of all colors with a bound.
+/// Computes trim points for all colors that have a limit.
 #[derive(Debug, Default)]
 pub(crate) struct Planner {
-    /// The highest time told so far.
+    /// The highest time seen so far.
     now: u64,
     colors: BTreeMap<Color, Track>,
 }
 
 impl Planner {
-    /// Sets what bounds a color has from now on. Returns whether it has any.
+    /// Sets a color's limits. Returns whether it has any.
     pub(crate) fn set(&mut self, color: Color, bounds: Retention) -> bool {
         if bounds.is_unlimited() {
             self.colors.remove(&color);
@@ -89,14 +89,14 @@ impl Planner {
         true
     }
 
-    /// What bounds a color has.
+    /// A color's limits.
     pub(crate) fn bounds(&self, color: Color) -> Retention {
         self.colors.get(&color).map(|track| track.bounds).unwrap_or_default()
     }
 
-    /// Takes up what an earlier process knew: its time, and samples of colors whose bounds are set already.
+    /// Restores the time and a color's samples that an earlier process saved. The color's limits must be set first.
     ///
-    /// Samples that do not ascend are not what [`Planner::samples`] gave; those behind the first such are left out.
+    /// [`Planner::samples`] returns ascending samples, so the first one out of order and all after it are dropped.
     pub(crate) fn restore(&mut self, time: u64, color: Color, samples: impl IntoIterator<Item = Sample>) {
         self.now = self.now.max(time);
         let Some(track) = self.colors.get_mut(&color) else { return };
@@ -112,34 +112,34 @@ impl Planner {
         }
     }
 
-    /// The colors that have a bound, those above `after` only.
+    /// The colors that have a limit, starting above `after`.
     pub(crate) fn colors(&self, after: Option<Color>) -> impl Iterator<Item = Color> + '_ {
         let above = after.map_or(std::ops::Bound::Unbounded, std::ops::Bound::Excluded);
         self.colors.range((above, std::ops::Bound::Unbounded)).map(|(color, _)| *color)
     }
 
-    /// What is to outlive the process: each color's samples.
+    /// Each color's samples, for persisting.
     pub(crate) fn samples(&self) -> impl Iterator<Item = (Color, Vec<Sample>)> + '_ {
         let kept = self.colors.iter().filter(|(_, track)| !track.samples.is_empty());
         kept.map(|(color, track)| (*color, track.samples.iter().copied().collect()))
     }
 
-    /// Bytes of a color as observed last, to be counted on from.
+    /// A color's byte count at the latest observation, from which counting continues.
     pub(crate) fn bytes(&self, color: Color) -> u64 {
         self.colors.get(&color).map_or(0, |track| track.bytes)
     }
 
-    /// It is `now`; `last` is a settled number of `color`, the last one or a little below, and `bytes` were appended so
-    /// far. Returns whether a sample was taken, or given up.
+    /// Observes a color at time `now`: `last` is its last settled number or slightly below, and `bytes` is its byte
+    /// count. Returns whether a sample was added or dropped.
     pub(crate) fn observe(&mut self, now: u64, color: Color, last: SeqNum, bytes: u64) -> bool {
         self.now = self.now.max(now);
         let now = self.now;
         let Some(track) = self.colors.get_mut(&color) else { return false };
         track.bytes = track.bytes.max(bytes);
         let before = track.samples.len();
-        // Of a log that was put in place of this one, or one that lost its end: they name numbers that are not settled.
+        // Drop samples of a log that was replaced or lost its end: their numbers are not settled.
         track.samples.retain(|sample| sample.last <= last);
-        if track.wants(now, last) {
+        if track.needs_sample(now, last) {
             if track.samples.len() >= MAX_SAMPLES {
                 track.merge();
             }
@@ -149,26 +149,27 @@ impl Planner {
         track.samples.len() != before
     }
 
-    /// How many bytes a color must have for a sample to be taken at once, where it has a bound in bytes.
+    /// The byte count at which a color should be sampled at once, if it has a size limit.
     pub(crate) fn next_mark(&self, color: Color) -> Option<u64> {
         let track = self.colors.get(&color)?;
         let step = byte_step(track.bounds.max_bytes?.get());
         Some(track.bytes.saturating_add(step.max(MIN_MARK_BYTES)))
     }
 
-    /// The highest number that may be forgotten by what was observed last, if that is news. At or below it everything may.
+    /// The number up to which (inclusive) a color should be trimmed according to the latest observation, if it is above
+    /// the trim point.
     pub(crate) fn due(&mut self, now: u64, color: Color) -> Option<SeqNum> {
         self.now = self.now.max(now);
         let track = self.colors.get(&color)?;
-        // Times are whole seconds, so only what is more than a second past is past for sure.
+        // Times are whole seconds, so the limit is certainly exceeded only if the difference is greater.
         let aged = |sample: &Sample| track.bounds.max_age_secs.is_some_and(|age| self.now - sample.at > age.get());
         let full =
-            |sample: &Sample| track.bounds.max_bytes.is_some_and(|most| track.bytes - sample.bytes >= most.get());
+            |sample: &Sample| track.bounds.max_bytes.is_some_and(|limit| track.bytes - sample.bytes >= limit.get());
         let newest = track.samples.iter().rev().find(|sample| aged(sample) || full(sample))?;
         Some(newest.last)
     }
 
-    /// Everything of a color at or below `point` is gone. Returns whether that changed what is to outlive the process.
+    /// Records that a color is trimmed up to `point` (inclusive). Returns whether the state to persist has changed.
     pub(crate) fn trimmed(&mut self, color: Color, point: SeqNum) -> bool {
         let Some(track) = self.colors.get_mut(&color) else { return false };
         track.trimmed = track.trimmed.max(Some(point));
@@ -179,13 +180,13 @@ impl Planner {
 }
 
 /// Bytes between samples.
-fn byte_step(most: u64) -> u64 {
-    (most / PARTS).max(1)
+fn byte_step(limit: u64) -> u64 {
+    (limit / PARTS).max(1)
 }
 
 impl Track {
-    /// Whether there is something to remember that the last sample does not say.
-    fn wants(&self, now: u64, last: SeqNum) -> bool {
+    /// Whether the color has advanced far enough since the newest sample to need another.
+    fn needs_sample(&self, now: u64, last: SeqNum) -> bool {
         if self.trimmed.is_some_and(|point| last <= point) {
             return false;
         }
@@ -194,13 +195,13 @@ impl Track {
             return false;
         }
         let by_age = self.bounds.max_age_secs.is_some_and(|age| now - newest.at >= (age.get() / PARTS).max(1));
-        let by_bytes = self.bounds.max_bytes.is_some_and(|most| self.bytes - newest.bytes >= byte_step(most.get()));
+        let by_bytes = self.bounds.max_bytes.is_some_and(|limit| self.bytes - newest.bytes >= byte_step(limit.get()));
         by_age || by_bytes
     }
 
-    /// Leaves out every second sample: its records are taken to be as new as those of the next one.
+    /// Drops every second sample. Its records then count as being as new as those of the next sample.
     fn merge(&mut self) {
-        // Counted from the newest, which stays, so that what it covers is not taken for newer than it is.
+        // Count from the newest, which is kept, so that its records do not appear newer than they are.
         self.samples = self.samples.iter().rev().step_by(2).rev().copied().collect();
     }
 }

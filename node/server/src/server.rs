@@ -1,10 +1,10 @@
-//! A running process: the engine, and the tasks that connect it to clients, peers, the metadata and the clock.
+//! A running server: the engine, and the tasks that connect it to clients, peers, the metadata and the clock.
 //!
-//! Everything is on one thread. Each task gives the engine its input and runs it on the spot ([`Server::run`]), so no message
-//! waits for another task. The parts of a [`Server`] own their state, each in its module.
+//! Everything runs on one thread. Each task passes its input to the engine and runs it immediately ([`Server::run`]),
+//! so no message waits for another task. Each part of a [`Server`] owns its state, in its own module.
 //!
-//! A process with several shards or replicas runs a server for each, on a thread of its own. To the others, and in these modules,
-//! each of them is a process.
+//! A process with several shards or replicas runs one server for each, on its own thread. To its peers, and in these
+//! modules, each such server counts as a process.
 
 mod access;
 mod catalog;
@@ -40,7 +40,7 @@ use flexlog_tree_config::{ColorRecord, Metadata};
 use tokio::sync::watch;
 use tokio::task::spawn_local;
 
-use self::access::Gate;
+use self::access::AccessState;
 #[cfg(feature = "raft")]
 pub(crate) use self::access::is_process_name;
 use self::catalog::Catalog;
@@ -54,7 +54,7 @@ use self::peers::Delayed;
 pub(crate) use self::peers::Peers;
 pub(crate) use self::position::Candidacy;
 use self::position::PositionHolder;
-use self::rebalancer::Steward;
+use self::rebalancer::Rebalancer;
 use self::retention::RetentionTask;
 pub(crate) use self::retention::bounds_of;
 #[cfg(feature = "raft")]
@@ -72,38 +72,38 @@ use crate::stores::{Damaged, Stores};
 use crate::trace::Trace;
 use crate::transport::Listener;
 
-/// How far the start of a process is.
+/// The progress of a server's start.
 #[derive(Clone, PartialEq, Eq, Debug)]
 enum State {
     Starting,
-    /// It serves, or stands by for another process.
+    /// Serving, or standing by for another process.
     Ready,
-    /// It did not get to serve, and this is why.
+    /// The start failed, for this reason.
     Failed(String),
 }
 
-/// What a process has opened before it serves.
+/// The resources and state that a server starts from.
 pub(crate) struct Opened {
-    /// Its name in the cluster.
+    /// The server's name in the cluster.
     pub(crate) name: String,
     pub(crate) cluster: ClusterId,
     pub(crate) metadata: Arc<dyn Metadata>,
     pub(crate) access: Arc<Access>,
     pub(crate) tree: Tree,
     pub(crate) stores: Stores,
-    /// The retentions that it enforces.
+    /// The retention limits that it enforces.
     pub(crate) bounds: Vec<(Color, Retention)>,
     /// The tombstones of deleted and moved colors.
     pub(crate) deleted: Vec<ColorRecord>,
     /// `None` for a replica's process.
     pub(crate) candidacy: Option<Candidacy>,
-    /// `None` in a cluster of one process with one shard.
+    /// `None` in a single-process cluster with one shard.
     pub(crate) peers: Option<Peers>,
-    /// Only in a cluster of one process with several shards.
+    /// Only in a single-process cluster with several shards.
     pub(crate) siblings: Option<Siblings>,
 }
 
-/// See the module.
+/// One engine with its connections, links, metadata access and background tasks.
 pub(crate) struct Server {
     pub(crate) name: String,
     pub(crate) metadata: Arc<dyn Metadata>,
@@ -114,14 +114,14 @@ pub(crate) struct Server {
     monitor: Monitor,
     connections: Connections,
     access: Arc<Access>,
-    gate: Gate,
+    access_state: AccessState,
     catalog: Catalog,
     retention: RetentionTask,
     auxiliary: RefCell<Auxiliary>,
     holder: Option<PositionHolder>,
     peers: Option<Peers>,
     delayed: Delayed,
-    steward: Steward,
+    rebalancer: Rebalancer,
     siblings: Option<Siblings>,
     state: watch::Sender<State>,
     stopping: watch::Sender<bool>,
@@ -152,17 +152,17 @@ impl Server {
             monitor,
             connections: Connections::default(),
             access,
-            gate: Gate::default(),
+            access_state: AccessState::default(),
             catalog: Catalog::new(Arc::clone(&metadata), tree, shard),
             metadata,
             retention: RetentionTask::new(enforcer),
             auxiliary: RefCell::new(Auxiliary::new(aux_bytes)),
-            // A replica needs no start of its own: it serves as soon as it is led.
+            // A replica has no startup phase of its own: it serves as soon as it has a leader.
             state: watch::Sender::new(if candidacy.is_some() { State::Starting } else { State::Ready }),
             holder: candidacy.map(PositionHolder::new),
             peers,
             delayed: Delayed::default(),
-            steward: Steward::default(),
+            rebalancer: Rebalancer::default(),
             siblings,
             stopping: watch::Sender::new(false),
         });
@@ -177,25 +177,25 @@ impl Server {
             spawn_local(Rc::clone(&server).listen(listener));
         }
         spawn_local(Rc::clone(&server).run_standby());
-        spawn_local(Rc::clone(&server).run_steward());
+        spawn_local(Rc::clone(&server).run_rebalancer());
         Ok(server)
     }
 
-    /// Waits until the process serves or stands by. The error says why it never will.
+    /// Waits until the server serves or stands by. The error says why it never will.
     pub(crate) async fn serves(&self) -> Result<(), String> {
         let mut state = self.state.subscribe();
         // The sender lives in `self`, so this ends only with a new state.
         match state.wait_for(|state| *state != State::Starting).await.as_deref() {
             Ok(State::Failed(why)) => Err(why.clone()),
             _ => {
-                // A client that is told that the process is ready finds it so.
+                // Publish first, so that `/ready` agrees as soon as readiness is announced.
                 self.publish();
                 Ok(())
             }
         }
     }
 
-    /// Closes every connection, and writes what is to outlive the process.
+    /// Closes every connection, and persists the audit log and the retention state.
     pub(crate) async fn stop(&self) {
         self.stopping.send_replace(true);
         self.publish();
@@ -208,23 +208,23 @@ impl Server {
         }
     }
 
-    /// How this process opens a connection.
+    /// The handshake message of this server.
     pub(crate) fn hello(&self) -> Hello {
         hello(self.cluster, Role::Node)
     }
 
-    /// What this process has of the embedded metadata, in a cluster of several.
+    /// This process's part of the embedded metadata store, in a multi-process cluster.
     pub(crate) fn host(&self) -> Option<&dyn MetadataHost> {
         self.peers.as_ref()?.host.as_deref()
     }
 
-    /// Done once the server is told to stop.
+    /// Completes when the server is told to stop.
     async fn stopping(&self) {
         // The sender lives in `self`.
         let _ = self.stopping.subscribe().wait_for(|stopping| *stopping).await;
     }
 
-    /// `None` if the server is told to stop before `work` is done.
+    /// Runs `work`; returns `None` if the server is told to stop first.
     async fn until_stopped<T>(&self, work: impl Future<Output = T>) -> Option<T> {
         tokio::select! {
             done = work => Some(done),
@@ -233,7 +233,7 @@ impl Server {
     }
 
     /// Whether this process is the whole cluster.
-    fn is_one_process(&self) -> bool {
+    fn is_single_process(&self) -> bool {
         self.peers.is_none() || self.siblings.is_some()
     }
 
@@ -242,7 +242,7 @@ impl Server {
     }
 }
 
-/// The opening message of a connection within `cluster`.
+/// The handshake message for a connection within `cluster`.
 pub(crate) fn hello(cluster: ClusterId, role: Role) -> Hello {
     Hello { version: wire::VERSION, cluster, role }
 }

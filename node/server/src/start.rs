@@ -1,5 +1,5 @@
-//! The life of a process, the same for a cluster of one process and for each process of a larger one: take the address, open
-//! the metadata and the stores, start the server, wait until it serves, and stop it.
+//! The lifecycle of a process, in a single-process or multi-process cluster: bind the address, open the metadata and
+//! the stores, start the server, wait until it serves, and stop it.
 
 use std::net::SocketAddr;
 use std::pin::pin;
@@ -15,7 +15,7 @@ use crate::options::Options;
 use crate::server::{Opened, Server};
 use crate::transport::{Listener, Transport};
 
-/// Runs a process until `stopped` is done, and calls `ready` once it serves. Its files are closed when this returns.
+/// Runs a process until `stopped` completes, and calls `ready` once it serves. Its files are closed when this returns.
 pub(crate) async fn run(
     options: &Options,
     transport: &Transport,
@@ -25,7 +25,7 @@ pub(crate) async fn run(
 ) -> Result<(), StartError> {
     let start = async {
         let _opening = crate::metrics::Opening::begin();
-        // The address is taken first: a wrong one shows before the stores are read.
+        // Bind first, so that a wrong address is reported before the stores are read.
         let listener = match &options.listen {
             Some(address) => Some(transport.listen(address).await?),
             None => None,
@@ -34,7 +34,7 @@ pub(crate) async fn run(
         let opened = open(listener.as_ref()).await?;
         Ok::<_, StartError>((Server::start(options, opened, listener)?, address))
     };
-    let life = async {
+    let lifecycle = async {
         let mut stopped = pin!(stopped);
         let (server, address) = tokio::select! {
             started = start => started?,
@@ -56,41 +56,44 @@ pub(crate) async fn run(
         server.stop().await;
         ended
     };
-    LocalSet::new().run_until(life).await
+    LocalSet::new().run_until(lifecycle).await
 }
 
-/// Done when another process shows that the metadata which this one stores is an earlier copy, or a new one.
+/// Completes when another process proves that the metadata stored here is an older copy, or belongs to a new cluster.
 async fn disputed(server: &Server) -> StartError {
     let Some(mut disputes) = server.host().and_then(|host| host.disputes()) else {
         return std::future::pending().await;
     };
-    let (what, name) = (server.metadata.describe(), &server.name);
+    let metadata_name = server.metadata.describe();
+    let name = &server.name;
     loop {
         let dispute = disputes.borrow_and_update().clone();
         if let Some(served::Dispute { peer, is_ours }) = dispute {
             if is_ours {
                 return StartError::Disputed(format!(
-                    "{what} is an earlier copy: the process at {peer} has seen it know more. Put its newest copy back, then start \
-                     '{name}' again. If it is the newest that is left, stop all other processes too, and run \
-                     `flexlog metadata forward`, or start each replica once with --rebuild-metadata"
+                    "{metadata_name} is an earlier copy: the process at {peer} has seen a newer version. Put its \
+                     newest copy back, then start '{name}' again. If it is the newest that is left, stop all other \
+                     processes too, and run `flexlog metadata forward`, or start each replica once with \
+                     --rebuild-metadata"
                 ));
             }
-            // A process that dials the wrong address does not end a cluster that has records.
+            // A process that dials the wrong address must not stop a cluster that has records.
             let tree = operations::tree(&*server.metadata).await;
             if tree.is_ok_and(|tree| tree.replicas.iter().all(|replica| replica.store == StoreState::Fresh)) {
                 return StartError::NewCluster(format!(
-                    "{what} is that of a new cluster, but the process at {peer} is of one that is there: '{name}' was started with \
-                     another folder, or lost its own. Put the newest copy of the cluster's metadata there, or start '{name}' with the \
-                     right folder. For a new cluster, stop the processes of the other one first"
+                    "{metadata_name} is that of a new cluster, but the process at {peer} is of one that is there: \
+                     '{name}' was started with another folder, or lost its own. Put the newest copy of the cluster's \
+                     metadata there, or start '{name}' with the right folder. For a new cluster, stop the processes \
+                     of the other one first"
                 ));
             }
             logging::error!(
                 peer,
-                "a process of another cluster takes this one's metadata for its own: is its file right, or this folder?"
+                "a process of another cluster asked for this metadata; check its topology file and this folder"
             );
         }
         if disputes.changed().await.is_err() {
-            // It is replicated now.
+            // The metadata is replicated now, so there are no more disputes.
             return std::future::pending().await;
         }
     }

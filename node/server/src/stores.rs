@@ -1,5 +1,5 @@
-//! The stores of a process's replicas: opening them in the two steps that keep their identity, see
-//! [`flexlog_tree_config::identity`], and recovering them, all at once.
+//! Opens the stores of a process's replicas, in the two steps that protect their identity (see
+//! [`flexlog_tree_config::identity`]), and recovers them in parallel.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -32,9 +32,9 @@ use crate::rollback::check_folder;
 pub(crate) struct LocalReplicas {
     pub(crate) cluster: ClusterId,
     pub(crate) shard: ShardId,
-    /// How many members the shard has, here and elsewhere.
+    /// The number of the shard's members in all processes.
     pub(crate) members: usize,
-    /// Those that are here, and their folders.
+    /// The replicas in this process, and their folders.
     pub(crate) here: Vec<(ReplicaId, PathBuf)>,
 }
 
@@ -42,9 +42,9 @@ pub(crate) struct LocalReplicas {
 #[derive(Default)]
 pub(crate) struct Stores {
     pub(crate) members: Vec<Member>,
-    /// Those whose stores are damaged, or cannot be read: others may do without them.
+    /// Replicas whose stores are damaged or unreadable. The others may serve without them.
     pub(crate) damaged: Vec<Damaged>,
-    /// Notified, from any thread, when a memory fence of a store may be done.
+    /// Notified, from any thread, when a store's memory fence may have completed.
     pub(crate) fenced: Arc<Notify>,
 }
 
@@ -57,21 +57,22 @@ pub(crate) struct Damaged {
 
 impl Damaged {
     pub(crate) fn status(&self) -> ReplicaStatus {
-        let (path, state) = (self.path.display().to_string(), format!("left out: {}", self.error));
+        let path = self.path.display().to_string();
+        let state = format!("left out: {}", self.error);
         ReplicaStatus { replica: self.replica, path, state, ..ReplicaStatus::default() }
     }
 }
 
-/// A replica's own folder in one that has those of several.
+/// A replica's folder inside `parent`.
 pub(crate) fn replica_folder(parent: &Path, replica: ReplicaId) -> PathBuf {
     parent.join(format!("replica-{replica}"))
 }
 
-/// Whether this one store is damaged, as opposed to a wrong option or a mix-up of folders.
+/// Whether the error means that this one store is damaged, as opposed to a wrong option or swapped folders.
 fn is_damage(error: &StartError) -> bool {
     use OpenError::{Corrupt, Io, NotAStore, Short, Ssd, Store};
     match error {
-        // Of a newer version: whole, and to be opened by another program. Or whole, and in need of an option.
+        // The store is intact, but needs a newer program or another option.
         StartError::Store(Ssd(SsdError::Refused(Refusal::Version { .. } | Refusal::NoArchive { .. }))) => false,
         StartError::Store(error) => {
             matches!(error, Corrupt { .. } | Io { .. } | NotAStore { .. } | Short { .. } | Ssd(_) | Store(_))
@@ -81,24 +82,24 @@ fn is_damage(error: &StartError) -> bool {
     }
 }
 
-/// The lowest id of a user who is a person. Of system users, whose ids are lower, systemd removes nothing.
-const FIRST_PERSON: u32 = 1000;
+/// The lowest id of a regular user. systemd does not remove the files of system users, whose ids are lower.
+const FIRST_REGULAR_UID: u32 = 1000;
 
-/// Whether a folder is where systemd removes what this user has once they log out.
+/// Whether systemd removes this user's files in the folder when the user logs out.
 pub(crate) fn is_cleaned(folder: &Path) -> bool {
-    if rustix::process::geteuid().as_raw() < FIRST_PERSON {
+    if rustix::process::geteuid().as_raw() < FIRST_REGULAR_UID {
         return false;
     }
-    // The folder itself may be yet to be made.
-    let there = folder.ancestors().find_map(|path| std::fs::canonicalize(path).ok());
-    there.is_some_and(|path| path.starts_with("/dev/shm"))
+    // The folder itself may not exist yet.
+    let existing = folder.ancestors().find_map(|path| std::fs::canonicalize(path).ok());
+    existing.is_some_and(|path| path.starts_with("/dev/shm"))
 }
 
-/// Opens and recovers the stores of the replicas that are here, and gives those of each shard.
+/// Opens and recovers the stores of the local replicas, and returns them by shard.
 ///
 /// # Errors
-/// [`StartError`], but for what is wrong with one store alone. Where the metadata is refused, no opening counts in any shard: the
-/// stores go with the newest metadata as before.
+/// [`StartError`], except for damage to a single store, which goes into [`Stores::damaged`]. If the metadata is
+/// refused, no store of any shard counts this opening, so all still match the newest metadata.
 pub(crate) async fn open(
     options: &Options,
     metadata: &dyn Metadata,
@@ -107,11 +108,12 @@ pub(crate) async fn open(
     if options.segment_bytes < MIN_SEGMENT_BYTES {
         return Err(StartError::Segment(options.segment_bytes));
     }
-    let each = || shards.iter().enumerate().flat_map(|(at, local)| local.here.iter().map(move |here| (at, here)));
+    let each = || shards.iter().enumerate().flat_map(|(index, local)| local.here.iter().map(move |here| (index, here)));
     if let Some((_, (_, folder))) = each().find(|(_, (_, folder))| is_cleaned(folder)) {
         logging::warn!(
-            "{} is in /dev/shm: systemd removes a user's files there at the last logout (RemoveIPC= in logind.conf; not those of \
-             system users), and all is gone when the machine restarts. Choose a folder on a disk for records that are to stay",
+            "{} is in /dev/shm: systemd removes a user's files there at the last logout (RemoveIPC= in logind.conf; \
+             not those of system users), and they are lost when the machine restarts. Choose a folder on a disk to \
+             keep records",
             folder.display()
         );
     }
@@ -119,19 +121,19 @@ pub(crate) async fn open(
     let archives = if each().next().is_some() { Archives::of(options)? } else { None };
     let mut all: Vec<Stores> = shards.iter().map(|_| Stores::default()).collect();
     let fenced: Vec<_> = all.iter().map(|stores| Arc::clone(&stores.fenced)).collect();
-    let mut set_aside = |at: usize, replica, path: &PathBuf, error| {
+    let mut set_aside = |index: usize, replica, path: &PathBuf, error| {
         if !is_damage(&error) {
             return Err(error);
         }
-        all[at].damaged.push(Damaged { replica, path: path.clone(), error });
+        all[index].damaged.push(Damaged { replica, path: path.clone(), error });
         Ok(())
     };
-    // All of them are known to the metadata before any counts an opening.
+    // Record every intent in the metadata before any store counts an opening.
     let mut intended = Vec::new();
-    for (at, &(replica, ref path)) in each() {
-        let owner = Owner { cluster: shards[at].cluster, replica };
+    for (index, &(replica, ref path)) in each() {
+        let owner = Owner { cluster: shards[index].cluster, replica };
         match begin_opening(options, archives.as_ref(), metadata, owner, path).await {
-            Ok(store) => intended.push((at, replica, path, store)),
+            Ok(store) => intended.push((index, replica, path, store)),
             Err(StartError::Operation(OperationError::Refused(IdentityRefusal::MetadataBehind {
                 found_opened,
                 opened,
@@ -141,71 +143,71 @@ pub(crate) async fn open(
                 let lacks = format!("it has seen {opened} openings of a store that was opened {found_opened} times");
                 return Err(StartError::MetadataBehind { path: path.clone(), metadata: metadata.describe(), lacks });
             }
-            Err(error) => set_aside(at, replica, path, error)?,
+            Err(error) => set_aside(index, replica, path, error)?,
         }
     }
     let mut advanced = Vec::new();
-    for (at, replica, path, store) in intended {
+    for (index, replica, path, store) in intended {
         match store.advance() {
-            Ok(store) => advanced.push(((at, replica, path, (store.identity(), store.nonce())), store)),
-            Err(error) => set_aside(at, replica, path, error.into())?,
+            Ok(store) => advanced.push(((index, replica, path, (store.identity(), store.nonce())), store)),
+            Err(error) => set_aside(index, replica, path, error.into())?,
         }
     }
-    // Reading the logs takes the time, so all are read at once.
+    // Reading the logs is the slow part, so it runs in parallel.
     let recovered: Vec<_> = thread::scope(|scope| {
         let threads: Vec<_> = advanced.into_iter().map(|(of, store)| (of, scope.spawn(|| store.finish()))).collect();
         threads.into_iter().map(|(of, thread)| (of, thread.join())).collect()
     });
     let mut opened = Vec::new();
-    for ((at, replica, path, opening), result) in recovered {
-        let staged_limit = options.area_limit / (2 * shards[at].members.max(1) as u64);
+    for ((index, replica, path, opening), result) in recovered {
+        let staged_limit = options.area_limit / (2 * shards[index].members.max(1) as u64);
         let panicked = |_| StartError::Thread(format!("the recovery of replica {replica} failed"));
         let member = result.map_err(panicked)?.map_err(StartError::from).and_then(|(mut store, recovered)| {
-            let core = member(replica, shards[at].shard, path, &mut store, recovered, &fenced[at])?;
+            let core = member(replica, shards[index].shard, path, &mut store, recovered, &fenced[index])?;
             Ok((core.with_staged_limit(staged_limit), store))
         });
         match member {
-            Ok((core, store)) => opened.push((at, replica, path, opening, core, store)),
-            Err(error) => set_aside(at, replica, path, error)?,
+            Ok((core, store)) => opened.push((index, replica, path, opening, core, store)),
+            Err(error) => set_aside(index, replica, path, error)?,
         }
     }
-    for (at, local) in shards.iter().enumerate() {
-        let its = opened.iter().filter(|(of, ..)| *of == at);
-        let logs: Vec<Log<'_>> = its.map(|(_, _, path, _, core, _)| (path.as_path(), core)).collect();
+    for (index, local) in shards.iter().enumerate() {
+        let of_shard = opened.iter().filter(|(of, ..)| *of == index);
+        let logs: Vec<Log<'_>> = of_shard.map(|(_, _, path, _, core, _)| (path.as_path(), core)).collect();
         if options.rebuild_metadata {
             rebuild(metadata, local.shard, &logs).await?;
         }
         if let Some((path, lacks)) = lacking(metadata, local.shard, &logs).await? {
-            let (path, what) = (path.to_owned(), metadata.describe());
+            let path = path.to_owned();
+            let what = metadata.describe();
             opened.into_iter().try_for_each(|(.., store)| store.retract()).map_err(OpenError::from)?;
             metadata.dispute().await;
             return Err(StartError::MetadataBehind { path, metadata: what, lacks });
         }
     }
-    for (at, replica, path, (StoreIdentity { id, opened }, nonce), core, store) in opened {
+    for (index, replica, path, (StoreIdentity { id, opened }, nonce), core, store) in opened {
         operations::finish_open(metadata, replica, id, opened.saturating_sub(1), nonce).await?;
         store.archiver().map_or(Ok(()), |archiver| archive::start(replica, archiver))?;
         let core = core.opened(opened);
         let damage = store.damaged().into_iter().map(Damage::from).collect();
         let member = Member::new(replica, core, store, path.display().to_string(), opened).with_damage(damage);
         let member = member.with_free_bytes(|folder| free_bytes(Path::new(folder)));
-        all[at].members.push(member.with_scrub(u64::from(options.scrub_mib_s) << 20));
+        all[index].members.push(member.with_scrub(u64::from(options.scrub_mib_s) << 20));
     }
     Ok(all)
 }
 
-/// Bytes that the file system of a folder can still give; `None` where it does not say.
+/// The free bytes of a folder's file system; `None` if it does not report them.
 pub(crate) fn free_bytes(folder: &Path) -> Option<u64> {
     let found = rustix::fs::statvfs(folder).ok().filter(|found| found.f_blocks > 0)?;
     Some(found.f_bavail * found.f_frsize)
 }
 
-/// The folder of a replica, and what its log says.
+/// A replica's folder and its recovered core.
 type Log<'a> = (&'a Path, &'a Replica);
 
-/// What the metadata lacks of what the logs of a shard's replicas say, in words, and the folder of one that does. A view and a
-/// color are in the metadata before any log has them, and never leave it; so it is an earlier copy, or another one, that lacks
-/// them.
+/// Describes state that a shard's logs have and the metadata lacks, with the folder of a replica that has it. Views and
+/// colors enter the metadata before any log and never leave it, so such metadata is an older copy or another cluster's.
 pub async fn lacking<'a>(
     metadata: &dyn Metadata,
     shard: ShardId,
@@ -216,7 +218,8 @@ pub async fn lacking<'a>(
         let is_newer =
             |view: &&View| view.number > known.number || (view.number == known.number && view.members != known.members);
         if let Some(view) = core.view().filter(is_newer) {
-            let (known, view) = (known.number, view.number);
+            let known = known.number;
+            let view = view.number;
             return Ok(Some((path, format!("it has view {known} of shard {shard}, and the log another one, {view}"))));
         }
     }
@@ -228,7 +231,7 @@ pub async fn lacking<'a>(
     Ok(missing.first_key_value().map(lacks))
 }
 
-/// The colors of the logs that the metadata does not have on this shard.
+/// The colors in the logs that the metadata does not place on this shard.
 pub async fn nameless_colors<'a>(
     metadata: &dyn Metadata,
     shard: ShardId,
@@ -252,7 +255,8 @@ pub async fn nameless_colors<'a>(
     Ok(colors)
 }
 
-/// The colors that the metadata has as being filled, and that are open by the logs. To give their transfers up would delete them.
+/// The colors that are still being imported according to the metadata, but open according to the logs. Abandoning their
+/// transfers would delete them.
 pub async fn filled_colors(metadata: &dyn Metadata, logs: &[Log<'_>]) -> Result<Vec<Color>, OperationError> {
     let transfers = operations::cluster(metadata).await?.map(|cluster| cluster.transfers()).unwrap_or_default();
     let is_open = |to: &Color| {
@@ -261,7 +265,7 @@ pub async fn filled_colors(metadata: &dyn Metadata, logs: &[Log<'_>]) -> Result<
     Ok(transfers.iter().filter(|it| it.failure.is_none()).map(|it| it.to).filter(is_open).collect())
 }
 
-/// Gives the metadata what it lacks of the logs.
+/// Adds to the metadata the views and colors that only the logs have.
 pub async fn rebuild(metadata: &dyn Metadata, shard: ShardId, logs: &[Log<'_>]) -> Result<(), OperationError> {
     for (_, core) in logs {
         if let Some(view) = core.view() {
@@ -281,7 +285,7 @@ pub async fn rebuild(metadata: &dyn Metadata, shard: ShardId, logs: &[Log<'_>]) 
     Ok(())
 }
 
-/// Opens a store up to where the metadata knows that it is about to be opened.
+/// Performs the first step of opening a store, which records the intent in the metadata.
 async fn begin_opening(
     options: &Options,
     archives: Option<&Archives>,
@@ -315,12 +319,13 @@ async fn begin_opening(
     if options.rebuild_metadata {
         operations::trust_store(metadata, owner.replica, id, opened).await?;
     }
-    // The metadata may not have heard of the end of the last opening; where it has, this changes nothing.
+    // The metadata may have missed the completion of the last opening. If it has not, this changes nothing.
     if let Mark::Opened { n: n @ 1.., nonce: Some(nonce) } = closed.mark() {
         operations::finish_open(metadata, owner.replica, id, n - 1, nonce).await?;
     }
     let intended = closed.intend(Uuid::new_v4())?;
-    let (n, nonce) = (intended.identity().opened, intended.nonce());
+    let n = intended.identity().opened;
+    let nonce = intended.nonce();
     operations::begin_open(metadata, owner.replica, id, n, nonce).await?;
     Ok(intended)
 }

@@ -1,7 +1,7 @@
-//! Spans of appends, for OpenTelemetry: logged at `debug`, and sent to a collector if the environment names one.
+//! OpenTelemetry spans for appends: logged at `debug`, and exported to a collector if the environment names one.
 //!
-//! The threads that serve only put spans into a bounded queue; a thread of its own sends them. A span that finds the queue full, or
-//! that the collector does not take, is dropped and counted.
+//! The serving threads only put spans into a bounded queue, and a separate thread exports them. A span that finds the
+//! queue full, or that the collector does not accept, is dropped and counted.
 
 mod appends;
 #[cfg(feature = "http")]
@@ -25,14 +25,14 @@ pub use self::exporter::Exporter;
 use crate::logging;
 
 static QUEUE: OnceLock<mpsc::Sender<Span>> = OnceLock::new();
-/// Spans that the collector has taken.
+/// The number of spans that the collector accepted.
 pub(crate) static EXPORTED: AtomicU64 = AtomicU64::new(0);
-/// Spans that there was no room for.
+/// The number of spans dropped because a queue or table was full.
 pub(crate) static OVERFLOWED: AtomicU64 = AtomicU64::new(0);
-/// Spans that were sent in vain.
+/// The number of spans whose export failed.
 pub(crate) static FAILED: AtomicU64 = AtomicU64::new(0);
 
-/// One append at one server.
+/// The span of one append at one server.
 #[derive(Clone, Debug)]
 struct Span {
     trace_id: u128,
@@ -45,16 +45,16 @@ struct Span {
     color: Color,
     records: u32,
     bytes: u64,
-    /// Its first number, or why it has none.
+    /// The append's first number, or the reason why it has none.
     outcome: Result<SeqNum, &'static str>,
 }
 
-/// Whether spans go anywhere.
+/// Whether spans are logged or exported.
 fn is_on() -> bool {
     QUEUE.get().is_some() || tracing::enabled!(target: logging::target!(), Level::DEBUG)
 }
 
-/// Logs a span that has ended, and has it sent. Never waits for the collector.
+/// Logs a finished span and queues it for export. Never waits for the collector.
 fn emit(span: Span) {
     logging::debug!(
         trace_id = %format_args!("{:032x}", span.trace_id),

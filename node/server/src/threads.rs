@@ -1,7 +1,7 @@
-//! Threads that each run what is otherwise a process, on a runtime of its own: started, awaited until they serve, and stopped
-//! together.
+//! A group of threads, each with its own runtime and each running what would otherwise be a process. They are started,
+//! awaited until they serve, and stopped together.
 //!
-//! It promises that the end of any of them is told, a panic too, and that none outlives its [`Threads`].
+//! It promises to report the end of every thread, including by a panic, and that no thread outlives its [`Threads`].
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::thread::{self, JoinHandle};
@@ -15,90 +15,90 @@ enum Event<R> {
     Ended(Result<(), StartError>),
 }
 
-/// What a thread has in place of standard output and signals.
-pub(crate) struct Life<R> {
+/// A thread's means to report readiness and to learn of a stop, in place of standard output and signals.
+pub(crate) struct ThreadContext<R> {
     events: mpsc::Sender<Event<R>>,
     stop: watch::Receiver<bool>,
 }
 
-impl<R> Life<R> {
-    /// Says that the thread serves; at most once.
+impl<R> ThreadContext<R> {
+    /// Reports that the thread serves. Call it at most once.
     pub(crate) fn ready(&self, ready: R) {
-        self.tell(Event::Ready(ready));
+        self.report(Event::Ready(ready));
     }
 
-    /// Done when the thread is to stop.
+    /// Completes when the thread must stop.
     pub(crate) async fn stopped(&self) {
-        // Without a sender it is to stop as well.
+        // A dropped sender also means stop.
         let _ = self.stop.clone().wait_for(|stop| *stop).await;
     }
 
-    fn tell(&self, event: Event<R>) {
-        // There is room for both events of every thread, and the receiver outlives them.
+    fn report(&self, event: Event<R>) {
+        // Cannot fail: the channel has space for both events of every thread, and the receiver outlives the threads.
         let _ = self.events.try_send(event);
     }
 }
 
-/// See the module. `R` is what a thread says when it serves.
+/// A group of threads that stop together. `R` is the value that a thread reports when it is ready.
 pub(crate) struct Threads<R> {
     handles: Vec<JoinHandle<()>>,
-    /// Those whose end was not taken from `events` yet.
+    /// Number of threads whose end has not been received from `events` yet.
     running: usize,
-    tell: mpsc::Sender<Event<R>>,
+    sender: mpsc::Sender<Event<R>>,
     events: mpsc::Receiver<Event<R>>,
     stop: watch::Sender<bool>,
 }
 
 impl<R: Send + 'static> Threads<R> {
-    /// For at most `most` threads.
-    pub(crate) fn new(most: usize) -> Self {
-        let (tell, events) = mpsc::channel(2 * most.max(1));
-        Self { handles: Vec::new(), running: 0, tell, events, stop: watch::Sender::new(false) }
+    /// An empty group for at most `capacity` threads.
+    pub(crate) fn new(capacity: usize) -> Self {
+        let (sender, events) = mpsc::channel(2 * capacity.max(1));
+        Self { handles: Vec::new(), running: 0, sender, events, stop: watch::Sender::new(false) }
     }
 
-    /// Starts a thread of this name.
+    /// Starts a thread with this name.
     pub(crate) fn spawn(
         &mut self,
         name: String,
-        body: impl AsyncFnOnce(&Life<R>) -> Result<(), StartError> + Send + 'static,
+        body: impl AsyncFnOnce(&ThreadContext<R>) -> Result<(), StartError> + Send + 'static,
     ) -> Result<(), StartError> {
-        let life = Life { events: self.tell.clone(), stop: self.stop.subscribe() };
+        let context = ThreadContext { events: self.sender.clone(), stop: self.stop.subscribe() };
         let builder = thread::Builder::new().name(name.clone());
         let failed = move |why: String| StartError::Thread(format!("{name}: {why}"));
         let not_started = failed.clone();
         let thread = builder.spawn(move || {
             let run = || match tokio::runtime::Builder::new_current_thread().enable_all().build() {
-                Ok(runtime) => runtime.block_on(body(&life)),
+                Ok(runtime) => runtime.block_on(body(&context)),
                 Err(error) => Err(failed(error.to_string())),
             };
             let ended = catch_unwind(AssertUnwindSafe(run)).unwrap_or_else(|_| Err(failed("it panicked".to_owned())));
-            life.tell(Event::Ended(ended));
+            context.report(Event::Ended(ended));
         });
         self.handles.push(thread.map_err(|error| not_started(error.to_string()))?);
         self.running += 1;
         Ok(())
     }
 
-    /// Waits for the next thread that serves; for ever if all do.
+    /// Waits until another thread is ready; forever if all are.
     ///
     /// # Errors
-    /// Why one has ended.
+    /// A thread has ended.
     pub(crate) async fn next_ready(&mut self) -> Result<R, StartError> {
         match self.next().await {
             Event::Ready(ready) => Ok(ready),
-            Event::Ended(ended) => ended.and(Err(StartError::Thread("it ended unasked".to_owned()))),
+            Event::Ended(ended) => ended.and(Err(StartError::Thread("it ended unexpectedly".to_owned()))),
         }
     }
 
-    /// Has all of them stop, without waiting for that.
+    /// Tells all threads to stop, without waiting.
     pub(crate) fn stop(&self) {
         self.stop.send_replace(true);
     }
 
-    /// Stops all of them, and waits until their files are closed.
+    /// Stops all threads, and waits until their files are closed.
     ///
     /// # Errors
-    /// That of the first one that fails meanwhile.
+    /// The error of the first thread that fails meanwhile.
     pub(crate) async fn join(mut self) -> Result<(), StartError> {
         self.stop();
         let mut all = Ok(());

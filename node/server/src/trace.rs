@@ -1,8 +1,8 @@
-//! When appends pass this process, to measure where their time goes.
+//! Timestamps of appends passing through this process, for measuring where their time goes.
 //!
-//! Off unless [`VARIABLE`] names a folder: then the moments are kept in memory, up to a bound, and written there when the
-//! process stops. A line is a [`Mark`]'s name and the machine's time in nanoseconds, so that those of several processes of
-//! one machine can be put in order. Which append a moment belongs to is for the reader to know: it is meant for one at a
+//! Off unless [`VARIABLE`] names a folder. A bounded number of timestamps is then kept in memory and written there when
+//! the process stops. Each line has a [`Mark`]'s name and the system time in nanoseconds, so the files of several
+//! processes on one machine can be merged. Lines do not identify their append, so this is meant for one append at a
 //! time.
 
 use std::path::PathBuf;
@@ -12,12 +12,12 @@ use flexlog_engine::{Mark, Tracer};
 
 use crate::logging;
 
-/// Names the folder.
+/// The environment variable that names the output folder.
 pub(crate) const VARIABLE: &str = "FLEXLOG_TRACE_APPENDS";
-/// The most moments that are kept.
+/// The most timestamps that are kept.
 const MAX_MARKS: usize = 1 << 20;
 
-/// The moments so far. They are written when it is dropped.
+/// The recorded timestamps, written to a file on drop.
 #[derive(Debug)]
 pub(crate) struct Trace {
     file: PathBuf,
@@ -25,7 +25,7 @@ pub(crate) struct Trace {
 }
 
 impl Trace {
-    /// For the process of this name, if [`VARIABLE`] is set.
+    /// A tracer for the process with this name, if [`VARIABLE`] is set.
     pub(crate) fn wanted(name: &str) -> Option<Tracer> {
         let folder = std::env::var_os(VARIABLE)?;
         let mut trace = Self { file: PathBuf::from(folder).join(name), marks: Vec::new() };
@@ -44,7 +44,9 @@ impl Drop for Trace {
     fn drop(&mut self) {
         let text: String = self.marks.iter().map(|(mark, at)| format!("{} {at}\n", mark.name())).collect();
         if let Err(error) = std::fs::write(&self.file, text) {
-            logging::error!(file = %self.file.display(), %error, "the times of appends were not written");
+            logging::error!(
+                file = %self.file.display(), %error, "cannot write the append trace; check the folder in {VARIABLE}"
+            );
         }
     }
 }
@@ -54,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn moments_are_written_in_order_one_a_line() {
+    fn timestamps_are_written_in_order_one_per_line() {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("replica-1");
         let mut trace = Trace { file: file.clone(), marks: Vec::new() };

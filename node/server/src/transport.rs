@@ -1,5 +1,5 @@
-//! How the processes of a cluster reach one another: TCP on one host or a trusted network, QUIC with certificates on
-//! both sides elsewhere. One choice for a whole cluster.
+//! The transport between a cluster's processes: TCP on one host or a trusted network, and QUIC with mutual certificates
+//! elsewhere. A whole cluster uses one of them.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -19,15 +19,15 @@ use crate::access::secret::NodeKey;
 use crate::error::StartError;
 use crate::logging;
 
-/// How long a connection to another process may take, the handshake included.
+/// Timeout for connecting to another process, including the handshake.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How often certificates are checked between connections.
+/// Interval between checks of the certificates, apart from those for new connections.
 const WATCH_EVERY: Duration = Duration::from_secs(5);
-/// How often the same warning about them is logged.
+/// Interval between repeats of the same certificate warning.
 const WARN_EVERY: Duration = Duration::from_secs(86_400);
 
-/// How connections are made.
+/// The protocol and credentials for connections.
 #[derive(Clone, Debug)]
 pub enum Transport {
     Tcp,
@@ -36,7 +36,7 @@ pub enum Transport {
 }
 
 impl Transport {
-    /// Connects to another process; `hello` says as what.
+    /// Connects to another process, in the role that `hello` names.
     pub(crate) async fn dial<Out: Message, In: Message>(
         &self,
         address: &str,
@@ -47,18 +47,18 @@ impl Transport {
             Self::Tcp => tcp::connect_with_key(address, hello, Some(key.read()), DIAL_TIMEOUT).await,
             #[cfg(feature = "quic")]
             Self::Quic(credentials) => {
-                // The certificate is the proof, and the key stays at home.
+                // The certificate is the proof, so the node key is not sent.
                 quic::connect_with_key(address, credentials, hello, Some(bytes::Bytes::new()), DIAL_TIMEOUT).await
             }
         }
     }
 
-    /// Whether nodes show certificates.
+    /// Whether nodes authenticate with certificates.
     pub(crate) fn has_certificates(&self) -> bool {
         !matches!(self, Self::Tcp)
     }
 
-    /// What is to be done about its certificates before they stop connections.
+    /// Warnings about certificates that need attention before connections fail.
     pub(crate) fn warnings(&self) -> Vec<String> {
         match self {
             Self::Tcp => Vec::new(),
@@ -68,21 +68,22 @@ impl Transport {
     }
 
     pub(crate) async fn listen(&self, address: &str) -> Result<Listener, StartError> {
-        let cannot = |source| StartError::Listen { address: address.to_owned(), source };
+        let listen_error = |source| StartError::Listen { address: address.to_owned(), source };
         match self {
             Self::Tcp => {
-                let listener = TcpListener::bind(address).await.map_err(cannot)?;
+                let listener = TcpListener::bind(address).await.map_err(listen_error)?;
                 let shared = shared_memory_beside(&listener);
                 Ok(Listener::Tcp(listener, shared))
             }
             #[cfg(feature = "quic")]
             Self::Quic(credentials) => {
-                Ok(Listener::Quic(quic::Listener::bind(address, credentials.clone()).await.map_err(cannot)?))
+                Ok(Listener::Quic(quic::Listener::bind(address, credentials.clone()).await.map_err(listen_error)?))
             }
         }
     }
 
-    /// Logs which certificates expire soon, and checks renewed ones, so that their faults are logged before a peer connects.
+    /// Logs certificates that expire soon, and checks renewed ones so that their faults are logged before a peer
+    /// connects.
     pub(crate) async fn watch_certificates(self) {
         if !self.has_certificates() {
             return;
@@ -106,7 +107,7 @@ impl Transport {
     }
 }
 
-/// Connects clients that act for the cluster itself, with the proof of one of its processes.
+/// Connects clients that act for the cluster itself, with the credentials of one of its processes.
 #[derive(Clone)]
 pub(crate) struct NodeDialer {
     transport: Transport,
@@ -143,7 +144,7 @@ impl Connect for NodeDialer {
     }
 }
 
-/// Where processes of this machine ask for shared memory, if the environment wants that.
+/// The socket on which local processes request shared memory, if the environment enables it.
 fn shared_memory_beside(listener: &TcpListener) -> Option<UnixListener> {
     if !shm::is_wanted() {
         let given = std::env::var_os(shm::VARIABLE).filter(|given| given != "0")?;
@@ -154,7 +155,7 @@ fn shared_memory_beside(listener: &TcpListener) -> Option<UnixListener> {
     listener.local_addr().and_then(shm::listen).inspect_err(failed).ok()
 }
 
-/// Where connections come in.
+/// A listener for incoming connections.
 pub(crate) enum Listener {
     Tcp(TcpListener, Option<UnixListener>),
     #[cfg(feature = "quic")]
@@ -178,7 +179,7 @@ impl Listener {
         }
     }
 
-    /// The next connection. Nothing is lost when this is dropped.
+    /// Accepts the next connection. Cancel safe.
     pub(crate) async fn accept(&self) -> std::io::Result<Incoming> {
         match self {
             Self::Tcp(listener, None) => Ok(Incoming::Tcp(listener.accept().await?.0)),
@@ -193,8 +194,8 @@ impl Listener {
 }
 
 impl Incoming {
-    /// Exchanges hellos within `timeout`. Where `refusal` gives a reason, the peer is told that and disconnected.
-    /// Only where there are rights can a client do without a certificate.
+    /// Exchanges hellos within `timeout`. If `refusal` returns a reason, the peer is sent it and disconnected. A client
+    /// may omit its certificate only if rights are on.
     #[cfg_attr(not(feature = "quic"), expect(unused_variables, reason = "there are no certificates"))]
     pub(crate) async fn handshake(
         self,

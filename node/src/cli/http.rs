@@ -7,7 +7,7 @@ use std::sync::Arc;
 use clap::Args;
 use flexlog_client::ClientBuilder;
 use flexlog_http::Config;
-use flexlog_server::access::exposure::HttpDoor;
+use flexlog_server::access::exposure::HttpEndpoint;
 use flexlog_server::error::not_listening;
 use flexlog_server::http::{ClusterStatus, Entrance, Gateway, Port};
 use rustls::ServerConfig;
@@ -91,9 +91,9 @@ impl HttpArgs {
     }
 
     /// Its address, where one was chosen: the node refuses to start if that would be open to everybody.
-    pub(super) fn door(&self) -> Option<HttpDoor> {
+    pub(super) fn door(&self) -> Option<HttpEndpoint> {
         let Some(Place::At(address)) = &self.place else { return None };
-        Some(HttpDoor { address: address.clone(), is_encrypted: self.certificate.is_some() })
+        Some(HttpEndpoint { address: address.clone(), is_encrypted: self.certificate.is_some() })
     }
 
     /// The options for a process of `cluster up`. An address is for one process only.

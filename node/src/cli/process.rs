@@ -121,9 +121,9 @@ async fn run(roles: Vec<ProcessRole>, file: FileArgs, http: &HttpArgs, rebuild_m
     };
     let stopped = http.until(stopped()?);
     Ok(match <[_; 1]>::try_from(roles) {
-        Ok([role]) => process::run_behind(door, options(role), ready, stopped).await,
+        Ok([role]) => process::run_with_http(door, options(role), ready, stopped).await,
         Err(roles) => {
-            process::run_together_behind(door, roles.into_iter().map(options).collect(), ready, stopped).await
+            process::run_together_with_http(door, roles.into_iter().map(options).collect(), ready, stopped).await
         }
     }?)
 }

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum};
 use flexlog_client::{Client, ClientBuilder, Failure, StatusError};
-use flexlog_server::access::command::{Command, Prepared, Standing};
-use flexlog_server::access::exposure::HttpDoor;
+use flexlog_server::access::command::{CallerInfo, Command, Prepared};
+use flexlog_server::access::exposure::HttpEndpoint;
 use flexlog_server::access::secret;
 use flexlog_server::embedded::Security;
 use flexlog_tree_config::access::{ADMIN, ANYONE, AccessMode, Change, Policy};
@@ -81,7 +81,7 @@ enum Mode {
 }
 
 impl SecurityArgs {
-    pub(super) fn security(&self, http: Option<HttpDoor>) -> Result<Security, Stop> {
+    pub(super) fn security(&self, http: Option<HttpEndpoint>) -> Result<Security, Stop> {
         let mode =
             self.access.map(|mode| if matches!(mode, Mode::Rights) { AccessMode::Rights } else { AccessMode::Open });
         let security = Security { mode, is_strict: true, http, ..Security::default() };
@@ -126,7 +126,7 @@ pub(crate) async fn run(command: RightsCommand) -> Result<(), Stop> {
             common.output().result(&json!({ "rights": false, "version": version }), ["rights are off".to_owned()])
         }
         RightsCommand::Show(common) => {
-            let Standing { is_on, principal, roles } = ask(&common.connect().await?, &Command::Show).await?;
+            let CallerInfo { is_on, principal, roles } = ask(&common.connect().await?, &Command::Show).await?;
             let rows = role::rows(roles);
             let mut lines = vec![match is_on {
                 true => format!("rights are on, and you are '{}'", principal.escape_debug()),
@@ -141,7 +141,7 @@ pub(crate) async fn run(command: RightsCommand) -> Result<(), Stop> {
 
 async fn enable(common: &Common, delivery: &Delivery, keep_open: bool, force: bool) -> Result<(), Stop> {
     let client = common.connect().await?;
-    if ask::<Standing>(&client, &Command::Show).await?.is_on {
+    if ask::<CallerInfo>(&client, &Command::Show).await?.is_on {
         return Err(flexlog_tree_config::access::ChangeError::On.into());
     }
     let processes = Processes::of(&client).await?;

@@ -62,7 +62,7 @@ fn a_cluster_grows_moves_and_shrinks_under_load() {
     rig.kill("replica-2");
     rig.spawn("replica-2", "first.toml");
     rig.hears("replica-2", "ready replica-2");
-    assert!(rig.said("replica-2").contains("goes by its metadata"));
+    assert!(rig.said("replica-2").contains("uses its metadata"));
     load.goes_on();
 
     ["replica-5", "root"].iter().for_each(|name| _ = rig.addresses.remove(*name));

@@ -1,7 +1,8 @@
-//! The audit log of a process: who was allowed or refused what, as JSON lines in the folder `audit`.
+//! The audit log of a process: allowed and refused requests, as JSON lines in the folder `audit`.
 //!
-//! Requests are summed up in memory by who, what and outcome, and written every few seconds. Changes of rights are written at
-//! once, and to files of their own, which no flood of requests can rotate away. Table and files are bounded.
+//! Requests are aggregated in memory by requester, action and outcome, and written every few seconds. Policy changes
+//! are written at once and to separate files, so that a flood of requests cannot rotate them away. Both the table and
+//! the files are bounded.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fs::{self, File};
@@ -19,34 +20,34 @@ use super::buckets::Cost;
 use super::lock;
 use crate::logging;
 
-/// The most sums between two writes. What is beyond them is summed up by principal alone.
-const MAX_SUMS: usize = 4096;
-/// A file is rotated at this size, and so many are kept of each kind.
+/// The most aggregates between two flushes. Further requests are aggregated without their color, token and address.
+const MAX_AGGREGATES: usize = 4096;
+/// The size at which a file is rotated, and the number of files kept of each kind.
 const FILE_BYTES: u64 = 8 << 20;
 const FILES: usize = 4;
-/// The two kinds.
+/// The two kinds of file.
 const CHANGES: &str = "changes";
 const REQUESTS: &str = "requests";
-/// The most entries of one reply. So many fit into a frame.
+/// The most entries in one reply, chosen to fit in a frame.
 pub const MAX_ENTRIES: usize = 5000;
 
-/// Who has asked.
+/// The sender of a request.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(crate) struct Who {
+pub(crate) struct Requester {
     pub(crate) principal: Arc<str>,
-    /// The id of its token.
+    /// The id of its access token.
     pub(crate) token: Option<Arc<str>>,
-    /// Its address, without the port.
+    /// Its IP address, without the port.
     pub(crate) from: Option<Arc<str>>,
 }
 
-impl Who {
+impl Requester {
     pub(crate) fn node() -> Self {
         Self { principal: NODE.into(), token: None, from: None }
     }
 }
 
-/// What rights and limits have said to a request. One that was allowed may have failed for another reason.
+/// The decision of rights and rate limits on a request. An allowed request may still fail for another reason.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Outcome {
@@ -56,26 +57,26 @@ pub enum Outcome {
     OverLimit,
 }
 
-/// What requests are summed up by.
+/// The key by which requests are aggregated.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(crate) struct Deed {
-    pub(crate) who: Who,
+pub(crate) struct AuditKey {
+    pub(crate) requester: Requester,
     pub(crate) action: &'static str,
     pub(crate) color: Option<Arc<str>>,
     pub(crate) outcome: Outcome,
 }
 
-struct Sum {
+struct Aggregate {
     first: Timestamp,
     count: u64,
     cost: Cost,
     detail: Option<String>,
 }
 
-/// A line of the log.
+/// One line of the audit log.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Entry {
-    /// Of the first request, in UTC and of a fixed width, so that texts are ordered as times are.
+    /// Time of the first request, in UTC and of fixed width, so that the text sorts chronologically.
     pub time: String,
     pub process: String,
     pub principal: String,
@@ -84,134 +85,147 @@ pub struct Entry {
     pub action: String,
     pub color: Option<String>,
     pub outcome: Outcome,
-    /// Requests; of appends also their records and bytes.
+    /// Number of requests; for appends also their records and bytes.
     pub count: u64,
     pub records: u64,
     pub bytes: u64,
-    /// Of the last request.
+    /// The detail of the last request.
     pub detail: Option<String>,
 }
 
-/// As [`Entry::time`].
+/// Formats a time like [`Entry::time`].
 pub fn time_text(time: Timestamp) -> String {
     format!("{time:.3}")
 }
 
-/// Which entries are wanted.
+/// A filter for audit log entries.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Query {
-    /// As [`Entry::time`].
+    /// The earliest time, formatted like [`Entry::time`].
     pub since: Option<String>,
     pub principal: Option<String>,
     pub only_refused: bool,
-    /// The newest so many, at most [`MAX_ENTRIES`].
+    /// How many of the newest entries to return; at most [`MAX_ENTRIES`].
     pub last: usize,
 }
 
 impl Query {
-    fn wants(&self, entry: &Entry) -> bool {
+    fn matches_entry(&self, entry: &Entry) -> bool {
         self.since.as_ref().is_none_or(|since| entry.time >= *since)
             && self.principal.as_ref().is_none_or(|principal| entry.principal == *principal)
             && !(self.only_refused && entry.outcome == Outcome::Allowed)
     }
 }
 
-/// See the module. Only [`Audit::count`] does not wait for the disk.
+/// The audit log's in-memory aggregates and files. Methods that read or write entries block on the disk, except
+/// [`Audit::count`].
 pub(crate) struct Audit {
     process: String,
     folder: PathBuf,
     file_bytes: u64,
-    sums: Mutex<BTreeMap<Deed, Sum>>,
-    /// Held while files are used.
+    aggregates: Mutex<BTreeMap<AuditKey, Aggregate>>,
+    /// Held while the files are in use.
     files: Mutex<()>,
 }
 
 impl Audit {
     pub(crate) fn new(folder: &Path, process: &str) -> Self {
-        let (process, folder) = (process.to_owned(), folder.join("audit"));
-        Self { process, folder, file_bytes: FILE_BYTES, sums: Mutex::default(), files: Mutex::default() }
+        let process = process.to_owned();
+        let folder = folder.join("audit");
+        Self { process, folder, file_bytes: FILE_BYTES, aggregates: Mutex::default(), files: Mutex::default() }
     }
 
-    /// Whether rights were ever on here.
+    /// Whether the audit folder exists, which means that rights were on at some time.
     pub(crate) fn exists(&self) -> bool {
         self.folder.exists()
     }
 
     pub(crate) fn create(&self) -> Result<(), String> {
-        let made = fs::DirBuilder::new().recursive(true).mode(0o700).create(&self.folder);
-        made.map_err(|error| format!("cannot make the audit log's folder {}: {error}", self.folder.display()))
+        let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(&self.folder);
+        created.map_err(|error| format!("cannot create the audit log folder {}: {error}", self.folder.display()))
     }
 
-    /// Adds `count` requests, which have appended `cost`.
-    pub(crate) fn count(&self, mut deed: Deed, count: u64, cost: Cost, mut detail: Option<String>) {
-        let mut sums = lock(&self.sums);
-        if sums.len() >= MAX_SUMS && !sums.contains_key(&deed) {
+    /// Records `count` requests that appended `cost` in total.
+    pub(crate) fn count(&self, mut audit_key: AuditKey, count: u64, cost: Cost, mut detail: Option<String>) {
+        let mut aggregates = lock(&self.aggregates);
+        if aggregates.len() >= MAX_AGGREGATES && !aggregates.contains_key(&audit_key) {
             // Certificates can name any number of principals.
-            let principal = if sums.len() < 2 * MAX_SUMS { deed.who.principal } else { "*".into() };
-            deed = Deed { who: Who { principal, token: None, from: None }, color: None, ..deed };
+            let principal =
+                if aggregates.len() < 2 * MAX_AGGREGATES { audit_key.requester.principal } else { "*".into() };
+            audit_key =
+                AuditKey { requester: Requester { principal, token: None, from: None }, color: None, ..audit_key };
             detail = Some("of too many colors and addresses to name them".to_owned());
         }
         let nothing = Cost { records: 0, bytes: 0 };
-        let sum =
-            sums.entry(deed).or_insert_with(|| Sum { first: Timestamp::now(), count: 0, cost: nothing, detail: None });
-        sum.count += count;
-        sum.cost = Cost { records: sum.cost.records + cost.records, bytes: sum.cost.bytes + cost.bytes };
-        sum.detail = detail;
+        let aggregate = aggregates.entry(audit_key).or_insert_with(|| Aggregate {
+            first: Timestamp::now(),
+            count: 0,
+            cost: nothing,
+            detail: None,
+        });
+        aggregate.count += count;
+        aggregate.cost =
+            Cost { records: aggregate.cost.records + cost.records, bytes: aggregate.cost.bytes + cost.bytes };
+        aggregate.detail = detail;
     }
 
-    /// Writes that rights were changed.
-    pub(crate) fn changed(&self, who: &Who, change: &Change) {
+    /// Writes a policy change to disk at once.
+    pub(crate) fn changed(&self, requester: &Requester, change: &Change) {
         let (action, detail) = describe(change);
-        let deed = Deed { who: who.clone(), action, color: None, outcome: Outcome::Allowed };
-        let sum = Sum { first: Timestamp::now(), count: 1, cost: Cost { records: 0, bytes: 0 }, detail };
+        let audit_key = AuditKey { requester: requester.clone(), action, color: None, outcome: Outcome::Allowed };
+        let aggregate = Aggregate { first: Timestamp::now(), count: 1, cost: Cost { records: 0, bytes: 0 }, detail };
         let _files = lock(&self.files);
-        self.write(CHANGES, &[self.entry(deed, sum)]);
+        self.write(CHANGES, &[self.entry(audit_key, aggregate)]);
     }
 
-    /// Whether there are sums to write.
+    /// Whether there are aggregates to flush.
     pub(crate) fn is_due(&self) -> bool {
-        !lock(&self.sums).is_empty()
+        !lock(&self.aggregates).is_empty()
     }
 
-    /// Writes the sums.
+    /// Writes the aggregates to disk.
     pub(crate) fn flush(&self) {
         let _files = lock(&self.files);
-        let sums = mem::take(&mut *lock(&self.sums));
-        let mut entries: Vec<Entry> = sums.into_iter().map(|(deed, sum)| self.entry(deed, sum)).collect();
+        let aggregates = mem::take(&mut *lock(&self.aggregates));
+        let mut entries: Vec<Entry> =
+            aggregates.into_iter().map(|(audit_key, aggregate)| self.entry(audit_key, aggregate)).collect();
         entries.sort_by(|a, b| a.time.cmp(&b.time));
         if !entries.is_empty() {
             self.write(REQUESTS, &entries);
         }
     }
 
-    fn entry(&self, Deed { who, action, color, outcome }: Deed, sum: Sum) -> Entry {
+    fn entry(&self, AuditKey { requester, action, color, outcome }: AuditKey, aggregate: Aggregate) -> Entry {
         let text = |text: Option<Arc<str>>| text.as_deref().map(str::to_owned);
         Entry {
-            time: time_text(sum.first),
+            time: time_text(aggregate.first),
             process: self.process.clone(),
-            principal: who.principal.to_string(),
-            token: text(who.token),
-            from: text(who.from),
+            principal: requester.principal.to_string(),
+            token: text(requester.token),
+            from: text(requester.from),
             action: action.to_owned(),
             color: text(color),
             outcome,
-            count: sum.count,
-            records: sum.cost.records,
-            bytes: sum.cost.bytes,
-            detail: sum.detail,
+            count: aggregate.count,
+            records: aggregate.cost.records,
+            bytes: aggregate.cost.bytes,
+            detail: aggregate.detail,
         }
     }
 
-    /// The newest has the age 0.
+    /// The path of a log file; `age` 0 is the newest.
     fn file(&self, kind: &str, age: usize) -> PathBuf {
         self.folder.join(if age == 0 { format!("{kind}.jsonl") } else { format!("{kind}.{age}.jsonl") })
     }
 
-    /// Requests go on where the log cannot be written.
+    /// Only logs a failure: requests continue when the audit log cannot be written.
     fn write(&self, kind: &str, entries: &[Entry]) {
         if let Err(error) = self.append(kind, entries) {
-            let (file, lost) = (self.file(kind, 0), entries.len());
-            logging::error!(file = %file.display(), %error, lost, "entries of the audit log are lost: make room for it");
+            let file = self.file(kind, 0);
+            let lost = entries.len();
+            logging::error!(
+                file = %file.display(), %error, lost, "audit log entries were lost; free space on its file system"
+            );
         }
     }
 
@@ -224,9 +238,10 @@ impl Audit {
             }
         }
         let mut file = File::options().read(true).append(true).create(true).open(newest)?;
-        let (mut last, mut lines) = (*b"\n", Vec::new());
-        if let Some(at) = file.metadata()?.len().checked_sub(1) {
-            file.read_exact_at(&mut last, at)?;
+        let mut last = *b"\n";
+        let mut lines = Vec::new();
+        if let Some(offset) = file.metadata()?.len().checked_sub(1) {
+            file.read_exact_at(&mut last, offset)?;
         }
         // A crash may have left half a line.
         lines.extend((last != *b"\n").then_some(b'\n'));
@@ -238,15 +253,17 @@ impl Audit {
         file.sync_data()
     }
 
-    /// The entries that are wanted, up to this moment, the oldest first.
+    /// Flushes, then returns the entries that match `query`, oldest first.
     pub(crate) fn read(&self, query: &Query) -> io::Result<Vec<Entry>> {
         self.flush();
-        let (_files, last, mut all) = (lock(&self.files), query.last.min(MAX_ENTRIES), Vec::new());
+        let _files = lock(&self.files);
+        let last = query.last.min(MAX_ENTRIES);
+        let mut all = Vec::new();
         for kind in [CHANGES, REQUESTS] {
             let mut newest = VecDeque::new();
             for path in (0..FILES).rev().map(|age| self.file(kind, age)).filter(|path| path.exists()) {
                 for line in BufReader::new(File::open(path)?).split(b'\n') {
-                    newest.extend(serde_json::from_slice(&line?).ok().filter(|entry| query.wants(entry)));
+                    newest.extend(serde_json::from_slice(&line?).ok().filter(|entry| query.matches_entry(entry)));
                     newest.drain(..newest.len().saturating_sub(last));
                 }
             }
@@ -257,7 +274,7 @@ impl Audit {
     }
 }
 
-/// Roles as they are typed.
+/// Formats roles as on the command line.
 pub fn roles_text<'a>(roles: impl IntoIterator<Item = &'a Role>) -> String {
     roles.into_iter().map(Role::to_string).collect::<Vec<_>>().join(",")
 }
@@ -290,20 +307,25 @@ fn describe(change: &Change) -> (&'static str, Option<String>) {
 mod tests {
     use super::*;
 
-    fn denied(color: usize) -> Deed {
-        Deed { who: Who::node(), action: "read", color: Some(color.to_string().into()), outcome: Outcome::Denied }
+    fn denied(color: usize) -> AuditKey {
+        AuditKey {
+            requester: Requester::node(),
+            action: "read",
+            color: Some(color.to_string().into()),
+            outcome: Outcome::Denied,
+        }
     }
 
     #[test]
-    fn a_flood_is_counted_within_bounds_and_pushes_out_no_change_of_rights() {
+    fn a_flood_stays_bounded_and_rotates_no_policy_change_away() {
         let folder = tempfile::tempdir().unwrap();
         let audit = Audit { file_bytes: 1, ..Audit::new(folder.path(), "root") };
         let all = Query { last: MAX_ENTRIES, ..Query::default() };
-        audit.changed(&Who::node(), &Change::Disable);
-        (0..3 * MAX_SUMS).for_each(|color| audit.count(denied(color), 1, Cost::REQUEST, None));
+        audit.changed(&Requester::node(), &Change::Disable);
+        (0..3 * MAX_AGGREGATES).for_each(|color| audit.count(denied(color), 1, Cost::REQUEST, None));
         let refused = audit.read(&Query { only_refused: true, ..all.clone() }).unwrap();
-        assert_eq!(refused.len(), MAX_SUMS + 1);
-        assert_eq!(refused.iter().map(|entry| entry.count).sum::<u64>(), 3 * MAX_SUMS as u64);
+        assert_eq!(refused.len(), MAX_AGGREGATES + 1);
+        assert_eq!(refused.iter().map(|entry| entry.count).sum::<u64>(), 3 * MAX_AGGREGATES as u64);
 
         for color in 0..2 * FILES {
             audit.count(denied(color), 1, Cost::REQUEST, None);
@@ -315,12 +337,12 @@ mod tests {
     }
 
     #[test]
-    fn half_a_line_costs_no_later_entry() {
+    fn a_torn_line_does_not_corrupt_the_next_entry() {
         let folder = tempfile::tempdir().unwrap();
         let audit = Audit::new(folder.path(), "root");
         audit.create().unwrap();
         fs::write(audit.file(CHANGES, 0), "{\"time\":").unwrap();
-        audit.changed(&Who::node(), &Change::Disable);
+        audit.changed(&Requester::node(), &Change::Disable);
         assert_eq!(audit.read(&Query { last: 9, ..Query::default() }).unwrap().len(), 1);
     }
 }

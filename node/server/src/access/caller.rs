@@ -1,4 +1,5 @@
-//! Who is at the other end of a connection, what each request needs, and whether the two agree. It is told the time.
+//! Authorization rules: who a caller is, which right each request needs, and whether the caller has it. Time is an
+//! input.
 
 use std::sync::Arc;
 
@@ -10,14 +11,15 @@ use uuid::Uuid;
 use super::refusal::Refusal;
 use super::secret::fingerprint;
 
-/// What the names of the colors end with in which clients keep cursors.
+/// The name suffix of the colors in which clients store cursors.
 const CURSORS_SUFFIX: &str = ".cursors";
 
-/// Where the first half of a UUID has its version, and that of the nonces of principals: 8, custom. Clients draw version 4.
+/// The version bits in the first half of a UUID, and their value in a principal's nonces: 8 (custom). Clients generate
+/// version 4.
 const VERSION_BITS: u64 = 0xf000;
 const OWNED: u64 = 0x8000;
 
-/// What a connection has shown.
+/// The credential that a connection has presented.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) enum Credential {
     #[default]
@@ -30,29 +32,29 @@ pub(crate) enum Credential {
     Node,
 }
 
-/// What is done with a color.
+/// An operation on a color that needs a right.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Action {
-    /// Learn where it is, and how far its numbers go.
+    /// Look up its location and its tail.
     Describe,
     Read,
     Append,
     Create,
     /// Set an auxiliary value, which other readers trust.
     Annotate,
-    /// Pass on the decision of an atomic append.
+    /// Forward the decision of an atomic append.
     Resolve,
     Trim,
     TrimTag,
     /// List its tags that have no records left.
     ListTags,
     Delete,
-    /// Set its retention, or whatever is not known here.
+    /// Set its retention, or perform an operation that is unknown here.
     Manage,
 }
 
 impl Action {
-    /// As the audit log names it.
+    /// The action's name in the audit log.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Describe => "look",
@@ -68,14 +70,14 @@ impl Action {
         }
     }
 
-    /// The roles of which any allows it, beside that of an admin.
+    /// The roles that allow the action, in addition to admin.
     fn roles(self, color: &str) -> &'static [Role] {
         match self {
             Self::Describe => &[Role::Read, Role::Append, Role::Trim],
             Self::Read => &[Role::Read],
             Self::Append | Self::Create | Self::Annotate => &[Role::Append],
             Self::Resolve => &[Role::Read, Role::Append],
-            // Saving a cursor trims what was saved before.
+            // Saving a cursor trims its earlier versions.
             Self::TrimTag if color.ends_with(CURSORS_SUFFIX) => &[Role::Trim, Role::Append],
             Self::Trim | Self::TrimTag => &[Role::Trim],
             Self::ListTags => &[Role::Read, Role::Trim],
@@ -84,34 +86,37 @@ impl Action {
     }
 }
 
-/// A principal, with its roles by one policy.
+/// A principal with its roles under one policy.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Caller {
     pub(crate) principal: Arc<str>,
-    /// The id of its token.
+    /// The id of its access token.
     pub(crate) token: Option<Arc<str>>,
-    /// When that expires, in seconds since 1970.
+    /// The token's expiry, in seconds since 1970.
     pub(crate) expires: Option<u64>,
-    /// Each with a prefix: its own, and those of everybody.
+    /// Its own roles and those of `anyone`, each with its color prefix.
     pub(crate) roles: Vec<(String, Role)>,
-    /// Why its token is refused. It has no roles then.
+    /// The reason why its token is refused, in which case it has no roles.
     pub(crate) token_error: Option<String>,
     limit: Limit,
-    /// What the nonces of its sessions begin with.
+    /// The first half of its sessions' nonces.
     nonce_prefix: u64,
 }
 
 impl Caller {
-    /// Who has shown `credential`, at `now` in seconds since 1970.
+    /// Identifies the caller that presented `credential`. `now` is in seconds since 1970.
     pub(crate) fn new(policy: &Policy, credential: &Credential, now: u64) -> Self {
-        let (mut token, mut expires, mut token_error) = (None, None, None);
+        let mut token = None;
+        let mut expires = None;
+        let mut token_error = None;
         let principal = match credential {
             Credential::Node => NODE,
             Credential::Certificate(name) if name != NODE => name,
             Credential::Certificate(_) | Credential::Nothing => ANYONE,
             Credential::Token(hash) => match policy.tokens.get(hash) {
                 Some(record) => {
-                    (token, expires) = (Some(token_id(hash).into()), record.expires.filter(|expires| now < *expires));
+                    token = Some(token_id(hash).into());
+                    expires = record.expires.filter(|expires| now < *expires);
                     token_error =
                         (expires != record.expires).then(|| format!("the token {} has expired", token_id(hash)));
                     &record.principal
@@ -150,7 +155,7 @@ impl Caller {
         self.may(Action::Manage, "")
     }
 
-    /// Whether it may do this with the color of this name, in its composed form. With the empty name: with every color.
+    /// Whether it may perform `action` on the color with this composed name. The empty name means every color.
     pub(crate) fn may(&self, action: Action, color: &str) -> bool {
         let roles = action.roles(color);
         self.roles
@@ -158,7 +163,7 @@ impl Caller {
             .any(|(prefix, role)| (*role == Role::Admin || roles.contains(role)) && color.starts_with(prefix))
     }
 
-    /// Whether there can be a color with which it may do this.
+    /// Whether it may perform `action` on some possible color.
     pub(crate) fn may_anywhere(&self, action: Action) -> bool {
         self.roles.iter().any(|(_, role)| *role == Role::Admin || action.roles(CURSORS_SUFFIX).contains(role))
     }
@@ -171,7 +176,7 @@ impl Caller {
         before.roles.iter().any(|had| !self.roles.iter().any(|has| covers(had, has)))
     }
 
-    /// Why it may not do this. `color` is the name, where the caller may know it.
+    /// The refusal of `action`. `color` is the name, if the caller may know it.
     pub(crate) fn refusal(&self, action: Action, color: Option<&str>) -> Refusal {
         match color {
             Some("") => self.missing_role(action, "all colors", "'*'"),
@@ -180,7 +185,7 @@ impl Caller {
         }
     }
 
-    /// Why it may do this with no color at all.
+    /// The refusal of an action that it may perform on no color at all.
     pub(crate) fn refusal_everywhere(&self, action: Action) -> Refusal {
         self.missing_role(action, "any color", "PREFIX")
     }
@@ -195,42 +200,44 @@ impl Caller {
                 "this cluster checks rights: give a token (--token, FLEXLOG_TOKEN; older programs cannot)",
             );
         }
-        let (principal, role) = (&self.principal, action.roles("").first().unwrap_or(&Role::Admin));
+        let principal = &self.principal;
+        let role = action.roles("").first().unwrap_or(&Role::Admin);
         let reason = match action {
-            // Every use of a color begins with this, and any role allows it.
+            // Every use of a color starts with this action, and any role allows it.
             Action::Describe => format!(
-                "'{principal}' has no role on {on}: an admin gives the one that it needs (read, append or trim) by `flexlog role \
-                 grant {principal} ROLE {prefix}`"
+                "'{principal}' has no role on {on}: an admin gives the one that it needs (read, append or trim) by \
+                 `flexlog role grant {principal} ROLE {prefix}`"
             ),
             _ => format!(
-                "'{principal}' has no role {role} on {on}: an admin gives it by `flexlog role grant {principal} {role} {prefix}`"
+                "'{principal}' has no role {role} on {on}: an admin gives it by `flexlog role grant {principal} \
+                 {role} {prefix}`"
             ),
         };
         Refusal::new(AccessRefusal::Denied, reason)
     }
 
-    /// The most connections that it may have to one thread. Without a limit, half of all.
+    /// Its connection limit for one thread; by default half of the total.
     pub(crate) fn max_connections(&self) -> usize {
         self.limit.connections.map_or(MAX_CONNECTIONS / 2, |limit| limit.get() as usize)
     }
 
-    /// The most sessions that it may have at a shard. Without a limit, half of all.
+    /// Its session limit at one shard; by default half of the total.
     pub(crate) fn max_sessions(&self) -> usize {
         self.limit.sessions.map_or(MAX_SESSIONS / 2, |limit| limit.get() as usize)
     }
 
-    /// The nonce that its session is opened with, in place of the one that it has proposed. Members keep the nonce with the session,
-    /// so all of them know its owner, also after a restart.
+    /// The nonce to open its session with, in place of the one that the client proposed. Members store the nonce with
+    /// the session, so they all know its owner, even after a restart.
     pub(crate) fn nonce(&self, proposed: Uuid) -> Uuid {
         Uuid::from_u64_pair(self.nonce_prefix, fingerprint(proposed.as_bytes()))
     }
 
-    /// Whether a nonce is some principal's, and not one that a client has drawn while rights were off.
+    /// Whether a nonce belongs to a principal, rather than being chosen by a client while rights were off.
     pub(crate) fn is_owned(nonce: Uuid) -> bool {
         nonce.as_u64_pair().0 & VERSION_BITS == OWNED
     }
 
-    /// Whether the session with this nonce is its own.
+    /// Whether it owns the session with this nonce.
     pub(crate) fn owns(&self, nonce: Uuid) -> bool {
         nonce.as_u64_pair().0 == self.nonce_prefix
     }

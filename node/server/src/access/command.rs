@@ -1,42 +1,43 @@
-//! What the commands for rights ask of a node, and what it replies, as JSON.
+//! The JSON requests and replies of the commands that administer rights.
 
 use flexlog_tree_config::access::{Change, Role};
 use serde::{Deserialize, Serialize};
 
 use super::audit::Query;
 
-/// A command. Each says what its reply is.
+/// An administrative command. Each variant describes its reply.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Command {
-    /// [`Standing`]. For everybody.
+    /// Replies with the caller's [`CallerInfo`]. Needs no role.
     Show,
-    /// The version of the policy that the process goes by, once that is this one or after a while. For everybody.
+    /// Waits briefly until the process enforces this policy version, and replies with the version that it enforces.
+    /// Needs no role.
     Await(u64),
-    /// [`Prepared`], once the process has a node key.
+    /// Creates the node key if necessary, and replies with [`Prepared`].
     Prepare,
-    /// The policy, as the metadata has it.
+    /// Replies with the policy stored in the metadata.
     Policy,
-    /// The version of the policy after the change.
+    /// Changes the policy, and replies with its new version.
     Change(Change),
-    /// Entries of the process's audit log, the oldest first.
+    /// Replies with entries of the process's audit log, oldest first.
     Audit(Query),
 }
 
-/// Who the caller is.
+/// The caller's principal and roles.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Standing {
+pub struct CallerInfo {
     pub is_on: bool,
     pub principal: String,
-    /// Each with its prefix.
+    /// Each role with the color prefix that it applies to.
     pub roles: Vec<(String, Role)>,
 }
 
-/// A process that is ready for rights.
+/// The reply of a process that is ready for rights to be turned on.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Prepared {
-    /// The file of its node key.
+    /// The path of its node key.
     pub key_file: String,
-    /// Of that key, where the processes know each other by it.
+    /// The key's fingerprint, if the processes authenticate each other with it.
     pub fingerprint: Option<u64>,
 }

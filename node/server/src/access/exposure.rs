@@ -1,4 +1,4 @@
-//! Addresses beyond loopback: a process listens there only with rights, with certificates, or when it is told to be open.
+//! Checks for non-loopback addresses: a process listens on one only with rights, with certificates, or in open mode.
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -9,12 +9,12 @@ use super::{Access, lock};
 use crate::error::StartError;
 use crate::logging;
 
-/// Where the operator gives an [`AccessMode`].
+/// The place where the operator sets the [`AccessMode`].
 #[derive(Clone, Debug)]
 pub enum ModeOption {
-    /// Of `flexlog up`.
+    /// The `--access` flag of `flexlog up`.
     Flag,
-    /// In this topology file.
+    /// This topology file.
     File(PathBuf),
 }
 
@@ -26,23 +26,24 @@ impl ModeOption {
         }
     }
 
-    /// What an address beyond loopback means without rights, and what can be done.
+    /// Describes the risk of a non-loopback address without rights, and the remedies.
     fn danger(&self, address: &str) -> String {
         format!(
-            "{address} is beyond loopback, and rights are off: everybody who reaches it may read, append, trim and delete \
-             everything. Start with {} to check rights, or with {} if the network is trusted",
+            "{address} is beyond loopback, and rights are off: everybody who reaches it may read, append, trim and \
+             delete everything. Start with {} to check rights, or with {} if the network is trusted",
             self.with("rights"),
             self.with("open")
         )
     }
 
-    /// The refusal of an address beyond loopback.
+    /// The error that refuses a non-loopback address.
     pub fn refusal(&self, address: &str) -> StartError {
         StartError::Access(self.danger(address))
     }
 }
 
-/// Whether only this machine reaches `host:port`. No name but `localhost` is believed: what one stands for can change.
+/// Whether only this machine can reach `host:port`. The only trusted host name is `localhost`, because others can
+/// resolve differently later.
 pub fn is_loopback(address: &str) -> bool {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
     host.eq_ignore_ascii_case("localhost") || host.parse().is_ok_and(|ip: IpAddr| ip.to_canonical().is_loopback())
@@ -52,24 +53,24 @@ pub fn is_loopback(address: &str) -> bool {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Exposure {
     pub(crate) is_encrypted: bool,
-    /// It may have been served without rights before, and so must go on.
-    pub(crate) is_habit: bool,
+    /// The address may have been served without rights before, so it gets a warning instead of an error.
+    pub(crate) is_grandfathered: bool,
 }
 
-/// Where a process serves HTTP.
+/// The address of a process's HTTP port, and whether it uses TLS.
 #[derive(Clone, Debug)]
-pub struct HttpDoor {
+pub struct HttpEndpoint {
     pub address: String,
     pub is_encrypted: bool,
 }
 
 impl Access {
-    /// As [`Access::check_address`]. No earlier program served HTTP, so nothing has to go on.
-    pub(crate) fn check_http(&self, HttpDoor { address, is_encrypted }: &HttpDoor) -> Result<(), StartError> {
-        self.check_address(address, Exposure { is_encrypted: *is_encrypted, is_habit: false })
+    /// Like [`Access::check_address`], for the HTTP port. It was never served unchecked, so it is never grandfathered.
+    pub(crate) fn check_http(&self, HttpEndpoint { address, is_encrypted }: &HttpEndpoint) -> Result<(), StartError> {
+        self.check_address(address, Exposure { is_encrypted: *is_encrypted, is_grandfathered: false })
     }
 
-    /// Whether the process may listen at an address where it asks for no certificate. Logs what that means.
+    /// Checks that the process may listen on an address that requires no client certificate, and logs the risks.
     pub(crate) fn check_address(&self, address: &str, exposure: Exposure) -> Result<(), StartError> {
         if is_loopback(address) {
             return Ok(());
@@ -77,22 +78,22 @@ impl Access {
         match (self.is_on(), self.mode) {
             (true, _) if exposure.is_encrypted => {}
             (true, _) => logging::warn!(
-                "{address} is beyond loopback and not encrypted: whoever can watch the network sees tokens and records. \
-                 Use certificates (`flexlog cert`), for HTTP with --http-cert"
+                "{address} is beyond loopback and not encrypted: anyone who can watch the network sees tokens and \
+                 records. Use certificates (`flexlog cert`), for HTTP with --http-cert"
             ),
             (false, Some(AccessMode::Open)) => {
                 logging::warn!(
                     "{address} is open: everybody who reaches it may read, append, trim and delete everything"
                 );
             }
-            (false, _) if exposure.is_habit => logging::warn!("{}", self.option.danger(address)),
+            (false, _) if exposure.is_grandfathered => logging::warn!("{}", self.option.danger(address)),
             (false, _) => return Err(self.option.refusal(address)),
         }
         lock(&self.exposed).push(address.to_owned());
         Ok(())
     }
 
-    /// Why rights may not be turned off at this process.
+    /// The reason why rights must not be turned off at this process, if there is one.
     pub(crate) fn needs_rights(&self) -> Option<String> {
         let exposed = lock(&self.exposed).first().cloned();
         match self.mode {

@@ -103,7 +103,11 @@ mod tests {
 
     /// One request of every variant, with the right that it needs.
     fn every_variant() -> Vec<(Request, Requirement<'static>)> {
-        let (id, color, shard, session, number) = (5, COLOR, ShardId(1), SessionId::default(), SeqNum::MIN);
+        let id = 5;
+        let color = COLOR;
+        let shard = ShardId(1);
+        let session = SessionId::default();
+        let number = SeqNum::MIN;
         let tag = Tag::new("t").unwrap();
         let decision = Token { shard, session, seq: 1 };
         let lookup = |retention| Request::Lookup { id, name: "a".into(), create: None, retention };

@@ -1,8 +1,8 @@
-//! The folder of a cluster of one process: its metadata and the stores of all its shards, opened in the order that keeps them safe.
+//! Opens the data folder of a single-process cluster: its metadata and the stores of all its shards.
 //!
-//! The order: lock and read the metadata; open each replica's store in the two steps that keep its identity, see
-//! [`flexlog_tree_config::identity`]; recover the stores, all at once; and only then add the shards that the cluster is to grow
-//! by, so that a start which is refused adds none.
+//! The order keeps them safe: lock and read the metadata; open each replica's store in the two steps that protect its
+//! identity (see [`flexlog_tree_config::identity`]); recover the stores in parallel; and only then add new shards, so
+//! that a refused start adds none.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -26,7 +26,7 @@ use crate::options::{FIRST_SHARD, Options, SsdPlace};
 use crate::rollback::{Rollback, is_missing};
 use crate::stores::{self, Damaged, LocalReplicas, Stores, is_cleaned, replica_folder};
 
-/// The file that names a replica's shard, unless that is the first. Only a rebuild of the metadata reads it.
+/// The file that names a replica's shard; absent for the first shard. It is read only to rebuild the metadata.
 const SHARD_FILE: &str = "shard";
 
 /// An opened folder.
@@ -36,7 +36,7 @@ pub(super) struct Folder {
     pub(super) stores: BTreeMap<ShardId, Stores>,
 }
 
-/// Whether a folder has nothing of a cluster.
+/// Whether a folder holds neither metadata nor replicas.
 pub(super) fn is_new(directory: &Path) -> bool {
     is_missing(&directory.join("metadata").join("journal")) && stored_replicas(directory).is_empty()
 }
@@ -45,8 +45,8 @@ pub(super) async fn open(options: &Options, rollback: &mut Rollback) -> Result<F
     if !is_segment(options.segment_bytes) {
         return Err(StartError::Segment(options.segment_bytes));
     }
-    if let Some(asked) = options.shards.filter(|asked| !(1..=MAX_LOCAL_SHARDS).contains(asked)) {
-        return Err(StartError::Shards(format!("a cluster has 1 to {MAX_LOCAL_SHARDS} shards, not {asked}")));
+    if let Some(requested) = options.shards.filter(|requested| !(1..=MAX_LOCAL_SHARDS).contains(requested)) {
+        return Err(StartError::Shards(format!("a cluster has 1 to {MAX_LOCAL_SHARDS} shards, not {requested}")));
     }
     let directory = &options.directory;
     let (metadata, cluster) = open_metadata(options, rollback).await?;
@@ -62,7 +62,7 @@ pub(super) async fn open(options: &Options, rollback: &mut Rollback) -> Result<F
     for (shard, stores) in tree.shards.iter().zip(stores.values_mut()) {
         check_enough(directory, shard, stores)?;
     }
-    let more = options.shards.map_or(0, |asked| asked as usize - known.len());
+    let more = options.shards.map_or(0, |requested| requested as usize - known.len());
     let new: Vec<ShardId> = (1..).map(ShardId).filter(|shard| !known.contains(shard)).take(more).collect();
     if !new.is_empty() {
         let replicas = tree.replicas_of(FIRST_SHARD).count() as u32;
@@ -71,7 +71,7 @@ pub(super) async fn open(options: &Options, rollback: &mut Rollback) -> Result<F
     Ok(Folder { metadata, cluster, stores })
 }
 
-/// Opens the metadata and its cluster, which is created where there is none.
+/// Opens the metadata, and creates a cluster in it if there is none.
 async fn open_metadata(
     options: &Options,
     rollback: &mut Rollback,
@@ -90,7 +90,7 @@ async fn open_metadata(
     let new = [&folder, &journal].into_iter().find(|path| is_missing(path)).cloned();
     let metadata: Arc<dyn Metadata> = Arc::new(EmbeddedMetadata::open(&folder)?);
     if let Some(cluster) = operations::cluster(&*metadata).await? {
-        // Not a first start: whatever becomes of this one, all stays.
+        // Not a first start, so nothing is removed if it fails.
         *rollback = Rollback::default();
         return Ok((metadata, cluster.id));
     }
@@ -101,7 +101,8 @@ async fn open_metadata(
         return Ok((metadata, cluster));
     }
     refuse_records()?;
-    let (replicas, shards) = (options.replicas.unwrap_or(DEFAULT_REPLICAS), options.shards.unwrap_or(1));
+    let replicas = options.replicas.unwrap_or(DEFAULT_REPLICAS);
+    let shards = options.shards.unwrap_or(1);
     rollback.add(new);
     if !(1..=MAX_VIEW_MEMBERS as u32).contains(&replicas) {
         return Err(StartError::Replicas(format!("a cluster has 1 to {MAX_VIEW_MEMBERS} replicas, not {replicas}")));
@@ -110,7 +111,7 @@ async fn open_metadata(
     rollback.add(missing_folders(options, (1..=shards * replicas).map(ReplicaId)));
     if is_cleaned(directory) {
         let directory = directory.display();
-        logging::warn!("{directory} has no cluster: a new, empty one is made. If there was one, it is gone");
+        logging::warn!("{directory} has no cluster: a new, empty one is created. If there was one, it is gone");
     }
     let cluster = ClusterId(Uuid::new_v4());
     operations::create_cluster(&*metadata, cluster, &Layout::single(replicas, min_view(replicas))).await?;
@@ -124,21 +125,21 @@ fn min_view(replicas: u32) -> u32 {
     replicas.min(2)
 }
 
-/// The numbers that the next replicas are given.
+/// The ids that new replicas will get, in order.
 async fn next_replicas(metadata: &dyn Metadata) -> Result<impl Iterator<Item = ReplicaId> + use<>, OperationError> {
     let ClusterRecord { next_replica, .. } =
         operations::cluster(metadata).await?.ok_or(OperationError::Missing(Key::Cluster))?;
     Ok((next_replica.0..).map(ReplicaId))
 }
 
-/// Adds a shard with so many new replicas to the metadata, and gives them.
+/// Adds a shard with `replicas` new replicas to the metadata, and returns their ids.
 async fn add_shard(metadata: &dyn Metadata, shard: ShardId, replicas: u32) -> Result<Vec<ReplicaId>, OperationError> {
     let members: Vec<ReplicaId> = next_replicas(metadata).await?.take(replicas as usize).collect();
     operations::add_shard(metadata, shard, &members, min_view(replicas)).await?;
     Ok(members)
 }
 
-/// The folders that these replicas are about to get.
+/// The folders of these replicas that do not exist yet.
 fn missing_folders(options: &Options, replicas: impl IntoIterator<Item = ReplicaId>) -> Vec<PathBuf> {
     let mut folders = Vec::new();
     for replica in replicas {
@@ -151,8 +152,8 @@ fn missing_folders(options: &Options, replicas: impl IntoIterator<Item = Replica
     folders
 }
 
-/// Adds shards to a cluster that exists, and opens their stores. If one does not open, the cluster stays as it was: it could never
-/// be rid of the shard otherwise.
+/// Adds shards to an existing cluster and opens their stores. If a store fails to open, the change is undone, because
+/// the shard could never be removed later.
 async fn grow(
     options: &Options,
     metadata: &dyn Metadata,
@@ -160,7 +161,8 @@ async fn grow(
     new: &[ShardId],
     replicas: u32,
 ) -> Result<BTreeMap<ShardId, Stores>, StartError> {
-    let (mut rollback, mut added) = (Rollback::default(), Vec::new());
+    let mut rollback = Rollback::default();
+    let mut added = Vec::new();
     let grown = async {
         for shard in new {
             rollback.add(missing_folders(options, add_shard(metadata, *shard, replicas).await?));
@@ -185,7 +187,8 @@ async fn open_stores(
     cluster: ClusterId,
     shards: &[ShardId],
 ) -> Result<BTreeMap<ShardId, Stores>, StartError> {
-    let (tree, mut all) = (operations::tree(metadata).await?, Vec::new());
+    let tree = operations::tree(metadata).await?;
+    let mut all = Vec::new();
     for &shard in shards {
         let mut here = Vec::new();
         for record in tree.replicas_of(shard) {
@@ -200,7 +203,7 @@ async fn open_stores(
     Ok(shards.iter().copied().zip(stores::open(options, metadata, &all).await?).collect())
 }
 
-/// Names the shard in a replica's folder, before that has a store. One that has a store is left as it is.
+/// Writes the shard file into a replica's folder, unless the folder already has a store.
 fn write_shard(folder: &Path, shard: ShardId) -> io::Result<()> {
     if matches!(inspect::owner_of(folder), Ok(Some(_))) {
         return Ok(());
@@ -220,7 +223,8 @@ fn read_shard(folder: &Path) -> Result<ShardId, StartError> {
     let number = fs::read_to_string(&path).ok().and_then(|text| text.trim().parse().ok());
     number.filter(|number| (1..=MAX_LOCAL_SHARDS).contains(number)).map(ShardId).ok_or_else(|| {
         StartError::Shards(format!(
-            "{} does not name a shard: copy the file from another replica of the same shard, or remove this replica's folder",
+            "{} does not name a shard: copy the file from another replica of the same shard, or remove this replica's \
+             folder",
             path.display()
         ))
     })
@@ -239,7 +243,7 @@ fn stored_replicas(directory: &Path) -> Vec<(PathBuf, Owner)> {
     found
 }
 
-/// The owners of the replicas that have a store, by their shards.
+/// The owners of the replicas that have a store, by shard.
 fn stored_shards(directory: &Path) -> Result<BTreeMap<ShardId, Vec<Owner>>, StartError> {
     let mut shards: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for (path, owner) in stored_replicas(directory) {
@@ -248,7 +252,7 @@ fn stored_shards(directory: &Path) -> Result<BTreeMap<ShardId, Vec<Owner>>, Star
     Ok(shards)
 }
 
-/// The cluster and its first shard as far as the folders of its replicas describe it; `None` without any.
+/// The cluster id and the first shard's layout, reconstructed from the replicas' folders; `None` if there are none.
 fn rebuilt_layout(directory: &Path) -> Result<Option<(ClusterId, Layout)>, StartError> {
     let found = stored_shards(directory)?.remove(&FIRST_SHARD).unwrap_or_default();
     let members: Vec<ReplicaId> = found.iter().map(|owner| owner.replica).collect();
@@ -259,7 +263,7 @@ fn rebuilt_layout(directory: &Path) -> Result<Option<(ClusterId, Layout)>, Start
     Ok(found.first().map(|owner| (owner.cluster, layout)))
 }
 
-/// Gives the metadata the further shards that only the folders of their replicas know of.
+/// Adds to the metadata the other shards that are known only from their replicas' folders.
 async fn restore_shards(directory: &Path, metadata: &dyn Metadata, cluster: ClusterId) -> Result<(), StartError> {
     let tree = operations::tree(metadata).await?;
     for (shard, owners) in stored_shards(directory)? {
@@ -271,7 +275,7 @@ async fn restore_shards(directory: &Path, metadata: &dyn Metadata, cluster: Clus
     Ok(())
 }
 
-/// Before anything is written: is the metadata that of these replicas?
+/// Checks that the metadata and the replicas belong to the same cluster. Runs before any store is written.
 async fn check_cluster(directory: &Path, metadata: &dyn Metadata, found: ClusterId) -> Result<(), StartError> {
     for record in operations::tree(metadata).await?.replicas {
         let path = replica_folder(directory, record.replica);
@@ -286,28 +290,30 @@ async fn check_cluster(directory: &Path, metadata: &dyn Metadata, found: Cluster
 
 fn check_counts(options: &Options, tree: &Tree) -> Result<(), StartError> {
     let directory = options.directory.display();
-    let (replicas, shards) = (tree.replicas_of(FIRST_SHARD).count(), tree.shards.len());
-    if let Some(asked) = options.replicas.filter(|asked| *asked as usize != replicas) {
+    let replicas = tree.replicas_of(FIRST_SHARD).count();
+    let shards = tree.shards.len();
+    if let Some(requested) = options.replicas.filter(|requested| *requested as usize != replicas) {
         let each = if shards > 1 { " a shard" } else { "" };
         return Err(StartError::Replicas(format!(
-            "the cluster in {directory} has {replicas} replicas{each}, not {asked}: leave --replicas away, or choose another folder"
+            "the cluster in {directory} has {replicas} replicas{each}, not {requested}: omit --replicas, or choose \
+             another folder"
         )));
     }
-    match options.shards.filter(|asked| (*asked as usize) < shards) {
-        Some(asked) => Err(StartError::Shards(format!(
-            "the cluster in {directory} has {shards} shards and cannot shrink to {asked}, since colors stay on their shards: leave \
-             --shards and FLEXLOG_SHARDS away, or choose another folder"
+    match options.shards.filter(|requested| (*requested as usize) < shards) {
+        Some(requested) => Err(StartError::Shards(format!(
+            "the cluster in {directory} has {shards} shards and cannot shrink to {requested}, since colors stay on \
+             their shards: omit --shards and FLEXLOG_SHARDS, or choose another folder"
         ))),
         None => Ok(()),
     }
 }
 
-/// The cluster starts without a shard's damaged replicas as long as the others are enough for a view, and one of them is in the
-/// last view: each of those has all that was acknowledged.
+/// Checks that a shard can start without its damaged replicas. The others must reach `min_view`, and one must be in the
+/// last view, because each member of that view has every acknowledged record.
 fn check_enough(directory: &Path, shard: &ShardRecord, stores: &mut Stores) -> Result<(), StartError> {
     let Stores { members, damaged, .. } = stores;
-    let has_all = members.iter().any(|member| shard.view.members.contains(&member.id()));
-    if damaged.is_empty() || (members.len() >= shard.min_view as usize && has_all) {
+    let has_view_member = members.iter().any(|member| shard.view.members.contains(&member.id()));
+    if damaged.is_empty() || (members.len() >= shard.min_view as usize && has_view_member) {
         for Damaged { replica, error, .. } in damaged {
             logging::error!(%replica, %error, "the cluster starts without this replica");
         }
@@ -317,27 +323,28 @@ fn check_enough(directory: &Path, shard: &ShardRecord, stores: &mut Stores) -> R
         return Err(damaged.swap_remove(0).error);
     }
     let each = damaged.iter().map(|Damaged { replica, error, .. }| format!("replica {replica}: {error}"));
-    let why = format!("too few of its replicas are whole. {}", each.collect::<Vec<_>>().join(". "));
+    let why = format!("too few of its replicas are intact. {}", each.collect::<Vec<_>>().join(". "));
     Err(StartError::Shard { path: directory.to_owned(), why })
 }
 
-/// A replica whose folder is lost is replaced by one with a new number, which copies its data from the others.
+/// Replaces each replica whose folder is lost with a new one, which copies its data from the others.
 async fn replace_lost(directory: &Path, metadata: &dyn Metadata, tree: &Tree) -> Result<(), StartError> {
     let folder = |replica| replica_folder(directory, replica);
     let opened = tree.replicas.iter().filter(|record| record.store != StoreState::Fresh);
-    // A link to a disk that is not mounted is not missing.
+    // A symbolic link to an unmounted disk does not count as missing.
     let lost: Vec<ReplicaId> = opened.map(|record| record.replica).filter(|id| is_missing(&folder(*id))).collect();
-    let is_here = |member: &ReplicaId| tree.replica(*member).is_some() && !lost.contains(member);
-    if let Some(gone) = tree.shards.iter().find(|shard| !shard.view.members.iter().any(is_here)) {
-        let whose = if tree.shards.len() > 1 { format!(" of shard {}", gone.shard) } else { String::new() };
+    let is_present = |member: &ReplicaId| tree.replica(*member).is_some() && !lost.contains(member);
+    if let Some(gone) = tree.shards.iter().find(|shard| !shard.view.members.iter().any(is_present)) {
+        let shard_suffix = if tree.shards.len() > 1 { format!(" of shard {}", gone.shard) } else { String::new() };
         let first = folder(gone.view.members[0]);
-        let why = format!("the folders of all its replicas{whose} are gone, such as {}", first.display());
+        let why = format!("the folders of all its replicas{shard_suffix} are gone, such as {}", first.display());
         return Err(StartError::Shard { path: directory.to_owned(), why });
     }
     for (old, new) in lost.into_iter().zip(next_replicas(metadata).await?) {
         operations::replace_replica(metadata, old, new, Vec::new()).await?;
         logging::warn!(
-            "the folder {} is gone: replica {new} takes the place of replica {old}, and copies its data from the others",
+            "the folder {} is gone: replica {new} takes the place of replica {old}, and copies its data from the \
+             others",
             folder(old).display()
         );
     }

@@ -1,4 +1,4 @@
-//! The rights and the transport of a cluster of one process.
+//! Access control and transport settings of a single-process cluster.
 
 use std::fs;
 use std::path::PathBuf;
@@ -8,7 +8,7 @@ use flexlog_tree_config::Metadata;
 use flexlog_tree_config::access::AccessMode;
 
 use super::folder;
-use crate::access::exposure::{Exposure, HttpDoor, ModeOption, is_loopback};
+use crate::access::exposure::{Exposure, HttpEndpoint, ModeOption, is_loopback};
 use crate::access::secret::NodeKey;
 use crate::access::{Access, Setup};
 use crate::error::StartError;
@@ -16,19 +16,21 @@ use crate::options::Options;
 use crate::rollback::{Rollback, is_missing};
 use crate::transport::Transport;
 
-/// The file that tells a folder which was never open beyond loopback from one that may have been, and must go on starting so.
-const GUARD_FILE: &str = "never-open";
+/// Marks a folder that was never served on a non-loopback address without rights. A folder without it may have been,
+/// and must still start that way.
+const NEVER_OPEN_FILE: &str = "never-open";
 
-/// What `flexlog up` is told beside its [`Options`].
+/// The security settings of `flexlog up`, in addition to its [`Options`].
 #[derive(Clone)]
 #[doc(hidden)]
 pub struct Security {
     pub mode: Option<AccessMode>,
     pub transport: Transport,
-    /// An address beyond loopback needs rights or a mode. A program that embeds a cluster is only warned.
+    /// Refuse a non-loopback address that has neither rights nor an access mode. A program that embeds a cluster only
+    /// gets a warning.
     pub is_strict: bool,
-    pub http: Option<HttpDoor>,
-    /// Gets the rights of a cluster that lets in nobody without a certificate while they are off.
+    pub http: Option<HttpEndpoint>,
+    /// Set during the start if the cluster admits only clients with a certificate while rights are off.
     pub needs_rights: Arc<OnceLock<Arc<Access>>>,
 }
 
@@ -38,7 +40,7 @@ impl Default for Security {
     }
 }
 
-/// A start, from before its folder is opened.
+/// The security checks of one start. Created before the folder is opened, to remember whether it was new.
 pub(super) struct Start<'a> {
     security: &'a Security,
     options: &'a Options,
@@ -50,17 +52,17 @@ impl<'a> Start<'a> {
         Self { security, options, is_new: folder::is_new(&options.directory) }
     }
 
-    /// Its address, unless that is on loopback or asks for certificates.
+    /// The listen address, unless it is on loopback or requires certificates.
     fn exposed(&self) -> Option<&str> {
         let address = self.options.listen.as_deref().filter(|address| !is_loopback(address));
         address.filter(|_| !self.security.transport.has_certificates())
     }
 
-    fn guard_file(&self) -> PathBuf {
-        self.options.directory.join(GUARD_FILE)
+    fn never_open_file(&self) -> PathBuf {
+        self.options.directory.join(NEVER_OPEN_FILE)
     }
 
-    /// Refuses what need not wait for the folder to be made.
+    /// Runs the checks that are possible before the folder is created.
     pub(super) fn check(&self) -> Result<(), StartError> {
         match self.exposed().filter(|_| self.is_new && self.security.is_strict && self.security.mode.is_none()) {
             Some(address) => Err(ModeOption::Flag.refusal(address)),
@@ -73,9 +75,10 @@ impl<'a> Start<'a> {
         metadata: &dyn Metadata,
         rollback: &mut Rollback,
     ) -> Result<Arc<Access>, StartError> {
-        let (Self { security, is_new, .. }, folder) = (self, &self.options.directory);
-        let made = ["node.key", "audit", GUARD_FILE].map(|name| folder.join(name));
-        rollback.add(made.into_iter().filter(|path| *is_new && is_missing(path)));
+        let Self { security, is_new, .. } = self;
+        let folder = &self.options.directory;
+        let created = ["node.key", "audit", NEVER_OPEN_FILE].map(|name| folder.join(name));
+        rollback.add(created.into_iter().filter(|path| *is_new && is_missing(path)));
         let setup = Setup {
             name: "root".to_owned(),
             folder: folder.clone(),
@@ -87,19 +90,19 @@ impl<'a> Start<'a> {
         if security.transport.has_certificates() && security.mode != Some(AccessMode::Open) {
             security.needs_rights.get_or_init(|| Arc::clone(&access));
         }
-        let is_habit = !security.is_strict || !is_new && is_missing(&self.guard_file());
+        let is_grandfathered = !security.is_strict || !is_new && is_missing(&self.never_open_file());
         if let Some(address) = self.exposed() {
-            access.check_address(address, Exposure { is_encrypted: false, is_habit })?;
+            access.check_address(address, Exposure { is_encrypted: false, is_grandfathered })?;
         }
         security.http.iter().try_for_each(|http| access.check_http(http))?;
-        let noted = match self.exposed().is_some() && !access.is_on() {
-            true if !is_missing(&self.guard_file()) => fs::remove_file(self.guard_file()),
+        let marked = match self.exposed().is_some() && !access.is_on() {
+            true if !is_missing(&self.never_open_file()) => fs::remove_file(self.never_open_file()),
             false if *is_new && security.is_strict => {
-                fs::write(self.guard_file(), "This cluster was never served beyond loopback without rights.\n")
+                fs::write(self.never_open_file(), "This cluster was never served beyond loopback without rights.\n")
             }
             _ => Ok(()),
         };
-        noted.map_err(|source| StartError::Folder { path: folder.clone(), source })?;
+        marked.map_err(|source| StartError::Folder { path: folder.clone(), source })?;
         Ok(access)
     }
 }

@@ -1,6 +1,7 @@
-//! Who may read metrics while rights are on: any principal with a role, as for the status.
+//! Authorization for the metrics routes. While rights are on, any principal with a role may read them, as for the
+//! status.
 //!
-//! The token is judged by the policy in memory, so that a scrape needs neither a server's thread nor the metadata.
+//! Tokens are checked against the policy in memory, so a scrape needs neither a server's thread nor the metadata.
 
 use axum::Router;
 use axum::extract::Request;
@@ -14,12 +15,12 @@ use super::View;
 use crate::access::Access;
 use crate::access::caller::Action;
 
-/// The same routes, for those alone who may read metrics.
-pub(super) fn guarded(routes: Router) -> Router {
+/// Restricts the routes to callers that may read metrics.
+pub(super) fn require_role(routes: Router) -> Router {
     routes.route_layer(from_fn(admit))
 }
 
-/// A process that has no server yet does not know the policy, and has nothing of the cluster to show either.
+/// Admits everyone while the process has no server: it knows no policy then, but also has no cluster data to show.
 async fn admit(request: Request, next: Next) -> Response {
     let token = bearer(request.headers());
     match View::now().servers.iter().find_map(|(report, _)| refusal(&report.access, token)) {

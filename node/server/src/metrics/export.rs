@@ -1,6 +1,6 @@
-//! The metrics of the process: their names, labels and meanings, in Prometheus' text format.
+//! The names, labels and help texts of the process's metrics, in Prometheus' text format.
 //!
-//! They are made anew for each scrape, so those of a replaced replica or a lost position go with it.
+//! They are rebuilt for each scrape, so the series of a replaced replica or a lost position disappear with it.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -26,10 +26,10 @@ pub(super) fn text(view: &View) -> prometheus::Result<String> {
     if let Some(colors) = view.servers.iter().filter_map(|(_, snapshot)| snapshot.colors).max() {
         out.gauge("flexlog_colors", "Colors of the cluster.", colors);
     }
-    out.counter("flexlog_spans_exported_total", "Spans that the collector took.", EXPORTED.load(Ordering::Relaxed));
+    out.counter("flexlog_spans_exported_total", "Spans accepted by the collector.", EXPORTED.load(Ordering::Relaxed));
     for (reason, count) in [("overflow", &OVERFLOWED), ("export_failed", &FAILED)] {
         let mut out = families.with(&[("reason", reason)]);
-        out.counter("flexlog_spans_dropped_total", "Spans that did not get there.", count.load(Ordering::Relaxed));
+        out.counter("flexlog_spans_dropped_total", "Spans that were dropped.", count.load(Ordering::Relaxed));
     }
     system::export(&mut families);
     for (report, snapshot) in &view.servers {
@@ -45,22 +45,27 @@ pub(super) fn text(view: &View) -> prometheus::Result<String> {
 }
 
 fn process(families: &mut Families, view: &View, report: &Report, snapshot: &Snapshot) {
-    let (name, counts) = (("process", report.process.as_str()), &report.counts);
+    let name = ("process", report.process.as_str());
+    let counts = &report.counts;
     let cluster = report.cluster.to_string();
     families.with(&[name, ("cluster_id", &cluster)]).gauge("flexlog_process_info", "Always 1.", true);
     let mut out = families.with(&[name]);
     let silent = view.now.saturating_duration_since(snapshot.taken).as_secs_f64();
-    out.gauge("flexlog_snapshot_age_seconds", "Since the thread last refreshed its gauges.", silent);
+    out.gauge("flexlog_snapshot_age_seconds", "Age of the server's gauges.", silent);
     out.gauge("flexlog_connections", "Open connections of clients.", snapshot.connections);
     out.counter("flexlog_connections_opened_total", "Connections that clients have opened.", counts.connections.get());
-    out.gauge("flexlog_metadata_up", "Whether the metadata answers.", !snapshot.is_metadata_away);
+    out.gauge("flexlog_metadata_up", "Whether the metadata answers.", !snapshot.is_metadata_unreachable);
     let found = findings(snapshot, view.now);
     for reason in REASONS {
         let has_it = found.iter().any(|finding| finding.reason == reason);
-        families.with(&[name, ("reason", reason)]).gauge("flexlog_problem", "Whether /health lists it.", has_it);
+        families.with(&[name, ("reason", reason)]).gauge(
+            "flexlog_problem",
+            "Whether /health lists the problem.",
+            has_it,
+        );
     }
     for (reason, count) in REFUSALS.into_iter().zip(&counts.refusals) {
-        let help = "Appends that were refused, once for each replica that said so.";
+        let help = "Refused appends, counted once for each refusing replica.";
         families.with(&[name, ("reason", reason)]).counter("flexlog_append_refusals_total", help, count.get());
     }
     for (reason, count) in FAILURES.into_iter().zip(&counts.failures) {
@@ -70,13 +75,14 @@ fn process(families: &mut Families, view: &View, report: &Report, snapshot: &Sna
     for link in &snapshot.links {
         let mut out = families.with(&[name, ("peer", &link.name)]);
         out.gauge("flexlog_link_up", "Whether there is a connection to the peer.", link.is_up);
-        out.gauge("flexlog_link_queued_bytes", "What the peer has not acknowledged.", link.queued_bytes);
+        out.gauge("flexlog_link_queued_bytes", "Bytes that the peer has not acknowledged.", link.queued_bytes);
     }
 }
 
 fn traffic(families: &mut Families, report: &Report) {
     let Some(shard) = report.shard else { return };
-    let (mut out, counts) = (families.with(&[("shard", &shard.to_string())]), &report.counts);
+    let mut out = families.with(&[("shard", &shard.to_string())]);
+    let counts = &report.counts;
     for (name, help, count) in [
         ("flexlog_appends_total", "Appends that were given numbers.", &counts.appends),
         ("flexlog_appended_records_total", "Records that were given numbers.", &counts.records),
@@ -88,14 +94,19 @@ fn traffic(families: &mut Families, report: &Report) {
     ] {
         out.counter(name, help, count.get());
     }
-    out.histogram("flexlog_append_duration_seconds", "From an append to its number; a sample.", &report.append_seconds);
-    out.histogram("flexlog_read_duration_seconds", "From a read to its answer; a sample.", &report.read_seconds);
+    out.histogram(
+        "flexlog_append_duration_seconds",
+        "Sampled time from an append to its number.",
+        &report.append_seconds,
+    );
+    out.histogram("flexlog_read_duration_seconds", "Sampled time from a read to its answer.", &report.read_seconds);
 }
 
 fn position(families: &mut Families, state: &PositionState) {
-    let (mut out, status) = (families.with(&[("position", &state.status.name)]), &state.status);
+    let mut out = families.with(&[("position", &state.status.name)]);
+    let status = &state.status;
     out.gauge("flexlog_position_held", "Whether this process holds the position.", state.is_held);
-    out.gauge("flexlog_position_serving", "Whether it gives numbers and leads all of its shards.", status.serving);
+    out.gauge("flexlog_position_serving", "Whether it assigns numbers and leads all its shards.", status.serving);
     out.gauge("flexlog_position_epoch", "The epoch in which it holds the position, or 0.", u64::from(status.epoch.0));
     out.counter("flexlog_position_claims_total", "Epochs that this process has begun.", state.claims);
     out.counter("flexlog_failovers_total", "Times that it took the position over from another.", state.failovers);
@@ -103,10 +114,11 @@ fn position(families: &mut Families, state: &PositionState) {
 }
 
 fn shard(families: &mut Families, state: &ShardState) {
-    let (status, id) = (&state.status, state.status.shard.to_string());
+    let status = &state.status;
+    let id = state.status.shard.to_string();
     let shard = ("shard", id.as_str());
     let mut out = families.with(&[shard]);
-    // A standby has these too, so that its first change shows as an increase.
+    // A standby exports this too, so that its first change shows as an increase.
     out.counter("flexlog_view_changes_total", "Changes of the view that this process made.", state.view_changes);
     if !state.members.is_empty() {
         out.gauge("flexlog_shard_tags", "Tags whose last numbers the shard keeps.", status.tags);
@@ -115,7 +127,7 @@ fn shard(families: &mut Families, state: &ShardState) {
     let Some(lags) = &state.lags else { return };
     out.gauge("flexlog_shard_view", "The number of the view.", u64::from(status.view));
     out.gauge("flexlog_shard_view_members", "Replicas in the view.", state.view.len() as u64);
-    out.gauge("flexlog_shard_min_view_members", "The fewest that a view may have.", u64::from(state.min_view));
+    out.gauge("flexlog_shard_min_view_members", "The fewest members that a view may have.", u64::from(state.min_view));
     out.gauge("flexlog_shard_sessions", "Open sessions.", status.sessions);
     for (replica, lag) in lags {
         let mut out = families.with(&[shard, ("replica", &replica.to_string())]);
@@ -127,43 +139,45 @@ fn shard(families: &mut Families, state: &ShardState) {
 }
 
 fn replica(families: &mut Families, report: &Report, state: &ShardState, status: &ReplicaStatus) {
-    let (shard, replica) = (state.status.shard.to_string(), status.replica.to_string());
-    let (shard, replica) = (("shard", shard.as_str()), ("replica", replica.as_str()));
+    let shard = state.status.shard.to_string();
+    let replica = status.replica.to_string();
+    let shard = ("shard", shard.as_str());
+    let replica = ("replica", replica.as_str());
     let mut out = families.with(&[shard, replica]);
     out.gauge("flexlog_storage_failed", "Whether the store has failed, or did not open.", !status.is_ok());
     let Some(member) = state.members.iter().find(|member| member.replica == status.replica) else { return };
-    out.gauge("flexlog_storage_full", "Whether it refuses appends for want of room.", status.full);
-    out.gauge("flexlog_storage_available_bytes", "Room for appends, SSD files included.", status.left_bytes);
+    out.gauge("flexlog_storage_full", "Whether it refuses appends for lack of space.", status.full);
+    out.gauge("flexlog_storage_available_bytes", "Free space for appends, SSD files included.", status.left_bytes);
     let lasts = state.full_in.iter().find(|(of, _)| *of == status.replica);
     let lasts = lasts.map_or(if status.full { 0.0 } else { f64::INFINITY }, |(_, lasts)| lasts.as_secs_f64());
-    out.gauge("flexlog_storage_full_in_seconds", "At the present rate; infinite while it does not fill.", lasts);
-    out.gauge("flexlog_storage_area_limit_bytes", "What the area may grow to.", status.limit_bytes);
+    out.gauge("flexlog_storage_full_in_seconds", "Time until full; infinite if not filling.", lasts);
+    out.gauge("flexlog_storage_area_limit_bytes", "Size limit of the area.", status.limit_bytes);
     out.gauge("flexlog_storage_index_bytes", "Memory that the indexes take.", status.index_bytes);
     out.gauge("flexlog_storage_ssd_files", "SSD files.", status.ssd_files);
     out.gauge("flexlog_staged_appends", "Appends that are persisted and have no number yet.", status.staged);
     out.counter("flexlog_damaged_records_total", "Records that were found damaged.", status.damaged);
-    out.counter("flexlog_repaired_records_total", "Those written again from another replica.", status.repaired);
-    out.counter("flexlog_lost_records_total", "Those that no replica had whole.", status.lost);
+    out.counter("flexlog_repaired_records_total", "Damaged records repaired from another replica.", status.repaired);
+    out.counter("flexlog_lost_records_total", "Damaged records with no intact copy.", status.lost);
     out.counter("flexlog_scrubbed_bytes_total", "Payload that was read to find damage.", status.scrubbed_bytes);
-    out.counter("flexlog_scrub_passes_total", "Times that all records were read for that.", status.scrub_passes);
+    out.counter("flexlog_scrub_passes_total", "Completed scrub passes.", status.scrub_passes);
     out.counter("flexlog_syncs_total", "Memory fences: flushes of cache lines, or fdatasync.", member.fences);
     if let Some((_, seconds)) = report.sync_seconds.iter().find(|(of, _)| *of == status.replica) {
-        out.histogram("flexlog_sync_duration_seconds", "From a memory fence's start to its end; a sample.", seconds);
+        out.histogram("flexlog_sync_duration_seconds", "Sampled duration of memory fences.", seconds);
     }
     let tiers = [("area", status.used_bytes, status.records), ("ssd", status.ssd_bytes, status.ssd_records)];
     for (tier, bytes, records) in tiers {
         let mut out = families.with(&[shard, replica, ("tier", tier)]);
-        out.gauge("flexlog_storage_used_bytes", "What the tier takes on its medium.", bytes);
+        out.gauge("flexlog_storage_used_bytes", "Bytes that the tier occupies.", bytes);
         out.gauge("flexlog_storage_records", "Records in the tier.", records);
     }
 }
 
-/// Metrics by name.
+/// Metric families by name.
 #[derive(Default)]
 pub(super) struct Families(BTreeMap<&'static str, MetricFamily>);
 
 impl Families {
-    /// To add series that have these labels.
+    /// A builder for series with these labels.
     pub(super) fn with(&mut self, labels: &[(&str, &str)]) -> Series<'_> {
         let pair = |&(name, value): &(&str, &str)| {
             let mut pair = LabelPair::default();
@@ -189,7 +203,8 @@ impl Series<'_> {
     }
 
     pub(super) fn counter(&mut self, name: &'static str, help: &str, value: impl Value) {
-        let (mut metric, mut counter) = (Metric::default(), Counter::default());
+        let mut metric = Metric::default();
+        let mut counter = Counter::default();
         counter.set_value(value.float());
         metric.set_counter(counter);
         self.add(name, help, MetricType::COUNTER, metric);
@@ -212,7 +227,7 @@ impl Series<'_> {
     }
 }
 
-/// What a sample can be made of.
+/// A value that converts to a sample.
 pub(super) trait Value {
     fn float(self) -> f64;
 }

@@ -1,36 +1,38 @@
-//! How long a replica's storage lasts, by how its free room has shrunk in the last minutes.
+//! Forecasts when a replica's storage will be full, from the decline of its free space in the last minutes.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-/// How far back the rate is taken. Room is used and freed a segment at a time, so less would mislead.
+/// The window over which the rate is measured. Space is used and freed a segment at a time, so a shorter one would
+/// mislead.
 const WINDOW: Duration = Duration::from_secs(600);
 /// How long a trend must have lasted, unless storage is nearly full.
 const SUSTAINED: Duration = Duration::from_secs(60);
 const SAMPLE_EVERY: Duration = Duration::from_secs(1);
 
-/// Free bytes over time, oldest first.
+/// Samples of free bytes, oldest first.
 #[derive(Default)]
 pub(crate) struct Forecast(VecDeque<(Instant, u64)>);
 
 impl Forecast {
-    /// Takes in how many bytes are `left`, and answers how long they last; `None` where they do not shrink.
-    pub(crate) fn lasts(&mut self, now: Instant, left: u64, is_nearly_full: bool) -> Option<Duration> {
+    /// Adds a sample of free bytes, and returns the time until they run out; `None` unless they decline steadily.
+    pub(crate) fn time_until_full(&mut self, now: Instant, free: u64, is_nearly_full: bool) -> Option<Duration> {
         while self.0.pop_front_if(|(at, _)| now.duration_since(*at) > WINDOW).is_some() {}
         if self.0.back().is_none_or(|(at, _)| now.duration_since(*at) >= SAMPLE_EVERY / 2) {
-            self.0.push_back((now, left));
+            self.0.push_back((now, free));
         }
         let (since, before) = *self.0.front()?;
-        let (span, used) = (now.duration_since(since), before.checked_sub(left).filter(|used| *used > 0)?);
-        // With retention the room goes up and down. Only a new low says that it runs out.
+        let span = now.duration_since(since);
+        let used = before.checked_sub(free).filter(|used| *used > 0)?;
+        // With retention, free space rises and falls. Only a new low shows that it is running out.
         let earlier = self.0.iter().take(self.0.len().div_ceil(2));
-        let is_lower = earlier.into_iter().all(|(_, earlier)| left < *earlier);
+        let is_lower = earlier.into_iter().all(|(_, earlier)| free < *earlier);
         let is_known = is_lower && span >= if is_nearly_full { SAMPLE_EVERY } else { SUSTAINED };
-        Duration::try_from_secs_f64(span.as_secs_f64() * left as f64 / used as f64).ok().filter(|_| is_known)
+        Duration::try_from_secs_f64(span.as_secs_f64() * free as f64 / used as f64).ok().filter(|_| is_known)
     }
 }
 
-/// A time as people say it.
+/// Formats a duration in whole seconds, minutes or hours.
 pub(crate) fn roughly(time: Duration) -> String {
     match time.as_secs() {
         seconds @ ..120 => format!("{seconds} s"),
@@ -43,29 +45,30 @@ pub(crate) fn roughly(time: Duration) -> String {
 mod tests {
     use super::*;
 
-    /// After so many seconds with this much left at each.
-    fn lasts(seconds: u64, is_nearly_full: bool, left: impl Fn(u64) -> u64) -> Option<u64> {
-        let (mut forecast, start) = (Forecast::default(), Instant::now());
-        let at = |second| forecast.lasts(start + Duration::from_secs(second), left(second), is_nearly_full);
+    /// The forecast after `seconds` samples, one per second.
+    fn time_until_full(seconds: u64, is_nearly_full: bool, free: impl Fn(u64) -> u64) -> Option<u64> {
+        let mut forecast = Forecast::default();
+        let start = Instant::now();
+        let at = |second| forecast.time_until_full(start + Duration::from_secs(second), free(second), is_nearly_full);
         let last = (0..=seconds).map(at).fold(None, |_, lasts| lasts);
         assert!(forecast.0.len() <= 601);
         last.map(|lasts| lasts.as_secs())
     }
 
     #[test]
-    fn a_steady_rate_is_carried_on_once_it_has_lasted() {
-        let left = |second| 100_000 - 10 * second;
-        assert_eq!(lasts(59, false, left), None);
-        assert_eq!(lasts(60, false, left), Some(9940));
-        assert_eq!(lasts(2, true, left), Some(9998));
-        assert_eq!(lasts(5000, false, left), Some(5000));
+    fn a_sustained_rate_is_extrapolated() {
+        let free = |second| 100_000 - 10 * second;
+        assert_eq!(time_until_full(59, false, free), None);
+        assert_eq!(time_until_full(60, false, free), Some(9940));
+        assert_eq!(time_until_full(2, true, free), Some(9998));
+        assert_eq!(time_until_full(5000, false, free), Some(5000));
     }
 
     #[test]
-    fn room_that_is_freed_again_or_used_no_more_does_not_run_out() {
+    fn space_that_oscillates_or_stops_declining_has_no_forecast() {
         for seconds in [700, 729, 777] {
-            assert_eq!(lasts(seconds, false, |second| 1000 - 10 * (second % 70)), None);
+            assert_eq!(time_until_full(seconds, false, |second| 1000 - 10 * (second % 70)), None);
         }
-        assert_eq!(lasts(100, false, |second| 1000 - 10 * second.min(20)), None);
+        assert_eq!(time_until_full(100, false, |second| 1000 - 10 * second.min(20)), None);
     }
 }

@@ -1,4 +1,5 @@
-//! What is wrong with a process, and how badly. Anybody may ask, so the texts name no path, address or color.
+//! Health checks: the problems of a process and their severity. They need no token, so their texts name no path,
+//! address or color.
 
 use std::time::{Duration, Instant};
 
@@ -11,13 +12,13 @@ use super::View;
 use super::forecast::roughly;
 use super::report::{Phase, PositionState, ShardState, Snapshot};
 
-/// A thread that has published nothing for so long is stuck, and so is a memory fence that takes so long.
+/// A thread that publishes no snapshot for this long is stuck, and so is a memory fence that takes this long.
 const STUCK_AFTER: Duration = Duration::from_secs(10);
 
-/// Storage that lasts less at the present rate is a finding.
+/// Storage that will be full within this time is reported.
 const FILLING_WITHIN: Duration = Duration::from_secs(24 * 3600);
-/// The findings that no other part of the process logs or tells `flexlog status`.
-const FORESIGHTS: [&str; 2] = ["slow_replica", "filling"];
+/// The findings that no other part of the process logs or reports to `flexlog status`.
+const ADVISORIES: [&str; 2] = ["slow_replica", "filling"];
 
 /// The reasons that a [`Finding`] may have.
 pub(super) const REASONS: [&str; 16] = [
@@ -39,38 +40,38 @@ pub(super) const REASONS: [&str; 16] = [
     "certificate",
 ];
 
-/// How bad a finding is.
+/// The severity of a finding.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub(super) enum Severity {
-    /// The process does its work.
+    /// The process still works.
     Warning,
-    /// It cannot do its part in appends now.
+    /// The process cannot take part in appends now.
     Unready,
     /// Only a restart is likely to help.
     Unhealthy,
 }
 
-/// One thing that is wrong.
+/// One problem of a server.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 pub(crate) struct Finding {
     pub(crate) reason: &'static str,
     pub(super) severity: Severity,
-    /// What is the matter, and what to do.
+    /// The problem and its remedy, for the operator.
     pub(crate) detail: String,
 }
 
 impl Finding {
-    /// Whether an operator hears of it only from here.
-    pub(crate) fn is_foresight(&self) -> bool {
-        FORESIGHTS.contains(&self.reason)
+    /// Whether only the health checks report this problem.
+    pub(crate) fn is_advisory(&self) -> bool {
+        ADVISORIES.contains(&self.reason)
     }
 }
 
 #[derive(Default)]
 struct Findings(Vec<Finding>);
 
-/// What is wrong with a server whose newest snapshot this is.
+/// The problems that a server's latest snapshot shows.
 pub(crate) fn findings(snapshot: &Snapshot, now: Instant) -> Vec<Finding> {
     let mut found = Findings::default();
     let silent = now.saturating_duration_since(snapshot.taken);
@@ -82,7 +83,7 @@ pub(crate) fn findings(snapshot: &Snapshot, now: Instant) -> Vec<Finding> {
     match snapshot.phase {
         Phase::Starting => found.add(Severity::Unready, "starting", "it has not served yet"),
         Phase::Running => {}
-        Phase::Stopping => found.add(Severity::Unready, "stopping", "it was told to stop"),
+        Phase::Stopping => found.add(Severity::Unready, "stopping", "it is shutting down"),
     }
     if let Some(position) = &snapshot.position {
         found.position(snapshot, position);
@@ -91,8 +92,9 @@ pub(crate) fn findings(snapshot: &Snapshot, now: Instant) -> Vec<Finding> {
         found.shard(snapshot, shard);
         shard.status.replicas.iter().for_each(|replica| found.replica(snapshot, shard, replica));
     }
-    if snapshot.is_metadata_away {
-        let detail = "the metadata does not answer, so no color is found or created and no view changes: start the root, most voters, or etcd";
+    if snapshot.is_metadata_unreachable {
+        let detail = "the metadata does not answer, so no color is found or created and no view changes: start the root, \
+             most voters, or etcd";
         found.add(Severity::Warning, "metadata_away", detail);
     }
     if snapshot.has_certificate_warning {
@@ -109,21 +111,21 @@ impl Findings {
 
     fn position(&mut self, snapshot: &Snapshot, position: &PositionState) {
         let PositionState { status, awaited, .. } = position;
-        let (name, awaited) = (&status.name, awaited.join(", "));
-        // A standby has done its part while it is ready to take over.
+        let name = &status.name;
+        let awaited = awaited.join(", ");
+        // A standby is ready as long as it can take over.
         if status.standby {
             return;
         }
         if !status.serving {
             let why = match (position.is_held, awaited.is_empty()) {
                 (false, _) => "is not claimed yet: the metadata has to answer for that".to_owned(),
-                (true, false) => format!("waits for {awaited}: start what does not run"),
+                (true, false) => format!("waits for {awaited}: start the processes that are down"),
                 (true, true) => "does not lead its shards yet: if that lasts, see `flexlog status`".to_owned(),
             };
             self.add(Severity::Unready, "no_leader", format!("position '{name}' {why}"));
         } else if let Some(link) = position.parent.and_then(|parent| snapshot.broken_link(parent)) {
-            let detail =
-                format!("{} is out of reach, so the colors that it or one above it owns wait: start it", link.name);
+            let detail = format!("{} is unreachable, so colors owned by it or its ancestors wait: start it", link.name);
             self.add(Severity::Warning, "peer_away", detail);
         }
     }
@@ -131,30 +133,32 @@ impl Findings {
     fn shard(&mut self, snapshot: &Snapshot, shard: &ShardState) {
         let id = shard.status.shard;
         if let Some(Slow { replica, micros, others_micros }) = shard.slow {
-            let (own, others) = (micros / 1000, others_micros as f64 / 1e3);
+            let own = micros / 1000;
+            let others = others_micros as f64 / 1e3;
             let detail = format!(
-                "replica {replica} is slow, and appends to shard {id} wait for it: it takes {own} ms for a write, the others \
-                 {others:.1}. Check its disk, load and network, or replace it"
+                "replica {replica} is slow, and appends to shard {id} wait for it: it takes {own} ms for a write, the \
+                 others {others:.1}. Check its disk, load and network, or replace it"
             );
             self.add(Severity::Warning, "slow_replica", detail);
         }
         for (replica, lasts) in shard.full_in.iter().filter(|(_, lasts)| *lasts < FILLING_WITHIN) {
             let lasts = roughly(*lasts);
             let detail = format!(
-                "replica {replica} is full in about {lasts} at the present rate: trim colors, or give it more room"
+                "replica {replica} is full in about {lasts} at the present rate: trim colors, or give it more space"
             );
             self.add(Severity::Warning, "filling", detail);
         }
         if let Some(lags) = &shard.lags {
             for link in shard.view.iter().filter_map(|member| snapshot.broken_link(Peer::Replica(*member))) {
                 let detail =
-                    format!("{} is in the view of shard {id} and out of reach, so appends wait: start it", link.name);
+                    format!("{} is in the view of shard {id} and unreachable, so appends wait: start it", link.name);
                 self.add(Severity::Unready, "peer_away", detail);
             }
             if shard.view.len() < lags.len() {
-                let (members, all) = (shard.view.len(), lags.len());
+                let members = shard.view.len();
+                let all = lags.len();
                 let detail =
-                    format!("shard {id} goes on with {members} of its {all} replicas: start or replace the others");
+                    format!("shard {id} continues with {members} of its {all} replicas: start or replace the others");
                 self.add(Severity::Warning, "degraded", detail);
             }
         } else if snapshot.position.is_none() {
@@ -163,7 +167,7 @@ impl Findings {
                 self.add(
                     Severity::Unready,
                     "no_leader",
-                    format!("shard {id} is not led: start its sequencer, or a standby"),
+                    format!("shard {id} has no leader: start its sequencer, or a standby"),
                 );
             }
         }
@@ -173,24 +177,24 @@ impl Findings {
         let id = status.replica;
         let state = shard.members.iter().find(|member| member.replica == id).copied().unwrap_or_default();
         let is_in_view = shard.view.contains(&id);
-        // A process with all replicas of a shard serves without those that the view does without.
+        // A process with all replicas of a shard can serve without those that are outside the view.
         let severity = if is_in_view || snapshot.position.is_none() { Severity::Unready } else { Severity::Warning };
         if !status.is_ok() {
             let detail = format!("the storage of replica {id} has failed: `flexlog status` says why");
             self.add(severity, "storage_failed", detail);
         } else if !is_in_view || state.is_outside {
-            let what = if state.is_learning { "it copies what it lacks" } else { "it waits to be taken in" };
-            let detail = format!("replica {id} is not in the view of shard {}: {what}", shard.status.shard);
+            let activity = if state.is_learning { "it is catching up" } else { "it is waiting to join" };
+            let detail = format!("replica {id} is not in the view of shard {}: {activity}", shard.status.shard);
             self.add(severity, "not_in_view", detail);
         }
         if status.full {
             self.add(
                 severity,
                 "full",
-                format!("replica {id} is full and refuses appends: trim colors, or give it more room"),
+                format!("replica {id} is full and refuses appends: trim colors, or give it more space"),
             );
         } else if !status.shortage.is_empty() {
-            let detail = format!("replica {id} is nearly full: trim colors, or give it more room");
+            let detail = format!("replica {id} is nearly full: trim colors, or give it more space");
             self.add(Severity::Warning, "nearly_full", detail);
         }
         let syncing = Duration::from_micros(state.fence_micros);
@@ -200,17 +204,17 @@ impl Findings {
             self.add(severity, "sync_stuck", detail);
         }
         if status.lost > 0 {
-            let detail = format!("replica {id} has damaged records that no other one has whole: its log names them");
+            let detail = format!("replica {id} has damaged records with no intact copy: its log names them");
             self.add(Severity::Warning, "records_lost", detail);
         }
     }
 }
 
-/// The answer of `/health` and `/ready`.
+/// The response of `/health` and `/ready`.
 #[derive(Serialize)]
 pub(super) struct Verdict {
     pub(super) ok: bool,
-    /// The worst first.
+    /// Most severe first.
     problems: Vec<Problem>,
 }
 
@@ -223,11 +227,11 @@ struct Problem {
 }
 
 impl Verdict {
-    /// It is ok if nothing is as bad as `limit`.
+    /// Checks the process. It is ok if no finding reaches the severity `limit`.
     pub(super) fn of(view: &View, limit: Severity) -> Self {
         let mut problems = Vec::new();
         if view.is_opening {
-            let detail = "it recovers its stores, or waits for the metadata".to_owned();
+            let detail = "it is recovering its stores or waiting for the metadata".to_owned();
             let finding = Finding { reason: "starting", severity: Severity::Unready, detail };
             problems.push(Problem { process: None, finding });
         }

@@ -1,6 +1,6 @@
-//! Counts what one client asks and is told, and times a sample of its appends and reads.
+//! Counts one client's requests and answers, and times a sample of its appends and reads.
 //!
-//! A request that is not timed costs a few additions: no clock is read, and nothing is allocated or locked.
+//! A request that is not timed costs a few additions: no clock read, allocation or lock.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -15,12 +15,12 @@ use super::report::{Count, Report};
 use crate::logging;
 use crate::telemetry::AppendSpans;
 
-/// One of so many requests of a server is timed; but each of the first so many of a connection.
+/// One in this many requests of a server is timed, and so are this many first requests of each connection.
 const SAMPLE: u64 = 16;
-/// Requests of a connection that are timed at once.
+/// The most requests of one connection that are timed concurrently.
 const MAX_TIMED: usize = 64;
 
-/// Why a replica refuses an append, as labels.
+/// The label values for refused appends.
 pub(super) const REFUSALS: [&str; 16] = [
     "full",
     "busy",
@@ -40,7 +40,7 @@ pub(super) const REFUSALS: [&str; 16] = [
     "over_limit",
 ];
 
-/// Why another request fails, as labels.
+/// The label values for other failed requests.
 pub(super) const FAILURES: [&str; 12] = [
     "no_such_color",
     "invalid",
@@ -109,20 +109,20 @@ struct TimedAppend {
     began: Instant,
 }
 
-/// See the module.
+/// The request counters and timers of one connection.
 pub(crate) struct Meter {
     report: Arc<Report>,
-    /// Appends and reads that it has seen.
+    /// The number of appends and reads on this connection.
     requests: u64,
     appends: VecDeque<TimedAppend>,
     reads: VecDeque<(RequestId, Instant)>,
     spans: Option<AppendSpans>,
-    /// Why the appends are refused whose refusals come next, if it is for rights.
+    /// The cause of the append refusals that follow, if it is access control.
     notice: Option<AccessRefusal>,
 }
 
 impl Meter {
-    /// For a new connection.
+    /// A meter for a new connection.
     pub(crate) fn new(report: &Arc<Report>) -> Self {
         report.counts.connections.add(1);
         Self {
@@ -135,8 +135,8 @@ impl Meter {
         }
     }
 
-    /// The server takes up a request.
-    pub(crate) fn asked(&mut self, request: &DecodedRequest) {
+    /// Counts a request that the server is about to handle.
+    pub(crate) fn on_request(&mut self, request: &DecodedRequest) {
         let counts = &self.report.counts;
         match request {
             DecodedRequest::Append(request) => {
@@ -161,11 +161,11 @@ impl Meter {
 
     fn time_append(&mut self, request: &AppendRequest) {
         let Some(token) = request.appends.last().map(|append| append.token()) else { return };
-        // A retry is timed from the first try.
+        // A retry is timed from the first attempt.
         if self.appends.iter().any(|timed| timed.token == token) {
             return;
         }
-        // The answer to the oldest may have gone over the client's next connection, or never come.
+        // The oldest may have been answered on the client's next connection, or never.
         if self.appends.len() == MAX_TIMED {
             self.appends.pop_front_if(|oldest| oldest.began.elapsed().as_secs() >= 60);
         }
@@ -174,8 +174,8 @@ impl Meter {
         }
     }
 
-    /// The server has an answer for the client.
-    pub(crate) fn answered(&mut self, answer: &Answer) {
+    /// Counts an answer to the client.
+    pub(crate) fn on_answer(&mut self, answer: &Answer) {
         let counts = &self.report.counts;
         let notice = self.notice.take();
         match answer {
@@ -224,7 +224,7 @@ impl Meter {
         }
         self.spans.iter_mut().for_each(|spans| spans.appended(appended));
         self.appends.retain_mut(|timed| {
-            if !appended.runs.iter().any(|run| has(run, timed.token)) {
+            if !appended.runs.iter().any(|run| run_contains(run, timed.token)) {
                 return true;
             }
             timed.awaited = if *settled { 0 } else { timed.awaited.saturating_sub(members.len()) };
@@ -236,22 +236,22 @@ impl Meter {
     }
 
     fn read_ended(&mut self, id: RequestId) {
-        let at = self.reads.iter().position(|(timed, _)| *timed == id);
-        if let Some((_, began)) = at.and_then(|at| self.reads.remove(at)) {
+        let index = self.reads.iter().position(|(timed, _)| *timed == id);
+        if let Some((_, began)) = index.and_then(|index| self.reads.remove(index)) {
             self.report.read_seconds.observe(began.elapsed().as_secs_f64());
         }
     }
 }
 
-/// Counts a request for the server and the connection, and says whether it is to be timed.
+/// Counts a request for the server and the connection, and returns whether to time it.
 fn is_sampled(of_server: &Count, of_connection: &mut u64) -> bool {
     of_server.add(1);
     *of_connection += 1;
     *of_connection <= SAMPLE || of_server.get().is_multiple_of(SAMPLE)
 }
 
-/// Whether a run gives numbers to this append.
-fn has(run: &Assign, token: Token) -> bool {
+/// Whether a run assigns numbers to this append.
+fn run_contains(run: &Assign, token: Token) -> bool {
     run.token.session == token.session
         && token.seq.checked_sub(run.token.seq).is_some_and(|nth| nth < u64::from(run.tokens))
 }

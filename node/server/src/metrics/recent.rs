@@ -1,4 +1,5 @@
-//! `/metrics/recent`: a few counters as they were during the last minutes, so that the page has rates as soon as it is opened.
+//! `/metrics/recent`: the last minutes' history of a few counters, so that the web page can show rates as soon as it
+//! opens.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex};
@@ -10,50 +11,50 @@ use serde::Serialize;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
-use super::auth::guarded;
+use super::auth::require_role;
 use super::{View, lock};
 
 const INTERVAL: Duration = Duration::from_secs(2);
-/// Five minutes of rates.
+/// Enough samples for five minutes of rates.
 const MAX_SAMPLES: usize = 151;
 
 /// Sums over the servers of the process.
 #[derive(Clone, Copy, Default, Serialize)]
 struct Sample {
-    /// Seconds before the answer.
+    /// Seconds between the sample and the response.
     age: f64,
     records: u64,
     bytes: u64,
     /// Reads, and records that were sent to subscribers.
     reads: u64,
-    /// Appends that were timed, and how long they took together.
+    /// The number of timed appends, and their total duration.
     timed: u64,
     timed_seconds: f64,
 }
 
 #[derive(Default)]
 struct Recent {
-    /// Those of which the process has a replica.
+    /// The shards that the process has a replica of.
     shards: BTreeSet<u32>,
-    /// The oldest first.
+    /// Oldest first.
     samples: VecDeque<(Instant, Sample)>,
 }
 
-/// The route. A task of the current runtime takes the samples for as long as that runs.
+/// The route. Spawns a task that takes samples for the lifetime of the current runtime.
 pub(crate) fn router() -> Router {
     let recent = Arc::new(Mutex::new(Recent::default()));
     let sampled = Arc::clone(&recent);
     tokio::spawn(async move {
         loop {
-            lock(&sampled).note(&View::now());
+            lock(&sampled).record(&View::now());
             sleep(INTERVAL).await;
         }
     });
-    guarded(Router::new().route("/metrics/recent", get(async move || Json(lock(&recent).to_json()))))
+    require_role(Router::new().route("/metrics/recent", get(async move || Json(lock(&recent).to_json()))))
 }
 
 impl Recent {
-    fn note(&mut self, view: &View) {
+    fn record(&mut self, view: &View) {
         let mut sample = Sample::default();
         self.shards.clear();
         for (report, _) in &view.servers {

@@ -1,4 +1,4 @@
-//! What one server shows of itself to other threads.
+//! The counters and snapshots that one server publishes to other threads.
 
 use std::mem;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -16,13 +16,13 @@ use super::meter::{FAILURES, REFUSALS};
 use crate::access::Access;
 use crate::engine::Engine;
 
-/// Upper bounds of latencies, in seconds: from a fence in memory to a client's patience.
+/// Upper bounds of the latency buckets, in seconds: from a fence in memory to a client's timeout.
 const BUCKETS: [f64; 20] = [
     1e-6, 1e-5, 2.5e-5, 5e-5, 1e-4, 2.5e-4, 5e-4, 1e-3, 2.5e-3, 5e-3, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5,
     10.0, 30.0,
 ];
 
-/// A counter that one thread alone writes, so that adding takes no locked instruction.
+/// A counter with a single writing thread, so that adding needs no locked instruction.
 #[derive(Default)]
 pub(super) struct Count(AtomicU64);
 
@@ -40,7 +40,7 @@ impl Count {
     }
 }
 
-/// What a server counts as it happens.
+/// The counters that a server updates as events happen.
 #[derive(Default)]
 pub(super) struct Counts {
     pub(super) appends: Count,
@@ -56,14 +56,14 @@ pub(super) struct Counts {
     pub(super) failures: [Count; FAILURES.len()],
 }
 
-/// See the module. Only the server's thread changes it.
+/// A server's counters, histograms and latest snapshot. Only the server's thread writes them.
 pub(crate) struct Report {
     /// The server's name in the cluster.
     pub(super) process: String,
     pub(super) cluster: ClusterId,
-    /// Says who may read it.
+    /// Decides who may read the report.
     pub(super) access: Arc<Access>,
-    /// The shard whose records it has.
+    /// The shard whose records the server stores.
     pub(super) shard: Option<ShardId>,
     pub(super) counts: Counts,
     pub(super) append_seconds: Histogram,
@@ -74,7 +74,7 @@ pub(crate) struct Report {
 }
 
 impl Report {
-    /// Of the server that runs `engine`, whose fences are timed from now on.
+    /// The report of the server that runs `engine`. Starts timing the engine's fences.
     pub(crate) fn new(process: &str, cluster: ClusterId, access: &Arc<Access>, engine: &mut Engine) -> Self {
         let mut sync_seconds = Vec::new();
         engine.time_fences(|replica| {
@@ -95,14 +95,14 @@ impl Report {
         }
     }
 
-    /// Takes over what the engine has counted.
+    /// Copies the engine's counters.
     pub(crate) fn set_written(&self, Written { appends, records, bytes }: Written) {
         self.counts.appends.set(appends);
         self.counts.records.set(records);
         self.counts.bytes.set(bytes);
     }
 
-    /// Shows `snapshot` from now on, and gives the one before.
+    /// Publishes `snapshot`, and returns the previous one.
     pub(crate) fn publish(&self, snapshot: Arc<Snapshot>) -> Arc<Snapshot> {
         mem::replace(&mut *lock(&self.snapshot), snapshot)
     }
@@ -112,7 +112,7 @@ impl Report {
     }
 }
 
-/// It gets its name when it is exported.
+/// A latency histogram. Its real name is set on export.
 #[expect(clippy::expect_used, reason = "the name and the buckets are constants")]
 fn latencies() -> Histogram {
     Histogram::with_opts(HistogramOpts::new("seconds", "Latencies.").buckets(BUCKETS.to_vec())).expect("they are valid")
@@ -133,7 +133,7 @@ impl Stopwatch for FenceTimer {
     }
 }
 
-/// How a server was at one moment.
+/// The state of a server at one moment.
 #[derive(Clone)]
 pub(crate) struct Snapshot {
     pub(crate) taken: Instant,
@@ -141,12 +141,12 @@ pub(crate) struct Snapshot {
     pub(crate) connections: u64,
     /// `None` for a replica's process.
     pub(crate) position: Option<PositionState>,
-    /// Those that it leads, or has members of.
+    /// The shards that it leads or has members of.
     pub(crate) shards: Vec<ShardState>,
     pub(crate) links: Vec<Link>,
-    /// The metadata did not answer when it was asked last.
-    pub(crate) is_metadata_away: bool,
-    /// Colors of the cluster, as of the metadata's last answer.
+    /// The metadata did not answer the latest probe.
+    pub(crate) is_metadata_unreachable: bool,
+    /// The number of colors in the cluster, as of the metadata's last answer.
     pub(crate) colors: Option<u64>,
     /// A certificate is about to expire, or was not renewed.
     pub(crate) has_certificate_warning: bool,
@@ -161,19 +161,19 @@ impl Snapshot {
             position: None,
             shards: Vec::new(),
             links: Vec::new(),
-            is_metadata_away: false,
+            is_metadata_unreachable: false,
             colors: None,
             has_certificate_warning: false,
         }
     }
 
-    /// The link to `peer`, if there is one and it has no connection.
+    /// The link to `peer`, if it exists and is disconnected.
     pub(super) fn broken_link(&self, peer: Peer) -> Option<&Link> {
         self.links.iter().find(|link| link.peer == peer && !link.is_up)
     }
 }
 
-/// Where a server is in its life.
+/// The lifecycle phase of a server.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Phase {
     Starting,
@@ -181,17 +181,17 @@ pub(crate) enum Phase {
     Stopping,
 }
 
-/// A server's part in its position.
+/// A server's state as the holder or a standby of its position.
 #[derive(Clone, Default)]
 pub(crate) struct PositionState {
     pub(crate) status: PositionStatus,
     pub(crate) is_held: bool,
-    /// The names of those below that have not reported yet.
+    /// The names of the children that have not reported yet.
     pub(crate) awaited: Vec<String>,
-    /// The position above.
+    /// The parent position.
     pub(crate) parent: Option<Peer>,
     pub(crate) claims: u64,
-    /// Claims by which it took over from another process.
+    /// The number of claims that took over from another process.
     pub(crate) failovers: u64,
 }
 
@@ -203,15 +203,15 @@ pub(crate) struct ShardState {
     pub(crate) leaf: Peer,
     pub(crate) view: Vec<ReplicaId>,
     pub(crate) min_view: u32,
-    /// Only at its leader: all of its replicas, and how many entries each is behind.
+    /// Only at the leader: each replica's lag, in entries.
     pub(crate) lags: Option<Vec<(ReplicaId, u64)>>,
-    /// Those that this server has made.
+    /// The number of view changes that this server has made.
     pub(crate) view_changes: u64,
-    /// The replicas here whose stores opened.
+    /// The local replicas whose stores opened.
     pub(crate) members: Vec<MemberState>,
-    /// Only at its leader: the member that the others wait for.
+    /// Only at the leader: the member that delays the others.
     pub(crate) slow: Option<Slow>,
-    /// The replicas here whose storage fills, and how long it lasts at the present rate.
+    /// The local replicas whose storage is filling, each with the time until it is full at the current rate.
     pub(crate) full_in: Vec<(ReplicaId, Duration)>,
 }
 

@@ -5,14 +5,14 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Json, Router};
 
-use super::auth::guarded;
+use super::auth::require_role;
 use super::health::{Severity, Verdict};
 use super::{View, export, system};
 
-/// `/metrics`, `/health` and `/ready`.
+/// The routes `/metrics`, `/health` and `/ready`.
 pub fn router() -> Router {
     system::start_time();
-    guarded(Router::new().route("/metrics", get(async || metrics())))
+    require_role(Router::new().route("/metrics", get(async || metrics())))
         .route("/health", get(async || probe(Severity::Unhealthy)))
         .route("/ready", get(async || probe(Severity::Unready)))
 }
@@ -24,7 +24,7 @@ fn metrics() -> Response {
     }
 }
 
-/// Fails if something is as bad as `limit`.
+/// Answers a health probe, which fails if any finding reaches the severity `limit`.
 fn probe(limit: Severity) -> Response {
     let verdict = Verdict::of(&View::now(), limit);
     let status = if verdict.ok { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };

@@ -1,4 +1,4 @@
-//! What the process takes of its machine, under the names that Prometheus' own clients use.
+//! The process's resource usage, under the names that Prometheus' own client libraries use.
 
 use std::fs;
 use std::sync::OnceLock;
@@ -9,13 +9,13 @@ use rustix::time::{ClockId, clock_gettime};
 
 use super::export::Families;
 
-/// Seconds since 1970 when this was first called: as the process starts to serve HTTP.
+/// The time of the first call, in seconds since 1970. That is when the process starts serving HTTP.
 pub(super) fn start_time() -> f64 {
     static STARTED: OnceLock<f64> = OnceLock::new();
     *STARTED.get_or_init(|| SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs_f64())
 }
 
-/// What the system does not say is left out.
+/// Adds the resource metrics, omitting those that the system does not report.
 pub(super) fn export(families: &mut Families) {
     let mut out = families.with(&[]);
     let cpu = clock_gettime(ClockId::ProcessCPUTime);
@@ -29,7 +29,7 @@ pub(super) fn export(families: &mut Families) {
     if let Ok(files) = fs::read_dir("/proc/self/fd") {
         out.gauge("process_open_fds", "Open file descriptors.", files.count() as u64);
     }
-    if let Some(most) = getrlimit(Resource::Nofile).current {
-        out.gauge("process_max_fds", "The limit of open file descriptors.", most);
+    if let Some(limit) = getrlimit(Resource::Nofile).current {
+        out.gauge("process_max_fds", "The limit of open file descriptors.", limit);
     }
 }

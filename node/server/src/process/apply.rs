@@ -1,6 +1,6 @@
-//! Brings a running cluster to the shape of its file, by the steps of a [`plan`](flexlog_tree_config::plan).
+//! Reconfigures a running cluster to match its topology file, by the steps of a [`plan`](flexlog_tree_config::plan).
 //!
-//! It starts and stops no process: a step that needs one says so, and waits. Each step may be repeated from its beginning.
+//! It never starts or stops a process: a step that needs one says so and waits. Every step is idempotent.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,16 +20,16 @@ use super::{Options, Process, Voters};
 use crate::error::{StartError, is_transient};
 use crate::transport::NodeDialer;
 
-/// How long a process may take to accept a connection.
+/// Timeout for connecting to a process.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// How often the move of a color may be given up before the step is.
+/// The most attempts to move a color before the step fails.
 const MOVE_TRIES: usize = 3;
 
-/// Why a step is not done.
+/// The reason why a step did not complete.
 #[derive(Debug, thiserror::Error)]
 #[doc(hidden)]
 pub enum StepError {
-    /// It waits for something; the text says what, and what the operator can do.
+    /// The step is waiting. The text says for what, and what the operator can do.
     #[error("{0}")]
     Waiting(String),
     #[error(transparent)]
@@ -41,8 +41,8 @@ pub enum StepError {
 }
 
 impl StepError {
-    /// Whether the step is to be tried again.
-    pub fn passes(&self) -> bool {
+    /// Whether the step should be retried.
+    pub fn is_retryable(&self) -> bool {
         match self {
             Self::Waiting(_) => true,
             Self::Metadata(error) | Self::Start(StartError::Operation(error)) => is_transient(error),
@@ -52,7 +52,7 @@ impl StepError {
     }
 }
 
-/// A cluster and the file that it is to follow. Asks with the certificate of the process that the options name.
+/// A cluster and the topology to apply to it. Authenticates with the certificate of the process that the options name.
 #[doc(hidden)]
 pub struct Apply<'a> {
     options: &'a Options,
@@ -64,12 +64,13 @@ pub struct Apply<'a> {
 #[doc(hidden)]
 impl<'a> Apply<'a> {
     pub async fn connect(options: &'a Options) -> Result<Self, StepError> {
-        let (process, topology) = (Process::find(options)?, &options.topology);
+        let process = Process::find(options)?;
+        let topology = &options.topology;
         let builder = Client::builder().connect_timeout(CONNECT_TIMEOUT);
         let builder = builder.dialer(NodeDialer::new(process.transport.clone(), process.key()));
         let client = builder.clone().connect_any(topology.addresses()).await.map_err(flexlog_admin::Error::from)?;
         let cluster = Cluster::new(client, builder);
-        // The file may name voters that are yet to be, and the root may be at another address.
+        // Ask the cluster: the file may name future voters, and the root may be at another address.
         let locator = process.locator();
         locator.learn(cluster.operate::<Survey>(&Operation::Survey).await?.voters);
         process.cluster.get_or_init(|| cluster.client().cluster());
@@ -78,12 +79,13 @@ impl<'a> Apply<'a> {
         Ok(Self { options, topology, metadata, cluster })
     }
 
-    /// The steps; or all that cannot be done.
+    /// The steps to take, or else a list of all the changes that are impossible.
     pub async fn plan(&self) -> Result<Result<Vec<Step>, Vec<String>>, StepError> {
         let metadata = &*self.metadata;
         let cluster =
             operations::cluster(metadata).await?.ok_or(OperationError::Missing(flexlog_tree_config::Key::Cluster))?;
-        let (tree, mut displaced) = (self.tree().await?, Vec::new());
+        let tree = self.tree().await?;
+        let mut displaced = Vec::new();
         for shard in tree.shards.iter().filter(|record| self.is_removed(record.shard)) {
             displaced.extend(operations::colors_on(metadata, shard.shard).await?);
         }
@@ -93,12 +95,13 @@ impl<'a> Apply<'a> {
         Ok(plan::plan(&Present { cluster, tree, standbys, removed_shards, displaced }, self.topology))
     }
 
-    /// What comes before all steps. From here on the file's new processes can start, and shards that go get no new colors.
+    /// Prepares the cluster before the first step. Afterwards the file's new processes can start, and shards that are
+    /// being removed get no new colors.
     pub async fn begin(&self) -> Result<(), StepError> {
         let metadata = &*self.metadata;
         self.cluster.operate::<()>(&Operation::Prepare).await?;
         operations::allow_other_files(metadata).await?;
-        // Else they would differ from process to process, as their files do.
+        // Record the standbys in the metadata; otherwise each process would take them from its own version of the file.
         for known in drain::tree(&self.cluster).await?.positions {
             operations::set_standbys(metadata, known.position, &known.standbys).await?;
         }
@@ -118,11 +121,11 @@ impl<'a> Apply<'a> {
         Ok(self.tree().await?.position_named(name).ok_or_else(gone)?.clone())
     }
 
-    /// Does a step, or as much of it as can be done now.
+    /// Performs a step, or as much of it as is possible now.
     pub async fn take(&self, step: &Step) -> Result<(), StepError> {
         let metadata = &*self.metadata;
         if let Step::RemoveReplica(..) | Step::RemoveShard(_) | Step::RemoveSequencer(_) = step {
-            // After an interruption the voters may be named, and those that go may still vote.
+            // After an interrupted run the new voters may be recorded while the departing ones still vote.
             self.await_voters().await?;
         }
         match step {
@@ -130,7 +133,7 @@ impl<'a> Apply<'a> {
             Step::AddSequencer(name) => {
                 let record = self.position(name).await?;
                 self.running(name, &record.address).await?;
-                // Until it serves, the position above would wait for it.
+                // Wait until it serves, or its parent would block on it.
                 self.await_serving(record.position, false).await?;
                 operations::set_position_stage(metadata, record.position, Stage::Active).await?;
                 self.await_serving(record.parent.unwrap_or_default(), true).await
@@ -159,7 +162,7 @@ impl<'a> Apply<'a> {
                 if operations::remove_replica(metadata, *replica).await? {
                     return Ok(());
                 }
-                // The leader lets it go only once all that stay are members.
+                // The leader drops the replica only once all remaining replicas are members.
                 drain::set_drained(&self.cluster, *replica, true).await.map_err(waiting)?;
                 Err(StepError::Waiting(format!(
                     "replica {replica} stays until all others of shard {shard} are in the view"
@@ -181,8 +184,8 @@ impl<'a> Apply<'a> {
         Ok(absent.filter(|replica| self.topology.replica(*replica).is_some()).collect())
     }
 
-    /// A leader lets a member go only once all other replicas are members. So of those that are not, the ones that the file lacks
-    /// are removed, and the others may join, also if an interrupted run has drained them.
+    /// Brings all of a shard's replicas into its view, because a leader drops a member only then. Non-members that the
+    /// file lacks are removed; the others may join, even if an interrupted run drained them.
     async fn complete_view(&self, shard: ShardId) -> Result<(), StepError> {
         for replica in outside_view(&self.tree().await?, shard) {
             if self.topology.replica(replica).is_some() {
@@ -206,17 +209,17 @@ impl<'a> Apply<'a> {
     }
 
     async fn running(&self, name: &str, address: &str) -> Result<(), StepError> {
-        let is_there = async { self.cluster.at(address).await.ok()?.client().status().await.ok() };
+        let status_of_process = async { self.cluster.at(address).await.ok()?.client().status().await.ok() };
         let waiting = || StepError::Waiting(format!("{name} does not run: {}", self.how_to_start(name, address)));
-        is_there.await.filter(|status| status.process == name).map(drop).ok_or_else(waiting)
+        status_of_process.await.filter(|status| status.process == name).map(drop).ok_or_else(waiting)
     }
 
-    /// Waits until a position serves; if it `has_changed`, in an incarnation that knows of that.
+    /// Waits until a position serves; if it `has_changed`, in an incarnation that knows the change.
     async fn await_serving(&self, position: Position, has_changed: bool) -> Result<(), StepError> {
         Ok(self.cluster.renew(position, Epoch(0), has_changed.then_some(position)).await.map(drop)?)
     }
 
-    /// Waits until a position does not wait for something that was removed below it, unless it has nothing else.
+    /// Waits until a position serves without its removed child, unless the position is being removed too.
     async fn await_without(&self, position: Position) -> Result<(), StepError> {
         let tree = self.tree().await?;
         let stays = tree.position(position).is_some_and(|record| self.topology.sequencer(&record.name).is_some());
@@ -235,7 +238,7 @@ impl<'a> Apply<'a> {
 
     async fn add_shard(&self, shard: ShardId) -> Result<(), StepError> {
         let tree = self.tree().await?;
-        // A leader waits for the members of a shard's first view, and so would all else that it leads.
+        // A leader waits for all members of a shard's first view, which would block its other shards too.
         for record in
             tree.replicas_of(shard).filter(|_| tree.shard(shard).is_some_and(|it| it.stage() == Stage::Joining))
         {
@@ -244,7 +247,7 @@ impl<'a> Apply<'a> {
         Ok(operations::set_shard_stage(&*self.metadata, shard, Stage::Active).await?)
     }
 
-    /// Has one of these processes hold a position.
+    /// Makes sure that a process at one of the addresses in `among` holds the position.
     async fn keep_holder(&self, record: &PositionRecord, among: &[String]) -> Result<(), StepError> {
         if record.holder.as_ref().is_some_and(|holder| !among.contains(&holder.address)) {
             drain::hand_over(&self.cluster, &record.name, among).await.map_err(waiting)?;
@@ -269,7 +272,8 @@ impl<'a> Apply<'a> {
     }
 
     async fn move_replica(&self, replica: ReplicaId, address: &str) -> Result<(), StepError> {
-        let (record, tree) = (operations::replica(&*self.metadata, replica).await?, self.tree().await?);
+        let record = operations::replica(&*self.metadata, replica).await?;
+        let tree = self.tree().await?;
         if record.addresses == [address] {
             return self.await_member(replica).await;
         }
@@ -291,17 +295,17 @@ impl<'a> Apply<'a> {
         let metadata = &*self.metadata;
         let Some(record) = self.tree().await?.shard(shard).cloned() else { return Ok(()) };
         let has_served = record.stage() != Stage::Joining;
-        // All at once, so that no color moves twice.
+        // Mark all departing shards at once, so that no color moves twice.
         for other in
             self.tree().await?.shards.iter().filter(|it| self.is_removed(it.shard) && it.stage() == Stage::Active)
         {
             operations::set_shard_stage(metadata, other.shard, Stage::Leaving).await?;
         }
         let tree = self.tree().await?;
-        let under_way = self.cluster.operate::<Survey>(&Operation::Survey).await?.transfers;
+        let in_flight = self.cluster.operate::<Survey>(&Operation::Survey).await?.transfers;
         for color in operations::colors_on(metadata, shard).await? {
             let name = color.name.as_str();
-            if under_way.iter().any(|transfer| transfer.name == color.name) {
+            if in_flight.iter().any(|transfer| transfer.name == color.name) {
                 return Err(StepError::Waiting(format!(
                     "'{name}' is being moved or restored: wait for that, or run `flexlog color move {name} --cancel`"
                 )));
@@ -312,14 +316,14 @@ impl<'a> Apply<'a> {
             self.move_color(name, &Target { owner, width: None, shards: place.shards }).await?;
         }
         if has_served {
-            // One below a sequencer that has not joined has had no color, and may have no leader.
+            // A shard under a sequencer that has not joined never had a color, and may have no leader.
             let is_led = |leaf| tree.path(leaf).all(|position| position.stage() != Stage::Joining);
             let others =
                 tree.shards.iter().filter(|it| it.shard != shard && it.stage() != Stage::Joining && is_led(it.leaf));
             mover::settle_decisions(&self.cluster, shard, &Vec::from_iter(others.map(|it| it.shard))).await?;
         }
         match operations::set_shard_stage(metadata, shard, Stage::Removed).await {
-            // A color was moved there just before it stopped taking any.
+            // A color moved there just before the shard stopped accepting them.
             Err(OperationError::Shape(_)) => Err(StepError::Waiting(format!("shard {shard} still has colors"))),
             removed => {
                 removed?;
@@ -349,7 +353,7 @@ fn outside_view(tree: &Tree, shard: ShardId) -> Vec<ReplicaId> {
     tree.replicas_of(shard).map(|record| record.replica).filter(|replica| !is_member(replica)).collect()
 }
 
-/// For what a failover or a restart mends.
+/// Turns an error that a failover or restart resolves into a wait.
 fn waiting(error: flexlog_admin::Error) -> StepError {
     StepError::Waiting(error.to_string())
 }

@@ -1,4 +1,4 @@
-//! How a process of a cluster comes to the metadata: from the root's process, from the voters' leader, or from etcd.
+//! A process's access to the metadata: through the root's process, the voters' leader, or etcd.
 
 use std::convert::Infallible;
 use std::rc::Rc;
@@ -29,13 +29,13 @@ impl Process<'_> {
         Connector { transport: self.transport.clone(), key: self.key(), known: Arc::clone(&self.cluster) }
     }
 
-    /// Knows the voters of the file.
+    /// A locator that starts with the voters of the topology file.
     pub(super) fn locator(&self) -> Arc<Locator> {
         let detect = Duration::from_millis(self.topology.detect_ms);
         Arc::new(Locator::new(self.connector(), self.topology.voters().to_vec(), detect))
     }
 
-    /// The metadata as other processes, or etcd, have it.
+    /// A client for the metadata stored by other processes or by etcd.
     pub(super) async fn remote_metadata(&self, locator: &Arc<Locator>) -> Result<Arc<dyn Metadata>, StartError> {
         let topology = self.topology;
         let (store, advice): (Arc<dyn Metadata>, _) = match &topology.metadata {
@@ -44,9 +44,12 @@ impl Process<'_> {
                 let folder = topology.sequencer_folder(&root.name).join("metadata");
                 let advice =
                     format!("put the newest copy of {} back there, and start '{}' again", folder.display(), root.name);
-                let (connector, address) = (self.connector(), root.address.clone());
-                let dialer =
-                    Dialer { root: Root { connector, address, advice: advice.clone() }, voters: Arc::clone(locator) };
+                let connector = self.connector();
+                let address = root.address.clone();
+                let dialer = Dialer {
+                    root: RootDialer { connector, address, advice: advice.clone() },
+                    voters: Arc::clone(locator),
+                };
                 (Arc::new(served::Remote::new(dialer, served::PATIENCE)), advice)
             }
             #[cfg(feature = "etcd")]
@@ -62,7 +65,7 @@ impl Process<'_> {
         Ok(Arc::new(Monotonic::new(store, advice)))
     }
 
-    /// Opens what this process has of the embedded metadata.
+    /// Opens this process's part of the embedded metadata store.
     pub(super) async fn open_host(&self) -> Result<Option<&Arc<Host>>, StartError> {
         if self.topology.metadata != MetadataPlace::Embedded {
             return Ok(None);
@@ -71,7 +74,7 @@ impl Process<'_> {
         Ok(Some(self.host.get_or_init(|| host)))
     }
 
-    /// The metadata for the process itself.
+    /// The metadata handle that the process itself uses.
     pub(super) async fn own_metadata(&self) -> Result<Arc<dyn Metadata>, StartError> {
         let Some(host) = self.host.get() else { return self.remote_metadata(&self.locator()).await };
         if self.is_root() {
@@ -83,10 +86,11 @@ impl Process<'_> {
         Ok(host.metadata(self.remote_metadata(host.locator()).await?))
     }
 
-    /// Has the metadata replicated over the file's voters, unless it is replicated already, and learns who the voters are.
+    /// Starts replicating the metadata over the file's voters unless it is already replicated, and learns the current
+    /// voters.
     pub(super) async fn follow_voters(&self, metadata: &dyn Metadata) -> Result<(), StartError> {
         let (Some(host), wanted) = (self.host.get(), self.topology.voters()) else { return Ok(()) };
-        // Of those that there are, it knows only its own address for sure.
+        // Among existing voters, a process can be sure only of its own address.
         let own = Voter { name: self.name.clone(), address: self.address.clone() };
         let change = |present: &[Voter]| match present {
             [] => wanted.to_vec(),
@@ -95,7 +99,8 @@ impl Process<'_> {
         let voters = retry(async || Ok(operations::set_voters(metadata, change).await?)).await?;
         if voters != wanted {
             logging::warn!(
-                "the metadata has other voters than {0}: update that file, or run `flexlog metadata apply --config {0}`",
+                "the metadata has other voters than {0}: update that file, or run `flexlog metadata apply --config \
+                 {0}`",
                 self.topology.file.display()
             );
         }
@@ -103,37 +108,39 @@ impl Process<'_> {
         Ok(())
     }
 
-    /// Serves other voters and their clients while the process starts, since no start ends without a majority of them.
+    /// Serves other voters and metadata clients during startup, because no process can start without a majority of
+    /// voters.
     pub(super) async fn vote_early(&self, listener: Option<&Listener>) -> Infallible {
         let (Some(host), Some(listener)) = (self.host.get(), listener) else { return std::future::pending().await };
         host.is_needed().await;
         let sequencers = self.topology.sequencers().iter().map(|sequencer| sequencer.name.clone()).collect();
-        let door = Rc::new(Door { host: Arc::clone(host), own: self.connector(), sequencers });
+        let acceptor = Rc::new(StartupAcceptor { host: Arc::clone(host), own: self.connector(), sequencers });
         loop {
             match listener.accept().await {
-                Ok(incoming) => _ = spawn_local(Rc::clone(&door).serve(incoming)),
-                // If it lasts, the server says why.
+                Ok(incoming) => _ = spawn_local(Rc::clone(&acceptor).serve(incoming)),
+                // If the error persists, the server logs it once it has started.
                 Err(_) => tokio::time::sleep(super::RETRY_AFTER).await,
             }
         }
     }
 }
 
-/// Lets connections in to a voter whose process has not read the metadata yet. It goes by the rights in its own copy.
-struct Door {
+/// Accepts metadata connections for a voter whose process has not read the metadata yet. It uses the policy in the
+/// voter's own copy.
+struct StartupAcceptor {
     host: Arc<Host>,
     own: Connector,
     sequencers: Vec<String>,
 }
 
-impl Door {
+impl StartupAcceptor {
     async fn serve(self: Rc<Self>, incoming: Incoming) {
         let Connector { transport, key, .. } = &self.own;
-        // Without a copy only the key shows that the cluster may have rights.
+        // Without a copy, only the node key shows that the cluster may have rights.
         let has_rights = self.host.has_rights().unwrap_or_else(|| !key.read().is_empty());
         let needs_proof = transport.has_certificates() || has_rights;
         let refusal = |theirs: &Hello, shown: Shown<'_>| match (theirs.role, shown.certificate, shown.node_key) {
-            // Without a reason it is as if nothing listened yet, so they try again.
+            // An empty reason looks as if nothing listened yet, so the peer retries.
             (Role::Client | Role::Node, ..) => Some(String::new()),
             _ if !needs_proof => None,
             (_, Some(name), Some(_)) if is_process_name(name, self.sequencers.iter().map(String::as_str)) => None,
@@ -157,7 +164,7 @@ impl Door {
     }
 }
 
-/// The metadata in etcd. Waits for that to answer.
+/// Connects to the metadata in etcd, waiting until etcd answers.
 #[cfg(feature = "etcd")]
 async fn etcd(endpoints: &[String], prefix: &str) -> Result<flexlog_tree_config::Etcd, StartError> {
     use flexlog_tree_config::etcd::{OpenError, Options};
@@ -172,16 +179,16 @@ async fn etcd(endpoints: &[String], prefix: &str) -> Result<flexlog_tree_config:
     .await
 }
 
-/// Connects to other processes for the metadata.
+/// Opens metadata connections to other processes.
 struct Connector {
     transport: Transport,
     key: NodeKey,
-    /// The cluster of this process, once it has one.
+    /// This process's cluster, once it is known.
     known: Arc<OnceLock<ClusterId>>,
 }
 
 impl Connector {
-    /// Zero, which stands for any, while it is not known.
+    /// The cluster's id; while it is unknown, zero, which matches any cluster.
     fn cluster(&self) -> ClusterId {
         self.known.get().copied().unwrap_or_default()
     }
@@ -198,23 +205,24 @@ impl Connect for Connector {
     }
 }
 
-/// Dials the root's process, where that has the metadata alone.
-struct Root {
+/// Dials the root's process, for metadata that is not replicated.
+struct RootDialer {
     connector: Connector,
     address: String,
-    /// How the cluster's metadata is brought back.
+    /// Advice on restoring the cluster's metadata.
     advice: String,
 }
 
 #[async_trait]
-impl Dial for Root {
+impl Dial for RootDialer {
     async fn dial(&self) -> Result<AskingConnection, ConnectError> {
-        let (any, known) = (ClusterId::default(), self.connector.cluster());
+        let any = ClusterId::default();
+        let known = self.connector.cluster();
         let refused = match self.connector.connect_as(known, &self.address).await {
             Err(error @ ConnectError::Refused { .. }) if known != any => error,
             done => return done,
         };
-        // Is it that the metadata is another cluster's?
+        // Check whether the refusal is because the metadata belongs to another cluster.
         let other = match self.connector.connect_as(any, &self.address).await {
             Ok(other) if other.hello.cluster != known => other,
             _ => return Err(refused),
@@ -222,7 +230,8 @@ impl Dial for Root {
         let found = other.hello.cluster;
         served::dispute(other).await;
         let reason = format!(
-            "its metadata is of cluster {found}, and this process is of {known}: {}. If it is right as it is, start this process again",
+            "its metadata is of cluster {found}, and this process is of {known}: {}. If it is right as it is, start \
+             this process again",
             self.advice
         );
         Err(ConnectError::Refused { address: self.address.clone(), reason })
@@ -233,14 +242,14 @@ impl Dial for Root {
     }
 }
 
-/// Dials the root until it is known that there are voters.
+/// Dials the root until the metadata is known to have voters, and the voters afterwards.
 struct Dialer {
-    root: Root,
+    root: RootDialer,
     voters: Arc<Locator>,
 }
 
 impl Dialer {
-    fn now(&self) -> &dyn Dial {
+    fn current(&self) -> &dyn Dial {
         if self.voters.voters().is_empty() { &self.root } else { &self.voters }
     }
 }
@@ -248,22 +257,22 @@ impl Dialer {
 #[async_trait]
 impl Dial for Dialer {
     async fn dial(&self) -> Result<AskingConnection, ConnectError> {
-        self.now().dial().await
+        self.current().dial().await
     }
 
     fn address(&self) -> String {
-        self.now().address()
+        self.current().address()
     }
 
     fn what(&self) -> String {
-        self.now().what()
+        self.current().what()
     }
 
     fn advice(&self) -> &'static str {
-        self.now().advice()
+        self.current().advice()
     }
 
     fn silence(&self) -> Option<Duration> {
-        self.now().silence()
+        self.current().silence()
     }
 }

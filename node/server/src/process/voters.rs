@@ -1,4 +1,4 @@
-//! Looking at the voters of a cluster's metadata, and changing them, from outside its processes.
+//! Inspects and changes the voters of a cluster's metadata from outside its processes.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use futures::future::join_all;
 use super::{Options, Process};
 use crate::error::StartError;
 
-/// The voters of a cluster. Asks with the certificate of the process that the options name.
+/// A client for a cluster's voters. Authenticates with the certificate of the process that the options name.
 #[doc(hidden)]
 pub struct Voters<'a> {
     process: Process<'a>,
@@ -29,19 +29,21 @@ impl<'a> Voters<'a> {
         Ok(Self { locator: process.locator(), process })
     }
 
-    /// Reads who the voters are. Until that has succeeded, they are taken to be those of the file.
+    /// Reads the current voters. Until this succeeds, those of the file are assumed.
     pub async fn learn(&self) -> Result<(), StartError> {
         let cluster = operations::cluster(&*self.process.remote_metadata(&self.locator).await?).await?;
         self.locator.learn(cluster.map(|cluster| cluster.voters()).unwrap_or_default());
         Ok(())
     }
 
-    /// Names the file's voters in the metadata.
+    /// Records the file's voters in the metadata.
     pub async fn apply(&self) -> Result<(), StartError> {
-        let (topology, metadata) = (self.process.topology, self.process.remote_metadata(&self.locator).await?);
+        let topology = self.process.topology;
+        let metadata = self.process.remote_metadata(&self.locator).await?;
         if topology.voters().is_empty() {
             return Err(StartError::Topology(format!(
-                "{} names no voters: write voters = [\"{}\", …] with 3 or 5 processes in [metadata], or give the root standbys",
+                "{} names no voters: write voters = [\"{}\", …] with 3 or 5 processes in [metadata], or give the root \
+                 standbys",
                 topology.file.display(),
                 topology.root().name
             )));
@@ -52,24 +54,27 @@ impl<'a> Voters<'a> {
         Ok(())
     }
 
-    /// Whether one serves, and the others and no more vote with it.
+    /// Whether there is one leader, and exactly these voters vote.
     pub fn all_vote(statuses: &[(Voter, Result<VoterStatus, String>)]) -> bool {
-        let is_whole = |status: &VoterStatus| {
+        let has_exact_membership = |status: &VoterStatus| {
             status.voting.len() == statuses.len()
                 && statuses.iter().all(|(voter, _)| status.voting.contains(&voter.name))
         };
         let count = |role| {
             let found = statuses.iter().filter_map(|(_, status)| status.as_ref().ok());
             found
-                .filter(|it| it.role == role && it.warnings.is_empty() && (role == Role::Single || is_whole(it)))
+                .filter(|it| {
+                    it.role == role && it.warnings.is_empty() && (role == Role::Single || has_exact_membership(it))
+                })
                 .count()
         };
         count(Role::Single) == statuses.len() || (count(Role::Leader), count(Role::Follower) + 1) == (1, statuses.len())
     }
 
-    /// What each says of itself; the root alone where there are no voters.
+    /// The status that each voter reports; only the root's if there are no voters.
     pub async fn statuses(&self) -> Vec<(Voter, Result<VoterStatus, String>)> {
-        let (mut voters, root) = (self.locator.voters(), self.process.topology.root());
+        let mut voters = self.locator.voters();
+        let root = self.process.topology.root();
         if voters.is_empty() {
             voters.push(Voter { name: root.name.clone(), address: root.address.clone() });
         }

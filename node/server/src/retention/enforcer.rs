@@ -1,12 +1,12 @@
-//! Enforces the retentions of a node's colors: tells the [`Planner`] what the engine knows, and has the engine trim what
-//! is due, as a client would. It also samples the progress of all colors, to find records by their time.
+//! Enforces the retention of a server's colors: feeds the engine's state to the [`Planner`], and requests the due trims
+//! as a client would. It also samples the tails of all colors, for lookups by time.
 //!
-//! It relies on being called once in a while ([`Enforcer::check_all`], [`Enforcer::sample`]), when a color reached its mark
-//! ([`Enforcer::check_marked`]), and with every answer to the node's own requests. It promises at most
-//! [`MAX_ASKED`] requests under way, one of each color, and at most [`MAX_CHECKS`] colors checked in one call.
+//! It relies on being called periodically ([`Enforcer::check_all`], [`Enforcer::sample`]), when a color reaches its
+//! byte threshold ([`Enforcer::check_marked`]), and with every answer to the server's internal requests. It promises at
+//! most [`MAX_IN_FLIGHT`] requests in flight, one per color, and at most [`MAX_CHECKS`] colors checked per call.
 //!
-//! Records age by the time that passes, see [`super::clock`]; since when what was appended goes by the wall clock, which is what
-//! users ask by.
+//! Records age by elapsed time (see [`super::clock`]). Lookups by time use the wall clock, because users ask in its
+//! terms.
 
 use std::collections::{BTreeMap, hash_map};
 use std::io;
@@ -25,42 +25,42 @@ use super::{Planner, Sample};
 use crate::engine::Engine;
 use crate::logging;
 
-/// The most requests under way at once.
-const MAX_ASKED: usize = 1024;
-/// The most colors that are checked in one call.
+/// The most requests in flight.
+const MAX_IN_FLIGHT: usize = 1024;
+/// The most colors checked in one call.
 const MAX_CHECKS: usize = 8192;
-/// How long it may take until how far colors have come is written, in seconds: each time costs a disk some work.
+/// How long new time index points may stay unwritten, in seconds. Each write costs disk I/O.
 const UNWRITTEN_SECS: u64 = 60;
 
-/// The retentions of a node's colors.
+/// The retention state of a server's colors.
 pub(crate) struct Enforcer {
     planner: Planner,
-    /// It shares the node's own connection to the engine.
+    /// Shares the server's internal connection to the engine.
     pub(crate) reaper: Reaper,
     path: PathBuf,
     cluster: ClusterId,
     clock: Clock,
-    /// The clocks when they were looked at last.
-    seen: Reading,
-    /// Colors with a request under way, and their stable numbers when it was sent.
-    asked: FxHashMap<Color, SeqNum>,
-    /// The last record of colors whose stable number is the first of an epoch, which is what it is kept with.
+    /// The latest reading of the clocks.
+    last_reading: Reading,
+    /// Colors with a request in flight, and their stable numbers when it was sent.
+    in_flight: FxHashMap<Color, SeqNum>,
+    /// For colors whose stable number is the first of an epoch: that number, and the last record before it.
     ends: FxHashMap<Color, (SeqNum, Option<SeqNum>)>,
-    /// Where the next round of checks goes on.
-    turn: Option<Color>,
+    /// The color after which the next round of checks continues.
+    cursor: Option<Color>,
     times: Times,
-    /// Colors that are yet to be looked at for the next point of `times`.
+    /// Colors still to be sampled for the next point of `times`.
     moved: hash_map::IntoIter<Color, SeqNum>,
     changed: bool,
-    /// The second of the first point that is not written.
+    /// The time of the oldest unwritten point.
     unwritten: Option<u64>,
 }
 
 impl Enforcer {
-    /// Takes up the colors with bounds and what the file at `path` says of them, and has `engine` count their bytes.
+    /// Loads the samples of the colors in `bounds` from the file at `path`, and makes `engine` count their bytes.
     ///
     /// # Errors
-    /// The file is there and cannot be used.
+    /// The file exists but is unusable.
     pub(crate) fn open(
         path: &Path,
         cluster: ClusterId,
@@ -73,9 +73,9 @@ impl Enforcer {
         for (color, bounds) in bounds {
             planner.set(color, bounds);
         }
-        let seen = Reading::now();
+        let last_reading = Reading::now();
         let Start { clock, shift, warning } =
-            Clock::start(snapshot.time, Anchor::read(&anchor_file(path)), seen.clone());
+            Clock::start(snapshot.time, Anchor::read(&anchor_file(path)), last_reading.clone());
         if let Some(warning) = warning {
             logging::warn!("{warning}");
         }
@@ -83,17 +83,17 @@ impl Enforcer {
             let samples = samples.into_iter().map(|sample| Sample { at: sample.at + shift, ..sample });
             planner.restore(snapshot.time + shift, color, samples);
         }
-        let times = Times::restore(snapshot.points, seen.wall);
+        let times = Times::restore(snapshot.points, last_reading.wall);
         let mut enforcer = Self {
             planner,
             reaper: Reaper::default(),
             path: path.to_owned(),
             cluster,
             clock,
-            seen,
-            asked: FxHashMap::default(),
+            last_reading,
+            in_flight: FxHashMap::default(),
             ends: FxHashMap::default(),
-            turn: None,
+            cursor: None,
             times,
             moved: hash_map::IntoIter::default(),
             changed: false,
@@ -113,14 +113,14 @@ impl Enforcer {
         self.mark(engine, color);
     }
 
-    /// Has the engine say when so many bytes came that it is time to look again.
+    /// Sets the byte threshold at which the engine triggers the color's next check.
     fn mark(&self, engine: &mut Engine, color: Color) {
         if let Some(bytes) = self.planner.next_mark(color) {
             engine.growth_mut().mark(color, bytes);
         }
     }
 
-    /// A color's bounds are these from now on.
+    /// Sets a color's limits.
     pub(crate) fn set(&mut self, engine: &mut Engine, color: Color, bounds: Retention) {
         self.changed = true;
         if self.planner.set(color, bounds) {
@@ -132,12 +132,12 @@ impl Enforcer {
         }
     }
 
-    /// What bounds a color has.
+    /// A color's limits.
     pub(crate) fn bounds(&self, color: Color) -> Retention {
         self.planner.bounds(color)
     }
 
-    /// These are the colors with bounds from now on, and no others are.
+    /// Replaces the limits of all colors. Colors that are not listed have none.
     pub(crate) fn set_all(&mut self, engine: &mut Engine, bounds: Vec<(Color, Retention)>) {
         let mut all: BTreeMap<_, _> = self.planner.colors(None).map(|color| (color, Retention::default())).collect();
         all.extend(bounds);
@@ -148,19 +148,19 @@ impl Enforcer {
         }
     }
 
-    /// Whether no color has a bound, so that there is nothing to do.
+    /// Whether no color has a limit, so that there is nothing to check.
     pub(crate) fn is_idle(&self) -> bool {
         self.planner.colors(None).next().is_none()
     }
 
-    /// Checks the colors with bounds, some of them where they are many.
+    /// Checks the next [`MAX_CHECKS`] colors that have a limit.
     pub(crate) fn check_all(&mut self, engine: &mut Engine) {
-        let colors: Vec<Color> = self.planner.colors(self.turn).take(MAX_CHECKS).collect();
-        self.turn = colors.last().copied().filter(|_| colors.len() == MAX_CHECKS);
+        let colors: Vec<Color> = self.planner.colors(self.cursor).take(MAX_CHECKS).collect();
+        self.cursor = colors.last().copied().filter(|_| colors.len() == MAX_CHECKS);
         colors.into_iter().for_each(|color| self.check(engine, color));
     }
 
-    /// Checks the colors to which much was appended.
+    /// Checks the colors that have reached their byte thresholds.
     pub(crate) fn check_marked(&mut self, engine: &mut Engine) {
         engine.growth_mut().take_marked().into_iter().for_each(|color| self.check(engine, color));
     }
@@ -173,53 +173,57 @@ impl Enforcer {
             self.changed |= self.planner.observe(now, color, last, bytes);
         }
         self.mark(engine, color);
-        // Nothing at or above stable is settled, and only what is may be trimmed.
+        // Only settled records may be trimmed, and those are below stable.
         if let Some(upto) = self.planner.due(now, color).filter(|upto| *upto < stable) {
-            self.ask(engine, color, stable, Request::Trim { id: color.0, color, upto });
+            self.send(engine, color, stable, Request::Trim { id: color.0, color, upto });
         }
     }
 
-    /// Samples the progress of the colors to which something was appended since this was done last. Returns whether
-    /// there are more, so that it is to be called again soon.
+    /// Samples the tails of the colors that were appended to since the last call. Returns whether colors remain, in
+    /// which case it should be called again soon.
     pub(crate) fn sample(&mut self, engine: &mut Engine) -> bool {
         let now = Reading::of_clocks();
-        let set = now.set_since(&self.seen);
+        let set = now.set_since(&self.last_reading);
         if set != 0 {
             logging::info!(seconds = set, "the clock was set");
-            self.times.set(set);
+            self.times.shift(set);
         }
-        self.seen = now;
+        self.last_reading = now;
         if self.moved.len() == 0 {
             self.moved = engine.growth_mut().take_moved().into_iter();
         }
         let mut next = Vec::with_capacity(self.moved.len().min(MAX_CHECKS));
-        let some: Vec<(Color, SeqNum)> = self.moved.by_ref().take(MAX_CHECKS).collect();
-        for (color, end) in some {
+        let batch: Vec<(Color, SeqNum)> = self.moved.by_ref().take(MAX_CHECKS).collect();
+        for (color, end) in batch {
             let stable = engine.stable(color);
             self.reaper.has_moved(color);
             if stable < end {
-                // What is not settled yet is so when the next point is taken.
+                // Not all settled yet, so sample the color again for the next point.
                 engine.growth_mut().has_moved(color, end);
             }
             if stable > SeqNum::MIN {
                 next.push((color, stable));
             } else if color.is_wide() {
-                // How far it is settled on all of its shards the leaf tells once it was asked.
-                self.ask(engine, color, stable, Request::Tail { id: color.0, color });
+                // The leaf reports how far a wide color is settled on all its shards only once it is asked for the
+                // tail.
+                self.send(engine, color, stable, Request::Tail { id: color.0, color });
             }
         }
         if !next.is_empty() {
-            self.times.observe(self.seen.wall, next);
+            self.times.observe(self.last_reading.wall, next);
             let now = self.now();
             self.unwritten.get_or_insert(now);
         }
         self.moved.len() > 0
     }
 
-    /// What was appended to a color after a time, in seconds since 1970, and is there has this number or a higher one.
+    /// A lower bound on the numbers of a color's untrimmed records that were appended after `time`, in seconds since
+    /// 1970.
     pub(crate) fn since(&self, engine: &Engine, color: Color, time: u64) -> SeqNum {
-        let left = engine.trim_point(color).map_or(SeqNum::MIN, SeqNum::above);
-        self.times.before(color, time, Reading::of_clocks().wall.max(time)).map_or(left, |number| number.max(left))
+        let first_untrimmed = engine.trim_point(color).map_or(SeqNum::MIN, SeqNum::above);
+        self.times
+            .before(color, time, Reading::of_clocks().wall.max(time))
+            .map_or(first_untrimmed, |number| number.max(first_untrimmed))
     }
 
     /// The last settled number below `stable`, as far as it is known.
@@ -227,39 +231,39 @@ impl Enforcer {
         if let Some(counter) = stable.counter().checked_sub(1) {
             return Some(SeqNum::new(stable.epoch(), counter));
         }
-        // The number before the first of an epoch is where an earlier one ended, and the member knows where.
+        // The number before the first of an epoch is the end of an earlier epoch, which only the member knows.
         match self.ends.get(&color) {
             Some((at, last)) if *at == stable => *last,
             _ => {
                 let request = Request::ReadPrev { id: color.0, color, tag: None, upto: SeqNum::MAX, wait_micros: 0 };
-                self.ask(engine, color, stable, request);
+                self.send(engine, color, stable, request);
                 None
             }
         }
     }
 
-    /// Asks, unless there is a request of this color under way already, or too many: it is looked at again.
-    fn ask(&mut self, engine: &mut Engine, color: Color, stable: SeqNum, request: Request) {
-        if self.asked.len() < MAX_ASKED && !self.asked.contains_key(&color) {
-            self.asked.insert(color, stable);
+    /// Sends a request, unless the color has one in flight or the limit is reached; a later check then repeats it.
+    fn send(&mut self, engine: &mut Engine, color: Color, stable: SeqNum, request: Request) {
+        if self.in_flight.len() < MAX_IN_FLIGHT && !self.in_flight.contains_key(&color) {
+            self.in_flight.insert(color, stable);
             engine.request(OWN, request);
         }
     }
 
-    /// Takes an answer to one of the node's own requests.
+    /// Takes an answer to one of the server's internal requests.
     pub(crate) fn answered(&mut self, answer: Answer) {
         let Some(answer) = self.reaper.answered(answer) else { return };
         let (id, end) = match answer {
             Answer::TrimDone { id, point } => {
-                logging::debug!(color = id, %point, "trimmed, as the color's retention says");
+                logging::debug!(color = id, %point, "trimmed a color to its retention");
                 self.changed |= self.planner.trimmed(Color(id), point);
                 (id, None)
             }
             Answer::Record { id, number, .. } => (id, Some(Some(number))),
             Answer::NothingBefore { id } | Answer::Trimmed { id, .. } => (id, Some(None)),
-            // It is asked again when the color is looked at again.
+            // The color's next check repeats the request.
             Answer::Failed { id, why } => {
-                logging::warn!(color = id, %why, "how far the color is cannot be told now: its retention waits");
+                logging::warn!(color = id, %why, "cannot read or trim the color now; retention will retry");
                 (id, None)
             }
             Answer::NotYet { id, .. }
@@ -269,14 +273,14 @@ impl Enforcer {
             | Answer::Elsewhere { id } => (id, None),
             _ => return,
         };
-        if let Some(stable) = self.asked.remove(&Color(id))
+        if let Some(stable) = self.in_flight.remove(&Color(id))
             && let Some(end) = end
         {
             self.ends.insert(Color(id), (stable, end));
         }
     }
 
-    /// What is to be written, if it is not what was written last.
+    /// The state to persist, if it has changed and a write is due.
     pub(crate) fn take_changed(&mut self) -> Option<PendingWrite> {
         let now = self.now();
         let late = self.unwritten.is_some_and(|first| now - first >= UNWRITTEN_SECS);
@@ -284,33 +288,36 @@ impl Enforcer {
             return None;
         }
         self.unwritten = None;
-        let (colors, points) = (self.planner.samples().collect(), self.times.points().to_vec());
+        let colors = self.planner.samples().collect();
+        let points = self.times.points().to_vec();
         let snapshot = Snapshot { time: now, colors, points };
         let anchor = self.clock.note(Reading::now());
         Some(PendingWrite { path: self.path.clone(), cluster: self.cluster, snapshot, anchor })
     }
 
-    /// What was taken could not be written.
+    /// Reports that the last [`PendingWrite`] failed, so that it is repeated.
     pub(crate) fn write_failed(&mut self, error: &io::Error) {
         self.changed = true;
         let path = self.path.display();
-        logging::warn!(%error, "cannot write {path}: if the node stops before it can, records live longer than they should");
+        logging::warn!(
+            %error, "cannot write {path}: if the node stops before it can, records live longer than they should"
+        );
     }
 
-    /// What is to be written when the node stops: as of now.
+    /// Brings the state up to date and returns it for the final write at shutdown.
     pub(crate) fn take_last(&mut self, engine: &mut Engine) -> Option<PendingWrite> {
         while self.sample(engine) {}
         if self.is_idle() && !self.changed && self.unwritten.is_none() {
             return None;
         }
-        self.turn = None;
+        self.cursor = None;
         self.check_all(engine);
         self.changed = true;
         self.take_changed()
     }
 }
 
-/// The content of the file, on its way there.
+/// A snapshot that is ready to be written to the retention file.
 pub(crate) struct PendingWrite {
     path: PathBuf,
     cluster: ClusterId,
@@ -318,16 +325,16 @@ pub(crate) struct PendingWrite {
     anchor: Anchor,
 }
 
-/// Where the clock's anchor goes when the file at `path` is written.
+/// The path of the clock anchor that belongs to the retention file at `path`.
 fn anchor_file(path: &Path) -> PathBuf {
     path.with_extension("clock")
 }
 
 impl PendingWrite {
-    /// Writes it. Waits for the disk.
+    /// Writes the files. Blocks on the disk.
     ///
     /// # Errors
-    /// Those of the file system.
+    /// A file cannot be written, synced or renamed.
     pub(crate) fn write(self) -> io::Result<()> {
         file::write(&self.path, self.cluster, self.snapshot)?;
         self.anchor.write(&anchor_file(&self.path))

@@ -1,15 +1,15 @@
-//! The file that samples are kept in, `retention.json` in the cluster's folder.
+//! The file that persists retention samples: `retention.json` in the cluster's folder.
 //!
-//! | field | what |
+//! | field | content |
 //! |---|---|
 //! | `version` | [`VERSIONS`] |
-//! | `cluster` | whose it is |
+//! | `cluster` | the cluster's id |
 //! | `time` | the highest time seen, in seconds since 1970 |
 //! | `colors` | `[color, [[at, last, bytes], …]]` for each color with samples, see [`super::Sample`] |
 //! | `points` | `[at, [[color, next], …]]` for each [`Point`]; not in version 1 |
 //!
-//! It is replaced as a whole: written beside, made durable, renamed. It holds nothing that could not be lost: without it
-//! all ages start anew, and records live longer.
+//! It is replaced atomically: written under another name, synced and renamed. Losing it is safe: all ages restart from
+//! zero, so records are only kept longer.
 
 use std::fs::{self, File};
 use std::io::{self, BufWriter, Write};
@@ -25,18 +25,18 @@ use super::times::Point;
 /// The versions of the file that this program reads; it writes the newest.
 const VERSIONS: Versions = Versions::new(1, 2);
 
-/// What is in the file.
+/// The contents of the file.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Snapshot {
     /// The highest time seen.
     pub(crate) time: u64,
-    /// Samples of each color with a bound.
+    /// The samples of each color that has a limit.
     pub(crate) colors: Vec<(Color, Vec<Sample>)>,
-    /// How far colors had come.
+    /// The points of the time index.
     pub(crate) points: Vec<Point>,
 }
 
-/// The version first: another one may have anything else beside it.
+/// Parsed first, because the other fields may differ between versions.
 #[derive(Deserialize)]
 struct Version {
     version: u32,
@@ -52,10 +52,10 @@ struct Content {
     points: Vec<(u64, Vec<(Color, u64)>)>,
 }
 
-/// The file is not one that can be used.
+/// The reason why the retention file cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
-    /// The system does not let it be read.
+    /// The file cannot be read.
     #[error("cannot read {}: {source}{}", path.display(), disk::advice(source))]
     Io {
         /// The file.
@@ -63,7 +63,7 @@ pub enum ReadError {
         /// The cause.
         source: io::Error,
     },
-    /// It is of a version that this program does not know.
+    /// The file has a version that this program does not support.
     #[error("{} has {source}, or remove the file, and records age from now on", path.display())]
     Version {
         /// The file.
@@ -71,15 +71,15 @@ pub enum ReadError {
         /// Its version.
         source: UnknownVersion,
     },
-    /// It is damaged.
-    #[error("{} is damaged: {why}. Put a backup back, or remove the file, and records age from now on", path.display())]
+    /// The file is damaged.
+    #[error("{} is damaged: {why}. Restore a backup, or remove the file, and records age from now on", path.display())]
     Damaged {
         /// The file.
         path: PathBuf,
-        /// What is wrong with it.
+        /// The parse error.
         why: String,
     },
-    /// It is of another cluster.
+    /// The file belongs to another cluster.
     #[error(
         "{} belongs to cluster {found}: put this cluster's own back, or remove the file, and records age from now on",
         path.display()
@@ -87,15 +87,15 @@ pub enum ReadError {
     Stranger {
         /// The file.
         path: PathBuf,
-        /// Whose it is.
+        /// The cluster that it belongs to.
         found: ClusterId,
     },
 }
 
-/// Reads the file; `None` where there is none.
+/// Reads the file; `None` if it does not exist.
 ///
 /// # Errors
-/// [`ReadError`].
+/// [`ReadError`] if it is unreadable, damaged, of an unknown version or of another cluster.
 pub(crate) fn read(path: &Path, cluster: ClusterId) -> Result<Option<Snapshot>, ReadError> {
     let bytes = match disk::read(path) {
         Ok(bytes) => bytes,
@@ -116,10 +116,10 @@ pub(crate) fn read(path: &Path, cluster: ClusterId) -> Result<Option<Snapshot>, 
     Ok(Some(Snapshot { time: content.time, colors: content.colors, points: points.collect() }))
 }
 
-/// Puts a file with this in place of the one that is there: whole, or not at all.
+/// Replaces the file atomically.
 ///
 /// # Errors
-/// Those of the file system.
+/// The file cannot be written, synced or renamed.
 pub(crate) fn write(path: &Path, cluster: ClusterId, snapshot: Snapshot) -> io::Result<()> {
     let Snapshot { time, colors, points } = snapshot;
     let raw = |Point { at, next }| (at, next.into_iter().map(|(color, next)| (color, next.to_raw())).collect());
@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_written_is_read() {
+    fn a_snapshot_round_trips_in_the_documented_format() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("retention.json");
         assert_eq!(read(&path, OURS).unwrap(), None);
@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn others_are_refused_in_words_and_left_alone() {
+    fn unusable_files_are_refused_with_advice_and_left_unchanged() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("retention.json");
         write(&path, ClusterId(Uuid::from_u128(8)), snapshot()).unwrap();
@@ -179,10 +179,13 @@ mod tests {
             (r#"{"time":1}"#, "is damaged"),
             ("", "is damaged"),
         ];
-        for (text, says) in texts {
+        for (text, expected) in texts {
             fs::write(&path, text).unwrap();
             let error = read(&path, OURS).unwrap_err().to_string();
-            assert!(error.contains(says) && error.contains("retention.json") && error.contains("remove"), "{error}");
+            assert!(
+                error.contains(expected) && error.contains("retention.json") && error.contains("remove"),
+                "{error}"
+            );
             assert_eq!(fs::read_to_string(&path).unwrap(), text);
         }
     }

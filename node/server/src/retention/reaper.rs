@@ -1,7 +1,7 @@
-//! Gives back the room of deleted colors: it trims all of their records and has their tags forgotten, as a client would.
+//! Reclaims the space of deleted colors: trims all their records and forgets their tags, as a client would.
 //!
-//! It keeps nothing that must outlive the process. The tombstones are in the metadata, and what is left of a color is in the
-//! shard's log, so after a restart it finds its work again. Every replica does it, since any may be the one that is left.
+//! It has no persistent state. The tombstones are in the metadata and the remains of a color are in the shard log, so
+//! it finds its work again after a restart. Every replica runs it, because any of them may be the only survivor.
 
 use std::collections::BTreeSet;
 
@@ -15,32 +15,32 @@ use rustc_hash::FxHashSet;
 use crate::engine::Engine;
 use crate::logging;
 
-/// The id of its requests. Those of the enforcer have the id of their color, which is not 0.
+/// The id of the reaper's requests. The enforcer uses color ids, which are never 0.
 const ID: RequestId = 0;
-/// The most requests under way at once: a quarter of the notes that may wait at a member.
-const MAX_ASKED: usize = 1024;
-/// The most colors that are looked at in one call.
+/// The most requests in flight: a quarter of the notes that a member can queue.
+const MAX_IN_FLIGHT: usize = 1024;
+/// The most colors checked in one call.
 const MAX_CHECKS: usize = 8192;
 
-/// See the module.
+/// The deleted colors whose records and tags are still to be removed.
 #[derive(Debug, Default)]
 pub(crate) struct Reaper {
     deleted: FxHashSet<Color>,
-    /// Those of which something may be left.
+    /// Deleted colors that may still have records or tags.
     pending: BTreeSet<Color>,
-    /// Requests without an answer.
-    asked: usize,
+    /// Number of requests in flight.
+    in_flight: usize,
 }
 
 impl Reaper {
-    /// A color is deleted.
+    /// Registers a deleted color.
     pub(crate) fn add(&mut self, color: Color) {
         if self.deleted.insert(color) {
             self.pending.insert(color);
         }
     }
 
-    /// A color has got numbers. An append that was staged before its color was deleted may get them long after.
+    /// Reports that a color was assigned numbers. An append staged before the deletion may get its numbers much later.
     pub(super) fn has_moved(&mut self, color: Color) {
         self.pending.extend(self.deleted.get(&color));
     }
@@ -49,37 +49,40 @@ impl Reaper {
         self.pending.is_empty()
     }
 
-    /// Asks for the next trims, once the last ones are answered.
+    /// Sends the next batch of trims, once the previous batch is answered.
     pub(crate) fn reap(&mut self, engine: &mut Engine) {
-        let Some(member) = engine.current_member().filter(|_| self.asked == 0) else { return };
-        let (mut requests, mut done) = (Vec::new(), Vec::new());
+        let Some(member) = engine.current_member().filter(|_| self.in_flight == 0) else { return };
+        let mut requests = Vec::new();
+        let mut done = Vec::new();
         for &color in self.pending.iter().take(MAX_CHECKS) {
             let before = requests.len();
-            requests.extend(next_steps(member, color).into_iter().take(MAX_ASKED - before));
-            if requests.len() == MAX_ASKED {
+            requests.extend(next_steps(member, color).into_iter().take(MAX_IN_FLIGHT - before));
+            if requests.len() == MAX_IN_FLIGHT {
                 break;
             }
             done.extend((requests.len() == before).then_some(color));
         }
         done.iter().for_each(|color| _ = self.pending.remove(color));
-        self.asked = requests.len();
+        self.in_flight = requests.len();
         requests.into_iter().for_each(|request| engine.request(OWN, request));
     }
 
-    /// Takes an answer. Returns it if it is to another's request.
+    /// Consumes an answer to one of the reaper's requests, and returns any other.
     pub(super) fn answered(&mut self, answer: Answer) -> Option<Answer> {
         match answer {
             Answer::TrimDone { id: ID, .. } | Answer::Noted { id: ID, .. } => {}
             // The color stays pending.
-            Answer::Failed { id: ID, why } => logging::debug!(%why, "the room of a deleted color is given back later"),
+            Answer::Failed { id: ID, why } => {
+                logging::debug!(%why, "cannot reclaim a deleted color's space now; will retry")
+            }
             other => return Some(other),
         }
-        self.asked = self.asked.saturating_sub(1);
+        self.in_flight = self.in_flight.saturating_sub(1);
         None
     }
 }
 
-/// What to ask for next, so that a member has nothing of a color.
+/// The next requests that remove a color's remains from a member.
 fn next_steps(member: &Replica, color: Color) -> Vec<Request> {
     match member.phase(color) {
         Phase::Open => {}

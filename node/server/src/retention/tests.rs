@@ -1,4 +1,4 @@
-//! The planner against a list of all records.
+//! Tests of the planner, partly against a model that lists every record.
 
 use std::num::NonZeroU64;
 
@@ -28,7 +28,7 @@ fn all_samples(planner: &Planner) -> Vec<Sample> {
 }
 
 #[test]
-fn what_is_older_than_the_age_is_due() {
+fn records_older_than_the_age_limit_are_due() {
     let mut planner = planner(10, 0);
     assert!(planner.observe(100, RED, n(4), 0));
     assert!(planner.observe(105, RED, n(9), 0));
@@ -44,7 +44,7 @@ fn what_is_older_than_the_age_is_due() {
 }
 
 #[test]
-fn what_is_behind_enough_newer_bytes_is_due() {
+fn records_followed_by_the_size_limit_are_due() {
     let mut planner = planner(0, 100);
     planner.observe(1, RED, n(0), 40);
     planner.observe(1, RED, n(1), 80);
@@ -54,7 +54,7 @@ fn what_is_behind_enough_newer_bytes_is_due() {
     assert_eq!(planner.due(1, RED), Some(n(0)));
     planner.observe(1, RED, n(4), 180);
     assert_eq!(planner.due(1, RED), Some(n(1)));
-    assert_eq!(planner.due(u64::MAX, RED), Some(n(1)), "age is no matter here");
+    assert_eq!(planner.due(u64::MAX, RED), Some(n(1)), "there is no age limit");
 }
 
 #[test]
@@ -105,7 +105,7 @@ fn a_color_without_bounds_is_not_known() {
     planner.set(RED, bounds(0, 0));
     assert_eq!(planner.due(100, RED), None);
     planner.set(RED, bounds(1, 0));
-    assert_eq!(planner.due(100, RED), None, "what was known of it is forgotten");
+    assert_eq!(planner.due(100, RED), None, "its samples were dropped");
 }
 
 #[test]
@@ -145,21 +145,21 @@ fn a_full_ring_keeps_every_second_sample_and_the_newest() {
 enum Step {
     /// Seconds pass.
     Pass(u64),
-    /// The clock is put back by so much, for good.
-    PutBack(u64),
-    /// So many records, of so many bytes each.
+    /// The clock is set back permanently by this many seconds.
+    SetBack(u64),
+    /// This many records of this many bytes each are appended.
     Append(u32, u64),
-    /// A record is staged and has no number yet, all through the next look.
+    /// A record is staged, and has no number until after the next check.
     Stage(u64),
     NewEpoch,
-    /// The node looks, and trims what is due.
-    Look,
-    /// The node looks, and the trim fails.
-    LookInVain,
-    /// A client trims so many of what is left.
+    /// The server checks, and trims the due records.
+    Check,
+    /// The server checks, and the trim fails.
+    FailedCheck,
+    /// A client trims this many of the remaining records.
     Trim(usize),
     Bounds(u64, u64),
-    /// The node ends and starts again; the last save was at the last look, or it lost everything.
+    /// The server restarts, with the state saved at the last check or (`true`) with none.
     Restart(bool),
 }
 
@@ -168,29 +168,29 @@ fn step() -> impl Strategy<Value = Step> {
     let bytes = || prop_oneof![Just(0), 1_u64..5000];
     prop_oneof![
         6 => (0_u64..40).prop_map(Step::Pass),
-        1 => (0_u64..300).prop_map(Step::PutBack),
+        1 => (0_u64..300).prop_map(Step::SetBack),
         6 => (1_u32..20, 0_u64..200).prop_map(|(count, each)| Step::Append(count, each)),
         1 => (0_u64..500).prop_map(Step::Stage),
         1 => Just(Step::NewEpoch),
-        8 => Just(Step::Look),
-        1 => Just(Step::LookInVain),
+        8 => Just(Step::Check),
+        1 => Just(Step::FailedCheck),
         1 => (0_usize..10).prop_map(Step::Trim),
         1 => (age(), bytes()).prop_map(|(age, bytes)| Step::Bounds(age, bytes)),
         1 => any::<bool>().prop_map(Step::Restart),
     ]
 }
 
-/// A record that is there.
+/// An untrimmed record.
 #[derive(Clone, Copy, Debug)]
 struct Kept {
     number: SeqNum,
-    /// By the true time.
+    /// The true time of its append.
     at: u64,
     /// Bytes appended up to and including it.
     bytes: u64,
 }
 
-/// The log, the true time, and a clock that may be put back.
+/// The log, the true time, and a clock that may be set back.
 struct World {
     planner: Planner,
     bounds: Retention,
@@ -198,7 +198,7 @@ struct World {
     clock: u64,
     kept: Vec<Kept>,
     next: SeqNum,
-    /// Bytes appended with a number, and all that the engine of this process counted.
+    /// Bytes appended in total, and bytes counted by this process's engine.
     bytes: u64,
     counted: u64,
     trimmed: Option<SeqNum>,
@@ -210,7 +210,7 @@ impl World {
         self.kept.last().map(|record| record.number).or(self.trimmed)
     }
 
-    fn look(&mut self, trims: bool) -> Result<(), TestCaseError> {
+    fn check(&mut self, trims: bool) -> Result<(), TestCaseError> {
         if self.bounds.is_unlimited() {
             prop_assert_eq!(self.planner.due(self.clock, RED), None);
             return Ok(());
@@ -225,7 +225,7 @@ impl World {
             for record in self.kept.iter().filter(|record| record.number <= upto) {
                 let aged = self.bounds.max_age_secs.is_some_and(|age| self.truth - record.at > age.get());
                 let newer = self.counted_after(record);
-                let full = self.bounds.max_bytes.is_some_and(|most| newer >= most.get());
+                let full = self.bounds.max_bytes.is_some_and(|limit| newer >= limit.get());
                 prop_assert!(aged || full, "{:?} goes early, with {} newer bytes", record, newer);
             }
             if trims {
@@ -236,7 +236,7 @@ impl World {
         Ok(())
     }
 
-    /// Bytes that came after a record, those without a number included: they are in the log soon.
+    /// Bytes appended after a record, including staged ones, which will soon be in the log.
     fn counted_after(&self, record: &Kept) -> u64 {
         self.bytes - record.bytes
     }
@@ -261,7 +261,7 @@ impl World {
 
 proptest! {
     #[test]
-    fn nothing_goes_early_and_nothing_stays_for_ever(
+    fn records_are_never_trimmed_early_and_always_trimmed_eventually(
         age in 0_u64..200,
         bytes in 0_u64..5000,
         steps in prop::collection::vec(step(), 0..120),
@@ -284,7 +284,7 @@ proptest! {
                     world.truth += seconds;
                     world.clock += seconds;
                 }
-                Step::PutBack(seconds) => world.clock = world.clock.saturating_sub(seconds),
+                Step::SetBack(seconds) => world.clock = world.clock.saturating_sub(seconds),
                 Step::Append(count, each) => {
                     for _ in 0..count {
                         world.bytes += each;
@@ -296,14 +296,14 @@ proptest! {
                 Step::Stage(each) => {
                     world.bytes += each;
                     world.counted += each;
-                    world.look(true)?;
-                    // Its bytes were counted before anything that came meanwhile; it is in the log from now on.
+                    world.check(true)?;
+                    // Its bytes were counted when it was staged; now it enters the log.
                     world.kept.push(Kept { number: world.next, at: world.truth, bytes: world.bytes });
                     world.next = world.next.plus(1).unwrap();
                 }
                 Step::NewEpoch => world.next = SeqNum::first_of(world.next.epoch().next().unwrap()),
-                Step::Look => world.look(true)?,
-                Step::LookInVain => world.look(false)?,
+                Step::Check => world.check(true)?,
+                Step::FailedCheck => world.check(false)?,
                 Step::Trim(count) => {
                     if let Some(record) = world.kept.get(count).copied() {
                         world.kept.retain(|other| other.number > record.number);
@@ -319,31 +319,33 @@ proptest! {
                 Step::Restart(lost) => world.restart(lost),
             }
         }
-        // Once the clock has caught up, nothing is left that is older than the bound, and what a look may come late by.
+        // Once the clock has caught up, no record is older than the limit plus the sampling delay.
         if let Some(age) = world.bounds.max_age_secs {
             world.clock = world.clock.max(world.planner.now);
             let until = world.truth + 2 * age.get() + 2 * (age.get() / PARTS).max(1) + 2;
             while world.truth < until {
-                world.look(true)?;
+                world.check(true)?;
                 world.truth += 1;
                 world.clock += 1;
             }
-            world.look(true)?;
+            world.check(true)?;
             prop_assert!(world.kept.is_empty(), "{:?} of {} s", world.kept, age);
         }
-        // And no more bytes than the bound, a 64th of it, and one record for each look.
-        if let Some(most) = world.bounds.max_bytes {
+        // The remaining bytes are at most the limit, a 64th of it, and one record per check.
+        if let Some(limit) = world.bounds.max_bytes {
             for _ in 0..200 {
-                let each = (most.get() / 100).max(1);
+                let each = (limit.get() / 100).max(1);
                 world.bytes += each;
                 world.counted += each;
                 world.kept.push(Kept { number: world.next, at: world.truth, bytes: world.bytes });
                 world.next = world.next.plus(1).unwrap();
-                world.look(true)?;
+                world.check(true)?;
             }
             let first = world.kept.first().unwrap();
             let left = world.bytes - first.bytes;
-            prop_assert!(left <= most.get() + most.get() / PARTS + 2 * (most.get() / 100).max(1), "{left} of {most}");
+            prop_assert!(
+                left <= limit.get() + limit.get() / PARTS + 2 * (limit.get() / 100).max(1), "{left} of {limit}"
+            );
         }
     }
 }

@@ -1,15 +1,17 @@
-//! Since when what was appended: of each color, how far it had come at some times.
+//! The time index: maps wall-clock times to the tails that colors had then.
 //!
-//! Every few seconds a node takes down the next numbers of the colors to which something was appended, as one [`Point`].
-//! Everything that was appended after some time has at least the number that its color has in the last point before that;
-//! where none has the color, nothing is known, and all that is there may be newer.
+//! Every few seconds a server records the tails of the colors that were appended to, as one [`Point`]. A record
+//! appended after some time has at least its color's number in the last point before that time. If no such point has
+//! the color, any of its records may be newer.
 //!
-//! It is pure: times and numbers are told to it. Times are those of the wall clock. Where that is set, [`Times::set`] corrects the
-//! points of this process. Of earlier ones, those that were taken with a clock that was ahead count as of the start of this process, and
-//! those that were taken with one that was behind as no older than the points before them. It holds at most [`MAX_POINTS`] points with [`MAX_NUMBERS`] numbers in all,
-//! 2 MiB. Where there are more, two that follow each other become one, those first that are closest for their age: so
-//! what is known is a tenth of the age apart, or somewhat more where the colors are many thousands. That errs to one side:
-//! the number that is given may be lower than it could be, and never higher.
+//! It is pure: times and numbers are inputs. If the wall clock is stepped, [`Times::shift`] corrects this process's
+//! points. Among the points of earlier processes, those from a clock that was ahead count as taken at this process's
+//! start, and those from a clock that was behind count as no older than their predecessors.
+//!
+//! It holds at most [`MAX_POINTS`] points with [`MAX_NUMBERS`] numbers in total (2 MiB). Beyond that, adjacent points
+//! are merged, starting with those that are closest for their age. The resolution is therefore a tenth of the age, or
+//! somewhat coarser with many thousands of colors. Errors are one-sided: a result may be lower than necessary, but
+//! never higher.
 
 use std::mem;
 
@@ -17,40 +19,47 @@ use flexlog_protocol::{Color, SeqNum};
 
 /// The most points.
 const MAX_POINTS: usize = 256;
-/// The most numbers of all points, 16 bytes each.
+/// The most numbers in all points together, at 16 bytes each.
 const MAX_NUMBERS: usize = 1 << 17;
 
-/// How far some colors had come.
+/// The tails of some colors at one time.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Point {
-    /// The second, since 1970, in which this was so, or a later one.
+    /// The second since 1970 in which the tails were observed, or a later one.
     pub(crate) at: u64,
-    /// The next number of each, or one below it; in the order of the colors.
+    /// Each color's tail, or a lower number, sorted by color.
     pub(crate) next: Vec<(Color, SeqNum)>,
 }
 
-/// See the module.
+/// A bounded index from times to the tails of colors.
 #[derive(Debug)]
 pub(crate) struct Times {
-    /// In the order in which they were observed.
+    /// In order of observation.
     points: Vec<Point>,
-    /// The first that this process took, and the second in which it started.
-    own: usize,
+    /// The index of this process's first point, and the second in which the process started.
+    first_own: usize,
     began: u64,
     numbers: usize,
-    most_points: usize,
-    most_numbers: usize,
+    max_points: usize,
+    max_numbers: usize,
 }
 
 impl Default for Times {
     fn default() -> Self {
-        Self { points: Vec::new(), own: 0, began: 0, numbers: 0, most_points: MAX_POINTS, most_numbers: MAX_NUMBERS }
+        Self {
+            points: Vec::new(),
+            first_own: 0,
+            began: 0,
+            numbers: 0,
+            max_points: MAX_POINTS,
+            max_numbers: MAX_NUMBERS,
+        }
     }
 }
 
 impl Times {
-    /// In the second `at` these were the next numbers of the colors to which something was appended since the last point, or
-    /// numbers a little below them.
+    /// Adds a point for second `at`, with the tails (or slightly lower numbers) of the colors that were appended to
+    /// since the last point.
     pub(crate) fn observe(&mut self, at: u64, mut next: Vec<(Color, SeqNum)>) {
         if next.is_empty() {
             return;
@@ -58,25 +67,25 @@ impl Times {
         next.sort_unstable();
         self.numbers += next.len();
         self.points.push(Point { at, next });
-        while self.points.len() > self.most_points || self.numbers > self.most_numbers {
-            self.make_room(at);
+        while self.points.len() > self.max_points || self.numbers > self.max_numbers {
+            self.compact(at);
         }
     }
 
-    /// The wall clock was set by so many seconds.
-    pub(crate) fn set(&mut self, by: i64) {
+    /// Corrects this process's points after the wall clock was stepped by `by` seconds.
+    pub(crate) fn shift(&mut self, by: i64) {
         self.began = self.began.saturating_add_signed(by);
-        self.points[self.own..].iter_mut().for_each(|point| point.at = point.at.saturating_add_signed(by));
+        self.points[self.first_own..].iter_mut().for_each(|point| point.at = point.at.saturating_add_signed(by));
     }
 
-    /// A number of `color` that is not above that of anything that was appended after the second `time` began. It is `now`; where
-    /// that is before `time`, this clock is behind.
+    /// A lower bound on the numbers of the records appended to `color` after second `time` began. If `now` is before
+    /// `time`, this clock is behind.
     pub(crate) fn before(&self, color: Color, time: u64, now: u64) -> Option<SeqNum> {
         let mut newest = 0;
-        // What was so in a second may have been so at its end only.
-        let older = self.points.iter().enumerate().take_while(|(place, point)| {
+        // A point may have been observed at the very end of its second.
+        let older = self.points.iter().enumerate().take_while(|(index, point)| {
             let is_ahead = point.at > now.max(time);
-            let is_known = !is_ahead || (*place < self.own && time <= now);
+            let is_known = !is_ahead || (*index < self.first_own && time <= now);
             newest = newest.max(if is_ahead { self.began } else { point.at });
             is_known && newest < time
         });
@@ -87,26 +96,27 @@ impl Times {
         older.filter_map(number).last()
     }
 
-    /// All there is, to be [restored](Times::restore) by another process.
+    /// All points, for another process to [restore](Times::restore).
     pub(crate) fn points(&self) -> &[Point] {
         &self.points
     }
 
-    /// Takes up what an earlier process knew; it is `now`.
+    /// Restores the points of an earlier process at time `now`.
     pub(crate) fn restore(points: Vec<Point>, now: u64) -> Self {
         let mut times = Self::default();
         points.into_iter().for_each(|point| times.observe(point.at, point.next));
-        (times.own, times.began) = (times.points.len(), now);
+        times.first_own = times.points.len();
+        times.began = now;
         times
     }
 
-    /// Has two points become one, and forgets the oldest where that gains nothing.
-    fn make_room(&mut self, now: u64) {
+    /// Merges two points, and drops the oldest if that frees no numbers.
+    fn compact(&mut self, now: u64) {
         let before = self.numbers;
         if let Some(at) = self.closest(now) {
             let earlier = self.remove(at);
             let later = &mut self.points[at];
-            // Of a color that only the earlier one has nothing was appended in between.
+            // A color that only the earlier point has was not appended to in between.
             let mut next = mem::take(&mut later.next);
             let known = next.len();
             let lacks = |color| next[..known].binary_search_by_key(&color, |(color, _)| *color).is_err();
@@ -116,20 +126,21 @@ impl Times {
             next.sort_unstable();
             later.next = next;
         }
-        if self.numbers > self.most_numbers && self.numbers == before {
+        if self.numbers > self.max_numbers && self.numbers == before {
             self.numbers -= self.remove(0).next.len();
         }
     }
 
     fn remove(&mut self, at: usize) -> Point {
-        self.own -= usize::from(at < self.own);
+        self.first_own -= usize::from(at < self.first_own);
         self.points.remove(at)
     }
 
-    /// The point whose neighbours are the closest for their age. The oldest and the newest have none on one side.
+    /// The point whose neighbours are closest together for their age; never the oldest or the newest.
     fn closest(&self, now: u64) -> Option<usize> {
         let apart = |at: &usize| {
-            let (before, after) = (self.points[at - 1].at, self.points[at + 1].at);
+            let before = self.points[at - 1].at;
+            let after = self.points[at + 1].at;
             after.saturating_sub(before).saturating_mul(1 << 20) / now.saturating_sub(before).max(1)
         };
         (1..self.points.len().saturating_sub(1)).min_by_key(apart)
@@ -149,17 +160,17 @@ mod tests {
         SeqNum::new(Epoch(1), counter)
     }
 
-    /// As asked when the clock is right, and past all points.
+    /// A lookup with a correct clock that is past all points.
     fn before(times: &Times, color: Color, time: u64) -> Option<SeqNum> {
         times.before(color, time, u64::MAX)
     }
 
-    fn with_room(most_points: usize, most_numbers: usize) -> Times {
-        Times { most_points, most_numbers, ..Times::default() }
+    fn with_limits(max_points: usize, max_numbers: usize) -> Times {
+        Times { max_points, max_numbers, ..Times::default() }
     }
 
     #[test]
-    fn the_last_number_before_a_time_is_given() {
+    fn a_lookup_returns_the_last_tail_before_the_time() {
         let mut times = Times::default();
         times.observe(100, vec![(BLUE, n(7)), (RED, n(3))]);
         times.observe(110, vec![(RED, n(5))]);
@@ -181,7 +192,7 @@ mod tests {
         times.observe(9000, vec![(RED, n(4))]);
         times.observe(60, vec![(RED, n(5))]);
         assert_eq!(times.before(RED, 55, 70), Some(n(3)));
-        // Once the process was started again, what was so before is known to be.
+        // After a restart, all restored points are known to precede the start.
         let times = Times::restore(times.points().to_vec(), 65);
         let before = |time| times.before(RED, time, 70);
         assert_eq!((before(55), before(61), before(66)), (Some(n(3)), Some(n(3)), Some(n(5))));
@@ -197,17 +208,17 @@ mod tests {
     }
 
     #[test]
-    fn what_this_process_took_goes_with_the_clock_when_it_is_set() {
+    fn own_points_shift_when_the_clock_is_stepped() {
         let mut times = Times::restore(vec![Point { at: 10, next: vec![(RED, n(1))] }], 12);
         times.observe(9000, vec![(RED, n(3))]);
-        times.set(-8980);
+        times.shift(-8980);
         times.observe(30, vec![(RED, n(5))]);
         let before = |time| times.before(RED, time, 40);
         assert_eq!([11, 20, 21, 31].map(before), [Some(n(1)), Some(n(1)), Some(n(3)), Some(n(5))]);
     }
 
     #[test]
-    fn after_a_month_it_is_known_to_a_tenth_of_the_age() {
+    fn after_a_month_the_resolution_is_a_tenth_of_the_age() {
         let mut times = Times::default();
         let month = 30 * 24 * 360;
         (0..=month).for_each(|at| times.observe(u64::from(at) * 10, vec![(RED, n(at))]));
@@ -221,8 +232,8 @@ mod tests {
     }
 
     #[test]
-    fn where_colors_are_too_many_the_oldest_are_forgotten() {
-        let mut times = with_room(100, 5);
+    fn the_oldest_points_are_dropped_when_there_are_too_many_colors() {
+        let mut times = with_limits(100, 5);
         (0..8).for_each(|at| times.observe(at, vec![(Color(at), n(1))]));
         let known: Vec<u64> = (0..8).filter(|at| before(&times, Color(*at), 100).is_some()).collect();
         assert_eq!(known, [3, 4, 5, 6, 7]);
@@ -231,26 +242,28 @@ mod tests {
 
     proptest! {
         #[test]
-        fn nothing_newer_is_ever_below_what_is_given(
-            most_points in 2_usize..8,
-            most_numbers in 1_usize..12,
+        fn a_lookup_never_skips_a_newer_record(
+            max_points in 2_usize..8,
+            max_numbers in 1_usize..12,
             steps in prop::collection::vec(
                 (0_u64..30, prop_oneof![Just(0), 0_u64..100], prop::collection::btree_map(0_u64..4, 1_u32..9, 0..4)),
                 1..60,
             ),
         ) {
-            let mut times = with_room(most_points, most_numbers);
-            let (mut now, mut next) = (10, [0_u32; 4]);
-            // Each color's next number at the end of every second that something was observed in.
+            let mut times = with_limits(max_points, max_numbers);
+            let mut now = 10;
+            let mut next = [0_u32; 4];
+            // Each color's tail at the end of every second with an observation.
             let mut truth = Vec::new();
             for (pass, ahead, appended) in steps {
                 now += pass;
                 for (color, count) in &appended {
                     next[*color as usize] += count;
                 }
-                times.observe(now + ahead, appended.keys().map(|color| (Color(*color), n(next[*color as usize]))).collect());
+                let tails = appended.keys().map(|color| (Color(*color), n(next[*color as usize]))).collect();
+                times.observe(now + ahead, tails);
                 truth.push((now, next));
-                prop_assert!(times.points.len() <= most_points && times.numbers <= most_numbers);
+                prop_assert!(times.points.len() <= max_points && times.numbers <= max_numbers);
                 let again = Times::restore(times.points().to_vec(), 0);
                 for time in 0..now + 3 {
                     let at_most = truth.iter().rev().find(|(at, _)| *at < time).map_or([0; 4], |(_, next)| *next);

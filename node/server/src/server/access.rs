@@ -1,8 +1,9 @@
-//! The one place where rights are enforced: who may connect as what, and who each client is.
+//! Enforces rights: authenticates clients and peers, and decides in which role each may connect.
 //!
-//! Requests pass `access/requests.rs` for roles and limits, and `access/sessions.rs` for whose session they name. A connection whose
-//! principal loses a role is closed, which ends its subscriptions and all that it has waiting. Its client connects again, and is
-//! told what it may not do any more. While rights are off, a request costs a look at [`Access::is_on`].
+//! Requests pass `access/requests.rs` for roles and rate limits, and `access/sessions.rs` for session ownership. If a
+//! principal loses a role, its connections are closed, which ends their subscriptions and pending requests. The client
+//! reconnects, and is then refused whatever it may no longer do. While rights are off, a request costs one check of
+//! [`Access::is_on`].
 
 mod commands;
 mod listings;
@@ -28,46 +29,46 @@ use self::sessions::{Adopted, Opening};
 use super::Server;
 use super::driver::ticks;
 use super::requests::Client;
-use crate::access::audit::{Deed, Outcome, Who};
+use crate::access::audit::{AuditKey, Outcome, Requester};
 use crate::access::buckets::Cost;
 use crate::access::caller::{Action, Caller, Credential};
 use crate::access::refusal::Refusal;
 use crate::access::{Access, secret, unix_now};
 use crate::options::FIRST_SHARD;
 
-/// How often connections are looked at for tokens that have expired.
+/// Interval between checks of connections for expired tokens.
 const REVIEW_EVERY: Duration = Duration::from_secs(1);
-/// How long a connection may stay that has no role at all.
+/// How long a connection without any role may stay open.
 const MAX_UNAUTHORIZED_AGE: Duration = Duration::from_secs(10);
-/// How often the audit log is written.
+/// Interval between flushes of the audit log.
 const AUDIT_EVERY: Duration = Duration::from_secs(10);
-/// The most names of colors that a thread remembers.
+/// The most color names that a thread caches.
 const MAX_NAMES: usize = 1 << 16;
 
-/// A server's part of the rights.
-pub(super) struct Gate {
-    /// In their composed form.
+/// A server's own access control state.
+pub(super) struct AccessState {
+    /// A cache of color names, in composed Unicode form.
     names: RefCell<Cache<Color, Arc<str>>>,
     opening: RefCell<Opening>,
     adopted: RefCell<Adopted>,
-    /// A link was accepted from a process that did not prove to be a node.
+    /// A link was accepted from a process that did not authenticate as a node.
     pub(super) has_unproven_links: Cell<bool>,
 }
 
-impl Default for Gate {
+impl Default for AccessState {
     fn default() -> Self {
         let names = RefCell::new(Cache::new(MAX_NAMES));
         Self { names, opening: RefCell::default(), adopted: RefCell::default(), has_unproven_links: Cell::new(false) }
     }
 }
 
-/// How a client has come in. It goes with its connection to another thread, and with its relays.
+/// A client's credential and address. They follow its connection to another thread, and its relays.
 #[derive(Clone, Debug)]
 pub(super) struct Origin {
     pub(super) credential: Credential,
-    /// Without the port.
+    /// The IP address, without the port.
     from: Arc<str>,
-    /// [`Policy::since`] when it was let in.
+    /// The value of [`Policy::since`] when the client was admitted.
     since: u64,
 }
 
@@ -78,17 +79,17 @@ impl Origin {
     }
 }
 
-/// What is known of a client's rights.
+/// The authentication state of one client connection.
 pub(super) struct ClientAuth {
     origin: RefCell<Origin>,
     arrived: Instant,
-    /// By the policy of this version.
+    /// The caller, cached with the policy version that it was derived from.
     caller: RefCell<Option<(u64, Rc<Caller>)>>,
-    /// It has sent a request other than those that may precede a token.
+    /// The client has sent a request other than those that may precede a token.
     is_past_token: Cell<bool>,
-    /// It is changing the rights, and is to get the reply even if the change closes its connection.
+    /// The client is changing the policy, and must get the reply even if the change closes its connection.
     is_changing_policy: Cell<bool>,
-    /// Why its connection is to be closed.
+    /// The reason why the connection must be closed.
     close_reason: RefCell<Option<CloseReason>>,
 }
 
@@ -119,31 +120,32 @@ impl ClientAuth {
         self.origin.borrow().clone()
     }
 
-    /// Why its connection is to be closed, if it is.
+    /// The reason why the connection must be closed now, if there is one.
     pub(super) fn close_reason(&self) -> Option<CloseReason> {
         self.close_reason.borrow().clone().filter(|_| !self.is_changing_policy.get())
     }
 
-    /// Whether it takes one of the connections that this principal may have.
+    /// Whether this connection counts towards the principal's connection limit.
     fn counts_for(&self, principal: &str) -> bool {
-        let is_its = |(_, caller): &(u64, Rc<Caller>)| *caller.principal == *principal && !caller.roles.is_empty();
-        self.close_reason.borrow().is_none() && self.caller.borrow().as_ref().is_some_and(is_its)
+        let is_of_principal =
+            |(_, caller): &(u64, Rc<Caller>)| *caller.principal == *principal && !caller.roles.is_empty();
+        self.close_reason.borrow().is_none() && self.caller.borrow().as_ref().is_some_and(is_of_principal)
     }
 
-    fn who(&self, caller: &Caller) -> Who {
+    fn requester(&self, caller: &Caller) -> Requester {
         let from = Some(Arc::clone(&self.origin.borrow().from));
-        Who { principal: Arc::clone(&caller.principal), token: caller.token.clone(), from }
+        Requester { principal: Arc::clone(&caller.principal), token: caller.token.clone(), from }
     }
 }
 
 fn close_connection(client: &Client, reason: CloseReason) {
     client.auth.close_reason.borrow_mut().get_or_insert(reason);
-    // Its task waits for this anyway. A signal of its own would be polled with every request.
+    // The connection's task already waits for this signal. A separate one would be polled with every request.
     client.outbox.emptied.notify_waiters();
 }
 
-/// Whether a name is that of a process: a position's, one of its standbys', or any replica's. A replica's certificate is used
-/// before the metadata has the replica.
+/// Whether a name belongs to a process: a position, one of its standbys, or any replica. Any replica, because a
+/// replica's certificate is used before the metadata lists it.
 pub(crate) fn is_process_name<'a>(name: &str, mut positions: impl Iterator<Item = &'a str>) -> bool {
     let numbered = name.rsplit_once('-').filter(|(_, number)| number.parse::<u32>().is_ok()).map(|(stem, _)| stem);
     let of_standby = numbered.and_then(|stem| stem.strip_suffix("-standby"));
@@ -159,13 +161,14 @@ impl Server {
         }
     }
 
-    /// What a handshake proves.
+    /// The credential that a handshake proves.
     pub(super) fn credential(&self, shown: Shown<'_>) -> Credential {
         let tree = self.catalog.tree();
         let positions = tree.positions.iter().map(|record| record.name.as_str());
         match (shown.certificate, shown.node_key) {
-            (Some(name), key) if !self.is_one_process() && is_process_name(name, positions) => {
-                // Without a key, even an empty one, it is an earlier program, or a gateway that speaks for others.
+            (Some(name), key) if !self.is_single_process() && is_process_name(name, positions) => {
+                // Without a key field, even an empty one, the peer is an older release or a gateway that acts for
+                // others.
                 if key.is_some() { Credential::Node } else { Credential::Nothing }
             }
             (Some(name), _) => Credential::Certificate(name.to_owned()),
@@ -174,31 +177,31 @@ impl Server {
         }
     }
 
-    /// Whether the processes know each other by the node key, and not by certificates.
+    /// Whether the processes authenticate each other with the node key rather than with certificates.
     fn is_keyed(&self) -> bool {
-        !self.is_one_process() && self.peers.as_ref().is_some_and(|peers| !peers.transport.has_certificates())
+        !self.is_single_process() && self.peers.as_ref().is_some_and(|peers| !peers.transport.has_certificates())
     }
 
-    /// Why a process that says that it is a node is not believed.
+    /// Audits a peer that failed to authenticate as a node, and returns the reason for its refusal.
     pub(super) fn unproven(&self, shown: Shown<'_>) -> String {
         let why = match shown.node_key {
-            None => "it has not shown that it is a node: update its program".to_owned(),
+            None => "it did not authenticate as a node: update its program".to_owned(),
             Some(_) if self.is_keyed() => {
                 format!("it lacks this node's key: copy node.key from the data folder of '{}' to its own", self.name)
             }
             Some(_) => "its certificate is not that of one of the cluster's processes".to_owned(),
         };
-        let deed = Deed {
-            who: Who { principal: shown.certificate.unwrap_or(ANYONE).into(), ..Who::node() },
+        let audit_key = AuditKey {
+            requester: Requester { principal: shown.certificate.unwrap_or(ANYONE).into(), ..Requester::node() },
             action: "connect-as-node",
             color: None,
             outcome: Outcome::Unauthenticated,
         };
-        self.access.audit.count(deed, 1, Cost { records: 0, bytes: 0 }, None);
+        self.access.audit.count(audit_key, 1, Cost { records: 0, bytes: 0 }, None);
         AccessRefusal::Unauthenticated.text(format!("this cluster checks rights, and {why}"))
     }
 
-    /// Done once rights are on.
+    /// Completes when rights are on.
     pub(super) async fn rights_are_on(&self) {
         // The sender lives in `self`.
         let _ = self.access.changes().wait_for(|policy| policy.is_on).await;
@@ -246,9 +249,11 @@ impl Server {
         invalid.map_or(Ok(()), Err)
     }
 
-    /// Who a client is now. Dismisses one that has lost a role, or whose principal has too many connections.
+    /// The client's principal and roles under the current policy. Closes the connection if it has lost a role, or if
+    /// its principal has too many connections.
     fn caller(&self, client: &Client) -> Rc<Caller> {
-        let (auth, policy) = (&client.auth, self.access.policy());
+        let auth = &client.auth;
+        let policy = self.access.policy();
         let before = auth.caller.borrow().clone();
         if let Some((version, caller)) = &before
             && *version == policy.version
@@ -257,7 +262,8 @@ impl Server {
             return Rc::clone(caller);
         }
         let caller = Rc::new(Caller::new(&policy, &auth.origin.borrow().credential, unix_now()));
-        let (principal, limit) = (&*caller.principal, caller.max_connections());
+        let principal = &*caller.principal;
+        let limit = caller.max_connections();
         if before.is_some_and(|(_, before)| caller.has_lost(&before)) {
             close_connection(client, CloseReason::LostRole);
         } else if !caller.is_node()
@@ -273,7 +279,7 @@ impl Server {
         caller
     }
 
-    /// Counts one request that appends nothing.
+    /// Records one request that appends nothing in the audit log.
     fn audit(
         &self,
         client: &Client,
@@ -283,20 +289,23 @@ impl Server {
         outcome: Outcome,
         detail: Option<String>,
     ) {
-        let deed = Deed { who: client.auth.who(caller), action, color, outcome };
-        self.access.audit.count(deed, 1, Cost { records: 0, bytes: 0 }, detail);
+        let audit_key = AuditKey { requester: client.auth.requester(caller), action, color, outcome };
+        self.access.audit.count(audit_key, 1, Cost { records: 0, bytes: 0 }, detail);
     }
 
-    /// Brings changes of the policy to connections that send nothing.
+    /// Applies policy changes and token expiry to idle connections.
     async fn review_connections(self: Rc<Self>) {
-        let (mut changes, mut due) = (self.access.changes(), ticks(REVIEW_EVERY));
+        let mut changes = self.access.changes();
+        let mut due = ticks(REVIEW_EVERY);
         loop {
             tokio::select! {
                 _ = changes.changed() => {}
                 _ = due.tick() => {}
             }
             let policy = self.access.policy();
-            if let Some(peers) = self.peers.as_ref().filter(|_| policy.is_on && self.gate.has_unproven_links.take()) {
+            if let Some(peers) =
+                self.peers.as_ref().filter(|_| policy.is_on && self.access_state.has_unproven_links.take())
+            {
                 peers.links.close_incoming();
             }
             if policy.version > 0 {
@@ -310,7 +319,7 @@ impl Server {
         let age = auth.arrived.elapsed();
         if auth.origin.borrow().since != policy.since {
             close_connection(client, CloseReason::RightsSwitched { is_on: policy.is_on });
-        // A new connection's token may be on its way.
+        // A new connection's token may still be in flight.
         } else if policy.is_on && (auth.is_past_token.get() || age >= REVIEW_EVERY) {
             let caller = self.caller(client);
             if caller.roles.is_empty() && age >= MAX_UNAUTHORIZED_AGE {
@@ -326,7 +335,7 @@ async fn write_audit(access: Arc<Access>) {
         due.tick().await;
         if access.audit.is_due() {
             let access = Arc::clone(&access);
-            // It logs its own failures.
+            // `flush` logs its own failures.
             let _ = spawn_blocking(move || access.audit.flush()).await;
         }
     }

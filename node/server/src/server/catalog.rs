@@ -1,4 +1,4 @@
-//! The catalog: this process's copy of the tree, and colors as the metadata has them.
+//! The catalog: this server's copy of the tree, and its access to the colors in the metadata.
 
 use std::cell::{Cell, Ref, RefCell};
 use std::sync::Arc;
@@ -12,34 +12,34 @@ use rustc_hash::{FxHashMap, FxHashSet};
 
 use crate::logging;
 
-/// Colors in one page of the list.
+/// The most colors in one page of the list.
 const COLORS_PER_PAGE: usize = 1000;
 
-/// Why requests about a color are refused.
+/// The reason why requests for a color are refused.
 pub(super) enum NotServed {
     NoSuchColor,
     Deleted,
-    /// The color is not on this shard, which is the replica's.
+    /// The color is not on this replica's shard.
     NotOnShard(ShardId),
-    /// The metadata did not say.
+    /// The metadata could not be read.
     Unknown(OperationError),
 }
 
 impl NotServed {
-    /// As the answer to a request.
+    /// The failure to send in answer to a request.
     pub(super) fn failure(&self, color: Color) -> Failure {
         match self {
             Self::NoSuchColor => Failure::NoSuchColor(format!("with id {color}")),
             Self::Deleted => Failure::deleted(color),
-            // Not a final failure: clients of every release then try another member.
+            // A retryable failure, so that clients of every release try another member.
             Self::NotOnShard(shard) => Failure::NotReady(format!(
                 "its replica is of shard {shard}, which does not have the color with id {color}: ask one of the color's"
             )),
-            Self::Unknown(error) => Failure::NotReady(format!("it is not known whether there is the color: {error}")),
+            Self::Unknown(error) => Failure::NotReady(format!("cannot check whether the color exists: {error}")),
         }
     }
 
-    /// As the answer to an append.
+    /// The refusal to send in answer to an append.
     pub(super) fn refusal(&self) -> AppendRefusal {
         if matches!(self, Self::NoSuchColor | Self::Deleted) {
             AppendRefusal::NoSuchColor
@@ -49,31 +49,40 @@ impl NotServed {
     }
 }
 
-/// See the module.
+/// The cached tree, and caches of which colors are served here or deleted.
 pub(super) struct Catalog {
     metadata: Arc<dyn Metadata>,
     tree: RefCell<Tree>,
-    /// That of a replica's process, or of a shard's thread; other processes have no records, or those of all colors.
+    /// The shard of a replica's process or of a shard's thread. Other servers have no records, or those of all colors.
     shard: Option<ShardId>,
     /// Colors that are known to be served here.
     served: RefCell<FxHashSet<Color>>,
-    /// The colors of all shards that have a tombstone, and whether each was moved.
+    /// The colors of all shards that have a tombstone, and whether each was moved rather than deleted.
     deleted: RefCell<FxHashMap<Color, bool>>,
-    /// The cluster is known to have only processes that know commands to shards.
+    /// All processes of the cluster are known to support shard commands.
     pub(super) is_prepared: Cell<bool>,
-    /// The first shard of each color that it was asked for.
-    homes: RefCell<FxHashMap<Color, ShardId>>,
-    /// Colors are created one after the other. All of them change one record, so of several at once all but one would begin again.
+    /// A cache of each color's first shard.
+    first_shards: RefCell<FxHashMap<Color, ShardId>>,
+    /// Serializes the creation of colors. Each one updates the same record, so of concurrent attempts all but one would
+    /// retry.
     creating: tokio::sync::Mutex<()>,
 }
 
 impl Catalog {
     pub(super) fn new(metadata: Arc<dyn Metadata>, tree: Tree, shard: Option<ShardId>) -> Self {
-        let (served, deleted, is_prepared, homes, creating) = Default::default();
-        Self { metadata, tree: RefCell::new(tree), shard, served, deleted, is_prepared, homes, creating }
+        Self {
+            metadata,
+            tree: RefCell::new(tree),
+            shard,
+            served: RefCell::default(),
+            deleted: RefCell::default(),
+            is_prepared: Cell::default(),
+            first_shards: RefCell::default(),
+            creating: tokio::sync::Mutex::default(),
+        }
     }
 
-    /// Not to be held while the engine runs or a task waits.
+    /// The borrow must not be held while the engine runs, or across an await.
     pub(super) fn tree(&self) -> Ref<'_, Tree> {
         self.tree.borrow()
     }
@@ -82,22 +91,23 @@ impl Catalog {
         change(&mut self.tree.borrow_mut())
     }
 
-    /// Whether a color was found to be served here.
+    /// Whether a color is already known to be served here.
     pub(super) fn knows(&self, color: Color) -> bool {
         self.served.borrow().contains(&color)
     }
 
-    /// How many colors are deleted.
+    /// The number of colors that have a tombstone.
     pub(super) fn deleted(&self) -> u64 {
         self.deleted.borrow().len() as u64
     }
 
-    /// One that was moved is not: only its replica can tell whether an append to it has counted before.
+    /// Whether a color is deleted. A moved color is not: only its replica knows whether an append to it committed
+    /// before the move.
     pub(super) fn is_deleted(&self, color: Color) -> bool {
         self.deleted.borrow().get(&color) == Some(&false)
     }
 
-    /// A color is not served any more. Returns whether that is news.
+    /// Stops serving a color. Returns whether its tombstone is new.
     pub(super) fn mark_deleted(&self, tombstone: &ColorRecord) -> bool {
         self.served.borrow_mut().remove(&tombstone.color);
         self.deleted.borrow_mut().insert(tombstone.color, tombstone.moved_to().is_some()).is_none()
@@ -109,23 +119,23 @@ impl Catalog {
             return Err(NotServed::Deleted);
         }
         let found = operations::color(&*self.metadata, color).await.map_err(|error| {
-            logging::warn!(%color, %error, "it is not known whether there is such a color");
+            logging::warn!(%color, %error, "cannot check whether the color exists");
             NotServed::Unknown(error)
         })?;
         self.admit(&found.ok_or(NotServed::NoSuchColor)?)
     }
 
-    /// The first shard of a color. Where there is none, [`Catalog::check`] says why.
+    /// The first shard of a color. If there is none, [`Catalog::check`] gives the reason.
     pub(super) async fn shard_of(&self, color: Color) -> Option<ShardId> {
-        if let Some(shard) = self.homes.borrow().get(&color) {
+        if let Some(shard) = self.first_shards.borrow().get(&color) {
             return Some(*shard);
         }
         let shard = *operations::color(&*self.metadata, color).await.ok()??.shards.first()?;
-        self.homes.borrow_mut().insert(color, shard);
+        self.first_shards.borrow_mut().insert(color, shard);
         Some(shard)
     }
 
-    /// Remembers a color if it is served here.
+    /// Checks that a color is served here, and caches that.
     fn admit(&self, record: &ColorRecord) -> Result<(), NotServed> {
         // It may have been deleted since the record was read.
         if record.is_tombstone() && record.moved_to().is_none() || self.is_deleted(record.color) {
@@ -136,31 +146,31 @@ impl Catalog {
         Ok(())
     }
 
-    /// Finds a color by its name, or creates it if `create` says where.
+    /// Finds a color by name, or creates it if `create` gives a placement.
     pub(super) async fn lookup(&self, name: &str, create: Option<api::Placement>) -> Result<ColorRecord, Failure> {
         let color_name = color_name(name)?;
         let record = match operations::find_color(&*self.metadata, &color_name).await.map_err(metadata_failure)? {
             Some(record) => record,
             None => {
-                let asked = create.ok_or_else(|| Failure::NoSuchColor(format!("named '{name}'")))?;
-                let placement = place(&self.tree(), &color_name, &asked)?;
-                let _turn = self.creating.lock().await;
+                let requested = create.ok_or_else(|| Failure::NoSuchColor(format!("named '{name}'")))?;
+                let placement = place(&self.tree(), &color_name, &requested)?;
+                let _guard = self.creating.lock().await;
                 operations::create_color(&*self.metadata, &color_name, &placement).await.map_err(metadata_failure)?
             }
         };
-        // Every process answers lookups, also of colors that it does not serve.
+        // Every server answers lookups, even for colors that it does not serve.
         let _ = self.admit(&record);
         Ok(record)
     }
 
-    /// The next colors in the order of their names.
+    /// The next page of colors, ordered by name.
     pub(super) async fn page(&self, after: Option<&str>) -> Result<Vec<ColorInfo>, Failure> {
         let after = after.map(color_name).transpose()?;
         let page = operations::colors_by_name(&*self.metadata, after.as_ref(), COLORS_PER_PAGE).await;
         Ok(page.map_err(metadata_failure)?.into_iter().map(|record| self.info(record)).collect())
     }
 
-    /// A color as clients see it.
+    /// Describes a color for clients.
     pub(super) fn info(&self, record: ColorRecord) -> ColorInfo {
         let tree = self.tree();
         let shard = |shard: ShardId| {
@@ -175,10 +185,10 @@ impl Catalog {
     }
 }
 
-/// A replica of the shard `own` serves a color only if that is on it: of any other it would report holes in place of records.
+/// A replica of shard `own` serves only that shard's colors: for any other it would report holes instead of records.
 ///
-/// No request rightly names a color of another shard. Of an append to several colors each part, and the note that resolves it,
-/// go to the shard of their color; the notes of the decision itself name no color.
+/// No valid request names another shard's color. In a multi-color append, each part and the note that resolves it go to
+/// the shard of their color, and the notes of the decision itself name no color.
 fn check_shard(own: Option<ShardId>, shards: &[ShardId]) -> Result<(), NotServed> {
     match own {
         Some(own) if !shards.contains(&own) => Err(NotServed::NotOnShard(own)),
@@ -190,35 +200,38 @@ pub(super) fn color_name(name: &str) -> Result<ColorName, Failure> {
     ColorName::new(name).map_err(|error| Failure::BadName { name: name.to_owned(), why: error.to_string() })
 }
 
-/// Where a new color goes. By default a shard is drawn for it and the shard's leaf owns it, so that its requests go no further
-/// up; the root owns a wide one.
-pub(super) fn place(tree: &Tree, name: &ColorName, asked: &api::Placement) -> Result<Placement, Failure> {
-    let width = asked.width.max(1);
-    let top = match &asked.owner {
+/// Places a new color. By default its shard is chosen by a hash of its name, and that shard's leaf owns it, so that its
+/// requests go no further up the tree. The root owns a wide color.
+pub(super) fn place(tree: &Tree, name: &ColorName, requested: &api::Placement) -> Result<Placement, Failure> {
+    let width = requested.width.max(1);
+    let top = match &requested.owner {
         None => Position(0),
         Some(owner) => tree.position_named(owner).map(|record| record.position).ok_or_else(|| {
             let known: Vec<&str> = tree.positions.iter().map(|record| record.name.as_str()).collect();
             Failure::Placement(format!("there is no position '{owner}': there are {}", known.join(", ")))
         })?,
     };
-    // In a cluster of one process each position has its own shard on its thread: any other would cost each append two hops.
-    let is_one_process = tree.positions.iter().all(|record| record.address.is_empty());
-    if let Some(own) = tree.led_by(top).next().filter(|_| is_one_process && asked.owner.is_some() && width == 1) {
+    // In a single-process cluster each position has its own shard on its thread. Any other shard would add two hops to
+    // each append.
+    let is_single_process = tree.positions.iter().all(|record| record.address.is_empty());
+    if let Some(own) = tree.led_by(top).next().filter(|_| is_single_process && requested.owner.is_some() && width == 1)
+    {
         return Ok(Placement { owner: top, shards: vec![own.shard] });
     }
-    // Any number that differs from color to color will do.
+    // Any number that varies between colors will do.
     let fnv = |hash: u64, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
-    let draw = Color(name.as_str().bytes().fold(0xcbf2_9ce4_8422_2325, fnv));
-    let shards = tree.place(top, width, draw).map_err(|error| Failure::Placement(error.to_string()))?;
+    let name_hash = Color(name.as_str().bytes().fold(0xcbf2_9ce4_8422_2325, fnv));
+    let shards = tree.place(top, width, name_hash).map_err(|error| Failure::Placement(error.to_string()))?;
     let leaf = || shards.first().and_then(|shard| tree.shard(*shard)).map(|shard| shard.leaf);
-    let owner = if asked.owner.is_none() && width == 1 { leaf().unwrap_or(top) } else { top };
+    let owner = if requested.owner.is_none() && width == 1 { leaf().unwrap_or(top) } else { top };
     Ok(Placement { owner, shards })
 }
 
-/// Where clients find a member, among the replicas of its shard. Empty means this node, as in a cluster of one process.
+/// The address at which clients find a member, among the replicas of its shard. Empty means this node, as in a
+/// single-process cluster.
 ///
-/// A replaced member stays in the view for a while, without a record. The newest replica stands in for it: this node may be of
-/// another shard.
+/// A replaced member stays in the view for a while without a record. The newest replica stands in for it, because this
+/// node may belong to another shard.
 fn member_address<'a>(member: ReplicaId, replicas: impl Iterator<Item = (ReplicaId, &'a [String])>) -> String {
     let found = replicas.max_by_key(|(replica, _)| (*replica == member, *replica));
     found.and_then(|(_, addresses)| addresses.first()).cloned().unwrap_or_default()
@@ -227,7 +240,7 @@ fn member_address<'a>(member: ReplicaId, replicas: impl Iterator<Item = (Replica
 pub(super) fn metadata_failure(error: OperationError) -> Failure {
     match error {
         OperationError::TooManyColors(_) => Failure::TooManyColors(MAX_COLORS as u64),
-        // This process's tree is behind.
+        // This server's copy of the tree is stale.
         OperationError::NotActive(_) => Failure::NotReady(error.to_string()),
         error => Failure::Metadata(error.to_string()),
     }
@@ -253,7 +266,8 @@ mod tests {
 
     #[test]
     fn a_replaced_member_is_looked_for_in_its_own_shard() {
-        let (old, new) = (["old:1".to_owned()], ["new:1".to_owned()]);
+        let old = ["old:1".to_owned()];
+        let new = ["new:1".to_owned()];
         let replicas = || [(ReplicaId(1), &old[..]), (ReplicaId(8), &new[..])].into_iter();
         assert_eq!(member_address(ReplicaId(1), replicas()), "old:1");
         assert_eq!(member_address(ReplicaId(2), replicas()), "new:1");

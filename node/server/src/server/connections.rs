@@ -1,7 +1,7 @@
-//! Connections: accepting them, and one task for each client that reads its requests and writes its backlog.
+//! Accepts connections, and runs one task per client that reads its requests and writes its backlog of answers.
 //!
-//! A client that does not take its answers is not read from, and nothing is read for it, while half of
-//! [`MAX_OUTBOUND_BYTES`](flexlog_protocol::limits::MAX_OUTBOUND_BYTES) wait, so it slows itself alone.
+//! While half of [`MAX_OUTBOUND_BYTES`](flexlog_protocol::limits::MAX_OUTBOUND_BYTES) is queued for a client, neither
+//! its requests nor records for it are read. A slow client therefore slows only itself.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -28,7 +28,7 @@ use crate::files;
 use crate::logging;
 use crate::transport::{Incoming, Listener};
 
-/// How long a handshake may take.
+/// Timeout for a handshake.
 pub(crate) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The connected clients.
@@ -40,7 +40,7 @@ pub(super) struct Connections {
 }
 
 impl Connections {
-    /// `None` at the limit.
+    /// Registers a client; `None` if the connection limit is reached.
     fn add(&self, origin: Origin) -> Option<Rc<Client>> {
         let mut clients = self.clients.borrow_mut();
         (clients.len() < MAX_CONNECTIONS).then(|| {
@@ -53,12 +53,12 @@ impl Connections {
         self.clients.borrow().values().cloned().collect()
     }
 
-    /// How many there are, without standbys.
+    /// The number of clients, excluding standbys.
     pub(super) fn count(&self) -> usize {
         self.clients.borrow().values().filter(|client| !client.is_standby()).count()
     }
 
-    /// Writes the engine's answers to their clients; `own` takes those to the node's own requests.
+    /// Writes the engine's answers to their clients. `own` receives the answers to the server's internal requests.
     pub(super) fn deliver(&self, engine: &mut Engine, mut own: impl FnMut(Answer)) {
         let clients = self.clients.borrow();
         let mut answered = Vec::new();
@@ -74,7 +74,7 @@ impl Connections {
         answered.into_iter().for_each(|(conn, is_full)| engine.set_full(conn, is_full));
     }
 
-    /// Waits until all are closed, or for [`net::CLOSING_TIME`].
+    /// Waits until all connections are closed, for at most [`net::CLOSING_TIME`].
     pub(super) async fn closed(&self) {
         let deadline = Instant::now() + net::CLOSING_TIME;
         while !self.clients.borrow().is_empty() && Instant::now() < deadline {
@@ -86,39 +86,41 @@ impl Connections {
 impl Server {
     /// Accepts clients and peers until the server stops.
     pub(super) async fn listen(self: Rc<Self>, listener: Listener) {
-        // A position needs its peers in order to serve; a cluster of one process needs no connection for that.
-        if self.is_one_process() && self.serves().await.is_err() {
+        // A position needs its peers' connections before it can serve. A single-process cluster does not, so it accepts
+        // none until then.
+        if self.is_single_process() && self.serves().await.is_err() {
             return;
         }
         while let Some(accepted) = self.until_stopped(listener.accept()).await {
             match accepted {
                 Ok(incoming) => _ = spawn_local(Rc::clone(&self).handshake(incoming)),
                 Err(error) => {
-                    // Out of file descriptors, as a rule: others may close some.
+                    // Usually a lack of file descriptors, which may pass as other connections close.
                     let advice = files::advice(&error).unwrap_or_default();
-                    logging::warn!(%error, advice, "a connection could not be accepted");
+                    logging::warn!(%error, advice, "cannot accept a connection");
                     tokio::time::sleep(Duration::from_millis(50)).await;
                 }
             }
         }
     }
 
-    /// Accepts clients of this process until the server stops. Each has this credential until it shows a token.
+    /// Accepts in-process clients until the server stops. Each has `credential` until it presents a token.
     pub(crate) async fn listen_in_process(self: Rc<Self>, mut listener: in_process::Listener, credential: Credential) {
         while let Some(Some(connection)) = self.until_stopped(listener.accept()).await {
-            spawn_local(Rc::clone(&self).place_in_process(connection, credential.clone()));
+            spawn_local(Rc::clone(&self).route_in_process_client(connection, credential.clone()));
         }
     }
 
     async fn handshake(self: Rc<Self>, incoming: Incoming) {
-        let (policy, credential) = (self.access.policy(), Cell::default());
+        let policy = self.access.policy();
+        let credential = Cell::default();
         let refusal = |theirs: &Hello, shown: Shown<'_>| {
             let proven = self.credential(shown);
             let is_node = proven == Credential::Node;
             credential.set(proven);
             match theirs.role {
                 Role::Client => None,
-                Role::Node if self.is_one_process() => {
+                Role::Node if self.is_single_process() => {
                     Some("this node is a cluster of its own: is the address right?".to_owned())
                 }
                 Role::Metadata if self.host().is_none() => {
@@ -137,10 +139,10 @@ impl Server {
         let origin = Origin::new(&policy, credential.take(), accepted.peer());
         let is_unproven = origin.credential != Credential::Node;
         match (accepted.hello().role, &self.peers, self.host()) {
-            // Rights came on during the handshake.
+            // Rights were turned on during the handshake.
             (Role::Node | Role::Metadata, ..) if is_unproven && self.access.is_on() => {}
             (Role::Node, Some(peers), _) => {
-                self.gate.has_unproven_links.set(self.gate.has_unproven_links.get() || is_unproven);
+                self.access_state.has_unproven_links.set(self.access_state.has_unproven_links.get() || is_unproven);
                 peers.links.incoming(accepted.into_connection());
             }
             (Role::Metadata, _, Some(metadata)) => {
@@ -150,14 +152,14 @@ impl Server {
                     () = self.rights_are_on(), if is_unproven => Ok(()),
                 };
                 if let Err(error) = served {
-                    logging::info!(peer, %error, "a connection for metadata ends");
+                    logging::info!(peer, %error, "a metadata connection closed");
                 }
             }
-            _ => self.place(accepted, origin).await,
+            _ => self.route_client(accepted, origin).await,
         }
     }
 
-    /// Serves a client until it leaves; `requests` were received from it already.
+    /// Serves a client until it disconnects. `requests` were already received from it.
     pub(super) async fn serve(self: Rc<Self>, connection: NodeConnection, mut requests: Vec<Request>, origin: Origin) {
         let NodeConnection { mut sender, mut receiver, peer, .. } = connection;
         let Some(client) = self.connections.add(origin) else {
@@ -165,7 +167,8 @@ impl Server {
                 format!("the node has {MAX_CONNECTIONS} connections, its limit: close some, or try again later");
             return net::close(&mut *sender, &mut *receiver, reason).await;
         };
-        let (conn, outbox) = (client.conn, &client.outbox);
+        let conn = client.conn;
+        let outbox = &client.outbox;
         outbox.writer.open(sender);
         outbox.report_to(&self.monitor.report);
         logging::debug!(peer, "a client has connected");
@@ -181,12 +184,12 @@ impl Server {
                         relays.forward(&mut decoded).await?;
                     }
                     if self.access.is_on() {
-                        // Boxed, so that it adds nothing to what a connection without rights keeps and moves.
+                        // Boxed, so that it does not enlarge the future of a connection without rights.
                         Box::pin(self.handle_checked(&client, &mut decoded)).await;
                     } else {
                         self.handle(&client, &mut decoded).await;
                     }
-                    outbox.room().await;
+                    outbox.wait_for_space().await;
                     Ok::<(), net::NetError>(())
                 };
                 tokio::select! {
@@ -202,7 +205,7 @@ impl Server {
                 if let Some(reason) = client.auth.close_reason() {
                     return reason.to_string();
                 }
-                // Before the first wait too: the outbox may have filled and emptied before this was first polled.
+                // Also before the first wait: the outbox may have filled and drained before this was first polled.
                 self.step(|engine| engine.set_full(conn, outbox.is_full()));
                 outbox.emptied.notified().await;
             }

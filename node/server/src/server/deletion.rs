@@ -1,4 +1,4 @@
-//! Deleting colors: the tombstone in the metadata, and what a process does once it knows of one.
+//! Deletion of colors: writing the tombstone to the metadata, and a server's reaction to one.
 
 use std::rc::Rc;
 
@@ -10,7 +10,7 @@ use super::Server;
 use super::catalog::{NotServed, metadata_failure};
 
 impl Server {
-    /// Deletes a color and its cursors. Where the outcome is in doubt, they are served until that is known.
+    /// Deletes a color and its cursors. If the outcome is in doubt, they are served until it is known.
     pub(super) async fn delete_color(self: &Rc<Self>, color: Color) -> Result<(), Failure> {
         let tombstones = operations::delete_color(&*self.metadata, color).await.map_err(metadata_failure)?;
         if tombstones.is_empty() {
@@ -20,16 +20,17 @@ impl Server {
         Ok(())
     }
 
-    /// Refuses a color from now on, and has its room given back. Returns whether that is news to replicas here.
+    /// Refuses a color from now on, and schedules the reclamation of its space. Returns whether the deletion is new to
+    /// this server's replicas.
     pub(super) fn note_deleted(&self, tombstone: &ColorRecord) -> bool {
-        let is_news = self.catalog.mark_deleted(tombstone) && self.engine.borrow().has_members();
-        if is_news {
+        let is_new = self.catalog.mark_deleted(tombstone) && self.engine.borrow().has_members();
+        if is_new {
             self.retention.enforcer().reaper.add(tombstone.color);
         }
-        is_news
+        is_new
     }
 
-    /// The same in a server that runs, which also ends the color's readers and its retention.
+    /// Like [`Server::note_deleted`], for a running server: also ends the color's readers and its retention.
     pub(super) fn color_deleted(self: &Rc<Self>, tombstone: &ColorRecord) {
         let color = tombstone.color;
         if self.note_deleted(tombstone) {

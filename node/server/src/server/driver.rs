@@ -1,4 +1,4 @@
-//! Runs the engine and carries out its outputs: answers, messages, timers, and work for other threads.
+//! Runs the engine and executes its outputs: answers, messages, timers, and work for other threads.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -17,21 +17,21 @@ use super::{Server, State};
 use crate::engine::{Engine, Event, SlowRead, StoreAt};
 use crate::logging;
 
-/// Threads that read SSD files.
+/// The most concurrent reads of SSD files.
 const SLOW_READERS: usize = 4;
-/// How often the stores' files are checked.
+/// Interval between checks of the stores' files.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 
 /// The engine's clock, its wake-ups and its threads.
 pub(super) struct Driver {
     started: Instant,
-    /// The engine has more to do, once its answers are on their way.
+    /// Notified when the engine has more work after its answers are sent.
     unfinished: Notify,
     /// The deadline that the timer waits for.
     armed: Cell<Option<Time>>,
     rearm: Notify,
     readers: Semaphore,
-    /// One store at a time works in the background: each holds the segments in memory that it moves.
+    /// Limits background work to one store at a time, because each holds the segments that it moves in memory.
     worker: Semaphore,
     pub(super) busy_poll: Option<BusyPoll>,
 }
@@ -45,7 +45,7 @@ impl Driver {
             rearm: Notify::new(),
             readers: Semaphore::new(SLOW_READERS),
             worker: Semaphore::new(1),
-            busy_poll: BusyPoll::wanted(),
+            busy_poll: BusyPoll::from_env(),
         }
     }
 
@@ -53,7 +53,7 @@ impl Driver {
         Time(self.started.elapsed().as_micros() as u64)
     }
 
-    /// Done at the deadline; never, if there is none.
+    /// Completes at the deadline; never if there is none.
     pub(super) async fn sleep_until(&self, deadline: Option<Time>) {
         match deadline {
             Some(at) => tokio::time::sleep_until((self.started + Duration::from_micros(at.0)).into()).await,
@@ -62,7 +62,7 @@ impl Driver {
     }
 }
 
-/// Ticks that do not catch up after a delay.
+/// An interval that does not catch up on missed ticks.
 pub(super) fn ticks(every: Duration) -> Interval {
     let mut ticks = tokio::time::interval(every);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -80,22 +80,23 @@ impl Server {
         }
     }
 
-    /// Gives the engine an input, and runs it.
+    /// Passes an input to the engine, and runs it.
     pub(super) fn step(self: &Rc<Self>, input: impl FnOnce(&mut Engine)) {
         input(&mut self.engine.borrow_mut());
         self.run();
     }
 
-    /// Runs the engine, and carries out its outputs.
+    /// Runs the engine, and executes its outputs.
     pub(super) fn run(self: &Rc<Self>) {
-        let (driver, mut engine) = (&self.driver, self.engine.borrow_mut());
+        let driver = &self.driver;
+        let mut engine = self.engine.borrow_mut();
         let now = driver.now();
         driver.busy_poll.iter().for_each(|poll| poll.extend(now));
         if engine.run(now) {
             driver.unfinished.notify_one();
         }
         if engine.growth().has_marked() {
-            // At once: a task that waits for its turn would see a whole burst as one piece.
+            // Check immediately: a separate task would see a whole burst as one sample.
             self.retention.enforcer().check_marked(&mut engine);
             driver.unfinished.notify_one();
         }
@@ -103,12 +104,13 @@ impl Server {
         self.connections.deliver(&mut engine, |answer| self.retention.enforcer().answered(answer));
         self.send_to_peers(now, &mut engine);
         for read in engine.take_reads() {
-            spawn_local(Rc::clone(self).read_slowly(read));
+            spawn_local(Rc::clone(self).run_slow_read(read));
         }
         for (store, work) in engine.take_work() {
             spawn_local(Rc::clone(self).work(store, work));
         }
-        let (mut claim_again, mut serves) = (false, false);
+        let mut claim_again = false;
+        let mut serves = false;
         for event in engine.take_events() {
             match event {
                 Event::Serving => serves = true,
@@ -116,7 +118,7 @@ impl Server {
                 Event::ChangeView { by, shard, from, to } => {
                     spawn_local(Rc::clone(self).change_view(by, shard, from, to));
                 }
-                // The metadata names the new holder, and is followed.
+                // The metadata watch will report the new holder.
                 Event::Deposed => logging::warn!("another process holds the position"),
             }
         }
@@ -138,17 +140,17 @@ impl Server {
             self.drive_standby(standby::Input::Again);
         } else if serves {
             self.check_position();
-            self.steward.wake();
+            self.rebalancer.wake();
         }
     }
 
-    /// Reads on a thread where waiting for a disk delays nothing else.
-    async fn read_slowly(self: Rc<Self>, read: SlowRead) {
+    /// Runs a read on a thread where blocking on the disk delays nothing else.
+    async fn run_slow_read(self: Rc<Self>, read: SlowRead) {
         // The semaphores are never closed.
         let Ok(_permit) = self.driver.readers.acquire().await else { return };
         match spawn_blocking(move || read.run()).await {
             Ok(done) => self.engine.borrow_mut().read_done(done),
-            Err(error) => logging::error!(%error, "a read of SSD files did not end"),
+            Err(error) => logging::error!(%error, "a read of SSD files panicked or was cancelled"),
         }
         self.run();
     }
@@ -156,7 +158,7 @@ impl Server {
     async fn work(self: Rc<Self>, store: StoreAt, work: Background) {
         let Ok(_permit) = self.driver.worker.acquire().await else { return };
         if let Err(error) = spawn_blocking(work).await {
-            logging::error!(%error, "background work did not end");
+            logging::error!(%error, "a store's background work panicked or was cancelled");
         }
         self.step(|engine| engine.work_done(store));
     }
@@ -172,7 +174,7 @@ impl Server {
         }
     }
 
-    /// Fails a store whose files were removed or cut, before it takes more appends in vain.
+    /// Fails a store whose files were removed or truncated, before it accepts more appends that would be lost.
     async fn watch_stores(self: Rc<Self>) {
         let mut checks = ticks(CHECK_EVERY);
         loop {
@@ -192,7 +194,7 @@ impl Server {
         loop {
             self.driver.unfinished.notified().await;
             if self.engine.borrow().is_searching() {
-                // Connections have their turn first.
+                // Let the connections run first.
                 tokio::task::yield_now().await;
             }
             self.run();

@@ -1,8 +1,8 @@
-//! Follows the metadata, so that the catalog's tree and all that depends on it stay current.
+//! Watches the metadata, to keep the catalog's tree and everything derived from it current.
 //!
-//! It relies on a revision that is not newer than the tree that the process started with, and promises to apply every change
-//! of the tree in order; of two that follow each other closely it may see the later one alone. While the metadata is away, the
-//! process goes on with what it knows.
+//! It relies on a starting revision that is not newer than the server's initial tree. It promises to apply changes of
+//! the tree in order, though of two in quick succession it may see only the later. While the metadata is unreachable,
+//! the server continues with its last known state.
 
 use std::convert::Infallible;
 use std::mem;
@@ -23,33 +23,33 @@ use super::{Peers, Server};
 use crate::links::Peer;
 use crate::logging;
 
-/// How long to wait before a watch that ended is begun again.
+/// Delay before a watch that ended is restarted.
 const RETRY_AFTER: Duration = Duration::from_millis(200);
-/// How often silent metadata is checked for what it had. No watch shows that an earlier copy was put in its place and has come
-/// to the same revision.
+/// Interval between consistency checks of idle metadata. A watch cannot detect that an older copy was restored and has
+/// reached the same revision again.
 const CHECK_EVERY: Duration = Duration::from_secs(5);
 
-/// A revision to follow from, to be read before what is followed.
+/// The current revision, to watch from. Read it before the data that the watch will update.
 pub(crate) async fn revision(metadata: &dyn Metadata) -> Result<Revision, ReadError> {
     Ok(metadata.list(Kind::Cluster, None, 1).await?.revision)
 }
 
-/// The address of the process that holds a position, or is to.
+/// The address of the process that holds a position, or else of its primary.
 pub(crate) fn address_of(record: &PositionRecord) -> &str {
     let holder = record.holder.as_ref().map(|holder| holder.address.as_str());
     holder.filter(|address| !address.is_empty()).unwrap_or(&record.address)
 }
 
-/// Follows the metadata for as long as the process runs.
+/// Watches the metadata for the lifetime of the server.
 pub(super) async fn follow(server: Rc<Server>) {
     let Some(peers) = &server.peers else { return };
     let mut follower = Follower { server: &server, peers, after: peers.revision, warned: false, stale_bounds: false };
     let reasons = Throttle::default();
     loop {
         let Err(error) = follower.watch().await;
-        // Another reason may have another remedy.
+        // Log each distinct error, because each may need a different remedy.
         if reasons.admits(&error.to_string()) | !mem::replace(&mut follower.warned, true) {
-            logging::warn!(%error, "the metadata is not followed: going on with what is known, and trying again");
+            logging::warn!(%error, "cannot watch the metadata; using the last known state and retrying");
         }
         tokio::time::sleep(RETRY_AFTER).await;
     }
@@ -58,20 +58,21 @@ pub(super) async fn follow(server: Rc<Server>) {
 struct Follower<'a> {
     server: &'a Rc<Server>,
     peers: &'a Peers,
-    /// All changes up to this one are applied.
+    /// All changes up to this revision are applied.
     after: Revision,
     warned: bool,
-    /// The retentions that this process enforces are to be read again.
+    /// The retention limits that this server enforces must be reloaded.
     stale_bounds: bool,
 }
 
 impl Follower<'_> {
-    /// Follows until the watch ends.
+    /// Applies changes until the watch ends.
     async fn watch(&mut self) -> Result<Infallible, OperationError> {
-        let (server, metadata) = (self.server, &*self.server.metadata);
+        let server = self.server;
+        let metadata = &*self.server.metadata;
         let mut watch = metadata.watch(self.after).await?;
         if mem::take(&mut self.warned) {
-            logging::info!("the metadata is followed again");
+            logging::info!("watching the metadata again");
         }
         loop {
             if self.stale_bounds {
@@ -80,7 +81,7 @@ impl Follower<'_> {
                 self.stale_bounds = false;
             }
             let Ok(event) = timeout(CHECK_EVERY, watch.next()).await else {
-                // Reads fail if they lack something that was known.
+                // These reads fail if the metadata has lost something that was seen before.
                 revision(metadata).await?;
                 operations::tree(metadata).await?;
                 continue;
@@ -100,7 +101,7 @@ impl Follower<'_> {
                     self.replace_tree(operations::tree(metadata).await?);
                     operations::cluster(metadata).await?.into_iter().for_each(|record| self.apply(record.into()));
                     operations::tombstones(metadata).await?.iter().for_each(|record| server.color_deleted(record));
-                    // Colors are many: only those with a retention are read.
+                    // There are many colors, so only those with a retention are reloaded.
                     self.stale_bounds = self.peers.replica.is_some() || server.siblings.is_some();
                     self.after = revision;
                 }
@@ -121,9 +122,10 @@ impl Follower<'_> {
         self.server.check_position();
     }
 
-    /// Takes a record in, and tells the parts that depend on it if it has changed.
+    /// Applies a record, and notifies the parts that depend on it if it has changed.
     fn apply(&mut self, value: Value) {
-        let (server, links) = (self.server, &self.peers.links);
+        let server = self.server;
+        let links = &self.peers.links;
         let is_changed = server.catalog.update_tree(|tree| tree.take(&value));
         match value {
             Value::Color(record) if record.is_tombstone() => server.color_deleted(&record),
@@ -135,7 +137,7 @@ impl Follower<'_> {
             }
             Value::Cluster(record) => {
                 server.host().into_iter().for_each(|host| host.learn_voters(record.voters()));
-                server.steward.consider(&record);
+                server.rebalancer.wake_if_needed(&record);
             }
             _ if !is_changed => {}
             Value::Position(record) => match &server.holder {
@@ -143,8 +145,8 @@ impl Follower<'_> {
                 Some(holder) if holder.position() == record.position => {
                     server.drive_standby(Input::Told(record.holder))
                 }
-                // Threads of one process stay where they are.
-                _ if server.is_one_process() => {}
+                // The threads of one process never change their addresses.
+                _ if server.is_single_process() => {}
                 _ => links.locate(Peer::Position(record.position), address_of(&record)),
             },
             Value::Replica(record) => {
@@ -155,10 +157,10 @@ impl Follower<'_> {
             }
             Value::Shard(record) => {
                 self.forget_replaced();
-                if !server.is_one_process() {
+                if !server.is_single_process() {
                     server.step(|engine| engine.view_known(record.shard, &record.view));
                 }
-                // The first member of the view may be another one.
+                // The first member of the view, which enforces retention, may have changed.
                 self.stale_bounds |= self.peers.replica.is_some_and(|(_, shard)| shard == record.shard);
             }
             Value::ColorName(_) | Value::Access(_) => {}
@@ -176,7 +178,7 @@ impl Follower<'_> {
         }
     }
 
-    /// A replica was replaced or removed.
+    /// Handles the replacement or removal of a replica.
     fn remove(&self, replica: ReplicaId) {
         if let Some(record) = self.server.catalog.update_tree(|tree| tree.remove_replica(replica)) {
             if self.peers.replica.is_some_and(|(own, _)| own == replica) {
@@ -187,7 +189,7 @@ impl Follower<'_> {
         }
     }
 
-    /// Gives up the links to replaced replicas that no view has any more.
+    /// Drops the links to replaced replicas that are no longer in any view.
     fn forget_replaced(&self) {
         let tree = self.server.catalog.tree();
         for link in self.peers.links.status() {
@@ -195,13 +197,13 @@ impl Follower<'_> {
                 && tree.replica(replica).is_none()
                 && tree.shards.iter().all(|shard| !shard.view.members.contains(&replica))
             {
-                logging::info!(%replica, "it was replaced: no link to it is kept any more");
+                logging::info!(%replica, "dropped the link to a replaced replica");
                 self.peers.links.forget(link.peer);
             }
         }
     }
 
-    /// The shard whose retentions this process enforces.
+    /// The shard whose retention this server enforces.
     fn trimmed_shard(&self) -> Option<ShardId> {
         match &self.server.siblings {
             Some(siblings) => Some(siblings.own()),

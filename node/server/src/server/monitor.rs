@@ -1,4 +1,4 @@
-//! Keeps the server's [`Report`] current, and logs when its health changes.
+//! Keeps the server's [`Report`] current, and logs changes of its health.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -21,21 +21,22 @@ use crate::engine::Engine;
 use crate::logging;
 use crate::metrics::{self, Finding, Forecast, Link, Phase, PositionState, Report, ShardState, Snapshot, findings};
 
-/// How often a snapshot is taken.
+/// Interval between snapshots.
 const PUBLISH_EVERY: Duration = Duration::from_secs(1);
-/// How often the metadata is asked, and how long it may take.
-const ASK_EVERY: Duration = Duration::from_secs(5);
+/// Interval between probes of the metadata, and their timeout.
+const PROBE_EVERY: Duration = Duration::from_secs(5);
 
-/// The report, and what a server remembers only for that.
+/// The server's report, and the state that exists only to compute it.
 pub(super) struct Monitor {
     pub(super) report: Arc<Report>,
-    is_metadata_away: Cell<bool>,
+    is_metadata_unreachable: Cell<bool>,
     colors: Cell<Option<u64>>,
     view_changes: RefCell<BTreeMap<ShardId, u64>>,
-    /// The most that each replica is known to have had: a leader forgets that when it drops one.
+    /// The highest entry that each replica has acknowledged. Kept here because a leader forgets it when it drops the
+    /// replica.
     acked: RefCell<BTreeMap<ReplicaId, Lsn>>,
     forecasts: RefCell<BTreeMap<ReplicaId, Forecast>>,
-    foresights: Throttle,
+    advisories: Throttle,
 }
 
 impl Monitor {
@@ -44,12 +45,12 @@ impl Monitor {
         metrics::register(&report);
         Self {
             report,
-            is_metadata_away: Cell::new(false),
+            is_metadata_unreachable: Cell::new(false),
             colors: Cell::new(None),
             view_changes: RefCell::default(),
             acked: RefCell::default(),
             forecasts: RefCell::default(),
-            foresights: Throttle::default(),
+            advisories: Throttle::default(),
         }
     }
 
@@ -58,21 +59,22 @@ impl Monitor {
     }
 
     fn shard(&self, engine: &Engine, tree: &Tree, status: ShardStatus, now: Time) -> Option<ShardState> {
-        let (record, leader) = (tree.shard(status.shard)?, engine.leader(status.shard));
+        let record = tree.shard(status.shard)?;
+        let leader = engine.leader(status.shard);
         let mut acked = self.acked.borrow_mut();
         acked.retain(|replica, _| tree.replica(*replica).is_some());
         let lags = leader.map(|leader| {
             let lag = |replica: ReplicaId| {
-                let most = acked.entry(replica).or_default();
-                *most = leader.acked(replica).unwrap_or_default().max(*most);
-                (replica, status.last.0.saturating_sub(most.0))
+                let highest = acked.entry(replica).or_default();
+                *highest = leader.acked(replica).unwrap_or_default().max(*highest);
+                (replica, status.last.0.saturating_sub(highest.0))
             };
             tree.replicas_of(status.shard).map(|record| record.replica).map(lag).collect()
         });
         let lasts = |replica: &ReplicaStatus| {
             let mut forecasts = self.forecasts.borrow_mut();
             let forecast = forecasts.entry(replica.replica).or_default();
-            let lasts = forecast.lasts(Instant::now(), replica.left_bytes, !replica.shortage.is_empty());
+            let lasts = forecast.time_until_full(Instant::now(), replica.left_bytes, !replica.shortage.is_empty());
             Some((replica.replica, lasts?))
         };
         Some(ShardState {
@@ -91,11 +93,16 @@ impl Monitor {
 
 impl Server {
     pub(super) fn start_monitor(self: &Rc<Self>) {
-        let (process, directory, cluster) = (&self.name, &self.directory, self.cluster);
+        let process = &self.name;
+        let directory = &self.directory;
+        let cluster = self.cluster;
         logging::info!(process, version = env!("CARGO_PKG_VERSION"), %cluster, directory, "starting");
         for status in self.engine.borrow().shards().iter().flat_map(|shard| &shard.replicas) {
-            let (replica, records) = (status.replica, status.records + status.ssd_records);
-            logging::info!(%replica, state = status.state, records, device = status.device, path = status.path, "store");
+            let replica = status.replica;
+            let records = status.records + status.ssd_records;
+            logging::info!(
+                %replica, state = status.state, records, device = status.device, path = status.path, "store"
+            );
         }
         let server = Rc::clone(self);
         spawn_local(async move {
@@ -109,18 +116,18 @@ impl Server {
     }
 
     async fn watch_metadata(self: Rc<Self>) {
-        let mut due = ticks(ASK_EVERY);
+        let mut due = ticks(PROBE_EVERY);
         loop {
             due.tick().await;
-            let answer = timeout(ASK_EVERY, operations::cluster(&*self.metadata)).await;
-            self.monitor.is_metadata_away.set(!matches!(answer, Ok(Ok(_))));
+            let answer = timeout(PROBE_EVERY, operations::cluster(&*self.metadata)).await;
+            self.monitor.is_metadata_unreachable.set(!matches!(answer, Ok(Ok(_))));
             if let Ok(Ok(Some(cluster))) = answer {
                 self.monitor.colors.set(Some(cluster.colors()));
             }
         }
     }
 
-    /// Shows how the server is now. Not while the engine runs.
+    /// Publishes a fresh snapshot. Must not be called while the engine runs.
     pub(super) fn publish(&self) {
         let snapshot = Arc::new(self.snapshot());
         let before = self.monitor.report.publish(Arc::clone(&snapshot));
@@ -137,28 +144,29 @@ impl Server {
         let new = findings(&snapshot, snapshot.taken);
         let lacks = |all: &[Finding], one: &Finding| all.iter().all(|other| other.reason != one.reason);
         for finding @ Finding { reason, detail, .. } in new.iter().filter(|finding| lacks(&old, finding)) {
-            if finding.is_foresight() && self.monitor.foresights.admits(reason) {
+            if finding.is_advisory() && self.monitor.advisories.admits(reason) {
                 logging::warn!(process, reason, "a problem: {detail}");
             } else {
                 logging::info!(process, reason, "a problem: {detail}");
             }
         }
         for Finding { reason, .. } in old.iter().filter(|finding| lacks(&new, finding)) {
-            logging::info!(process, reason, "a problem is over");
+            logging::info!(process, reason, "a problem is resolved");
         }
     }
 
-    /// What `flexlog status` warns of, and no replica's state says.
-    pub(super) fn foresights(&self) -> impl Iterator<Item = String> {
+    /// Warnings for `flexlog status` that no replica's state already shows.
+    pub(super) fn advisories(&self) -> impl Iterator<Item = String> {
         let snapshot = self.monitor.report.snapshot();
-        findings(&snapshot, snapshot.taken).into_iter().filter(Finding::is_foresight).map(|finding| finding.detail)
+        findings(&snapshot, snapshot.taken).into_iter().filter(Finding::is_advisory).map(|finding| finding.detail)
     }
 
     fn snapshot(&self) -> Snapshot {
-        let (engine, tree) = (self.engine.borrow(), self.catalog.tree());
+        let engine = self.engine.borrow();
+        let tree = self.catalog.tree();
         let now = self.driver.now();
         let members: Vec<_> = engine.member_states(now).collect();
-        // The members of a server are all of one shard.
+        // All members of a server belong to one shard.
         let shard =
             |status| Some(ShardState { members: members.clone(), ..self.monitor.shard(&engine, &tree, status, now)? });
         let link = |LinkStatus { peer, down, queued_bytes, .. }| Link {
@@ -178,14 +186,15 @@ impl Server {
             position: self.position_state(&engine, &tree),
             shards: engine.shards().into_iter().filter_map(shard).collect(),
             links: self.peers.iter().flat_map(|peers| peers.links.status()).map(link).collect(),
-            is_metadata_away: self.monitor.is_metadata_away.get(),
+            is_metadata_unreachable: self.monitor.is_metadata_unreachable.get(),
             colors: self.monitor.colors.get(),
             has_certificate_warning: self.peers.as_ref().is_some_and(|peers| !peers.transport.warnings().is_empty()),
         }
     }
 
     fn position_state(&self, engine: &Engine, tree: &Tree) -> Option<PositionState> {
-        let (holder, status) = (self.holder.as_ref()?, self.position_status(engine)?);
+        let holder = self.holder.as_ref()?;
+        let status = self.position_status(engine)?;
         let name = |child: &Child| match child {
             Child::Position(position) => name_of(tree, Peer::Position(*position)),
             Child::Shard(shard) => format!("the replicas of shard {shard}"),

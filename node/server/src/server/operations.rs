@@ -1,4 +1,4 @@
-//! Carries out an operator's [`Operation`], and says where a moved color is.
+//! Executes an operator's [`Operation`], and locates moved colors.
 
 use std::rc::Rc;
 use std::time::{Duration, Instant};
@@ -21,13 +21,13 @@ use super::catalog::{NotServed, color_name, metadata_failure, place};
 use super::{Server, hello};
 use crate::error::is_transient;
 
-/// How long a process may take to say which version it speaks.
+/// Timeout for learning a process's protocol version.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long an operation waits for the metadata to change, and the longest pause between two looks.
+/// How long an operation waits for the metadata to change, and the longest pause between two polls.
 const WAIT: Duration = Duration::from_secs(2);
 const MAX_PAUSE: Duration = Duration::from_millis(20);
 
-/// A client asks again what is not ready, and each operation may be repeated.
+/// Maps transient errors to `NotReady`, which clients retry. Every operation is idempotent.
 fn failure(error: OperationError) -> Failure {
     if is_transient(&error) { Failure::NotReady(error.to_string()) } else { metadata_failure(error) }
 }
@@ -36,11 +36,11 @@ fn reply(value: impl Serialize) -> Result<Bytes, Failure> {
     serde_json::to_vec(&value).map(Bytes::from).map_err(|error| Failure::Metadata(error.to_string()))
 }
 
-/// Looks until `look` finds something, for [`WAIT`] at most.
-async fn wait_for<T>(look: impl AsyncFn() -> Result<Option<T>, OperationError>) -> Result<Option<T>, Failure> {
+/// Polls until `poll` returns a value, for at most [`WAIT`].
+async fn wait_for<T>(poll: impl AsyncFn() -> Result<Option<T>, OperationError>) -> Result<Option<T>, Failure> {
     let begun = Instant::now();
     loop {
-        match look().await.map_err(failure)? {
+        match poll().await.map_err(failure)? {
             None if begun.elapsed() < WAIT => sleep((begun.elapsed() / 8).min(MAX_PAUSE)).await,
             found => return Ok(found),
         }
@@ -48,15 +48,16 @@ async fn wait_for<T>(look: impl AsyncFn() -> Result<Option<T>, OperationError>) 
 }
 
 impl Server {
-    /// The color that an id leads to by now.
+    /// The current color that an id refers to, following moves.
     pub(super) async fn locate(&self, color: Color) -> Result<ColorInfo, Failure> {
         match operations::locate(&*self.metadata, color).await.map_err(failure)? {
             Some(record) if record.is_tombstone() => Err(Failure::deleted(color)),
             Some(record) => {
-                // A mover would take some of the shards for all of them.
-                let (shards, info) = (record.shards.len(), self.catalog.info(record));
-                let behind = || Failure::NotReady(format!("'{}' does not know all shards of the color yet", self.name));
-                (info.shards.len() == shards).then_some(info).ok_or_else(behind)
+                // Never return a partial list: a mover would take it for all of the color's shards.
+                let shards = record.shards.len();
+                let info = self.catalog.info(record);
+                let stale = || Failure::NotReady(format!("'{}' does not know all shards of the color yet", self.name));
+                (info.shards.len() == shards).then_some(info).ok_or_else(stale)
             }
             None => Err(NotServed::NoSuchColor.failure(color)),
         }
@@ -64,7 +65,8 @@ impl Server {
 
     pub(super) async fn operate(self: &Rc<Self>, json: &[u8]) -> Result<Bytes, Failure> {
         let unknown = |_| Failure::Unsupported("this operation: update the node".to_owned());
-        let (operation, metadata) = (serde_json::from_slice(json).map_err(unknown)?, &*self.metadata);
+        let operation = serde_json::from_slice(json).map_err(unknown)?;
+        let metadata = &*self.metadata;
         if let Operation::Move { .. } | Operation::Restore { .. } | Operation::Balance(_) | Operation::Renew { .. } =
             operation
         {
@@ -76,7 +78,7 @@ impl Server {
             Operation::Restore { name, target } => reply(self.begin_restore(&name, &target).await?),
             Operation::Balance(balance) => {
                 operations::set_balance(metadata, balance).await.map_err(failure)?;
-                self.steward.wake();
+                self.rebalancer.wake();
                 reply(())
             }
             Operation::Epoch(position) => {
@@ -107,7 +109,7 @@ impl Server {
         }
     }
 
-    /// Fails unless the cluster has only processes that know commands: any other would lose its link to its shard.
+    /// Fails unless all processes support shard commands. One that does not would lose its link to its shard.
     pub(super) async fn check_prepared(&self) -> Result<(), Failure> {
         if !self.catalog.is_prepared.get() {
             let cluster = operations::cluster(&*self.metadata).await.map_err(failure)?;
@@ -117,12 +119,13 @@ impl Server {
         self.catalog.is_prepared.get().then_some(()).ok_or_else(unprepared)
     }
 
-    /// A process that does not answer is passed over: if it is of an earlier release, it will not start again.
+    /// Checks that all processes support shard commands, and records that in the metadata. An unreachable process is
+    /// skipped: if it is of an older release, it will not start again.
     async fn prepare(&self) -> Result<(), Failure> {
         if self.check_prepared().await.is_ok() {
             return Ok(());
         }
-        if let Some(peers) = self.peers.as_ref().filter(|_| !self.is_one_process()) {
+        if let Some(peers) = self.peers.as_ref().filter(|_| !self.is_single_process()) {
             let tree = operations::tree(&*self.metadata).await.map_err(failure)?;
             let positions = tree.positions.iter().flat_map(|it| [&*it.address, super::address_of(it)]);
             let others = tree.replicas.iter().flat_map(|it| &it.addresses).chain(peers.standbys.values().flatten());
@@ -145,7 +148,8 @@ impl Server {
     }
 
     async fn begin_move(&self, name: &str, target: &Target) -> Result<Option<Transfer>, Failure> {
-        let (record, metadata) = (self.catalog.lookup(name, None).await?, &*self.metadata);
+        let record = self.catalog.lookup(name, None).await?;
+        let metadata = &*self.metadata;
         let tree = operations::tree(metadata).await.map_err(failure)?;
         let placement = resolve(&tree, &record.name, target, Some(&record))?;
         if (placement.owner, &placement.shards) == (record.owner, &record.shards) {
@@ -155,9 +159,10 @@ impl Server {
         transfer.map(Some).map_err(failure)
     }
 
-    /// It gives up an interrupted restore of the same name.
+    /// Starts a restore, abandoning any interrupted restore of the same name.
     async fn begin_restore(self: &Rc<Self>, name: &str, target: &Target) -> Result<Transfer, Failure> {
-        let (name, metadata) = (color_name(name)?, &*self.metadata);
+        let name = color_name(name)?;
+        let metadata = &*self.metadata;
         let placement = resolve(&operations::tree(metadata).await.map_err(failure)?, &name, target, None)?;
         let before = operations::cluster(metadata).await.map_err(failure)?.map(|cluster| cluster.transfers());
         let transfer = operations::begin_transfer(metadata, &name, None, &placement).await.map_err(failure)?;
@@ -167,7 +172,8 @@ impl Server {
         Ok(transfer)
     }
 
-    /// The only server of a cluster does not follow its metadata, and would keep the records.
+    /// Deletes an abandoned color locally. A cluster's only server does not watch its metadata, and would keep the
+    /// records.
     async fn free_if_abandoned(self: &Rc<Self>, color: Color) -> Result<(), Failure> {
         let record = operations::color(&*self.metadata, color).await.map_err(failure)?;
         if let Some(tombstone) = record.filter(ColorRecord::is_tombstone) {
@@ -186,8 +192,8 @@ impl Server {
         }
         let served =
             async || Ok(Some(operations::position(metadata, position).await?.served_epoch()).filter(|it| *it > above));
-        let late = || Failure::NotReady(format!("sequencer '{name}' does not serve: see `flexlog status`"));
-        wait_for(served).await?.ok_or_else(late)
+        let not_serving = || Failure::NotReady(format!("sequencer '{name}' does not serve: see `flexlog status`"));
+        wait_for(served).await?.ok_or_else(not_serving)
     }
 
     async fn survey(&self) -> Result<Survey, OperationError> {
@@ -197,7 +203,7 @@ impl Server {
         Ok(Survey { transfers: cluster.transfers(), balance: cluster.balance(), shards, voters: cluster.voters() })
     }
 
-    /// `None` while it is under way.
+    /// The outcome of a transfer; `None` while it is in progress.
     async fn outcome(&self, transfer: &Transfer) -> Result<Option<Outcome>, OperationError> {
         let cluster = operations::cluster(&*self.metadata).await?;
         if cluster.is_some_and(|cluster| cluster.transfers().iter().any(|known| known.to == transfer.to)) {
@@ -210,7 +216,8 @@ impl Server {
     }
 }
 
-/// Where a color goes. It keeps what the target leaves out of its `present` place, as far as that fits.
+/// Resolves a target to a placement. Whatever the target leaves open is kept from the `present` placement, as far as
+/// that fits.
 fn resolve(
     tree: &Tree,
     name: &flexlog_tree_config::ColorName,
@@ -222,20 +229,22 @@ fn resolve(
     shards.dedup();
     let given = u32::try_from(shards.len()).ok().filter(|count| *count > 0);
     if given.zip(target.width).is_some_and(|(given, width)| given != width) {
-        return Err(Failure::Placement("its width is not the number of its shards: leave one of them out".to_owned()));
+        return Err(Failure::Placement(
+            "the width differs from the number of shards: give only one of them".to_owned(),
+        ));
     }
     let width = given.or(target.width).or(present.map(|record| record.width)).unwrap_or(1);
-    let drawn = place(tree, name, &api::Placement { owner: target.owner.clone(), width })?;
+    let default_placement = place(tree, name, &api::Placement { owner: target.owner.clone(), width })?;
     let is_below =
         |owner, shards: &[_]| shards.iter().all(|shard| tree.shards_below(owner).any(|it| it.shard == *shard));
     if shards.is_empty() {
-        let top = if target.owner.is_some() { drawn.owner } else { Position(0) };
+        let top = if target.owner.is_some() { default_placement.owner } else { Position(0) };
         match present.filter(|record| record.width == width && is_below(top, &record.shards)) {
             Some(record) if target.owner.is_none() => {
                 return Ok(Placement { owner: record.owner, shards: record.shards.clone() });
             }
             Some(record) => shards.clone_from(&record.shards),
-            None => return Ok(drawn),
+            None => return Ok(default_placement),
         }
     }
     if let Some(shard) = shards.iter().find(|shard| !is_below(Position(0), &[**shard])) {
@@ -246,5 +255,5 @@ fn resolve(
     let leaf = shards.first().and_then(|shard| tree.shard(*shard)).filter(|_| width == 1).map(|record| record.leaf);
     let kept = present.map(|record| record.owner).filter(|owner| is_below(*owner, &shards));
     let owner = if target.owner.is_some() { None } else { leaf.or(kept) };
-    Ok(Placement { owner: owner.unwrap_or(drawn.owner), shards })
+    Ok(Placement { owner: owner.unwrap_or(default_placement.owner), shards })
 }

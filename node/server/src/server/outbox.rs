@@ -1,6 +1,7 @@
-//! Answers on their way to one client: written at once, or by its connection's task where the client does not take them.
+//! The queue of answers to one client. They are written at once if possible, and otherwise by the connection's task.
 //!
-//! It promises that a client which does not read is not read from: its connection waits for [`Outbox::room`].
+//! It provides backpressure: a client that does not read is not read from, because its connection waits in
+//! [`Outbox::wait_for_space`].
 
 use std::cell::{Cell, RefCell};
 use std::convert::Infallible;
@@ -17,18 +18,18 @@ use tokio::sync::Notify;
 use crate::metrics::{Meter, Report};
 use crate::writer::Writer;
 
-/// How often a client hears from the node while nothing more is read from it.
+/// Interval between keep-alives while the server is not reading from a client.
 const KEEP_ALIVE_EVERY: Duration = Duration::from_secs(1);
 
-/// Answers on their way to one client.
+/// The answers queued for one client.
 #[derive(Default)]
 pub(super) struct Outbox {
     answers: RefCell<Vec<Answer>>,
-    /// Of those, and of those being written.
+    /// Bytes of the queued answers and of those being written.
     bytes: Cell<usize>,
     writing: Cell<usize>,
     pub(super) writer: Writer<Answer>,
-    /// There is room again where there was none.
+    /// Notified when the outbox stops being full.
     pub(super) emptied: Notify,
     meter: RefCell<Option<Meter>>,
 }
@@ -39,18 +40,18 @@ impl Outbox {
         self.meter.replace(Some(Meter::new(report)));
     }
 
-    /// A request is taken up, whose answer is to be timed.
-    pub(super) fn asked(&self, request: &DecodedRequest) {
-        self.meter.borrow_mut().iter_mut().for_each(|meter| meter.asked(request));
+    /// Counts a request, and possibly starts timing it.
+    pub(super) fn on_request(&self, request: &DecodedRequest) {
+        self.meter.borrow_mut().iter_mut().for_each(|meter| meter.on_request(request));
     }
 
-    /// Writes answers as far as the client takes them; the rest is for [`Outbox::write_backlog`].
+    /// Writes as many answers as the connection accepts, and leaves the rest to [`Outbox::write_backlog`].
     pub(super) fn send(&self, answers: impl IntoIterator<Item = Answer>) {
-        let count = |answer: &Answer| self.meter.borrow_mut().iter_mut().for_each(|meter| meter.answered(answer));
+        let count = |answer: &Answer| self.meter.borrow_mut().iter_mut().for_each(|meter| meter.on_answer(answer));
         self.forward(answers.into_iter().inspect(count));
     }
 
-    /// As [`Outbox::send`], for answers of another thread, which has counted them.
+    /// Like [`Outbox::send`], for answers that another thread has already counted.
     pub(super) fn forward(&self, answers: impl IntoIterator<Item = Answer>) {
         for answer in answers {
             self.bytes.set(self.bytes.get() + cost(&answer));
@@ -59,28 +60,28 @@ impl Outbox {
         self.writer.write_now(|batch| self.next(batch));
     }
 
-    /// Writes what is not written at once, until the connection fails.
+    /// Writes the answers that could not be written at once, until the connection fails.
     pub(super) async fn write_backlog(&self) -> NetError {
         self.writer.write(|batch| self.next(batch)).await
     }
 
-    /// Whether the client has to take some answers first.
+    /// Whether the client must read some answers before more requests are handled.
     pub(super) fn is_full(&self) -> bool {
         self.bytes.get() > FULL_BYTES
     }
 
-    /// Waits while it is full.
-    pub(super) async fn room(&self) {
+    /// Waits until the outbox is not full.
+    pub(super) async fn wait_for_space(&self) {
         while self.is_full() {
             self.emptied.notified().await;
         }
     }
 
-    /// Shows the client that the node is alive. To be run while a request delays those behind it, such as the client's ping.
+    /// Sends keep-alives to the client. Run it while one request delays later ones, such as the client's ping.
     pub(super) async fn keep_alive(&self) -> Infallible {
         loop {
             tokio::time::sleep(KEEP_ALIVE_EVERY).await;
-            // Answers that wait show it too.
+            // Queued answers already serve as a keep-alive.
             if self.bytes.get() == 0 {
                 // No request has this id.
                 self.send([Answer::Pong { id: 0, holder: false }]);
@@ -88,14 +89,14 @@ impl Outbox {
         }
     }
 
-    /// Takes the next batch; the last one is on its way.
+    /// Takes the next batch, after the previous one was written.
     fn next(&self, batch: &mut Vec<Answer>) {
         let was_full = self.is_full();
-        let left = self.bytes.get().saturating_sub(self.writing.get());
+        let remaining = self.bytes.get().saturating_sub(self.writing.get());
         mem::swap(batch, &mut *self.answers.borrow_mut());
-        // All that is left is in this batch.
-        self.bytes.set(left);
-        self.writing.set(left);
+        // All remaining bytes are in this batch.
+        self.bytes.set(remaining);
+        self.writing.set(remaining);
         if was_full && !self.is_full() {
             self.emptied.notify_waiters();
         }

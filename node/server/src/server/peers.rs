@@ -1,4 +1,4 @@
-//! The other processes of a cluster: the engine's messages go out over the links, and what arrives goes in.
+//! Connects the engine to the other processes: sends its messages over the links, and feeds it those that arrive.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -21,28 +21,28 @@ use crate::logging;
 use crate::metadata_host::MetadataHost;
 use crate::transport::Transport;
 
-/// Capacity that a peer's buffer of messages keeps between two runs of the engine.
+/// The capacity that a peer's message buffer keeps between runs of the engine.
 const KEEP_MESSAGES: usize = 4096;
 
-/// What a process has only in a cluster of several.
+/// The state of a server that has peers.
 pub(crate) struct Peers {
     pub(crate) links: Links,
     pub(crate) transport: Transport,
-    /// What this process has of the metadata, where that is embedded.
+    /// This process's part of the metadata store, if that is embedded.
     pub(crate) host: Option<Arc<dyn MetadataHost>>,
-    /// The metadata is followed from here on; the tree is no older.
+    /// The revision from which the metadata is watched. The initial tree is at least as new.
     pub(crate) revision: Revision,
-    /// This process's replica and its shard, if it is a replica's.
+    /// The replica and its shard, in a replica's process.
     pub(crate) replica: Option<(ReplicaId, ShardId)>,
     /// The addresses of each position's standbys, by the position's name.
     pub(crate) standbys: BTreeMap<String, Vec<String>>,
 }
 
-/// Messages that wait for the next one to their peer.
+/// Messages that wait to be piggybacked on the next one to their peer.
 #[derive(Default)]
 pub(super) struct Delayed {
     piggyback: RefCell<Piggyback>,
-    is_any: Notify,
+    has_pending: Notify,
 }
 
 impl Server {
@@ -53,20 +53,20 @@ impl Server {
         for (peer, messages) in engine.remote_messages() {
             messages.iter().for_each(|message| _ = piggyback.observe(now, message));
             let sent = if piggyback.may_wait(now, messages) {
-                self.delayed.is_any.notify_one();
+                self.delayed.has_pending.notify_one();
                 links.send_later(peer, messages)
             } else {
                 links.send(peer, messages)
             };
             match (sent, peer) {
                 (Ok(()), _) => {}
-                // A replaced replica stays in the view until the new one has copied everything, and in logs for longer.
+                // A replaced replica stays in the view until its successor has caught up, and in the logs for longer.
                 (Err(_), Peer::Replica(replica)) if self.catalog.tree().replica(replica).is_none() => {
-                    logging::info!(%replica, "the cluster does not have it any more, or not yet: nothing is sent there");
+                    logging::info!(%replica, "the replica is not in the cluster; dropping messages to it");
                     links.forget(peer);
                 }
                 (Err(error), _) => {
-                    logging::error!(%error, "messages were not sent: is the topology file of this process an old one?");
+                    logging::error!(%error, "cannot send messages; check that this process's topology file is current");
                 }
             }
             messages.clear();
@@ -74,11 +74,11 @@ impl Server {
         }
     }
 
-    /// Sends what no other message has taken along in time.
+    /// Flushes messages that were not piggybacked in time.
     async fn flush_delayed(self: Rc<Self>) {
         let Some(peers) = &self.peers else { return };
         loop {
-            self.delayed.is_any.notified().await;
+            self.delayed.has_pending.notified().await;
             tokio::time::sleep(Duration::from_micros(MAX_DELAY_MICROS)).await;
             peers.links.flush();
         }
@@ -94,7 +94,7 @@ impl Server {
         spawn_local(follow(Rc::clone(self)));
     }
 
-    /// Takes in changes of links; messages are taken in by the tasks that read them.
+    /// Handles state changes of links. Messages are handled by the tasks that read them.
     async fn watch_links(self: Rc<Self>) {
         let Some(peers) = &self.peers else { return };
         loop {
@@ -105,7 +105,8 @@ impl Server {
 
     fn take_link_events(self: &Rc<Self>) {
         let Some(peers) = &self.peers else { return };
-        let (now, mut readers_must_ask) = (self.driver.now(), false);
+        let now = self.driver.now();
+        let mut readers_must_ask = false;
         while let Some(event) = peers.links.next() {
             match event {
                 Event::Message(message) => {
@@ -113,14 +114,14 @@ impl Server {
                     self.engine.borrow_mut().remote(message);
                 }
                 Event::Restarted(peer) => {
-                    logging::info!(%peer, "it was restarted, or lost messages");
+                    logging::info!(%peer, "the peer restarted or lost messages");
                     if let Peer::Replica(replica) = peer {
                         self.end_drain(replica);
                     }
                     self.engine.borrow_mut().replaced(peer);
                 }
                 Event::Overflowed(peer) => {
-                    logging::warn!(%peer, "it does not take its messages: the link starts anew");
+                    logging::warn!(%peer, "the peer is not reading its messages; resetting the link");
                     self.engine.borrow_mut().replaced(peer);
                     if !matches!(peer, Peer::Replica(_)) {
                         self.drive_standby(standby::Input::Again);
@@ -128,7 +129,7 @@ impl Server {
                 }
                 Event::Up(peer) => {
                     logging::info!(%peer, "connected");
-                    // Of a process that was never reached no restart is reported.
+                    // No restart is reported for a process that was never connected.
                     if let Peer::Replica(replica) = peer {
                         self.end_drain(replica);
                     }

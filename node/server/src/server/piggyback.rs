@@ -1,31 +1,33 @@
-//! When acknowledgements and commits are piggybacked on the next message, which saves a third of an append's messages.
+//! Decides when acknowledgements and commits are piggybacked on the next message, which saves a third of an append's
+//! messages.
 //!
-//! Neither is on the way of an append's answer, but readers wait for them. So they are delayed only while appends follow each
-//! other closely and nothing else was said between leader and members of late. A reader that waits has the tail asked for,
-//! which the leader and every member hear. To the cores all this is the delay of a network: nothing that is safe depends on it.
+//! Neither is on the path to an append's answer, but readers wait for them. So they are delayed only while appends
+//! arrive in quick succession and the leader and members have recently exchanged nothing else. A waiting reader causes
+//! a tail query, which the leader and every member see. To the cores this is just network delay, so safety does not
+//! depend on it.
 
 use flexlog_protocol::peer::{NodeMessage, ToLeader, ToMember};
 use flexlog_protocol::{Body, Entry, Time};
 
-/// How long a message waits for another one at most, in microseconds.
+/// The longest that a message waits for another one, in microseconds.
 pub(super) const MAX_DELAY_MICROS: u64 = 5_000;
-/// Entries that are further apart are not worth waiting for.
+/// Entries further apart than this are not worth waiting for, in microseconds.
 const CLOSE_MICROS: u64 = 2_000;
-/// How long nothing is delayed after anything but plain appends.
+/// How long nothing is delayed after any message other than a plain append, in microseconds.
 const PROMPT_MICROS: u64 = 100_000;
 
-/// See the module.
+/// Tracks recent traffic to decide whether a message may be delayed.
 #[derive(Default)]
 pub(super) struct Piggyback {
     last_entries: Time,
-    /// The last entries came close behind those before.
+    /// The latest entries closely followed the previous ones.
     is_busy: bool,
     prompt_until: Time,
 }
 
 impl Piggyback {
-    /// Takes note of a message that this process sends or receives. Returns whether readers must ask now to keep their commits
-    /// prompt.
+    /// Observes a message that this process sends or receives. Returns whether readers must query the tail now to keep
+    /// their commits from being delayed.
     pub(super) fn observe(&mut self, now: Time, message: &NodeMessage) -> bool {
         let is_plain = match message {
             NodeMessage::ToLeader { message, .. } => {
@@ -51,13 +53,13 @@ impl Piggyback {
         false
     }
 
-    /// Whether these messages to one peer may wait for the next.
+    /// Whether these messages to one peer may wait for the next message.
     pub(super) fn may_wait(&self, now: Time, messages: &[NodeMessage]) -> bool {
         self.is_busy && self.prompt_until <= now && messages.iter().all(is_acknowledgement_or_commit)
     }
 }
 
-/// Whether no client waits for the commit of an entry, readers aside. Those of a wide color may be at another shard.
+/// Whether only local readers wait for an entry's commit. Readers of a wide color may be at another shard.
 fn is_plain(entry: &Entry) -> bool {
     matches!(&entry.body, Body::Assign(runs) if runs.iter().all(|run| !run.color.is_wide()))
 }
@@ -106,7 +108,7 @@ mod tests {
         entries(Some(Body::Assign(vec![Assign::one(token, color, SeqNum::MIN, 1)])))
     }
 
-    /// Two entries close together, the second at `now`. Gives whether readers are to ask.
+    /// Observes two entries in quick succession, the second at `now`. Returns whether readers must query the tail.
     fn busy(piggyback: &mut Piggyback, now: Time) -> bool {
         piggyback.observe(Time(now.0 - CLOSE_MICROS), &numbers(NARROW));
         piggyback.observe(now, &numbers(NARROW))
@@ -114,8 +116,10 @@ mod tests {
 
     #[test]
     fn only_acknowledgements_and_commits_wait_and_only_between_close_appends() {
-        let (mut piggyback, now) = (Piggyback::default(), Time(1_000_000));
-        let (acked, commit) = (to_leader(ToLeader::Acked(Lsn(1))), entries(None));
+        let mut piggyback = Piggyback::default();
+        let now = Time(1_000_000);
+        let acked = to_leader(ToLeader::Acked(Lsn(1)));
+        let commit = entries(None);
         let both = [acked.clone(), commit];
         (0..3).for_each(|_| assert!(!piggyback.observe(Time(10_000), &numbers(NARROW))));
         assert!(!piggyback.may_wait(Time(10_000), &both), "one entry for three members");
@@ -130,14 +134,15 @@ mod tests {
     }
 
     #[test]
-    fn nothing_waits_after_anything_else_and_readers_ask_before_that_ends() {
+    fn other_traffic_suspends_delays_and_readers_query_before_they_resume() {
         for other in [
             to_leader(ToLeader::TailAsk { ask: 0, color: NARROW }),
             to_member(ToMember::Confirm { round: 1 }),
             entries(Some(Body::Trim { color: NARROW, upto: SeqNum::MIN })),
             numbers(WIDE),
         ] {
-            let (mut piggyback, start) = (Piggyback::default(), Time(1_000_000));
+            let mut piggyback = Piggyback::default();
+            let start = Time(1_000_000);
             piggyback.observe(start, &other);
             let asks_and_waits = [1, 3, 4].map(|quarters| {
                 let now = start.after(quarters * PROMPT_MICROS / 4);

@@ -1,5 +1,6 @@
-//! Busy polling: after each message the server's thread looks for the next one for a while, before it sleeps. That spares the
-//! wake-up of an idle core, and costs processor time. It is off unless the environment asks for it.
+//! Busy polling: after each message the server's thread polls for the next one for a while before it sleeps. That
+//! avoids the wake-up latency of an idle core, at the cost of processor time. It is off unless the environment enables
+//! it.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -13,7 +14,7 @@ use crate::logging;
 
 const VARIABLE: &str = "FLEXLOG_BUSY_POLL_US";
 
-/// See the module.
+/// The duration of busy polling, and the end of the current period.
 pub(super) struct BusyPoll {
     micros: u64,
     until: Cell<Time>,
@@ -21,8 +22,8 @@ pub(super) struct BusyPoll {
 }
 
 impl BusyPoll {
-    /// As the environment has it; `None` for off.
-    pub(super) fn wanted() -> Option<Self> {
+    /// Reads the setting from the environment; `None` if it is off.
+    pub(super) fn from_env() -> Option<Self> {
         let given = std::env::var_os(VARIABLE)?;
         let Some(micros) = given.to_str().and_then(|given| given.parse::<u32>().ok()) else {
             logging::warn!("{VARIABLE} is {given:?}, so busy polling is off: set it to microseconds, such as 200");
@@ -31,7 +32,7 @@ impl BusyPoll {
         (micros > 0).then(|| Self { micros: micros.into(), until: Cell::default(), began: Notify::new() })
     }
 
-    /// The engine has had work.
+    /// Extends the polling period, because the engine just had work.
     pub(super) fn extend(&self, now: Time) {
         self.until.set(now.after(self.micros));
         self.began.notify_one();
@@ -45,7 +46,7 @@ impl Server {
             poll.began.notified().await;
             let rings = shm::Polling::begin();
             while self.driver.now() < poll.until.get() {
-                // Other processes on this core have their turn, and then the runtime looks at the sockets without waiting.
+                // Yield to other processes on this core, then let the runtime poll the sockets without blocking.
                 std::thread::yield_now();
                 rings.wake_readers();
                 tokio::task::yield_now().await;

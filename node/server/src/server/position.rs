@@ -1,12 +1,12 @@
-//! The shell of [`flexlog_engine::standby`]: has this process hold its position of the tree, or stand by for the holder.
+//! The I/O shell of [`flexlog_engine::standby`]: makes this process hold its position, or stand by for the holder.
 //!
-//! It reads and claims in the metadata, sends heartbeats to the holder, starts and stops the position's cores, and wakes
-//! the machine at its deadline. Heartbeats go over a connection of their own like a client's, and are answered by the thread
-//! that runs the holder's engine: one that is stopped or stuck does not answer.
+//! It reads and claims the position in the metadata, sends heartbeats to the holder, starts and stops the position's
+//! cores, and ticks the state machine at its deadline. Heartbeats use their own client connection and are answered by
+//! the thread that runs the holder's engine, so a paused or stuck holder does not answer.
 //!
-//! A holder that cannot lead its shard *steps down*. (At its start it ends instead, with the reason.) After a while it answers
-//! heartbeats as a non-holder, so that a standby takes over; if none does, it claims the position again. So the shard is led as
-//! soon as the cause is repaired.
+//! A holder that cannot lead its shard *steps down*. (During startup it exits with the reason instead.) After a while
+//! it answers heartbeats as a non-holder, so that a standby takes over; if none does, it claims the position again. The
+//! shard therefore gets a leader as soon as the cause is repaired.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -30,19 +30,19 @@ use crate::error::is_transient;
 use crate::links::Peer;
 use crate::logging;
 
-/// How long to wait before the metadata is asked again.
+/// Delay before a metadata operation is retried.
 const RETRY_AFTER: Duration = Duration::from_millis(200);
-/// Unanswered heartbeats in a row after which another connection is tried: half of those that a holder may miss.
+/// Consecutive unanswered heartbeats after which the connection is reopened: half of those that a holder may miss.
 const MAX_MISSED: u32 = 3;
-/// How long a holder that cannot lead keeps the position, and how long it then waits for a standby. Each try costs the members
-/// a write.
+/// How long a holder that cannot lead keeps the position, and how long it then waits for a standby. Each attempt costs
+/// the members a write.
 const STEP_DOWN_AFTER: Duration = Duration::from_secs(5);
 
-/// The position that a process may hold, and on what terms.
+/// The position that a process may hold, and its settings.
 pub(crate) struct Candidacy {
     pub(crate) position: Position,
     pub(crate) candidate: CandidateConfig,
-    /// In microseconds.
+    /// The members' timeout, in microseconds.
     pub(crate) replica_timeout: u64,
     pub(crate) linger_micros: u64,
 }
@@ -60,22 +60,22 @@ impl Candidacy {
     }
 }
 
-/// This process's part in its position.
+/// This process's state as the holder or a standby of its position.
 pub(super) struct PositionHolder {
     candidacy: Candidacy,
     standby: RefCell<Standby>,
-    /// The machine's deadline may have changed.
+    /// Notified when the state machine's deadline may have changed.
     rearm: Notify,
     heartbeats: RefCell<Option<Heartbeats>>,
-    /// That the metadata is away is in the log.
+    /// The current metadata failure has been logged.
     warned: Cell<bool>,
-    /// View changes that shards wait for, and that could not be written to the metadata.
+    /// The number of view changes that block a shard and could not be written to the metadata.
     pub(super) stuck_changes: Cell<u32>,
-    /// Replicas wait to be taken in until the metadata answers again.
+    /// Replicas cannot join until the metadata answers again.
     pub(super) awaits_metadata: Cell<bool>,
     leadership: Cell<Leadership>,
     stalls: Throttle,
-    /// Claims that succeeded, and those of them that took the position over from another process.
+    /// The number of successful claims, and of those that took over from another process.
     pub(super) claims: Cell<u64>,
     pub(super) failovers: Cell<u64>,
     /// The next claim takes over from another process.
@@ -86,8 +86,8 @@ pub(super) struct PositionHolder {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Leadership {
-    /// Its shards are led, or it does not hold the position.
-    Sound,
+    /// Its shards have leaders, or it does not hold the position.
+    Healthy,
     /// It cannot lead.
     Stalled,
     /// A standby may take over.
@@ -120,7 +120,7 @@ impl PositionHolder {
             warned: Cell::new(false),
             stuck_changes: Cell::new(0),
             awaits_metadata: Cell::new(false),
-            leadership: Cell::new(Leadership::Sound),
+            leadership: Cell::new(Leadership::Healthy),
             stalls: Throttle::default(),
             claims: Cell::new(0),
             failovers: Cell::new(0),
@@ -137,7 +137,8 @@ impl PositionHolder {
         self.standby.borrow().holds().is_some()
     }
 
-    /// Whether it answers heartbeats as the holder. Metadata that is out of reach from here may not be so for a standby.
+    /// Whether to answer heartbeats as the holder. Not while a view change is stuck, because a standby may be able to
+    /// reach the metadata.
     pub(super) fn asserts_hold(&self) -> bool {
         self.is_held() && self.stuck_changes.get() == 0 && self.leadership.get() != Leadership::SteppedDown
     }
@@ -148,7 +149,7 @@ impl PositionHolder {
 }
 
 impl Server {
-    /// Runs the standby machine, if this process has a position.
+    /// Runs the standby state machine, if this process has a position.
     pub(super) async fn run_standby(self: Rc<Self>) {
         let Some(holder) = &self.holder else { return };
         let record = self.retry(holder, || operations::position(&*self.metadata, holder.position())).await;
@@ -162,7 +163,7 @@ impl Server {
         }
     }
 
-    /// Gives the machine an input, and carries out its outputs.
+    /// Passes an input to the standby state machine, and executes its outputs.
     pub(super) fn drive_standby(self: &Rc<Self>, input: Input) {
         let Some(holder) = &self.holder else { return };
         let position = holder.position();
@@ -183,10 +184,10 @@ impl Server {
                     holder.is_successor.set(true);
                     holder.drained.take();
                     self.step(Engine::depose);
-                    self.steward.wake();
+                    self.rebalancer.wake();
                 }
                 Output::StandBy => {
-                    logging::info!(%position, "its holder answers: this process stands by for it");
+                    logging::info!(%position, "the position's holder answers: this process stands by for it");
                     holder.is_successor.set(true);
                     self.state.send_replace(State::Ready);
                 }
@@ -211,19 +212,20 @@ impl Server {
         self.drive_standby(answer.unwrap_or(Input::Away));
     }
 
-    /// Starts the cores after a claim, with the position's shards as no other process may change them any more.
+    /// Starts the cores after a claim. The shards are read afterwards, when no other process can change them.
     async fn lead(self: Rc<Self>, epoch: Epoch) {
         let Some(holder) = &self.holder else { return };
-        let (position, uuid) = (holder.position(), holder.candidacy.candidate.uuid);
+        let position = holder.position();
+        let uuid = holder.candidacy.candidate.uuid;
         let tree = self.retry(holder, || operations::tree(&*self.metadata)).await;
         let claimed = Claimed::by(&tree, position);
-        // Meanwhile it may have been claimed again, by this process or another.
+        // The position may have been claimed again meanwhile, by this process or another.
         if holder.standby.borrow().holds() != Some(epoch) {
             return;
         }
         let shards = claimed.shards.clone();
-        // The links may not have heard yet of what was just added.
-        if let Some(peers) = self.peers.as_ref().filter(|_| !self.is_one_process()) {
+        // The links may not know recently added peers yet.
+        if let Some(peers) = self.peers.as_ref().filter(|_| !self.is_single_process()) {
             let known = self.catalog.tree();
             let new = tree.positions.iter().filter(|record| known.position(record.position).is_none());
             new.for_each(|record| peers.links.locate(Peer::Position(record.position), address_of(record)));
@@ -237,7 +239,7 @@ impl Server {
         self.check_position();
     }
 
-    /// Reads the metadata until it answers.
+    /// Retries a read of the metadata until it succeeds.
     async fn retry<T, F>(&self, holder: &PositionHolder, read: impl Fn() -> F) -> T
     where
         F: Future<Output = Result<T, OperationError>>,
@@ -251,24 +253,24 @@ impl Server {
         }
     }
 
-    /// The metadata is asked again; but where that cannot help, a process that has not served yet does not start.
+    /// Logs a metadata failure. During startup, fails the start if a retry cannot help.
     fn metadata_failed(&self, holder: &PositionHolder, error: &OperationError) {
         if !holder.warned.replace(true) {
             let position = holder.position();
-            logging::warn!(%position, %error, "the position cannot be claimed, or is not known to be: trying again");
+            logging::warn!(%position, %error, "cannot claim the position or confirm the claim; retrying");
         }
-        // A store in this process that failed stays so until the process is started again.
-        let is_remote = !self.is_one_process() && !self.host().is_some_and(|host| host.is_single());
+        // A failed store in this process stays failed until the process restarts.
+        let is_remote = !self.is_single_process() && !self.host().is_some_and(|host| host.is_single());
         if self.is_starting() && !(is_transient(error) && is_remote) {
             self.state.send_replace(State::Failed(error.to_string()));
         }
     }
 
-    /// `why` the engine cannot lead its shards, or `None` if it can.
+    /// Starts stepping down if the engine cannot lead its shards. `why` is the reason, or `None` if it can.
     pub(super) fn check_stalled(self: &Rc<Self>, why: Option<String>) {
         let Some(holder) = &self.holder else { return };
-        let Some(why) = why else { return holder.leadership.set(Leadership::Sound) };
-        if holder.leadership.get() == Leadership::Sound {
+        let Some(why) = why else { return holder.leadership.set(Leadership::Healthy) };
+        if holder.leadership.get() == Leadership::Healthy {
             holder.leadership.set(Leadership::Stalled);
             if holder.stalls.admits(&why) {
                 logging::error!(why, "this process holds the position and cannot lead: it steps down, and tries again");
@@ -301,7 +303,7 @@ impl Server {
         heartbeats.due.notify_one();
     }
 
-    /// Sends a heartbeat whenever one is due, over one connection as long as that is good.
+    /// Sends each due heartbeat, reusing one connection for as long as it works.
     async fn send_heartbeats(self: Rc<Self>, epoch: Epoch, address: String, due: Rc<Notify>) {
         let (Some(holder), Some(peers)) = (&self.holder, &self.peers) else { return };
         let dial_timeout = Duration::from_micros(holder.candidacy.candidate.detect_micros);
@@ -309,11 +311,13 @@ impl Server {
         loop {
             due.notified().await;
             let dialed = timeout(dial_timeout, peers.transport.dial(&address, &hello, &self.access.key)).await;
-            // The next heartbeat tries again; nothing is logged, as a holder that stays away is replaced.
+            // The next heartbeat retries. Nothing is logged, because a holder that stays unreachable is replaced.
             let Ok(Ok(Connection { mut sender, mut receiver, .. })) = dialed else { continue };
-            // The one that was due goes over it.
+            // Send the heartbeat that was due over the new connection.
             due.notify_one();
-            let (mut id, mut missed, mut answers) = (0, 0, Vec::new());
+            let mut id = 0;
+            let mut missed = 0;
+            let mut answers = Vec::new();
             loop {
                 tokio::select! {
                     () = due.notified() => {
@@ -321,7 +325,8 @@ impl Server {
                             due.notify_one();
                             break;
                         }
-                        (id, missed) = (id + 1, missed + 1);
+                        id += 1;
+                        missed += 1;
                         if sender.send(&mut vec![Request::Ping { id }]).await.is_err() {
                             break;
                         }

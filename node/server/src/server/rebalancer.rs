@@ -1,5 +1,5 @@
-//! Runs [`flexlog_admin::steward`] while this process holds the root and there is work for it: on a thread of its own, as a client
-//! with the rights of a node.
+//! The rebalancer, which moves colors and spreads load. It runs [`flexlog_admin::steward`] while this process holds the
+//! root and there is work: on its own thread, as a client with a node's rights.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -20,26 +20,26 @@ use crate::logging;
 use crate::threads::Threads;
 use crate::transport::NodeDialer;
 
-/// How long to wait before the metadata is asked again.
+/// Delay before a metadata operation is retried.
 const RETRY_AFTER: Duration = Duration::from_millis(500);
 
-/// See the module.
+/// The signals that wake the rebalancer's task and thread.
 #[derive(Default)]
-pub(super) struct Steward {
-    /// There may be work, or the position may have changed hands.
+pub(super) struct Rebalancer {
+    /// Wakes the task: there may be work, or the root may have a new holder.
     wanted: Notify,
-    /// The same for the thread.
+    /// Wakes the thread, for the same reasons.
     changed: Arc<Notify>,
 }
 
-impl Steward {
+impl Rebalancer {
     pub(super) fn wake(&self) {
         self.wanted.notify_one();
         self.changed.notify_one();
     }
 
-    /// Wakes it if the cluster's record has work for it.
-    pub(super) fn consider(&self, cluster: &ClusterRecord) {
+    /// Wakes the rebalancer if the cluster's record has work for it.
+    pub(super) fn wake_if_needed(&self, cluster: &ClusterRecord) {
         if has_work(cluster) {
             self.wake();
         }
@@ -56,44 +56,45 @@ impl Server {
         self.holder.as_ref().is_some_and(|holder| holder.position() == Position(0) && holder.is_held())
     }
 
-    pub(super) async fn run_steward(self: Rc<Self>) {
-        while self.until_stopped(self.steward.wanted.notified()).await.is_some() {
-            if let Err(error) = self.work_as_steward().await {
-                logging::debug!(%error, "it is not known whether colors are to be moved");
+    pub(super) async fn run_rebalancer(self: Rc<Self>) {
+        while self.until_stopped(self.rebalancer.wanted.notified()).await.is_some() {
+            if let Err(error) = self.rebalance().await {
+                logging::debug!(%error, "cannot check for pending moves; retrying");
                 tokio::time::sleep(RETRY_AFTER).await;
-                self.steward.wake();
+                self.rebalancer.wake();
             }
         }
     }
 
-    async fn work_as_steward(self: &Rc<Self>) -> Result<(), StartError> {
+    async fn rebalance(self: &Rc<Self>) -> Result<(), StartError> {
         if !self.holds_root() || !operations::cluster(&*self.metadata).await?.as_ref().is_some_and(has_work) {
             return Ok(());
         }
         let (connector, listener) = in_process::listen(self.name.clone(), self.hello());
         spawn_local(Rc::clone(self).listen_in_process(listener, Credential::Node));
         let mut builder = Client::builder();
-        if let Some(peers) = self.peers.as_ref().filter(|_| !self.is_one_process()) {
+        if let Some(peers) = self.peers.as_ref().filter(|_| !self.is_single_process()) {
             builder = builder.dialer(NodeDialer::new(peers.transport.clone(), self.access.key.clone()));
         }
-        let (mut thread, changed) = (Threads::new(1), Arc::clone(&self.steward.changed));
-        thread.spawn("steward".to_owned(), async move |life| {
+        let mut thread = Threads::new(1);
+        let changed = Arc::clone(&self.rebalancer.changed);
+        thread.spawn("steward".to_owned(), async move |context| {
             let work = async {
                 let client = builder.clone().connect_with(connector).await;
                 let client = client.map_err(|error| StartError::Thread(error.to_string()))?;
                 flexlog_admin::steward::run(&Cluster::new(client, builder), &changed).await;
-                life.ready(());
+                context.ready(());
                 std::future::pending().await
             };
             tokio::select! {
                 failed = work => failed,
-                () = life.stopped() => Ok(()),
+                () = context.stopped() => Ok(()),
             }
         })?;
         let mut was_woken = false;
         let deposed = async {
             while self.holds_root() {
-                self.steward.wanted.notified().await;
+                self.rebalancer.wanted.notified().await;
                 was_woken = true;
             }
         };
@@ -101,9 +102,9 @@ impl Server {
             done = thread.next_ready() => done,
             _ = self.until_stopped(deposed) => Ok(()),
         };
-        // Work may have come just as the thread found none.
+        // Work may have arrived just as the thread found none.
         if was_woken {
-            self.steward.wake();
+            self.rebalancer.wake();
         }
         ended.and(thread.join().await)
     }

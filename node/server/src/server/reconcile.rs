@@ -1,4 +1,4 @@
-//! Keeps the cores of a position as the metadata wants them: its children, shards and replicas, and its epoch.
+//! Reconciles a position's cores with the metadata: its children, shards, replicas and epoch.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -13,22 +13,24 @@ use tokio::task::spawn_local;
 use super::Server;
 use crate::links::Peer;
 
-/// How long to wait before the metadata is asked again.
+/// Delay before a metadata operation is retried.
 const RETRY_AFTER: Duration = Duration::from_millis(100);
 
 impl Server {
-    /// Claims the position again if something below it was added or removed, or a later epoch is wanted. A new incarnation starts
-    /// from the metadata, so the cores know no other way to change.
+    /// Claims the position again if a child or shard was added or removed, or a later epoch is requested. A new
+    /// incarnation starts from the metadata, so the cores need no other way to reconfigure.
     pub(super) fn check_position(self: &Rc<Self>) {
-        let (tree, engine) = (self.catalog.tree(), self.engine.borrow());
+        let tree = self.catalog.tree();
+        let engine = self.engine.borrow();
         let Some((me, config)) = engine.holding() else { return };
         let Some(record) = tree.position(me.position) else { return };
         let shards = |all: &[ShardConfig]| all.iter().map(|led| (led.shard, led.min_view)).collect::<Vec<_>>();
         let is_same = tree.children(me.position).map(|child| child.position).eq(config.children.iter().copied())
             && shards(&ShardConfig::by(&tree, me.position)) == shards(&config.shards);
-        let (wanted, is_serving) = (record.wanted_epoch(), engine.position().is_some_and(|status| status.serving));
+        let wanted = record.wanted_epoch();
+        let is_serving = engine.position().is_some_and(|status| status.serving);
         let is_awaited = record.served_epoch() < wanted;
-        // A tree from before this incarnation's claim is older than what its cores were made from.
+        // A tree from before this incarnation's claim is older than the one that its cores were built from.
         let is_current = self.peers.is_none() || record.holder.as_ref().is_some_and(|holder| holder.epoch == me.epoch);
         drop((tree, engine));
         if is_current && (!is_same || me.epoch < wanted) {
@@ -44,7 +46,7 @@ impl Server {
         }
     }
 
-    /// Tells a shard's leader, if that is here, which replicas it may take in and must keep.
+    /// Tells a shard's leader, if it is in this server, which replicas it may add and must keep.
     pub(super) fn replicas_changed(self: &Rc<Self>, shard: ShardId) {
         let tree = self.catalog.tree();
         let leaf = tree.shard(shard).map(|record| record.leaf);
@@ -56,7 +58,7 @@ impl Server {
         }
     }
 
-    /// [`Server::run`] comes next.
+    /// Connects to a shard's replicas, and assigns those that are not drained to its leader. Call [`Server::run`] next.
     pub(super) fn set_replicas(&self, shard: ShardId, mut replicas: Vec<ReplicaId>) {
         let Some(holder) = &self.holder else { return };
         if let Some(peers) = self.peers.as_ref().filter(|_| holder.is_held()) {
@@ -66,7 +68,7 @@ impl Server {
         self.engine.borrow_mut().set_replicas(shard, replicas);
     }
 
-    /// Keeps a replica out of its shard's view until it restarts, or takes it in again.
+    /// Keeps a replica out of its shard's view until it restarts, or lets it rejoin.
     pub(super) fn drain(self: &Rc<Self>, replica: ReplicaId, is_drained: bool) -> Result<(), Failure> {
         let tree = self.catalog.tree();
         let shard = tree.replica(replica).and_then(|record| tree.shard(record.shard)).map(|it| (it.shard, it.leaf));
@@ -76,15 +78,15 @@ impl Server {
             return Err(Failure::Metadata(format!("'{}' does not lead replica {replica} now: try again", self.name)));
         };
         let mut drained = holder.drained.borrow_mut();
-        let is_news = if is_drained { drained.insert(replica) } else { drained.remove(&replica) };
+        let has_changed = if is_drained { drained.insert(replica) } else { drained.remove(&replica) };
         drop(drained);
-        if is_news {
+        if has_changed {
             self.replicas_changed(shard);
         }
         Ok(())
     }
 
-    /// A replica that was drained has restarted, or is reached anew. [`Server::run`] comes next.
+    /// Ends the drain of a replica that has restarted or reconnected. Call [`Server::run`] next.
     pub(super) fn end_drain(&self, replica: ReplicaId) {
         let was_drained = self.holder.as_ref().is_some_and(|holder| holder.drained.borrow_mut().remove(&replica));
         let tree = self.catalog.tree();

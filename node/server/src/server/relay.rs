@@ -134,7 +134,7 @@ impl<'a> Relays<'a> {
 async fn forward_answers(mut relay: Box<dyn Receiver<Answer>>, name: String, client: Rc<Client>) {
     let mut answers = Vec::new();
     while let Ok(true) = relay.recv(&mut answers).await {
-        client.outbox.room().await;
+        client.outbox.wait_for_space().await;
         client.outbox.forward(answers.drain(..));
     }
     client.outbox.send([Answer::Closing { reason: format!("{name} has ended") }]);

@@ -65,12 +65,12 @@ impl Server {
     pub(super) async fn handle(self: &Rc<Self>, client: &Rc<Client>, requests: &mut Vec<DecodedRequest>) {
         let outbox = &client.outbox;
         for request in requests.drain(..) {
-            outbox.asked(&request);
+            outbox.on_request(&request);
             let is_ping = matches!(request, DecodedRequest::Ping { .. });
             client.only_pings.set(Some(is_ping && client.only_pings.get() != Some(false)));
             if outbox.is_full() {
                 self.run();
-                outbox.room().await;
+                outbox.wait_for_space().await;
             }
             match request {
                 DecodedRequest::Append(request) if request.appends.iter().all(|append| self.knows(append.color())) => {
@@ -194,7 +194,7 @@ impl Server {
         })
     }
 
-    /// Answers a request from this process's memory, or passes it to the engine.
+    /// Answers a request from this server's memory, or passes it to the engine.
     fn dispatch(&self, client: &Client, mut request: DecodedRequest) {
         if self.access.is_on() {
             let Some(checked) = self.check_session(client, request) else { return };
@@ -213,7 +213,7 @@ impl Server {
                     Answer::Failed { id, why }
                 } else {
                     let trimmed = engine.trim_point(color);
-                    Answer::Aux { id, value: self.auxiliary.borrow_mut().ask(color, number, set, trimmed) }
+                    Answer::Aux { id, value: self.auxiliary.borrow_mut().get_or_set(color, number, set, trimmed) }
                 }
             }
             DecodedRequest::Aux { id, color, request: AuxRequest::SpentTags } if engine.has_members() => {

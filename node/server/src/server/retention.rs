@@ -1,4 +1,4 @@
-//! The task that enforces retentions, and changes of them.
+//! The task that enforces retention, and changes of a color's retention.
 
 use std::cell::{RefCell, RefMut};
 use std::rc::Rc;
@@ -18,17 +18,17 @@ use crate::engine::Engine;
 use crate::logging;
 use crate::retention::enforcer::{Enforcer, PendingWrite};
 
-/// How often colors are checked against their retention, and how often the file is written at most.
+/// Interval between retention checks, and the minimum interval between writes of the retention file.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 const WRITE_EVERY: Duration = Duration::from_secs(10);
-/// How often the next trims of deleted colors are asked for, while any is left.
+/// Interval between batches of trims for deleted colors, while any remain.
 const REAP_EVERY: Duration = Duration::from_millis(50);
 
 /// The enforcer, and the task that drives it.
 pub(super) struct RetentionTask {
     enforcer: RefCell<Enforcer>,
     bounds_changed: Notify,
-    /// Retentions change one after the other, so that the last decision is the one that is enforced.
+    /// Serializes retention changes, so that the last one committed is the one enforced.
     changing: Mutex<()>,
     task: RefCell<Option<JoinHandle<()>>>,
 }
@@ -39,7 +39,7 @@ impl RetentionTask {
         Self { enforcer, bounds_changed: Notify::new(), changing: Mutex::new(()), task: RefCell::default() }
     }
 
-    /// Not to be held while the engine runs or a task waits.
+    /// The borrow must not be held while the engine runs, or across an await.
     pub(super) fn enforcer(&self) -> RefMut<'_, Enforcer> {
         self.enforcer.borrow_mut()
     }
@@ -53,12 +53,12 @@ impl RetentionTask {
     }
 }
 
-/// The shard of a replica, if that is the first member of its view: the one that trims for all.
+/// The replica's shard, if the replica is the first member of its view and therefore enforces retention for all.
 pub(crate) fn trimmed_by(tree: &Tree, (replica, shard): (ReplicaId, ShardId)) -> Option<ShardId> {
     (tree.shard(shard)?.view.members.first() == Some(&replica)).then_some(shard)
 }
 
-/// The colors of a shard that have a retention; none without a shard.
+/// The retention limits of a shard's colors; empty without a shard.
 pub(crate) async fn bounds_of(
     metadata: &dyn Metadata,
     shard: Option<ShardId>,
@@ -73,22 +73,24 @@ impl Server {
         self.retention.task.replace(Some(spawn_local(Rc::clone(self).enforce_retentions(sample_every))));
     }
 
-    /// Waits for the task of a server that stops, and writes the file a last time.
+    /// At shutdown, waits for the task and writes the file one last time.
     pub(super) async fn stop_retention(&self) {
         let task = self.retention.task.take();
         if let Some(task) = task
             && let Err(error) = task.await
         {
-            logging::error!(%error, "the task that enforces retentions ended");
+            logging::error!(%error, "the retention task failed");
         }
         let last = self.retention.enforcer().take_last(&mut self.engine.borrow_mut());
         self.retention.write(last).await;
     }
 
-    /// Trims colors and samples their progress until the server stops.
+    /// Trims colors and samples their tails until the server stops.
     async fn enforce_retentions(self: Rc<Self>, sample_every: Duration) {
         let Some(Ok(())) = self.until_stopped(self.serves()).await else { return };
-        let (mut checks, mut samples, mut written) = (ticks(CHECK_EVERY), ticks(sample_every), Instant::now());
+        let mut checks = ticks(CHECK_EVERY);
+        let mut samples = ticks(sample_every);
+        let mut written = Instant::now();
         let mut reaps = ticks(REAP_EVERY);
         loop {
             let is_idle = self.retention.enforcer().is_idle();
@@ -116,25 +118,25 @@ impl Server {
         result
     }
 
-    /// Changes what is enforced, and wakes the task.
+    /// Changes the enforced limits, and wakes the task.
     pub(super) fn change_bounds(self: &Rc<Self>, change: impl FnOnce(&mut Enforcer, &mut Engine)) {
         self.enforce(change);
         self.retention.bounds_changed.notify_one();
     }
 
-    /// Changes a color's retention in the metadata. Where the outcome is in doubt, the old one is enforced until the change
-    /// is made again.
+    /// Changes a color's retention in the metadata. If the outcome is in doubt, the old one is enforced until the
+    /// change is repeated.
     pub(super) async fn set_retention(
         self: &Rc<Self>,
         color: Color,
         change: RetentionChange,
     ) -> Result<ColorRecord, Failure> {
         let server = Rc::clone(self);
-        // A task of its own: the client may leave meanwhile, and the decision must be enforced all the same.
+        // In its own task, because the change must be enforced even if the client disconnects meanwhile.
         let decided = spawn_local(async move {
-            let _turn = server.retention.changing.lock().await;
+            let _guard = server.retention.changing.lock().await;
             let record = operations::set_retention(&*server.metadata, color, change).await?;
-            // Where there are several servers, the enforcing one follows the metadata.
+            // With several servers, the enforcing one learns of the change from its metadata watch.
             if server.peers.is_none() {
                 server.change_bounds(|enforcer, engine| enforcer.set(engine, color, record.retention));
             }

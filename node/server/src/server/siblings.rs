@@ -1,9 +1,9 @@
-//! The other shards of a cluster of one process, each with a server on a thread of its own.
+//! The other shards of a single-process cluster, each with a server on its own thread.
 //!
-//! The first shard's thread accepts all connections. One whose first request binds it to another shard ([`Request::bind`]) is
-//! handed to that shard's thread, socket and all, so that no other thread has a part in its appends. On any other connection
-//! the requests for other shards are relayed (`relay.rs`). Threads share nothing but the metadata; whatever else one wants of
-//! another arrives in that one's queue.
+//! The first shard's thread accepts all connections. If a connection's first request binds it to another shard
+//! ([`Request::bind`]), its socket moves to that shard's thread, so that no other thread is involved in its appends. On
+//! any other connection, requests for other shards are relayed (`relay.rs`). The threads share only the metadata;
+//! everything else passes through each thread's queue.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -30,43 +30,45 @@ use crate::pipe;
 use crate::stores::Stores;
 use crate::transport::Transport;
 
-/// Arrivals that may wait for a thread; more wait for a place.
+/// The capacity of a thread's queue; further senders wait.
 const BACKLOG: usize = 64;
-/// How long a connection may be silent before it stays where it was accepted. A client binds it at once, or not at all.
+/// How long to wait for a connection's first request before it stays on the accepting thread. A client binds at once or
+/// not at all.
 const BIND_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a status waits for the other threads.
+/// Timeout for collecting the other threads' statuses.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What one thread gives another.
-enum Arrival {
+/// An item that one thread hands to another.
+enum Handoff {
     /// A client's socket.
     Socket(Box<Accepted>, Origin),
-    /// A client within the process, or a relay, and what was received from it already.
+    /// An in-process client or a relay, with the requests already received from it.
     Client(NodeConnection, Vec<Request>, Origin),
     Link(LinkConnection),
     Status(oneshot::Sender<Status>),
 }
 
-/// One shard's way to the others, and theirs to it.
+/// One shard's queue, and senders to the queues of all shards.
 pub(crate) struct Siblings {
     own: ShardId,
     hello: Hello,
-    queues: BTreeMap<ShardId, mpsc::Sender<Arrival>>,
-    /// Until the server starts.
-    arrivals: Cell<Option<mpsc::Receiver<Arrival>>>,
+    queues: BTreeMap<ShardId, mpsc::Sender<Handoff>>,
+    /// Taken when the server starts.
+    handoffs: Cell<Option<mpsc::Receiver<Handoff>>>,
 }
 
 impl Siblings {
-    /// Those of each shard of the tree, in its order.
+    /// One instance for each shard of the tree, in the tree's order.
     pub(crate) fn of(cluster: ClusterId, tree: &Tree) -> Vec<Self> {
-        let (mut queues, mut ends) = (BTreeMap::new(), Vec::new());
+        let mut queues = BTreeMap::new();
+        let mut ends = Vec::new();
         for record in &tree.shards {
-            let (queue, arrivals) = mpsc::channel(BACKLOG);
+            let (queue, handoffs) = mpsc::channel(BACKLOG);
             queues.insert(record.shard, queue);
-            ends.push((record.shard, Cell::new(Some(arrivals))));
+            ends.push((record.shard, Cell::new(Some(handoffs))));
         }
         let hello = hello(cluster, Role::Node);
-        let siblings = |(own, arrivals)| Self { own, hello: hello.clone(), queues: queues.clone(), arrivals };
+        let siblings = |(own, handoffs)| Self { own, hello: hello.clone(), queues: queues.clone(), handoffs };
         ends.into_iter().map(siblings).collect()
     }
 
@@ -80,10 +82,11 @@ impl Siblings {
         shard != self.own && self.queues.contains_key(&shard)
     }
 
-    /// The positions of the other threads as peers of `here`, each at an address that is its name. `tree` is no older than
-    /// `revision`.
+    /// The other threads' positions as peers of `here`, each with its name as its address. `tree` must be at least as
+    /// new as `revision`.
     pub(crate) fn peers(&self, here: Position, tree: &Tree, revision: Revision, stores: &Stores) -> Peers {
-        let (mut addresses, mut queues) = (Vec::new(), BTreeMap::new());
+        let mut addresses = Vec::new();
+        let mut queues = BTreeMap::new();
         for (shard, queue) in &self.queues {
             let Some(leaf) = tree.shard(*shard).and_then(|record| tree.position(record.leaf)) else { continue };
             addresses.push((Peer::Position(leaf.position), leaf.name.clone()));
@@ -91,47 +94,50 @@ impl Siblings {
         }
         let hello = self.hello.clone();
         let dial: Dial = Box::new(move |address| {
-            let (queue, (near, far)) = (queues.get(&address).cloned(), pipe::pair(&address, &hello));
+            let queue = queues.get(&address).cloned();
+            let (near, far) = pipe::pair(&address, &hello);
             Box::pin(async move {
                 match queue {
-                    Some(queue) if queue.send(Arrival::Link(far)).await.is_ok() => Ok(near),
+                    Some(queue) if queue.send(Handoff::Link(far)).await.is_ok() => Ok(near),
                     _ => Err(ConnectError::Unreachable { address, source: io::Error::other("its thread has ended") }),
                 }
             })
         });
         let links = Links::new(Uuid::new_v4(), [Peer::Position(here)], addresses, dial);
-        // A replica whose store did not open is nowhere else either.
+        // A replica whose store did not open exists nowhere else, so never dial it.
         stores.damaged.iter().for_each(|damaged| links.forget(Peer::Replica(damaged.replica)));
         let standbys = BTreeMap::new();
         Peers { links, transport: Transport::Tcp, host: None, revision, replica: None, standbys }
     }
 
-    /// A connection to another shard's server, as its client.
+    /// Opens a client connection to another shard's server.
     pub(super) async fn connect(&self, shard: ShardId, origin: Origin) -> Result<ClientConnection, NetError> {
         let name = format!("the thread of shard {shard}");
         let (near, far) = pipe::pair(&name, &self.hello);
-        let is_there = self.give(shard, Arrival::Client(far, vec![Request::bind(shard)], origin)).await;
-        if is_there { Ok(near) } else { Err(NetError::Closed { peer: name }) }
+        let is_running = self.hand_over(shard, Handoff::Client(far, vec![Request::bind(shard)], origin)).await;
+        if is_running { Ok(near) } else { Err(NetError::Closed { peer: name }) }
     }
 
-    /// `false` if that thread has ended, as the process is about to.
-    async fn give(&self, shard: ShardId, arrival: Arrival) -> bool {
+    /// Hands an item to a shard's thread. Returns `false` if that thread has ended, which means that the process is
+    /// stopping.
+    async fn hand_over(&self, shard: ShardId, handoff: Handoff) -> bool {
         let Some(queue) = self.queues.get(&shard) else { return false };
-        queue.send(arrival).await.is_ok()
+        queue.send(handoff).await.is_ok()
     }
 
-    /// The status of the whole process, given that of this thread.
+    /// The status of the whole process, given this thread's own.
     pub(super) async fn status(&self, own: Status) -> Status {
         let deadline = Instant::now() + STATUS_TIMEOUT;
-        let mut asked = Vec::new();
+        let mut pending = Vec::new();
         for shard in self.queues.keys().copied().filter(|shard| self.has(*shard)) {
             let (answer, answered) = oneshot::channel();
-            // A question that is not taken is dropped, and so not answered.
-            let _ = timeout_at(deadline, self.give(shard, Arrival::Status(answer))).await;
-            asked.push((shard, answered));
+            // A request that times out is dropped, and shows up below as unanswered.
+            let _ = timeout_at(deadline, self.hand_over(shard, Handoff::Status(answer))).await;
+            pending.push((shard, answered));
         }
-        let (mut all, mut warnings) = (BTreeMap::from([(self.own, own)]), Vec::new());
-        for (shard, answered) in asked {
+        let mut all = BTreeMap::from([(self.own, own)]);
+        let mut warnings = Vec::new();
+        for (shard, answered) in pending {
             match timeout_at(deadline, answered).await {
                 Ok(Ok(status)) => _ = all.insert(shard, status),
                 _ => warnings.push(format!(
@@ -145,8 +151,9 @@ impl Siblings {
     }
 }
 
-/// The statuses of the threads as that of one process with one position, the root, which is what clients of every release expect
-/// of a cluster without addresses. Every client has a connection to the first thread, so only those are counted.
+/// Merges the threads' statuses into that of one process with one position, the root, which is what clients of every
+/// release expect of a cluster without addresses. Every client has a connection to the first thread, so only those
+/// connections are counted.
 fn merged(mut all: impl Iterator<Item = Status>) -> Status {
     let mut whole = all.next().unwrap_or_default();
     for part in all {
@@ -169,45 +176,49 @@ fn merged(mut all: impl Iterator<Item = Status>) -> Status {
 
 impl Server {
     pub(super) fn start_siblings(self: &Rc<Self>) {
-        if let Some(arrivals) = self.siblings.as_ref().and_then(|siblings| siblings.arrivals.take()) {
-            spawn_local(Rc::clone(self).take_arrivals(arrivals));
+        if let Some(handoffs) = self.siblings.as_ref().and_then(|siblings| siblings.handoffs.take()) {
+            spawn_local(Rc::clone(self).accept_handoffs(handoffs));
         }
     }
 
-    async fn take_arrivals(self: Rc<Self>, mut arrivals: mpsc::Receiver<Arrival>) {
-        while let Some(Some(arrival)) = self.until_stopped(arrivals.recv()).await {
-            spawn_local(Rc::clone(&self).take_arrival(arrival));
+    async fn accept_handoffs(self: Rc<Self>, mut handoffs: mpsc::Receiver<Handoff>) {
+        while let Some(Some(handoff)) = self.until_stopped(handoffs.recv()).await {
+            spawn_local(Rc::clone(&self).accept_handoff(handoff));
         }
     }
 
-    async fn take_arrival(self: Rc<Self>, arrival: Arrival) {
-        match arrival {
-            Arrival::Socket(accepted, origin) => match accepted.register_here() {
+    async fn accept_handoff(self: Rc<Self>, handoff: Handoff) {
+        match handoff {
+            Handoff::Socket(accepted, origin) => match accepted.register_here() {
                 Ok(accepted) => self.serve(accepted.into_connection(), Vec::new(), origin).await,
-                Err(error) => logging::warn!(%error, "a connection could not be moved to its shard's thread"),
+                Err(error) => logging::warn!(%error, "cannot move a connection to its shard's thread"),
             },
-            Arrival::Client(connection, requests, origin) => self.serve(connection, requests, origin).await,
-            Arrival::Link(connection) => {
+            Handoff::Client(connection, requests, origin) => self.serve(connection, requests, origin).await,
+            Handoff::Link(connection) => {
                 if let Some(peers) = &self.peers {
                     peers.links.incoming(connection);
                 }
             }
-            // The thread that asked may have given up.
-            Arrival::Status(answer) => _ = answer.send(self.own_status().await),
+            // The requesting thread may have timed out.
+            Handoff::Status(answer) => _ = answer.send(self.own_status().await),
         }
     }
 
-    /// Serves a client on the thread that its first request asks for.
-    pub(super) async fn place(self: Rc<Self>, mut accepted: Accepted, origin: Origin) {
+    /// Serves a client on the thread that its first request selects.
+    pub(super) async fn route_client(self: Rc<Self>, mut accepted: Accepted, origin: Origin) {
         if let Some((siblings, shard)) = self.bound_elsewhere(accepted.peek()).await {
-            siblings.give(shard, Arrival::Socket(Box::new(accepted), origin)).await;
+            siblings.hand_over(shard, Handoff::Socket(Box::new(accepted), origin)).await;
         } else {
             self.serve(accepted.into_connection(), Vec::new(), origin).await;
         }
     }
 
-    /// As [`Server::place`], for a client within the process.
-    pub(super) async fn place_in_process(self: Rc<Self>, mut connection: NodeConnection, credential: Credential) {
+    /// Like [`Server::route_client`], for an in-process client.
+    pub(super) async fn route_in_process_client(
+        self: Rc<Self>,
+        mut connection: NodeConnection,
+        credential: Credential,
+    ) {
         let origin = Origin::new(&self.access.policy(), credential, "this process");
         let mut requests = Vec::new();
         let first = async {
@@ -215,13 +226,14 @@ impl Server {
             requests.first().cloned()
         };
         if let Some((siblings, shard)) = self.bound_elsewhere(first).await {
-            siblings.give(shard, Arrival::Client(connection, requests, origin)).await;
+            siblings.hand_over(shard, Handoff::Client(connection, requests, origin)).await;
         } else {
             self.serve(connection, requests, origin).await;
         }
     }
 
-    /// The other shard that a connection's `first` request binds it to. With one shard nothing waits for that.
+    /// The other shard that a connection's `first` request binds it to. With a single shard, the request is not
+    /// awaited.
     async fn bound_elsewhere(&self, first: impl Future<Output = Option<Request>>) -> Option<(&Siblings, ShardId)> {
         let siblings = self.siblings.as_ref()?;
         let shard = timeout(BIND_TIMEOUT, first).await.ok()??.bound_shard()?;

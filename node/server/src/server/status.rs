@@ -1,4 +1,4 @@
-//! The status of the process, and the tree as it knows it.
+//! The status of the process, including its view of the tree.
 
 use std::time::Duration;
 
@@ -12,21 +12,22 @@ use super::Server;
 use super::position::PositionHolder;
 use crate::engine::Engine;
 
-/// How long a status waits for the metadata: it must come while that is away, too.
+/// Timeout for reading the metadata. The status must be available even while the metadata is unreachable.
 const METADATA_TIMEOUT: Duration = Duration::from_secs(1);
 
-fn in_words(Transfer { name, from, failure, .. }: &Transfer) -> String {
+fn transfer_warning(Transfer { name, from, failure, .. }: &Transfer) -> String {
     match (from, failure) {
         (None, _) => format!(
-            "color '{name}' is being restored. If that was interrupted, restore it again or run `flexlog color move --cancel`"
+            "color '{name}' is being restored. If that was interrupted, restore it again or run `flexlog color move \
+             --cancel`"
         ),
         (Some(_), None) => format!("color '{name}' is being moved"),
-        (Some(_), Some(why)) => format!("the move of color '{name}' is being given up, which needs its shards: {why}"),
+        (Some(_), Some(why)) => format!("the move of color '{name}' is being abandoned, which needs its shards: {why}"),
     }
 }
 
 impl Server {
-    /// That of the whole process.
+    /// The status of the whole process.
     pub(super) async fn status(&self) -> Status {
         let own = self.own_status().await;
         match &self.siblings {
@@ -36,20 +37,21 @@ impl Server {
     }
 
     pub(super) async fn own_status(&self) -> Status {
-        let asked = async {
+        let read_metadata = async {
             let cluster = operations::cluster(&*self.metadata).await?;
             Ok::<_, OperationError>((cluster, operations::tree(&*self.metadata).await?))
         };
-        let answer = match timeout(METADATA_TIMEOUT, asked).await {
+        let answer = match timeout(METADATA_TIMEOUT, read_metadata).await {
             Ok(answer) => answer.map_err(|error| error.to_string()),
             Err(_) => Err(format!("the metadata did not answer within {} s", METADATA_TIMEOUT.as_secs())),
         };
-        // Where the metadata does not answer, the rest is worth knowing all the same.
+        // The rest of the status is useful even if the metadata does not answer.
         let (cluster, tree) = match answer {
             Ok((cluster, tree)) => (cluster, self.tree_info(&tree, None)),
             Err(why) => (None, self.tree_info(&self.catalog.tree(), Some(why))),
         };
-        let (engine, transfers) = (self.engine.borrow(), cluster.as_ref().map(|it| it.transfers()).unwrap_or_default());
+        let engine = self.engine.borrow();
+        let transfers = cluster.as_ref().map(|it| it.transfers()).unwrap_or_default();
         let unnamed = self.catalog.deleted() + transfers.len() as u64;
         Status {
             process: self.name.clone(),
@@ -66,8 +68,8 @@ impl Server {
             shards: engine.shards(),
             warnings: (self.peers.iter().flat_map(|peers| peers.transport.warnings()))
                 .chain(self.host().into_iter().flat_map(|host| host.warnings()))
-                .chain(self.foresights())
-                .chain(transfers.iter().filter(|_| self.holds_root()).map(in_words))
+                .chain(self.advisories())
+                .chain(transfers.iter().filter(|_| self.holds_root()).map(transfer_warning))
                 .chain(engine.archive_warnings())
                 .collect(),
         }
@@ -79,7 +81,7 @@ impl Server {
         Some(PositionStatus { name, standby: self.holder.as_ref().is_some_and(PositionHolder::stands_by), ..status })
     }
 
-    /// What the devices of the replicas are and promise. One that did not open has none.
+    /// Describes each replica's device and its durability guarantee. Omits replicas whose stores did not open.
     pub(crate) fn devices(&self) -> Vec<String> {
         let replicas = self.engine.borrow().shards().into_iter().flat_map(|shard| shard.replicas);
         replicas.map(|replica| replica.device).filter(|device| !device.is_empty()).collect()

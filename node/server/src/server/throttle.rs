@@ -1,19 +1,19 @@
-//! Keeps a repeating warning from filling the log.
+//! Rate limiting for repeated log messages.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-/// How long the same text is not logged again, and how many texts are told apart.
+/// How long a message is suppressed after it was logged, and the most distinct messages tracked.
 const REPEAT_AFTER: Duration = Duration::from_secs(60);
 const MAX_TEXTS: usize = 64;
 
-/// The texts that were logged in the last minute.
+/// The messages logged in the last minute.
 #[derive(Default)]
 pub(super) struct Throttle(RefCell<BTreeMap<String, Instant>>);
 
 impl Throttle {
-    /// Whether `text` is to be logged now. Digits do not count: a peer's port differs each time.
+    /// Whether `text` should be logged now. Digits are ignored, because a peer's port differs each time.
     pub(super) fn admits(&self, text: &str) -> bool {
         let key: String = text.chars().filter(|char| !char.is_ascii_digit()).collect();
         let mut logged = self.0.borrow_mut();

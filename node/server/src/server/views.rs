@@ -1,4 +1,4 @@
-//! View changes: what the leader of a shard asks for, written to the metadata.
+//! Writes the view changes that a shard's leader requests to the metadata.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -14,9 +14,9 @@ use super::{Server, revision};
 use crate::engine::Engine;
 use crate::logging;
 
-/// How long to wait before a change of a shard's view is tried, or asked for, again.
+/// Delay before a view change or a probe of the metadata is retried.
 const RETRY_AFTER: Duration = Duration::from_millis(100);
-/// How long the metadata may take to show that it is there before a replica is taken in.
+/// Timeout for the probe of the metadata before a replica joins.
 const JOIN_TIMEOUT: Duration = Duration::from_millis(500);
 
 impl Server {
@@ -24,15 +24,16 @@ impl Server {
         matches!(timeout(JOIN_TIMEOUT, revision(&*self.metadata)).await, Ok(Ok(_)))
     }
 
-    /// Changes a shard's view in metadata; tries until it is known what became of it.
+    /// Changes a shard's view in the metadata, retrying until the outcome is known.
     pub(super) async fn change_view(self: Rc<Self>, by: Incarnation, shard: ShardId, from: View, to: View) {
         let Some(holder) = &self.holder else { return };
         let adds_only = from.members.iter().all(|member| to.members.contains(member));
-        // The shard stands still from when a learner has caught up until this is decided.
+        // Probe first, because the shard is blocked from when a learner has caught up until this is decided.
         if adds_only && !self.metadata_answers().await {
-            logging::info!(%shard, "the metadata does not answer: a replica is taken in later");
+            logging::info!(%shard, "the metadata does not answer; a replica will join later");
             self.step(|engine| engine.view_decided(by, shard, ViewOutcome::Away));
-            // The learner's pause grows with each attempt, though none was its fault: the pause ends with the outage.
+            // The learner's backoff grows with each attempt, though none was its fault, so end the backoff when the
+            // outage ends.
             if !holder.awaits_metadata.replace(true) {
                 while !self.metadata_answers().await {
                     tokio::time::sleep(RETRY_AFTER).await;
@@ -43,20 +44,23 @@ impl Server {
             return;
         }
         let is_in_doubt = |error: &OperationError| matches!(error, OperationError::Commit(CommitError::Unknown { .. }));
-        let (stuck, mut is_stuck) = (&holder.stuck_changes, false);
+        let stuck = &holder.stuck_changes;
+        let mut is_stuck = false;
         let outcome = loop {
             match operations::change_view(&*self.metadata, by, shard, &from, &to).await {
                 Ok(ViewChange::Applied) => break ViewOutcome::Applied,
                 Ok(ViewChange::Refused) => break ViewOutcome::Refused,
                 Ok(ViewChange::Deposed) => break ViewOutcome::Deposed,
                 Err(error) if adds_only && !is_stuck && !is_in_doubt(&error) => {
-                    logging::warn!(%shard, %error, "a replica cannot be taken in now: it is later");
+                    logging::warn!(%shard, %error, "cannot add a replica to the view now; will retry");
                     break ViewOutcome::Away;
                 }
                 Err(error) if !is_stuck => {
                     is_stuck = true;
                     stuck.set(stuck.get() + 1);
-                    logging::warn!(%shard, %error, "the view cannot be changed now: trying until it is known");
+                    logging::warn!(
+                        %shard, %error, "the view cannot be changed now; retrying until the outcome is known"
+                    );
                 }
                 Err(_) => {}
             }
@@ -67,7 +71,7 @@ impl Server {
             self.monitor.view_changed(shard);
         }
         let known = self.catalog.tree().shard(shard).cloned();
-        // The only server of a cluster does not follow its metadata: what it changes itself is all.
+        // A cluster's only server does not watch its metadata, because it makes all changes itself.
         if let Some(known) = known.filter(|_| outcome == ViewOutcome::Applied && self.peers.is_none()) {
             self.catalog.update_tree(|tree| tree.take(&Value::from(ShardRecord { view: to.clone(), ..known })));
         }

@@ -1,4 +1,4 @@
-//! The spans of one connection's appends, from their requests to their answers.
+//! The spans of one connection's appends, from request to answer.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -10,7 +10,7 @@ use uuid::Uuid;
 
 use super::{OVERFLOWED, Span, emit};
 
-/// Spans of a connection that may be open at once.
+/// The most open spans per connection.
 const MAX_OPEN: usize = 256;
 
 struct Open {
@@ -26,24 +26,24 @@ impl Open {
     }
 }
 
-/// See the module. Those that are open when it is dropped end with an error.
+/// The open append spans of one connection. Those still open on drop end with an error.
 pub(crate) struct AppendSpans {
     process: String,
     open: BTreeMap<Token, Open>,
 }
 
 impl AppendSpans {
-    /// `None` if spans go nowhere.
+    /// `None` if spans are neither logged nor exported.
     pub(crate) fn wanted(process: &str) -> Option<Self> {
         super::is_on().then(|| Self { process: process.to_owned(), open: BTreeMap::new() })
     }
 
-    /// Begins a span for each append that has a record of a sampled trace.
+    /// Starts a span for each append that has a record with a sampled trace context.
     pub(crate) fn begin(&mut self, request: &AppendRequest) {
         for append in &request.appends {
             let Some(span) = self.span_of(append) else { continue };
             if self.open.len() < MAX_OPEN {
-                // A retry belongs to the span of the first try.
+                // A retry belongs to the span of the first attempt.
                 let open = Open { span, began: Instant::now(), awaited: request.members.len() };
                 self.open.entry(append.token()).or_insert(open);
             } else {
@@ -58,7 +58,7 @@ impl AppendSpans {
         Some(Span {
             trace_id: u128::from_be_bytes(context.trace_id()),
             parent_id: u64::from_be_bytes(context.parent_id()),
-            // The variant's bits are in this half, so it is never 0, which is no id.
+            // This half holds the UUID's variant bits, so it is never 0, which is an invalid span id.
             span_id: Uuid::new_v4().as_u64_pair().1,
             start: SystemTime::now(),
             duration: Duration::ZERO,
@@ -71,7 +71,7 @@ impl AppendSpans {
         })
     }
 
-    /// Ends the spans of appends that all members have answered now.
+    /// Ends the spans of the appends that all members have now answered.
     pub(crate) fn appended(&mut self, appended: &Appended) {
         if self.open.is_empty() {
             return;

@@ -11,15 +11,15 @@ use super::settings::Settings;
 use super::{EXPORTED, FAILED, QUEUE, Span};
 use crate::logging;
 
-/// Spans that may wait, and that go in one request.
+/// The most spans in the queue, and in one request.
 const MAX_QUEUED: usize = 4096;
 const MAX_BATCH: usize = 512;
-/// How long a span waits for others.
+/// How long a span waits for its batch to fill.
 const LINGER: Duration = Duration::from_millis(500);
-/// How long the end of the process waits for the last spans.
+/// How long shutdown waits for the last spans to be exported.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Sends spans for as long as it lives, and the last ones when it is dropped.
+/// The export thread. Dropping it flushes the remaining spans.
 pub struct Exporter {
     stop: Option<oneshot::Sender<()>>,
     /// Disconnected when the thread has ended.
@@ -27,23 +27,24 @@ pub struct Exporter {
 }
 
 impl Exporter {
-    /// `None` unless the environment names a collector.
+    /// Starts the exporter; `None` unless the environment names a collector.
     ///
     /// # Errors
-    /// What is wrong with the environment, or the machine.
+    /// An `OTEL_` variable is invalid, or the HTTP client or the thread cannot be set up.
     pub fn start() -> Result<Option<Self>, String> {
         let Some(settings) = Settings::read(|name| std::env::var(name).ok())? else { return Ok(None) };
         let collector = Collector::new(settings)?;
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.map_err(|error| error.to_string())?;
-        let ((queue, spans), (stop, stopped)) = (mpsc::channel(MAX_QUEUED), oneshot::channel());
+        let (queue, spans) = mpsc::channel(MAX_QUEUED);
+        let (stop, stopped) = oneshot::channel();
         let (running, ended) = std::sync::mpsc::channel();
         let body = move || {
             runtime.block_on(export(&collector, spans, stopped));
             drop(running);
         };
         thread::Builder::new().name("otlp".to_owned()).spawn(body).map_err(|error| error.to_string())?;
-        QUEUE.set(queue).map_err(|_| "spans are sent already".to_owned())?;
+        QUEUE.set(queue).map_err(|_| "the span exporter is already running".to_owned())?;
         Ok(Some(Self { stop: Some(stop), ended }))
     }
 }
@@ -63,8 +64,8 @@ async fn export(collector: &Collector, mut spans: mpsc::Receiver<Span>, mut stop
         let filled = async {
             spans.recv_many(&mut batch, MAX_BATCH).await;
             let lingered = tokio::time::Instant::now() + LINGER;
-            while let room @ 1.. = MAX_BATCH - batch.len() {
-                if !matches!(tokio::time::timeout_at(lingered, spans.recv_many(&mut batch, room)).await, Ok(1..)) {
+            while let remaining @ 1.. = MAX_BATCH - batch.len() {
+                if !matches!(tokio::time::timeout_at(lingered, spans.recv_many(&mut batch, remaining)).await, Ok(1..)) {
                     break;
                 }
             }
@@ -84,7 +85,7 @@ async fn send(collector: &Collector, batch: &mut Vec<Span>) {
     let all = batch.len() as u64;
     let (failed, why) = collector.send(batch).await.err().unwrap_or_default();
     if failed > 0 {
-        logging::warn!(why, "spans are dropped: see that the collector runs, and takes OTLP over HTTP at that address");
+        logging::warn!(why, "spans are dropped: check that the collector accepts OTLP over HTTP at that address");
     }
     FAILED.fetch_add(failed, Ordering::Relaxed);
     EXPORTED.fetch_add(all - failed, Ordering::Relaxed);

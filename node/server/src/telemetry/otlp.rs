@@ -1,5 +1,5 @@
-//! OTLP over HTTP, in its JSON encoding. There is one kind of span, for which the `opentelemetry` crates would bring an SDK and
-//! a second HTTP client.
+//! OTLP over HTTP with JSON encoding. There is only one kind of span, which does not justify the SDK and the second
+//! HTTP client of the `opentelemetry` crates.
 
 use std::error::Error;
 use std::sync::Arc;
@@ -18,14 +18,14 @@ use serde_json::{Value, json};
 use super::Span;
 use super::settings::Settings;
 
-/// How long a request may take.
+/// Timeout for one request.
 const TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_ANSWER_BYTES: usize = 64 << 10;
 /// `SPAN_KIND_SERVER` and `STATUS_CODE_ERROR`.
 const SERVER: u8 = 2;
 const ERROR: u8 = 2;
 
-/// Where spans go.
+/// A client for an OTLP collector.
 pub(super) struct Collector {
     settings: Settings,
     client: Client<HttpsConnector<HttpConnector>, Full<Bytes>>,
@@ -48,14 +48,14 @@ impl Collector {
         Ok(Self { settings, client })
     }
 
-    /// The error says how many of them were not taken, and why.
+    /// Exports spans. The error gives the number that were not accepted, and the reason.
     pub(super) async fn send(&self, spans: &[Span]) -> Result<(), (u64, String)> {
         let all = spans.len() as u64;
         let answer = match tokio::time::timeout(TIMEOUT, self.post(self.encode(spans))).await {
             Ok(answer) => answer.map_err(|error| (all, causes(&*error)))?,
             Err(_) => return Err((all, format!("no answer within {} s", TIMEOUT.as_secs()))),
         };
-        // A success may have an empty body, and a count may be a number or text.
+        // A successful response may have an empty body, and the count may be a number or a string.
         let partial = &serde_json::from_slice::<Value>(&answer).unwrap_or_default()["partialSuccess"];
         let rejected = &partial["rejectedSpans"];
         match rejected.as_u64().or_else(|| rejected.as_str()?.parse().ok()) {
@@ -80,7 +80,9 @@ impl Collector {
         let resource: Vec<Value> = self.settings.resource.iter().map(|(key, value)| text(key, value)).collect();
         let scope = json!({"name": "flexlog", "version": env!("CARGO_PKG_VERSION")});
         let spans: Vec<Value> = spans.iter().map(encode_span).collect();
-        json!({"resourceSpans": [{"resource": {"attributes": resource}, "scopeSpans": [{"scope": scope, "spans": spans}]}]})
+        json!(
+            {"resourceSpans": [{"resource": {"attributes": resource}, "scopeSpans": [{"scope": scope, "spans": spans}]}]}
+        )
     }
 }
 
@@ -119,7 +121,7 @@ fn integer(key: &str, value: u64) -> Value {
     json!({"key": key, "value": {"intValue": value.to_string()}})
 }
 
-/// An error with all that caused it: hyper's own text says only which step failed.
+/// Formats an error with all its causes, because hyper's own text names only the step that failed.
 fn causes(error: &dyn Error) -> String {
     let all = std::iter::successors(Some(error), |&error| error.source());
     all.map(ToString::to_string).collect::<Vec<_>>().join(": ")

@@ -1,4 +1,4 @@
-//! Where spans go, as OpenTelemetry's variables of the environment say.
+//! The settings for exporting spans, from OpenTelemetry's environment variables.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +6,7 @@ use hyper::header::{HeaderName, HeaderValue};
 use hyper::{HeaderMap, Uri};
 use percent_encoding::percent_decode_str;
 
-/// See the module.
+/// The collector's URL, the request headers and the resource attributes.
 #[derive(Debug)]
 pub(super) struct Settings {
     pub(super) url: Uri,
@@ -16,16 +16,17 @@ pub(super) struct Settings {
 }
 
 impl Settings {
-    /// `None` where no collector is named. An error repeats no value, as they may hold secrets.
+    /// Reads the settings; `None` if no collector is named. Errors never quote a value, because values may hold
+    /// secrets.
     pub(super) fn read(variable: impl Fn(&str) -> Option<String>) -> Result<Option<Self>, String> {
         let get = |name: &str| Some(variable(name)?.trim().to_owned()).filter(|value| !value.is_empty());
-        let says = |name, word| get(name).is_some_and(|value| value.eq_ignore_ascii_case(word));
-        // The variable for traces alone, else the one for all signals: its name and value.
-        let either = |what: &str| {
-            let names = [format!("OTEL_EXPORTER_OTLP_TRACES_{what}"), format!("OTEL_EXPORTER_OTLP_{what}")];
+        let equals = |name, word| get(name).is_some_and(|value| value.eq_ignore_ascii_case(word));
+        // The name and value of the variable for traces, or else of the one for all signals.
+        let either = |suffix: &str| {
+            let names = [format!("OTEL_EXPORTER_OTLP_TRACES_{suffix}"), format!("OTEL_EXPORTER_OTLP_{suffix}")];
             names.into_iter().find_map(|name| get(&name).map(|value| (name, value)))
         };
-        let is_off = says("OTEL_SDK_DISABLED", "true") || says("OTEL_TRACES_EXPORTER", "none");
+        let is_off = equals("OTEL_SDK_DISABLED", "true") || equals("OTEL_TRACES_EXPORTER", "none");
         let Some((name, mut url)) = either("ENDPOINT").filter(|_| !is_off) else { return Ok(None) };
         if !name.contains("TRACES") {
             url = format!("{}/v1/traces", url.trim_end_matches('/'));
@@ -35,8 +36,8 @@ impl Settings {
                 && url.authority().is_some_and(|host| !host.as_str().contains('@'))
         };
         let url = url.parse().ok().filter(is_usable);
-        let url =
-            url.ok_or_else(|| format!("{name} is no URL without a password: write it as http://127.0.0.1:4318"))?;
+        let url = url
+            .ok_or_else(|| format!("{name} is not a URL, or contains a password: write it as http://127.0.0.1:4318"))?;
         if let Some((name, _)) = either("PROTOCOL").filter(|(_, protocol)| protocol.eq_ignore_ascii_case("grpc")) {
             return Err(format!(
                 "{name} is grpc, and FlexLog sends over HTTP: write http/json, and the collector's port for it"
@@ -47,7 +48,7 @@ impl Settings {
             for (key, value) in pairs(&name, &list)? {
                 let header = HeaderName::try_from(key).ok().zip(HeaderValue::try_from(value).ok());
                 let (key, value) =
-                    header.ok_or_else(|| format!("{name} has what cannot be a header: write NAME=VALUE"))?;
+                    header.ok_or_else(|| format!("{name} contains an invalid header: write NAME=VALUE"))?;
                 headers.insert(key, value);
             }
         }
@@ -59,11 +60,11 @@ impl Settings {
     }
 }
 
-/// The `list` in the variable `name`, with its values percent-decoded.
+/// Parses `list`, the value of the variable `name`, and percent-decodes its values.
 fn pairs(name: &str, list: &str) -> Result<Vec<(String, String)>, String> {
     let pair = |pair: &str| {
         let (key, value) =
-            pair.split_once('=').ok_or_else(|| format!("{name} is no list: write KEY=VALUE,KEY=VALUE"))?;
+            pair.split_once('=').ok_or_else(|| format!("{name} is not a list of pairs: write KEY=VALUE,KEY=VALUE"))?;
         Ok((key.trim().to_owned(), percent_decode_str(value.trim()).decode_utf8_lossy().into_owned()))
     };
     list.split(',').filter(|pair| !pair.trim().is_empty()).map(pair).collect()
@@ -105,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_used_is_named_without_its_value() {
+    fn errors_name_the_variable_without_its_value() {
         for wrong in [
             (ENDPOINT.0, "secret:4318"),
             (ENDPOINT.0, "http://ann:secret@localhost"),
@@ -113,8 +114,11 @@ mod tests {
             ("OTEL_EXPORTER_OTLP_HEADERS", "secret"),
             ("OTEL_EXPORTER_OTLP_HEADERS", "a=secret%0A"),
         ] {
-            let says = read(&[wrong, ENDPOINT]).unwrap_err();
-            assert!(says.starts_with(wrong.0) && says.contains("write") && !says.contains("secret"), "{says}");
+            let message = read(&[wrong, ENDPOINT]).unwrap_err();
+            assert!(
+                message.starts_with(wrong.0) && message.contains("write") && !message.contains("secret"),
+                "{message}"
+            );
         }
     }
 }

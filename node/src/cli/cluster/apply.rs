@@ -81,7 +81,7 @@ async fn persist<T>(timeout: Option<Duration>, act: impl AsyncFn() -> Result<T, 
             Ok(done) => return Ok(done),
             Err(error) => error,
         };
-        if !error.passes() || timeout.is_some_and(|timeout| begun.elapsed() > timeout) {
+        if !error.is_retryable() || timeout.is_some_and(|timeout| begun.elapsed() > timeout) {
             return Err(Stop::Failed(format!("{error}. The same command goes on from here")));
         }
         if begun.elapsed() > SAY_AFTER && std::mem::replace(&mut said, error.to_string()) != said {

@@ -1,4 +1,4 @@
-//! Carries out the commands for rights. While rights are off everybody may, as with all else.
+//! Executes the commands that administer rights. While rights are off anyone may send them, like any other request.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,22 +14,22 @@ use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use super::close_connection;
-use crate::access::audit::Who;
+use crate::access::audit::Requester;
 use crate::access::caller::Action;
-use crate::access::command::{Command, Prepared, Standing};
+use crate::access::command::{CallerInfo, Command, Prepared};
 use crate::access::{secret, unix_now};
 use crate::error::is_transient;
 use crate::server::Server;
 use crate::server::requests::Client;
 
-/// How long a process waits for a policy that it is told of.
+/// How long [`Command::Await`] waits for the policy version.
 const AWAIT_TIMEOUT: Duration = Duration::from_secs(2);
 
 fn failed(why: impl ToString) -> Failure {
     Failure::Metadata(why.to_string())
 }
 
-/// A client asks again what is not ready.
+/// Maps transient errors to `NotReady`, which clients retry.
 fn metadata_failure(error: OperationError) -> Failure {
     if is_transient(&error) { Failure::NotReady(error.to_string()) } else { failed(error) }
 }
@@ -39,7 +39,7 @@ fn reply(value: &impl Serialize) -> Result<Bytes, Failure> {
 }
 
 impl Server {
-    /// Answers a request about rights.
+    /// Answers an authentication or administration request.
     pub(in crate::server) async fn handle_access_request(
         &self,
         client: &Client,
@@ -47,7 +47,7 @@ impl Server {
         request: AccessRequest,
     ) {
         let replied = match request {
-            AccessRequest::Authenticate(_) => Err(failed("a token counts only as a connection's first request")),
+            AccessRequest::Authenticate(_) => Err(failed("a token is accepted only as a connection's first request")),
             AccessRequest::Administer(json) => match serde_json::from_slice(&json) {
                 Ok(command) => self.run_command(client, command).await,
                 Err(_) => Err(Failure::Unsupported("this command: update the node".to_owned())),
@@ -59,13 +59,14 @@ impl Server {
         client.auth.is_changing_policy.set(false);
         if let Some(reason) = client.auth.close_reason() {
             close_connection(client, reason);
-            // Before a further command can put it off again.
+            // Stop reading, so that another command cannot postpone the close again.
             std::future::pending().await
         }
     }
 
     async fn run_command(&self, client: &Client, command: Command) -> Result<Bytes, Failure> {
-        let (is_on, caller) = (self.access.is_on(), self.caller(client));
+        let is_on = self.access.is_on();
+        let caller = self.caller(client);
         if is_on && !caller.is_admin() && !matches!(command, Command::Show | Command::Await(_)) {
             let refusal = caller.refusal(Action::Manage, Some(""));
             self.audit(client, &caller, "administer", None, refusal.outcome(), None);
@@ -74,7 +75,7 @@ impl Server {
         match command {
             Command::Show => {
                 let roles = if is_on { caller.roles.clone() } else { Vec::new() };
-                reply(&Standing { is_on, principal: caller.principal.to_string(), roles })
+                reply(&CallerInfo { is_on, principal: caller.principal.to_string(), roles })
             }
             Command::Await(version) => {
                 let mut changes = self.access.changes();
@@ -90,14 +91,14 @@ impl Server {
             Command::Policy => {
                 let policy = access::policy(&*self.metadata).await.map_err(metadata_failure)?;
                 if policy.is_on && !is_on {
-                    // This process has not heard of it yet, so the caller was not checked.
+                    // This process has not seen that policy yet, so the caller was not checked.
                     return Err(Failure::NotReady("rights are being turned on".to_owned()));
                 }
                 reply(&policy)
             }
             Command::Change(change) => {
                 client.auth.is_changing_policy.set(true);
-                reply(&self.change(client.auth.who(&caller), is_on, change).await?)
+                reply(&self.change(client.auth.requester(&caller), is_on, change).await?)
             }
             Command::Audit(query) => {
                 let access = Arc::clone(&self.access);
@@ -110,8 +111,8 @@ impl Server {
         }
     }
 
-    /// Gives the version of the policy after the change.
-    async fn change(&self, who: Who, was_checked: bool, change: Change) -> Result<u64, Failure> {
+    /// Changes the policy, and returns its new version.
+    async fn change(&self, requester: Requester, was_checked: bool, change: Change) -> Result<u64, Failure> {
         if change == Change::Disable {
             if !was_checked {
                 return Ok(self.access.policy().version);
@@ -119,19 +120,19 @@ impl Server {
             self.access.needs_rights().map_or(Ok(()), |why| Err(failed(format!("rights stay on, as {why}"))))?;
         }
         if !was_checked && !matches!(change, Change::Enable { .. }) {
-            // Whatever the metadata says by now, a caller that was not checked changes nothing else.
+            // Whatever the metadata says by now, an unchecked caller may only turn rights on.
             return Err(failed(ChangeError::Off));
         }
         let changed = access::change(&*self.metadata, &change, unix_now()).await;
-        let is_made = matches!(changed, Ok(Ok(_)));
-        // One that is in doubt may have been made.
-        if is_made || matches!(changed, Err(OperationError::Commit(CommitError::Unknown { .. }))) {
+        let is_applied = matches!(changed, Ok(Ok(_)));
+        // A change that is in doubt may have been applied, so it is audited too.
+        if is_applied || matches!(changed, Err(OperationError::Commit(CommitError::Unknown { .. }))) {
             let access = Arc::clone(&self.access);
-            spawn_blocking(move || access.audit.changed(&who, &change)).await.map_err(failed)?;
+            spawn_blocking(move || access.audit.changed(&requester, &change)).await.map_err(failed)?;
         }
         let policy = changed.map_err(metadata_failure)?.map_err(failed)?;
         let version = policy.version;
-        self.access.take(policy);
+        self.access.install(policy);
         Ok(version)
     }
 }

@@ -1,4 +1,4 @@
-//! Lookups, the list of colors and the status, as far as a principal may see them.
+//! Filters lookups, the list of colors and the status by what a principal may see.
 
 use std::rc::Rc;
 
@@ -11,12 +11,15 @@ use crate::access::refusal::Refusal;
 use crate::server::Server;
 use crate::server::requests::{Client, MetadataRequest};
 
-/// Leaves where the shards are, and what the metrics show too. Paths and warnings are for an admin.
+/// Keeps the shards' locations and what the metrics also show. Paths and warnings are only for admins.
 fn redact(status: &mut Status) {
-    (status.directory, status.warnings, status.links) = Default::default();
+    status.directory.clear();
+    status.warnings.clear();
+    status.links.clear();
     status.tree.stale.iter_mut().for_each(|why| "the metadata does not answer".clone_into(why));
     for replica in status.shards.iter_mut().flat_map(|shard| &mut shard.replicas) {
-        (replica.path, replica.shortage) = Default::default();
+        replica.path.clear();
+        replica.shortage.clear();
     }
 }
 

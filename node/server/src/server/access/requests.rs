@@ -1,7 +1,7 @@
-//! Roles and limits, for each request of a client while rights are on.
+//! Checks roles and rate limits for each client request while rights are on.
 //!
-//! A request that has to wait for a limit holds up its connection, and nothing more is read from that. So a session's appends keep
-//! their order, no queue grows, and the client slows itself alone.
+//! A request that waits for a rate limit blocks its connection, and nothing more is read from it. So a session's
+//! appends keep their order, no queue grows, and the client slows only itself.
 
 use std::mem;
 use std::rc::Rc;
@@ -18,41 +18,42 @@ use flexlog_tree_config::operations;
 use tokio::time::{Instant, sleep};
 
 use super::sessions::refusals;
-use crate::access::audit::{Deed, Outcome};
-use crate::access::buckets::{Cost, HORIZON, Turn, over_limit};
+use crate::access::audit::{AuditKey, Outcome};
+use crate::access::buckets::{Cost, HORIZON, RateDecision, over_limit};
 use crate::access::caller::{Action, Caller};
 use crate::access::refusal::Refusal;
 use crate::access::requirement::Requirement;
 use crate::server::Server;
 use crate::server::requests::Client;
 
-/// How often a client is told why its appends wait.
+/// Minimum interval between notices that tell a client why its appends are delayed.
 const NOTICE_EVERY: Duration = Duration::from_secs(1);
-/// The most characters of a name that was asked for that go into the audit log and into messages.
+/// The most characters of a requested name that go into the audit log and into messages.
 const MAX_NAME_CHARS: usize = 257;
 
-/// The requests of one read on their way through the gate.
+/// The state of checking the requests from one read of a connection.
 struct Admission<'a> {
     server: &'a Rc<Server>,
     client: &'a Rc<Client>,
-    /// Allowed, and not handled yet.
+    /// Requests that are allowed but not handled yet.
     admitted: Vec<DecodedRequest>,
-    /// The color whose appends were last said to wait, and when.
+    /// The color and time of the last notice about delayed appends.
     last_notice: Option<(Color, Instant)>,
 }
 
-/// Whether an action is allowed on a color, and the color's name where it has one.
+/// Whether an action is allowed on a color, and the color's name if it has one.
 struct Authorization {
     name: Option<Arc<str>>,
     refusal: Option<Refusal>,
 }
 
 fn cost_of(appends: &[Arc<Append>]) -> Cost {
-    let (records, bytes) = (appends.iter().map(|it| u64::from(it.count())), appends.iter().map(|it| it.encoded_len()));
+    let records = appends.iter().map(|it| u64::from(it.count()));
+    let bytes = appends.iter().map(|it| it.encoded_len());
     Cost { records: records.sum(), bytes: bytes.sum::<usize>() as u64 }
 }
 
-/// What the audit log says of a request beside its action.
+/// The detail of a request for the audit log.
 fn detail_of(request: &DecodedRequest) -> Option<String> {
     match request {
         DecodedRequest::Trim { upto, .. } | DecodedRequest::Note { note: Note::TrimTag { upto, .. }, .. } => {
@@ -65,7 +66,7 @@ fn detail_of(request: &DecodedRequest) -> Option<String> {
 }
 
 impl Server {
-    /// As [`Server::handle`], for the requests that are allowed. The others are refused.
+    /// Like [`Server::handle`], but handles only the allowed requests and refuses the others.
     pub(in crate::server) async fn handle_checked(
         self: &Rc<Self>,
         client: &Rc<Client>,
@@ -75,7 +76,7 @@ impl Server {
         for request in mem::take(requests) {
             if client.outbox.is_full() {
                 admission.flush().await;
-                client.outbox.room().await;
+                client.outbox.wait_for_space().await;
             }
             match request {
                 DecodedRequest::Append(request) => admission.appends(request).await,
@@ -90,16 +91,16 @@ impl Server {
         admission.flush().await;
     }
 
-    /// The name of a color, in its composed form; `None` where there is no such color.
+    /// The composed name of a color; `None` if there is no such color.
     async fn name_of(&self, color: Color) -> Result<Option<Arc<str>>, Failure> {
-        if let Some(name) = self.gate.names.borrow().get(&color) {
+        if let Some(name) = self.access_state.names.borrow().get(&color) {
             return Ok(Some(Arc::clone(name)));
         }
         let record = operations::color(&*self.metadata, color).await.map_err(|error| {
             Failure::NotReady(format!("rights go by the color's name, which only the metadata knows: {error}"))
         })?;
         let name: Option<Arc<str>> = record.map(|record| composed(record.name.as_str()).into());
-        name.iter().for_each(|name| self.gate.names.borrow_mut().insert(color, Arc::clone(name)));
+        name.iter().for_each(|name| self.access_state.names.borrow_mut().insert(color, Arc::clone(name)));
         Ok(name)
     }
 
@@ -131,9 +132,10 @@ impl Admission<'_> {
         sleep(time).await;
     }
 
-    /// Lets a request other than an append pass, or says why not.
+    /// Admits a request other than an append, or returns the refusal.
     async fn request(&mut self, mut request: DecodedRequest) -> Result<(), Failure> {
-        let (server, caller) = (self.server, self.server.caller(self.client));
+        let server = self.server;
+        let caller = self.server.caller(self.client);
         let (action, Authorization { name, refusal }) = match Requirement::of(&request) {
             Requirement::Nothing => {
                 self.admitted.push(request);
@@ -165,7 +167,7 @@ impl Admission<'_> {
         if let DecodedRequest::Note { note: Note::Resolve { decision, commit, .. }, .. } = &mut request
             && !caller.may(Action::Append, name.as_deref().unwrap_or_default())
         {
-            // A reader passes a decision on, and is not believed what it is.
+            // A reader may forward a decision, but is not trusted on its outcome.
             self.flush().await;
             *commit = server.fetch_decision(*decision).await?;
         }
@@ -173,81 +175,100 @@ impl Admission<'_> {
         Ok(())
     }
 
-    /// Waits for the turn of a request, or refuses it where that is far off. One that `must_wait` is a step of something begun.
+    /// Waits until the rate limits admit a request, or refuses it if that takes too long. `must_wait` is for a step of
+    /// an operation that has already begun.
     async fn wait_for_limit(&mut self, caller: &Caller, color: Option<&str>, must_wait: bool) -> Result<(), Refusal> {
         loop {
-            match self.turn(caller, color, Cost::REQUEST) {
-                Turn::Now => return Ok(()),
-                Turn::After(time, _) => {
+            match self.acquire(caller, color, Cost::REQUEST) {
+                RateDecision::Now => return Ok(()),
+                RateDecision::After(time, _) => {
                     self.wait(time).await;
                     return Ok(());
                 }
-                Turn::Later(_) if must_wait => self.wait(HORIZON).await,
-                Turn::Later(subject) => return Err(over_limit(&subject)),
+                RateDecision::Later(_) if must_wait => self.wait(HORIZON).await,
+                RateDecision::Later(subject) => return Err(over_limit(&subject)),
             }
         }
     }
 
-    fn turn(&self, caller: &Caller, color: Option<&str>, cost: Cost) -> Turn {
-        // No limit keeps the operator from repairing one.
-        if caller.is_node() { Turn::Now } else { self.server.access.turn(&caller.principal, color, cost) }
+    fn acquire(&self, caller: &Caller, color: Option<&str>, cost: Cost) -> RateDecision {
+        // The node is exempt, so that no limit can keep the operator from correcting it.
+        if caller.is_node() { RateDecision::Now } else { self.server.access.acquire(&caller.principal, color, cost) }
     }
 
-    /// Lets the appends pass that are allowed, each in its turn, and refuses the others.
+    /// Admits the allowed appends as the rate limits permit, and refuses the others.
     async fn appends(&mut self, request: Arc<AppendRequest>) {
         for run in request.appends.chunk_by(|a, b| a.color() == b.color()) {
-            let (color, caller) = (run[0].color(), self.server.caller(self.client));
-            // An import chooses its numbers, so it could replace the records of a color that is being moved.
+            let color = run[0].color();
+            let caller = self.server.caller(self.client);
+            // An import chooses its own numbers, so it could replace the records of a color that is being moved.
             let is_import = run.iter().any(|append| append.guard().and_then(Placement::of).is_some());
             let action = if is_import { Action::Manage } else { Action::Append };
             let Ok(Authorization { name, refusal }) = self.server.authorize(&caller, action, color).await else {
                 self.client.outbox.send(refusals(&request, run, AppendRefusal::NotReady));
                 continue;
             };
-            let who = self.client.auth.who(&caller);
-            let deed = Deed { who, action: Action::Append.name(), color: name, outcome: Outcome::Allowed };
+            let requester = self.client.auth.requester(&caller);
+            let audit_key =
+                AuditKey { requester, action: Action::Append.name(), color: name, outcome: Outcome::Allowed };
             let Some(refusal) = refusal else {
-                self.admit_at_rate(&request, run, &caller, &deed).await;
+                self.admit_at_rate(&request, run, &caller, &audit_key).await;
                 continue;
             };
-            let refused = Deed { outcome: refusal.outcome(), ..deed };
+            let refused = AuditKey { outcome: refusal.outcome(), ..audit_key };
             self.server.access.audit.count(refused, run.len() as u64, cost_of(run), None);
             self.client.outbox.send([AppendNotice { color, why: refusal.to_string() }.to_answer()]);
             self.client.outbox.send(refusals(&request, run, AppendRefusal::NoSuchColor));
         }
     }
 
-    /// Lets appends to one color pass as fast as the limits allow.
-    async fn admit_at_rate(&mut self, request: &Arc<AppendRequest>, run: &[Arc<Append>], caller: &Caller, deed: &Deed) {
-        let (mut passed, mut at) = (0, 0);
+    /// Admits appends to one color as fast as the rate limits allow.
+    async fn admit_at_rate(
+        &mut self,
+        request: &Arc<AppendRequest>,
+        run: &[Arc<Append>],
+        caller: &Caller,
+        audit_key: &AuditKey,
+    ) {
+        let mut passed = 0;
+        let mut at = 0;
         while let Some(append) = run.get(at) {
-            let (time, subject, is_taken) = match self.turn(caller, deed.color.as_deref(), cost_of(&run[at..=at])) {
-                Turn::Now => {
-                    at += 1;
-                    continue;
-                }
-                Turn::After(time, subject) => (time, subject, true),
-                Turn::Later(subject) => (HORIZON, subject, false),
-            };
-            self.admit(request, &run[passed..at], deed);
+            let (time, subject, is_charged) =
+                match self.acquire(caller, audit_key.color.as_deref(), cost_of(&run[at..=at])) {
+                    RateDecision::Now => {
+                        at += 1;
+                        continue;
+                    }
+                    RateDecision::After(time, subject) => (time, subject, true),
+                    RateDecision::Later(subject) => (HORIZON, subject, false),
+                };
+            self.admit(request, &run[passed..at], audit_key);
             let color = append.color();
             if self.last_notice.is_none_or(|(last, at)| last != color || at.elapsed() >= NOTICE_EVERY) {
                 self.last_notice = Some((color, Instant::now()));
                 self.client.outbox.send([AppendNotice { color, why: over_limit(&subject).to_string() }.to_answer()]);
                 let detail = Some(format!("delayed for {subject}"));
-                self.server.audit(self.client, caller, deed.action, deed.color.clone(), Outcome::OverLimit, detail);
+                self.server.audit(
+                    self.client,
+                    caller,
+                    audit_key.action,
+                    audit_key.color.clone(),
+                    Outcome::OverLimit,
+                    detail,
+                );
             }
             self.wait(time).await;
-            (passed, at) = (at, at + usize::from(is_taken));
+            passed = at;
+            at += usize::from(is_charged);
         }
-        self.admit(request, &run[passed..], deed);
+        self.admit(request, &run[passed..], audit_key);
     }
 
-    fn admit(&mut self, request: &Arc<AppendRequest>, appends: &[Arc<Append>], deed: &Deed) {
+    fn admit(&mut self, request: &Arc<AppendRequest>, appends: &[Arc<Append>], audit_key: &AuditKey) {
         if appends.is_empty() {
             return;
         }
-        self.server.access.audit.count(deed.clone(), appends.len() as u64, cost_of(appends), None);
+        self.server.access.audit.count(audit_key.clone(), appends.len() as u64, cost_of(appends), None);
         let AppendRequest { shard, session, low, ref members, .. } = **request;
         self.admitted.push(DecodedRequest::Append(if appends.len() == request.appends.len() {
             Arc::clone(request)

@@ -1,5 +1,5 @@
-//! Sessions and decisions belong to the principal that has opened them. Their names can be guessed, their nonces tell the owner
-//! ([`Caller::nonce`]).
+//! Session ownership: sessions and decisions belong to the principal that opened them. Their ids can be guessed, so the
+//! owner is encoded in their nonces ([`Caller::nonce`]).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -22,18 +22,19 @@ use crate::pipe;
 use crate::server::requests::Client;
 use crate::server::{Server, hello};
 
-/// How long a session that was asked for counts for its principal although it is not there.
+/// How long a requested session counts towards its principal's limit before it exists.
 const OPENING_TIME: Duration = Duration::from_secs(10);
-/// How long one member may take to say what was decided.
+/// Timeout for one member to report a decision.
 const DECISION_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The nonces of sessions that were asked for and not used yet, and since when. Each principal has no more than its limit.
+/// The nonces of requested but still unused sessions, with the time of the request. Bounded by each principal's session
+/// limit.
 pub(super) type Opening = BTreeMap<Uuid, Instant>;
 
-/// The principals of sessions that were opened while rights were off, by their nonces. No more than there are sessions.
+/// The principals that adopted sessions opened while rights were off, by nonce. Bounded by the number of sessions.
 pub(super) type Adopted = BTreeMap<Uuid, Arc<str>>;
 
-/// The answers of all members that a request names to some of its appends.
+/// Refusals of some of a request's appends, one from each member that the request names.
 pub(super) fn refusals(
     request: &AppendRequest,
     appends: &[Arc<Append>],
@@ -45,8 +46,8 @@ pub(super) fn refusals(
 }
 
 impl Server {
-    /// Refuses a request that names another principal's session, and makes a new session its caller's. The engine must take the
-    /// request next: a session that is not there yet may be another's a moment later.
+    /// Refuses a request that names another principal's session, and marks a new session as its caller's. The request
+    /// must go to the engine next: a session that does not exist yet may belong to another principal a moment later.
     pub(in crate::server) fn check_session(
         &self,
         client: &Client,
@@ -67,7 +68,7 @@ impl Server {
             DecodedRequest::CloseSession { session, .. } => (*session, false),
             // Any reader may propose an abort.
             DecodedRequest::Note { note: Note::Decide { decision, commit: true }, .. } => (decision.session, false),
-            // Readers of a client that is gone still need its decision.
+            // Readers still need the decision of a client that has disappeared.
             DecodedRequest::Note { note: Note::Forget { decision }, .. } => (decision.session, true),
             DecodedRequest::Aux { request: AuxRequest::StagedQuery(query), .. } => (query.session, false),
             _ => return Some(request),
@@ -75,7 +76,7 @@ impl Server {
         let caller = self.caller(client);
         match self.nonce_of(session) {
             Some(nonce) if caller.owns(nonce) || self.adopts(&caller, nonce) => {
-                self.gate.opening.borrow_mut().remove(&nonce);
+                self.access_state.opening.borrow_mut().remove(&nonce);
                 return Some(request);
             }
             None if !must_exist => return Some(request),
@@ -83,7 +84,7 @@ impl Server {
         }
         self.audit(client, &caller, "use-session", None, Outcome::Denied, None);
         if let DecodedRequest::Append(append) = &request {
-            // A client that has lost its session to another opens a new one.
+            // On this refusal the client opens a new session.
             client.outbox.send(refusals(append, &append.appends, AppendRefusal::SessionExpired));
         } else {
             let why = AccessRefusal::Denied.failure(format!("the session is not one of '{}'", caller.principal));
@@ -92,12 +93,13 @@ impl Server {
         None
     }
 
-    /// A session from while rights were off is the first principal's that uses it, so that its appends go on when they come on.
+    /// Assigns a session opened while rights were off to the first principal that uses it, so that its appends continue
+    /// when rights are turned on. Returns whether the caller owns it.
     fn adopts(&self, caller: &Caller, nonce: Uuid) -> bool {
         if Caller::is_owned(nonce) || !caller.may_anywhere(Action::Append) {
             return false;
         }
-        let mut adopted = self.gate.adopted.borrow_mut();
+        let mut adopted = self.access_state.adopted.borrow_mut();
         if !adopted.contains_key(&nonce) {
             let open: BTreeSet<Uuid> = self.engine.borrow().replicas().flat_map(|replica| replica.nonces()).collect();
             adopted.retain(|nonce, _| open.contains(nonce));
@@ -105,20 +107,22 @@ impl Server {
         *adopted.entry(nonce).or_insert_with(|| Arc::clone(&caller.principal)) == caller.principal
     }
 
-    /// The members of one engine are all of one shard.
+    /// A session's nonce. No shard is needed, because all members of an engine belong to one.
     fn nonce_of(&self, session: SessionId) -> Option<Uuid> {
         self.engine.borrow().replicas().find_map(|replica| replica.nonce_of(session))
     }
 
-    /// Has a session count for its principal, if that may have another.
+    /// Counts a session towards its principal's limit, or fails if the limit is reached.
     fn count_session(&self, caller: &Caller, nonce: Uuid) -> Result<(), Failure> {
-        let (engine, mut opening) = (self.engine.borrow(), self.gate.opening.borrow_mut());
+        let engine = self.engine.borrow();
+        let mut opening = self.access_state.opening.borrow_mut();
         opening.retain(|_, since| since.elapsed() < OPENING_TIME);
         let open = engine.replicas().filter(|replica| !replica.is_outside()).flat_map(|replica| replica.nonces());
         let mut others: Vec<Uuid> = open.chain(opening.keys().copied()).filter(|it| caller.owns(*it)).collect();
         others.sort_unstable();
         others.dedup();
-        let (principal, limit) = (&caller.principal, caller.max_sessions());
+        let principal = &caller.principal;
+        let limit = caller.max_sessions();
         if others.len() >= limit && !others.contains(&nonce) {
             return Err(AccessRefusal::OverLimit.failure(format!(
                 "'{principal}' has {limit} sessions at this shard: close clients, wait until idle ones expire, or see \
@@ -129,7 +133,8 @@ impl Server {
         Ok(())
     }
 
-    /// Whether the parts of an atomic append count, as the decision's shard says. Aborts it unless it is decided, as its reader has.
+    /// Asks the decision's shard whether an atomic append committed. Aborts it if it is undecided, as the reader has
+    /// proposed.
     pub(super) async fn fetch_decision(self: &Rc<Self>, decision: Token) -> Result<bool, Failure> {
         let shard = decision.shard;
         let addresses =
@@ -137,7 +142,8 @@ impl Server {
         for address in addresses {
             let ask = async {
                 let mut member = self.connect_to_shard(shard, address).await?;
-                let (note, mut answers) = (Note::Decide { decision, commit: false }, Vec::new());
+                let note = Note::Decide { decision, commit: false };
+                let mut answers = Vec::new();
                 member.sender.send(&mut vec![Request::Note { id: 1, shard, note }]).await.ok()?;
                 while member.receiver.recv(&mut answers).await.ok()? {
                     match answers.drain(..).find(|answer| !matches!(answer, Answer::Pong { .. })) {
@@ -152,10 +158,10 @@ impl Server {
                 return Ok(commit);
             }
         }
-        Err(Failure::NotReady(format!("shard {shard} has not said how an atomic append was decided")))
+        Err(Failure::NotReady(format!("shard {shard} did not report the decision of an atomic append")))
     }
 
-    /// A connection of this node, as a client, to the replica at `address`, or to the shard's thread.
+    /// Connects as a client with a node's rights to the replica at `address`, or to the shard's thread.
     async fn connect_to_shard(self: &Rc<Self>, shard: ShardId, address: Option<String>) -> Option<ClientConnection> {
         let origin = Origin::new(&self.access.policy(), Credential::Node, &self.name);
         match (&self.siblings, self.peers.as_ref().zip(address)) {
