@@ -17,6 +17,7 @@ use std::sync::Arc;
 
 pub use flexlog_cache_core::SiteId;
 pub use flexlog_cache_core::site::{End, Limits, Report};
+use flexlog_service::http::server::Server;
 use tokio::net::TcpListener;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::task::JoinHandle;
@@ -83,10 +84,9 @@ pub enum SiteError {
 #[derive(Debug)]
 pub struct Site {
     url: String,
-    address: SocketAddr,
     report: watch::Receiver<Option<Report>>,
     resign: Arc<Notify>,
-    server: JoinHandle<()>,
+    server: Server,
     /// None once its outcome was taken.
     driver: Option<JoinHandle<Result<(), SiteError>>>,
 }
@@ -102,19 +102,19 @@ impl Site {
         let failed = |source| SiteError::Listen { address: config.listen.clone(), source };
         let listener = TcpListener::bind(&config.listen).await.map_err(failed)?;
         let address = listener.local_addr().map_err(failed)?;
-        let url = format!("{}://{address}{}", if config.tls.is_some() { "wss" } else { "ws" }, http::PATH);
+        let url = format!("{}://{address}{}", if config.http.tls.is_some() { "wss" } else { "ws" }, http::PATH);
         let ((requests, requested), (reports, report)) = (mpsc::channel(REQUESTS), watch::channel(None));
         let door = connection::Door::new(Box::new(gate), requests, report.clone());
-        let server = tokio::spawn(http::serve(listener, door, config.tls.clone(), config.connections));
+        let server = Server::spawn(listener, config.http.clone(), http::handler(door)).map_err(failed)?;
         let resign = Arc::new(Notify::new());
         let driver = tokio::spawn(driver::run(config, colors, core, requested, reports, resign.clone()));
-        Ok(Self { url, address, report, resign, server, driver: Some(driver) })
+        Ok(Self { url, report, resign, server, driver: Some(driver) })
     }
 
     /// Where it listens.
     #[must_use]
     pub fn address(&self) -> SocketAddr {
-        self.address
+        self.server.address()
     }
 
     /// What caches connect to.
@@ -127,6 +127,13 @@ impl Site {
     #[must_use]
     pub fn report(&self) -> Option<Report> {
         self.report.borrow().clone()
+    }
+
+    /// For the command's metrics: a receiver of the latest [`Site::report`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn reports(&self) -> watch::Receiver<Option<Report>> {
+        self.report.clone()
     }
 
     /// Waits until its report is as wanted, and gives that. None if it ends before.
@@ -162,7 +169,6 @@ impl Site {
 
 impl Drop for Site {
     fn drop(&mut self) {
-        self.server.abort();
         self.driver.iter().for_each(JoinHandle::abort);
     }
 }

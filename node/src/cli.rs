@@ -27,7 +27,6 @@ mod progress;
 mod read;
 mod rights;
 mod role;
-mod service;
 mod source;
 mod status;
 mod tags;
@@ -44,14 +43,12 @@ use std::process::ExitCode;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use clap::builder::{OsStringValueParser, TypedValueParser as _};
 use clap::{Args, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use flexlog_client::{Client, ClientBuilder};
-#[cfg(feature = "quic")]
-use flexlog_client::{Connect, Credentials, Dialer, QuicConnector};
 use flexlog_protocol::SeqNum;
-use flexlog_protocol::limits::DEFAULT_PORT;
 use flexlog_server::files;
+use flexlog_service::connect::{CONNECT_TIMEOUT, ClusterArgs, CredentialArgs, parse_address as address};
+use flexlog_service::lifecycle;
 
 use self::output::Output;
 
@@ -158,31 +155,18 @@ enum Command {
 /// Where the cluster is, and how to print.
 #[derive(Args)]
 pub(crate) struct Common {
-    /// The cluster's address, host:port; more of its nodes' behind commas, in case one is away.
-    #[arg(long, env = "FLEXLOG_CLUSTER", value_name = "ADDR", default_value_t = format!("127.0.0.1:{DEFAULT_PORT}"),
-          value_parser = addresses)]
-    cluster: String,
-    /// Connect by QUIC, with the certificates in this folder: see `flexlog cert`.
-    #[cfg(feature = "quic")]
-    #[arg(long, env = "FLEXLOG_CERTS", value_name = "DIR", value_parser = OsStringValueParser::new().try_map(folder))]
-    certs: Option<PathBuf>,
-    /// Whose certificate in that folder to show.
-    #[cfg(feature = "quic")]
-    #[arg(long = "as", env = "FLEXLOG_AS", value_name = "NAME", default_value = "client")]
-    name: String,
     #[command(flatten)]
-    identity: rights::Identity,
+    address: ClusterArgs,
+    #[command(flatten)]
+    credentials: CredentialArgs,
     /// Print one JSON object a line, payloads in base64.
     #[arg(long)]
     json: bool,
 }
 
-/// How long an attempt to connect may take.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-
 impl Common {
     async fn connect(&self) -> Result<Client, Stop> {
-        Ok(self.builder(CONNECT_TIMEOUT)?.connect(&self.cluster).await?)
+        Ok(self.builder(CONNECT_TIMEOUT)?.connect(&self.address.cluster).await?)
     }
 
     async fn operator(&self) -> Result<flexlog_admin::Cluster, Stop> {
@@ -191,71 +175,17 @@ impl Common {
 
     /// A client as the options say; an attempt of it to connect may take `timeout`.
     fn builder(&self, timeout: Duration) -> Result<ClientBuilder, Stop> {
-        let builder = self.identity.apply(Client::builder().connect_timeout(timeout))?;
-        #[cfg(feature = "quic")]
-        if let Some(directory) = &self.certs {
-            let credentials = Credentials::load(&absolute(directory), &self.name)?;
-            return Ok(builder.dialer(QuicDialer { credentials, timeout }));
-        }
-        Ok(builder)
+        Ok(self.credentials.builder(timeout)?)
     }
 
     /// What is to be done about the certificates that this command shows.
     fn warnings(&self) -> Vec<String> {
-        #[cfg(feature = "quic")]
-        if let Some(directory) = &self.certs
-            && let Ok(credentials) = Credentials::load(&absolute(directory), &self.name)
-        {
-            return credentials.warnings();
-        }
-        Vec::new()
+        self.credentials.warnings()
     }
 
     fn output(&self) -> Output {
         Output::new(self.json)
     }
-}
-
-/// Connects to nodes by QUIC.
-#[cfg(feature = "quic")]
-#[derive(Debug)]
-struct QuicDialer {
-    credentials: Credentials,
-    timeout: Duration,
-}
-
-#[cfg(feature = "quic")]
-impl Dialer for QuicDialer {
-    fn dial(&self, address: &str) -> Box<dyn Connect> {
-        Box::new(QuicConnector::new(address, self.credentials.clone(), self.timeout))
-    }
-}
-
-/// Where a cluster is, as the client reads it.
-fn addresses(text: &str) -> Result<String, String> {
-    let mut parts = text.split(',').map(str::trim).filter(|part| !part.is_empty()).peekable();
-    if parts.peek().is_none() {
-        return Err("it is empty: is a variable not set? Write HOST:PORT, such as 127.0.0.1:7480".to_owned());
-    }
-    parts.try_for_each(|part| {
-        address(&if part.contains(':') { part.to_owned() } else { format!("{part}:1") }).map(drop)
-    })?;
-    Ok(text.trim().to_owned())
-}
-
-/// A host and a port. Whether there is such a host shows when it is looked up.
-fn address(text: &str) -> Result<String, String> {
-    let text = text.trim();
-    let is_host = |host: &str| !host.is_empty() && host.chars().all(|c| c.is_alphanumeric() || "-._:%[]".contains(c));
-    match text.rsplit_once(':') {
-        Some((host, port)) if is_host(host) && port.parse::<u16>().is_ok() => Ok(text.to_owned()),
-        _ => Err("write HOST:PORT, such as 127.0.0.1:7480".to_owned()),
-    }
-}
-
-/// A folder in a variable of the environment too, where an empty one is easily overlooked.
-fn folder(text: OsString) -> Result<PathBuf, &'static str> {
-    if text.is_empty() { Err("it is empty: write a folder, or unset the variable") } else { Ok(text.into()) }
 }
 
 /// Gives what begins with a minus to the options that take an amount, a number or a time: `-5` is none, and their parsers say
@@ -297,7 +227,7 @@ pub fn main_with(words: impl IntoIterator<Item = impl Into<OsString> + Clone>) -
 fn parse_and_run(command: clap::Command, words: impl IntoIterator<Item = impl Into<OsString> + Clone>) -> ExitCode {
     let matches = with_minus(command).get_matches_from(words);
     let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
-    files::raise_limit();
+    lifecycle::raise_open_file_limit();
     let (message, code) = match run(cli.command) {
         Ok(()) | Err(Stop::OutputClosed) => return ExitCode::SUCCESS,
         Err(Stop::Told) => return ExitCode::FAILURE,

@@ -16,9 +16,10 @@ use flexlog_cache::site::{DEFAULT_NAME, Jwt, Rights, SiteError, admin};
 use flexlog_cache::{Site, SiteConfig, Stop, Txn, Value};
 use flexlog_client::Client;
 use flexlog_server::embedded::{Embedded, Options};
-use tokio::net::TcpListener;
+use flexlog_service::http::server::{self, Config};
+use flexlog_service::lifecycle;
 
-use crate::{Outcome, compactor, say, stop_signal};
+use crate::{Outcome, compactor, say};
 
 macro_rules! files {
     ($($path:literal),*) => { &[$(($path, include_bytes!(concat!("../../web/", $path)))),*] };
@@ -84,8 +85,8 @@ fn checkout(tx: &mut Txn<'_, '_>, list: Value) -> Result<Value, Stop> {
 }
 
 pub(crate) async fn run(args: DemoArgs) -> Outcome {
-    let listener = TcpListener::bind(&args.listen).await;
-    let listener = listener.map_err(|source| SiteError::Listen { address: args.listen.clone(), source })?;
+    lifecycle::raise_open_file_limit();
+    let listener = server::bind(&args.listen).await?;
     let address = listener.local_addr()?;
     // A log's address is its folder's name. Those of an earlier start are sites still.
     let (mut logs, mut clients) = (Vec::new(), BTreeMap::new());
@@ -125,12 +126,10 @@ pub(crate) async fn run(args: DemoArgs) -> Outcome {
     }
     let demo = Demo { urls: sites.iter().map(|site| site.url().to_owned()).collect(), secret, web: args.web };
     let routes = Router::new().route("/sites", get(site_urls)).route("/token", get(token)).fallback(get(file));
-    let stop = stop_signal()?;
+    let stop = lifecycle::shutdown_signal()?;
     say(format!("ready http://{address}/"));
-    tokio::select! {
-        served = axum::serve(listener, routes.with_state(Arc::new(demo))) => served?,
-        () = stop => {}
-    }
+    lifecycle::notify_ready();
+    server::serve(listener, Config::default(), routes.with_state::<()>(Arc::new(demo)).into(), stop).await;
     for site in sites {
         site.stop().await?;
     }

@@ -3,8 +3,9 @@
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "it is a command")]
 
 mod compactor;
+mod connect;
 mod demo;
-mod log;
+mod metrics;
 mod up;
 
 use std::io::Write;
@@ -16,10 +17,9 @@ use clap::{Args, Parser, Subcommand};
 use flexlog_cache::site::admin::{self, SiteStatus};
 use flexlog_cache::site::{Jwt, Rights, SiteId};
 use flexlog_cache_core::Scope;
-use tokio::signal::unix::{SignalKind, signal};
-use tracing_subscriber::EnvFilter;
+use flexlog_service::logging::LogArgs;
 
-use self::log::LogArgs;
+use self::connect::ConnectArgs;
 
 type Outcome<T = ()> = Result<T, Box<dyn std::error::Error + Send + Sync>>;
 
@@ -29,6 +29,8 @@ type Outcome<T = ()> = Result<T, Box<dyn std::error::Error + Send + Sync>>;
 struct Cli {
     #[command(subcommand)]
     command: Command,
+    #[command(flatten)]
+    logging: LogArgs,
 }
 
 #[derive(Subcommand)]
@@ -56,12 +58,12 @@ enum Command {
         #[arg(long)]
         unknown: bool,
         #[command(flatten)]
-        log: LogArgs,
+        log: ConnectArgs,
     },
     /// Print what a site knows of itself and the others. Exits with 1 if it has a problem.
     Status {
         #[command(flatten)]
-        log: LogArgs,
+        log: ConnectArgs,
         /// As one JSON object.
         #[arg(long)]
         json: bool,
@@ -83,15 +85,15 @@ enum Command {
 #[derive(Args)]
 struct NewSite {
     #[command(flatten)]
-    log: LogArgs,
-    /// Where other sites reach this log [default: as --log]
+    log: ConnectArgs,
+    /// Where other sites reach this log [default: as --cluster]
     #[arg(long, value_name = "ADDR")]
     address: Option<String>,
 }
 
 impl NewSite {
     fn address(&self) -> &str {
-        self.address.as_deref().unwrap_or(&self.log.log)
+        self.address.as_deref().unwrap_or(self.log.address())
     }
 }
 
@@ -132,17 +134,6 @@ fn say(line: impl std::fmt::Display) {
     let _ = writeln!(std::io::stdout(), "{line}");
 }
 
-/// Waits for an interrupt or a request to terminate. Listens from the call on.
-fn stop_signal() -> Outcome<impl Future<Output = ()>> {
-    let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
-    Ok(async move {
-        tokio::select! {
-            _ = interrupt.recv() => {}
-            _ = terminate.recv() => {}
-        }
-    })
-}
-
 fn print_status(status: &SiteStatus) {
     say(format!(
         "site {}: {}, {} not stable",
@@ -170,7 +161,8 @@ async fn run(command: Command) -> Outcome<ExitCode> {
             say(admin::add(&log, &site.log.name, site.address(), &source).await?);
         }
         Command::Remove { site, unknown, log } => {
-            let (client, LogArgs { log, name, .. }) = (log.connect().await?, &log);
+            let client = log.connect().await?;
+            let (name, log) = (&log.name, log.address());
             let removed = if unknown {
                 admin::remove_unknown(&client, name, site).await
             } else {
@@ -208,9 +200,7 @@ async fn run(command: Command) -> Outcome<ExitCode> {
 
 fn main() -> ExitCode {
     let cli = Cli::parse();
-    let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new("warn,flexlog_cache=info"));
-    let is_terminal = std::io::IsTerminal::is_terminal(&std::io::stderr());
-    tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).with_ansi(is_terminal).init();
+    cli.logging.init("flexlog-cache-site", "warn,flexlog_cache=info");
     let outcome =
         tokio::runtime::Runtime::new().map_err(Into::into).and_then(|runtime| runtime.block_on(run(cli.command)));
     outcome.unwrap_or_else(|error| {

@@ -9,6 +9,7 @@ use flexlog_cache_core::Scope;
 use flexlog_cache_core::message::Call;
 use flexlog_cache_core::site::{Config, Limits};
 use flexlog_client::Client;
+use flexlog_service::http::server;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use serde_json::Value;
@@ -28,8 +29,7 @@ pub struct SiteConfig {
     pub(super) client: Client,
     pub(super) name: String,
     pub(super) listen: String,
-    pub(super) tls: Option<Arc<rustls::ServerConfig>>,
-    pub(super) connections: usize,
+    pub(super) http: server::Config,
     pub(super) dial: Dial,
     pub(super) compactor: Compactor,
     strict: Vec<String>,
@@ -55,8 +55,7 @@ impl SiteConfig {
             client: log,
             name: DEFAULT_NAME.to_owned(),
             listen: Self::DEFAULT_LISTEN.to_owned(),
-            tls: None,
-            connections: Self::DEFAULT_CONNECTIONS,
+            http: super::http::default_config(),
             dial: Arc::new(|address| {
                 async { Client::connect(address).await.map_err(|error| error.to_string()) }.boxed()
             }),
@@ -81,14 +80,20 @@ impl SiteConfig {
 
     /// Speaks `wss` instead of `ws`.
     pub fn tls(mut self, config: Arc<rustls::ServerConfig>) -> Self {
-        self.tls = Some(config);
+        self.http.tls = Some(config);
         self
     }
 
     /// How many connections it has at most.
     pub fn connections(mut self, count: usize) -> Self {
-        self.connections = count;
+        self.http.connections = count;
         self
+    }
+
+    /// For the command: all settings of the HTTP server.
+    #[doc(hidden)]
+    pub fn http_config(&mut self) -> &mut server::Config {
+        &mut self.http
     }
 
     /// What it bears.

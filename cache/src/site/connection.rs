@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::time::{Duration, SystemTime};
 
 use flexlog_cache_core::frame::{self, Assembler};
@@ -10,6 +10,7 @@ use flexlog_cache_core::limits::{MAX_HELLO_BYTES, MAX_NAME_BYTES, MAX_REPLY_BYTE
 use flexlog_cache_core::message::{ToCache, ToSite, VERSION};
 use flexlog_cache_core::site::{Input, Report, SessionId, User};
 use flexlog_cache_core::{Millis, Scope};
+use flexlog_service::http::server::Connection;
 use futures::stream::{SplitSink, SplitStream};
 use futures::{SinkExt, StreamExt};
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -149,13 +150,13 @@ impl Door {
     pub(super) async fn converse<S: AsyncRead + AsyncWrite + Unpin>(
         &self,
         socket: WebSocketStream<S>,
-        has_entered: &AtomicBool,
+        connection: &Arc<Connection>,
     ) {
         let (sink, stream) = socket.split();
         let (mut writer, mut reader) = (Writer(sink), Reader { stream, assembler: Assembler::default() });
         let ending = match timeout(GREETING, self.greet(&mut reader)).await.unwrap_or(Err(None)) {
             Ok((user, until)) => {
-                has_entered.store(true, Relaxed);
+                let _busy = connection.busy();
                 self.attend(user, until, &mut reader, &mut writer).await
             }
             Err(ending) => ending,

@@ -36,7 +36,7 @@ pub(crate) struct DevArgs {
     edge: edge::Options,
     #[command(flatten)]
     at_primary: primary::Options,
-    /// Serve /metrics at this address.
+    /// Serve /metrics, /health and /ready at this address.
     #[arg(long, value_name = "ADDR")]
     metrics: Option<String>,
 }
@@ -58,9 +58,10 @@ pub(crate) async fn run(mut args: DevArgs) -> Result {
     for nth in 0..args.edges {
         let port = if args.listen.port() == 0 { 0 } else { args.listen.port().saturating_add(nth) };
         let listen = SocketAddr::new(args.listen.ip(), port).to_string();
-        edges.push(edge::start(&listen, route.clone(), args.edge.clone(), metrics.clone()).await?.to_string());
+        edges.push(edge::start(&listen, route.clone(), args.edge.clone(), metrics.clone()).await?);
     }
     crate::say(format_args!("primary {primary}"));
-    serve_until_stopped(&edges.join(" ")).await?;
+    let addresses: Vec<_> = edges.iter().map(|edge| edge.address().to_string()).collect();
+    serve_until_stopped(&addresses.join(" "), edges, &metrics).await?;
     Ok(tokio::task::spawn_blocking(|| log.stop()).await?)
 }

@@ -5,12 +5,13 @@ mod http;
 mod link;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
 use flexlog_edge::edge::Config;
+use flexlog_service::http::options::ListenerArgs;
+use flexlog_service::http::server::{self, Handler, Server};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -19,7 +20,7 @@ pub(crate) use self::link::Link;
 use crate::metrics::Metrics;
 use crate::net::{self, Ask, CertArgs};
 use crate::wasm::{self, Engine, Functions, RunArgs};
-use crate::{Result, serve_until_stopped, server};
+use crate::{Result, serve_until_stopped};
 
 #[derive(Args)]
 pub(crate) struct EdgeArgs {
@@ -30,7 +31,7 @@ pub(crate) struct EdgeArgs {
     listen: String,
     #[command(flatten)]
     options: Options,
-    /// Serve /metrics at this address.
+    /// Serve /metrics, /health and /ready at this address.
     #[arg(long, value_name = "ADDR")]
     metrics: Option<String>,
 }
@@ -52,7 +53,10 @@ impl PrimaryList {
 }
 
 #[derive(Args, Clone)]
+#[command(mut_arg("connections", |arg| arg.default_value(http::CONNECTIONS.to_string())))]
 pub(crate) struct Options {
+    #[command(flatten)]
+    listener: ListenerArgs,
     /// Add this round trip to the primary, such as 70ms, to try a distance on one machine.
     #[arg(long, value_name = "TIME", default_value = "0ms", value_parser = round_trip)]
     rtt: Duration,
@@ -122,20 +126,20 @@ impl Domains {
     }
 }
 
-/// Serves users in the background, and gives the address.
-pub(crate) async fn start(listen: &str, route: Route, options: Options, metrics: Arc<Metrics>) -> Result<SocketAddr> {
-    let listener = net::bind(listen).await?;
-    let address = listener.local_addr()?;
+/// Serves users in the background.
+pub(crate) async fn start(listen: &str, route: Route, options: Options, metrics: Arc<Metrics>) -> Result<Server> {
+    let config = options.listener.apply(http::default_config())?;
+    let listener = server::bind(listen).await?;
     let engine = Engine::new(wasm::RUNS, wasm::EDGE_STACK_BYTES, options.runs.allow_pause)?;
     let (route, links, asked) = (Route { rtt: options.rtt, ..route }, Mutex::default(), tokio::sync::Mutex::default());
     let domains = Arc::new(Domains { route, options, engine, metrics, names: Mutex::default(), links, asked });
     let early = domains.clone();
     tokio::spawn(async move { early.refresh().await });
-    tokio::spawn(server::serve(listener, move |request| http::respond(domains.clone(), request)));
-    Ok(address)
+    Ok(Server::spawn(listener, config, Handler::new(move |request| http::respond(domains.clone(), request)))?)
 }
 
 pub(crate) async fn run(args: EdgeArgs) -> Result {
     let (route, metrics) = (args.primaries.route("edge")?, Metrics::start(args.metrics.as_deref()).await?);
-    serve_until_stopped(&start(&args.listen, route, args.options, metrics).await?.to_string()).await
+    let server = start(&args.listen, route, args.options, metrics.clone()).await?;
+    serve_until_stopped(&server.address().to_string(), vec![server], &metrics).await
 }

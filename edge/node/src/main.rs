@@ -10,16 +10,18 @@ mod metrics;
 mod net;
 mod outbox;
 mod primary;
-mod server;
 mod wasm;
 
-use std::io::{IsTerminal, Write};
+use std::io::Write;
 use std::process::ExitCode;
 use std::time::{Duration, SystemTime};
 
-use clap::{Parser, Subcommand, ValueEnum};
-use tokio::signal::unix::{SignalKind, signal};
-use tracing_subscriber::EnvFilter;
+use clap::{Parser, Subcommand};
+use flexlog_service::http::server::Server;
+use flexlog_service::lifecycle;
+use flexlog_service::logging::LogArgs;
+
+use self::metrics::Metrics;
 
 type Result<T = (), E = Box<dyn std::error::Error + Send + Sync>> = std::result::Result<T, E>;
 
@@ -30,15 +32,8 @@ type Result<T = (), E = Box<dyn std::error::Error + Send + Sync>> = std::result:
 struct Cli {
     #[command(subcommand)]
     command: Command,
-    /// How lines of the log are written to standard error.
-    #[arg(long, global = true, value_name = "FORMAT", default_value = "text")]
-    log_format: LogFormat,
-}
-
-#[derive(Clone, Copy, ValueEnum)]
-enum LogFormat {
-    Text,
-    Json,
+    #[command(flatten)]
+    logging: LogArgs,
 }
 
 #[derive(Subcommand)]
@@ -63,14 +58,16 @@ fn date() -> Duration {
     SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default()
 }
 
-/// Says where it serves, and waits for a signal to stop.
-async fn serve_until_stopped(addresses: &str) -> Result {
-    let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+/// Announces readiness, waits for a shutdown signal, and then lets the open requests of `servers` finish.
+async fn serve_until_stopped(addresses: &str, servers: Vec<Server>, metrics: &Metrics) -> Result {
+    let stopped = lifecycle::shutdown_signal()?;
+    metrics.set_ready(true);
     say(format_args!("ready {addresses}"));
-    tokio::select! {
-        _ = interrupt.recv() => Ok(()),
-        _ = terminate.recv() => Ok(()),
-    }
+    lifecycle::notify_ready();
+    stopped.await;
+    metrics.set_ready(false);
+    futures::future::join_all(servers.into_iter().map(Server::stop)).await;
+    Ok(())
 }
 
 async fn run(command: Command) -> Result {
@@ -83,14 +80,10 @@ async fn run(command: Command) -> Result {
 }
 
 fn main() -> ExitCode {
-    let Cli { command, log_format } = Cli::parse();
+    let Cli { command, logging } = Cli::parse();
     let level = if matches!(command, Command::Admin(_)) { "error" } else { "warn,flexlog_edge=info,function=info" };
-    let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new(level));
-    let log = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr);
-    match log_format {
-        LogFormat::Text => log.with_ansi(std::io::stderr().is_terminal()).init(),
-        LogFormat::Json => log.json().flatten_event(true).init(),
-    }
+    logging.init("flexlog-edge", level);
+    lifecycle::raise_open_file_limit();
     let mut builder = tokio::runtime::Builder::new_multi_thread();
     builder.enable_all().max_blocking_threads(2 * wasm::RUNS).thread_stack_size(wasm::THREAD_STACK_BYTES);
     let outcome = builder.build().map_err(Into::into).and_then(|runtime| {

@@ -1,14 +1,18 @@
 //! What a node counts, for Prometheus.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
-use prometheus::core::Collector;
-use prometheus::{HistogramOpts, HistogramVec, IntCounterVec, IntGaugeVec, Opts, Registry, TextEncoder};
+use flexlog_service::http::metrics::{self, register};
+use flexlog_service::http::server::Server;
+use prometheus::{HistogramOpts, HistogramVec, IntCounterVec, IntGaugeVec, Opts, Registry};
 
-use crate::{Result, net, say, server};
+use crate::{Result, say};
 
 pub(crate) struct Metrics {
-    registry: Registry,
+    is_ready: Arc<AtomicBool>,
+    /// The monitoring port, which closes when this is dropped.
+    _server: Option<Server>,
     pub(crate) calls: IntCounterVec,
     pub(crate) call_seconds: HistogramVec,
     pub(crate) runs: IntCounterVec,
@@ -22,21 +26,15 @@ pub(crate) struct Metrics {
     pub(crate) waiting: IntGaugeVec,
 }
 
-fn register<C: Collector + Clone + 'static>(registry: &Registry, made: prometheus::Result<C>) -> Result<C> {
-    let collector = made?;
-    registry.register(Box::new(collector.clone()))?;
-    Ok(collector)
-}
-
 impl Metrics {
-    /// Serves `/metrics` if there is an address.
+    /// Serves `/metrics`, `/health` and `/ready` if there is an address.
     pub(crate) async fn start(address: Option<&str>) -> Result<Arc<Self>> {
         let registry = Registry::new_custom(Some("flexlog_edge".to_owned()), None)?;
         let counter = |name, help, labels| register(&registry, IntCounterVec::new(Opts::new(name, help), labels));
         let gauge = |name, help| register(&registry, IntGaugeVec::new(Opts::new(name, help), &["domain"]));
         let seconds = HistogramOpts::new("call_seconds", "From a call's arrival at the edge to its answer.");
         let seconds = seconds.buckets(prometheus::exponential_buckets(0.001, 2.0, 16)?);
-        let metrics = Arc::new(Self {
+        let mut metrics = Self {
             calls: counter("calls_total", "Calls at this edge, by how they ended.", &["domain", "function", "end"])?,
             call_seconds: register(&registry, HistogramVec::new(seconds, &["domain", "function"]))?,
             runs: counter("runs_total", "Runs on this node, by how they ended.", &["domain", "function", "end"])?,
@@ -48,24 +46,22 @@ impl Metrics {
             data_bytes: gauge("data_bytes", "What the domain's values take.")?,
             intents: gauge("intents", "Intents that have no commit yet.")?,
             waiting: gauge("waiting_calls", "Calls in the leader's list.")?,
-            registry,
-        });
+            is_ready: Arc::default(),
+            _server: None,
+        };
         if let Some(address) = address {
-            let (listener, metrics) = (net::bind(address).await?, metrics.clone());
-            say(format_args!("metrics {}", listener.local_addr()?));
-            tokio::spawn(server::serve(listener, move |request| {
-                std::future::ready(metrics.page(request.uri().path()))
-            }));
+            let is_ready = Arc::clone(&metrics.is_ready);
+            let not_ready =
+                move || (!is_ready.load(Ordering::Relaxed)).then(|| "it is starting or stopping".to_owned());
+            let server = metrics::serve(address, move || registry.gather(), not_ready).await?;
+            say(format_args!("metrics {}", server.address()));
+            metrics._server = Some(server);
         }
-        Ok(metrics)
+        Ok(Arc::new(metrics))
     }
 
-    fn page(&self, path: &str) -> server::Response {
-        match (path, TextEncoder::new().encode_to_string(&self.registry.gather())) {
-            ("/metrics", Ok(page)) => server::text(200, page),
-            ("/metrics", Err(error)) => server::text(500, format!("{error}\n")),
-            _ => server::text(404, "this port has only /metrics\n"),
-        }
+    pub(crate) fn set_ready(&self, is_ready: bool) {
+        self.is_ready.store(is_ready, Ordering::Relaxed);
     }
 
     pub(crate) fn event(&self, domain: &str, event: &str) {

@@ -15,6 +15,7 @@ use flexlog_protocol::limits::MAX_FRAME_BYTES;
 use flexlog_protocol::net::quic::{self, Credentials};
 use flexlog_protocol::net::{ConnectError, Connection, tcp};
 use flexlog_protocol::wire::{Message, WireError};
+use flexlog_service::http::server;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::net::{TcpListener, TcpStream};
@@ -171,15 +172,9 @@ impl Transport {
     pub(crate) async fn listen(&self, address: &str) -> Result<Listener> {
         Ok(match &self.0 {
             Some(credentials) => Listener::Quic(quic::Listener::bind(address, credentials.clone()).await?),
-            None => Listener::Tcp(bind(address).await?),
+            None => Listener::Tcp(server::bind(address).await?),
         })
     }
-}
-
-pub(crate) async fn bind(address: &str) -> Result<TcpListener> {
-    let failed =
-        |error| format!("cannot listen at {address}: {error}. Choose another address, or stop what has this one");
-    Ok(TcpListener::bind(address).await.map_err(failed)?)
 }
 
 pub(crate) enum Listener {

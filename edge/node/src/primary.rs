@@ -5,19 +5,20 @@ mod log;
 mod registry;
 
 use std::net::SocketAddr;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
-use flexlog_client::{Authority, Client, Connect, Credentials, Dialer, QuicConnector};
+use flexlog_client::Client;
+use flexlog_service::connect::{CONNECT_TIMEOUT, ClusterArgs, CredentialArgs};
+use flexlog_service::http::server;
 use tokio::sync::Semaphore;
 
 use self::registry::Registry;
 use crate::metrics::Metrics;
 use crate::net::{self, Accepted, Ask, CertArgs, Frame, FromPrimary, Incoming, ToPrimary, Transport};
 use crate::wasm::{self, Engine, RunArgs};
-use crate::{Result, serve_until_stopped, server};
+use crate::{Result, serve_until_stopped};
 
 const CONNECTIONS: usize = 16_384;
 /// For a connection's first message, and for an answer of the log.
@@ -26,7 +27,7 @@ const PATIENCE: Duration = Duration::from_secs(5);
 #[derive(Args)]
 pub(crate) struct PrimaryArgs {
     #[command(flatten)]
-    log: LogArgs,
+    log: ConnectArgs,
     /// Where edges connect.
     #[arg(long, value_name = "ADDR", default_value = net::PRIMARY)]
     listen: String,
@@ -36,7 +37,7 @@ pub(crate) struct PrimaryArgs {
     options: Options,
     #[command(flatten)]
     runs: RunArgs,
-    /// Serve /metrics at this address.
+    /// Serve /metrics, /health and /ready at this address.
     #[arg(long, value_name = "ADDR")]
     metrics: Option<String>,
 }
@@ -61,50 +62,28 @@ pub(crate) struct Options {
     push_kib: u16,
 }
 
+/// How the log is reached. `--certs` and `--as` are taken: they are for connections from edges.
 #[derive(Args)]
-struct LogArgs {
-    /// The FlexLog cluster: an address, or several with commas.
-    #[arg(long, env = "FLEXLOG_CLUSTER", value_name = "ADDR", default_value = "127.0.0.1:7480")]
-    log: String,
-    /// For a log with rights, the file with a token that may administer the colors `edge.`.
-    #[arg(long, env = "FLEXLOG_TOKEN_FILE", value_name = "FILE")]
-    log_token_file: Option<PathBuf>,
-    /// That token itself, where no file is given.
-    #[arg(long, alias = "token", env = "FLEXLOG_TOKEN", value_name = "TOKEN", hide_env_values = true)]
-    log_token: Option<String>,
-    /// For a log with rights that speaks QUIC, the file with its CA's certificate.
-    #[arg(long, env = "FLEXLOG_CA", value_name = "FILE")]
-    log_ca: Option<PathBuf>,
-    /// For a log that speaks QUIC, the folder with its CA and the certificate `client`.
-    #[arg(long, env = "FLEXLOG_CERTS", value_name = "DIR")]
-    log_certs: Option<PathBuf>,
+#[command(
+    mut_arg("cluster", |arg| arg.visible_alias("log")),
+    mut_arg("cluster_certs", |arg| arg.long("log-certs")),
+    mut_arg("cert_name", |arg| arg.long("log-as")),
+    mut_arg("token_file", |arg| arg.visible_alias("log-token-file")),
+    mut_arg("ca", |arg| arg.visible_alias("log-ca")),
+    // An empty token is accepted here, and means an anonymous client.
+    mut_arg("token", |arg| arg.visible_alias("log-token").value_parser(clap::value_parser!(String)))
+)]
+struct ConnectArgs {
+    #[command(flatten)]
+    address: ClusterArgs,
+    #[command(flatten)]
+    credentials: CredentialArgs,
 }
 
-#[derive(Debug)]
-struct Certified(Credentials);
-
-impl Dialer for Certified {
-    fn dial(&self, address: &str) -> Box<dyn Connect> {
-        Box::new(QuicConnector::new(address, self.0.clone(), PATIENCE))
-    }
-}
-
-impl LogArgs {
+impl ConnectArgs {
     async fn connect(&self) -> Result<Client> {
-        let mut builder = Client::builder().append_timeout(PATIENCE).request_timeout(PATIENCE);
-        if let Some(file) = &self.log_token_file {
-            let unreadable = |error| format!("cannot read {}: {error}. Correct --log-token-file", file.display());
-            builder = builder.token(std::fs::read_to_string(file).map_err(unreadable)?.trim());
-        } else if let Some(token) = &self.log_token {
-            builder = builder.token(token.as_str());
-        }
-        if let Some(file) = &self.log_ca {
-            builder = builder.tls(Authority::load(file)?);
-        }
-        if let Some(folder) = &self.log_certs {
-            builder = builder.dialer(Certified(Credentials::load(folder, "client")?));
-        }
-        Ok(builder.connect(&self.log).await?)
+        let builder = self.credentials.builder(CONNECT_TIMEOUT)?.append_timeout(PATIENCE).request_timeout(PATIENCE);
+        Ok(builder.connect(&self.address.cluster).await?)
     }
 }
 
@@ -149,7 +128,7 @@ pub(crate) async fn start(
                     let registry = registry.clone();
                     tokio::spawn(async move { (serve(&registry, incoming).await, place) });
                 }
-                Err(error) => server::cannot_accept(error).await,
+                Err(error) => server::accept_failed(error).await,
             }
         }
     });
@@ -194,6 +173,7 @@ async fn serve(registry: &Registry, incoming: Incoming) {
 pub(crate) async fn run(args: PrimaryArgs) -> Result {
     let (transport, metrics) = (args.certs.load("primary")?, Metrics::start(args.metrics.as_deref()).await?);
     let address =
-        start(args.log.connect().await?, (&args.listen, &transport), (args.options, args.runs), metrics).await?;
-    serve_until_stopped(&address.to_string()).await
+        start(args.log.connect().await?, (&args.listen, &transport), (args.options, args.runs), metrics.clone())
+            .await?;
+    serve_until_stopped(&address.to_string(), Vec::new(), &metrics).await
 }

@@ -10,9 +10,9 @@ use axum::http::{Method, Request, header};
 use bytes::Bytes;
 use clap::{Parser, Subcommand};
 use flexlog_functions::{CallInfo, Error, Id, JournalInfo, OperationInfo, Stuck};
+use flexlog_service::connect::CONNECT_TIMEOUT;
+use flexlog_service::http::client::{self, error_chain};
 use http_body_util::{BodyExt, Full};
-use hyper_util::client::legacy::Client;
-use hyper_util::rt::TokioExecutor;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
 
@@ -22,7 +22,7 @@ type Outcome<T> = Result<T, Box<dyn std::error::Error>>;
 #[derive(Parser)]
 #[command(name = "flexlog-functions", version, long_version = flexlog_version::with_commit!())]
 struct Cli {
-    /// Where a worker has its routes for operators.
+    /// The address of a worker's routes for operators: HOST:PORT, or https://HOST:PORT.
     #[arg(long, global = true, env = "FLEXLOG_WORKER", default_value = "127.0.0.1:8080", value_name = "ADDRESS")]
     worker: String,
     /// Print JSON.
@@ -35,7 +35,7 @@ struct Cli {
 #[derive(Subcommand)]
 enum Command {
     /// Be a worker for functions whose code is behind URLs.
-    Serve(serve::Serve),
+    Serve(Box<serve::Serve>),
     /// List the unfinished calls, with what each waits for.
     Ls {
         /// Only those that are stuck.
@@ -100,14 +100,19 @@ fn show(journal: JournalInfo) -> Vec<String> {
 
 impl Cli {
     async fn ask(&self, method: Method, path: &str, body: Value) -> Outcome<Value> {
-        let worker = self.worker.trim().trim_start_matches("http://").trim_end_matches('/');
-        let request = Request::builder().method(method).uri(format!("http://{worker}/_/{path}"));
+        let (scheme, worker) = match self.worker.trim().strip_prefix("https://") {
+            Some(address) => ("https", address),
+            None => ("http", self.worker.trim().trim_start_matches("http://")),
+        };
+        let worker = worker.trim_end_matches('/');
+        let request = Request::builder().method(method).uri(format!("{scheme}://{worker}/_/{path}"));
         let body = if body.is_null() { Bytes::new() } else { body.to_string().into() };
         let request = request.header(header::CONTENT_TYPE, "application/json").body(Full::new(body));
         let request = request.map_err(|_| format!("'{worker}' is no address: write it as --worker 127.0.0.1:8080"))?;
-        let answer = Client::builder(TokioExecutor::new()).build_http().request(request).await;
-        let answer = answer
-            .map_err(|_| format!("no worker answers at {worker}: start one, or name it with --worker ADDRESS"))?;
+        let answer = client::new(scheme, CONNECT_TIMEOUT)?.request(request).await.map_err(|error| {
+            let why = error_chain(&error);
+            format!("no worker answers at {worker}: start one, or name it with --worker ADDRESS ({why})")
+        })?;
         let status = answer.status();
         let body: Value = serde_json::from_slice(&answer.into_body().collect().await?.to_bytes()).unwrap_or_default();
         if status.is_success() {

@@ -1,16 +1,23 @@
 //! `flexlog-functions serve`.
 
-use std::io::IsTerminal;
 use std::path::PathBuf;
 
 use clap::Args;
+use clap::error::ErrorKind;
+use flexlog_client::ClientBuilder;
 use flexlog_functions::{Fun, Keyed, Worker};
+use flexlog_service::connect::{CLUSTER_VARIABLE, CONNECT_TIMEOUT, CredentialArgs, parse_addresses};
+use flexlog_service::http::options::ListenerArgs;
+use flexlog_service::lifecycle;
+use flexlog_service::logging::LogArgs;
 use serde::de::IgnoredAny;
-use tracing_subscriber::EnvFilter;
 
 use crate::{Outcome, say};
 
+const DEFAULT_DATA: &str = "functions-data";
+
 #[derive(Args)]
+#[command(mut_arg("connections", |arg| arg.default_value(Worker::DEFAULT_CONNECTIONS.to_string())))]
 pub(crate) struct Serve {
     /// A function, and where its code is.
     #[arg(long, value_name = "NAME=URL", value_parser = named)]
@@ -27,18 +34,25 @@ pub(crate) struct Serve {
     /// Where the routes for operators are; beside the calls if those are on loopback, unless told otherwise.
     #[arg(long, value_name = "ADDRESS")]
     admin: Option<String>,
-    /// The folder of log and store, where this is the only worker.
-    #[arg(long, default_value = "functions-data", value_name = "DIR", conflicts_with = "cluster")]
-    data: PathBuf,
-    /// The cluster that has the log, by TCP, where there are several workers.
-    #[arg(long, value_name = "ADDRESS", requires = "store")]
+    #[command(flatten)]
+    listener: ListenerArgs,
+    /// The folder of the log and the store, if this is the only worker [default: functions-data].
+    #[arg(long, value_name = "DIR", conflicts_with = "cluster")]
+    data: Option<PathBuf>,
+    /// The cluster that holds the log of several workers: HOST:PORT, or several with commas [default with --store:
+    /// FLEXLOG_CLUSTER].
+    #[arg(long, value_name = "ADDRESS", requires = "store", value_parser = parse_addresses)]
     cluster: Option<String>,
-    /// The store that they share: postgresql://… or redis://…
-    #[arg(long, env = "FLEXLOG_STORE", hide_env_values = true, value_name = "URL", requires = "cluster")]
+    #[command(flatten)]
+    credentials: CredentialArgs,
+    /// The store that the workers share: postgresql://… or redis://…
+    #[arg(long, env = "FLEXLOG_STORE", hide_env_values = true, value_name = "URL")]
     store: Option<String>,
     /// The application's name in the cluster and in the store.
     #[arg(long, default_value = "functions")]
     application: String,
+    #[command(flatten)]
+    log: LogArgs,
 }
 
 fn named(text: &str) -> Result<(&'static str, String), &'static str> {
@@ -49,13 +63,11 @@ fn named(text: &str) -> Result<(&'static str, String), &'static str> {
 
 impl Serve {
     pub async fn run(&self) -> Outcome<()> {
-        let filter = EnvFilter::try_from_env("FLEXLOG_LOG").unwrap_or_else(|_| EnvFilter::new("warn"));
-        tracing_subscriber::fmt()
-            .with_env_filter(filter)
-            .with_ansi(std::io::stderr().is_terminal())
-            .with_writer(std::io::stderr)
-            .init();
+        self.log.init("flexlog-functions", "warn");
+        lifecycle::raise_open_file_limit();
         let mut worker = self.worker().await?.version(self.version);
+        let http = worker.http_config();
+        *http = self.listener.apply(http.clone())?;
         for (name, url) in &self.function {
             worker = worker.on_http(Fun::<IgnoredAny, IgnoredAny>::new(name), url);
         }
@@ -65,24 +77,50 @@ impl Serve {
         if let Some(admin) = &self.admin {
             worker = worker.admin(admin);
         }
-        // It serves also where its output is not read.
-        Ok(worker.serve_and(&self.listen, |address| _ = say(&format!("ready {address}"))).await?)
+        let ready = |address| {
+            // It serves even if its output is closed.
+            _ = say(&format!("ready {address}"));
+            lifecycle::notify_ready();
+        };
+        Ok(worker.serve_until(&self.listen, ready, lifecycle::shutdown_signal()?).await?)
+    }
+
+    /// The variable is read here and not by clap: it is often set for `flexlog`, and must not affect a local worker.
+    fn cluster(&self) -> String {
+        let variable = || parse_addresses(&std::env::var(CLUSTER_VARIABLE).ok()?).ok();
+        self.cluster.clone().or_else(variable).unwrap_or_else(|| {
+            let message =
+                format!("a shared store needs a cluster: give HOST:PORT in --cluster or {CLUSTER_VARIABLE}\n");
+            clap::Error::raw(ErrorKind::MissingRequiredArgument, message).exit()
+        })
     }
 
     async fn worker(&self) -> Outcome<Worker> {
-        match self.cluster.as_ref().zip(self.store.as_ref()) {
-            None => Ok(Worker::local(&self.data)),
+        let store = match (&self.data, &self.store) {
+            (Some(folder), _) => return Ok(Worker::local(folder)),
+            (None, None) => return Ok(Worker::local(DEFAULT_DATA)),
+            (None, Some(store)) => store,
+        };
+        self.cluster_worker(self.cluster(), self.credentials.builder(CONNECT_TIMEOUT)?, store).await
+    }
+
+    #[cfg_attr(not(any(feature = "postgres", feature = "valkey")), expect(unused_variables, reason = "no store"))]
+    async fn cluster_worker(&self, cluster: String, builder: ClientBuilder, store: &str) -> Outcome<Worker> {
+        let application = &self.application;
+        match store {
             #[cfg(feature = "postgres")]
-            Some((cluster, store)) if store.starts_with("postgres") => {
-                let client = flexlog_client::Client::connect(cluster).await?;
-                Ok(Worker::new(client, &self.application, flexlog_functions::Postgres::open(store, &self.application).await?))
+            _ if store.starts_with("postgres") => {
+                let client = builder.connect(cluster).await?;
+                Ok(Worker::new(client, application, flexlog_functions::Postgres::open(store, application).await?))
             }
             #[cfg(feature = "valkey")]
-            Some((cluster, store)) if store.starts_with("redis") => {
-                let client = flexlog_client::Client::connect(cluster).await?;
-                Ok(Worker::new(client, &self.application, flexlog_functions::Valkey::open(store, &self.application).await?))
+            _ if store.starts_with("redis") => {
+                let client = builder.connect(cluster).await?;
+                Ok(Worker::new(client, application, flexlog_functions::Valkey::open(store, application).await?))
             }
-            Some(_) => Err("this build has no such store: write it as postgresql://… or redis://…, and install the command with `--features postgres,valkey`".into()),
+            _ => Err("this build has no such store: write it as postgresql://… or redis://…, and install the command \
+                      with `--features postgres,valkey`"
+                .into()),
         }
     }
 }

@@ -4,11 +4,12 @@ use std::sync::Arc;
 
 use axum::http::{Request, StatusCode, header};
 use bytes::Bytes;
+use flexlog_service::http::client::{Client, error_chain};
 use http_body_util::{BodyExt, Full, Limited};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::{Deserialize, Serialize};
 
-use super::remote::{HttpClient, causes, http_client};
+use super::remote::http_client;
 use crate::{Ctx, Error, Run};
 
 /// More than an edge replies.
@@ -27,7 +28,7 @@ const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'_').remove(b'-');
 #[derive(Debug, Clone)]
 pub struct Edge {
     url: String,
-    client: Arc<HttpClient>,
+    client: Arc<Client>,
 }
 
 /// What a function at an edge has replied.
@@ -61,12 +62,12 @@ impl Edge {
     }
 }
 
-async fn post(client: Arc<HttpClient>, url: String, once: String, body: Bytes) -> Result<EdgeReply, String> {
+async fn post(client: Arc<Client>, url: String, once: String, body: Bytes) -> Result<EdgeReply, String> {
     let request = Request::post(&url).header("idempotency-key", once).header(header::CONTENT_TYPE, "application/json");
     let request = request.body(Full::from(body)).map_err(|error| format!("{url}: {error}"))?;
-    let response = client.request(request).await.map_err(|error| format!("{url}: {}", causes(&error)))?;
+    let response = client.request(request).await.map_err(|error| format!("{url}: {}", error_chain(&error)))?;
     let (status, has_run) = (response.status(), response.headers().contains_key("flexlog-ran"));
-    let body = Limited::new(response.into_body(), MAX_BYTES).collect().await.map_err(|error| causes(&*error))?;
+    let body = Limited::new(response.into_body(), MAX_BYTES).collect().await.map_err(|error| error_chain(&*error))?;
     let body = String::from_utf8_lossy(&body.to_bytes()).into_owned();
     // What an edge or a proxy says by itself may pass, and after a 504 only a retry tells what has happened.
     let is_failure = status.is_client_error() || status.is_server_error();

@@ -7,6 +7,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use flexlog_service::http::server;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -23,6 +24,7 @@ pub(super) type Held = Box<dyn std::any::Any + Send + Sync>;
 #[derive(Clone)]
 pub struct Functions {
     pub(super) engine: Arc<Engine>,
+    pub(super) http: Arc<server::Config>,
     _life: Arc<Life>,
 }
 
@@ -96,8 +98,8 @@ impl<O: DeserializeOwned + 'static> IntoFuture for Start<O> {
 }
 
 impl Functions {
-    pub(super) fn new(engine: Arc<Engine>, held: Option<Held>) -> Self {
-        Self { _life: Arc::new(Life { engine: Arc::clone(&engine), _held: held }), engine }
+    pub(super) fn new(engine: Arc<Engine>, held: Option<Held>, http: server::Config) -> Self {
+        Self { _life: Arc::new(Life { engine: Arc::clone(&engine), _held: held }), engine, http: Arc::new(http) }
     }
 
     /// Calls a function.

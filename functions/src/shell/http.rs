@@ -1,7 +1,6 @@
 //! Functions by HTTP: the routes are documented at [`Functions::routes`].
 
 use std::collections::HashMap;
-use std::net::SocketAddr;
 use std::time::Duration;
 
 use axum::body::Body;
@@ -10,9 +9,7 @@ use axum::extract::{Path, Query, State};
 use axum::http::{HeaderMap, Method, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{any, get, post};
-use axum::serve::ListenerExt;
 use axum::{Json, Router};
-use flexlog_protocol::SeqNum;
 use flexlog_protocol::limits::MAX_RECORD_BYTES;
 use flexlog_tree_config::amount;
 use flexlog_tree_config::nearest::{advice, nearest};
@@ -21,7 +18,6 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
 use serde_json::json;
 use serde_json::value::RawValue;
-use tokio::net::TcpListener;
 
 use super::functions::Functions;
 use super::openapi;
@@ -31,6 +27,8 @@ use crate::{Error, PromiseId};
 
 /// What is read of a body that is too large, so that its sender comes to read the answer.
 const MAX_READ: usize = 64 * MAX_RECORD_BYTES;
+/// How long a client may stall while it sends a body. It holds one of a limited number of connections.
+const BODY_TIMEOUT: Duration = Duration::from_secs(60);
 /// While a client waits, it is seen this often whether its call is stuck.
 const LOOK: Duration = Duration::from_millis(500);
 const IDEMPOTENCY_KEY: &str = "idempotency-key";
@@ -133,7 +131,8 @@ fn once(headers: &HeaderMap) -> Result<Option<&str>, Refusal> {
 /// The body as JSON; `null` where there is none.
 async fn text(body: Body) -> Result<String, Refusal> {
     let (mut parts, mut whole, mut length) = (body.into_data_stream(), Vec::new(), 0);
-    while let Some(part) = parts.next().await {
+    let stalled = |_| bad(format!("the body stalled for {} s: send the request again", BODY_TIMEOUT.as_secs()));
+    while let Some(part) = tokio::time::timeout(BODY_TIMEOUT, parts.next()).await.map_err(stalled)? {
         let part = part.map_err(|error| bad(format!("the body broke off: {error}")))?;
         length += part.len();
         if length > MAX_READ {
@@ -326,37 +325,4 @@ impl Functions {
             })
             .with_state(self.clone())
     }
-
-    /// Serves these routes until the program is told to end. Calls that are under way go on after the next start.
-    ///
-    /// # Errors
-    /// The address cannot be listened on, or the worker has stopped.
-    pub async fn serve(&self, address: &str, routes: Router) -> Result<(), Error> {
-        self.serve_on(listen(address).await?.0, routes).await
-    }
-
-    /// As [`Functions::serve`], where there is a listener already.
-    ///
-    /// # Errors
-    /// The worker has stopped.
-    pub async fn serve_on(&self, listener: TcpListener, routes: Router) -> Result<(), Error> {
-        // Without it an answer comes later, no more.
-        let listener = listener.tap_io(|stream| _ = stream.set_nodelay(true));
-        // Clients may wait for months, so nothing is waited for here.
-        tokio::select! {
-            served = axum::serve(listener, routes).into_future() => served.map_err(Error::of),
-            stopped = self.engine.reach(SeqNum::MAX) => stopped.map_err(Error::of),
-            _ = tokio::signal::ctrl_c() => Ok(()),
-        }
-    }
-}
-
-pub(super) async fn listen(address: &str) -> Result<(TcpListener, SocketAddr), Error> {
-    let failed = |error: std::io::Error| {
-        Error::Failed(format!("cannot listen on {address}: {error}. Is another program running there?"))
-    };
-    let listener = TcpListener::bind(address).await.map_err(failed)?;
-    let address = listener.local_addr().map_err(failed)?;
-    tracing::info!(%address, "listens");
-    Ok((listener, address))
 }

@@ -15,6 +15,7 @@ mod ordered;
 pub(crate) mod postgres;
 pub(crate) mod redb;
 mod remote;
+mod server;
 #[cfg(feature = "valkey")]
 pub(crate) mod valkey;
 pub(crate) mod worker;

@@ -10,18 +10,13 @@ use std::task::Poll;
 use std::time::Duration;
 
 use axum::http::{Request, StatusCode, Uri, header};
-use bytes::Bytes;
 use flexlog_protocol::limits::MAX_RECORD_BYTES;
+use flexlog_service::http::client::{self, Client, error_chain};
 use flexlog_tree_config::amount;
 use futures::future::BoxFuture;
 use futures::{FutureExt, TryFutureExt};
 use http_body_util::{BodyExt, Full, Limited};
-use hyper_rustls::{ConfigBuilderExt, HttpsConnector, HttpsConnectorBuilder};
-use hyper_util::client::legacy::Client;
-use hyper_util::client::legacy::connect::HttpConnector;
-use hyper_util::rt::TokioExecutor;
 use parking_lot::Mutex;
-use rustls::{ClientConfig, RootCertStore};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize, Serializer};
 use serde_json::value::{RawValue, to_raw_value};
@@ -218,32 +213,15 @@ struct Open {
     is_read: bool,
 }
 
-pub(super) type HttpClient = Client<HttpsConnector<HttpConnector>, Full<Bytes>>;
-
 /// The URL of a function, and a client that reaches it.
-pub(super) fn http_client(url: &str) -> Result<(Uri, HttpClient), String> {
+pub(super) fn http_client(url: &str) -> Result<(Uri, Client), String> {
     let uri: Uri = url.parse().map_err(|error| format!("'{url}' is no URL: {error}"))?;
-    let is_encrypted = uri.scheme_str() == Some("https");
-    let is_known = is_encrypted || uri.scheme_str() == Some("http");
-    if !is_known || uri.authority().is_none_or(|host| host.as_str().contains('@')) {
+    let scheme = uri.scheme_str().unwrap_or_default();
+    if !matches!(scheme, "http" | "https") || uri.authority().is_none_or(|host| host.as_str().contains('@')) {
         return Err(format!("'{url}' is no URL of a function: write it as http://127.0.0.1:9000/transfer"));
     }
-    let mut connector = HttpConnector::new();
-    connector.set_connect_timeout(Some(LONGEST_PAUSE));
-    connector.set_nodelay(true);
-    connector.enforce_http(false);
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let tls = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
-    let tls = tls.map_err(|error| error.to_string())?;
-    let tls = if is_encrypted {
-        tls.with_native_roots()
-            .map_err(|error| format!("{url}: this machine's certificates cannot be read: {error}"))?
-    } else {
-        tls.with_root_certificates(RootCertStore::empty())
-    };
-    let tls = HttpsConnectorBuilder::new().with_tls_config(tls.with_no_client_auth());
-    let connector = tls.https_or_http().enable_http1().wrap_connector(connector);
-    Ok((uri, Client::builder(TokioExecutor::new()).build(connector)))
+    let client = client::new(scheme, LONGEST_PAUSE).map_err(|error| format!("{url}: {error}"))?;
+    Ok((uri, client))
 }
 
 /// The code of a function, elsewhere.
@@ -252,7 +230,7 @@ pub(super) struct Code {
     is_keyed: bool,
     /// Whether a text is a result of the function; if not, why.
     check: fn(&str) -> Result<(), String>,
-    client: HttpClient,
+    client: Client,
 }
 
 impl Code {
@@ -335,9 +313,9 @@ impl Code {
         let body = serde_json::to_vec(given).map_err(|error| error.to_string())?;
         let request = Request::post(self.url.clone()).header(header::CONTENT_TYPE, "application/json");
         let request = request.body(Full::from(body)).map_err(|error| error.to_string())?;
-        let answer = self.client.request(request).await.map_err(|error| causes(&error))?;
+        let answer = self.client.request(request).await.map_err(|error| error_chain(&error))?;
         let status = answer.status();
-        let body = Limited::new(answer.into_body(), MAX_BYTES).collect().await.map_err(|error| causes(&*error))?;
+        let body = Limited::new(answer.into_body(), MAX_BYTES).collect().await.map_err(|error| error_chain(&*error))?;
         let body = String::from_utf8_lossy(&body.to_bytes()).into_owned();
         match status {
             StatusCode::OK => Ok(body),
@@ -424,10 +402,4 @@ fn json<T: Serialize>(
     operation: impl Future<Output = Result<T, Error>> + Send + 'static,
 ) -> BoxFuture<'static, Result<Json, Error>> {
     operation.map(|done| to_raw_value(&done?).map_err(Error::of)).boxed()
-}
-
-/// An error with all that lies behind it.
-pub(super) fn causes(error: &(dyn std::error::Error + 'static)) -> String {
-    let causes = std::iter::successors(Some(error), |error| error.source());
-    causes.map(ToString::to_string).collect::<Vec<_>>().join(": ")
 }

@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use flexlog_client::Client;
+use flexlog_service::http::server;
 use futures::FutureExt;
 use futures::future::OptionFuture;
 use serde::Serialize;
@@ -14,8 +15,8 @@ use serde::de::DeserializeOwned;
 
 use super::functions::Functions;
 use super::host::System;
-use super::http::listen;
 use super::log::{Color, Delay};
+use super::server::{default_config, interrupted, listen};
 use crate::core::Store;
 use crate::core::context::Ctx;
 use crate::core::engine::{Config, Engine, Handler, Pace};
@@ -37,6 +38,7 @@ pub struct Worker {
     config: Config,
     version: Option<u32>,
     admin: Option<String>,
+    http: server::Config,
     delay: Option<Delay>,
     /// Why it cannot start.
     pub(super) refused: Option<String>,
@@ -48,8 +50,19 @@ pub(super) fn fits<T: DeserializeOwned>(json: &str) -> Result<(), String> {
 }
 
 impl Worker {
+    /// The default of [`Worker::connections`].
+    pub const DEFAULT_CONNECTIONS: usize = 10_000;
+
     fn at(place: Place) -> Self {
-        Self { place, config: Config::default(), version: None, admin: None, delay: None, refused: None }
+        Self {
+            place,
+            config: Config::default(),
+            version: None,
+            admin: None,
+            http: default_config(),
+            delay: None,
+            refused: None,
+        }
     }
 
     /// Has the log and the store in this folder, which is made if need be, and is the only worker there.
@@ -84,6 +97,22 @@ impl Worker {
     /// functions where those are on loopback, and nowhere else.
     pub fn admin(self, address: &str) -> Self {
         Self { admin: Some(address.to_owned()), ..self }
+    }
+
+    /// The maximum number of HTTP connections at each address. At the limit a new connection evicts an idle one, or
+    /// else waits. A client that waits for a call's result holds its connection.
+    pub fn connections(mut self, count: usize) -> Self {
+        if count == 0 {
+            self.refused.get_or_insert("a limit of 0 connections admits no client: allow 1 or more".to_owned());
+        }
+        self.http.connections = count;
+        self
+    }
+
+    /// For the command: all settings of the HTTP server.
+    #[doc(hidden)]
+    pub fn http_config(&mut self) -> &mut server::Config {
+        &mut self.http
     }
 
     /// For measurements: each append waits for this first.
@@ -154,12 +183,13 @@ impl Worker {
         let log = client.color(&application).await.map_err(Error::of)?;
         let world = (Arc::new(System::new()) as _, Arc::new(Color::new(log, self.delay)) as _, store);
         let engine = Engine::new(world, Config { alone: held.is_some(), ..self.config }, Pace::default())?;
-        let functions = Functions::new(engine, held);
+        let functions = Functions::new(engine, held, self.http);
         functions.engine.go().await.map_err(Error::of)?;
         Ok(functions)
     }
 
-    /// Starts it, and serves it by HTTP until the program is told to end.
+    /// Starts it, and serves it by HTTP until Ctrl-C. `GET /health` fails once the worker has stopped, and `GET /ready`
+    /// also while its store fails.
     ///
     /// # Errors
     /// As [`Worker::start`] and [`Functions::serve`].
@@ -171,18 +201,40 @@ impl Worker {
     ///
     /// # Errors
     /// As [`Worker::serve`].
-    pub async fn serve_and(mut self, address: &str, ready: impl FnOnce(SocketAddr)) -> Result<(), Error> {
+    pub async fn serve_and(self, address: &str, ready: impl FnOnce(SocketAddr)) -> Result<(), Error> {
+        self.serve_until(address, ready, interrupted()).await
+    }
+
+    /// As [`Worker::serve_and`], until `stopped` completes instead of until Ctrl-C.
+    ///
+    /// # Errors
+    /// As [`Worker::serve`].
+    pub async fn serve_until(
+        mut self,
+        address: &str,
+        ready: impl FnOnce(SocketAddr),
+        stopped: impl Future<Output = ()>,
+    ) -> Result<(), Error> {
         let (listener, address) = listen(address).await?;
         let admin = OptionFuture::from(self.admin.take().as_deref().map(listen)).await.transpose()?;
-        let functions = self.start().await?;
-        let (calls, operators) = (functions.routes(), functions.admin_routes());
+        let stopped = stopped.shared();
+        let functions = tokio::select! {
+            started = self.start() => started?,
+            () = stopped.clone() => return Ok(()),
+        };
+        let mut calls = functions.routes().merge(functions.health_routes());
         ready(address);
-        match admin {
-            Some((admin, _)) => {
-                tokio::try_join!(functions.serve_on(listener, calls), functions.serve_on(admin, operators)).map(|_| ())
-            }
-            None if address.ip().is_loopback() => functions.serve_on(listener, calls.merge(operators)).await,
-            None => functions.serve_on(listener, calls).await,
+        if let Some((admin, _)) = admin {
+            let operators = functions.admin_routes().merge(functions.health_routes());
+            let (calls, operators) = tokio::join!(
+                functions.serve_until(listener, calls, stopped.clone()),
+                functions.serve_until(admin, operators, stopped)
+            );
+            return calls.and(operators);
         }
+        if address.ip().is_loopback() {
+            calls = calls.merge(functions.admin_routes());
+        }
+        functions.serve_until(listener, calls, stopped).await
     }
 }

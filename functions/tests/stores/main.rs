@@ -6,6 +6,8 @@ mod broken;
 mod chaos;
 #[cfg(feature = "postgres")]
 mod postgres;
+#[cfg(all(feature = "valkey", feature = "program"))]
+mod programs;
 mod redb;
 #[cfg(any(feature = "postgres", feature = "valkey"))]
 mod server;

@@ -25,7 +25,7 @@ fn serve(folder: &Path, settings: &[&str]) -> Command {
     command
 }
 
-fn server() -> Option<Server> {
+pub fn server() -> Option<Server> {
     if program().is_none() {
         skipped("no Valkey or Redis server: apt-get install redis-server");
         return None;
@@ -33,7 +33,7 @@ fn server() -> Option<Server> {
     Some(Server::start(folder(), KIND))
 }
 
-fn address(folder: &Path) -> String {
+pub fn address(folder: &Path) -> String {
     format!("redis+unix://{}/socket", folder.display())
 }
 

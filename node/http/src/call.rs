@@ -12,13 +12,13 @@ use axum::http::{HeaderValue, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use flexlog_client::{SeqNum, Tag};
+use flexlog_service::http::server::Connection;
 use percent_encoding::percent_decode_str;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::caller::Caller;
 use crate::problem::{Code, Problem};
-use crate::server::Connection;
 use crate::share::{Buffer, Taken};
 
 /// What some programs write before text in UTF-8.

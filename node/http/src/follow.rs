@@ -84,7 +84,7 @@ struct Follower {
 impl Follower {
     async fn next_chunk(&mut self) -> Option<Bytes> {
         // That this is called shows that the caller has taken what came before.
-        self.call.connection.follows();
+        self.call.connection.mark_streaming();
         // A follower with a backlog must let other connections have their turns.
         tokio::task::yield_now().await;
         let mut heartbeat = std::pin::pin!(sleep(self.call.heartbeat));

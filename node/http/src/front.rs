@@ -8,6 +8,8 @@ use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderValue, Method, Request, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
+use flexlog_service::http::origin::{Policy, Refusal};
+use flexlog_service::http::server::Connection;
 use http_body_util::BodyExt as _;
 use hyper::service::Service as _;
 use hyper_util::service::TowerToHyperService;
@@ -16,9 +18,8 @@ use tokio::time::timeout;
 use crate::call::{Admitted, Call};
 use crate::caller::{Caller, Callers};
 use crate::problem::{Code, Problem};
-use crate::server::Connection;
 use crate::share::Buffer;
-use crate::{Config, Limits, OPENAPI, append, colors, follow, origin, read};
+use crate::{Config, Limits, OPENAPI, append, colors, follow, read};
 
 /// The largest body: the largest append in base64 fits.
 const MAX_BODY_BYTES: usize = 8 << 20;
@@ -53,7 +54,7 @@ async fn status(call: Call) -> Result<Response, Problem> {
 pub(crate) struct Front {
     pub(crate) callers: Callers,
     router: TowerToHyperService<Router>,
-    hosts: Option<Vec<String>>,
+    policy: Policy,
     limits: Limits,
 }
 
@@ -66,7 +67,8 @@ impl Front {
         let router = routes().merge(more).fallback(no_route).method_not_allowed_fallback(wrong_method);
         // With TLS the certificate says which names are the node's. Beyond loopback everybody can reach it under any.
         let hosts = (is_loopback && tls.is_none()).then_some(hosts);
-        Self { callers: Callers::new(node, &limits), router: TowerToHyperService::new(router), hosts, limits }
+        let policy = Policy { hosts, origins: Some(Vec::new()) };
+        Self { callers: Callers::new(node, &limits), router: TowerToHyperService::new(router), policy, limits }
     }
 
     pub(crate) async fn answer(&self, request: Request<Body>, connection: &Arc<Connection>) -> Response {
@@ -97,8 +99,8 @@ impl Front {
         response
     }
 
-    async fn route(&self, head: Parts, connection: &Connection) -> Response {
-        connection.works();
+    async fn route(&self, head: Parts, connection: &Arc<Connection>) -> Response {
+        let _busy = connection.busy();
         let Ok(response) = self.router.call(Request::from_parts(head, Body::empty())).await;
         response
     }
@@ -111,7 +113,7 @@ impl Front {
         is_sending: &mut bool,
         connection: &Arc<Connection>,
     ) -> Result<Option<Admitted>, Problem> {
-        origin::check(head, self.hosts.as_deref())?;
+        self.policy.check(head).map_err(forbidden)?;
         if !head.uri.path().starts_with("/v1/") || head.uri.path() == OPENAPI_PATH {
             return Ok(None);
         }
@@ -137,6 +139,15 @@ fn token(headers: &HeaderMap) -> Result<Option<&str>, Problem> {
     match value.to_str().ok().and_then(|text| text.split_once(' ')) {
         Some((scheme, token)) if scheme.eq_ignore_ascii_case("bearer") => Ok(Some(token.trim())),
         _ => Err(Problem::unauthenticated("the header Authorization has no bearer token: is a variable not set?")),
+    }
+}
+
+fn forbidden(refusal: Refusal) -> Problem {
+    match refusal {
+        Refusal::UnknownHost(host) => {
+            Problem::new(Code::UNKNOWN_HOST, format!("this node does not answer to the name '{host}'"))
+        }
+        Refusal::CrossOrigin => Problem::new(Code::CROSS_ORIGIN, "a page of another origin sent this request"),
     }
 }
 

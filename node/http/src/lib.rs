@@ -13,7 +13,6 @@ mod follow;
 mod front;
 mod idempotency;
 mod json;
-mod origin;
 pub mod page;
 mod problem;
 mod read;

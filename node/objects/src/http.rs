@@ -5,24 +5,19 @@ use std::sync::mpsc::sync_channel;
 use std::time::Duration;
 
 use bytes::Bytes;
+use flexlog_service::http::client::{self, Client};
 use http_body_util::{BodyExt, Full};
 use hyper::{Request, Response};
-use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
-use hyper_util::client::legacy::Client;
-use hyper_util::client::legacy::connect::HttpConnector;
-use hyper_util::rt::{TokioExecutor, TokioTimer};
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 /// The slowest upload that is waited for, in bytes a second.
 const SLOWEST: u64 = 128 << 10;
-/// Amazon closes a connection that was idle for some 20 s.
-const IDLE: Duration = Duration::from_secs(15);
 
 #[derive(Debug)]
 pub(crate) struct Http {
-    client: Client<HttpsConnector<HttpConnector>, Full<Bytes>>,
+    client: Client,
     runtime: Handle,
     patience: Duration,
     /// The thread ends with it.
@@ -30,24 +25,9 @@ pub(crate) struct Http {
 }
 
 impl Http {
-    /// With `tls`, servers are checked against the system's certificates, or those that `SSL_CERT_FILE` names.
-    pub(crate) fn new(tls: bool, patience: Duration) -> Result<Self, Box<dyn Error>> {
-        let provider = std::sync::Arc::new(rustls::crypto::ring::default_provider());
-        let builder = if tls {
-            HttpsConnectorBuilder::new().with_provider_and_native_roots(provider)?
-        } else {
-            // A machine without certificates can still speak plain HTTP.
-            let config = rustls::ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
-            let config = config.with_root_certificates(rustls::RootCertStore::empty()).with_no_client_auth();
-            HttpsConnectorBuilder::new().with_tls_config(config)
-        };
-        let mut tcp = HttpConnector::new();
-        tcp.enforce_http(false);
-        tcp.set_nodelay(true);
-        tcp.set_connect_timeout(Some(patience));
-        let connector = builder.https_or_http().enable_http1().wrap_connector(tcp);
-        let mut client = Client::builder(TokioExecutor::new());
-        let client = client.pool_timer(TokioTimer::new()).pool_idle_timeout(IDLE).build(connector);
+    /// A client for URLs with this scheme.
+    pub(crate) fn new(scheme: &str, patience: Duration) -> Result<Self, Box<dyn Error>> {
+        let client = client::new(scheme, patience)?;
         let (alive, ended) = oneshot::channel();
         let (tell, told) = sync_channel(1);
         // Made on its thread: a runtime must not be dropped within another, as it would be if the thread did not start.

@@ -68,7 +68,7 @@ impl S3 {
             let next = "Set AWS_ENDPOINT_URL to https://HOST[:PORT] or http://HOST[:PORT], and check AWS_REGION";
             return Err(invalid("the endpoint is not valid", next));
         };
-        let http = Http::new(bucket.base_url().scheme() == "https", settings.timeout).map_err(|error| {
+        let http = Http::new(bucket.base_url().scheme(), settings.timeout).map_err(|error| {
             Failure::new(ErrorKind::Refused, error, "Check the system's certificates (ca-certificates) and limits")
         })?;
         let prefix = if prefix.is_empty() { String::new() } else { format!("{prefix}/") };

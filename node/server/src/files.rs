@@ -4,14 +4,7 @@ use std::error::Error;
 use std::io;
 
 use rustix::io::Errno;
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-
-/// Raises the soft limit to the hard limit. The usual soft limit exists only for legacy programs.
-pub fn raise_limit() {
-    let maximum = getrlimit(Resource::Nofile).maximum;
-    // On failure the process runs with the current limit.
-    let _ = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
-}
+use rustix::process::{Resource, getrlimit};
 
 /// Advice for an error that was caused by too many open files.
 pub fn advice(error: &(dyn Error + 'static)) -> Option<String> {

@@ -1,1 +1,21 @@
 //! Code shared by the programs `flexlog`, `flexlog-functions`, `flexlog-cache-site` and `flexlog-edge`.
+//!
+//! The mechanisms are here; each program passes its own defaults and policies. No feature is on by default, so a
+//! library depends only on the parts that it uses.
+//!
+//! | feature | modules |
+//! |---|---|
+//! | `cli` | `logging`, `lifecycle` (signals and systemd), `connect` (options for connecting to a cluster) |
+//! | `quic` | the certificate options of `connect` |
+//! | `http-client` | `http::client` |
+//! | `http-server` | `http::server`, `http::origin`, `http::tls`, `http::health`; with `cli` also `http::options` |
+//! | `axum` | the conversion of an axum router into a handler for `http::server` |
+//! | `metrics` | `http::metrics` |
+
+#[cfg(feature = "cli")]
+pub mod connect;
+pub mod http;
+#[cfg(feature = "cli")]
+pub mod lifecycle;
+#[cfg(feature = "cli")]
+pub mod logging;

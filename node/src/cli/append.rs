@@ -90,7 +90,7 @@ fn if_tail(text: &str) -> Result<Condition, String> {
 pub(crate) async fn run(args: AppendArgs) -> Result<(), Stop> {
     let source = Source::open(args.file.as_deref())?;
     let builder = args.common.builder(CONNECT_TIMEOUT)?.append_timeout(args.timeout);
-    let client = builder.connect(&args.common.cluster).await?;
+    let client = builder.connect(&args.common.address.cluster).await?;
     let result = append(&client, source, &args).await;
     // Also after an error: a session that is left open takes up a place at its shard.
     client.close().await;

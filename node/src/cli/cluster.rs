@@ -12,6 +12,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use clap::Subcommand;
+use flexlog_service::{lifecycle, logging};
 use flexlog_tree_config::topology::{Sequencer, Topology, Transport};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::io::{AsyncBufReadExt, AsyncRead, BufReader};
@@ -23,7 +24,6 @@ use super::Stop;
 use super::config::census;
 use super::http::{HttpArgs, Place};
 use super::output::{announce, things_to_try};
-use super::process::stopped;
 
 /// How long processes may take to stop before they are killed.
 const STOP_TIMEOUT: Duration = Duration::from_secs(15);
@@ -120,13 +120,13 @@ pub(crate) async fn run(command: ClusterCommand) -> Result<(), Stop> {
     let topology = Topology::load(&file)?;
     #[cfg(feature = "quic")]
     check_certificates(&topology)?;
-    let mut stopped = std::pin::pin!(stopped()?);
+    let mut stopped = std::pin::pin!(lifecycle::shutdown_signal()?);
     let (sender, mut events) = mpsc::channel(256);
     let first_replica = topology.shards().iter().flat_map(|shard| &shard.replicas).next();
     let (entrance, mut http_line) = (first_replica.map(|replica| Topology::replica_name(replica.id)), None);
     let mut children = Vec::new();
     for (name, words) in processes(&topology) {
-        let words = [words, log.words(), http.words(entrance.as_ref() == Some(&name))].concat();
+        let words = [words, log.to_arguments(), http.words(entrance.as_ref() == Some(&name))].concat();
         match start(&name, &words, &file, numbers_per_epoch, sender.clone()) {
             Ok(child) => children.push((name, child)),
             Err(error) => {
@@ -153,7 +153,7 @@ pub(crate) async fn run(command: ClusterCommand) -> Result<(), Stop> {
                     http_line.iter().for_each(|line| announce(line));
                 }
             }
-            Event::Line(line) => relay(&super::log::line_of(&name, &line)),
+            Event::Line(line) => relay(&logging::with_source(&name, &line)),
             Event::Ended => {
                 relay(&format!("{name}: ended"));
                 if awaited.contains(&name) {
@@ -170,7 +170,7 @@ pub(crate) async fn run(command: ClusterCommand) -> Result<(), Stop> {
     drop(sender);
     while let Some((name, event)) = events.recv().await {
         if let Event::Line(line) = event {
-            relay(&super::log::line_of(&name, &line));
+            relay(&logging::with_source(&name, &line));
         }
     }
     outcome
@@ -182,7 +182,7 @@ fn start(name: &str, words: &[String], file: &Path, numbers: Option<u32>, events
     if let Some(numbers) = numbers {
         command.arg("--numbers-per-epoch").arg(numbers.to_string());
     }
-    command.env_remove(super::service::SOCKET_VARIABLE);
+    command.env_remove(lifecycle::NOTIFY_SOCKET);
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
     // What a terminal sends to all of its programs is for this one, which stops the others in order.
     let mut child = command.process_group(0).spawn()?;
@@ -233,5 +233,5 @@ fn announce_ready(topology: &Topology, file: &Path) {
         flags += &format!(" --certs {}", certificates.display());
     }
     announce(&format!("ready: {} of {}\n{}", census(topology), file.display(), things_to_try(&flags)));
-    super::service::ready();
+    lifecycle::notify_ready();
 }

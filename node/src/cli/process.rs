@@ -10,8 +10,8 @@ use flexlog_client::Client;
 use flexlog_protocol::{ReplicaId, SeqNum};
 use flexlog_server::http::Entrance;
 use flexlog_server::process::{self, Options, ProcessRole, Ready};
+use flexlog_service::lifecycle;
 use flexlog_tree_config::topology::Topology;
-use tokio::signal::unix::{SignalKind, signal};
 
 use super::http::{Http, HttpArgs};
 use super::output::announce;
@@ -89,7 +89,7 @@ pub(crate) async fn run_sequencer(args: SequencerArgs) -> Result<(), Stop> {
 pub(crate) async fn run_replica(args: ReplicaArgs) -> Result<(), Stop> {
     match args.command {
         Some(ReplicaCommand::Replace { old, new, file }) => {
-            let _spans = file.log.start();
+            let _spans = log::start(&file.log);
             let topology = Topology::load(&file.config)?;
             let record = process::replace(&topology, ReplicaId(old), ReplicaId(new)).await?;
             let shard = record.shard;
@@ -103,23 +103,22 @@ pub(crate) async fn run_replica(args: ReplicaArgs) -> Result<(), Stop> {
 }
 
 async fn run(roles: Vec<ProcessRole>, file: FileArgs, http: &HttpArgs, rebuild_metadata: bool) -> Result<(), Stop> {
-    let _spans = file.log.start();
+    let _spans = log::start(&file.log);
     let topology = Topology::load(&file.config)?;
     let numbers_per_epoch = file.numbers_per_epoch;
     let options = |role| Options { numbers_per_epoch, rebuild_metadata, ..Options::new(topology.clone(), role) };
     let door = http.door();
     let (http, own) = start_http(http, &topology, &roles)?;
     let (opener, mut starting) = (http.opener.clone(), roles.len());
-    let mut serves = super::service::ready_after(roles.len());
     let ready = |Ready { name, address }| {
         address.iter().for_each(|at| announce(&format!("ready {name} {at}")));
         starting -= 1;
         if starting == 0 {
             opener.open(Entrance::At(own.clone())).iter().for_each(|line| announce(line));
+            lifecycle::notify_ready();
         }
-        serves();
     };
-    let stopped = http.until(stopped()?);
+    let stopped = http.until(lifecycle::shutdown_signal()?);
     Ok(match <[_; 1]>::try_from(roles) {
         Ok([role]) => process::run_with_http(door, options(role), ready, stopped).await,
         Err(roles) => {
@@ -144,19 +143,4 @@ fn start_http(args: &HttpArgs, topology: &Topology, roles: &[ProcessRole]) -> Re
         flexlog_tree_config::topology::Transport::Tcp => builder,
     };
     Ok((args.start(own.first().map_or("", String::as_str), &Vec::from_iter(topology.addresses()), builder)?, own))
-}
-
-/// Done when the process is asked to end. Until this is first polled, Ctrl-C ends the process at once.
-pub(super) fn stopped() -> Result<impl Future<Output = ()>, Stop> {
-    let mut terminate = signal(SignalKind::terminate())?;
-    let signalled = async move {
-        tokio::select! {
-            _ = terminate.recv() => {}
-            // Without a handler for it the process ends by the signal all the same.
-            _ = tokio::signal::ctrl_c() => {}
-        }
-        super::service::stopping();
-    };
-    // A task of its own, so that it is not polled whenever another has work. It fails only where the runtime ends.
-    Ok(async { _ = tokio::spawn(signalled).await })
 }

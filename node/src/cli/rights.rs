@@ -1,6 +1,6 @@
-//! `flexlog rights`, and what all commands for rights share: who the command is, and how it asks the cluster's processes.
+//! `flexlog rights`, and what all commands for rights share: how they ask the cluster's processes.
 
-use std::fs;
+#[cfg(feature = "quic")]
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -19,46 +19,6 @@ use super::{CONNECT_TIMEOUT, Common, Stop, note, role, status};
 
 /// How long one of the cluster's other processes may take to connect.
 const OTHERS_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// Who a command is, and whom it believes.
-#[derive(Args)]
-pub(crate) struct Identity {
-    /// The token to show, where the cluster checks rights. Other users see arguments: prefer the variable, or a file.
-    #[arg(long, env = "FLEXLOG_TOKEN", hide_env_values = true, value_name = "SECRET", value_parser = not_empty)]
-    token: Option<String>,
-    /// A file that holds the token.
-    #[arg(long, env = "FLEXLOG_TOKEN_FILE", value_name = "FILE")]
-    token_file: Option<PathBuf>,
-    /// Connect by QUIC without a certificate of one's own, and believe the CA in this file, a copy of ca.pem.
-    #[cfg(feature = "quic")]
-    #[arg(long, env = "FLEXLOG_CA", value_name = "FILE")]
-    ca: Option<PathBuf>,
-}
-
-fn not_empty(text: &str) -> Result<String, &'static str> {
-    if text.trim().is_empty() { Err("it is empty: write a token, or unset the variable") } else { Ok(text.to_owned()) }
-}
-
-impl Identity {
-    pub(super) fn apply(&self, builder: ClientBuilder) -> Result<ClientBuilder, Stop> {
-        #[cfg(feature = "quic")]
-        let builder = match &self.ca {
-            Some(file) => builder.tls(flexlog_client::Authority::load(file)?),
-            None => builder,
-        };
-        // A file counts before the variable, and the option before a file.
-        let is_typed = self.token.is_some() && self.token != std::env::var("FLEXLOG_TOKEN").ok();
-        let token = match self.token_file.as_ref().filter(|_| !is_typed) {
-            Some(file) => {
-                let wrong = |why: &str| Stop::Failed(format!("cannot take a token from {}: {why}", file.display()));
-                let text = fs::read_to_string(file).map_err(|error| wrong(&error.to_string()))?;
-                Some(not_empty(&text).map_err(|_| wrong("it is empty"))?)
-            }
-            None => self.token.clone(),
-        };
-        Ok(token.into_iter().fold(builder, ClientBuilder::token))
-    }
-}
 
 /// How `flexlog up` guards its cluster.
 #[derive(Args)]
@@ -165,7 +125,7 @@ async fn enable(common: &Common, delivery: &Delivery, keep_open: bool, force: bo
         Stop::OutputClosed => Stop::Failed("rights stay off, as nothing reads the token".to_owned()),
         other => other,
     })?;
-    let admin = common.builder(CONNECT_TIMEOUT)?.token(&token).connect(&common.cluster).await?;
+    let admin = common.builder(CONNECT_TIMEOUT)?.token(&token).connect(&common.address.cluster).await?;
     let enable = Change::Enable { token: Some(secret::hash(token.as_bytes())), keep_open };
     processes.confirm(common, ask(&admin, &Command::Change(enable)).await?).await?;
     note(&format!(

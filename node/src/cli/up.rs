@@ -12,11 +12,11 @@ use flexlog_protocol::limits::{
 use flexlog_server::embedded::{self, Options, Ready, SsdPlace};
 use flexlog_server::http::{Entrance, Local};
 use flexlog_server::options::SSD_LIMIT_BYTES;
+use flexlog_service::lifecycle;
 use flexlog_storage_pm::device::DeviceKind;
 
 use super::http::HttpArgs;
 use super::output::{announce, things_to_try};
-use super::process::stopped;
 use super::{Stop, absolute, address, amount, count, log};
 
 /// Arguments of `flexlog up`.
@@ -124,7 +124,7 @@ fn archive_address(text: &str) -> Result<String, flexlog_objects::Error> {
 }
 
 pub(crate) async fn run(args: UpArgs) -> Result<(), Stop> {
-    let _spans = args.log.start();
+    let _spans = log::start(&args.log);
     let security = args.security.security(args.http.door())?;
     let http = args.http.start(&args.listen, &[], Client::builder())?;
     let mut options = Options {
@@ -151,7 +151,7 @@ pub(crate) async fn run(args: UpArgs) -> Result<(), Stop> {
         let entrance = ready.address.map(|address| Entrance::InProcess(Local { connector, address, needs_rights }));
         announce_ready(ready, &directory, entrance.and_then(|entrance| opener.open(entrance)));
     };
-    Ok(embedded::run_secured(options, security, serves, http.until(stopped()?)).await?)
+    Ok(embedded::run_secured(options, security, serves, http.until(lifecycle::shutdown_signal()?)).await?)
 }
 
 fn announce_ready(ready: Ready, directory: &str, http: Option<String>) {
@@ -163,5 +163,5 @@ fn announce_ready(ready: Ready, directory: &str, http: Option<String>) {
     let next = things_to_try(&if is_default { String::new() } else { format!(" --cluster {address}") });
     let http = http.map(|line| line + "\n").unwrap_or_default();
     announce(&format!("ready {address}\n{http}data in {directory}, {replicas} on {}\n{next}", devices.join(", ")));
-    super::service::ready();
+    lifecycle::notify_ready();
 }

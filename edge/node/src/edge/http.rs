@@ -1,30 +1,41 @@
 //! From a request to a call, and from its end to a response.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use flexlog_edge::edge::End;
 use flexlog_edge::limits::INPUT_BYTES;
 use flexlog_edge::system::once_key;
 use flexlog_edge::{Input, Reply};
+use flexlog_service::http::response::{self, Response};
+use flexlog_service::http::server::{Config, WhenFull};
 use http_body_util::{BodyExt, LengthLimitError, Limited};
-use hyper::Request;
 use hyper::body::Incoming;
 use hyper::header::{self, HeaderName, HeaderValue};
 use hyper::http::request::Parts;
+use hyper::{Request, StatusCode};
 use percent_encoding::percent_decode_str;
 use tokio::time::Instant;
 
 use super::Domains;
-use crate::server::{self, READ_TIMEOUT, Response};
 use crate::wasm::{abi, is_function_name};
 
+/// The default of `--connections`.
+pub(super) const CONNECTIONS: usize = 4096;
+/// The time for a request's head, and so for an idle connection; and the time for its body.
+const READ_TIMEOUT: Duration = Duration::from_secs(30);
 /// A key and its request get the reply, so it must be hard to guess.
 const KEY_BYTES: std::ops::RangeInclusive<usize> = 16..=255;
 /// Says whose run counts.
 const RAN: &str = "flexlog-ran";
 /// The headers that are the server's.
 const RESERVED: [&str; 6] = ["connection", "content-length", "trailer", "transfer-encoding", "upgrade", RAN];
+
+/// Accepts every host and origin: an edge is public, and its functions see both headers.
+pub(super) fn default_config() -> Config {
+    Config { connections: CONNECTIONS, when_full: WhenFull::Close, idle_timeout: READ_TIMEOUT, ..Config::default() }
+}
 
 pub(super) async fn respond(domains: Arc<Domains>, request: Request<Incoming>) -> Response {
     match call(&domains, request).await {
@@ -111,7 +122,8 @@ fn input(head: &Parts, function: &str, args: &[String], body: &[u8]) -> Result<I
 }
 
 fn response(Reply { status, headers, body }: Reply, ran: Option<&'static str>) -> Response {
-    let mut response = server::text(status, Bytes::copy_from_slice(&body));
+    let status = StatusCode::from_u16(status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+    let mut response = response::text(status, Bytes::copy_from_slice(&body));
     let own = headers.into_iter().filter_map(|(name, value)| Some((name.parse().ok()?, value.parse().ok()?)));
     let own = own.filter(|(name, _): &(HeaderName, HeaderValue)| !RESERVED.contains(&name.as_str()));
     response.headers_mut().extend(own.collect::<header::HeaderMap>());

@@ -7,9 +7,9 @@ use std::sync::atomic::Ordering;
 
 use flexlog_protocol::api::ReplicaStatus;
 use flexlog_protocol::limits::MAX_TAG_TAILS;
+use prometheus::Histogram;
 use prometheus::core::Metric as _;
 use prometheus::proto::{Counter, Gauge, LabelPair, Metric, MetricFamily, MetricType};
-use prometheus::{Histogram, TextEncoder};
 
 use super::health::{REASONS, Severity, Verdict, findings};
 use super::meter::{FAILURES, REFUSALS};
@@ -17,7 +17,7 @@ use super::report::{PositionState, Report, ShardState, Snapshot};
 use super::{View, system};
 use crate::telemetry::{EXPORTED, FAILED, OVERFLOWED};
 
-pub(super) fn text(view: &View) -> prometheus::Result<String> {
+pub(super) fn families(view: &View) -> Vec<MetricFamily> {
     let mut families = Families::default();
     let version = env!("CARGO_PKG_VERSION");
     families.with(&[("version", version)]).gauge("flexlog_build_info", "Always 1.", true);
@@ -41,7 +41,7 @@ pub(super) fn text(view: &View) -> prometheus::Result<String> {
             state.status.replicas.iter().for_each(|status| replica(&mut families, report, state, status));
         }
     }
-    TextEncoder::new().encode_to_string(&families.0.into_values().collect::<Vec<_>>())
+    families.0.into_values().collect()
 }
 
 fn process(families: &mut Families, view: &View, report: &Report, snapshot: &Snapshot) {

@@ -2,17 +2,12 @@
 //! HTTP client of the `opentelemetry` crates.
 
 use std::error::Error;
-use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
+use flexlog_service::http::client::{self, Client, error_chain};
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::header::{CONTENT_TYPE, HeaderValue};
-use hyper_rustls::{ConfigBuilderExt as _, HttpsConnector, HttpsConnectorBuilder};
-use hyper_util::client::legacy::Client;
-use hyper_util::client::legacy::connect::HttpConnector;
-use hyper_util::rt::TokioExecutor;
-use rustls::{ClientConfig, RootCertStore};
 use serde_json::{Value, json};
 
 use super::Span;
@@ -28,23 +23,13 @@ const ERROR: u8 = 2;
 /// A client for an OTLP collector.
 pub(super) struct Collector {
     settings: Settings,
-    client: Client<HttpsConnector<HttpConnector>, Full<Bytes>>,
+    client: Client,
 }
 
 impl Collector {
     pub(super) fn new(settings: Settings) -> Result<Self, String> {
-        let tls = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
-        let tls = tls.with_safe_default_protocol_versions().map_err(|error| error.to_string())?;
-        let tls = match settings.url.scheme_str() {
-            Some("https") => tls.with_native_roots().map_err(|error| {
-                format!(
-                    "this machine's certificates cannot be read ({error}): name the collector's CA in SSL_CERT_FILE"
-                )
-            })?,
-            _ => tls.with_root_certificates(RootCertStore::empty()),
-        };
-        let connector = HttpsConnectorBuilder::new().with_tls_config(tls.with_no_client_auth());
-        let client = Client::builder(TokioExecutor::new()).build(connector.https_or_http().enable_http1().build());
+        let scheme = settings.url.scheme_str().unwrap_or_default();
+        let client = client::new(scheme, TIMEOUT).map_err(|error| error.to_string())?;
         Ok(Self { settings, client })
     }
 
@@ -52,7 +37,7 @@ impl Collector {
     pub(super) async fn send(&self, spans: &[Span]) -> Result<(), (u64, String)> {
         let all = spans.len() as u64;
         let answer = match tokio::time::timeout(TIMEOUT, self.post(self.encode(spans))).await {
-            Ok(answer) => answer.map_err(|error| (all, causes(&*error)))?,
+            Ok(answer) => answer.map_err(|error| (all, error_chain(&*error)))?,
             Err(_) => return Err((all, format!("no answer within {} s", TIMEOUT.as_secs()))),
         };
         // A successful response may have an empty body, and the count may be a number or a string.
@@ -119,10 +104,4 @@ fn text(key: &str, value: &str) -> Value {
 
 fn integer(key: &str, value: u64) -> Value {
     json!({"key": key, "value": {"intValue": value.to_string()}})
-}
-
-/// Formats an error with all its causes, because hyper's own text names only the step that failed.
-fn causes(error: &dyn Error) -> String {
-    let all = std::iter::successors(Some(error), |&error| error.source());
-    all.map(ToString::to_string).collect::<Vec<_>>().join(": ")
 }

@@ -1,0 +1,18 @@
+//! HTTP/1.1, incoming and outgoing.
+
+#[cfg(feature = "http-client")]
+pub mod client;
+#[cfg(feature = "http-server")]
+pub mod health;
+#[cfg(feature = "metrics")]
+pub mod metrics;
+#[cfg(all(feature = "http-server", feature = "cli"))]
+pub mod options;
+#[cfg(feature = "http-server")]
+pub mod origin;
+#[cfg(feature = "http-server")]
+pub mod response;
+#[cfg(feature = "http-server")]
+pub mod server;
+#[cfg(feature = "http-server")]
+pub mod tls;

@@ -1,0 +1,23 @@
+//! Responses for `/health` and `/ready`.
+
+use hyper::StatusCode;
+use hyper::header::{self, HeaderValue};
+use serde_json::json;
+
+use super::response::{self, Response};
+
+/// Status 200 or 503 with the given JSON body. Caches must not store it.
+pub fn with_body(is_ok: bool, json: String) -> Response {
+    let status = if is_ok { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
+    let mut response = response::new(status, "application/json", json);
+    response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    response
+}
+
+/// Status 200 with `{"ok": true}`, or, if there is a problem, 503 with `{"ok": false, "why": problem}`.
+pub fn response(problem: Option<String>) -> Response {
+    match problem {
+        None => with_body(true, json!({ "ok": true }).to_string()),
+        Some(why) => with_body(false, json!({ "ok": false, "why": why }).to_string()),
+    }
+}

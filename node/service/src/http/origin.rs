@@ -1,0 +1,113 @@
+//! Keeps out requests that pages of other sites make a browser send, which reach any address, including loopback.
+//!
+//! A browser names the source of a request in `Sec-Fetch-Site`; an older one, and a WebSocket, in `Origin`. A site can
+//! also point its own name at the server's address (DNS rebinding), which makes the server part of that site. Checking
+//! `Host` against the known names prevents that.
+
+use std::net::IpAddr;
+
+use hyper::http::request::Parts;
+use hyper::http::uri::Authority;
+use hyper::{Method, header};
+
+/// The hosts and origins that a server accepts. The default accepts all.
+#[derive(Clone, Debug, Default)]
+pub struct Policy {
+    /// The accepted values of `Host`, besides `localhost` and IP addresses. `None` accepts all.
+    pub hosts: Option<Vec<String>>,
+    /// The origins whose pages may send requests, besides the server's own. `None` accepts all.
+    pub origins: Option<Vec<String>>,
+}
+
+/// Why a request is refused.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Refusal {
+    /// `Host` has this value, which is not a known name.
+    UnknownHost(String),
+    /// A page of another origin sent the request.
+    CrossOrigin,
+}
+
+impl Policy {
+    /// Checks the head of a request.
+    ///
+    /// # Errors
+    /// The policy does not accept its host or its origin.
+    pub fn check(&self, request: &Parts) -> Result<(), Refusal> {
+        let text = |name: &str| request.headers.get(name).map(|value| value.to_str().unwrap_or("?"));
+        let host = text(header::HOST.as_str());
+        if let Some((host, hosts)) = host.zip(self.hosts.as_deref())
+            && !is_known(host, hosts)
+        {
+            return Err(Refusal::UnknownHost(host.to_owned()));
+        }
+        let Some(origins) = &self.origins else { return Ok(()) };
+        let is_allowed = match (text("sec-fetch-site"), text(header::ORIGIN.as_str())) {
+            (Some("same-origin" | "none"), _) | (None, None) => true,
+            (_, Some(origin)) if origins.iter().any(|allowed| allowed.eq_ignore_ascii_case(origin)) => true,
+            // A user follows a link to the start page. The other site cannot read the response.
+            (Some(_), _) => {
+                request.method == Method::GET && request.uri.path() == "/" && text("sec-fetch-dest") == Some("document")
+            }
+            (None, Some(origin)) => origin.split_once("://").is_some_and(|(_, authority)| Some(authority) == host),
+        };
+        if is_allowed { Ok(()) } else { Err(Refusal::CrossOrigin) }
+    }
+}
+
+fn is_known(host: &str, hosts: &[String]) -> bool {
+    host.parse::<Authority>().is_ok_and(|authority| {
+        let name = authority.host();
+        name.trim_matches(['[', ']']).parse::<IpAddr>().is_ok()
+            || name.eq_ignore_ascii_case("localhost")
+            || hosts.iter().any(|known| name.eq_ignore_ascii_case(known))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn check(policy: &Policy, path: &str, headers: &[(&str, &str)]) -> Result<(), Refusal> {
+        let request =
+            headers.iter().fold(hyper::Request::get(path), |request, &(name, value)| request.header(name, value));
+        policy.check(&request.body(()).unwrap().into_parts().0)
+    }
+
+    #[test]
+    fn the_default_accepts_proxies_and_other_sites() {
+        let headers = [("host", "proxy.example"), ("origin", "https://b.example"), ("sec-fetch-site", "cross-site")];
+        assert_eq!(check(&Policy::default(), "/a", &headers), Ok(()));
+    }
+
+    #[test]
+    fn only_known_hosts_are_accepted() {
+        let policy = Policy { hosts: Some(vec!["proxy.example".to_owned()]), origins: None };
+        for host in ["localhost:1", "127.0.0.1:1", "[::1]:1", "PROXY.example"] {
+            assert_eq!(check(&policy, "/", &[("host", host)]), Ok(()));
+        }
+        for host in ["b.example", "localhost.example", "a b"] {
+            assert_eq!(check(&policy, "/", &[("host", host)]), Err(Refusal::UnknownHost(host.to_owned())));
+        }
+    }
+
+    #[test]
+    fn only_the_own_and_the_listed_origins_are_accepted() {
+        let policy = Policy { hosts: None, origins: Some(vec!["https://app.example".to_owned()]) };
+        let cross_site = ("sec-fetch-site", "cross-site");
+        let link = [cross_site, ("sec-fetch-dest", "document")];
+        for (path, headers, is_allowed) in [
+            ("/a", &[][..], true),
+            ("/a", &[("sec-fetch-site", "same-origin")], true),
+            ("/a", &[("origin", "http://own:1"), ("host", "own:1")], true),
+            ("/a", &[("origin", "https://app.example"), cross_site], true),
+            ("/", &link, true),
+            ("/a", &link, false),
+            ("/a", &[("origin", "http://own:2"), ("host", "own:1")], false),
+            ("/a", &[("origin", "http://app.example")], false),
+            ("/a", &[("origin", "null"), cross_site], false),
+        ] {
+            assert_eq!(check(&policy, path, headers).is_ok(), is_allowed, "{path} {headers:?}");
+        }
+    }
+}

@@ -1,0 +1,322 @@
+//! The HTTP/1.1 server: the accept loop, its limits, and graceful shutdown.
+//!
+//! A connection is either *busy*, while the server works on a request, or *idle*, while it waits for the client to
+//! finish the TLS handshake, send a request or read a response. One rule bounds every kind of slow client: a connection
+//! that has been idle for [`Config::idle_timeout`] is closed, and sooner if a new connection needs its slot.
+
+mod connection;
+mod handler;
+#[cfg(test)]
+mod tests;
+
+use std::collections::HashMap;
+use std::convert::Infallible;
+use std::io;
+use std::net::SocketAddr;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use hyper::body::Incoming;
+use hyper::header::{self, HeaderValue};
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper::{Request, StatusCode};
+use hyper_util::rt::TokioIo;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::{oneshot, watch};
+use tokio::task::{self, AbortHandle, JoinError, JoinHandle, JoinSet};
+use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
+use tokio_rustls::TlsAcceptor;
+
+use self::connection::State;
+pub use self::connection::{Busy, Connection};
+use self::handler::BoxResponse;
+pub use self::handler::{Handler, after_upgrade};
+use super::origin::{Policy, Refusal};
+use super::response;
+
+/// How long open requests may continue after shutdown begins.
+pub const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
+/// How often a waiting connection looks for a slot, and the pause after a failed `accept`.
+const RETRY_INTERVAL: Duration = Duration::from_millis(20);
+/// The target of this module's events, which users name in log filters.
+const TARGET: &str = "flexlog_http::server";
+
+/// The limits and policies of a server.
+#[derive(Clone, Debug)]
+pub struct Config {
+    /// The maximum number of open connections. At the limit, a new one evicts the one that has been idle longest.
+    pub connections: usize,
+    /// A connection is not evicted until it has been idle this long, since its next request may be in flight.
+    pub evict_after: Duration,
+    /// The fate of a new connection when none can be evicted.
+    pub when_full: WhenFull,
+    /// How long a connection may be idle. It is closed within a further eighth of this time.
+    pub idle_timeout: Duration,
+    /// The maximum size of a request's head, and of the write buffer. At least 8 KiB.
+    pub buffer_bytes: usize,
+    /// Serves HTTPS if set.
+    pub tls: Option<Arc<rustls::ServerConfig>>,
+    /// Requests that it refuses get status 403, and do not reach the handler.
+    pub policy: Policy,
+}
+
+/// The fate of a new connection at the limit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum WhenFull {
+    /// It waits, and later ones stay in the listen backlog. Responses close their connections to free a slot.
+    Wait,
+    /// It is closed, so that its client can try another server.
+    Close,
+}
+
+impl Default for Config {
+    fn default() -> Self {
+        Self {
+            connections: 1024,
+            evict_after: Duration::from_secs(1),
+            when_full: WhenFull::Wait,
+            idle_timeout: Duration::from_secs(60),
+            buffer_bytes: 64 << 10,
+            tls: None,
+            policy: Policy::default(),
+        }
+    }
+}
+
+/// Binds a TCP listener.
+///
+/// # Errors
+/// The address cannot be bound. The message names it.
+pub async fn bind(address: &str) -> io::Result<TcpListener> {
+    TcpListener::bind(address).await.map_err(|error| {
+        let advice = "Is another program running there? Stop it, or choose another address";
+        io::Error::new(error.kind(), format!("cannot listen on {address}: {error}. {advice}"))
+    })
+}
+
+/// Logs a failed `accept`, whose usual cause is the limit on open files, and pauses before the next one.
+pub async fn accept_failed(error: io::Error) {
+    tracing::warn!(target: TARGET, %error, "cannot accept a connection: is `ulimit -n` high enough?");
+    sleep(RETRY_INTERVAL).await;
+}
+
+/// A server that runs in a background task. Dropping it closes all its connections at once.
+#[derive(Debug)]
+#[must_use = "the server stops when this is dropped"]
+pub struct Server {
+    address: SocketAddr,
+    stop: Option<oneshot::Sender<()>>,
+    task: JoinHandle<()>,
+}
+
+impl Server {
+    /// Runs [`serve`] in a new task.
+    ///
+    /// # Errors
+    /// The listener's address cannot be determined.
+    pub fn spawn(listener: TcpListener, config: Config, handler: Handler) -> io::Result<Self> {
+        let address = listener.local_addr()?;
+        let (stop, stopped) = oneshot::channel();
+        let task = tokio::spawn(serve(listener, config, handler, async { _ = stopped.await }));
+        Ok(Self { address, stop: Some(stop), task })
+    }
+
+    /// The address that it listens on.
+    #[must_use]
+    pub fn address(&self) -> SocketAddr {
+        self.address
+    }
+
+    /// Shuts it down gracefully, as [`serve`] does.
+    pub async fn stop(mut self) {
+        self.stop = None;
+        // The task fails only if the runtime shuts down.
+        let _ = (&mut self.task).await;
+    }
+}
+
+impl Drop for Server {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+/// Serves until `stopped` completes. Then it closes the listener and gives open requests [`SHUTDOWN_TIMEOUT`] to
+/// finish. Dropping the future closes all connections at once.
+pub async fn serve(listener: TcpListener, config: Config, handler: Handler, stopped: impl Future<Output = ()>) {
+    let shared = Arc::new(Shared { config, handler, is_full: AtomicBool::new(false) });
+    let config = &shared.config;
+    let shutdown = watch::Sender::new(());
+    let mut stopped = pin!(stopped);
+    let mut connections = Connections::default();
+    let mut waiting = None;
+    let mut last_warning = None;
+    let mut sweep = interval(config.idle_timeout / 8);
+    sweep.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    loop {
+        if waiting.is_some() && connections.open.len() >= config.connections {
+            warn_of_limit(config, &mut last_warning);
+            connections.evict_one(config.evict_after);
+        }
+        if let Some(stream) = waiting.take_if(|_| connections.open.len() < config.connections) {
+            let connection = Connection::new(shutdown.subscribe());
+            let task = connections.tasks.spawn(Arc::clone(&shared).run(stream, Arc::clone(&connection)));
+            connections.open.insert(task.id(), (connection, task));
+        } else if config.when_full == WhenFull::Close {
+            waiting = None;
+        }
+        shared.is_full.store(waiting.is_some(), Ordering::Relaxed);
+        tokio::select! {
+            // Finished connections are removed before a new one is counted against the limit.
+            biased;
+            () = &mut stopped => break,
+            Some(task) = connections.tasks.join_next_with_id() => connections.remove_finished(task),
+            _ = sweep.tick(), if !connections.open.is_empty() => connections.close_idle(config.idle_timeout),
+            () = sleep(RETRY_INTERVAL), if waiting.is_some() => {}
+            accepted = listener.accept(), if waiting.is_none() => match accepted {
+                Ok((stream, _)) => waiting = Some(stream),
+                Err(error) => accept_failed(error).await,
+            },
+        }
+    }
+    drop((listener, waiting, shutdown));
+    // Connections that are still open after the timeout are aborted when their tasks are dropped.
+    let _ = timeout(SHUTDOWN_TIMEOUT, async { while connections.tasks.join_next().await.is_some() {} }).await;
+}
+
+/// Warns at most once a minute, since a program that embeds a server may not suppress repeated lines.
+fn warn_of_limit(config: &Config, last_warning: &mut Option<Instant>) {
+    if last_warning.is_some_and(|last| last.elapsed() < Duration::from_secs(60)) {
+        return;
+    }
+    *last_warning = Some(Instant::now());
+    let fate = if config.when_full == WhenFull::Wait { "wait" } else { "are closed" };
+    tracing::warn!(
+        target: TARGET,
+        limit = config.connections,
+        "HTTP is at its limit of connections: idle ones are closed, or else new ones {fate}. Spread the clients over \
+         more servers"
+    );
+}
+
+/// The open connections and their tasks.
+#[derive(Default)]
+struct Connections {
+    tasks: JoinSet<()>,
+    open: HashMap<task::Id, (Arc<Connection>, AbortHandle)>,
+}
+
+impl Connections {
+    fn remove_finished(&mut self, task: Result<(task::Id, ()), JoinError>) {
+        self.open.remove(&task.map_or_else(|error| error.id(), |(id, ())| id));
+    }
+
+    fn close(&mut self, id: task::Id, why: &str) {
+        if let Some((_, task)) = self.open.remove(&id) {
+            tracing::debug!(target: TARGET, why, "closing an HTTP connection");
+            task.abort();
+        }
+    }
+
+    fn close_idle(&mut self, idle_timeout: Duration) {
+        let has_expired = |connection: &Connection| match connection.state() {
+            State::Idle(since) | State::Streaming(since) => since.elapsed() >= idle_timeout,
+            State::Busy => false,
+        };
+        let expired = self.open.iter().filter(|(_, (connection, _))| has_expired(connection));
+        for id in expired.map(|(id, _)| *id).collect::<Vec<_>>() {
+            self.close(id, "idle timeout");
+        }
+    }
+
+    /// Closes the connection that has been idle longest, if that is at least `min_idle`.
+    fn evict_one(&mut self, min_idle: Duration) {
+        let idle = self.open.iter().filter_map(|(id, (connection, _))| match connection.state() {
+            State::Idle(since) => Some((since, *id)),
+            State::Busy | State::Streaming(_) => None,
+        });
+        if let Some((since, id)) = idle.min_by_key(|(since, _)| *since)
+            && since.elapsed() >= min_idle
+        {
+            self.close(id, "a new connection needs its slot");
+        }
+    }
+}
+
+/// A TCP or TLS stream.
+trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
+
+impl<T: AsyncRead + AsyncWrite + Unpin + Send> Stream for T {}
+
+/// The state that all connections of a server share.
+struct Shared {
+    config: Config,
+    handler: Handler,
+    /// A new connection is waiting for a slot.
+    is_full: AtomicBool,
+}
+
+impl Shared {
+    async fn run(self: Arc<Self>, stream: TcpStream, connection: Arc<Connection>) {
+        // A failure only adds latency.
+        let _ = stream.set_nodelay(true);
+        let stream: Box<dyn Stream> = match self.config.tls.clone() {
+            None => Box::new(stream),
+            Some(tls) => match TlsAcceptor::from(tls).accept(stream).await {
+                Ok(stream) => Box::new(stream),
+                Err(error) => {
+                    tracing::info!(target: TARGET, %error, "TLS handshake failed: does the client use https://?");
+                    return;
+                }
+            },
+        };
+        let session = parking_lot::Mutex::new(None);
+        let service = service_fn(|request| async {
+            let mut response = self.respond(request, &connection).await;
+            *session.lock() = handler::take_session(&mut response);
+            Ok::<_, Infallible>(response)
+        });
+        let mut builder = http1::Builder::new();
+        builder.max_buf_size(self.config.buffer_bytes);
+        let mut http = pin!(builder.serve_connection(TokioIo::new(stream), service).with_upgrades());
+        let result = tokio::select! {
+            biased;
+            result = &mut http => result,
+            () = connection.stopped() => {
+                http.as_mut().graceful_shutdown();
+                http.await
+            }
+        };
+        let session = session.lock().take();
+        match (result, session) {
+            (Ok(()), Some(session)) => session.await,
+            (Ok(()), None) => {}
+            (Err(error), _) => tracing::debug!(target: TARGET, %error, "an HTTP connection failed"),
+        }
+    }
+
+    async fn respond(&self, request: Request<Incoming>, connection: &Arc<Connection>) -> BoxResponse {
+        connection.mark_idle();
+        let (head, body) = request.into_parts();
+        let mut response = match self.config.policy.check(&head) {
+            Ok(()) => self.handler.call(Request::from_parts(head, body), Arc::clone(connection)).await,
+            Err(refusal) => forbidden(&refusal),
+        };
+        if self.is_full.load(Ordering::Relaxed) && response.status() != StatusCode::SWITCHING_PROTOCOLS {
+            response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+        }
+        response
+    }
+}
+
+fn forbidden(refusal: &Refusal) -> BoxResponse {
+    let message = match refusal {
+        Refusal::UnknownHost(host) => format!("unknown host '{host}': allow its name with --http-host"),
+        Refusal::CrossOrigin => "a page of another origin sent this request: allow it with --http-origin".to_owned(),
+    };
+    handler::boxed(response::error(StatusCode::FORBIDDEN, &message), None)
+}

@@ -1,0 +1,65 @@
+//! The state of one connection, shared by its handler and the accept loop.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use parking_lot::Mutex;
+use tokio::sync::watch;
+
+#[derive(Clone, Copy)]
+pub(super) enum State {
+    /// The server is working on a request.
+    Busy,
+    /// Waiting for the client since this time.
+    Idle(Instant),
+    /// Waiting since this time for the client to read part of a stream.
+    Streaming(Instant),
+}
+
+/// A client's connection.
+pub struct Connection {
+    state: Mutex<State>,
+    shutdown: watch::Receiver<()>,
+}
+
+/// Keeps a connection busy until it is dropped. A connection has at most one at a time.
+#[must_use]
+pub struct Busy(Arc<Connection>);
+
+impl Drop for Busy {
+    fn drop(&mut self) {
+        self.0.mark_idle();
+    }
+}
+
+impl Connection {
+    pub(super) fn new(shutdown: watch::Receiver<()>) -> Arc<Self> {
+        Arc::new(Self { state: Mutex::new(State::Idle(Instant::now())), shutdown })
+    }
+
+    pub(super) fn state(&self) -> State {
+        *self.state.lock()
+    }
+
+    pub(super) fn mark_idle(&self) {
+        *self.state.lock() = State::Idle(Instant::now());
+    }
+
+    /// Exempts the connection from the idle timeout and from eviction.
+    pub fn busy(self: &Arc<Self>) -> Busy {
+        *self.state.lock() = State::Busy;
+        Busy(Arc::clone(self))
+    }
+
+    /// Restarts the idle timeout, and exempts the connection from eviction until its next request. Call it for each
+    /// part of a streamed response. The handler must limit the number of such streams.
+    pub fn mark_streaming(&self) {
+        *self.state.lock() = State::Streaming(Instant::now());
+    }
+
+    /// Completes when the server begins to shut down.
+    pub async fn stopped(&self) {
+        // No value is ever sent: the sender is dropped.
+        let _ = self.shutdown.clone().changed().await;
+    }
+}
