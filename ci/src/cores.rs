@@ -13,15 +13,7 @@ const CORES: &[(&str, &[&str])] = &[
     ("cache/core/src", &[]),
     ("edge/core/src", &[]),
     ("protocol/src", &["protocol/src/disk", "protocol/src/net", "protocol/src/record/time"]),
-    (
-        "tree-config/src",
-        &[
-            "tree-config/src/embedded",
-            "tree-config/src/etcd",
-            "tree-config/src/served",
-            "tree-config/src/topology/load",
-        ],
-    ),
+    ("tree-config/src", &["tree-config/src/stores", "tree-config/src/topology/load"]),
 ];
 
 /// Paths that begin with these are not for cores.

@@ -32,10 +32,10 @@ fn published_protocol() {
 #[test]
 fn protocol_of_the_metadata() {
     let files = ["flexlog/metadata/v1/metadata.proto"];
-    check("tree-config", &files, "src/served/flexlog.metadata.v1.rs", &mut prost_build::Config::new());
+    check("tree-config", &files, "src/stores/served/flexlog.metadata.v1.rs", &mut prost_build::Config::new());
 }
 
 #[test]
 fn protocol_of_etcd() {
-    check("tree-config", &["etcd/rpc.proto"], "src/etcd/etcdserverpb.rs", &mut prost_build::Config::new());
+    check("tree-config", &["etcd/rpc.proto"], "src/stores/etcd/etcdserverpb.rs", &mut prost_build::Config::new());
 }

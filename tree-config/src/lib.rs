@@ -1,24 +1,24 @@
-//! What a FlexLog cluster is made of.
+//! The topology of a FlexLog cluster, its metadata, and the stores that keep the metadata.
 //!
-//! Small, rarely changed facts that all nodes must agree on: the cluster and its counters, the positions of the ordering
-//! tree and who holds them, shards and their views, replicas and the identity of their stores, colors and where they
-//! live, and who may use them ([`access`]). Run-time state of a color never goes here.
+//! The metadata is the small, rarely changed state that all nodes must agree on: the cluster and its counters, the
+//! positions of the ordering tree and their holders, shards and their views, replicas and the identity of their stores,
+//! colors and their shards, and the access policy ([`access`]). The run-time state of a color is never kept here.
 //!
-//! The *pure part* holds the types and their rules ([`name`], [`record`], [`key`]), what may be asked of a store
-//! ([`transaction`], [`metadata`]), how one is held to what it said ([`monotonic`]), how a replica's store is judged
-//! ([`identity`]), what is done with it all ([`operations`]), and the file that describes a cluster ([`topology`], [`plan`]). It needs
-//! no runtime, and does no I/O but to read that file. *Backends* keep the facts, each a feature: `embedded` in a folder, for
-//! one process; `served` lets that process serve it to the others of its cluster; `raft` replicates it over several of them;
-//! `etcd` keeps the facts in an etcd cluster. Every backend passes the same suite, `conformance`.
+//! | part | modules |
+//! |---|---|
+//! | metadata records and their rules | [`name`], [`record`], [`key`] |
+//! | the interface of a metadata store | [`transaction`], [`metadata`]; [`monotonic`] detects a store that lost data |
+//! | the check of a replica's store | [`identity`] |
+//! | changes to the cluster | [`operations`] |
+//! | the topology file | [`topology`], [`plan`] |
+//! | the implementations of the store | [`stores`] |
+//!
+//! Only [`stores`] needs a runtime. The other modules do no I/O, except to read the topology file.
 
 pub mod access;
 pub mod amount;
 #[cfg(test)]
 pub mod conformance;
-#[cfg(feature = "embedded")]
-pub mod embedded;
-#[cfg(feature = "etcd")]
-pub mod etcd;
 pub mod fields;
 pub mod identity;
 pub mod key;
@@ -29,18 +29,11 @@ pub mod nearest;
 pub mod operations;
 pub mod plan;
 pub mod record;
-#[cfg(feature = "served")]
-pub mod served;
+pub mod stores;
 pub mod text;
 pub mod topology;
 pub mod transaction;
 
-#[cfg(feature = "embedded")]
-pub use embedded::Embedded;
-#[cfg(feature = "raft")]
-pub use embedded::raft;
-#[cfg(feature = "etcd")]
-pub use etcd::Etcd;
 pub use identity::IdentityRefusal;
 pub use key::{Key, Kind, Value};
 pub use metadata::{Change, Changes, CommitError, Event, Metadata, Page, ReadError, Revision, Versioned, Watch};
@@ -49,5 +42,21 @@ pub use name::{ColorName, ColorNameError};
 pub use record::{
     ClusterRecord, ColorRecord, Holder, PositionRecord, RecordError, ReplicaRecord, Retention, ShardRecord, StoreState,
 };
+#[cfg(feature = "etcd")]
+pub use stores::etcd::{self, Etcd};
+#[cfg(feature = "embedded")]
+pub use stores::journal::Embedded;
+#[cfg(feature = "raft")]
+pub use stores::raft;
+#[cfg(feature = "served")]
+pub use stores::served;
 pub use topology::{Topology, TopologyError};
 pub use transaction::{Transaction, TransactionError};
+
+/// Another path to [`stores::journal`] and `stores::raft`.
+#[cfg(feature = "embedded")]
+pub mod embedded {
+    pub use crate::stores::journal::{Embedded, OpenError};
+    #[cfg(feature = "raft")]
+    pub use crate::stores::raft;
+}

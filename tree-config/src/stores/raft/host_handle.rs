@@ -1,4 +1,5 @@
-//! The metadata for a host's own process, which goes on unbroken when the metadata begins to be replicated.
+//! The metadata handle of a host's own process. It uses the local store while that is the only copy, and the Raft
+//! leader once the metadata is replicated. Open watches continue across that switch.
 
 use std::sync::Arc;
 
@@ -9,21 +10,21 @@ use crate::key::{Key, Kind};
 use crate::metadata::{CommitError, Event, Metadata, Page, ReadError, Revision, Versioned, Watch};
 use crate::transaction::Transaction;
 
-/// See [`Host::metadata`].
+/// The handle that [`Host::metadata`] returns.
 #[derive(Clone)]
-pub(super) struct Nearest {
+pub(super) struct HostHandle {
     pub(super) host: Arc<Host>,
     pub(super) remote: Arc<dyn Metadata>,
 }
 
-impl Nearest {
+impl HostHandle {
     fn store(&self) -> Arc<dyn Metadata> {
         self.host.single().map_or_else(|| Arc::clone(&self.remote), |store| store as _)
     }
 }
 
 #[async_trait]
-impl Metadata for Nearest {
+impl Metadata for HostHandle {
     fn describe(&self) -> String {
         self.store().describe()
     }
@@ -52,7 +53,7 @@ impl Metadata for Nearest {
 
 /// A watch that began at the host's own store.
 struct Moving {
-    store: Nearest,
+    store: HostHandle,
     watch: Box<dyn Watch>,
     /// The revision told last.
     seen: Revision,

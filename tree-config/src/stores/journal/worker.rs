@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use tokio::sync::{mpsc, oneshot};
 
+use super::file::{AppendError, Journal, push_transaction, write_snapshot};
 use super::folder::Folder;
-use super::journal::{AppendError, Journal, push_transaction, write_snapshot};
 use super::{GONE, OpenError, Shared};
 use crate::key::Key;
 use crate::metadata::{CommitError, Revision};
@@ -160,6 +160,6 @@ fn fail(jobs: Vec<Job>, error: &CommitError) {
     }
 }
 
-pub(super) fn compaction_bound(live_bytes: u64) -> u64 {
+pub(in crate::stores) fn compaction_bound(live_bytes: u64) -> u64 {
     (2 * live_bytes).max(MIN_COMPACTION_BYTES)
 }

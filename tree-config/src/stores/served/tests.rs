@@ -20,7 +20,7 @@ use tokio::task::JoinSet;
 use super::message::{Question, Reply};
 use super::*;
 use crate::conformance::{self, Fixture, key, set};
-use crate::embedded::{Embedded, OpenError};
+use crate::stores::journal::{Embedded, OpenError};
 use crate::{
     ColorName, CommitError, Event, Key, Kind, Metadata, Page, ReadError, Revision, Transaction, Value, Versioned, Watch,
 };

@@ -10,18 +10,18 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
+use super::host_handle::HostHandle;
 use super::member::{Member, json};
-use super::nearest::Nearest;
 use super::network::{Call, Role, VoterStatus};
 use super::storage::Storage;
 use super::{Id, Locator, blocking, journal, lock};
-use crate::embedded::{Embedded, OpenError};
 use crate::key::{Key, Value};
 use crate::metadata::{Metadata, ReadError, Revision};
 use crate::operations::{self, OperationError};
 use crate::record::Voter;
-use crate::served::message::{MetadataAnswer, Question, Reply};
-use crate::served::{self, Dispute, ServeError, ServingConnection};
+use crate::stores::journal::{Embedded, OpenError};
+use crate::stores::served::message::{MetadataAnswer, Question, Reply};
+use crate::stores::served::{self, Dispute, ServeError, ServingConnection};
 
 /// How often something that has no event of its own is looked at.
 const POLL_EVERY: Duration = Duration::from_millis(20);
@@ -274,7 +274,7 @@ impl Host {
     /// The metadata for its own process: its own store while it has that alone, and else `remote`.
     #[must_use]
     pub fn metadata(self: &Arc<Self>, remote: Arc<dyn Metadata>) -> Arc<dyn Metadata> {
-        Arc::new(Nearest { host: Arc::clone(self), remote })
+        Arc::new(HostHandle { host: Arc::clone(self), remote })
     }
 
     /// Serves one connection, of another host or of a process that uses the metadata, until one side ends it.

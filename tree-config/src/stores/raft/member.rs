@@ -13,7 +13,7 @@ use super::storage::Storage;
 use super::{Id, Locator, Raft, lock};
 use crate::key::{Key, Value};
 use crate::record::Voter;
-use crate::served;
+use crate::stores::served;
 
 /// The longest snapshot that is taken in: far above what the most colors need.
 const MAX_SNAPSHOT_BYTES: usize = 2 << 30;

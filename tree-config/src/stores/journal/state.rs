@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
-use super::journal::entry_bytes;
+use super::file::entry_bytes;
 use crate::key::{Key, Kind, Value};
 use crate::metadata::{Change, Changes, Page, Revision, Versioned};
 use crate::transaction::Transaction;
@@ -17,7 +17,7 @@ struct Entry {
 
 /// The facts, and how much of a journal they need.
 #[derive(Debug, Default)]
-pub(super) struct State {
+pub(in crate::stores) struct State {
     entries: BTreeMap<Key, Entry>,
     revision: Revision,
     live_bytes: u64,
@@ -25,36 +25,36 @@ pub(super) struct State {
 
 impl State {
     /// Nothing, as of `revision`.
-    pub(super) fn at(revision: Revision) -> Self {
+    pub(in crate::stores) fn at(revision: Revision) -> Self {
         Self { revision, ..Self::default() }
     }
 
-    pub(super) fn revision(&self) -> Revision {
+    pub(in crate::stores) fn revision(&self) -> Revision {
         self.revision
     }
 
-    pub(super) fn len(&self) -> usize {
+    pub(in crate::stores) fn len(&self) -> usize {
         self.entries.len()
     }
 
     /// How long a journal of this alone would be, but for its first line.
-    pub(super) fn live_bytes(&self) -> u64 {
+    pub(in crate::stores) fn live_bytes(&self) -> u64 {
         self.live_bytes
     }
 
-    pub(super) fn entries(&self) -> impl Iterator<Item = (&Key, Revision, &Value)> {
+    pub(in crate::stores) fn entries(&self) -> impl Iterator<Item = (&Key, Revision, &Value)> {
         self.entries.iter().map(|(key, entry)| (key, entry.fact.version, &entry.fact.value))
     }
 
-    pub(super) fn version(&self, key: &Key) -> Option<Revision> {
+    pub(in crate::stores) fn version(&self, key: &Key) -> Option<Revision> {
         self.entries.get(key).map(|entry| entry.fact.version)
     }
 
-    pub(super) fn get(&self, key: &Key) -> Option<Versioned> {
+    pub(in crate::stores) fn get(&self, key: &Key) -> Option<Versioned> {
         self.entries.get(key).map(|entry| entry.fact.clone())
     }
 
-    pub(super) fn list(&self, kind: Kind, after: Option<&Key>, limit: usize) -> Page {
+    pub(in crate::stores) fn list(&self, kind: Kind, after: Option<&Key>, limit: usize) -> Page {
         let lowest = Key::lowest(kind);
         let from = match after {
             Some(after) if *after >= lowest => Bound::Excluded(after),
@@ -71,7 +71,7 @@ impl State {
     }
 
     /// Takes a fact from a snapshot. The revision stays.
-    pub(super) fn restore(&mut self, key: Key, version: Revision, value: Value) {
+    pub(in crate::stores) fn restore(&mut self, key: Key, version: Revision, value: Value) {
         let bytes = entry_bytes(&key, version, &value);
         self.live_bytes += bytes;
         if let Some(old) = self.entries.insert(key, Entry { fact: Versioned { version, value }, bytes }) {
@@ -80,7 +80,7 @@ impl State {
     }
 
     /// Makes a transaction's changes at the next revision; its conditions were looked at by the caller.
-    pub(super) fn apply(&mut self, transaction: Transaction) -> Changes {
+    pub(in crate::stores) fn apply(&mut self, transaction: Transaction) -> Changes {
         self.revision = self.revision.next();
         let mut changes = Vec::with_capacity(transaction.puts.len() + transaction.deletes.len());
         for (key, value) in transaction.puts {

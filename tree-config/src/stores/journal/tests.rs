@@ -10,7 +10,7 @@ use proptest::prelude::*;
 use tempfile::TempDir;
 use uuid::Uuid;
 
-use super::journal::Fault;
+use super::file::Fault;
 use super::*;
 use crate::conformance::{self, Fixture, join, key, set};
 use crate::key::Value;
@@ -123,7 +123,7 @@ fn a_crash_may_leave_any_part_of_what_was_on_its_way() {
     let mut ends = Vec::new();
     for (revision, transaction) in (2..).zip([set("b", 2), set("c", 3), set("d", 4)]) {
         let durable = journal.len() as u64;
-        journal::push_transaction(&mut batch, Revision(revision), durable, &transaction).unwrap();
+        file::push_transaction(&mut batch, Revision(revision), durable, &transaction).unwrap();
         ends.push(batch.len());
     }
     assert_eq!(lengths[1], journal.len());
@@ -253,7 +253,7 @@ fn a_journal_of_format_3_is_read_and_written_as_ever() {
     let (folder, read) = open_with(snapshot.as_bytes());
     let store = read.unwrap();
     let mut written = Vec::new();
-    journal::write_snapshot(&store.shared.read().state, &mut written).unwrap();
+    file::write_snapshot(&store.shared.read().state, &mut written).unwrap();
     assert_eq!(String::from_utf8(written).unwrap(), snapshot);
     block_on(store.commit(set("b", 9).delete(key("orders")))).unwrap();
     assert_eq!(String::from_utf8(journal_of(folder.path())).unwrap(), snapshot + &transaction);
@@ -340,7 +340,7 @@ fn a_new_journal_that_was_not_put_in_place_means_nothing() {
     let folder = tempfile::tempdir().unwrap();
     let (mut worker, shared) = by_hand(folder.path());
     commit(&mut worker, vec![set("a", 1)]).remove(0).unwrap();
-    worker.folder.write_next(|file| journal::write_snapshot(&shared.read().state, file)).unwrap();
+    worker.folder.write_next(|file| file::write_snapshot(&shared.read().state, file)).unwrap();
     // The crash comes here, or after any byte of the new journal.
     let next = fs::read(folder.path().join("journal.new")).unwrap();
     drop(worker);

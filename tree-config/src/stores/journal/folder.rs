@@ -2,7 +2,7 @@
 //!
 //! | file | what it is |
 //! |---|---|
-//! | `journal` | the facts, see [`super::journal`] |
+//! | `journal` | the facts, see [`super::file`] |
 //! | `journal.new` | the next journal, before it is whole; of no meaning after a crash |
 //! | `lock` | empty; locked by the process that has the folder |
 
@@ -13,17 +13,17 @@ use std::path::{Path, PathBuf};
 use flexlog_protocol::disk;
 
 use super::error::OpenError;
-use super::journal::{self, Journal};
+use super::file::{self, Journal};
 use super::state::State;
 
 /// Writes a whole journal, and answers how long it is.
-pub(super) trait WriteJournal: FnOnce(&mut dyn io::Write) -> io::Result<u64> {}
+pub(in crate::stores) trait WriteJournal: FnOnce(&mut dyn io::Write) -> io::Result<u64> {}
 
 impl<F: FnOnce(&mut dyn io::Write) -> io::Result<u64>> WriteJournal for F {}
 
 /// A folder that this process has for itself.
 #[derive(Debug)]
-pub(super) struct Folder {
+pub(in crate::stores) struct Folder {
     path: PathBuf,
     lock: File,
 }
@@ -37,7 +37,7 @@ impl Drop for Folder {
 
 impl Folder {
     /// Creates the folder if it is not there, and locks it.
-    pub(super) fn lock(path: &Path) -> Result<Self, OpenError> {
+    pub(in crate::stores) fn lock(path: &Path) -> Result<Self, OpenError> {
         // Durable, or the folder itself could be gone after a crash, and all that was promised with it.
         disk::make_folder(path).map_err(|e| OpenError::writing("create the folder", path, path, e))?;
         let file = path.join("lock");
@@ -67,16 +67,16 @@ impl Folder {
     }
 
     /// Reads the journal, or begins one.
-    pub(super) fn open_journal(&self) -> Result<(Journal, State), OpenError> {
+    pub(in crate::stores) fn open_journal(&self) -> Result<(Journal, State), OpenError> {
         if self.has_journal() {
-            return self.read_journal(journal::scan);
+            return self.read_journal(file::scan);
         }
         let state = State::default();
-        Ok((self.create_journal(|file| journal::write_snapshot(&state, file))?, state))
+        Ok((self.create_journal(|file| file::write_snapshot(&state, file))?, state))
     }
 
     /// Begins a journal with what `write` writes, where there is none.
-    pub(super) fn create_journal(&self, write: impl WriteJournal) -> Result<Journal, OpenError> {
+    pub(in crate::stores) fn create_journal(&self, write: impl WriteJournal) -> Result<Journal, OpenError> {
         if self.has_journal() {
             return Err(OpenError::Exists { folder: self.path.clone() });
         }
@@ -85,7 +85,7 @@ impl Folder {
     }
 
     /// Reads the journal with `scan`, which also says how many bytes are good. What a crash left half written is cut off.
-    pub(super) fn read_journal<T>(
+    pub(in crate::stores) fn read_journal<T>(
         &self,
         scan: impl FnOnce(&Path, &[u8]) -> Result<(T, u64), OpenError>,
     ) -> Result<(Journal, T), OpenError> {
@@ -108,7 +108,7 @@ impl Folder {
     }
 
     /// Writes the next journal beside the one in force, durable. An error leaves that one in force.
-    pub(super) fn write_next(&self, write: impl WriteJournal) -> io::Result<Journal> {
+    pub(in crate::stores) fn write_next(&self, write: impl WriteJournal) -> io::Result<Journal> {
         let path = self.next_journal();
         let written = File::create(&path).and_then(|file| {
             let mut file = io::BufWriter::with_capacity(1 << 16, file);
@@ -122,7 +122,7 @@ impl Folder {
     }
 
     /// Puts what [`Folder::write_next`] wrote in force. After an error it is not known which of the two a crash leaves.
-    pub(super) fn install(&self) -> io::Result<()> {
+    pub(in crate::stores) fn install(&self) -> io::Result<()> {
         fs::rename(self.next_journal(), self.journal())?;
         disk::sync_folder(&self.path)
     }

@@ -19,7 +19,7 @@ use uuid::Uuid;
 use super::super::{Connect, FoundError, Host, Locator, Role, lock};
 use crate::operations::{self, Layout};
 use crate::record::Voter;
-use crate::served::{AskingConnection, PATIENCE, Remote};
+use crate::stores::served::{AskingConnection, PATIENCE, Remote};
 use crate::{Embedded, Metadata, Topology};
 
 pub(super) const DETECT: Duration = Duration::from_millis(300);

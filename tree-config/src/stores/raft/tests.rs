@@ -16,9 +16,9 @@ use self::world::{World, must, simulated, voters};
 use super::journal::{Change, Contents, apply};
 use super::*;
 use crate::conformance::{self, Fixture, join, key, set};
-use crate::embedded::state::State;
-use crate::embedded::{Inner, OpenError};
-use crate::served::Remote;
+use crate::stores::journal::state::State;
+use crate::stores::journal::{Inner, OpenError};
+use crate::stores::served::Remote;
 use crate::{Embedded, Metadata, operations};
 
 struct Replicated {

@@ -9,16 +9,14 @@
 //! Dropping the store writes what waits, then lets go of the folder.
 
 mod error;
-mod folder;
-mod journal;
+pub(super) mod file;
+pub(super) mod folder;
 #[cfg(test)]
 mod monotonic_tests;
-#[cfg(feature = "raft")]
-pub mod raft;
-mod state;
+pub(super) mod state;
 #[cfg(test)]
 mod tests;
-mod worker;
+pub(super) mod worker;
 
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
@@ -44,12 +42,12 @@ const HISTORY: usize = 1024;
 const MAX_WATCHERS: usize = 1024;
 
 /// Why a store without its thread does nothing.
-const GONE: &str = "it was closed, or its thread failed: open it again";
+pub(super) const GONE: &str = "it was closed, or its thread failed: open it again";
 
 /// The metadata of a cluster that lives in one process. See the module.
 #[derive(Debug)]
 pub struct Embedded {
-    shared: Arc<Shared>,
+    pub(super) shared: Arc<Shared>,
     /// `None` only while it is being dropped.
     jobs: Option<mpsc::Sender<Job>>,
     worker: Option<JoinHandle<()>>,
@@ -57,30 +55,30 @@ pub struct Embedded {
 
 /// What the store's thread writes and everyone reads.
 #[derive(Debug)]
-struct Shared {
-    path: PathBuf,
+pub(super) struct Shared {
+    pub(super) path: PathBuf,
     /// Written by the store's thread alone.
     inner: RwLock<Inner>,
     /// Told after each change of `inner` that a watcher could wait for.
-    wake: watch::Sender<()>,
+    pub(super) wake: watch::Sender<()>,
 }
 
 #[derive(Debug)]
-struct Inner {
-    state: State,
+pub(super) struct Inner {
+    pub(super) state: State,
     /// The newest transactions, in order, the last of them at the state's revision.
     history: VecDeque<Arc<Changes>>,
     /// Why nothing is answered any more.
-    stopped: Option<String>,
+    pub(super) stopped: Option<String>,
 }
 
 impl Inner {
-    fn new(state: State) -> Self {
+    pub(super) fn new(state: State) -> Self {
         Self { state, history: VecDeque::new(), stopped: None }
     }
 
     /// Makes a transaction's changes, and keeps them for watchers. Its conditions were looked at by the caller.
-    fn apply(&mut self, transaction: Transaction) -> Revision {
+    pub(super) fn apply(&mut self, transaction: Transaction) -> Revision {
         if self.history.len() == HISTORY {
             self.history.pop_front();
         }
@@ -90,11 +88,11 @@ impl Inner {
 }
 
 impl Shared {
-    fn new(path: &Path, state: State) -> Self {
+    pub(super) fn new(path: &Path, state: State) -> Self {
         Self { path: path.to_owned(), inner: RwLock::new(Inner::new(state)), wake: watch::Sender::new(()) }
     }
 
-    fn watch(self: &Arc<Self>, after: Revision) -> Result<Box<dyn Watch>, ReadError> {
+    pub(super) fn watch(self: &Arc<Self>, after: Revision) -> Result<Box<dyn Watch>, ReadError> {
         drop(self.readable()?);
         if self.wake.receiver_count() >= MAX_WATCHERS {
             return Err(ReadError::TooManyWatchers { what: self.what(), limit: MAX_WATCHERS });
@@ -102,21 +100,21 @@ impl Shared {
         Ok(Box::new(Watcher { shared: Arc::clone(self), wake: self.wake.subscribe(), seen: after }))
     }
 
-    fn read(&self) -> RwLockReadGuard<'_, Inner> {
+    pub(super) fn read(&self) -> RwLockReadGuard<'_, Inner> {
         // Nothing panics between two changes that belong together.
         self.inner.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn write(&self) -> RwLockWriteGuard<'_, Inner> {
+    pub(super) fn write(&self) -> RwLockWriteGuard<'_, Inner> {
         self.inner.write().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn what(&self) -> String {
+    pub(super) fn what(&self) -> String {
         format!("the metadata in {}", self.path.display())
     }
 
     /// The state, unless the store has stopped.
-    fn readable(&self) -> Result<RwLockReadGuard<'_, Inner>, ReadError> {
+    pub(super) fn readable(&self) -> Result<RwLockReadGuard<'_, Inner>, ReadError> {
         let inner = self.read();
         match &inner.stopped {
             Some(why) => Err(ReadError::Unavailable { what: self.what(), why: why.clone() }),
@@ -125,7 +123,7 @@ impl Shared {
     }
 
     /// Stops answering, for good. The first reason stays.
-    fn stop(&self, why: &str) {
+    pub(super) fn stop(&self, why: &str) {
         self.write().stopped.get_or_insert_with(|| why.to_owned());
         self.wake.send_replace(());
     }

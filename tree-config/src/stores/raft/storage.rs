@@ -16,11 +16,11 @@ use tokio::sync::watch;
 
 use super::journal::{Change, Contents, apply, meta_of, text_of};
 use super::{Entry, Id, LogId, Membership, Outcome, SnapshotMeta, SnapshotText, Types, Vote, blocking, lock};
-use crate::embedded::folder::Folder;
-use crate::embedded::journal::{self, AppendError, Journal};
-use crate::embedded::worker::compaction_bound;
-use crate::embedded::{GONE, Inner, OpenError, Shared};
 use crate::key::{Key, Value};
+use crate::stores::journal::file::{self, AppendError, Journal};
+use crate::stores::journal::folder::Folder;
+use crate::stores::journal::worker::compaction_bound;
+use crate::stores::journal::{GONE, Inner, OpenError, Shared};
 
 type Stored<T> = Result<T, openraft::StorageError<Id>>;
 
@@ -98,7 +98,7 @@ impl Storage {
 
     fn new(path: &Path, folder: Folder, journal: Journal, contents: Contents) -> Result<Self, OpenError> {
         let file = path.join("journal");
-        let state = Arc::new(Shared::new(path, journal::scan(&file, contents.snapshot.as_bytes())?.0));
+        let state = Arc::new(Shared::new(path, file::scan(&file, contents.snapshot.as_bytes())?.0));
         let (applied, membership) = (contents.meta.last_log_id, contents.meta.last_membership.clone());
         let progress = watch::Sender::new(Progress {
             applied,
@@ -329,7 +329,7 @@ impl RaftStateMachine<Types> for Storage {
 
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: Box<SnapshotText>) -> Stored<()> {
         let (file, text) = (self.0.file.clone(), Arc::clone(&snapshot));
-        let state = match blocking(move || journal::scan(&file, text.as_bytes())).await {
+        let state = match blocking(move || file::scan(&file, text.as_bytes())).await {
             Ok((state, _)) => state,
             Err(error) => {
                 self.close().await;

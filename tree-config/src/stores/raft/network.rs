@@ -1,4 +1,4 @@
-//! What hosts ask one another, and openraft's network over that. A call is one request of [`crate::served`], so it needs no port or
+//! What hosts ask one another, and openraft's network over that. A call is one request of [`crate::stores::served`], so it needs no port or
 //! handshake of its own.
 
 use std::collections::BTreeMap;
@@ -18,9 +18,9 @@ use tokio::time::{Instant, sleep};
 use super::{Id, Locator, SnapshotMeta, Types, Vote, lock};
 use crate::metadata::Revision;
 use crate::record::Voter;
-use crate::served::PATIENCE;
-use crate::served::link::{Link, Lost};
-use crate::served::message::{Question, Reply};
+use crate::stores::served::PATIENCE;
+use crate::stores::served::link::{Link, Lost};
+use crate::stores::served::message::{Question, Reply};
 
 /// A snapshot travels in pieces of at most this many bytes.
 const CHUNK_BYTES: usize = 256 << 10;

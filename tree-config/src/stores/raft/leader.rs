@@ -7,9 +7,9 @@ use async_trait::async_trait;
 use openraft::ServerState;
 
 use super::{Metrics, Outcome, Proposal, Raft, Vote};
-use crate::embedded::Shared;
 use crate::key::{Key, Kind};
 use crate::metadata::{CommitError, MAX_PAGE, Metadata, Page, ReadError, Revision, Versioned, Watch};
+use crate::stores::journal::Shared;
 use crate::transaction::Transaction;
 
 /// How long to wait before a majority that has not confirmed the leader is asked again.

@@ -1,4 +1,4 @@
-//! The journal file, format 3.
+//! The journal file of the metadata, format 3: its layout, how it is appended to, and how it is read after a crash.
 //!
 //! Lines of text, each `crc json\n`: eight hex digits of CRC32C over the JSON, a space, the JSON without line breaks.
 //!
@@ -55,7 +55,7 @@ struct Line<K, V> {
 }
 
 /// Adds a line with this JSON to `to`.
-pub(super) fn push(to: &mut Vec<u8>, json: &impl Serialize) -> io::Result<()> {
+pub(in crate::stores) fn push(to: &mut Vec<u8>, json: &impl Serialize) -> io::Result<()> {
     let start = to.len();
     to.extend_from_slice(b"00000000 ");
     serde_json::to_writer(&mut *to, json)?;
@@ -84,13 +84,13 @@ fn json(line: &[u8]) -> Result<&[u8], String> {
 }
 
 /// What a line with its end says, or what is wrong with it.
-pub(super) fn parse<'a, T: Deserialize<'a>>(piece: &'a [u8]) -> Result<T, String> {
+pub(in crate::stores) fn parse<'a, T: Deserialize<'a>>(piece: &'a [u8]) -> Result<T, String> {
     let line = piece.strip_suffix(b"\n").ok_or("it has no end")?;
     serde_json::from_slice(json(line)?).map_err(|e| format!("its checksum is right, but it cannot be read: {e}"))
 }
 
 /// Adds the line of a transaction to `to`.
-pub(super) fn push_transaction(
+pub(in crate::stores) fn push_transaction(
     to: &mut Vec<u8>,
     revision: Revision,
     durable: u64,
@@ -101,7 +101,7 @@ pub(super) fn push_transaction(
 }
 
 /// How many bytes this fact takes of a snapshot.
-pub(super) fn entry_bytes(key: &Key, version: Revision, value: &Value) -> u64 {
+pub(in crate::stores) fn entry_bytes(key: &Key, version: Revision, value: &Value) -> u64 {
     let mut line = Vec::with_capacity(256);
     // Writing to memory does not fail, and records are plain enough for JSON.
     let _ = push(&mut line, &(key, version, value));
@@ -109,7 +109,7 @@ pub(super) fn entry_bytes(key: &Key, version: Revision, value: &Value) -> u64 {
 }
 
 /// Writes a journal of `state` alone, and answers how long it is.
-pub(super) fn write_snapshot(state: &State, to: &mut dyn Write) -> io::Result<u64> {
+pub(in crate::stores) fn write_snapshot(state: &State, to: &mut dyn Write) -> io::Result<u64> {
     let mut line = Vec::with_capacity(1024);
     push(&mut line, &Header { format: FORMAT_VERSION, revision: state.revision(), entries: state.len() })?;
     to.write_all(&line)?;
@@ -124,7 +124,7 @@ pub(super) fn write_snapshot(state: &State, to: &mut dyn Write) -> io::Result<u6
 }
 
 /// Reads the bytes of the journal `file`: its state, and how many of them are good. What follows those is to be dropped.
-pub(super) fn scan(file: &Path, bytes: &[u8]) -> Result<(State, u64), OpenError> {
+pub(in crate::stores) fn scan(file: &Path, bytes: &[u8]) -> Result<(State, u64), OpenError> {
     let damage = |line, why| OpenError::Damaged { file: file.to_owned(), line, why };
     // Pieces with their line end, but for a last one that lacks it.
     let mut pieces = bytes.split_inclusive(|b| *b == b'\n');
@@ -172,7 +172,7 @@ pub(super) fn scan(file: &Path, bytes: &[u8]) -> Result<(State, u64), OpenError>
 }
 
 /// Whether a bad piece that begins at the byte `at` can be what a crash left of a line. It lacks its end then, or cells.
-pub(super) fn is_torn(piece: &[u8], at: usize) -> bool {
+pub(in crate::stores) fn is_torn(piece: &[u8], at: usize) -> bool {
     let (first, others) = piece.split_at((CELL_BYTES - at % CELL_BYTES).min(piece.len()));
     let mut cells = std::iter::once(first).chain(others.chunks(CELL_BYTES));
     let lacks_cells = cells.any(|cell| cell.iter().all(|byte| *byte == 0));
@@ -182,7 +182,7 @@ pub(super) fn is_torn(piece: &[u8], at: usize) -> bool {
 }
 
 /// The highest `durable` of the good lines in `rest`, whose JSON begins with `start`.
-pub(super) fn durable(rest: &[u8], start: &[u8]) -> u64 {
+pub(in crate::stores) fn durable(rest: &[u8], start: &[u8]) -> u64 {
     #[derive(Deserialize)]
     struct Any {
         durable: u64,
@@ -209,19 +209,19 @@ fn apply(state: &mut State, line: Line<Key, Value>) -> Result<(), String> {
 
 /// The journal in force, open for appending.
 #[derive(Debug)]
-pub(super) struct Journal {
+pub(in crate::stores) struct Journal {
     file: File,
     /// How long it is; all of it is durable between two appends.
     size: u64,
     /// What the tests have go wrong next.
     #[cfg(test)]
-    pub(super) fault: Option<Fault>,
+    pub(in crate::stores) fault: Option<Fault>,
 }
 
 /// What a disk may do to an append.
 #[cfg(test)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Fault {
+pub(in crate::stores) enum Fault {
     /// The disk takes this many bytes and is full then.
     Full(usize),
     /// What was written cannot be made durable.
@@ -230,7 +230,7 @@ pub(super) enum Fault {
 
 /// An append that did not go well.
 #[derive(Debug)]
-pub(super) enum AppendError {
+pub(in crate::stores) enum AppendError {
     /// Nothing of it is there, and never will be.
     Undone(io::Error),
     /// Any part of it may be there, or come to be there.
@@ -238,7 +238,7 @@ pub(super) enum AppendError {
 }
 
 impl Journal {
-    pub(super) fn new(file: File, size: u64) -> Self {
+    pub(in crate::stores) fn new(file: File, size: u64) -> Self {
         Self {
             file,
             size,
@@ -247,12 +247,12 @@ impl Journal {
         }
     }
 
-    pub(super) fn size(&self) -> u64 {
+    pub(in crate::stores) fn size(&self) -> u64 {
         self.size
     }
 
     /// Appends whole lines and makes them durable.
-    pub(super) fn append(&mut self, lines: &[u8]) -> Result<(), AppendError> {
+    pub(in crate::stores) fn append(&mut self, lines: &[u8]) -> Result<(), AppendError> {
         if let Err(error) = self.write(lines) {
             // Such as a full disk. The part that was written must not come back after a crash.
             return match self.file.set_len(self.size).and_then(|()| self.file.sync_all()) {

@@ -1,4 +1,4 @@
-//! A voter's journal, format 6: its vote, snapshot and log in one file, in the lines of [`super::super::journal`].
+//! A voter's journal, format 6: its vote, snapshot and log in one file, in the lines of [`crate::stores::journal::file`].
 //!
 //! | part | what it is |
 //! |---|---|
@@ -16,13 +16,13 @@ use openraft::{CommittedLeaderId, EntryPayload};
 use serde::{Deserialize, Serialize};
 
 use super::{Entry, Id, LogId, Membership, Outcome, SnapshotMeta, SnapshotText, Vote, draw_id};
-use crate::embedded::folder::Folder;
-use crate::embedded::journal::{self, push};
-use crate::embedded::state::State;
-use crate::embedded::{Inner, OpenError};
 use crate::key::{Key, Value};
 use crate::metadata::Versioned;
 use crate::record::{VOTER_FORMAT, Voter};
+use crate::stores::journal::file::{self, push};
+use crate::stores::journal::folder::Folder;
+use crate::stores::journal::state::State;
+use crate::stores::journal::{Inner, OpenError};
 
 #[derive(Serialize, Deserialize)]
 struct Header {
@@ -101,7 +101,7 @@ impl Contents {
 
     /// The state after the entry with the index `last`. `file` is for messages.
     pub(super) fn replay(&self, file: &Path, last: u64) -> Result<State, OpenError> {
-        let mut inner = Inner::new(journal::scan(file, self.snapshot.as_bytes())?.0);
+        let mut inner = Inner::new(file::scan(file, self.snapshot.as_bytes())?.0);
         for entry in self.after_snapshot().take_while(|entry| entry.log_id.index <= last) {
             apply(&mut inner, entry.clone());
         }
@@ -127,10 +127,10 @@ impl Contents {
         };
         let first = bytes.split_inclusive(|byte| *byte == b'\n').next().unwrap_or_default();
         let Header { group, id, vote, snapshot: meta, bytes: length, .. } =
-            journal::parse(first).map_err(|why| damage(0, why))?;
+            file::parse(first).map_err(|why| damage(0, why))?;
         let snapshot = bytes[first.len()..].get(..length).and_then(|text| str::from_utf8(text).ok());
         let snapshot = snapshot.ok_or_else(|| damage(first.len(), "the snapshot is cut short, or no text".into()))?;
-        match journal::scan(file, snapshot.as_bytes()) {
+        match file::scan(file, snapshot.as_bytes()) {
             Err(OpenError::Damaged { file, line, why }) => Err(OpenError::DamagedCopy { file, line: line + 1, why }),
             scanned => scanned,
         }?;
@@ -138,11 +138,10 @@ impl Contents {
         let mut contents = Self { group, id, vote, meta, snapshot: snapshot.into(), log: BTreeMap::new() };
         let mut good = first.len() + length;
         for piece in bytes[good..].split_inclusive(|byte| *byte == b'\n') {
-            match journal::parse::<Line<Change>>(piece) {
+            match file::parse::<Line<Change>>(piece) {
                 Ok(line) => contents.change(line.change),
                 Err(_)
-                    if journal::is_torn(piece, good)
-                        && journal::durable(&bytes[good..], b"{\"durable\":") <= good as u64 =>
+                    if file::is_torn(piece, good) && file::durable(&bytes[good..], b"{\"durable\":") <= good as u64 =>
                 {
                     break;
                 }
@@ -161,7 +160,7 @@ pub(super) fn meta_of(last_log_id: Option<LogId>, last_membership: Membership) -
 
 pub(super) fn text_of(state: &State) -> io::Result<SnapshotText> {
     let mut bytes = Vec::new();
-    journal::write_snapshot(state, &mut bytes)?;
+    file::write_snapshot(state, &mut bytes)?;
     Ok(String::from_utf8(bytes).map_err(io::Error::other)?.into())
 }
 
@@ -226,6 +225,6 @@ pub fn export<'a>(from: &'a [PathBuf], to: &Path) -> Result<&'a Path, OpenError>
         cluster.set_voters(&[]);
         state.restore(Key::Cluster, version, cluster.into());
     }
-    Folder::lock(to)?.create_journal(|file| journal::write_snapshot(&state, file))?;
+    Folder::lock(to)?.create_journal(|file| file::write_snapshot(&state, file))?;
     Ok(folder)
 }

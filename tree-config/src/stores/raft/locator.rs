@@ -16,8 +16,8 @@ use tokio::time::timeout;
 use super::lock;
 use super::network::{Call, Role, VoterStatus, answer, question};
 use crate::record::Voter;
-use crate::served::message::{MetadataRequest, Reply};
-use crate::served::{AskingConnection, Dial};
+use crate::stores::served::message::{MetadataRequest, Reply};
+use crate::stores::served::{AskingConnection, Dial};
 
 /// With less, an answer that has to wait for a disk would be taken for lost.
 const MIN_DETECT: Duration = Duration::from_millis(300);

@@ -1,11 +1,11 @@
 //! The embedded metadata, replicated over some of the cluster's processes, its *voters*, with Raft ([`openraft`]).
 //!
-//! Every process has a [`Host`]. The metadata begins in the root's, as an [`Embedded`](super::Embedded) store. Once the cluster's
+//! Every process has a [`Host`]. The metadata begins in the root's, as an [`Embedded`](crate::Embedded) store. Once the cluster's
 //! record names voters ([`crate::operations::set_voters`]), the root turns its journal into the snapshot of a Raft group of one, and
 //! the leader adds and removes members until they are those of the record. So a new cluster, one that moves over while it runs, and
 //! one that changes its voters all take the same way.
 //!
-//! Only the leader serves, by the protocol of [`crate::served`]; a [`Locator`] finds it. Three rules keep the promises of
+//! Only the leader serves, by the protocol of [`crate::stores::served`]; a [`Locator`] finds it. Three rules keep the promises of
 //! [`Metadata`](crate::Metadata):
 //!
 //! - A read waits until a majority has confirmed the leader.
@@ -14,12 +14,12 @@
 //! - A member's id is drawn with its journal. A process that lost its disk is a new member, and does not vote until it has a copy.
 
 mod host;
+mod host_handle;
 mod journal;
 mod leader;
 mod locator;
 mod member;
 mod membership;
-mod nearest;
 mod network;
 mod storage;
 #[cfg(test)]

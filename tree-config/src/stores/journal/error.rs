@@ -88,12 +88,12 @@ pub enum OpenError {
 
 impl OpenError {
     /// What the system refused, told apart where a user can do something about it.
-    pub(super) fn io(doing: &'static str, path: &Path, source: io::Error) -> Self {
+    pub(in crate::stores) fn io(doing: &'static str, path: &Path, source: io::Error) -> Self {
         Self::Io { doing, path: path.to_owned(), source }
     }
 
     /// As [`OpenError::io`], for what writes to `folder`. What is not there could not be made, and that is up to the folder.
-    pub(super) fn writing(doing: &'static str, folder: &Path, path: &Path, source: io::Error) -> Self {
+    pub(in crate::stores) fn writing(doing: &'static str, folder: &Path, path: &Path, source: io::Error) -> Self {
         match source.kind() {
             io::ErrorKind::PermissionDenied | io::ErrorKind::ReadOnlyFilesystem if path == folder || !path.exists() => {
                 Self::ReadOnly { folder: folder.to_owned(), source }
