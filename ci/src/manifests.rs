@@ -42,6 +42,7 @@ const PROTOCOL: &str = "flexlog-protocol";
 const VERSION: &str = "flexlog-version";
 const ALL: &[&str] = &[
     "protocol",
+    "text",
     "tree-config",
     "storage-pm",
     "objects",
@@ -63,7 +64,8 @@ const ALL: &[&str] = &[
 #[rustfmt::skip]
 const RULES: &[Rule] = &[
     Rule { member: "protocol", may_use: &[], runtime: Runtime::Features(&["net", "quic"]) },
-    Rule { member: "tree-config", may_use: &["protocol"], runtime: Runtime::Features(&["embedded", "served", "raft", "etcd"]) },
+    Rule { member: "text", may_use: &[], runtime: Runtime::Never },
+    Rule { member: "tree-config", may_use: &["protocol", "text"], runtime: Runtime::Features(&["embedded", "served", "raft", "etcd"]) },
     Rule { member: "storage-pm", may_use: &["protocol"], runtime: Runtime::Never },
     Rule { member: "objects", may_use: &["protocol", "service"], runtime: Runtime::Yes },
     Rule { member: "sequencer", may_use: &["protocol", "tree-config"], runtime: Runtime::Never },
@@ -75,7 +77,7 @@ const RULES: &[Rule] = &[
     Rule { member: "http", may_use: &["protocol", "tree-config", "client", "service"], runtime: Runtime::Yes },
     Rule { member: "server", may_use: &["protocol", "tree-config", "storage-pm", "objects", "sequencer", "replica", "engine", "client", "admin", "http", "service"], runtime: Runtime::Yes },
     Rule { member: "node", may_use: ALL, runtime: Runtime::Yes },
-    Rule { member: "functions", may_use: &["protocol", "tree-config", "client", "server", "node", "service"], runtime: Runtime::Yes },
+    Rule { member: "functions", may_use: &["protocol", "text", "client", "server", "node", "service"], runtime: Runtime::Yes },
     Rule { member: "cache", may_use: &["cache-core", "client", "server", "service"], runtime: Runtime::Yes },
     Rule { member: "cache-core", may_use: &[], runtime: Runtime::Never },
     Rule { member: "cache-sim", may_use: &["cache-core"], runtime: Runtime::Never },

@@ -16,7 +16,6 @@
 //! Only [`stores`] needs a runtime. The other modules do no I/O, except to read the topology file.
 
 pub mod access;
-pub mod amount;
 #[cfg(test)]
 pub mod conformance;
 pub mod fields;
@@ -25,15 +24,14 @@ pub mod key;
 pub mod metadata;
 pub mod monotonic;
 pub mod name;
-pub mod nearest;
 pub mod operations;
 pub mod plan;
 pub mod record;
 pub mod stores;
-pub mod text;
 pub mod topology;
 pub mod transaction;
 
+pub use flexlog_text::{amount, encoding as text, spelling as nearest};
 pub use identity::IdentityRefusal;
 pub use key::{Key, Kind, Value};
 pub use metadata::{Change, Changes, CommitError, Event, Metadata, Page, ReadError, Revision, Versioned, Watch};

@@ -12,7 +12,7 @@ use std::time::Duration;
 use axum::http::{Request, StatusCode, Uri, header};
 use flexlog_protocol::limits::MAX_RECORD_BYTES;
 use flexlog_service::http::client::{self, Client, error_chain};
-use flexlog_tree_config::amount;
+use flexlog_text::amount;
 use futures::future::BoxFuture;
 use futures::{FutureExt, TryFutureExt};
 use http_body_util::{BodyExt, Full, Limited};

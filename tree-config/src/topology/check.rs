@@ -2,10 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use flexlog_text::spelling::nearest;
+
 use super::Sequencer;
 use super::parse::{ParsedSequencer, ParsedShard};
 use super::reader::Section;
-use crate::nearest::nearest;
 use crate::record::MAX_VIEW_MEMBERS;
 
 pub(super) fn check(all: &Section<'_>, sequencers: &[ParsedSequencer<'_>], shards: &[ParsedShard<'_>]) {

@@ -4,8 +4,9 @@ use std::fs::File;
 use std::io::Read as _;
 use std::path::Path;
 
+use flexlog_text::encoding::Text;
+
 use super::{Topology, TopologyError};
-use crate::text::Text;
 
 impl Topology {
     /// Reads a topology file.

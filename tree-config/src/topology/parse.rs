@@ -7,6 +7,8 @@ use core::net::Ipv4Addr;
 use std::path::Path;
 
 use flexlog_protocol::{ReplicaId, ShardId, limits};
+use flexlog_text::amount::{bytes, memory};
+use flexlog_text::spelling::nearest;
 use toml::de::DeTable;
 
 use super::check::check;
@@ -17,8 +19,6 @@ use super::{
     MetadataPlace, Problems, REPLICA_TIMEOUT_MS, Replica, Sequencer, Shard, Storage, Topology, Transport,
 };
 use crate::access::AccessMode;
-use crate::amount::{bytes, memory};
-use crate::nearest::nearest;
 use crate::record::{MAX_ADDRESS_BYTES, MAX_POSITION_NAME_BYTES, is_word};
 
 const FILE_KEYS: &[&str] = &[

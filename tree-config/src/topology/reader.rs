@@ -6,10 +6,10 @@ use std::fmt::Display;
 use std::ops::Range;
 use std::path::Path;
 
+use flexlog_text::{amount, spelling};
 use toml::de::{DeInteger, DeTable, DeValue};
 
 use super::{Problem, Problems};
-use crate::{amount, nearest};
 
 /// What is wrong so far. All sections of a file add to it.
 pub(super) struct Report {
@@ -209,7 +209,7 @@ fn unknown(what: &str, key: &str, known: &[&str]) -> String {
         ("[[shard.replica]]", _) if super::parse::STORAGE_KEYS.contains(&key) => {
             "replicas store alike: write it in [storage]".to_owned()
         }
-        _ => nearest::advice(key, known),
+        _ => spelling::advice(key, known),
     };
     format!("unknown key '{key}' in {what}: {advice}")
 }

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use flexlog_text::spelling::nearest;
+
 use super::reader::Section;
 use super::{MetadataPlace, Topology};
-use crate::nearest::nearest;
 use crate::record::Voter;
 
 const EXAMPLE: &str = "[\"root\", \"replica-1\", \"replica-2\"]";

@@ -1,4 +1,4 @@
-//! Suggestions for a misspelled word.
+//! Spelling suggestions: finds the known word with the smallest edit distance to a misspelled one.
 
 /// What to do about a word that is none of `known`.
 #[must_use]

@@ -1,7 +1,7 @@
-//! Human-readable sizes and durations: `64MiB`, `1.5 GB`, `90s`, `10 min`, `6 months`.
+//! Parses human-readable sizes and durations: `64MiB`, `1.5 GB`, `90s`, `10 min`, `6 months`.
 //!
-//! This is the one place that reads them, for the command line and the topology file alike. What can be read in two ways is
-//! refused with both readings: `6M` is six months to one and six minutes to another.
+//! The command line and the topology file use the same parsers. An ambiguous value is rejected with both readings: `6M`
+//! could be six months or six minutes.
 
 use std::num::NonZeroU64;
 

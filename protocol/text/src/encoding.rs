@@ -1,5 +1,5 @@
-//! Text as people's systems save it, read as UTF-8: without the mark that some put before it, and from UTF-16, which others
-//! write. What is neither goes through as it is.
+//! Reads text files as UTF-8. A byte order mark is removed, and UTF-16 with such a mark is converted. Any other bytes
+//! pass through unchanged.
 
 use std::io::{self, Read};
 use std::mem;
