@@ -16,7 +16,7 @@ const UNSAFE_CODE: &[&str] = &[
     "protocol/src/net/presence.rs",
     "protocol/src/net/shm/ring.rs",
     "protocol/src/disk.rs",
-    "storage-pm/src/device/guard.rs",
+    "storage-pm/src/device/sigbus.rs",
     "storage-pm/src/device/mmap.rs",
     "storage-pm/src/device/persist.rs",
     "storage-pm/src/device/pmem2.rs",

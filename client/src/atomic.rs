@@ -8,8 +8,8 @@ use tokio::sync::oneshot;
 use flexlog_protocol::api::{AppendRefusal, Failure, Request};
 use flexlog_protocol::{Condition, Guard, Note, Record, RecordError, SeqNum, ShardId, Time, Token};
 
+use crate::core::coordinator::{Step, Together, TogetherFailure};
 use crate::core::moves::Place;
-use crate::core::together::{Step, Together, TogetherFailure};
 use crate::core::{AppendFailure, To};
 use crate::error::{NoAnswer, is_transient, is_transient_refusal, stopped};
 use crate::log::{Log, check_bounds, numbers_of};

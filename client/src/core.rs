@@ -14,17 +14,17 @@
 
 mod backoff;
 mod calls;
+pub mod coordinator;
 mod ledger;
 mod merge;
 pub(crate) mod moves;
-pub mod nearest;
 mod nodes;
+pub mod record_search;
 mod session;
 mod settling;
 mod silence;
 mod streams;
 mod subscriptions;
-pub mod together;
 mod window;
 
 #[cfg(test)]
@@ -43,7 +43,9 @@ use flexlog_protocol::api::{
 use flexlog_protocol::{Color, Guard, Record, ReplicaId, SeqNum, ShardId, Tag, Time, Token};
 
 pub use calls::CallFailure;
+pub use coordinator as together;
 pub use nodes::{NodeId, To};
+pub use record_search as nearest;
 pub use silence::SILENCE_MICROS;
 pub use streams::{Delivery, Wanted};
 pub use subscriptions::MIN_PART_WINDOW;

@@ -1,7 +1,7 @@
 //! Reads of a color, however many shards it is on.
 //!
 //! On one shard each is one call. On several, a number is asked for at one shard, and at all others at once where it is
-//! elsewhere; neighbours are asked for at all, and the answers are put together by [`crate::core::nearest`]. All calls of one
+//! elsewhere; neighbours are asked for at all, and the answers are put together by [`crate::core::record_search`]. All calls of one
 //! operation share its deadline.
 
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use flexlog_protocol::{Color, Record, SeqNum, Tag, Time};
 
 use crate::core::To;
 use crate::core::moves::Place;
-use crate::core::nearest::{self, Nearest};
+use crate::core::record_search::{self, Nearest};
 use crate::error::{AuxError, CallError, ReadError};
 use crate::log::Log;
 use crate::payload::IntoPayload;
@@ -120,7 +120,7 @@ impl Log {
 
     async fn next_at(&self, place: Arc<Place>, tag: Option<&Tag>, from: SeqNum) -> Result<NextOutcome, CallError> {
         let (handle, color, deadline) = (self.handle(), place.color, self.handle().deadline());
-        let mut next = nearest::Next::new(place.shards.len(), from);
+        let mut next = record_search::Next::new(place.shards.len(), from);
         let whole = handle.micros_until(deadline);
         loop {
             let asks = next.asks();
@@ -180,7 +180,7 @@ impl Log {
                 _ => return Err(CallError::Unexpected),
             });
         }
-        Ok(match nearest::previous(said) {
+        Ok(match record_search::previous(said) {
             Some(Nearest::Record(number, record)) => PrevOutcome::Record { number, record },
             Some(Nearest::Trimmed(point)) => PrevOutcome::Trimmed { point },
             Some(Nearest::None(_)) | None => PrevOutcome::Nothing,

@@ -1,20 +1,35 @@
-//! The vocabulary of FlexLog.
+//! The types, wire format and network transports that the other FlexLog crates share.
 //!
-//! What the other crates share: names ([`ids`]), records ([`record`]) and their conditions ([`guard`]), shard-log entries
-//! ([`entry`]), backups and moves ([`transfer`]), messages between servers ([`peer`]) and between clients and nodes ([`api`]), their encoding ([`wire`]), the
-//! machines that resend them ([`link`]), the storage traits ([`media`]), format versions ([`version`]), bounds ([`limits`]),
-//! and two utilities ([`checksum`], [`tag_map`]). None of this does I/O. Two features do: `net` has the transports, `disk`
-//! durable files. The protocol cores do not import one another, only this.
+//! The protocol cores do not import one another, only this crate. Without features it does no I/O:
+//!
+//! | subject | modules |
+//! |---|---|
+//! | identifiers, records and the conditions of appends | [`ids`], [`record`], [`conditions`] |
+//! | entries of the shard log; backups and moves | [`entry`], [`transfer`] |
+//! | messages between clients and nodes; access control | [`api`], [`access`] |
+//! | messages between servers, and their retransmission | [`peer`], [`link`] |
+//! | the encoding of all messages; format versions; limits | [`wire`], [`version`], [`limits`] |
+//! | the storage traits | [`media`] |
+//! | utilities | [`checksum`], [`tag_map`] |
+//!
+//! **The transports are here too**, because clients and servers both need them. They and the file helpers are behind
+//! features:
+//!
+//! | feature | module | contents |
+//! |---|---|---|
+//! | `net` | `net` | connections over TCP, over shared memory and within a process, on tokio |
+//! | `net` and `quic` | `net::quic` | connections over QUIC, and their TLS certificates |
+//! | `disk` | `disk` | durable files and folders |
 
 pub mod access;
 pub mod api;
 pub mod checksum;
+pub mod conditions;
 #[doc(hidden)]
 pub mod decoded;
 #[cfg(feature = "disk")]
 pub mod disk;
 pub mod entry;
-pub mod guard;
 pub mod ids;
 pub mod limits;
 pub mod link;
@@ -28,8 +43,8 @@ pub mod transfer;
 pub mod version;
 pub mod wire;
 
+pub use conditions::{self as guard, Extended, Guard};
 pub use entry::{Assign, Body, Entry, Note};
-pub use guard::{Extended, Guard};
 pub use ids::{
     ClusterId, Color, Epoch, Incarnation, Lsn, Position, ReplicaId, SeqNum, SessionId, ShardId, StoreId, Time, Token,
     View, ViewNumber,

@@ -10,8 +10,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use uuid::Uuid;
 
+use crate::conditions::Guard;
 use crate::entry::{Entry, Note};
-use crate::guard::Guard;
 use crate::ids::{Color, Epoch, Incarnation, Lsn, Position, ReplicaId, SeqNum, SessionId, ShardId, Token, View};
 use crate::media::LogEnd;
 use crate::record::{Append, Record};

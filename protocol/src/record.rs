@@ -7,7 +7,7 @@ mod trace;
 use bytes::Bytes;
 
 use crate::checksum::crc32c_append;
-use crate::guard::Guard;
+use crate::conditions::Guard;
 use crate::ids::{Color, SeqNum, Token};
 use crate::limits;
 

@@ -12,7 +12,7 @@
 
 use bytes::Bytes;
 
-use crate::guard::{Extended, Guard};
+use crate::conditions::{Extended, Guard};
 use crate::ids::{Color, Epoch, SeqNum, ShardId, Token};
 use crate::peer::Range;
 use crate::record::{Condition, Tag};

@@ -15,7 +15,7 @@ use crate::io::{Caller, Io, Write};
 use crate::message::{ConnId, Persist};
 use crate::phases::Phases;
 use crate::session::{Lookup, Marked, Refusals, Session, Slot, SlotState};
-use crate::sessions::{Sessions, Usage, is_overtaken};
+use crate::session_table::{SessionTable, Usage, is_overtaken};
 use crate::state::{State, runs_of};
 use crate::tags::{Outcome, Tags};
 
@@ -72,7 +72,7 @@ impl Acknowledgements {
         }
     }
 
-    pub(crate) fn send(self, sessions: &Sessions, io: &mut Io) {
+    pub(crate) fn send(self, sessions: &SessionTable, io: &mut Io) {
         for (to, view, runs) in self.0 {
             send_appended(to, view, false, runs, sessions, io);
         }
@@ -80,7 +80,7 @@ impl Acknowledgements {
 }
 
 /// Tells a client the numbers of its appends, and which of them are void.
-fn send_appended(to: ConnId, view: View, settled: bool, runs: Vec<Assign>, sessions: &Sessions, io: &mut Io) {
+fn send_appended(to: ConnId, view: View, settled: bool, runs: Vec<Assign>, sessions: &SessionTable, io: &mut Io) {
     let mut voids = Vec::new();
     for run in &runs {
         let Some(session) = sessions.open.get(&run.token.session).filter(|it| it.has_marks()) else { continue };
@@ -162,7 +162,7 @@ impl Appenders {
         state: &mut State,
         io: &mut Io,
     ) -> Option<Retries> {
-        let State { log, sessions: Sessions { open, usage, .. }, colors, tags, phases, .. } = state;
+        let State { log, sessions: SessionTable { open, usage, .. }, colors, tags, phases, .. } = state;
         let is_conditional = request.appends.iter().any(|append| append.guard().is_some());
         let may_be_void = !is_conditional || colors.has_room_for_holes();
         let session = open.get_mut(&request.session).filter(|_| request.shard == io.shard)?;
@@ -294,7 +294,7 @@ impl Appenders {
         }
     }
 
-    pub(crate) fn on_stage_refused(&self, token: Token, sessions: &mut Sessions, io: &mut Io) {
+    pub(crate) fn on_stage_refused(&self, token: Token, sessions: &mut SessionTable, io: &mut Io) {
         // The write counts as done, but there is nothing to report about it. It is one of the last.
         if let Some(write) = io.writes.iter_mut().rfind(|write| **write == Write::Stage(token)) {
             *write = Write::Other;
@@ -304,7 +304,7 @@ impl Appenders {
     }
 
     /// Tells a client that the numbers of one append are committed.
-    pub(crate) fn acknowledge_settled(&self, run: Assign, view: &View, sessions: &Sessions, io: &mut Io) {
+    pub(crate) fn acknowledge_settled(&self, run: Assign, view: &View, sessions: &SessionTable, io: &mut Io) {
         if let Some(to) = self.connections.get(&run.token.session) {
             send_appended(*to, view.clone(), true, vec![run], sessions, io);
         }

@@ -18,7 +18,7 @@ use crate::log::ShardLog;
 use crate::message::RestoreError;
 use crate::phases::Phases;
 use crate::session::{Latest, Marked, Session, Slot, SlotState};
-use crate::sessions::Sessions;
+use crate::session_table::SessionTable;
 use crate::state::State;
 use crate::tags::{Outcome, Tags};
 
@@ -331,7 +331,7 @@ pub(crate) fn decode(upto: Lsn, bytes: &[u8]) -> Result<State, RestoreError> {
     if state.version != VERSION {
         return Err(RestoreError(format!("its checkpoint has version {}, this is version {VERSION}", state.version)));
     }
-    let mut sessions = Sessions::default();
+    let mut sessions = SessionTable::default();
     for bytes in state.sessions {
         let nonce = Uuid::from_slice(&bytes.nonce).map_err(|error| RestoreError(error.to_string()))?;
         let mut session = Session::new(nonce);

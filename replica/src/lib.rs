@@ -9,9 +9,9 @@
 //!
 //! | layer | modules |
 //! |---|---|
-//! | dispatch, roles, and steps that span several parts | `replica` |
+//! | dispatch, roles, and steps that span several parts | `machine` |
 //! | parts, each with state of its own | `repair`, `readers`, `appenders`, `durability`, `exports`, `follower`, `catch_up` (learner, donor, pull) |
-//! | the replicated state | `checkpoint`, `state`, `sessions` |
+//! | the replicated state | `checkpoint`, `state`, `session_table` |
 //! | outputs, and what is outstanding of them | `io` |
 //! | data structures | `log`, `session`, `color`, `tags`, `decisions`, `phases`, `message` |
 
@@ -25,6 +25,7 @@ mod exports;
 mod follower;
 mod io;
 mod log;
+mod machine;
 mod message;
 mod phases;
 #[cfg(test)]
@@ -32,17 +33,16 @@ mod planted;
 mod readers;
 mod refusing;
 mod repair;
-mod replica;
 mod session;
-mod sessions;
+mod session_table;
 mod state;
 mod tags;
 #[cfg(test)]
 mod tests;
 
+pub use machine::Replica;
 pub use message::{ConnId, CopyPurpose, Damage, Fetch, FetchId, Input, Output, Persist, RestoreError, Summary};
 pub use refusing::Refusing;
-pub use replica::Replica;
 
 /// The result of a `validate`: the error names the rule that is broken.
 type Validity = Result<(), &'static str>;

@@ -17,7 +17,7 @@ use crate::log::ShardLog;
 use crate::message::{Output, Persist, Records};
 use crate::phases::Phases;
 use crate::session::{Latest, Session, Slot, SlotState};
-use crate::sessions::Sessions;
+use crate::session_table::SessionTable;
 use crate::tags::{self, Judgement, Special, Tags};
 
 /// The marks of the appends that a store has recovered, sorted by token.
@@ -38,7 +38,7 @@ pub(crate) enum Origin<'a> {
 #[derive(Debug, Default)]
 pub(crate) struct State {
     pub(crate) log: ShardLog,
-    pub(crate) sessions: Sessions,
+    pub(crate) sessions: SessionTable,
     pub(crate) colors: Colors,
     pub(crate) tags: Tags,
     pub(crate) undecided: Undecided,

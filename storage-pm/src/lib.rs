@@ -22,6 +22,7 @@ mod index;
 pub mod inspect;
 mod layout;
 mod log;
+mod offload;
 mod open;
 #[cfg(test)]
 mod planted;
@@ -32,7 +33,6 @@ pub mod ssd;
 mod store;
 mod superblock;
 mod tagged;
-mod tiers;
 
 pub use open::{Advanced, Closed, Intended, MAX_SEGMENT_BYTES, MIN_SEGMENT_BYTES, Mark, OpenError, Options, Owner};
 pub use store::Store;

@@ -2,7 +2,7 @@
 //!
 //! It relies on the log ([`crate::log`]) for what is durable in which order, and keeps in memory what a reader needs:
 //! the index from numbers to records, the staged tokens, and what holds each segment. All of that is made anew from the
-//! area when the store is opened, and grows with what is in the area; what moved on to SSD files ([`crate::tiers`]) costs
+//! area when the store is opened, and grows with what is in the area; what moved on to SSD files ([`crate::offload`]) costs
 //! no memory a record.
 
 mod gone;
@@ -31,13 +31,13 @@ use crate::codec::{self, CHECKPOINT_META, COMMITTED, Checkpoint, ONE_ASSIGN_ENTR
 use crate::index::Index;
 use crate::layout::{ENTRY_HEADER, HEAD_BYTES, Kind, Place, padded};
 use crate::log::Log;
+use crate::offload::{Cache, Offload};
 use crate::open::{FolderLock, Options};
 use crate::recover::Found;
 use crate::replay::Replayed;
 use crate::segments::Span;
 use crate::ssd::Tier;
 use crate::superblock::WITH_ATTRIBUTES;
-use crate::tiers::{Cache, Tiers};
 use gone::Gone;
 pub(crate) use staged::StagedAt;
 use staged::StagedMap;
@@ -91,7 +91,7 @@ pub struct Store<D> {
     committing: Option<(Lsn, Place)>,
     /// Whether the store is told what is committed, other than with checkpoints.
     told: bool,
-    tiers: Option<Tiers>,
+    offload: Option<Offload>,
     /// Percent of the area above which records move to SSD files.
     high_mark: u8,
     /// Of records in SSD files. The area is memory or mapped: looking a record up and putting it here would cost about as
@@ -134,7 +134,7 @@ impl<D: Device> Store<D> {
             committed: checkpoint.as_ref().map_or(Lsn(0), |(upto, _)| *upto),
             committing: None,
             told: false,
-            tiers: tier.map(|tier| Tiers::new(tier, index.trims().collect())),
+            offload: tier.map(|tier| Offload::new(tier, index.trims().collect())),
             high_mark: options.high_mark,
             cache: Cache::new(options.cache_bytes),
             log,
@@ -197,8 +197,8 @@ impl<D: Device> Store<D> {
 
     #[cfg(test)]
     pub(crate) fn plant(&self, bug: Option<crate::ssd::PlantedBug>) {
-        if let Some(tiers) = &self.tiers {
-            tiers.tier.plant(bug);
+        if let Some(offload) = &self.offload {
+            offload.tier.plant(bug);
         }
     }
 
@@ -429,8 +429,8 @@ impl<D: Device> LogStore for Store<D> {
         self.log.keep = usize::from(!self.would_free(upto));
         let result = self.write_checkpoint(upto, state);
         self.log.keep = 1;
-        if let Some(tiers) = self.tiers.as_mut().filter(|_| result.is_ok()) {
-            tiers.told_up_to(self.log.next());
+        if let Some(offload) = self.offload.as_mut().filter(|_| result.is_ok()) {
+            offload.told_up_to(self.log.next());
         }
         result
     }
@@ -446,8 +446,8 @@ impl<D: Device> LogStore for Store<D> {
     fn trim(&mut self, color: Color, upto: SeqNum) {
         if self.index.trim(color, upto) {
             self.since.trims += 1;
-            if let Some(tiers) = &mut self.tiers {
-                tiers.trim(color, upto, self.log.next());
+            if let Some(offload) = &mut self.offload {
+                offload.trim(color, upto, self.log.next());
             }
             self.consider();
         }
@@ -474,7 +474,7 @@ impl<D: Device> LogStore for Store<D> {
 
     fn check_medium(&mut self) -> Result<(), StoreError> {
         self.log.check()?;
-        let ssd = self.tiers.as_ref().map_or(Ok(()), |tiers| tiers.tier.check_medium());
+        let ssd = self.offload.as_ref().map_or(Ok(()), |offload| offload.tier.check_medium());
         ssd.and_then(|()| self.log.device.check_medium()).map_err(|error| self.log.fail(&error))
     }
 
@@ -484,8 +484,8 @@ impl<D: Device> LogStore for Store<D> {
     }
 
     fn background(&mut self, now: Time, commit: Lsn) -> Result<Option<Background>, StoreError> {
-        if let Some(tiers) = &mut self.tiers
-            && let Some((batch, outcome)) = tiers.ended(now)
+        if let Some(offload) = &mut self.offload
+            && let Some((batch, outcome)) = offload.ended(now)
         {
             self.take_in(batch, outcome)?;
         }
@@ -506,20 +506,20 @@ impl<D: Device> LogStore for Store<D> {
             self.log.roll()?;
             self.consider();
         }
-        let Some(tiers) = &mut self.tiers else { return Ok(None) };
-        tiers.settle(durable);
-        if tiers.busy() {
+        let Some(offload) = &mut self.offload else { return Ok(None) };
+        offload.settle(durable);
+        if offload.busy() {
             return Ok(None);
         }
-        if let Some(reclaim) = tiers.start_reclaim(now) {
+        if let Some(reclaim) = offload.start_reclaim(now) {
             return Ok(Some(reclaim));
         }
-        let may_move = tiers.may_move(now);
+        let may_move = offload.may_move(now);
         if may_move && (self.above_mark() || self.is_tight()) { self.start_move() } else { Ok(None) }
     }
 
     fn background_at(&self) -> Option<Time> {
-        self.tiers.as_ref().and_then(Tiers::at)
+        self.offload.as_ref().and_then(Offload::at)
     }
 
     fn room(&self) -> Room {
@@ -589,7 +589,7 @@ impl<D: Device> LogStore for Store<D> {
     fn usage(&self) -> Usage {
         let segments = self.log.segments.used() as u64;
         let staged = self.staged.bytes() + self.marked.capacity() * size_of::<(Token, Vec<(u32, Tag)>)>();
-        let ssd = self.tiers.as_ref().map(|tiers| tiers.tier.usage()).unwrap_or_default();
+        let ssd = self.offload.as_ref().map(|offload| offload.tier.usage()).unwrap_or_default();
         Usage {
             device: self.log.device.describe(),
             used_bytes: segments * self.log.segment_bytes(),
@@ -603,9 +603,9 @@ impl<D: Device> LogStore for Store<D> {
             ssd_files: ssd.files,
             ssd_bytes: ssd.bytes,
             ssd_records: ssd.records,
-            ssd_room: self.tiers.as_ref().and_then(|tiers| tiers.tier.room()),
-            ssd_refusal: self.tiers.as_ref().and_then(Tiers::refusal).map(str::to_owned),
-            archive_warning: self.tiers.as_ref().and_then(|tiers| tiers.tier.archive_warning()),
+            ssd_room: self.offload.as_ref().and_then(|offload| offload.tier.room()),
+            ssd_refusal: self.offload.as_ref().and_then(Offload::refusal).map(str::to_owned),
+            archive_warning: self.offload.as_ref().and_then(|offload| offload.tier.archive_warning()),
             room: self.room(),
             free_bytes: self.left_at_last(),
         }

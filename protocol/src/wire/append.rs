@@ -10,7 +10,7 @@ use super::convert::ensure;
 use super::scan::{self, Fields};
 use super::{MAX_MEMBERS, MAX_SEQ, WireError};
 use crate::api::AppendRequest;
-use crate::guard::{Extended, Guard};
+use crate::conditions::{Extended, Guard};
 use crate::ids::{Color, Epoch, Lsn, ReplicaId, SeqNum, SessionId, ShardId, Token};
 use crate::limits::{MAX_RECORDS_PER_TOKEN, MAX_TAGS, TOKEN_WINDOW};
 use crate::record::{Append, Attributes, Condition, Record, RecordError, Tag, TraceContext, UnixNanos};

@@ -7,8 +7,8 @@ use uuid::Uuid;
 
 use super::convert::{Wire, ensure};
 use super::{MAX_MEMBERS, MAX_SEQ, WireError, append, proto};
+use crate::conditions::Guard;
 use crate::entry::Assign;
-use crate::guard::Guard;
 use crate::ids::{
     ClusterId, Color, Epoch, Lsn, Position, ReplicaId, SeqNum, SessionId, ShardId, Token, View, ViewNumber,
 };

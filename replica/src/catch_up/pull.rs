@@ -11,7 +11,7 @@ use crate::io::Io;
 use crate::log::view_of;
 use crate::message::{CopyPurpose, Persist, Records};
 use crate::session::{Slot, SlotState};
-use crate::sessions::Sessions;
+use crate::session_table::SessionTable;
 use crate::state::{Origin, State, runs_of};
 
 /// Microseconds after which a pull or its answer is taken to be lost: the next member is asked.
@@ -139,7 +139,7 @@ impl Puller {
         self.pull_each(self.all_missing(state).take(MAX_RETRIED).collect(), round, state, io);
     }
 
-    pub(crate) fn on_pulled(&mut self, peer: ReplicaId, append: Arc<Append>, sessions: &mut Sessions, io: &mut Io) {
+    pub(crate) fn on_pulled(&mut self, peer: ReplicaId, append: Arc<Append>, sessions: &mut SessionTable, io: &mut Io) {
         // Staged without the one before it, it could be numbered first if that peer is lost (I13). The leader asks again.
         match self.overtaken(peer, append.token(), sessions) {
             Some(token) => io.send_peer(peer, PeerMessage::Pull { token }),
@@ -149,14 +149,14 @@ impl Puller {
 
     /// An earlier append of the same session that this peer was asked for as well. It answers in order, so that pull or its
     /// answer was lost.
-    fn overtaken(&self, peer: ReplicaId, token: Token, sessions: &Sessions) -> Option<Token> {
+    fn overtaken(&self, peer: ReplicaId, token: Token, sessions: &SessionTable) -> Option<Token> {
         self.requested.get(&token).copied()??;
         let session = sessions.open.get(&token.session)?;
         let mut earlier = self.requested.range(Token { seq: 0, ..token }..token);
         earlier.find(|(one, asked)| **asked == Some(peer) && session.get(one.seq).is_none()).map(|(one, _)| *one)
     }
 
-    fn stage(&mut self, append: Arc<Append>, sessions: &mut Sessions, io: &mut Io) {
+    fn stage(&mut self, append: Arc<Append>, sessions: &mut SessionTable, io: &mut Io) {
         let token = append.token();
         // A pull ignores the client's low mark: the append is staged elsewhere and will be numbered.
         if self.requested.remove(&token).is_some()
@@ -171,7 +171,7 @@ impl Puller {
     }
 
     /// A peer forgets a token that its client has given up, but may still have the records under their numbers.
-    pub(crate) fn on_not_here(&mut self, peer: ReplicaId, token: Token, sessions: &Sessions, io: &mut Io) {
+    pub(crate) fn on_not_here(&mut self, peer: ReplicaId, token: Token, sessions: &SessionTable, io: &mut Io) {
         if let Some(asked) = self.requested.get_mut(&token) {
             asked.take_if(|asked| *asked == peer);
         }
@@ -187,7 +187,7 @@ impl Puller {
         (color, covered): (Color, SeqNum),
         records: Records,
         condition: Option<Guard>,
-        sessions: &mut Sessions,
+        sessions: &mut SessionTable,
         io: &mut Io,
     ) -> Result<(), Unavailable> {
         let nth = |run: &Assign| {
@@ -207,7 +207,7 @@ impl Puller {
     /// of a run it would be.
     fn find_missing(
         &self,
-        sessions: &Sessions,
+        sessions: &SessionTable,
         nth: impl Fn(&Assign) -> Option<u64>,
     ) -> Option<(Token, Color, SeqNum, SeqNum)> {
         self.blocked.iter().flat_map(|entry| runs_of(entry)).find_map(|run| {
@@ -222,7 +222,7 @@ impl Puller {
 
 /// The appends that an entry numbers, each with its slot here. Those of unknown sessions are left out: for them the entry
 /// is rejected as it is.
-fn slots(entry: &Entry, sessions: &Sessions) -> impl Iterator<Item = (Token, Option<Slot>)> {
+fn slots(entry: &Entry, sessions: &SessionTable) -> impl Iterator<Item = (Token, Option<Slot>)> {
     let known = runs_of(entry).iter().filter_map(|run| Some((run, sessions.open.get(&run.token.session)?)));
     known.flat_map(|(run, session)| {
         let seqs = (0..u64::from(run.tokens)).map(|i| run.token.seq + i);
@@ -230,12 +230,12 @@ fn slots(entry: &Entry, sessions: &Sessions) -> impl Iterator<Item = (Token, Opt
     })
 }
 
-fn missing(entry: &Entry, sessions: &Sessions) -> impl Iterator<Item = Token> {
+fn missing(entry: &Entry, sessions: &SessionTable) -> impl Iterator<Item = Token> {
     slots(entry, sessions).filter(|(_, slot)| slot.is_none()).map(|(token, _)| token)
 }
 
 /// Whether all that an entry numbers is durable here. An append on its way to the store may yet be refused, and then the entry
 /// would number what is not there.
-fn is_ready(entry: &Entry, sessions: &Sessions) -> bool {
+fn is_ready(entry: &Entry, sessions: &SessionTable) -> bool {
     slots(entry, sessions).all(|(_, slot)| slot.is_some_and(|slot| slot.state != SlotState::Staging))
 }

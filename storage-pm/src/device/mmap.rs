@@ -10,7 +10,7 @@
 //!
 //! Where lines are to be written back by msync (`FLEXLOG_FLUSH=msync`, and processors whose instructions are not known)
 //! a fence can fail. That is final: the device then refuses all but reads. So it does once a part of the area is gone
-//! (`guard.rs`).
+//! (`sigbus.rs`).
 //!
 //! `ReadMap` is the mapping through which the `file` device reads.
 #![allow(unsafe_code)]
@@ -23,8 +23,8 @@ use std::sync::atomic::{Ordering, compiler_fence};
 use flexlog_protocol::media::{AreaReader, Device, FenceId};
 use memmap2::{Advice, MmapOptions, MmapRaw};
 
-use super::guard::Guard;
 use super::persist::{Flush, LINE, Persist};
+use super::sigbus::SigbusGuard;
 use super::space::{allocate, fill_holes};
 use super::{AreaFile, Failure, FsKind, fs_kind};
 
@@ -50,7 +50,7 @@ pub struct Mapping {
 pub struct MmapDevice {
     area: AreaFile,
     /// Goes before the mapping that it watches over.
-    guard: Guard,
+    guard: SigbusGuard,
     map: MmapRaw,
     persist: Persist,
     prefault: bool,
@@ -101,7 +101,7 @@ impl MmapDevice {
             fill_holes(&area.file, len)?;
         }
         let map = MmapOptions::new().len(address_space(&area, options.limit)?).map_raw(&*area.file)?;
-        let guard = Guard::new(map.as_ptr(), map.len())?;
+        let guard = SigbusGuard::new(map.as_ptr(), map.len())?;
         let mut device = Self {
             area,
             guard,
@@ -368,7 +368,7 @@ impl Device for MmapDevice {
 #[derive(Debug)]
 pub(super) struct ReadMap {
     /// Goes before the mapping that it watches over.
-    guard: Guard,
+    guard: SigbusGuard,
     map: MmapRaw,
 }
 
@@ -376,7 +376,7 @@ impl ReadMap {
     /// Maps an area that is to grow to `limit` bytes.
     pub(super) fn new(area: &AreaFile, limit: u64) -> io::Result<Self> {
         let map = MmapOptions::new().len(address_space(area, limit)?).map_raw_read_only(&*area.file)?;
-        Ok(Self { guard: Guard::new(map.as_ptr(), map.len())?, map })
+        Ok(Self { guard: SigbusGuard::new(map.as_ptr(), map.len())?, map })
     }
 
     /// Copies bytes from `at`, and returns whether they are the file's. If not, the mapping is of no more use: the area

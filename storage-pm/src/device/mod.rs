@@ -16,13 +16,13 @@ use rustix::fs::{AtFlags, Mode, OFlags, StatxAttributes, StatxFlags, open, opena
 
 mod area;
 pub mod file;
-mod guard;
 pub mod mmap;
 mod persist;
 #[cfg(feature = "pmem2")]
 pub mod pmem2;
 #[cfg(feature = "pmem2")]
 mod pmem2_sys;
+mod sigbus;
 pub mod sim;
 mod space;
 

@@ -21,9 +21,9 @@ use std::sync::Arc;
 use flexlog_protocol::media::{AreaReader, Device, FenceId};
 use rustix::fs::{FallocateFlags, fallocate};
 
-use super::guard::Guard;
 use super::persist::LINE;
 use super::pmem2_sys as sys;
+use super::sigbus::SigbusGuard;
 use super::{AreaFile, FsKind, fs_kind};
 
 /// Whole lines of a part are streamed where they are more bytes than this; all else is copied, and written back together
@@ -118,7 +118,7 @@ impl Drop for Source {
 /// A mapping of the whole area, as long as it was when it was mapped.
 #[derive(Debug)]
 struct Map {
-    guard: Guard,
+    guard: SigbusGuard,
     map: NonNull<sys::Map>,
     at: NonNull<u8>,
     granularity: Granularity,
@@ -159,7 +159,7 @@ impl Map {
             let size = sys::pmem2_map_get_size(map.as_ptr());
             match (at, functions, granularity) {
                 (Some(at), (Some(flush), Some(drain), Some(memcpy)), Some(granularity)) if size as u64 >= len => {
-                    let guard = Guard::new(at.as_ptr(), size);
+                    let guard = SigbusGuard::new(at.as_ptr(), size);
                     Some(guard.map(|guard| Self { guard, map, at, granularity, flush, drain, memcpy }))
                 }
                 _ => None,

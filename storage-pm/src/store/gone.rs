@@ -9,7 +9,7 @@ use flexlog_protocol::media::LogStore;
 use flexlog_protocol::{Assign, Body, Color, SeqNum, Tag};
 
 use super::Store;
-use crate::tiers::Moved;
+use crate::offload::Moved;
 
 /// What is gone.
 #[derive(Clone, Debug)]

@@ -1,5 +1,5 @@
 //! When records move from the area to SSD files, which, and what the store knows of them afterwards. The work itself is that of
-//! [`crate::tiers`].
+//! [`crate::offload`].
 
 use std::io;
 use std::sync::Arc;
@@ -9,9 +9,9 @@ use flexlog_protocol::media::{Background, Device, StoreError};
 use tracing::warn;
 
 use super::Store;
+use crate::offload::{Batch, Moved, Offload, Outcome, Source};
 use crate::segments::{Span, Spans};
 use crate::ssd::Archiver;
-use crate::tiers::{Batch, Moved, Outcome, Source, Tiers};
 
 /// The most segments that move into one SSD file.
 const MAX_MOVED: usize = 4;
@@ -19,24 +19,24 @@ const MAX_MOVED: usize = 4;
 impl<D: Device> Store<D> {
     /// What moves its SSD files on to the archive, if it has one: for one thread to run as long as the store lives.
     pub fn archiver(&self) -> Option<Archiver> {
-        self.tiers.as_ref()?.tier.archiver()
+        self.offload.as_ref()?.tier.archiver()
     }
 
     /// Whether so much of the area is in use that records are to move to SSD files.
     pub(super) fn above_mark(&self) -> bool {
         let used = self.log.segments.used();
-        self.tiers.is_some() && used * 100 > (used + self.log.available()) * usize::from(self.high_mark)
+        self.offload.is_some() && used * 100 > (used + self.log.available()) * usize::from(self.high_mark)
     }
 
     /// Whether records can move to SSD files, as far as is known.
     pub(super) fn may_move(&self) -> bool {
-        self.tiers.as_ref().is_some_and(|tiers| tiers.refusal().is_none())
+        self.offload.as_ref().is_some_and(|offload| offload.refusal().is_none())
     }
 
     /// Whether they do, or are going to once what numbers them is committed and durable.
     pub(super) fn will_move(&self) -> bool {
         self.may_move()
-            && (self.tiers.as_ref().is_some_and(Tiers::busy) || self.log.segments.may_give_way(self.log.head()))
+            && (self.offload.as_ref().is_some_and(Offload::busy) || self.log.segments.may_give_way(self.log.head()))
     }
 
     /// The records that the index has in a segment.
@@ -84,7 +84,7 @@ impl<D: Device> Store<D> {
         let batch = Batch { records: Arc::new(records), held };
         let area = self.log.device.reader().map_err(|error| self.log.fail(&error))?;
         let (segment_bytes, upto) = (self.log.segment_bytes(), self.committed);
-        Ok(self.tiers.as_mut().map(|tiers| tiers.start_move(batch, area, segment_bytes, sources, upto)))
+        Ok(self.offload.as_mut().map(|offload| offload.start_move(batch, area, segment_bytes, sources, upto)))
     }
 
     /// Background work has ended.

@@ -12,7 +12,7 @@ use crate::codec::{self, STAGED_META, StagedMeta, decode_record};
 use crate::device::prefetch;
 use crate::index::{ColorIndex, Loc};
 use crate::layout::{self, ENTRY_HEADER, Header, Kind};
-use crate::tiers::Tiers;
+use crate::offload::Offload;
 
 /// How much of an entry is called for before its header is looked at: a small record with all that stands before it.
 const READ_BYTES: usize = 1024;
@@ -26,16 +26,16 @@ pub(super) enum Purpose {
 }
 
 impl<D: Device> Store<D> {
-    fn read_files(&self, tiers: &Tiers, query: Query<'_>, purpose: Purpose) -> LaterRead {
+    fn read_files(&self, offload: &Offload, query: Query<'_>, purpose: Purpose) -> LaterRead {
         match purpose {
-            Purpose::Reader => tiers.read(query, self.cache.clone().filter(|_| query.tag.is_none())),
-            Purpose::Scrub => tiers.scrub(query),
+            Purpose::Reader => offload.read(query, self.cache.clone().filter(|_| query.tag.is_none())),
+            Purpose::Scrub => offload.scrub(query),
         }
     }
 
     /// The SSD files with their highest number of `color`, if they have any.
-    fn files_of(&self, color: Color) -> Option<(&Tiers, SeqNum)> {
-        self.tiers.as_ref().and_then(|tiers| Some((tiers, tiers.tier.highest(color)?)))
+    fn files_of(&self, color: Color) -> Option<(&Offload, SeqNum)> {
+        self.offload.as_ref().and_then(|offload| Some((offload, offload.tier.highest(color)?)))
     }
 
     /// See [`LogStore::read`](flexlog_protocol::media::LogStore::read).
@@ -79,12 +79,12 @@ impl<D: Device> Store<D> {
             let first = here.map(|(number, _)| number);
             let files = if first == Some(next) { None } else { files.filter(|(_, highest)| next <= *highest) };
             let (number, record) = match files {
-                Some((tiers, highest)) => match cache.and_then(|cache| cache.get(color, next)) {
+                Some((offload, highest)) => match cache.and_then(|cache| cache.get(color, next)) {
                     Some(record) => (next, record),
                     None if count > 0 => break,
                     None => {
                         let upto = first.unwrap_or(upto).min(highest.plus(1).unwrap_or(SeqNum::MAX));
-                        return Ok(Reading::Later(self.read_files(tiers, Query { upto, ..query }, purpose)));
+                        return Ok(Reading::Later(self.read_files(offload, Query { upto, ..query }, purpose)));
                     }
                 },
                 None => {
@@ -116,10 +116,10 @@ impl<D: Device> Store<D> {
     ) -> Result<Reading, ReadError> {
         let Query { color, from, upto, max_records, max_bytes, .. } = query;
         let (files, mut here) = (self.files_of(color), here.peekable());
-        if let Some((tiers, highest)) = files {
+        if let Some((offload, highest)) = files {
             let upto = here.peek().map_or(upto, |(first, _)| *first).min(highest.above());
             if from < upto {
-                return Ok(Reading::Later(self.read_files(tiers, Query { upto, ..query }, purpose)));
+                return Ok(Reading::Later(self.read_files(offload, Query { upto, ..query }, purpose)));
             }
         }
         let may_be_on_ssd = |number| files.is_some_and(|(_, highest)| number <= highest);
@@ -158,13 +158,13 @@ impl<D: Device> Store<D> {
         let mut found = here.map(read);
         let from = here.map_or(from, |(number, _)| number.above());
         if from <= upto
-            && let Some((tiers, _)) = self.files_of(color).filter(|(_, highest)| *highest >= from)
+            && let Some((offload, _)) = self.files_of(color).filter(|(_, highest)| *highest >= from)
         {
             // The cache knows records by their numbers alone.
             let cache = self.cache.as_ref().filter(|_| tag.is_none());
             let Some(record) = cache.and_then(|cache| cache.get(color, upto)) else {
                 // What is here now is read now: should it move meanwhile, it is there twice.
-                return Ok(Reading::Later(tiers.last(color, tag.cloned(), from..=upto, found, cache.cloned())));
+                return Ok(Reading::Later(offload.last(color, tag.cloned(), from..=upto, found, cache.cloned())));
             };
             found = Some(Ok((upto, record)));
         }

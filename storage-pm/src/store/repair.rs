@@ -69,7 +69,8 @@ impl<D: Device> Store<D> {
             return matches!(self.load(color, loc), Ok(Some(_)));
         }
         let (query, mut found) = (Query::new(color, number..number.above()).limit(1, usize::MAX), Vec::new());
-        self.tiers.as_ref().is_some_and(|tiers| tiers.tier.read_local(query, &mut found).is_ok()) && !found.is_empty()
+        self.offload.as_ref().is_some_and(|offload| offload.tier.read_local(query, &mut found).is_ok())
+            && !found.is_empty()
     }
 }
 

@@ -94,7 +94,7 @@ impl<D: Device> Store<D> {
 
     /// Whether what an entry numbered may be in SSD files. It was committed then, which a replica need not know after a crash.
     pub(super) fn may_have_moved(&self, lsn: Lsn) -> bool {
-        self.tiers.iter().flat_map(|tiers| tiers.tier.files()).any(|file| lsn <= file.upto)
+        self.offload.iter().flat_map(|offload| offload.tier.files()).any(|file| lsn <= file.upto)
     }
 
     /// Whether this byte of the area is that of a record that was copied, or written again.

@@ -1,14 +1,17 @@
-//! The steps of an append to several colors that counts in all of them or in none (I8).
+//! The coordinator of an atomic append to several colors (I8): a pure state machine for its two-phase commit.
+//! `Client::append_atomic` drives it.
 //!
-//! Its parts are appended at once, each on condition of one decision, and are settled like any append; but no reader sees
-//! them before their color has noted what was decided. Once all are acknowledged, that they count is noted at the decision's
-//! shard. What is noted there first stands; only this client ever says that they count, while a reader that has waited for too
-//! long says that they do not. So as long as it has not said so, they do not: of parts one of which fails it is known at once that
-//! none counts. Their colors note that, and the decision's shard needs to keep nothing. Of what is decided the colors of the
-//! decision's shard know from there on; each of the others notes it, and when all have, the decision is forgotten.
+//! 1. All parts are appended at once, each conditional on the same decision. They are numbered like any append, but
+//!    readers do not see them until their color has recorded the decision.
+//! 2. When all parts are acknowledged, the coordinator proposes a commit at the decision's shard. The first decision
+//!    recorded there is final. Only this client proposes a commit; a reader that has waited too long proposes an abort.
+//! 3. Colors on the decision's shard know the decision from then on. Each of the other colors records it, and when all
+//!    have, the decision is deleted.
 //!
-//! The outcome is known as soon as the decision is. What follows is for the readers' sake, who would have to ask for the
-//! decision themselves otherwise.
+//! If a part fails, no commit is ever proposed, so the abort is known at once: the colors record it, and the decision's
+//! shard stores nothing.
+//!
+//! The outcome is known as soon as the decision is. Step 3 only saves readers from asking for the decision themselves.
 
 use flexlog_protocol::SeqNum;
 

@@ -1,4 +1,4 @@
-//! How a replica follows its leader: the seal and the report, the leader's messages, and the acknowledgements of writes.
+//! Follows the shard leader: handles the seal, sends the report, processes the leader's messages and acknowledges writes.
 
 use std::sync::Arc;
 

@@ -1,10 +1,10 @@
-//! What the store keeps beside its area: the SSD files that older records move to, and the cache of what was read.
+//! Offloads older records from the store's area to the SSD tier ([`crate::ssd`]), and caches the records that were read.
 //!
-//! Moving is one piece of background work at a time. The store says which records of sealed segments are to go (all of
-//! them at or below a committed place, so their numbers never change); the work reads them from the area,
-//! writes one SSD file and has the manifest name it; only when that is durable does the store forget where they were, and
-//! only a checkpoint after that gives the segments back. A crash in between leaves records in two places, which recovery
-//! tells by the generations that the manifest names with the file.
+//! One background job runs at a time. The store selects records of sealed segments, all at or below a committed LSN, so
+//! their numbers never change. The job reads them from the area, writes one SSD file and adds it to the manifest. Only
+//! when that is durable does the store drop them from its index, and only a later checkpoint frees the segments. A crash
+//! in between leaves the records in both tiers; recovery detects that by the segment generations that the manifest lists
+//! with the file.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, VecDeque};
@@ -116,7 +116,7 @@ pub(crate) enum Outcome {
 
 /// See the module.
 #[derive(Debug)]
-pub(crate) struct Tiers {
+pub(crate) struct Offload {
     pub(crate) tier: Tier,
     /// The work under way, and where its outcome arrives.
     running: Option<(Batch, Receiver<Outcome>)>,
@@ -134,13 +134,13 @@ pub(crate) struct Tiers {
     refusal: Option<String>,
 }
 
-impl Drop for Tiers {
+impl Drop for Offload {
     fn drop(&mut self) {
         self.tier.stop_archiving();
     }
 }
 
-impl Tiers {
+impl Offload {
     /// `trims`: the trim points that are durable.
     pub(crate) fn new(tier: Tier, trims: FxHashMap<Color, SeqNum>) -> Self {
         Self {

@@ -1,8 +1,8 @@
-//! The replica: its parts, how it starts, and which part handles which input.
+//! The state machine [`Replica`]: its parts, its startup, and the dispatch of each input to the part that handles it.
 //!
-//! Steps that concern one part are that part's, and are lent only what they need. Those that span several are in the modules
-//! below, each of which uses only later ones: `following` (the leader's messages), `learning` (a learner's copy), `commit`
-//! (committed entries) and `role` (joining and leaving a view).
+//! A step that concerns one part is a method of that part, and borrows only the state that it needs. Steps that span
+//! several parts are in the submodules, each of which uses only later ones: `following` (messages from the leader),
+//! `learning` (a learner's catch-up), `commit` (committed entries) and `role` (joining and leaving a view).
 
 mod commit;
 mod following;

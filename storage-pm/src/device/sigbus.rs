@@ -1,8 +1,9 @@
-//! A SIGBUS handler for mappings whose memory can vanish: a file that is truncated while it is mapped, or a bad memory
-//! block. Touching such a page would otherwise end the process with all of its replicas.
+//! A SIGBUS handler for memory mappings whose pages can disappear, because the file is truncated or a memory block is bad.
+//! Without it, an access to such a page would kill the process with all of its replicas.
 //!
-//! The page is replaced by one of zeros and the access goes on. Zeros are neither a valid record nor a valid entry, so
-//! a read sees ordinary damage. A write there is lost, so the store checks after it wrote ([`Guard::lost`]).
+//! The handler maps a page of zeros there, and the access continues. Zeros are neither a valid record nor a valid entry,
+//! so a read reports ordinary damage. A write to that page is lost, so the store checks after each write
+//! ([`SigbusGuard::lost`]).
 #![allow(unsafe_code)]
 
 use std::ffi::{c_int, c_void};
@@ -44,15 +45,15 @@ fn each_watched() -> impl Iterator<Item = &'static Watched> {
 }
 
 /// Watches over a mapping as long as it lives, which must not be longer than the mapping.
-pub(super) struct Guard(&'static Watched);
+pub(super) struct SigbusGuard(&'static Watched);
 
-impl std::fmt::Debug for Guard {
+impl std::fmt::Debug for SigbusGuard {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Guard({} pages lost)", self.0.count.load(Ordering::Relaxed))
+        write!(f, "SigbusGuard({} pages lost)", self.0.count.load(Ordering::Relaxed))
     }
 }
 
-impl Guard {
+impl SigbusGuard {
     /// Watches over the `len` bytes that are mapped at `start`.
     ///
     /// # Errors
@@ -105,7 +106,7 @@ impl Guard {
     }
 }
 
-impl Drop for Guard {
+impl Drop for SigbusGuard {
     fn drop(&mut self) {
         self.end();
         self.0.taken.store(false, Ordering::Release);
@@ -204,8 +205,8 @@ mod tests {
             let mut file = tempfile::tempfile_in("/dev/shm").unwrap();
             file.write_all(&[7; 4 * 4096]).unwrap();
             let map = MmapOptions::new().map_raw(&file).unwrap();
-            let guard = Guard::new(map.as_ptr(), map.len()).unwrap();
-            let other = Guard::new(std::ptr::without_provenance(4096), 4096).unwrap();
+            let guard = SigbusGuard::new(map.as_ptr(), map.len()).unwrap();
+            let other = SigbusGuard::new(std::ptr::without_provenance(4096), 4096).unwrap();
             // SAFETY: the places are within the mapping.
             let read = |at: usize| unsafe { map.as_ptr().add(at).read_volatile() };
             assert_eq!((read(4096), guard.any_lost()), (7, false));

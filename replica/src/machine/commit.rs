@@ -1,4 +1,4 @@
-//! Committed entries: what they change in the state, and which clients hear of that.
+//! Applies committed entries to the state, and notifies the clients that wait for them.
 
 use flexlog_protocol::api::{AppendRefusal, Failure};
 use flexlog_protocol::transfer::{Command, Phase, PhaseChange};

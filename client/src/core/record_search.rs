@@ -1,9 +1,9 @@
-//! The record nearest to a number, of a color that is on several shards.
+//! Finds the next or previous record of a color that is spread over several shards, by combining the shards' answers.
 //!
-//! Each shard knows its own records. The first at or after a number is the smallest that any shard names, once every
-//! other shard has said that it has none up to there; one that has not come so far is asked again, from where it was. For
-//! the last at or before a number one answer of each shard is enough: each covers all that was acknowledged before it
-//! was asked.
+//! Each shard knows only its own records. The first record at or after a number is the smallest that any shard reports,
+//! once every other shard has confirmed that it has none up to there. A shard that has not yet reached that number is
+//! asked again, from where it stopped. For the last record at or before a number, one answer from each shard is enough:
+//! each answer covers everything that was acknowledged before the request.
 
 use flexlog_protocol::{Record, SeqNum};
 

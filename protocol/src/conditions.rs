@@ -1,7 +1,7 @@
-//! What an append depends on: one [`Condition`], several, or the append before it.
+//! The conditions of a conditional append ([`Guard`]): one [`Condition`], several, or a chain to the previous append.
 //!
-//! The last two need version 6 of the protocol and of the store. Their bytes are the same on the wire, in the area and in
-//! checkpoints:
+//! The last two need version 6 of the protocol and of the store. Their encoding is the same on the wire, in the store's
+//! area and in checkpoints:
 //!
 //! ```text
 //! each part   kind u8 (1 tag, 2 tail, 3 chained), number u64 little-endian (all ones for none), length u8, tag
@@ -19,12 +19,12 @@ const CHAINED: u8 = 3;
 /// Bytes of a part before its tag.
 const HEAD: usize = 10;
 
-/// What must hold, when an append is numbered, for it to count.
+/// The conditions that must hold when an append is numbered; otherwise it is void.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Guard {
     /// This condition.
     One(Condition),
-    /// What the first release does not know.
+    /// Several conditions, or a chain. Needs version [`Extended::VERSION`] of the protocol.
     Extended(Extended),
 }
 

@@ -1,4 +1,4 @@
-//! All open sessions, and the account of what is staged in them.
+//! The table of all open client sessions, and the total of the appends staged in them. One session is a [`Session`].
 
 use flexlog_protocol::api::AppendRefusal;
 use flexlog_protocol::peer::Staged;
@@ -30,13 +30,13 @@ impl Usage {
 
 /// The sessions as of the last entry of the log, committed or not.
 #[derive(Debug, Default)]
-pub(crate) struct Sessions {
+pub(crate) struct SessionTable {
     pub(crate) open: FxHashMap<SessionId, Session>,
     pub(crate) usage: Usage,
     nonces: FxHashMap<Uuid, SessionId>,
 }
 
-impl Sessions {
+impl SessionTable {
     pub(crate) fn slot(&self, token: Token) -> Option<Slot> {
         self.open.get(&token.session)?.get(token.seq)
     }
