@@ -23,6 +23,9 @@ use crate::stores::journal::{Embedded, OpenError};
 use crate::stores::served::message::{MetadataAnswer, Question, Reply};
 use crate::stores::served::{self, Dispute, ServeError, ServingConnection};
 
+/// Log filters name this target, so it does not follow the module path.
+const LOG_TARGET: &str = "flexlog_tree_config::embedded::raft::host";
+
 /// How often something that has no event of its own is looked at.
 const POLL_EVERY: Duration = Duration::from_millis(20);
 /// How often a wait for other voters is logged.
@@ -136,7 +139,7 @@ impl Host {
         loop {
             match timeout(WARN_EVERY, &mut wait).await {
                 Ok(done) => return done,
-                Err(_) => tracing::warn!(voters = served::Dial::address(&self.locator), "{what}"),
+                Err(_) => tracing::warn!(target: LOG_TARGET, voters = served::Dial::address(&self.locator), "{what}"),
             }
         }
     }
@@ -168,11 +171,13 @@ impl Host {
                 return drop(lock(&self.trouble).take());
             };
             let trouble = format!("the metadata is not replicated yet: {error}");
-            tracing::error!("{trouble}");
+            tracing::error!(target: LOG_TARGET, "{trouble}");
             *lock(&self.trouble) = Some(trouble);
             match Embedded::open(&self.folder) {
                 Ok(store) => self.serve_alone(store),
-                Err(error) => return tracing::error!("the metadata is not served: {error}. Restart this process"),
+                Err(error) => {
+                    return tracing::error!(target: LOG_TARGET, "the metadata is not served: {error}. Restart this process");
+                }
             }
             drop(changing);
             sleep(WARN_EVERY).await;

@@ -13,6 +13,9 @@ use super::network::Call;
 use super::{Id, lock};
 use crate::record::Voter;
 
+/// Log filters name this target, so it does not follow the module path.
+const LOG_TARGET: &str = "flexlog_tree_config::embedded::raft::membership";
+
 /// How soon the members are looked at again while they change.
 const CHANGING: Duration = Duration::from_millis(20);
 /// Processes start in any order and restart, so a voter that is away is logged only after this time.
@@ -115,7 +118,7 @@ impl Member {
         for (name, warning) in &absent {
             let since = away.entry(name.clone()).or_insert_with(|| Some(Instant::now()));
             if since.take_if(|since| since.elapsed() >= LOG_AFTER).is_some() {
-                tracing::warn!("{warning}");
+                tracing::warn!(target: LOG_TARGET, "{warning}");
             }
         }
         *lock(&self.absent) = absent;
@@ -128,7 +131,7 @@ impl Member {
         let matched = |id| *metrics.replication.as_ref()?.get(&id)?;
         match next_step(members.membership(), wanted, |id| matched(id) >= *members.log_id()) {
             Step::Change(change) => {
-                tracing::info!(?change, "the members of the metadata change");
+                tracing::info!(target: LOG_TARGET, ?change, "the members of the metadata change");
                 // Fails while another change is under way, or the leader changes: the next step begins from what is then.
                 self.raft.change_membership(change, false).await.is_ok()
             }

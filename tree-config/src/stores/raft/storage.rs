@@ -22,6 +22,9 @@ use crate::stores::journal::folder::Folder;
 use crate::stores::journal::worker::compaction_bound;
 use crate::stores::journal::{GONE, Inner, OpenError, Shared};
 
+/// Log filters name this target, so it does not follow the module path.
+const LOG_TARGET: &str = "flexlog_tree_config::embedded::raft::storage";
+
 type Stored<T> = Result<T, openraft::StorageError<Id>>;
 
 /// One request carries entries until they have this many bytes.
@@ -175,7 +178,7 @@ impl Storage {
             };
             let trouble = format!("{file} cannot be written, so this voter of the metadata is out: {error}. {advice}");
             if self.0.progress.borrow().trouble.as_ref() != Some(&trouble) {
-                tracing::error!("{trouble}");
+                tracing::error!(target: LOG_TARGET, "{trouble}");
             }
             self.0.progress.send_modify(|progress| {
                 progress.trouble = Some(trouble);
