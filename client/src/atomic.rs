@@ -9,7 +9,7 @@ use flexlog_protocol::api::{AppendRefusal, Failure, Request};
 use flexlog_protocol::{Condition, Guard, Note, Record, RecordError, SeqNum, ShardId, Time, Token};
 
 use crate::core::coordinator::{Step, Together, TogetherFailure};
-use crate::core::moves::Place;
+use crate::core::moves::ColorLocation;
 use crate::core::{AppendFailure, To};
 use crate::error::{NoAnswer, is_transient, is_transient_refusal, stopped};
 use crate::log::{Log, check_bounds, numbers_of};
@@ -107,14 +107,14 @@ impl AtomicAppendError {
 /// The records for one color.
 struct Part {
     name: String,
-    place: Arc<Place>,
+    location: Arc<ColorLocation>,
     records: Vec<Record>,
 }
 
 impl Part {
     /// A color on several shards is refused by any of them.
     fn shard(&self) -> ShardId {
-        self.place.nth_shard(0)
+        self.location.nth_shard(0)
     }
 }
 
@@ -153,7 +153,7 @@ impl Client {
                 return Err(AtomicAppendError::OtherClient { color });
             }
             check_bounds(&records).map_err(|source| AtomicAppendError::Invalid { color: color.clone(), source })?;
-            list.push(Part { name: color, place: log.first_place(), records });
+            list.push(Part { name: color, location: log.first_location(), records });
         }
         if list.is_empty() {
             return Err(AtomicAppendError::Nothing);
@@ -237,9 +237,9 @@ async fn run(handle: Handle, mut parts: Vec<Part>, reply: oneshot::Sender<Outcom
 async fn follow(handle: &Handle, parts: &mut [Part]) -> bool {
     let mut is_moved = false;
     for part in parts {
-        if let Some(place) = handle.moved(part.place.color) {
-            handle.await_hand_over(part.place.color).await;
-            (part.place, is_moved) = (place, true);
+        if let Some(location) = handle.moved(part.location.color) {
+            handle.await_hand_over(part.location.color).await;
+            (part.location, is_moved) = (location, true);
         }
     }
     is_moved
@@ -257,7 +257,7 @@ async fn is_for_a_move(handle: &Handle, parts: &[Part], why: &TogetherFailure, d
         TogetherFailure::Part(..) | TogetherFailure::Unknown => return false,
     };
     for part in suspects {
-        let color = part.place.color;
+        let color = part.location.color;
         if handle.moved(color).is_none() {
             // The tail of a color that is closed for a move is answered when that is over.
             let tail = handle.call(deadline, To::Shard(part.shard()), |id| Request::Tail { id, color }).await;
@@ -287,7 +287,7 @@ async fn append(
     let mut waiting = Vec::with_capacity(parts.len());
     for part in parts {
         let guard = Some(Guard::One(Condition::Decided(decision)));
-        let append = Submission { color: part.place.color, records: part.records.clone(), guard, deadline };
+        let append = Submission { color: part.location.color, records: part.records.clone(), guard, deadline };
         waiting.push(handle.submit(&[part.shard()], 0, append).await?);
     }
     let mut outcomes = Vec::with_capacity(parts.len());
@@ -303,8 +303,9 @@ async fn append(
 /// Has the colors of these parts note what stands. Returns whether all have.
 async fn resolve(handle: &Handle, parts: impl Iterator<Item = &Part>, decision: Token, commit: bool) -> bool {
     let deadline = handle.deadline();
-    let note =
-        |part: &Part| handle.note(deadline, part.shard(), Note::Resolve { color: part.place.color, decision, commit });
+    let note = |part: &Part| {
+        handle.note(deadline, part.shard(), Note::Resolve { color: part.location.color, decision, commit })
+    };
     let calls = parts.map(note).collect();
     // A color is dropped only after its move has resolved it by the decision that stands.
     join(calls).await.iter().all(|noted| noted.is_ok() || is_missing(noted))

@@ -22,14 +22,14 @@ impl Client {
             log => log?,
         };
         let answers = loop {
-            let place = log.place();
-            let deletion = DeleteColor { color: place.color };
+            let location = log.location();
+            let deletion = DeleteColor { color: location.color };
             // One would do. Each shard that is asked refuses the color before it answers, and not only once it hears from the metadata.
-            let answers = log.ask_all(&place, self.handle.deadline(), |id| deletion.to_request(id)).await;
+            let answers = log.ask_all(&location, self.handle.deadline(), |id| deletion.to_request(id)).await;
             // An id that a move has left behind meanwhile looks deleted.
             let is_gone = |answer| matches!(answer, &Ok(Answer::Noted { .. })) || is_missing(answer);
             let error = |error| ColorError::new(error, self.address(), name.to_owned());
-            if !answers.iter().any(is_gone) || self.handle.relocate(place.color).await.map_err(error)?.is_none() {
+            if !answers.iter().any(is_gone) || self.handle.relocate(location.color).await.map_err(error)?.is_none() {
                 break answers;
             }
         };

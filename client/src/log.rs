@@ -11,7 +11,7 @@ use flexlog_protocol::limits::{MAX_RECORDS_PER_TOKEN, MAX_TOKEN_BYTES};
 use flexlog_protocol::{Color, Condition, Guard, Record, RecordError, SeqNum, ShardId, Time};
 use tokio::sync::oneshot;
 
-use crate::core::moves::Place;
+use crate::core::moves::ColorLocation;
 use crate::core::{AppendFailure, open_cost};
 use crate::error::AppendError;
 use crate::payload::IntoPayload;
@@ -42,7 +42,7 @@ struct Inner {
     handle: Arc<Handle>,
     name: String,
     /// As it was looked up. Appends are submitted to it, and the core keeps their order across moves.
-    first: Arc<Place>,
+    first: Arc<ColorLocation>,
     /// Counts appends, so that the shards take turns.
     turn: AtomicUsize,
     /// Its members were seen to know extended guards.
@@ -51,7 +51,7 @@ struct Inner {
 
 impl Log {
     pub(crate) fn new(handle: Arc<Handle>, color: Color, name: String, shards: Vec<ShardId>) -> Self {
-        let first = Arc::new(Place { color, shards });
+        let first = Arc::new(ColorLocation { color, shards });
         let inner = Inner { handle, name, first, turn: 0.into(), knows_extended: false.into() };
         Self { inner: Arc::new(inner) }
     }
@@ -61,13 +61,13 @@ impl Log {
     }
 
     /// Where the color was when it was looked up.
-    pub(crate) fn first_place(&self) -> Arc<Place> {
+    pub(crate) fn first_location(&self) -> Arc<ColorLocation> {
         Arc::clone(&self.inner.first)
     }
 
     /// Where the color is, as far as this client has heard.
-    pub(crate) fn place(&self) -> Arc<Place> {
-        self.handle().moved(self.inner.first.color).unwrap_or_else(|| self.first_place())
+    pub(crate) fn location(&self) -> Arc<ColorLocation> {
+        self.handle().moved(self.inner.first.color).unwrap_or_else(|| self.first_location())
     }
 
     /// The color's name.
@@ -79,7 +79,7 @@ impl Log {
     /// The color's id. A color that is moved gets another, which this gives once a request has met the move.
     #[must_use]
     pub fn color(&self) -> Color {
-        self.place().color
+        self.location().color
     }
 
     /// Appends one record and returns its number, once it is on all replicas.
@@ -213,16 +213,16 @@ impl Log {
     /// Refuses `what` where a member would not understand its guard, and would hold up its shard.
     pub(crate) async fn require_extended(&self, what: &str) -> Result<(), AppendError> {
         let inner = &self.inner;
-        if self.place().shards.len() > 1 {
+        if self.location().shards.len() > 1 {
             // Only to hear of a move to one shard.
             let _ = self.tail().await;
         }
-        let [_] = self.place().shards[..] else {
+        let [_] = self.location().shards[..] else {
             return Err(self.unsupported(format!("{what} in a color on several shards: create it with width 1")));
         };
         let deadline = inner.handle.append_deadline();
         while !inner.knows_extended.load(Ordering::Relaxed) {
-            match inner.handle.knows_extended(self.place().nth_shard(0)).await {
+            match inner.handle.knows_extended(self.location().nth_shard(0)).await {
                 Ok(true) => inner.knows_extended.store(true, Ordering::Relaxed),
                 Err(node) => return Err(self.unsupported(format!("{what}: update the node at {node}"))),
                 // Waits until a member is back, wherever that is.

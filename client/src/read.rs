@@ -13,7 +13,7 @@ use flexlog_protocol::limits::MAX_AUX_BYTES;
 use flexlog_protocol::{Color, Record, SeqNum, Tag, Time};
 
 use crate::core::To;
-use crate::core::moves::Place;
+use crate::core::moves::ColorLocation;
 use crate::core::record_search::{self, Nearest};
 use crate::error::{AuxError, CallError, ReadError};
 use crate::log::Log;
@@ -86,21 +86,23 @@ impl Log {
     /// # Errors
     /// [`ReadError`].
     pub async fn read(&self, number: SeqNum) -> Result<ReadOutcome, ReadError> {
-        self.following(|place| self.read_number(place, number)).await.map_err(|error| self.read_error(error, number))
+        self.following(|location| self.read_number(location, number))
+            .await
+            .map_err(|error| self.read_error(error, number))
     }
 
-    async fn read_number(&self, place: Arc<Place>, number: SeqNum) -> Result<ReadOutcome, CallError> {
-        let (color, deadline) = (place.color, self.handle().deadline());
+    async fn read_number(&self, location: Arc<ColorLocation>, number: SeqNum) -> Result<ReadOutcome, CallError> {
+        let (color, deadline) = (location.color, self.handle().deadline());
         let ask = |shard| {
             let wait_micros = self.wait_micros(deadline);
             self.handle().call(deadline, To::Shard(shard), move |id| Request::Read { id, color, number, wait_micros })
         };
-        let first = place.nth_shard(number.counter().into());
+        let first = location.nth_shard(number.counter().into());
         let said = read_outcome(ask(first).await?)?;
-        if place.shards.len() < 2 || !others_may_know(said.as_ref(), number) {
+        if location.shards.len() < 2 || !others_may_know(said.as_ref(), number) {
             return said.ok_or(CallError::Unexpected);
         }
-        let others = place.shards.iter().copied().filter(|shard| *shard != first).map(ask).collect();
+        let others = location.shards.iter().copied().filter(|shard| *shard != first).map(ask).collect();
         let others = join(others).await.into_iter().map(|answer| answer.and_then(read_outcome));
         put_together(std::iter::once(Ok(said)).chain(others))
     }
@@ -115,12 +117,17 @@ impl Log {
 
     pub(crate) async fn next_of(&self, tag: Option<&Tag>, from: SeqNum) -> Result<NextOutcome, ReadError> {
         let error = |error| self.read_error(error, format!("what follows {from}"));
-        self.following(|place| self.next_at(place, tag, from)).await.map_err(error)
+        self.following(|location| self.next_at(location, tag, from)).await.map_err(error)
     }
 
-    async fn next_at(&self, place: Arc<Place>, tag: Option<&Tag>, from: SeqNum) -> Result<NextOutcome, CallError> {
-        let (handle, color, deadline) = (self.handle(), place.color, self.handle().deadline());
-        let mut next = record_search::Next::new(place.shards.len(), from);
+    async fn next_at(
+        &self,
+        location: Arc<ColorLocation>,
+        tag: Option<&Tag>,
+        from: SeqNum,
+    ) -> Result<NextOutcome, CallError> {
+        let (handle, color, deadline) = (self.handle(), location.color, self.handle().deadline());
+        let mut next = record_search::Next::new(location.shards.len(), from);
         let whole = handle.micros_until(deadline);
         loop {
             let asks = next.asks();
@@ -131,7 +138,7 @@ impl Log {
             let wait_micros = self.wait_micros(deadline);
             let ask = |(nth, from): (usize, SeqNum)| {
                 let request = move |id| Request::ReadNext { id, color, tag: tag.cloned(), from, wait_micros };
-                handle.call(deadline, To::Shard(place.nth_shard(nth as u64)), request)
+                handle.call(deadline, To::Shard(location.nth_shard(nth as u64)), request)
             };
             let calls = asks.iter().copied().map(ask).collect();
             let answers = join(calls).await;
@@ -164,15 +171,20 @@ impl Log {
 
     pub(crate) async fn prev_of(&self, tag: Option<&Tag>, upto: SeqNum) -> Result<PrevOutcome, ReadError> {
         let error = |error| self.read_error(error, format!("what precedes {upto}"));
-        self.following(|place| self.prev_at(place, tag, upto)).await.map_err(error)
+        self.following(|location| self.prev_at(location, tag, upto)).await.map_err(error)
     }
 
-    async fn prev_at(&self, place: Arc<Place>, tag: Option<&Tag>, upto: SeqNum) -> Result<PrevOutcome, CallError> {
-        let (color, deadline) = (place.color, self.handle().deadline());
+    async fn prev_at(
+        &self,
+        location: Arc<ColorLocation>,
+        tag: Option<&Tag>,
+        upto: SeqNum,
+    ) -> Result<PrevOutcome, CallError> {
+        let (color, deadline) = (location.color, self.handle().deadline());
         let wait_micros = self.wait_micros(deadline);
         let request = |id| Request::ReadPrev { id, color, tag: tag.cloned(), upto, wait_micros };
         let mut said = Vec::new();
-        for answer in self.ask_all(&place, deadline, request).await {
+        for answer in self.ask_all(&location, deadline, request).await {
             said.push(match answer? {
                 Answer::Record { number, record, .. } => Some(Nearest::Record(number, record)),
                 Answer::Trimmed { point, .. } => Some(Nearest::Trimmed(point)),
@@ -272,9 +284,9 @@ impl Log {
     /// See [`Handle::following`](crate::shell::Handle::following).
     pub(crate) fn following<T, F: Future<Output = Result<T, CallError>>>(
         &self,
-        attempt: impl Fn(Arc<Place>) -> F,
+        attempt: impl Fn(Arc<ColorLocation>) -> F,
     ) -> impl Future<Output = Result<T, CallError>> {
-        self.handle().following(self.place(), attempt)
+        self.handle().following(self.location(), attempt)
     }
 
     /// Calls the color's `nth` shard, wherever the color is.
@@ -283,20 +295,21 @@ impl Log {
         nth: u64,
         request: impl Fn(RequestId, Color) -> Request + Copy,
     ) -> impl Future<Output = Result<Answer, CallError>> {
-        self.following(move |place| {
-            let (to, color) = (To::Shard(place.nth_shard(nth)), place.color);
+        self.following(move |location| {
+            let (to, color) = (To::Shard(location.nth_shard(nth)), location.color);
             self.handle().call(self.handle().deadline(), to, move |id| request(id, color))
         })
     }
 
-    /// Calls all shards of a place at once.
+    /// Calls all shards of a location at once.
     pub(crate) async fn ask_all(
         &self,
-        place: &Place,
+        location: &ColorLocation,
         deadline: Time,
         request: impl Fn(RequestId) -> Request + Copy,
     ) -> Vec<Result<Answer, CallError>> {
-        let calls = place.shards.iter().map(|shard| self.handle().call(deadline, To::Shard(*shard), request)).collect();
+        let calls =
+            location.shards.iter().map(|shard| self.handle().call(deadline, To::Shard(*shard), request)).collect();
         join(calls).await
     }
 

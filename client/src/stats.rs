@@ -7,7 +7,7 @@ use flexlog_protocol::SeqNum;
 use flexlog_protocol::api::{Failure, StatsQuery, StatsReport, Tally};
 
 use crate::core::To;
-use crate::core::moves::Place;
+use crate::core::moves::ColorLocation;
 use crate::error::{CallError, ReadError};
 use crate::log::Log;
 use crate::shell::join;
@@ -49,7 +49,7 @@ impl Log {
     /// [`ReadError`]; `Unsupported` from a node of an earlier release.
     pub async fn stats(&self) -> Result<ColorStats, ReadError> {
         let Tally { records, bytes, first, last } = self
-            .following(|place| self.tally(place))
+            .following(|location| self.tally(location))
             .await
             .map_err(|error| self.read_error(error, "the statistics"))?;
         Ok(ColorStats {
@@ -63,9 +63,9 @@ impl Log {
     }
 
     /// The sum over all shards, which count at the same time.
-    async fn tally(&self, place: Arc<Place>) -> Result<Tally, CallError> {
-        let (handle, color, mut sum) = (self.handle(), place.color, Tally::default());
-        let mut left: Vec<_> = place.shards.iter().map(|shard| (*shard, SeqNum::MAX)).collect();
+    async fn tally(&self, location: Arc<ColorLocation>) -> Result<Tally, CallError> {
+        let (handle, color, mut sum) = (self.handle(), location.color, Tally::default());
+        let mut left: Vec<_> = location.shards.iter().map(|shard| (*shard, SeqNum::MAX)).collect();
         while !left.is_empty() {
             let ask = |&(shard, upto)| {
                 handle.call(handle.deadline(), To::Shard(shard), move |id| StatsQuery { color, upto }.to_request(id))

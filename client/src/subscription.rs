@@ -172,12 +172,12 @@ impl Subscription {
 
     /// Asks for what has not come, where the color is by now. All that came before was taken, so it has a whole window.
     fn begin(&mut self) {
-        let place = self.log.place();
-        (self.wanted.color, self.taken) = (place.color, 0);
-        self.id = self.log.handle().subscribe(&self.wanted, &self.omitted, &place.shards, &self.inbox);
+        let location = self.log.location();
+        (self.wanted.color, self.taken) = (location.color, 0);
+        self.id = self.log.handle().subscribe(&self.wanted, &self.omitted, &location.shards, &self.inbox);
     }
 
-    /// Goes on at the color's new place once that is known. An error: there is none.
+    /// Goes on at the color's new location once that is known. An error: there is none.
     fn poll_move(&mut self, context: &mut Context<'_>) -> Poll<Result<(), SubscribeError>> {
         let Some((why, answer)) = &mut self.locating else { return Poll::Ready(Ok(())) };
         let located = self.log.handle().located(self.wanted.color, ready!(Pin::new(answer).poll(context)));

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use flexlog_protocol::api::{Answer, Failure, Request, SpentTags};
 use flexlog_protocol::{Note, SeqNum, Tag};
 
-use crate::core::moves::Place;
+use crate::core::moves::ColorLocation;
 use crate::error::{CallError, ReadError, TrimError};
 use crate::log::Log;
 
@@ -19,12 +19,12 @@ impl Log {
     /// # Errors
     /// [`TrimError`]. Some shards of a color on several may have done it then; to ask again is safe.
     pub async fn trim(&self, upto: SeqNum) -> Result<SeqNum, TrimError> {
-        self.following(|place| self.trim_at(place, upto)).await.map_err(|error| self.trim_error(error, upto))
+        self.following(|location| self.trim_at(location, upto)).await.map_err(|error| self.trim_error(error, upto))
     }
 
-    async fn trim_at(&self, place: Arc<Place>, upto: SeqNum) -> Result<SeqNum, CallError> {
-        let (mut least, color) = (SeqNum::MAX, place.color);
-        for answer in self.ask_all(&place, self.handle().deadline(), |id| Request::Trim { id, color, upto }).await {
+    async fn trim_at(&self, location: Arc<ColorLocation>, upto: SeqNum) -> Result<SeqNum, CallError> {
+        let (mut least, color) = (SeqNum::MAX, location.color);
+        for answer in self.ask_all(&location, self.handle().deadline(), |id| Request::Trim { id, color, upto }).await {
             let Answer::TrimDone { point, .. } = answer? else { return Err(CallError::Unexpected) };
             least = least.min(point);
         }
@@ -60,7 +60,7 @@ impl Log {
         let _ = self.tail().await;
         let tags = match self.ask(0, |id, _| Request::Status { id }).await {
             Ok(Answer::Status { status, .. }) => {
-                let shard = status.shards.iter().find(|of| of.shard == self.place().nth_shard(0));
+                let shard = status.shards.iter().find(|of| of.shard == self.location().nth_shard(0));
                 shard.map(|shard| shard.tags).ok_or(CallError::Unexpected)
             }
             other => Err(CallError::of(other)),
@@ -89,14 +89,21 @@ impl Log {
             if some.is_empty() {
                 return Ok(());
             }
-            let trimmed = self.following(|place| self.trim_tags_at(place, &some, upto, forget));
+            let trimmed = self.following(|location| self.trim_tags_at(location, &some, upto, forget));
             trimmed.await.map_err(|error| self.trim_error(error, upto))?;
         }
     }
 
-    async fn trim_tags_at(&self, place: Arc<Place>, tags: &[Tag], upto: SeqNum, forget: bool) -> Result<(), CallError> {
-        let (color, deadline) = (place.color, self.handle().deadline());
-        let note = |tag| self.handle().note(deadline, place.nth_shard(0), Note::TrimTag { color, tag, upto, forget });
+    async fn trim_tags_at(
+        &self,
+        location: Arc<ColorLocation>,
+        tags: &[Tag],
+        upto: SeqNum,
+        forget: bool,
+    ) -> Result<(), CallError> {
+        let (color, deadline) = (location.color, self.handle().deadline());
+        let note =
+            |tag| self.handle().note(deadline, location.nth_shard(0), Note::TrimTag { color, tag, upto, forget });
         let calls: Vec<_> = tags.iter().cloned().map(note).collect();
         for call in calls {
             call.await?;

@@ -16,9 +16,9 @@ use rustc_hash::FxHashMap;
 pub(crate) use narrow::{Narrow, Span};
 pub(crate) use wide::Wide;
 
-/// What a number is.
+/// The status of a sequence number of a color, as this replica knows it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Place {
+pub(crate) enum NumberStatus {
     /// At or below the trim point, which is this.
     Trimmed(SeqNum),
     /// It names a record, and the record is here.
@@ -71,8 +71,11 @@ pub(crate) struct Settled {
 
 impl Settled {
     /// What `n` is, if it does not lie between the trim point and stable.
-    fn outside(&self, n: SeqNum) -> Option<Place> {
-        self.trim.filter(|trim| n <= *trim).map(Place::Trimmed).or((n >= self.stable).then_some(Place::Beyond))
+    fn outside(&self, n: SeqNum) -> Option<NumberStatus> {
+        self.trim
+            .filter(|trim| n <= *trim)
+            .map(NumberStatus::Trimmed)
+            .or((n >= self.stable).then_some(NumberStatus::Beyond))
     }
 
     /// Returns whether the trim point moves.
@@ -117,17 +120,17 @@ impl ColorState {
     }
 
     /// What `n` is.
-    pub(crate) fn place(&self, n: SeqNum) -> Place {
+    pub(crate) fn status_of(&self, n: SeqNum) -> NumberStatus {
         match self {
-            Self::Narrow(state) => state.place(n),
-            Self::Wide(state) => state.place(n),
+            Self::Narrow(state) => state.status_of(n),
+            Self::Wide(state) => state.status_of(n),
         }
     }
 
     /// Whether `n` is committed here as one that names nothing, be all before it settled on other shards or not.
     pub(crate) fn is_hole(&self, n: SeqNum) -> bool {
         match self {
-            Self::Narrow(state) => state.place(n) == Place::Hole,
+            Self::Narrow(state) => state.status_of(n) == NumberStatus::Hole,
             Self::Wide(state) => state.is_hole(n),
         }
     }

@@ -10,7 +10,7 @@ use flexlog_protocol::peer::{Staged, ToLeader};
 use flexlog_protocol::transfer::{Command, Phase, PhaseChange, Placement, TagState};
 use flexlog_protocol::{Assign, Body, Color, Entry, Lsn, Marks, Note, Record, SeqNum, SessionId, Tag, Token};
 
-use crate::color::{ColorState, Colors, OutOfOrder, Place};
+use crate::color::{ColorState, Colors, NumberStatus, OutOfOrder};
 use crate::decisions::{Decisions, Undecided};
 use crate::io::{Io, Write};
 use crate::log::ShardLog;
@@ -59,7 +59,7 @@ impl State {
         let state = self.colors.get(color);
         let trim = tag.and_then(|tag| self.tags.trim_point(color, tag));
         let is_visible = |(number, record): &(SeqNum, Record)| {
-            let is_void = state.is_some_and(|state| state.place(*number) == Place::Hole);
+            let is_void = state.is_some_and(|state| state.status_of(*number) == NumberStatus::Hole);
             let has_tag = tag.is_none_or(|tag| record.has_tag(tag) && Some(*number) > trim);
             !is_void && has_tag && !self.tags.is_gone(color, *number, record)
         };

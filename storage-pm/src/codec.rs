@@ -40,10 +40,10 @@
 //! fence                          uuid 16, position u32, epoch u32
 //! truncate                       upto 8, last 8: the entries above upto that stand before it are no more, up to last
 //! continue                       slot u32, generation of the segment before u32 (0 none), its end u32, zero u32
-//! part of a checkpoint           place of its first part u64, which part u32, how many u32, bytes
+//! part of a checkpoint           address of its first part u64, which part u32, how many u32, bytes
 //! checkpoint                     upto 8, number of segments u32, of staged u32, has fence u32, of trims u32, fence 24,
-//!                                of truncates u64; each segment: generation u32, end u32; each staged: place u64; each
-//!                                trim: color 8, upto 8; each truncate: place u64, upto 8; the replica's state
+//!                                of truncates u64; each segment: generation u32, end u32; each staged: address u64; each
+//!                                trim: color 8, upto 8; each truncate: address u64, upto 8; the replica's state
 //! ```
 
 use std::ops::Range;
@@ -58,7 +58,7 @@ use flexlog_protocol::{
 };
 use uuid::Uuid;
 
-use crate::layout::{ENTRY_HEADER, Place, padded};
+use crate::layout::{ENTRY_HEADER, LogAddress, padded};
 
 /// Bytes of a staged entry's body before the condition.
 pub(crate) const STAGED_META: usize = 48;
@@ -620,7 +620,7 @@ impl Truncate {
     }
 }
 
-/// Reads the body of a `Committed`: the last committed place of the shard log, little-endian.
+/// Reads the body of a `Committed`: the last committed LSN, little-endian.
 pub(crate) fn decode_committed(body: &[u8]) -> Option<Lsn> {
     Some(Lsn(u64::from_le_bytes(body.try_into().ok()?)))
 }
@@ -631,7 +631,7 @@ pub(crate) struct Continue {
     /// Which segment of the area this is, so that bytes in the wrong place show.
     pub(crate) slot: u32,
     /// Where the segment before ended; generation 0 for the first of all.
-    pub(crate) before: Place,
+    pub(crate) before: LogAddress,
 }
 
 impl Continue {
@@ -643,7 +643,7 @@ impl Continue {
     pub(crate) fn decode(body: &[u8]) -> Option<Self> {
         let mut cursor = Cursor(body);
         let slot = cursor.u32()?;
-        let before = Place::new(cursor.u32()?, cursor.u32()?);
+        let before = LogAddress::new(cursor.u32()?, cursor.u32()?);
         (cursor.u32()? == 0).then_some(())?;
         cursor.end()?;
         Some(Self { slot, before })
@@ -653,8 +653,8 @@ impl Continue {
 /// What stands before a part's piece of a checkpoint.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct PartMeta {
-    /// The place of the first part, which names the checkpoint.
-    pub(crate) name: Place,
+    /// The address of the first part, which names the checkpoint.
+    pub(crate) name: LogAddress,
     /// From 0.
     pub(crate) part: u32,
     /// How many there are.
@@ -670,38 +670,38 @@ impl PartMeta {
 
     pub(crate) fn decode(body: &[u8]) -> Option<Self> {
         let mut cursor = Cursor(body);
-        let name = Place::from_raw(cursor.u64()?);
+        let name = LogAddress::from_raw(cursor.u64()?);
         let (part, parts) = (cursor.u32()?, cursor.u32()?);
         (part < parts).then_some(Self { name, part, parts })
     }
 }
 
-/// The entries that stand before `place` in the log and are above `upto` are no more.
+/// The entries that stand before `address` in the log and are above `upto` are no more.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct TakenBack {
     /// Of the `Truncate`.
-    pub(crate) place: Place,
+    pub(crate) address: LogAddress,
     pub(crate) upto: Lsn,
 }
 
 impl TakenBack {
-    /// Whether the entry `lsn` at `place` is one of them.
-    pub(crate) fn covers(&self, place: Place, lsn: Lsn) -> bool {
-        place < self.place && lsn > self.upto
+    /// Whether the entry `lsn` at `address` is one of them.
+    pub(crate) fn covers(&self, address: LogAddress, lsn: Lsn) -> bool {
+        address < self.address && lsn > self.upto
     }
 }
 
 /// What a checkpoint says.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Checkpoint {
-    /// The place in the shard log that it covers.
+    /// The LSN that it covers.
     pub(crate) upto: Lsn,
     /// The newest `Fence` before it.
     pub(crate) fence: Option<Incarnation>,
     /// The segments before its own that stay in use, with their ends, in the order of the log.
-    pub(crate) live: Vec<Place>,
+    pub(crate) live: Vec<LogAddress>,
     /// Where the entries are that were staged and not numbered; what was staged before and is not here is no more.
-    pub(crate) staged: Vec<Place>,
+    pub(crate) staged: Vec<LogAddress>,
     /// The trim points that the store was told of, by color.
     pub(crate) trims: Vec<(Color, SeqNum)>,
     /// What was taken back in the segments that stay, in the order of the log.
@@ -725,17 +725,17 @@ impl Checkpoint {
             None => into.extend_from_slice(&[0; FENCE]),
         }
         into.extend_from_slice(&(self.truncates.len() as u64).to_le_bytes());
-        for place in &self.live {
-            into.extend_from_slice(&place.generation.to_le_bytes());
-            into.extend_from_slice(&place.offset.to_le_bytes());
+        for address in &self.live {
+            into.extend_from_slice(&address.generation.to_le_bytes());
+            into.extend_from_slice(&address.offset.to_le_bytes());
         }
-        self.staged.iter().for_each(|place| into.extend_from_slice(&place.to_raw().to_le_bytes()));
+        self.staged.iter().for_each(|address| into.extend_from_slice(&address.to_raw().to_le_bytes()));
         for (color, upto) in &self.trims {
             into.extend_from_slice(&color.0.to_le_bytes());
             into.extend_from_slice(&upto.to_raw().to_le_bytes());
         }
-        for TakenBack { place, upto } in &self.truncates {
-            into.extend_from_slice(&place.to_raw().to_le_bytes());
+        for TakenBack { address, upto } in &self.truncates {
+            into.extend_from_slice(&address.to_raw().to_le_bytes());
             into.extend_from_slice(&upto.0.to_le_bytes());
         }
         into.extend_from_slice(&self.state);
@@ -753,18 +753,18 @@ impl Checkpoint {
         if has_fence > 1 || lists > cursor.0.len() {
             return None;
         }
-        let live: Vec<Place> =
-            (0..live).map(|_| Some(Place::new(cursor.u32()?, cursor.u32()?))).collect::<Option<_>>()?;
-        let staged = (0..staged).map(|_| cursor.u64().map(Place::from_raw)).collect::<Option<_>>()?;
+        let live: Vec<LogAddress> =
+            (0..live).map(|_| Some(LogAddress::new(cursor.u32()?, cursor.u32()?))).collect::<Option<_>>()?;
+        let staged = (0..staged).map(|_| cursor.u64().map(LogAddress::from_raw)).collect::<Option<_>>()?;
         let trims: Vec<_> = (0..trims).map(|_| Some((cursor.color()?, cursor.number()?))).collect::<Option<_>>()?;
         let taken_back = |cursor: &mut Cursor<'_>| {
-            Some(TakenBack { place: Place::from_raw(cursor.u64()?), upto: Lsn(cursor.u64()?) })
+            Some(TakenBack { address: LogAddress::from_raw(cursor.u64()?), upto: Lsn(cursor.u64()?) })
         };
         let truncates: Vec<_> = (0..truncates).map(|_| taken_back(&mut cursor)).collect::<Option<_>>()?;
         let state = bytes.slice(bytes.len() - cursor.0.len()..);
         let sound = live.is_sorted_by(|a, b| a.generation < b.generation)
             && trims.is_sorted_by(|a, b| a.0 < b.0)
-            && truncates.is_sorted_by(|a, b| a.place < b.place);
+            && truncates.is_sorted_by(|a, b| a.address < b.address);
         sound.then_some(Self { upto, fence: (has_fence == 1).then_some(fence), live, staged, trims, truncates, state })
     }
 }

@@ -221,13 +221,13 @@ fn fences_continues_and_parts_have_these_bytes() {
     assert_eq!(decode_fence(&bytes[..23]), None);
 
     let mut bytes = Vec::new();
-    let first = Continue { slot: 1, before: Place::new(2, 3) };
+    let first = Continue { slot: 1, before: LogAddress::new(2, 3) };
     first.put(&mut bytes);
     assert_eq!(hex(&bytes), "01000000020000000300000000000000");
     assert_eq!((bytes.len(), Continue::decode(&bytes)), (CONTINUE, Some(first)));
 
     let mut bytes = Vec::new();
-    let meta = PartMeta { name: Place::new(1, 2), part: 3, parts: 4 };
+    let meta = PartMeta { name: LogAddress::new(1, 2), part: 3, parts: 4 };
     meta.put(&mut bytes);
     assert_eq!(hex(&bytes), "02000000010000000300000004000000");
     assert_eq!((bytes.len(), PartMeta::decode(&bytes)), (PART_META, Some(meta)));
@@ -238,10 +238,10 @@ fn a_checkpoint_has_these_bytes() {
     let mut checkpoint = Checkpoint {
         upto: Lsn(1),
         fence: Some(incarnation()),
-        live: vec![Place::new(2, 3), Place::new(4, 5)],
-        staged: vec![Place::new(4, 6)],
+        live: vec![LogAddress::new(2, 3), LogAddress::new(4, 5)],
+        staged: vec![LogAddress::new(4, 6)],
         trims: vec![(Color(7), SeqNum::new(Epoch(8), 9))],
-        truncates: vec![TakenBack { place: Place::new(10, 11), upto: Lsn(12) }],
+        truncates: vec![TakenBack { address: LogAddress::new(10, 11), upto: Lsn(12) }],
         state: "state".into(),
     };
     let mut bytes = Vec::new();

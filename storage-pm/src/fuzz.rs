@@ -8,7 +8,7 @@ use flexlog_protocol::{
 };
 
 use crate::codec::{self, Checkpoint, Continue, PartMeta, StagedMeta, Truncate};
-use crate::layout::{ENTRY_HEADER, Kind, Place, finish_head};
+use crate::layout::{ENTRY_HEADER, Kind, LogAddress, finish_head};
 use crate::recover::good_entry;
 
 const SEED: u32 = 99;
@@ -17,8 +17,8 @@ const SEED: u32 = 99;
 fn entry(kind: Kind, body: &[u8], covered: usize) -> Vec<u8> {
     let mut bytes = vec![0; ENTRY_HEADER];
     bytes.extend_from_slice(body);
-    let (place, fenced) = (Place::new(3, 0), Place::new(2, 64));
-    finish_head(&mut bytes, kind, body.len() as u32, place, fenced, SEED, ENTRY_HEADER + covered);
+    let (address, fenced) = (LogAddress::new(3, 0), LogAddress::new(2, 64));
+    finish_head(&mut bytes, kind, body.len() as u32, address, fenced, SEED, ENTRY_HEADER + covered);
     bytes
 }
 

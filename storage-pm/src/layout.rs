@@ -13,7 +13,7 @@
 //!   generation           8..12   of the segment
 //!   crc                 12..16   CRC32C that goes on from the store's seed: over the header with this field zero, and
 //!                                the body (of a staged, copied or repaired entry: the body up to the records, which have their own)
-//!   fenced              16..24   the place in the log below which all was durable when this was written
+//!   fenced              16..24   the log address below which all was durable when this was written
 //! ```
 //!
 //! The seed is the CRC32C of the store's id: a client does not know it, so no payload can look like an entry.
@@ -38,16 +38,16 @@ const _: () = assert!(HEAD_BYTES.is_multiple_of(4096));
 /// Zeros to pad with.
 pub(crate) static ZEROS: [u8; LINE] = [0; LINE];
 
-/// A place in the log: the generation of a segment, and the bytes from the segment's start. Ordered as the log is.
+/// An address in the store's log: the generation of a segment, and the byte offset within it. Sorts in log order.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
-pub(crate) struct Place {
+pub(crate) struct LogAddress {
     /// Generations count up over the life of the store; 0 is before the first.
     pub(crate) generation: u32,
     /// From the segment's start.
     pub(crate) offset: u32,
 }
 
-impl Place {
+impl LogAddress {
     pub(crate) fn new(generation: u32, offset: u32) -> Self {
         Self { generation, offset }
     }
@@ -115,7 +115,7 @@ pub(crate) struct Header {
     pub(crate) body_len: u32,
     pub(crate) generation: u32,
     pub(crate) crc: u32,
-    pub(crate) fenced: Place,
+    pub(crate) fenced: LogAddress,
 }
 
 impl Header {
@@ -127,7 +127,7 @@ impl Header {
         }
         let kind = Kind::from_raw(bytes[0])?;
         let (body_len, generation, crc) = (u32_at(bytes, 4), u32_at(bytes, 8), u32_at(bytes, CRC_AT));
-        Some(Self { kind, body_len, generation, crc, fenced: Place::from_raw(u64_at(bytes, FENCED_AT)) })
+        Some(Self { kind, body_len, generation, crc, fenced: LogAddress::from_raw(u64_at(bytes, FENCED_AT)) })
     }
 
     /// Bytes from this entry to the next.
@@ -188,13 +188,13 @@ pub(crate) fn finish_head(
     head: &mut [u8],
     kind: Kind,
     body_len: u32,
-    place: Place,
-    fenced: Place,
+    address: LogAddress,
+    fenced: LogAddress,
     seed: u32,
     covered: usize,
 ) {
     head[..8].copy_from_slice(&(u64::from(body_len) << 32 | kind as u64).to_le_bytes());
-    head[8..16].copy_from_slice(&u64::from(place.generation).to_le_bytes());
+    head[8..16].copy_from_slice(&u64::from(address.generation).to_le_bytes());
     head[FENCED_AT..ENTRY_HEADER].copy_from_slice(&fenced.to_raw().to_le_bytes());
     let crc = crc32c_append(seed, &head[..covered]);
     #[cfg(test)]
@@ -229,11 +229,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn places_are_ordered_as_the_log_is_and_round_trip() {
-        let (a, b, c) = (Place::new(1, u32::MAX), Place::new(2, 0), Place::new(2, 8));
+    fn addresses_are_ordered_as_the_log_is_and_round_trip() {
+        let (a, b, c) = (LogAddress::new(1, u32::MAX), LogAddress::new(2, 0), LogAddress::new(2, 8));
         assert!(a < b && b < c);
-        for place in [a, b, c] {
-            assert_eq!(Place::from_raw(place.to_raw()), place);
+        for address in [a, b, c] {
+            assert_eq!(LogAddress::from_raw(address.to_raw()), address);
         }
         assert!(a.to_raw() < b.to_raw() && b.to_raw() < c.to_raw());
     }
@@ -242,8 +242,8 @@ mod tests {
     fn a_header_round_trips_and_its_checksum_notices_each_bit() {
         let mut head = vec![0; ENTRY_HEADER + 8];
         head[ENTRY_HEADER..].copy_from_slice(b"the body");
-        let fenced = Place::new(6, 64);
-        finish_head(&mut head, Kind::Fence, 8, Place::new(7, 128), fenced, 99, ENTRY_HEADER + 8);
+        let fenced = LogAddress::new(6, 64);
+        finish_head(&mut head, Kind::Fence, 8, LogAddress::new(7, 128), fenced, 99, ENTRY_HEADER + 8);
         let header = Header::peek(&head).unwrap();
         assert_eq!((header.kind, header.body_len, header.generation, header.fenced), (Kind::Fence, 8, 7, fenced));
         assert_eq!(header.crc, entry_crc(&head, head.len(), 99));

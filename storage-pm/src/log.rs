@@ -11,7 +11,7 @@ use flexlog_protocol::media::{Device, FenceId, StoreError};
 
 use crate::codec::{self, CONTINUE, Continue};
 use crate::device::Failure;
-use crate::layout::{self, ENTRY_HEADER, HEAD_BYTES, Kind, LINE, Place, ZEROS, padded};
+use crate::layout::{self, ENTRY_HEADER, HEAD_BYTES, Kind, LINE, LogAddress, ZEROS, padded};
 use crate::segments::{Segment, Segments};
 use crate::superblock::Superblock;
 
@@ -38,15 +38,15 @@ pub(crate) struct Log<D> {
     seed: u32,
     segment_bytes: u32,
     max_segments: usize,
-    /// The segment that is written, its place in the area, and where in it the next entry goes.
+    /// The segment that is written, its slot in the area, and where in it the next entry goes.
     head: usize,
     base: u64,
-    next: Place,
+    next: LogAddress,
     /// Where the segment before that ended.
-    before: Place,
-    fenced: Place,
-    /// The fence under way, where the log ended when it was started, and the segment of that place.
-    under_way: Option<(FenceId, Place, usize)>,
+    before: LogAddress,
+    fenced: LogAddress,
+    /// The fence under way, where the log ended when it was started, and the segment of that address.
+    under_way: Option<(FenceId, LogAddress, usize)>,
     next_generation: u32,
     /// No segment may have this generation until a superblock that says more is durable.
     generation_limit: u32,
@@ -73,11 +73,11 @@ pub(crate) struct Log<D> {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Resume {
     /// Where it ends; generation 0 for an empty one.
-    pub(crate) end: Place,
-    /// The segment of that place, where the next entry may go right there.
+    pub(crate) end: LogAddress,
+    /// The segment of that address, where the next entry may go right there.
     pub(crate) head: Option<usize>,
     /// Below this all is durable.
-    pub(crate) fenced: Place,
+    pub(crate) fenced: LogAddress,
     /// No segment has this generation or one above it.
     pub(crate) next_generation: u32,
 }
@@ -108,7 +108,7 @@ impl<D: Device> Log<D> {
             head: 0,
             base: HEAD_BYTES,
             next: resume.end,
-            before: Place::default(),
+            before: LogAddress::default(),
             fenced: resume.fenced,
             under_way: None,
             next_generation: resume.next_generation,
@@ -147,18 +147,18 @@ impl<D: Device> Log<D> {
 
     /// Where the next entry goes, unless it begins a segment.
     #[inline]
-    pub(crate) fn next(&self) -> Place {
+    pub(crate) fn next(&self) -> LogAddress {
         self.next
     }
 
     /// The end of the last entry that a caller asked for: no fence is started for one that only begins a segment.
-    pub(crate) fn end(&self) -> Place {
+    pub(crate) fn end(&self) -> LogAddress {
         if self.next.offset as usize == FIRST_ENTRY { self.before } else { self.next }
     }
 
     /// Below this all is durable.
     #[inline]
-    pub(crate) fn durable(&self) -> Place {
+    pub(crate) fn durable(&self) -> LogAddress {
         self.fenced
     }
 
@@ -204,11 +204,11 @@ impl<D: Device> Log<D> {
         self.segments.get_mut(self.slot_of(at))
     }
 
-    /// The place of a byte of the area.
-    pub(crate) fn place_of(&self, at: u64) -> Place {
+    /// The log address of a byte of the area.
+    pub(crate) fn address_of(&self, at: u64) -> LogAddress {
         let slot = self.slot_of(at);
         let offset = at - layout::start_of(slot, self.segment_bytes());
-        Place::new(self.segments.get(slot).generation, offset as u32)
+        LogAddress::new(self.segments.get(slot).generation, offset as u32)
     }
 
     #[inline]
@@ -332,7 +332,7 @@ impl<D: Device> Log<D> {
         let generation = self.generation()?;
         self.flush()?;
         let Some(slot) = self.segments.take(generation) else { return Err(self.full()) };
-        let before = std::mem::replace(&mut self.next, Place::new(generation, 0));
+        let before = std::mem::replace(&mut self.next, LogAddress::new(generation, 0));
         self.before = before;
         self.head = slot;
         self.base = layout::start_of(slot, self.segment_bytes());
@@ -503,12 +503,12 @@ impl<D: Device> Log<D> {
 
     #[inline]
     fn done(&mut self, done: FenceId) {
-        if let Some((fence, place, head)) = self.under_way
+        if let Some((fence, address, head)) = self.under_way
             && fence <= done
         {
-            self.fenced = place;
+            self.fenced = address;
             self.under_way = None;
-            self.segments.fenced(place);
+            self.segments.fenced(address);
             // The file is as long as that, or the fence had nothing to cover.
             self.durable_segments = self.durable_segments.max(head as u32 + 1);
         }

@@ -22,7 +22,7 @@ use rustc_hash::FxHashMap;
 
 use crate::codec::StagedMeta;
 use crate::index::Loc;
-use crate::layout::{self, ENTRY_HEADER, HEAD_BYTES, Header, Place};
+use crate::layout::{self, ENTRY_HEADER, HEAD_BYTES, Header, LogAddress};
 use crate::segments::Spans;
 use crate::ssd::{self, SsdError, Tier};
 
@@ -123,7 +123,7 @@ pub(crate) struct Offload {
     /// The trim points that are durable, by color, and those that may not be yet, each with the end of the log when it was
     /// told: what is given back is gone, whatever becomes of the entry that said so.
     trims: FxHashMap<Color, SeqNum>,
-    trimming: VecDeque<(Place, Color, SeqNum)>,
+    trimming: VecDeque<(LogAddress, Color, SeqNum)>,
     /// Something was trimmed since the last time that space was given back.
     trimmed: bool,
     /// Not before that is space given back.
@@ -160,19 +160,19 @@ impl Offload {
         self.refusal.as_deref()
     }
 
-    /// Numbers up to `upto` were trimmed, when the log ended at `place`.
-    pub(crate) fn trim(&mut self, color: Color, upto: SeqNum, place: Place) {
-        self.trimming.push_back((place, color, upto));
+    /// Numbers up to `upto` were trimmed, when the log ended at `address`.
+    pub(crate) fn trim(&mut self, color: Color, upto: SeqNum, address: LogAddress) {
+        self.trimming.push_back((address, color, upto));
     }
 
-    /// A checkpoint that ends at `place` has all trim points. It may be the only one that has those told right before it.
-    pub(crate) fn told_up_to(&mut self, place: Place) {
-        self.trimming.iter_mut().for_each(|(told, ..)| *told = place);
+    /// A checkpoint that ends at `address` has all trim points. It may be the only one that has those told right before it.
+    pub(crate) fn told_up_to(&mut self, address: LogAddress) {
+        self.trimming.iter_mut().for_each(|(told, ..)| *told = address);
     }
 
     /// Below `durable` everything is.
-    pub(crate) fn settle(&mut self, durable: Place) {
-        while let Some((_, color, upto)) = self.trimming.pop_front_if(|(place, ..)| *place <= durable) {
+    pub(crate) fn settle(&mut self, durable: LogAddress) {
+        while let Some((_, color, upto)) = self.trimming.pop_front_if(|(address, ..)| *address <= durable) {
             let point = self.trims.entry(color).or_insert(upto);
             *point = (*point).max(upto);
             self.trimmed |= self.tier.highest(color).is_some();

@@ -2,7 +2,7 @@
 //!
 //! Segments are scanned for valid entries: length, generation and checksums hold. The log is the chain that the first
 //! entries of the segments form, read back from the newest. An invalid entry ends the log, unless some valid entry
-//! anywhere says that its place was durable: then bytes were lost, and that is [`Problem::Corrupt`]. If only the
+//! anywhere says that its address was durable: then bytes were lost, and that is [`Problem::Corrupt`]. If only the
 //! records of an entry are damaged, the entry is known, so they are left to be repaired, and reads report them as
 //! damaged. Bytes after the end never become part of the log: the next segment's first entry says where it ended.
 //!
@@ -26,7 +26,7 @@ use memmap2::MmapMut;
 use rustc_hash::FxHashSet;
 
 use crate::codec::{CONTINUE, Checkpoint, Continue, PART_META, PartMeta, StagedMeta, TakenBack, Truncate};
-use crate::layout::{self, ENTRY_HEADER, HEAD_BYTES, Header, Kind, Place, entry_crc, u32_at};
+use crate::layout::{self, ENTRY_HEADER, HEAD_BYTES, Header, Kind, LogAddress, entry_crc, u32_at};
 use crate::superblock::Superblock;
 
 /// The most threads that scan an area, and how large one is that is worth more than one.
@@ -55,9 +55,9 @@ impl From<io::Error> for Problem {
 #[derive(Debug, Default)]
 pub(crate) struct Found {
     /// Slot of each segment of the log, and where its entries end, in order.
-    pub(crate) chain: Vec<(usize, Place)>,
-    /// The newest whole checkpoint, and the place of its first part.
-    pub(crate) checkpoint: Option<(Place, Checkpoint)>,
+    pub(crate) chain: Vec<(usize, LogAddress)>,
+    /// The newest whole checkpoint, and the address of its first part.
+    pub(crate) checkpoint: Option<(LogAddress, Checkpoint)>,
     /// Which entries are no more, in the order of the log.
     pub(crate) taken_back: Vec<TakenBack>,
     /// Whether the next entry can go right behind the last: nothing there can be mistaken for one.
@@ -65,7 +65,7 @@ pub(crate) struct Found {
     /// Entries of the log with damaged records, by their bytes of the area.
     pub(crate) spoiled: Vec<u64>,
     /// Below this all was durable, as far as anything says.
-    pub(crate) fenced: Place,
+    pub(crate) fenced: LogAddress,
     /// The highest generation that was seen.
     pub(crate) generation: u32,
     /// Segments of lower generations were not scanned yet.
@@ -75,39 +75,39 @@ pub(crate) struct Found {
 }
 
 impl Found {
-    /// The place of the newest checkpoint; the start of the log where there is none.
-    pub(crate) fn checkpoint_at(&self) -> Place {
-        self.checkpoint.as_ref().map_or(Place::default(), |(name, _)| *name)
+    /// The address of the newest checkpoint; the start of the log where there is none.
+    pub(crate) fn checkpoint_at(&self) -> LogAddress {
+        self.checkpoint.as_ref().map_or(LogAddress::default(), |(name, _)| *name)
     }
 
     /// The slot of the last segment, and where the log ends.
-    pub(crate) fn end(&self) -> (Option<usize>, Place) {
-        self.chain.last().map_or((None, Place::default()), |(slot, end)| (Some(*slot), *end))
+    pub(crate) fn end(&self) -> (Option<usize>, LogAddress) {
+        self.chain.last().map_or((None, LogAddress::default()), |(slot, end)| (Some(*slot), *end))
     }
 
-    /// Tells whether an append at some place may still wait for its numbers. What was staged before the checkpoint and is not in
+    /// Tells whether an append at some address may still wait for its numbers. What was staged before the checkpoint and is not in
     /// its list was numbered or dropped, and what says so may be gone with its segment.
-    pub(crate) fn may_wait(&self) -> impl Fn(Place) -> bool {
-        let listed: FxHashSet<Place> = self.checkpoint.iter().flat_map(|(_, it)| &it.staged).copied().collect();
-        move |place| place > self.checkpoint_at() || listed.contains(&place)
+    pub(crate) fn may_wait(&self) -> impl Fn(LogAddress) -> bool {
+        let listed: FxHashSet<LogAddress> = self.checkpoint.iter().flat_map(|(_, it)| &it.staged).copied().collect();
+        move |address| address > self.checkpoint_at() || listed.contains(&address)
     }
 
-    /// Whether the shard-log entry at `place` was taken back.
-    pub(crate) fn is_taken_back(&self, place: Place, lsn: Lsn) -> bool {
+    /// Whether the shard-log entry at `address` was taken back.
+    pub(crate) fn is_taken_back(&self, address: LogAddress, lsn: Lsn) -> bool {
         #[cfg(test)]
         if crate::planted::is(crate::planted::Bug::TakenBackComesBack) {
             return false;
         }
-        self.taken_back.iter().any(|taken| taken.covers(place, lsn))
+        self.taken_back.iter().any(|taken| taken.covers(address, lsn))
     }
 
     /// What such an entry numbered, if the newest checkpoint does not know that it was taken back: that is staged, though the
     /// checkpoint's list lacks it.
-    pub(crate) fn staged_again(&self, place: Place, entry: &Entry) -> impl Iterator<Item = Token> {
+    pub(crate) fn staged_again(&self, address: LogAddress, entry: &Entry) -> impl Iterator<Item = Token> {
         // Places of the shard log are used again, so a later one may cover it too: the first is the one that took it back.
-        let by = self.taken_back.iter().find(|taken| taken.covers(place, entry.lsn));
+        let by = self.taken_back.iter().find(|taken| taken.covers(address, entry.lsn));
         let assigns = match &entry.body {
-            Body::Assign(assigns) if by.is_some_and(|taken| taken.place > self.checkpoint_at()) => &assigns[..],
+            Body::Assign(assigns) if by.is_some_and(|taken| taken.address > self.checkpoint_at()) => &assigns[..],
             _ => &[],
         };
         assigns.iter().flat_map(Assign::each).map(|(token, _)| token)
@@ -118,7 +118,7 @@ impl Found {
 #[derive(Clone, Copy)]
 pub(crate) struct Stored<'a> {
     pub(crate) slot: usize,
-    pub(crate) place: Place,
+    pub(crate) address: LogAddress,
     /// Its byte of the area.
     pub(crate) at: u64,
     pub(crate) kind: Kind,
@@ -128,8 +128,8 @@ pub(crate) struct Stored<'a> {
 /// A part of a checkpoint.
 #[derive(Clone, Copy, Debug)]
 struct Part {
-    at: Place,
-    end: Place,
+    at: LogAddress,
+    end: LogAddress,
     meta: PartMeta,
 }
 
@@ -137,7 +137,7 @@ struct Part {
 #[derive(Debug, Default)]
 struct Scan {
     slot: usize,
-    before: Place,
+    before: LogAddress,
     /// The end of the entries whose heads are good without a gap.
     good: u32,
     /// Where those of them are that have damaged records.
@@ -151,8 +151,8 @@ struct Scan {
 impl Scan {
     /// The end of the entries that are good without a gap. An entry with damaged records that was durable is one of them:
     /// what it is is known, and what is damaged is to be repaired.
-    fn good_below(&self, generation: u32, fenced: Place) -> u32 {
-        let torn = self.spoiled.iter().find(|at| Place::new(generation, **at) >= fenced);
+    fn good_below(&self, generation: u32, fenced: LogAddress) -> u32 {
+        let torn = self.spoiled.iter().find(|at| LogAddress::new(generation, **at) >= fenced);
         torn.copied().unwrap_or(self.good)
     }
 }
@@ -246,14 +246,14 @@ impl<'a, D: Device> Reader<'a, D> {
                 scan.spoiled.push(scan.good);
             }
             let end = scan.good + header.stride() as u32;
-            let at = Place::new(generation, scan.good);
+            let at = LogAddress::new(generation, scan.good);
             match header.kind {
                 Kind::Part => {
-                    let part = |meta| Part { at, end: Place::new(generation, end), meta };
+                    let part = |meta| Part { at, end: LogAddress::new(generation, end), meta };
                     scan.parts.extend(PartMeta::decode(body).map(part));
                 }
                 Kind::Truncate => {
-                    let taken_back = |truncate: Truncate| TakenBack { place: at, upto: truncate.upto };
+                    let taken_back = |truncate: Truncate| TakenBack { address: at, upto: truncate.upto };
                     scan.truncates.extend(Truncate::decode(body).map(taken_back));
                 }
                 _ => {}
@@ -345,9 +345,9 @@ impl<'a, D: Device> Reader<'a, D> {
         }
         let (mut facts, mut scans) = (Facts::default(), BTreeMap::new());
         let Some((newest, head)) = newest else { return self.search(BTreeMap::new(), Scanned::default()) };
-        let mut end = Place::new(newest, 0);
+        let mut end = LogAddress::new(newest, 0);
         if let Some((generation, scan)) = self.scan(head, &mut facts)? {
-            end = Place::new(generation, scan.good);
+            end = LogAddress::new(generation, scan.good);
             scans.insert(generation, scan);
         }
         // Every other segment of the log was written to its end before the newest was begun.
@@ -372,23 +372,23 @@ impl<'a, D: Device> Reader<'a, D> {
         let scanned = self.scan_all()?;
         let mut search = Search { reader: self, firsts: scanned.firsts(), scanned };
         let Scanned { scans, facts, .. } = &search.scanned;
-        let mut ends: BTreeMap<u32, Place> =
-            scans.iter().map(|(generation, scan)| (*generation, Place::new(*generation, scan.good))).collect();
+        let mut ends: BTreeMap<u32, LogAddress> =
+            scans.iter().map(|(generation, scan)| (*generation, LogAddress::new(*generation, scan.good))).collect();
         // Those behind it, and what was durable, say more where entries are damaged.
         for told in scans.values().map(|scan| scan.before).chain([facts.fenced]) {
             if let Some(end) = ends.get_mut(&told.generation) {
                 *end = (*end).max(told);
             }
         }
-        let chain: Vec<Place> = ends.values().copied().collect();
+        let chain: Vec<LogAddress> = ends.values().copied().collect();
         let checkpoint = search.checkpoint(&chain).unwrap_or_default();
-        let in_log = |end: &Place| {
+        let in_log = |end: &LogAddress| {
             checkpoint.as_ref().is_none_or(|(name, checkpoint)| {
                 end.generation >= name.generation
                     || checkpoint.live.iter().any(|live| live.generation == end.generation)
             })
         };
-        let slot = |end: Place| Some((search.firsts.get(&end.generation)?.slot, end));
+        let slot = |end: LogAddress| Some((search.firsts.get(&end.generation)?.slot, end));
         let chain: Vec<_> = chain.into_iter().filter(in_log).filter_map(slot).collect();
         let taken_back = search.taken_back(&chain, checkpoint.as_ref());
         let spoiled = search.spoiled(chain.iter());
@@ -415,7 +415,7 @@ impl<'a, D: Device> Reader<'a, D> {
     pub(crate) fn walk<'b>(
         &self,
         slot: usize,
-        end: Place,
+        end: LogAddress,
         bytes: &'b [u8],
     ) -> impl Iterator<Item = Result<(Stored<'b>, bool), Range<u32>>> {
         let head = move |offset: u32| head_entry(bytes, offset as usize, Some(end.generation), self.seed);
@@ -430,21 +430,21 @@ impl<'a, D: Device> Reader<'a, D> {
                 return Some(Err(offset..next));
             };
             next += header.stride() as u32;
-            let (place, at) = (Place::new(end.generation, offset), self.byte(slot, offset));
-            Some(Ok((Stored { slot, place, at, kind: header.kind, body }, whole)))
+            let (address, at) = (LogAddress::new(end.generation, offset), self.byte(slot, offset));
+            Some(Ok((Stored { slot, address, at, kind: header.kind, body }, whole)))
         })
     }
 
     fn search(&self, firsts: Firsts, scanned: Scanned) -> Result<Found, Problem> {
         let mut search = Search { reader: self, firsts, scanned };
-        // What is at this place or behind it is no part of the log.
-        let mut upper = Place::new(u32::MAX, u32::MAX);
+        // What is at or after this address is not part of the log.
+        let mut upper = LogAddress::new(u32::MAX, u32::MAX);
         loop {
             match search.below(upper)? {
                 Attempt::Found(found) => return Ok(*found),
-                // Each attempt is cut off before the last one's bad place, so this ends.
-                Attempt::Bad(place) if place >= search.scanned.facts.fenced => upper = place,
-                Attempt::Bad(place) => return Err(Problem::Corrupt(search.byte_of(place))),
+                // Each attempt is cut off before the last one's bad address, so this ends.
+                Attempt::Bad(address) if address >= search.scanned.facts.fenced => upper = address,
+                Attempt::Bad(address) => return Err(Problem::Corrupt(search.byte_of(address))),
             }
         }
     }
@@ -460,7 +460,7 @@ impl<'a, D: Device> Reader<'a, D> {
     ) -> Result<Vec<u64>, Problem> {
         let mut spoiled = Vec::new();
         for some in found.chain.chunks(self.threads(found.chain.len()).max(1)) {
-            let load = |slot: usize, end: Place, kept: Option<MmapMut>| self.load(found, slot, end, kept);
+            let load = |slot: usize, end: LogAddress, kept: Option<MmapMut>| self.load(found, slot, end, kept);
             let loaded: Vec<Result<Loaded<'_>, Problem>> = std::thread::scope(|scope| {
                 let mut some = some.iter().map(|(slot, end)| (*slot, *end, kept.remove(slot)));
                 let first = some.next();
@@ -479,7 +479,7 @@ impl<'a, D: Device> Reader<'a, D> {
     }
 
     /// The bytes of a segment of the log, scanned if they were not before.
-    fn load(&self, found: &Found, slot: usize, end: Place, kept: Option<MmapMut>) -> Result<Loaded<'a>, Problem> {
+    fn load(&self, found: &Found, slot: usize, end: LogAddress, kept: Option<MmapMut>) -> Result<Loaded<'a>, Problem> {
         let bytes = kept.map_or_else(|| self.segment(slot), |kept| Ok(Bytes::Read(kept)))?;
         let mut spoiled = Vec::new();
         if end.generation < found.scanned {
@@ -499,7 +499,7 @@ impl<'a, D: Device> Reader<'a, D> {
     fn replay_segment(
         &self,
         slot: usize,
-        end: Place,
+        end: LogAddress,
         bytes: &[u8],
         mut each: impl FnMut(Stored<'_>) -> Option<()>,
     ) -> Result<(), Problem> {
@@ -510,8 +510,8 @@ impl<'a, D: Device> Reader<'a, D> {
             let header = Header::peek(&bytes[offset as usize..]).ok_or(Problem::Corrupt(at))?;
             let from = offset as usize + ENTRY_HEADER;
             let body = bytes.get(from..from + header.body_len as usize).ok_or(Problem::Corrupt(at))?;
-            let place = Place::new(end.generation, offset);
-            each(Stored { slot, place, at, kind: header.kind, body }).ok_or(Problem::Corrupt(at))?;
+            let address = LogAddress::new(end.generation, offset);
+            each(Stored { slot, address, at, kind: header.kind, body }).ok_or(Problem::Corrupt(at))?;
             offset += header.stride() as u32;
         }
         Ok(())
@@ -523,7 +523,7 @@ impl<'a, D: Device> Reader<'a, D> {
 struct First {
     slot: usize,
     /// Where the segment before it ended.
-    before: Place,
+    before: LogAddress,
 }
 
 /// The first entries of segments, by generation.
@@ -546,7 +546,7 @@ impl Scanned {
 #[derive(Debug, Default)]
 struct Facts {
     /// Below this all was durable.
-    fenced: Place,
+    fenced: LogAddress,
     /// The highest generation that was seen.
     generation: u32,
     /// Where generations were seen whose segment has no good first entry.
@@ -607,7 +607,7 @@ impl Facts {
 
 enum Attempt {
     Found(Box<Found>),
-    Bad(Place),
+    Bad(LogAddress),
 }
 
 struct Search<'a, D> {
@@ -618,9 +618,9 @@ struct Search<'a, D> {
 }
 
 impl<D: Device> Search<'_, D> {
-    fn byte_of(&self, place: Place) -> u64 {
-        let scanned = self.firsts.get(&place.generation).map(|first| self.reader.byte(first.slot, place.offset));
-        let headless = || self.scanned.facts.headless.get(&place.generation).copied();
+    fn byte_of(&self, address: LogAddress) -> u64 {
+        let scanned = self.firsts.get(&address.generation).map(|first| self.reader.byte(first.slot, address.offset));
+        let headless = || self.scanned.facts.headless.get(&address.generation).copied();
         scanned.or_else(headless).unwrap_or(HEAD_BYTES)
     }
 
@@ -636,20 +636,20 @@ impl<D: Device> Search<'_, D> {
     }
 
     /// The log, if what is at `upper` or behind it does not belong to it.
-    fn below(&mut self, upper: Place) -> Result<Attempt, Problem> {
+    fn below(&mut self, upper: LogAddress) -> Result<Attempt, Problem> {
         let mut newest = self.firsts.iter().rev();
-        let head = newest.find(|(generation, _)| Place::new(**generation, 0) < upper).map(|(head, _)| *head);
+        let head = newest.find(|(generation, _)| LogAddress::new(**generation, 0) < upper).map(|(head, _)| *head);
         self.scan(head.into_iter())?;
         let facts = &self.scanned.facts;
         let Some((head, scan)) = head.and_then(|head| Some((head, self.scanned.scans.get(&head)?))) else {
-            let start = Place::default();
+            let start = LogAddress::default();
             if facts.fenced > start {
                 return Ok(Attempt::Bad(start));
             }
             return Ok(Attempt::Found(Box::new(Found { generation: facts.generation, ..Found::default() })));
         };
         // Records that are damaged behind what was durable were not written to the end: with those the log ends.
-        let mut end = Place::new(head, scan.good_below(head, facts.fenced));
+        let mut end = LogAddress::new(head, scan.good_below(head, facts.fenced));
         let cut = end >= upper || end.offset < scan.good;
         end = end.min(upper);
         if facts.fenced > end {
@@ -667,12 +667,12 @@ impl<D: Device> Search<'_, D> {
             before = first.before;
         }
         chain.reverse();
-        let missing = (before.generation != 0).then_some(Place::new(before.generation, 0));
+        let missing = (before.generation != 0).then_some(LogAddress::new(before.generation, 0));
         let checkpoint = self.checkpoint(&chain)?;
         let chain = match &checkpoint {
-            Some((place, checkpoint)) => {
-                let own = chain.iter().copied().filter(|end| end.generation >= place.generation);
-                checkpoint.live.iter().copied().filter(|end| end.generation < place.generation).chain(own).collect()
+            Some((address, checkpoint)) => {
+                let own = chain.iter().copied().filter(|end| end.generation >= address.generation);
+                checkpoint.live.iter().copied().filter(|end| end.generation < address.generation).chain(own).collect()
             }
             None => match missing {
                 Some(missing) => {
@@ -687,7 +687,7 @@ impl<D: Device> Search<'_, D> {
         // What may not have been durable is looked at now, since the log may end there; the rest as it is read.
         let fenced = self.scanned.facts.fenced.generation;
         self.scan(chain.iter().map(|end| end.generation).filter(|generation| *generation >= fenced))?;
-        let is_scanned = |end: &Place| self.scanned.scans.contains_key(&end.generation);
+        let is_scanned = |end: &LogAddress| self.scanned.scans.contains_key(&end.generation);
         let scanned = chain.iter().rev().take_while(|end| is_scanned(end)).last().map_or(head, |end| end.generation);
         let mut slots = Vec::with_capacity(chain.len());
         for end in chain {
@@ -708,8 +708,8 @@ impl<D: Device> Search<'_, D> {
     }
 
     /// The entries before the ends of their segments that have damaged records.
-    fn spoiled<'b>(&self, chain: impl Iterator<Item = &'b (usize, Place)>) -> Vec<u64> {
-        let of = |(slot, end): &(usize, Place)| {
+    fn spoiled<'b>(&self, chain: impl Iterator<Item = &'b (usize, LogAddress)>) -> Vec<u64> {
+        let of = |(slot, end): &(usize, LogAddress)| {
             let (slot, end) = (*slot, *end);
             let scan = self.scanned.scans.get(&end.generation).into_iter();
             scan.flat_map(|scan| &scan.spoiled).filter(move |at| **at < end.offset).map(move |at| (slot, *at))
@@ -718,26 +718,30 @@ impl<D: Device> Search<'_, D> {
     }
 
     /// What the log says to be taken back, in its segments or in its checkpoint.
-    fn taken_back(&self, chain: &[(usize, Place)], checkpoint: Option<&(Place, Checkpoint)>) -> Vec<TakenBack> {
+    fn taken_back(
+        &self,
+        chain: &[(usize, LogAddress)],
+        checkpoint: Option<&(LogAddress, Checkpoint)>,
+    ) -> Vec<TakenBack> {
         let here = chain.iter().filter_map(|(_, end)| Some((end, self.scanned.scans.get(&end.generation)?)));
-        let here = here.flat_map(|(end, scan)| scan.truncates.iter().filter(move |taken| taken.place < *end));
+        let here = here.flat_map(|(end, scan)| scan.truncates.iter().filter(move |taken| taken.address < *end));
         let told = checkpoint.into_iter().flat_map(|(_, checkpoint)| &checkpoint.truncates);
         let mut all: Vec<TakenBack> = here.chain(told).copied().collect();
-        all.sort_unstable_by_key(|taken| taken.place);
+        all.sort_unstable_by_key(|taken| taken.address);
         all.dedup();
         all
     }
 
     /// The first entry of a segment that is not good, before the segment's end.
-    fn bad_before(&self, end: Place) -> Option<Place> {
+    fn bad_before(&self, end: LogAddress) -> Option<LogAddress> {
         let Scanned { scans, facts, .. } = &self.scanned;
         let good = scans.get(&end.generation).map_or(0, |scan| scan.good_below(end.generation, facts.fenced));
-        (good < end.offset).then_some(Place::new(end.generation, good))
+        (good < end.offset).then_some(LogAddress::new(end.generation, good))
     }
 
     /// The newest whole checkpoint in the chain. Segments are scanned from the newest back until there is one: whatever is
     /// behind it is known then.
-    fn checkpoint(&mut self, chain: &[Place]) -> Result<Option<(Place, Checkpoint)>, Problem> {
+    fn checkpoint(&mut self, chain: &[LogAddress]) -> Result<Option<(LogAddress, Checkpoint)>, Problem> {
         let mut from = chain.len().saturating_sub(1);
         loop {
             let newest = &chain[from..];
@@ -750,7 +754,7 @@ impl<D: Device> Search<'_, D> {
         }
     }
 
-    fn checkpoint_in(&self, chain: &[Place]) -> Result<Option<(Place, Checkpoint)>, Problem> {
+    fn checkpoint_in(&self, chain: &[LogAddress]) -> Result<Option<(LogAddress, Checkpoint)>, Problem> {
         let mut parts: Vec<(usize, &Part)> = Vec::new();
         for end in chain {
             let scan = self.scanned.scans.get(&end.generation).into_iter();

@@ -8,7 +8,7 @@ use rustc_hash::{FxHashMap, FxHashSet};
 
 use crate::codec::{self, StagedMeta};
 use crate::index::{Index, Loc};
-use crate::layout::{self, Kind, Place};
+use crate::layout::{self, Kind, LogAddress};
 use crate::recover::{Found, Kept, Problem, Reader, Stored};
 use crate::segments::{Segments, Span};
 use crate::ssd::{FileMeta, SsdError, Tier};
@@ -35,14 +35,14 @@ pub(crate) struct Replayed {
     pub(crate) segments: Segments,
     pub(crate) index: Index,
     /// What is staged and has no number.
-    pub(crate) staged: FxHashMap<Token, (Place, StagedAt, Staged)>,
+    pub(crate) staged: FxHashMap<Token, (LogAddress, StagedAt, Staged)>,
     /// The marks of those that have any.
     pub(crate) waiting: FxHashMap<Token, Marks>,
     /// The marks of what got its numbers above the checkpoint.
     pub(crate) numbered: Vec<(Token, Marks)>,
     /// Those above the checkpoint.
     pub(crate) entries: Vec<Entry>,
-    /// The highest place that was written down as committed.
+    /// The highest LSN that was written down as committed.
     pub(crate) committed: Lsn,
     pub(crate) fence: Option<Incarnation>,
     /// What got its numbers from entries that were taken back since the checkpoint, and so is staged again.
@@ -96,7 +96,7 @@ impl Replayed {
         }
         replayed.spoiled = reader.replay(found, kept, |stored| replayed.take(found, stored))?;
         let may_wait = found.may_wait();
-        replayed.staged.retain(|token, (place, ..)| may_wait(*place) || replayed.again.contains(token));
+        replayed.staged.retain(|token, (address, ..)| may_wait(*address) || replayed.again.contains(token));
         replayed.waiting.retain(|token, _| replayed.staged.contains_key(token));
         for (_, at, _) in replayed.staged.values() {
             replayed.segments.get_mut(layout::slot_of(at.entry, reader.segment_bytes)).staged += 1;
@@ -111,19 +111,19 @@ impl Replayed {
 
     /// The next entry of the log. `None`: it cannot be there.
     fn take(&mut self, found: &Found, stored: Stored<'_>) -> Option<()> {
-        let Stored { place, body, .. } = stored;
+        let Stored { address, body, .. } = stored;
         match stored.kind {
             Kind::Staged => self.stage(stored)?,
             Kind::Copied => self.copied(stored)?,
             Kind::Repaired => self.repaired(stored)?,
             Kind::Entry => match codec::decode_entry(body)? {
-                entry if found.is_taken_back(place, entry.lsn) => {
+                entry if found.is_taken_back(address, entry.lsn) => {
                     self.segments.get_mut(stored.slot).taken_back = true;
-                    self.again.extend(found.staged_again(place, &entry));
+                    self.again.extend(found.staged_again(address, &entry));
                 }
                 entry => self.entry(stored, entry, found.checkpoint.as_ref().map(|(_, checkpoint)| checkpoint.upto))?,
             },
-            Kind::Fence if place > found.checkpoint_at() => self.fence = Some(codec::decode_fence(body)?),
+            Kind::Fence if address > found.checkpoint_at() => self.fence = Some(codec::decode_fence(body)?),
             Kind::Committed => self.committed = self.committed.max(codec::decode_committed(body)?),
             // What an older fence said is in the checkpoint, what was taken back is known beforehand.
             Kind::Fence | Kind::Part | Kind::Continue | Kind::Truncate => {}
@@ -133,7 +133,7 @@ impl Replayed {
 
     /// Looks for what got its numbers and is not in the area: trimmed, or in SSD files. Earlier programs could take
     /// an entry without the records that it numbers, where there was no room for them: those count as damaged, in the place of
-    /// the entry, so that they are fetched from another replica. Returns the places of such entries.
+    /// the entry, so that they are fetched from another replica. Returns the LSNs of such entries.
     pub(crate) fn find_absent(&mut self, tier: Option<&Tier>) -> Vec<u64> {
         let mut lacking = Vec::new();
         for Absent { by, at, color, first, records } in std::mem::take(&mut self.absent) {
@@ -189,7 +189,7 @@ impl Replayed {
         (0..records).filter_map(|nth| Some((nth, first.plus(nth).filter(|number| is_missing(*number))?))).collect()
     }
 
-    fn stage(&mut self, Stored { place, at, body, .. }: Stored<'_>) -> Option<()> {
+    fn stage(&mut self, Stored { address, at, body, .. }: Stored<'_>) -> Option<()> {
         let meta = StagedMeta::decode(body)?;
         let staged = meta.staged;
         if meta.is_marked() {
@@ -199,13 +199,13 @@ impl Replayed {
             self.waiting.remove(&staged.token);
         }
         let waits = StagedAt { entry: at, color: staged.color, records: staged.records };
-        self.staged.insert(staged.token, (place, waits, staged));
+        self.staged.insert(staged.token, (address, waits, staged));
         Some(())
     }
 
     fn copied(&mut self, stored: Stored<'_>) -> Option<()> {
         let (meta, first) = codec::decode_copied(stored.body)?;
-        if !self.has_moved(stored.place.generation) {
+        if !self.has_moved(stored.address.generation) {
             self.index.insert(meta.staged.color, first, meta.staged.records, stored.at);
         }
         self.settled(stored, meta, first)
@@ -220,7 +220,7 @@ impl Replayed {
             let generation = self.segments.get(layout::slot_of(before.entry(), self.segment_bytes)).generation;
             self.segments.stand_in(stored.slot, generation);
         }
-        if self.has_moved(stored.place.generation) {
+        if self.has_moved(stored.address.generation) {
             // What took its place is in an SSD file.
             before.into_iter().for_each(|before| self.index.forget(color, number, before));
         } else {
@@ -233,7 +233,7 @@ impl Replayed {
     fn settled(&mut self, stored: Stored<'_>, meta: StagedMeta, first: SeqNum) -> Option<()> {
         let (Staged { color, records, .. }, slot) = (meta.staged, stored.slot);
         let tags = if meta.is_marked() { meta.marks(stored.body)?.tags } else { Vec::new() };
-        if self.has_moved(stored.place.generation) {
+        if self.has_moved(stored.address.generation) {
             let append = StagedAt { entry: stored.at, color, records };
             self.departed.push(Departed { slot, by: slot, append, first, tags });
         } else {
@@ -243,7 +243,7 @@ impl Replayed {
         Some(())
     }
 
-    /// An entry of the shard log that was not taken back. `upto`: the place that the checkpoint covers.
+    /// An entry of the shard log that was not taken back. `upto`: the LSN that the checkpoint covers.
     fn entry(&mut self, Stored { slot: by, at, body, .. }: Stored<'_>, entry: Entry, upto: Option<Lsn>) -> Option<()> {
         let segment = self.segments.get_mut(by);
         segment.lsn = segment.lsn.max(entry.lsn);
@@ -255,7 +255,7 @@ impl Replayed {
         if let Body::Assign(assigns) = &entry.body {
             for (nth, assign) in assigns.iter().enumerate() {
                 for (token, first) in assign.each() {
-                    let Some((place, staged, _)) = self.staged.remove(&token) else {
+                    let Some((address, staged, _)) = self.staged.remove(&token) else {
                         // What has marks may be gone without a trim.
                         if !codec::is_marked(body, nth) {
                             self.absent.push(Absent { by, at, color: assign.color, first, records: assign.records });
@@ -267,7 +267,7 @@ impl Replayed {
                     // Moved or not, its marks are to be told as long as no checkpoint covers the entry.
                     self.segments.get_mut(slot).numbered = entry.lsn;
                     let tags = marks.as_ref().map_or(&[][..], |marks| &marks.tags);
-                    if self.moved.get(&place.generation).is_some_and(|upto| entry.lsn <= *upto) {
+                    if self.moved.get(&address.generation).is_some_and(|upto| entry.lsn <= *upto) {
                         self.departed.push(Departed { slot, by, append: staged, first, tags: tags.to_vec() });
                     } else {
                         self.index.insert(assign.color, first, staged.records, staged.entry);

@@ -10,7 +10,7 @@
 use flexlog_protocol::{Color, Lsn, SeqNum};
 use rustc_hash::FxHashMap;
 
-use crate::layout::Place;
+use crate::layout::LogAddress;
 
 /// Numbers of one color, both ends included.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -73,7 +73,7 @@ pub(crate) enum Use {
     /// It is part of the log.
     Live,
     /// It is free once the checkpoint that ends here is durable.
-    Leaving(Place),
+    Leaving(LogAddress),
 }
 
 /// One segment.
@@ -89,9 +89,9 @@ pub(crate) struct Segment {
     pub(crate) given: Spans,
     /// Staged tokens in it that have no number.
     pub(crate) staged: u32,
-    /// The highest place of the shard log in it.
+    /// The highest LSN in it.
     pub(crate) lsn: Lsn,
-    /// The highest place of an entry that gave a record in it its number.
+    /// The highest LSN of an entry that gave a record in it its number.
     pub(crate) numbered: Lsn,
     /// Its records are on their way to an SSD file.
     pub(crate) moving: bool,
@@ -167,12 +167,12 @@ impl Segments {
         }
     }
 
-    /// Whether one of those in use, but for `leaving`, has entries that were taken back by what stands at `place`.
-    pub(crate) fn any_taken_back(&self, place: Place, leaving: &[usize]) -> bool {
+    /// Whether one of those in use, but for `leaving`, has entries that were taken back by what stands at `address`.
+    pub(crate) fn any_taken_back(&self, address: LogAddress, leaving: &[usize]) -> bool {
         let mut list = self.list.iter().enumerate();
         list.any(|(slot, segment)| {
             let stays = segment.used == Use::Live && !leaving.contains(&slot);
-            stays && segment.taken_back && segment.generation <= place.generation
+            stays && segment.taken_back && segment.generation <= address.generation
         })
     }
 
@@ -184,9 +184,9 @@ impl Segments {
     }
 
     /// Takes this one into use; for recovery.
-    pub(crate) fn adopt(&mut self, slot: usize, place: Place) {
+    pub(crate) fn adopt(&mut self, slot: usize, address: LogAddress) {
         self.free.retain(|free| *free != slot);
-        let Place { generation, offset: end } = place;
+        let LogAddress { generation, offset: end } = address;
         self.list[slot] = Segment { used: Use::Live, generation, end, ..Segment::default() };
     }
 
@@ -225,9 +225,9 @@ impl Segments {
 
     /// Those whose records can move to SSD files, in the order of the log: durable, written to the end, and all their
     /// numbers given at or below `upto`.
-    pub(crate) fn movable(&self, head: usize, fenced: Place, upto: Lsn) -> Vec<usize> {
+    pub(crate) fn movable(&self, head: usize, fenced: LogAddress, upto: Lsn) -> Vec<usize> {
         let sealed = |(_, segment): &(usize, &Segment)| {
-            let end = Place::new(segment.generation, segment.end);
+            let end = LogAddress::new(segment.generation, segment.end);
             segment.used == Use::Live && end <= fenced && !segment.own.is_empty()
         };
         let list = self.list.iter().enumerate().filter(|(slot, _)| *slot != head).filter(sealed);
@@ -251,30 +251,30 @@ impl Segments {
     }
 
     /// Those in use, in the order of the log, with their ends.
-    pub(crate) fn live(&self) -> Vec<Place> {
+    pub(crate) fn live(&self) -> Vec<LogAddress> {
         let live = self.list.iter().filter(|segment| segment.used == Use::Live);
-        let mut live: Vec<Place> = live.map(|segment| Place::new(segment.generation, segment.end)).collect();
+        let mut live: Vec<LogAddress> = live.map(|segment| LogAddress::new(segment.generation, segment.end)).collect();
         live.sort_unstable();
         live
     }
 
-    /// These are free once what was written up to `place` is durable.
-    pub(crate) fn leave(&mut self, slots: &[usize], place: Place) {
+    /// These are free once what was written up to `address` is durable.
+    pub(crate) fn leave(&mut self, slots: &[usize], address: LogAddress) {
         for slot in slots {
-            self.list[*slot].used = Use::Leaving(place);
+            self.list[*slot].used = Use::Leaving(address);
         }
         self.leaving += slots.len();
     }
 
     /// Everything below `fenced` is durable. Returns how many became free.
     #[inline]
-    pub(crate) fn fenced(&mut self, fenced: Place) -> usize {
+    pub(crate) fn fenced(&mut self, fenced: LogAddress) -> usize {
         if self.leaving == 0 {
             return 0;
         }
         let mut freed = 0;
         for (slot, segment) in self.list.iter_mut().enumerate() {
-            if matches!(segment.used, Use::Leaving(place) if place <= fenced) {
+            if matches!(segment.used, Use::Leaving(address) if address <= fenced) {
                 *segment = Segment::default();
                 self.free.push(slot);
                 freed += 1;
@@ -333,8 +333,9 @@ mod tests {
             segments.get_mut(*slot).numbered = Lsn(7);
             segments.get_mut(*slot).end = 16;
         }
-        let with =
-            |segments: &Segments, generation, upto| segments.movable(slots[3], Place::new(generation, 8), Lsn(upto));
+        let with = |segments: &Segments, generation, upto| {
+            segments.movable(slots[3], LogAddress::new(generation, 8), Lsn(upto))
+        };
         assert_eq!(with(&segments, 5, 7), [2, 1, 0], "in the order of the log, without the head");
         assert_eq!(with(&segments, 4, 7), [2, 1]);
         assert!(with(&segments, 5, 6).is_empty());
@@ -348,8 +349,8 @@ mod tests {
         let mut segments = Segments::default();
         segments.grow(2);
         let slot = segments.take(1).unwrap();
-        segments.leave(&[slot], Place::new(2, 64));
-        assert_eq!((segments.fenced(Place::new(2, 56)), segments.free()), (0, 1));
-        assert_eq!((segments.fenced(Place::new(2, 64)), segments.free()), (1, 2));
+        segments.leave(&[slot], LogAddress::new(2, 64));
+        assert_eq!((segments.fenced(LogAddress::new(2, 56)), segments.free()), (0, 1));
+        assert_eq!((segments.fenced(LogAddress::new(2, 64)), segments.free()), (1, 2));
     }
 }

@@ -29,7 +29,7 @@ use rustc_hash::FxHashMap;
 
 use crate::codec::{self, CHECKPOINT_META, COMMITTED, Checkpoint, ONE_ASSIGN_ENTRY, PART_META, PartMeta, TakenBack};
 use crate::index::Index;
-use crate::layout::{ENTRY_HEADER, HEAD_BYTES, Kind, Place, padded};
+use crate::layout::{ENTRY_HEADER, HEAD_BYTES, Kind, LogAddress, padded};
 use crate::log::Log;
 use crate::offload::{Cache, Offload};
 use crate::open::{FolderLock, Options};
@@ -72,7 +72,7 @@ pub struct Store<D> {
     /// The index does not know that, should the entry be taken back.
     shadowed: FxHashMap<Token, (Lsn, u64)>,
     /// What is gone, as soon as what says so is durable: with the end of the log when it was told.
-    going: VecDeque<(Place, Gone)>,
+    going: VecDeque<(LogAddress, Gone)>,
     /// The newest `Fence` in the log.
     fence: Option<Incarnation>,
     /// What was taken back in segments that are in use, in the order of the log.
@@ -88,7 +88,7 @@ pub struct Store<D> {
     /// Everything up to here is committed and durable, as far as the store was told.
     committed: Lsn,
     /// What was said last, and where the log ended then, until that is durable.
-    committing: Option<(Lsn, Place)>,
+    committing: Option<(Lsn, LogAddress)>,
     /// Whether the store is told what is committed, other than with checkpoints.
     told: bool,
     offload: Option<Offload>,
@@ -117,7 +117,7 @@ impl<D: Device> Store<D> {
         spoiled.sort_unstable();
         let checkpoint = checkpoint.map(|(_, checkpoint)| (checkpoint.upto, checkpoint.state));
         let mut staged: Vec<_> = staged.into_values().collect();
-        staged.sort_unstable_by_key(|(place, ..)| *place);
+        staged.sort_unstable_by_key(|(address, ..)| *address);
         let mut store = Self {
             staged: staged.iter().map(|(_, at, staged)| (staged.token, *at)).collect(),
             marked: waiting.iter().map(|(token, marks)| (*token, marks.tags.clone())).collect(),
@@ -331,11 +331,12 @@ impl<D: Device> Store<D> {
         let gone: Vec<u32> = leaving.iter().map(|slot| self.log.segments.get(*slot).generation).collect();
         let mut live = self.log.segments.live();
         live.retain(|end| end.generation < name.generation && !gone.contains(&end.generation));
-        let mut staged: Vec<Place> = self.staged.values().map(|staged| self.log.place_of(staged.entry)).collect();
+        let mut staged: Vec<LogAddress> =
+            self.staged.values().map(|staged| self.log.address_of(staged.entry)).collect();
         staged.sort_unstable();
         // Truncations that concern only segments that leave need not be kept.
         let mut taken_back = self.taken_back.clone();
-        taken_back.retain(|taken| self.log.segments.any_taken_back(taken.place, &leaving));
+        taken_back.retain(|taken| self.log.segments.any_taken_back(taken.address, &leaving));
         let truncates = taken_back.clone();
         let mut bytes = Vec::with_capacity(CHECKPOINT_META + lists + state.len());
         // The state is the replica's and may be long, so it is not copied on the way.
@@ -496,7 +497,7 @@ impl<D: Device> LogStore for Store<D> {
             self.committing.get_or_insert((commit, self.log.end()));
         }
         let durable = self.log.durable();
-        if let Some((upto, _)) = self.committing.take_if(|(_, place)| *place <= durable) {
+        if let Some((upto, _)) = self.committing.take_if(|(_, address)| *address <= durable) {
             self.committed = self.committed.max(upto);
             if !self.wanted && self.is_tight() {
                 self.consider();
@@ -577,7 +578,7 @@ impl<D: Device> LogStore for Store<D> {
 
     fn read_staged(&self, token: Token) -> Result<Option<Append>, ReadError> {
         let Some(staged) = self.staged.get(token) else { return Ok(None) };
-        // It has no number yet; the place says which it is.
+        // It has no number yet; the address says which it is.
         let (color, number, end, at) = (staged.color, SeqNum::MIN, SeqNum::MIN, staged.entry);
         match self.load_staged(token, at) {
             Ok(Some(append)) => Ok(Some(append)),

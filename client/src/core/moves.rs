@@ -1,8 +1,8 @@
 //! Follows colors that were moved: each has a new id then, and perhaps other shards.
 //!
 //! A refusal that a color is not there is held back until a node has said where the color is. If it was moved, its appends get no
-//! tokens at the old place any more, and those that cannot count there lose theirs. Once none is open there, they are all handed to the
-//! new place in the order of submission, and later ones go there directly. Until then they wait in the queues of their old sessions,
+//! tokens at the old location any more, and those that cannot count there lose theirs. Once none is open there, they are all handed to the
+//! new location in the order of submission, and later ones go there directly. Until then they wait in the queues of their old sessions,
 //! with the bounds, deadlines and failures of any append.
 
 use std::sync::Arc;
@@ -22,14 +22,14 @@ pub(crate) const NOTICE_MICROS: u64 = 3_000_000;
 /// The most colors that notices are kept of.
 pub(crate) const MAX_NOTICES: usize = 4096;
 
-/// A color's id, and its shards: at least one.
+/// The location of a color: its id there, and its shards (at least one).
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Place {
+pub(crate) struct ColorLocation {
     pub color: Color,
     pub shards: Vec<ShardId>,
 }
 
-impl Place {
+impl ColorLocation {
     /// Counts round: where any shard will do, they take turns by whatever number is at hand.
     pub(crate) fn nth_shard(&self, nth: u64) -> ShardId {
         self.shards[(nth % self.shards.len() as u64) as usize]
@@ -38,8 +38,8 @@ impl Place {
 
 #[derive(Debug)]
 struct Move {
-    to: Arc<Place>,
-    /// Appends go there directly. The first never does, since it may be chained to one at the old place.
+    to: Arc<ColorLocation>,
+    /// Appends go there directly. The first never does, since it may be chained to one at the old location.
     is_handed_over: bool,
 }
 
@@ -71,18 +71,18 @@ impl Moves {
     }
 
     /// Where a color is by now, if it was moved.
-    pub(crate) fn newest(&self, color: Color) -> Option<&Arc<Place>> {
+    pub(crate) fn newest(&self, color: Color) -> Option<&Arc<ColorLocation>> {
         self.chain(color).last().map(|last| &last.to)
     }
 
     /// Whether two ids are known to be of one color.
     pub(crate) fn is_same(&self, one: Color, other: Color) -> bool {
-        let newest = |color| self.newest(color).map_or(color, |place| place.color);
+        let newest = |color| self.newest(color).map_or(color, |location| location.color);
         newest(one) == newest(other)
     }
 
     /// Where an append to a color is to be submitted, if not under this id.
-    pub(crate) fn forward(&self, color: Color) -> Option<&Arc<Place>> {
+    pub(crate) fn forward(&self, color: Color) -> Option<&Arc<ColorLocation>> {
         self.chain(color).take_while(|next| next.is_handed_over).last().map(|last| &last.to)
     }
 
@@ -122,7 +122,7 @@ pub(crate) fn is_inconclusive(why: &Failure) -> bool {
 /// Whether a status that was asked for after a shard was heard of shows that it was removed.
 pub(super) fn is_removed(status: &Status, shard: ShardId) -> bool {
     let tree = &status.tree;
-    tree.stale.is_none() && !tree.shards.is_empty() && tree.shards.iter().all(|place| place.shard != shard)
+    tree.stale.is_none() && !tree.shards.is_empty() && tree.shards.iter().all(|placement| placement.shard != shard)
 }
 
 impl<A, C, S: Clone> Core<A, C, S> {
@@ -182,7 +182,7 @@ impl<A, C, S: Clone> Core<A, C, S> {
             && !self.moves.is_same(color, info.color)
             && !info.shards.is_empty()
         {
-            let to = Place { color: info.color, shards: info.shards.iter().map(|info| info.shard).collect() };
+            let to = ColorLocation { color: info.color, shards: info.shards.iter().map(|info| info.shard).collect() };
             self.moves.known.insert(color, Move { to: Arc::new(to), is_handed_over: false });
             self.moves.leaving.insert(color);
         }
@@ -216,7 +216,7 @@ impl<A, C, S: Clone> Core<A, C, S> {
         }
     }
 
-    /// Hands the appends of moved colors to their new places, where none is open at the old one.
+    /// Hands the appends of moved colors to their new locations, where none is open at the old one.
     pub(super) fn hand_over(&mut self) {
         while self.moves.is_any_leaving() {
             let mut open = FxHashSet::default();

@@ -220,7 +220,7 @@ impl Handle {
                 return append.take().map(|(.., user)| user.send(Err(failed)).is_ok());
             }
             let moved = state.core.moves().forward(color).filter(|_| follows);
-            let (color, shards) = moved.map_or((color, shards), |place| (place.color, &place.shards));
+            let (color, shards) = moved.map_or((color, shards), |location| (location.color, &location.shards));
             let (before, from) = shards.split_at(turn % shards.len().max(1));
             let shard = *from.iter().chain(before).find(|shard| state.core.has_room(**shard, bytes))?;
             let (records, guard, user) = append.take()?;

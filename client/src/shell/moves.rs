@@ -10,7 +10,7 @@ use flexlog_protocol::api::{Answer, ColorInfo, Failure};
 
 use super::Handle;
 use crate::core::CallFailure;
-use crate::core::moves::{Place, is_inconclusive};
+use crate::core::moves::{ColorLocation, is_inconclusive};
 use crate::error::CallError;
 
 /// The most names whose ids are remembered: as many as a cluster can have colors.
@@ -26,7 +26,7 @@ pub(crate) fn is_missing<T>(outcome: &Result<T, CallError>) -> bool {
 
 impl Handle {
     /// Where a color is, if it is known to have been moved.
-    pub(crate) fn moved(&self, color: Color) -> Option<Arc<Place>> {
+    pub(crate) fn moved(&self, color: Color) -> Option<Arc<ColorLocation>> {
         if !self.shared.has_moves.load(Ordering::Acquire) {
             return None;
         }
@@ -48,19 +48,19 @@ impl Handle {
         &self,
         color: Color,
         answer: Result<Result<Answer, CallFailure>, oneshot::error::RecvError>,
-    ) -> Result<Option<Arc<Place>>, CallError> {
+    ) -> Result<Option<Arc<ColorLocation>>, CallError> {
         match (self.moved(color), self.outcome_of(answer)) {
             (None, Err(CallError::Failed(why))) if !is_inconclusive(&why) => Ok(None),
             (None, Err(error)) => Err(error),
-            (place, _) => Ok(place),
+            (location, _) => Ok(location),
         }
     }
 
     /// As [`Handle::located`], and asks unless it is known.
-    pub(crate) async fn relocate(&self, color: Color) -> Result<Option<Arc<Place>>, CallError> {
+    pub(crate) async fn relocate(&self, color: Color) -> Result<Option<Arc<ColorLocation>>, CallError> {
         match self.moved(color) {
             None => self.located(color, self.locate(color).await),
-            place => Ok(place),
+            location => Ok(location),
         }
     }
 
@@ -73,21 +73,21 @@ impl Handle {
         }
     }
 
-    /// Does something that is safe to repeat at a color's place, and again wherever it turns out to have been moved. The first
+    /// Does something that is safe to repeat at a color's location, and again wherever it turns out to have been moved. The first
     /// attempt is made at once.
     pub(crate) fn following<T, F: Future<Output = Result<T, CallError>>>(
         &self,
-        place: Arc<Place>,
-        attempt: impl Fn(Arc<Place>) -> F,
+        location: Arc<ColorLocation>,
+        attempt: impl Fn(Arc<ColorLocation>) -> F,
     ) -> impl Future<Output = Result<T, CallError>> {
-        let (mut color, first) = (place.color, attempt(place));
+        let (mut color, first) = (location.color, attempt(location));
         async move {
             let mut outcome = first.await;
             while is_missing(&outcome)
-                && let Some(place) = self.relocate(color).await?
+                && let Some(location) = self.relocate(color).await?
             {
-                color = place.color;
-                outcome = attempt(place).await;
+                color = location.color;
+                outcome = attempt(location).await;
             }
             outcome
         }
@@ -106,7 +106,7 @@ impl Handle {
             return Ok(());
         }
         if let Some(before) = before {
-            let newest = self.moved(before).map_or(before, |place| place.color);
+            let newest = self.moved(before).map_or(before, |location| location.color);
             if newest != info.color {
                 self.relocate(newest).await?;
             }

@@ -103,10 +103,10 @@ impl State {
         let mut explain = |AppendWaiter { shard, color, .. }: &AppendWaiter, why| {
             let moves = self.core.moves();
             let (why, notice) = match (self.notices.explain(*color, why), moves.forward(*color)) {
-                ((why, None), Some(place)) => self.notices.explain(place.color, why),
+                ((why, None), Some(location)) => self.notices.explain(location.color, why),
                 (explained, _) => explained,
             };
-            let shard = moves.forward(*color).map_or(*shard, |place| place.nth_shard(0));
+            let shard = moves.forward(*color).map_or(*shard, |location| location.nth_shard(0));
             let failed = Failed::new(why, notice.clone().or_else(|| cause_of(self.core.refusing(shard))));
             if let Some(first) = stopped.iter().position(|stopped| moves.is_same(*stopped, *color)) {
                 return self.stopped_colors.stop(stopped.swap_remove(first), failed);

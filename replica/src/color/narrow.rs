@@ -4,7 +4,7 @@
 
 use flexlog_protocol::{Epoch, SeqNum};
 
-use super::{OutOfOrder, Place, Settled, insert_joined};
+use super::{NumberStatus, OutOfOrder, Settled, insert_joined};
 
 /// The numbers of one epoch: counters from 0 up to but not including `end`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -90,12 +90,12 @@ impl Narrow {
     }
 
     /// What `n` is.
-    pub(crate) fn place(&self, n: SeqNum) -> Place {
-        if let Some(place) = self.settled.outside(n) {
-            return place;
+    pub(crate) fn status_of(&self, n: SeqNum) -> NumberStatus {
+        if let Some(status) = self.settled.outside(n) {
+            return status;
         }
         let named = self.spans.iter().rev().any(|span| span.epoch == n.epoch() && n.counter() < span.end);
-        if named && self.hole_at(n).is_none() { Place::Record } else { Place::Hole }
+        if named && self.hole_at(n).is_none() { NumberStatus::Record } else { NumberStatus::Hole }
     }
 
     /// The hole that `n` is in: first number and exclusive end.
@@ -183,8 +183,8 @@ mod tests {
         assert!(color.clone().end_epoch(n(1, 4), Epoch(2)).is_err());
         color.end_epoch(n(1, 3), Epoch(2)).unwrap();
         assert_eq!(color.settled.stable, n(2, 0));
-        assert_eq!(color.place(n(1, 3)), Place::Hole);
-        assert_eq!(color.place(n(2, 0)), Place::Beyond);
+        assert_eq!(color.status_of(n(1, 3)), NumberStatus::Hole);
+        assert_eq!(color.status_of(n(2, 0)), NumberStatus::Beyond);
     }
 
     #[test]
@@ -195,7 +195,7 @@ mod tests {
         assert_eq!(color.settled.stable, n(1, 3));
         let mut never_used = Narrow::default();
         never_used.advance_to(Epoch(2));
-        assert_eq!((never_used.settled.stable, never_used.place(n(1, 7))), (n(2, 0), Place::Hole));
+        assert_eq!((never_used.settled.stable, never_used.status_of(n(1, 7))), (n(2, 0), NumberStatus::Hole));
     }
 
     #[test]
@@ -206,8 +206,8 @@ mod tests {
         color.assign(n(2, 0), 2).unwrap();
         assert!(color.trim(n(2, 0)));
         assert!(!color.trim(n(1, 1)), "trim never goes back");
-        assert_eq!(color.place(n(1, 1)), Place::Trimmed(n(2, 0)));
-        assert_eq!(color.place(n(2, 1)), Place::Record);
+        assert_eq!(color.status_of(n(1, 1)), NumberStatus::Trimmed(n(2, 0)));
+        assert_eq!(color.status_of(n(2, 1)), NumberStatus::Record);
         assert_eq!(color.spans.len(), 1);
         assert_eq!((color.next_record(SeqNum::MIN), color.prev_record(SeqNum::MAX)), (Some(n(2, 1)), Some(n(2, 1))));
         assert!(color.trim(n(2, 1)));
@@ -284,12 +284,12 @@ mod tests {
                     prop_assert_eq!(color.next_record(at), kept.iter().copied().find(|r| *r >= at));
                     prop_assert_eq!(color.prev_record(at), kept.iter().copied().rfind(|r| *r <= at));
                     let want = match color.settled.trim {
-                        Some(trim) if at <= trim => Place::Trimmed(trim),
-                        _ if at >= color.settled.stable => Place::Beyond,
-                        _ if kept.contains(&at) => Place::Record,
-                        _ => Place::Hole,
+                        Some(trim) if at <= trim => NumberStatus::Trimmed(trim),
+                        _ if at >= color.settled.stable => NumberStatus::Beyond,
+                        _ if kept.contains(&at) => NumberStatus::Record,
+                        _ => NumberStatus::Hole,
                     };
-                    prop_assert_eq!(color.place(at), want);
+                    prop_assert_eq!(color.status_of(at), want);
                 }
             }
         }

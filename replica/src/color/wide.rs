@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use flexlog_protocol::peer::Range;
 use flexlog_protocol::{Epoch, SeqNum};
 
-use super::{OutOfOrder, Place, Settled, before, insert_joined};
+use super::{NumberStatus, OutOfOrder, Settled, before, insert_joined};
 
 /// What a member knows of one such color.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -127,12 +127,12 @@ impl Wide {
     }
 
     /// What `n` is.
-    pub(crate) fn place(&self, n: SeqNum) -> Place {
-        if let Some(place) = self.settled.outside(n) {
-            return place;
+    pub(crate) fn status_of(&self, n: SeqNum) -> NumberStatus {
+        if let Some(status) = self.settled.outside(n) {
+            return status;
         }
         let ended = self.ends.range(..=n).next_back().is_some_and(|(_, next)| n < SeqNum::first_of(*next));
-        if self.is_hole(n) || ended { Place::Hole } else { Place::Settled }
+        if self.is_hole(n) || ended { NumberStatus::Hole } else { NumberStatus::Settled }
     }
 }
 
@@ -183,8 +183,8 @@ mod tests {
         assert_eq!(wide.last, Some((n(1, 23), false)));
         wide.settle(n(1, 23));
         assert_eq!(
-            (wide.place(n(1, 9)), wide.place(n(1, 10)), wide.place(n(1, 22))),
-            (Place::Hole, Place::Settled, Place::Hole)
+            (wide.status_of(n(1, 9)), wide.status_of(n(1, 10)), wide.status_of(n(1, 22))),
+            (NumberStatus::Hole, NumberStatus::Settled, NumberStatus::Hole)
         );
         assert!(wide.hole(n(1, 16), 1).is_err(), "what is settled everywhere was somebody's");
     }
@@ -195,7 +195,7 @@ mod tests {
         wide.assign(n(1, 5), 4).unwrap();
         wide.end_epoch(n(1, 9), Epoch(2)).unwrap();
         wide.assign(n(2, 0), 1).unwrap();
-        assert_eq!((wide.settled.stable, wide.place(n(1, 5))), (SeqNum::MIN, Place::Beyond));
+        assert_eq!((wide.settled.stable, wide.status_of(n(1, 5))), (SeqNum::MIN, NumberStatus::Beyond));
         assert!(wide.settle(n(1, 7)));
         assert!(!wide.settle(n(1, 6)) && !wide.settle(n(1, 7)));
         assert_eq!((wide.settled.stable, own(&wide)), (n(1, 7), vec![(n(1, 7), 2), (n(2, 0), 1)]));
@@ -225,10 +225,10 @@ mod tests {
         assert!(wide.clone().end_epoch(n(3, 0), Epoch(5)).is_err(), "numbers are behind it");
         wide.settle(n(4, 1));
         assert_eq!(
-            (wide.place(n(2, 6)), wide.place(n(2, 9)), wide.place(n(3, 7))),
-            (Place::Settled, Place::Hole, Place::Hole)
+            (wide.status_of(n(2, 6)), wide.status_of(n(2, 9)), wide.status_of(n(3, 7))),
+            (NumberStatus::Settled, NumberStatus::Hole, NumberStatus::Hole)
         );
-        assert_eq!(wide.place(n(4, 0)), Place::Settled);
+        assert_eq!(wide.status_of(n(4, 0)), NumberStatus::Settled);
     }
 
     #[test]
@@ -241,11 +241,14 @@ mod tests {
         assert!(wide.trim(n(1, 5)));
         assert!(!wide.trim(n(1, 5)) && !wide.trim(n(1, 0)), "trim never goes back");
         assert_eq!((wide.settled.holes.len(), wide.ends.len()), (1, 1));
-        assert_eq!((wide.place(n(1, 5)), wide.place(n(1, 6))), (Place::Trimmed(n(1, 5)), Place::Hole));
+        assert_eq!(
+            (wide.status_of(n(1, 5)), wide.status_of(n(1, 6))),
+            (NumberStatus::Trimmed(n(1, 5)), NumberStatus::Hole)
+        );
         assert!(wide.trim(n(1, 6)));
-        assert_eq!((wide.settled.holes.len(), wide.ends.len(), wide.place(n(1, 9))), (0, 1, Place::Hole));
+        assert_eq!((wide.settled.holes.len(), wide.ends.len(), wide.status_of(n(1, 9))), (0, 1, NumberStatus::Hole));
         assert!(wide.trim(n(2, 0)));
         assert_eq!((wide.ends.len(), wide.last), (0, Some((n(1, 7), true))));
-        assert_eq!(wide.place(n(2, 1)), Place::Settled);
+        assert_eq!(wide.status_of(n(2, 1)), NumberStatus::Settled);
     }
 }

@@ -10,7 +10,7 @@ use flexlog_protocol::{Color, Lsn, Note, SeqNum, Tag, Time};
 use rustc_hash::FxHashMap;
 
 use super::by_color::ByColor;
-use crate::color::{ColorState, Place, before};
+use crate::color::{ColorState, NumberStatus, before};
 use crate::io::Caller;
 use crate::message::ConnId;
 #[cfg(test)]
@@ -120,13 +120,13 @@ impl Query {
             tail => tail.map(|(tail, _)| tail),
         };
         match self.kind {
-            Kind::Read(n) => match color.place(n) {
-                Place::Trimmed(point) => Verdict::Answer(Answer::Trimmed { id, point }),
-                Place::Record if waits.is_some_and(|waits| waits <= n) => Verdict::Wait,
-                Place::Record => Verdict::Fetch(n),
-                Place::Settled => Verdict::Search { from: n, upto: n.above() },
-                Place::Hole => Verdict::Answer(Answer::Hole { id }),
-                Place::Beyond => match tail {
+            Kind::Read(n) => match color.status_of(n) {
+                NumberStatus::Trimmed(point) => Verdict::Answer(Answer::Trimmed { id, point }),
+                NumberStatus::Record if waits.is_some_and(|waits| waits <= n) => Verdict::Wait,
+                NumberStatus::Record => Verdict::Fetch(n),
+                NumberStatus::Settled => Verdict::Search { from: n, upto: n.above() },
+                NumberStatus::Hole => Verdict::Answer(Answer::Hole { id }),
+                NumberStatus::Beyond => match tail {
                     None => Verdict::NeedTail,
                     Some(tail) if n >= tail => Verdict::Answer(Answer::NotYet { id, tail }),
                     Some(_) => Verdict::Wait,

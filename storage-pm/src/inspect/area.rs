@@ -11,7 +11,7 @@ use super::numbers::{Run, RunSet, above};
 use super::report::{Checkpoint, ColorReport, LogEnd, Report, SegmentReport, SegmentState, SuperblockCopy};
 use super::ssd::Tier;
 use crate::codec::{self, StagedMeta};
-use crate::layout::{HEAD_BYTES, Kind, Place};
+use crate::layout::{HEAD_BYTES, Kind, LogAddress};
 use crate::open::{find_superblock, is_segment_size};
 use crate::recover::{Found, Problem, Reader, Stored};
 use crate::superblock::{self, Superblock};
@@ -62,7 +62,7 @@ pub(super) fn superblocks<D: Device>(device: &D, report: &mut Report) -> Option<
 /// An append that waits for its numbers.
 #[derive(Clone, Copy, Debug)]
 struct Waiting {
-    place: Place,
+    address: LogAddress,
     at: u64,
     records: u32,
     slot: usize,
@@ -90,7 +90,7 @@ pub(super) struct Log {
     trims: BTreeMap<Color, SeqNum>,
     fence: Option<Incarnation>,
     pub(super) last: Lsn,
-    pub(super) end: Place,
+    pub(super) end: LogAddress,
     /// Which records of an entry are damaged, by the entry's byte of the area, as long as their numbers are not known.
     spoiled: FxHashMap<u64, Vec<u32>>,
     /// Records that are damaged: number, and byte of their entry.
@@ -153,7 +153,7 @@ struct Walk<'a, D> {
     log: Log,
     found: &'a Found,
     tier: &'a Tier,
-    /// The place of the last entry, if nothing is missing behind it.
+    /// The LSN of the last entry, if nothing is missing behind it.
     last: Option<Lsn>,
 }
 
@@ -187,17 +187,17 @@ impl<D: Device> Walk<'_, D> {
                 state_bytes: checkpoint.state.len() as u64,
                 staged: checkpoint.staged.len(),
                 trims: checkpoint.trims.len(),
-                live: checkpoint.live.iter().map(|place| place.generation).collect(),
+                live: checkpoint.live.iter().map(|address| address.generation).collect(),
             });
         }
-        let mut ends: BTreeMap<u32, Place> = BTreeMap::new();
+        let mut ends: BTreeMap<u32, LogAddress> = BTreeMap::new();
         for (slot, end) in &self.found.chain {
             self.segment(*slot, *end, &ends);
             ends.insert(end.generation, *end);
         }
     }
 
-    fn segment(&mut self, slot: usize, end: Place, ends: &BTreeMap<u32, Place>) {
+    fn segment(&mut self, slot: usize, end: LogAddress, ends: &BTreeMap<u32, LogAddress>) {
         let reader = self.reader;
         let bytes = match reader.segment(slot) {
             Ok(bytes) => bytes,
@@ -227,8 +227,8 @@ impl<D: Device> Walk<'_, D> {
     }
 
     /// `whole`: its records are. `None`: its body cannot be decoded.
-    fn entry(&mut self, stored: Stored<'_>, whole: bool, ends: &BTreeMap<u32, Place>) -> Option<()> {
-        let Stored { slot, place, at, kind, body } = stored;
+    fn entry(&mut self, stored: Stored<'_>, whole: bool, ends: &BTreeMap<u32, LogAddress>) -> Option<()> {
+        let Stored { slot, address, at, kind, body } = stored;
         self.report.log.entries += 1;
         self.report.segments[slot].entries[kind as usize - 1] += 1;
         if !whole {
@@ -241,8 +241,8 @@ impl<D: Device> Walk<'_, D> {
                 let meta = StagedMeta::decode(body)?;
                 let Staged { token, records, .. } = meta.staged;
                 let before =
-                    self.log.waiting.insert(token, Waiting { place, at, records, slot, is_marked: meta.is_marked() });
-                if before.is_some_and(|before| before.place > self.found.checkpoint_at()) {
+                    self.log.waiting.insert(token, Waiting { address, at, records, slot, is_marked: meta.is_marked() });
+                if before.is_some_and(|before| before.address > self.found.checkpoint_at()) {
                     self.report.remark(at, format!("the append {token} is here twice"));
                 }
                 if is_unreadable() {
@@ -250,15 +250,15 @@ impl<D: Device> Walk<'_, D> {
                 }
             }
             Kind::Entry => match codec::decode_entry(body)? {
-                entry if self.found.is_taken_back(place, entry.lsn) => {
-                    self.log.again.extend(self.found.staged_again(place, &entry))
+                entry if self.found.is_taken_back(address, entry.lsn) => {
+                    self.log.again.extend(self.found.staged_again(address, &entry))
                 }
                 entry => self.shard_entry(slot, at, &entry, body),
             },
             Kind::Copied | Kind::Repaired => {
                 let (meta, first) = codec::decode_copied(body)?;
                 let (color, run) = (meta.staged.color, Run::new(first, meta.staged.records, at));
-                let moved = self.tier.moved.contains_key(&place.generation);
+                let moved = self.tier.moved.contains_key(&address.generation);
                 let set = if moved { &mut self.log.moved } else { &mut self.log.copied };
                 set.add(color, run);
                 if meta.is_marked() {
@@ -273,13 +273,13 @@ impl<D: Device> Walk<'_, D> {
                 }
             }
             Kind::Truncate => {
-                // The next one follows that place.
+                // The next one follows that LSN.
                 let upto = codec::Truncate::decode(body)?.upto;
                 self.last = self.last.map(|last| last.min(upto));
             }
             Kind::Fence => {
                 let fence = codec::decode_fence(body)?;
-                if place > self.found.checkpoint_at() {
+                if address > self.found.checkpoint_at() {
                     self.log.fence = Some(fence);
                 }
             }
@@ -299,7 +299,7 @@ impl<D: Device> Walk<'_, D> {
         let lsns = &mut self.report.segments[slot].lsns;
         *lsns = Some(lsns.map_or((entry.lsn, entry.lsn), |(low, high)| (low.min(entry.lsn), high.max(entry.lsn))));
         let upto = self.found.checkpoint.as_ref().map(|(_, checkpoint)| checkpoint.upto);
-        // Below the checkpoint's place whole segments are missing.
+        // Below the checkpoint's LSN whole segments are missing.
         let above = upto.is_none_or(|upto| entry.lsn > upto);
         let before = match self.last {
             Some(last) => Some(if above { last.max(upto.unwrap_or(last)) } else { last }),
@@ -340,7 +340,7 @@ impl<D: Device> Walk<'_, D> {
                         let what = format!("{token} has {} records, and {} numbers", waiting.records, assign.records);
                         self.report.bad(at, what);
                     }
-                    let moved = self.tier.moved.get(&waiting.place.generation).is_some_and(|upto| lsn <= *upto);
+                    let moved = self.tier.moved.get(&waiting.address.generation).is_some_and(|upto| lsn <= *upto);
                     (if moved { &mut self.log.moved } else { &mut self.log.here }, waiting.at)
                 }
             };
@@ -352,7 +352,7 @@ impl<D: Device> Walk<'_, D> {
     fn finish(self) -> Log {
         let Self { report, mut log, found, reader, .. } = self;
         let may_wait = found.may_wait();
-        log.waiting.retain(|token, waiting| may_wait(waiting.place) || log.again.contains(token));
+        log.waiting.retain(|token, waiting| may_wait(waiting.address) || log.again.contains(token));
         for (token, waiting) in &log.waiting {
             report.segments[waiting.slot].staged += 1;
             if log.spoiled.contains_key(&waiting.at) {

@@ -24,17 +24,24 @@ pub fn list_entries<D: Device>(
     let reader = Reader::new(device, superblock);
     for (slot, end) in &report.chain {
         let bytes = reader.segment(*slot)?;
-        for (Stored { place, at, kind, body, .. }, whole) in reader.walk(*slot, *end, &bytes).flatten() {
+        for (Stored { address, at, kind, body, .. }, whole) in reader.walk(*slot, *end, &bytes).flatten() {
             let (lsn, mut says) = says(kind, body).unwrap_or_else(|| (None, "?".to_owned()));
             if !whole {
                 says.push_str(" (damaged)");
             }
-            if lsn.is_some_and(|lsn| report.is_taken_back(place, lsn)) {
+            if lsn.is_some_and(|lsn| report.is_taken_back(address, lsn)) {
                 says.push_str(" (taken back)");
             }
             let (kind, bytes) = (KINDS[kind as usize - 1], (ENTRY_HEADER + body.len()) as u64);
-            if !each(&EntryLine { offset: at, generation: place.generation, at: place.offset, kind, bytes, lsn, says })
-            {
+            if !each(&EntryLine {
+                offset: at,
+                generation: address.generation,
+                at: address.offset,
+                kind,
+                bytes,
+                lsn,
+                says,
+            }) {
                 return Ok(());
             }
         }
@@ -42,7 +49,7 @@ pub fn list_entries<D: Device>(
     Ok(())
 }
 
-/// An entry's place in the shard log, if it has one, and what it says. `None`: its body cannot be decoded.
+/// An entry's LSN, if it has one, and what it says. `None`: its body cannot be decoded.
 fn says(kind: Kind, body: &[u8]) -> Option<(Option<Lsn>, String)> {
     let text = match kind {
         Kind::Staged => {

@@ -5,7 +5,7 @@ use std::fmt;
 use flexlog_protocol::{Color, Incarnation, Lsn, SeqNum};
 
 use crate::codec::TakenBack;
-use crate::layout::Place;
+use crate::layout::LogAddress;
 use crate::superblock::Superblock;
 
 /// More findings are counted and not kept.
@@ -77,7 +77,7 @@ pub struct SegmentReport {
     pub used: u32,
     /// How many entries of each of [`KINDS`].
     pub entries: [u64; KINDS.len()],
-    /// Lowest and highest place in the shard log, of entries that were not taken back.
+    /// Lowest and highest LSN, of entries that were not taken back.
     pub lsns: Option<(Lsn, Lsn)>,
     /// Appends in it that wait for their numbers.
     pub staged: u64,
@@ -88,7 +88,7 @@ pub struct SegmentReport {
 pub struct Checkpoint {
     /// Its byte of the area.
     pub offset: u64,
-    /// The place in the shard log that it covers.
+    /// The LSN that it covers.
     pub upto: Lsn,
     /// Bytes of it that are the replica's state.
     pub state_bytes: u64,
@@ -107,7 +107,7 @@ pub struct LogEnd {
     pub offset: u64,
     /// The generation of its segment; 0: the log is empty.
     pub generation: u32,
-    /// The highest place in the shard log, of any entry or of the checkpoint.
+    /// The highest LSN, of any entry or of the checkpoint.
     pub last: Lsn,
     /// Entries.
     pub entries: u64,
@@ -152,7 +152,7 @@ pub struct SsdFileReport {
     pub records: u64,
     /// Colors in it.
     pub colors: usize,
-    /// The place in the shard log that its records were moved at.
+    /// The LSN that its records were moved at.
     pub upto: Lsn,
     /// Generations of the segments that they were moved from.
     pub sources: Vec<u32>,
@@ -203,7 +203,7 @@ pub struct Report {
     /// Faults among those.
     more_faults: u64,
     /// The segments of the log with their ends, in order.
-    pub(super) chain: Vec<(usize, Place)>,
+    pub(super) chain: Vec<(usize, LogAddress)>,
     /// Which entries are no more.
     pub(super) taken_back: Vec<TakenBack>,
 }
@@ -232,9 +232,9 @@ impl Report {
         both.flatten().map(|numbers| numbers.records).sum()
     }
 
-    /// Whether the shard-log entry at `place` was taken back.
-    pub(super) fn is_taken_back(&self, place: Place, lsn: Lsn) -> bool {
-        self.taken_back.iter().any(|taken| taken.covers(place, lsn))
+    /// Whether the shard-log entry at `address` was taken back.
+    pub(super) fn is_taken_back(&self, address: LogAddress, lsn: Lsn) -> bool {
+        self.taken_back.iter().any(|taken| taken.covers(address, lsn))
     }
 
     pub(super) fn fault(&mut self, file: impl Into<String>, offset: Option<u64>, what: impl Into<String>) {
@@ -287,7 +287,7 @@ pub struct EntryLine {
     pub kind: &'static str,
     /// Its bytes, the header included.
     pub bytes: u64,
-    /// Its place in the shard log, if it is an entry of that.
+    /// Its LSN, if it is an entry of that.
     pub lsn: Option<Lsn>,
     /// What it says.
     pub says: String,

@@ -53,7 +53,7 @@ pub(super) fn compare<D: Device>(
     for (slot, end) in report.chain.clone() {
         let bytes = reader.segment(slot)?;
         // What is no entry was told already.
-        for (Stored { place, at, kind, body, .. }, _) in reader.walk(slot, end, &bytes).flatten() {
+        for (Stored { address, at, kind, body, .. }, _) in reader.walk(slot, end, &bytes).flatten() {
             let crcs = |meta: StagedMeta| meta.records(body).map(|record| own_checksum(body, record?)).collect();
             match kind {
                 Kind::Staged => waiting.extend(StagedMeta::decode(body).map(|meta| (meta.staged.token, crcs(meta)))),
@@ -63,7 +63,7 @@ pub(super) fn compare<D: Device>(
                     }
                 }
                 Kind::Entry => {
-                    let stands = codec::decode_entry(body).filter(|entry| !report.is_taken_back(place, entry.lsn));
+                    let stands = codec::decode_entry(body).filter(|entry| !report.is_taken_back(address, entry.lsn));
                     let Some(Body::Assign(assigns)) = stands.map(|entry| entry.body) else { continue };
                     for assign in assigns {
                         for (token, first) in assign.each() {

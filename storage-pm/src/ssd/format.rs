@@ -55,7 +55,7 @@
 //!   store               16..32
 //!   records             32..40
 //!   blocks_end          40..48   where the last block ends
-//!   upto                48..56   the committed place that the records were moved at
+//!   upto                48..56   the committed LSN that the records were moved at
 //!   regions             56..176  each: offset u64, len u64, crc u32, zero u32; colors, blocks, filter, tags, sources
 //!   zero               176..180
 //!   crc                180..184  CRC32C over what stands before it

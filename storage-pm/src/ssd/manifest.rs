@@ -10,7 +10,7 @@
 //!   id           0..8     ascending
 //!   bytes        8..16
 //!   records     16..24
-//!   upto        24..32    the committed place that the records were moved at
+//!   upto        24..32    the committed LSN that the records were moved at
 //!   sources     32..36    how many
 //!   archived    36..40    1 where it is, else 0
 //!   each source           generation u32 of a segment that they were moved from; padded to 8
@@ -52,7 +52,7 @@ pub struct FileMeta {
     pub bytes: u64,
     /// Its records.
     pub records: u64,
-    /// The committed place in the shard log that its records were moved at.
+    /// The committed LSN that its records were moved at.
     pub upto: Lsn,
     /// Generations of the segments that they were moved from.
     pub sources: Vec<u32>,

@@ -24,7 +24,7 @@ impl<D: Device> Store<D> {
     /// Takes in what is gone and durable. What is left out of a file must not come back when a crash takes back what said so.
     pub(super) fn settle_gone(&mut self) {
         let durable = self.log.durable();
-        while let Some((_, gone)) = self.going.pop_front_if(|(place, _)| *place <= durable) {
+        while let Some((_, gone)) = self.going.pop_front_if(|(address, _)| *address <= durable) {
             match gone {
                 Gone::Tag { color, tag, upto } => {
                     self.since.trims += u64::from(self.index.trim_tag(color, &tag, upto));

@@ -14,7 +14,7 @@ use flexlog_protocol::{Append, Assign, Body, Color, Entry, Lsn, Record, SeqNum, 
 use super::{StagedAt, Store};
 use crate::codec::{self, STAGED_META, StagedMeta, TRUNCATE, TakenBack, Truncate};
 use crate::index::Loc;
-use crate::layout::{ENTRY_HEADER, Header, Kind, Place, padded};
+use crate::layout::{ENTRY_HEADER, Header, Kind, LogAddress, padded};
 use crate::segments::Span;
 
 impl<D: Device> Store<D> {
@@ -50,9 +50,9 @@ impl<D: Device> Store<D> {
         debug_assert_eq!((entries[0].lsn, last.0), (upto.next(), upto.0 + entries.len() as u64));
         debug_assert!(upto >= self.committed, "{upto} is below {}, which is committed", self.committed);
         self.put_entry(Kind::Truncate, TRUNCATE, |body| Truncate { upto, last }.put(body))?;
-        let Place { generation, offset: end } = self.log.next();
-        let place = Place::new(generation, end - padded(ENTRY_HEADER + TRUNCATE) as u32);
-        self.taken_back.push(TakenBack { place, upto });
+        let LogAddress { generation, offset: end } = self.log.next();
+        let address = LogAddress::new(generation, end - padded(ENTRY_HEADER + TRUNCATE) as u32);
+        self.taken_back.push(TakenBack { address, upto });
         self.log.segments.truncate(upto);
         for entry in entries.iter().rev() {
             if let Body::Assign(assigns) = &entry.body {

@@ -74,11 +74,11 @@ impl<A> ShardSession<A> {
         open.extend(left);
     }
 
-    /// The appends to a moved color that go on at its new place, in order. None of them has a token.
+    /// The appends to a moved color that go on at its new location, in order. None of them has a token.
     pub(in crate::core) fn take_color(&mut self, color: Color) -> VecDeque<Queued<A>> {
         self.parked.remove(&color);
         self.fail_queued(&NOT_HERE, |queued| queued.job.color == color && is_pinned(queued.guard.as_ref()));
-        // The new place does not know this session's last append.
+        // The new location does not know this session's last append.
         if let Some(first) = self.queued.iter_mut().find(|queued| queued.job.color == color)
             && let Some(Guard::Extended(Extended::Chained(tag))) = &first.guard
         {

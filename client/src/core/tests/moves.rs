@@ -109,7 +109,7 @@ impl Bench {
 }
 
 #[test]
-fn appends_go_to_the_new_place_in_order_once_none_may_count_at_the_old() {
+fn appends_go_to_the_new_location_in_order_once_none_may_count_at_the_old() {
     for shard in [OTHER, SHARD] {
         let mut bench = with_guards(&[None, None, behind(None)]);
         bench.refuse(&[2], 3, NoSuchColor);
@@ -122,7 +122,7 @@ fn appends_go_to_the_new_place_in_order_once_none_may_count_at_the_old() {
         assert_eq!(bench.done(), [(1, Ok(number(50)))]);
         assert_eq!(bench.sent_anew(), [(2, shard, None), (3, shard, behind(None)), (4, shard, None)]);
         assert_eq!(bench.core.open_appends(), 3);
-        assert_eq!(bench.core.moves().forward(OLD).map(|place| place.color), Some(NEW));
+        assert_eq!(bench.core.moves().forward(OLD).map(|location| location.color), Some(NEW));
     }
 }
 
