@@ -143,7 +143,7 @@ async fn functions_are_called_by_http() {
         ("POST /account.add/a/b", &[], "5", 404, &["/account.add/a/b", "%2F"]),
         ("POST /account.add/%FF", &[], "5", 400, &["UTF-8"]),
         ("POST /greet?wiat=no", &[], "\"ann\"", 400, &["'wiat'", "did you mean wait?"]),
-        ("POST /greet?key=ann", &[], "\"ann\"", 400, &["'key'", "known there is after, wait"]),
+        ("POST /greet?key=ann", &[], "\"ann\"", 400, &["'key'", "expected one of after, wait"]),
         ("POST /greet?wait=no&wait=yes", &[], "\"ann\"", 400, &["'wait' twice"]),
         ("POST /greet?wait=perhaps", &[], "\"ann\"", 400, &["wait=perhaps"]),
         ("POST /greet?after=6M", &[], "\"ann\"", 400, &["6min"]),

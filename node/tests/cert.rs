@@ -99,8 +99,8 @@ fn what_cannot_be_is_refused_in_words() {
     let certs = folder.path();
     works(certs, &["init"]);
     for (words, said) in [
-        (&["issue", "../a"][..], "'../a' is no name"),
-        (&["issue", "ca"], "'ca' is no name"),
+        (&["issue", "../a"][..], "invalid certificate name '../a'"),
+        (&["issue", "ca"], "invalid certificate name 'ca'"),
         (&["issue", "a", "--host", "db1:7480"], "without a port"),
         (&["issue", "a", "--host", "https://db1"], "without a port"),
         (&["issue", "a", "--days", "0"], "0 is not in"),

@@ -83,12 +83,12 @@ fn each_mistake_is_told_with_its_line_and_what_to_write() {
         ("transport = \"tcp\"", "transprt = \"tcp\"", at("transport"), &["unknown key 'transprt' in the file", "did you mean transport?"]),
         ("high_mark = 75", "high_mark = \"75\"", at("high_mark"), &["high_mark is a string", "write high_mark = 75"]),
         ("cache = \"64MiB\"", "cache = \"64 Q\"", at("cache ="), &["cache is '64 Q'", "MiB", "write cache = \"64MiB\""]),
-        ("\"left-2\"", "\"left 2\"", at("name = \"left-2\""), &["'left 2' is no name", "letters"]),
+        ("\"left-2\"", "\"left 2\"", at("name = \"left-2\""), &["invalid name 'left 2'", "letters"]),
         ("\"left-2\"", "\"left-1\"", at("name = \"left-2\""), &["the name 'left-1' of a sequencer", "too: write another one"]),
         ("id = 2\nleaf", "id = 1\nleaf", at("id = 2\nleaf"), &["the id 1 of a shard", "too: write another one"]),
         ("id = 12\n", "id = 1\n", at("id = 12\n"), &["the id 1 of a replica", "too: write another one"]),
         (":7422", ":7400", at(":7422"), &["address '127.0.0.1:7400' of replica 12", "sequencer 'root'"]),
-        ("127.0.0.1:7402", "localhost", at(":7402"), &["'localhost' is no address", "no port", "write address = "]),
+        ("127.0.0.1:7402", "localhost", at(":7402"), &["invalid address 'localhost'", "no port", "write address = "]),
         ("127.0.0.1:7402", "127.0.0.1:0", at(":7402"), &["the port '0'", "write address = "]),
         ("name = \"left\"\nparent", "name = \"left\"\n#", at("name = \"left\"") - 1, &["'left' has no parent", "the root is 'root'", "parent = \"root\""]),
         ("name = \"root\"", "name = \"root\"\nparent = \"left\"", at("name = \"root\"") + 1, &["'root' is below 'left' is below 'root', a circle"]),
@@ -100,7 +100,7 @@ fn each_mistake_is_told_with_its_line_and_what_to_write() {
         ("backend = \"embedded\"", "backend = \"etcd\"", at("backend"), &["endpoints = [\"http://127.0.0.1:2379\"]"]),
         (":7453", ":7400", at(":7453"), &["address '127.0.0.1:7400' of standby 1 of 'left-1'", "sequencer 'root'"]),
         ("detect_ms = 300", "detect_ms = 0", at("detect_ms = 300"), &["detect_ms is 0", "50 to 60000", "write detect_ms = 300"]),
-        ("[metadata]", "[metadata", at("[metadata]"), &["this is no TOML"]),
+        ("[metadata]", "[metadata", at("[metadata]"), &["invalid TOML"]),
     ];
     for (piece, by, line, words) in mistakes {
         let spoilt = EXAMPLE.replace(piece, by);

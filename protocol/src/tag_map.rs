@@ -11,7 +11,7 @@ use crate::record::Tag;
 /// Names a tag of one map, for as long as it is there.
 pub type TagId = u32;
 
-/// See the module.
+/// A map from tags to values that needs little more memory than the tags' bytes.
 #[derive(Debug, Clone)]
 pub struct TagMap<V> {
     /// By the names of their tags.

@@ -95,7 +95,7 @@ pub enum Scope {
     Ends,
 }
 
-/// See the module. Each may be repeated.
+/// A step of a backup, restore or move, as an entry of the shard log. Each is safe to repeat.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Command {
     /// A color enters a phase. Only a leader writes [`Phase::Closing`], on the way to [`Phase::Closed`].

@@ -19,7 +19,7 @@ use crate::session_table::{SessionTable, Usage, is_overtaken};
 use crate::state::{State, runs_of};
 use crate::tags::{Outcome, Tags};
 
-/// See the module.
+/// The connections of appending clients: opens their sessions, stages their appends and acknowledges them.
 #[derive(Debug, Default)]
 pub(crate) struct Appenders {
     /// Where the answers to a session's appends go.

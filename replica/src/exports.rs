@@ -36,7 +36,7 @@ struct Snapshot {
     expires: Time,
 }
 
-/// See the module.
+/// The clients that wait for a transfer command, and the snapshots that they read.
 #[derive(Debug, Default)]
 pub(crate) struct Exports {
     /// With their deadlines, oldest first.

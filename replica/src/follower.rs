@@ -7,7 +7,7 @@ use flexlog_protocol::{Color, Incarnation, Lsn, SeqNum};
 use crate::io::Seal;
 use crate::{Validity, ensure};
 
-/// See the module.
+/// A replica's state as a follower of the shard leader.
 #[derive(Debug, Default)]
 pub(crate) struct Follower {
     /// The leader that it reported to last, or may have before it was started.

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use flexlog_protocol::transfer::{Phase, PhaseChange};
 use flexlog_protocol::{Color, Lsn};
 
-/// See the module.
+/// The phase of each color that is being imported, moved away or dropped.
 #[derive(Debug, Default)]
 pub(crate) struct Phases {
     committed: BTreeMap<Color, PhaseChange>,

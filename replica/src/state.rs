@@ -34,7 +34,7 @@ pub(crate) enum Origin<'a> {
     Store(&'a mut RecoveredMarks),
 }
 
-/// See the module.
+/// The replicated state: the shard log and everything derived from it.
 #[derive(Debug, Default)]
 pub(crate) struct State {
     pub(crate) log: ShardLog,

@@ -72,7 +72,7 @@ struct Before {
     last: Option<SeqNum>,
 }
 
-/// See the module.
+/// The last sequence number of each tag, and the appends that are void because their condition failed.
 #[derive(Debug, Default)]
 pub(crate) struct Tags {
     lasts: FxHashMap<Color, TagMap<SeqNum>>,

@@ -92,7 +92,7 @@ pub(crate) struct ColorIndex {
     tagged: Option<Box<Tagged>>,
 }
 
-/// See the module.
+/// Maps the sequence numbers of each color to the locations of their records in the area.
 #[derive(Debug, Default)]
 pub(crate) struct Index {
     places: FxHashMap<Color, usize>,

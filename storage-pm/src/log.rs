@@ -27,7 +27,7 @@ const SMALL: usize = 512;
 /// The area grows by this part of a segment at a time.
 const STEPS: u32 = 64;
 
-/// See the module.
+/// The writer of the store's log: appends entries, starts segments and tracks how far the log is durable.
 #[derive(Debug)]
 pub(crate) struct Log<D> {
     pub(crate) device: D,

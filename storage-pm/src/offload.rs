@@ -114,7 +114,7 @@ pub(crate) enum Outcome {
     Failed(String),
 }
 
-/// See the module.
+/// The store's SSD tier, and the state of the background jobs that move records to it and reclaim its space.
 #[derive(Debug)]
 pub(crate) struct Offload {
     pub(crate) tier: Tier,

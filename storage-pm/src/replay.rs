@@ -133,7 +133,7 @@ impl Replayed {
 
     /// Looks for what got its numbers and is not in the area: trimmed, or in SSD files. Earlier programs could take
     /// an entry without the records that it numbers, where there was no room for them: those count as damaged, in the place of
-    /// the entry, so that they are fetched from another replica. Returns the LSNs of such entries.
+    /// the entry, so that they are fetched from another replica. Returns the offsets of such entries.
     pub(crate) fn find_absent(&mut self, tier: Option<&Tier>) -> Vec<u64> {
         let mut lacking = Vec::new();
         for Absent { by, at, color, first, records } in std::mem::take(&mut self.absent) {

@@ -104,7 +104,7 @@ pub(crate) struct Segment {
     pub(crate) taken_back: bool,
 }
 
-/// See the module.
+/// The segments of an area: which are in use, and which can be freed.
 #[derive(Debug, Default)]
 pub(crate) struct Segments {
     list: Vec<Segment>,

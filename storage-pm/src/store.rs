@@ -60,7 +60,7 @@ struct Since {
     segments: u64,
 }
 
-/// See the module.
+/// The store of one replica: a crash-safe log of entries and records on the device `D`.
 #[derive(Debug)]
 pub struct Store<D> {
     log: Log<D>,

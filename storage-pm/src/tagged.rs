@@ -75,7 +75,7 @@ impl Numbers {
     }
 }
 
-/// See the module.
+/// The tag index of a color's records in the area: from tag to sequence numbers, and back.
 #[derive(Debug, Default)]
 pub(crate) struct Tagged {
     tags: TagMap<Numbers>,

@@ -20,7 +20,7 @@ use crate::metadata::{Changes, CommitError, Event, Metadata, Page, ReadError, Re
 use crate::record::ACCESS_FORMAT;
 use crate::transaction::Transaction;
 
-/// A store that answers only as long as it knows what it knew. See the module.
+/// Wraps a metadata store, and refuses to answer while that store lacks data that it has returned before.
 #[derive(Clone)]
 pub struct Monotonic {
     store: Arc<dyn Metadata>,

@@ -223,7 +223,7 @@ pub enum RecordError {
     OwnParent(Position),
     /// The position's name is no word.
     #[error(
-        "position {position}: '{name}' is no name: write 1 to {MAX_POSITION_NAME_BYTES} letters (a to z), digits, '-' and '_'"
+        "position {position}: invalid name '{name}': expected 1 to {MAX_POSITION_NAME_BYTES} letters (a to z), digits, '-' and '_'"
     )]
     Name {
         /// The position.

@@ -127,7 +127,7 @@ mod tests {
         let read = within::<u8>(1, 99);
         assert_eq!((read("1"), read("99")), (Ok(1), Ok(99)));
         assert_eq!(read("100").unwrap_err(), "100 is not in 1..=99");
-        assert!(read("ten").unwrap_err().contains("'ten' is no whole number"));
+        assert!(read("ten").unwrap_err().contains("invalid number 'ten'"));
     }
 
     #[test]

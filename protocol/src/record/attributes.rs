@@ -41,7 +41,7 @@ impl UnixNanos {
     }
 }
 
-/// See the module.
+/// The optional timestamp and trace context of a record. They are not part of its identity.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Attributes {
     /// See [`Record::time`](super::Record::time).

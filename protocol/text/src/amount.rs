@@ -50,21 +50,21 @@ const MIN_MEMORY_BYTES: u64 = 64 << 10;
 /// # Errors
 /// What is wrong with it, and what to write.
 pub fn bytes(text: &str) -> Result<u64, String> {
-    let no_size = || {
+    let invalid = || {
         format!(
             "'{text}' is not a size: write a number and a unit, such as 500B, 64KiB, 10MiB, 10GiB or 2TiB (kB, MB, GB and TB \
              are powers of 1000)"
         )
     };
-    let (number, rest) = Number::read(text).map_err(|why| why.unwrap_or_else(no_size))?;
+    let (number, rest) = Number::read(text).map_err(|why| why.unwrap_or_else(invalid))?;
     let unit = rest.trim_end().to_lowercase();
     let spelled = |(names, each): &(&[&str], u64)| names.contains(&singular(&unit)).then_some(*each);
     let each = match SIZES.iter().find(|(name, _)| name.eq_ignore_ascii_case(&unit)) {
         Some((_, each)) => *each,
         None if unit.is_empty() && number.places == 0 => 1,
-        None => SIZE_SPELLINGS.iter().find_map(spelled).ok_or_else(no_size)?,
+        None => SIZE_SPELLINGS.iter().find_map(spelled).ok_or_else(invalid)?,
     };
-    number.times(each).ok_or_else(no_size)
+    number.times(each).ok_or_else(invalid)
 }
 
 /// So many bytes of memory; none for what [`is_none`] knows. Else as [`bytes()`], but a small number without a unit is
@@ -86,12 +86,12 @@ pub fn memory(text: &str) -> Result<u64, String> {
 /// # Errors
 /// What is wrong with it, and what to write.
 pub fn seconds(text: &str) -> Result<NonZeroU64, String> {
-    let no_span =
-        || format!("'{text}' is no span of time: write a number and a unit, such as 90s, 15m, 12h, 7d, 2w, 6mo or 1y");
+    let invalid =
+        || format!("invalid duration '{text}': expected a number and a unit, such as 90s, 15m, 12h, 7d, 2w, 6mo or 1y");
     let mut rest = text.trim();
     let mut whole = Some(0_u64);
     while !rest.is_empty() {
-        let (number, behind) = Number::read(rest).map_err(|why| why.unwrap_or_else(no_span))?;
+        let (number, behind) = Number::read(rest).map_err(|why| why.unwrap_or_else(invalid))?;
         let letters = behind.find(|c: char| !c.is_alphabetic()).unwrap_or(behind.len());
         let (unit, more) = behind.split_at(letters);
         if unit == "M" {
@@ -102,11 +102,11 @@ pub fn seconds(text: &str) -> Result<NonZeroU64, String> {
         }
         let unit = unit.to_lowercase();
         let each = SPANS.iter().find(|(names, _)| names.contains(&unit.as_str()) || names.contains(&singular(&unit)));
-        let (_, each) = each.ok_or_else(no_span)?;
+        let (_, each) = each.ok_or_else(invalid)?;
         whole = whole.zip(number.times(*each)).and_then(|(whole, part)| whole.checked_add(part));
         rest = more.trim_start();
     }
-    whole.and_then(NonZeroU64::new).ok_or_else(no_span)
+    whole.and_then(NonZeroU64::new).ok_or_else(invalid)
 }
 
 /// Whether a word says that there is to be none: `none`, `off`, `no`, `false`, `null` or `disabled`, in either case.
@@ -134,14 +134,14 @@ fn singular(unit: &str) -> &str {
 /// # Errors
 /// What is wrong with it.
 pub fn count(text: &str) -> Result<u64, String> {
-    let no_count = || format!("'{text}' is no whole number: write digits alone, such as 10");
+    let invalid = || format!("invalid number '{text}': expected a whole number, such as 10");
     let text = text.trim();
     // Where only whole numbers make sense, a comma before three digits can only be one between thousands.
     let is_grouped = text.contains(',') && !text.contains('.');
     let without = if is_grouped { text.replace(',', "_") } else { text.to_owned() };
     match Number::read(&without) {
         Ok((Number { digits, places: 0 }, "")) => Ok(digits),
-        _ => Err(no_count()),
+        _ => Err(invalid()),
     }
 }
 
@@ -289,7 +289,7 @@ mod tests {
         }
         for text in ["", "ten", "-1", "1.5", "1,5", "10 k", "1.000", "18446744073709551616"] {
             let says = count(text).unwrap_err();
-            assert!(says.contains(&format!("'{text}'")) && says.contains("digits alone"), "{says}");
+            assert!(says.contains(&format!("'{text}'")) && says.contains("expected a whole number"), "{says}");
         }
     }
 

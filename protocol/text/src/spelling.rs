@@ -1,15 +1,15 @@
 //! Spelling suggestions: finds the known word with the smallest edit distance to a misspelled one.
 
-/// What to do about a word that is none of `known`.
+/// Advice for a word that is not in `known`: the closest match, or else the list of known words.
 #[must_use]
 pub fn advice(word: &str, known: &[&str]) -> String {
     match nearest(word, known.iter().copied()) {
         Some(nearest) => format!("did you mean {nearest}?"),
-        None => format!("leave it out; what is known there is {}", known.join(", ")),
+        None => format!("leave it out; expected one of {}", known.join(", ")),
     }
 }
 
-/// The one of `known` that `word` may be a misspelling of.
+/// The word in `known` that is closest to `word`, if it is close enough for `word` to be a misspelling of it.
 #[must_use]
 pub fn nearest<'k>(word: &str, known: impl Iterator<Item = &'k str>) -> Option<&'k str> {
     let letters = |text: &str| text.to_lowercase().chars().collect::<Vec<_>>();

@@ -53,7 +53,7 @@ pub(crate) enum PeerFetch {
     Pull(PullRequest),
 }
 
-/// See the module.
+/// Serves snapshots, records and staged appends to other replicas.
 #[derive(Debug, Default)]
 pub(crate) struct Donor {
     /// They wait until enough is known to be committed here.

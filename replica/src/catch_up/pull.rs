@@ -19,7 +19,7 @@ const RETRY_MICROS: u64 = 200_000;
 /// The most appends that are pulled again at once: a member that is slow to answer must not get more to do each time.
 const MAX_RETRIED: usize = 1024;
 
-/// See the module.
+/// Holds back the leader's entries until the appends that they number have been fetched from a peer.
 #[derive(Debug, Default)]
 pub(crate) struct Puller {
     /// Appends that a peer was asked for. Of one that has no number yet, the peer whose answer is awaited.

@@ -14,7 +14,7 @@ use flexlog_protocol::{Lsn, View};
 use super::Replica;
 use crate::catch_up::learner::Learner;
 
-/// See the module.
+/// Whether a replica is a member of the view, a learner that catches up, or outside the view.
 #[derive(Debug)]
 pub(super) enum Role {
     /// In the view as far as it knows, or it knows none yet.

@@ -138,7 +138,7 @@ impl Shared {
     }
 }
 
-/// See the module.
+/// A device that keeps its area in a file on any disk, and writes it on a worker thread.
 pub struct FileDevice {
     area: AreaFile,
     queue: Batch,

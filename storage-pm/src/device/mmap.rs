@@ -45,7 +45,7 @@ pub struct Mapping {
     pub prefault: bool,
 }
 
-/// See the module.
+/// A device that maps a file on tmpfs. Its data survives the process, but not the machine.
 #[derive(Debug)]
 pub struct MmapDevice {
     area: AreaFile,

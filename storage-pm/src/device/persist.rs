@@ -99,7 +99,7 @@ fn choose(asked: Option<&str>, here: &[Flush]) -> io::Result<Flush> {
         return Ok(here.first().copied().unwrap_or(Flush::Msync));
     };
     let Some(way) = Flush::ALL.into_iter().find(|way| way.name() == asked) else {
-        let what = format!("{VARIABLE} is `{asked}`, which is none of {}: correct or unset it", names(&Flush::ALL));
+        let what = format!("{VARIABLE} is `{asked}`, which is not one of {}: correct or unset it", names(&Flush::ALL));
         return Err(io::Error::new(io::ErrorKind::InvalidInput, what));
     };
     if here.contains(&way) {

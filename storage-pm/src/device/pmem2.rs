@@ -242,7 +242,7 @@ impl Drop for Map {
     }
 }
 
-/// See the module.
+/// A device on persistent memory (a DAX file or a devdax device), accessed through libpmem2.
 #[derive(Debug)]
 pub struct Pmem2Device {
     area: AreaFile,

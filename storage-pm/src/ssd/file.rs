@@ -126,7 +126,7 @@ struct Gone {
     unsupported: bool,
 }
 
-/// See the module.
+/// An immutable file of the SSD tier, open for reading. Every block is verified when it is read.
 #[derive(Debug)]
 pub struct SsdFile {
     /// Its full path, or that of its stub.
@@ -269,7 +269,7 @@ impl SsdFile {
             colors: color_bytes.chunks_exact(COLOR_ROW).map(ColorRow::decode).collect(),
             blocks: block_bytes.chunks_exact(BLOCK_ROW).map(BlockRow::decode).collect(),
         };
-        let filter = Filter::decode(filter_bytes).ok_or_else(|| self.damaged(filter.offset, "this is no filter"))?;
+        let filter = Filter::decode(filter_bytes).ok_or_else(|| self.damaged(filter.offset, "invalid filter"))?;
         if !index.is_sound(&self.footer) {
             return Err(self.damaged(colors.offset, "its indexes contradict themselves").into());
         }
@@ -313,7 +313,7 @@ impl SsdFile {
     /// Where the parts of its tag index begin. Reads all of that.
     pub(super) fn tag_parts(&self) -> Result<Arc<TagParts>, SsdError> {
         let parts = TagParts::of(&self.region(self.footer.tags, BAD_TAGS)?, self.seed);
-        Ok(Arc::new(parts.ok_or_else(|| self.damaged(self.footer.tags.offset, "this is no tag index"))?))
+        Ok(Arc::new(parts.ok_or_else(|| self.damaged(self.footer.tags.offset, "invalid tag index"))?))
     }
 
     /// The bytes of a part of its tag index.
@@ -379,7 +379,7 @@ impl SsdFile {
         let (mut last, mut gap): (Option<(Color, SeqNum)>, Option<usize>) = (None, None);
         let in_gap = |at: usize, record: Option<(Color, SeqNum)>| Fault {
             offset: row.offset + at as u64,
-            what: "what is here is no record".into(),
+            what: "invalid record".into(),
             record,
             within: Some(row.offset),
         };
@@ -430,7 +430,7 @@ impl SsdFile {
         let bytes = self.region(self.footer.tags, BAD_TAGS).map_err(|error| error.to_string())?;
         let mut listed = Vec::new();
         for entry in TagEntries(&bytes) {
-            let entry = entry.ok_or("this is no tag index")?;
+            let entry = entry.ok_or("invalid tag index")?;
             listed.extend(entry.numbers().map(|number| (entry.color, entry.tag.to_vec(), number)));
         }
         tags.sort_unstable();

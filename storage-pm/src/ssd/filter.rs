@@ -11,7 +11,7 @@ use crate::layout::u64_at;
 pub(crate) const MAX_BYTES: usize = 64 << 10;
 const BITS_A_COLOR: usize = 10;
 
-/// See the module.
+/// A Bloom filter over the colors of an SSD file.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Filter {
     words: Box<[u64]>,

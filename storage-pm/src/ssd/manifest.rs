@@ -131,7 +131,7 @@ impl Manifest {
         let mut at = HEAD;
         let most_archived = u32::from(u32_at(bytes, 8) >= WITH_ARCHIVED);
         for _ in 0..u32_at(bytes, 12) {
-            let bad = || damaged(at, "this is no file's entry");
+            let bad = || damaged(at, "invalid file entry");
             let row = bytes[..end].get(at..at + ROW).ok_or_else(bad)?;
             let sources = u32_at(row, 32) as usize;
             let len = sources.checked_mul(4).map(|len| len.next_multiple_of(8)).ok_or_else(bad)?;

@@ -87,7 +87,7 @@ struct State {
     step: Option<Step>,
 }
 
-/// See the module. Clones are the same folder.
+/// An in-memory folder that loses unsynced data in a simulated crash. Clones are the same folder.
 #[derive(Clone, Default)]
 pub struct SimFolder(Arc<Mutex<State>>);
 

@@ -128,7 +128,7 @@ struct Inner {
     archiving: Option<Arc<Archiving>>,
 }
 
-/// See the module. Clones are the same tier.
+/// The SSD tier of one store: its files and their manifest. Clones are the same tier.
 #[derive(Clone, Debug)]
 pub struct Tier(Arc<Inner>);
 

@@ -39,7 +39,7 @@ impl<D: Device> Store<D> {
         let token = codec::copied_token(number);
         let append = Append::new(token, color, None, vec![record.clone()]).ok().filter(|_| number.plus(1).is_some());
         let Some(append) = append else {
-            debug_assert!(false, "{color}/{number} is no record's number");
+            debug_assert!(false, "{color}/{number} is not a record's number");
             return Ok(false);
         };
         let before = self.log.head();

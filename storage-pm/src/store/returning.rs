@@ -26,7 +26,7 @@ impl<D: Device> Store<D> {
         let sound = first.plus(records.len() as u32).is_some();
         let append = Append::new(codec::copied_token(first), color, None, records.to_vec()).ok().filter(|_| sound);
         let Some(append) = append else {
-            debug_assert!(false, "{} records from {color}/{first} on are no append", records.len());
+            debug_assert!(false, "{} records from {color}/{first} on are not an append", records.len());
             return Err(self.log.full());
         };
         let before = self.log.head();

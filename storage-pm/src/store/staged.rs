@@ -17,7 +17,7 @@ pub(crate) struct StagedAt {
     pub(crate) records: u32,
 }
 
-/// See the module.
+/// The staged appends, which wait for their sequence numbers, by token.
 #[derive(Debug, Default)]
 pub(super) struct StagedMap {
     /// The token of the run's front.

@@ -42,7 +42,7 @@ fn named(sequencers: &[ParsedSequencer<'_>], name: &str) -> Option<usize> {
     sequencers.iter().position(|(_, sequencer)| sequencer.name == name)
 }
 
-/// The sequencer that a key names, or is likely to mean: then what else is wrong is not due to that slip. `None` where
+/// The sequencer that a key names, or is likely to mean: then what else is wrong is not due to that typo. `None` where
 /// there is nothing to go by.
 fn look_up(sequencers: &[ParsedSequencer<'_>], section: &Section<'_>, key: &str, name: &str) -> Option<usize> {
     if name.is_empty() && (!section.has(key) || section.is_reported(key)) {

@@ -80,7 +80,7 @@ impl Topology {
         for error in &errors {
             let line = error.span().map_or(1, |span| report.line_of(&span));
             let hint = misspelled(text.lines().nth(line - 1).unwrap_or_default());
-            report.add(line, format!("this is no TOML: {}{hint}", error.message()));
+            report.add(line, format!("invalid TOML: {}{hint}", error.message()));
         }
         // What else is said of a file that is torn would be about what is not in it.
         report.result(file)?;
@@ -137,7 +137,10 @@ fn misspelled(line: &str) -> String {
     let (_, value) = line.split_once('=').unwrap_or_default();
     match line.chars().find(is_odd) {
         Some(c) if c.is_whitespace() => {
-            format!(". It has a space that is none to TOML (U+{:04X}), as web pages have: type it again", u32::from(c))
+            format!(
+                ". It has a space character that TOML rejects (U+{:04X}), as web pages have: type it again",
+                u32::from(c)
+            )
         }
         Some(c) => format!(". It has the quotation mark {c}, as word processors make it: write \""),
         None if value.trim().starts_with(char::is_alphabetic) => ". Text is written in quotes: \"text\"".to_owned(),
@@ -147,7 +150,7 @@ fn misspelled(line: &str) -> String {
 
 fn no_word(key: &str, name: &str) -> String {
     format!(
-        "{key} = '{name}' is no name: write 1 to {MAX_POSITION_NAME_BYTES} letters (a to z), digits, '-' and '_', such as \
+        "invalid {key} '{name}': expected 1 to {MAX_POSITION_NAME_BYTES} letters (a to z), digits, '-' and '_', such as \
          {key} = \"left-1\""
     )
 }
@@ -218,7 +221,7 @@ fn metadata(section: &Section<'_>, cluster: &str) -> Option<MetadataPlace> {
             (None, false) => Err("it does not begin with http://".to_owned()),
         };
         if let Err(why) = server.and_then(address) {
-            section.report("endpoints", format!("endpoint '{endpoint}' is no address of etcd, {why}: write {example}"));
+            section.report("endpoints", format!("invalid etcd endpoint '{endpoint}', {why}: write {example}"));
         }
     }
     let prefix = prefix.map_or_else(|| format!("flexlog/{cluster}"), str::to_owned);
@@ -307,7 +310,8 @@ fn standbys(section: &Section<'_>, name: &str) -> Vec<String> {
     let standbys = section.texts("standbys", &example);
     for text in &standbys {
         if let Err(why) = address(text) {
-            section.report("standbys", format!("standbys: '{text}' is no address, {why}: write standbys = {example}"));
+            section
+                .report("standbys", format!("standbys: invalid address '{text}', {why}: write standbys = {example}"));
         }
     }
     if standbys.len() > MAX_STANDBYS {
@@ -346,7 +350,7 @@ fn shard(section: Section<'_>) -> ParsedShard<'_> {
 fn listen_address(section: &Section<'_>) -> String {
     let Some(text) = section.required_text("address", ADDRESS_EXAMPLE) else { return String::new() };
     let Err(why) = address(text) else { return text.to_owned() };
-    section.report("address", format!("address = '{text}' is no address, {why}: write address = {ADDRESS_EXAMPLE}"));
+    section.report("address", format!("invalid address '{text}', {why}: write address = {ADDRESS_EXAMPLE}"));
     String::new()
 }
 
@@ -367,12 +371,12 @@ fn address(text: &str) -> Result<(), String> {
         None => !host.is_empty() && host.bytes().all(|b| b.is_ascii_alphanumeric() || b"-._".contains(&b)),
     };
     if !is_host {
-        return Err(format!("'{host}' is no host (an IPv6 address is written in brackets)"));
+        return Err(format!("'{host}' is not a valid host (an IPv6 address is written in brackets)"));
     }
     let digits = !port.starts_with('0') && port.bytes().all(|b| b.is_ascii_digit());
     match port.parse::<u16>() {
         Ok(_) if digits => Ok(()),
-        _ => Err(format!("the port '{port}' is none from 1 to 65535")),
+        _ => Err(format!("the port '{port}' is not a number from 1 to 65535")),
     }
 }
 
@@ -388,14 +392,14 @@ mod tests {
         for (bad, says) in [
             ("", "no port"),
             ("host", "no port"),
-            (":7400", "'' is no host"),
-            ("a b:1", "'a b' is no host"),
-            ("256.0.0.1:1", "'256.0.0.1' is no host"),
+            (":7400", "'' is not a valid host"),
+            ("a b:1", "'a b' is not a valid host"),
+            ("256.0.0.1:1", "'256.0.0.1' is not a valid host"),
             ("::1:7400", "brackets"),
-            ("[::1:7400", "no host"),
-            ("[a]:1", "no host"),
-            ("http://a:1", "no host"),
-            ("a:", "the port '' is none"),
+            ("[::1:7400", "not a valid host"),
+            ("[a]:1", "not a valid host"),
+            ("http://a:1", "not a valid host"),
+            ("a:", "the port '' is not a number"),
             ("a:0", "port '0'"),
             ("a:080", "port '080'"),
             ("a:+1", "port '+1'"),

@@ -151,13 +151,13 @@ fn values_of_another_type_are_refused() {
     one(&format!("{SMALL}[storage]\ncache = 1.5\n"), 11, &["cache is a float", "must be a size", "cache = \"64MiB\""]);
     one(&format!("{SMALL}[storage]\ncache = \"64\"\n"), 11, &["cache is '64'", "must be a size"]);
     one(&format!("{SMALL}[metadata]\nbackend = \"etcd\"\nendpoints = [1]\n"), 12, &["array of strings"]);
-    one("[[sequencer]\nname = 1\n", 1, &["this is no TOML"]);
+    one("[[sequencer]\nname = 1\n", 1, &["invalid TOML"]);
 }
 
 #[test]
 fn what_a_page_or_a_word_processor_made_of_a_line_is_named() {
     for (line, words) in [
-        ("cluster = \u{201c}t\u{201d}", &["this is no TOML", "quotation mark \u{201c}", "write \""][..]),
+        ("cluster = \u{201c}t\u{201d}", &["invalid TOML", "quotation mark \u{201c}", "write \""][..]),
         ("cluster\u{a0}= \"t\"", &["U+00A0", "type it again"]),
         ("cluster =\u{a0}\"t\"", &["U+00A0"]),
         ("cluster = t", &["Text is written in quotes"]),
@@ -185,14 +185,14 @@ fn values_out_of_bounds_are_refused() {
     one(&with("\"h:1\"", "\"h:1\"\nlinger_micros = -1"), 4, &["linger_micros is -1", "0 to 10000"]);
     one(&with("id = 1", "id = 0"), 5, &["id is 0", "1 to 4294967295"]);
     one(&with("id = 1\naddress", "id = 4294967295\naddress"), 8, &["1 to 4294967294"]);
-    one(&with("h:2", "h:0"), 9, &["'h:0' is no address", "the port '0'", "write address = "]);
+    one(&with("h:2", "h:0"), 9, &["invalid address 'h:0'", "the port '0'", "write address = "]);
     one(
         &format!("transport = \"udp\"\n{SMALL}"),
         1,
         &["'udp' is not known", "transport = \"tcp\" or transport = \"quic\""],
     );
-    one(&format!("cluster = \"my log\"\n{SMALL}"), 1, &["cluster = 'my log' is no name", "left-1"]);
-    one(&SMALL.replace("\"root\"", "\"the root\""), 2, &["name = 'the root' is no name"]);
+    one(&format!("cluster = \"my log\"\n{SMALL}"), 1, &["invalid cluster 'my log'", "left-1"]);
+    one(&SMALL.replace("\"root\"", "\"the root\""), 2, &["invalid name 'the root'"]);
     one(&SMALL.replace("\"root\"", "\"replica-1\""), 2, &["'replica-1' is what the folder of a replica is called"]);
     one(&format!("data = \"\"\n{SMALL}"), 1, &["data is empty"]);
 }
@@ -228,7 +228,7 @@ fn standbys_are_checked_as_other_processes_are() {
     assert_eq!(topology.voters(), []);
 
     one(&standbys("\"h:8\""), 5, &["standbys is a string, and must be an array", "standbys = [\"127.0.0.1:7400\"]"]);
-    one(&standbys("[\"h:8\", \"h:0\"]"), 5, &["'h:0' is no address", "the port '0'"]);
+    one(&standbys("[\"h:8\", \"h:0\"]"), 5, &["invalid address 'h:0'", "the port '0'"]);
     one(&standbys("[\"h:8\", \"H:8\"]"), 5, &["address 'H:8' of standby 2 of 'root'", "standby 1 of 'root' in line 5"]);
     one(&standbys("[\"h:1\"]"), 5, &["address 'h:1' of standby 1 of 'root'", "sequencer 'root' in line 4 too"]);
     one(&standbys("[\"h:2\"]"), 11, &["address 'h:2' of replica 1", "standby 1 of 'root' in line 5 too"]);
@@ -258,7 +258,7 @@ fn what_belongs_together_is_asked_for() {
     let metadata = |lines: &str| format!("{SMALL}[metadata]\n{lines}\n");
     one(&metadata("backend = \"etcd\""), 11, &["needs its servers", "endpoints = [\"http://127.0.0.1:2379\"]"]);
     one(&metadata("backend = \"etcd\"\nendpoints = []"), 12, &["names no server"]);
-    one(&metadata("backend = \"etcd\"\nendpoints = [\"h:1\"]"), 12, &["'h:1' is no address", "http://"]);
+    one(&metadata("backend = \"etcd\"\nendpoints = [\"h:1\"]"), 12, &["invalid etcd endpoint 'h:1'", "http://"]);
     one(&metadata("backend = \"etcd\"\nendpoints = [\"http://h\"]"), 12, &["'http://h'", "no port"]);
     one(&metadata("backend = \"etcd\"\nendpoints = [\"https://h:1\"]"), 12, &["'https://h:1'", "TLS to etcd is not"]);
     let long = format!("backend = \"etcd\"\nprefix = \"{}\"\nendpoints = [\"http://h:1\"]", ["a"; 129].join("/"));
@@ -322,7 +322,7 @@ fn every_sequencer_has_a_shard_below_it() {
     let (sequencer, _) = SMALL.split_once("[[shard]]").unwrap();
     one(sequencer, 1, &["there is no shard", "write [[shard]]"]);
     one(&tree(&[("a", Some("root"))]), 10, &["no shard is below sequencer 'a'", "leaf = \"a\""]);
-    // The highest of a branch alone; and what a slip of the pen meant counts.
+    // The highest of a branch alone; and a misspelled name counts as the one that was meant.
     one(&tree(&[("a", Some("root")), ("b", Some("a"))]), 10, &["below sequencer 'a'"]);
     one(&(tree(&[("alpha", Some("root"))]) + &led_by("alhpa", 2)), 16, &["leaf = 'alhpa'", "did you mean alpha?"]);
 }

@@ -31,11 +31,11 @@ impl fmt::Display for Moment {
     }
 }
 
-/// Why bytes are no certificate that a cluster uses.
+/// Why a certificate cannot be used in a cluster.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CertificateFault {
     /// It is not X.509.
-    #[error("it is no X.509 certificate")]
+    #[error("it is not a valid X.509 certificate")]
     Encoding,
     /// Its subject has no common name, or several.
     #[error("its subject has {0} common names, and must have one")]

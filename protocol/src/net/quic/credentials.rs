@@ -29,9 +29,7 @@ pub const CA_FILE: &str = "ca.pem";
 #[derive(Debug, thiserror::Error)]
 pub enum CredentialsError {
     /// A name that cannot be the name of a file.
-    #[error(
-        "'{0}' is no name for a certificate: letters, digits, '.', '_' and '-' make one, and it is not '{CA_NAME}'"
-    )]
+    #[error("invalid certificate name '{0}': expected letters, digits, '.', '_' and '-', and not '{CA_NAME}'")]
     Name(String),
     /// A file is missing, or cannot be read.
     #[error("cannot read {}: {source}. {next}", path.display())]

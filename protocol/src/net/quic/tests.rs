@@ -378,7 +378,7 @@ fn files_are_loaded_or_refused_by_name() {
     fs::write(at("b.pem"), "no certificate").unwrap();
     refused("b", "b.pem", &["holds no certificate in PEM form"]);
     fs::write(at("b.pem"), "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n").unwrap();
-    refused("b", "b.pem", &["it is no X.509 certificate"]);
+    refused("b", "b.pem", &["it is not a valid X.509 certificate"]);
 
     ca.write(folder.path(), "old", (-9, -2));
     refused("old", "old.pem", &["has expired", "issue old --renew"]);

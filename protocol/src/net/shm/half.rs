@@ -19,7 +19,7 @@ use tokio::task::coop;
 
 use super::ring::{Ring, Side};
 
-/// See the module.
+/// One end of a shared-memory ring, as an asynchronous byte stream.
 pub(in crate::net) struct Half {
     ring: Arc<Ring>,
     side: Side,

@@ -41,7 +41,7 @@ pub(super) fn create() -> io::Result<OwnedFd> {
     Ok(file)
 }
 
-/// See the module.
+/// A byte ring buffer in shared memory, with one writing and one reading process.
 pub(super) struct Ring(MmapRaw);
 
 #[allow(unsafe_code, reason = "memory that another process writes has no safe view")]

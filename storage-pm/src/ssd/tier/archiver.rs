@@ -49,7 +49,7 @@ impl Archiving {
     }
 }
 
-/// See the module. A tier has one at a time.
+/// Moves a tier's oldest files to the archive, and deletes obsolete objects. A tier has one at a time.
 #[derive(Debug)]
 pub struct Archiver {
     tier: Tier,

@@ -89,7 +89,7 @@ pub enum OpenError {
     Read(#[from] ReadError),
 }
 
-/// The metadata of a cluster that is kept in etcd. See the module.
+/// A metadata store in an etcd cluster, under a key prefix.
 pub struct Etcd {
     shared: Arc<Shared>,
 }

@@ -44,7 +44,7 @@ const MAX_WATCHERS: usize = 1024;
 /// Why a store without its thread does nothing.
 pub(super) const GONE: &str = "it was closed, or its thread failed: open it again";
 
-/// The metadata of a cluster that lives in one process. See the module.
+/// A metadata store in one process, kept in memory and in a journal file.
 #[derive(Debug)]
 pub struct Embedded {
     pub(super) shared: Arc<Shared>,

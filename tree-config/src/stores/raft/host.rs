@@ -31,7 +31,8 @@ const POLL_EVERY: Duration = Duration::from_millis(20);
 /// How often a wait for other voters is logged.
 const WARN_EVERY: Duration = Duration::from_secs(5);
 
-/// See the module. Must be used inside a tokio runtime, and [stopped](Host::stop).
+/// One process's share of the metadata: none, the only copy, or a voter's copy. Must be used inside a tokio runtime,
+/// and [stopped](Host::stop).
 pub struct Host {
     folder: PathBuf,
     /// Of its process.

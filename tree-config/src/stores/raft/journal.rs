@@ -202,7 +202,7 @@ pub fn export<'a>(from: &'a [PathBuf], to: &Path) -> Result<&'a Path, OpenError>
         let refuse = |why| Err(OpenError::NotExported { path: file.clone(), why });
         let bytes = match std::fs::read(&file) {
             Ok(bytes) if is_of_voter(folder) => bytes,
-            Ok(_) => return refuse("it is no voter's copy. The root can start from it as it is"),
+            Ok(_) => return refuse("it is not a voter's copy. The root can start from it as it is"),
             Err(e) if e.kind() == io::ErrorKind::NotFound => {
                 return refuse("it is not there: name a voter's folder `metadata`");
             }

@@ -193,7 +193,7 @@ fn an_export_takes_the_copy_with_the_newest_leader_and_not_the_longest() {
     };
     let copies = [copy("cut off", 2, 9), copy("elected", 3, 4), copy("behind", 3, 3)];
     assert_eq!(export(&copies, &folder.path().join("new")).unwrap(), copies[1]);
-    for (from, says) in [("new", "it is no voter's copy"), ("absent", "name a voter's folder")] {
+    for (from, says) in [("new", "it is not a voter's copy"), ("absent", "name a voter's folder")] {
         let said = export(&[folder.path().join(from)], &folder.path().join("other")).unwrap_err().to_string();
         assert!(said.contains(says), "{said}");
     }

@@ -47,7 +47,7 @@ pub trait Dial: Send + Sync + 'static {
     }
 }
 
-/// The metadata that another process keeps. See the module.
+/// A client of the metadata store that another process serves. It reconnects after a lost connection.
 pub struct Remote {
     shared: Arc<Shared>,
 }
