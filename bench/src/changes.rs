@@ -13,7 +13,7 @@ use flexlog_client::{Log, Record, SeqNum};
 use serde_json::json;
 
 use crate::Outcome;
-use crate::cluster::{self, Cluster, Place, Setup, free_addresses};
+use crate::cluster::{self, Cluster, PositionSpec, Setup, free_addresses};
 use crate::failover::quantile;
 use crate::measure::{self, Output, runtime, utf8};
 
@@ -50,10 +50,10 @@ type Rows = BTreeMap<(usize, &'static str), Vec<f64>>;
 pub(crate) fn run(args: &ChangesArgs) -> Outcome<()> {
     let mut rows = Rows::new();
     for _ in 0..args.runs {
-        let leaf = |name, standby| Place { replicas: 3, standby, ..Place::position(name, Some("root")) };
-        let places = [Place::position("root", None), leaf("left", true), leaf("right", false)];
+        let leaf = |name, standby| PositionSpec { replicas: 3, standby, ..PositionSpec::position(name, Some("root")) };
+        let specs = [PositionSpec::position("root", None), leaf("left", true), leaf("right", false)];
         let mut cluster =
-            Cluster::launch(&args.tmpfs, &places, &Setup { min_view: Some(2), ..Setup::default() })?.ready()?;
+            Cluster::launch(&args.tmpfs, &specs, &Setup { min_view: Some(2), ..Setup::default() })?.ready()?;
         cluster.start("sequencer left --standby 1".to_owned())?;
         cluster::run(&["color", "create", "bench", "--owner", "left", "--cluster", &cluster.addresses[0]])?;
         let (runtime, waits) = (runtime()?, Waits::default());

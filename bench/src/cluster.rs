@@ -32,7 +32,7 @@ impl Transport {
 }
 
 /// A position, and how many replicas its shard has; those without have no shard.
-pub(crate) struct Place {
+pub(crate) struct PositionSpec {
     pub(crate) name: String,
     pub(crate) parent: Option<String>,
     pub(crate) replicas: usize,
@@ -41,13 +41,13 @@ pub(crate) struct Place {
     pub(crate) standby: bool,
 }
 
-impl Place {
+impl PositionSpec {
     /// A position without a shard.
     pub(crate) fn position(name: &str, parent: Option<&str>) -> Self {
         Self { name: name.to_owned(), parent: parent.map(str::to_owned), replicas: 0, stand_in: false, standby: false }
     }
 
-    /// A place below a position that the bench takes itself.
+    /// A position below another one, which the bench holds itself.
     pub(crate) fn stand_in(name: &str, parent: &str) -> Self {
         Self { replicas: 1, stand_in: true, ..Self::position(name, Some(parent)) }
     }
@@ -71,7 +71,7 @@ pub(crate) struct Cluster {
     processes: Vec<(String, Process)>,
     /// The words of those that were stopped.
     stopped: Vec<String>,
-    /// Of all positions, in the order of the places.
+    /// Of all positions, in the order of their specs.
     pub(crate) addresses: Vec<String>,
     /// Of all replicas.
     pub(crate) replicas: Vec<String>,
@@ -92,17 +92,17 @@ pub(crate) fn free_addresses(count: usize) -> Outcome<Vec<String>> {
 impl Cluster {
     /// A root that leads a shard of so many replicas, all of them serving.
     pub(crate) fn shard(parent: &str, replicas: usize, transport: Transport, traced: bool) -> Outcome<Self> {
-        let root = Place { replicas, ..Place::position("root", None) };
+        let root = PositionSpec { replicas, ..PositionSpec::position("root", None) };
         Self::launch(parent, &[root], &Setup { transport, traced, ..Setup::default() })?.ready()
     }
 
-    /// Starts the processes of `places`, except for standbys, in a folder in `parent`; the root is the first.
-    pub(crate) fn launch(parent: &str, places: &[Place], setup: &Setup) -> Outcome<Self> {
+    /// Starts the processes of `specs`, except for standbys, in a folder in `parent`; the root is the first.
+    pub(crate) fn launch(parent: &str, specs: &[PositionSpec], setup: &Setup) -> Outcome<Self> {
         let folder = folder_in(parent)?;
-        let count: usize = places.iter().map(|place| place.replicas).sum();
-        let mut addresses = free_addresses(2 * places.len() + count)?;
-        let replicas = addresses.split_off(2 * places.len());
-        let standbys = addresses.split_off(places.len());
+        let count: usize = specs.iter().map(|spec| spec.replicas).sum();
+        let mut addresses = free_addresses(2 * specs.len() + count)?;
+        let replicas = addresses.split_off(2 * specs.len());
+        let standbys = addresses.split_off(specs.len());
         let traces = setup.traced.then(|| folder.path().join("traces"));
         traces.iter().try_for_each(std::fs::create_dir)?;
         let certificates = (setup.transport == Transport::Quic).then(|| folder.path().join("certs"));
@@ -113,22 +113,22 @@ impl Cluster {
         writeln!(text, "{}[storage]\nssd = false", setup.tables)?;
         // The name in the certificate of each process, and the words that start it.
         let mut names = Vec::new();
-        for ((place, address), standby) in places.iter().zip(&addresses).zip(standbys) {
-            writeln!(text, "[[sequencer]]\nname = \"{}\"\naddress = \"{address}\"", place.name)?;
-            if let Some(parent) = &place.parent {
+        for ((spec, address), standby) in specs.iter().zip(&addresses).zip(standbys) {
+            writeln!(text, "[[sequencer]]\nname = \"{}\"\naddress = \"{address}\"", spec.name)?;
+            if let Some(parent) = &spec.parent {
                 writeln!(text, "parent = \"{parent}\"")?;
             }
-            if place.standby {
+            if spec.standby {
                 writeln!(text, "standbys = [\"{standby}\"]")?;
             }
-            names.extend((!place.stand_in).then(|| (place.name.clone(), format!("sequencer {}", place.name))));
+            names.extend((!spec.stand_in).then(|| (spec.name.clone(), format!("sequencer {}", spec.name))));
         }
         let (mut numbered, min_view) = ((1..).zip(&replicas), setup.min_view.unwrap_or(1));
-        for (place, shard) in places.iter().filter(|place| place.replicas > 0).zip(1..) {
-            writeln!(text, "[[shard]]\nid = {shard}\nleaf = \"{}\"\nmin_view = {min_view}", place.name)?;
-            for (id, address) in numbered.by_ref().take(place.replicas) {
+        for (spec, shard) in specs.iter().filter(|spec| spec.replicas > 0).zip(1..) {
+            writeln!(text, "[[shard]]\nid = {shard}\nleaf = \"{}\"\nmin_view = {min_view}", spec.name)?;
+            for (id, address) in numbered.by_ref().take(spec.replicas) {
                 writeln!(text, "[[shard.replica]]\nid = {id}\naddress = \"{address}\"")?;
-                names.extend((!place.stand_in).then(|| (format!("replica-{id}"), format!("replica {id}"))));
+                names.extend((!spec.stand_in).then(|| (format!("replica-{id}"), format!("replica {id}"))));
             }
         }
         std::fs::write(folder.path().join("cluster.toml"), text)?;

@@ -11,7 +11,7 @@ use clap::Args;
 use flexlog_client::{Client, ColorSpec, Log, Record};
 use serde_json::json;
 
-use crate::cluster::{Cluster, Place, Setup};
+use crate::cluster::{Cluster, PositionSpec, Setup};
 use crate::etcd::Etcd;
 use crate::measure::{self, Output, Spread, runtime};
 use crate::{Outcome, plot};
@@ -85,16 +85,16 @@ pub(crate) fn cluster(tmpfs: &str, detect_ms: u64, replica_timeout_ms: u64, etcd
         let url = &etcd.members[0].address;
         tables += &format!("[metadata]\nbackend = \"etcd\"\nendpoints = [\"{url}\"]\nprefix = \"flexlog/bench\"\n");
     }
-    let places = [
-        Place { standby: etcd.is_some(), ..Place::position("root", None) },
-        Place { standby: true, ..Place::position("inner", Some("root")) },
-        Place { standby: true, replicas: 3, ..Place::position("leaf", Some("inner")) },
+    let specs = [
+        PositionSpec { standby: etcd.is_some(), ..PositionSpec::position("root", None) },
+        PositionSpec { standby: true, ..PositionSpec::position("inner", Some("root")) },
+        PositionSpec { standby: true, replicas: 3, ..PositionSpec::position("leaf", Some("inner")) },
     ];
     let mut cluster =
-        Cluster::launch(tmpfs, &places, &Setup { min_view: Some(2), tables, ..Setup::default() })?.ready()?;
+        Cluster::launch(tmpfs, &specs, &Setup { min_view: Some(2), tables, ..Setup::default() })?.ready()?;
     // Once the positions have holders, so that these are standbys.
-    for place in places.iter().filter(|place| place.standby) {
-        cluster.start(format!("sequencer {} --standby 1", place.name))?;
+    for spec in specs.iter().filter(|spec| spec.standby) {
+        cluster.start(format!("sequencer {} --standby 1", spec.name))?;
     }
     Ok(cluster)
 }

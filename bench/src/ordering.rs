@@ -23,7 +23,7 @@ use serde_json::{Map, Value, json};
 
 use self::load::{Ask, Slice};
 use crate::Outcome;
-use crate::cluster::{Cluster, Place, Setup, free_addresses};
+use crate::cluster::{Cluster, PositionSpec, Setup, free_addresses};
 use crate::measure::{Output, Spread, columns, counted, in_turns};
 use crate::servers::{self, Placement, Process, again};
 
@@ -112,12 +112,12 @@ struct Tree {
 }
 
 impl Tree {
-    fn start(args: &OrderingArgs, places: &[Place]) -> Outcome<Self> {
-        let cluster = Cluster::launch(&args.tmpfs, places, &Setup::default())?;
+    fn start(args: &OrderingArgs, specs: &[PositionSpec]) -> Outcome<Self> {
+        let cluster = Cluster::launch(&args.tmpfs, specs, &Setup::default())?;
         let mut loads = Vec::new();
-        for (at, place) in places.iter().enumerate().filter(|(_, place)| place.stand_in) {
-            // Positions are counted from the root in the order of the file, which is that of the places.
-            let above = places.iter().position(|other| place.parent.as_ref() == Some(&other.name));
+        for (at, spec) in specs.iter().enumerate().filter(|(_, spec)| spec.stand_in) {
+            // Positions are counted from the root in the order of the file, which is that of the specs.
+            let above = specs.iter().position(|other| spec.parent.as_ref() == Some(&other.name));
             let above = above.ok_or("a load has a position above it")?;
             let own = ["--position", &at.to_string(), "--listen", &cluster.addresses[at]];
             let parent = ["--parent", &above.to_string(), "--parent-address", &cluster.addresses[above]];
@@ -192,7 +192,7 @@ pub(crate) fn run(args: &OrderingArgs) -> Outcome<()> {
 }
 
 fn single(args: &OrderingArgs) -> Outcome<Single> {
-    let mut ours = Tree::start(args, &[Place::position("root", None), Place::stand_in("load", "root")])?;
+    let mut ours = Tree::start(args, &[PositionSpec::position("root", None), PositionSpec::stand_in("load", "root")])?;
     let (mut others, mut omni) = omnipaxos()?;
     let mut libpaxos = args.libpaxos.as_ref().map(|proposer| libpaxos(args, proposer)).transpose()?;
     let mut loads = vec![("flexlog", &mut ours.loads[0]), ("omnipaxos", &mut omni)];

@@ -8,7 +8,7 @@ use futures::{StreamExt, TryStreamExt, stream};
 use serde_json::{Map, Value, json};
 
 use crate::Outcome;
-use crate::cluster::{Cluster, Place, Setup};
+use crate::cluster::{Cluster, PositionSpec, Setup};
 use crate::measure::{Latencies, Output, runtime, table};
 use crate::servers::anonymous_bytes;
 
@@ -36,7 +36,7 @@ const AT_ONCE: usize = 8;
 
 pub(crate) fn run(args: &SizeArgs) -> Outcome<()> {
     let voters = if args.voters { "[metadata]\nvoters = [\"root\", \"replica-1\", \"replica-2\"]\n" } else { "" };
-    let (root, runtime) = (Place { replicas: 3, ..Place::position("root", None) }, runtime()?);
+    let (root, runtime) = (PositionSpec { replicas: 3, ..PositionSpec::position("root", None) }, runtime()?);
     let mut cluster =
         Cluster::launch(&args.tmpfs, &[root], &Setup { tables: voters.into(), ..Setup::default() })?.ready()?;
     let mut rows = Vec::new();

@@ -8,7 +8,7 @@ use flexlog_client::Client;
 use serde_json::json;
 
 use crate::Outcome;
-use crate::cluster::{Cluster, Place, Setup};
+use crate::cluster::{Cluster, PositionSpec, Setup};
 use crate::failover::quantile;
 use crate::measure::{self, Output, runtime};
 
@@ -31,7 +31,7 @@ const STEPS: [&str; 3] = ["a new color", "an append to it", "status"];
 pub(crate) fn run(args: &VotersArgs) -> Outcome<()> {
     let (runtime, mut times) = (runtime()?, STEPS.map(|_| Vec::new()));
     for _ in 0..args.runs {
-        let root = Place { standby: true, replicas: 3, ..Place::position("root", None) };
+        let root = PositionSpec { standby: true, replicas: 3, ..PositionSpec::position("root", None) };
         let setup = Setup { min_view: Some(2), ..Setup::default() };
         let mut cluster = Cluster::launch(&args.tmpfs, &[root], &setup)?.ready()?;
         cluster.start("sequencer root --standby 1".to_owned())?;

@@ -5,13 +5,13 @@
 //! use std::sync::Arc;
 //!
 //! use async_trait::async_trait;
-//! use flexlog_functions::conformance::{self, Place};
+//! use flexlog_functions::conformance::{self, Fixture};
 //! use flexlog_functions::{Redb, Store};
 //!
 //! struct File(PathBuf, Redb);
 //!
 //! #[async_trait]
-//! impl Place for File {
+//! impl Fixture for File {
 //!     async fn open(&self) -> Arc<dyn Store> {
 //!         Arc::new(self.1.clone())
 //!     }
@@ -43,9 +43,9 @@ use futures::future::{join, join_all};
 
 use crate::{Cell, Store};
 
-/// Where the cells of one application are kept.
+/// The storage under test: it holds the cells of one application, and can be opened and crashed.
 #[async_trait]
-pub trait Place: Send + Sync + Sized {
+pub trait Fixture: Send + Sync + Sized {
     /// The store, as one more worker of the application opens it.
     async fn open(&self) -> Arc<dyn Store>;
 
@@ -53,11 +53,13 @@ pub trait Place: Send + Sync + Sized {
     async fn restart(self) -> Self;
 }
 
-/// Runs every check, each in a place of its own, with nothing in it.
+pub use Fixture as Place;
+
+/// Runs every check, each on a new, empty fixture.
 ///
 /// # Panics
 /// The store does not do what the trait promises.
-pub async fn all<P: Place>(mut new: impl AsyncFnMut() -> P) {
+pub async fn all<F: Fixture>(mut new: impl AsyncFnMut() -> F) {
     reads(&new().await).await;
     versions(&new().await).await;
     floors(&new().await).await;
@@ -101,8 +103,8 @@ async fn listed(store: &dyn Store, table: &str, limit: usize) -> Vec<(String, Ce
 }
 
 /// A read sees what was acknowledged, whichever worker it was acknowledged to, whole.
-async fn reads(place: &impl Place) {
-    let (one, other) = (place.open().await, place.open().await);
+async fn reads(fixture: &impl Fixture) {
+    let (one, other) = (fixture.open().await, fixture.open().await);
     assert_eq!(one.get("t", "a").await, Ok((None, SeqNum::MIN)));
     assert_eq!(one.list("t", "", 10).await, Ok((Vec::new(), SeqNum::MIN)));
     let cells = [
@@ -223,8 +225,8 @@ async fn keys(place: &impl Place) {
 }
 
 /// Values are as large as a record of the log.
-async fn large_values(place: &impl Place) {
-    let store = place.open().await;
+async fn large_values(fixture: &impl Fixture) {
+    let store = fixture.open().await;
     let mut large = String::with_capacity(1 << 20);
     large.push('"');
     for n in 0u64.. {
@@ -245,8 +247,8 @@ async fn large_values(place: &impl Place) {
 }
 
 /// Deleted and expired cells go once the floor has passed them, not before: they say what is older. All others stay.
-async fn leftovers(place: &impl Place) {
-    let store = place.open().await;
+async fn leftovers(fixture: &impl Fixture) {
+    let store = fixture.open().await;
     let deleted = Cell { value: None, ..cell("", 10, 5) };
     let expired = Cell { expires: 1, ..cell(1, 10, 5) };
     let later = Cell { expires: 1 << 50, ..cell(1, 10, 5) };
@@ -282,8 +284,8 @@ async fn leftovers(place: &impl Place) {
 }
 
 /// Of many puts at once the highest version stays, and each that was done was above what was there.
-async fn puts_at_once(place: &impl Place) {
-    let stores = [place.open().await, place.open().await];
+async fn puts_at_once(fixture: &impl Fixture) {
+    let stores = [fixture.open().await, fixture.open().await];
     for round in 0..10u64 {
         let key = &round.to_string();
         let puts = (0..16u32).map(|n| {
@@ -297,8 +299,8 @@ async fn puts_at_once(place: &impl Place) {
 }
 
 /// Of many advances from one floor one counts, whole.
-async fn advances_at_once(place: &impl Place) {
-    let stores = [place.open().await, place.open().await];
+async fn advances_at_once(fixture: &impl Fixture) {
+    let stores = [fixture.open().await, fixture.open().await];
     let mut floor = at(0);
     for round in 1..=10u64 {
         let advances = (0..8u64).map(|n| {
@@ -316,8 +318,8 @@ async fn advances_at_once(place: &impl Place) {
 }
 
 /// Once the floor has passed a number, nothing with that number is put any more.
-async fn put_against_advance(place: &impl Place) {
-    let (one, other) = (place.open().await, place.open().await);
+async fn put_against_advance(fixture: &impl Fixture) {
+    let (one, other) = (fixture.open().await, fixture.open().await);
     for round in 0..40 {
         let (from, to) = (round * 10, round * 10 + 10);
         let puts = (0..8u32).map(|n| {
@@ -340,8 +342,8 @@ async fn put_against_advance(place: &impl Place) {
 }
 
 /// While the floor moves, a reader sees the old floor and the old cells, or the new floor and the new cells.
-async fn advance_is_one_step(place: &impl Place) {
-    let (one, other) = (place.open().await, place.open().await);
+async fn advance_is_one_step(fixture: &impl Fixture) {
+    let (one, other) = (fixture.open().await, fixture.open().await);
     for round in 1..=10u64 {
         let cells = (0..20).map(|n| ("t".to_owned(), format!("{n:02}"), cell(round, round, 0))).collect();
         let advance = async { assert_eq!(one.advance(at(round - 1), at(round), cells).await, Ok(true)) };
@@ -359,10 +361,10 @@ async fn advance_is_one_step(place: &impl Place) {
 }
 
 /// What was acknowledged is there after a crash.
-async fn restarts(mut place: impl Place) {
+async fn restarts(mut fixture: impl Fixture) {
     let mut cells = Vec::new();
     for round in 0..3u64 {
-        let store = place.open().await;
+        let store = fixture.open().await;
         let key = format!("{round:02} put");
         assert_eq!(store.put("t", &key, cell(round, 100, 0)).await, Ok(true));
         cells.push((key, cell(round, 100, 0)));
@@ -372,7 +374,7 @@ async fn restarts(mut place: impl Place) {
         cells.push((key, cell(round, round + 1, 0)));
         cells.sort_by(|(one, _), (other, _)| one.cmp(other));
         drop(store);
-        place = place.restart().await;
-        assert_eq!(place.open().await.list("t", "", 100).await, Ok((cells.clone(), at(round + 1))), "after a crash");
+        fixture = fixture.restart().await;
+        assert_eq!(fixture.open().await.list("t", "", 100).await, Ok((cells.clone(), at(round + 1))), "after a crash");
     }
 }

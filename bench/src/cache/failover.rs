@@ -13,7 +13,7 @@ use super::CacheArgs;
 use super::client::Way;
 use super::report::{Figures, Findings, Row};
 use super::rig::{Links, NEAR, patiently};
-use super::social::{Pace, Place, Sample, Social};
+use super::social::{CacheMode, Pace, Sample, Social};
 use crate::Outcome;
 
 /// The two changes as in the paper, and the end.
@@ -25,7 +25,7 @@ pub(super) async fn run(args: &CacheArgs) -> Outcome<Findings> {
         let first = Way::of(client, 1);
         [first, Way { site: 1, round_trip: first.round_trip + NEAR }]
     };
-    let mut clients = social.clients(0..args.caches, Place::FullClient(args.capacity), ways).await?;
+    let mut clients = social.clients(0..args.caches, CacheMode::FullClient(args.capacity), ways).await?;
 
     let watched =
         Vec::from_iter(clients.iter_mut().map(|client| (client.cache.clone(), std::mem::take(&mut client.proxies))));

@@ -11,7 +11,7 @@ use super::CacheArgs;
 use super::client::Way;
 use super::report::{Findings, Row, percent};
 use super::rig::Links;
-use super::social::{Pace, Place, Social};
+use super::social::{CacheMode, Pace, Social};
 use crate::Outcome;
 
 const STRANGERS_IN_TEN: [usize; 2] = [1, 5];
@@ -57,10 +57,10 @@ impl Curve {
 }
 
 /// A curve for each share of strangers.
-async fn rise(args: &CacheArgs, social: &Social, place: Place) -> Outcome<[Curve; 2]> {
+async fn rise(args: &CacheArgs, social: &Social, mode: CacheMode) -> Outcome<[Curve; 2]> {
     let (mut clients, mut curves, rig) = (Vec::new(), <[Curve; 2]>::default(), &social.rig);
     for count in BTreeSet::from_iter(args.load_clients.iter().copied()) {
-        clients.extend(social.clients(clients.len()..count, place, |client| [Way::of(client, rig.count())]).await?);
+        clients.extend(social.clients(clients.len()..count, mode, |client| [Way::of(client, rig.count())]).await?);
         for (strangers_in_ten, curve) in STRANGERS_IN_TEN.into_iter().zip(&mut curves) {
             let before = rig.processor_times().await?;
             let end = Instant::now() + Duration::from_secs_f64(args.load_seconds);
@@ -81,8 +81,8 @@ pub(super) async fn run(args: &CacheArgs) -> Outcome<Findings> {
     let (mut rows, mut writes_checked, mut with_two) = (Vec::new(), 0, None);
     for sites in BTreeSet::from_iter(args.load_sites.iter().copied()) {
         let social = Social::start(args, sites, Links::Mixed, args.users).await?;
-        let cached = rise(args, &social, Place::Client(args.capacity)).await?;
-        let at_site = rise(args, &social, Place::Site { waits: false }).await?;
+        let cached = rise(args, &social, CacheMode::Client(args.capacity)).await?;
+        let at_site = rise(args, &social, CacheMode::Site { waits: false }).await?;
         writes_checked += social.check().await?;
         for (index, ((cached, at_site), strangers)) in cached.iter().zip(&at_site).zip(STRANGERS_IN_TEN).enumerate() {
             let what = format!("{sites} {}, {strangers}0 % strangers", if sites == 1 { "site" } else { "sites" });

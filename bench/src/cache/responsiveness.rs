@@ -7,11 +7,11 @@ use super::CacheArgs;
 use super::client::Way;
 use super::report::{Figures, Findings, Row, percent};
 use super::rig::{Links, NEAR};
-use super::social::{Act, Pace, Place, Sample, Social, all_online};
+use super::social::{Act, CacheMode, Pace, Sample, Social, all_online};
 use crate::Outcome;
 
-async fn measure(args: &CacheArgs, social: &Social, place: Place) -> Outcome<Vec<Sample>> {
-    let mut clients = social.clients(0..args.caches, place, |client| [Way::of(client, social.rig.count())]).await?;
+async fn measure(args: &CacheArgs, social: &Social, mode: CacheMode) -> Outcome<Vec<Sample>> {
+    let mut clients = social.clients(0..args.caches, mode, |client| [Way::of(client, social.rig.count())]).await?;
 
     let pace = Pace { think: args.think(), strangers_in_ten: 1 };
     let samples = social.run(&mut clients, pace, Instant::now() + args.time()).await?;
@@ -30,11 +30,11 @@ fn trips(samples: &[Sample], is_meant: fn(&Sample) -> bool, further: Duration) -
 
 pub(super) async fn run(args: &CacheArgs) -> Outcome<Findings> {
     let social = Social::start(args, 2, Links::Mixed, args.users).await?;
-    let cached = measure(args, &social, Place::FullClient(args.capacity)).await?;
-    let two = measure(args, &social, Place::Site { waits: true }).await?;
+    let cached = measure(args, &social, CacheMode::FullClient(args.capacity)).await?;
+    let two = measure(args, &social, CacheMode::Site { waits: true }).await?;
     let mut writes_checked = social.check().await?;
     let social = Social::start(args, 1, Links::Mixed, args.users).await?;
-    let one = measure(args, &social, Place::Site { waits: true }).await?;
+    let one = measure(args, &social, CacheMode::Site { waits: true }).await?;
     writes_checked += social.check().await?;
 
     let (all, writes) = (|_: &Sample| true, |sample: &Sample| sample.act == Act::Post);

@@ -24,7 +24,7 @@ const POSTS: i64 = 5;
 
 /// Where a client's cache is.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Place {
+pub(super) enum CacheMode {
     /// With the client; of this capacity.
     Client(usize),
     /// As `Client`, and filled up with strangers as after long use, so that each miss evicts something.
@@ -100,7 +100,7 @@ pub(super) struct Client {
     pub(super) proxies: Vec<Proxy>,
     /// Transactions that were not run, as they had missed while no site answered.
     pub(super) offline: usize,
-    place: Place,
+    mode: CacheMode,
     round_trip: Duration,
     site: Handle,
     /// The user first, then the friends.
@@ -130,7 +130,7 @@ impl Client {
     }
 
     async fn perform(&self, act: Act, user: usize) -> Result<Timed<Option<i64>>, Stop> {
-        let Place::Site { waits } = self.place else {
+        let CacheMode::Site { waits } = self.mode else {
             return timed(&self.cache, |tx| transaction(tx, act, user)).await;
         };
         let (began, cache) = (Instant::now(), self.cache.clone());
@@ -179,36 +179,39 @@ impl Social {
     pub(super) async fn clients<const N: usize>(
         &self,
         numbers: Range<usize>,
-        place: Place,
+        mode: CacheMode,
         ways: impl Fn(usize) -> [Way; N],
     ) -> Outcome<Vec<Client>> {
         client::open_all(numbers, async |number| {
             let (ways, user) = (ways(number), number % self.users);
             let (Way { site, round_trip }, circle) = (ways[0], [vec![user], friends(user, self.users)].concat());
             let runtime = self.rig.runtime(site).clone();
-            let (cache, proxies) = match place {
-                Place::Client(capacity) | Place::FullClient(capacity) => {
+            let (cache, proxies) = match mode {
+                CacheMode::Client(capacity) | CacheMode::FullClient(capacity) => {
                     client::open(&self.rig, number, &ways, Cache::builder().capacity(capacity)).await?
                 }
-                Place::Site { .. } => {
+                CacheMode::Site { .. } => {
                     (runtime.spawn(self.rig.beside(site, &number.to_string()).open()).await??, Vec::new())
                 }
             };
             // Another stream than that which chose the user's friends.
             let mut chance = Chance(!(number as u64));
-            if let Place::FullClient(capacity) = place {
+            if let CacheMode::FullClient(capacity) = mode {
                 let room = capacity.saturating_sub(3 * circle.len());
                 client::fetch(&cache, &chance.recent(room, |chance| names(chance.below(self.users)).to_vec())).await?;
             }
-            let kept =
-                if matches!(place, Place::Client(1..) | Place::FullClient(1..)) { &circle[..] } else { &circle[..1] };
+            let kept = if matches!(mode, CacheMode::Client(1..) | CacheMode::FullClient(1..)) {
+                &circle[..]
+            } else {
+                &circle[..1]
+            };
             client::fetch(&cache, &Vec::from_iter(kept.iter().copied().flat_map(names))).await?;
             Ok(Client {
                 number,
                 cache,
                 proxies,
                 offline: 0,
-                place,
+                mode,
                 round_trip,
                 site: runtime,
                 circle,

@@ -12,7 +12,7 @@ use super::CacheArgs;
 use super::client::Way;
 use super::report::{Findings, Row, percent};
 use super::rig::{FAR, Links};
-use super::social::{Act, Client, Pace, Place, Sample, Social, all_online};
+use super::social::{Act, CacheMode, Client, Pace, Sample, Social, all_online};
 use crate::Outcome;
 
 /// A run begins with no writes under way, so its first moments would flatter it.
@@ -73,7 +73,7 @@ pub(super) async fn run(args: &CacheArgs) -> Outcome<Findings> {
         Outcome::Ok(())
     };
     let open = async |capacity| {
-        social.clients(0..args.stale_caches, Place::Client(capacity), |client| [Way::of(client, 1)]).await
+        social.clients(0..args.stale_caches, CacheMode::Client(capacity), |client| [Way::of(client, 1)]).await
     };
     let mut clients = open(0).await?;
     for think_ms in &args.stale_think_ms {

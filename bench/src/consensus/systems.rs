@@ -16,7 +16,7 @@ use tempfile::TempDir;
 use tokio::time::{sleep, timeout};
 
 use crate::Outcome;
-use crate::cluster::{Cluster, Place, Setup, Transport, free_addresses};
+use crate::cluster::{Cluster, PositionSpec, Setup, Transport, free_addresses};
 use crate::measure::{during, folder_in};
 use crate::servers::Process;
 
@@ -81,7 +81,7 @@ impl FlexLog {
     pub(super) async fn start(parent: &str, transport: Transport) -> Outcome<Self> {
         // A view that lost a slow member would be faster than three replicas are.
         let setup = Setup { transport, min_view: Some(REPLICAS), ..Setup::default() };
-        let root = Place { replicas: REPLICAS, ..Place::position("root", None) };
+        let root = PositionSpec { replicas: REPLICAS, ..PositionSpec::position("root", None) };
         let cluster = Cluster::launch(parent, &[root], &setup)?.ready()?;
         Ok(Self { log: cluster.connect().await?, transport, cluster })
     }

@@ -18,7 +18,7 @@ use serde_json::json;
 use uuid::Uuid;
 
 use super::{OrderingArgs, Tree};
-use crate::cluster::Place;
+use crate::cluster::PositionSpec;
 use crate::measure::{Spread, columns, counted};
 use crate::servers::cpu_s;
 use crate::{Outcome, plot};
@@ -229,7 +229,7 @@ fn simulate(costs: Costs, shape: Shape, leaves: u32) -> Outcome<Figures> {
 
 /// From a sequencer's processor time for a request that comes alone, and for one of a thousand.
 fn measure(args: &OrderingArgs) -> Outcome<Costs> {
-    let mut tree = Tree::start(args, &[Place::position("root", None), Place::stand_in("load", "root")])?;
+    let mut tree = Tree::start(args, &[PositionSpec::position("root", None), PositionSpec::stand_in("load", "root")])?;
     tree.pin(&[])?;
     let mut nanos = |outstanding| {
         let before = cpu_s(tree.cluster.processes())?;

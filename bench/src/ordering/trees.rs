@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use super::load::Slice;
 use super::{OrderingArgs, Tree, echo_load, p50};
 use crate::Outcome;
-use crate::cluster::Place;
+use crate::cluster::PositionSpec;
 use crate::measure::{Spread, columns, counted, in_turns};
 use crate::servers::{Process, cpu_s};
 
@@ -64,10 +64,10 @@ pub(super) struct Trees {
 pub(super) fn run(args: &OrderingArgs) -> Outcome<Trees> {
     let mut by_leaves = Vec::new();
     for leaves in LEAVES {
-        let mut places = vec![Place::position("root", None)];
-        places.extend((1..=leaves).map(|leaf| Place::position(&format!("leaf-{leaf}"), Some("root"))));
-        places.extend((1..=leaves).map(|leaf| Place::stand_in(&format!("load-{leaf}"), &format!("leaf-{leaf}"))));
-        let mut tree = Tree::start(args, &places)?;
+        let mut specs = vec![PositionSpec::position("root", None)];
+        specs.extend((1..=leaves).map(|leaf| PositionSpec::position(&format!("leaf-{leaf}"), Some("root"))));
+        specs.extend((1..=leaves).map(|leaf| PositionSpec::stand_in(&format!("load-{leaf}"), &format!("leaf-{leaf}"))));
+        let mut tree = Tree::start(args, &specs)?;
         let owned_by_leaf = |at: usize| at as u32 + 1;
         let runs = counted(args.runs(), || Ok((turn(args, &mut tree, owned_by_leaf)?, turn(args, &mut tree, |_| 0)?)))?;
         let (flexible, total) = runs.into_iter().unzip();
@@ -77,13 +77,13 @@ pub(super) fn run(args: &OrderingArgs) -> Outcome<Trees> {
 }
 
 fn heights(args: &OrderingArgs) -> Outcome<Vec<(usize, Spread, Spread)>> {
-    let places = [
-        Place::position("root", None),
-        Place::position("middle", Some("root")),
-        Place::position("leaf", Some("middle")),
-        Place::stand_in("load", "leaf"),
+    let specs = [
+        PositionSpec::position("root", None),
+        PositionSpec::position("middle", Some("root")),
+        PositionSpec::position("leaf", Some("middle")),
+        PositionSpec::stand_in("load", "leaf"),
     ];
-    let mut tree = Tree::start(args, &places)?;
+    let mut tree = Tree::start(args, &specs)?;
     // Every message goes to another processor, as between machines.
     tree.pin(&["middle"])?;
     let mut echo = echo_load()?;

@@ -4,9 +4,9 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 #[cfg(target_arch = "wasm32")]
-use crate::host::module::Store;
+use crate::host::module::HostValues as Values;
 #[cfg(not(target_arch = "wasm32"))]
-use crate::memory::Store;
+use crate::memory::MemoryValues as Values;
 
 /// Values by key. A value stays the same all through a call, but for the call's own writes.
 ///
@@ -16,7 +16,7 @@ use crate::memory::Store;
 /// In tests this is a map in memory, which panics instead. All that is done with it counts as one call, until [`Db::next_call`].
 #[derive(Debug, Default)]
 pub struct Db {
-    store: Store,
+    values: Values,
 }
 
 impl Db {
@@ -43,7 +43,7 @@ impl Db {
     /// For tests: ends a call. The data stays; limits and [`Db::will_write`] begin anew.
     pub fn next_call(&mut self) -> &mut Self {
         #[cfg(not(target_arch = "wasm32"))]
-        self.store.next_call();
+        self.values.next_call();
         self
     }
 
@@ -61,7 +61,7 @@ impl Db {
     /// # Panics
     /// A rule is broken.
     pub fn get_bytes(&mut self, key: &str) -> Option<Vec<u8>> {
-        self.store.get(key)
+        self.values.get(key)
     }
 
     /// Sets the value of a key, as JSON.
@@ -77,7 +77,7 @@ impl Db {
     /// # Panics
     /// A rule is broken.
     pub fn put_bytes(&mut self, key: &str, value: impl AsRef<[u8]>) {
-        self.store.put(key, Some(value.as_ref()));
+        self.values.put(key, Some(value.as_ref()));
     }
 
     /// Deletes the value of a key, if it has one.
@@ -85,7 +85,7 @@ impl Db {
     /// # Panics
     /// A rule is broken.
     pub fn delete(&mut self, key: &str) {
-        self.store.put(key, None);
+        self.values.put(key, None);
     }
 
     /// Says that the call will read no new key, and write none but these and those it has written. The primary then checks the
@@ -94,7 +94,7 @@ impl Db {
     /// # Panics
     /// A rule is broken.
     pub fn will_write(&mut self, keys: &[&str]) {
-        self.store.will_write(keys);
+        self.values.will_write(keys);
     }
 }
 

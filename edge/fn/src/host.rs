@@ -74,9 +74,9 @@ pub(crate) mod module {
 
     /// The host's data.
     #[derive(Debug, Default)]
-    pub(crate) struct Store;
+    pub(crate) struct HostValues;
 
-    impl Store {
+    impl HostValues {
         pub(crate) fn get(&mut self, key: &str) -> Option<Vec<u8>> {
             take(imports::get(key.as_ptr(), key.len()))
         }

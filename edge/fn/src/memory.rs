@@ -9,7 +9,7 @@ const READ_BYTES: usize = 4 << 20;
 const WRITE_BYTES: usize = 512 << 10;
 
 #[derive(Debug, Default)]
-pub(crate) struct Store {
+pub(crate) struct MemoryValues {
     values: BTreeMap<String, Vec<u8>>,
     run: Run,
 }
@@ -34,7 +34,7 @@ impl Run {
     }
 }
 
-impl Store {
+impl MemoryValues {
     pub(crate) fn next_call(&mut self) {
         self.run = Run::default();
     }

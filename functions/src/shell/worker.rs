@@ -23,7 +23,7 @@ use crate::core::engine::{Config, Engine, Handler, Pace};
 use crate::core::record::Answer;
 use crate::{Error, Named, Stuck};
 
-enum Place {
+enum Backend {
     /// Log and store in a folder.
     #[cfg(feature = "local")]
     Folder(PathBuf),
@@ -34,7 +34,7 @@ enum Place {
 /// Serves functions. Made with `Worker::local` or [`Worker::new`].
 #[must_use = "it does nothing until it is started"]
 pub struct Worker {
-    place: Place,
+    backend: Backend,
     config: Config,
     version: Option<u32>,
     admin: Option<String>,
@@ -53,9 +53,9 @@ impl Worker {
     /// The default of [`Worker::connections`].
     pub const DEFAULT_CONNECTIONS: usize = 10_000;
 
-    fn at(place: Place) -> Self {
+    fn at(backend: Backend) -> Self {
         Self {
-            place,
+            backend,
             config: Config::default(),
             version: None,
             admin: None,
@@ -68,12 +68,12 @@ impl Worker {
     /// Has the log and the store in this folder, which is made if need be, and is the only worker there.
     #[cfg(feature = "local")]
     pub fn local(folder: impl Into<PathBuf>) -> Self {
-        Self::at(Place::Folder(folder.into()))
+        Self::at(Backend::Folder(folder.into()))
     }
 
     /// One of the workers of an application, which is a color of the cluster's. All of them share the store.
     pub fn new(client: Client, application: &str, store: impl Store) -> Self {
-        Self::at(Place::Cluster { client, application: application.to_owned(), store: Arc::new(store) })
+        Self::at(Backend::Cluster { client, application: application.to_owned(), store: Arc::new(store) })
     }
 
     /// The version of the functions that follow, and of those before if it is the first that is named; 1 unless told otherwise. A
@@ -172,10 +172,10 @@ impl Worker {
         if let Some(why) = self.refused {
             return Err(Error::Failed(why));
         }
-        let (client, application, store, held) = match self.place {
-            Place::Cluster { client, application, store } => (client, application, store, None),
+        let (client, application, store, held) = match self.backend {
+            Backend::Cluster { client, application, store } => (client, application, store, None),
             #[cfg(feature = "local")]
-            Place::Folder(folder) => {
+            Backend::Folder(folder) => {
                 let (client, store, cluster) = super::local::open(folder).await.map_err(Error::of)?;
                 (client, "functions".to_owned(), store, Some(cluster))
             }

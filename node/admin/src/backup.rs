@@ -7,8 +7,8 @@ mod error;
 mod format;
 mod keep;
 mod manifest;
+mod repository;
 mod restore;
-mod store;
 mod take;
 mod verify;
 
@@ -17,8 +17,8 @@ use std::time::Duration;
 pub use error::Error;
 pub use keep::{Kept, keep};
 pub use manifest::Summary;
+pub use repository::{Repository, Repository as Store};
 pub use restore::{Restored, restore};
-pub use store::Store;
 pub use take::take;
 pub use verify::{Verified, verify};
 

@@ -7,11 +7,11 @@
 //! linearizability (Herlihy and Wing, TOPLAS 1990). For most objects it is costly to decide; a log's numbers give the
 //! order away, so that one pass over calls and returns in the order of time is enough: O(n log n).
 //!
-//! **Why one pass is enough.** Every operation has a place in the order of numbers, or a range of places. With `2n + 1`
-//! as the place of the record with number `n`: an append is at its records; a tail `t` is right before `2t + 1`; a read
-//! that found `n` not there yet is before `n`'s place; a read that returned `n`, or found it a hole, is after it, and
+//! **Why one pass is enough.** Every operation has a rank in the order of numbers, or a range of ranks. With `2n + 1`
+//! as the rank of the record with number `n`: an append is at its records; a tail `t` is right before `2t + 1`; a read
+//! that found `n` not there yet is before `n`'s rank; a read that returned `n`, or found it a hole, is after it, and
 //! so is one that returned all records below `n + 1`. An order exists if and only if no operation must be after all
-//! places open to another that was called after it returned: then placing each at the highest lower bound of all that
+//! ranks open to another that was called after it returned: then placing each at the highest lower bound of all that
 //! came before it gives such an order. The records that were read are also compared with those that were appended.
 //!
 //! It relies on one clock for all times, which no two events share (ticks of a counter, or a monotonic clock with ties
@@ -124,11 +124,11 @@ impl<V> Default for History<V> {
     }
 }
 
-/// Places in the order of numbers. A record's place is odd, what lies between two records even.
-type Place = u128;
+/// Ranks in the order of numbers. A record's rank is odd, what lies between two records even.
+type Rank = u128;
 
-const fn place(number: Number) -> Place {
-    2 * number as Place + 1
+const fn rank(number: Number) -> Rank {
+    2 * number as Rank + 1
 }
 
 impl<V: Clone + Ord + Debug> History<V> {
@@ -285,20 +285,20 @@ impl<V: Clone + Ord + Debug> History<V> {
 
     /// Everything in the order of time: what returned first must not have to be behind what was called later.
     fn in_time(&self, log: &Log<'_, V>) -> Result<(), Violation> {
-        let mut calls: Vec<(Time, Place, &Event<V>)> = Vec::new();
-        let mut returns: Vec<(Time, Place, &Event<V>)> = Vec::new();
+        let mut calls: Vec<(Time, Rank, &Event<V>)> = Vec::new();
+        let mut returns: Vec<(Time, Rank, &Event<V>)> = Vec::new();
         for (first, event) in log.firsts.iter().zip(&self.events) {
-            let (lowest, highest) = log.places(&event.operation, *first);
+            let (lowest, highest) = log.ranks(&event.operation, *first);
             calls.extend(highest.map(|highest| (event.call, highest, event)));
             returns.extend(lowest.zip(event.ret).map(|(lowest, ret)| (ret, lowest, event)));
         }
-        calls.sort_by_key(|(time, place, _)| (*time, *place));
-        returns.sort_by_key(|(time, place, _)| (*time, *place));
+        calls.sort_by_key(|(time, rank, _)| (*time, *rank));
+        returns.sort_by_key(|(time, rank, _)| (*time, *rank));
         let mut returned = returns.into_iter().peekable();
-        let mut furthest: Option<(Place, &Event<V>)> = None;
+        let mut furthest: Option<(Rank, &Event<V>)> = None;
         for (called, highest, event) in calls {
             while let Some((_, lowest, before)) = returned.next_if(|(time, ..)| *time < called) {
-                if furthest.is_none_or(|(place, _)| place < lowest) {
+                if furthest.is_none_or(|(rank, _)| rank < lowest) {
                     furthest = Some((lowest, before));
                 }
             }
@@ -354,23 +354,23 @@ impl<V: Ord + Debug> Log<'_, V> {
     }
 
     /// Where an operation can be: at the lowest, at the highest. `None`: no bound.
-    fn places(&self, operation: &Operation<V>, first: Option<Number>) -> (Option<Place>, Option<Place>) {
+    fn ranks(&self, operation: &Operation<V>, first: Option<Number>) -> (Option<Rank>, Option<Rank>) {
         let behind = |number: Number| self.slots.get(&number).map_or(number, |slot| slot.last);
         match operation {
             Operation::Append { records, .. } | Operation::Unanswered { records } => {
                 let last = first.map(|first| first + (records.len() as Number).saturating_sub(1));
-                (last.map(place), first.map(place))
+                (last.map(rank), first.map(rank))
             }
             Operation::Failed { .. } => (None, None),
-            Operation::Read { number, .. } | Operation::Hole { number } => (Some(place(behind(*number)) + 1), None),
+            Operation::Read { number, .. } | Operation::Hole { number } => (Some(rank(behind(*number)) + 1), None),
             Operation::NotYet { number } => {
                 let first = self.slots.get(number).map_or(*number, |slot| slot.first);
-                (None, Some(place(first) - 1))
+                (None, Some(rank(first) - 1))
             }
             Operation::Range { from, upto, .. } => {
-                (upto.checked_sub(1).filter(|last| last >= from).map(|last| place(behind(last)) + 1), None)
+                (upto.checked_sub(1).filter(|last| last >= from).map(|last| rank(behind(last)) + 1), None)
             }
-            Operation::Tail { number } => (Some(place(*number) - 1), Some(place(*number) - 1)),
+            Operation::Tail { number } => (Some(rank(*number) - 1), Some(rank(*number) - 1)),
         }
     }
 }

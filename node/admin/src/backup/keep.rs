@@ -8,8 +8,8 @@ use std::num::NonZeroUsize;
 
 use futures::{StreamExt, TryStreamExt, stream};
 
-use super::store::{manifest_name, pack_name};
-use super::{Error, Store};
+use super::repository::{manifest_name, pack_name};
+use super::{Error, Repository};
 
 /// Deletions that are under way at once.
 const DELETIONS: usize = 8;
@@ -29,14 +29,14 @@ pub struct Kept {
 ///
 /// # Errors
 /// Nothing is deleted if the manifest of one that stays cannot be read.
-pub async fn keep(store: &Store, count: NonZeroUsize) -> Result<Kept, Error> {
-    let ids = store.ids().await?;
-    let newest = *ids.last().ok_or_else(|| store.is_empty())?;
+pub async fn keep(repository: &Repository, count: NonZeroUsize) -> Result<Kept, Error> {
+    let ids = repository.ids().await?;
+    let newest = *ids.last().ok_or_else(|| repository.is_empty())?;
     let (mut done, mut needed, mut names, mut has_whole) = (Kept::default(), BTreeSet::new(), BTreeSet::new(), false);
     for id in ids.into_iter().rev() {
         let is_recent = done.kept.len() < count.get();
         if is_recent || !has_whole {
-            let manifest = store.manifest(id).await?;
+            let manifest = repository.manifest(id).await?;
             let known = names.len();
             names.extend(manifest.entries.iter().map(|entry| entry.name.clone()));
             // Without the whole one, the next backup would look further back.
@@ -53,12 +53,12 @@ pub async fn keep(store: &Store, count: NonZeroUsize) -> Result<Kept, Error> {
     done.dropped.reverse();
     // Manifests first, so that an interruption leaves none without its packs.
     for id in &done.dropped {
-        store.delete(manifest_name(*id)).await?;
+        repository.delete(manifest_name(*id)).await?;
     }
-    let mut packs = store.packs().await?;
+    let mut packs = repository.packs().await?;
     packs.retain(|pack, _| pack.0 <= newest && !needed.contains(pack));
     done.freed_bytes = packs.values().sum();
-    let deletions = stream::iter(packs.into_keys()).map(|pack| store.delete(pack_name(pack)));
+    let deletions = stream::iter(packs.into_keys()).map(|pack| repository.delete(pack_name(pack)));
     deletions.buffer_unordered(DELETIONS).try_collect::<()>().await?;
     Ok(done)
 }

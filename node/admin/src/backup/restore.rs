@@ -17,7 +17,7 @@ use futures::{Stream, StreamExt, TryStreamExt, future, stream};
 use tokio::time::sleep;
 
 use super::manifest::{Entry, Manifest, first_unknown, with_cursors};
-use super::{Error, GIVE_UP_AFTER, RETRY_AFTER, Remarks, Store};
+use super::{Error, GIVE_UP_AFTER, RETRY_AFTER, Remarks, Repository};
 use crate::Cluster;
 use crate::cluster::shards_of;
 use crate::import::Import;
@@ -49,12 +49,12 @@ pub struct Restored {
 /// [`Error`]. Nothing is changed if the cluster has another color under one of the names.
 pub async fn restore(
     cluster: &Cluster,
-    store: &Store,
+    repository: &Repository,
     id: Option<u64>,
     names: &[String],
     remark: Remarks<'_>,
 ) -> Result<Restored, Error> {
-    let Manifest { summary, mut entries } = store.chosen(id).await?;
+    let Manifest { summary, mut entries } = repository.chosen(id).await?;
     let (id, chosen) = (summary.id, with_cursors(names));
     if let Some(name) = first_unknown(names, entries.iter().map(|entry| &entry.name)) {
         return Err(Error::Impossible(format!("backup {id} has no color '{name}': check the name, or `--id`")));
@@ -70,7 +70,7 @@ pub async fn restore(
             None => missing.push(entry),
         }
     }
-    let run = Run { cluster, store, shards, remark };
+    let run = Run { cluster, repository, shards, remark };
     let is_origin = summary.cluster == cluster.client().cluster();
     let compare = async |(entry, info): &(&Entry, &ColorInfo)| {
         let now = if is_origin { cluster.locate(entry.image.color).await? } else { None };
@@ -129,7 +129,7 @@ async fn persist<T>(progress: &Cell<SeqNum>, mut attempt: impl AsyncFnMut() -> R
 
 struct Run<'a> {
     cluster: &'a Cluster,
-    store: &'a Store,
+    repository: &'a Repository,
     /// How many take colors.
     shards: u32,
     remark: Remarks<'a>,
@@ -139,7 +139,7 @@ impl Run<'_> {
     /// The records that a color had at the cut, from the chunk with `from` on.
     fn records(&self, entry: &Entry, from: SeqNum) -> impl Stream<Item = Result<Records, Error>> + Unpin {
         let chunks = stream::iter(&entry.chunks).filter(move |chunk| future::ready(chunk.last >= from));
-        chunks.map(|chunk| self.store.records(*chunk)).buffered(CHUNKS).map_ok(|mut records| {
+        chunks.map(|chunk| self.repository.records(*chunk)).buffered(CHUNKS).map_ok(|mut records| {
             records.retain(|(number, record)| shows(&entry.image, *number, record));
             records
         })

@@ -14,8 +14,8 @@ use tokio::time::sleep;
 use uuid::Uuid;
 
 use super::manifest::{Chunk, Entry, Manifest, Pack, Summary, first_unknown, with_cursors};
-use super::store::{manifest_name, pack_name};
-use super::{Error, GIVE_UP_AFTER, RETRY_AFTER, Remarks, Store, format};
+use super::repository::{manifest_name, pack_name};
+use super::{Error, GIVE_UP_AFTER, RETRY_AFTER, Remarks, Repository, format};
 use crate::Cluster;
 use crate::cut::{Cut, CutColor};
 use crate::snapshot::Snapshot;
@@ -31,15 +31,20 @@ const KEEP_ALIVE: Duration = Duration::from_micros(SNAPSHOT_IDLE_MICROS / 5);
 ///
 /// # Errors
 /// [`Error`]. Earlier backups stay as they are.
-pub async fn take(cluster: &Cluster, store: &Store, names: &[String], remark: Remarks<'_>) -> Result<Summary, Error> {
+pub async fn take(
+    cluster: &Cluster,
+    repository: &Repository,
+    names: &[String],
+    remark: Remarks<'_>,
+) -> Result<Summary, Error> {
     // Before the cut, which pauses appends and bars earlier releases.
     for name in names {
         cluster.client().color_info(name).await?;
     }
-    let (ids, of) = (store.ids().await?, cluster.client().cluster());
+    let (ids, of) = (repository.ids().await?, cluster.client().cluster());
     let id = ids.last().map_or(1, |last| last.saturating_add(1));
-    let (entries, pack) = (earlier(store, &ids, of, remark).await?, Pack(id, Uuid::new_v4().as_u64_pair().1, 0));
-    let packer = Packer { store, pack, object: format::begin(), upload: None, records: 0, bytes: 0 };
+    let (entries, pack) = (earlier(repository, &ids, of, remark).await?, Pack(id, Uuid::new_v4().as_u64_pair().1, 0));
+    let packer = Packer { repository, pack, object: format::begin(), upload: None, records: 0, bytes: 0 };
     let mut run = Run { cluster, entries, packer, goals: BTreeMap::new(), steps: 0 };
     let mut progress = (Instant::now(), 0);
     let time = loop {
@@ -70,19 +75,19 @@ pub async fn take(cluster: &Cluster, store: &Store, names: &[String], remark: Re
         new_records: packer.records,
         new_bytes: packer.bytes,
     };
-    commit(store, Manifest { summary, entries: entries.into_values().collect() }).await
+    commit(repository, Manifest { summary, entries: entries.into_values().collect() }).await
 }
 
 /// Each color as the newest backup has it, if that is of this cluster and its packs are there. `keep` relies on this choice.
 async fn earlier(
-    store: &Store,
+    repository: &Repository,
     ids: &[u64],
     cluster: ClusterId,
     remark: Remarks<'_>,
 ) -> Result<BTreeMap<String, Entry>, Error> {
-    let (packs, mut newest, mut lost) = (store.packs().await?, BTreeMap::new(), BTreeSet::new());
+    let (packs, mut newest, mut lost) = (repository.packs().await?, BTreeMap::new(), BTreeSet::new());
     for id in ids.iter().rev() {
-        let Manifest { summary, entries } = match store.manifest(*id).await {
+        let Manifest { summary, entries } = match repository.manifest(*id).await {
             Err(error) if error.is_fault() => {
                 remark(&format!("backup {id} is passed over: {error}"));
                 continue;
@@ -104,7 +109,7 @@ async fn earlier(
         }
     }
     for pack in lost {
-        remark(&format!("{} is missing or cut short: its records are uploaded again", store.describe(pack)));
+        remark(&format!("{} is missing or cut short: its records are uploaded again", repository.describe(pack)));
     }
     Ok(entries)
 }
@@ -114,20 +119,23 @@ fn is_there(packs: &BTreeMap<Pack, u64>, chunk: &Chunk) -> bool {
 }
 
 /// Writes the manifest, unless another backup has ended since this one began: then `keep` may have deleted packs of this one.
-async fn commit(store: &Store, manifest: Manifest) -> Result<Summary, Error> {
-    let (id, at) = (manifest.summary.id, store.location());
+async fn commit(repository: &Repository, manifest: Manifest) -> Result<Summary, Error> {
+    let (id, at) = (manifest.summary.id, repository.location());
     let overtaken = || Error::Impossible(format!("another backup to {at} has ended meanwhile: run this one again"));
-    if store.ids().await?.last() >= Some(&id) {
+    if repository.ids().await?.last() >= Some(&id) {
         return Err(overtaken());
     }
-    match store.create(manifest_name(id), manifest.to_object()?).await {
+    match repository.create(manifest_name(id), manifest.to_object()?).await {
         Err(Error::Objects(error)) if error.kind() == ErrorKind::Exists => return Err(overtaken()),
         created => created?,
     }
-    let packs = store.packs().await?;
+    let packs = repository.packs().await?;
     if let Some(chunk) = manifest.entries.iter().flat_map(|it| &it.chunks).find(|chunk| !is_there(&packs, chunk)) {
-        store.delete(manifest_name(id)).await?;
-        return Err(Error::Impossible(format!("{} was deleted meanwhile: run this again", store.describe(chunk.pack))));
+        repository.delete(manifest_name(id)).await?;
+        return Err(Error::Impossible(format!(
+            "{} was deleted meanwhile: run this again",
+            repository.describe(chunk.pack)
+        )));
     }
     Ok(manifest.summary)
 }
@@ -267,7 +275,7 @@ fn pieces(snapshot: &Snapshot, color: Color, numbers: Range<SeqNum>) -> impl Str
 
 /// Fills one pack while the one before it is written.
 struct Packer<'a> {
-    store: &'a Store,
+    repository: &'a Repository,
     pack: Pack,
     object: Vec<u8>,
     upload: Option<LocalBoxFuture<'a, Result<(), Error>>>,
@@ -291,7 +299,7 @@ impl Packer<'_> {
         if self.object.len() > format::HEAD {
             self.wait().await?;
             let object = format::seal(std::mem::replace(&mut self.object, format::begin()));
-            self.upload = Some(Box::pin(self.store.create(pack_name(self.pack), object)));
+            self.upload = Some(Box::pin(self.repository.create(pack_name(self.pack), object)));
             self.pack.2 += 1;
         }
         Ok(())

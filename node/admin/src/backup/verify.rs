@@ -2,7 +2,7 @@
 
 use futures::{StreamExt, stream};
 
-use super::{Error, Store, Summary};
+use super::{Error, Repository, Summary};
 
 /// Packs that are read at once.
 const PACKS: usize = 4;
@@ -23,12 +23,12 @@ pub struct Verified {
 /// Checks the backup of this id, or the newest.
 ///
 /// # Errors
-/// Its manifest cannot be used, or the store does not answer.
-pub async fn verify(store: &Store, id: Option<u64>) -> Result<Verified, Error> {
-    let manifest = store.chosen(id).await?;
+/// Its manifest cannot be used, or the repository does not answer.
+pub async fn verify(repository: &Repository, id: Option<u64>) -> Result<Verified, Error> {
+    let manifest = repository.chosen(id).await?;
     let packs = manifest.packs();
     let mut found = Verified { summary: manifest.summary, packs: packs.len() as u64, records: 0, faults: Vec::new() };
-    let mut checks = stream::iter(packs).map(|(pack, chunks)| store.check(pack, chunks)).buffered(PACKS);
+    let mut checks = stream::iter(packs).map(|(pack, chunks)| repository.check(pack, chunks)).buffered(PACKS);
     while let Some(checked) = checks.next().await {
         match checked {
             Ok(records) => found.records += records,

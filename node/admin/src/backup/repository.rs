@@ -1,4 +1,4 @@
-//! The objects of backups at one address: `backups/ID` are the manifests, and `packs/ID-RUN-COUNT` the packs.
+//! A backup repository: `backups/ID` are the manifests, and `packs/ID-RUN-COUNT` the packs.
 
 use std::collections::BTreeMap;
 
@@ -9,9 +9,9 @@ use super::manifest::{Chunk, Manifest, Pack, Summary};
 use super::{Error, format};
 use crate::snapshot::Records;
 
-/// See the module.
+/// The folder or bucket prefix that holds backups.
 #[derive(Clone, Debug)]
-pub struct Store(Objects);
+pub struct Repository(Objects);
 
 pub(super) fn manifest_name(id: u64) -> String {
     format!("backups/{id:08}")
@@ -28,7 +28,7 @@ fn pack_named(name: &str) -> Option<Pack> {
     (pack_name(pack) == name).then_some(pack)
 }
 
-impl Store {
+impl Repository {
     /// Nothing is read or made yet.
     ///
     /// # Errors
