@@ -350,6 +350,6 @@ fn everything_wrong_is_said_at_once_in_order() {
     let found = wrong(&text);
     assert_eq!(found.iter().map(|(line, _)| *line).collect::<Vec<_>>(), [3, 6, 7, 10], "{found:#?}");
     let all = parse(&text).unwrap_err().to_string();
-    assert!(all.starts_with("etc/c.toml:3: address = 'h'") && all.lines().count() == 4, "{all}");
+    assert!(all.starts_with("etc/c.toml:3: invalid address 'h'") && all.lines().count() == 4, "{all}");
     assert!(all.contains("\netc/c.toml:6: leaf = 'rot': there is no such sequencer: did you mean root?\n"), "{all}");
 }
