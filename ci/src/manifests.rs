@@ -40,6 +40,8 @@ enum Runtime {
 const PROTOCOL: &str = "flexlog-protocol";
 /// A macro without dependencies, which any program may call.
 const VERSION: &str = "flexlog-version";
+/// Any crate may use the switch for planted bugs.
+const PLANTED: &str = "flexlog-planted";
 const ALL: &[&str] = &[
     "protocol",
     "text",
@@ -91,6 +93,7 @@ const RULES: &[Rule] = &[
     Rule { member: "sim", may_use: ALL, runtime: Runtime::Never },
     Rule { member: "version", may_use: &[], runtime: Runtime::Never },
     Rule { member: "history", may_use: &[], runtime: Runtime::Never },
+    Rule { member: "planted", may_use: &[], runtime: Runtime::Never },
     Rule { member: "model", may_use: &[], runtime: Runtime::Never },
     Rule { member: "bench", may_use: ALL, runtime: Runtime::Yes },
     Rule { member: "ci", may_use: &[], runtime: Runtime::Never },
@@ -195,7 +198,8 @@ fn check_member(rule: &Rule, file: &str, manifest: &Value, shared: Option<&Value
     for Dependency { package, name, section, optional, features } in dependencies(manifest, shared) {
         let of_tests = section.ends_with("dev-dependencies");
         let internal = RULES.iter().find(|other| package_of(other.member) == package);
-        if package != VERSION && internal.is_some_and(|other| !rule.may_use.contains(&other.member)) {
+        if ![VERSION, PLANTED].contains(&package) && internal.is_some_and(|other| !rule.may_use.contains(&other.member))
+        {
             wrong(format!("[{section}] '{own}' must not use '{package}'"));
         }
         let network = features.iter().find(|feature| NETWORK.contains(feature));

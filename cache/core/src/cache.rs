@@ -13,6 +13,8 @@ mod state;
 
 use std::sync::Arc;
 
+use flexlog_planted::planted_bug;
+
 use self::calls::Calls;
 use self::interest::Interests;
 use self::journal::Journal;
@@ -22,7 +24,6 @@ use self::outbox::Outbox;
 use self::state::{Change, Entry, Run, State};
 use crate::limits::{MAX_QUEUE_BYTES, MAX_RUNS};
 use crate::message::Body;
-use crate::mistake::{Mistake, planted};
 use crate::{Blob, Draft, Json, Millis, Name, Refusal, Scope, Secret, Source, Stop, Store, Vector};
 
 /// How a cache is set up.
@@ -180,10 +181,12 @@ impl CacheCore {
     }
 
     fn with(config: Config, state: State, journal: Journal) -> Self {
-        let last = state.queue.back().filter(|_| planted(Mistake::RunOutlivesStart));
+        // Each start begins a new run.
+        let run = None;
+        planted_bug!(RunOutlivesStart => let run = state.queue.back().map(|entry| (entry.run, entry.count)));
         Self {
             interests: Interests::new(&state, config.capacity),
-            run: last.map(|entry| (entry.run, entry.count)),
+            run,
             config,
             state,
             journal,
@@ -247,7 +250,7 @@ impl CacheCore {
         // What is written offline has no day until a site tells one, so it cannot expire.
         let day = self.links.day();
         let (run, count) = match self.run {
-            Some((run, count)) if run.day == day || planted(Mistake::OneRun) => (run, count + 1),
+            Some((run, count)) if run.day == day => (run, count + 1),
             _ if self.state.runs().count() >= MAX_RUNS => return Err(Stop::Full),
             _ => (Run::new(Secret(self.draw()), day), 1),
         };

@@ -9,9 +9,11 @@ pub mod frame;
 mod ids;
 pub mod limits;
 pub mod message;
+#[deprecated(since = "0.1.1", note = "use `planted`")]
 pub mod mistake;
 mod name;
 mod object;
+pub mod planted;
 #[cfg(feature = "site")]
 pub mod site;
 mod store;

@@ -8,7 +8,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::Stop;
 use crate::limits::MAX_NAME_BYTES;
-use crate::mistake::{Mistake, planted};
 
 /// The name of an object: 1 to 512 bytes that neither begin nor end with `/`.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -113,7 +112,7 @@ pub struct Access {
 }
 
 fn is_within(scopes: &[Scope], name: &str) -> bool {
-    scopes.iter().any(|scope| scope.contains(name) || planted(Mistake::BarePrefix) && name.starts_with(scope.as_str()))
+    scopes.iter().any(|scope| scope.contains(name))
 }
 
 impl Access {

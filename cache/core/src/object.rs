@@ -4,11 +4,11 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
+use flexlog_planted::planted_bug;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::ids::hash;
 use crate::limits::{MAX_OBJECT_BYTES, MAX_TXN_BYTES};
-use crate::mistake::{Mistake, planted};
 use crate::{Name, Stamp};
 
 /// JSON in its canonical form (RFC 8785), so that equal values are equal texts.
@@ -139,8 +139,10 @@ impl Object {
     /// Applies an operation of the transaction with this stamp.
     pub fn apply(&mut self, stamp: Stamp, op: &Op) {
         match op {
-            Op::Count(by) if planted(Mistake::Saturate) => self.counter = self.counter.saturating_add(*by),
-            Op::Count(by) => self.counter = self.counter.wrapping_add(*by),
+            Op::Count(by) => {
+                planted_bug!(Saturate => return self.counter = self.counter.saturating_add(*by));
+                self.counter = self.counter.wrapping_add(*by);
+            }
             Op::Raise(to) => self.max = self.max.max(Some(*to)),
             Op::Assign(value) => {
                 if self.register.as_ref().is_none_or(|(shown, _)| *shown <= stamp) {
@@ -152,10 +154,10 @@ impl Object {
                 if let Some(value) = value {
                     self.insert((*table, key.clone(), stamp), value);
                 }
-                if planted(Mistake::MapKeepsWinner) && *table == Table::Map {
+                planted_bug!(MapKeepsWinner => if *table == Table::Map {
                     let hidden: Vec<Slot> = self.puts_to(*table, key).map(|(slot, _)| slot.clone()).collect();
                     hidden.iter().rev().skip(1).for_each(|slot| self.remove(slot));
-                }
+                });
             }
             Op::Edit(update) => {
                 self.digest = self.digest.wrapping_add(hash(&stamp));

@@ -24,6 +24,8 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
+use flexlog_planted::planted_bug;
+
 pub use self::founding::Beginning;
 pub use self::group::{Group, Member};
 use self::history::History;
@@ -36,7 +38,6 @@ use self::sessions::Sessions;
 use self::users::Users;
 use crate::limits::{HEARTBEAT, REMEMBERED_DAYS};
 use crate::message::{Call, ToCache, ToSite};
-use crate::mistake::{Mistake, planted};
 pub use crate::yjs::is_update;
 use crate::{Blob, Day, Json, Millis, Name, Scope, SiteId, Stop, Txn, Vector};
 
@@ -270,8 +271,7 @@ impl SiteCore {
             return;
         }
         match input {
-            Input::Day(day) if planted(Mistake::DayFalls) => self.mark.day = day,
-            Input::Day(day) => self.mark.day = self.mark.day.max(day),
+            Input::Day(day) => self.advance_day(day),
             Input::Record(position, bytes) => self.own_record(now, position, &bytes),
             Input::ReadDone(outcome) => self.read_done(now, outcome),
             Input::Appended(outcome) => self.appended(now, outcome),
@@ -354,6 +354,12 @@ impl SiteCore {
         own.chain(self.peer_problems(now)).chain(unknown).collect()
     }
 
+    /// The site's day never falls, whatever its clock says.
+    fn advance_day(&mut self, day: Day) {
+        planted_bug!(DayFalls => return self.mark.day = day);
+        self.mark.day = self.mark.day.max(day);
+    }
+
     /// Whether it may add to the history.
     fn is_writing(&self) -> bool {
         self.history.is_writer() && self.end.is_none()
@@ -379,17 +385,13 @@ impl SiteCore {
     }
 
     fn next_mark(&self) -> Mark {
-        let mut mark = Mark {
+        Mark {
             writer: Some(self.config.writer),
             is_first: false,
             vector: self.ledger.vector().clone(),
             stable: self.ledger.stable().clone(),
             ..self.mark.clone()
-        };
-        if planted(Mistake::MarksWithoutRemovals) {
-            mark.group.removed.clear();
         }
-        mark
     }
 
     fn queue_mark(&mut self, now: Millis) {

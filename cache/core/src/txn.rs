@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use crate::limits::MAX_TXN_BYTES;
-use crate::mistake::{Mistake, planted};
 use crate::object::{ENTRY_BYTES, Slot};
 use crate::{Blob, Json, Name, Object, Op, Scope, Stamp, Stop, Store, Table, Write, Writes, gather};
 
@@ -204,10 +203,7 @@ impl<'a> Txn<'a> {
     /// Gives a key a value, or removes it. For a member of a set the value is empty.
     pub fn put(&mut self, name: &str, table: Table, key: &str, value: Option<Json>) -> Result<(), Stop> {
         let key = Arc::from(key);
-        let mut seen: Vec<Stamp> = self.read(name)?.puts_to(table, &key).map(|(slot, _)| slot.2).collect();
-        if planted(Mistake::AddWithoutReading) && table == Table::Set && value.is_some() {
-            seen.clear();
-        }
+        let seen: Vec<Stamp> = self.read(name)?.puts_to(table, &key).map(|(slot, _)| slot.2).collect();
         self.write(name).map(|change| _ = change.puts.insert((table, key), (seen, value)))
     }
 

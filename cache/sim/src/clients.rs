@@ -6,7 +6,7 @@ use flexlog_cache_core::cache::{self, CacheCore, CallId, Config, Connection, Inp
 use flexlog_cache_core::message::Body;
 use flexlog_cache_core::{Day, Json, Millis, Scope, Source};
 
-use crate::DriverMistake;
+use crate::DriverBug;
 use crate::acts::Acts;
 use crate::invariants::{Check, Invariant, forward, kept, once, snapshot, told};
 use crate::model::{Act, Value};
@@ -61,7 +61,7 @@ pub(crate) struct App {
     pub(crate) pending: Option<Pending>,
     pub(crate) holds: Vec<Scope>,
     pub(crate) documents: BTreeMap<usize, Document>,
-    /// [`DriverMistake::OldClientId`]: those of discarded documents.
+    /// [`DriverBug::OldClientId`]: those of discarded documents.
     pub(crate) old_pens: BTreeMap<usize, Pen>,
     /// The calls without an outcome: each one's input, and its act once it is committed.
     pub(crate) calls: BTreeMap<CallId, (Json, Option<usize>)>,
@@ -90,7 +90,7 @@ impl World {
     /// A new tab begins as a copy of another's disk.
     pub(crate) fn add_tab(&mut self, of: usize) -> Check {
         let Client { user, disk: Some(mut disk), home, .. } = self.clients[of] else { return Ok(()) };
-        let is_copy = !self.is_planted(DriverMistake::SharedDisk);
+        let is_copy = !self.is_planted(DriverBug::SharedDisk);
         let original = disk;
         if is_copy {
             self.disks.push(Disk { saves: self.disks[original].saves.clone(), ..Disk::default() });
@@ -112,6 +112,7 @@ impl World {
         let core =
             core.or_else(|error| Invariant::Kept.broken(format!("the disk of cache {client} is of no use: {error}")))?;
         self.note(|| format!("cache {client} starts at {:?}", core.vector()));
+        self.forgery.first_days.remove(&client);
         self.clients[client].app = Some(Box::new(App {
             core,
             wires: BTreeMap::new(),
@@ -259,7 +260,7 @@ impl World {
                 if let Some((name, document)) = place(name.as_str()).and_then(|name| app.documents.remove_entry(&name))
                 {
                     app.core.release(&document.hold);
-                    app.old_pens.extend(self.is_planted(DriverMistake::OldClientId).then_some((name, document.pen)));
+                    app.old_pens.extend(self.is_planted(DriverBug::OldClientId).then_some((name, document.pen)));
                 }
             }
             Output::Refused(ticket, why) => {

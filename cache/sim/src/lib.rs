@@ -2,12 +2,13 @@
 //! snapshots and saves, on modelled logs, disks and networks. After each step it compares them with a naive reference model.
 //!
 //! A seed decides all: the faults, the workload and each delay. After the faults all heals, and must converge. A [`Plant`] makes a
-//! core or a driver commit one of the mistakes of `docs/internals/cache-protocol.md`, to show that the simulator finds it.
+//! core or a driver have one of the bugs of `docs/internals/cache-protocol.md`, to show that the simulator finds it.
 
 mod acts;
 mod clients;
 mod dice;
 mod faults;
+mod forgery;
 mod invariants;
 mod liar;
 mod log;
@@ -28,10 +29,10 @@ mod world;
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use flexlog_cache_core::mistake;
+use flexlog_cache_core::planted::Bug;
 
 pub use crate::invariants::{Invariant, Violation};
-pub use crate::plant::{DriverMistake, Plant};
+pub use crate::plant::{DriverBug, DriverBug as DriverMistake, Plant};
 use crate::world::World;
 
 /// What came of a seed.
@@ -48,11 +49,14 @@ pub struct Outcome {
 }
 
 /// Runs a seed.
+///
+/// # Panics
+/// If `plant` needs a [switch](Plant::switch) and the build has no debug assertions.
 #[must_use]
 pub fn run(seed: u64, plant: Option<Plant>, is_traced: bool) -> Outcome {
-    mistake::plant(plant.and_then(Plant::in_core));
+    flexlog_planted::plant(plant.and_then(Plant::switch));
     let mut world = World::new(seed, plant, is_traced);
     let checked = catch_unwind(AssertUnwindSafe(|| world.run()));
-    mistake::plant(None);
+    flexlog_planted::plant(None::<Bug>);
     world.outcome(checked.unwrap_or_else(|_| Invariant::Live.broken("a step panics".to_owned())).err())
 }

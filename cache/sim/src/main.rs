@@ -26,7 +26,11 @@ struct Arguments {
 }
 
 fn plant(text: &str) -> Result<Plant, &'static str> {
-    text.parse().ok().and_then(Plant::numbered).ok_or("give a number from 1 to 33")
+    let plant = text.parse().ok().and_then(Plant::numbered).ok_or("give a number from 1 to 33")?;
+    if plant.switch().is_some() {
+        flexlog_planted::check_build()?;
+    }
+    Ok(plant)
 }
 
 fn main() -> ExitCode {

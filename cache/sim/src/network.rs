@@ -178,6 +178,7 @@ impl World {
         let Some((client, connection)) = self.wires[wire].client else { return Ok(()) };
         match packet {
             Packet::Frame(frame, day) => {
+                let frame = self.forge_frame(client, frame);
                 self.mix(&frame);
                 day.into_iter().for_each(|day| self.tell_day(client, day));
                 self.tell_cache(client, cache::Input::Frame(connection, &frame))

@@ -4,7 +4,7 @@
 use flexlog_cache_core::SiteId;
 use flexlog_cache_core::site::{Beginning, Record};
 
-use crate::DriverMistake;
+use crate::DriverBug;
 use crate::invariants::Check;
 use crate::log::Log;
 use crate::plan::PLACES;
@@ -82,9 +82,10 @@ impl World {
             return self.instruct(source, &Record::Add(id, site.to_string()));
         };
         let mut first =
-            if self.is_planted(DriverMistake::NewestState) { log.replayed()? } else { log.first_from(newest.start)?.1 };
+            if self.is_planted(DriverBug::NewestState) { log.replayed()? } else { log.first_from(newest.start)?.1 };
         first.mark.vector = first.ledger.vector().clone();
-        let beginning = Beginning::of_member(id, cluster, newest, (first.mark, first.ledger));
+        let mut beginning = Beginning::of_member(id, cluster, newest, (first.mark, first.ledger));
+        self.forgery.forge_beginning(&mut beginning.mark);
         self.sites[site].log.begin(beginning);
         self.start_all(site);
         Ok(())
@@ -112,7 +113,7 @@ impl World {
     }
 
     pub(crate) fn lose_site(&mut self, site: usize) -> Check {
-        if self.is_planted(DriverMistake::OldId) {
+        if self.is_planted(DriverBug::OldId) {
             return self.begin_under_old_id(site);
         }
         if !self.sites[site].is_burnt && !self.sites[site].is_restored && self.doom(site) {

@@ -1,10 +1,10 @@
-//! The naive versions of the 33 executions in `docs/internals/cache-protocol.md`: mistakes of the cores, and of what drives them.
+//! The naive versions of the 33 executions in `docs/internals/cache-protocol.md`: bugs of the cores, and of what drives them.
 
-use flexlog_cache_core::mistake::Mistake;
+use flexlog_cache_core::planted::Bug;
 
-/// A mistake of a simulated driver, by the number of the execution that it fails.
+/// A bug of a simulated driver, by the number of the execution that it fails.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum DriverMistake {
+pub enum DriverBug {
     /// A writer appends without a condition.
     BlindAppend = 8,
     /// A site whose disks are lost begins again under its old id.
@@ -21,20 +21,20 @@ pub enum DriverMistake {
     OldClientId = 30,
 }
 
-/// A mistake to plant.
+/// A bug to plant.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Plant {
-    /// In the cores.
-    Core(Mistake),
+    /// In a rule of the cores: planted by a switch there, or by changing their inputs and outputs.
+    Core(Bug),
     /// In their drivers.
-    Driver(DriverMistake),
+    Driver(DriverBug),
 }
 
 impl Plant {
     /// The naive version of an execution, counted from 1.
     #[must_use]
     pub fn numbered(number: usize) -> Option<Self> {
-        use {DriverMistake::*, Mistake::*, Plant::*};
+        use {Bug::*, DriverBug::*, Plant::*};
         let all = [
             Core(NoAlias),
             Core(FirstDotOnly),
@@ -75,12 +75,17 @@ impl Plant {
 
     fn number(self) -> usize {
         match self {
-            Self::Core(mistake) => mistake as usize,
-            Self::Driver(mistake) => mistake as usize,
+            Self::Core(bug) => bug as usize,
+            Self::Driver(bug) => bug as usize,
         }
     }
 
-    pub(crate) fn in_core(self) -> Option<Mistake> {
-        if let Self::Core(mistake) = self { Some(mistake) } else { None }
+    /// The bug, if it is planted by a switch, which only builds with debug assertions have.
+    #[must_use]
+    pub fn switch(self) -> Option<Bug> {
+        match self {
+            Self::Core(bug) if bug.has_switch() => Some(bug),
+            _ => None,
+        }
     }
 }

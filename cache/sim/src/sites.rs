@@ -11,7 +11,7 @@ use crate::invariants::{Check, Invariant, alike, k_safe, rights};
 use crate::log::Log;
 use crate::users::{self, Grant, NAMES, STRICT, USERS};
 use crate::world::{Event, World};
-use crate::{DriverMistake, text};
+use crate::{DriverBug, text};
 
 /// The one procedure: it raises the strict counter, and returns it.
 pub(crate) const PROCEDURE: &str = "next";
@@ -160,6 +160,7 @@ impl World {
     }
 
     fn feed(&mut self, process: usize, input: Input) -> Check {
+        let Some(input) = self.forge_site_input(process, input)? else { return Ok(()) };
         let Some(core) = &mut self.processes[process].core else { return Ok(()) };
         let submitted = match &input {
             Input::Message(session, ToSite::Submit { body, .. }, _) => Some((*session, body.clone())),
@@ -184,7 +185,7 @@ impl World {
 
     fn obey_site(&mut self, process: usize, output: Output) -> Check {
         let (site, delay) = (self.processes[process].site, self.plan.log_delay);
-        match output {
+        match self.forge_site_output(process, output) {
             Output::Read(from) => self.within(delay, Event::Read { process, from }),
             Output::Append(tail, records) => {
                 self.processes[process].logged.get_or_insert_default();
@@ -274,7 +275,7 @@ impl World {
         records: Vec<Arc<[u8]>>,
         is_answered: bool,
     ) -> Check {
-        let (site, is_blind) = (self.processes[process].site, self.is_planted(DriverMistake::BlindAppend));
+        let (site, is_blind) = (self.processes[process].site, self.is_planted(DriverBug::BlindAppend));
         let Site { log, outage, is_burnt, .. } = &mut self.sites[site];
         let outcome = if *is_burnt || self.now < *outage {
             Err("the log is away".to_owned())

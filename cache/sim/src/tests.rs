@@ -1,4 +1,4 @@
-//! All tests, in one binary: seeds of the simulator, the planted mistakes, and the bounds of the cores that no seed reaches.
+//! All tests, in one binary: seeds of the simulator, the planted bugs, and the bounds of the cores that no seed reaches.
 
 mod bench;
 mod cache_limits;

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use flexlog_cache_core::{Draft, Json, Scope, Stamp, Stop, Table, Txn};
 
-use crate::DriverMistake;
+use crate::DriverBug;
 use crate::acts::Acts;
 use crate::clients::App;
 use crate::invariants::{Check, snapshot};
@@ -144,7 +144,7 @@ impl World {
 
     /// Gives whether the transaction is through.
     fn attempt(&mut self, client: usize, app: &mut App, pending: &mut Pending) -> Result<bool, crate::Violation> {
-        if !self.is_planted(DriverMistake::KeepReads) {
+        if !self.is_planted(DriverBug::KeepReads) {
             pending.values.clear();
         }
         if self.budget == 0 {
@@ -222,7 +222,7 @@ impl World {
     fn pin(&mut self, app: &mut App, pending: &mut Pending, draft: &Draft) {
         self.count("misses");
         let mut needs: Vec<&Scope> = draft.needs().collect();
-        if self.is_planted(DriverMistake::NoPins) {
+        if self.is_planted(DriverBug::NoPins) {
             needs.retain(|scope| app.core.has(scope) != Ok(true));
         }
         let pins = needs.into_iter().map(|scope| app.core.hold(self.now, scope)).collect();

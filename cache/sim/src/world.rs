@@ -9,13 +9,14 @@ use flexlog_cache_core::{Day, Millis};
 use crate::clients::{Client, Disk};
 use crate::dice::Dice;
 use crate::faults::Fault;
+use crate::forgery::Forgery;
 use crate::invariants::{Check, alike, k_safe, live};
 use crate::log::Log;
 use crate::model::Model;
 use crate::network::{Packet, Wire};
 use crate::plan::{Plan, STORM};
 use crate::sites::{Process, Site};
-use crate::{DriverMistake, Outcome, Plant, Violation};
+use crate::{DriverBug, Outcome, Plant, Violation};
 
 /// How long each stage of healing may take. A cache may try several dead places, for up to 12 s each.
 const HEALING: Millis = 120_000;
@@ -62,6 +63,7 @@ pub(crate) struct World {
     pub(crate) budget: usize,
     /// How many Yjs client ids were given out.
     pub(crate) pens: u16,
+    pub(crate) forgery: Forgery,
     plant: Option<Plant>,
     events: BTreeMap<(Millis, u64), Event>,
     scheduled: u64,
@@ -89,6 +91,7 @@ impl World {
             hashes: alike::Hashes::new(),
             budget: crate::acts::MAX_ACTS,
             pens: 0,
+            forgery: Forgery::new(plant),
             plant,
             events: BTreeMap::new(),
             scheduled: 0,
@@ -192,8 +195,8 @@ impl World {
         self.now < STORM
     }
 
-    pub(crate) fn is_planted(&self, mistake: DriverMistake) -> bool {
-        self.plant == Some(Plant::Driver(mistake))
+    pub(crate) fn is_planted(&self, bug: DriverBug) -> bool {
+        self.plant == Some(Plant::Driver(bug))
     }
 
     pub(crate) fn count(&mut self, what: &'static str) {

@@ -6,10 +6,11 @@
 //! | 8 | SipHash of the rest |
 //! | the rest | changes, in postcard |
 
+use flexlog_planted::planted_bug;
+
 use super::Ticket;
 use super::state::{Change, State};
 use crate::message::Update;
-use crate::mistake::{Mistake, planted};
 use crate::{Millis, Secret, frame};
 
 const FORMAT: u8 = 1;
@@ -100,13 +101,16 @@ impl Journal {
         if !self.has_disk {
             return;
         }
-        match change {
-            Change::Updated(update) if !update.has_news() => return self.idle = Some(update.clone()),
-            Change::Updated(update) if planted(Mistake::TornSave) => {
-                return self.append(&Change::Updated(Box::new(Update { runs: Vec::new(), ..*update.clone() })));
+        if let Change::Updated(update) = change {
+            if !update.has_news() {
+                self.idle = Some(update.clone());
+                return;
             }
-            _ => self.append(change),
+            planted_bug!(TornSave => {
+                return self.append(&Change::Updated(Box::new(Update { runs: Vec::new(), ..*update.clone() })))
+            });
         }
+        self.append(change);
         // After a crash a site must not get in full what it has empty, nor a run under another day.
         if matches!(change, Change::Welcomed(..) | Change::Refused(..)) {
             self.barrier = self.changes;
@@ -164,11 +168,11 @@ impl Journal {
 
     /// The last transaction that may be sent.
     pub(super) fn sendable(&self, state: &State) -> Ticket {
-        match self.saved.changes >= self.barrier {
-            true if planted(Mistake::RunOutlivesStart) => state.last,
-            true => self.saved_ticket(state),
-            false => Ticket(0),
+        if self.saved.changes < self.barrier {
+            return Ticket(0);
         }
+        planted_bug!(RunOutlivesStart => return state.last);
+        self.saved_ticket(state)
     }
 
     pub(super) fn retry_at(&self) -> Option<Millis> {

@@ -3,11 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use flexlog_planted::planted_bug;
+
 use super::state::{Change, Entry};
 use super::{CacheCore, Event, Output, Ticket};
 use crate::limits::{MAX_RESUMED_OBJECTS, RUN_DAYS};
 use crate::message::{Body, Update, Welcome};
-use crate::mistake::{Mistake, planted};
 use crate::{Millis, Name, Op, Refusal, RunId, Stamp, Stop, Write, gather};
 
 impl CacheCore {
@@ -16,7 +17,7 @@ impl CacheCore {
     pub(super) fn welcomed(&mut self, now: Millis, welcome: Welcome) -> Result<(), String> {
         let Welcome { access, taken, is_rewound, stale, mut update } = welcome;
         let owner = self.state.access.as_ref().map(|access| &access.who);
-        let owner = owner.filter(|owner| **owner != access.who && !planted(Mistake::AnyUser));
+        let owner = owner.filter(|owner| **owner != access.who);
         self.is_locked = owner.is_some();
         if let Some(owner) = owner {
             return Err(format!(
@@ -150,7 +151,8 @@ impl CacheCore {
             let replaces =
                 |op: &Op| matches!(op, Op::Put { seen, .. } if seen.iter().any(|seen| stamps.contains(seen)));
             let builds_on = |write: &Arc<Write>| is_edit_of(write, &texts) || write.ops.iter().any(replaces);
-            let is_dependent = entry.body.writes().iter().any(builds_on) && !planted(Mistake::NoCascade);
+            let is_dependent = entry.body.writes().iter().any(builds_on);
+            planted_bug!(NoCascade => let is_dependent = false);
             let Some(why) = judge(entry).or(is_dependent.then_some(Refusal::Dependent)) else { continue };
             stamps.insert(entry.stamp());
             texts.extend(

@@ -8,7 +8,6 @@ use serde::{Deserialize, Serialize};
 use super::Ticket;
 use crate::limits::MAX_TIME_STEP;
 use crate::message::{Body, Point, Update};
-use crate::mistake::{Mistake, planted};
 use crate::{Access, Day, Name, Object, RunId, Scope, Secret, Stamp, Store};
 
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
@@ -177,9 +176,7 @@ impl State {
         let stable = self.stable_by(&update).count();
         for entry in self.queue.drain(..stable) {
             self.queue_bytes -= entry.body.cost();
-            if !planted(Mistake::OwnStaysOnTop) {
-                entry.body.writes().iter().for_each(|write| self.store.retire(entry.stamp(), write));
-            }
+            entry.body.writes().iter().for_each(|write| self.store.retire(entry.stamp(), write));
         }
         self.scopes.extend(update.arrived);
         update.failed.iter().for_each(|(scope, _)| self.evict(scope));
@@ -189,11 +186,9 @@ impl State {
             }
         }
         self.point = update.point;
-        if !planted(Mistake::OwnTimeOnly) {
-            // Were the next to follow one that was taken back for its time, it would be refused too.
-            let counts = |entry: &&Entry| entry.body != Body::Empty || !entry.is_far_ahead_of(update.time);
-            self.time = self.queue.iter().rfind(counts).map_or(0, |entry| entry.time).max(update.time);
-        }
+        // Were the next to follow one that was taken back for its time, it would be refused too.
+        let counts = |entry: &&Entry| entry.body != Body::Empty || !entry.is_far_ahead_of(update.time);
+        self.time = self.queue.iter().rfind(counts).map_or(0, |entry| entry.time).max(update.time);
     }
 
     fn evict(&mut self, scope: &Scope) {

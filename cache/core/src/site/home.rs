@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 
+use flexlog_planted::planted_bug;
+
 use super::judge::check_form;
 use super::{Record, SiteCore};
 use crate::limits::{MAX_ANSWER_BYTES, MAX_OBJECT_BYTES};
 use crate::message::Call;
-use crate::mistake::{Mistake, planted};
 use crate::{Dot, Draft, Json, Stop, Txn, Writes};
 
 /// So many are run before caches and the log get their turn.
@@ -16,13 +17,14 @@ impl SiteCore {
     /// A former home's answers are all here once the removals are over.
     fn is_home(&self) -> bool {
         let group = &self.mark.group;
-        let is_safe = || match planted(Mistake::OnlyHomeRemovalCounts) {
-            true => {
-                self.all_have_removed(group.removed.iter().filter(|site| self.ledger.vector().get(**site) > 0).take(1))
-            }
-            false => self.are_removals_over(),
-        };
-        group.home() == Some(self.mark.site) && group.has_begun(self.mark.site) && is_safe()
+        if group.home() != Some(self.mark.site) || !group.has_begun(self.mark.site) {
+            return false;
+        }
+        planted_bug!(OnlyHomeRemovalCounts => {
+            let former_home = group.removed.iter().filter(|site| self.ledger.vector().get(**site) > 0).take(1);
+            return self.all_have_removed(former_home)
+        });
+        self.are_removals_over()
     }
 
     pub(super) fn has_calls_to_answer(&self) -> bool {

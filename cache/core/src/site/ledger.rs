@@ -8,7 +8,6 @@ use serde::{Deserialize, Serialize};
 
 use super::record::{self, FormatError, Record, Transaction};
 use crate::message::{Body, Call};
-use crate::mistake::{Mistake, planted};
 use crate::{Blob, Day, Dot, Json, Name, Object, RunId, Scope, Source, Stamp, Stop, Store, Vector};
 
 /// What a run counts for in limits.
@@ -95,9 +94,6 @@ impl Ledger {
     /// The bytes of a snapshot.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        if planted(Mistake::SnapshotWithoutRuns) {
-            return record::encode(&(Books { runs: BTreeMap::new(), ..self.books.clone() }, self.store.share()));
-        }
         record::encode(&(&self.books, self.store.share()))
     }
 
@@ -145,8 +141,7 @@ impl Ledger {
 
     /// Whether a transaction is there with its operations.
     pub(super) fn has_in_full(&self, run: RunId, count: u64) -> bool {
-        self.run(run)
-            .is_some_and(|run| count <= run.last && (!run.empty.contains(&count) || planted(Mistake::EmptyIsFinal)))
+        self.run(run).is_some_and(|run| count <= run.last && !run.empty.contains(&count))
     }
 
     pub(super) fn bytes(&self) -> usize {
@@ -191,7 +186,7 @@ impl Ledger {
                 }
                 self.hold(dot, Effect { stamp: Stamp { time, run: id }, run: id, count, body, answer: None });
             }
-            Record::Alias(dot, run, count) if !planted(Mistake::FirstDotOnly) => {
+            Record::Alias(dot, run, count) => {
                 books.dots.extend(books.named.get(&(run, count)).map(|effect| (dot, *effect)));
             }
             Record::Answer { dot, call: (run, count), time, writes, outcome } => {

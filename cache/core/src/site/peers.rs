@@ -1,9 +1,10 @@
 //! Other sites: copying what their histories have, and what reading them tells of stability and of the group.
 
+use flexlog_planted::planted_bug;
+
 use super::{End, FormatError, Group, Mark, Output, Position, Record, SiteCore, Stream};
 use crate::limits::PATIENCE;
 use crate::message::Body;
-use crate::mistake::{Mistake, planted};
 use crate::{Day, Millis, SiteId, Vector};
 
 const RETRY: Millis = 500;
@@ -72,7 +73,7 @@ impl SiteCore {
                 self.outputs.push(Output::Follow(Stream { site: *site, serial: self.streams }, address.clone(), from));
             }
         }
-        if !self.mark.group.has_begun(own) && (self.unaware().next().is_none() || planted(Mistake::BeginAtOnce)) {
+        if !self.mark.group.has_begun(own) && self.unaware().next().is_none() {
             self.change_group(|group| {
                 group.members.get_mut(&own).into_iter().for_each(|member| member.has_begun = true)
             });
@@ -126,7 +127,9 @@ impl SiteCore {
         }
         self.check_vector(&mark.vector)?;
         // What that site has forgotten, this one must not take, whatever its clock says.
-        if mark.forgotten > Day(0) && !planted(Mistake::DayFalls) {
+        let has_forgotten = mark.forgotten > Day(0);
+        planted_bug!(DayFalls => let has_forgotten = false);
+        if has_forgotten {
             self.mark.day = self.mark.day.max(Day(mark.forgotten.0.saturating_add(crate::limits::REMEMBERED_DAYS)));
         }
         let (group, is_new) = (mark.group.clone(), self.mark.read.insert(mark.site, position) != Some(position));
@@ -144,15 +147,11 @@ impl SiteCore {
     /// All that stands before a place in another history must be in this one.
     fn check_vector(&mut self, theirs: &Vector) -> Result<(), String> {
         let (ours, own) = (self.ledger.vector(), self.mark.site);
-        if ours.covers(theirs) || planted(Mistake::NoRelay) || planted(Mistake::CutAtRemoval) {
+        if ours.covers(theirs) {
             return Ok(());
         }
         if theirs.get(own) > ours.get(own) {
-            if planted(Mistake::RestoredAtOnce) {
-                self.stop(End::Restored);
-            } else {
-                self.history.fall_behind();
-            }
+            self.history.fall_behind();
         }
         Err("it has trimmed what this site lacks; unless that comes by another site, remove this one and add it anew"
             .to_owned())
@@ -160,18 +159,12 @@ impl SiteCore {
 
     fn copy(&mut self, from: SiteId, record: Record, bytes: Vec<u8>) -> Result<(), String> {
         let Some(dot) = record.dot() else { return Ok(()) };
-        let is_passed_over = planted(Mistake::CutAtRemoval) && self.mark.group.removed.contains(&dot.site)
-            || planted(Mistake::NoRelay) && dot.site != from;
-        if !self.ledger.vector().has(dot) && !is_passed_over {
+        if !self.ledger.vector().has(dot) {
             let mut before = Vector::default();
             before.add(crate::Dot { n: dot.n - u64::from(dot.site != self.mark.site), ..dot });
             self.check_vector(&before)?;
             match &record {
-                Record::Txn(_, txn)
-                    if (txn.body != Body::Empty || planted(Mistake::EmptyAsAlias))
-                        && self.ledger.has_in_full(txn.run, txn.count)
-                        && !planted(Mistake::NoAlias) =>
-                {
+                Record::Txn(_, txn) if txn.body != Body::Empty && self.ledger.has_in_full(txn.run, txn.count) => {
                     self.queue(Record::Alias(dot, txn.run, txn.count), None);
                 }
                 _ => self.queue(record, Some(bytes)),

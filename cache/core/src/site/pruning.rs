@@ -4,7 +4,6 @@
 //! how far it goes, and it begins only once that one is in the history.
 
 use super::{Ledger, Output, Position, SiteCore};
-use crate::mistake::{Mistake, planted};
 use crate::{Millis, Vector};
 
 const RETRY: Millis = 30_000;
@@ -19,8 +18,6 @@ enum Stage {
     Waiting(Position, Vector),
     /// The mark that announces the trim is the so-manieth record of the queue.
     Announcing(u64, Position),
-    /// [`Mistake::MarkAfterSnapshot`]: the snapshot is taken, and its mark comes later.
-    Late(Millis, Box<Ledger>),
 }
 
 #[derive(Debug)]
@@ -53,14 +50,8 @@ impl SiteCore {
     pub(super) fn prune(&mut self, now: Millis) {
         let is_due = self.pruning.grown >= self.pruning.size.max(self.config.limits.snapshot_bytes);
         self.pruning.stage = match std::mem::replace(&mut self.pruning.stage, Stage::Idle(now)) {
-            Stage::Idle(_) if is_due && planted(Mistake::MarkAfterSnapshot) => {
-                Stage::Late(now + 500, Box::new(self.ledger.clone()))
-            }
             // While a site is away no snapshot could be used, and each new writer would add one.
-            Stage::Idle(at) if is_due && now >= at && self.hears_all(now) => {
-                self.mark_snapshot(now, Box::new(self.ledger.clone()))
-            }
-            Stage::Late(at, ledger) if now >= at => self.mark_snapshot(now, ledger),
+            Stage::Idle(at) if is_due && now >= at && self.hears_all(now) => self.mark_snapshot(now),
             // A removed site that is alive cannot read past a first mark that has more than it has, so that mark must tell it.
             Stage::Waiting(..) if self.pruning.removed != self.mark.group.removed.len() => {
                 self.pruning.grown = usize::MAX;
@@ -82,7 +73,8 @@ impl SiteCore {
         };
     }
 
-    fn mark_snapshot(&mut self, now: Millis, mut ledger: Box<Ledger>) -> Stage {
+    fn mark_snapshot(&mut self, now: Millis) -> Stage {
+        let mut ledger = Box::new(self.ledger.clone());
         self.queue_mark(now);
         self.pruning.removed = self.mark.group.removed.len();
         ledger.forget(self.mark.forgotten);

@@ -8,7 +8,6 @@ use super::users::MESSAGE_BYTES;
 use super::{Output, Record, SessionId, SiteCore, Transaction, User};
 use crate::limits::{MAX_RUNS, MAX_TIME_STEP, WINDOW_BYTES};
 use crate::message::{Body, ToCache, ToSite};
-use crate::mistake::{Mistake, planted};
 use crate::{Access, Millis};
 
 const OUT_OF_ORDER: &str = "the cache breaks the protocol: update it";
@@ -145,9 +144,6 @@ impl SiteCore {
         }
         if let Some(why) = self.shortage(&txn.body) {
             return Err(later(why));
-        }
-        if planted(Mistake::NoGaps) && txn.count > self.ledger.last(txn.run) + 1 {
-            return Err(later("earlier ones are missing"));
         }
         let cost = txn.body.cost() + if self.ledger.run(txn.run).is_none() { RUN_BYTES } else { 0 };
         if !self.users.write(&access.who, cost, &self.config.limits) {

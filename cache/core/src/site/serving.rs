@@ -9,7 +9,6 @@ use super::users::MESSAGE_BYTES;
 use super::{Output, SessionId, SiteCore};
 use crate::limits::{HEARTBEAT, MAX_FOLLOWED_BYTES};
 use crate::message::{Point, Resume, ToCache, Update, Welcome};
-use crate::mistake::{Mistake, planted};
 use crate::{Blob, Millis, Name, Object, Scope, SiteId, Stop, Vector};
 
 /// After so many bytes of objects for caches, marks and heartbeats get their turn.
@@ -122,8 +121,7 @@ impl SiteCore {
     fn has_seen(&self, seen: &Vector) -> bool {
         let is_lost = |dot| self.mark.group.removed.contains(&dot) && self.are_removals_over();
         let has_all_it_will = |site| self.durable.get(site) == self.ledger.vector().get(site);
-        planted(Mistake::NoWait)
-            || seen.dots().all(|dot| self.durable.has(dot) || is_lost(dot.site) && has_all_it_will(dot.site))
+        seen.dots().all(|dot| self.durable.has(dot) || is_lost(dot.site) && has_all_it_will(dot.site))
     }
 
     /// A site that waiting caches have seen, and this one has never heard of: after a recovery, one that came after the backup.
@@ -161,7 +159,7 @@ impl SiteCore {
         let Some(mut update) = self.update(now, id, self.mark.group.seal(self.ledger.stable())) else { return };
         let mut stale: BTreeSet<[u8; 8]> = resume.hashes.into_iter().collect();
         update.objects.retain(|(name, object)| stale.is_empty() || !stale.remove(&object.hash(name).to_le_bytes()));
-        let is_rewound = !self.durable.covers(&seen) && !planted(Mistake::NoWait);
+        let is_rewound = !self.durable.covers(&seen);
         let welcome = Welcome { access, taken, is_rewound, stale: stale.into_iter().collect(), update };
         self.outputs.push(Output::Send(id, ToCache::Welcome(Box::new(welcome))));
     }

@@ -1,8 +1,8 @@
 //! The 33 executions of `docs/internals/cache-protocol.md`: a seed finds the naive version of each, and passes without it.
 
-use flexlog_cache_core::mistake::Mistake::*;
+use flexlog_cache_core::planted::Bug::*;
 
-use crate::DriverMistake::*;
+use crate::DriverBug::*;
 use crate::Invariant::{self, *};
 use crate::Plant::{self, Core, Driver};
 use crate::run;
@@ -10,14 +10,14 @@ use crate::run;
 /// Any change to a core or to the simulator changes what a seed does. Then so many are searched.
 const SEARCHED: u64 = 3000;
 
-/// The execution, its mistake, a seed that is known to find it, and by which invariant.
+/// The execution, its planted bug, a seed that is known to find it, and by which invariant.
 const EXECUTIONS: [(usize, Plant, u64, Invariant); 33] = [
     (1, Core(NoAlias), 9, Once),
     (2, Core(FirstDotOnly), 23, Alike),
-    (3, Core(NoRelay), 3, Closed),
+    (3, Core(NoRelay), 4, Closed),
     (4, Core(OwnStaysOnTop), 1, Snapshot),
     (5, Core(NoWait), 3, Forward),
-    (6, Core(SnapshotWithoutRuns), 161, Once),
+    (6, Core(SnapshotWithoutRuns), 323, Once),
     (7, Core(RunOutlivesStart), 77, Gapless),
     (8, Driver(BlindAppend), 1, Gapless),
     (9, Core(CutAtRemoval), 3, Closed),
@@ -28,11 +28,11 @@ const EXECUTIONS: [(usize, Plant, u64, Invariant); 33] = [
     (14, Driver(KeepReads), 2, Snapshot),
     (15, Driver(NoPins), 1, Live),
     (16, Driver(NewestState), 162, Live),
-    (17, Core(MarkAfterSnapshot), 0, Gapless),
+    (17, Core(MarkAfterSnapshot), 3, Gapless),
     (18, Core(MarksWithoutRemovals), 1, Live),
-    (19, Core(OneRun), 1, Told),
+    (19, Core(OneRun), 6, Told),
     (20, Core(DayFalls), 57, Once),
-    (21, Core(NoGaps), 14, Live),
+    (21, Core(NoGaps), 133, Live),
     (22, Core(OnlyHomeRemovalCounts), 3, Once),
     (23, Core(BeginAtOnce), 42, Once),
     (24, Core(TornSave), 18, Snapshot),
@@ -44,7 +44,7 @@ const EXECUTIONS: [(usize, Plant, u64, Invariant); 33] = [
     (30, Driver(OldClientId), 9, Snapshot),
     (31, Core(Saturate), 1, Alike),
     (32, Core(AddWithoutReading), 2, Alike),
-    (33, Core(RestoredAtOnce), 38, Live),
+    (33, Core(RestoredAtOnce), 134, Live),
 ];
 
 #[test]

@@ -1,4 +1,4 @@
-//! Seeds without a planted mistake.
+//! Seeds without a planted bug.
 
 use std::collections::BTreeSet;
 
