@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use flexlog_cache_core::cache::{Input, Ticket};
+use flexlog_cache_core::client::{Input, Ticket};
 use flexlog_cache_core::limits::PATIENCE;
 use flexlog_cache_core::{self as core, Draft, Scope};
 use serde_json::Value;
@@ -149,7 +149,7 @@ impl Cache {
     /// Closes it and all clones, and says what is left. Waits until all is on the disk, and while there is a site up to 3 s until all
     /// is durable. What is left is sent after the next start; without a disk what is unsent is lost.
     pub async fn close(self) -> Status {
-        let is_done = |status: core::cache::Status| status.undurable == 0 || status.is_offline;
+        let is_done = |status: core::client::Status| status.undurable == 0 || status.is_offline;
         let durable = self.shared.until(|inner| (inner.is_closed || is_done(inner.core.status())).then_some(()));
         // What is not durable by then is in the status.
         let _ = tokio::time::timeout(Duration::from_millis(PATIENCE), durable).await;

@@ -1,9 +1,9 @@
 //! The protocol of a causal cache, after SwiftCloud (Middleware 2015): its data types, its messages, and the state machines of a
-//! [`cache`] and, with the feature `site`, of a site. `docs/internals/cache-protocol.md` has the rules.
+//! cache ([`client`]) and, with the feature `site`, of a site. `docs/internals/cache-protocol.md` has the rules.
 //!
 //! Nothing here has a clock, a socket, a thread or chance. The Rust client, the npm package and the simulator drive the same code.
 
-pub mod cache;
+pub mod client;
 mod error;
 pub mod frame;
 mod ids;
@@ -21,6 +21,8 @@ mod txn;
 #[cfg(feature = "yjs")]
 pub mod yjs;
 
+/// The former name of [`client`].
+pub use client as cache;
 pub use error::{Refusal, Stop};
 pub use ids::{Day, Dot, Millis, RunId, Secret, SiteId, Stamp, Vector};
 pub use name::{Access, Name, Scope};

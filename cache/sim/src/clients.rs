@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use flexlog_cache_core::cache::{self, CacheCore, CallId, Config, Connection, Input, Output, Save, Ticket};
+use flexlog_cache_core::client::{self, CacheCore, CallId, Config, Connection, Input, Output, Save, Ticket};
 use flexlog_cache_core::message::Body;
 use flexlog_cache_core::{Day, Json, Millis, Scope, Source};
 
@@ -270,11 +270,11 @@ impl World {
                 app.shown = app.shown - act.into_iter().collect();
                 self.count(told::kind_of(&why));
             }
-            Output::Event(cache::Event::Changed { names }) => {
+            Output::Event(client::Event::Changed { names }) => {
                 names.iter().filter_map(|name| place(name.as_str())).for_each(|name| app.values[name] = None);
             }
-            Output::Event(cache::Event::Moved { .. }) => self.count("moves"),
-            Output::Event(cache::Event::Rewound) => app.is_rewound = true,
+            Output::Event(client::Event::Moved { .. }) => self.count("moves"),
+            Output::Event(client::Event::Rewound) => app.is_rewound = true,
             Output::Event(_) | Output::Answered(..) => {}
         }
         Ok(())

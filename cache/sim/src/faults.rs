@@ -2,7 +2,7 @@
 
 use flexlog_cache_core::message::ToCache;
 use flexlog_cache_core::site::{Input, SessionId};
-use flexlog_cache_core::{Millis, cache};
+use flexlog_cache_core::{Millis, client};
 
 use crate::invariants::Check;
 use crate::plan::{PLACES, STORM};
@@ -114,7 +114,7 @@ impl World {
                     self.clients[client % clients].app.as_ref().and_then(|app| app.wires.values().next().copied());
                 return wire.map_or(Ok(()), |wire| self.drop_session(wire));
             }
-            Fault::Reconnect { client } => return self.tell_cache(client % clients, cache::Input::Reconnect),
+            Fault::Reconnect { client } => return self.tell_cache(client % clients, client::Input::Reconnect),
             Fault::CrashCache { client, span } => self.crash_cache(client % clients, end(span) - now),
             Fault::DiskFails { client, span } => {
                 self.clients[client % clients].disk.into_iter().for_each(|disk| self.disks[disk].failing = end(span));

@@ -1,6 +1,6 @@
 //! Connections between caches and sites. Each direction keeps its order; once it has lost a frame it stays silent.
 
-use flexlog_cache_core::cache::{self, Connection};
+use flexlog_cache_core::client::{self, Connection};
 use flexlog_cache_core::frame::{self, Assembler};
 use flexlog_cache_core::limits::{MAX_HELLO_BYTES, MAX_REQUEST_BYTES};
 use flexlog_cache_core::message::{ToCache, ToSite};
@@ -72,8 +72,8 @@ impl World {
         self.wires[wire].process = process;
         self.note(|| format!("cache {client} opens wire {wire} to site {site:?}, process {process:?}"));
         let input = match process {
-            Some(_) => cache::Input::Opened(connection, USERS[self.clients[client].signed_in].to_owned()),
-            None => cache::Input::Closed(connection, "nobody listens".to_owned()),
+            Some(_) => client::Input::Opened(connection, USERS[self.clients[client].signed_in].to_owned()),
+            None => client::Input::Closed(connection, "nobody listens".to_owned()),
         };
         self.tell_cache(client, input)
     }
@@ -181,9 +181,9 @@ impl World {
                 let frame = self.forge_frame(client, frame);
                 self.mix(&frame);
                 day.into_iter().for_each(|day| self.tell_day(client, day));
-                self.tell_cache(client, cache::Input::Frame(connection, &frame))
+                self.tell_cache(client, client::Input::Frame(connection, &frame))
             }
-            Packet::End => self.tell_cache(client, cache::Input::Closed(connection, "it has ended".to_owned())),
+            Packet::End => self.tell_cache(client, client::Input::Closed(connection, "it has ended".to_owned())),
         }
     }
 }

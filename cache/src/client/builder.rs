@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use flexlog_cache_core::Secret;
-use flexlog_cache_core::cache::{CacheCore, Config};
+use flexlog_cache_core::client::{CacheCore, Config};
 use futures::FutureExt;
 use tokio_tungstenite::tungstenite::http::Uri;
 

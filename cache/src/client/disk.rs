@@ -4,7 +4,7 @@ use std::fs::{self, OpenOptions};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use flexlog_cache_core::cache::{LoadError, Save};
+use flexlog_cache_core::client::{LoadError, Save};
 use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition, TableHandle};
 
 use super::OpenError;

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
-use flexlog_cache_core::cache::{self as core, CacheCore, CallId, Connection, Input, Output, Save, Ticket};
+use flexlog_cache_core::client::{self as core, CacheCore, CallId, Connection, Input, Output, Save, Ticket};
 use flexlog_cache_core::{Draft, Json, Millis, Name};
 use parking_lot::Mutex;
 use tokio::runtime::Handle;

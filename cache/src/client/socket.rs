@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use flexlog_cache_core::cache::{Connection, Input};
+use flexlog_cache_core::client::{Connection, Input};
 use flexlog_cache_core::frame::MAX_FRAME_BYTES;
 use futures::future::BoxFuture;
 use futures::{SinkExt, StreamExt};

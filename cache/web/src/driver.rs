@@ -1,6 +1,6 @@
 //! The core's outputs as calls of a JavaScript object. Its methods must neither throw nor call the core, which is borrowed.
 
-use flexlog_cache_core::cache::{Event, Output, Status};
+use flexlog_cache_core::client::{Event, Output, Status};
 use flexlog_cache_core::{Name, Stop};
 use wasm_bindgen::prelude::wasm_bindgen;
 

@@ -1,7 +1,7 @@
 //! The core's errors as the one class that JavaScript throws, each with its code.
 
 use flexlog_cache_core::Stop;
-use flexlog_cache_core::cache::LoadError;
+use flexlog_cache_core::client::LoadError;
 use wasm_bindgen::prelude::wasm_bindgen;
 
 #[wasm_bindgen(raw_module = "../js/error.js")]

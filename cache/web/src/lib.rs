@@ -8,7 +8,7 @@ mod error;
 mod json;
 mod txn;
 
-use flexlog_cache_core::cache::{CacheCore, Config, Connection, Input};
+use flexlog_cache_core::client::{CacheCore, Config, Connection, Input};
 use flexlog_cache_core::{Draft, Millis, Scope, Secret};
 use wasm_bindgen::prelude::wasm_bindgen;
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use flexlog_cache_core::cache::{self, CacheCore, Connection, Ticket};
+use flexlog_cache_core::client::{self, CacheCore, Connection, Ticket};
 use flexlog_cache_core::frame::{self, Assembler};
 use flexlog_cache_core::message::{Body, Resume, ToCache, ToSite};
 use flexlog_cache_core::site::{Beginning, Input, Ledger, Limits, Mark, Output, Position, SessionId, SiteCore, User};
@@ -120,8 +120,8 @@ impl Site {
     }
 }
 
-pub(super) fn config() -> cache::Config {
-    cache::Config { sites: 1, capacity: 512, has_disk: true, seed: Secret([9; 16]) }
+pub(super) fn config() -> client::Config {
+    client::Config { sites: 1, capacity: 512, has_disk: true, seed: Secret([9; 16]) }
 }
 
 pub(super) struct Device {
@@ -156,7 +156,7 @@ impl Device {
     }
 
     pub(super) fn disconnect(&mut self) {
-        self.core.handle(0, cache::Input::Reconnect);
+        self.core.handle(0, client::Input::Reconnect);
         self.link = None;
     }
 
@@ -177,32 +177,32 @@ impl Device {
     fn receive(&mut self, site: &mut Site) {
         if let Some(connection) = self.dialed.take() {
             self.link = Some((connection, site.enter("ann"), Assembler::default()));
-            self.core.handle(0, cache::Input::Opened(connection, "ann".to_owned()));
+            self.core.handle(0, client::Input::Opened(connection, "ann".to_owned()));
         }
         let Some((connection, session, _)) = self.link else { return };
         for frame in site.replies(session).iter().flat_map(frame::split) {
-            self.core.handle(0, cache::Input::Frame(connection, &frame));
+            self.core.handle(0, client::Input::Frame(connection, &frame));
             self.received.push(frame);
         }
     }
 
-    fn obey(&mut self, output: cache::Output, site: Option<&mut Site>) {
+    fn obey(&mut self, output: client::Output, site: Option<&mut Site>) {
         match (output, site, &mut self.link) {
-            (cache::Output::Dial(connection, _), ..) => self.dialed = Some(connection),
-            (cache::Output::Send(_, frame), Some(site), Some((_, session, assembler))) => {
+            (client::Output::Dial(connection, _), ..) => self.dialed = Some(connection),
+            (client::Output::Send(_, frame), Some(site), Some((_, session, assembler))) => {
                 match assembler.push(&frame, usize::MAX).unwrap() {
                     None | Some((ToSite::Hello { .. }, _)) => {}
                     Some((message, length)) => site.handle(Input::Message(*session, message, length)),
                 }
                 self.sent.push(frame);
             }
-            (cache::Output::Save(save), ..) => {
+            (client::Output::Save(save), ..) => {
                 self.saved_bytes += save.bytes.len();
                 self.saves.retain(|_| !save.is_whole);
                 self.saves.push(save.bytes);
-                self.core.handle(0, cache::Input::Saved(Ok(())));
+                self.core.handle(0, client::Input::Saved(Ok(())));
             }
-            (cache::Output::Refused(ticket, why), ..) => self.refusals.push((ticket, why)),
+            (client::Output::Refused(ticket, why), ..) => self.refusals.push((ticket, why)),
             _ => {}
         }
     }

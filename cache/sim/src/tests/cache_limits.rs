@@ -1,6 +1,6 @@
 //! What bounds a cache: a transaction, its queue, its calls, its window, and the work for a long time offline.
 
-use flexlog_cache_core::cache::{CacheCore, Config};
+use flexlog_cache_core::client::{CacheCore, Config};
 use flexlog_cache_core::limits::{MAX_CALLS, MAX_QUEUE_BYTES, MAX_TXN_BYTES, WINDOW_BYTES};
 use flexlog_cache_core::site::Input;
 use flexlog_cache_core::{Stop, Table, Txn};

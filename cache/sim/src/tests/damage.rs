@@ -1,6 +1,6 @@
 //! Bytes that are not as they were written: saves, frames, records and snapshots, cut at each length and with each bit flipped.
 
-use flexlog_cache_core::cache::{self, CacheCore, Connection, LoadError};
+use flexlog_cache_core::client::{self, CacheCore, Connection, LoadError};
 use flexlog_cache_core::frame::Assembler;
 use flexlog_cache_core::message::ToSite;
 use flexlog_cache_core::site::{End, FormatError, Input, Ledger, Limits, Record};
@@ -85,9 +85,9 @@ fn a_damaged_frame_does_not_panic_a_cache() {
             let mut device = Device::new();
             device.core.hold(0, &"x".try_into().unwrap());
             device.settle(None);
-            device.core.handle(0, cache::Input::Opened(Connection(1), String::new()));
+            device.core.handle(0, client::Input::Opened(Connection(1), String::new()));
             for frame in received[..at].iter().chain([&variant]).chain(&received[at + 1..]) {
-                device.core.handle(0, cache::Input::Frame(Connection(1), frame));
+                device.core.handle(0, client::Input::Frame(Connection(1), frame));
                 read_and_write(&mut device);
             }
         }

@@ -1,4 +1,4 @@
-//! The state machine of a cache.
+//! The state machine of a cache, the client side of the protocol.
 //!
 //! Its driver passes what happens to [`CacheCore::handle`], runs transactions on it, and after each of these does what
 //! [`CacheCore::outputs`] says. It calls that at [`CacheCore::deadline`] too.
