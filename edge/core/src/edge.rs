@@ -13,7 +13,6 @@ use self::cache::Cache;
 use crate::call::{CallId, Exec, Input, Reply};
 use crate::data::{Key, Keys, Place, Versioned, Versions};
 use crate::message::{Answer, Call, Lineage, Request, Then, Verdict};
-use crate::mistake::{Mistake, planted};
 use crate::record::Term;
 use crate::run::Outcome;
 use crate::system::ONCE;
@@ -170,12 +169,6 @@ impl Edge {
     /// A call's run has ended.
     pub fn ended(&mut self, id: CallId, outcome: Outcome) {
         let Some(call) = self.calls.get_mut(&id) else { return };
-        if planted(Mistake::GuessedVersion) {
-            for (key, value) in &outcome.writes {
-                let guess = outcome.reads.get(key).map(|read| Versioned::written(value.clone(), read.version.next()));
-                guess.into_iter().for_each(|guess| self.cache.put(key.clone(), guess));
-            }
-        }
         let is_asked = call.question.is_some();
         call.question.get_or_insert_with(|| {
             let values = outcome.reply().map(|_| Then::Values(outcome.writes.clone()));
@@ -256,7 +249,7 @@ impl Edge {
                 self.end(id, End::Ran(reply));
             }
             // An earlier copy may count.
-            Verdict::Busy | Verdict::Old if copy > 1 && !planted(Mistake::RefusedTwice) => self.end(id, End::Unknown),
+            Verdict::Busy | Verdict::Old if copy > 1 => self.end(id, End::Unknown),
             Verdict::Busy => self.end(id, End::Busy),
             Verdict::Old => {
                 call.sent = None;

@@ -8,7 +8,9 @@ mod data;
 pub mod edge;
 pub mod limits;
 pub mod message;
+#[deprecated(since = "0.1.1", note = "use `planted`")]
 pub mod mistake;
+pub mod planted;
 pub mod primary;
 pub mod record;
 pub mod run;

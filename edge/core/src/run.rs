@@ -3,10 +3,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use flexlog_planted::planted_bug;
+
 use crate::call::{Input, Reply};
 use crate::data::{Data, Key, Keys, Value, Versioned, Versions, Writes, bytes_of};
 use crate::limits::{KEY_BYTES, KEYS, KEYS_OF_CALL, READ_BYTES, REPLY_BYTES, VALUE_BYTES, WRITE_BYTES};
-use crate::mistake::{Mistake, planted};
 use crate::system::{self, CODE, Code, Once};
 
 /// What a run reads from: an edge's cache, or a primary's snapshot.
@@ -176,20 +177,27 @@ impl<S: Source> Run<S> {
 
     /// As [`Run::get`], of any key.
     pub(crate) fn read(&mut self, key: Key) -> Result<Option<Value>, Stop> {
-        if planted(Mistake::TornRead) && self.reads.contains_key(&key) && !self.writes.contains_key(&key) {
+        planted_bug!(TornRead => if self.reads.contains_key(&key) && !self.writes.contains_key(&key) {
             return self.source.get(&key).map(|read| read.value).ok_or(Stop::Incomplete);
-        }
+        });
         if let Some(value) = self.writes.get(&key).or_else(|| self.reads.get(&key).map(|read| &read.value)) {
             return Ok(value.clone());
         }
-        if self.is_declared && !(planted(Mistake::UnreadKey) && self.keys.contains(&key)) {
+        planted_bug!(UnreadKey => if self.is_declared && self.keys.contains(&key) { return self.read_new(key) });
+        if self.is_declared {
             return Err(Stop::trap("read a new key after will_write: read all keys before it"));
         }
+        self.read_new(key)
+    }
+
+    /// Reads a key from the source, which pins its version and value.
+    fn read_new(&mut self, key: Key) -> Result<Option<Value>, Stop> {
         let read = self.source.get(&key).ok_or(Stop::Incomplete)?;
         let value = read.value.clone();
         self.read_bytes += value.as_ref().map_or(0, |value| value.len());
         self.reads.insert(key, read);
-        if self.read_bytes > READ_BYTES && !planted(Mistake::EndlessAnswer) {
+        planted_bug!(EndlessAnswer => return Ok(value));
+        if self.read_bytes > READ_BYTES {
             return Err(Stop::trap(format_args!(
                 "read more than {READ_BYTES} bytes: split the work into several calls"
             )));
@@ -254,7 +262,7 @@ fn begin<S: Source>(run: &mut Run<S>, input: &Input) -> Result<Begun, Stop> {
         return system::execute(run, input).map(Begun::Answered);
     }
     if let Some(once) = &input.once {
-        if let Some(kept) = run.read(once.clone())?.filter(|_| !planted(Mistake::RetryRunsAgain)) {
+        if let Some(kept) = run.read(once.clone())? {
             return system::decode::<Once>(&kept).map(|kept| Begun::Answered(kept.reply));
         }
         run.keys.insert(once.clone());

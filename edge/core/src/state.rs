@@ -1,12 +1,12 @@
 //! What follows from a domain's records.
 
+use flexlog_planted::planted_bug;
 use imbl::{OrdMap, Vector};
 use serde::{Deserialize, Serialize};
 
 use crate::call::{Exec, Reply};
 use crate::data::{Data, ENTRY_BYTES, Place, Versioned, Writes};
 use crate::message::{Lineage, Verdict};
-use crate::mistake::{Mistake, planted};
 use crate::record::{Body, Commit, Home, Intent, Number, Record, Term, to_bytes};
 
 /// The terms that edges are told of. One that was away for more of them empties its cache.
@@ -137,9 +137,7 @@ impl State {
             Body::Moved(to) => {
                 head.former.push((std::mem::replace(&mut head.home, to), number));
                 (head.last, head.leader) = (None, None);
-                if planted(Mistake::MovedVersion) {
-                    head.place = Place::default();
-                }
+                planted_bug!(MovedVersion => head.place = Place::default());
             }
         }
     }
@@ -149,9 +147,7 @@ impl State {
         let version = intent.as_ref().map_or(place, |intent| intent.place);
         let digest = (intent.is_some() && reply.is_some()).then(|| digest(&writes));
         for (key, value) in writes {
-            // Far above all places, so that only a key's own count can repeat a version.
-            let counted = || self.data.get(&key).version.max(Place(1 << 40)).next();
-            let version = if planted(Mistake::RebornKey) { counted() } else { version };
+            planted_bug!(RebornKey => let version = self.data.get(&key).version.max(Place(1 << 40)).next());
             self.data.set(key, Versioned::written(value, version));
         }
         self.keep(exec, Kept { place, version, reply, digest });

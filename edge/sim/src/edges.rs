@@ -117,9 +117,11 @@ impl World {
         let (site, known, mut asked) = (call.site, run.tape.len(), 0);
         let edge = &mut self.sites[site].edge;
         let step = Step { edge, id, tape: &mut run.tape, known, asked: &mut asked };
+        let step = self.forgery.source(step, &call.input, None);
         let outcome = call.program.execute(step, &call.input, run.trap, |_| run.has_module);
         if asked == known {
             call.edge_run = Some(outcome.clone());
+            self.forgery.forge_run_end(edge, &outcome);
             edge.ended(id, outcome);
         } else {
             let time = if asked == run.tape.len() || self.dice.percent(15) { self.work() } else { 0 };
@@ -132,6 +134,7 @@ impl World {
     pub(crate) fn hear(&mut self, site: usize, answer: Answer) -> Checked {
         self.note(format_args!("edge {site} hears {answer:?}"));
         self.sites[site].heard = self.now;
+        let answer = self.forgery.forge_heard_answer(&mut self.sites[site].edge, answer);
         self.sites[site].edge.received(answer);
         self.drain(site);
         Ok(())
@@ -161,7 +164,7 @@ impl World {
         for output in self.sites[site].edge.outputs() {
             match output {
                 Output::Send(request) => self.request(site, request),
-                Output::End(id, end) => self.end(id.0 as usize, end),
+                Output::End(id, end) => self.end(id.0 as usize, self.forgery.forge_end(id, end)),
             }
         }
     }

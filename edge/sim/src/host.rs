@@ -11,9 +11,10 @@ use flexlog_edge::Value;
 use flexlog_edge::primary::{Appended, Encoded, Event, Host, Last, LogError, Output, Read};
 use flexlog_edge::record::Number;
 
-use crate::Time;
 use crate::dice::Dice;
+use crate::forgery::LogForgery;
 use crate::log::{Operation, Response};
+use crate::{Bug, Time};
 
 /// Where the response to an operation is put.
 pub(crate) type Slot = Rc<Cell<Option<Result<Response, LogError>>>>;
@@ -32,22 +33,25 @@ pub(crate) struct Trays {
     pub(crate) events: RefCell<VecDeque<Event>>,
     pub(crate) asked: RefCell<Vec<Asked>>,
     pub(crate) outputs: RefCell<Vec<Output>>,
+    pub(crate) forgery: LogForgery,
     dice: RefCell<Dice>,
 }
 
 impl Trays {
-    pub(crate) fn new(seed: u64) -> Self {
+    pub(crate) fn new(seed: u64, bug: Option<Bug>) -> Self {
         Self {
             now: Cell::default(),
             alarm: Cell::default(),
             events: RefCell::default(),
             asked: RefCell::default(),
             outputs: RefCell::default(),
+            forgery: LogForgery::new(bug),
             dice: RefCell::new(Dice::new(seed)),
         }
     }
 
-    async fn ask(&self, color: &str, operation: Operation) -> Result<Response, LogError> {
+    /// Sends an operation to the log as it is. [`Trays::ask`] may plant a bug in it first.
+    pub(crate) async fn send(&self, color: &str, operation: Operation) -> Result<Response, LogError> {
         let slot = Slot::default();
         self.asked.borrow_mut().push(Asked { color: color.to_owned(), operation, slot: slot.clone() });
         poll_fn(|_| slot.take().map_or(Poll::Pending, Poll::Ready)).await
@@ -84,6 +88,9 @@ impl Host for Trays {
     }
 
     async fn ends_before(&self, color: &str, from: Number) -> Result<bool, LogError> {
+        if self.forgery.skips_proof() {
+            return Ok(true);
+        }
         Ok(self.read(color, from).await? == Read::Records(Vec::new()))
     }
 

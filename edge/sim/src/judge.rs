@@ -7,7 +7,7 @@ use flexlog_edge::edge::End;
 use flexlog_edge::primary::Config;
 use flexlog_edge::record::{Body, Commit, Number, Record, Term};
 use flexlog_edge::run::Outcome;
-use flexlog_edge::{CallId, Key, Reply, State, Value, Writes};
+use flexlog_edge::{CallId, Data, Key, Reply, State, Value, Writes};
 use flexlog_history::calls::{self, Call};
 
 use crate::edges::UserCall;
@@ -52,6 +52,16 @@ impl Judge {
         }
     }
 
+    /// The values as of the last record.
+    pub(crate) fn data(&self) -> &Data {
+        self.state.data()
+    }
+
+    /// Whether an open intent may write the key.
+    pub(crate) fn is_held(&self, key: &Key) -> bool {
+        self.intents.values().any(|held| held.contains(key))
+    }
+
     pub(crate) fn has_no_intents(&self) -> bool {
         self.intents.is_empty()
     }
@@ -85,7 +95,7 @@ impl Judge {
     }
 
     fn are_free<'a>(&self, id: CallId, mut keys: impl Iterator<Item = &'a Key>) -> Checked {
-        let held = keys.find(|key| self.intents.values().any(|held| held.contains(*key)));
+        let held = keys.find(|key| self.is_held(key));
         held.map_or(Ok(()), |key| Err(format!("N4: {id:?} uses {key}, which an intent holds")))
     }
 

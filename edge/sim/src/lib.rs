@@ -5,6 +5,7 @@
 
 mod dice;
 mod edges;
+mod forgery;
 mod function;
 mod host;
 mod judge;
@@ -18,8 +19,7 @@ mod world;
 
 use std::collections::BTreeMap;
 
-pub use flexlog_edge::mistake::Mistake;
-use flexlog_edge::mistake::plant;
+pub use flexlog_edge::planted::{Bug, Bug as Mistake};
 
 use self::scenario::Plot;
 use self::world::World;
@@ -36,15 +36,19 @@ pub struct Report {
 }
 
 /// Runs a seed.
+///
+/// # Panics
+/// If `bug` needs a [switch](Bug::has_switch) and the build has no debug assertions.
 #[must_use]
-pub fn run(seed: u64, mistake: Option<Mistake>, is_traced: bool) -> Report {
-    play(World::new(seed, is_traced), World::storm, mistake)
+pub fn run(seed: u64, bug: Option<Bug>, is_traced: bool) -> Report {
+    play(World::new(seed, is_traced), World::storm, bug)
 }
 
-fn play(mut world: World, plot: Plot, mistake: Option<Mistake>) -> Report {
-    plant(mistake);
+fn play(mut world: World, plot: Plot, bug: Option<Bug>) -> Report {
+    world.forgery.bug = bug;
+    flexlog_planted::plant(bug.filter(|bug| bug.has_switch()));
     let violation = world.play(plot).err();
-    plant(None);
+    flexlog_planted::plant(None::<Bug>);
     Report { violation, counts: world.counts, trace: world.trace.unwrap_or_default() }
 }
 

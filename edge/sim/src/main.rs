@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use std::time::Instant;
 
 use clap::Parser;
-use flexlog_edge_sim::{Mistake, run};
+use flexlog_edge_sim::{Bug, run};
 
 /// Runs seeds of the simulator of edges and primaries, up to the first that breaks an invariant.
 #[derive(Parser)]
@@ -18,15 +18,19 @@ struct Arguments {
     #[arg(long, default_value_t = 0)]
     from: u64,
     /// Plants the naive version of this execution, 1 to 29.
-    #[arg(long, value_parser = mistake)]
-    plant: Option<Mistake>,
+    #[arg(long, value_parser = bug)]
+    plant: Option<Bug>,
     /// Prints what happens in each seed.
     #[arg(long)]
     verbose: bool,
 }
 
-fn mistake(text: &str) -> Result<Mistake, &'static str> {
-    Mistake::ALL.into_iter().find(|mistake| text.parse() == Ok(*mistake as u8)).ok_or("give a number from 1 to 29")
+fn bug(text: &str) -> Result<Bug, &'static str> {
+    let bug = Bug::ALL.into_iter().find(|bug| text.parse() == Ok(*bug as u8)).ok_or("give a number from 1 to 29")?;
+    if bug.has_switch() {
+        flexlog_planted::check_build()?;
+    }
+    Ok(bug)
 }
 
 fn main() -> ExitCode {

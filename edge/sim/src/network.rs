@@ -85,6 +85,7 @@ impl World {
             if !world.primaries[primary].is_alive(life) {
                 world.close(link);
             } else if !is_cut && !is_closed {
+                let event = world.forge_event(primary, event);
                 return world.tell(primary, life, event);
             }
             Ok(())

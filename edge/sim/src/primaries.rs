@@ -46,7 +46,8 @@ impl World {
             return Ok(());
         }
         self.note(format_args!("primary {at} starts"));
-        let (trays, config) = (Rc::new(Trays::new(self.dice.bits())), self.setup.of_primary(at));
+        let trays = Rc::new(Trays::new(self.dice.bits(), self.forgery.bug));
+        let config = self.forgery.forge_config(self.setup.of_primary(at));
         let host = trays.clone();
         let future = Box::pin(async move { primary::run(&*host, &config).await });
         let (process, life) = (Some(Process { trays, future, alarm: None }), self.primaries[at].life + 1);
@@ -89,7 +90,11 @@ impl World {
 
     fn carry_out(&mut self, at: usize, output: Output) -> Checked {
         match output {
-            Output::Send(connection, answer) => self.answer(connection.0 as usize, answer),
+            Output::Send(connection, answer) => {
+                if let Some(answer) = self.forge_sent_answer(at, connection, answer) {
+                    self.answer(connection.0 as usize, answer);
+                }
+            }
             Output::Broadcast(Answer::Written(..)) if self.dice.percent(self.setup.lost_pushes) => {}
             Output::Broadcast(answer) => self.answer_all(at, &answer),
             Output::Close(connection) => self.close(connection.0 as usize),
@@ -112,13 +117,15 @@ impl World {
         Ok(())
     }
 
-    fn run_job(&mut self, at: usize, Job { id, input, snapshot, is_finish }: Job) -> Checked {
+    fn run_job(&mut self, at: usize, job: Job) -> Checked {
+        let Job { id, input, snapshot, is_finish } = self.forge_job(job);
         let data = snapshot.data.clone();
         if Code::in_data(&data).is_some_and(|code| code.module(&data).is_none()) {
             return Err(format!("N6: the snapshot of {id:?} lacks its module"));
         }
         let trap = if is_finish { Trap::Never } else { Trap::draw(&mut self.dice) };
         let is_unable = self.fails(self.setup.unable);
+        let snapshot = self.forgery.source(snapshot, &input, is_finish.then(|| self.judge.data()));
         let call = usize::try_from(id.exec().id.0).ok().and_then(|call| self.calls.get_mut(call));
         let outcome = match call {
             _ if is_unable => Outcome::incomplete(),
@@ -130,6 +137,7 @@ impl World {
             None => Program::default().execute(snapshot, &input, trap, |_| true),
         };
         self.note(format_args!("primary {at} runs {:?}: {outcome:?}", id.exec()));
+        let outcome = self.forge_outcome(outcome, is_finish);
         let (life, time) = (self.primaries[at].life, self.work());
         self.after(time, move |world| world.tell(at, life, Event::Ran(id, outcome)));
         Ok(())
@@ -192,12 +200,12 @@ impl World {
             }
             _ => {}
         }
-        Ok(response)
+        Ok(self.forgery.forge_response(color, operation, response))
     }
 
     /// A primary that started now would come to what all records say, trimmed or not.
     pub(crate) fn audit(&mut self) -> Checked {
-        let trays = Trays::new(0);
+        let trays = Trays::new(0, self.forgery.bug);
         let mut reading = pin!(primary::read_state(&trays, &self.setup.primary));
         loop {
             if let Poll::Ready(state) = reading.as_mut().poll(&mut Context::from_waker(Waker::noop())) {

@@ -1,11 +1,10 @@
-//! Each execution of `docs/internals/edge-protocol.md`: its mistake is found, and the same seed passes without it.
+//! Each execution of `docs/internals/edge-protocol.md`: its planted bug is found, and the same seed passes without it.
 
 use std::time::Duration;
 
 use flexlog_edge::edge::{self, End, Output};
 use flexlog_edge::limits::{READ_BYTES, VALUE_BYTES};
 use flexlog_edge::message::{Answer, Lineage, Request, Verdict};
-use flexlog_edge::mistake::plant;
 use flexlog_edge::primary;
 use flexlog_edge::record::{Term, to_bytes};
 use flexlog_edge::run::{Outcome, Source, execute};
@@ -15,63 +14,65 @@ use flexlog_edge::{CallId, Edge, Exec, Input, Key, Keys, Place, Reply, Value, Ve
 use crate::function::{KEYS, Program};
 use crate::scenario::{Plot, Setup};
 use crate::world::World;
-use crate::{Mistake, play, run};
+use crate::{Bug, play, run};
 
-/// `first` is the first seed that finds it. A change of the cores or the simulator moves that, so later ones are tried too.
-fn finds_in(mistake: Mistake, first: u64, adjust: fn(&mut Setup), plot: Plot) {
-    let violation = |seed, mistake| {
+/// `first` is the first seed that finds it by `invariant`. A change of the cores or the simulator moves that, so later
+/// ones are tried too.
+fn finds_in(bug: Bug, first: u64, invariant: &str, adjust: fn(&mut Setup), plot: Plot) {
+    let violation = |seed, bug| {
         let mut world = World::new(seed, false);
         adjust(&mut world.setup);
-        play(world, plot, mistake).violation
+        play(world, plot, bug).violation
     };
-    let seed = (first..first + 3000).find(|seed| violation(*seed, Some(mistake)).is_some()).expect("no seed finds it");
-    println!("{mistake:?} is found by seed {seed}");
+    let finds = |seed: &u64| violation(*seed, Some(bug)).is_some_and(|found| found.starts_with(invariant));
+    let seed = (first..first + 3000).find(finds).expect("no seed finds it");
+    println!("{bug:?} is found by seed {seed}");
     assert_eq!(violation(seed, None), None, "seed {seed}");
 }
 
 macro_rules! found_by_seed {
-    ($($name:ident: $mistake:ident, $first:literal;)*) => {$(
+    ($($name:ident: $bug:ident, $first:literal, $invariant:literal;)*) => {$(
         #[test]
         fn $name() {
-            finds_in(Mistake::$mistake, $first, |_| {}, World::storm);
+            finds_in(Bug::$bug, $first, $invariant, |_| {}, World::storm);
         }
     )*};
 }
 
 found_by_seed! {
-    torn_read: TornRead, 288;
-    read_then_write: ReadThenWrite, 0;
-    unread_key: UnreadKey, 3;
-    reborn_key: RebornKey, 3;
-    never_healed: NeverHealed, 2;
-    guessed_version: GuessedVersion, 145;
-    deposed_reader: DeposedReader, 295;
-    late_done: LateDone, 1;
-    moved_input: MovedInput, 7;
-    other_key: OtherKey, 3;
-    write_skew: WriteSkew, 22;
-    twice_in_list: TwiceInList, 12;
-    late_copy: LateCopy, 298;
-    forgotten_name: ForgottenName, 13;
-    refused_twice: RefusedTwice, 40;
-    retry_runs_again: RetryRunsAgain, 0;
-    early_service: EarlyService, 1;
-    second_intent: SecondIntent, 4;
-    trimmed_input: TrimmedInput, 489;
-    early_trim: EarlyTrim, 1;
-    gap: Gap, 3;
-    moved_version: MovedVersion, 0;
-    two_homes: TwoHomes, 60;
-    slow_finish: SlowFinish, 8;
-    new_code: NewCode, 144;
-    full_domain: FullDomain, 11;
+    torn_read: TornRead, 288, "N6";
+    read_then_write: ReadThenWrite, 0, "N4";
+    unread_key: UnreadKey, 3, "N6";
+    reborn_key: RebornKey, 3, "N1";
+    never_healed: NeverHealed, 2, "healing";
+    guessed_version: GuessedVersion, 162, "N1";
+    deposed_reader: DeposedReader, 389, "N1";
+    late_done: LateDone, 1, "N2";
+    moved_input: MovedInput, 7, "N6";
+    other_key: OtherKey, 3, "N1";
+    write_skew: WriteSkew, 22, "N1";
+    twice_in_list: TwiceInList, 12, "N2";
+    late_copy: LateCopy, 298, "N3";
+    forgotten_name: ForgottenName, 13, "N2";
+    refused_twice: RefusedTwice, 63, "N3";
+    retry_runs_again: RetryRunsAgain, 6, "N2";
+    early_service: EarlyService, 1, "N4";
+    second_intent: SecondIntent, 4, "N1";
+    trimmed_input: TrimmedInput, 489, "N3";
+    early_trim: EarlyTrim, 1, "N7";
+    gap: Gap, 3, "N2";
+    moved_version: MovedVersion, 0, "N1";
+    two_homes: TwoHomes, 60, "N7";
+    slow_finish: SlowFinish, 8, "N6";
+    new_code: NewCode, 144, "N6";
+    full_domain: FullDomain, 71, "N6";
 }
 
 /// A leader is cut off while it finishes an intent, and is back just when its successor has finished it too.
 #[test]
 fn same_bytes() {
     let adjust = |setup: &mut Setup| (setup.primary.intent_timeout, setup.work) = (Duration::from_millis(1), 2);
-    finds_in(Mistake::SameBytes, 0, adjust, |world| {
+    finds_in(Bug::SameBytes, 3, "N7", adjust, |world| {
         world.read_all(0)?;
         let input = world.input(false);
         world.call(0, input, Program::declaring_a_write(), None);
@@ -93,7 +94,7 @@ fn mixed_snapshot() {
         world.wait(2000, |world| world.counts.get(what).copied() > before)
     }
     let adjust = |setup: &mut Setup| (setup.primary.checkpoint_bytes, setup.primary.part_bytes) = (0, 100);
-    finds_in(Mistake::MixedSnapshot, 0, adjust, |world| {
+    finds_in(Bug::MixedSnapshot, 0, "N3", adjust, |world| {
         world.plan_calls();
         next(world, "checkpoints")?;
         next(world, "parts")?;
@@ -123,8 +124,8 @@ impl Source for Large {
 /// The answer to a stale call has all that the primary's run has read.
 #[test]
 fn endless_answer() {
-    let fits = |mistake| {
-        plant(mistake);
+    let fits = |bug| {
+        flexlog_planted::plant(bug);
         let input = Input { function: "all".into(), once: None, time: Duration::ZERO, bytes: Value::default() };
         let outcome = execute(Large, &input, |mut run, _| {
             let read = (0..40).try_for_each(|key| run.get(&key.to_string()).map(drop));
@@ -134,7 +135,7 @@ fn endless_answer() {
             Verdict::Ran { reply: outcome.reply().unwrap().clone(), fresh: outcome.reads.into_iter().collect() };
         to_bytes(&verdict).len() <= READ_BYTES + 2 * VALUE_BYTES
     };
-    assert_eq!((fits(Some(Mistake::EndlessAnswer)), fits(None)), (false, true));
+    assert_eq!((fits(Some(Bug::EndlessAnswer)), fits(None)), (false, true));
 }
 
 const FIRST: (Term, Place) = (Term(1), Place(1));

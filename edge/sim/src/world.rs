@@ -5,6 +5,7 @@ use std::fmt::Arguments;
 
 use crate::dice::Dice;
 use crate::edges::{Site, UserCall};
+use crate::forgery::Forgery;
 use crate::judge::Judge;
 use crate::log::Log;
 use crate::network::Link;
@@ -27,6 +28,7 @@ pub(crate) struct World {
     /// By their `CallId`.
     pub(crate) calls: Vec<UserCall>,
     pub(crate) judge: Judge,
+    pub(crate) forgery: Forgery,
     pub(crate) counts: BTreeMap<&'static str, u64>,
     pub(crate) trace: Option<Vec<String>>,
     agenda: BTreeMap<(Time, u64), Action>,
@@ -46,6 +48,7 @@ impl World {
             links: Vec::new(),
             calls: Vec::new(),
             judge: Judge::new(&setup.primary),
+            forgery: Forgery::default(),
             counts: BTreeMap::new(),
             trace: is_traced.then(Vec::new),
             agenda: BTreeMap::new(),

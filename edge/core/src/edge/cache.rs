@@ -4,7 +4,6 @@
 use std::collections::BTreeMap;
 
 use crate::data::{ENTRY_BYTES, Key, Place, Versioned, bytes_of};
-use crate::mistake::{Mistake, planted};
 
 /// Bounded in bytes. What was not used for the longest time goes first.
 #[derive(Debug, Default)]
@@ -48,9 +47,6 @@ impl Cache {
     }
 
     pub(super) fn put(&mut self, key: Key, held: Versioned) {
-        if planted(Mistake::NeverHealed) && self.version(&key) > Some(held.version) {
-            return;
-        }
         self.remove(&key);
         self.uses += 1;
         self.bytes += weight(&key, &held);

@@ -4,7 +4,6 @@
 use std::time::Duration;
 
 use super::host::{Appended, Encoded, Host, Last, LogError, Notice, Output};
-use crate::mistake::{Mistake, planted};
 use crate::record::{self, Body, Number, Record, Term};
 use crate::state::State;
 
@@ -54,13 +53,6 @@ impl Batch {
 
     /// Gives the number of its last record; `None` if another primary has appended since.
     pub(super) async fn append(&self, host: &impl Host) -> Option<Number> {
-        if planted(Mistake::SecondIntent) {
-            return self.append_anywhere(host).await;
-        }
-        if planted(Mistake::TwoHomes) && matches!(self.records.last(), Some(Record { body: Body::Moved(_), .. })) {
-            let appended = host.append(&self.color, self.after, &self.encoded).await;
-            return if let Ok(Appended::Upto(last)) = appended { Some(last) } else { self.after };
-        }
         // However often it is sent, the condition lets it count once.
         if let Appended::Upto(last) = persist(host, || host.append(&self.color, self.after, &self.encoded)).await {
             return Some(last);
@@ -68,22 +60,7 @@ impl Batch {
         // An earlier try may be what made the condition false. Only the term tells: a successor can decide the very same.
         let (last, bytes) = persist(host, || host.last(&self.color, Last::Record)).await?;
         let found: Record = record::decode(&bytes).ok()?;
-        if planted(Mistake::SameBytes) && matches!(found.body, Body::Commit(_)) {
-            return self.records.last().is_some_and(|own| own.body == found.body).then_some(last);
-        }
         (found.term == self.term && found.place == self.place).then_some(last)
-    }
-
-    /// [`Mistake::SecondIntent`].
-    async fn append_anywhere(&self, host: &impl Host) -> Option<Number> {
-        let mut after = self.after;
-        loop {
-            match host.append(&self.color, after, &self.encoded).await {
-                Ok(Appended::Upto(last)) => return Some(last),
-                Ok(Appended::Conflict) => return None,
-                Err(_) => after = persist(host, || host.last(&self.color, Last::Record)).await.map(|(last, _)| last),
-            }
-        }
     }
 }
 

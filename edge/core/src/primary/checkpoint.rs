@@ -5,6 +5,7 @@
 
 use std::ops::Bound;
 
+use flexlog_planted::planted_bug;
 use serde::{Deserialize, Serialize};
 
 use super::Trouble;
@@ -12,7 +13,6 @@ use super::chain::persist;
 use super::host::{Host, Last, LogError, Read};
 use crate::call::Exec;
 use crate::data::{Key, Keys, Place, Value, Versioned};
-use crate::mistake::{Mistake, planted};
 use crate::record::{self, Checkpoint, FormatError, Home, Intent, Number};
 use crate::state::{Head, Kept, OpenIntent, State};
 use crate::system::Code;
@@ -45,8 +45,8 @@ fn items(state: &State) -> impl Iterator<Item = Item> {
     let intents = state.intents.values().flat_map(|OpenIntent { intent, place, snapshot }| {
         let module = Code::in_data(snapshot).into_iter().flat_map(|code| code.parts());
         let needed: Keys = intent.reads.keys().cloned().chain(module).collect();
+        planted_bug!(TrimmedInput => let needed = Keys::new());
         let changed = needed.into_iter().filter(|key| snapshot.get(key).version != state.data.get(key).version);
-        let changed = changed.filter(|_| !planted(Mistake::TrimmedInput));
         let before = changed.map(|key| Item::Before(intent.exec, key.clone(), snapshot.get(&key)));
         std::iter::once(Item::Intent(intent.clone(), *place)).chain(before)
     });
@@ -69,9 +69,6 @@ pub(super) async fn write(host: &impl Host, state: State, part_bytes: usize) -> 
         }
         checkpoint.parts += 1;
     }
-    if let Some(upto) = checkpoint.upto.filter(|_| planted(Mistake::EarlyTrim)) {
-        persist(host, || host.trim(&state.head.home.color, upto)).await;
-    }
     checkpoint
 }
 
@@ -86,7 +83,7 @@ pub(super) async fn read(host: &impl Host, checkpoint: Checkpoint, state: &mut S
         for (number, bytes) in records {
             let unreadable = |why| Trouble::Unreadable(color.clone(), why);
             let part: Part = record::decode(&bytes).map_err(unreadable)?;
-            if part.nth == next && (part.snapshot == checkpoint.snapshot || planted(Mistake::MixedSnapshot)) {
+            if part.nth == next && part.snapshot == checkpoint.snapshot {
                 take_in(state, &part.items).map_err(|_| unreadable(FormatError::Foreign))?;
                 next += 1;
             }

@@ -5,11 +5,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use flexlog_planted::planted_bug;
 use imbl::OrdSet;
 
 use crate::call::Exec;
 use crate::data::{Key, Keys};
-use crate::mistake::{Mistake, planted};
 
 /// A place in the list.
 type Ticket = u64;
@@ -53,10 +53,8 @@ pub(super) struct Locks {
 
 impl Locks {
     /// Puts a call at the end. Returns the holders that it waits for.
-    pub(super) fn join(&mut self, exec: Exec, mut claim: Claim) -> Vec<Exec> {
-        if planted(Mistake::ReadThenWrite) {
-            claim.writes.retain(|key| !claim.reads.contains(key));
-        }
+    pub(super) fn join(&mut self, exec: Exec, claim: Claim) -> Vec<Exec> {
+        planted_bug!(ReadThenWrite => let claim = Claim { writes: &claim.writes - &claim.reads, ..claim });
         let ticket = self.next;
         self.next += 1;
         let in_way: Vec<&Ticket> = if claim.is_all {

@@ -5,7 +5,6 @@ use std::time::Duration;
 use super::chain::{Batch, complain};
 use super::host::{Host, Last, Output, Read};
 use super::{Config, Trouble, checkpoint, status};
-use crate::mistake::{Mistake, planted};
 use crate::record::{self, Body, Home, Record, Term};
 use crate::state::State;
 
@@ -115,10 +114,6 @@ async fn follow(host: &impl Host, state: &mut State) -> Result<bool, Trouble> {
         let color = state.head.home.color.clone();
         let records = match host.read(&color, record::Number::behind(state.head.last)).await? {
             Read::Records(records) => records,
-            Read::Trimmed(upto) if planted(Mistake::Gap) => {
-                state.head.last = Some(upto);
-                continue;
-            }
             Read::Trimmed(_) => return Err(Trouble::Gone(color)),
         };
         if records.is_empty() {
@@ -128,7 +123,7 @@ async fn follow(host: &impl Host, state: &mut State) -> Result<bool, Trouble> {
         let is_far_behind = records.len() >= FAR_BEHIND.0 || bytes >= FAR_BEHIND.1;
         for (number, bytes) in records {
             let record: Record = record::decode(&bytes).map_err(|why| Trouble::Unreadable(color.clone(), why))?;
-            if record.place != state.place().next() && !planted(Mistake::Gap) {
+            if record.place != state.place().next() {
                 return Err(Trouble::Gone(color));
             }
             state.apply(number, record, bytes.len());

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
+use flexlog_planted::planted_bug;
 use imbl::OrdSet;
 
 use super::{Asker, Leader, Unproven};
 use crate::call::{Exec, Input, Reply};
 use crate::data::{Data, Key, Place, Versions, Writes};
 use crate::message::{Call, Then, Verdict};
-use crate::mistake::{Mistake, planted};
 use crate::primary::host::{Connection, Notice, RunId};
 use crate::primary::locks::Claim;
 use crate::record::{Body, Commit, Intent};
@@ -50,10 +50,7 @@ impl Entry {
 }
 
 impl Leader<'_> {
-    pub(super) fn called(&mut self, from: Option<Connection>, mut call: Call) {
-        if planted(Mistake::TwiceInList) && self.calls.contains_key(&call.exec) {
-            call.exec.place = Place(u64::MAX - u64::from(call.copy));
-        }
+    pub(super) fn called(&mut self, from: Option<Connection>, call: Call) {
         let (exec, asker) = (call.exec, from.map(|connection| Asker { connection, copy: call.copy }));
         if let Some(entry) = self.calls.get_mut(&exec) {
             if entry.asker.is_none_or(|known| known.copy < call.copy) {
@@ -67,7 +64,7 @@ impl Leader<'_> {
             Verdict::Valid(open.place)
         } else if let Some(kept) = self.state.commits.get(&exec) {
             kept.verdict()
-        } else if exec.place < self.state.head.forgotten && !planted(Mistake::ForgottenName) {
+        } else if exec.place < self.state.head.forgotten {
             Verdict::Old
         } else if !call.is_within_limits() {
             Verdict::Ran { reply: Reply::error(413, "the call is too large: send less"), fresh: Vec::new() }
@@ -79,7 +76,7 @@ impl Leader<'_> {
             let claim = Claim { reads: reads.keys().cloned().collect(), writes: then.keys(), is_all: false };
             self.load = (self.load.0 + 1, self.load.1 + bytes);
             self.join(exec, claim.clone());
-            let proof = if planted(Mistake::DeposedReader) { self.proven } else { self.asked + 1 };
+            let proof = self.asked + 1;
             let since = self.now;
             let entry =
                 Entry { asker, input, reads, then, outcome: None, runs: 0, running: None, claim, since, proof, bytes };
@@ -102,7 +99,7 @@ impl Leader<'_> {
 
     /// The moment at which a call happens. Nobody else holds a key that it has claimed.
     fn start(&mut self, exec: Exec, held_by_others: OrdSet<Key>) {
-        let is_full = self.is_full() && !planted(Mistake::FullDomain);
+        let is_full = self.is_full();
         let Some(entry) = self.calls.get_mut(&exec) else { return };
         let data = &self.state.data;
         // A run of the primary that did not count at once is validated like an edge's.
@@ -148,11 +145,9 @@ impl Leader<'_> {
             outcome.end = Err(Stop::Failed(Reply::refusal(503, "the primary cannot run the function now: try again")));
         }
         let holds_writes = claim.is_all || outcome.writes.keys().all(|key| claim.writes.contains(key));
+        planted_bug!(OtherKey => let holds_writes = true);
         let has_read_held = outcome.reads.keys().any(|key| held_by_others.contains(key));
-        if outcome.reply().is_some()
-            && (holds_writes || planted(Mistake::OtherKey))
-            && (!has_read_held || planted(Mistake::WriteSkew))
-        {
+        if outcome.reply().is_some() && holds_writes && !has_read_held {
             return self.count(exec, outcome);
         }
         entry.runs += 1;
@@ -182,7 +177,7 @@ impl Leader<'_> {
     fn decide(&mut self, exec: Exec, writes: Writes) {
         let Some(entry) = self.calls.get(&exec) else { return };
         // An older copy may still come, and must find that the call is over.
-        let has_copies = entry.asker.is_some_and(|asker| asker.copy > 1) && !planted(Mistake::LateCopy);
+        let has_copies = entry.asker.is_some_and(|asker| asker.copy > 1);
         if has_copies || !writes.is_empty() {
             let reply = entry.outcome.as_ref().and_then(Outcome::reply).cloned();
             return self.queue.push_back(Body::Commit(Commit { exec, writes, reply }));

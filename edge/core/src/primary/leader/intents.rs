@@ -2,19 +2,19 @@
 
 use std::time::Duration;
 
+use flexlog_planted::planted_bug;
+
 use super::{Asker, Leader};
 use crate::call::{Exec, Reply};
 use crate::data::{Place, Writes, bytes_of_writes};
 use crate::limits::WRITE_BYTES;
 use crate::message::{Answer, Verdict};
-use crate::mistake::{Mistake, planted};
 use crate::primary::chain::PAUSE;
 use crate::primary::host::{Connection, Notice, Output, RunId};
 use crate::primary::locks::Claim;
 use crate::record::{Body, Commit};
 use crate::run::{Outcome, Snapshot};
 use crate::state::{Digest, digest};
-use crate::system::{CODE, Code};
 
 /// An intent whose commit is not in the log yet.
 #[derive(Debug, Default)]
@@ -39,9 +39,8 @@ impl Leader<'_> {
     /// Open intents come first in the list, and hold their keys before any call is served.
     pub(super) fn inherit_intents(&mut self, now: Duration) {
         for (exec, open) in self.state.intents.clone() {
-            if !planted(Mistake::EarlyService) {
-                self.locks.join(exec, Claim { writes: open.intent.keys, ..Claim::default() });
-            }
+            self.locks.join(exec, Claim { writes: open.intent.keys, ..Claim::default() });
+            planted_bug!(EarlyService => self.locks.leave(exec));
             self.load.0 += 1;
             self.open(now, exec, 0);
         }
@@ -67,13 +66,8 @@ impl Leader<'_> {
     pub(super) fn run_intent(&mut self, exec: Exec) {
         let is_with_edge = self.intents.get(&exec).is_some_and(|open| matches!(open.stage, Stage::WithEdge));
         let Some(open) = self.state.intents.get(&exec).filter(|_| is_with_edge) else { return };
-        let mut data = if planted(Mistake::MovedInput) { &self.state.data } else { &open.snapshot }.clone();
-        if planted(Mistake::NewCode) {
-            let parts = Code::in_data(&self.state.data).into_iter().flat_map(|code| code.parts());
-            parts.chain([CODE.into()]).for_each(|key| data.set(key.clone(), self.state.data.get(&key)));
-        }
-        let (input, snapshot) = (open.intent.input.clone(), Snapshot { data, held: None });
-        let id = self.start_run(exec, input, snapshot, !planted(Mistake::SlowFinish));
+        let (input, snapshot) = (open.intent.input.clone(), Snapshot { data: open.snapshot.clone(), held: None });
+        let id = self.start_run(exec, input, snapshot, true);
         self.intents.entry(exec).and_modify(|open| open.stage = Stage::Running(id));
     }
 
@@ -88,10 +82,12 @@ impl Leader<'_> {
                 return self.differs(from, exec);
             }
             Some(Stage::Closing(digest)) => *digest,
-            None if planted(Mistake::LateDone) => {
-                return self.queue.push_back(Body::Commit(Commit { exec, writes, reply: None }));
+            None => {
+                planted_bug!(LateDone => {
+                    return self.queue.push_back(Body::Commit(Commit { exec, writes, reply: None }))
+                });
+                self.state.commits.get(&exec).and_then(|kept| kept.digest)
             }
-            None => self.state.commits.get(&exec).and_then(|kept| kept.digest),
         };
         if counted.is_some_and(|counted| counted != digest(&writes)) {
             self.differs(from, exec);
@@ -146,10 +142,7 @@ impl Leader<'_> {
         self.close(Commit { exec, writes, reply: Some(reply) });
     }
 
-    fn close(&mut self, mut commit: Commit) {
-        if planted(Mistake::FullDomain) && self.is_full() && self.state.data.grows_by(&commit.writes) {
-            commit.writes.clear();
-        }
+    fn close(&mut self, commit: Commit) {
         let Some(open) = self.intents.get_mut(&commit.exec) else { return };
         let closing = Stage::Closing(commit.reply.as_ref().map(|_| digest(&commit.writes)));
         if let (Stage::Running(id), None) = (std::mem::replace(&mut open.stage, closing), &commit.reply) {

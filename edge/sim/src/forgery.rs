@@ -1,0 +1,174 @@
+//! Plants bugs of the cores from outside: it changes their messages, their runs and their operations on the log so that
+//! they act like the naive version.
+
+mod log;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use flexlog_edge::edge::End;
+use flexlog_edge::message::{Answer, Call, Request, Verdict};
+use flexlog_edge::primary::{Config, Connection, Event, Job};
+use flexlog_edge::record::Number;
+use flexlog_edge::run::{Outcome, Source};
+use flexlog_edge::system::CODE;
+use flexlog_edge::{CallId, Data, Edge, Exec, Input, Key, Keys, Place, Value, Versioned, Versions, Writes};
+
+pub(crate) use self::log::LogForgery;
+use crate::Bug;
+use crate::world::World;
+
+/// A call whose name has this place is never taken for one that may be forgotten.
+const LAST_PLACE: Place = Place(u64::MAX);
+
+/// The planted bug, and the state that planting it needs.
+#[derive(Default)]
+pub(crate) struct Forgery {
+    pub(crate) bug: Option<Bug>,
+    /// The calls that a primary, in one of its lives, has received and not answered.
+    waiting: BTreeSet<(usize, u64, CallId)>,
+    /// Calls as their edges sent them, by connection, so that a verdict can be given their name again.
+    originals: BTreeMap<(u64, CallId), Call>,
+    /// The calls of which a later copy was refused.
+    refused: BTreeSet<CallId>,
+    /// For each record of each color, a beat with the same term and place.
+    beats: BTreeMap<String, BTreeMap<Number, Value>>,
+}
+
+/// A run's source, with some of its answers replaced.
+pub(crate) struct ForgedSource<S> {
+    source: S,
+    /// This key seems to have no value.
+    hidden: Option<Key>,
+    /// This module seems to be deployed.
+    code: Option<Versioned>,
+}
+
+impl<S: Source> Source for ForgedSource<S> {
+    fn get(&mut self, key: &Key) -> Option<Versioned> {
+        let read = self.source.get(key)?;
+        Some(match &self.code {
+            Some(code) if **key == *CODE => code.clone(),
+            _ if self.hidden.as_ref() == Some(key) => Versioned { value: None, ..read },
+            _ => read,
+        })
+    }
+
+    fn declare(&mut self, reads: &Versions, keys: &Keys) -> bool {
+        self.source.declare(reads, keys)
+    }
+}
+
+impl Forgery {
+    fn is(&self, bug: Bug) -> bool {
+        self.bug == Some(bug)
+    }
+
+    /// [`Bug::FullDomain`]: the primary does not know the limit, which is applied to the writes of its intents instead.
+    pub(crate) fn forge_config(&self, config: Config) -> Config {
+        if self.is(Bug::FullDomain) { Config { domain_bytes: u64::MAX, ..config } } else { config }
+    }
+
+    /// `current` is the domain's newest data, for a run that finishes an intent.
+    pub(crate) fn source<S>(&self, source: S, input: &Input, current: Option<&Data>) -> ForgedSource<S> {
+        let hidden = input.once.clone().filter(|_| self.is(Bug::RetryRunsAgain));
+        let code = current.filter(|_| self.is(Bug::NewCode)).map(|data| data.get(CODE));
+        ForgedSource { source, hidden, code }
+    }
+
+    /// Called before an edge learns that its run has ended.
+    pub(crate) fn forge_run_end(&self, edge: &mut Edge, outcome: &Outcome) {
+        if self.is(Bug::GuessedVersion) {
+            let guesses = outcome.writes.iter().filter_map(|(key, value)| {
+                let version = Place(outcome.reads.get(key)?.version.0 + 1);
+                Some((key.clone(), Versioned::written(value.clone(), version)))
+            });
+            edge.received(Answer::Written(Place::default(), guesses.collect()));
+        }
+    }
+
+    /// The answer that an edge gets instead of this one.
+    pub(crate) fn forge_heard_answer(&mut self, edge: &mut Edge, mut answer: Answer) -> Answer {
+        match (self.bug, &mut answer) {
+            (Some(Bug::NeverHealed), Answer::Verdict { verdict: Verdict::Ran { fresh, .. }, .. }) => {
+                fresh.retain(|(key, new)| edge.cached(key).is_none_or(|cached| cached.version <= new.version));
+            }
+            (Some(Bug::RefusedTwice), Answer::Verdict { exec, copy: 2.., verdict: Verdict::Busy, .. }) => {
+                self.refused.insert(exec.id);
+            }
+            _ => {}
+        }
+        answer
+    }
+
+    /// What a user is told instead of this.
+    pub(crate) fn forge_end(&self, id: CallId, end: End) -> End {
+        if end == End::Unknown && self.refused.contains(&id) { End::Busy } else { end }
+    }
+}
+
+impl World {
+    /// The event that a primary gets from a connection instead of this one.
+    pub(crate) fn forge_event(&mut self, at: usize, mut event: Event) -> Event {
+        match (self.forgery.bug, &mut event) {
+            (Some(bug), Event::Request(connection, Request::Call(call))) => {
+                let id = call.exec.id;
+                let is_waiting = !self.forgery.waiting.insert((at, self.primaries[at].life, id));
+                match bug {
+                    Bug::TwiceInList if is_waiting => call.exec.place = Place(u64::MAX - u64::from(call.copy)),
+                    Bug::LateCopy if !is_waiting => {
+                        self.forgery.originals.insert((connection.0, id), call.clone());
+                        call.copy = 1;
+                    }
+                    Bug::ForgottenName => _ = self.forgery.originals.insert((connection.0, id), call.clone()),
+                    _ => {}
+                }
+            }
+            (Some(Bug::FullDomain), Event::Request(_, Request::Done { writes, .. })) => self.drop_if_full(writes),
+            _ => {}
+        }
+        event
+    }
+
+    /// The answer that a primary sends instead of this one, if any.
+    pub(crate) fn forge_sent_answer(&mut self, at: usize, to: Connection, mut answer: Answer) -> Option<Answer> {
+        let Answer::Verdict { exec, copy, verdict, .. } = &mut answer else { return Some(answer) };
+        let life = self.primaries[at].life;
+        self.forgery.waiting.remove(&(at, life, exec.id));
+        let Some(original) = self.forgery.originals.remove(&(to.0, exec.id)) else { return Some(answer) };
+        if self.forgery.is(Bug::ForgottenName) && *verdict == Verdict::Old {
+            let call = Call { exec: Exec { place: LAST_PLACE, ..original.exec }, ..original.clone() };
+            self.forgery.originals.insert((to.0, exec.id), original);
+            self.after(0, move |world| world.tell(at, life, Event::Request(to, Request::Call(call))));
+            return None;
+        }
+        *exec = original.exec;
+        *copy = original.copy.max(*copy);
+        Some(answer)
+    }
+
+    /// The job that a primary's host runs instead of this one.
+    pub(crate) fn forge_job(&self, mut job: Job) -> Job {
+        match self.forgery.bug {
+            Some(Bug::MovedInput) if job.is_finish => job.snapshot.data = self.judge.data().clone(),
+            Some(Bug::SlowFinish) => job.is_finish = false,
+            _ => {}
+        }
+        job
+    }
+
+    /// The outcome that a primary learns of its run instead of this one.
+    pub(crate) fn forge_outcome(&self, mut outcome: Outcome, is_finish: bool) -> Outcome {
+        match self.forgery.bug {
+            Some(Bug::WriteSkew) if !is_finish => outcome.reads.retain(|key, _| !self.judge.is_held(key)),
+            Some(Bug::FullDomain) if is_finish => self.drop_if_full(&mut outcome.writes),
+            _ => {}
+        }
+        outcome
+    }
+
+    fn drop_if_full(&self, writes: &mut Writes) {
+        if self.judge.data().bytes() >= self.setup.primary.domain_bytes && writes.values().any(Option::is_some) {
+            writes.clear();
+        }
+    }
+}

@@ -1,0 +1,130 @@
+//! The bugs that are planted between a primary and the log.
+
+use std::cell::{Cell, RefCell};
+
+use flexlog_edge::Value;
+use flexlog_edge::primary::{Appended, Encoded, Last, LogError, Read};
+use flexlog_edge::record::{self, Body, Checkpoint, Number, Record};
+
+use super::Forgery;
+use crate::Bug;
+use crate::host::Trays;
+use crate::log::{Operation, Response};
+
+/// A part of a checkpoint: the name of its snapshot, its index, and its items.
+type Part = (u128, u32, Value);
+
+/// The planted bug, and the state that planting it in one process needs.
+#[derive(Default)]
+pub(crate) struct LogForgery {
+    bug: Option<Bug>,
+    /// The last record that the process has tried to append.
+    appended: RefCell<Option<Record>>,
+    /// The snapshot of the last checkpoint that it has looked up.
+    snapshot: Cell<u128>,
+}
+
+impl LogForgery {
+    pub(crate) fn new(bug: Option<Bug>) -> Self {
+        Self { bug, ..Self::default() }
+    }
+
+    /// Whether a leader believes without asking the log that no other has appended since its last batch.
+    pub(crate) fn skips_proof(&self) -> bool {
+        self.bug == Some(Bug::DeposedReader)
+    }
+}
+
+fn decode(bytes: &Value) -> Option<Record> {
+    record::decode(bytes).ok()
+}
+
+impl Trays {
+    /// Carries out a primary's operation, with the planted bug if there is one.
+    pub(crate) async fn ask(&self, color: &str, operation: Operation) -> Result<Response, LogError> {
+        let forgery = &self.forgery;
+        let Some(bug) = forgery.bug else { return self.send(color, operation).await };
+        if let Operation::Append(after, records) = operation {
+            return self.forge_append(bug, color, after, records).await;
+        }
+        let mut response = self.send(color, operation).await?;
+        match (bug, &mut response) {
+            (Bug::SameBytes, Response::Last(Some((_, bytes)))) => {
+                if let (Some(found), Some(own)) = (decode(bytes), &*forgery.appended.borrow())
+                    && matches!(found.body, Body::Commit(_))
+                    && found.body == own.body
+                {
+                    *bytes = record::encode(own).into();
+                }
+            }
+            (Bug::MixedSnapshot, Response::Last(Some((_, bytes)))) => {
+                if let Some(Record { body: Body::Checkpoint(checkpoint), .. }) = decode(bytes) {
+                    forgery.snapshot.set(checkpoint.snapshot);
+                }
+            }
+            (Bug::MixedSnapshot, Response::Read(Read::Records(parts))) if color.ends_with(".state") => {
+                for (_, bytes) in parts {
+                    if let Ok((_, nth, items)) = record::decode::<Part>(bytes) {
+                        *bytes = record::encode(&(forgery.snapshot.get(), nth, items)).into();
+                    }
+                }
+            }
+            _ => {}
+        }
+        Ok(response)
+    }
+
+    async fn forge_append(
+        &self,
+        bug: Bug,
+        color: &str,
+        mut after: Option<Number>,
+        records: Vec<Encoded>,
+    ) -> Result<Response, LogError> {
+        let decoded: Vec<Record> = records.iter().filter_map(|record| decode(&record.bytes)).collect();
+        self.forgery.appended.replace(decoded.last().cloned());
+        for record in &decoded {
+            if let (Bug::EarlyTrim, Body::Checkpoint(Checkpoint { upto: Some(upto), .. })) = (bug, &record.body) {
+                self.send(color, Operation::Trim(*upto)).await?;
+            }
+        }
+        let is_move = matches!(decoded.last(), Some(Record { body: Body::Moved(_), .. }));
+        loop {
+            match (bug, after, self.send(color, Operation::Append(after, records.clone())).await) {
+                (Bug::TwoHomes, Some(after), Err(_) | Ok(Response::Appended(Appended::Conflict))) if is_move => {
+                    return Ok(Response::Appended(Appended::Upto(after)));
+                }
+                (Bug::SecondIntent, _, Err(_)) => {
+                    if let Response::Last(last) = self.send(color, Operation::Last(Last::Record)).await? {
+                        after = last.map(|(number, _)| number);
+                    }
+                }
+                (_, _, response) => return response,
+            }
+        }
+    }
+}
+
+impl Forgery {
+    /// [`Bug::Gap`]: trimmed records are read as beats, so a standby reads on without their effects.
+    pub(crate) fn forge_response(&mut self, color: &str, operation: &Operation, response: Response) -> Response {
+        if !self.is(Bug::Gap) {
+            return response;
+        }
+        match (operation, &response) {
+            (Operation::Append(_, records), Response::Appended(Appended::Upto(last))) => {
+                let beats = records.iter().rev().filter_map(|record| decode(&record.bytes));
+                let beats = beats.map(|record| record::encode(&Record { body: Body::Beat, ..record }).into());
+                self.beats.entry(color.to_owned()).or_default().extend((0..=last.0).rev().map(Number).zip(beats));
+            }
+            (Operation::Read(from), Response::Read(Read::Trimmed(upto))) => {
+                if let Some(beats) = self.beats.get(color) {
+                    let beats = beats.range(from..=upto).map(|(number, beat)| (*number, beat.clone()));
+                    return Response::Read(Read::Records(beats.collect()));
+                }
+            }
+            _ => {}
+        }
+        response
+    }
+}
