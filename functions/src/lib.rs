@@ -27,6 +27,8 @@ pub mod conformance;
 mod core;
 mod error;
 mod names;
+#[cfg(test)]
+mod planted;
 mod shell;
 
 #[cfg(all(doctest, feature = "local"))]

@@ -13,6 +13,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
+use flexlog_planted::planted_bug;
 use flexlog_protocol::SeqNum;
 use flexlog_protocol::limits::MAX_TOKEN_BYTES;
 use futures::channel::{mpsc, oneshot};
@@ -27,7 +28,6 @@ use super::engine::Engine;
 use super::journal::{BARRIER, Given, Journal, Step, Stop, TURN};
 use super::modes::{Mode, Modes};
 use super::outside::Cell;
-use super::planted::{self, Bug};
 use super::record::{Answer, Asked, Caller, Entry, Event, Id, Init, Waiting, WorkerId, bounded};
 use crate::Error;
 
@@ -213,7 +213,7 @@ impl Attempt {
         }
         // Its first record counts again once the journal is trimmed: also that of a new id, if its append was repeated for long.
         let is_recent = self.engine.host.now() < head.at + self.engine.pace.fold.as_millis() as u64;
-        if head.init.caller.is_none() && !(head.init.is_new && is_recent) && !planted::is(Bug::NoResult) {
+        if head.init.caller.is_none() && !(head.init.is_new && is_recent) {
             self.result = self.engine.result(id).await;
         }
         let place = self
@@ -233,7 +233,8 @@ impl Attempt {
             }
         }
         // What the one before it wrote is behind its anchor, so it reads as of a record of its own.
-        if self.queued && self.result.is_none() && !planted::is(Bug::NoTurn) {
+        if self.queued && self.result.is_none() {
+            planted_bug!(NoTurn => return self.give_turn());
             while !self.journal.append(&[self.marker(TURN, "turn")]).await? {}
         }
         self.give_turn()
@@ -264,13 +265,15 @@ impl Attempt {
             if self.sort()? {
                 continue;
             }
-            if planted::is(Bug::BeginsEarly) {
+            planted_bug!(BeginsEarly => {
                 self.begin().await?;
-                self.take_done();
-            }
+                self.take_done()
+            });
             let body = &self.journal.body;
-            let is_repeated = self.given < body.past.len() || planted::is(Bug::LoggedFirst) && !body.known.is_empty();
-            let may_go_on = self.unlogged < MAX_UNLOGGED || planted::is(Bug::NoBarrier);
+            let is_repeated = self.given < body.past.len();
+            planted_bug!(LoggedFirst => let is_repeated = is_repeated || !body.known.is_empty());
+            let may_go_on = self.unlogged < MAX_UNLOGGED;
+            planted_bug!(NoBarrier => let may_go_on = true);
             if let Some(base) = self.journal.base.filter(|_| !is_repeated && may_go_on && !self.free.is_empty()) {
                 self.run_free(self.cursor.max(base)).await?;
             } else if let Some(step) = self.known() {
@@ -464,7 +467,14 @@ impl Attempt {
                     self.effects.push(ready((position, asked, Err(Error::Cancelled))).boxed());
                 }
                 (Wait::Run(stop), None) => *stop = None,
-                (Wait::Call, None) if !planted::is(Bug::CancelsAtOnce) => self.cancels.push(position),
+                (Wait::Call, None) => {
+                    planted_bug!(CancelsAtOnce => {
+                        self.cancelled = Some(false);
+                        self.ctx.give(position, Err(Error::Cancelled), None);
+                        return false
+                    });
+                    self.cancels.push(position);
+                }
                 _ => {
                     self.cancelled = Some(false);
                     self.ctx.give(position, Err(Error::Cancelled), None);
@@ -551,9 +561,7 @@ impl Attempt {
     /// Appends what there is to append, or waits until something happens.
     async fn progress(&mut self) -> Result<(), Stop> {
         self.take_done();
-        if self.result.is_some() && planted::is(Bug::ForgetsAtTheEnd) {
-            self.outgoing.clear();
-        }
+        planted_bug!(ForgetsAtTheEnd => if self.result.is_some() { self.outgoing.clear() });
         // Half of what an append takes, and one more: the end fits behind that.
         let mut bytes = 0;
         let fits = |entry: &&Entry| {

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::pin::Pin;
 use std::sync::Arc;
 
+use flexlog_planted::planted_bug;
 use flexlog_protocol::SeqNum;
 use futures::StreamExt;
 use futures::stream::{BoxStream, Peekable};
@@ -14,7 +15,6 @@ use super::index::{Call, Index};
 use super::journal::Journal;
 use super::modes::Mode;
 use super::outside::{Cell, Followed, StoreError};
-use super::planted::{self, Bug};
 use super::record::{self, Entry, Event, Id, WorkerId};
 use super::state::{CALLS, MODES, RESULTS};
 
@@ -102,7 +102,7 @@ impl Collector {
                         break;
                     }
                     // Another worker went on meanwhile, or the store went back.
-                    Some(Followed::Trimmed(_)) if !planted::is(Bug::AnyStore) => {
+                    Some(Followed::Trimmed(_)) => {
                         self.records = None;
                         if let Err(why) = self.engine.check_store().await {
                             self.engine.fail(why);
@@ -217,5 +217,7 @@ impl Engine {
 
 /// Whether no attempt, however long it was paused, can have got further than the journal says.
 fn is_at_rest(is_pinned: bool, owner: WorkerId) -> bool {
-    (is_pinned || owner == WorkerId::NOBODY || planted::is(Bug::PinsAnywhere)) && !planted::is(Bug::NoRepin)
+    planted_bug!(PinsAnywhere => return true);
+    planted_bug!(NoRepin => return false);
+    is_pinned || owner == WorkerId::NOBODY
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use flexlog_planted::planted_bug;
 use flexlog_protocol::limits::MAX_RECORD_BYTES;
 use flexlog_protocol::{SeqNum, Tag};
 use futures::channel::{mpsc, oneshot};
@@ -23,7 +24,6 @@ use super::journal::{Journal, Stop};
 use super::metrics::Metrics;
 use super::modes::Modes;
 use super::outside::{Followed, Host, Last, Log, NotAppended, Store};
-use super::planted::{self, Bug};
 use super::record::{Answer, Beat, Entry, Event, Id, Init, Waiting, WorkerId, index};
 use super::state::{MODES, Outage};
 use crate::Error;
@@ -284,8 +284,7 @@ impl Engine {
         while let Some(followed) = records.next().await {
             let heard = match followed {
                 Followed::Record(number, payload) => Entry::of(&payload).map(|entry| self.hear(number, entry)),
-                Followed::Trimmed(point) if !planted::is(Bug::PassesGaps) => self.begin_behind(point).await,
-                Followed::Trimmed(_) => Ok(()),
+                Followed::Trimmed(point) => self.begin_behind(point).await,
             };
             if let Err(why) = heard {
                 return self.fail(why);
@@ -396,7 +395,9 @@ impl Engine {
             return Err(Stop::Taken);
         }
         // It may be what kills them. By chance the others that died with it get ahead of it.
-        if journal.takes >= 2 && !planted::is(Bug::NoBackoff) {
+        let backs_off = journal.takes >= 2;
+        planted_bug!(NoBackoff => let backs_off = false);
+        if backs_off {
             let what = format!("its next try: {} workers in a row ended while it ran", journal.takes + 1);
             tracing::warn!(%id, function = journal.head.init.function, "a call waits for {what}");
             *status.lock() = (Waiting { what, since: self.host.now() }, false);

@@ -5,11 +5,11 @@
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 
+use flexlog_planted::planted_bug;
 use flexlog_protocol::SeqNum;
 
 use super::calling::AFTER;
 use super::modes::Modes;
-use super::planted::{self, Bug};
 use super::record::{Beat, Entry, Event, Id, Init, Waiting, WorkerId, hash};
 
 /// Beats of another worker behind the last of one's own that make one count as gone.
@@ -167,8 +167,8 @@ impl Index {
 
     /// The number below which nothing is needed of the log but by [`Index::oldest`]: all that is there can go into the store.
     pub fn settled(&self) -> Option<SeqNum> {
+        planted_bug!(FoldsAll => return self.upto);
         let needed = |call: &Call| match call.pin {
-            _ if planted::is(Bug::FoldsAll) => None,
             Some((_, behind)) => behind,
             None => Some(call.number),
         };
@@ -177,9 +177,11 @@ impl Index {
 
     /// The first record that a worker which starts now must find.
     pub fn oldest(&self) -> Option<SeqNum> {
-        let calls = self.calls.values().filter(|call| call.pin.is_none() || !planted::is(Bug::TrimsPins));
-        let upto = if planted::is(Bug::TrimsToFloor) { Some(SeqNum::MAX) } else { self.upto };
-        calls.map(Call::anchor).chain(upto).min()
+        planted_bug!(TrimsPins => {
+            return self.calls.values().filter(|call| call.pin.is_none()).map(Call::anchor).chain(self.upto).min()
+        });
+        planted_bug!(TrimsToFloor => return self.calls.values().map(Call::anchor).chain([SeqNum::MAX]).min());
+        self.calls.values().map(Call::anchor).chain(self.upto).min()
     }
 
     /// The one before it that has its key, or waits for it.
@@ -199,9 +201,7 @@ impl Index {
         };
         // Another than its callers can wait for one only where it, or one above it, has a key.
         let mut above = std::iter::successors(Some(first), waiter);
-        if planted::is(Bug::OnlyCallers) {
-            return above.any(|id| id == before);
-        }
+        planted_bug!(OnlyCallers => return above.any(|id| id == before));
         if !above.any(|id| self.calls.get(&id).is_some_and(|call| call.init.key.is_some())) {
             return false;
         }

@@ -6,12 +6,12 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
+use flexlog_planted::planted_bug;
 use flexlog_protocol::SeqNum;
 use serde::{Deserialize, Serialize};
 
 use super::engine::Engine;
 use super::outside::{Cell, NotAppended};
-use super::planted::{self, Bug};
 use super::record::{Answer, Asked, Entry, Event, Id, Init, Pin, WorkerId, journal, numbers};
 use super::state::CALLS;
 
@@ -80,7 +80,8 @@ impl Snapshot {
                 (!caller.waits).then(|| Given::Answer(caller.position, Ok(format!("\"{}\"", entry.id))))
             }
             Event::End { answer, caller: Some((caller, position)), .. } if caller == id => {
-                let is_awaited = self.callees.get(&position) == Some(&entry.id) || planted::is(Bug::AnyCallee);
+                let is_awaited = self.callees.get(&position) == Some(&entry.id);
+                planted_bug!(AnyCallee => let is_awaited = true);
                 is_awaited.then_some(Given::Answer(position, answer))
             }
             Event::Step { position: BARRIER, .. } => Some(Given::Nothing),
@@ -189,7 +190,7 @@ impl Journal {
     pub fn end(&self, answer: Answer) -> Entry {
         let Pin { init, number, .. } = &self.head;
         let caller = init.caller.as_ref().filter(|caller| caller.waits).map(|caller| (caller.id, caller.position));
-        let queue = init.queue().map(|queue| (queue, *number)).filter(|_| !planted::is(Bug::EndWithoutKey));
+        let queue = init.queue().map(|queue| (queue, *number));
         self.entry(Event::End { answer, caller, queue, has_snapshot: self.has_snapshot })
     }
 
@@ -227,9 +228,9 @@ impl Journal {
     /// Appends entries right behind its last record. Returns whether they count; if not, it has taken in what came first.
     pub async fn append(&mut self, entries: &[Entry]) -> Result<bool, Stop> {
         let (tag, last) = (journal(self.id), SeqNum::from_raw(self.body.last));
-        let condition = (!planted::is(Bug::NoCondition)).then(|| (tag.clone(), Some(last)));
+        let condition = Some((tag.clone(), Some(last)));
         // What follows a pin must be in the index.
-        let is_indexed = self.is_pinned() && !planted::is(Bug::NotIndexed);
+        let is_indexed = self.is_pinned();
         let first = match self.engine.append(entries, condition, is_indexed).await {
             Ok(first) => first,
             Err(NotAppended::Refused(why)) => return Err(Stop::Stuck(why)),
@@ -261,9 +262,6 @@ impl Journal {
     async fn save(&mut self) -> Result<(), Stop> {
         if self.is_lost {
             return Ok(());
-        }
-        if planted::is(Bug::ForgetsCalls) {
-            self.body.asked.retain(|position, _| !self.body.callees.contains_key(position));
         }
         let json = serde_json::to_string(&self.body).map_err(|error| Stop::Stuck(error.to_string()))?;
         let version = (SeqNum::from_raw(self.body.last), self.body.past.len() as u32);

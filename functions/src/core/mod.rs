@@ -12,7 +12,6 @@ mod journal;
 mod metrics;
 pub(crate) mod modes;
 pub(crate) mod outside;
-mod planted;
 pub(crate) mod record;
 #[cfg(test)]
 mod sim;

@@ -15,7 +15,6 @@ use super::calling::CallError;
 use super::collect::Collector;
 use super::engine::Engine;
 use super::outside::{Last, NotAppended};
-use super::planted::{self, Bug};
 use super::record::{self, Entry, Event, Id};
 
 /// Which of a table's operations go through the log. The others cost no append.
@@ -74,10 +73,7 @@ impl Engine {
                 return Ok(());
             } else {
                 let mut after = Modes::clone(&modes);
-                after.0.insert(
-                    table.to_owned(),
-                    TableMode { mode, is_switching: !planted::is(Bug::SwitchesAtOnce), ..now },
-                );
+                after.0.insert(table.to_owned(), TableMode { mode, is_switching: true, ..now });
                 self.set_modes(number, &modes, after).await?;
             }
             self.host.sleep(pause).await;

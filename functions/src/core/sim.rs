@@ -1,5 +1,7 @@
 //! Workers under a seeded scheduler, on a plain log and store: any step may be the last of a worker, take long, or lose its answer.
 
+mod forgery;
+
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -8,15 +10,18 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use flexlog_planted::is_planted;
 use flexlog_protocol::{Epoch, SeqNum, Tag};
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use futures::{FutureExt, StreamExt};
 use parking_lot::Mutex;
 
+use self::forgery::Forged;
 use super::engine::{Config, Engine, Pace};
 use super::outside::{Appended, Cell, Followed, Host, Last, Log, NotAppended, Read, Store, StoreError};
 use super::record::{self, Entry, Event, Id};
+use crate::planted::Bug;
 
 /// So that a run of some seconds sees all of it.
 pub(crate) const PACE: Pace = Pace {
@@ -186,7 +191,11 @@ impl World {
 
     pub fn restore(&self, Backup(cells, floor): Backup) {
         let mut plain = self.0.lock();
-        (plain.cells, plain.floor) = (cells, floor);
+        plain.cells = cells;
+        // With the bug, the floor does not show that the store went back.
+        if !is_planted(Bug::AnyStore) {
+            plain.floor = floor;
+        }
     }
 
     /// Removes a table's cells, as when they have expired.
@@ -241,7 +250,8 @@ impl World {
             process
         };
         let machine = Arc::new(Machine { world: self.clone(), process });
-        let engine = Engine::new((machine.clone(), machine.clone(), machine.clone()), config, pace).unwrap();
+        let forged = Arc::new(Forged::new(Machine::clone(&machine)));
+        let engine = Engine::new((machine.clone(), forged.clone(), forged), config, pace).unwrap();
         let starts = Arc::clone(&engine);
         machine.spawn(async move { _ = starts.go().await }.boxed());
         (process, engine)

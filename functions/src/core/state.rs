@@ -4,13 +4,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use flexlog_planted::planted_bug;
 use flexlog_protocol::SeqNum;
 
 use super::calling::CallError;
 use super::engine::Engine;
 use super::journal::Stop;
 use super::outside::{Cell, Last, StoreError};
-use super::planted::{self, Bug};
 use super::record::{self, Entry, Event, object};
 
 /// Where the store has the snapshots of journals.
@@ -52,23 +52,16 @@ impl Engine {
         cursor: SeqNum,
         from: SeqNum,
     ) -> Result<Option<String>, Stop> {
-        let cursor = if planted::is(Bug::ReadsNow) { SeqNum::MAX } else { cursor };
-        let early = if planted::is(Bug::StoreFirst) { Some(self.get(table, key, from).await) } else { None };
         let least = match self.log.last(&object(table, key), cursor).await {
-            Last::Record(number, payload) if number >= from || planted::is(Bug::NoFrom) => return written(&payload),
+            Last::Record(number, payload) if number >= from => return written(&payload),
             Last::Trimmed(point) => from.max(point.above()),
             Last::Record(..) | Last::None => from,
         };
-        let (cell, floor) = match early {
-            Some(early) => early,
-            None => self.get(table, key, least).await,
-        };
+        let (cell, floor) = self.get(table, key, least).await;
         // The cell may be newer than this attempt can know: another one has gone on.
-        if floor > cursor && !planted::is(Bug::NoFloor) {
-            Err(Stop::Taken)
-        } else {
-            Ok(cell.and_then(|cell| cell.value))
-        }
+        let is_overtaken = floor > cursor;
+        planted_bug!(NoFloor => let is_overtaken = false);
+        if is_overtaken { Err(Stop::Taken) } else { Ok(cell.and_then(|cell| cell.value)) }
     }
 
     /// The newest value of a key.
@@ -76,10 +69,7 @@ impl Engine {
         let last = self.log.last(&object(table, key), SeqNum::MAX).await;
         let least = if let Last::Trimmed(point) = last { point.above() } else { SeqNum::MIN };
         let (cell, floor) = self.get(table, key, least).await;
-        let counts = |number| {
-            (number >= floor || planted::is(Bug::OldRecordsCount))
-                && cell.as_ref().is_none_or(|cell| cell.version < (number, 0))
-        };
+        let counts = |number| number >= floor && cell.as_ref().is_none_or(|cell| cell.version < (number, 0));
         match last {
             Last::Record(number, payload) if counts(number) => written(&payload),
             _ => Ok(cell.and_then(|cell| cell.value)),
@@ -91,7 +81,7 @@ impl Engine {
         let least = least.max(self.floor());
         loop {
             match self.get_any(table, key).await {
-                (_, floor) if floor < least && !planted::is(Bug::AnyStore) => self.pause(&went_back(floor)).await,
+                (_, floor) if floor < least => self.pause(&went_back(floor)).await,
                 found => return found,
             }
         }
@@ -175,7 +165,6 @@ impl Engine {
         let start = self.log.last(&record::index(), SeqNum::MIN).await;
         let (_, floor) = self.get_any(RESULTS, "").await;
         match (start, self.log.last(&record::index(), SeqNum::MAX).await) {
-            _ if planted::is(Bug::AnyStore) => Ok(()),
             (Last::Trimmed(point), _) if floor <= point => Err(format!(
                 "the store has the log below {floor}, and the log is trimmed up to {point}: the store was emptied, or is an old \
                  backup. Put the newest backup of it in place, or begin anew under another name or in another folder"

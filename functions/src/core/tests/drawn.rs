@@ -4,9 +4,9 @@
 use super::rig::Do::{self, Delete, First, Join, Leave, Read, Run, Seq, Sleep, Write};
 use super::rig::{Checked, Rig, call, holds, same, transfer};
 use crate::Mode;
-use crate::core::planted::Bug;
 use crate::core::record::{Event, Id};
 use crate::core::sim::{PACE, World};
+use crate::planted::Bug;
 
 const ACCOUNTS: [char; 3] = ['a', 'b', 'c'];
 

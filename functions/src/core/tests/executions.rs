@@ -5,10 +5,10 @@ use std::time::Duration;
 use super::rig::Do::{Add, Delete, Die, First, Join, Leave, Pause, Read, Run, Seq, Sleep, Slow, Write};
 use super::rig::{Rig, call, same, scripted, seq, transfer, untrimmed};
 use crate::core::engine::{Config, Engine};
-use crate::core::planted::Bug;
 use crate::core::record::{Event, Id};
 use crate::core::sim::{PACE, Way};
 use crate::core::state::RESULTS;
+use crate::planted::Bug;
 use crate::{Error, Mode};
 
 #[test]

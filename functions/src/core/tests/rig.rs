@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use flexlog_planted::plant;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
@@ -11,9 +12,9 @@ use serde::{Deserialize, Serialize};
 
 use super::checker;
 use crate::core::engine::{Config, Engine, Handler, Pace};
-use crate::core::planted::{Bug, plant};
 use crate::core::record::{Entry, Event, Id};
 use crate::core::sim::{PACE, Way, World};
+use crate::planted::Bug;
 use crate::{CallError, Ctx, Either, Error, Mode, Table, Target, first};
 
 const TABLE: Table<i64> = Table::new("t");
@@ -320,7 +321,7 @@ pub fn holds(rig: impl Fn(u64) -> Rig, seeds: u64, without: &[Bug], script: fn(&
     for bug in without {
         plant(Some(*bug));
         let found = (0..300).find_map(|seed| rig(seed).check(script).err());
-        plant(None);
+        plant(None::<Bug>);
         eprintln!("{bug:?}: {}", found.unwrap_or_else(|| panic!("{bug:?} makes no difference")));
     }
 }

@@ -1,4 +1,5 @@
-//! Bugs planted to test the simulator, which must find each of them.
+//! Bugs planted to test the simulator, which must find each of them. The simulator plants some in its
+//! log and store; the others have a switch beside their rule.
 
 /// A rule that is left out.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -57,25 +58,4 @@ pub(crate) enum Bug {
     OnlyCallers,
     /// A switch does not wait for older calls.
     SwitchesAtOnce,
-}
-
-#[cfg(test)]
-thread_local! {
-    static BUG: std::cell::Cell<Option<Bug>> = const { std::cell::Cell::new(None) };
-}
-
-/// Makes this mistake from now on in this thread; none where it is `None`.
-#[cfg(test)]
-pub(crate) fn plant(bug: Option<Bug>) {
-    BUG.set(bug);
-}
-
-#[cfg(test)]
-pub(crate) fn is(bug: Bug) -> bool {
-    BUG.get() == Some(bug)
-}
-
-#[cfg(not(test))]
-pub(crate) const fn is(_: Bug) -> bool {
-    false
 }
