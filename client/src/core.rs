@@ -58,8 +58,6 @@ use session::ShardSession;
 use settling::{InDoubt, Step};
 use silence::FailureDetector;
 use subscriptions::Subscriptions;
-#[cfg(test)]
-use tests::planted::Bug;
 use window::Queued;
 
 /// The most bytes of records that a shard's open appends may have together. One append more than that waits alone.
@@ -416,8 +414,6 @@ impl<A, C, S: Clone> Core<A, C, S> {
     /// The connection to `node` is gone.
     pub fn disconnected(&mut self, node: NodeId) {
         self.routing.away(node);
-        #[cfg(test)]
-        self.routing.trust_all_if_planted();
         self.detector.disconnected(node);
         self.sessions.values_mut().for_each(|session| session.disconnected(node));
         self.calls.disconnected(node);
@@ -526,8 +522,6 @@ impl<A, C, S: Clone> Core<A, C, S> {
                 "" => Request::Status { id },
                 _ => Request::Lookup { id, name, create: None, retention: RetentionChange::default() },
             });
-            #[cfg(test)]
-            self.routing.trust_all_if_planted();
         }
         let is_check_due = self.detector.is_due(now);
         if is_check_due {

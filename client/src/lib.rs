@@ -36,6 +36,8 @@ mod error;
 mod feed;
 mod log;
 mod payload;
+#[cfg(test)]
+mod planted;
 mod read;
 mod shell;
 mod stats;

@@ -28,8 +28,6 @@ mod log;
 mod machine;
 mod message;
 mod phases;
-#[cfg(test)]
-mod planted;
 mod readers;
 mod refusing;
 mod repair;

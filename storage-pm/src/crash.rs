@@ -15,8 +15,8 @@ use flexlog_protocol::{Color, Record, SeqNum};
 
 use crate::common::{Expected, World, Write, check, options, recover};
 use crate::device::{Fences, SimDevice, SimMedia, SplitMix};
-use crate::planted::{self, Bug};
-use crate::ssd::{PlantedBug, SimFolder};
+use crate::planted::Bug;
+use crate::ssd::SimFolder;
 use crate::{Options, Store};
 
 /// One operation of a workload.
@@ -65,14 +65,17 @@ const ALL_UPTO: usize = 10;
 /// Images tried where there are more.
 const SAMPLED: u64 = 64;
 
-/// A mistake of the driver or of the media, planted.
+/// A bug planted in the driver, the media or the store.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Planted {
     /// The medium's fences do nothing.
     MissingFence,
     /// What was written counts as durable when its fence is asked for, not when it is done.
     ReportBeforeFence,
+    /// The manifest lists a file whose data was never made durable.
     ManifestBeforeData,
+    /// Recovery believes what a cache has, though the medium may not have it.
+    CacheBelieved,
     Store(Bug),
 }
 
@@ -289,6 +292,9 @@ impl Run {
         }
         let seed = self.draw.draw();
         let (media, folder) = (media.copy(), shot.folder.copy());
+        if self.planted == Some(Planted::CacheBelieved) {
+            media.keep_caches();
+        }
         let world = World::resume(seed, media, folder, self.world.options, writes, shot.fenced);
         let mut world = world.map_err(|error| format!("started again after a fence that failed: {error}"))?;
         go_on(&mut world, seed).map_err(|error| format!("gone on after a fence that failed: {error}"))
@@ -368,14 +374,14 @@ fn workloads(most: u32) -> Vec<Vec<Op>> {
 fn try_one(nth: usize, ops: &[Op], each: bool, planted: Option<Planted>) -> Result<Tried, String> {
     let mut run = Run::new(nth as u64, [0, 60, 150, 500][nth % 4], planted)?;
     if let Some(Planted::Store(bug)) = planted {
-        planted::plant(Some(bug));
+        flexlog_planted::plant(Some(bug));
     }
     if planted == Some(Planted::ManifestBeforeData) {
-        run.world.store.plant(Some(PlantedBug::ManifestBeforeData));
+        run.folder.ignore_syncs_of(".ssd.tmp");
     }
     let done = run.workload(ops, each);
     Camera::unwatch(&run.world.media, &run.folder);
-    planted::plant(None);
+    flexlog_planted::plant(None::<Bug>);
     done.map(|()| run.tried)
 }
 
@@ -420,7 +426,7 @@ fn every_crash_of_every_short_workload_leaves_what_was_reported() {
     assert!(states > least, "{states} states are too few");
 }
 
-/// How many of the first workloads show the mistake; it must be some.
+/// How many of the first workloads show the planted bug; it must be some.
 fn caught(planted: Planted) {
     let workloads = workloads(2);
     let failed = |(nth, ops): (usize, &Vec<Op>)| try_both(nth, ops, Some(planted)).err();
@@ -450,7 +456,7 @@ fn a_generation_that_is_used_again_is_caught() {
 
 #[test]
 fn a_cache_that_is_believed_is_caught() {
-    caught(Planted::Store(Bug::CacheBelieved));
+    caught(Planted::CacheBelieved);
 }
 
 #[test]

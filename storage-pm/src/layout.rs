@@ -18,6 +18,7 @@
 //!
 //! The seed is the CRC32C of the store's id: a client does not know it, so no payload can look like an entry.
 
+use flexlog_planted::planted_bug;
 use flexlog_protocol::StoreId;
 use flexlog_protocol::checksum::{crc32c, crc32c_append};
 use uuid::Uuid;
@@ -29,7 +30,7 @@ pub(crate) const ENTRY_HEADER: usize = 24;
 /// What a whole write to the log ends on, so that no line is ever loaded to be completed.
 pub(crate) const LINE: usize = 64;
 
-const CRC_AT: usize = 12;
+pub(crate) const CRC_AT: usize = 12;
 const FENCED_AT: usize = 16;
 
 const _: () = assert!(ENTRY_HEADER == FENCED_AT + 8 && ENTRY_HEADER.is_multiple_of(8));
@@ -197,31 +198,17 @@ pub(crate) fn finish_head(
     head[8..16].copy_from_slice(&u64::from(address.generation).to_le_bytes());
     head[FENCED_AT..ENTRY_HEADER].copy_from_slice(&fenced.to_raw().to_le_bytes());
     let crc = crc32c_append(seed, &head[..covered]);
-    #[cfg(test)]
-    let crc = planted_crc(head, covered, seed).unwrap_or(crc);
+    planted_bug!(ChecksumWithoutLength => let crc = crate::planted::crc_without_length(head, covered, seed));
     head[CRC_AT..CRC_AT + 4].copy_from_slice(&crc.to_le_bytes());
 }
 
 /// The checksum that the first `covered` bytes of `entry` should have.
 pub(crate) fn entry_crc(entry: &[u8], covered: usize, seed: u32) -> u32 {
-    #[cfg(test)]
-    if let Some(crc) = planted_crc(entry, covered, seed) {
-        return crc;
-    }
+    planted_bug!(ChecksumWithoutLength => return crate::planted::crc_without_length(entry, covered, seed));
     let mut header = [0; ENTRY_HEADER];
     header.copy_from_slice(&entry[..ENTRY_HEADER]);
     header[CRC_AT..CRC_AT + 4].fill(0);
     crc32c_append(crc32c_append(seed, &header), &entry[ENTRY_HEADER..covered])
-}
-
-/// A checksum that leaves out the length and all but 16 bytes of the body, where that mistake is planted.
-#[cfg(test)]
-fn planted_crc(entry: &[u8], covered: usize, seed: u32) -> Option<u32> {
-    crate::planted::is(crate::planted::Bug::ChecksumWithoutLength).then_some(())?;
-    let mut head = entry[..covered.min(ENTRY_HEADER + 16)].to_vec();
-    head[4..8].fill(0);
-    head[CRC_AT..CRC_AT + 4].fill(0);
-    Some(crc32c_append(seed, &head))
 }
 
 #[cfg(test)]

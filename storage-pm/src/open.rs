@@ -15,6 +15,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use flexlog_planted::planted_bug;
 use flexlog_protocol::disk;
 use flexlog_protocol::media::{Device, GIVE_UP, Recovered, StoreError, StoreIdentity};
 use flexlog_protocol::{ClusterId, ReplicaId, StoreId, UnknownVersion, limits};
@@ -355,14 +356,7 @@ impl<D: Device> Closed<D> {
     ) -> Result<Self, OpenError> {
         // A process that died may have left what is in a cache only, and what a sync that failed did not write: only what is
         // durable counts.
-        #[cfg(not(test))]
-        let settled = device.drop_caches();
-        #[cfg(test)]
-        let settled = match crate::planted::is(crate::planted::Bug::CacheBelieved) {
-            true => fence_now(&mut device),
-            false => device.drop_caches(),
-        };
-        settled.map_err(|source| not_settled(&what, &source))?;
+        device.drop_caches().map_err(|source| not_settled(&what, &source))?;
         let found = find_superblock(&device).map_err(|source| OpenError::Io { what: what.clone(), source })?;
         let superblock = match found {
             superblock::Found::Nothing => return Self::format(device, what, owner, fresh, options),
@@ -573,10 +567,7 @@ impl<D: Device> Advanced<D> {
             // The superblock that counts is not the last that was written.
             return Err(named(Problem::Corrupt(0)));
         }
-        #[cfg(test)]
-        if crate::planted::is(crate::planted::Bug::GenerationReuse) {
-            self.generation = found.chain.last().map_or(1, |(_, end)| end.generation + 1);
-        }
+        planted_bug!(GenerationReuse => self.generation = found.chain.last().map_or(1, |(_, end)| end.generation + 1));
         let kept = std::mem::take(&mut found.kept);
         let mut replayed = Replayed::of(&reader, &found, kept, tier.as_ref()).map_err(named)?;
         found.spoiled.append(&mut replayed.spoiled);

@@ -19,6 +19,7 @@ use std::io;
 use std::ops::{Deref, Range};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use flexlog_planted::planted_bug;
 use flexlog_protocol::media::Device;
 use flexlog_protocol::record::stored_checksum;
 use flexlog_protocol::{Assign, Body, Entry, Lsn, Token};
@@ -94,10 +95,7 @@ impl Found {
 
     /// Whether the shard-log entry at `address` was taken back.
     pub(crate) fn is_taken_back(&self, address: LogAddress, lsn: Lsn) -> bool {
-        #[cfg(test)]
-        if crate::planted::is(crate::planted::Bug::TakenBackComesBack) {
-            return false;
-        }
+        planted_bug!(TakenBackComesBack => return false);
         self.taken_back.iter().any(|taken| taken.covers(address, lsn))
     }
 

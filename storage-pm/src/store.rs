@@ -195,13 +195,6 @@ impl<D: Device> Store<D> {
         self.index.find(color, number).map(|loc| loc.entry())
     }
 
-    #[cfg(test)]
-    pub(crate) fn plant(&self, bug: Option<crate::ssd::PlantedBug>) {
-        if let Some(offload) = &self.offload {
-            offload.tier.plant(bug);
-        }
-    }
-
     /// Free segments that staging must leave: for the numbers of all that is staged, and for checkpoints.
     #[inline]
     fn reserve(&self) -> usize {

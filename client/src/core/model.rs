@@ -15,12 +15,13 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::test_runner::{Config, RngSeed, TestError, TestRunner};
 
+use flexlog_planted::{is_planted, plant};
 use flexlog_protocol::api::{AppendRefusal, Appended, Retention, ShardInfo};
 use flexlog_protocol::limits::TOKEN_WINDOW;
 use flexlog_protocol::{Append, Assign, Condition, Epoch, Lsn, ReplicaId, SessionId, Token, View, ViewNumber};
 
-use super::tests::planted::plant;
 use super::*;
+use crate::planted::Bug;
 
 const MEMBERS: usize = 3;
 const DEADLINE_MICROS: u64 = 2_000_000;
@@ -272,9 +273,9 @@ impl World {
         let appended = Appended {
             members: vec![ReplicaId(which as u32 + 1)],
             view: shard_info(&[""; MEMBERS]).view,
-            settled,
+            settled: settled || is_planted(Bug::OneAnswerIsEnough),
             runs: vec![self.log[entry]],
-            voids: voids.into_iter().collect(),
+            voids: voids.into_iter().filter(|_| !is_planted(Bug::ConditionsAlwaysHold)).collect(),
         };
         self.say_of(which, Answer::Appended(appended));
     }

@@ -434,14 +434,6 @@ impl Routing {
         found
     }
 
-    /// A planted mistake: no location is looked up again.
-    #[cfg(test)]
-    pub(super) fn trust_all_if_planted(&mut self) {
-        for location in self.locations.values_mut().filter(|_| super::Bug::LookupsAreMadeOnce.is_planted()) {
-            (location.suspect, location.heard) = (false, location.view.number);
-        }
-    }
-
     /// Whether it is time to see which connections nothing needs any more.
     pub(super) fn is_sweep_due(&self, now: Time) -> bool {
         now >= self.sweep && self.nodes.list.len() > 1

@@ -14,7 +14,6 @@ mod durable;
 mod lookups;
 mod moves;
 mod order;
-pub(super) mod planted;
 mod settling;
 mod silence;
 mod spread;

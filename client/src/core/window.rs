@@ -16,6 +16,7 @@ mod leaving;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use flexlog_planted::planted_bug;
 use rustc_hash::FxHashSet;
 
 use flexlog_protocol::api::{AppendRefusal, AppendRequest, Appended, Request};
@@ -299,10 +300,7 @@ impl<A> Window<A> {
         let Some(unsent) = self.unsent.get_mut(lane) else { return };
         let unsent = std::mem::replace(unsent, self.base);
         self.unasked[lane] = self.awaited();
-        #[cfg(test)]
-        if super::Bug::OldRefusalsCount.is_planted() {
-            return;
-        }
+        planted_bug!(OldRefusalsCount => return);
         self.fail_where(ledger, |seq, open| {
             if seq >= unsent {
                 return None;
@@ -356,8 +354,6 @@ impl<A> Window<A> {
         let view = &answer.view;
         let all = !view.members.is_empty() && view.members.iter().all(|member| answer.members.contains(member));
         let enough = answer.settled || all;
-        #[cfg(test)]
-        let enough = enough || super::Bug::OneAnswerIsEnough.is_planted();
         // A run may be of any length: only its part in the window is walked.
         let from = run.token.seq.max(self.base);
         let upto = run.token.seq.saturating_add(u64::from(run.tokens)).min(self.next_seq());
@@ -372,8 +368,6 @@ impl<A> Window<A> {
             self.heard_of = self.heard_of.max(open.entered);
             let void = answer.voids.binary_search_by_key(&open.append.token(), |(void, _)| *void).ok();
             let void = void.and_then(|at| answer.voids.get(at)).map(|(_, met)| *met);
-            #[cfg(test)]
-            let void = void.filter(|_| !super::Bug::ConditionsAlwaysHold.is_planted());
             // Its own numbers are used up: the tail is behind them now.
             let is_on_tail = matches!(open.append.condition(), Some(Condition::Tail(_)));
             let void = void.map(|met| if is_on_tail { first.plus(run.records) } else { met });

@@ -38,10 +38,6 @@ impl Wide {
             return Err(OutOfOrder::NotNext { first, end: self.assigned });
         }
         self.assigned = self.take(first, count)?;
-        #[cfg(test)]
-        if crate::planted::is(crate::planted::Bug::OwnNumbersMoveStable) {
-            self.settle(self.assigned);
-        }
         Ok(())
     }
 

@@ -13,8 +13,6 @@ use super::by_color::ByColor;
 use crate::color::{ColorState, NumberStatus, before};
 use crate::io::Caller;
 use crate::message::ConnId;
-#[cfg(test)]
-use crate::planted::{self, Bug};
 use crate::state::State;
 use crate::{Validity, ensure};
 
@@ -146,10 +144,7 @@ impl Query {
                     _ if tail.is_none() && self.requested == Some(Requested::Tail) => None,
                     _ => {
                         let from = from.max(self.searched);
-                        let upto = stable;
-                        #[cfg(test)]
-                        let upto = if planted::is(Bug::ReadsBeyondStable) { SeqNum::MAX } else { upto };
-                        (from < stable).then_some(Verdict::Search { from, upto })
+                        (from < stable).then_some(Verdict::Search { from, upto: stable })
                     }
                 };
                 match (here, tail) {

@@ -7,12 +7,20 @@ use flexlog_protocol::api::RequestId;
 use proptest::prelude::*;
 
 use super::*;
-use crate::planted::{Bug, plant};
 
 const COLOR: Color = Color::new(Position(5), true, 9).unwrap();
 const SUBSCRIPTION: RequestId = 1;
 const TRIM: RequestId = 2;
 const LONG: u64 = 1_000_000_000;
+
+/// A bug of the members, planted in their inputs.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Bug {
+    /// Numbers of this shard count as settled on all shards.
+    OwnNumbersMoveStable,
+    /// A search forward does not stop at the stable number.
+    ReadsBeyondStable,
+}
 
 /// Numbers on their way to a leader.
 #[derive(Clone, Copy)]
@@ -81,6 +89,7 @@ struct World {
     trimmed: Option<SeqNum>,
     asked: BTreeMap<RequestId, Asked>,
     draw: u64,
+    bug: Option<Bug>,
 }
 
 impl Shard {
@@ -113,6 +122,7 @@ impl World {
             trimmed: None,
             asked: BTreeMap::new(),
             draw,
+            bug: None,
         };
         for at in 0..shards {
             world.take_over(at);
@@ -150,6 +160,9 @@ impl World {
         for mut fetch in std::mem::take(&mut self.shards[at].member.fetches) {
             if !fetch.is_backward {
                 fetch.query.max_records = fetch.query.max_records.min(3);
+                if self.bug == Some(Bug::ReadsBeyondStable) && fetch.query.upto > fetch.query.from.above() {
+                    fetch.query.upto = SeqNum::MAX;
+                }
             }
             let at_once = self.draw().is_multiple_of(2);
             let shard = &mut self.shards[at];
@@ -228,6 +241,11 @@ impl World {
         let commit = Lsn(self.shards[at].log.len() as u64);
         self.leader(at, ToMember::Entries { entries: vec![], commit });
         assert_eq!(self.shards[at].member.replica.commit(), commit);
+        if self.bug == Some(Bug::OwnNumbersMoveStable) {
+            let last = self.own(at).rfind(|n| self.given[n].settled);
+            let upto = last.map(|last| (COLOR, last.above())).into_iter().collect();
+            self.leader(at, ToMember::Stable { upto, commit: Lsn(0) });
+        }
     }
 
     fn give(&mut self, at: usize, token: Option<Token>, records: Vec<Option<Record>>) {
@@ -536,8 +554,8 @@ impl World {
     }
 }
 
-fn walk(shards: usize, seed: u64, steps: &[(u8, u8, u32)]) {
-    let mut world = World::new(shards, seed);
+fn walk(shards: usize, seed: u64, steps: &[(u8, u8, u32)], bug: Option<Bug>) {
+    let mut world = World { bug, ..World::new(shards, seed) };
     for (op, shard, x) in steps {
         world.step(*op, *shard, *x);
     }
@@ -549,13 +567,12 @@ proptest! {
     fn what_all_shards_answer_is_what_the_model_says(
         shards in 2usize..4, seed: u64, steps in prop::collection::vec((0u8..100, any::<u8>(), any::<u32>()), 1..300),
     ) {
-        walk(shards, seed, &steps);
+        walk(shards, seed, &steps, None);
     }
 }
 
-/// How many of some walks notice a mistake.
+/// How many of some walks notice a planted bug.
 fn noticed(bug: Bug) -> usize {
-    plant(Some(bug));
     let found = (0..40u64).filter(|seed| {
         let mut draw = *seed;
         let mut next = || {
@@ -563,15 +580,13 @@ fn noticed(bug: Bug) -> usize {
             draw >> 33
         };
         let steps: Vec<_> = (0..300).map(|_| ((next() % 100) as u8, next() as u8, next() as u32)).collect();
-        std::panic::catch_unwind(|| walk(3, *seed, &steps)).is_err()
+        std::panic::catch_unwind(|| walk(3, *seed, &steps, Some(bug))).is_err()
     });
-    let found = found.count();
-    plant(None);
-    found
+    found.count()
 }
 
 #[test]
-fn planted_mistakes_are_noticed() {
+fn planted_bugs_are_noticed() {
     for bug in [Bug::OwnNumbersMoveStable, Bug::ReadsBeyondStable] {
         let found = noticed(bug);
         assert!(found > 5, "{bug:?} is noticed by {found} of 40 walks");

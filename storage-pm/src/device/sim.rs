@@ -58,6 +58,7 @@ struct State {
     started: u64,
     done: u64,
     fences: Fences,
+    keeps_caches: bool,
     limit: u64,
     broken: bool,
     break_at_fence: Option<u64>,
@@ -178,6 +179,12 @@ impl SimMedia {
     /// Sets when fences are done.
     pub fn set_fences(&self, fences: Fences) {
         self.state().fences = fences;
+    }
+
+    /// From now on dropping the caches only fences, so reads still see what a failed fence did not make durable: for
+    /// checking the checkers.
+    pub fn keep_caches(&self) {
+        self.state().keeps_caches = true;
     }
 
     /// Ends the fence that is under way, where fences are done when told. Returns whether there was one.
@@ -371,7 +378,7 @@ impl Device for SimDevice {
         let fence = self.fence()?;
         self.wait(fence)?;
         let mut state = self.0.state();
-        if state.fences != Fences::Lying {
+        if state.fences != Fences::Lying && !state.keeps_caches {
             let State { seen, kept, .. } = &mut *state;
             seen.clone_from(kept);
         }

@@ -47,5 +47,7 @@ pub use format::ColorRow;
 pub(crate) use format::file_id;
 pub use manifest::{FileMeta, MANIFEST, Manifest};
 pub use sim::SimFolder;
-pub use tier::{Archiver, Archiving, Moved, PlantedBug, Reclaimed, SPARE, Tier, TierUsage};
+#[expect(deprecated, reason = "kept for programs that name it")]
+pub use tier::PlantedBug;
+pub use tier::{Archiver, Archiving, Moved, Reclaimed, SPARE, Tier, TierUsage};
 pub use writer::Writer;

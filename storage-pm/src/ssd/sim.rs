@@ -80,6 +80,8 @@ struct State {
     ops: Vec<NameOp>,
     limit: Option<u64>,
     no_holes: bool,
+    /// Syncs of files whose names end like this do nothing.
+    unsynced_suffix: Option<String>,
     /// Counts down to the one that fails.
     fail_append: u64,
     fail_sync: u64,
@@ -265,6 +267,11 @@ impl SimFolder {
     /// though later syncs go well.
     pub fn fail_sync(&self, n: u64) {
         self.0.lock().fail_sync = n;
+    }
+
+    /// From now on a sync of a file whose name ends with `suffix` succeeds and does nothing: for checking the checkers.
+    pub fn ignore_syncs_of(&self, suffix: &str) {
+        self.0.lock().unsynced_suffix = Some(suffix.to_owned());
     }
 
     /// The `n`th read from now on fails; 1 is the next.
@@ -474,6 +481,11 @@ impl Writing for Handle {
 
     fn sync(&mut self) -> io::Result<()> {
         self.folder.change(|state| {
+            if let Some(suffix) = &state.unsynced_suffix
+                && state.seen.iter().any(|(name, id)| *id == self.id && name.ends_with(suffix))
+            {
+                return Ok(());
+            }
             let failed = due(&mut state.fail_sync);
             let inode = state.inodes.get_mut(&self.id).ok_or_else(gone)?;
             if failed {

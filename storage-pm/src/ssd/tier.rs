@@ -69,8 +69,9 @@ pub struct Reclaimed {
     pub files: u64,
 }
 
-/// Mistakes that checkers must catch, planted for their own tests.
+/// The argument of [`Tier::plant`].
 #[doc(hidden)]
+#[deprecated(since = "0.1.1", note = "has no effect: plant bugs in the `Folder` or the `Archive`")]
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum PlantedBug {
     /// The manifest lists a file whose data was never made durable.
@@ -113,7 +114,6 @@ struct Changes {
     spare: usize,
     /// What failed for good.
     failed: Option<String>,
-    bug: Option<PlantedBug>,
 }
 
 #[derive(Debug)]
@@ -200,7 +200,7 @@ impl Tier {
                 }
             }
         }
-        let changes = Changes { next_id: manifest.next_id, listed, spare, failed: None, bug: None };
+        let changes = Changes { next_id: manifest.next_id, listed, spare, failed: None };
         Ok(Self(Arc::new(Inner {
             folder,
             store,
@@ -258,9 +258,9 @@ impl Tier {
     }
 
     #[doc(hidden)]
-    pub fn plant(&self, bug: Option<PlantedBug>) {
-        self.0.changes.lock().bug = bug;
-    }
+    #[deprecated(since = "0.1.1", note = "has no effect: plant bugs in the `Folder` or the `Archive`")]
+    #[expect(deprecated, reason = "kept with its argument for programs that name them")]
+    pub fn plant(&self, _: Option<PlantedBug>) {}
 
     pub(super) fn snapshot(&self) -> Arc<Vec<Arc<SsdFile>>> {
         self.0.files.read().clone()
@@ -312,7 +312,7 @@ impl Tier {
             self.list(changes)?;
             self.put_spare(changes);
             let id = changes.next_id;
-            let written = self.write(id, records, upto, sources, changes.bug);
+            let written = self.write(id, records, upto, sources);
             let file = written.and_then(|meta| {
                 let file = Arc::new(SsdFile::open(&**folder, self.0.store, meta)?);
                 let index = file.index()?;
@@ -384,7 +384,6 @@ impl Tier {
         records: &mut dyn Iterator<Item = io::Result<Moved<'a>>>,
         upto: Lsn,
         sources: Vec<u32>,
-        bug: Option<PlantedBug>,
     ) -> Result<FileMeta, SsdError> {
         let folder = &self.0.folder;
         let failed = |error| write_error(path(&**folder, &temporary(id)), error);
@@ -399,7 +398,7 @@ impl Tier {
                 _ => failed(error),
             })?;
         }
-        writer.end(upto, sources, bug != Some(PlantedBug::ManifestBeforeData)).map_err(failed)
+        writer.finish(upto, sources).map_err(failed)
     }
 
     /// Gives back what is at or below its color's trim point: files as a whole where nothing else is in them, else the

@@ -176,12 +176,7 @@ impl Writer {
     ///
     /// # Errors
     /// Those of the file system; there is no file then.
-    pub fn finish(self, upto: Lsn, sources: Vec<u32>) -> io::Result<FileMeta> {
-        self.end(upto, sources, true)
-    }
-
-    /// As [`Writer::finish`]; `durable` is false for the sake of a planted bug only.
-    pub(crate) fn end(mut self, upto: Lsn, sources: Vec<u32>, durable: bool) -> io::Result<FileMeta> {
+    pub fn finish(mut self, upto: Lsn, sources: Vec<u32>) -> io::Result<FileMeta> {
         self.end_block()?;
         self.end_color();
         let blocks_end = self.at();
@@ -205,9 +200,7 @@ impl Writer {
         };
         self.buffer.extend_from_slice(&footer.encode());
         self.flush()?;
-        if durable {
-            self.file.sync()?;
-        }
+        self.file.sync()?;
         self.folder.rename(&temporary(self.id), &file_name(self.id))?;
         self.folder.sync()?;
         Ok(FileMeta { id: self.id, bytes: self.written, records: footer.records, upto, sources, archived: false })

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 use crate::ssd_common::*;
 use flexlog_protocol::{Color, SeqNum};
 use flexlog_storage_pm::device::SplitMix;
-use flexlog_storage_pm::ssd::{PlantedBug, SimFolder};
+use flexlog_storage_pm::ssd::SimFolder;
 
 /// What the crash images are compared with.
 #[derive(Clone, Default)]
@@ -91,8 +91,9 @@ fn watch(folder: &SimFolder, expected: &Arc<Mutex<Expected>>, seeds: u64) -> Arc
     found
 }
 
-/// A few rounds of adding and trimming, with a crash at each step.
-fn story(seed: u64, bug: Option<PlantedBug>, holes: bool) -> Found {
+/// A few rounds of adding and trimming, with a crash at each step. `skips_sync` plants a bug: the manifest lists files
+/// whose data was never made durable.
+fn story(seed: u64, skips_sync: bool, holes: bool) -> Found {
     let folder = SimFolder::new();
     if !holes {
         folder.without_holes();
@@ -100,7 +101,9 @@ fn story(seed: u64, bug: Option<PlantedBug>, holes: bool) -> Found {
     let expected = Arc::new(Mutex::new(Expected::default()));
     let found = watch(&folder, &expected, 6);
     let tier = open(&folder).unwrap();
-    tier.plant(bug);
+    if skips_sync {
+        folder.ignore_syncs_of(".ssd.tmp");
+    }
     let mut draw = SplitMix(seed);
     let mut next = [0; 3];
     for round in 0..5 {
@@ -141,7 +144,7 @@ fn story(seed: u64, bug: Option<PlantedBug>, holes: bool) -> Found {
 fn a_power_cut_at_any_step_loses_nothing_that_was_reported() {
     let (mut images, mut exhaustive) = (0, 0);
     for seed in 0..6 {
-        let found = story(seed, None, seed % 3 != 2);
+        let found = story(seed, false, seed % 3 != 2);
         assert!(
             found.bad.is_empty(),
             "seed {seed}: {} of {} images, first {}",
@@ -158,6 +161,6 @@ fn a_power_cut_at_any_step_loses_nothing_that_was_reported() {
 
 #[test]
 fn a_manifest_before_its_data_is_caught() {
-    let found = story(1, Some(PlantedBug::ManifestBeforeData), true);
+    let found = story(1, true, true);
     assert!(!found.bad.is_empty(), "{} images", found.images);
 }

@@ -11,11 +11,22 @@ use flexlog_protocol::{
     Append, Assign, Body, ClusterId, Color, Entry, Epoch, Lsn, ReplicaId, SeqNum, SessionId, ShardId, Tag, Time, Token,
 };
 use flexlog_storage_pm::device::{SimDevice, SimMedia};
-use flexlog_storage_pm::ssd::{Archive, Archiving, Folder, PlantedBug, Refusal, SimFolder, SsdError, Tier};
+use flexlog_storage_pm::ssd::{Archive, Archiving, Folder, Refusal, SimFolder, SsdError, Tier};
 use flexlog_storage_pm::{Closed, OpenError, Options, Owner, Store};
 use uuid::Uuid;
 
 const FIRST: &str = "0000000001.ssd";
+
+/// A bug of the archiver, planted in its folder or its archive.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Bug {
+    /// A file counts as archived without having been read back.
+    ArchivedUnread,
+    /// The manifest needs a stub that was never made durable.
+    ManifestBeforeStub,
+    /// A file is removed before the manifest says that it is archived.
+    RemovedBeforeManifest,
+}
 
 #[derive(Clone, Default, Debug)]
 struct State {
@@ -23,6 +34,8 @@ struct State {
     away: bool,
     /// So many of the next puts succeed with a wrong byte.
     garbles: u32,
+    /// [`Bug::ArchivedUnread`]: objects as they were sent. Reads see these, so they do not show a wrong byte.
+    sent: Option<BTreeMap<String, Vec<u8>>>,
     calls: u32,
 }
 
@@ -84,6 +97,9 @@ impl Archive for SimArchive {
         let mut bytes = Vec::new();
         from.read_to_end(&mut bytes)?;
         self.change(|state| {
+            if let Some(sent) = &mut state.sent {
+                sent.insert(name.to_owned(), bytes.clone());
+            }
             bytes[110] ^= u8::from(state.garbles > 0);
             state.garbles = state.garbles.saturating_sub(1);
             state.objects.insert(name.to_owned(), bytes);
@@ -92,7 +108,8 @@ impl Archive for SimArchive {
 
     fn read(&self, name: &str, range: Range<u64>) -> io::Result<Vec<u8>> {
         let state = self.call()?;
-        let bytes = state.objects.get(name).and_then(|bytes| bytes.get(range.start as usize..range.end as usize));
+        let objects = state.sent.as_ref().unwrap_or(&state.objects);
+        let bytes = objects.get(name).and_then(|bytes| bytes.get(range.start as usize..range.end as usize));
         Ok(bytes.ok_or(io::ErrorKind::NotFound)?.to_vec())
     }
 
@@ -148,13 +165,22 @@ fn check(image: &SimFolder, archive: &SimArchive, needed: &Model) -> Result<(), 
     Err(format!("left over: {local:?}, {:?}", archive.names()))
 }
 
+fn remove_files_with_stubs(folder: &SimFolder) {
+    let names = folder.list().unwrap();
+    let files = names.iter().filter_map(|name| Some(format!("{}.ssd", name.strip_suffix(".stub")?)));
+    files.filter(|file| folder.contents(file).is_some()).for_each(|file| folder.remove(&file).unwrap());
+}
+
 /// Adds, archives and trims, with a crash at each step of the folder and of the archive. Returns what `check` said of each.
-fn story(bug: Option<PlantedBug>) -> Vec<Result<(), String>> {
+fn story(bug: Option<Bug>) -> Vec<Result<(), String>> {
     let (folder, archive) = (SimFolder::new(), SimArchive::default());
     let (needed, results) = (Arc::new(Mutex::new(Model::new())), Arc::new(Mutex::new(Vec::new())));
     let watched = (folder.clone(), archive.clone(), needed.clone(), results.clone());
     let crash = move || {
         let (folder, archive, needed, results) = &watched;
+        if bug == Some(Bug::RemovedBeforeManifest) {
+            remove_files_with_stubs(folder);
+        }
         let all = (0..1 << folder.atoms().min(4)).map(|choice| folder.crash_with(choice));
         for image in all.chain((0..3).map(|seed| folder.crash(seed))).chain([folder.copy()]) {
             results.lock().unwrap().push(check(&image, &archive.copy(), &needed.lock().unwrap()));
@@ -163,7 +189,11 @@ fn story(bug: Option<PlantedBug>) -> Vec<Result<(), String>> {
     folder.on_step(Box::new(crash.clone()));
     archive.on_change(Some(Arc::new(crash)));
     let tier = open_archived(&folder, &archive, 25_000).unwrap();
-    tier.plant(bug);
+    match bug {
+        Some(Bug::ArchivedUnread) => archive.state().sent = Some(BTreeMap::new()),
+        Some(Bug::ManifestBeforeStub) => folder.ignore_syncs_of(".stub"),
+        Some(Bug::RemovedBeforeManifest) | None => {}
+    }
     let mut archiver = tier.archiver().unwrap();
     for round in 0..4 {
         let model = large(1, 3 * round..3 * round + 3, 7000);
@@ -196,7 +226,7 @@ fn a_power_cut_at_any_step_loses_nothing_and_leaves_nothing_behind() {
 
 #[test]
 fn planted_bugs_are_caught() {
-    for bug in [PlantedBug::ArchivedUnread, PlantedBug::ManifestBeforeStub, PlantedBug::RemovedBeforeManifest] {
+    for bug in [Bug::ArchivedUnread, Bug::ManifestBeforeStub, Bug::RemovedBeforeManifest] {
         assert!(story(Some(bug)).iter().any(Result::is_err), "{bug:?}");
     }
 }

@@ -1,4 +1,4 @@
-//! Mistakes of cores, engine, links and clients, planted to see that the invariants find them. Production code has none of this.
+//! Bugs of cores, engine, links and clients, planted to see that the invariants find them. Production code has none of this.
 
 /// One of them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, clap::ValueEnum)]

@@ -82,7 +82,9 @@ fn again(report: &Report, flags: &str, out: &mut impl Write) -> io::Result<()> {
     for fault in &report.faults {
         writeln!(out, "    event {:6} {}", fault.event, fault.what)?;
     }
-    writeln!(out, "  again: cargo run --release -p flexlog-sim -- {flags}")
+    // A failed assertion shows again only in a build that has assertions.
+    let profile = if cfg!(debug_assertions) { "" } else { " --release" };
+    writeln!(out, "  again: cargo run{profile} -p flexlog-sim -- {flags}")
 }
 
 /// Looks for a smaller run that fails in the same way, and says how to have it again.

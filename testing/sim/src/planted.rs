@@ -1,4 +1,4 @@
-//! Planted mistakes that say something in a member's place.
+//! Planted bugs that say something in a member's place.
 
 use std::sync::Arc;
 

@@ -140,12 +140,13 @@ struct Shard {
     done: usize,
     /// Old ones say nothing to an append that is for a member who was there before.
     refuses: bool,
+    /// A planted bug: the client keeps the result of its first lookup.
+    lookups_are_made_once: bool,
 }
 
 impl Shard {
     fn new(refuses: bool, lookups_are_made_once: bool) -> Self {
         let (bench, _) = known_by_address();
-        planted::plant(lookups_are_made_once.then_some(Bug::LookupsAreMadeOnce));
         let asked = (0..3).map(|node| (node, 1)).collect();
         Self {
             bench,
@@ -157,6 +158,7 @@ impl Shard {
             submitted: 1,
             done: 0,
             refuses,
+            lookups_are_made_once,
         }
     }
 
@@ -186,7 +188,8 @@ impl Shard {
                 match request {
                     _ if !self.hears[node] => {}
                     Request::Lookup { id: request, .. } => {
-                        let answer = Answer::Color { id: request, info: self.info() };
+                        let info = if self.lookups_are_made_once { color_info(&NODES) } else { self.info() };
+                        let answer = Answer::Color { id: request, info };
                         self.bench.core.answer(self.bench.now, id, answer);
                     }
                     Request::Ping { id: request } => {

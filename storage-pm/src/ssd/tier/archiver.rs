@@ -15,7 +15,7 @@ use flexlog_protocol::checksum::crc32c_append;
 use parking_lot::Mutex;
 use tracing::{info, warn};
 
-use super::{PlantedBug, Tier};
+use super::Tier;
 use crate::ssd::archive::{Archive, CHUNK, Remote, stub_name};
 use crate::ssd::error::{SsdError, write_error};
 use crate::ssd::file::SsdFile;
@@ -196,9 +196,7 @@ impl Archiver {
             true => unreadable(error.to_string()),
             false => Stays::All(error.to_string()),
         })?;
-        if self.tier.0.changes.lock().bug != Some(PlantedBug::ArchivedUnread) {
-            self.read_back(&name, bytes, source.crc).map_err(Stays::All)?;
-        }
+        self.read_back(&name, bytes, source.crc).map_err(Stays::All)?;
         self.commit(file).map_err(|error| match error {
             SsdError::Refused(_) => unreadable(error.to_string()),
             _ => Stays::All(error.to_string()),
@@ -226,14 +224,11 @@ impl Archiver {
             let mut files = tier.snapshot().to_vec();
             let at = files.iter().position(|listed| listed.meta().id == id);
             let Some(at) = at.filter(|_| !self.is_stopped()) else { return Ok(()) };
-            let listed = self.write_stub(file, changes.bug).and_then(|()| {
+            let listed = self.write_stub(file).and_then(|()| {
                 let meta = FileMeta { archived: true, ..file.meta().clone() };
                 let archived = SsdFile::open_with(folder, tier.0.store, meta, Some(&self.archiving.remote))?;
                 archived.index()?;
                 files[at] = Arc::new(archived);
-                if changes.bug == Some(PlantedBug::RemovedBeforeManifest) {
-                    let _ = folder.remove(&file_name(id));
-                }
                 tier.manifest(changes.next_id, &files).save(folder)
             });
             // After a failure for good the manifest on the disk may need the stub.
@@ -251,7 +246,7 @@ impl Archiver {
         })
     }
 
-    fn write_stub(&self, file: &SsdFile, bug: Option<PlantedBug>) -> Result<(), SsdError> {
+    fn write_stub(&self, file: &SsdFile) -> Result<(), SsdError> {
         let (folder, name) = (&*self.tier.0.folder, stub_name(file.meta().id));
         let header = file.load(0, HEADER as u64)?;
         let rest = file.load(file.blocks_end(), file.meta().bytes - file.blocks_end())?;
@@ -259,7 +254,7 @@ impl Archiver {
             let mut stub = folder.create(&name)?;
             stub.append(&header)?;
             stub.append(&rest)?;
-            if bug == Some(PlantedBug::ManifestBeforeStub) { Ok(()) } else { stub.sync() }
+            stub.sync()
         };
         write().map_err(|error| write_error(path(folder, &name), error))?;
         folder.sync().map_err(|source| SsdError::Failed { what: folder.describe(), source })
