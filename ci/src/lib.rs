@@ -9,6 +9,7 @@ pub mod cores;
 pub mod files;
 pub mod links;
 pub mod manifests;
+pub mod switches;
 pub mod tokens;
 pub mod tree;
 
