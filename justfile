@@ -35,11 +35,11 @@ docs-stores:
     RUSTDOCFLAGS="-D warnings" cargo doc -p flexlog-functions --no-default-features --features postgres,valkey --no-deps
 
 test-stores:
-    cargo test -p flexlog-functions --features postgres,valkey --test stores
+    cargo test -p flexlog-functions --features postgres,valkey --test long
 
 # The bench beside its peers: apt-get install protobuf-compiler libprotobuf-dev etcd-server nats-server
 test-peers:
-    cargo test -p bench --features peers --test consensus
+    cargo test -p bench --features peers --test long
 
 # The simulators, and the protocol's models in full.
 simulate seeds="30000":

@@ -63,7 +63,7 @@ pub const MAX_SEQ: u64 = u64::MAX >> 1;
 pub const MAX_MEMBERS: usize = 64;
 const _: () = assert!(crate::limits::MAX_VIEW_MEMBERS <= MAX_MEMBERS);
 
-/// What the generated code of the published protocol is called here. `cargo test -p flexlog-ci --test generated` writes
+/// What the generated code of the published protocol is called here. `cargo test -p flexlog-ci generated` writes
 /// it, and fails when it was not what `proto` says.
 pub(crate) mod proto {
     // `Requests` and `Answers` are taken apart by hand, message by message.

@@ -11,7 +11,7 @@ use crate::key::{Key, Kind};
 use crate::metadata::{Changes, CommitError, Page, ReadError, Revision, Versioned};
 use crate::transaction::Transaction;
 
-/// `cargo test -p flexlog-ci --test generated` writes it, and fails when it was not what `proto` says.
+/// `cargo test -p flexlog-ci generated` writes it, and fails when it was not what `proto` says.
 mod proto {
     #![allow(missing_docs, unused_qualifications, clippy::pedantic)]
     include!("flexlog.metadata.v1.rs");

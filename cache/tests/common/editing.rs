@@ -1,0 +1,18 @@
+//! Edits and checks of live texts.
+
+use flexlog_cache::yrs::{GetString, ReadTxn, Text as _, WriteTxn};
+use flexlog_cache::{Commit, Text};
+
+use crate::rig::eventually;
+
+pub fn insert(text: &mut Text, at: u32, letters: &str) -> Commit {
+    text.edit(|txn| txn.get_or_insert_text("t").insert(txn, at, letters)).unwrap().1
+}
+
+pub async fn reads(text: &mut Text, wanted: &str) {
+    let read = async || {
+        (text.read(|txn| txn.get_text("t").map(|text| text.get_string(txn))).unwrap().as_deref() == Some(wanted))
+            .then_some(())
+    };
+    eventually(&format!("the text is '{wanted}'"), read).await;
+}

@@ -1,0 +1,106 @@
+//! Sites as an operator runs them: `flexlog up`, and `flexlog-cache-site` beside it.
+
+use std::ffi::OsStr;
+use std::io::Write;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::process::{Output, Stdio};
+
+use rustix::process::{Pid, Signal, kill_process};
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::net::TcpStream;
+use tokio::process::{Child, Command};
+
+use crate::rig::soon;
+
+pub const SITE: &str = env!("CARGO_BIN_EXE_flexlog-cache-site");
+
+/// The program `flexlog`, which `cargo test` of the whole workspace builds beside this one.
+pub fn flexlog() -> Option<PathBuf> {
+    let program = Path::new(SITE).with_file_name("flexlog");
+    if !program.exists() {
+        let why = "SKIPPED: no `flexlog` beside the tests: cargo build --bin flexlog\n";
+        assert!(std::env::var("FLEXLOG_REQUIRE_ALL").as_deref() != Ok("1"), "{why}");
+        std::io::stderr().write_all(why.as_bytes()).unwrap();
+    }
+    program.exists().then_some(program)
+}
+
+/// Runs in a folder. Arguments are separated by spaces.
+fn command(program: impl AsRef<OsStr>, folder: &Path, arguments: &str) -> Command {
+    let mut command = Command::new(program);
+    command.args(arguments.split(' ')).current_dir(folder).stdin(Stdio::null()).kill_on_drop(true);
+    ["FLEXLOG_CLUSTER", "FLEXLOG_TOKEN", "FLEXLOG_TOKEN_FILE", "FLEXLOG_CA"]
+        .into_iter()
+        .for_each(|name| _ = command.env_remove(name));
+    command
+}
+
+async fn output(program: impl AsRef<OsStr>, folder: &Path, arguments: &str) -> Output {
+    soon(arguments, command(program, folder, arguments).output()).await.unwrap()
+}
+
+/// What a command prints that ends well.
+pub async fn succeeds(program: impl AsRef<OsStr>, folder: &Path, arguments: &str) -> String {
+    let output = output(program, folder, arguments).await;
+    assert!(output.status.success(), "{arguments}: {output:?}");
+    String::from_utf8(output.stdout).unwrap().trim().to_owned()
+}
+
+/// A command of the site fails, and says this.
+pub async fn fails(folder: &Path, arguments: &str, said: &str) {
+    let Output { status, stdout, stderr } = output(SITE, folder, arguments).await;
+    let text = String::from_utf8([stdout, stderr].concat()).unwrap();
+    assert!(matches!(status.code(), Some(1 | 2)) && text.contains(said), "{arguments}: {status}: {text}");
+}
+
+/// Something that says `ready` and its address. It is killed when dropped.
+pub struct Server {
+    pub child: Child,
+    pub address: SocketAddr,
+}
+
+impl Server {
+    /// None if it ends instead. What it says of itself goes to the file `messages`.
+    pub async fn try_start(program: impl AsRef<OsStr>, folder: &Path, arguments: &str) -> Option<Self> {
+        let messages = std::fs::File::options().create(true).append(true).open(folder.join("messages")).unwrap();
+        let mut child = command(program, folder, arguments).stdout(Stdio::piped()).stderr(messages).spawn().unwrap();
+        let mut line = String::new();
+        soon(arguments, BufReader::new(child.stdout.as_mut().unwrap()).read_line(&mut line)).await.unwrap();
+        let address = line.trim().strip_prefix("ready ")?.split('/').find_map(|part| part.parse().ok())?;
+        Some(Self { child, address })
+    }
+
+    pub async fn start(program: impl AsRef<OsStr>, folder: &Path, arguments: &str) -> Self {
+        let server = Self::try_start(program, folder, arguments).await;
+        server.unwrap_or_else(|| panic!("{arguments}: {}", std::fs::read_to_string(folder.join("messages")).unwrap()))
+    }
+
+    /// A cluster of three replicas.
+    pub async fn log(flexlog: &Path, folder: &Path, name: &str) -> Self {
+        Self::start(flexlog, folder, &format!("up --dir {name} --listen 127.0.0.1:0 --shards 1 --segment 8MiB")).await
+    }
+
+    pub fn signal(&self, signal: Signal) {
+        kill_process(Pid::from_raw(self.child.id().unwrap() as i32).unwrap(), signal).unwrap();
+    }
+
+    /// Sends a signal, and gives the exit code.
+    pub async fn end(mut self, signal: Signal) -> Option<i32> {
+        self.signal(signal);
+        soon("a process ends", self.child.wait()).await.unwrap().code()
+    }
+
+    pub fn url(&self) -> String {
+        format!("ws://{}/cache", self.address)
+    }
+}
+
+/// The status and the body.
+pub async fn get(address: SocketAddr, path: &str) -> (u16, Vec<u8>) {
+    let (mut stream, mut answer) = (TcpStream::connect(address).await.unwrap(), Vec::new());
+    stream.write_all(format!("GET {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n").as_bytes()).await.unwrap();
+    soon(path, stream.read_to_end(&mut answer)).await.unwrap();
+    let body = answer.split_off(answer.windows(4).position(|end| end == b"\r\n\r\n").unwrap() + 4);
+    (str::from_utf8(&answer[9..12]).unwrap().parse().unwrap(), body)
+}

@@ -1,0 +1,191 @@
+//! The command `flexlog-cache-site`.
+
+use std::fs;
+
+use flexlog_cache::{Cache, Event, Value, json};
+use rustix::process::Signal;
+
+use crate::editing::{insert, reads};
+use crate::process::{SITE, Server, fails, flexlog, get, succeeds};
+use crate::proxy::{Proxy, Wire};
+use crate::rig::{SECRET, counts, event, eventually, soon, write};
+
+#[tokio::test]
+async fn an_operator_makes_runs_and_removes_sites() {
+    let Some(flexlog) = flexlog() else { return };
+    let folder = tempfile::tempdir().unwrap();
+    let here = folder.path();
+    fs::write(here.join("key"), [SECRET, b"\n"].concat()).unwrap();
+    fs::write(here.join("short"), "short").unwrap();
+    let logs = (Server::log(&flexlog, here, "a").await, Server::log(&flexlog, here, "b").await);
+    let (a, b) = (logs.0.address, logs.1.address);
+    let up = |log| format!("up --log {log} --listen 127.0.0.1:0 --key key");
+    fails(here, &up(a), "make the first with `flexlog-cache-site init`").await;
+    fails(here, &format!("up --log {a} --key short"), "short: the secret has 5 bytes").await;
+    let first = succeeds(SITE, here, &format!("init --log {a}")).await;
+    fails(here, &format!("init --log {a}"), &format!("has site {first} in color 'cache' already")).await;
+    fails(here, &format!("status --log {a}"), "no process of this site is running").await;
+    let mut one = Server::start(SITE, here, &up(a)).await;
+    fails(here, &format!("up --log {a} --listen {} --key key", one.address), "name another address").await;
+
+    // With a wrong address first, which is then corrected.
+    let second = succeeds(SITE, here, &format!("add --log {b} --from {a} --address {a}")).await;
+    let other = Server::start(SITE, here, &up(b)).await;
+    assert_eq!(succeeds(SITE, here, &format!("add --log {b} --from {a}")).await, second);
+    eventually("it is healthy", async || (get(other.address, "/health").await.0 == 200).then_some(())).await;
+    assert_eq!(get(other.address, "/cache").await.0, 400);
+    let token = succeeds(SITE, here, "token --key key --who ann --read a/ --write a/").await;
+    let cache = Cache::builder().site(one.url()).site(other.url()).fixed_token(&token).open().await.unwrap();
+    let mut text = cache.text("a/text").await.unwrap();
+    for _ in 0..100 {
+        soon("durable", insert(&mut text, 0, "x").durable()).await.unwrap();
+    }
+    let status: Value = serde_json::from_str(&succeeds(SITE, here, &format!("status --log {b} --json")).await).unwrap();
+    assert_eq!(
+        (&status["site"], &status["sites"][0]["site"], &status["problems"]),
+        (&json!(second), &json!(first), &json!([]))
+    );
+
+    fails(here, &format!("remove 00ff --log {a}"), "knows no site").await;
+    assert_eq!(succeeds(SITE, here, &format!("remove {first} --log {a}")).await, format!("site {first} is removed"));
+    assert_eq!(soon("it ends", one.child.wait()).await.unwrap().code(), Some(1));
+    fails(here, &up(a), "this site was removed").await;
+    soon("durable", insert(&mut text, 0, "y").durable()).await.unwrap();
+    let reader = Cache::builder().site(other.url()).fixed_token(token).open().await.unwrap();
+    reads(&mut reader.text("a/text").await.unwrap(), &format!("y{}", "x".repeat(100))).await;
+    assert_eq!(other.end(Signal::TERM).await, Some(0));
+    let messages = fs::read_to_string(here.join("messages")).unwrap();
+    assert!(!messages.contains("cannot be merged"), "{messages}");
+}
+
+#[tokio::test]
+async fn a_writer_that_learns_of_its_successor_from_another_site_stands_by() {
+    let Some(flexlog) = flexlog() else { return };
+    let (folder, wire) = (tempfile::tempdir().unwrap(), Proxy::new().await);
+    let here = folder.path();
+    fs::write(here.join("key"), SECRET).unwrap();
+    let logs = (Server::log(&flexlog, here, "a").await, Server::log(&flexlog, here, "b").await);
+    let (a, b) = (logs.0.address, logs.1.address);
+    let up = async |log| Server::start(SITE, here, &format!("up --log {log} --listen 127.0.0.1:0 --key key")).await;
+    let says = async |server: &Server, what: &str| {
+        let has = async || str::from_utf8(&get(server.address, "/health").await.1).unwrap().contains(what);
+        eventually(what, async || has().await.then_some(())).await;
+    };
+    let count = async |server: &Server| {
+        let cache = Cache::builder().site(server.url()).fixed_token(crate::rig::token("ann", &["/"], &["/"]));
+        let cache = cache.open().await.unwrap();
+        write(&cache, |tx| tx.counter("n").add(1)).await;
+        cache
+    };
+    succeeds(SITE, here, &format!("init --log {a}")).await;
+    wire.point_at(a);
+    let first = up(wire.address).await;
+    succeeds(SITE, here, &format!("add --log {b} --from {a}")).await;
+    let _other = up(b).await;
+    count(&first).await;
+
+    wire.set(Wire::Silent);
+    let second = up(a).await;
+    count(&second).await;
+    says(&first, "reads its log again").await;
+    wire.set(Wire::Open);
+    says(&first, "it is a standby").await;
+    second.end(Signal::KILL).await;
+    counts(&count(&first).await, "n", 3).await;
+}
+
+#[tokio::test]
+async fn a_restored_history_serves_only_as_a_new_site() {
+    let Some(flexlog) = flexlog() else { return };
+    let (folder, front) = (tempfile::tempdir().unwrap(), Proxy::new().await);
+    let here = folder.path();
+    fs::write(here.join("key"), SECRET).unwrap();
+    let up = |log: &Server| format!("up --log {} --listen 127.0.0.1:0 --key key", log.address);
+    let recover = |log: &Server| format!("recover --log {} --give-up-other-sites", log.address);
+    let log = Server::log(&flexlog, here, "old").await;
+    succeeds(SITE, here, &format!("init --log {}", log.address)).await;
+    let site = Server::start(SITE, here, &up(&log)).await;
+    front.point_at(site.address);
+    let cache =
+        Cache::builder().site(front.url()).fixed_token(crate::rig::token("ann", &["/"], &["/"])).open().await.unwrap();
+    write(&cache, |tx| tx.counter("n").get().and(tx.counter("n").add(1))).await;
+    fails(here, &recover(&log), "needs no recovery").await;
+    succeeds(&flexlog, here, &format!("backup backups --cluster {}", log.address)).await;
+    // A site that the backup does not know, and a write of it that the cache sees.
+    let later_log = Server::log(&flexlog, here, "later").await;
+    let later = succeeds(SITE, here, &format!("add --log {} --from {}", later_log.address, log.address)).await;
+    let later_site = Server::start(SITE, here, &up(&later_log)).await;
+    let there = Cache::builder()
+        .site(later_site.url())
+        .fixed_token(crate::rig::token("bob", &[], &["/"]))
+        .open()
+        .await
+        .unwrap();
+    write(&there, |tx| tx.counter("n").add(10)).await;
+    counts(&cache, "n", 11).await;
+    later_site.end(Signal::KILL).await;
+    let mut events = cache.events();
+    site.end(Signal::KILL).await;
+    log.end(Signal::KILL).await;
+
+    let log = Server::log(&flexlog, here, "new").await;
+    succeeds(&flexlog, here, &format!("restore backups --cluster {}", log.address)).await;
+    fails(here, &up(&log), "the history is a restored or older copy").await;
+    succeeds(SITE, here, &recover(&log)).await;
+    let site = Server::start(SITE, here, &up(&log)).await;
+    front.point_at(site.address);
+    let client = flexlog_client::Client::connect(log.address.to_string()).await.unwrap();
+    let problems = async || flexlog_cache::site::admin::status(&client, "cache").await.unwrap().problems;
+    eventually("it names that site", async || {
+        problems().await.iter().any(|problem| problem.contains(&later)).then_some(())
+    })
+    .await;
+    succeeds(SITE, here, &format!("remove {later} --unknown --log {}", log.address)).await;
+    event(&mut events, |event| *event == Event::Rewound).await;
+    write(&cache, |tx| tx.counter("n").add(100)).await;
+    counts(&cache, "n", 101).await;
+}
+
+#[tokio::test]
+async fn sites_work_on_logs_with_rights_and_speak_tls() {
+    let Some(flexlog) = flexlog() else { return };
+    let folder = tempfile::tempdir().unwrap();
+    let here = folder.path();
+    let made = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
+    for (file, bytes) in [
+        ("key", SECRET),
+        ("cert.pem", made.cert.pem().as_bytes()),
+        ("private.pem", made.signing_key.serialize_pem().as_bytes()),
+    ] {
+        fs::write(here.join(file), bytes).unwrap();
+    }
+    let logs = [Server::log(&flexlog, here, "a").await, Server::log(&flexlog, here, "b").await];
+    for (log, name) in logs.iter().zip(["a", "b"]) {
+        succeeds(&flexlog, here, &format!("rights enable --out {name}.admin --cluster {}", log.address)).await;
+        let (own, peer) =
+            (format!("token create own --out {name}.own"), format!("token create peer --out {name}.peer"));
+        for command in ["role grant own read,append,trim cache", "role grant peer read cache", &own, &peer] {
+            succeeds(&flexlog, here, &format!("{command} --token-file {name}.admin --cluster {}", log.address)).await;
+        }
+    }
+    let [a, b] = [logs[0].address, logs[1].address];
+    let at_a = format!("--log {a} --token-file a.own --token-file {b}=b.peer");
+    let at_b = format!("--log {b} --token-file b.own --token-file {a}=a.peer");
+    fails(here, &format!("init --log {a}"), "token").await;
+    succeeds(SITE, here, &format!("init {at_a}")).await;
+    let up = "up --listen 127.0.0.1:0 --key key --tls-cert cert.pem --tls-key";
+    fails(here, &format!("{up} cert.pem {at_a}"), "give a certificate and its private key in PEM").await;
+    let one = Server::start(SITE, here, &format!("{up} private.pem {at_a}")).await;
+    succeeds(SITE, here, &format!("add --log {b} --from {a} --token-file b.own --token-file {a}=a.own")).await;
+    let other = Server::start(SITE, here, &format!("{up} private.pem {at_b}")).await;
+
+    let mut roots = rustls::RootCertStore::empty();
+    roots.add(made.cert.der().clone()).unwrap();
+    let tls = std::sync::Arc::new(rustls::ClientConfig::builder().with_root_certificates(roots).with_no_client_auth());
+    let open = |site: &Server| {
+        let builder = Cache::builder().site(format!("wss://{}/cache", site.address)).tls(tls.clone());
+        builder.fixed_token(crate::rig::token("ann", &["/"], &["/"])).open()
+    };
+    write(&open(&other).await.unwrap(), |tx| tx.counter("n").add(1)).await;
+    counts(&open(&one).await.unwrap(), "n", 1).await;
+}

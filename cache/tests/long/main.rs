@@ -1,0 +1,21 @@
+//! Sites that fail, clients that break the protocol, and sites on `flexlog` processes.
+
+#![cfg(feature = "program")]
+#![allow(clippy::unwrap_used, clippy::expect_used, reason = "helpers of tests are tests")]
+
+mod chaos;
+mod command;
+#[allow(dead_code, reason = "each tier uses a part")]
+#[path = "../common/editing.rs"]
+mod editing;
+mod liars;
+#[allow(dead_code, reason = "each tier uses a part")]
+#[path = "../common/process.rs"]
+mod process;
+#[allow(dead_code, reason = "each tier uses a part")]
+#[path = "../common/proxy.rs"]
+mod proxy;
+#[allow(dead_code, reason = "each tier uses a part")]
+#[path = "../common/rig.rs"]
+mod rig;
+mod sites;

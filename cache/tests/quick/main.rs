@@ -1,0 +1,22 @@
+//! Caches and sites on real logs, sockets and files.
+
+#![cfg(feature = "program")]
+#![allow(clippy::unwrap_used, clippy::expect_used, reason = "helpers of tests are tests")]
+
+mod demo;
+mod disk;
+#[allow(dead_code, reason = "each tier uses a part")]
+#[path = "../common/editing.rs"]
+mod editing;
+mod objects;
+#[allow(dead_code, reason = "each tier uses a part")]
+#[path = "../common/process.rs"]
+mod process;
+#[allow(dead_code, reason = "each tier uses a part")]
+#[path = "../common/proxy.rs"]
+mod proxy;
+#[allow(dead_code, reason = "each tier uses a part")]
+#[path = "../common/rig.rs"]
+mod rig;
+mod rights;
+mod text;

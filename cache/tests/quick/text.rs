@@ -1,0 +1,54 @@
+//! Texts as live documents.
+
+use flexlog_cache::yrs::{Text as _, WriteTxn};
+use flexlog_cache::{Refusal, Stop};
+
+use crate::editing::{insert, reads};
+use crate::proxy::Wire;
+use crate::rig::{Rig, soon, status, token};
+
+#[tokio::test]
+async fn two_edit_one_text_and_the_site_compacts_it() {
+    let rig = Rig::new(1).await;
+    let (ann, bob) = (rig.cache(&[0]).await, rig.cache(&[0]).await);
+    let (mut one, mut other) = (ann.text("note").await.unwrap(), bob.text("note").await.unwrap());
+    insert(&mut one, 0, "[\u{1f600}]");
+    reads(&mut other, "[\u{1f600}]").await;
+    insert(&mut one, 0, "a");
+    insert(&mut other, 4, "b");
+    reads(&mut one, "a[\u{1f600}]b").await;
+
+    for _ in 0..150 {
+        insert(&mut one, 0, &"x".repeat(100));
+        let (_, commit) = one.edit(|txn| txn.get_or_insert_text("t").remove_range(txn, 0, 100)).unwrap();
+        soon("durable", commit.durable()).await.unwrap();
+    }
+    // 15,000 letters were typed, and are gone.
+    soon("compaction", rig.site(0).wait_for(|report| report.bytes < 10_000 && report.unstable == 0)).await.unwrap();
+    insert(&mut one, 0, "c");
+    reads(&mut other, "ca[\u{1f600}]b").await;
+    reads(&mut rig.cache(&[0]).await.text("note").await.unwrap(), "ca[\u{1f600}]b").await;
+}
+
+#[tokio::test]
+async fn letters_after_refused_ones_do_not_wait_for_them() {
+    let rig = Rig::new(1).await;
+    let (cache, current) = rig.cache_with(token("ann", &["/"], &["/"])).await;
+    let mut text = cache.text("note").await.unwrap();
+    soon("durable", insert(&mut text, 0, "kept").durable()).await.unwrap();
+    rig.places[0].front.set(Wire::Closed);
+    status(&cache, |status| status.is_offline).await;
+    let refused = insert(&mut text, 4, " gone");
+    let good = std::mem::replace(&mut *current.lock(), token("ann", &["/"], &[]));
+    rig.places[0].front.set(Wire::Open);
+    assert_eq!(soon("refused", refused.durable()).await, Err(Stop::Refused(Refusal::Denied("note".into()))));
+    assert_eq!(text.edit(|txn| txn.get_or_insert_text("t").push(txn, "!")).unwrap_err(), Stop::Denied("note".into()));
+    reads(&mut text, "kept").await;
+
+    *current.lock() = good;
+    cache.reconnect();
+    status(&cache, |status| status.site.is_some()).await;
+    insert(&mut text, 4, " new");
+    let reader = rig.cache(&[0]).await;
+    reads(&mut reader.text("note").await.unwrap(), "kept new").await;
+}

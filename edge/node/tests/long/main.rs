@@ -1,0 +1,10 @@
+//! The command `flexlog-edge` on a real log: failures, restarts and runaway functions.
+
+#![allow(clippy::unwrap_used, clippy::print_stdout, reason = "tests")]
+
+mod chaos;
+mod modules;
+mod primaries;
+#[allow(dead_code, reason = "each tier uses a part")]
+#[path = "../common/rig.rs"]
+mod rig;

@@ -1,0 +1,8 @@
+//! The command `flexlog-edge` as real processes, on a real log.
+
+#![allow(clippy::unwrap_used, clippy::print_stdout, reason = "tests")]
+
+mod calls;
+#[allow(dead_code, reason = "each tier uses a part")]
+#[path = "../common/rig.rs"]
+mod rig;

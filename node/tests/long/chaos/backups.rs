@@ -1,0 +1,90 @@
+//! Backups amid the faults, each on top of the one before, and what they hold when they are restored.
+
+use std::cell::RefCell;
+use std::collections::BTreeSet;
+use std::process::Command;
+use std::rc::Rc;
+use std::time::Instant;
+
+use flexlog_client::{Client, SeqNum};
+use tempfile::TempDir;
+use tokio::time::{sleep, timeout};
+
+use super::{COLORS, Chaos, between};
+use crate::support::history::read_all;
+use crate::support::{BINARY, On, Seeded, Server, copy_folder, folder, run, text};
+
+pub const TAKEN: &str = "backed up";
+
+/// A destination as it was at some time.
+struct Backup {
+    folder: TempDir,
+    /// Of each of [`COLORS`]: what was acknowledged before the last backup began that succeeded.
+    due: [Vec<SeqNum>; COLORS.len()],
+}
+
+/// The destination after its first backup, and in the end.
+#[derive(Default)]
+pub struct Backups(RefCell<Vec<Backup>>);
+
+impl Backups {
+    /// Takes them until the faults have ended and two have succeeded. Some are killed on their way.
+    pub async fn take(self: Rc<Self>, chaos: Rc<Chaos>, mut seeded: Seeded) {
+        let destination = folder(On::Disk).unwrap();
+        let words = ["backup", destination.path().to_str().unwrap()];
+        let (mut due, mut taken, begun) = (Default::default(), 0, Instant::now());
+        while !chaos.is_over() || taken < 2 {
+            let acknowledged = COLORS.map(|(name, ..)| chaos.load.numbers(name));
+            let outcome = match seeded.below(4) {
+                0 => timeout(between(&mut seeded, 0, 1000), chaos.fleet.ask(&words)).await,
+                _ => Ok(chaos.fleet.ask(&words).await),
+            };
+            match outcome {
+                Ok(Ok(_)) => {
+                    chaos.note(TAKEN, "the cluster", "");
+                    (due, taken) = (acknowledged, taken + 1);
+                    if taken == 1 {
+                        let first = Backup { folder: folder(On::Disk).unwrap(), due: due.clone() };
+                        copy_folder(destination.path(), first.folder.path());
+                        self.0.borrow_mut().push(first);
+                    }
+                }
+                Ok(Err(said)) => {
+                    chaos.note("not backed up", "the cluster", &format!(": {said}"));
+                    chaos.assert_in_time(begun, "a backup", &said);
+                }
+                Err(_) => chaos.note("interrupted", "a backup", ""),
+            }
+            sleep(between(&mut seeded, 200, 2500)).await;
+        }
+        self.0.borrow_mut().push(Backup { folder: destination, due });
+    }
+
+    /// Restores each into a new cluster, and holds it against the histories, which `client` reads and which were judged.
+    pub async fn judge(&self, client: &Client) {
+        let mut histories = Vec::new();
+        for (name, ..) in COLORS {
+            histories.push(read_all(client, name).await);
+        }
+        for Backup { folder: backup, due } in self.0.take() {
+            let data = folder(On::Tmpfs).unwrap();
+            let small = ["--shards", "2", "--replicas", "1", "--area-limit", "256MiB", "--segment", "8MiB"];
+            let server = Server::start_at(data.path(), "127.0.0.1:0", &small);
+            let mut verify = Command::new(BINARY);
+            verify.arg("backup").arg(backup.path()).args(["--verify", "--cluster", &server.address]);
+            let verified = run(verify, b"");
+            assert!(verified.status.success(), "{}{}", text(&verified.stdout), text(&verified.stderr));
+            server.run(&["restore", backup.path().to_str().unwrap()]);
+            let reader = Client::connect(&server.address).await.unwrap();
+            for (((name, ..), history), due) in COLORS.into_iter().zip(&histories).zip(due) {
+                let restored = read_all(&reader, name).await;
+                let invented = restored.iter().find(|record| history.binary_search(record).is_err());
+                assert_eq!(invented, None, "{name}: a backup has what the cluster has not");
+                let numbers: BTreeSet<SeqNum> = restored.iter().map(|(number, _)| *number).collect();
+                let lost = due.iter().find(|number| !numbers.contains(number));
+                assert_eq!(lost, None, "{name}: a backup lacks what was acknowledged before it began");
+                assert!(!due.is_empty());
+            }
+        }
+    }
+}

@@ -1,0 +1,44 @@
+//! The long tests of the server and the command: they wait for timeouts, kill clusters, write great volumes, or need
+//! other programs. Run them with `cargo test -p flexlog-node --test long`.
+
+#![allow(clippy::unwrap_used, clippy::expect_used, clippy::print_stderr, reason = "a test that panics has failed")]
+
+#[cfg(feature = "quic")]
+mod chaos;
+mod cluster;
+mod command;
+mod disk;
+mod durability;
+#[cfg(feature = "quic")]
+mod durable;
+mod examples;
+#[cfg(feature = "quic")]
+mod failover;
+mod greedy;
+mod http;
+mod kill;
+mod layers;
+mod medium;
+mod metadata;
+mod monitoring;
+mod netns;
+mod order;
+mod records;
+mod released;
+mod repair;
+#[cfg(feature = "quic")]
+mod replicated;
+#[cfg(feature = "quic")]
+mod reshape;
+mod retention;
+mod round_trip;
+#[path = "../../objects/tests/support/s3.rs"]
+mod s3;
+mod sessions;
+mod shards;
+mod shared_memory;
+mod space;
+#[path = "../support/mod.rs"]
+mod support;
+mod views;
+mod writer;

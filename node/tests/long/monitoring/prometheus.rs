@@ -1,0 +1,112 @@
+//! The dashboard, the alert rules and the manual go with what is served, and Prometheus takes all of it.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::process::{Child, Command, Stdio};
+
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use serde_json::Value;
+
+use super::scrape::{Port, Scrape, start, until};
+use crate::support::{On, folder, run, skipped, text, tool};
+
+const DASHBOARD: &str = include_str!("../../../../packaging/dashboards/flexlog.json");
+const ALERTS: &str = include_str!("../../../../packaging/dashboards/alerts.yml");
+const MANUAL: &str =
+    concat!(include_str!("../../../../docs/operate/monitoring.md"), include_str!("../../../../docs/reference/metrics.md"));
+
+/// Two shards have all kinds of series, links too.
+const OPTIONS: [&str; 4] = ["--shards", "2", "--replicas", "1"];
+
+fn whole(port: &Port) -> Scrape {
+    port.until_metrics("the number of colors", |scrape| !scrape.values("flexlog_colors").is_empty())
+}
+
+/// The metrics that a text names. `flexlog_node` and its like are targets of the log.
+fn names(text: &str) -> BTreeSet<&str> {
+    let words = text.split(|char: char| !char.is_ascii_alphanumeric() && char != '_');
+    let is_metric = |word: &&str| word.starts_with("flexlog_") || word.starts_with("process_");
+    let is_crate = |word: &&str| ["flexlog_node", "flexlog_engine"].contains(word);
+    words.filter(is_metric).filter(|word| !is_crate(word)).map(|word| word.trim_end_matches("_bucket")).collect()
+}
+
+#[test]
+fn every_metric_that_is_named_is_served_and_the_manual_has_all() {
+    let Some(folder) = folder(On::Tmpfs) else { return };
+    let (_server, port) = start(folder.path(), &OPTIONS);
+    let scrape = whole(&port);
+    let served: BTreeSet<&str> =
+        scrape.text.lines().filter_map(|it| it.strip_prefix("# TYPE ")?.split(' ').next()).collect();
+    assert_eq!(names(MANUAL), served);
+    for file in [DASHBOARD, ALERTS] {
+        assert!(!names(file).is_empty() && names(file).is_subset(&served), "{:?}", &names(file) - &served);
+    }
+    let reasons =
+        |text: &'static str| text.split("reason=~\"").skip(1).flat_map(|it| it.split('"').next().unwrap().split('|'));
+    for reason in reasons(ALERTS) {
+        assert!(!scrape.values(&format!("flexlog_problem{{reason={reason}}}")).is_empty(), "{reason}");
+    }
+    for reason in scrape.text.split("reason=\"").skip(1).map(|rest| rest.split('"').next().unwrap()) {
+        assert!(MANUAL.contains(&format!("`{reason}`")), "the manual lacks {reason}");
+    }
+}
+
+struct Killed(Child);
+
+impl Drop for Killed {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+#[test]
+fn prometheus_scrapes_a_node_and_has_data_for_every_panel() {
+    let (Some(prometheus), Some(promtool)) = (tool("prometheus"), tool("promtool")) else {
+        return skipped("no Prometheus: apt-get install prometheus");
+    };
+    let Some(folder) = folder(On::Tmpfs) else { return };
+    let (server, port) = start(&folder.path().join("data"), &OPTIONS);
+    let rules = folder.path().join("alerts.yml");
+    fs::write(&rules, ALERTS).unwrap();
+    for (words, input) in
+        [(["metrics"].as_slice(), whole(&port).text), (&["rules", rules.to_str().unwrap()], String::new())]
+    {
+        let mut check = Command::new(&promtool);
+        check.arg("check").args(words);
+        let output = run(check, input.as_bytes());
+        assert!(output.status.success(), "{}{}", text(&output.stdout), text(&output.stderr));
+    }
+
+    // The manual's own configuration, at this node.
+    let config =
+        MANUAL.split("```yaml\n").nth(1).unwrap().split("```").next().unwrap().replace("127.0.0.1:8480", &port.0);
+    assert!(config.contains(&port.0), "{config}");
+    fs::write(folder.path().join("prometheus.yml"), format!("global: {{scrape_interval: 1s}}\n{config}")).unwrap();
+    let (api, mut command) = (Port::free(), Command::new(prometheus));
+    command.args(["--config.file=prometheus.yml", "--storage.tsdb.path=tsdb", "--web.listen-address", &api.0]);
+    let _prometheus = Killed(command.current_dir(folder.path()).stderr(Stdio::null()).spawn().unwrap());
+
+    let dashboard: Value = serde_json::from_str(DASHBOARD).unwrap();
+    let targets =
+        dashboard["panels"].as_array().unwrap().iter().filter_map(|panel| panel["targets"].as_array()).flatten();
+    let mut queries: Vec<&str> = targets.map(|target| target["expr"].as_str().unwrap()).collect();
+    assert!(queries.len() > 20);
+    queries.extend(ALERTS.lines().filter_map(|line| line.trim().strip_prefix("expr: ")));
+    for query in queries {
+        let query = query.replace("$job", "flexlog").replace("$shard", ".*").replace("$__rate_interval", "1m");
+        // All is well, so what a last comparison would leave out is asked for too.
+        let query = [" > ", " == "].iter().fold(query, |query, sign| match query.rsplit_once(sign) {
+            Some((left, right)) if right.parse::<f64>().is_ok() => format!("{left}{sign}bool {right}"),
+            _ => query,
+        });
+        let path = format!("/api/v1/query?query={}", utf8_percent_encode(&query, NON_ALPHANUMERIC));
+        until(&format!("data for {query}"), || {
+            let (status, body) = api.get(&path)?;
+            assert!(status == 200 || status == 503, "{query}: {body}");
+            let answer: Value = serde_json::from_str(&body).unwrap_or_default();
+            answer["data"]["result"].get(0).map(drop).ok_or(body)
+        });
+    }
+    assert!(server.terminate().0.success());
+}

@@ -1,0 +1,107 @@
+//! Old records in a real S3 server: through a kill, a time without the server, a replaced replica and a trim.
+
+use std::path::Path;
+use std::process::{Command, Output};
+use std::time::Duration;
+
+use flexlog_client::{Client, Log, SeqNum, Status};
+
+use super::{connect, read_all, replicas, wait_for};
+use crate::s3::S3Server;
+use crate::support::{BINARY, On, Server, folder, run, text};
+
+fn flexlog(s3: &S3Server, args: &[&str], data: &Path) -> Command {
+    let mut command = Command::new(BINARY);
+    command.args(args).arg(data).envs(s3.env());
+    command
+}
+
+fn up(s3: &S3Server, data: &Path) -> Command {
+    let mut command = flexlog(s3, &["up", "--listen", "127.0.0.1:0", "--http", "none", "--dir"], data);
+    command.args(["--segment", "8MiB", "--area-limit", "64MiB", "--high-mark", "10"]);
+    command
+}
+
+async fn start(s3: &S3Server, data: &Path) -> (Server, Client, Log) {
+    let mut command = up(s3, data);
+    command.args(["--archive", &s3.address("logs"), "--ssd-limit", "0"]);
+    let server = Server::spawn(command).unwrap();
+    let client = connect(&server.address).await;
+    let log = client.color("c").await.unwrap();
+    (server, client, log)
+}
+
+/// Appends more than a segment holds.
+async fn fill(log: &Log, numbers: &mut Vec<SeqNum>) {
+    for _ in 0..30 {
+        numbers.push(log.append(vec![numbers.len() as u8; 300_000]).await.unwrap());
+    }
+}
+
+async fn assert_whole(log: &Log, numbers: &[SeqNum]) {
+    let records = read_all(log).await;
+    assert_eq!(Vec::from_iter(records.iter().map(|(number, _)| *number)), numbers);
+    assert!(records.iter().enumerate().all(|(nth, (_, record))| record.payload()[..] == [nth as u8; 300_000]));
+}
+
+/// Whether each replica has so many files, and only stubs of them on its disk.
+fn are_archived(status: &Status, files: u64) -> bool {
+    replicas(status).all(|replica| replica.ssd_files >= files && replica.ssd_bytes < 1 << 20)
+}
+
+fn warns(status: &Status) -> bool {
+    status.warnings.iter().any(|warning| warning.contains("archive"))
+}
+
+#[tokio::test]
+async fn old_records_live_in_a_bucket() {
+    let (Some(mut s3), Some(folder)) = (S3Server::start(), folder(On::Tmpfs)) else { return };
+    let (data, objects, mut numbers) = (folder.path(), s3.objects("logs"), Vec::new());
+    let (server, client, log) = start(&s3, data).await;
+    fill(&log, &mut numbers).await;
+    wait_for(&client, "archived files", |status| are_archived(status, 1)).await;
+    assert_eq!(objects.list("").unwrap().len(), 3);
+    server.kill();
+
+    let (status, said) = Server::spawn(up(&s3, data)).err().unwrap();
+    assert!(!status.success() && said.contains("--archive"), "{said}");
+    let address = s3.address("logs");
+    let verify = |s3: &S3Server, more: &[&str]| {
+        let Output { status, stdout, stderr } = run(flexlog(s3, &[&["verify"], more].concat(), data), b"");
+        (status.code().unwrap(), text(&stdout) + &text(&stderr))
+    };
+    assert!(matches!(verify(&s3, &[]), (2, said) if said.contains("--archive")));
+    assert!(matches!(verify(&s3, &["--archive", &address]), (0, said) if said.contains("30 records")));
+    let inspected = run(flexlog(&s3, &["inspect"], data), b"");
+    assert!(text(&inspected.stdout).contains("bytes in the archive"), "{inspected:?}");
+
+    s3.stop();
+    assert!(matches!(verify(&s3, &["--archive", &address]), (2, said) if said.contains(&s3.endpoint())));
+    let (server, client, log) = start(&s3, data).await;
+    let hasty = Client::builder().request_timeout(Duration::from_secs(2)).connect(&server.address).await.unwrap();
+    let error = hasty.existing_color("c").await.unwrap().read(numbers[0]).await.unwrap_err().to_string();
+    assert!(error.contains("is archived") && error.contains(&s3.endpoint()), "{error}");
+    fill(&log, &mut numbers).await;
+    let stay = |status: &Status| replicas(status).all(|replica| replica.ssd_files > 1 && replica.ssd_bytes > 1 << 20);
+    wait_for(&client, "files that stay, and a warning", |status| stay(status) && warns(status)).await;
+    s3.resume();
+    assert_whole(&log, &numbers).await;
+    let status = client.status().await.unwrap();
+    assert!(replicas(&status).all(|replica| replica.damaged + replica.lost == 0), "{status:?}");
+    // Wherever the uploads are just now.
+    server.kill();
+
+    // A new replica copies from the others' archives, and has one of its own.
+    std::fs::remove_dir_all(data.join("replica-3")).unwrap();
+    let (_server, client, log) = start(&s3, data).await;
+    let is_calm = |status: &Status| replicas(status).count() == 3 && are_archived(status, 2) && !warns(status);
+    wait_for(&client, "all files to be archived", is_calm).await;
+    assert_whole(&log, &numbers).await;
+    let count = |replica| objects.list("").unwrap().iter().filter(|it| it.name.contains(replica)).count();
+    assert!(count("/replica-4/") >= 2);
+
+    log.trim(numbers[numbers.len() - 1]).await.unwrap();
+    let are_deleted = |_: &Status| count("/replica-1/") + count("/replica-2/") + count("/replica-4/") == 0;
+    wait_for(&client, "the objects to be deleted", are_deleted).await;
+    assert!(count("/replica-3/") > 0, "what a replaced replica left is the operator's to delete");
+}

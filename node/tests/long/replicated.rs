@@ -1,0 +1,263 @@
+//! The embedded metadata replicated over a cluster's own processes, as an operator meets it: with real processes and `kill -9`.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
+
+use crate::support::cluster::{ClusterFile, Plan};
+use crate::support::{BINARY, On, folder, json_lines, run, text, turn};
+
+/// Five processes: the root leads the one shard, and is called "leaf" for that.
+const PLAN: Plan<'static> = Plan {
+    sequencers: &[("leaf", None)],
+    with_standby: &["leaf"],
+    replicas: 3,
+    is_quic: false,
+    etcd: None,
+    settings: "",
+};
+const ALL: [&str; 5] = ["leaf", "leaf-standby-1", "replica-1", "replica-2", "replica-3"];
+
+/// Processes that are started and killed one by one. Clients ask replica 3.
+struct Cluster {
+    file: ClusterFile,
+    folder: PathBuf,
+    running: BTreeMap<&'static str, Child>,
+}
+
+/// Repeats `attempt` until it goes well.
+fn until<T>(mut attempt: impl FnMut() -> Result<T, String>) -> T {
+    let begun = Instant::now();
+    loop {
+        match attempt() {
+            Ok(done) => return done,
+            Err(error) => assert!(begun.elapsed() < Duration::from_secs(90), "{error}"),
+        }
+        std::thread::yield_now();
+    }
+}
+
+fn outcome(command: Command, input: &str) -> Result<String, String> {
+    let output = run(command, input.as_bytes());
+    let said = text(&output.stdout);
+    if output.status.success() { Ok(said) } else { Err(said + &text(&output.stderr)) }
+}
+
+impl Cluster {
+    fn new(plan: &Plan<'_>, folder: &Path) -> Self {
+        let file = plan.write(folder);
+        file.make_certificates();
+        Self { file, folder: folder.to_owned(), running: BTreeMap::new() }
+    }
+
+    fn edit(&self, edit: impl FnOnce(String) -> String) {
+        fs::write(&self.file.path, edit(fs::read_to_string(&self.file.path).unwrap())).unwrap();
+    }
+
+    fn said(&self, name: &str) -> String {
+        fs::read_to_string(self.folder.join(format!("{name}.said"))).unwrap()
+    }
+
+    fn spawn(&mut self, name: &'static str) {
+        let said = File::create(self.folder.join(format!("{name}.said"))).unwrap();
+        let mut command = self.command(&["run", name, "--http", "none"]);
+        command.stdin(Stdio::null()).stdout(said.try_clone().unwrap()).stderr(said);
+        self.running.insert(name, command.spawn().unwrap());
+    }
+
+    fn hears(&self, name: &str, what: &str) {
+        until(|| self.said(name).contains(what).then_some(()).ok_or_else(|| format!("{name} does not say '{what}'")));
+    }
+
+    fn start(&mut self, names: &[&'static str]) {
+        names.iter().for_each(|name| self.spawn(name));
+        names.iter().for_each(|name| self.hears(name, &format!("ready {name}")));
+    }
+
+    fn kill(&mut self, names: &[&'static str]) {
+        for name in names {
+            let mut child = self.running.remove(name).unwrap();
+            child.kill().unwrap();
+            child.wait().unwrap();
+        }
+    }
+
+    fn metadata_of(&self, name: &str) -> PathBuf {
+        self.folder.join("data").join(name).join("metadata")
+    }
+
+    fn command(&self, words: &[&str]) -> Command {
+        let mut command = Command::new(BINARY);
+        command.args(words).arg("--config").arg(&self.file.path);
+        command
+    }
+
+    /// The voters' names, once all of them vote.
+    fn voters(&self) -> Vec<String> {
+        let lines = json_lines(&until(|| outcome(self.command(&["metadata", "status", "--json"]), "")));
+        lines.iter().map(|line| line["name"].as_str().unwrap().to_owned()).collect()
+    }
+
+    /// Creates the color, and appends its name to it.
+    fn append(&self, color: &str) {
+        self.file.run("replica-3", &["append", color], &format!("{color}\n"));
+    }
+
+    fn assert_has(&self, colors: &[&str]) {
+        for color in colors {
+            assert_eq!(self.file.run("replica-3", &["read", color], ""), format!("{color}\n"));
+        }
+    }
+}
+
+impl Drop for Cluster {
+    fn drop(&mut self) {
+        let names = Vec::from_iter(self.running.keys().copied());
+        self.kill(&names);
+        for name in names.iter().filter(|_| std::thread::panicking()) {
+            eprintln!("--- {name} said:\n{}", self.said(name));
+        }
+    }
+}
+
+fn the_root_and_one_more_may_die(plan: &Plan<'_>) {
+    let _turn = turn();
+    let Some(data) = folder(On::Tmpfs) else { return };
+    let mut cluster = Cluster::new(plan, data.path());
+    cluster.start(&ALL);
+    cluster.append("before");
+    cluster.kill(&["leaf", "replica-1"]);
+    cluster.append("after");
+    cluster.assert_has(&["before", "after"]);
+    let status = cluster.file.run("replica-3", &["status", "--interval", "0"], "");
+    assert!(!status.contains("metadata away"), "{status}");
+    let said = outcome(cluster.command(&["metadata", "status"]), "").unwrap_err();
+    assert!(said.contains(&format!("leaf at {}: away", cluster.file.address("leaf"))), "{said}");
+    assert!(said.contains(": leader, revision"), "{said}");
+
+    // The root comes back without its disk, and must not begin another cluster.
+    fs::remove_dir_all(cluster.metadata_of("leaf")).unwrap();
+    cluster.start(&["leaf", "replica-1"]);
+    assert_eq!(cluster.voters(), ALL);
+    cluster.kill(&ALL);
+    cluster.start(&ALL);
+    cluster.append("last");
+    cluster.assert_has(&["before", "after", "last"]);
+}
+
+#[test]
+fn the_root_and_one_more_may_die_over_tcp() {
+    the_root_and_one_more_may_die(&PLAN);
+}
+
+#[test]
+fn the_root_and_one_more_may_die_over_quic() {
+    the_root_and_one_more_may_die(&Plan { is_quic: true, ..PLAN });
+}
+
+#[test]
+fn voters_of_a_cluster_with_rights_start_together_and_refuse_a_process_without_the_key() {
+    let _turn = turn();
+    let Some(data) = folder(On::Tmpfs) else { return };
+    let mut cluster = Cluster::new(&PLAN, data.path());
+    cluster.edit(|file| format!("access = \"rights\"\n{file}"));
+    let stranger = data.path().join("stranger.toml");
+    fs::write(&stranger, fs::read_to_string(&cluster.file.path).unwrap().replace("\"data\"\n", "\"other\"\n")).unwrap();
+    let is_refused = || {
+        let mut command = Command::new(BINARY);
+        command.args(["metadata", "status", "--config"]).arg(&stranger);
+        let said = outcome(command, "").unwrap_err();
+        assert!(!said.contains("revision") && !said.contains("has no copy"), "{said}");
+        if said.contains("it lacks this node's key") { Ok(()) } else { Err(said) }
+    };
+    // While it starts, and once it serves.
+    cluster.spawn("replica-1");
+    until(is_refused);
+    cluster.kill(&["replica-1"]);
+    cluster.start(&ALL);
+    until(is_refused);
+    assert_eq!(cluster.voters(), ALL);
+
+    // Neither a file nor a key says that there are rights: only its copy does.
+    cluster.kill(&ALL);
+    cluster.edit(|file| file.replace("access = \"rights\"\n", ""));
+    fs::remove_file(data.path().join("data/node.key")).unwrap();
+    cluster.spawn("leaf");
+    until(is_refused);
+    assert!(data.path().join("data/node.key").exists());
+}
+
+#[test]
+fn a_running_cluster_moves_over_and_changes_its_voters() {
+    let _turn = turn();
+    let Some(data) = folder(On::Tmpfs) else { return };
+    let mut cluster = Cluster::new(&PLAN, data.path());
+    let with_standby = fs::read_to_string(&cluster.file.path).unwrap();
+    cluster
+        .edit(|file| file.lines().filter(|line| !line.starts_with("standbys")).flat_map(|line| [line, "\n"]).collect());
+    cluster.start(&["leaf", "replica-1", "replica-2", "replica-3"]);
+    cluster.append("single");
+    assert_eq!(cluster.voters(), ["leaf"]);
+    let said = outcome(cluster.command(&["metadata", "apply"]), "").unwrap_err();
+    assert!(said.contains("names no voters"), "{said}");
+
+    cluster.edit(|file| file + "[metadata]\nvoters = [\"leaf\", \"replica-1\", \"replica-2\"]\n");
+    outcome(cluster.command(&["metadata", "apply"]), "").unwrap();
+    assert_eq!(cluster.voters(), ["leaf", "replica-1", "replica-2"]);
+    cluster.append("three");
+    assert!(!cluster.said("leaf").contains("cannot watch the metadata"), "{}", cluster.said("leaf"));
+
+    cluster.edit(|_| with_standby);
+    cluster.start(&["leaf-standby-1"]);
+    cluster.hears("leaf-standby-1", "flexlog metadata apply");
+    outcome(cluster.command(&["metadata", "apply"]), "").unwrap();
+    // The replicas still have the first file, which names the root alone.
+    cluster.kill(&["leaf", "replica-1"]);
+    cluster.append("five");
+    cluster.assert_has(&["single", "three", "five"]);
+}
+
+#[test]
+fn a_replaced_replica_takes_its_vote_along_and_one_copy_is_enough_to_recover() {
+    let _turn = turn();
+    let Some(data) = folder(On::Tmpfs) else { return };
+    let mut cluster = Cluster::new(&PLAN, data.path());
+    cluster.start(&ALL);
+    cluster.append("before");
+    cluster.kill(&["replica-1"]);
+    cluster.edit(|file| file.replace("[[shard.replica]]\nid = 1\n", "[[shard.replica]]\nid = 4\n"));
+    outcome(cluster.command(&["replica", "replace", "1", "4"]), "").unwrap();
+    cluster.start(&["replica-4"]);
+    let all = ["leaf", "leaf-standby-1", "replica-4", "replica-2", "replica-3"];
+    assert_eq!(cluster.voters(), all);
+    // Nothing changes in the metadata any more once the view is whole.
+    until(|| outcome(cluster.file.at("replica-3", &["status", "--check", "--interval", "0"]), ""));
+
+    cluster.kill(&all);
+    let (mut export, exported) = (Command::new(BINARY), data.path().join("exported"));
+    export.args(["metadata", "export", "--to"]).arg(&exported).args(all.map(|name| cluster.metadata_of(name)));
+    outcome(export, "").unwrap();
+    all.iter().for_each(|name| fs::remove_dir_all(cluster.metadata_of(name)).unwrap());
+    fs::rename(exported, cluster.metadata_of("leaf")).unwrap();
+    cluster.start(&all);
+    cluster.append("after");
+    cluster.assert_has(&["before", "after"]);
+    assert_eq!(cluster.voters(), all);
+}
+
+#[test]
+fn a_root_without_a_copy_begins_no_second_cluster() {
+    let _turn = turn();
+    let Some(data) = folder(On::Tmpfs) else { return };
+    let mut cluster = Cluster::new(&PLAN, data.path());
+    cluster.start(&ALL);
+    cluster.append("before");
+    cluster.kill(&ALL);
+    let lost = ["leaf", "replica-1", "replica-2"];
+    lost.iter().for_each(|name| fs::remove_dir_all(cluster.metadata_of(name)).unwrap());
+    lost.iter().for_each(|name| cluster.spawn(name));
+    cluster.hears("leaf", "waiting for a voter that has the metadata");
+    assert!(!cluster.metadata_of("leaf").exists());
+}

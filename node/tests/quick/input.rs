@@ -1,0 +1,215 @@
+//! Untidy input: values and files give the same result as their clean form, or a message that names the cause.
+
+use std::fs;
+use std::process::Command;
+
+use crate::support::{BINARY, On, Server, folder, json_lines, run, text};
+
+#[test]
+fn text_is_the_same_however_it_was_saved() {
+    let Some(folder) = folder(On::Tmpfs) else { return };
+    let server = Server::start(folder.path());
+    let (clean, marked) = ("Größe 3\nzwei\n", "\u{feff}Größe 3\r\nzwei\r\n");
+    let utf16: Vec<u8> = marked.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    for (color, input) in [("clean", clean.as_bytes()), ("marked", marked.as_bytes()), ("utf16", &utf16)] {
+        server.run_with(&["append", color], input);
+        assert_eq!(server.run(&["read", color]), clean, "{color}");
+    }
+    let output = server.run_with(&["append", "mixed"], b"one\r\ntwo\nthree\r\n");
+    assert_eq!(server.run(&["read", "mixed"]), "one\r\ntwo\nthree\r\n");
+    assert_eq!(text(&output.stderr).matches("ends with CRLF").count(), 1, "{output:?}");
+    let says = server.fails(&["append", "none"], &utf16[2..], 1);
+    assert!(says.contains("standard input: it looks like text in UTF-16") && says.contains("UTF-8"), "{says}");
+    // Byte for byte there and back.
+    for (color, bytes) in [("gzip", &b"\x1f\x8b\x00\xff"[..]), ("raw", &utf16), ("empty", b"")] {
+        let number = text(&server.run_with(&["append", color, "--raw"], bytes).stdout);
+        let back = server.run_with(&["read", color, number.trim(), "--raw"], b"").stdout;
+        assert_eq!(back, bytes, "{color}");
+    }
+}
+
+#[test]
+fn what_read_prints_as_json_is_taken_back_and_other_json_stays() {
+    let Some(folder) = folder(On::Tmpfs) else { return };
+    let server = Server::start(folder.path());
+    server.run_with(&["append", "a", "--tag", "ann", "--tag", "x y"], b"one\n{\"n\":1}\n");
+    server.run_with(&["append", "a", "--raw"], b"\0\xff\n");
+    server.run(&["trim", "a", "1.0"]);
+    let printed = server.run(&["read", "a", "--json"]);
+    assert_eq!(json_lines(&printed).len(), 3, "{printed}");
+    let taken = server.run_with(&["append", "b", "--json"], printed.as_bytes());
+    assert_eq!(json_lines(&text(&taken.stdout)).len(), 2);
+    assert!(text(&taken.stderr).contains("`read --json`"), "{taken:?}");
+    let records = |color: &str| {
+        let lines = json_lines(&server.run(&["read", color, "--json"])).into_iter();
+        lines
+            .filter(|line| line["payload"].is_string())
+            .map(|line| [line["payload"].clone(), line["tags"].clone()])
+            .collect::<Vec<_>>()
+    };
+    assert_eq!((records("b").len(), records("b")), (2, records("a")));
+    assert_eq!(server.run(&["read", "b", "--tag", "x y"]), "{\"n\":1}\n");
+    // Without --json, and where it is not what was printed, lines are data.
+    let data = "{\"number\":7,\"payload\":\"eA==\"}\n{\"number\":\"1.0\",\"payload\":\"eA==\"}\n";
+    server.run_with(&["append", "data", "--json"], data.as_bytes());
+    assert_eq!(server.run(&["read", "data"]), data);
+    server.run_with(&["append", "lines"], printed.as_bytes());
+    assert_eq!(server.run(&["read", "lines"]), printed);
+    // `jq .` makes several lines of each record.
+    let output =
+        server.run_with(&["append", "spread", "--json"], b"{\n  \"number\": \"1.0\",\n  \"payload\": \"eA==\"\n}\n");
+    assert!(text(&output.stderr).contains("line 3 looks like what `read --json` prints"), "{output:?}");
+    let mixed = format!("{printed}one more\n");
+    let says = server.fails(&["append", "mixed", "--json"], mixed.as_bytes(), 1);
+    assert!(says.contains("standard input, line 4: it is not what `read --json` prints"), "{says}");
+}
+
+#[test]
+fn a_name_or_tag_is_the_same_however_the_keyboard_composes_it() {
+    let Some(folder) = folder(On::Tmpfs) else { return };
+    let server = Server::start(folder.path());
+    let (composed, decomposed) = ("Z\u{fc}rich", "Zu\u{308}rich");
+    server.run_with(&["append", decomposed, "--tag", decomposed], b"one\n");
+    server.run_with(&["append", composed, "--tag", composed], b"two\n");
+    assert_eq!(json_lines(&server.run(&["colors", "--json"]))[0]["name"], composed);
+    for name in [composed, decomposed] {
+        assert_eq!(server.run(&["read", name, "--tag", name]), "one\ntwo\n");
+    }
+    for (tag, word) in [("", "is a variable not set?"), ("ann ", "whitespace")] {
+        let says = server.fails(&["append", "a", "--tag", tag], b"x\n", 2);
+        assert!(says.contains(word), "{says}");
+    }
+    assert_eq!(server.run(&["read", composed, "--tag", &format!(" {composed} ")]), "one\ntwo\n");
+}
+
+#[test]
+fn ages_sizes_times_and_counts_are_read_or_refused_in_words() {
+    let Some(folder) = folder(On::Tmpfs) else { return };
+    let server = Server::start(folder.path());
+    server.run_with(&["append", "logs"], b"one\ntwo\nthree\n");
+    let says = server.fails(&["color", "set", "logs", "--max-age", "6M"], b"", 2);
+    assert!(says.contains("6mo for months") && says.contains("6min for minutes"), "{says}");
+    for (age, secs) in [("10 min", 600), ("1y", 31_536_000), ("6 months", 15_552_000)] {
+        let said = json_lines(&server.run(&["color", "set", "logs", "--max-age", age, "--json"]));
+        assert_eq!(said[0]["max_age_secs"], secs, "{age}");
+    }
+    let said = json_lines(&server.run(&["color", "set", "logs", "--max-bytes", "1G", "--json"]));
+    assert_eq!(said[0]["max_bytes"], 1 << 30);
+    let output = server.run_with(&["color", "set", "logs", "--max-age", "15m"], b"");
+    assert!(text(&output.stderr).contains("after 15 minutes"), "{output:?}");
+
+    assert_eq!(server.run(&["tail", "logs", "--last", "1,000"]), "one\ntwo\nthree\n");
+    assert_eq!(server.run(&["tail", "logs", "--since", "10 min"]), "one\ntwo\nthree\n");
+    let day = server.run_with(&["tail", "logs", "--since", "2026-01-01"], b"");
+    assert!(text(&day.stderr).contains("since 2026-01-01 00:00:00"), "{day:?}");
+    for (time, word) in [("1767225600000", "milliseconds, write 1767225600"), ("20260131", "write 2026-01-31")] {
+        let says = server.fails(&["tail", "logs", "--since", time], b"", 2);
+        assert!(says.contains(word) && says.contains("seconds since 1970"), "{says}");
+    }
+}
+
+#[test]
+fn a_word_for_no_is_no_folder() {
+    let Some(folder) = folder(On::Tmpfs) else { return };
+    let up = |ssd: &str| {
+        let mut command = Command::new(BINARY);
+        command.current_dir(folder.path());
+        command.args(["up", "--listen", "127.0.0.1:0", "--dir", "data", "--replicas", "1", "--ssd", ssd]);
+        command
+    };
+    for ssd in ["off", "None", "0"] {
+        let server = Server::spawn(up(ssd)).unwrap_or_else(|(status, says)| panic!("{ssd}: {status}: {says}"));
+        server.terminate();
+        let names: Vec<_> = fs::read_dir(folder.path()).unwrap().map(|entry| entry.unwrap().file_name()).collect();
+        assert_eq!(names, ["data"]);
+        assert!(!folder.path().join("data/replica-1/ssd").exists());
+    }
+    fs::create_dir(folder.path().join("off")).unwrap();
+    let output = run(up("off"), b"");
+    assert_eq!(output.status.code(), Some(2));
+    assert!(text(&output.stderr).contains("write ./off"), "{output:?}");
+    // A shell puts nothing in for these.
+    for (option, name) in [("--dir", "~/data"), ("--dir", " "), ("--ssd", "$SSD/old"), ("--dir", "file/data")] {
+        fs::write(folder.path().join("file"), "").unwrap();
+        let mut command = Command::new(BINARY);
+        command.current_dir(folder.path()).args(["up", "--listen", "127.0.0.1:0", option, name]);
+        if option != "--dir" {
+            command.args(["--dir", "new"]);
+        }
+        let output = run(command, b"");
+        let says = text(&output.stderr);
+        assert!(output.status.code() == Some(1) && says.contains("choose another folder"), "{name}: {says}");
+        assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 3, "{name}: data, off and file");
+    }
+    let mut small = up("none");
+    small.args(["--cache", "64"]);
+    let says = text(&run(small, b"").stderr);
+    assert!(says.contains("write 64MiB, or 64B"), "{says}");
+}
+
+#[test]
+fn a_condition_that_is_refused_leaves_no_color_behind() {
+    let Some(folder) = folder(On::Tmpfs) else { return };
+    let server = Server::start(folder.path());
+    for (condition, number) in [("--if-last", "ann=1.0"), ("--if-tail", "1.7"), ("--if-tail", "9.0")] {
+        let says = server.fails(&["append", "new", condition, number], b"x\n", 1);
+        assert!(says.contains("nothing was appended") && says.contains("is none, not "), "{says}");
+    }
+    assert_eq!(server.run(&["colors"]), "");
+    server.run_with(&["append", "first", "--if-tail", "1.0"], b"x\n");
+    server.run_with(&["append", "new", "--if-none", "ann", "--tag", "ann"], b"x\n");
+    let says = server.fails(&["append", "new", "--if-none", "ann"], b"x\n", 1);
+    assert!(says.contains("tagged 'ann' is 1.0, not none") && says.contains("--if-last TAG=1.0"), "{says}");
+    server.run_with(&["append", "new", "--if-last", "ann=1.0"], b"y\n");
+}
+
+#[test]
+fn what_is_no_option_and_no_address_is_said_to_be_none() {
+    let Some(folder) = folder(On::Tmpfs) else { return };
+    let server = Server::start(folder.path());
+    server.run_with(&["append", "logs"], b"one\n");
+    for words in [
+        &["tail", "logs", "--last", "-5"][..],
+        &["color", "set", "logs", "--max-age", "-1d"],
+        &["color", "set", "logs", "--max-bytes", "-1GiB"],
+        &["read", "logs", "--from", "-1.0"],
+    ] {
+        let says = server.fails(words, b"", 2);
+        assert!(says.contains(&format!("invalid value '{}'", words[words.len() - 1])), "{says}");
+    }
+    assert_eq!(server.run(&["tail", "logs", "--since", "-10m"]), "one\n");
+    let with = |words: &[&str]| {
+        let mut command = Command::new(BINARY);
+        command.args(words);
+        run(command, b"")
+    };
+    for address in ["http://127.0.0.1:1", "127.0.0.1:1;127.0.0.1:2", "127.0.0.1:1/"] {
+        let output = with(&["tail", "logs", "--cluster", address]);
+        assert!(output.status.code() == Some(2) && text(&output.stderr).contains("write HOST:PORT"), "{output:?}");
+    }
+    let mut without = server.command(&["colors"]);
+    without.env("FLEXLOG_CERTS", "");
+    assert!(text(&run(without, b"").stderr).contains("unset the variable"));
+    let help = text(&with(&["up", "--help"]).stdout);
+    assert!(help.contains("[default: 4GiB]") && help.contains("[default: 16MiB]"), "{help}");
+}
+
+#[test]
+fn tags_without_records_are_forgotten_all_at_once() {
+    let Some(folder) = folder(On::Tmpfs) else { return };
+    let server = Server::start(folder.path());
+    let taken = || json_lines(&server.run(&["status", "--json"]))[0]["shards"][0]["tags"].clone();
+    for tag in ["order-1", "order-2", "order-3", "order-4"] {
+        server.run_with(&["append", "orders", "--tag", tag], b"x\n");
+    }
+    assert_eq!((server.run(&["forget", "orders"]), taken()), ("forgot 0 tags of orders\n".to_owned(), 4.into()));
+    server.run(&["trim", "orders", "1.1"]);
+    assert_eq!((server.run(&["forget", "orders"]), taken()), ("forgot 2 tags of orders\n".to_owned(), 2.into()));
+    let says = server.fails(&["forget", "orders", "order-3", "order-4"], b"", 1);
+    assert!(says.contains("order-3 has records, the last is 1.2") && says.contains("--records"), "{says}");
+    assert_eq!(server.run(&["forget", "orders", "order-3", "--records"]), "forgot 1 tag of orders\n");
+    assert_eq!(server.run(&["read", "orders"]), "x\n");
+    server.run(&["trim", "orders", "1.3", "--forget-tags"]);
+    assert_eq!(taken(), 0);
+    server.run_with(&["append", "orders", "--tag", "order-1", "--if-none", "order-1"], b"new\n");
+}

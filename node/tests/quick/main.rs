@@ -1,0 +1,19 @@
+//! The quick tests of the server and the command: they need Rust alone and wait for no timeout.
+
+#![allow(clippy::unwrap_used, clippy::expect_used, clippy::print_stderr, reason = "a test that panics has failed")]
+
+mod bad_input;
+#[cfg(feature = "quic")]
+mod cert;
+mod colors;
+mod config;
+mod embedded;
+mod input;
+mod inspect;
+mod json;
+mod links;
+mod rights;
+#[path = "../support/mod.rs"]
+mod support;
+mod tags;
+mod together;
