@@ -42,6 +42,8 @@ const PROTOCOL: &str = "flexlog-protocol";
 const VERSION: &str = "flexlog-version";
 /// Any crate may use the switch for planted bugs.
 const PLANTED: &str = "flexlog-planted";
+/// Every crate may use it in its tests.
+const TESTKIT: &str = "flexlog-testkit";
 const ALL: &[&str] = &[
     "protocol",
     "text",
@@ -94,6 +96,7 @@ const RULES: &[Rule] = &[
     Rule { member: "version", may_use: &[], runtime: Runtime::Never },
     Rule { member: "history", may_use: &[], runtime: Runtime::Never },
     Rule { member: "planted", may_use: &[], runtime: Runtime::Never },
+    Rule { member: "testkit", may_use: &["protocol", "storage-pm", "objects", "client", "history"], runtime: Runtime::Features(&["async", "cluster"]) },
     Rule { member: "model", may_use: &[], runtime: Runtime::Never },
     Rule { member: "bench", may_use: ALL, runtime: Runtime::Yes },
     Rule { member: "ci", may_use: &[], runtime: Runtime::Never },
@@ -198,8 +201,8 @@ fn check_member(rule: &Rule, file: &str, manifest: &Value, shared: Option<&Value
     for Dependency { package, name, section, optional, features } in dependencies(manifest, shared) {
         let of_tests = section.ends_with("dev-dependencies");
         let internal = RULES.iter().find(|other| package_of(other.member) == package);
-        if ![VERSION, PLANTED].contains(&package) && internal.is_some_and(|other| !rule.may_use.contains(&other.member))
-        {
+        let is_allowed = [VERSION, PLANTED].contains(&package) || (of_tests && package == TESTKIT);
+        if !is_allowed && internal.is_some_and(|other| !rule.may_use.contains(&other.member)) {
             wrong(format!("[{section}] '{own}' must not use '{package}'"));
         }
         let network = features.iter().find(|feature| NETWORK.contains(feature));

@@ -1,5 +1,6 @@
 //! Sites in this process, each with a log of its own, and a proxy before each of the two.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
@@ -7,10 +8,9 @@ use flexlog_cache::site::{DEFAULT_NAME, Jwt, Rights, SiteId, admin};
 use flexlog_cache::{Cache, CacheBuilder, Commit, Event, Events, Site, SiteConfig, Status, Stop, Txn, Value};
 use flexlog_client::Client;
 use flexlog_server::embedded::{Embedded, MIN_SEGMENT_BYTES, Options};
+use flexlog_testkit::proxy::{Proxy, Wire};
 use parking_lot::Mutex;
 use tempfile::TempDir;
-
-use crate::proxy::{Proxy, Wire};
 
 pub const SECRET: &[u8] = b"a secret that is long enough for the tests";
 
@@ -32,6 +32,11 @@ pub async fn eventually<T>(what: &str, mut check: impl AsyncFnMut() -> Option<T>
         }
     };
     soon(what, asking).await
+}
+
+/// The URL at which caches reach a site.
+pub fn site_url(address: SocketAddr) -> String {
+    format!("ws://{address}/cache")
 }
 
 pub fn rights(who: &str, read: &[&str], write: &[&str]) -> Rights {
@@ -196,7 +201,7 @@ impl Rig {
     /// For a user who may do everything, at these sites.
     pub fn builder(&self, sites: &[usize]) -> CacheBuilder {
         let builder = Cache::builder().fixed_token(token("ann", &["/"], &["/"]));
-        sites.iter().fold(builder, |builder, at| builder.site(self.places[*at].front.url()))
+        sites.iter().fold(builder, |builder, at| builder.site(site_url(self.places[*at].front.address)))
     }
 
     /// One at the first site, whose next token can be changed.

@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use flexlog_cache::{Cache, Event, Stop, Txn, Value, json};
+use flexlog_testkit::proxy::{Proxy, Wire};
 use futures::FutureExt;
 use futures::future::join_all;
 use rand::rngs::StdRng;
@@ -17,8 +18,7 @@ use rustix::process::Signal;
 use tokio::time::sleep;
 
 use crate::process::{SITE, Server, flexlog, succeeds};
-use crate::proxy::{Proxy, Wire};
-use crate::rig::{SECRET, counts, eventually, read, soon, status, token};
+use crate::rig::{SECRET, counts, eventually, read, site_url, soon, status, token};
 
 const SITES: usize = 3;
 const CACHES: usize = 6;
@@ -180,7 +180,8 @@ async fn three_sites_end_alike_and_count_what_was_committed() {
     for index in 0..SITES {
         centers.push(Center::new(&flexlog, folder.path().join(index.to_string()), centers.first()).await);
     }
-    let urls: Vec<String> = centers.iter().flat_map(|center| &center.fronts).map(Proxy::url).collect();
+    let urls: Vec<String> =
+        centers.iter().flat_map(|center| &center.fronts).map(|front| site_url(front.address)).collect();
     let is_over = AtomicBool::new(false);
     let users = (0..CACHES).map(|index| {
         user(index, &urls, folder.path().join(format!("cache-{index}")), seed * 100 + index as u64, &is_over)

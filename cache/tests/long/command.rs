@@ -3,12 +3,12 @@
 use std::fs;
 
 use flexlog_cache::{Cache, Event, Value, json};
+use flexlog_testkit::proxy::{Proxy, Wire};
 use rustix::process::Signal;
 
 use crate::editing::{insert, reads};
 use crate::process::{SITE, Server, fails, flexlog, get, succeeds};
-use crate::proxy::{Proxy, Wire};
-use crate::rig::{SECRET, counts, event, eventually, soon, write};
+use crate::rig::{SECRET, counts, event, eventually, site_url, soon, write};
 
 #[tokio::test]
 async fn an_operator_makes_runs_and_removes_sites() {
@@ -106,8 +106,12 @@ async fn a_restored_history_serves_only_as_a_new_site() {
     succeeds(SITE, here, &format!("init --log {}", log.address)).await;
     let site = Server::start(SITE, here, &up(&log)).await;
     front.point_at(site.address);
-    let cache =
-        Cache::builder().site(front.url()).fixed_token(crate::rig::token("ann", &["/"], &["/"])).open().await.unwrap();
+    let cache = Cache::builder()
+        .site(site_url(front.address))
+        .fixed_token(crate::rig::token("ann", &["/"], &["/"]))
+        .open()
+        .await
+        .unwrap();
     write(&cache, |tx| tx.counter("n").get().and(tx.counter("n").add(1))).await;
     fails(here, &recover(&log), "needs no recovery").await;
     succeeds(&flexlog, here, &format!("backup backups --cluster {}", log.address)).await;

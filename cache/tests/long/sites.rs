@@ -3,9 +3,9 @@
 use flexlog_cache::site::{DEFAULT_NAME, End, Limits, SiteError, admin};
 use flexlog_cache::{Cache, Event, SiteConfig, json};
 use flexlog_client::{NextOutcome, SeqNum};
+use flexlog_testkit::proxy::Wire;
 
-use crate::proxy::Wire;
-use crate::rig::{Rig, counts, event, eventually, read, soon, status, token, write};
+use crate::rig::{Rig, counts, event, eventually, read, site_url, soon, status, token, write};
 
 #[tokio::test]
 async fn a_cache_goes_on_at_the_other_of_two_sites_when_its_own_burns_down() {
@@ -21,7 +21,7 @@ async fn a_cache_goes_on_at_the_other_of_two_sites_when_its_own_burns_down() {
     rig.burn(0);
     assert_eq!(
         event(&mut events, |event| matches!(event, Event::Moved { .. })).await,
-        Event::Moved { site: rig.places[1].front.url() }
+        Event::Moved { site: site_url(rig.places[1].front.address) }
     );
     let (count, commit) =
         soon("a miss", cache.transact(|tx| tx.counter("n").add(1).and(tx.counter("n").get()))).await.unwrap();
@@ -127,7 +127,7 @@ async fn a_cache_is_rewound_when_two_sites_take_what_it_saw_with_them() {
 #[tokio::test]
 async fn a_cache_of_another_group_is_sent_away() {
     let (one, other) = tokio::join!(Rig::new(1), Rig::new(1));
-    let cache = one.builder(&[0]).site(other.places[0].front.url()).open().await.unwrap();
+    let cache = one.builder(&[0]).site(site_url(other.places[0].front.address)).open().await.unwrap();
     write(&cache, |tx| tx.counter("n").add(1)).await;
     one.places[0].front.set(Wire::Closed);
     status(&cache, |status| status.problem.as_ref().is_some_and(|problem| problem.contains("another group of sites")))

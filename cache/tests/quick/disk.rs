@@ -4,9 +4,9 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 
 use flexlog_cache::{OpenError, Stop};
+use flexlog_testkit::proxy::Wire;
 use redb::{ReadableTable, TableDefinition};
 
-use crate::proxy::Wire;
 use crate::rig::{Rig, counts, read, status, token, write};
 
 #[tokio::test]

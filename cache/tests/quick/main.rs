@@ -13,9 +13,6 @@ mod objects;
 #[path = "../common/process.rs"]
 mod process;
 #[allow(dead_code, reason = "each tier uses a part")]
-#[path = "../common/proxy.rs"]
-mod proxy;
-#[allow(dead_code, reason = "each tier uses a part")]
 #[path = "../common/rig.rs"]
 mod rig;
 mod rights;

@@ -1,8 +1,8 @@
 //! Transactions, data types, holds and calls, as a program meets them.
 
 use flexlog_cache::{Cache, Event, OpenError, Stop, Value, json};
+use flexlog_testkit::proxy::Wire;
 
-use crate::proxy::Wire;
 use crate::rig::{Rig, counts, event, read, soon, status, write};
 
 #[tokio::test]

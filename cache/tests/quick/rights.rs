@@ -6,9 +6,9 @@ use std::time::{Duration, SystemTime};
 
 use flexlog_cache::site::{Gate, Jwt, KeyError, Rights};
 use flexlog_cache::{Cache, Event, Refusal, Site, SiteConfig, Stop, json};
+use flexlog_testkit::proxy::Wire;
 use jsonwebtoken::{Algorithm, EncodingKey, Header};
 
-use crate::proxy::Wire;
 use crate::rig::{Rig, SECRET, counts, event, read, rights, soon, status, token, write};
 
 #[tokio::test]

@@ -2,9 +2,9 @@
 
 use flexlog_cache::yrs::{Text as _, WriteTxn};
 use flexlog_cache::{Refusal, Stop};
+use flexlog_testkit::proxy::Wire;
 
 use crate::editing::{insert, reads};
-use crate::proxy::Wire;
 use crate::rig::{Rig, soon, status, token};
 
 #[tokio::test]

@@ -1,7 +1,5 @@
 //! The links and cited paths of the project, and of small trees with one broken link each.
 
-#![allow(clippy::unwrap_used, reason = "helpers of tests are tests")]
-
 use std::fs;
 use std::path::Path;
 

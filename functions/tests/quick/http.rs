@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use axum::http::StatusCode;
 use axum::routing::post;
 use axum::{Json, Router};
-use flexlog_functions::{Ctx, Error, Fun, Keyed, Table, Worker};
+use flexlog_functions::{Ctx, Fun, Keyed, Table, Worker};
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 

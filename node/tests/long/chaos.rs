@@ -21,11 +21,11 @@ use std::process::{Child, Command, Stdio};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use crate::support::fleet::{Fleet, Metadata, Plan, REPLICAS, SHARDS};
-use crate::support::load::Load;
-use crate::support::{Lost, Seeded, lose_end, skipped, tool, turn};
 use backups::Backups;
 use flexlog_client::{AppendError, Client, ColorSpec};
+use flexlog_testkit::fleet::{Fleet, Metadata, Plan, REPLICAS, SHARDS};
+use flexlog_testkit::load::Load;
+use flexlog_testkit::{Lost, Seeded, lose_end, skipped, tool, turn};
 use rustix::process::Signal;
 use tokio::task::{LocalSet, spawn_local};
 use tokio::time::sleep;

@@ -5,8 +5,8 @@ use std::net::TcpListener;
 use std::path::Path;
 use std::process::Command;
 
-use crate::support::cluster::{Cluster, ClusterFile, Plan};
-use crate::support::{BINARY, On, assert_contiguous, folder, json_lines, numbers, run, text, turn};
+use flexlog_testkit::cluster::{Cluster, ClusterFile, Plan};
+use flexlog_testkit::{On, assert_contiguous, binary, folder, json_lines, numbers, run, text, turn};
 use serde_json::Value;
 
 /// Root, inner and two leaves, each with a shard of one replica.
@@ -18,32 +18,30 @@ fn write(folder: &Path, is_quic: bool) -> ClusterFile {
     Plan { sequencers, with_standby: &[], replicas: 1, is_quic, etcd: None, settings: "" }.write(folder)
 }
 
-impl ClusterFile {
-    fn change(&self, from: &str, to: &str) {
-        let text = fs::read_to_string(&self.path).unwrap();
-        assert!(text.contains(from));
-        fs::write(&self.path, text.replace(from, to)).unwrap();
-    }
+fn change(file: &ClusterFile, from: &str, to: &str) {
+    let text = fs::read_to_string(&file.path).unwrap();
+    assert!(text.contains(from));
+    fs::write(&file.path, text.replace(from, to)).unwrap();
+}
 
-    fn status(&self, process: &str) -> Value {
-        json_lines(&self.run(process, &["status", "--json"], "")).remove(0)
-    }
+fn status_at(file: &ClusterFile, process: &str) -> Value {
+    json_lines(&file.run(process, &["status", "--json"], "")).remove(0)
+}
 
-    /// Starts a process by itself, which must fail with `code`; gives what it says.
-    fn start_fails(&self, words: &[&str], code: i32) -> String {
-        let mut command = Command::new(BINARY);
-        command.args(words).arg("--config").arg(&self.path);
-        let output = run(command, b"");
-        assert_eq!(output.status.code(), Some(code), "{words:?}: {}", text(&output.stderr));
-        text(&output.stderr)
-    }
+/// Starts a process by itself, which must fail with `code`; gives what it says.
+fn start_fails(file: &ClusterFile, words: &[&str], code: i32) -> String {
+    let mut command = Command::new(binary());
+    command.args(words).arg("--config").arg(&file.path);
+    let output = run(command, b"");
+    assert_eq!(output.status.code(), Some(code), "{words:?}: {}", text(&output.stderr));
+    text(&output.stderr)
+}
 
-    /// Starts the cluster, which must fail; gives what it says.
-    fn up_fails(&self) -> String {
-        let (status, says) = Cluster::spawn(self.up()).map(drop).unwrap_err();
-        assert_eq!(status.code(), Some(1));
-        says
-    }
+/// Starts the cluster, which must fail; gives what it says.
+fn up_fails(file: &ClusterFile) -> String {
+    let (status, says) = Cluster::spawn(file.up()).map(drop).unwrap_err();
+    assert_eq!(status.code(), Some(1));
+    says
 }
 
 /// SIGTERM, which must end it and all that it started.
@@ -82,8 +80,17 @@ fn a_tree_serves_and_starts_again(quic: bool) {
     let file = write(folder.path(), quic);
     file.make_certificates();
     let cluster = Cluster::start(file.up());
-    assert!(cluster.said().starts_with("ready: 4 sequencers, 2 shards, 2 replicas"), "{}", cluster.said());
-    assert_eq!(cluster.said().matches("--certs").count(), if quic { 3 } else { 0 }, "{}", cluster.said());
+    assert!(
+        cluster.announcement().starts_with("ready: 4 sequencers, 2 shards, 2 replicas"),
+        "{}",
+        cluster.announcement()
+    );
+    assert_eq!(
+        cluster.announcement().matches("--certs").count(),
+        if quic { 3 } else { 0 },
+        "{}",
+        cluster.announcement()
+    );
 
     for (color, words, owner, width) in COLORS {
         let created = file.run("replica-1", &[&["color", "create", color, "--json"], words].concat(), "");
@@ -134,7 +141,7 @@ fn a_tree_serves_and_starts_again(quic: bool) {
             "{said}"
         );
     }
-    let status = file.status("leaf-1");
+    let status = status_at(&file, "leaf-1");
     assert_eq!(status["healthy"], true, "{status}");
     assert_eq!(status["metadata_away"], Value::Null);
     assert_eq!(status["colors"], 4);
@@ -173,7 +180,7 @@ fn a_tree_serves_and_starts_again(quic: bool) {
         let read = file.run("root", &["read", color, "--from", "0.0"], "");
         assert_eq!(read.lines().count(), 55, "{color}: {read}");
     }
-    for ((name, before), (same, after)) in before.iter().zip(epochs(&file.status("root"))) {
+    for ((name, before), (same, after)) in before.iter().zip(epochs(&status_at(&file, "root"))) {
         assert_eq!(*name, same);
         assert!(after > *before, "{name}: {after} after {before}");
     }
@@ -305,27 +312,27 @@ fn what_cannot_start_says_why() {
     let _turn = turn();
     let Some(folder) = folder(On::Tmpfs) else { return };
     let file = write(folder.path(), false);
-    let says = file.start_fails(&["sequencer", "nobody"], 1);
+    let says = start_fails(&file, &["sequencer", "nobody"], 1);
     assert!(says.contains("'nobody'") && says.contains("root, inner, leaf-1, leaf-2"), "{says}");
-    let says = file.start_fails(&["replica", "7"], 1);
+    let says = start_fails(&file, &["replica", "7"], 1);
     assert!(says.contains("replica 7") && says.contains("1, 2"), "{says}");
 
     let taken = TcpListener::bind(&file.addresses[0]).unwrap();
-    let says = file.start_fails(&["sequencer", "root"], 1);
+    let says = start_fails(&file, &["sequencer", "root"], 1);
     assert!(says.contains(&file.addresses[0]) && says.contains("cluster.toml"), "{says}");
-    let says = file.up_fails();
+    let says = up_fails(&file);
     assert!(says.contains("root: ") && says.contains(&file.addresses[0]), "{says}");
     drop(taken);
 
     stop(Cluster::start(file.up()));
-    file.change("leaf = \"leaf-1\"", "leaf = \"leaf-3\"");
-    file.change("leaf = \"leaf-2\"", "leaf = \"leaf-1\"");
-    file.change("leaf = \"leaf-3\"", "leaf = \"leaf-2\"");
-    let says = file.start_fails(&["sequencer", "root"], 1);
+    change(&file, "leaf = \"leaf-1\"", "leaf = \"leaf-3\"");
+    change(&file, "leaf = \"leaf-2\"", "leaf = \"leaf-1\"");
+    change(&file, "leaf = \"leaf-3\"", "leaf = \"leaf-2\"");
+    let says = start_fails(&file, &["sequencer", "root"], 1);
     assert!(says.contains("shard 2") && says.contains("'leaf-2'") && says.contains("line "), "{says}");
-    file.change("name = \"leaf-2\"", "name = \"other\"");
-    file.change("leaf = \"leaf-2\"", "leaf = \"other\"");
-    let says = file.start_fails(&["sequencer", "root"], 1);
+    change(&file, "name = \"leaf-2\"", "name = \"other\"");
+    change(&file, "leaf = \"leaf-2\"", "leaf = \"other\"");
+    let says = start_fails(&file, &["sequencer", "root"], 1);
     assert!(says.contains("sequencer 'other'") && says.contains("sequencer 'leaf-2'"), "{says}");
 }
 
@@ -360,16 +367,16 @@ fn a_certificate_that_is_missing_is_named() {
     let Some(folder) = folder(On::Tmpfs) else { return };
     let file = write(folder.path(), true);
     let certificates = file.certificates.clone().unwrap();
-    let says = file.up_fails();
+    let says = up_fails(&file);
     assert!(says.contains("ca.pem") && says.contains("`flexlog cert init --dir "), "{says}");
     file.make_certificates();
     for name in ["inner", "replica-2"] {
         fs::remove_file(certificates.join(format!("{name}.pem"))).unwrap();
         fs::remove_file(certificates.join(format!("{name}.key"))).unwrap();
     }
-    let says = file.up_fails();
+    let says = up_fails(&file);
     assert!(says.contains("inner.pem") && says.contains("`flexlog cert issue inner replica-2 --dir "), "{says}");
-    let says = file.start_fails(&["sequencer", "inner"], 1);
+    let says = start_fails(&file, &["sequencer", "inner"], 1);
     assert!(says.contains("inner.pem") && says.contains("`flexlog cert issue inner --dir "), "{says}");
 
     fs::remove_file(certificates.join("client.pem")).unwrap();

@@ -10,7 +10,7 @@ mod terminal;
 use std::io::{BufRead, BufReader};
 use std::process::{Child, ChildStderr, ChildStdin, ChildStdout, Command, Stdio};
 
-use crate::support::{BINARY, On, Server, folder};
+use flexlog_testkit::{On, Server, binary, folder};
 use tempfile::TempDir;
 
 /// A cluster, and its folder.
@@ -20,7 +20,7 @@ fn cluster() -> Option<(Server, TempDir)> {
 }
 
 fn flexlog(words: &[&str]) -> Command {
-    let mut command = Command::new(BINARY);
+    let mut command = Command::new(binary());
     command.args(words);
     command
 }

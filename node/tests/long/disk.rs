@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use crate::support::{BINARY, Server, skipped, text, tool, turn};
+use flexlog_testkit::{Server, binary, skipped, text, tool, turn};
 use tempfile::TempDir;
 
 /// How long something that must come may take.
@@ -129,7 +129,7 @@ fn up(disk: &Disk, more: &[&str]) -> Server {
 }
 
 fn try_up(disk: &Disk, more: &[&str]) -> Result<Server, String> {
-    let mut command = Command::new(BINARY);
+    let mut command = Command::new(binary());
     command.args(["up", "--listen", "127.0.0.1:0", "--segment", "8388608", "--dir"]).arg(disk.top().join("data"));
     command.args(more);
     Server::spawn(command).map_err(|(_, errors)| errors)
@@ -237,13 +237,13 @@ fn a_full_btrfs_takes_what_the_area_has_room_for() {
 
 /// What `status` says of a replica.
 fn state(server: &Server, replica: usize) -> String {
-    crate::support::json_lines(&server.run(&["status", "--json"]))[0]["shards"][0]["replicas"][replica]["state"]
+    flexlog_testkit::json_lines(&server.run(&["status", "--json"]))[0]["shards"][0]["replicas"][replica]["state"]
         .to_string()
 }
 
 #[test]
 fn a_mapped_area_that_is_cut_ends_its_store_and_no_other() {
-    let Some(folder) = crate::support::folder(crate::support::On::Tmpfs) else { return };
+    let Some(folder) = flexlog_testkit::folder(flexlog_testkit::On::Tmpfs) else { return };
     let mut server = Server::start(folder.path());
     server.run_with(&["append", "orders"], b"one\n");
     let area = folder.path().join("replica-1/area");
@@ -278,7 +278,7 @@ fn a_mapped_area_that_is_cut_ends_its_store_and_no_other() {
 
 #[test]
 fn a_signal_that_is_about_no_area_ends_the_process_as_before() {
-    let Some(folder) = crate::support::folder(crate::support::On::Tmpfs) else { return };
+    let Some(folder) = flexlog_testkit::folder(flexlog_testkit::On::Tmpfs) else { return };
     let server = Server::start(folder.path());
     let pid = rustix::process::Pid::from_raw(server.pid() as i32).unwrap();
     rustix::process::kill_process(pid, rustix::process::Signal::BUS).unwrap();
@@ -288,8 +288,8 @@ fn a_signal_that_is_about_no_area_ends_the_process_as_before() {
 
 #[test]
 fn a_cluster_whose_folder_is_removed_takes_nothing_more() {
-    for on in [crate::support::On::Tmpfs, crate::support::On::Disk] {
-        let Some(folder) = crate::support::folder(on) else { return };
+    for on in [flexlog_testkit::On::Tmpfs, flexlog_testkit::On::Disk] {
+        let Some(folder) = flexlog_testkit::folder(on) else { return };
         let data = folder.path().join("data");
         let server = Server::start(&data);
         server.run_with(&["append", "orders"], b"one\n");

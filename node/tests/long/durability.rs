@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Command, Stdio};
 
-use crate::support::{BINARY, On, Server, folder, skipped, tool};
+use flexlog_testkit::{On, Server, binary, folder, skipped, tool};
 
 const RECORDS: usize = 30;
 const REPLICAS: usize = 3;
@@ -66,7 +66,7 @@ fn a_number_is_told_after_an_fdatasync_behind_the_write_of_its_record() {
         "trace=recvfrom,pwrite64,pwritev,fdatasync,sendto,write,writev",
         "-o",
     ]);
-    command.arg(&trace).arg(BINARY).args(["up", "--listen", "127.0.0.1:0", "--dir"]).arg(folder.path().join("data"));
+    command.arg(&trace).arg(binary()).args(["up", "--listen", "127.0.0.1:0", "--dir"]).arg(folder.path().join("data"));
     let server = match Server::spawn(command) {
         Ok(server) => server,
         Err((_, errors)) if errors.contains("ptrace") || errors.contains("not permitted") => {

@@ -1,9 +1,9 @@
 //! `Pending::durable` with real processes: it needs no sequencer, and what it has promised is numbered by the next one.
 
-use crate::support::cluster::{Cluster, Plan};
-use crate::support::history::PATIENCE;
-use crate::support::{On, Server, folder, turn};
 use flexlog_client::{AppendError, Client, ColorSpec, Condition, Event, Log, Pending, ReadOutcome, Record, SeqNum};
+use flexlog_testkit::cluster::{Cluster, Plan};
+use flexlog_testkit::history::PATIENCE;
+use flexlog_testkit::{On, Server, folder, turn};
 use rustix::process::{Signal, kill_process};
 use tokio::runtime::{Builder, Runtime};
 
@@ -35,7 +35,7 @@ fn a_durable_record_outlives_its_sequencer_and_its_client() {
     let cluster = Cluster::start(file.up());
     let root = cluster.pid("root");
     let status =
-        crate::support::json_lines(&file.run("replica-1", &["status", "--json", "--interval", "0"], "")).remove(0);
+        flexlog_testkit::json_lines(&file.run("replica-1", &["status", "--json", "--interval", "0"], "")).remove(0);
     let leaf = status["positions"].as_array().unwrap().iter().find(|position| position["name"] == "leaf-1").unwrap();
     let leaf = cluster.pid(leaf["holder"].as_str().unwrap());
     let (dying, living) = (runtime(), runtime());

@@ -4,7 +4,7 @@ use std::io::Write;
 use std::path::Path;
 use std::process::{Child, Command, Output, Stdio};
 
-use crate::support::{BINARY, On, Server, example, folder};
+use flexlog_testkit::{On, Server, binary, example, folder};
 
 fn start(server: &Server, name: &str, words: &[&str]) -> Child {
     let mut command = Command::new(example(name));
@@ -88,7 +88,7 @@ fn chat() {
     let Some(folder) = folder(On::Tmpfs) else { return };
     let server = Server::start(folder.path());
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../examples/chat.sh");
-    let path = format!("{}:{}", Path::new(BINARY).parent().unwrap().display(), std::env::var("PATH").unwrap());
+    let path = format!("{}:{}", Path::new(binary()).parent().unwrap().display(), std::env::var("PATH").unwrap());
     let chat = |name: &str, says: &[u8]| {
         let mut command = Command::new(script);
         command.args(["kitchen", name]).env("PATH", &path).env("FLEXLOG_CLUSTER", &server.address);

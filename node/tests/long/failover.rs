@@ -9,11 +9,11 @@ use std::path::Path;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use crate::support::cluster::{self, ClusterFile, Plan};
-use crate::support::history::{Done, PATIENCE, check, missing, read_all};
-use crate::support::{On, folder, json_lines, turn};
 use flexlog_client::{Client, ColorSpec, ReadOutcome};
 use flexlog_protocol::SeqNum;
+use flexlog_testkit::cluster::{self, ClusterFile, Plan};
+use flexlog_testkit::history::{Done, PATIENCE, check, missing, read_all};
+use flexlog_testkit::{On, folder, json_lines, turn};
 use rustix::process::Signal;
 use serde_json::Value;
 use tokio::sync::Notify;
@@ -54,7 +54,7 @@ impl Cluster {
         up.env("FLEXLOG_LOG", "flexlog_node::server::position=info,warn");
         let running = cluster::Cluster::start(up);
         let expected = format!("4 sequencers, {} standby", plan.with_standby.len());
-        assert!(running.said().contains(&expected), "{}", running.said());
+        assert!(running.announcement().contains(&expected), "{}", running.announcement());
         Self { file, running }
     }
 
@@ -296,7 +296,7 @@ fn a_holder_that_was_stopped_changes_nothing_becomes_a_standby_and_takes_over_ag
 #[test]
 fn a_standby_takes_over_from_the_root_with_the_metadata_in_etcd() {
     let Some(data) = folder(On::Tmpfs) else { return };
-    let Some(etcd) = crate::support::history::Etcd::start(data.path()) else { return };
+    let Some(etcd) = flexlog_testkit::etcd::Etcd::start(data.path()) else { return };
     let plan = Plan { etcd: Some(&etcd.address), with_standby: &["root", "leaf-1"], ..PLAN };
     histories_pass(&plan, |cluster, writing| async move {
         kill(&cluster, &writing, "root", "of-root").await;

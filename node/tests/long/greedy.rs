@@ -4,11 +4,11 @@
 use std::collections::BTreeMap;
 use std::fs;
 
-use crate::support::{On, Server, folder};
 use flexlog_client::Client;
 use flexlog_protocol::api::{Answer, Hello, Request};
 use flexlog_protocol::net::{Connect, tcp};
 use flexlog_protocol::{ClusterId, Color, SeqNum};
+use flexlog_testkit::{On, Server, folder};
 
 /// Each of 512 KiB.
 const RECORDS: usize = 16;

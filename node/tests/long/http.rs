@@ -14,12 +14,12 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use flexlog_testkit::process::{Ended, Process};
+use flexlog_testkit::{On, binary, folder, skipped, tool};
 use rustix::process::Signal;
 use tempfile::TempDir;
 
 use self::curl::Curl;
-use crate::support::process::{Ended, Process};
-use crate::support::{BINARY, On, folder, skipped, tool};
 
 /// A folder for a test that needs curl; `None` where it is skipped.
 fn place() -> Option<TempDir> {
@@ -59,7 +59,7 @@ impl Node {
 
     fn spawn(command: Command) -> Result<Self, Ended> {
         let process = Process::spawn(command, 2)?;
-        let (ready, http) = process.said.trim_end().split_once('\n').unwrap();
+        let (ready, http) = process.announcement.trim_end().split_once('\n').unwrap();
         let (address, http) = (ready.rsplit(' ').next().unwrap().to_owned(), http.replace(' ', "://"));
         let curl = Curl::new(&http);
         Ok(Self { process, address, curl })
@@ -67,11 +67,11 @@ impl Node {
 
     /// Runs a command of a client to its end, which must be a good one.
     fn run(&self, words: &[&str]) -> String {
-        let mut command = Command::new(BINARY);
+        let mut command = Command::new(binary());
         command.args(words).args(["--cluster", &self.address]);
-        let output = crate::support::run(command, b"");
+        let output = flexlog_testkit::run(command, b"");
         assert!(output.status.success(), "{words:?}: {output:?}");
-        crate::support::text(&output.stdout)
+        flexlog_testkit::text(&output.stdout)
     }
 
     /// SIGTERM, which must end it well; gives its log.
@@ -91,7 +91,7 @@ impl Deref for Node {
 }
 
 fn up(folder: &Path, more: &[&str]) -> Command {
-    let mut command = Command::new(BINARY);
+    let mut command = Command::new(binary());
     command.args(["up", "--replicas", "1", "--dir"]).arg(folder).args(more);
     if !more.contains(&"--listen") {
         command.args(["--listen", "127.0.0.1:0"]);

@@ -7,7 +7,7 @@ use std::process::Stdio;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Condvar, Mutex};
 
-use crate::support::{On, Seeded, Server, folder, free_port, turn};
+use flexlog_testkit::{On, Seeded, Server, folder, free_port, turn};
 
 const KILLS: usize = 20;
 /// Numbers that are printed before the server may be killed.
@@ -38,7 +38,7 @@ fn kills(on: On, seed: u64) {
     let listen = format!("127.0.0.1:{}", free_port());
     let mut server = Server::start_at(folder.path(), &listen, &[]);
     let mut printed_before: Vec<(String, String)> = Vec::new();
-    for kill in 0..crate::support::rounds(KILLS) as u64 {
+    for kill in 0..flexlog_testkit::rounds(KILLS) as u64 {
         let color = format!("load-{kill}");
         let mut client = server.command(&["append", &color]);
         let mut client = client.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::inherit()).spawn().unwrap();
@@ -102,7 +102,7 @@ fn read_all(server: &Server, color: &str) -> HashMap<String, String> {
     use base64::Engine as _;
     let output = server.run(&["read", color, "--from", "0.0", "--json"]);
     let decode = |text: &str| base64::engine::general_purpose::STANDARD.decode(text).unwrap();
-    let all: Vec<(String, String)> = crate::support::json_lines(&output)
+    let all: Vec<(String, String)> = flexlog_testkit::json_lines(&output)
         .into_iter()
         .map(|record| {
             let payload = decode(record["payload"].as_str().unwrap());

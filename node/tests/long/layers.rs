@@ -7,11 +7,10 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use flexlog_client::{AppendError, Client, Condition, Event, Log, NextOutcome, PrevOutcome, ReadOutcome};
 use flexlog_client::{Record, SeqNum, Tag};
+use flexlog_testkit::{On, Server, folder};
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::test_runner::{Config, TestRunner};
-
-use crate::support::{On, Server, folder};
 
 const COLORS: usize = 2;
 const TAGS: usize = 3;
@@ -274,7 +273,7 @@ fn of_64_who_want_the_next_step_one_gets_it() {
     const STEPS: usize = 10_000;
     let Some(folder) = folder(On::Tmpfs) else { return };
     let server = Server::start(folder.path());
-    let left = AtomicUsize::new(crate::support::rounds(STEPS));
+    let left = AtomicUsize::new(flexlog_testkit::rounds(STEPS));
     let mut won: Vec<SeqNum> = std::thread::scope(|scope| {
         let rivals: Vec<_> =
             (0..RIVALS).map(|_| scope.spawn(|| runtime().block_on(rival(&server.address, &left)))).collect();
@@ -287,7 +286,7 @@ fn of_64_who_want_the_next_step_one_gets_it() {
     });
     let (numbers, before): (Vec<SeqNum>, Vec<String>) = steps.into_iter().unzip();
     assert_eq!(numbers, won, "who was told that it won has a record, and nobody else");
-    assert!(numbers.len() >= crate::support::rounds(STEPS));
+    assert!(numbers.len() >= flexlog_testkit::rounds(STEPS));
     let chain = std::iter::once("first".to_owned()).chain(numbers.iter().map(SeqNum::to_string));
     assert!(chain.take(numbers.len()).eq(before), "each step has one before it and one behind it");
 }

@@ -32,13 +32,9 @@ mod replicated;
 mod reshape;
 mod retention;
 mod round_trip;
-#[path = "../../objects/tests/support/s3.rs"]
-mod s3;
 mod sessions;
 mod shards;
 mod shared_memory;
 mod space;
-#[path = "../support/mod.rs"]
-mod support;
 mod views;
 mod writer;

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use crate::support::{BINARY, On, Server, folder, numbers, run, skipped, text, tool, turn};
+use flexlog_testkit::{On, Server, binary, folder, numbers, run, skipped, text, tool, turn};
 use tempfile::TempDir;
 
 /// How long something that must come may take.
@@ -66,7 +66,7 @@ impl Drop for Fault {
 }
 
 fn up(folder: &Path, more: &[&str]) -> Command {
-    let mut command = Command::new(BINARY);
+    let mut command = Command::new(binary());
     command.args(["up", "--listen", "127.0.0.1:0", "--dir"]).arg(folder).args(more);
     command
 }
@@ -240,7 +240,7 @@ fn fill(server: &Server, color: &str, input: &str) -> (String, Vec<(u32, u32)>, 
 }
 
 fn replica(server: &Server) -> serde_json::Value {
-    crate::support::json_lines(&server.run(&["status", "--json"]))[0]["shards"][0]["replicas"][0].clone()
+    flexlog_testkit::json_lines(&server.run(&["status", "--json"]))[0]["shards"][0]["replicas"][0].clone()
 }
 
 /// Waits for what must come.
@@ -369,7 +369,7 @@ fn on_small_tmpfs(folder: &Path, more: &[&str]) -> Option<Server> {
     let mut command = Command::new(unshare);
     let own_user = if rustix::process::geteuid().is_root() { "-m" } else { "-Urm" };
     command.args([own_user, "sh", "-c", "mount -t tmpfs -o size=64m none \"$0\" && exec \"$@\""]).arg(folder);
-    command.args([BINARY, "up", "--listen", "127.0.0.1:0", "--dir"]).arg(folder);
+    command.args([binary(), "up", "--listen", "127.0.0.1:0", "--dir"]).arg(folder);
     command.args(["--replicas", "1", "--segment", "8388608"]).args(more);
     match Server::spawn(command) {
         Ok(server) => Some(server),
@@ -439,7 +439,7 @@ fn a_read_only_folder() {
     // A file system of its own, in a mount namespace of its own: root may write to any folder that is not read-only.
     let script = "mount -t tmpfs -o ro none \"$1\" && exec \"$2\" up --listen 127.0.0.1:0 --dir \"$1/data\"";
     let mut command = Command::new(unshare);
-    command.args(["--mount", "sh", "-c", script, "sh"]).arg(folder.path()).arg(BINARY);
+    command.args(["--mount", "sh", "-c", script, "sh"]).arg(folder.path()).arg(binary());
     let mut probe = Command::new(tool("unshare").unwrap());
     probe.args(["--mount", "mount", "-t", "tmpfs", "none"]).arg(folder.path());
     if !run(probe, b"").status.success() {

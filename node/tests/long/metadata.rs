@@ -6,11 +6,11 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use crate::support::{BINARY, On, Server, folder, free_addresses, run, text, turn};
+use flexlog_testkit::{On, Server, binary, folder, free_addresses, run, text, turn};
 use rustix::process::{Pid, Signal, kill_process};
 
 fn up(folder: &Path, more: &[&str]) -> Command {
-    let mut command = Command::new(BINARY);
+    let mut command = Command::new(binary());
     command.args(["up", "--listen", "127.0.0.1:0", "--dir"]).arg(folder).args(more);
     command
 }
@@ -107,7 +107,7 @@ fn an_earlier_copy_is_brought_forward_by_a_command_that_says_what_is_given_up() 
     let (data, two) = (root.path().join("data"), [&SMALL[..], &["--shards", "2"]].concat());
     let (metadata, journal) = (data.join("metadata"), data.join("metadata/journal"));
     let forward = |folders: &[&Path], more: &[&str]| {
-        let mut command = Command::new(BINARY);
+        let mut command = Command::new(binary());
         command.args(["metadata", "forward"]).args(folders).args(more);
         let output = run(command, b"");
         (output.status.success(), text(&[output.stdout, output.stderr].concat()))
@@ -291,7 +291,7 @@ impl Cluster {
     fn run(&mut self, at: usize) {
         let said = File::create(self.said(at)).unwrap();
         let (words, child) = &mut self.processes[at];
-        let mut command = Command::new(BINARY);
+        let mut command = Command::new(binary());
         command.args(words).arg("--config").arg(self.folder.join("cluster.toml")).stdin(Stdio::null());
         *child = Some(command.stdout(said.try_clone().unwrap()).stderr(said).spawn().unwrap());
     }
@@ -318,7 +318,7 @@ impl Cluster {
 
     /// As a client of the first replica, or of the root.
     fn client(&self, words: &[&str], input: &[u8]) -> Result<String, String> {
-        let mut command = Command::new(BINARY);
+        let mut command = Command::new(binary());
         command.args(words).args(["--cluster", &self.addresses[REPLICAS[0]]]);
         let output = run(command, input);
         if output.status.success() { Ok(text(&output.stdout)) } else { Err(text(&output.stderr)) }

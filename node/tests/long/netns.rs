@@ -10,8 +10,8 @@ use std::path::Path;
 use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
-use crate::support::net::Net;
-use crate::support::{BINARY, On, folder, json_lines, turn};
+use flexlog_testkit::namespaces::Net;
+use flexlog_testkit::{On, binary, folder, json_lines, turn};
 
 const PROCESSES: [&str; 7] = ["root", "leaf-1", "leaf-2", "replica-1", "replica-2", "replica-3", "replica-4"];
 const PORT: u16 = 7400;
@@ -86,7 +86,7 @@ fn processes_with_addresses_of_their_own_are_one_cluster() {
     let folder = folder.path();
     topology(folder, &net);
     let certificate = |words: &[&str]| {
-        let mut command = Command::new(BINARY);
+        let mut command = Command::new(binary());
         command.args(words).args(["--dir", "certs"]);
         done(command, folder);
     };

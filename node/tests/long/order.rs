@@ -6,13 +6,13 @@ use std::collections::BTreeMap;
 use std::num::NonZeroU32;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crate::support::cluster::{Cluster, ClusterFile, Plan};
-#[cfg(feature = "etcd")]
-use crate::support::history::Etcd;
-use crate::support::history::{Done, check, epochs, join_all, missing, read_all};
-use crate::support::{On, folder};
 use flexlog_client::{Client, ColorSpec, ReadOutcome, Record};
 use flexlog_protocol::SeqNum;
+use flexlog_testkit::cluster::{Cluster, ClusterFile, Plan};
+#[cfg(feature = "etcd")]
+use flexlog_testkit::etcd::Etcd;
+use flexlog_testkit::history::{Done, check, epochs, join_all, missing, read_all};
+use flexlog_testkit::{On, folder};
 
 /// Appends of one writer: half of them one after the other, half at once.
 const APPENDS: u64 = 60;

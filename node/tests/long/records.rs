@@ -11,9 +11,9 @@ mod times;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use crate::support::Server;
 use flexlog_client::status::ReplicaStatus;
 use flexlog_client::{Client, ColorSpec, Event, FeedOptions, Log, Record, SeqNum, Status, Tag};
+use flexlog_testkit::Server;
 
 const PATIENCE: Duration = Duration::from_secs(120);
 

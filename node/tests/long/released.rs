@@ -9,9 +9,9 @@ use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-use crate::support::release::{has, program, released};
-use crate::support::{BINARY, On, Server, example, folder, free_addresses, run, text, turn};
 use flexlog_client::{Client, Condition, Event, FeedOptions, PrevOutcome, Record, SeqNum, Tag};
+use flexlog_testkit::release::{has, program, released};
+use flexlog_testkit::{On, Server, binary, example, folder, free_addresses, run, text, turn};
 
 /// A folder as it was stored.
 fn unpack(archive: &str, to: &Path) -> bool {
@@ -37,7 +37,7 @@ fn assert_whole(address: &str, expected: &str) {
     let expected = fs::read_to_string(released(expected)).unwrap();
     for line in expected.lines() {
         let [color, records, sum] = line.split('\t').collect::<Vec<_>>().try_into().unwrap();
-        let read = ask(Path::new(BINARY), address, &["read", color, "--json"], "");
+        let read = ask(Path::new(binary()), address, &["read", color, "--json"], "");
         assert_eq!(read.lines().count().to_string(), records, "{color}");
         let summed = run(Command::new("sha256sum"), read.as_bytes());
         assert_eq!(text(&summed.stdout).split(' ').next(), Some(sum), "{color}");
@@ -61,7 +61,7 @@ fn a_folder_opens_whole() {
         assert_eq!(server.run(&["tail", "orders", "--last", "1"]), "one more\n", "clean: {clean}");
         let (status, errors) = server.terminate();
         assert!(status.success(), "{errors}");
-        let mut verify = Command::new(BINARY);
+        let mut verify = Command::new(binary());
         verify.arg("verify").arg(&data);
         let verified = run(verify, b"");
         assert!(verified.status.success(), "{}{}", text(&verified.stdout), text(&verified.stderr));
@@ -109,9 +109,9 @@ fn the_release_is_refused_clearly_where_there_are_rights_and_keeps_them_off_whil
     };
     let data = folder.path().join("data");
     let server = up(&released, &data);
-    let said = refusal(Path::new(BINARY), &server.address, &["rights", "enable"]);
+    let said = refusal(Path::new(binary()), &server.address, &["rights", "enable"]);
     assert!(said.contains("knows no rights: update it"), "{said}");
-    ask(Path::new(BINARY), &server.address, &["append", "a", "--token", "any"], "line\n");
+    ask(Path::new(binary()), &server.address, &["append", "a", "--token", "any"], "line\n");
     server.terminate();
 
     let server = Server::start(&data);
@@ -179,7 +179,7 @@ fn a_cluster_of_processes_opens_whole() {
         return;
     }
     let (file, root) = topology(folder.path());
-    let mut command = Command::new(BINARY);
+    let mut command = Command::new(binary());
     command.args(["cluster", "up"]).arg(&file);
     let mut cluster = Process::start(command);
     cluster.wait_until_ready();
@@ -206,7 +206,7 @@ fn a_cluster_is_updated_process_by_process_and_goes_back() {
     ask(&released, &root, &["color", "create", "wide", "--width", "2"], "");
     ask(&released, &root, &["color", "create", "narrow", "--owner", "left"], "");
     let mut lines = String::new();
-    let there = places.iter().enumerate().map(|place| (Path::new(BINARY), place));
+    let there = places.iter().enumerate().map(|place| (Path::new(binary()), place));
     let back = places.iter().enumerate().rev().map(|place| (released.as_path(), place));
     for (program, (nth, place)) in there.chain(back) {
         processes[nth] = None;
@@ -219,7 +219,7 @@ fn a_cluster_is_updated_process_by_process_and_goes_back() {
         }
         lines += &line;
         for color in ["wide", "narrow"] {
-            assert_eq!(ask(Path::new(BINARY), &root, &["read", color], ""), lines, "{color}");
+            assert_eq!(ask(Path::new(binary()), &root, &["read", color], ""), lines, "{color}");
         }
     }
 }
@@ -256,7 +256,7 @@ fn released_programs_work_with_this_server() {
         let output = run(command, b"");
         assert_eq!(text(&output.stdout).lines().last(), Some("ok"), "{}", text(&output.stderr));
     }
-    work(&flexlog, Path::new(BINARY), &server.address);
+    work(&flexlog, Path::new(binary()), &server.address);
     assert_eq!(ask(&flexlog, &server.address, &["tail", "lines", "--last", "1"], ""), "three\n");
 }
 
@@ -294,7 +294,7 @@ fn programs_of_now_work_with_the_released_server() {
     let Some(folder) = folder(On::Tmpfs) else { return };
     let Some(flexlog) = program("flexlog", folder.path()) else { return };
     let server = up(&flexlog, &folder.path().join("data"));
-    work(Path::new(BINARY), &flexlog, &server.address);
+    work(Path::new(binary()), &flexlog, &server.address);
     let mut client = Command::new(example("released"));
     client.arg(&server.address);
     let output = run(client, b"");
@@ -415,7 +415,7 @@ fn released_replicas_beside_new_ones_lose_times_and_no_records() {
     let _turn = turn();
     let Some(folder) = folder(On::Disk) else { return };
     let Some(released) = program("flexlog", folder.path()) else { return };
-    let ((file, root), new) = (topology(folder.path()), Path::new(BINARY));
+    let ((file, root), new) = (topology(folder.path()), Path::new(binary()));
     let start = |program: &Path, kind: &str, name: &str| {
         let mut command = Command::new(program);
         command.args([kind, name, "--config"]).arg(&file);

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use crate::support::{BINARY, Lost, On, Server, damage_log, folder, lose_end, numbers, run, text, turn};
+use flexlog_testkit::{Lost, On, Server, binary, damage_log, folder, lose_end, numbers, run, text, turn};
 use serde_json::Value;
 
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -100,7 +100,7 @@ fn reads_well(server: &Server, number: &str, i: usize) {
 }
 
 fn verify(folder: &Path) -> (Option<i32>, String) {
-    let mut command = Command::new(BINARY);
+    let mut command = Command::new(binary());
     command.arg("verify").arg(folder);
     let output = run(command, b"");
     (output.status.code(), text(&output.stdout) + &text(&output.stderr))
@@ -163,7 +163,7 @@ fn replicas_whose_folders_are_gone_are_replaced_as_long_as_one_is_left() {
         assert!(status.success() && errors.contains("takes the place of replica"), "{errors}");
     }
     [4, 5, 6].into_iter().for_each(gone);
-    let mut command = Command::new(BINARY);
+    let mut command = Command::new(binary());
     command.args(["up", "--listen", "127.0.0.1:0", "--dir"]).arg(folder.path());
     let output = run(command, b"");
     let said = text(&output.stderr);

@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use crate::support::cluster::{ClusterFile, Plan};
-use crate::support::{BINARY, On, folder, json_lines, run, text, turn};
+use flexlog_testkit::cluster::{ClusterFile, Plan};
+use flexlog_testkit::{On, binary, folder, json_lines, run, text, turn};
 
 /// Five processes: the root leads the one shard, and is called "leaf" for that.
 const PLAN: Plan<'static> = Plan {
@@ -89,7 +89,7 @@ impl Cluster {
     }
 
     fn command(&self, words: &[&str]) -> Command {
-        let mut command = Command::new(BINARY);
+        let mut command = Command::new(binary());
         command.args(words).arg("--config").arg(&self.file.path);
         command
     }
@@ -166,7 +166,7 @@ fn voters_of_a_cluster_with_rights_start_together_and_refuse_a_process_without_t
     let stranger = data.path().join("stranger.toml");
     fs::write(&stranger, fs::read_to_string(&cluster.file.path).unwrap().replace("\"data\"\n", "\"other\"\n")).unwrap();
     let is_refused = || {
-        let mut command = Command::new(BINARY);
+        let mut command = Command::new(binary());
         command.args(["metadata", "status", "--config"]).arg(&stranger);
         let said = outcome(command, "").unwrap_err();
         assert!(!said.contains("revision") && !said.contains("has no copy"), "{said}");
@@ -236,7 +236,7 @@ fn a_replaced_replica_takes_its_vote_along_and_one_copy_is_enough_to_recover() {
     until(|| outcome(cluster.file.at("replica-3", &["status", "--check", "--interval", "0"]), ""));
 
     cluster.kill(&all);
-    let (mut export, exported) = (Command::new(BINARY), data.path().join("exported"));
+    let (mut export, exported) = (Command::new(binary()), data.path().join("exported"));
     export.args(["metadata", "export", "--to"]).arg(&exported).args(all.map(|name| cluster.metadata_of(name)));
     outcome(export, "").unwrap();
     all.iter().for_each(|name| fs::remove_dir_all(cluster.metadata_of(name)).unwrap());

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use crate::support::{On, Server, folder, numbers, text};
+use flexlog_testkit::{On, Server, folder, numbers, text};
 
 /// How long something may take that takes a few seconds.
 const PATIENCE: Duration = Duration::from_secs(120);
@@ -22,7 +22,7 @@ fn append(server: &Server, color: &str, input: &str) -> Vec<String> {
 
 /// What `read` says of one number: the record, or why there is none.
 fn read(server: &Server, color: &str, number: &str) -> Result<String, String> {
-    let output = crate::support::run(server.command(&["read", color, number]), b"");
+    let output = flexlog_testkit::run(server.command(&["read", color, number]), b"");
     match output.status.success() {
         true => Ok(text(&output.stdout)),
         false => Err(text(&output.stderr)),
@@ -56,7 +56,7 @@ fn bytes_left(server: &Server, color: &str) -> usize {
 }
 
 fn described(server: &Server, color: &str) -> serde_json::Value {
-    let listed = crate::support::json_lines(&server.run(&["color", "list", "--json"]));
+    let listed = flexlog_testkit::json_lines(&server.run(&["color", "list", "--json"]));
     listed.into_iter().find(|line| line["name"] == color).unwrap()
 }
 
@@ -151,7 +151,7 @@ fn ages_outlive_a_restart_and_an_idle_color_forgets_too() {
     server.terminate();
     // Another version is refused in words.
     std::fs::write(&file, r#"{"version":9}"#).unwrap();
-    let mut command = std::process::Command::new(crate::support::BINARY);
+    let mut command = std::process::Command::new(flexlog_testkit::binary());
     command.args(["up", "--listen", "127.0.0.1:0", "--dir"]).arg(folder.path());
     let (_, says) = Server::spawn(command).err().unwrap();
     assert!(says.contains("retention.json") && says.contains("format 9") && says.contains("remove the file"), "{says}");
@@ -172,7 +172,7 @@ fn none_keeps_everything_from_then_on() {
     wait_until("the other forgets", || is_trimmed(&server, "b", &gone[0]));
     assert_eq!(bytes_left(&server, "a"), 64 * LINE_BYTES);
     assert!(read(&server, "a", &kept[0]).is_ok());
-    let tail = crate::support::json_lines(&server.run(&["colors", "--json"]))[1]["tail"].as_str().unwrap().to_owned();
+    let tail = flexlog_testkit::json_lines(&server.run(&["colors", "--json"]))[1]["tail"].as_str().unwrap().to_owned();
     assert!(server.run(&["colors"]).ends_with(&format!("b  (next number {tail}, owner root, shard 1, kept 1s)\n")));
 }
 
@@ -194,7 +194,7 @@ fn what_is_asked_for_is_understood_or_refused_in_words() {
         server.run(&["color", "set", "orders", "--max-age", "90m"]),
         "orders  (owner root, shard 1, kept 90m, the newest 10GiB kept)\n"
     );
-    let said = crate::support::json_lines(&server.run(&["color", "set", "orders", "--max-age", "none", "--json"]));
+    let said = flexlog_testkit::json_lines(&server.run(&["color", "set", "orders", "--max-age", "none", "--json"]));
     assert_eq!(
         said,
         [serde_json::json!({

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::support::{On, Seeded, Server, assert_contiguous, folder, numbers, skipped, turn};
+use flexlog_testkit::{On, Seeded, Server, assert_contiguous, folder, numbers, skipped, turn};
 
 const LINES: usize = 100_000;
 const LIMIT: usize = 1 << 20;
@@ -149,9 +149,9 @@ fn when_storage_is_full_it_is_said_which_lines_are_in() {
             line
         })
         .collect();
-    let output = crate::support::run(server.command(&["append", "logs"]), &joined(&lines, true));
-    let said = crate::support::text(&output.stderr);
-    let given = numbers(&crate::support::text(&output.stdout));
+    let output = flexlog_testkit::run(server.command(&["append", "logs"]), &joined(&lines, true));
+    let said = flexlog_testkit::text(&output.stderr);
+    let given = numbers(&flexlog_testkit::text(&output.stdout));
     let (count, last) = (given.len(), given[given.len() - 1]);
     assert!(!output.status.success() && said.contains("storage is full"), "{said}");
     let expected =

@@ -5,11 +5,11 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use crate::support::cluster::{Plan, words};
-use crate::support::process::Process;
-use crate::support::{BINARY, On, Server, copy_folder, damage_log, folder, json_lines, run, text};
 use flexlog_client::{Client, ColorSpec, Event, Log, ReadOutcome, Record, SeqNum};
 use flexlog_node::embedded::{Embedded, Options};
+use flexlog_testkit::cluster::{Plan, words};
+use flexlog_testkit::process::Process;
+use flexlog_testkit::{On, Server, binary, copy_folder, damage_log, folder, json_lines, run, text};
 use rustix::process::Signal;
 use serde_json::Value;
 
@@ -18,7 +18,7 @@ const OWNERS: [&str; 2] = ["root", "shard-2"];
 
 /// An `up` with small areas; the error is what it says.
 fn up(folder: &Path, more: &[&str]) -> Result<Server, String> {
-    let mut command = Command::new(BINARY);
+    let mut command = Command::new(binary());
     command.env_remove("FLEXLOG_SHARDS").args(["up", "--area-limit", "64MiB", "--segment", "8MiB"]).args(more);
     command.args(["--listen", "127.0.0.1:0", "--dir"]).arg(folder);
     Server::spawn(command).map_err(|(_, said)| said)
@@ -50,7 +50,7 @@ fn members(server: &Server) -> String {
 
 /// What a command says of a folder's replicas.
 fn replicas_by(command: &str, folder: &Path) -> usize {
-    let output = Command::new(BINARY).args([command, "--json"]).arg(folder).output().unwrap();
+    let output = Command::new(binary()).args([command, "--json"]).arg(folder).output().unwrap();
     assert!(output.status.success(), "{output:?}");
     json_lines(&text(&output.stdout))[0]["replicas"].as_array().unwrap().len()
 }
@@ -233,7 +233,7 @@ fn a_process_of_a_cluster_holds_a_replica_of_each_shard() {
     let plan = Plan { sequencers, with_standby: &[], replicas: 2, is_quic: false, etcd: None, settings: "" };
     let file = plan.write(folder.path());
     let command = |words: &[&str]| {
-        let mut command = Command::new(BINARY);
+        let mut command = Command::new(binary());
         command.args(words).arg(&file.path);
         command
     };
@@ -243,7 +243,7 @@ fn a_process_of_a_cluster_holds_a_replica_of_each_shard() {
     // Each is ready only with the others.
     let starts: Vec<_> = commands.map(|(it, lines)| std::thread::spawn(move || Process::spawn(it, lines))).collect();
     let mut processes: Vec<Process> = starts.into_iter().map(|start| start.join().unwrap().unwrap()).collect();
-    assert!(["ready replica-2 ", "ready replica-4 "].iter().all(|line| processes[4].said.contains(line)));
+    assert!(["ready replica-2 ", "ready replica-4 "].iter().all(|line| processes[4].announcement.contains(line)));
 
     file.run("root", &["color", "create", "wide", "--width", "2"], "");
     file.run("replica-3", &["append", "wide"], "same\nsame\n");

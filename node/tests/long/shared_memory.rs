@@ -4,9 +4,9 @@ use std::fs;
 use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
 
-use crate::support::cluster::{Plan, words};
-use crate::support::process::Process;
-use crate::support::{BINARY, On, Server, folder, run, text};
+use flexlog_testkit::cluster::{Plan, words};
+use flexlog_testkit::process::Process;
+use flexlog_testkit::{On, Server, binary, folder, run, text};
 
 fn sharing(mut command: Command) -> Command {
     command.env("FLEXLOG_SHARED_MEMORY", "1");
@@ -31,7 +31,7 @@ fn lines(word: &str) -> String {
 #[test]
 fn a_client_reaches_each_shard_through_shared_memory() {
     let Some(folder) = folder(On::Tmpfs) else { return };
-    let mut up = sharing(Command::new(BINARY));
+    let mut up = sharing(Command::new(binary()));
     up.args(["up", "--shards", "2", "--area-limit", "64MiB", "--segment", "8MiB", "--listen", "127.0.0.1:0", "--dir"]);
     up.arg(folder.path());
     let server = Server::spawn(up).unwrap();
@@ -61,7 +61,7 @@ fn a_cluster_that_polls_goes_on_when_its_processes_are_killed() {
     let plan = Plan { sequencers, with_standby: &[], replicas: 3, is_quic: false, etcd: None, settings: "" };
     let file = plan.write(folder.path());
     let command = |name: &str| {
-        let mut command = Command::new(BINARY);
+        let mut command = Command::new(binary());
         command
             .args(words(name))
             .arg(&file.path)

@@ -4,7 +4,7 @@
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use crate::support::{BINARY, On, Server, folder, run, text};
+use flexlog_testkit::{On, Server, binary, folder, run, text};
 
 /// Longer than anything here takes on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(120);
@@ -47,7 +47,7 @@ fn several_times_an_area_goes_through_it() {
 #[test]
 fn an_area_that_cannot_work_is_refused_with_the_smallest_that_does() {
     let Some(folder) = folder(On::Disk) else { return };
-    let mut command = Command::new(BINARY);
+    let mut command = Command::new(binary());
     command.args(["up", "--listen", "127.0.0.1:0", "--area-limit", "24MiB", "--segment", "8MiB", "--dir"]);
     let Err((status, said)) = Server::spawn({
         command.arg(folder.path());
@@ -85,7 +85,7 @@ fn status_tells_that_storage_is_nearly_full_before_it_is() {
     }
     assert!(warned >= 2, "{warned} times");
     let last = server.run(&["tail", "large", "--last", "1", "--json"]);
-    let last = crate::support::json_lines(&last)[0]["number"].as_str().unwrap().to_owned();
+    let last = flexlog_testkit::json_lines(&last)[0]["number"].as_str().unwrap().to_owned();
     server.run(&["trim", "large", &last]);
     let began = Instant::now();
     while check(&server).0 != Some(0) {

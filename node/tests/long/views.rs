@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use crate::support::{
-    BINARY, Lost, On, Server, assert_contiguous, folder, free_addresses, json_lines, lose_end, numbers, run, text, turn,
+use flexlog_testkit::{
+    Lost, On, Server, assert_contiguous, binary, folder, free_addresses, json_lines, lose_end, numbers, run, text, turn,
 };
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
@@ -39,7 +39,7 @@ fn write(file: &Path, sequencer: &str, replicas: &BTreeMap<u32, String>) {
 }
 
 fn start(file: &Path, words: &[&str]) -> Server {
-    let mut command = Command::new(BINARY);
+    let mut command = Command::new(binary());
     command.args(words).arg("--config").arg(file).env("FLEXLOG_LOG", "info");
     Server::spawn(command).unwrap_or_else(|(status, errors)| panic!("{words:?} ended with {status}: {errors}"))
 }
@@ -64,7 +64,7 @@ impl Cluster {
     }
 
     fn run(&self, args: &[&str], input: &str) -> String {
-        let mut command = Command::new(BINARY);
+        let mut command = Command::new(binary());
         command.args(args).args(["--cluster", &self.all()]);
         let output = run(command, input.as_bytes());
         assert!(output.status.success(), "{args:?}: {}", text(&output.stderr));
@@ -139,7 +139,7 @@ impl Cluster {
 
     /// Every record, as the replica with this number alone has it.
     fn read_at(&self, id: u32) -> String {
-        let mut command = Command::new(BINARY);
+        let mut command = Command::new(binary());
         command.args(["read", "red", "--from", "0.0", "--cluster", &self.addresses[&id]]);
         let output = run(command, b"");
         assert!(output.status.success(), "{}", text(&output.stderr));
@@ -160,7 +160,7 @@ impl Cluster {
         }
         assert!(self.sequencer.take().unwrap().terminate().0.success());
         for id in self.addresses.keys() {
-            let mut command = Command::new(BINARY);
+            let mut command = Command::new(binary());
             command.arg("verify").arg(self.file.parent().unwrap().join(format!("data/replica-{id}")));
             let output = run(command, b"");
             assert!(output.status.success(), "replica {id}: {} {}", text(&output.stdout), text(&output.stderr));
@@ -220,7 +220,7 @@ fn a_replica_whose_store_is_lost_is_replaced_and_never_comes_back() {
     cluster.append(0, 300);
     cluster.kill(3);
     fs::remove_dir_all(folder.path().join("data/replica-3")).unwrap();
-    let mut command = Command::new(BINARY);
+    let mut command = Command::new(binary());
     command.args(["replica", "3", "--config"]).arg(&cluster.file);
     let refused = run(command, b"");
     assert_eq!(refused.status.code(), Some(1), "a wiped store is another one");
@@ -230,7 +230,7 @@ fn a_replica_whose_store_is_lost_is_replaced_and_never_comes_back() {
     cluster.addresses.insert(4, address);
     let root = cluster.sequencer.as_ref().unwrap().address.split_whitespace().last().unwrap().to_owned();
     let replace = |file: &Path, old: &str, new: &str| {
-        let mut command = Command::new(BINARY);
+        let mut command = Command::new(binary());
         command.args(["replica", "replace", old, new, "--config"]).arg(file);
         run(command, b"")
     };
@@ -341,7 +341,7 @@ struct Follower(std::process::Child, std::io::Lines<BufReader<std::process::Chil
 
 impl Follower {
     fn start(cluster: &Cluster) -> Self {
-        let mut command = Command::new(BINARY);
+        let mut command = Command::new(binary());
         command.args(["tail", "red", "--from", "0.0", "--follow", "--cluster", &cluster.all()]);
         let mut child = command.stdin(Stdio::null()).stdout(Stdio::piped()).spawn().unwrap();
         let lines = BufReader::new(child.stdout.take().unwrap()).lines();

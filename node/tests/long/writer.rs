@@ -3,10 +3,10 @@
 
 use std::time::Duration;
 
-use crate::support::{On, Server, folder, free_addresses};
 use flexlog_client::{
     AppendError, Client, Condition, Conditional, Event, FeedOptions, Log, Record, SeqNum, Tag, Tagged,
 };
+use flexlog_testkit::{On, Server, folder, free_addresses};
 
 fn tag(name: &str) -> Tag {
     Tag::new(name.to_owned()).unwrap()
@@ -22,7 +22,7 @@ async fn log(server: &Server) -> Log {
 
 async fn payloads(tagged: &Tagged) -> Vec<String> {
     let all = tagged.read_all(SeqNum::MIN).await.unwrap().records;
-    all.iter().map(|(_, record)| crate::support::text(record.payload())).collect()
+    all.iter().map(|(_, record)| flexlog_testkit::text(record.payload())).collect()
 }
 
 #[tokio::test]

@@ -5,10 +5,10 @@ use std::net::TcpStream;
 use std::path::Path;
 use std::process::Command;
 
-use crate::support::{BINARY, On, Server, copy_folder, folder, run, text};
+use flexlog_testkit::{On, Server, binary, copy_folder, folder, run, text};
 
 fn up(folder: &Path, listen: &str) -> Command {
-    let mut command = Command::new(BINARY);
+    let mut command = Command::new(binary());
     command.args(["up", "--listen", listen, "--dir"]).arg(folder);
     command
 }
@@ -61,7 +61,7 @@ fn colors_numbers_and_addresses() {
     server.fails(&["nonsense"], b"", 2);
     server.fails(&["append", "orders", "--file", "/does/not/exist"], b"", 1);
 
-    let mut nobody = Command::new(BINARY);
+    let mut nobody = Command::new(binary());
     nobody.args(["status", "--cluster", "127.0.0.1:1"]);
     let output = run(nobody, b"");
     assert_eq!(output.status.code(), Some(1));
@@ -182,7 +182,7 @@ fn a_full_area_refuses_appends_until_something_is_trimmed() {
     // Several times over: space is used again, not just once.
     for _ in 0..5 {
         let tail = server.run(&["tail", "orders", "--last", "1", "--json"]);
-        let last = crate::support::json_lines(&tail)[0]["number"].as_str().unwrap().to_owned();
+        let last = flexlog_testkit::json_lines(&tail)[0]["number"].as_str().unwrap().to_owned();
         server.run(&["trim", "orders", &last]);
         let more: String = (0..200).map(|i| format!("{i} {payload}\n")).collect();
         let output = server.run_with(&["append", "orders"], more.as_bytes());

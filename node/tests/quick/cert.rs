@@ -5,12 +5,12 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::process::Command;
 
-use crate::support::{BINARY, json_lines, run, text};
 use flexlog_protocol::net::quic::Credentials;
+use flexlog_testkit::{binary, json_lines, run, text};
 
 /// Runs `flexlog cert` with these words and `--dir folder`; gives how it ended and what it said.
 fn cert(folder: &Path, words: &[&str]) -> (Option<i32>, String, String) {
-    let mut command = Command::new(BINARY);
+    let mut command = Command::new(binary());
     command.arg("cert").args(words).arg("--dir").arg(folder);
     let output = run(command, b"");
     (output.status.code(), text(&output.stdout), text(&output.stderr))

@@ -3,7 +3,7 @@
 use std::io::{BufRead, BufReader, Write};
 use std::process::{ChildStdin, ChildStdout, Stdio};
 
-use crate::support::{On, Server, assert_contiguous, folder, numbers};
+use flexlog_testkit::{On, Server, assert_contiguous, folder, numbers};
 
 #[test]
 fn each_color_has_its_own_contiguous_numbers() {
@@ -20,7 +20,7 @@ fn each_color_has_its_own_contiguous_numbers() {
     });
     for (color, names) in [("shared", &["a", "b"][..]), ("left", &["c"]), ("right", &["d"])] {
         let output = server.run(&["read", color, "--from", "0.0", "--json"]);
-        let given: String = crate::support::json_lines(&output)
+        let given: String = flexlog_testkit::json_lines(&output)
             .iter()
             .map(|r| r["number"].as_str().unwrap().to_owned() + "\n")
             .collect();
@@ -35,7 +35,7 @@ fn each_color_has_its_own_contiguous_numbers() {
     }
     let listed = server.run(&["colors", "--json"]);
     let names: Vec<_> =
-        crate::support::json_lines(&listed).iter().map(|c| c["name"].as_str().unwrap().to_owned()).collect();
+        flexlog_testkit::json_lines(&listed).iter().map(|c| c["name"].as_str().unwrap().to_owned()).collect();
     assert_eq!(names, ["left", "right", "shared"]);
 }
 
@@ -52,7 +52,7 @@ fn a_color_says_who_counts_for_it_and_where_it_is() {
         let says = server.fails(&["color", "create", "a", args[0], args[1]], b"", 1);
         assert!(says.contains("is there already"), "{says}");
     }
-    let listed = crate::support::json_lines(&server.run(&["colors", "--json"]));
+    let listed = flexlog_testkit::json_lines(&server.run(&["colors", "--json"]));
     assert_eq!(listed.len(), 1);
     assert_eq!((&listed[0]["owner"], &listed[0]["shards"]), (&"root".into(), &serde_json::json!([1])));
 }
@@ -112,14 +112,16 @@ fn behind_the_trim_point_there_is_trimmed_once_and_then_the_rest() {
             let says = server.fails(&["read", "orders", &given[10]], b"", 1);
             assert!(says.contains("Trimmed") && says.contains(&given[59]), "{says}");
             let read = server.run_with(&["read", "orders", "--from", &given[10]], b"");
-            let says = crate::support::text(&read.stderr);
+            let says = flexlog_testkit::text(&read.stderr);
             assert_eq!(says.matches("Trimmed").count(), 1, "{says}");
             assert!(says.contains(&given[59]), "{says}");
             let rest: String = (60..100).map(|i| format!("line {i}\n")).collect();
-            assert_eq!(crate::support::text(&read.stdout), rest);
+            assert_eq!(flexlog_testkit::text(&read.stdout), rest);
             let says = server.run(&["read", "orders", "--from", "0.0", "--json"]);
-            let trimmed: Vec<_> =
-                crate::support::json_lines(&says).into_iter().filter_map(|line| line.get("trimmed").cloned()).collect();
+            let trimmed: Vec<_> = flexlog_testkit::json_lines(&says)
+                .into_iter()
+                .filter_map(|line| line.get("trimmed").cloned())
+                .collect();
             assert_eq!(trimmed, [serde_json::Value::String(given[59].clone())]);
             server.terminate();
             server = Server::start(folder.path());
@@ -145,7 +147,7 @@ fn a_follower_sees_what_comes() {
     assert_eq!(server.run(&["tail", "orders"]), "1\n2\n3\n4\n5\n");
     assert_eq!(server.run(&["tail", "orders", "--last", "1"]), "5\n");
     let first = server.run(&["tail", "orders", "--last", "1", "--json"]);
-    let number = crate::support::json_lines(&first)[0]["number"].as_str().unwrap().to_owned();
+    let number = flexlog_testkit::json_lines(&first)[0]["number"].as_str().unwrap().to_owned();
     assert_eq!(server.run(&["tail", "orders", "--from", &number]), "5\n");
     assert_eq!(server.run(&["read", "orders", "--from", "0.0", "--limit", "2"]), "1\n2\n");
     let epoch = number.split_once('.').unwrap().0;

@@ -4,14 +4,14 @@ use std::fs;
 use std::path::Path;
 use std::process::{Command, Output};
 
-use crate::support::{BINARY, run, text};
+use flexlog_testkit::{binary, run, text};
 use serde_json::{Value, json};
 
 /// What the tests spoil.
 const EXAMPLE: &str = include_str!("../../../examples/cluster.toml");
 
 fn check(args: &[&str], dir: &Path, file: &str) -> Output {
-    let mut command = Command::new(BINARY);
+    let mut command = Command::new(binary());
     command.current_dir(dir).args(["config", "check"]).args(args).arg(file);
     run(command, b"")
 }

@@ -3,7 +3,7 @@
 use std::fs;
 use std::process::Command;
 
-use crate::support::{BINARY, On, Server, folder, json_lines, run, text};
+use flexlog_testkit::{On, Server, binary, folder, json_lines, run, text};
 
 #[test]
 fn text_is_the_same_however_it_was_saved() {
@@ -112,7 +112,7 @@ fn ages_sizes_times_and_counts_are_read_or_refused_in_words() {
 fn a_word_for_no_is_no_folder() {
     let Some(folder) = folder(On::Tmpfs) else { return };
     let up = |ssd: &str| {
-        let mut command = Command::new(BINARY);
+        let mut command = Command::new(binary());
         command.current_dir(folder.path());
         command.args(["up", "--listen", "127.0.0.1:0", "--dir", "data", "--replicas", "1", "--ssd", ssd]);
         command
@@ -131,7 +131,7 @@ fn a_word_for_no_is_no_folder() {
     // A shell puts nothing in for these.
     for (option, name) in [("--dir", "~/data"), ("--dir", " "), ("--ssd", "$SSD/old"), ("--dir", "file/data")] {
         fs::write(folder.path().join("file"), "").unwrap();
-        let mut command = Command::new(BINARY);
+        let mut command = Command::new(binary());
         command.current_dir(folder.path()).args(["up", "--listen", "127.0.0.1:0", option, name]);
         if option != "--dir" {
             command.args(["--dir", "new"]);
@@ -179,7 +179,7 @@ fn what_is_no_option_and_no_address_is_said_to_be_none() {
     }
     assert_eq!(server.run(&["tail", "logs", "--since", "-10m"]), "one\n");
     let with = |words: &[&str]| {
-        let mut command = Command::new(BINARY);
+        let mut command = Command::new(binary());
         command.args(words);
         run(command, b"")
     };

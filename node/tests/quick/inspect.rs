@@ -7,13 +7,13 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
-use crate::support::{BINARY, On, Server, copy_folder, folder, run, text};
+use flexlog_testkit::{On, Server, binary, copy_folder, folder, run, text};
 use serde_json::Value;
 
 const SMALL: [&str; 6] = ["--area-limit", "75497472", "--segment", "8388608", "--high-mark", "20"];
 
 fn look(args: &[&str], dir: &Path) -> Output {
-    let mut command = Command::new(BINARY);
+    let mut command = Command::new(binary());
     command.args(args).arg(dir);
     run(command, b"")
 }
@@ -102,7 +102,7 @@ fn a_folder_is_looked_into_while_it_is_used_and_verified_when_it_is_not() {
         let output = look(&["inspect", "--entries"], &dir);
         assert!(text(&output.stdout).contains("open session"));
         let output = look(&["inspect", "--entries", "--json"], &dir);
-        let lines = crate::support::json_lines(&text(&output.stdout));
+        let lines = flexlog_testkit::json_lines(&text(&output.stdout));
         let listed = lines.iter().filter(|line| line["kind"].is_string()).count() as u64;
         assert_eq!(lines.last().unwrap()["replicas"][0]["log"]["entries"], listed);
     });

@@ -5,7 +5,7 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use crate::support::{BINARY, On, Server, folder, run, text, turn};
+use flexlog_testkit::{On, Server, binary, folder, run, text, turn};
 use serde_json::{Deserializer, Value};
 
 const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/json.md");
@@ -51,7 +51,7 @@ fn compare(at: &str, told: &Value, found: &Value) {
 }
 
 fn shell(command: &str, folder: &Path, address: &str) -> String {
-    let path = std::env::join_paths([Path::new(BINARY).parent().unwrap(), Path::new("/usr/bin"), Path::new("/bin")]);
+    let path = std::env::join_paths([Path::new(binary()).parent().unwrap(), Path::new("/usr/bin"), Path::new("/bin")]);
     let mut shell = Command::new("sh");
     shell.args(["-c", command]).current_dir(folder).env("PATH", path.unwrap()).env("FLEXLOG_CLUSTER", address);
     let output = run(shell, b"");

@@ -13,7 +13,5 @@ mod inspect;
 mod json;
 mod links;
 mod rights;
-#[path = "../support/mod.rs"]
-mod support;
 mod tags;
 mod together;

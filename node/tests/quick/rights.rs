@@ -12,8 +12,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::time::Duration;
 
-use crate::support::{BINARY, Server, json_lines, run, text};
 use flexlog_client::{AccessRefusal, Client, ClientBuilder, Event, Subscription};
+use flexlog_testkit::{Server, binary, json_lines, run, text};
 use tempfile::TempDir;
 
 /// Longer than anything takes on a busy machine.
@@ -41,7 +41,7 @@ impl User {
     }
 
     fn output(&self, words: &str, input: &str) -> Output {
-        let mut command = Command::new(BINARY);
+        let mut command = Command::new(binary());
         command.args(words.split(' ')).args(["--cluster", &self.address]).args(&self.options);
         command.envs(self.token.iter().map(|token| ("FLEXLOG_TOKEN", token)));
         run(command, input.as_bytes())
@@ -96,7 +96,7 @@ struct Up {
 
 impl Up {
     fn start(more: &[&str]) -> Option<Self> {
-        let folder = crate::support::folder(crate::support::On::Tmpfs)?;
+        let folder = flexlog_testkit::folder(flexlog_testkit::On::Tmpfs)?;
         Some(Self { server: up(&folder.path().join("data"), "127.0.0.1:0", more).unwrap(), folder })
     }
 
@@ -116,7 +116,7 @@ impl Up {
 
 /// The error is what it said.
 fn up(data: &Path, listen: &str, more: &[&str]) -> Result<Server, String> {
-    let mut command = Command::new(BINARY);
+    let mut command = Command::new(binary());
     command
         .args(["up", "--segment", "8MiB", "--area-limit", "64MiB", "--listen", listen, "--dir"])
         .arg(data)

@@ -4,7 +4,7 @@
 use std::io::{BufRead, BufReader};
 use std::process::Stdio;
 
-use crate::support::{On, Server, folder, json_lines, run, text};
+use flexlog_testkit::{On, Server, folder, json_lines, run, text};
 
 /// Appends one line; gives its number.
 fn append(server: &Server, line: &str, more: &[&str]) -> String {

@@ -2,13 +2,11 @@
 
 #![allow(clippy::unwrap_used, reason = "helpers of tests are tests")]
 
-#[path = "../support/s3.rs"]
-mod s3;
 #[path = "../common/suite.rs"]
 mod suite;
 
 use flexlog_objects::{Credentials, ErrorKind, Location, Objects, Settings};
-use s3::S3Server;
+use flexlog_testkit::s3::{self, S3Server};
 use suite::conforms;
 
 #[test]

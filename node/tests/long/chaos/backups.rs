@@ -7,12 +7,12 @@ use std::rc::Rc;
 use std::time::Instant;
 
 use flexlog_client::{Client, SeqNum};
+use flexlog_testkit::history::read_all;
+use flexlog_testkit::{On, Seeded, Server, binary, copy_folder, folder, run, text};
 use tempfile::TempDir;
 use tokio::time::{sleep, timeout};
 
 use super::{COLORS, Chaos, between};
-use crate::support::history::read_all;
-use crate::support::{BINARY, On, Seeded, Server, copy_folder, folder, run, text};
 
 pub const TAKEN: &str = "backed up";
 
@@ -70,7 +70,7 @@ impl Backups {
             let data = folder(On::Tmpfs).unwrap();
             let small = ["--shards", "2", "--replicas", "1", "--area-limit", "256MiB", "--segment", "8MiB"];
             let server = Server::start_at(data.path(), "127.0.0.1:0", &small);
-            let mut verify = Command::new(BINARY);
+            let mut verify = Command::new(binary());
             verify.arg("backup").arg(backup.path()).args(["--verify", "--cluster", &server.address]);
             let verified = run(verify, b"");
             assert!(verified.status.success(), "{}{}", text(&verified.stdout), text(&verified.stderr));

@@ -7,11 +7,11 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Instant;
 
+use flexlog_testkit::Seeded;
+use flexlog_testkit::fleet::SHARDS;
 use tokio::time::{sleep, timeout};
 
 use super::{COLORS, Chaos, between};
-use crate::support::Seeded;
-use crate::support::fleet::SHARDS;
 
 const UPDATED: &str = "updated";
 const DRAINED: &str = "drained";
@@ -151,7 +151,7 @@ impl Chaos {
     /// The root's holder carries moves out, so it dies in the middle of some.
     async fn kill_root(&self, seeded: &mut Seeded) {
         sleep(between(seeded, 0, 600)).await;
-        let mut both = vec![self.fleet.place("root"), self.fleet.place("root-standby-1")];
+        let mut both = vec![self.fleet.slot("root"), self.fleet.slot("root-standby-1")];
         both.retain(|at| self.busy.borrow_mut().insert(*at));
         for at in &both {
             self.tell("killed during a move", *at, "");

@@ -2,10 +2,10 @@
 
 use std::io::Write as _;
 
+use flexlog_testkit::{json_lines, text};
 use serde_json::json;
 
 use super::{Running, cluster};
-use crate::support::{json_lines, text};
 
 #[test]
 fn every_form_of_json_that_comes_out_goes_back_in() {

@@ -2,12 +2,12 @@
 
 use std::io::Write as _;
 
+use flexlog_testkit::{Server, json_lines};
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use super::terminal::{on_terminal, screen, shows};
 use super::{Running, cluster};
-use crate::support::{Server, json_lines};
 
 /// Records of 1, 2 and 1500 bytes, with times of their own.
 fn fill(server: &Server) -> String {

@@ -2,8 +2,9 @@
 
 use std::process::Command;
 
+use flexlog_testkit::{binary, run, skipped, text, tool};
+
 use super::flexlog;
-use crate::support::{BINARY, run, skipped, text, tool};
 
 #[test]
 fn bash_completes_commands_and_options() {
@@ -14,7 +15,7 @@ fn bash_completes_commands_and_options() {
         echo "${COMPREPLY[*]}""#;
     for (typed, completed) in [(&["ta"][..], "tail"), (&["color", "cr"], "create"), (&["tail", "--fo"], "--follow")] {
         let mut command = Command::new(&bash);
-        command.args(["-c", script, BINARY]).args(typed);
+        command.args(["-c", script, binary()]).args(typed);
         let output = run(command, b"");
         assert_eq!(text(&output.stdout).trim(), completed, "{output:?}");
     }

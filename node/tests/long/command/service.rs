@@ -6,11 +6,11 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
+use flexlog_testkit::cluster::Plan;
+use flexlog_testkit::{On, Server, folder, json_lines, text};
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::{Running, flexlog};
-use crate::support::cluster::Plan;
-use crate::support::{On, Server, folder, json_lines, text};
 
 /// A process, and the socket that it notifies.
 struct Service {

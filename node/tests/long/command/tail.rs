@@ -1,9 +1,9 @@
 //! Several colors, cursors, and a cluster that goes away under a follower.
 
+use flexlog_testkit::{On, Server, folder, free_addresses, json_lines};
 use serde_json::json;
 
 use super::{Running, cluster};
-use crate::support::{On, Server, folder, free_addresses, json_lines};
 
 #[test]
 fn several_colors_are_told_apart_and_one_is_not_labelled() {
@@ -25,7 +25,7 @@ fn several_colors_are_told_apart_and_one_is_not_labelled() {
     ];
     assert_eq!(json_lines(&server.run(&["tail", "a", "b c", "--from", "0.0", "--json", "--text"])), expected);
 
-    let typo = crate::support::run(server.command(&["tail", "a", "typo"]), b"");
+    let typo = flexlog_testkit::run(server.command(&["tail", "a", "typo"]), b"");
     assert_eq!((typo.status.code(), typo.stdout.as_slice()), (Some(1), &b""[..]), "{typo:?}");
     assert!(server.fails(&["tail", "a", "b c", "--raw"], b"", 2).contains("name one"));
     let many = [&["tail", "--follow"][..], &["a"; 257]].concat();

@@ -4,10 +4,10 @@ use std::io::{BufRead as _, Write as _};
 use std::path::Path;
 use std::process::Command;
 
+use flexlog_testkit::{Server, binary, skipped, text, tool};
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::{Running, cluster};
-use crate::support::{BINARY, Server, skipped, text, tool};
 
 const ESCAPE: char = '\u{1b}';
 
@@ -17,7 +17,7 @@ pub fn on_terminal(server: &Server, line: &str) -> Option<Running> {
         skipped("no `script` on this machine");
         return None;
     };
-    let path = std::env::join_paths([Path::new(BINARY).parent().unwrap(), Path::new("/usr/bin"), Path::new("/bin")]);
+    let path = std::env::join_paths([Path::new(binary()).parent().unwrap(), Path::new("/usr/bin"), Path::new("/bin")]);
     let mut command = Command::new(script);
     command.args(["--quiet", "--return", "--command", line, "/dev/null"]).env_clear();
     command.env("PATH", path.unwrap()).env("TERM", "xterm").env("FLEXLOG_CLUSTER", &server.address);
@@ -72,7 +72,7 @@ fn records_and_names_do_not_control_the_terminal() {
     assert!(shown("flexlog colors").unwrap().contains("b\\u{202e}  ("));
     let json = shown("flexlog read a --json --text").unwrap();
     assert!(!json.trim_end().contains(|c: char| c.is_control() || c == '\u{202e}'), "{json:?}");
-    assert_eq!(crate::support::json_lines(&json)[0]["payload"], text(payload));
+    assert_eq!(flexlog_testkit::json_lines(&json)[0]["payload"], text(payload));
     for line in ["flexlog tail \"$(printf '\\033[2J')\"", "flexlog trim a 1.0 --tag \"$(printf '\\033[2J')\""] {
         let said = shown(line).unwrap();
         assert!(said.contains("[2J") && !said.contains(ESCAPE), "{said:?}");

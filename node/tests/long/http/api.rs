@@ -1,11 +1,11 @@
 //! What the routes do.
 
+use flexlog_testkit::json_lines;
 use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
 use serde_json::{Value, json};
 
 use super::curl::Curl;
 use super::{Node, place};
-use crate::support::json_lines;
 
 const TRACE: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
 

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Lines};
 use std::process::{Child, ChildStdout, Command, Stdio};
 
+use flexlog_testkit::{run, text};
 use serde_json::Value;
 
 use super::description;
-use crate::support::{run, text};
 
 /// A server, and options for all requests to it.
 #[derive(Clone)]

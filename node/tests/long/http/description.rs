@@ -52,7 +52,7 @@ pub fn check(method: &str, url: &str, answer: &Answer) {
     let route = DESCRIPTION["paths"].as_object().unwrap().iter().find(|(template, _)| matches(template));
     let responses = route.map_or(&Value::Null, |(_, route)| &route[method.to_lowercase()]["responses"]);
     let said =
-        format!("{method} {url}: {} {:?} {:.300}", answer.status, answer.headers, crate::support::text(&answer.body));
+        format!("{method} {url}: {} {:?} {:.300}", answer.status, answer.headers, flexlog_testkit::text(&answer.body));
     let response = match responses.get(answer.status.to_string()) {
         Some(response) => resolved(response),
         None if answer.status >= 400 => &DESCRIPTION["components"]["responses"]["Problem"],

@@ -2,11 +2,11 @@
 
 use std::thread;
 
+use flexlog_testkit::json_lines;
 use serde_json::json;
 
 use super::api::column;
 use super::{Node, place, ports};
-use crate::support::json_lines;
 
 const LINES: &str = "/v1/colors/a/lines?tag=t";
 

@@ -4,13 +4,13 @@ use std::net::TcpListener;
 use std::process::Command;
 use std::thread;
 
+use flexlog_testkit::cluster::{ClusterFile, Plan};
+use flexlog_testkit::process::Process;
+use flexlog_testkit::{binary, free_port};
 use rustix::process::Signal;
 
 use super::curl::Curl;
 use super::{Node, place, up};
-use crate::support::cluster::{ClusterFile, Plan};
-use crate::support::process::Process;
-use crate::support::{BINARY, free_port};
 
 /// One sequencer and two replicas.
 pub fn plan(is_quic: bool) -> Plan<'static> {
@@ -21,7 +21,7 @@ pub fn plan(is_quic: bool) -> Plan<'static> {
 pub fn processes(file: &ClusterFile) -> Vec<Node> {
     file.make_certificates();
     let start = |name: &String| {
-        let mut command = Command::new(BINARY);
+        let mut command = Command::new(binary());
         command.args(["run", name, "--config"]).arg(&file.path);
         // Each is ready only with the others.
         thread::spawn(move || Node::spawn(command).unwrap())
@@ -51,7 +51,11 @@ fn the_default_gives_way_and_an_address_that_was_asked_for_does_not() {
     node.stop();
 
     let without = Process::spawn(up(folder.path(), &["--listen", &own, "--http", "none"]), 2).unwrap();
-    assert!(without.said.contains("\ndata in ") && TcpListener::bind(&usual).is_ok(), "{}", without.said);
+    assert!(
+        without.announcement.contains("\ndata in ") && TcpListener::bind(&usual).is_ok(),
+        "{}",
+        without.announcement
+    );
 }
 
 #[test]
@@ -71,7 +75,11 @@ fn cluster_up_names_the_port_of_its_first_replica_and_takes_none_of_its_processe
     let mut cluster = Process::spawn(command, 6).unwrap();
     let answer = std::panic::catch_unwind(|| Curl::new(&format!("http://{asked}")).post("/v1/colors/a/records", "x"));
     let (status, log) = cluster.end(Signal::TERM);
-    assert!(status.success() && cluster.said.ends_with(&format!("\nhttp {asked}\n")), "{} {log}", cluster.said);
+    assert!(
+        status.success() && cluster.announcement.ends_with(&format!("\nhttp {asked}\n")),
+        "{} {log}",
+        cluster.announcement
+    );
     assert!(log.contains("is not free"), "{log}");
     answer.unwrap().number();
 }

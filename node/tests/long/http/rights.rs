@@ -93,7 +93,7 @@ fn a_cluster_that_asks_for_certificates_is_not_opened_by_its_port() {
 #[cfg(feature = "quic")]
 #[test]
 fn https_shows_the_certificate_that_its_files_hold_now() {
-    use crate::support::cluster::make_certificates;
+    use flexlog_testkit::cluster::make_certificates;
 
     let Some(folder) = place() else { return };
     let [certs, renewed] = ["certs", "renewed"].map(|name| folder.path().join(name).to_str().unwrap().to_owned());
@@ -101,7 +101,7 @@ fn https_shows_the_certificate_that_its_files_hold_now() {
         make_certificates(folder.as_ref(), &["root".to_owned(), "web".to_owned()], &[]);
     }
     let web = folder.path().join("web");
-    let install = |from: &str| crate::support::copy_folder(from.as_ref(), &web);
+    let install = |from: &str| flexlog_testkit::copy_folder(from.as_ref(), &web);
     install(&certs);
     let certificate = web.join("web.pem");
     let node =

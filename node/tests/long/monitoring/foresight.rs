@@ -4,10 +4,11 @@ use std::fs;
 use std::process::Command;
 use std::time::Instant;
 
+use flexlog_testkit::cluster::{ClusterFile, Plan};
+use flexlog_testkit::process::Process;
+use flexlog_testkit::{On, binary, folder, skipped, tool, turn};
+
 use super::scrape::{PATIENCE, Port};
-use crate::support::cluster::{ClusterFile, Plan};
-use crate::support::process::Process;
-use crate::support::{BINARY, On, folder, skipped, tool, turn};
 
 const PLAN: Plan<'static> =
     Plan { sequencers: &[("leaf", None)], with_standby: &[], replicas: 3, is_quic: false, etcd: None, settings: "" };
@@ -17,7 +18,7 @@ fn start(file: &ClusterFile, strace: &[&str]) -> Vec<(Process, Port)> {
     let one = |name: &String| {
         let mut words = if name == "replica-2" { strace.to_vec() } else { Vec::new() };
         let port = Port::free();
-        words.extend([BINARY, "run", name, "--http", &port.0, "--config"]);
+        words.extend([binary(), "run", name, "--http", &port.0, "--config"]);
         let mut command = Command::new(words[0]);
         command.args(&words[1..]).arg(&file.path);
         (Process::spawn(command, 2).unwrap(), port)

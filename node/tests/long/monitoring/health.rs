@@ -8,10 +8,10 @@ use flexlog_client::Client;
 use flexlog_protocol::api::{Hello, Request};
 use flexlog_protocol::net::{Connect, tcp};
 use flexlog_protocol::{ClusterId, Color, SeqNum};
+use flexlog_testkit::cluster::{ClusterFile, Plan};
+use flexlog_testkit::{On, binary, folder};
 
 use super::scrape::{PATIENCE, Port, start, up};
-use crate::support::cluster::{ClusterFile, Plan};
-use crate::support::{BINARY, On, folder};
 
 /// A process that need not be ready. It is killed when this is dropped.
 struct Running {
@@ -21,7 +21,7 @@ struct Running {
 
 impl Running {
     fn start(file: &ClusterFile, words: &str) -> Self {
-        let (mut command, port) = (Command::new(BINARY), Port::free());
+        let (mut command, port) = (Command::new(binary()), Port::free());
         command.args(words.split(' ')).args(["--http", &port.0, "--config"]).arg(&file.path);
         Self { child: command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap(), port }
     }

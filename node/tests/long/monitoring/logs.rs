@@ -1,8 +1,9 @@
 //! The level and the format of the log are those that were asked for.
 
+use flexlog_testkit::cluster::{Cluster, Plan};
+use flexlog_testkit::{On, Server, folder, json_lines, run, text};
+
 use super::scrape::{Port, up};
-use crate::support::cluster::{Cluster, Plan};
-use crate::support::{On, Server, folder, json_lines, run, text};
 
 #[test]
 fn the_option_counts_before_our_variable_and_that_before_rust_log() {

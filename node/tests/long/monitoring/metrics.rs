@@ -7,9 +7,9 @@ use flexlog_client::{Client, Condition, Record, SeqNum};
 use flexlog_protocol::ClusterId;
 use flexlog_protocol::api::{Answer, Hello, Request};
 use flexlog_protocol::net::{Connect, tcp};
+use flexlog_testkit::{On, folder};
 
 use super::scrape::{PATIENCE, start};
-use crate::support::{On, folder};
 
 /// On a disk, where each replica answers by itself.
 #[tokio::test]

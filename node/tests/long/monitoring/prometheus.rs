@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::process::{Child, Command, Stdio};
 
+use flexlog_testkit::{On, folder, run, skipped, text, tool};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 
 use super::scrape::{Port, Scrape, start, until};
-use crate::support::{On, folder, run, skipped, text, tool};
 
 const DASHBOARD: &str = include_str!("../../../../packaging/dashboards/flexlog.json");
 const ALERTS: &str = include_str!("../../../../packaging/dashboards/alerts.yml");

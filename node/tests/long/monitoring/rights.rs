@@ -1,9 +1,9 @@
 //! While rights are on, metrics need a token with a role, and health needs none.
 
 use flexlog_client::Client;
+use flexlog_testkit::{On, folder};
 
 use super::scrape::{Scrape, start, until};
-use crate::support::{On, folder};
 
 #[tokio::test]
 async fn metrics_need_a_role_and_count_what_is_refused_for_rights() {

@@ -7,9 +7,8 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use flexlog_testkit::{Server, binary, free_port};
 use serde_json::Value;
-
-use crate::support::{BINARY, Server, free_port};
 
 pub const PATIENCE: Duration = Duration::from_secs(120);
 /// The pace of a scraper.
@@ -116,7 +115,7 @@ impl Scrape {
 
 /// `flexlog up` with small areas, and without what the environment of the test may say about logs and spans.
 pub fn up(folder: &Path, port: &Port, more: &[&str]) -> Command {
-    let mut command = Command::new(BINARY);
+    let mut command = Command::new(binary());
     command
         .args(["up", "--listen", "127.0.0.1:0", "--segment", "8MiB", "--http", &port.0, "--dir"])
         .arg(folder)

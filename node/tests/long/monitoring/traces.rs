@@ -6,10 +6,10 @@ use std::path::Path;
 use std::sync::mpsc;
 
 use flexlog_client::{Client, Condition, Record, SeqNum};
+use flexlog_testkit::{On, Server, folder, json_lines};
 use serde_json::{Value, json};
 
 use super::scrape::{PATIENCE, Port, up};
-use crate::support::{On, Server, folder, json_lines};
 
 const TRACE: &str = "4bf92f3577b34da6a3ce929d0e0e4736";
 const PARENT: &str = "00f067aa0ba902b7";

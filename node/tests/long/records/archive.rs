@@ -5,13 +5,13 @@ use std::process::{Command, Output};
 use std::time::Duration;
 
 use flexlog_client::{Client, Log, SeqNum, Status};
+use flexlog_testkit::s3::S3Server;
+use flexlog_testkit::{On, Server, binary, folder, run, text};
 
 use super::{connect, read_all, replicas, wait_for};
-use crate::s3::S3Server;
-use crate::support::{BINARY, On, Server, folder, run, text};
 
 fn flexlog(s3: &S3Server, args: &[&str], data: &Path) -> Command {
-    let mut command = Command::new(BINARY);
+    let mut command = Command::new(binary());
     command.args(args).arg(data).envs(s3.env());
     command
 }

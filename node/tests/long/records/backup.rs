@@ -8,12 +8,12 @@ use std::time::{Duration, Instant};
 use flexlog_client::{Client, ColorSpec, Condition, Log, Record, SeqNum};
 use flexlog_protocol::TraceContext;
 use flexlog_protocol::checksum::crc32c;
+use flexlog_testkit::cluster::{Cluster, Plan};
+use flexlog_testkit::s3::S3Server;
+use flexlog_testkit::{On, Server, folder, json_lines, run, text};
 use serde_json::{Value, json};
 
 use super::{PATIENCE, connect, create, read_all, start, tag, wide};
-use crate::s3::S3Server;
-use crate::support::cluster::{Cluster, Plan};
-use crate::support::{On, Server, folder, json_lines, run, text};
 
 fn path(root: &Path, name: &str) -> String {
     root.join(name).display().to_string()
@@ -258,7 +258,7 @@ fn a_moved_color_is_not_taken_for_a_restored_one_nor_lost_with_metadata_from_ami
     let journal = fs::read_to_string(&file).unwrap();
     fs::write(&file, String::from_iter(journal.split_inclusive('\n').take_while(|line| !line.contains("moved_to"))))
         .unwrap();
-    let mut forward = Command::new(crate::support::BINARY);
+    let mut forward = Command::new(flexlog_testkit::binary());
     forward.args(["metadata", "forward", "--yes"]).arg(&data);
     let output = run(forward, b"");
     let said = text(&[output.stdout, output.stderr].concat());

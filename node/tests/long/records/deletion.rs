@@ -3,11 +3,11 @@
 use std::num::NonZeroU64;
 
 use flexlog_client::{AppendError, AppendRefusal, BoundChange, Failure, ReadError, RetentionChange, SubscribeError};
+use flexlog_testkit::cluster::{Cluster, Plan};
+use flexlog_testkit::{On, folder};
 use flexlog_tree_config::{Embedded, operations};
 
 use super::*;
-use crate::support::cluster::{Cluster, Plan};
-use crate::support::{On, folder};
 
 async fn names(client: &Client) -> Vec<String> {
     client.colors().await.unwrap().into_iter().map(|color| color.name).collect()
@@ -158,6 +158,6 @@ async fn in_a_cluster_whose_root_has_the_metadata() {
 #[tokio::test]
 async fn in_a_cluster_with_the_metadata_in_etcd() {
     let Some(data) = folder(On::Tmpfs) else { return };
-    let Some(etcd) = support::history::Etcd::start(data.path()) else { return };
+    let Some(etcd) = flexlog_testkit::etcd::Etcd::start(data.path()) else { return };
     in_a_cluster(Some(&etcd.address)).await;
 }

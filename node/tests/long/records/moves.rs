@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use flexlog_client::{AppendError, ReadOutcome};
+use flexlog_testkit::{On, folder, run, text};
 
 use super::*;
-use crate::support::{On, folder, run, text};
 
 /// What was acknowledged.
 type Written = Vec<(SeqNum, Record)>;

@@ -1,9 +1,9 @@
 //! A color's statistics are what a reader of all of it would count.
 
 use flexlog_client::{AppendError, ColorStats, Condition};
+use flexlog_testkit::{On, folder};
 
 use super::*;
-use crate::support::{On, folder};
 
 /// Holds the statistics against all records, and gives their count.
 async fn checked(log: &Log) -> u64 {

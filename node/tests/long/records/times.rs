@@ -6,9 +6,9 @@ use std::process::Command;
 use std::time::SystemTime;
 
 use flexlog_client::{ReadOutcome, TraceContext};
+use flexlog_testkit::{On, binary, folder, run, text};
 
 use super::*;
-use crate::support::{BINARY, On, folder, run, text};
 
 const TRACE: &str = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
 
@@ -93,7 +93,7 @@ async fn they_outlive_a_kill_ssd_files_a_lost_replica_and_damage() {
     let file = data.join("replica-1/ssd/0000000001.ssd");
     let at = fs::read(&file).unwrap().windows(8).position(|bytes| bytes == nanos.to_le_bytes()).unwrap();
     fs::File::options().write(true).open(&file).unwrap().write_all_at(&[!(nanos as u8)], at as u64).unwrap();
-    let mut verify = Command::new(BINARY);
+    let mut verify = Command::new(binary());
     verify.arg("verify").arg(data);
     let verified = run(verify, b"");
     assert!(!verified.status.success() && text(&verified.stdout).contains("0000000001.ssd"), "{verified:?}");

@@ -11,13 +11,12 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use flexlog_client::ColorSpec;
+use flexlog_testkit::fleet::{Fleet, Metadata, Plan, REPLICAS, SHARDS};
+use flexlog_testkit::load::Load;
+use flexlog_testkit::{On, folder, turn};
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::task::{LocalSet, spawn_local};
 use tokio::time::timeout;
-
-use crate::support::fleet::{Fleet, Metadata, Plan, REPLICAS, SHARDS};
-use crate::support::load::Load;
-use crate::support::{On, folder, turn};
 
 /// Of the current client: name, owner, width.
 const COLORS: [(&str, &str, u32); 3] = [("of-leaf", "leaf-1", 1), ("of-root", "root", 1), ("wide", "inner", 2)];
@@ -110,7 +109,7 @@ async fn update(fleet: &Fleet, backup: &Path) {
 
 /// The first release says `why` in place of a process, and leaves its folder as it is.
 async fn assert_refused(fleet: &Fleet, name: &str, why: &str) {
-    let at = fleet.place(name);
+    let at = fleet.slot(name);
     fleet.stop(at).await;
     let (before, mut back) = (contents(&fleet.folder_of(at)), tokio::process::Command::from(fleet.as_released(at)));
     let mut child = back.stdin(Stdio::null()).stderr(Stdio::piped()).kill_on_drop(true).spawn().unwrap();

@@ -2,9 +2,10 @@
 
 use std::fs;
 
+use flexlog_testkit::turn;
+
 use super::load::Load;
 use super::rig::{Rig, block_on, outcome, until};
-use crate::support::turn;
 
 /// Runs `apply` to its end, and starts each process when it asks for it. An old process of that name is stopped first.
 fn apply(rig: &mut Rig) -> String {

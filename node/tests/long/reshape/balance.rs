@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use flexlog_client::{Client, Log, Record};
+use flexlog_testkit::history::{PATIENCE, join_all};
+use flexlog_testkit::{free_port, turn};
 
 use super::rig::{Rig, block_on};
-use crate::support::history::{PATIENCE, join_all};
-use crate::support::{free_port, turn};
 
 /// Appends to all colors alike until `is_spread`, and checks that they have all their records.
 fn load_until(rig: &Rig, colors: &[&str], is_spread: impl AsyncFn(&Client) -> bool) {

@@ -6,10 +6,10 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use flexlog_client::{Client, ClientBuilder, Event, SeqNum};
+use flexlog_testkit::history::{Done, check, join_all, missing, read_all};
 use tokio::time::MissedTickBehavior;
 
 use super::rig::{block_on, until};
-use crate::support::history::{Done, check, join_all, missing, read_all};
 
 #[derive(Default)]
 struct Shared {

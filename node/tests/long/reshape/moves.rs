@@ -1,10 +1,10 @@
 //! `flexlog color move` in a cluster of processes: other owners, a mover that dies, a move that is given up, and rights.
 
+use flexlog_testkit::turn;
 use rustix::process::Signal;
 
 use super::load::Load;
 use super::rig::{Rig, block_on, outcome, until};
-use crate::support::turn;
 
 #[test]
 fn a_color_changes_its_owner_and_width_and_a_move_outlives_the_root() {

@@ -9,12 +9,11 @@ use std::time::{Duration, Instant};
 
 use flexlog_client::status::TreeInfo;
 use flexlog_client::{Client, ClientBuilder};
+use flexlog_testkit::cluster::make_certificates;
+use flexlog_testkit::history::{Dial, PATIENCE};
+use flexlog_testkit::{On, binary, folder, free_port, run, text};
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
-
-use crate::support::cluster::make_certificates;
-use crate::support::history::{Dial, PATIENCE};
-use crate::support::{BINARY, On, folder, free_port, run, text};
 
 /// Repeats `attempt` until it goes well.
 pub fn until<T>(mut attempt: impl FnMut() -> Result<T, String>) -> T {
@@ -125,7 +124,7 @@ impl Rig {
     }
 
     pub fn spawn(&mut self, name: &str, file: &str) {
-        let mut command = Command::new(BINARY);
+        let mut command = Command::new(binary());
         command.args(["run", name, "--http", "none", "--config"]).arg(self.path(file));
         self.spawn_as(name, command);
     }
@@ -160,7 +159,7 @@ impl Rig {
     }
 
     pub fn apply(&self, more: &[&str]) -> Command {
-        let mut command = Command::new(BINARY);
+        let mut command = Command::new(binary());
         command.args(["cluster", "apply"]).arg(self.path("cluster.toml")).args(more);
         command
     }
@@ -171,7 +170,7 @@ impl Rig {
     }
 
     pub fn command(&self, words: &[&str]) -> Command {
-        let mut command = Command::new(BINARY);
+        let mut command = Command::new(binary());
         command.args(words).args(["--cluster", &self.seeds()]);
         if self.is_quic {
             command.arg("--certs").arg(self.path("certs"));

@@ -4,11 +4,11 @@ use flexlog_client::SeqNum;
 use flexlog_protocol::ClusterId;
 use flexlog_protocol::api::{Answer, Hello, Request};
 use flexlog_protocol::net::{Connection, tcp};
+use flexlog_testkit::cluster::{Cluster, Plan};
+use flexlog_testkit::{On, folder, turn};
 use rustix::process::{Signal, kill_process};
 
 use super::{DENIED, PATIENCE, UNAUTHENTICATED, User, next};
-use crate::support::cluster::{Cluster, Plan};
-use crate::support::{On, folder, turn};
 
 pub(super) const PLAN: Plan<'static> = Plan {
     sequencers: &[("root", None), ("leaf", Some("root"))],

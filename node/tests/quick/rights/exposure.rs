@@ -2,10 +2,11 @@
 
 use std::fs;
 
+use flexlog_testkit::cluster::{Cluster, Plan};
+use flexlog_testkit::{On, folder};
+
 use super::cluster::PLAN;
 use super::{User, up};
-use crate::support::cluster::{Cluster, Plan};
-use crate::support::{On, folder};
 
 /// The system takes this name for 127.0.0.1, and the program believes no name but `localhost`. So nothing leaves the machine.
 const BEYOND: &str = "127.1:0";

@@ -5,9 +5,9 @@ use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 
 use flexlog_client::{BoundChange, Record, RetentionChange, SeqNum};
+use flexlog_testkit::{free_addresses, json_lines};
 
 use super::{DENIED, UNAUTHENTICATED, Up, User, builder, next, up};
-use crate::support::{free_addresses, json_lines};
 
 #[tokio::test]
 async fn each_principal_does_what_its_roles_allow_below_their_prefixes() {

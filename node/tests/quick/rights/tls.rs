@@ -2,12 +2,12 @@
 
 use super::cluster::PLAN;
 use super::{PATIENCE, UNAUTHENTICATED, User, up};
-use crate::support::cluster::{Cluster, Plan, make_certificates};
-use crate::support::{On, folder, turn};
 use flexlog_client::Credentials;
 use flexlog_protocol::ClusterId;
 use flexlog_protocol::api::{Answer, Hello, Request};
 use flexlog_protocol::net::quic;
+use flexlog_testkit::cluster::{Cluster, Plan, make_certificates};
+use flexlog_testkit::{On, folder, turn};
 
 #[test]
 fn a_certificate_names_a_principal_and_a_clients_is_no_nodes() {

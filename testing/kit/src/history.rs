@@ -1,8 +1,7 @@
-//! Histories of colors and how they are checked, and what tests of whole clusters need besides.
+//! The history of a color and its checks, and a client's access to a test cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use flexlog_client::{Client, Dialer, Event};
@@ -11,12 +10,10 @@ use flexlog_protocol::SeqNum;
 use flexlog_protocol::net::quic::{self, Credentials};
 use flexlog_protocol::net::{Connect, tcp};
 
-use super::free_addresses;
-
-/// How long anything may take.
+/// The timeout of clients and of waits for a cluster.
 pub const PATIENCE: Duration = Duration::from_secs(60);
 
-/// Connects by QUIC where there are certificates, else by TCP.
+/// A dialer that connects by QUIC if it has certificates, otherwise by TCP.
 #[derive(Clone, Debug)]
 pub struct Dial {
     credentials: Option<Credentials>,
@@ -24,7 +21,7 @@ pub struct Dial {
 }
 
 impl Dial {
-    /// Shows the certificate of "client" in this folder, if there is one.
+    /// Uses the certificate of `client` in the given folder, if there is one.
     pub fn new(certificates: Option<&Path>, timeout: Duration) -> Self {
         Self { credentials: certificates.map(|folder| Credentials::load(folder, "client").unwrap()), timeout }
     }
@@ -39,16 +36,20 @@ impl Dialer for Dial {
     }
 }
 
-/// An append that was acknowledged, and when it was sent and acknowledged: ticks of one clock of the test.
+/// An acknowledged append. Its times are ticks of the test's logical clock.
 #[derive(Clone, Debug)]
 pub struct Done {
+    /// The payload of its record.
     pub payload: String,
+    /// The sequence number that it received.
     pub number: SeqNum,
+    /// The time at which it was sent.
     pub sent: u64,
+    /// The time at which it was acknowledged.
     pub acknowledged: u64,
 }
 
-/// The numbers below the last of each epoch that no record was delivered for.
+/// The sequence numbers without a delivered record, up to the last delivered one of each epoch.
 pub fn missing(read: &[(SeqNum, String)]) -> Vec<SeqNum> {
     let mut missing = Vec::new();
     let mut next: BTreeMap<u32, u32> = BTreeMap::new();
@@ -60,10 +61,10 @@ pub fn missing(read: &[(SeqNum, String)]) -> Vec<SeqNum> {
     missing
 }
 
-/// Checks one color's history: `read` is all of it in the order in which it was delivered, `holes` are numbers that were
-/// asked for and found to be holes.
+/// Checks the history of one color. `read` holds all its records in delivery order, and `holes` the numbers that a read
+/// reported as holes.
 pub fn check(color: &str, done: &[Done], read: &[(SeqNum, String)], holes: &[SeqNum]) -> Result<(), String> {
-    // Every number names one record, and the records are those that were acknowledged, no more and no less.
+    // Every number names one record, and the records are exactly the acknowledged ones.
     if let Some(pair) = read.windows(2).find(|pair| pair[0].0 >= pair[1].0) {
         return Err(format!("{color}: {} is delivered after {}", pair[1].0, pair[0].0));
     }
@@ -77,7 +78,7 @@ pub fn check(color: &str, done: &[Done], read: &[(SeqNum, String)], holes: &[Seq
     if read.len() != done.len() {
         return Err(format!("{color}: {} appends were acknowledged, {} records are there", done.len(), read.len()));
     }
-    // I4: what was acknowledged before another was sent has the smaller number.
+    // I4: an append that was acknowledged before another was sent has the smaller number.
     let mut history = flexlog_history::History::default();
     for Done { payload, number, sent, acknowledged } in done {
         let append = Operation::Append { first: number.to_raw(), records: vec![payload.clone()] };
@@ -91,12 +92,12 @@ pub fn check(color: &str, done: &[Done], read: &[(SeqNum, String)], holes: &[Seq
     Ok(())
 }
 
-/// In how many epochs the records of a color were numbered.
+/// The number of distinct epochs among the records.
 pub fn epochs(read: &[(SeqNum, String)]) -> usize {
     read.iter().map(|(number, _)| number.epoch().0).collect::<BTreeSet<u32>>().len()
 }
 
-/// All records of a color up to its tail.
+/// Reads all records of a color up to its tail.
 pub async fn read_all(client: &Client, color: &str) -> Vec<(SeqNum, String)> {
     let log = client.existing_color(color).await.unwrap();
     let tail = log.tail().await.unwrap();
@@ -114,7 +115,7 @@ pub async fn read_all(client: &Client, color: &str) -> Vec<(SeqNum, String)> {
     }
 }
 
-/// What all futures come to, in their order.
+/// Runs the futures concurrently, and returns their outputs in order.
 pub async fn join_all<F: Future>(futures: Vec<F>) -> Vec<F::Output> {
     let mut futures: Vec<_> = futures.into_iter().map(Box::pin).collect();
     let mut outputs: Vec<Option<F::Output>> = futures.iter().map(|_| None).collect();
@@ -128,50 +129,4 @@ pub async fn join_all<F: Future>(futures: Vec<F>) -> Vec<F::Output> {
     })
     .await;
     outputs.into_iter().flatten().collect()
-}
-
-/// An etcd of one member on free ports. Killed with this.
-pub struct Etcd {
-    child: Child,
-    pub address: String,
-}
-
-impl Etcd {
-    /// Starts one; its clients wait until it answers. `None` where there is none on this machine.
-    pub fn start(data: &Path) -> Option<Self> {
-        let [client, peer] = [0, 1].map(|at| format!("http://{}", free_addresses(2)[at]));
-        Self::start_as(Command::new("etcd"), &client, &peer, data)
-    }
-
-    /// The same as this command, at these addresses.
-    pub fn start_as(mut command: Command, client: &str, peer: &str, data: &Path) -> Option<Self> {
-        if super::tool("etcd").is_none() {
-            super::skipped("no `etcd` on this machine: apt-get install etcd-server");
-            return None;
-        }
-        let started = command
-            .args(["--name", "one", "--log-level", "error", "--data-dir"])
-            .arg(data)
-            .args(["--listen-client-urls", client, "--advertise-client-urls", client])
-            .args(["--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer])
-            .args(["--initial-cluster", &format!("one={peer}")])
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .stderr(Stdio::null())
-            .spawn();
-        match started {
-            Ok(child) => Some(Self { child, address: client.to_owned() }),
-            Err(error) => {
-                super::skipped(&format!("etcd cannot be started ({error}): apt-get install etcd-server"));
-                None
-            }
-        }
-    }
-}
-
-impl Drop for Etcd {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
 }

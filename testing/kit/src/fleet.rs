@@ -1,6 +1,8 @@
-//! A cluster whose processes are started, killed, stopped, cut off and replaced one by one: a root, an inner position, two
-//! leaves with a standby each, and two shards of three replicas. Where network namespaces can be made each process has one.
-//! What a process says goes to a file, the end of which is shown when a test fails.
+//! A cluster whose processes are started, killed, paused, partitioned and replaced one by one: a root, an inner
+//! sequencer, two leaves with a standby each, and two shards of three replicas.
+//!
+//! Each process has its own network namespace if the machine allows it. Its output goes to a file, whose end is shown
+//! when the test fails. Methods take a process by the index of its slot.
 
 mod growth;
 mod update;
@@ -10,91 +12,101 @@ use std::fmt::Write as _;
 use std::fs::{self, File};
 use std::os::unix::process::ExitStatusExt as _;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Output, Stdio};
+use std::process::{Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
 use flexlog_client::Client;
-use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tempfile::TempDir;
 
 use self::growth::{GUESTS, Growth};
-use super::cluster::{make_certificates, words};
-use super::history::{Dial, Etcd};
-use super::net::Net;
-use super::{BINARY, On, folder, free_addresses, json_lines, release, text};
+use crate::cluster::{make_certificates, words};
+use crate::etcd::Etcd;
+use crate::history::Dial;
+use crate::namespaces::Net;
+use crate::process::{Guard, Pid, Signal, last_lines};
+use crate::{On, binary, folder, free_addresses, json_lines, release, text};
 
+/// The number of shards.
 pub const SHARDS: usize = 2;
+/// The number of replicas in each shard.
 pub const REPLICAS: usize = 3;
 const PORT: u16 = 7400;
 const SEQUENCERS: [(&str, Option<&str>); 4] =
     [("root", None), ("inner", Some("root")), ("leaf-1", Some("inner")), ("leaf-2", Some("inner"))];
-/// So many replicas may be replaced, that there are certificates for.
+/// The highest replica id with a certificate, which limits the number of replacements.
 const MAX_REPLICAS: u32 = 60;
-/// One attempt to connect: a node that is cut off is asked again soon.
+/// The timeout of one connection attempt. It is short, so that a partitioned node is retried soon.
 const CONNECT: Duration = Duration::from_secs(2);
-/// How long a command may take on a machine that is not busy, whatever happens to the cluster meanwhile.
+/// The timeout of a command on an idle machine, whatever happens to the cluster meanwhile.
 const COMMAND: Duration = Duration::from_secs(120);
-/// How many lines of each process are shown.
-const LAST_WORDS: usize = 25;
-/// A process that does nothing starts and ends in this time where it has a core for itself, in milliseconds.
+/// The number of log lines that a failing test shows for each process.
+const LINES_SHOWN: usize = 25;
+/// The time of `flexlog --version` on an idle core, in milliseconds.
 const USUAL_START: u128 = 8;
 
-/// How the processes reach one another, and where the metadata is.
+/// The configuration of a fleet.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Plan {
+    /// Whether the transport is QUIC rather than TCP.
     pub is_quic: bool,
+    /// The metadata store.
     pub metadata: Metadata,
-    /// It begins on the first release, which has the metadata in the root, and has places to grow into.
+    /// Whether it starts on the first release, with the metadata in the root, and has spare slots to grow into.
     pub is_released: bool,
 }
 
+/// The location of the metadata.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Metadata {
+    /// In the root's process.
     InRoot,
-    /// Over the root, its standby, and three replicas.
+    /// Replicated over the root, its standby and three replicas.
     Replicated,
+    /// In etcd.
     InEtcd,
 }
 
-/// A slot for a process, which is killed and restarted in it and, if it is a replica, replaced.
-struct Place {
-    /// Of its namespace.
-    space: String,
-    /// Of a sequencer's process.
+/// The address and folder of a process. They stay when the process is restarted, or replaced by another replica.
+struct Slot {
+    /// The name of its network namespace.
+    namespace: String,
+    /// The name of its process, unless that is a replica.
     name: String,
     /// Whether it runs the first release.
     is_released: bool,
     address: String,
-    child: Option<Child>,
-    /// Of a replica: its number, and whether its folder is on a disk.
+    child: Option<Guard>,
+    /// The id of its replica.
     replica: Option<u32>,
     on_disk: bool,
 }
 
+/// A running fleet. Its processes are killed when it is dropped.
 pub struct Fleet {
     plan: Plan,
     file: PathBuf,
-    places: RefCell<Vec<Place>>,
+    slots: RefCell<Vec<Slot>>,
     next_replica: Cell<u32>,
-    /// To be held by the thread that changes the cluster's shape: each time there is a new file.
+    /// The lock of the task that changes the topology, since each change writes a new file.
     pub changing: tokio::sync::Mutex<()>,
     /// The program of the first release.
     pub released: Option<PathBuf>,
-    /// Where the metadata is now.
+    /// The current location of the metadata.
     metadata: Cell<Metadata>,
     growth: RefCell<Growth>,
     dial: Dial,
     etcd: Option<Etcd>,
+    /// The network namespaces, if the machine allows them.
     pub net: Option<Net>,
-    /// How many times as long as usual things take on this machine now.
+    /// The factor by which this machine is currently slower than an idle one, from 1 to 10.
     pub slowness: u32,
     disk: TempDir,
     folder: TempDir,
 }
 
 impl Fleet {
-    /// Starts one. `None`, said loudly, where this machine has not what it needs.
+    /// Starts a fleet. Reports the test as skipped if the machine lacks a requirement.
     pub fn start(plan: Plan) -> Option<Self> {
         let (folder, disk) = (folder(On::Tmpfs)?, folder(On::Disk)?);
         let mut names: Vec<String> = SEQUENCERS.iter().map(|(name, _)| (*name).to_owned()).collect();
@@ -120,29 +132,29 @@ impl Fleet {
             true => Some(start_etcd(net.as_ref(), &folder.path().join("etcd"))?),
             false => None,
         };
-        let place = |(at, (name, address)): (usize, (&String, &String))| {
+        let slot = |(at, (name, address)): (usize, (&String, &String))| {
             let replica = (sequencers..count).contains(&at).then(|| (at - sequencers + 1) as u32);
-            Place {
-                space: name.clone(),
+            Slot {
+                namespace: name.clone(),
                 name: name.clone(),
                 is_released: plan.is_released && at < count && name != "root-standby-1",
                 address: address.clone(),
                 child: None,
                 replica,
-                // The last of each shard.
+                // The last replica of each shard.
                 on_disk: replica.is_some_and(|replica| (replica as usize).is_multiple_of(REPLICAS)),
             }
         };
-        let places: Vec<Place> = names.iter().zip(&addresses).enumerate().map(place).collect();
+        let slots: Vec<Slot> = names.iter().zip(&addresses).enumerate().map(slot).collect();
         let certificates = plan.is_quic.then(|| certificates(folder.path(), &names[..sequencers], net.as_ref()));
         let dial = Dial::new(certificates.as_deref(), CONNECT);
         let file = folder.path().join("cluster.toml");
         let next_replica = Cell::new((SHARDS * REPLICAS) as u32 + 1);
-        let places = RefCell::new(places);
+        let slots = RefCell::new(slots);
         let fleet = Self {
             plan,
             file,
-            places,
+            slots,
             next_replica,
             changing: tokio::sync::Mutex::default(),
             released,
@@ -155,10 +167,10 @@ impl Fleet {
             disk,
             folder,
         };
-        fs::create_dir(fleet.folder.path().join("said")).unwrap();
+        fs::create_dir(fleet.folder.path().join("logs")).unwrap();
         fs::create_dir(fleet.folder.path().join("data")).unwrap();
         fleet.write(&fleet.file);
-        // The first release does not know the key.
+        // The first release does not know the key `access`.
         let known = fs::read_to_string(&fleet.file).unwrap().replace("access = \"open\"\n", "");
         fs::write(fleet.file.with_extension("released"), known).unwrap();
         for at in (0..fleet.count()).filter(|at| !plan.is_released || fleet.is_released(*at)) {
@@ -168,34 +180,37 @@ impl Fleet {
         Some(fleet)
     }
 
-    /// How many places it has for good. Those of its guests are behind them.
+    /// The number of permanent slots. The slots of guests follow them.
     pub fn count(&self) -> usize {
-        self.places.borrow().len() - if self.plan.is_released { GUESTS } else { 0 }
+        self.slots.borrow().len() - if self.plan.is_released { GUESTS } else { 0 }
     }
 
+    /// The name of the process in a slot.
     pub fn name(&self, at: usize) -> String {
-        let places = self.places.borrow();
-        match places[at].replica {
+        let slots = self.slots.borrow();
+        match slots[at].replica {
             Some(replica) => format!("replica-{replica}"),
-            None => places[at].name.clone(),
+            None => slots[at].name.clone(),
         }
     }
 
-    /// The places of a shard's replicas, from 0 up, and those of the sequencers.
+    /// The slots of the replicas of the shard with this zero-based index.
     pub fn replicas_of(&self, shard: usize) -> Vec<usize> {
         let first = self.count() - (SHARDS - shard) * REPLICAS;
         (first..first + REPLICAS).collect()
     }
 
+    /// The slots of the sequencers and their standbys.
     pub fn sequencers(&self) -> Vec<usize> {
         (0..self.count() - SHARDS * REPLICAS).collect()
     }
 
+    /// Whether the slot's folder is on a disk rather than on tmpfs.
     pub fn is_on_disk(&self, at: usize) -> bool {
-        self.places.borrow()[at].on_disk
+        self.slots.borrow()[at].on_disk
     }
 
-    /// Writes the file of the cluster as it is now.
+    /// Writes the current topology to a file.
     fn write(&self, file: &Path) {
         let mut text = String::from("cluster = \"chaos\"\ndata = \"data\"\n");
         if self.plan.is_quic {
@@ -210,17 +225,17 @@ impl Fleet {
                 .unwrap();
         }
         if self.metadata.get() == Metadata::Replicated {
-            // Two of one shard, so that most voters are away now and then. Two are replaced at a time at most.
+            // Two voters share a shard, so that the majority is sometimes lost. At most two are replaced at a time.
             let replicas = [self.replicas_of(0)[0], self.replicas_of(0)[REPLICAS - 1], self.replicas_of(1)[0]];
             let replicas = replicas.map(|at| format!("\"{}\"", self.name(at))).join(", ");
             writeln!(text, "[metadata]\nvoters = [\"root\", \"root-standby-1\", {replicas}]").unwrap();
         }
-        // A process that waits for its turn on a busy machine is not to be taken for dead all the time.
+        // On a busy machine, a process that waits for the processor must not be declared dead all the time.
         let (detect, timeout) = (500 * self.slowness, 1000 * self.slowness);
         writeln!(text, "[failover]\ndetect_ms = {detect}\nreplica_timeout_ms = {timeout}").unwrap();
         text += "[storage]\narea_limit = \"64MiB\"\nsegment = \"8MiB\"\n";
-        let places = self.places.borrow();
-        let address = |name: &str| places.iter().find(|place| place.name == name).map(|place| &place.address);
+        let slots = self.slots.borrow();
+        let address = |name: &str| slots.iter().find(|slot| slot.name == name).map(|slot| &slot.address);
         for (name, parent) in SEQUENCERS {
             write!(text, "[[sequencer]]\nname = \"{name}\"\naddress = \"{}\"\n", address(name).unwrap()).unwrap();
             if let Some(parent) = parent {
@@ -233,7 +248,7 @@ impl Fleet {
         }
         for shard in 1..=SHARDS {
             write!(text, "[[shard]]\nid = {shard}\nleaf = \"leaf-{shard}\"\nmin_view = 2\n").unwrap();
-            let replicas = places.iter().filter_map(|place| Some((place.replica?, &place.address)));
+            let replicas = slots.iter().filter_map(|slot| Some((slot.replica?, &slot.address)));
             for (replica, address) in replicas.skip((shard - 1) * REPLICAS).take(REPLICAS) {
                 write!(text, "[[shard.replica]]\nid = {replica}\naddress = \"{address}\"\n").unwrap();
             }
@@ -242,12 +257,13 @@ impl Fleet {
         fs::write(file, text + &self.guest_shard()).unwrap();
     }
 
-    /// The folder of a replica, where its store is.
+    /// The folder of a replica's store.
     fn data(&self, at: usize) -> PathBuf {
         let root = if self.is_on_disk(at) { self.disk.path().to_owned() } else { self.folder.path().join("data") };
         root.join(self.name(at))
     }
 
+    /// The area file of a replica.
     pub fn area(&self, at: usize) -> PathBuf {
         self.data(at).join("area")
     }
@@ -262,39 +278,39 @@ impl Fleet {
 
     fn command(&self, at: usize, program: &str) -> Command {
         match &self.net {
-            Some(net) => net.command(&self.places.borrow()[at].space, program),
+            Some(net) => net.command(&self.slots.borrow()[at].namespace, program),
             None => Command::new(program),
         }
     }
 
-    /// The file that gets what a process or a command says.
-    fn said(&self, name: &str) -> PathBuf {
-        self.folder.path().join("said").join(name)
+    /// The file for the output of a process or command.
+    fn log_file(&self, name: &str) -> PathBuf {
+        self.folder.path().join("logs").join(name)
     }
 
+    /// Starts the process of a slot without waiting for it.
     pub fn run(&self, at: usize) {
-        let said = File::options().create(true).append(true).open(self.said(&self.name(at))).unwrap();
+        let log = File::options().create(true).append(true).open(self.log_file(&self.name(at))).unwrap();
         let file = if at < self.count() { self.file.clone() } else { self.file.with_extension("grown") };
-        let mut command = if self.is_released(at) { self.as_released(at) } else { self.command(at, BINARY) };
+        let mut command = if self.is_released(at) { self.as_released(at) } else { self.command(at, binary()) };
         if !self.is_released(at) {
             command.args(words(&self.name(at))).arg(file);
         }
         command.env("FLEXLOG_LOG", std::env::var("FLEXLOG_LOG").unwrap_or_else(|_| "info".into()));
-        command.stdin(Stdio::null()).stdout(said.try_clone().unwrap()).stderr(said);
-        let child = command.spawn().unwrap();
-        self.places.borrow_mut()[at].child = Some(child);
+        command.stdin(Stdio::null()).stdout(log.try_clone().unwrap()).stderr(log);
+        self.slots.borrow_mut()[at].child = Some(Guard::spawn(&mut command));
     }
 
-    /// The process must be running: none ends by itself, whatever happens to others. But one that read the file, waited for
-    /// the metadata, and then found a replica replaced says that it has an old file, and is started again with the new one.
+    /// Asserts that a started process has not exited, whatever happened to the others. There is one exception: a
+    /// process whose topology file became outdated while it waited for the metadata exits, and is restarted here.
     pub fn assert_runs(&self, at: usize) {
-        let ended = match &mut self.places.borrow_mut()[at].child {
+        let ended = match &mut self.slots.borrow_mut()[at].child {
             Some(child) => child.try_wait().unwrap(),
             None => return,
         };
         let Some(status) = ended else { return };
-        let said = fs::read_to_string(self.said(&self.name(at))).unwrap();
-        let last = said.rsplit("flexlog: ").next().unwrap();
+        let log = fs::read_to_string(self.log_file(&self.name(at))).unwrap();
+        let last = log.rsplit("flexlog: ").next().unwrap();
         assert!(
             last.lines().next().is_some_and(|line| line.ends_with("is not the cluster that the metadata holds:")),
             "{} ended by itself: {status}",
@@ -303,91 +319,92 @@ impl Fleet {
         self.run(at);
     }
 
-    /// Whether a process of this name has ever said that it is ready. A voter does so once it votes.
+    /// Whether the process has ever reported that it is ready. A voter does so once it votes.
     pub fn was_ready(&self, at: usize) -> bool {
         self.times_ready(at) > 0
     }
 
     fn times_ready(&self, at: usize) -> usize {
-        let said = fs::read_to_string(self.said(&self.name(at))).unwrap();
-        said.matches(&format!("ready {} ", self.name(at))).count()
+        let log = fs::read_to_string(self.log_file(&self.name(at))).unwrap();
+        log.matches(&format!("ready {} ", self.name(at))).count()
     }
 
+    /// The id of a running process.
     pub fn pid(&self, at: usize) -> Pid {
-        Pid::from_child(self.places.borrow()[at].child.as_ref().unwrap())
+        self.slots.borrow()[at].child.as_ref().unwrap().pid()
     }
 
-    /// `kill -9`.
+    /// Sends SIGKILL, and waits for the exit.
     pub fn kill(&self, at: usize) {
         self.assert_runs(at);
-        let mut child = self.places.borrow_mut()[at].child.take().unwrap();
-        child.kill().unwrap();
-        child.wait().unwrap();
+        self.slots.borrow_mut()[at].child.take().unwrap().kill();
     }
 
-    /// SIGTERM, which must end it well. One that has only just been started has not asked for the signal yet.
+    /// Sends SIGTERM, and asserts a clean exit. A process that has just started may die of the signal, since it has no
+    /// handler yet.
     pub async fn stop(&self, at: usize) {
         self.signal(at, Signal::TERM);
-        let mut child = self.places.borrow_mut()[at].child.take().unwrap();
+        let mut child = self.slots.borrow_mut()[at].child.take().unwrap();
         let status = tokio::task::spawn_blocking(move || child.wait().unwrap()).await.unwrap();
-        let is_well = status.success() || status.signal() == Some(Signal::TERM.as_raw());
-        assert!(is_well, "{} ended with {status} when it was asked to stop", self.name(at));
+        let is_clean = status.success() || status.signal() == Some(Signal::TERM.as_raw());
+        assert!(is_clean, "{} ended with {status} when it was asked to stop", self.name(at));
     }
 
+    /// Sends a signal to a running process.
     pub fn signal(&self, at: usize, signal: Signal) {
         self.assert_runs(at);
-        kill_process(self.pid(at), signal).unwrap();
+        self.slots.borrow()[at].child.as_ref().unwrap().signal(signal);
     }
 
-    /// Cuts a process off, or joins it again.
+    /// Partitions a process from all others (`down`), or reconnects it (`up`).
     pub fn link(&self, at: usize, state: &str) {
         if let Some(net) = &self.net {
-            net.link(&self.places.borrow()[at].space, state);
+            net.link(&self.slots.borrow()[at].namespace, state);
         }
     }
 
-    /// Removes a killed replica's store, and gives its place to one with a new number. The command may have to wait for the
-    /// metadata, so it runs beside everything else. The caller has [`Fleet::changing`].
+    /// Deletes a killed replica's store, and starts a replica with a new id in its slot. The command may have to wait
+    /// for the metadata, so it runs concurrently with other tasks. The caller holds [`Fleet::changing`].
     pub async fn replace(&self, at: usize) {
-        let (old, new) = (self.places.borrow()[at].replica.unwrap(), self.next_replica.get());
+        let (old, new) = (self.slots.borrow()[at].replica.unwrap(), self.next_replica.get());
         assert!(new <= MAX_REPLICAS, "no more certificates");
         self.next_replica.set(new + 1);
         fs::remove_dir_all(self.data(at)).unwrap();
-        self.places.borrow_mut()[at].replica = Some(new);
-        // Others go by it once the metadata has it: before that it would be refused.
+        self.slots.borrow_mut()[at].replica = Some(new);
+        // Other processes use the new file only after the metadata has changed: before that it would be refused.
         let next = self.file.with_extension("next");
         self.write(&next);
         self.make_folder(at);
         let begun = Instant::now();
         loop {
-            let mut command = self.command(at, BINARY);
+            let mut command = self.command(at, binary());
             command.args(["replica", "replace", &old.to_string(), &new.to_string(), "--config"]).arg(&next);
             command.stdin(Stdio::null());
             let output = tokio::task::spawn_blocking(move || command.output().unwrap()).await.unwrap();
             if output.status.success() {
                 break;
             }
-            let said = text(&output.stderr);
-            assert!(begun.elapsed() < Duration::from_secs(60), "replica {old} is not replaced by {new}: {said}");
+            let log = text(&output.stderr);
+            assert!(begun.elapsed() < Duration::from_secs(60), "replica {old} is not replaced by {new}: {log}");
         }
         fs::rename(next, &self.file).unwrap();
         self.run(at);
     }
 
-    /// Where clients find the cluster, beginning with a replica of choice.
+    /// The addresses of all replicas, beginning with the one at index `first`.
     fn addresses(&self, first: usize) -> String {
-        let places = self.places.borrow();
-        let mut replicas: Vec<&str> = places[..self.count()]
+        let slots = self.slots.borrow();
+        let mut replicas: Vec<&str> = slots[..self.count()]
             .iter()
-            .filter(|place| place.replica.is_some())
-            .map(|place| place.address.as_str())
+            .filter(|slot| slot.replica.is_some())
+            .map(|slot| slot.address.as_str())
             .collect();
         let count = replicas.len();
         replicas.rotate_left(first % count);
         replicas.join(",")
     }
 
-    /// A client that gives up after `patience`.
+    /// A client with `patience` as its timeout.
     pub async fn client(&self, first: usize, patience: Duration) -> Client {
         let begun = Instant::now();
         loop {
@@ -399,20 +416,21 @@ impl Fleet {
         }
     }
 
-    /// The numbers of a shard's replicas, which are to be its view.
+    /// The sorted ids of a shard's replicas: the expected members of its view.
     pub fn members(&self, shard: usize) -> Vec<u32> {
-        let places = self.places.borrow();
-        let mut all: Vec<u32> = self.replicas_of(shard).into_iter().map(|at| places[at].replica.unwrap()).collect();
+        let slots = self.slots.borrow();
+        let mut all: Vec<u32> = self.replicas_of(shard).into_iter().map(|at| slots[at].replica.unwrap()).collect();
         all.sort_unstable();
         all
     }
 
-    /// Runs a command for this cluster: what it prints, or why it has failed. It is killed if this is dropped.
+    /// Runs a client command. Returns its standard output, or its standard error if it fails. Dropping the future kills
+    /// the command.
     pub async fn ask(&self, words: &[&str]) -> Result<String, String> {
-        self.ask_as(Path::new(BINARY), words, Stdio::null()).await
+        self.ask_as(Path::new(binary()), words, Stdio::null()).await
     }
 
-    /// The same by any program, with input. A command neither hangs nor crashes.
+    /// Like [`Fleet::ask`], with the given program and input. A hang or a crash fails the test.
     pub async fn ask_as(&self, program: &Path, words: &[&str], input: Stdio) -> Result<String, String> {
         let mut command = tokio::process::Command::new(program);
         command.args(words).args(["--cluster", &self.addresses(0)]);
@@ -428,38 +446,39 @@ impl Fleet {
         }
     }
 
-    /// How long a command may take on this machine now.
+    /// The timeout of a command at this machine's current speed.
     pub fn patience(&self) -> Duration {
         COMMAND * self.slowness
     }
 
-    /// `flexlog status --json`, of the processes that answer.
+    /// The output of `flexlog status --json`, which covers the reachable processes.
     pub async fn status(&self) -> Result<Value, String> {
         Ok(json_lines(&self.ask(&["status", "--json", "--interval", "0"]).await?).remove(0))
     }
 
-    /// Ends all in order, and gives each replica's report once its folder was found to have no fault: place and report.
+    /// Stops all processes cleanly, and verifies each replica's folder. Returns the slot and the report of each
+    /// replica.
     pub fn stop_and_verify(&self) -> Vec<(usize, Value)> {
         let at_once: Vec<usize> = (0..self.count()).collect();
         for at in &at_once {
             self.signal(*at, Signal::TERM);
         }
         for at in at_once {
-            let mut child = self.places.borrow_mut()[at].child.take().unwrap();
+            let mut child = self.slots.borrow_mut()[at].child.take().unwrap();
             let status = child.wait().unwrap();
             assert!(status.success(), "{} ended with {status} when it was asked to stop", self.name(at));
         }
         let replicas = (0..SHARDS).flat_map(|shard| self.replicas_of(shard));
         replicas
             .map(|at| {
-                let look = |what: &str| {
+                let report = |what: &str| {
                     let folder = self.data(at);
-                    let output = Command::new(BINARY).arg(what).arg(folder).arg("--json").output().unwrap();
-                    let said = text(&output.stdout);
-                    assert!(output.status.success(), "{what} of {}: {said}{}", self.name(at), text(&output.stderr));
-                    json_lines(&said).pop().unwrap()
+                    let output = Command::new(binary()).arg(what).arg(folder).arg("--json").output().unwrap();
+                    let log = text(&output.stdout);
+                    assert!(output.status.success(), "{what} of {}: {log}{}", self.name(at), text(&output.stderr));
+                    json_lines(&log).pop().unwrap()
                 };
-                (at, look("verify")["replicas"][0].clone())
+                (at, report("verify")["replicas"][0].clone())
             })
             .collect()
     }
@@ -467,37 +486,33 @@ impl Fleet {
 
 impl Drop for Fleet {
     fn drop(&mut self) {
-        for place in self.places.borrow_mut().iter_mut() {
-            if let Some(mut child) = place.child.take() {
-                let _ = child.kill();
-                let _ = child.wait();
-            }
+        for slot in self.slots.borrow_mut().iter_mut() {
+            slot.child = None;
         }
         if std::thread::panicking() {
-            let said = self.folder.path().join("said");
-            for entry in fs::read_dir(&said).into_iter().flatten().flatten() {
+            let log = self.folder.path().join("logs");
+            for entry in fs::read_dir(&log).into_iter().flatten().flatten() {
                 let all = fs::read_to_string(entry.path()).unwrap_or_default();
-                let lines: Vec<&str> = all.lines().collect();
-                let last = lines[lines.len().saturating_sub(LAST_WORDS)..].join("\n");
-                eprintln!("--- {} said:\n{last}", entry.file_name().to_string_lossy());
+                let last = last_lines(&all, LINES_SHOWN);
+                eprintln!("--- {} logged:\n{last}", entry.file_name().to_string_lossy());
             }
             if let Some(keep) = std::env::var_os("FLEXLOG_CHAOS_KEEP") {
                 let _ = fs::remove_dir_all(&keep);
-                super::copy_folder(&said, Path::new(&keep));
+                crate::copy_folder(&log, Path::new(&keep));
             }
         }
     }
 }
 
-/// See [`Fleet::slowness`]: the worst of a few looks, 1 to 10.
+/// Measures the slowness of this machine: the worst of several samples.
 fn slowness() -> u32 {
-    let look = || {
+    let measure = || {
         let begun = Instant::now();
-        let status = Command::new(BINARY).arg("--version").stdout(Stdio::null()).status().unwrap();
+        let status = Command::new(binary()).arg("--version").stdout(Stdio::null()).status().unwrap();
         assert!(status.success());
         begun.elapsed().as_millis() / USUAL_START
     };
-    (0..8).map(|_| look()).max().unwrap_or_default().clamp(1, 10) as u32
+    (0..8).map(|_| measure()).max().unwrap_or_default().clamp(1, 10) as u32
 }
 
 fn start_etcd(net: Option<&Net>, data: &Path) -> Option<Etcd> {
@@ -510,7 +525,7 @@ fn start_etcd(net: Option<&Net>, data: &Path) -> Option<Etcd> {
     }
 }
 
-/// Makes all that are needed; gives their folder.
+/// Creates the certificates of all possible processes, and returns their folder.
 fn certificates(folder: &Path, sequencers: &[String], net: Option<&Net>) -> PathBuf {
     let replicas = (1..=MAX_REPLICAS).map(|id| format!("replica-{id}"));
     let names: Vec<String> = sequencers.iter().cloned().chain(replicas).collect();

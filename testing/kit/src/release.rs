@@ -5,15 +5,16 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use super::{skipped, tool};
+use crate::{skipped, tool};
 
-const RELEASED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../testing/released/ae97ad9");
+const RELEASED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../released/ae97ad9");
 
+/// The path of a file that the release produced.
 pub fn released(file: &str) -> PathBuf {
     Path::new(RELEASED).join(file)
 }
 
-/// Whether this machine has these programs.
+/// Whether these programs are installed. Reports the test as skipped if one is not.
 pub fn has(tools: &[&str]) -> bool {
     let missing = tools.iter().find(|name| tool(name).is_none());
     if let Some(name) = missing {
@@ -22,7 +23,7 @@ pub fn has(tools: &[&str]) -> bool {
     missing.is_none()
 }
 
-/// A program as it was built.
+/// Unpacks a released program into `folder`. Reports the test as skipped if it cannot run here.
 pub fn program(name: &str, folder: &Path) -> Option<PathBuf> {
     if !cfg!(all(target_arch = "x86_64", target_os = "linux")) {
         skipped("the released programs are for Linux on x86-64");

@@ -1,41 +1,44 @@
-//! A cluster on this machine as `flexlog cluster up` runs it: its file, its certificates, and its processes.
+//! A local cluster as `flexlog cluster up` runs it: its topology file, certificates and processes.
 
 use std::fmt::Write as _;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use rustix::process::{Pid, Signal};
+use crate::history::{Dial, PATIENCE};
+use crate::process::{Ended, Pid, Process, Signal};
+use crate::{binary, free_addresses, run, text};
 
-use super::process::{Ended, Process};
-use super::{BINARY, free_addresses, run, text};
-
-/// What a cluster is made of. Each sequencer whose name begins with "leaf" leads one shard.
+/// The topology of a cluster. Each sequencer whose name begins with `leaf` leads one shard.
 pub struct Plan<'a> {
-    /// Names, and those of their parents.
+    /// The name of each sequencer and of its parent.
     pub sequencers: &'a [(&'a str, Option<&'a str>)],
     /// The sequencers that have a standby.
     pub with_standby: &'a [&'a str],
-    /// Of each shard.
+    /// The number of replicas in each shard.
     pub replicas: usize,
+    /// Whether the transport is QUIC rather than TCP.
     pub is_quic: bool,
-    /// Where etcd is; else the root's process keeps the metadata.
+    /// The URL of etcd. Without one, the root's process stores the metadata.
     pub etcd: Option<&'a str>,
-    /// More of the file: keys of `[storage]`, then other tables.
+    /// Further text for the file: keys of `[storage]`, then other tables.
     pub settings: &'a str,
 }
 
-/// The file of a cluster, in a folder of its own.
+/// A topology file in its own folder.
 pub struct ClusterFile {
+    /// The path of the file.
     pub path: PathBuf,
-    /// Of the processes, in the order of the file.
+    /// The names of the processes, in the order of the file.
     pub names: Vec<String>,
+    /// Their addresses, in the same order.
     pub addresses: Vec<String>,
+    /// The certificate folder, if the transport is QUIC.
     pub certificates: Option<PathBuf>,
 }
 
 impl Plan<'_> {
-    /// Writes its file, with addresses that are free.
+    /// Writes the topology file, with free addresses.
     pub fn write(&self, folder: &Path) -> ClusterFile {
         let mut text = String::from("cluster = \"test\"\ndata = \"data\"\n");
         text += if self.is_quic {
@@ -79,27 +82,28 @@ impl Plan<'_> {
 }
 
 impl ClusterFile {
-    /// Makes those of all processes and of a client, if the cluster needs any.
+    /// Creates certificates for all processes and a client, if the transport needs them.
     pub fn make_certificates(&self) {
         if let Some(folder) = &self.certificates {
             make_certificates(folder, &self.names, &[]);
         }
     }
 
+    /// The address of the named process.
     pub fn address(&self, process: &str) -> &str {
         &self.addresses[self.names.iter().position(|name| name == process).unwrap()]
     }
 
     /// The command that runs the cluster.
     pub fn up(&self) -> Command {
-        let mut command = Command::new(BINARY);
+        let mut command = Command::new(binary());
         command.args(["cluster", "up"]).arg(&self.path);
         command
     }
 
-    /// A command of a client, which asks the process of this name.
+    /// A client command that connects to the named process.
     pub fn at(&self, process: &str, words: &[&str]) -> Command {
-        let mut command = Command::new(BINARY);
+        let mut command = Command::new(binary());
         command.args(words).args(["--cluster", self.address(process)]);
         if let Some(certificates) = &self.certificates {
             command.arg("--certs").arg(certificates);
@@ -107,36 +111,34 @@ impl ClusterFile {
         command
     }
 
-    /// Runs a command of a client to its end, which must be a good one.
+    /// Runs a client command that must succeed, and returns its standard output.
     pub fn run(&self, process: &str, words: &[&str], input: &str) -> String {
         let output = run(self.at(process, words), input.as_bytes());
         assert!(output.status.success(), "{words:?}: {}", text(&output.stderr));
         text(&output.stdout)
     }
 
-    /// A client of the replica at this index, from 0 up.
-    #[cfg(feature = "quic")]
+    /// A client of the replica with this zero-based index.
     pub async fn client(&self, at: usize) -> flexlog_client::Client {
-        use super::history::{Dial, PATIENCE};
-
         let builder = flexlog_client::Client::builder().append_timeout(PATIENCE).request_timeout(PATIENCE);
         let builder = builder.connect_timeout(PATIENCE).dialer(Dial::new(self.certificates.as_deref(), PATIENCE));
         builder.connect(self.address(&format!("replica-{}", at + 1))).await.unwrap()
     }
 }
 
-/// Makes a CA in `folder`, and certificates for "client" and all `names`: at these `hosts`, or else on this machine.
+/// Creates a CA in `folder`, and certificates for `client` and all `names`. They are valid for `hosts`, or for this
+/// machine if that is empty.
 pub fn make_certificates(folder: &Path, names: &[String], hosts: &[String]) {
     let mut issue = vec!["issue", "client"];
     issue.extend(names.iter().map(String::as_str));
     issue.extend(hosts.iter().flat_map(|host| ["--host", host]));
     for words in [vec!["init"], issue] {
-        let output = Command::new(BINARY).arg("cert").args(&words).arg("--dir").arg(folder).output().unwrap();
+        let output = Command::new(binary()).arg("cert").args(&words).arg("--dir").arg(folder).output().unwrap();
         assert!(output.status.success(), "{words:?}: {}", text(&output.stderr));
     }
 }
 
-/// The arguments that start the process of this name, up to `--config`.
+/// The arguments that start the named process, up to `--config`.
 pub fn words(name: &str) -> Vec<&str> {
     match (name.strip_prefix("replica-"), name.split_once("-standby-")) {
         (Some(id), _) => vec!["replica", id, "--config"],
@@ -145,41 +147,42 @@ pub fn words(name: &str) -> Vec<&str> {
     }
 }
 
-/// A running `flexlog cluster up`.
+/// A running `flexlog cluster up`. It is shut down when dropped.
 pub struct Cluster(Process);
 
 impl Cluster {
+    /// Starts the command, and waits until the cluster is ready.
     pub fn start(up: Command) -> Self {
-        Self::spawn(up).unwrap_or_else(|(status, errors)| panic!("the cluster ended with {status}: {errors}"))
+        Self::spawn(up).unwrap_or_else(|(status, errors)| panic!("the cluster exited with {status}: {errors}"))
     }
 
-    /// As [`Cluster::start`], for a cluster that may be refused.
+    /// Like [`Cluster::start`], but returns the exit as an error if the cluster refuses to start.
     pub fn spawn(up: Command) -> Result<Self, Ended> {
         // "ready", "try", and three lines to try.
         Process::spawn(up, 5).map(Self)
     }
 
-    /// What it announced when it was ready.
-    pub fn said(&self) -> &str {
-        &self.0.said
+    /// The lines that it printed when it became ready.
+    pub fn announcement(&self) -> &str {
+        &self.0.announcement
     }
 
-    /// The processes that it runs.
+    /// The ids of its processes.
     pub fn processes(&self) -> Vec<Pid> {
         self.0.children()
     }
 
-    /// The process of this name.
+    /// The id of the named process.
     pub fn pid(&self, name: &str) -> Pid {
         let words = words(name);
         let is_it = |pid: &Pid| {
             let line = text(&fs::read(format!("/proc/{}/cmdline", pid.as_raw_pid())).unwrap_or_default());
             line.split('\0').skip(1).take(words.len()).eq(words.iter().copied())
         };
-        self.processes().into_iter().find(is_it).unwrap_or_else(|| panic!("{name} does not run"))
+        self.processes().into_iter().find(is_it).unwrap_or_else(|| panic!("{name} is not running"))
     }
 
-    /// SIGTERM, which must end it well; gives what its processes said.
+    /// Sends SIGTERM, asserts a successful exit, and returns the log of all its processes.
     pub fn stop(mut self) -> String {
         let (status, errors) = self.0.end(Signal::TERM);
         assert!(status.success(), "{status}: {errors}");
@@ -189,9 +192,7 @@ impl Cluster {
 
 impl Drop for Cluster {
     fn drop(&mut self) {
-        // After a test that failed: the process that started the others has to end them.
-        if !self.0.has_ended() {
-            eprintln!("the cluster said:\n{}", self.0.end(Signal::TERM).1);
-        }
+        // SIGKILL would leave its children running.
+        self.0.end(Signal::TERM);
     }
 }

@@ -1,61 +1,65 @@
-//! Network namespaces: one for each process of a cluster, joined by a bridge, so that each has an address of its own and can
-//! be cut off from all others while it lives.
+//! Network namespaces: one for each process of a cluster, joined by a bridge. Each process has its own address, and can
+//! be partitioned from all others while it runs.
 //!
-//! Needs iproute2 and the right to make namespaces: `apt-get install iproute2`, and root.
+//! Needs root and iproute2: `apt-get install iproute2`.
 
+use std::os::fd::AsFd as _;
 use std::process::Command;
+use std::sync::atomic::{AtomicU32, Ordering};
 
-use super::{BINARY, skipped};
+use crate::{binary, skipped};
 
 const CLIENT: &str = "client";
 
-/// The namespaces. They go with this.
+/// A set of namespaces. They are deleted when it is dropped.
 pub struct Net {
-    /// Begins their names.
+    /// The prefix of their names, unique on this machine.
     prefix: String,
     names: Vec<String>,
 }
 
 fn ip(words: &[&str]) -> Result<(), String> {
     let output = Command::new("ip").args(words).output().map_err(|error| format!("ip: {error}"))?;
-    let said = String::from_utf8_lossy(&output.stderr);
-    if output.status.success() { Ok(()) } else { Err(format!("ip {}: {}", words.join(" "), said.trim())) }
+    let errors = String::from_utf8_lossy(&output.stderr);
+    if output.status.success() { Ok(()) } else { Err(format!("ip {}: {}", words.join(" "), errors.trim())) }
 }
 
 impl Net {
-    /// Of these processes, and of a client. `None`, said loudly, where the machine does not allow it.
+    /// Creates namespaces for these processes and for a client. Reports the test as skipped if that is not allowed.
     pub fn new(processes: &[&str]) -> Option<Self> {
+        static CREATED: AtomicU32 = AtomicU32::new(0);
+        let prefix = format!("flx{}-{}", std::process::id(), CREATED.fetch_add(1, Ordering::Relaxed));
         let names = processes.iter().copied().chain([CLIENT]).map(str::to_owned).collect();
-        let net = Self { prefix: format!("flx{}", std::process::id()), names };
-        let made = net.hub().and_then(|()| (0..net.names.len()).try_for_each(|place| net.join(place)));
+        let net = Self { prefix, names };
+        let made = net.hub().and_then(|()| (0..net.names.len()).try_for_each(|index| net.join(index)));
         match made {
             Ok(()) => Some(net),
             Err(why) => {
-                skipped(&format!("network namespaces cannot be made here: {why}"));
+                skipped(&format!("cannot create network namespaces: {why}"));
                 None
             }
         }
     }
 
-    /// Where a process listens, without a port.
+    /// The IP address of a process.
     pub fn host(&self, process: &str) -> String {
-        self.at(self.place(process))
+        self.host_at(self.index(process))
     }
 
-    /// All hosts, the client's too.
+    /// All IP addresses, including the client's.
     pub fn hosts(&self) -> Vec<String> {
-        (0..self.names.len()).map(|place| self.at(place)).collect()
+        (0..self.names.len()).map(|index| self.host_at(index)).collect()
     }
 
-    fn at(&self, place: usize) -> String {
-        format!("10.83.71.{}", place + 2)
+    fn host_at(&self, index: usize) -> String {
+        format!("10.83.71.{}", index + 2)
     }
 
-    fn place(&self, process: &str) -> usize {
+    fn index(&self, process: &str) -> usize {
         self.names.iter().position(|name| name == process).unwrap()
     }
 
-    /// The name of a namespace.
+    /// The name of a process's namespace.
     pub fn name(&self, of: &str) -> String {
         format!("{}-{of}", self.prefix)
     }
@@ -67,41 +71,39 @@ impl Net {
         ip(&["-n", &hub, "link", "set", "bridge", "up"])
     }
 
-    fn join(&self, place: usize) -> Result<(), String> {
-        let (hub, name) = (self.name("hub"), self.name(&self.names[place]));
-        let port = format!("port{place}");
+    fn join(&self, index: usize) -> Result<(), String> {
+        let (hub, name) = (self.name("hub"), self.name(&self.names[index]));
+        let port = format!("port{index}");
         ip(&["netns", "add", &name])?;
         ip(&["-n", &name, "link", "set", "lo", "up"])?;
         ip(&["-n", &hub, "link", "add", &port, "type", "veth", "peer", "name", "eth0", "netns", &name])?;
         ip(&["-n", &hub, "link", "set", &port, "master", "bridge"])?;
         ip(&["-n", &hub, "link", "set", &port, "up"])?;
-        ip(&["-n", &name, "address", "add", &format!("{}/24", self.at(place)), "dev", "eth0"])?;
+        ip(&["-n", &name, "address", "add", &format!("{}/24", self.host_at(index)), "dev", "eth0"])?;
         ip(&["-n", &name, "link", "set", "eth0", "up"])
     }
 
-    /// Cuts a process off from all others (`down`), or joins it again (`up`).
+    /// Partitions a process from all others (`down`), or reconnects it (`up`).
     pub fn link(&self, process: &str, state: &str) {
-        ip(&["-n", &self.name("hub"), "link", "set", &format!("port{}", self.place(process)), state]).unwrap();
+        ip(&["-n", &self.name("hub"), "link", "set", &format!("port{}", self.index(process)), state]).unwrap();
     }
 
-    /// A program in a process's namespace.
+    /// A command that runs a program in a process's namespace.
     pub fn command(&self, process: &str, program: &str) -> Command {
         let mut command = Command::new("ip");
         command.args(["netns", "exec", &self.name(process), program]);
         command
     }
 
-    /// `flexlog` in a process's namespace.
+    /// A command that runs `flexlog` in a process's namespace.
     pub fn flexlog(&self, process: &str, words: &[&str]) -> Command {
-        let mut command = self.command(process, BINARY);
+        let mut command = self.command(process, binary());
         command.args(words);
         command
     }
 
-    /// Takes the calling thread into the client's namespace, for good.
-    #[cfg(feature = "quic")]
+    /// Moves the calling thread into the client's namespace permanently.
     pub fn enter_client(&self) {
-        use std::os::fd::AsFd as _;
         let file = std::fs::File::open(format!("/run/netns/{}", self.name(CLIENT))).unwrap();
         let kind = rustix::thread::LinkNameSpaceType::Network;
         rustix::thread::move_into_link_name_space(file.as_fd(), Some(kind)).unwrap();
@@ -111,7 +113,7 @@ impl Net {
 impl Drop for Net {
     fn drop(&mut self) {
         for name in self.names.iter().map(String::as_str).chain(["hub"]) {
-            // It may not have been made.
+            // It may never have been created.
             let _ = ip(&["netns", "delete", &self.name(name)]);
         }
     }

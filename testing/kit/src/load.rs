@@ -1,5 +1,5 @@
-//! What clients do while things fail, and how it is judged afterwards: writers of which each knows what became of every
-//! append (acknowledged, not appended, or unknown), readers that tail, and askers that read what was acknowledged.
+//! A client workload for tests with faults, and the check of its history. Writers record the outcome of every append
+//! (acknowledged, not appended, or unknown), subscribers follow the colors, and readers fetch acknowledged records.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -12,71 +12,76 @@ use flexlog_history::Operation;
 use flexlog_protocol::SeqNum;
 use tokio::time::{sleep, timeout};
 
-use super::history::{Done, check, missing, read_all};
+use crate::history::{Done, check, missing, read_all};
 
-/// One color's history so far.
+/// The history of one color so far.
 #[derive(Default)]
-pub struct History {
-    pub done: Vec<Done>,
-    /// Those of which it is not known whether they took place, with the tick at which they were sent. Each is one append.
+struct History {
+    done: Vec<Done>,
+    /// The payloads of each append with an unknown outcome, and the tick at which it was sent.
     unknown: Vec<(Vec<String>, u64)>,
-    /// What each reader was delivered.
+    /// The records delivered to each subscriber.
     delivered: Vec<Vec<(SeqNum, String)>>,
     highest: SeqNum,
-    /// All that was done and seen, with its times.
+    /// All operations with their times, for the linearizability check.
     seen: flexlog_history::History<String>,
 }
 
-/// The colors that are written to, by name.
+/// A workload on a set of colors. Its tasks run on one thread.
 pub struct Load {
     colors: BTreeMap<&'static str, RefCell<History>>,
     clock: Cell<u64>,
-    over: Cell<bool>,
+    is_stopped: Cell<bool>,
+    /// The number of appends that failed with the promise that nothing was appended.
     pub not_appended: Cell<u64>,
 }
 
 impl Load {
+    /// A workload on the colors with these names.
     pub fn new(names: impl Iterator<Item = &'static str>) -> Self {
         let colors = names.map(|name| (name, RefCell::default())).collect();
-        Self { colors, clock: Cell::new(0), over: Cell::new(false), not_appended: Cell::new(0) }
+        Self { colors, clock: Cell::new(0), is_stopped: Cell::new(false), not_appended: Cell::new(0) }
     }
 
     fn tick(&self) -> u64 {
         self.clock.replace(self.clock.get() + 1)
     }
 
+    /// Asks all tasks to finish.
     pub fn stop(&self) {
-        self.over.set(true);
+        self.is_stopped.set(true);
     }
 
+    /// The number of acknowledged records of each color, in the order of their names.
     pub fn acknowledged(&self) -> Vec<usize> {
         self.colors.values().map(|history| history.borrow().done.len()).collect()
     }
 
-    /// The numbers of a color that are acknowledged by now.
+    /// The acknowledged sequence numbers of a color.
     pub fn numbers(&self, name: &str) -> Vec<SeqNum> {
         self.colors[name].borrow().done.iter().map(|done| done.number).collect()
     }
 
+    /// The number of appends with an unknown outcome.
     pub fn unknown(&self) -> usize {
         self.colors.values().map(|history| history.borrow().unknown.len()).sum()
     }
 
-    /// Waits until every color has so many more acknowledgements.
+    /// Waits until every color has `by` more acknowledged records.
     pub async fn grow(&self, by: usize, patience: Duration) {
         let (before, begun) = (self.acknowledged(), Instant::now());
         while self.acknowledged().iter().zip(&before).any(|(now, before)| *now < before + by) {
             let now = self.acknowledged();
             assert!(
                 begun.elapsed() < patience,
-                "appends do not go on: {:?}",
+                "appends have stalled: {:?}",
                 self.colors.keys().zip(now).collect::<Vec<_>>()
             );
             sleep(Duration::from_millis(20)).await;
         }
     }
 
-    /// Waits until the subscribers of each color have all that is acknowledged now.
+    /// Waits until all subscribers have received the records that are acknowledged now.
     pub async fn until_read(&self, patience: Duration) {
         let begun = Instant::now();
         let wanted: Vec<_> = self.colors.iter().map(|(name, history)| (name, history.borrow().highest)).collect();
@@ -84,13 +89,13 @@ impl Load {
             let is_behind =
                 |delivered: &Vec<(SeqNum, String)>| delivered.last().is_none_or(|(last, _)| *last < highest);
             while self.colors[name].borrow().delivered.iter().any(is_behind) {
-                assert!(begun.elapsed() < patience, "who follows {name} does not get to {highest}");
+                assert!(begun.elapsed() < patience, "a subscriber of {name} does not reach {highest}");
                 sleep(Duration::from_millis(20)).await;
             }
         }
     }
 
-    /// Appends `batch` records at a time. Where `is_patient`, an append must not end without an outcome.
+    /// Appends `batch` records at a time. With `is_patient`, an unknown outcome fails the test.
     pub async fn write(
         self: Rc<Self>,
         client: Client,
@@ -106,7 +111,7 @@ impl Load {
             }
         };
         for i in 0.. {
-            if self.over.get() {
+            if self.is_stopped.get() {
                 return;
             }
             let payloads: Vec<String> =
@@ -115,11 +120,11 @@ impl Load {
             let sent = self.tick();
             let outcome = loop {
                 match log.append_batch(records.clone()).await {
-                    // Nothing was appended, it says, so the same may be appended again: were it there already it would be twice.
+                    // The error promises that nothing was appended. If that is wrong, the retry shows as a duplicate.
                     Err(error) if !error.is_outcome_unknown() => {
                         assert!(!matches!(error, AppendError::Invalid { .. }), "{error}");
                         self.not_appended.set(self.not_appended.get() + 1);
-                        if self.over.get() {
+                        if self.is_stopped.get() {
                             return;
                         }
                         sleep(Duration::from_millis(20)).await;
@@ -127,13 +132,13 @@ impl Load {
                     outcome => break outcome,
                 }
             };
-            self.keep(name, payloads, sent, outcome, is_patient);
+            self.record_outcome(name, payloads, sent, outcome, is_patient);
             sleep(pace).await;
         }
     }
 
-    /// Appends records one after the other without waiting for them, `ahead` at most. Where one fails, all behind it have an
-    /// outcome too, and it goes on behind them.
+    /// Pipelines appends, with at most `ahead` in flight. After a failure, each later append still gets an outcome, and
+    /// the stream continues.
     pub async fn stream(self: Rc<Self>, client: Client, name: &'static str, ahead: usize, pace: Duration) {
         let log = loop {
             if let Ok(log) = client.existing_color(name).await {
@@ -142,7 +147,7 @@ impl Load {
         };
         let mut open = VecDeque::new();
         for i in 0.. {
-            while open.len() >= if self.over.get() { 1 } else { ahead } {
+            while open.len() >= if self.is_stopped.get() { 1 } else { ahead } {
                 let Some((payload, sent, pending)): Option<(String, u64, Pending)> = open.pop_front() else { break };
                 match pending.await {
                     Err(error) if !error.is_outcome_unknown() => {
@@ -152,11 +157,11 @@ impl Load {
                     }
                     outcome => {
                         let numbers = outcome.map(|number| number..number.plus(1).unwrap());
-                        self.keep(name, vec![payload], sent, numbers, false);
+                        self.record_outcome(name, vec![payload], sent, numbers, false);
                     }
                 }
             }
-            if self.over.get() {
+            if self.is_stopped.get() {
                 return;
             }
             let payload = format!("{name} stream {i}");
@@ -172,8 +177,8 @@ impl Load {
         }
     }
 
-    /// What became of an append.
-    fn keep(
+    /// Adds the outcome of an append to the history.
+    fn record_outcome(
         &self,
         name: &str,
         payloads: Vec<String>,
@@ -201,23 +206,23 @@ impl Load {
         }
     }
 
-    /// Follows a color from its beginning.
+    /// Subscribes to a color from its beginning.
     pub async fn tail(self: Rc<Self>, client: Client, name: &'static str) {
         let log = loop {
             if let Ok(log) = client.existing_color(name).await {
                 break log;
             }
         };
-        let place = {
+        let index = {
             let mut history = self.colors[name].borrow_mut();
             history.delivered.push(Vec::new());
             history.delivered.len() - 1
         };
         let mut from = SeqNum::MIN;
-        while !self.over.get() {
+        while !self.is_stopped.get() {
             let mut events = log.subscribe(from);
-            while !self.over.get() {
-                // Looks now and then whether it is over.
+            while !self.is_stopped.get() {
+                // The timeout lets it notice that the load was stopped.
                 let Ok(event) = timeout(Duration::from_millis(200), events.next()).await else { continue };
                 match event {
                     Some(Ok(Event::Record { number, record })) => {
@@ -231,7 +236,7 @@ impl Load {
                             self.tick(),
                             Operation::Read { number: number.to_raw(), record },
                         );
-                        history.delivered[place].push((number, payload));
+                        history.delivered[index].push((number, payload));
                     }
                     Some(Ok(Event::Progress { upto })) => from = from.max(upto),
                     Some(Ok(Event::Trimmed { point })) => panic!("{name} is trimmed up to {point}"),
@@ -241,7 +246,7 @@ impl Load {
         }
     }
 
-    /// Reads what was acknowledged, and tails.
+    /// Repeatedly reads an acknowledged record and the tail.
     pub async fn ask(self: Rc<Self>, client: Client, name: &'static str, pace: Duration) {
         let log = loop {
             if let Ok(log) = client.existing_color(name).await {
@@ -249,18 +254,18 @@ impl Load {
             }
         };
         let mut turn = 0_usize;
-        while !self.over.get() {
+        while !self.is_stopped.get() {
             sleep(pace).await;
             turn = turn.wrapping_mul(31).wrapping_add(17);
             let (one, highest) = {
                 let history = self.colors[name].borrow();
-                // Every other time the newest.
-                let place = if turn.is_multiple_of(2) {
+                // Every second read asks for the newest record.
+                let index = if turn.is_multiple_of(2) {
                     history.done.len().wrapping_sub(1)
                 } else {
                     turn % history.done.len().max(1)
                 };
-                (history.done.get(place).cloned(), history.highest)
+                (history.done.get(index).cloned(), history.highest)
             };
             let Some(one) = one else { continue };
             let (number, asked) = (one.number.to_raw(), self.tick());
@@ -270,15 +275,15 @@ impl Load {
                     let read = Operation::Read { number, record: one.payload };
                     self.colors[name].borrow_mut().seen.push(asked, self.tick(), read);
                 }
-                // Given, it says, and not known to be settled in time: another shard of a wide color is away.
+                // The number is assigned but did not settle in time: another shard of the wide color is unreachable.
                 Ok(ReadOutcome::NotYet { tail }) if tail > one.number && name.starts_with("wide") => {}
                 Ok(other) => panic!("{name}: {one:?} was acknowledged, and a read says {other:?}"),
                 Err(_) => {}
             }
             let asked = self.tick();
             if let Ok(tail) = log.tail().await {
-                let told = Operation::Tail { number: tail.to_raw() };
-                self.colors[name].borrow_mut().seen.push(asked, self.tick(), told);
+                let tail_read = Operation::Tail { number: tail.to_raw() };
+                self.colors[name].borrow_mut().seen.push(asked, self.tick(), tail_read);
                 assert!(
                     tail > highest,
                     "{name}: {highest} was acknowledged before the tail was asked for, which is {tail}"
@@ -287,7 +292,7 @@ impl Load {
         }
     }
 
-    /// Judges everything that was seen, with what each of these clients reads now.
+    /// Checks the whole history against the records that each of these clients reads now.
     pub async fn judge(&self, readers: &[Client]) {
         for (name, history) in &self.colors {
             let mut history = history.take();
@@ -302,7 +307,7 @@ impl Load {
             if let Some((payload, numbers)) = numbers.iter().find(|(_, numbers)| numbers.len() > 1) {
                 panic!("{name}: {payload} is there more than once: {numbers:?}");
             }
-            // What is unknown took place as a whole or not at all, at any time after it was sent.
+            // An append with an unknown outcome happened entirely or not at all, at any time after it was sent.
             for (payloads, sent) in std::mem::take(&mut history.unknown) {
                 let found: Vec<SeqNum> =
                     payloads.iter().filter_map(|payload| Some(numbers.get(payload.as_str())?[0])).collect();

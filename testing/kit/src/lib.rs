@@ -1,0 +1,70 @@
+//! Shared fixtures of FlexLog's tests. They panic when they fail, which fails the test.
+//!
+//! | feature | provides |
+//! |---|---|
+//! | none | skipping, waiting for a condition, free ports, the paths of our programs, running a command, an HTTP client |
+//! | `process` | child processes, temporary folders, `flexlog up`, network namespaces, etcd, PostgreSQL, Redis |
+//! | `async` | a TCP proxy, waiting in asynchronous tests |
+//! | `cluster` | topologies, clusters of processes, client workloads and their checks, damage to a replica's files |
+//! | `s3` | an S3 server |
+//!
+//! The kit runs the servers as programs and does not link them, so a change in a server does not rebuild it.
+
+#![allow(clippy::unwrap_used, clippy::expect_used, clippy::print_stderr, reason = "a fixture fails by a panic")]
+
+mod command;
+pub mod http;
+mod ports;
+mod programs;
+mod skip;
+pub mod wait;
+
+#[cfg(feature = "process")]
+pub mod database;
+#[cfg(feature = "process")]
+pub mod etcd;
+#[cfg(feature = "process")]
+mod folders;
+#[cfg(feature = "process")]
+pub mod namespaces;
+#[cfg(feature = "process")]
+pub mod process;
+#[cfg(feature = "process")]
+pub mod release;
+#[cfg(feature = "process")]
+mod server;
+#[cfg(feature = "process")]
+pub mod strace;
+
+#[cfg(feature = "async")]
+pub mod proxy;
+
+#[cfg(feature = "cluster")]
+pub mod cluster;
+#[cfg(feature = "cluster")]
+mod damage;
+#[cfg(feature = "cluster")]
+mod data;
+#[cfg(feature = "cluster")]
+pub mod fleet;
+#[cfg(feature = "cluster")]
+pub mod history;
+#[cfg(feature = "cluster")]
+pub mod load;
+
+#[cfg(feature = "s3")]
+pub mod s3;
+
+pub use self::command::{outcome, run, text};
+#[cfg(feature = "cluster")]
+pub use self::damage::{Lost, damage_log, lose_end};
+#[cfg(feature = "cluster")]
+pub use self::data::{Seeded, assert_contiguous, json_lines, numbers};
+#[cfg(feature = "process")]
+pub use self::folders::{On, copy_folder, folder, memory_folder};
+pub use self::ports::{free_addresses, free_port};
+pub use self::programs::{binary, example, tool};
+#[cfg(feature = "process")]
+pub use self::server::Server;
+pub use self::skip::{is_exhaustive, require, rounds, skipped};
+pub use self::wait::{turn, until};
