@@ -1,9 +1,7 @@
 //! Sites as an operator runs them: `flexlog up`, and `flexlog-cache-site` beside it.
 
-use std::ffi::OsStr;
-use std::io::Write;
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Output, Stdio};
 
 use rustix::process::{Pid, Signal, kill_process};
@@ -13,22 +11,12 @@ use tokio::process::{Child, Command};
 
 use crate::rig::soon;
 
-pub const SITE: &str = env!("CARGO_BIN_EXE_flexlog-cache-site");
-
-/// The program `flexlog`, which `cargo test` of the whole workspace builds beside this one.
-pub fn flexlog() -> Option<PathBuf> {
-    let program = Path::new(SITE).with_file_name("flexlog");
-    if !program.exists() {
-        let why = "SKIPPED: no `flexlog` beside the tests: cargo build --bin flexlog\n";
-        assert!(std::env::var("FLEXLOG_REQUIRE_ALL").as_deref() != Ok("1"), "{why}");
-        std::io::stderr().write_all(why.as_bytes()).unwrap();
-    }
-    program.exists().then_some(program)
-}
+pub const FLEXLOG: &str = "flexlog";
+pub const SITE: &str = "flexlog-cache-site";
 
 /// Runs in a folder. Arguments are separated by spaces.
-fn command(program: impl AsRef<OsStr>, folder: &Path, arguments: &str) -> Command {
-    let mut command = Command::new(program);
+fn command(program: &str, folder: &Path, arguments: &str) -> Command {
+    let mut command = Command::new(flexlog_testkit::program(program));
     command.args(arguments.split(' ')).current_dir(folder).stdin(Stdio::null()).kill_on_drop(true);
     ["FLEXLOG_CLUSTER", "FLEXLOG_TOKEN", "FLEXLOG_TOKEN_FILE", "FLEXLOG_CA"]
         .into_iter()
@@ -36,12 +24,12 @@ fn command(program: impl AsRef<OsStr>, folder: &Path, arguments: &str) -> Comman
     command
 }
 
-async fn output(program: impl AsRef<OsStr>, folder: &Path, arguments: &str) -> Output {
+async fn output(program: &str, folder: &Path, arguments: &str) -> Output {
     soon(arguments, command(program, folder, arguments).output()).await.unwrap()
 }
 
 /// What a command prints that ends well.
-pub async fn succeeds(program: impl AsRef<OsStr>, folder: &Path, arguments: &str) -> String {
+pub async fn succeeds(program: &str, folder: &Path, arguments: &str) -> String {
     let output = output(program, folder, arguments).await;
     assert!(output.status.success(), "{arguments}: {output:?}");
     String::from_utf8(output.stdout).unwrap().trim().to_owned()
@@ -62,7 +50,7 @@ pub struct Server {
 
 impl Server {
     /// None if it ends instead. What it says of itself goes to the file `messages`.
-    pub async fn try_start(program: impl AsRef<OsStr>, folder: &Path, arguments: &str) -> Option<Self> {
+    pub async fn try_start(program: &str, folder: &Path, arguments: &str) -> Option<Self> {
         let messages = std::fs::File::options().create(true).append(true).open(folder.join("messages")).unwrap();
         let mut child = command(program, folder, arguments).stdout(Stdio::piped()).stderr(messages).spawn().unwrap();
         let mut line = String::new();
@@ -71,14 +59,14 @@ impl Server {
         Some(Self { child, address })
     }
 
-    pub async fn start(program: impl AsRef<OsStr>, folder: &Path, arguments: &str) -> Self {
+    pub async fn start(program: &str, folder: &Path, arguments: &str) -> Self {
         let server = Self::try_start(program, folder, arguments).await;
         server.unwrap_or_else(|| panic!("{arguments}: {}", std::fs::read_to_string(folder.join("messages")).unwrap()))
     }
 
     /// A cluster of three replicas.
-    pub async fn log(flexlog: &Path, folder: &Path, name: &str) -> Self {
-        Self::start(flexlog, folder, &format!("up --dir {name} --listen 127.0.0.1:0 --shards 1 --segment 8MiB")).await
+    pub async fn log(folder: &Path, name: &str) -> Self {
+        Self::start(FLEXLOG, folder, &format!("up --dir {name} --listen 127.0.0.1:0 --shards 1 --segment 8MiB")).await
     }
 
     pub fn signal(&self, signal: Signal) {

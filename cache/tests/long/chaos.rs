@@ -17,7 +17,7 @@ use rand::{RngExt, SeedableRng};
 use rustix::process::Signal;
 use tokio::time::sleep;
 
-use crate::process::{SITE, Server, flexlog, succeeds};
+use crate::process::{SITE, Server, succeeds};
 use crate::rig::{SECRET, counts, eventually, read, site_url, soon, status, token};
 
 const SITES: usize = 3;
@@ -32,7 +32,6 @@ fn messages(folder: &Path) -> String {
 }
 
 struct Center {
-    flexlog: PathBuf,
     folder: PathBuf,
     log: Option<Server>,
     processes: [Option<Server>; 2],
@@ -43,12 +42,11 @@ struct Center {
 }
 
 impl Center {
-    async fn new(flexlog: &Path, folder: PathBuf, source: Option<&Self>) -> Self {
+    async fn new(folder: PathBuf, source: Option<&Self>) -> Self {
         std::fs::create_dir(&folder).unwrap();
         std::fs::write(folder.join("key"), SECRET).unwrap();
         let (inner, outer, fronts) = (Proxy::new().await, Proxy::new().await, [Proxy::new().await, Proxy::new().await]);
-        let mut center =
-            Self { flexlog: flexlog.to_owned(), folder, log: None, processes: [None, None], inner, outer, fronts };
+        let mut center = Self { folder, log: None, processes: [None, None], inner, outer, fronts };
         center.start_log().await;
         let verb = source.map_or("init".to_owned(), |source| format!("add --from {}", source.outer.address));
         succeeds(SITE, &center.folder, &format!("{verb} --log {}", center.outer.address)).await;
@@ -57,7 +55,7 @@ impl Center {
     }
 
     async fn start_log(&mut self) {
-        let log = Server::log(&self.flexlog, &self.folder, "log").await;
+        let log = Server::log(&self.folder, "log").await;
         [&self.inner, &self.outer].into_iter().for_each(|proxy| proxy.point_at(log.address));
         self.log = Some(log);
     }
@@ -173,12 +171,11 @@ async fn user(index: usize, urls: &[String], disk: PathBuf, seed: u64, is_over: 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn three_sites_end_alike_and_count_what_was_committed() {
-    let Some(flexlog) = flexlog() else { return };
     let (seconds, seed) = (setting("FLEXLOG_CHAOS_SECONDS", 15), setting("FLEXLOG_CHAOS_SEED", 1));
     println!("seed {seed}");
     let (folder, mut centers) = (tempfile::tempdir().unwrap(), Vec::new());
     for index in 0..SITES {
-        centers.push(Center::new(&flexlog, folder.path().join(index.to_string()), centers.first()).await);
+        centers.push(Center::new(folder.path().join(index.to_string()), centers.first()).await);
     }
     let urls: Vec<String> =
         centers.iter().flat_map(|center| &center.fronts).map(|front| site_url(front.address)).collect();

@@ -7,17 +7,16 @@ use flexlog_testkit::proxy::{Proxy, Wire};
 use rustix::process::Signal;
 
 use crate::editing::{insert, reads};
-use crate::process::{SITE, Server, fails, flexlog, get, succeeds};
+use crate::process::{FLEXLOG, SITE, Server, fails, get, succeeds};
 use crate::rig::{SECRET, counts, event, eventually, site_url, soon, write};
 
 #[tokio::test]
 async fn an_operator_makes_runs_and_removes_sites() {
-    let Some(flexlog) = flexlog() else { return };
     let folder = tempfile::tempdir().unwrap();
     let here = folder.path();
     fs::write(here.join("key"), [SECRET, b"\n"].concat()).unwrap();
     fs::write(here.join("short"), "short").unwrap();
-    let logs = (Server::log(&flexlog, here, "a").await, Server::log(&flexlog, here, "b").await);
+    let logs = (Server::log(here, "a").await, Server::log(here, "b").await);
     let (a, b) = (logs.0.address, logs.1.address);
     let up = |log| format!("up --log {log} --listen 127.0.0.1:0 --key key");
     fails(here, &up(a), "make the first with `flexlog-cache-site init`").await;
@@ -60,11 +59,10 @@ async fn an_operator_makes_runs_and_removes_sites() {
 
 #[tokio::test]
 async fn a_writer_that_learns_of_its_successor_from_another_site_stands_by() {
-    let Some(flexlog) = flexlog() else { return };
     let (folder, wire) = (tempfile::tempdir().unwrap(), Proxy::new().await);
     let here = folder.path();
     fs::write(here.join("key"), SECRET).unwrap();
-    let logs = (Server::log(&flexlog, here, "a").await, Server::log(&flexlog, here, "b").await);
+    let logs = (Server::log(here, "a").await, Server::log(here, "b").await);
     let (a, b) = (logs.0.address, logs.1.address);
     let up = async |log| Server::start(SITE, here, &format!("up --log {log} --listen 127.0.0.1:0 --key key")).await;
     let says = async |server: &Server, what: &str| {
@@ -96,13 +94,12 @@ async fn a_writer_that_learns_of_its_successor_from_another_site_stands_by() {
 
 #[tokio::test]
 async fn a_restored_history_serves_only_as_a_new_site() {
-    let Some(flexlog) = flexlog() else { return };
     let (folder, front) = (tempfile::tempdir().unwrap(), Proxy::new().await);
     let here = folder.path();
     fs::write(here.join("key"), SECRET).unwrap();
     let up = |log: &Server| format!("up --log {} --listen 127.0.0.1:0 --key key", log.address);
     let recover = |log: &Server| format!("recover --log {} --give-up-other-sites", log.address);
-    let log = Server::log(&flexlog, here, "old").await;
+    let log = Server::log(here, "old").await;
     succeeds(SITE, here, &format!("init --log {}", log.address)).await;
     let site = Server::start(SITE, here, &up(&log)).await;
     front.point_at(site.address);
@@ -114,9 +111,9 @@ async fn a_restored_history_serves_only_as_a_new_site() {
         .unwrap();
     write(&cache, |tx| tx.counter("n").get().and(tx.counter("n").add(1))).await;
     fails(here, &recover(&log), "needs no recovery").await;
-    succeeds(&flexlog, here, &format!("backup backups --cluster {}", log.address)).await;
+    succeeds(FLEXLOG, here, &format!("backup backups --cluster {}", log.address)).await;
     // A site that the backup does not know, and a write of it that the cache sees.
-    let later_log = Server::log(&flexlog, here, "later").await;
+    let later_log = Server::log(here, "later").await;
     let later = succeeds(SITE, here, &format!("add --log {} --from {}", later_log.address, log.address)).await;
     let later_site = Server::start(SITE, here, &up(&later_log)).await;
     let there = Cache::builder()
@@ -132,8 +129,8 @@ async fn a_restored_history_serves_only_as_a_new_site() {
     site.end(Signal::KILL).await;
     log.end(Signal::KILL).await;
 
-    let log = Server::log(&flexlog, here, "new").await;
-    succeeds(&flexlog, here, &format!("restore backups --cluster {}", log.address)).await;
+    let log = Server::log(here, "new").await;
+    succeeds(FLEXLOG, here, &format!("restore backups --cluster {}", log.address)).await;
     fails(here, &up(&log), "the history is a restored or older copy").await;
     succeeds(SITE, here, &recover(&log)).await;
     let site = Server::start(SITE, here, &up(&log)).await;
@@ -152,7 +149,6 @@ async fn a_restored_history_serves_only_as_a_new_site() {
 
 #[tokio::test]
 async fn sites_work_on_logs_with_rights_and_speak_tls() {
-    let Some(flexlog) = flexlog() else { return };
     let folder = tempfile::tempdir().unwrap();
     let here = folder.path();
     let made = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
@@ -163,13 +159,13 @@ async fn sites_work_on_logs_with_rights_and_speak_tls() {
     ] {
         fs::write(here.join(file), bytes).unwrap();
     }
-    let logs = [Server::log(&flexlog, here, "a").await, Server::log(&flexlog, here, "b").await];
+    let logs = [Server::log(here, "a").await, Server::log(here, "b").await];
     for (log, name) in logs.iter().zip(["a", "b"]) {
-        succeeds(&flexlog, here, &format!("rights enable --out {name}.admin --cluster {}", log.address)).await;
+        succeeds(FLEXLOG, here, &format!("rights enable --out {name}.admin --cluster {}", log.address)).await;
         let (own, peer) =
             (format!("token create own --out {name}.own"), format!("token create peer --out {name}.peer"));
         for command in ["role grant own read,append,trim cache", "role grant peer read cache", &own, &peer] {
-            succeeds(&flexlog, here, &format!("{command} --token-file {name}.admin --cluster {}", log.address)).await;
+            succeeds(FLEXLOG, here, &format!("{command} --token-file {name}.admin --cluster {}", log.address)).await;
         }
     }
     let [a, b] = [logs[0].address, logs[1].address];

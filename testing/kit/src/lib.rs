@@ -63,7 +63,7 @@ pub use self::data::{Seeded, assert_contiguous, json_lines, numbers};
 #[cfg(feature = "process")]
 pub use self::folders::{On, copy_folder, folder, memory_folder};
 pub use self::ports::{free_addresses, free_port};
-pub use self::programs::{binary, example, tool};
+pub use self::programs::{binary, example, program, tool};
 #[cfg(feature = "process")]
 pub use self::server::Server;
 pub use self::skip::{is_exhaustive, require, rounds, skipped};

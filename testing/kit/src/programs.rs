@@ -4,13 +4,18 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::{LazyLock, Mutex, PoisonError};
 
-/// The path of the `flexlog` command of this build. It is built first if it is missing.
+/// The path of the `flexlog` command of this build.
 pub fn binary() -> &'static str {
-    static PATH: LazyLock<PathBuf> = LazyLock::new(|| match std::env::var_os("CARGO_BIN_EXE_flexlog") {
-        Some(path) => path.into(),
-        None => built(profile_folder().join("flexlog"), &["--bin", "flexlog"]),
-    });
+    static PATH: LazyLock<PathBuf> = LazyLock::new(|| program("flexlog"));
     PATH.to_str().unwrap()
+}
+
+/// The path of one of our programs, of any package. It is built first if it is missing.
+pub fn program(name: &str) -> PathBuf {
+    match std::env::var_os(format!("CARGO_BIN_EXE_{name}")) {
+        Some(path) => path.into(),
+        None => built(profile_folder().join(name), &["--bin", name]),
+    }
 }
 
 /// The path of an example of this build. It is built first if it is missing: cargo builds no examples for `--test NAME`.

@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::{Duration, Instant};
 
 use flexlog_server::embedded::{Embedded, Options};
+use flexlog_testkit::program;
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::{NamedTempFile, TempDir};
 
@@ -21,7 +22,7 @@ pub fn hotel() -> String {
 }
 
 fn command(args: &[&str]) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_flexlog-edge"));
+    let mut command = Command::new(program("flexlog-edge"));
     command.args(args).env_clear().stdin(Stdio::null());
     command
 }

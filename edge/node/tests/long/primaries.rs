@@ -1,9 +1,9 @@
 //! Primaries that die, freeze, fill up and move, and their certificates.
 
-use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use flexlog_client::{Client, NextOutcome, SeqNum};
+use flexlog_testkit::binary;
 use rustix::process::Signal;
 
 use crate::rig::{ANY, APPS, Process, Rig, deploy, edge, free_rooms, hotel, put_room, run, status, until};
@@ -150,19 +150,9 @@ fn a_full_domain_refuses_what_adds_and_serves_the_rest() {
     assert_eq!(free_rooms(at, "7/1"), 1);
 }
 
-/// The command `flexlog`, which makes certificates and serves a log with rights.
-fn flexlog() -> Option<PathBuf> {
-    let flexlog = Path::new(env!("CARGO_BIN_EXE_flexlog-edge")).with_file_name("flexlog");
-    if !flexlog.exists() {
-        assert!(std::env::var_os("FLEXLOG_REQUIRE_ALL").is_none(), "{} is missing", flexlog.display());
-        println!("SKIPPED: `cargo build` makes the command flexlog");
-    }
-    flexlog.exists().then_some(flexlog)
-}
-
 #[test]
 fn a_primary_gives_its_token_to_a_log_with_rights() {
-    let Some(flexlog) = flexlog() else { return };
+    let flexlog = binary();
     let folder = tempfile::TempDir::new().unwrap();
     let mut up = Command::new(flexlog);
     up.args(["up", "--access", "rights", "--listen", ANY, "--http", "none"]).env_clear().current_dir(&folder);
@@ -179,7 +169,7 @@ fn a_primary_gives_its_token_to_a_log_with_rights() {
 
 #[test]
 fn only_certificates_of_the_primarys_ca_reach_it() {
-    let Some(flexlog) = flexlog() else { return };
+    let flexlog = binary();
     let rig = Rig::new();
     let [own, other] = ["own", "other"].map(|name| {
         let folder = rig.folder.path().join(name).to_str().unwrap().to_owned();

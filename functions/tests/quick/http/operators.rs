@@ -2,15 +2,17 @@
 
 use std::process::Command;
 
+use flexlog_testkit::program;
+
 use super::*;
 use crate::served::{assert_has, three_calls};
 
-const COMMAND: &str = env!("CARGO_BIN_EXE_flexlog-functions");
+const COMMAND: &str = "flexlog-functions";
 
 impl Served {
     /// Runs the command, which must end with this code; gives all that it said.
     fn command(&self, words: &[&str], code: i32) -> String {
-        let output = Command::new(COMMAND).args(words).args(["--worker", &self.address]).output().unwrap();
+        let output = Command::new(program(COMMAND)).args(words).args(["--worker", &self.address]).output().unwrap();
         let said = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
         assert_eq!(output.status.code(), Some(code), "{words:?}: {said}");
         said
@@ -63,7 +65,7 @@ async fn the_command_shows_and_repairs_calls() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_command_serves_functions_behind_urls() {
     let url = elsewhere(|given| (StatusCode::OK, json!({ "done": [given["key"], given["input"]] }))).await;
-    let (folder, mut command) = (tempfile::tempdir().unwrap(), Command::new(COMMAND));
+    let (folder, mut command) = (tempfile::tempdir().unwrap(), Command::new(program(COMMAND)));
     command.args([
         "serve",
         "--listen",

@@ -12,8 +12,10 @@ use super::scrape::{Port, Scrape, start, until};
 
 const DASHBOARD: &str = include_str!("../../../../packaging/dashboards/flexlog.json");
 const ALERTS: &str = include_str!("../../../../packaging/dashboards/alerts.yml");
-const MANUAL: &str =
-    concat!(include_str!("../../../../docs/operate/monitoring.md"), include_str!("../../../../docs/reference/metrics.md"));
+const MANUAL: &str = concat!(
+    include_str!("../../../../docs/operate/monitoring.md"),
+    include_str!("../../../../docs/reference/metrics.md")
+);
 
 /// Two shards have all kinds of series, links too.
 const OPTIONS: [&str; 4] = ["--shards", "2", "--replicas", "1"];
