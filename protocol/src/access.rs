@@ -1,8 +1,10 @@
-//! What clients and nodes say to each other about rights.
+//! The messages of access control.
 //!
-//! The kinds of requests, answers and failures cannot grow. So all of this travels as auxiliary values of the color 0, which no
-//! cluster has, and as the text of a [`Failure`]. A node that knows no rights answers that there is no such color, and a client
-//! that knows none shows the text.
+//! The released request, answer and failure types cannot gain variants. So these requests travel as auxiliary values of
+//! color 0, which no cluster has, and a refusal as a [`Failure`] whose text starts with an error code. A node without
+//! access control answers that the color does not exist, and an older client displays the text.
+//!
+//! The codes are part of the wire protocol, and only [`AccessRefusal::of_text`] decodes them.
 
 use std::fmt::Display;
 
@@ -14,20 +16,20 @@ use crate::ids::{Color, SeqNum};
 /// The longest token, in bytes.
 pub const MAX_TOKEN_SECRET_BYTES: usize = 256;
 
-/// Why a node that checks rights does not do something.
+/// The reason why access control refused a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum AccessRefusal {
-    /// It does not know who asks: there is no token, or one that is unknown, revoked or expired.
+    /// The token is missing, unknown, revoked or expired.
     Unauthenticated,
     /// The principal lacks a role.
     Denied,
-    /// The principal, or all that use the color, take more than they may. It passes with time.
+    /// A limit of the principal or of the color is exceeded. A later retry can succeed.
     OverLimit,
 }
 
 impl AccessRefusal {
-    /// What its text begins with. This is a part of the protocol.
+    /// The error code on the wire.
     fn code(self) -> &'static str {
         match self {
             Self::Unauthenticated => "not authenticated: ",
@@ -36,19 +38,19 @@ impl AccessRefusal {
         }
     }
 
-    /// As a text, which goes on with `why`.
+    /// Encodes the error code, followed by the explanation `why`.
     #[must_use]
     pub fn text(self, why: impl Display) -> String {
         format!("{}{why}", self.code())
     }
 
-    /// The refusal that [`AccessRefusal::text`] gave.
+    /// Decodes the error code that [`AccessRefusal::text`] wrote.
     #[must_use]
     pub fn of_text(text: &str) -> Option<Self> {
         [Self::Unauthenticated, Self::Denied, Self::OverLimit].into_iter().find(|it| text.starts_with(it.code()))
     }
 
-    /// As the kind of failure whose text clients of every release show as it is.
+    /// Encodes it in the failure variant whose text clients of every release display unchanged.
     #[must_use]
     pub fn failure(self, why: impl Display) -> Failure {
         Failure::Metadata(self.text(why))
@@ -56,7 +58,7 @@ impl AccessRefusal {
 }
 
 impl Failure {
-    /// Whether it is for rights that the request was not done, and how.
+    /// The kind of refusal, if access control refused the request.
     #[must_use]
     pub fn access_refusal(&self) -> Option<AccessRefusal> {
         if let Self::Metadata(text) = self { AccessRefusal::of_text(text) } else { None }
@@ -66,8 +68,8 @@ impl Failure {
 /// A request about rights. Answered by [`Answer::Aux`] or [`Answer::Failed`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum AccessRequest {
-    /// The connection is that of this token's principal; with an empty token of nobody, whatever certificate was shown. It counts
-    /// only before all other requests but a [`Request::bind`].
+    /// Authenticates the connection as this token's principal. An empty token makes it anonymous, even with a
+    /// certificate. Only a [`Request::bind`] may precede it.
     Authenticate(Bytes),
     /// A command of `flexlog rights`, `token`, `role`, `limit` or `audit`, in JSON.
     Administer(Bytes),
@@ -87,7 +89,7 @@ impl AccessRequest {
         Request::Aux { id, color: Color(0), number, set: Some(value) }
     }
 
-    /// The one that a request carries, if it does, and its id.
+    /// Decodes it from a request, with the request's id.
     #[must_use]
     pub fn of(request: &Request) -> Option<(RequestId, Self)> {
         let Request::Aux { id, color: Color(0), number, set: Some(value) } = request else { return None };
@@ -99,8 +101,8 @@ impl AccessRequest {
     }
 }
 
-/// Why appends to a color are refused or delayed: an [`AppendRefusal`](crate::api::AppendRefusal) has no text. It precedes the
-/// refusals, and is repeated each second of a delay.
+/// Why appends to a color are refused or delayed: an [`AppendRefusal`](crate::api::AppendRefusal) has no text. It
+/// precedes the refusals, and is repeated each second of a delay.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct AppendNotice {
     /// The color.
@@ -128,7 +130,7 @@ impl AppendNotice {
         Answer::Aux { id: Self::ID, value: Some(value.into()) }
     }
 
-    /// The notice that an answer carries, if it does.
+    /// Decodes it from an answer.
     #[must_use]
     pub fn of(answer: &Answer) -> Option<Self> {
         let Answer::Aux { id: Self::ID, value: Some(value) } = answer else { return None };
@@ -143,7 +145,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_said_about_rights_is_read_again() {
+    fn access_messages_round_trip() {
         for refusal in [AccessRefusal::Unauthenticated, AccessRefusal::Denied, AccessRefusal::OverLimit] {
             assert_eq!(refusal.failure("why").access_refusal(), Some(refusal));
         }
