@@ -1,8 +1,8 @@
-# What .ci/run does, step by step. `just` itself is optional: every recipe is one command.
+# Common tasks. `just` is optional: each recipe only calls cargo or a script.
 
-# Everything, as before a change is kept.
-all:
-    .ci/run
+# Every check that a change must pass, or the named steps of it.
+all *steps:
+    .ci/run {{steps}}
 
 format:
     cargo fmt --all --check
@@ -16,6 +16,10 @@ docs:
 test:
     FLEXLOG_EXHAUSTIVE=1 cargo test
 
+# The long test tier.
+long:
+    ci/long
+
 # The Python and the JavaScript.
 scripts:
     ci/scripts
@@ -25,7 +29,7 @@ lint-pmem2:
     cargo clippy --workspace --all-targets --features flexlog-node/pmem2,bench/pmem2 -- -D warnings
 
 test-pmem2:
-    cargo test -p flexlog-storage-pm --features pmem2 --lib --test devices
+    cargo test -p flexlog-storage-pm --features pmem2 --lib --test quick
 
 # The same three for the stores that workers of functions share: apt-get install postgresql redis-server
 lint-stores:
@@ -41,11 +45,11 @@ test-stores:
 test-peers:
     cargo test -p bench --features peers --test long
 
-# The simulators, and the protocol's models in full.
+# The simulators, with assertions, and the protocol's models in full.
 simulate seeds="30000":
-    cargo run --release -p flexlog-sim -- --seeds {{seeds}}
-    cargo run --release -p flexlog-cache-sim -- --seeds {{seeds}}
-    cargo run --release -p flexlog-edge-sim -- --seeds {{seeds}}
+    cargo run -p flexlog-sim -- --seeds {{seeds}}
+    cargo run -p flexlog-cache-sim -- --seeds {{seeds}}
+    cargo run -p flexlog-edge-sim -- --seeds {{seeds}}
     cargo run --release -p flexlog-model
 
 # Processes that are killed, stopped, cut off and replaced for so many seconds.
