@@ -28,6 +28,8 @@ use crate::ssd::{self, SsdError, Tier};
 
 /// How long trimmed space may wait to be given back, and a move that was given up to be tried again, in microseconds: 1 s.
 pub(crate) const PAUSE_MICROS: u64 = 1_000_000;
+/// Operators' log filters name this target.
+const LOG_TARGET: &str = "flexlog_storage_pm::tiers";
 /// What a cached record costs beside its bytes.
 const CACHED_OVERHEAD: u64 = 96;
 
@@ -362,7 +364,12 @@ fn read_segments(
                 segments.insert(source.slot, (source.generation, bytes));
             }
             Err(error) => {
-                tracing::error!(%error, slot = source.slot, "a segment cannot be read to move its records: they stay");
+                tracing::error!(
+                    target: LOG_TARGET,
+                    %error,
+                    slot = source.slot,
+                    "a segment cannot be read to move its records: they stay"
+                );
                 left.push(source.slot);
             }
         }
@@ -375,6 +382,7 @@ fn read_segments(
         {
             let Moved { color, number, .. } = moved;
             tracing::error!(
+                target: LOG_TARGET,
                 slot,
                 "the record {color}/{number} is damaged: the records of its segment stay in the area"
             );

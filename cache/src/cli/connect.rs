@@ -5,13 +5,13 @@ use std::path::PathBuf;
 use clap::Args;
 use flexlog_cache::site::DEFAULT_NAME;
 use flexlog_client::Client;
-use flexlog_service::connect::{CONNECT_TIMEOUT, ClusterArgs, CredentialArgs, parse_token};
+use flexlog_service::connect::{CONNECT_TIMEOUT, ClusterArgs, CredentialArgs, ignore_blank_credential, parse_token};
 
 use crate::Outcome;
 
 /// The options of [`CredentialArgs`], with a file for each log.
 #[derive(Args, Clone)]
-#[command(mut_arg("cluster", |arg| arg.visible_alias("log")))]
+#[command(mut_arg("cluster", |arg| arg.visible_alias("log")), mut_args(ignore_blank_credential))]
 pub(crate) struct ConnectArgs {
     #[command(flatten)]
     own: ClusterArgs,
@@ -51,14 +51,16 @@ impl ConnectArgs {
     }
 
     pub(crate) async fn dial(&self, address: String) -> Outcome<Client> {
+        let ca = self.path_for(&self.ca, &address);
         let credentials = CredentialArgs {
             token: self.token.clone().filter(|_| address == self.address()),
             token_file: self.path_for(&self.token_file, &address),
-            ca: self.path_for(&self.ca, &address),
-            cluster_certs: self.path_for(&self.certs, &address),
+            // A CA takes precedence, since FLEXLOG_CERTS is often set for `flexlog` alone.
+            cluster_certs: self.path_for(&self.certs, &address).filter(|_| ca.is_none()),
+            ca,
             cert_name: self.cert_name.clone(),
         };
-        Ok(credentials.builder(CONNECT_TIMEOUT)?.connect(address).await?)
+        Ok(credentials.anonymous_if_blank().builder(CONNECT_TIMEOUT)?.connect(address).await?)
     }
 
     pub(crate) async fn connect(&self) -> Outcome<Client> {

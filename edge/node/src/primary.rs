@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use clap::Args;
 use flexlog_client::Client;
-use flexlog_service::connect::{CONNECT_TIMEOUT, ClusterArgs, CredentialArgs};
+use flexlog_service::connect::{CONNECT_TIMEOUT, ClusterArgs, CredentialArgs, ignore_blank_credential};
 use flexlog_service::http::server;
 use tokio::sync::Semaphore;
 
@@ -71,7 +71,8 @@ pub(crate) struct Options {
     mut_arg("token_file", |arg| arg.visible_alias("log-token-file")),
     mut_arg("ca", |arg| arg.visible_alias("log-ca")),
     // An empty token is accepted here, and means an anonymous client.
-    mut_arg("token", |arg| arg.visible_alias("log-token").value_parser(clap::value_parser!(String)))
+    mut_arg("token", |arg| arg.visible_alias("log-token").value_parser(clap::value_parser!(String))),
+    mut_args(ignore_blank_credential)
 )]
 struct ConnectArgs {
     #[command(flatten)]
@@ -82,7 +83,14 @@ struct ConnectArgs {
 
 impl ConnectArgs {
     async fn connect(&self) -> Result<Client> {
-        let builder = self.credentials.builder(CONNECT_TIMEOUT)?.append_timeout(PATIENCE).request_timeout(PATIENCE);
+        // Here a token file takes precedence even over the flag.
+        let mut credentials = self.credentials.clone();
+        credentials.token.take_if(|_| credentials.token_file.is_some());
+        let builder = credentials
+            .anonymous_if_blank()
+            .builder(CONNECT_TIMEOUT)?
+            .append_timeout(PATIENCE)
+            .request_timeout(PATIENCE);
         Ok(builder.connect(&self.address.cluster).await?)
     }
 }

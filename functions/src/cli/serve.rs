@@ -6,7 +6,9 @@ use clap::Args;
 use clap::error::ErrorKind;
 use flexlog_client::ClientBuilder;
 use flexlog_functions::{Fun, Keyed, Worker};
-use flexlog_service::connect::{CLUSTER_VARIABLE, CONNECT_TIMEOUT, CredentialArgs, parse_addresses};
+use flexlog_service::connect::{
+    CLUSTER_VARIABLE, CONNECT_TIMEOUT, CredentialArgs, ignore_blank_credential, parse_addresses,
+};
 use flexlog_service::http::options::ListenerArgs;
 use flexlog_service::lifecycle;
 use flexlog_service::logging::LogArgs;
@@ -17,7 +19,10 @@ use crate::{Outcome, say};
 const DEFAULT_DATA: &str = "functions-data";
 
 #[derive(Args)]
-#[command(mut_arg("connections", |arg| arg.default_value(Worker::DEFAULT_CONNECTIONS.to_string())))]
+#[command(
+    mut_arg("connections", |arg| arg.help("The maximum number of open connections [default: 7/8 of `ulimit -Hn`]")),
+    mut_args(ignore_blank_credential)
+)]
 pub(crate) struct Serve {
     /// A function, and where its code is.
     #[arg(long, value_name = "NAME=URL", value_parser = named)]

@@ -169,6 +169,11 @@ async fn whole<T: Send + 'static>(
     tokio::spawn(asked).await.map_err(|error| CallError::Stopped(error.to_string()))?
 }
 
+pub(super) async fn not_allowed(method: Method, uri: Uri) -> Response {
+    let why = format!("{method} {} is not possible: functions are called by POST", uri.path());
+    Refusal(StatusCode::METHOD_NOT_ALLOWED, why).into_response()
+}
+
 impl Functions {
     /// Refuses a function that is not there, and a key where there is none or should be one, in the words of HTTP.
     fn check_path(&self, function: &str, key: Option<&str>) -> Result<(), Refusal> {
@@ -311,10 +316,7 @@ impl Functions {
             }))
             .route("/promises/{id}", post(promised))
             .route("/openapi.json", get(described).post(openapi))
-            .method_not_allowed_fallback(async |method: Method, uri: Uri| {
-                let why = format!("{method} {} is not possible: functions are called by POST", uri.path());
-                Refusal(StatusCode::METHOD_NOT_ALLOWED, why)
-            })
+            .method_not_allowed_fallback(not_allowed)
             .fallback(async |uri: Uri| {
                 let why = format!(
                     "there is no {}: a function is called by POST /FUNCTION or POST /FUNCTION/KEY, where / in a key is %2F; \

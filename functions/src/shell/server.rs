@@ -6,18 +6,21 @@ use std::time::Duration;
 use axum::Router;
 use axum::extract::State;
 use axum::routing::get;
+use axum::serve::ListenerExt as _;
 use flexlog_protocol::SeqNum;
 use flexlog_service::http::health;
 use flexlog_service::http::server::{self, Config};
 use tokio::net::TcpListener;
 
 use super::functions::Functions;
-use crate::{Error, Worker};
+use super::http::not_allowed;
+use crate::Error;
 
 /// Accepts every host and origin, since workers run behind proxies.
 pub(super) fn default_config() -> Config {
     Config {
-        connections: Worker::DEFAULT_CONNECTIONS,
+        // A caller holds a connection while it waits for a result, which may take months.
+        connections: server::most_connections(),
         // Load balancers reuse idle connections for up to ten minutes, and fail a request that races with a close.
         idle_timeout: Duration::from_secs(11 * 60),
         // hyper's default. Keys are part of the path.
@@ -40,8 +43,7 @@ pub(super) async fn listen(address: &str) -> Result<(TcpListener, SocketAddr), E
 }
 
 impl Functions {
-    /// Serves these routes by HTTP/1.1 until Ctrl-C, with at most [`Worker::connections`] connections. Open requests
-    /// then have 2 s to finish. Unfinished calls continue after the next start.
+    /// Serves a program's own routes with [`axum::serve()`] until Ctrl-C. Unfinished calls continue after the next start.
     ///
     /// # Errors
     /// The address cannot be listened on, or the worker has stopped.
@@ -54,7 +56,14 @@ impl Functions {
     /// # Errors
     /// The worker has stopped.
     pub async fn serve_on(&self, listener: TcpListener, routes: Router) -> Result<(), Error> {
-        self.serve_until(listener, routes, interrupted()).await
+        // A failure only adds latency.
+        let listener = listener.tap_io(|stream| _ = stream.set_nodelay(true));
+        // Clients may wait for months, so open requests are not awaited.
+        tokio::select! {
+            served = axum::serve(listener, routes).into_future() => served.map_err(Error::of),
+            failed = self.engine.reach(SeqNum::MAX) => failed.map_err(Error::of),
+            () = interrupted() => Ok(()),
+        }
     }
 
     pub(super) async fn serve_until(
@@ -91,6 +100,7 @@ impl Functions {
         Router::new()
             .route("/health", get(is_healthy).post(call("health")))
             .route("/ready", get(is_ready).post(call("ready")))
+            .method_not_allowed_fallback(not_allowed)
             .with_state(self.clone())
     }
 }

@@ -50,9 +50,6 @@ pub(super) fn fits<T: DeserializeOwned>(json: &str) -> Result<(), String> {
 }
 
 impl Worker {
-    /// The default of [`Worker::connections`].
-    pub const DEFAULT_CONNECTIONS: usize = 10_000;
-
     fn at(backend: Backend) -> Self {
         Self {
             backend,
@@ -99,8 +96,9 @@ impl Worker {
         Self { admin: Some(address.to_owned()), ..self }
     }
 
-    /// The maximum number of HTTP connections at each address. At the limit a new connection evicts an idle one, or
-    /// else waits. A client that waits for a call's result holds its connection.
+    /// The maximum number of connections at each address of [`Worker::serve`]; by default 7/8 of the limit on open
+    /// files. At the limit a new connection evicts an idle one, or else waits. A client that waits for a call's
+    /// result holds its connection.
     pub fn connections(mut self, count: usize) -> Self {
         if count == 0 {
             self.refused.get_or_insert("a limit of 0 connections admits no client: allow 1 or more".to_owned());

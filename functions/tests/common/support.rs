@@ -2,7 +2,7 @@
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
 /// The status and the body; `None` where the server went away.
@@ -19,12 +19,6 @@ pub fn ask(address: &str, request: &str, headers: &[&str], body: &[u8]) -> Optio
     Some((head.split(' ').nth(1)?.parse().ok()?, body.to_owned()))
 }
 
-/// The example's program, which Cargo builds beside the tests.
-fn program() -> PathBuf {
-    let test = std::env::current_exe().unwrap();
-    test.parent().unwrap().parent().unwrap().join("examples").join("transfer")
-}
-
 /// The example, or another program that says where it listens.
 pub struct Server {
     child: Child,
@@ -33,7 +27,7 @@ pub struct Server {
 
 impl Server {
     pub fn start(folder: &Path, more: &[&str]) -> Self {
-        let mut command = Command::new(program());
+        let mut command = Command::new(flexlog_testkit::example("transfer"));
         Self::run(command.arg("--data").arg(folder).args(["--listen", "127.0.0.1:0"]).args(more))
     }
 

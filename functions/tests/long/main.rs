@@ -13,7 +13,7 @@ mod chaos;
 mod page;
 #[cfg(feature = "postgres")]
 mod postgres;
-#[cfg(all(feature = "valkey", feature = "program"))]
+#[cfg(all(feature = "valkey", feature = "local"))]
 mod programs;
 #[cfg(feature = "local")]
 #[allow(dead_code, reason = "each tier uses a part")]

@@ -11,7 +11,7 @@ use flexlog_functions::Postgres;
 use tokio_postgres::NoTls;
 
 use crate::cells::cell;
-use crate::server::{Kind, Server, common_tests, folder, is_gone, killed_under_load, skipped};
+use crate::server::{Kind, Server, common_tests, folder, is_gone, killed_under_load};
 
 /// The user `nobody`: as root the server does not run.
 const NOBODY: u32 = 65534;
@@ -44,7 +44,7 @@ fn serve(folder: &Path, settings: &[&str]) -> Command {
 
 pub fn server() -> Option<Server> {
     if program("initdb").is_none() || program("postgres").is_none() {
-        skipped("no PostgreSQL server: apt-get install postgresql");
+        flexlog_testkit::skipped("no PostgreSQL server: apt-get install postgresql");
         return None;
     }
     let folder = folder();

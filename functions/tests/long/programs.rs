@@ -3,28 +3,20 @@
 use std::fs::{self, File};
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::TcpStream;
-use std::path::{Path, PathBuf};
+use std::os::unix::net::UnixDatagram;
+use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
+use flexlog_testkit::{free_port, program, require, until};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
-use crate::server::{folder, skipped};
+use crate::server::folder;
 use crate::valkey;
 
 const UP: &str = "flexlog up --dir log --listen 127.0.0.1:0 --http none --replicas 1 --shards 1 --segment 8MiB";
 const SERVE: &str = "flexlog-functions serve --listen 127.0.0.1:0";
-
-/// Cargo puts programs in the folder above that of the test executables.
-fn program(name: &str) -> PathBuf {
-    std::env::current_exe().unwrap().parent().unwrap().with_file_name(name)
-}
-
-fn are_built(names: &[&str]) -> bool {
-    let missing = names.iter().find(|name| !program(name).exists());
-    missing.inspect(|name| skipped(&format!("no `{name}` beside the tests: cargo build --bin {name}"))).is_none()
-}
 
 /// A command line with an empty environment, except for its leading `NAME=VALUE` words.
 fn command(folder: &Path, line: &str) -> Command {
@@ -58,7 +50,7 @@ impl Running {
         let mut lines = BufReader::new(running.child.stdout.as_mut().unwrap()).lines().map(Result::unwrap);
         let address = lines.find_map(|line| Some(line.strip_prefix("ready ")?.to_owned()));
         let address = address.ok_or_else(|| fs::read_to_string(&running.log).unwrap())?;
-        running.address = address.trim_start_matches("ws://").trim_end_matches("/cache").to_owned();
+        running.address = address.rsplit("://").next().unwrap().trim_end_matches("/cache").to_owned();
         Ok(running)
     }
 
@@ -79,12 +71,15 @@ impl Running {
 
     /// The whole response to a request without a body.
     fn ask(&self, request: &str, headers: &str) -> String {
-        let mut stream = self.connect();
-        stream.write_all(format!("{request} HTTP/1.1\r\nConnection: close\r\n{headers}\r\n").as_bytes()).unwrap();
-        let mut response = String::new();
-        stream.read_to_string(&mut response).unwrap();
-        response
+        ask(self.connect(), request, headers)
     }
+}
+
+fn ask(mut stream: TcpStream, request: &str, headers: &str) -> String {
+    stream.write_all(format!("{request} HTTP/1.1\r\nConnection: close\r\n{headers}\r\n").as_bytes()).unwrap();
+    let mut response = String::new();
+    stream.read_to_string(&mut response).unwrap();
+    response
 }
 
 impl Drop for Running {
@@ -113,7 +108,7 @@ fn enable_rights(folder: &Path, to_cluster: &str) {
 
 #[test]
 fn a_worker_takes_its_token_from_a_flag_a_file_or_a_variable() {
-    let Some(store) = valkey::server().filter(|_| are_built(&["flexlog"])) else { return };
+    let Some(store) = valkey::server() else { return };
     let here = store.folder.path();
     let log = Running::start(here, UP).unwrap();
     enable_rights(here, &format!("--cluster {}", log.address));
@@ -133,7 +128,7 @@ fn a_worker_takes_its_token_from_a_flag_a_file_or_a_variable() {
 
 #[test]
 fn a_worker_connects_with_a_certificate_or_with_a_ca_and_a_token() {
-    let Some(store) = valkey::server().filter(|_| are_built(&["flexlog"])) else { return };
+    let Some(store) = valkey::server() else { return };
     let here = store.folder.path();
     run(here, "flexlog cert init --dir certs");
     for name in ["root", "client"] {
@@ -147,28 +142,30 @@ fn a_worker_connects_with_a_certificate_or_with_a_ca_and_a_token() {
 }
 
 /// A cluster, and the command lines of a worker, a cache site and an edge that use it or a log of their own.
-fn layers(here: &Path) -> Option<(Running, [String; 3])> {
-    if !are_built(&["flexlog", "flexlog-cache-site", "flexlog-edge"]) {
-        return None;
-    }
+fn layers(here: &Path) -> (Running, [String; 3]) {
     let log = Running::start(here, UP).unwrap();
     fs::write(here.join("key"), [b'k'; 32]).unwrap();
     run(here, &format!("flexlog-cache-site init --cluster {}", log.address));
     let site = format!("flexlog-cache-site up --listen 127.0.0.1:0 --key key --log {}", log.address);
     // An edge serves, and answers 503, while its primary is unreachable.
     let edge = "flexlog-edge edge --listen 127.0.0.1:0 --primary 127.0.0.1:1".to_owned();
-    Some((log, [SERVE.to_owned(), site, edge]))
+    (log, [SERVE.to_owned(), site, edge])
 }
 
 #[test]
 fn all_four_programs_obey_the_log_variables_and_end_with_0_on_both_signals() {
     let folder = folder();
     let here = folder.path();
-    let Some((_log, layers)) = layers(here) else { return };
+    let (_log, layers) = layers(here);
     for line in layers.iter().chain([&UP.replace("--dir log", "--dir other")]) {
         let start = |variables: &str| Running::start(here, &format!("{variables} {line}")).unwrap();
         for (signal, name) in [(Signal::TERM, "SIGTERM"), (Signal::INT, "SIGINT")] {
-            let log = start("RUST_LOG=off FLEXLOG_LOG=info FLEXLOG_LOG_FORMAT=json").stop(signal);
+            let server = start("RUST_LOG=off FLEXLOG_LOG=info FLEXLOG_LOG_FORMAT=json");
+            if line.starts_with("flexlog up") {
+                // It handles Ctrl-C from when it serves.
+                run(here, &format!("flexlog status --cluster {}", server.address));
+            }
+            let log = server.stop(signal);
             let events: Vec<Value> = log.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
             assert!(events.iter().any(|event| event["level"] == "INFO" && event["signal"] == name), "{line}: {log}");
         }
@@ -180,7 +177,7 @@ fn all_four_programs_obey_the_log_variables_and_end_with_0_on_both_signals() {
 fn the_layers_bound_their_connections_and_check_hosts_and_origins_only_on_request() {
     let folder = folder();
     let here = folder.path();
-    let Some((_log, layers)) = layers(here) else { return };
+    let (_log, layers) = layers(here);
     let foreign = ["Host: proxy.example\r\n", "Origin: https://other.example\r\n"];
     for line in layers {
         let server = Running::start(here, &format!("{line} --connections 2")).unwrap();
@@ -198,5 +195,112 @@ fn the_layers_bound_their_connections_and_check_hosts_and_origins_only_on_reques
         let listed = server.ask("GET /a", "Host: app.example\r\nOrigin: https://app.example\r\n");
         assert!(listed.starts_with("HTTP/1.1 40") && !listed.starts_with("HTTP/1.1 403"), "{line}: {listed}");
         server.stop(Signal::TERM);
+    }
+}
+
+#[test]
+fn all_four_programs_notify_systemd() {
+    let folder = folder();
+    let here = folder.path();
+    let (_log, layers) = layers(here);
+    let socket = UnixDatagram::bind(here.join("notify")).unwrap();
+    socket.set_read_timeout(Some(Duration::from_secs(15))).unwrap();
+    let next = || {
+        let mut message = [0; 64];
+        let length = socket.recv(&mut message).unwrap();
+        String::from_utf8_lossy(&message[..length]).trim().to_owned()
+    };
+    for line in layers.iter().chain([&UP.replace("--dir log", "--dir other")]) {
+        let server = Running::start(here, &format!("NOTIFY_SOCKET={}/notify {line}", here.display())).unwrap();
+        assert_eq!(next(), "READY=1", "{line}");
+        server.stop(Signal::TERM);
+        assert_eq!(next(), "STOPPING=1", "{line}");
+    }
+}
+
+#[test]
+fn the_layers_ignore_blank_credentials() {
+    let folder = folder();
+    let here = folder.path();
+    let (log, [worker, site, _]) = layers(here);
+    let primary = format!("flexlog-edge primary --listen 127.0.0.1:0 --log {}", log.address);
+    for line in [&worker, &site, &primary] {
+        let blank = "FLEXLOG_TOKEN= FLEXLOG_TOKEN_FILE= FLEXLOG_CA= FLEXLOG_CERTS=";
+        Running::start(here, &format!("{blank} {line}")).unwrap().stop(Signal::TERM);
+    }
+    fs::write(here.join("blank"), "\n").unwrap();
+    for line in [format!("{site} --token-file blank"), format!("{primary} --log-token-file blank")] {
+        Running::start(here, &line).unwrap().stop(Signal::TERM);
+    }
+}
+
+#[test]
+fn a_site_and_a_primary_take_the_same_credentials_as_a_worker() {
+    let folder = folder();
+    let here = folder.path();
+    fs::write(here.join("key"), [b'k'; 32]).unwrap();
+    run(here, "flexlog cert init --dir certs");
+    run(here, "flexlog cert issue root other --dir certs");
+    run(here, "flexlog cert issue client --dir certs");
+    let log = Running::start(here, &format!("{UP} --certs certs")).unwrap();
+    let cluster = format!("--cluster {}", log.address);
+    run(here, &format!("flexlog-cache-site init {cluster} --certs certs"));
+    let site = format!("flexlog-cache-site up --listen 127.0.0.1:0 --key key {cluster}");
+    let primary = format!("flexlog-edge primary --listen 127.0.0.1:0 {cluster}");
+    let starts = |line: String| drop(Running::start(here, &line).unwrap().stop(Signal::TERM));
+    starts(format!("{site} --certs certs --as other"));
+    starts(format!("{primary} --log-certs certs --log-as other"));
+
+    run(here, &format!("flexlog rights enable --out admin {cluster} --certs certs"));
+    let token = fs::read_to_string(here.join("admin")).unwrap();
+    starts(format!("{site} --ca certs/ca.pem --token {token}"));
+    starts(format!("FLEXLOG_CERTS=missing {site} --ca certs/ca.pem --token-file admin"));
+    starts(format!("{primary} --log-ca certs/ca.pem --log-token wrong --log-token-file admin"));
+}
+
+#[test]
+fn the_layers_serve_health_and_metrics() {
+    let folder = folder();
+    let here = folder.path();
+    let (_log, [worker, site, edge]) = layers(here);
+    let worker = Running::start(here, &worker).unwrap();
+    assert!(worker.ask("GET /health", "").ends_with(r#"{"ok":true}"#));
+    assert!(worker.ask("PUT /health", "").contains("functions are called by POST"));
+    for (line, metric) in [(site, "flexlog_cache_serving 1"), (edge, "text/plain; version=0.0.4")] {
+        let address = format!("127.0.0.1:{}", free_port());
+        let _server = Running::start(here, &format!("{line} --metrics {address}")).unwrap();
+        let get = |path: &str| ask(TcpStream::connect(&address).unwrap(), &format!("GET {path}"), "");
+        assert!(get("/health").starts_with("HTTP/1.1 200"), "{line}");
+        until("/ready succeeds", || get("/ready").starts_with("HTTP/1.1 200"));
+        assert!(get("/metrics").contains(metric), "{line}");
+    }
+}
+
+#[test]
+fn the_layers_serve_tls_and_reload_their_certificate() {
+    let Some(curl) = require("curl", "curl") else { return };
+    let folder = folder();
+    let here = folder.path();
+    let (_log, layers) = layers(here);
+    for ca in ["old", "new"] {
+        run(here, &format!("flexlog cert init --dir {ca}"));
+        run(here, &format!("flexlog cert issue web --host 127.0.0.1 --dir {ca}"));
+    }
+    let install = |ca: &str| {
+        for file in ["web.pem", "web.key"] {
+            fs::copy(here.join(ca).join(file), here.join(file)).unwrap();
+        }
+    };
+    for line in layers {
+        install("old");
+        let server = Running::start(here, &format!("{line} --tls-cert web.pem --tls-key web.key")).unwrap();
+        let is_trusted_by = |ca: &str| {
+            let mut request = Command::new(&curl);
+            request.args(["-q", "--noproxy", "*", "--cacert"]).arg(here.join(ca).join("ca.pem"));
+            request.arg(format!("https://{}/a", server.address)).output().unwrap().status.success()
+        };
+        assert!(is_trusted_by("old") && !is_trusted_by("new"), "{line}");
+        install("new");
+        until("the new certificate is served", || is_trusted_by("new"));
     }
 }

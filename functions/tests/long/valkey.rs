@@ -7,7 +7,7 @@ use std::sync::Arc;
 use flexlog_functions::Valkey;
 
 use crate::cells::cell;
-use crate::server::{Kind, Server, common_tests, folder, is_gone, skipped};
+use crate::server::{Kind, Server, common_tests, folder, is_gone};
 
 fn program() -> Option<&'static str> {
     let is_there = |name: &&str| Command::new(name).arg("--version").stdout(Stdio::null()).status().is_ok();
@@ -27,7 +27,7 @@ fn serve(folder: &Path, settings: &[&str]) -> Command {
 
 pub fn server() -> Option<Server> {
     if program().is_none() {
-        skipped("no Valkey or Redis server: apt-get install redis-server");
+        flexlog_testkit::skipped("no Valkey or Redis server: apt-get install redis-server");
         return None;
     }
     Some(Server::start(folder(), KIND))

@@ -121,7 +121,8 @@ impl<S: LogStore> Engine<S> {
             {
                 member.space_warning.last_logged = Some((now, full));
                 let state = if full { "full" } else { "nearly full" };
-                tracing::warn!(replica = %member.id, "its storage is {state}: {message}");
+                // Operators' log filters name this target.
+                tracing::warn!(target: "flexlog_engine::room", replica = %member.id, "its storage is {state}: {message}");
             }
         }
     }

@@ -4,9 +4,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 use std::{fs, io};
 
-use clap::Args;
 #[cfg(feature = "quic")]
 use clap::builder::{OsStringValueParser, TypedValueParser as _};
+use clap::{Arg, Args};
 #[cfg(feature = "quic")]
 use flexlog_client::{Authority, Connect, Credentials, Dialer, QuicConnector};
 use flexlog_client::{Client, ClientBuilder};
@@ -16,6 +16,16 @@ pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The variable behind `--cluster`.
 pub const CLUSTER_VARIABLE: &str = "FLEXLOG_CLUSTER";
 const TOKEN_VARIABLE: &str = "FLEXLOG_TOKEN";
+
+/// For `mut_args`: makes an option ignore its variable if that holds a credential and is blank, as a compose file leaves
+/// it. Only `flexlog` refuses blank ones.
+#[must_use]
+pub fn ignore_blank_credential(option: Arg) -> Arg {
+    let credentials = [TOKEN_VARIABLE, "FLEXLOG_TOKEN_FILE", "FLEXLOG_CA", "FLEXLOG_CERTS", "FLEXLOG_AS"];
+    let name = option.get_env().filter(|name| credentials.iter().any(|credential| name == credential));
+    let is_blank = name.and_then(|name| std::env::var(name).ok()).is_some_and(|value| value.trim().is_empty());
+    if is_blank { option.env(None) } else { option }
+}
 
 /// The addresses of a cluster.
 #[derive(Args, Clone)]
@@ -69,6 +79,18 @@ impl CredentialArgs {
             builder = builder.dialer(QuicDialer { credentials, timeout });
         }
         Ok(builder)
+    }
+
+    /// Drops a token file that is blank, and `--token` with it: for a layer, that means an anonymous client.
+    #[must_use]
+    pub fn anonymous_if_blank(self) -> Self {
+        let text =
+            self.token_file.as_ref().filter(|file| file.is_file()).and_then(|file| fs::read_to_string(file).ok());
+        if text.is_some_and(|text| text.trim().is_empty()) {
+            Self { token: None, token_file: None, ..self }
+        } else {
+            self
+        }
     }
 
     /// Warnings about the client certificate, such as its approaching expiry.
@@ -195,6 +217,15 @@ mod tests {
             let message = credentials(None, Some(file.clone())).token(None).unwrap_err().to_string();
             assert!(message.contains(file.to_str().unwrap()) && message.contains("--token-file"), "{message}");
         }
+    }
+
+    #[test]
+    fn a_layer_with_a_blank_token_file_is_anonymous() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let token = || credentials(None, Some(file.path().to_owned())).anonymous_if_blank().token(None).unwrap();
+        assert_eq!(token(), None);
+        fs::write(&file, "secret").unwrap();
+        assert_eq!(token().as_deref(), Some("secret"));
     }
 
     #[test]

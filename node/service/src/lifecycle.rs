@@ -4,7 +4,7 @@ use std::io;
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use sd_notify::NotifyState;
-use tokio::signal::unix::{SignalKind, signal};
+use tokio::signal::unix::{Signal, SignalKind, signal};
 
 /// The variable that names systemd's socket. Without it no notification is sent. A child process that is a server
 /// itself must not inherit it.
@@ -18,19 +18,36 @@ pub const NOTIFY_SOCKET: &str = "NOTIFY_SOCKET";
 /// # Errors
 /// A handler cannot be installed.
 pub fn shutdown_signal() -> io::Result<impl Future<Output = ()> + Send + 'static> {
-    let mut terminate = signal(SignalKind::terminate())?;
+    let terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
+    Ok(first_signal(terminate, async move { _ = interrupt.recv().await }))
+}
+
+/// As [`shutdown_signal`], but until the future is first polled, SIGINT ends the process at once. So Ctrl-C can
+/// interrupt a long recovery.
+///
+/// # Errors
+/// The handler for SIGTERM cannot be installed.
+pub fn shutdown_signal_after_recovery() -> io::Result<impl Future<Output = ()> + Send + 'static> {
+    let terminate = signal(SignalKind::terminate())?;
+    Ok(async { first_signal(terminate, async { _ = tokio::signal::ctrl_c().await }).await })
+}
+
+fn first_signal(
+    mut terminate: Signal,
+    interrupt: impl Future<Output = ()> + Send + 'static,
+) -> impl Future<Output = ()> + Send + 'static {
     // A separate task, so that the signals are not polled each time the caller's task wakes.
     let signalled = tokio::spawn(async move {
         let name = tokio::select! {
             _ = terminate.recv() => "SIGTERM",
-            _ = interrupt.recv() => "SIGINT",
+            () = interrupt => "SIGINT",
         };
         tracing::info!(signal = name, "shutting down");
         notify(NotifyState::Stopping);
     });
     // The task fails only if the runtime shuts down.
-    Ok(async { _ = signalled.await })
+    async { _ = signalled.await }
 }
 
 /// Tells systemd that the process is serving.

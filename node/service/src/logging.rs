@@ -24,7 +24,7 @@ const BASE_FILTER: &str = "warn,openraft=off";
 const LEVEL_ADVICE: &str = "write error, warn, info, debug or trace";
 /// How long a repeated line is suppressed.
 const REPEAT_AFTER: Duration = Duration::from_secs(60);
-/// The number of different lines that one call site may log in that time.
+/// The number of different warnings that one call site may log in that time. Different errors are all logged.
 const MAX_LINES: usize = 20;
 
 /// The logging options.
@@ -148,17 +148,20 @@ impl Callsite {
     }
 
     /// Returns `None` to suppress the line, or else the number of suppressed lines to report with it.
-    fn admit(&mut self, now: Instant, text: &str) -> Option<u64> {
+    fn admit(&mut self, now: Instant, level: Level, text: &str) -> Option<u64> {
         let mut suppressed = 0;
         if now.duration_since(self.window_start) >= REPEAT_AFTER {
             suppressed = self.suppressed;
             *self = Self::new(now);
         }
-        if self.logged.len() >= MAX_LINES || self.logged.iter().any(|logged| logged == text) {
+        let is_full = self.logged.len() >= MAX_LINES;
+        if (is_full && level != Level::ERROR) || self.logged.iter().any(|logged| logged == text) {
             self.suppressed += 1;
             return None;
         }
-        self.logged.push(text.to_owned());
+        if !is_full {
+            self.logged.push(text.to_owned());
+        }
         Some(suppressed)
     }
 }
@@ -183,7 +186,7 @@ where
             let mut callsites = self.callsites.lock().unwrap_or_else(PoisonError::into_inner);
             let now = Instant::now();
             let callsite = callsites.entry(event.metadata().callsite()).or_insert_with(|| Callsite::new(now));
-            let Some(before) = callsite.admit(now, &text) else { return Ok(()) };
+            let Some(before) = callsite.admit(now, *event.metadata().level(), &text) else { return Ok(()) };
             suppressed = before;
         }
         let mut time = String::new();
@@ -253,14 +256,27 @@ mod tests {
     fn a_repeated_line_is_logged_once_a_minute_and_counted() {
         let start = Instant::now();
         let mut callsite = Callsite::new(start);
-        assert_eq!(callsite.admit(start, "a"), Some(0));
-        assert_eq!((callsite.admit(start, "a"), callsite.admit(start + REPEAT_AFTER / 2, "a")), (None, None));
-        assert_eq!(callsite.admit(start + REPEAT_AFTER / 2, "b"), Some(0));
-        assert_eq!(callsite.admit(start + REPEAT_AFTER, "a"), Some(2));
-        assert_eq!(callsite.admit(start + REPEAT_AFTER, "a"), None);
+        assert_eq!(callsite.admit(start, Level::WARN, "a"), Some(0));
+        assert_eq!(
+            (callsite.admit(start, Level::WARN, "a"), callsite.admit(start + REPEAT_AFTER / 2, Level::WARN, "a")),
+            (None, None)
+        );
+        assert_eq!(callsite.admit(start + REPEAT_AFTER / 2, Level::WARN, "b"), Some(0));
+        assert_eq!(callsite.admit(start + REPEAT_AFTER, Level::WARN, "a"), Some(2));
+        assert_eq!(callsite.admit(start + REPEAT_AFTER, Level::WARN, "a"), None);
         let different = |n: usize| format!("{n}");
-        let logged = (0..100).filter(|n| callsite.admit(start + REPEAT_AFTER, &different(*n)).is_some()).count();
+        let logged =
+            (0..100).filter(|n| callsite.admit(start + REPEAT_AFTER, Level::WARN, &different(*n)).is_some()).count();
         assert_eq!(logged, MAX_LINES - 1);
-        assert_eq!(callsite.admit(start + 2 * REPEAT_AFTER, "a"), Some(100 - MAX_LINES as u64 + 2));
+        assert_eq!(callsite.admit(start + 2 * REPEAT_AFTER, Level::WARN, "a"), Some(100 - MAX_LINES as u64 + 2));
+    }
+
+    #[test]
+    fn different_errors_are_all_logged() {
+        let now = Instant::now();
+        let mut callsite = Callsite::new(now);
+        assert!((0..100).all(|call| callsite.admit(now, Level::ERROR, &format!("call {call} is stuck")).is_some()));
+        assert_eq!(callsite.admit(now, Level::ERROR, "call 0 is stuck"), None);
+        assert_eq!(callsite.logged.len(), MAX_LINES);
     }
 }

@@ -118,7 +118,7 @@ async fn run(roles: Vec<ProcessRole>, file: FileArgs, http: &HttpArgs, rebuild_m
             lifecycle::notify_ready();
         }
     };
-    let stopped = http.until(lifecycle::shutdown_signal()?);
+    let stopped = http.until(lifecycle::shutdown_signal_after_recovery()?);
     Ok(match <[_; 1]>::try_from(roles) {
         Ok([role]) => process::run_with_http(door, options(role), ready, stopped).await,
         Err(roles) => {

@@ -151,7 +151,8 @@ pub(crate) async fn run(args: UpArgs) -> Result<(), Stop> {
         let entrance = ready.address.map(|address| Entrance::InProcess(Local { connector, address, needs_rights }));
         announce_ready(ready, &directory, entrance.and_then(|entrance| opener.open(entrance)));
     };
-    Ok(embedded::run_secured(options, security, serves, http.until(lifecycle::shutdown_signal()?)).await?)
+    Ok(embedded::run_secured(options, security, serves, http.until(lifecycle::shutdown_signal_after_recovery()?))
+        .await?)
 }
 
 fn announce_ready(ready: Ready, directory: &str, http: Option<String>) {

@@ -16,7 +16,6 @@ use tokio::task::spawn_local;
 use super::Server;
 use crate::access::caller::Credential;
 use crate::error::StartError;
-use crate::logging;
 use crate::threads::Threads;
 use crate::transport::NodeDialer;
 
@@ -59,7 +58,9 @@ impl Server {
     pub(super) async fn run_rebalancer(self: Rc<Self>) {
         while self.until_stopped(self.rebalancer.wanted.notified()).await.is_some() {
             if let Err(error) = self.rebalance().await {
-                logging::debug!(%error, "cannot check for pending moves; retrying");
+                // Operators' log filters name this target.
+                const TARGET: &str = "flexlog_node::server::steward";
+                tracing::debug!(target: TARGET, %error, "cannot check for pending moves; retrying");
                 tokio::time::sleep(RETRY_AFTER).await;
                 self.rebalancer.wake();
             }

@@ -24,6 +24,8 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Request, StatusCode};
 use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
+use rustix::process::{Resource, getrlimit};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{oneshot, watch};
@@ -87,6 +89,13 @@ impl Default for Config {
     }
 }
 
+/// The highest useful connection limit: that on open files, less an eighth for the process's other files.
+#[must_use]
+pub fn most_connections() -> usize {
+    let files = getrlimit(Resource::Nofile).current.and_then(|files| usize::try_from(files).ok()).unwrap_or(usize::MAX);
+    files - files / 8
+}
+
 /// Binds a TCP listener.
 ///
 /// # Errors
@@ -100,7 +109,10 @@ pub async fn bind(address: &str) -> io::Result<TcpListener> {
 
 /// Logs a failed `accept`, whose usual cause is the limit on open files, and pauses before the next one.
 pub async fn accept_failed(error: io::Error) {
-    tracing::warn!(target: TARGET, %error, "cannot accept a connection: is `ulimit -n` high enough?");
+    static LAST_WARNING: Mutex<Option<Instant>> = Mutex::new(None);
+    if is_warning_due(&mut LAST_WARNING.lock()) {
+        tracing::warn!(target: TARGET, %error, "cannot accept a connection: is `ulimit -n` high enough?");
+    }
     sleep(RETRY_INTERVAL).await;
 }
 
@@ -159,7 +171,9 @@ pub async fn serve(listener: TcpListener, config: Config, handler: Handler, stop
     sweep.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         if waiting.is_some() && connections.open.len() >= config.connections {
-            warn_of_limit(config, &mut last_warning);
+            if is_warning_due(&mut last_warning) {
+                warn_of_limit(config);
+            }
             connections.evict_one(config.evict_after);
         }
         if let Some(stream) = waiting.take_if(|_| connections.open.len() < config.connections) {
@@ -188,12 +202,16 @@ pub async fn serve(listener: TcpListener, config: Config, handler: Handler, stop
     let _ = timeout(SHUTDOWN_TIMEOUT, async { while connections.tasks.join_next().await.is_some() {} }).await;
 }
 
-/// Warns at most once a minute, since a program that embeds a server may not suppress repeated lines.
-fn warn_of_limit(config: &Config, last_warning: &mut Option<Instant>) {
-    if last_warning.is_some_and(|last| last.elapsed() < Duration::from_secs(60)) {
-        return;
+/// Allows one warning a minute, since a program that embeds a server may not suppress repeated lines.
+fn is_warning_due(last_warning: &mut Option<Instant>) -> bool {
+    let is_due = last_warning.is_none_or(|last| last.elapsed() >= Duration::from_secs(60));
+    if is_due {
+        *last_warning = Some(Instant::now());
     }
-    *last_warning = Some(Instant::now());
+    is_due
+}
+
+fn warn_of_limit(config: &Config) {
     let fate = if config.when_full == WhenFull::Wait { "wait" } else { "are closed" };
     tracing::warn!(
         target: TARGET,
@@ -274,7 +292,7 @@ impl Shared {
                 }
             },
         };
-        let session = parking_lot::Mutex::new(None);
+        let session = Mutex::new(None);
         let service = service_fn(|request| async {
             let mut response = self.respond(request, &connection).await;
             *session.lock() = handler::take_session(&mut response);

@@ -36,6 +36,8 @@ pub fn server_config(certificate: &Path, key: &Path) -> io::Result<Arc<ServerCon
 struct Reloading {
     certificate: PathBuf,
     key: PathBuf,
+    /// A pipe can be read only once.
+    can_reload: bool,
     loaded: Mutex<Loaded>,
 }
 
@@ -48,12 +50,13 @@ struct Loaded {
 impl Reloading {
     fn new(certificate: &Path, key: &Path) -> io::Result<Self> {
         let loaded = Loaded { checked: Instant::now(), certified: load(certificate, key)? };
-        Ok(Self { certificate: certificate.to_owned(), key: key.to_owned(), loaded: Mutex::new(loaded) })
+        let can_reload = certificate.is_file() && key.is_file();
+        Ok(Self { certificate: certificate.to_owned(), key: key.to_owned(), can_reload, loaded: Mutex::new(loaded) })
     }
 
     fn current(&self, now: Instant) -> Arc<CertifiedKey> {
         let mut loaded = self.loaded.lock();
-        if now.duration_since(loaded.checked) >= CHECK_INTERVAL {
+        if self.can_reload && now.duration_since(loaded.checked) >= CHECK_INTERVAL {
             loaded.checked = now;
             match load(&self.certificate, &self.key) {
                 Ok(certified) if certified.cert == loaded.certified.cert => {}
