@@ -84,10 +84,10 @@ const RULES: &[Rule] = &[
     Rule { member: "functions", may_use: &["protocol", "text", "client", "server", "node", "service"], runtime: Runtime::Yes },
     Rule { member: "cache", may_use: &["cache-core", "client", "server", "service"], runtime: Runtime::Yes },
     Rule { member: "cache-core", may_use: &[], runtime: Runtime::Never },
-    Rule { member: "cache-sim", may_use: &["cache-core"], runtime: Runtime::Never },
+    Rule { member: "cache-sim", may_use: &["cache-core", "testkit"], runtime: Runtime::Never },
     Rule { member: "cache-web", may_use: &["cache-core"], runtime: Runtime::Never },
     Rule { member: "edge", may_use: &[], runtime: Runtime::Never },
-    Rule { member: "edge-sim", may_use: &["edge", "history"], runtime: Runtime::Never },
+    Rule { member: "edge-sim", may_use: &["edge", "history", "testkit"], runtime: Runtime::Never },
     Rule { member: "edge-fn", may_use: &[], runtime: Runtime::Never },
     Rule { member: "edge-node", may_use: &["edge", "protocol", "client", "server", "functions", "history", "service"], runtime: Runtime::Yes },
     Rule { member: "examples-hotel", may_use: &["edge-fn"], runtime: Runtime::Never },
@@ -99,7 +99,7 @@ const RULES: &[Rule] = &[
     Rule { member: "testkit", may_use: &["protocol", "storage-pm", "objects", "client", "history"], runtime: Runtime::Features(&["async", "cluster"]) },
     Rule { member: "model", may_use: &[], runtime: Runtime::Never },
     Rule { member: "bench", may_use: ALL, runtime: Runtime::Yes },
-    Rule { member: "ci", may_use: &[], runtime: Runtime::Never },
+    Rule { member: "ci", may_use: &[], runtime: Runtime::Features(&[]) },
 ];
 
 /// Crates whose protocol code takes the passage of time, chance and the network as input only: the features of protocol

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use flexlog_cache_core::client::{self, CacheCore, CallId, Config, Connection, Input, Output, Save, Ticket};
 use flexlog_cache_core::message::Body;
-use flexlog_cache_core::{Day, Json, Millis, Scope, Source};
+use flexlog_cache_core::{Day, Json, Millis, Scope, Secret, Source};
 
 use crate::DriverBug;
 use crate::acts::Acts;
@@ -103,8 +103,12 @@ impl World {
 
     pub(crate) fn boot(&mut self, client: usize, is_copy: bool) -> Check {
         let Client { disk, app: None, .. } = self.clients[client] else { return Ok(()) };
-        let config =
-            Config { sites: PLACES, capacity: self.plan.capacity, has_disk: disk.is_some(), seed: self.dice.secret() };
+        let config = Config {
+            sites: PLACES,
+            capacity: self.plan.capacity,
+            has_disk: disk.is_some(),
+            seed: Secret(self.dice.random()),
+        };
         let core = match disk.map(|disk| &mut self.disks[disk].saves) {
             Some(saves) if is_copy => CacheCore::copy(config, &std::mem::take(saves)),
             saves => CacheCore::open(config, saves.map_or(&[][..], |saves| saves)),

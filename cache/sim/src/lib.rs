@@ -6,7 +6,6 @@
 
 mod acts;
 mod clients;
-mod dice;
 mod faults;
 mod forgery;
 mod invariants;

@@ -1,6 +1,7 @@
 //! The operator, who keeps to the manual: removes sites only at one that has begun and is to stay, never gives up the last such
 //! site unless there is a backup, and gives up a new site whose source goes before it has begun.
 
+use flexlog_cache_core::Secret;
 use flexlog_cache_core::SiteId;
 use flexlog_cache_core::site::{Beginning, Record};
 
@@ -44,7 +45,7 @@ impl World {
 
     /// Several sites begin as if they had joined before anything was written.
     pub(crate) fn found_group(&mut self) {
-        let key = self.dice.secret();
+        let key = Secret(self.dice.random());
         (0..self.plan.sites).for_each(|place| _ = self.new_site(place, None));
         for site in 0..self.plan.sites {
             let mut beginning = Beginning::of_group(self.sites[0].id, self.sites[site].cluster, "0".to_owned(), key);

@@ -1,8 +1,8 @@
 //! What a seed sets out to do. Swarm testing: each draws which faults and which operations it has at all, so that few meet often.
 
 use flexlog_cache_core::Millis;
+use flexlog_testkit::simulation::Dice;
 
-use crate::dice::Dice;
 use crate::faults::Fault;
 use crate::stories;
 use crate::users::{Grant, STRICT};

@@ -2,8 +2,8 @@
 //! a story does not know what is planted.
 
 use flexlog_cache_core::Millis;
+use flexlog_testkit::simulation::Dice;
 
-use crate::dice::Dice;
 use crate::faults::Fault;
 use crate::plan::{Plan, STORM};
 use crate::users::Grant;

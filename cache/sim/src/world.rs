@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use flexlog_cache_core::site::{Input, Position};
 use flexlog_cache_core::{Day, Millis};
+use flexlog_testkit::simulation::{Dice, Due, Scheduler};
 
 use crate::clients::{Client, Disk};
-use crate::dice::Dice;
 use crate::faults::Fault;
 use crate::forgery::Forgery;
 use crate::invariants::{Check, alike, k_safe, live};
@@ -65,8 +65,7 @@ pub(crate) struct World {
     pub(crate) pens: u16,
     pub(crate) forgery: Forgery,
     plant: Option<Plant>,
-    events: BTreeMap<(Millis, u64), Event>,
-    scheduled: u64,
+    events: Scheduler<Event>,
     outcome: Outcome,
     is_traced: bool,
 }
@@ -93,8 +92,7 @@ impl World {
             pens: 0,
             forgery: Forgery::new(plant),
             plant,
-            events: BTreeMap::new(),
-            scheduled: 0,
+            events: Scheduler::default(),
             outcome: Outcome { violation: None, counts: BTreeMap::new(), fingerprint: 0, trace: Vec::new() },
             is_traced,
         }
@@ -141,8 +139,7 @@ impl World {
     }
 
     fn run_until(&mut self, end: Millis) -> Check {
-        while let Some(next) = self.events.first_entry().filter(|next| next.key().0 <= end) {
-            let ((at, order), event) = next.remove_entry();
+        while let Some(Due { at, order, event }) = self.events.pop_until(end) {
             self.now = at;
             self.mix(&(at << 32 | order).to_le_bytes());
             self.step(event)?;
@@ -181,8 +178,7 @@ impl World {
     }
 
     pub(crate) fn after(&mut self, delay: Millis, event: Event) {
-        self.scheduled += 1;
-        self.events.insert((self.now + delay, self.scheduled), event);
+        self.events.schedule(self.now + delay, event);
     }
 
     /// Schedules an event within a delay.

@@ -9,8 +9,8 @@ use flexlog_edge::edge::{End, Output};
 use flexlog_edge::message::Answer;
 use flexlog_edge::run::{Outcome, Source};
 use flexlog_edge::{CallId, Edge, Input, Key, Keys, Versioned, Versions};
+use flexlog_testkit::simulation::Dice;
 
-use crate::dice::Dice;
 use crate::function::{Program, Trap};
 use crate::scenario::Setup;
 use crate::world::World;

@@ -3,8 +3,7 @@
 use flexlog_edge::run::{self, Outcome, Run, Source, Stop};
 use flexlog_edge::system::Code;
 use flexlog_edge::{Input, Reply, Value};
-
-use crate::dice::Dice;
+use flexlog_testkit::simulation::Dice;
 
 /// The status of a run that has seen two values of a key.
 pub(crate) const TORN: u16 = 599;

@@ -10,8 +10,8 @@ use std::time::Duration;
 use flexlog_edge::Value;
 use flexlog_edge::primary::{Appended, Encoded, Event, Host, Last, LogError, Output, Read};
 use flexlog_edge::record::Number;
+use flexlog_testkit::simulation::Dice;
 
-use crate::dice::Dice;
 use crate::forgery::LogForgery;
 use crate::log::{Operation, Response};
 use crate::{Bug, Time};
@@ -119,7 +119,7 @@ impl Host for Trays {
 
     fn random(&self) -> u128 {
         let mut dice = self.dice.borrow_mut();
-        u128::from(dice.bits()) << 64 | u128::from(dice.bits())
+        u128::from(dice.number()) << 64 | u128::from(dice.number())
     }
 
     fn event(&self) -> impl Future<Output = Event> {

@@ -3,7 +3,6 @@
 //! Primaries and edges are the real cores. A seed draws the bounds, the calls and the faults; then all gets calm, and the domain must
 //! recover. `docs/internals/edge-protocol.md` names the invariants.
 
-mod dice;
 mod edges;
 mod forgery;
 mod function;

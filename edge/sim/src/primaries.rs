@@ -46,7 +46,7 @@ impl World {
             return Ok(());
         }
         self.note(format_args!("primary {at} starts"));
-        let trays = Rc::new(Trays::new(self.dice.bits(), self.forgery.bug));
+        let trays = Rc::new(Trays::new(self.dice.number(), self.forgery.bug));
         let config = self.forgery.forge_config(self.setup.of_primary(at));
         let host = trays.clone();
         let future = Box::pin(async move { primary::run(&*host, &config).await });

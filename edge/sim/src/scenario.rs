@@ -7,8 +7,8 @@ use flexlog_edge::primary::{self, Event};
 use flexlog_edge::record::Home;
 use flexlog_edge::system::{SystemCall, once_key};
 use flexlog_edge::{Input, Value};
+use flexlog_testkit::simulation::Dice;
 
-use crate::dice::Dice;
 use crate::function::{KEYS, Program};
 use crate::world::World;
 use crate::{Checked, Time};
@@ -179,7 +179,7 @@ impl World {
     }
 
     fn deploy(&mut self) {
-        let (module, site) = (self.dice.bits().to_le_bytes(), self.dice.below(self.sites.len()));
+        let (module, site) = (self.dice.number().to_le_bytes(), self.dice.below(self.sites.len()));
         if let [part, deploy] = &SystemCall::deployment(&module, 1)[..] {
             self.call(site, part.input(), Program::default(), Some(deploy.input()));
         }
@@ -202,7 +202,7 @@ impl World {
             Fault::KillEdge => self.restart_edge(site),
             Fault::Move => {
                 self.count("moves asked for");
-                let home = Home { color: format!("{:x}", self.dice.bits()), site: self.dice.pick(&SITES).to_owned() };
+                let home = Home { color: format!("{:x}", self.dice.number()), site: self.dice.pick(&SITES).to_owned() };
                 return self.tell(at, self.primaries[at].life, Event::Move(home));
             }
             Fault::Deploy => self.deploy(),

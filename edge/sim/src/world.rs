@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::fmt::Arguments;
 
-use crate::dice::Dice;
+use flexlog_testkit::simulation::{Dice, Due, Scheduler};
+
 use crate::edges::{Site, UserCall};
 use crate::forgery::Forgery;
 use crate::judge::Judge;
@@ -31,8 +32,7 @@ pub(crate) struct World {
     pub(crate) forgery: Forgery,
     pub(crate) counts: BTreeMap<&'static str, u64>,
     pub(crate) trace: Option<Vec<String>>,
-    agenda: BTreeMap<(Time, u64), Action>,
-    planned: u64,
+    actions: Scheduler<Action>,
 }
 
 impl World {
@@ -51,8 +51,7 @@ impl World {
             forgery: Forgery::default(),
             counts: BTreeMap::new(),
             trace: is_traced.then(Vec::new),
-            agenda: BTreeMap::new(),
-            planned: 0,
+            actions: Scheduler::default(),
             dice,
             setup,
         }
@@ -60,20 +59,19 @@ impl World {
 
     /// Plans something. What is planned for the same time happens in the order of planning.
     pub(crate) fn after(&mut self, delay: Time, action: impl FnOnce(&mut Self) -> Checked + 'static) {
-        self.planned += 1;
-        self.agenda.insert((self.now + delay, self.planned), Box::new(action));
+        self.actions.schedule(self.now + delay, Box::new(action));
     }
 
     /// Lets time pass until something is so, and returns whether it is.
     pub(crate) fn wait(&mut self, at_most: Time, is_so: impl Fn(&Self) -> bool) -> Checked<bool> {
         let end = self.now + at_most;
         while !is_so(self) {
-            let Some(next) = self.agenda.first_entry().filter(|next| next.key().0 <= end) else {
+            let Some(Due { at, event: action, .. }) = self.actions.pop_until(end) else {
                 self.now = end;
                 return Ok(false);
             };
-            self.now = next.key().0;
-            next.remove()(self)?;
+            self.now = at;
+            action(self)?;
         }
         Ok(true)
     }

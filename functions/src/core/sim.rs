@@ -12,6 +12,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use flexlog_planted::is_planted;
 use flexlog_protocol::{Epoch, SeqNum, Tag};
+use flexlog_testkit::simulation::Scheduler;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use futures::{FutureExt, StreamExt};
@@ -60,8 +61,7 @@ struct Plain {
     draws: u64,
     /// Microseconds.
     now: u64,
-    timers: BTreeMap<(u64, u64), Waker>,
-    timer: u64,
+    timers: Scheduler<Waker>,
     log: Vec<Appended>,
     /// So many of its records are gone.
     trimmed: usize,
@@ -295,14 +295,13 @@ impl World {
             }
             if ready.is_empty() {
                 let paused = plain.processes.values().map(|process| process.paused_until).filter(|until| *until > now);
-                let timer = plain.timers.keys().next().map(|(at, _)| *at);
+                let timer = plain.timers.next_time();
                 let Some(next) = paused.chain(timer).min() else { return false };
                 plain.now = next.max(now);
-                let after = (plain.now + 1, 0);
-                let later = plain.timers.split_off(&after);
-                let due = std::mem::replace(&mut plain.timers, later);
+                let now = plain.now;
+                let due: Vec<_> = std::iter::from_fn(|| plain.timers.pop_until(now)).collect();
                 drop(plain);
-                due.into_values().for_each(Waker::wake);
+                due.into_iter().for_each(|timer| timer.event.wake());
                 return true;
             }
             // A map's order is chance that no seed knows.
@@ -329,17 +328,14 @@ impl World {
     }
 
     pub async fn sleep(&self, micros: u64) {
-        let mut id = None;
+        let mut deadline = None;
         std::future::poll_fn(|context| {
             let mut plain = self.0.lock();
-            let (due, timer) = *id.get_or_insert_with(|| {
-                plain.timer += 1;
-                (plain.now + micros, plain.timer)
-            });
+            let due = *deadline.get_or_insert(plain.now + micros);
             if plain.now >= due {
                 return Poll::Ready(());
             }
-            plain.timers.insert((due, timer), context.waker().clone());
+            plain.timers.schedule(due, context.waker().clone());
             Poll::Pending
         })
         .await;

@@ -7,6 +7,7 @@
 //! | `async` | a TCP proxy, waiting in asynchronous tests |
 //! | `cluster` | topologies, clusters of processes, client workloads and their checks, damage to a replica's files |
 //! | `s3` | an S3 server |
+//! | `simulation` | the scheduler, the randomness and the options of the layers' simulators |
 //!
 //! The kit runs the servers as programs and does not link them, so a change in a server does not rebuild it.
 
@@ -54,6 +55,9 @@ pub mod load;
 
 #[cfg(feature = "s3")]
 pub mod s3;
+
+#[cfg(feature = "simulation")]
+pub mod simulation;
 
 pub use self::command::{outcome, run, text};
 #[cfg(feature = "cluster")]
