@@ -47,10 +47,10 @@ test-peers:
 
 # The simulators, with assertions, and the protocol's models in full.
 simulate seeds="30000":
-    cargo run -p flexlog-sim -- --seeds {{seeds}}
-    cargo run -p flexlog-cache-sim -- --seeds {{seeds}}
-    cargo run -p flexlog-edge-sim -- --seeds {{seeds}}
-    cargo run --release -p flexlog-model
+    cargo run --profile checked -p flexlog-sim -- --seeds {{seeds}}
+    cargo run --profile checked -p flexlog-cache-sim -- --seeds {{seeds}}
+    cargo run --profile checked -p flexlog-edge-sim -- --seeds {{seeds}}
+    cargo run --profile checked -p flexlog-model
 
 # Processes that are killed, stopped, cut off and replaced for so many seconds.
 chaos seconds="300":

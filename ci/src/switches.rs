@@ -17,7 +17,11 @@ const ALIASES: &[(&str, &[&str])] = &[
     ("storage-pm/src/ssd/mod.rs", &["PlantedBug"]),
     ("storage-pm/src/ssd/tier.rs", &["PlantedBug", "plant"]),
 ];
-const CORE_ALIASES: &[&str] = &["Bug", "Mistake", "mistake", "\"mistakes\"", "flexlog_planted", "plant", "planted"];
+const CORE_ALIASES: &[&str] = &["Bug", "Mistake", "mistake", "flexlog_planted", "plant", "planted"];
+/// Files whose tests change something other than a rule: a device that fails, and a polling interval.
+const TEST_HOOKS: &[&str] = &["tree-config/src/stores/journal/file.rs", "protocol/src/net/quic/renewal.rs"];
+/// The features that turn switches on. Only the macro may test them.
+const FEATURES: &[&str] = &["\"mistakes\"", "\"planted-bugs\""];
 /// Code that behaves differently in tests, whatever it is called.
 const TEST_CONDITIONS: &[&[&str]] = &[
     &["#", "[", "cfg", "(", "test", ")", "]", "if"],
@@ -77,8 +81,14 @@ fn check_file(file: &SourceFile, code: &[Token], findings: &mut Vec<Finding>) {
         } else if starts_with(rest, &["mod", "planted", ";"]) || starts_with(rest, &["mod", "mistake", ";"]) {
             at += 3;
         } else {
-            let is_switch = names_a_switch(&token.text) && !aliases.contains(&token.text.as_str())
-                || TEST_CONDITIONS.iter().any(|condition| starts_with(rest, condition));
+            let line = || file.text.lines().nth(token.line - 1).unwrap_or_default();
+            let is_named = names_a_switch(&token.text) && !aliases.contains(&token.text.as_str());
+            let is_feature = token.text == "feature"
+                && aliases.is_empty()
+                && FEATURES.iter().any(|feature| line().contains(feature));
+            let is_hook = TEST_CONDITIONS.iter().any(|condition| starts_with(rest, condition))
+                && !TEST_HOOKS.contains(&file.path.as_str());
+            let is_switch = is_named || is_feature || is_hook;
             if is_switch && !token.in_tests {
                 wrong(
                     "a switch in product code: plant the bug in a message, a device or a driver, or use planted_bug!",
@@ -100,9 +110,6 @@ fn group_length(code: &[Token]) -> usize {
 }
 
 fn names_a_switch(text: &str) -> bool {
-    if text.starts_with('"') {
-        return matches!(text, "\"mistakes\"" | "\"planted-bugs\"");
-    }
     let is_word = |word: &str| matches!(word, "plant" | "planted" | "mistake" | "mistakes" | "bug" | "bugs");
     text.split('_').any(|word| is_word(&word.to_lowercase()))
         || ["Bug", "Mistake"].iter().any(|end| text.ends_with(end))

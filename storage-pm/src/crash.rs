@@ -450,6 +450,7 @@ fn a_checksum_that_does_not_cover_the_length_is_caught() {
 }
 
 #[test]
+#[ignore = "long: a long search"]
 fn a_generation_that_is_used_again_is_caught() {
     caught(Planted::Store(Bug::GenerationReuse));
 }

@@ -586,6 +586,7 @@ fn a_core_that_believes_one_member_is_found_out() {
 
 /// So is one that forgets, when one of several connections is lost, that something may still arrive over it.
 #[test]
+#[ignore = "long: a long search"]
 fn a_core_that_forgets_what_a_lost_connection_may_hold_is_found_out() {
     let why = found(Bug::OldRefusalsCount);
     assert!(
@@ -605,6 +606,7 @@ fn a_core_that_believes_in_conditions_is_found_out() {
 
 /// So is one that goes on in the next session while something of the last one is open.
 #[test]
+#[ignore = "long: a long search"]
 fn a_core_that_does_not_wait_for_the_last_session_is_found_out() {
     let why = found(Bug::NextSessionDoesNotWait);
     assert!(why.contains("comes behind append"), "{why}");

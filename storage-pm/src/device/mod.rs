@@ -1,7 +1,7 @@
 //! The byte devices: [`mmap`] on tmpfs, [`mod@file`] on any disk, `pmem2` on persistent memory (in builds with that
 //! feature), and [`sim`], which can lose what was not fenced.
 //!
-//! Each promises what [`flexlog_protocol::media::Device`] asks, and passes the one suite in `tests/devices.rs`.
+//! Each promises what [`flexlog_protocol::media::Device`] asks, and passes the one suite in `tests/quick/devices.rs`.
 //! [`device_for`] chooses the device for a folder.
 
 use std::fs::{self, File};

@@ -302,6 +302,7 @@ async fn any_port_is_one_that_is_free_by_tcp_too() {
 }
 
 #[tokio::test]
+#[ignore = "long: waits for a timeout"]
 async fn quic_at_a_port_for_tcp_and_at_one_for_nothing_are_told_apart() {
     let credentials = Ca::new("FlexLog one").credentials("a");
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();

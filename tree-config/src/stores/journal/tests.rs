@@ -500,6 +500,7 @@ fn metadata_that_went_back_gives_no_id_again() {
 }
 
 #[test]
+#[ignore = "long: a large volume"]
 fn a_hundred_thousand_colors() {
     block_on(async {
         let folder = tempfile::tempdir().unwrap();

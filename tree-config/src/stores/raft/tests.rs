@@ -113,6 +113,7 @@ async fn fill(store: &dyn Metadata) {
 }
 
 #[test]
+#[ignore = "long: many snapshots"]
 fn every_disk_may_be_lost_in_turn_and_the_log_stays_short() {
     simulated(async {
         let world = World::start(3, 0).await;

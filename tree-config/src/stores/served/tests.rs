@@ -477,6 +477,7 @@ fn one_that_takes_connections_and_says_nothing_is_given_up() {
 }
 
 #[test]
+#[ignore = "long: waits for a timeout"]
 fn a_connection_that_falls_silent_under_a_watch_is_replaced() {
     block_on(async {
         let (dial, mut dialed) = mpsc::channel::<ServingConnection>(4);

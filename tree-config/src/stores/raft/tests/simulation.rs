@@ -155,6 +155,7 @@ fn run(seed: u64, is_planted: bool) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "long: many seeds"]
 fn histories_are_linearizable_under_faults() {
     let seeds = match (std::env::var("FLEXLOG_RAFT_SEEDS"), std::env::var("FLEXLOG_EXHAUSTIVE")) {
         (Ok(seeds), _) => seeds.parse().unwrap(),
