@@ -57,9 +57,7 @@ impl Drop for Server {
 pub fn has(command: &[&str], package: &str) -> bool {
     let is_there = Command::new(command[0]).args(&command[1..]).output().is_ok_and(|output| output.status.success());
     if !is_there {
-        let why = format!("SKIPPED: no {} that is new enough: apt-get install {package}\n", command[0]);
-        assert!(std::env::var("FLEXLOG_REQUIRE_ALL").as_deref() != Ok("1"), "{why}");
-        std::io::stderr().write_all(why.as_bytes()).unwrap();
+        flexlog_testkit::skipped(&format!("no {} that is new enough: apt-get install {package}", command[0]));
     }
     is_there
 }

@@ -136,3 +136,104 @@ pub async fn common_suite(server: Server) {
     let mut names = (0..).map(|n| format!("application {n}"));
     conformance::all(async || Application(Arc::clone(&server), names.next().unwrap())).await;
 }
+
+/// A cell, where the store's connections may still be those to the killed server.
+async fn patient_get(store: &dyn Store, key: &str) -> (Option<Cell>, SeqNum) {
+    let mut why = None;
+    for _ in 0..10 {
+        match store.get("t", key).await {
+            Ok(found) => return found,
+            Err(error) => why = Some(error),
+        }
+    }
+    panic!("the store does not find its server again: {why:?}")
+}
+
+/// Kills the server while it is written to. It keeps what it acknowledged, and the store goes on with it.
+pub async fn killed_under_load(mut server: Server) {
+    let store = &*server.open("bank").await;
+    let (told, mut counted) = tokio::sync::watch::channel(0u32);
+    let writers = join_all((0..6).map(|writer| {
+        let told = &told;
+        async move {
+            for n in 1.. {
+                match store.put("t", &format!("{writer}"), cell(n, n)).await {
+                    Ok(is_done) => assert!(is_done),
+                    Err(error) => return (n - 1, error),
+                }
+                told.send_modify(|count| *count += 1);
+            }
+            unreachable!("numbers do not end")
+        }
+    }));
+    let crash = async {
+        counted.wait_for(|count| *count >= 200).await.unwrap();
+        server.kill();
+    };
+    let (acknowledged, ()) = join(writers, crash).await;
+    let StoreError { store: what, why } = store.get("t", "0").await.unwrap_err();
+    assert!(why.contains("is the server running"), "{what}: {why}");
+
+    server.start_again(&[]);
+    for (writer, (last, error)) in acknowledged.into_iter().enumerate() {
+        let (found, _) = patient_get(store, &writer.to_string()).await;
+        let found = found.map_or(0, |cell| cell.version.0.to_raw());
+        assert!(found == last || found == last + 1, "{found} is there, {last} was acknowledged, then {error}");
+    }
+    assert_eq!(store.put("t", "0", cell(0, 1 << 40)).await, Ok(true));
+}
+
+/// Applications that share a server do not see each other.
+pub async fn shared(server: Server) {
+    // Both find an empty server.
+    let (one, other) = join(server.open("bank"), server.open("bank}:cells'; --")).await;
+    assert_eq!(one.put("t", "a", cell(1, 5)).await, Ok(true));
+    assert_eq!(one.advance(SeqNum::MIN, SeqNum::from_raw(7), Vec::new()).await, Ok(true));
+    assert_eq!(other.get("t", "a").await, Ok((None, SeqNum::MIN)));
+    assert_eq!(other.list("t", "", 10).await, Ok((Vec::new(), SeqNum::MIN)));
+    assert_eq!(other.put("t", "a", cell(2, 3)).await, Ok(true));
+    assert_eq!(one.get("t", "a").await, Ok((Some(cell(1, 5)), SeqNum::from_raw(7))));
+    crate::cells::leaves_nothing(&*server.open("third").await).await;
+}
+
+/// A store whose data went away under it says so, whatever it is asked.
+pub async fn is_gone(store: &dyn Store) {
+    let floor = SeqNum::MIN;
+    let answers = [
+        store.get("t", "a").await.map(|_| ()),
+        store.list("t", "", 1).await.map(|_| ()),
+        store.put("t", "a", cell(2, 2)).await.map(|_| ()),
+        store.advance(floor, floor, Vec::new()).await.map(|_| ()),
+    ];
+    for answer in answers {
+        let why = answer.unwrap_err().to_string();
+        assert!(why.contains("not there any more in format 1"), "{why}");
+    }
+}
+
+/// What the store in each of these servers has to do, where the function `server` has one.
+macro_rules! common_tests {
+    () => {
+        #[tokio::test]
+        async fn the_common_suite() {
+            if let Some(server) = server() {
+                crate::server::common_suite(server).await;
+            }
+        }
+
+        #[tokio::test]
+        async fn killed_it_keeps_what_it_acknowledged_and_the_store_goes_on() {
+            if let Some(server) = server() {
+                crate::server::killed_under_load(server).await;
+            }
+        }
+
+        #[tokio::test]
+        async fn applications_share_a_server_and_leave_nothing() {
+            if let Some(server) = server() {
+                crate::server::shared(server).await;
+            }
+        }
+    };
+}
+pub(crate) use common_tests;
