@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures::future::LocalBoxFuture;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
@@ -14,6 +15,15 @@ const RETRY_AFTER: Duration = Duration::from_millis(500);
 
 /// Works until there is nothing to move and nothing to watch. `changed` is notified when the cluster's record has changed.
 pub async fn run(cluster: &Cluster, changed: &Notify) {
+    run_boxed(cluster, changed).await;
+}
+
+/// Not `async`, so that the work is compiled in this crate, which is optimized less than the server.
+fn run_boxed<'a>(cluster: &'a Cluster, changed: &'a Notify) -> LocalBoxFuture<'a, ()> {
+    Box::pin(run_rounds(cluster, changed))
+}
+
+async fn run_rounds(cluster: &Cluster, changed: &Notify) {
     let (mut sample, mut warned) = (None, String::new());
     loop {
         match round(cluster, &mut sample).await {

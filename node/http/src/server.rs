@@ -5,7 +5,9 @@ use std::sync::Arc;
 
 use axum::body::Body;
 use flexlog_service::http::server::{self, Handler, SHUTDOWN_TIMEOUT};
+use futures::future::BoxFuture;
 use tokio::net::TcpListener;
+use tokio::sync::oneshot;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
 use crate::Config;
@@ -14,6 +16,21 @@ use crate::front::Front;
 /// Serves on `listener` until `stopped` completes, then gives open requests a moment to finish. Needs a tokio runtime,
 /// preferably its own.
 pub async fn serve(listener: TcpListener, config: Config, stopped: impl Future<Output = ()>) {
+    let (stop, stopping) = oneshot::channel();
+    let mut serving = serve_boxed(listener, config, stopping);
+    tokio::select! {
+        () = &mut serving => return,
+        () = stopped => drop(stop),
+    }
+    serving.await;
+}
+
+/// Neither generic nor `async`, so that the API is compiled once, in this crate, and not again in each caller.
+fn serve_boxed(listener: TcpListener, config: Config, stopping: oneshot::Receiver<()>) -> BoxFuture<'static, ()> {
+    Box::pin(serve_until(listener, config, async { _ = stopping.await }))
+}
+
+async fn serve_until(listener: TcpListener, config: Config, stopped: impl Future<Output = ()>) {
     let limits = config.limits;
     // The origin policy stays open here: `Front` checks it, so that a refusal has the API's error format.
     let settings = server::Config {

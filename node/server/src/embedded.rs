@@ -21,6 +21,7 @@ use flexlog_protocol::{ClusterId, ShardId, limits};
 use flexlog_tree_config::operations::{self, OperationError};
 use flexlog_tree_config::topology::DEFAULT_DETECT_MS;
 use flexlog_tree_config::{Key, Metadata};
+use futures::future::LocalBoxFuture;
 use tokio::sync::oneshot;
 use tokio::task::spawn_local;
 use uuid::Uuid;
@@ -93,6 +94,25 @@ pub async fn run(
 /// Like [`run`], with the access mode and transport from `security`.
 #[doc(hidden)]
 pub async fn run_secured(
+    options: Options,
+    security: Security,
+    ready: impl FnOnce(Ready),
+    stopped: impl Future<Output = ()>,
+) -> Result<(), StartError> {
+    run_boxed(options, security, Box::new(ready), Box::pin(stopped)).await
+}
+
+/// Neither generic nor `async`, so that the server is compiled once, in this crate, and not again in each caller.
+fn run_boxed<'a>(
+    options: Options,
+    security: Security,
+    ready: Box<dyn FnOnce(Ready) + 'a>,
+    stopped: LocalBoxFuture<'a, ()>,
+) -> LocalBoxFuture<'a, Result<(), StartError>> {
+    Box::pin(serve(options, security, ready, stopped))
+}
+
+async fn serve(
     options: Options,
     security: Security,
     ready: impl FnOnce(Ready),

@@ -28,6 +28,7 @@ use flexlog_tree_config::raft::Host;
 use flexlog_tree_config::record::{ReplicaRecord, StoreState, Voter};
 use flexlog_tree_config::topology::{self, Topology};
 use flexlog_tree_config::{Metadata, Value};
+use futures::future::LocalBoxFuture;
 use uuid::Uuid;
 
 pub use self::ProcessRole as What;
@@ -118,6 +119,25 @@ pub async fn run(
 /// Like [`run`], in a process that also serves HTTP.
 #[doc(hidden)]
 pub async fn run_with_http(
+    http: Option<HttpEndpoint>,
+    options: Options,
+    ready: impl FnOnce(Ready),
+    stopped: impl Future<Output = ()>,
+) -> Result<(), StartError> {
+    run_boxed(http, options, Box::new(ready), Box::pin(stopped)).await
+}
+
+/// Neither generic nor `async`, so that the server is compiled once, in this crate, and not again in each caller.
+fn run_boxed<'a>(
+    http: Option<HttpEndpoint>,
+    options: Options,
+    ready: Box<dyn FnOnce(Ready) + 'a>,
+    stopped: LocalBoxFuture<'a, ()>,
+) -> LocalBoxFuture<'a, Result<(), StartError>> {
+    Box::pin(serve(http, options, ready, stopped))
+}
+
+async fn serve(
     http: Option<HttpEndpoint>,
     options: Options,
     ready: impl FnOnce(Ready),

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use futures::future::join_all;
+use futures::future::{BoxFuture, join_all};
 use serde_json::Value as Json;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -83,7 +83,7 @@ impl Host {
         let (copy, (changing, trouble, tasks)) = (watch::Sender::new(Copy::Empty), Default::default());
         let host = Arc::new(Self { folder, name, locator, copy, changing, trouble, tasks });
         if journal::is_of_voter(&host.folder) {
-            host.take_part(Storage::open).await?;
+            host.reopen().await?;
         }
         Ok(host)
     }
@@ -109,7 +109,7 @@ impl Host {
         }
         self.serve_alone(stored.map_or_else(|| Embedded::open(&self.folder), Ok)?);
         drop(changing);
-        lock(&self.tasks).spawn(Arc::clone(self).replicate_when_wanted());
+        self.spawn_replication();
         Ok(())
     }
 
@@ -158,6 +158,10 @@ impl Host {
         if let Copy::Member(member) = &*self.copy.borrow() { Some(Arc::clone(member)) } else { None }
     }
 
+    fn spawn_replication(self: &Arc<Self>) {
+        lock(&self.tasks).spawn(Arc::clone(self).replicate_when_wanted());
+    }
+
     async fn replicate_when_wanted(self: Arc<Self>) {
         while let Some(store) = self.single() {
             // A store that has failed says so to all who use it.
@@ -183,6 +187,11 @@ impl Host {
             drop(changing);
             sleep(WARN_EVERY).await;
         }
+    }
+
+    /// Boxed, so that Raft is compiled in this crate and not again in the server.
+    fn reopen(&self) -> BoxFuture<'_, Result<Arc<Member>, OpenError>> {
+        Box::pin(self.take_part(Storage::open))
     }
 
     async fn take_part(
@@ -290,9 +299,14 @@ impl Host {
     pub async fn serve(&self, connection: ServingConnection) -> Result<(), ServeError> {
         let mut copy = self.copy.subscribe();
         tokio::select! {
-            served = self.answer_calls(connection) => served,
+            served = self.answer_calls_boxed(connection) => served,
             () = async { drop(copy.wait_for(|copy| matches!(copy, Copy::Stopped)).await) } => Ok(()),
         }
+    }
+
+    /// Boxed like [`Host::reopen`].
+    fn answer_calls_boxed(&self, connection: ServingConnection) -> BoxFuture<'_, Result<(), ServeError>> {
+        Box::pin(self.answer_calls(connection))
     }
 
     async fn answer_calls(&self, mut connection: ServingConnection) -> Result<(), ServeError> {
