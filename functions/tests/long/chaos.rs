@@ -17,18 +17,21 @@ use serde_json::Value;
 use self::applications::{DATA, NAMES, SETUP, Tables};
 
 const REQUESTS: u64 = 3000;
-/// Has this program be the log or a worker, by the words in it.
+/// Makes this executable a worker, with the addresses in it.
 const ROLE: &str = "FLEXLOG_TEST_ROLE";
 
 struct Process(Child);
 
 impl Process {
-    fn start(role: &[&str]) -> Self {
-        let mut command = Command::new(std::env::current_exe().unwrap());
-        command.args(["chaos::", "--nocapture"]).env(ROLE, role.join("\n")).stdout(Stdio::piped());
-        let mut process = Self(command.spawn().unwrap());
+    fn worker(log: &str, database: &str) -> Self {
+        let role = ["worker", log, database].join("\n");
+        Self::start(Command::new(std::env::current_exe().unwrap()).args(["chaos::", "--nocapture"]).env(ROLE, role))
+    }
+
+    fn start(command: &mut Command) -> Self {
+        let mut process = Self(command.stdout(Stdio::piped()).spawn().unwrap());
         let mut lines = BufReader::new(process.0.stdout.take().unwrap()).lines().map_while(Result::ok);
-        assert!(lines.any(|line| line.contains("ready")), "{role:?} does not start");
+        assert!(lines.any(|line| line.contains("ready")), "{command:?} does not start");
         std::thread::spawn(move || lines.count());
         process
     }
@@ -100,9 +103,7 @@ fn applications_end_as_they_do_without_crashes() {
             println!("ready");
             std::future::pending::<()>().await;
         }),
-        ref words => {
-            panic!("the log ended: {:?}", flexlog_node::cli::main_with(words.iter().map(|word| (*word).to_owned())))
-        }
+        ref words => panic!("unknown role {words:?}"),
     }
     let Some(mut store) = crate::postgres::server() else { return };
     let (folder, database) = (crate::server::folder(), crate::postgres::database(store.folder.path()));
@@ -110,8 +111,12 @@ fn applications_end_as_they_do_without_crashes() {
     let ports = (0..2000).map(|nth| format!("127.0.0.1:{}", 8000 + (std::process::id() + nth) % 2000));
     let address = ports.into_iter().find(|address| std::net::TcpListener::bind(address).is_ok()).unwrap();
     let data = folder.path().to_str().unwrap();
-    let up = || Process::start(&["flexlog", "up", "--shards", "1", "--listen", &address, "--dir", data]);
-    let work = || Process::start(&["worker", &address, &database]);
+    let up = || {
+        Process::start(
+            Command::new(flexlog_testkit::binary()).args(["up", "--shards", "1", "--listen", &address, "--dir", data]),
+        )
+    };
+    let work = || Process::worker(&address, &database);
     let (mut log, mut workers) = (up(), [work(), work()]);
     let set_up = async |worker: Worker| {
         let functions = worker.start().await.unwrap();

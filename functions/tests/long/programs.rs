@@ -1,7 +1,7 @@
 //! The real programs: a worker on a secured cluster, and the behaviour that all four programs share.
 
 use std::fs::{self, File};
-use std::io::{BufRead as _, BufReader, Read as _, Write as _};
+use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
 use std::net::TcpStream;
 use std::os::unix::net::UnixDatagram;
 use std::path::Path;
@@ -75,11 +75,15 @@ impl Running {
     }
 }
 
-fn ask(mut stream: TcpStream, request: &str, headers: &str) -> String {
-    stream.write_all(format!("{request} HTTP/1.1\r\nConnection: close\r\n{headers}\r\n").as_bytes()).unwrap();
+fn ask(stream: TcpStream, request: &str, headers: &str) -> String {
+    try_ask(stream, request, headers).unwrap()
+}
+
+fn try_ask(mut stream: TcpStream, request: &str, headers: &str) -> io::Result<String> {
+    stream.write_all(format!("{request} HTTP/1.1\r\nConnection: close\r\n{headers}\r\n").as_bytes())?;
     let mut response = String::new();
-    stream.read_to_string(&mut response).unwrap();
-    response
+    stream.read_to_string(&mut response)?;
+    Ok(response)
 }
 
 impl Drop for Running {
@@ -182,7 +186,9 @@ fn the_layers_bound_their_connections_and_check_hosts_and_origins_only_on_reques
     for line in layers {
         let server = Running::start(here, &format!("{line} --connections 2")).unwrap();
         let [mut oldest, _second] = [server.connect(), server.connect()];
-        assert!(server.ask("GET /a", &foreign.concat()).starts_with("HTTP/1.1 40"), "{line}");
+        // An edge closes new connections until an old one has been idle for a second.
+        let is_served = |response: io::Result<String>| response.is_ok_and(|text| text.starts_with("HTTP/1.1 40"));
+        until("a third connection is served", || is_served(try_ask(server.connect(), "GET /a", &foreign.concat())));
         assert_eq!(oldest.read(&mut [0]).unwrap(), 0, "{line}: the third connection evicts the first");
         assert!(!server.ask("GET /a", &foreign.concat()).starts_with("HTTP/1.1 403"), "{line}");
         assert!(server.stop(Signal::TERM).contains("limit of connections"), "{line}");
