@@ -23,7 +23,7 @@ fn survives(seed: u64, config: Config) -> Report {
         let again = run(seed, Config { record: true, ..config });
         let last = again.last_events.len().saturating_sub(40);
         panic!(
-            "seed {seed}, event {}: {violation}\n{}\nmore: cargo run --release -p flexlog-sim -- --from {seed} --seeds 1",
+            "seed {seed}, event {}: {violation}\n{}\nmore: cargo run --profile checked -p flexlog-sim -- --from {seed} --seeds 1",
             report.events,
             again.last_events[last..].join("\n")
         );

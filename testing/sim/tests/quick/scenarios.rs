@@ -20,8 +20,10 @@ fn every_scenario_comes_to_its_end() {
     for scenario in Scenario::all() {
         for seed in 1..=seeds() {
             let report = run(seed, played(scenario.name, None));
-            let again =
-                format!("again: cargo run --release -p flexlog-sim -- --scenario {} --from {seed}", scenario.name);
+            let again = format!(
+                "again: cargo run --profile checked -p flexlog-sim -- --scenario {} --from {seed}",
+                scenario.name
+            );
             assert_eq!(report.violation, None, "{again} --seeds 1");
         }
     }
