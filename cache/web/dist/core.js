@@ -567,55 +567,55 @@ function __wbg_get_imports() {
         __wbg___wbindgen_throw_4c88d8bf264fd984: function(arg0, arg1) {
             throw new Error(getStringFromWasm0(arg0, arg1));
         },
-        __wbg_answered_e88240288c0c58fb: function(arg0, arg1, arg2, arg3) {
+        __wbg_answered_8c4e0e6321215e73: function(arg0, arg1, arg2, arg3) {
             arg0.answered(arg1 >>> 0, getStringFromWasm0(arg2, arg3));
         },
-        __wbg_changed_3ff84729b594668e: function(arg0, arg1, arg2) {
+        __wbg_changed_243d703eacb0553c: function(arg0, arg1, arg2) {
             arg0.changed(getStringFromWasm0(arg1, arg2));
         },
-        __wbg_close_c67c9fdd032afd9d: function(arg0, arg1) {
+        __wbg_close_d60177d97069131e: function(arg0, arg1) {
             arg0.close(arg1 >>> 0);
         },
-        __wbg_dial_e0fdd17bf5477bf0: function(arg0, arg1, arg2) {
+        __wbg_dial_37796456f16611c8: function(arg0, arg1, arg2) {
             arg0.dial(arg1 >>> 0, arg2 >>> 0);
         },
-        __wbg_discarded_0d7d02e2bec5acc0: function(arg0, arg1, arg2) {
+        __wbg_discarded_46acd03b55242357: function(arg0, arg1, arg2) {
             arg0.discarded(getStringFromWasm0(arg1, arg2));
         },
-        __wbg_dropped_59ff28312e19071b: function(arg0, arg1, arg2) {
+        __wbg_dropped_351ed9a28be7a2e1: function(arg0, arg1, arg2) {
             arg0.dropped(arg1, arg2);
         },
-        __wbg_edited_ed1b8996f65f7771: function(arg0, arg1, arg2, arg3, arg4) {
+        __wbg_edited_3f5cb07c25a000b5: function(arg0, arg1, arg2, arg3, arg4) {
             arg0.edited(getStringFromWasm0(arg1, arg2), getArrayU8FromWasm0(arg3, arg4));
         },
-        __wbg_failed_f67895e24cb05ea6: function(arg0, arg1, arg2) {
+        __wbg_failed_608c3b5d47401546: function(arg0, arg1, arg2) {
             arg0.failed(arg1 >>> 0, arg2);
         },
-        __wbg_health_8e1cafabd9c3ea6d: function(arg0, arg1, arg2, arg3, arg4, arg5, arg6, arg7) {
+        __wbg_health_1a6a1501b47f6019: function(arg0, arg1, arg2, arg3, arg4, arg5, arg6, arg7) {
             arg0.health(arg1 === Number.MAX_SAFE_INTEGER ? undefined : arg1, arg2 !== 0, arg3 === 0 ? undefined : getStringFromWasm0(arg3, arg4), arg5 === Number.MAX_SAFE_INTEGER ? undefined : arg5, arg6 === 0 ? undefined : getStringFromWasm0(arg6, arg7));
         },
-        __wbg_moved_de7b5532dd01fea8: function(arg0, arg1) {
+        __wbg_moved_4f08f224e0938764: function(arg0, arg1) {
             arg0.moved(arg1 >>> 0);
         },
-        __wbg_new_69fc69b8903fff12: function(arg0, arg1, arg2, arg3) {
+        __wbg_new_e51b1d943e0c5aee: function(arg0, arg1, arg2, arg3) {
             const ret = new CacheError(getStringFromWasm0(arg0, arg1), getStringFromWasm0(arg2, arg3));
             return ret;
         },
-        __wbg_progress_38eeeaa37cfa6ef9: function(arg0, arg1, arg2, arg3, arg4, arg5) {
+        __wbg_progress_ef946a35d8ea43ae: function(arg0, arg1, arg2, arg3, arg4, arg5) {
             arg0.progress(arg1 >>> 0, arg2 >>> 0, arg3, arg4, arg5 !== 0);
         },
-        __wbg_refused_5dd8c0e64d9166a7: function(arg0, arg1, arg2, arg3) {
+        __wbg_refused_770427ee34521990: function(arg0, arg1, arg2, arg3) {
             arg0.refused(getStringFromWasm0(arg1, arg2), arg3);
         },
-        __wbg_rewound_1337f3ce8a006c7b: function(arg0) {
+        __wbg_rewound_4c031e6b7814c855: function(arg0) {
             arg0.rewound();
         },
-        __wbg_save_281c3b71558c0233: function(arg0, arg1, arg2, arg3) {
+        __wbg_save_c218eaa032f923c6: function(arg0, arg1, arg2, arg3) {
             var v0 = getArrayU8FromWasm0(arg1, arg2).slice();
             wasm.__wbindgen_free(arg1, arg2 * 1, 1);
             arg0.save(v0, arg3 !== 0);
         },
-        __wbg_send_1ab5dcadf983a1b6: function(arg0, arg1, arg2, arg3) {
+        __wbg_send_acb0968daed06969: function(arg0, arg1, arg2, arg3) {
             var v0 = getArrayU8FromWasm0(arg2, arg3).slice();
             wasm.__wbindgen_free(arg2, arg3 * 1, 1);
             arg0.send(arg1 >>> 0, v0);
