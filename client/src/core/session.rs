@@ -17,6 +17,7 @@ mod leaving;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+#[cfg(test)]
 use flexlog_planted::planted_bug;
 use rustc_hash::FxHashSet;
 use uuid::Uuid;
@@ -481,6 +482,7 @@ impl<A> ShardSession<A> {
         let Some(window) = self.state.window_mut() else { return };
         // Appends that are open in the expired session come before all others to their colors.
         let held = self.old.as_ref().map(Window::colors).unwrap_or_default();
+        #[cfg(test)]
         planted_bug!(NextSessionDoesNotWait => let held = Default::default());
         let mut waiting = VecDeque::new();
         while window.has_room()

@@ -16,6 +16,7 @@ mod leaving;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+#[cfg(test)]
 use flexlog_planted::planted_bug;
 use rustc_hash::FxHashSet;
 
@@ -300,6 +301,7 @@ impl<A> Window<A> {
         let Some(unsent) = self.unsent.get_mut(lane) else { return };
         let unsent = std::mem::replace(unsent, self.base);
         self.unasked[lane] = self.awaited();
+        #[cfg(test)]
         planted_bug!(OldRefusalsCount => return);
         self.fail_where(ledger, |seq, open| {
             if seq >= unsent {
