@@ -91,6 +91,10 @@ pub struct Site {
     driver: Option<JoinHandle<Result<(), SiteError>>>,
 }
 
+// Released as unwind safe. A panic leaves no field half changed: they are handles of tasks.
+impl std::panic::UnwindSafe for Site {}
+impl std::panic::RefUnwindSafe for Site {}
+
 impl Site {
     /// Loads the snapshot, listens, and goes on in the background. It serves caches once it has read its history and is the writer.
     ///
