@@ -152,7 +152,6 @@ impl Replica {
     fn dispatch(&mut self, input: Input) {
         match input {
             Input::Request { from, request } => self.on_request(from, request.into()),
-            Input::Decoded { from, request } => self.on_request(from, request),
             Input::Append { from, request } => self.on_append(from, &request),
             Input::Disconnected(conn) => {
                 self.appenders.disconnect(conn);

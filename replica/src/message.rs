@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use flexlog_protocol::api::{Answer, AppendRequest, Request, StagedReport};
-use flexlog_protocol::decoded::DecodedRequest;
 use flexlog_protocol::media::{Query, ReadError, Room};
 use flexlog_protocol::peer::{LeaderEnvelope, PeerMessage, ToLeader, ToMember};
 use flexlog_protocol::{
@@ -101,9 +100,6 @@ pub enum Input {
         /// What it asks.
         request: Request,
     },
-    /// As [`Input::Request`], for a request that is already decoded.
-    #[doc(hidden)]
-    Decoded { from: ConnId, request: DecodedRequest },
     /// A client appends.
     Append {
         /// The client.

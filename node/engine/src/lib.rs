@@ -438,9 +438,12 @@ impl<S: LogStore> Engine<S> {
             DecodedRequest::Credit { .. }
             | DecodedRequest::Unsubscribe { .. }
             | DecodedRequest::Aux { request: AuxRequest::StagedQuery(_), .. } => {
-                self.broadcast(|| Input::Decoded { from, request: request.clone() });
+                self.broadcast(|| Input::Request { from, request: request.clone().into() });
             }
-            request => self.queue.push_back(Message::Member(self.reader_of(from), Input::Decoded { from, request })),
+            request => {
+                let input = Input::Request { from, request: request.into() };
+                self.queue.push_back(Message::Member(self.reader_of(from), input));
+            }
         }
     }
 
