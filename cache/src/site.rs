@@ -91,7 +91,7 @@ pub struct Site {
     driver: Option<JoinHandle<Result<(), SiteError>>>,
 }
 
-// Released as unwind safe. A panic leaves no field half changed: they are handles of tasks.
+// These traits are part of the public API. The fields are task and channel handles, which a panic leaves consistent.
 impl std::panic::UnwindSafe for Site {}
 impl std::panic::RefUnwindSafe for Site {}
 

@@ -158,6 +158,7 @@ impl Host {
         if let Copy::Member(member) = &*self.copy.borrow() { Some(Arc::clone(member)) } else { None }
     }
 
+    /// Not `async`, for the same reason as [`Host::reopen`].
     fn spawn_replication(self: &Arc<Self>) {
         lock(&self.tasks).spawn(Arc::clone(self).replicate_when_wanted());
     }
