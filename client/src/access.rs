@@ -28,8 +28,8 @@ impl std::fmt::Debug for Secret {
 
 impl Secret {
     pub(crate) fn new(secret: &str) -> Self {
-        // One that is too long is no token, and stays none.
-        Self(secret.trim().bytes().take(MAX_TOKEN_SECRET_BYTES + 1).collect())
+        // `$(cat FILE)` keeps the file's byte order mark. An oversized secret is cut, but stays oversized.
+        Self(secret.trim_start_matches('\u{feff}').trim().bytes().take(MAX_TOKEN_SECRET_BYTES + 1).collect())
     }
 
     /// Its id is that of pings, whose answers nothing waits for.

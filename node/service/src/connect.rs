@@ -1,8 +1,8 @@
 //! Command-line options for connecting to a cluster: its addresses, a token, and certificates.
 
+use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
-use std::{fs, io};
 
 #[cfg(feature = "quic")]
 use clap::builder::{OsStringValueParser, TypedValueParser as _};
@@ -10,6 +10,7 @@ use clap::{Arg, Args};
 #[cfg(feature = "quic")]
 use flexlog_client::{Authority, Connect, Credentials, Dialer, QuicConnector};
 use flexlog_client::{Client, ClientBuilder};
+use flexlog_text::encoding::read_secret;
 
 /// The usual time limit for one connection attempt.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -84,13 +85,8 @@ impl CredentialArgs {
     /// Drops a token file that is blank, and `--token` with it: for a layer, that means an anonymous client.
     #[must_use]
     pub fn anonymous_if_blank(self) -> Self {
-        let text =
-            self.token_file.as_ref().filter(|file| file.is_file()).and_then(|file| fs::read_to_string(file).ok());
-        if text.is_some_and(|text| text.trim().is_empty()) {
-            Self { token: None, token_file: None, ..self }
-        } else {
-            self
-        }
+        let text = self.token_file.as_ref().filter(|file| file.is_file()).and_then(|file| read_secret(file).ok());
+        if text.is_some_and(|text| text.is_empty()) { Self { token: None, token_file: None, ..self } } else { self }
     }
 
     /// Warnings about the client certificate, such as its approaching expiry.
@@ -111,7 +107,7 @@ impl CredentialArgs {
             let file = file.display();
             io::Error::other(format!("cannot read a token from {file}: {why}. Correct --token-file or its variable"))
         };
-        let text = fs::read_to_string(file).map_err(|error| failed(&error.to_string()))?;
+        let text = read_secret(file).map_err(|error| failed(&error.to_string()))?;
         parse_token(&text).map(Some).map_err(|_| failed("it is empty"))
     }
 
@@ -182,6 +178,8 @@ pub fn parse_token(text: &str) -> Result<String, &'static str> {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     fn credentials(token: Option<&str>, token_file: Option<PathBuf>) -> CredentialArgs {
@@ -206,6 +204,22 @@ mod tests {
         assert_eq!(both("variable").token(Some("variable")).unwrap().unwrap(), "file");
         assert_eq!(credentials(Some("variable"), None).token(Some("variable")).unwrap().unwrap(), "variable");
         assert_eq!(credentials(None, None).token(None).unwrap(), None);
+    }
+
+    #[test]
+    fn a_token_file_is_read_however_an_editor_saved_it() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let token = |bytes: &[u8]| {
+            fs::write(&file, bytes).unwrap();
+            credentials(None, Some(file.path().to_owned())).token(None)
+        };
+        let marked = "\u{feff}secret\r\n";
+        let utf16 = |order: fn(u16) -> [u8; 2]| marked.encode_utf16().flat_map(order).collect::<Vec<_>>();
+        for saved in [marked.as_bytes(), &utf16(u16::to_le_bytes), &utf16(u16::to_be_bytes), b"# shop\n\n secret \n\n"]
+        {
+            assert_eq!(token(saved).unwrap().as_deref(), Some("secret"), "{saved:?}");
+        }
+        assert!(token(b"old\nnew\n").unwrap_err().to_string().contains("several lines"));
     }
 
     #[test]

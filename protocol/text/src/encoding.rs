@@ -1,13 +1,38 @@
 //! Reads text files as UTF-8. A byte order mark is removed, and UTF-16 with such a mark is converted. Any other bytes
 //! pass through unchanged.
 
+use std::fs::File;
 use std::io::{self, Read};
 use std::mem;
+use std::path::Path;
 
 /// The byte order mark, as UTF-8 has it.
 const MARK: &[u8] = b"\xef\xbb\xbf";
 /// Bytes that are decoded at once.
 const CHUNK: usize = 64 << 10;
+
+/// Reads a whole text file through [`Text`].
+///
+/// # Errors
+/// The file is unreadable, or is not text.
+pub fn read_file(path: &Path) -> io::Result<String> {
+    io::read_to_string(Text::new(File::open(path)?))
+}
+
+/// Reads a file that holds one token or key, ignoring whitespace, blank lines and `#` comments. The result is empty if
+/// the file has nothing else.
+///
+/// # Errors
+/// As [`read_file`], or the file has several values.
+pub fn read_secret(path: &Path) -> io::Result<String> {
+    let text = read_file(path)?;
+    let mut values = text.split(['\r', '\n']).map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
+    let secret = values.next().unwrap_or_default();
+    if values.next().is_some() {
+        return Err(invalid("it has several lines: keep only the one with the secret"));
+    }
+    Ok(secret.to_owned())
+}
 
 /// Reads text from `inner` as UTF-8.
 ///

@@ -1,10 +1,8 @@
 //! The one place of the topology that touches a file.
 
-use std::fs::File;
-use std::io::Read as _;
 use std::path::Path;
 
-use flexlog_text::encoding::Text;
+use flexlog_text::encoding::read_file;
 
 use super::{Topology, TopologyError};
 
@@ -15,9 +13,7 @@ impl Topology {
     /// Any [`TopologyError`].
     pub fn load(path: &Path) -> Result<Self, TopologyError> {
         let unreadable = |source| TopologyError::Unreadable { path: path.to_owned(), source };
-        let mut text = String::new();
-        let read = File::open(path).and_then(|file| Text::new(file).read_to_string(&mut text));
-        read.map_err(unreadable)?;
+        let text = read_file(path).map_err(unreadable)?;
         Ok(Self::parse(path, &text)?)
     }
 }

@@ -69,8 +69,8 @@ impl NodeKey {
 
     /// The key; empty if the file is missing or invalid.
     pub(crate) fn read(&self) -> Bytes {
-        let text = fs::read_to_string(&self.0).unwrap_or_default();
-        let key = Some(text.trim()).filter(|key| key.starts_with(KEY_PREFIX) && key.len() == KEY_PREFIX.len() + 64);
+        let text = flexlog_tree_config::text::read_secret(&self.0).unwrap_or_default();
+        let key = Some(text.as_str()).filter(|key| key.starts_with(KEY_PREFIX) && key.len() == KEY_PREFIX.len() + 64);
         Bytes::copy_from_slice(key.unwrap_or_default().as_bytes())
     }
 
