@@ -26,7 +26,10 @@ pub enum StartError {
     /// The address cannot be listened on.
     #[error(
         "cannot listen on {address}: {source}. {} Choose another with --listen",
-        not_listening(source, "Is another cluster running there?")
+        not_listening(
+            source,
+            "Is another cluster running there? Its HTTP port is 1000 above its own, unless --http is set."
+        )
     )]
     Listen {
         /// The address.

@@ -249,7 +249,6 @@ pub async fn replace(topology: &Topology, old: ReplicaId, new: ReplicaId) -> Res
     }
     // No process would start with a file that disagrees with the metadata.
     operations::agree(&tree, topology)?;
-    process.check_exposure(&*metadata).await?;
     let record = operations::replace_replica(&*metadata, old, new, vec![process.address.clone()]).await?;
     let old = Topology::replica_name(old);
     let new = Voter { name: process.name, address: process.address };
@@ -410,7 +409,6 @@ impl<'a> Process<'a> {
         };
         let access = retry(async || Access::open(&setup, metadata).await).await?;
         if !self.transport.has_certificates() {
-            // A new exposed address was already refused before it could be written to the metadata.
             access.check_address(&self.address, Exposure { is_encrypted: false, is_grandfathered: true })?;
         }
         // With certificates and without rights, HTTP clients cannot reach the log.
@@ -455,7 +453,6 @@ impl<'a> Process<'a> {
                 return Err(StartError::OtherMetadata { metadata, found, path, wanted });
             }
         }
-        self.check_exposure(metadata).await?;
         let cluster =
             operations::adopt_as(metadata, ClusterId(Uuid::new_v4()), self.topology, |name| name == self.name).await?;
         if cluster.is_reshaped() && operations::agree(&operations::tree(metadata).await?, self.topology).is_err() {

@@ -57,7 +57,7 @@ fn check_start(topology: &Topology) -> Result<(), Stop> {
     let is_guarded = topology.access().is_some() || topology.transport != Transport::Tcp;
     if let Some(address) = topology.addresses().find(|address| !is_guarded && !is_loopback(address)) {
         let refusal = ModeOption::File(topology.file.clone()).refusal(address);
-        super::note(&format!("a new cluster does not start from this file: {refusal}"));
+        super::note(&refusal.to_string());
     }
     if let (Transport::Quic { .. }, false) = (&topology.transport, cfg!(feature = "quic")) {
         return lacks("wants connections by QUIC", "quic");

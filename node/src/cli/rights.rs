@@ -23,7 +23,7 @@ const OTHERS_TIMEOUT: Duration = Duration::from_secs(2);
 /// How `flexlog up` guards its cluster.
 #[derive(Args)]
 pub(crate) struct SecurityArgs {
-    /// Who may use the cluster. An address beyond loopback needs one of these, unless rights are on already.
+    /// Who may use the cluster. Choose one for an address beyond loopback, unless rights are on already.
     #[arg(long, env = "FLEXLOG_ACCESS", value_enum, value_name = "MODE", ignore_case = true)]
     access: Option<Mode>,
     /// Listen by QUIC, with the certificate `root` in this folder: see `flexlog cert`.
@@ -44,7 +44,7 @@ impl SecurityArgs {
     pub(super) fn security(&self, http: Option<HttpEndpoint>) -> Result<Security, Stop> {
         let mode =
             self.access.map(|mode| if matches!(mode, Mode::Rights) { AccessMode::Rights } else { AccessMode::Open });
-        let security = Security { mode, is_strict: true, http, ..Security::default() };
+        let security = Security { mode, http, ..Security::default() };
         #[cfg(feature = "quic")]
         if let Some(folder) = &self.certs {
             let credentials = flexlog_client::Credentials::load(&super::absolute(folder), "root")?;

@@ -1,4 +1,4 @@
-//! Checks for non-loopback addresses: a process listens on one only with rights, with certificates, or in open mode.
+//! Checks for non-loopback addresses: without rights, certificates or open mode they get a warning or an error.
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -53,7 +53,7 @@ pub fn is_loopback(address: &str) -> bool {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Exposure {
     pub(crate) is_encrypted: bool,
-    /// The address may have been served without rights before, so it gets a warning instead of an error.
+    /// A release served this kind of address without rights, so it gets a warning instead of an error.
     pub(crate) is_grandfathered: bool,
 }
 
@@ -91,6 +91,14 @@ impl Access {
         }
         lock(&self.exposed).push(address.to_owned());
         Ok(())
+    }
+
+    /// The warning for `status` while an address is open to everybody without the operator having chosen that.
+    pub(crate) fn exposure_warning(&self) -> Option<String> {
+        if self.is_on() || self.mode == Some(AccessMode::Open) {
+            return None;
+        }
+        lock(&self.exposed).first().map(|address| self.option.danger(address))
     }
 
     /// The reason why rights must not be turned off at this process, if there is one.

@@ -30,10 +30,12 @@ impl Server {
     /// The status of the whole process.
     pub(super) async fn status(&self) -> Status {
         let own = self.own_status().await;
-        match &self.siblings {
+        let mut status = match &self.siblings {
             Some(siblings) => siblings.status(own).await,
             None => own,
-        }
+        };
+        status.warnings.extend(self.access.exposure_warning());
+        status
     }
 
     pub(super) async fn own_status(&self) -> Status {

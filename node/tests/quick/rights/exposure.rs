@@ -1,4 +1,4 @@
-//! An address beyond loopback needs rights, or an option.
+//! An address beyond loopback without rights gets a warning; for HTTP it is refused.
 
 use std::fs;
 
@@ -13,18 +13,19 @@ const BEYOND: &str = "127.1:0";
 const DANGER: &str = "everybody who reaches it may read, append, trim and delete everything";
 
 #[test]
-fn up_is_open_beyond_loopback_only_if_told_so_or_if_it_was() {
+fn up_warns_beyond_loopback_and_refuses_open_http() {
     let Some(folder) = folder(On::Tmpfs) else { return };
     let data = folder.path().join("data");
-    let refusal = || up(&data, BEYOND, &[]).err().unwrap();
     let said = |listen, more: &[&str]| up(&data, listen, more).unwrap().terminate().1;
-    assert!(refusal().contains(DANGER) && refusal().contains("--access rights") && !data.exists());
+    let server = up(&data, BEYOND, &[]).unwrap();
+    let status = server.run(&["status", "--json", "--check"]);
+    assert!(status.contains(DANGER) && status.contains("--access rights"), "{status}");
+    assert!(server.terminate().1.contains(DANGER));
     assert!(!said("127.0.0.1:0", &[]).contains(DANGER));
-    assert!(refusal().contains("--access open"), "it has only run on loopback");
     assert!(up(&data, "127.0.0.1:0", &["--http", BEYOND]).err().unwrap().contains(DANGER));
-    assert!(said(BEYOND, &["--access", "open"]).contains(DANGER));
-    // As a folder of an earlier release does.
-    assert!(said(BEYOND, &[]).contains(DANGER));
+    let server = up(&data, BEYOND, &["--access", "open"]).unwrap();
+    assert!(!server.run(&["status", "--json"]).contains(DANGER), "the operator chose it");
+    assert!(server.terminate().1.contains(DANGER));
 
     assert!(said(BEYOND, &["--access", "rights"]).contains("not encrypted"));
     let server = up(&data, BEYOND, &[]).unwrap();
@@ -33,7 +34,7 @@ fn up_is_open_beyond_loopback_only_if_told_so_or_if_it_was() {
 }
 
 #[test]
-fn a_cluster_is_open_beyond_loopback_only_if_its_file_says_so_or_if_it_was() {
+fn a_cluster_warns_beyond_loopback_unless_it_has_rights() {
     let Some(folder) = folder(On::Tmpfs) else { return };
     let file = Plan { sequencers: &[("leaf", None)], with_standby: &[], replicas: 1, ..PLAN }.write(folder.path());
     let text = fs::read_to_string(&file.path).unwrap().replace("127.0.0.1:", "127.1:");
@@ -41,11 +42,9 @@ fn a_cluster_is_open_beyond_loopback_only_if_its_file_says_so_or_if_it_was() {
         fs::write(&file.path, format!("{line}\n{text}")).unwrap();
         Cluster::spawn(file.up()).map_err(|(_, said)| said)
     };
-    let said = start("").err().unwrap();
+    let said = start("").unwrap().stop();
     assert!(said.contains(DANGER) && said.contains("access = \"open\""), "{said}");
-    for line in ["access = \"open\"", ""] {
-        assert!(start(line).unwrap().stop().contains(DANGER));
-    }
+    assert!(start("access = \"open\"").unwrap().stop().contains(DANGER));
     let _cluster = start("access = \"rights\"").unwrap();
     User::at(file.address("replica-1"), &[]).fails("colors", "not authenticated");
     let key = folder.path().join("data/node.key");
