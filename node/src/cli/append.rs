@@ -40,7 +40,7 @@ pub(crate) struct AppendArgs {
     #[arg(long)]
     no_create: bool,
     /// Give every record this tag; up to 8 times.
-    #[arg(long = "tag", value_name = "TAG", value_parser = tags::new)]
+    #[arg(long = "tag", value_name = "TAG", value_parser = tags::known)]
     tags: Vec<Tag>,
     /// Print no numbers.
     #[arg(long, short)]
@@ -104,19 +104,22 @@ async fn append(client: &Client, source: Source, args: &AppendArgs) -> Result<()
         None => None,
     };
     let form = if args.raw { Form::Bytes } else { Form::Lines { take_back: args.common.json } };
-    let mut tags = Vec::new();
     for tag in &args.tags {
-        tags.push(tags::of(found.as_ref(), tag.clone()).await?);
+        tags::check_for_append(found.as_ref(), tag).await?;
     }
     // A bar would be in the way of numbers on the same terminal, and of what is typed there.
     let is_alone = (args.quiet || !io::stdout().is_terminal()) && !source.is_terminal;
     let (has_bar, size) = (!args.no_progress && io::stderr().is_terminal() && is_alone, source.size);
-    let mut input = source.read(form, tags);
+    let mut input = source.read(form, args.tags.clone());
     let mut numbers = Numbers::new(args);
     if let Some(color) = &args.color {
         // What cannot be appended leaves no color behind.
         let condition = args.only.if_last.as_ref().or(args.only.if_none.as_ref()).or(args.only.if_tail.as_ref());
         let records = if condition.is_some() { one_append(&mut input).await? } else { Vec::new() };
+        let conditions = match condition {
+            Some(condition) => tags::conditions(found.as_ref(), condition, &args.tags).await?,
+            None => Vec::new(),
+        };
         let log = match found {
             Some(log) => log,
             None => {
@@ -128,11 +131,8 @@ async fn append(client: &Client, source: Source, args: &AppendArgs) -> Result<()
                 colors.create(color, &status).await?
             }
         };
-        if let Some(mut condition) = condition.cloned() {
-            if let Condition::Tag { tag, .. } = &mut condition {
-                *tag = tags::of(Some(&log), tag.clone()).await?;
-            }
-            return append_if(&log, color, records, &condition, numbers).await;
+        if let Some(condition) = condition {
+            return append_if(&log, color, records, condition, &conditions, numbers).await;
         }
         colors.given = Some(log);
     }
@@ -220,24 +220,25 @@ async fn one_append(input: &mut Input) -> Result<Vec<Record>, Stop> {
     Ok(records)
 }
 
-/// Appends all records as one, if the condition holds.
+/// Appends all records as one, if `conditions` hold. A failure is reported in terms of the `typed` condition.
 async fn append_if(
     log: &Log,
     color: &str,
     records: Vec<Record>,
-    condition: &Condition,
+    typed: &Condition,
+    conditions: &[Condition],
     mut numbers: Numbers,
 ) -> Result<(), Stop> {
     if records.is_empty() {
         return Ok(());
     }
     let count = records.len() as u32;
-    match log.submit_if(records, condition.clone()).await?.await {
-        Ok(first) => {
-            (0..count).filter_map(|at| first.plus(at)).try_for_each(|number| numbers.print(number, None))?;
+    match log.append_batch_if(records, conditions).await {
+        Ok(appended) => {
+            (0..count).filter_map(|at| appended.start.plus(at)).try_for_each(|number| numbers.print(number, None))?;
             numbers.output.flush()
         }
-        Err(AppendError::ConditionFailed { last, .. }) => refused(color, condition, last, numbers.output),
+        Err(AppendError::ConditionFailed { last, .. }) => refused(color, typed, last, numbers.output),
         Err(error) => Err(error.into()),
     }
 }

@@ -1,62 +1,108 @@
-//! Tags as they are typed. New ones have no space around them and composed accents (NFC), as the names of colors; one that
-//! is there already under another form is found by each of them.
+//! Tags on the command line.
+//!
+//! A tag is its bytes, as in HTTP and the clients, so records always get it as typed. But keyboards compose accents
+//! differently, and the command of 776c075 stored them composed. So a lookup of a tag without records falls back to
+//! another spelling that has some, and says so.
 
 use flexlog_client::{AccessRefusal, Log, PrevOutcome};
-use flexlog_protocol::{SeqNum, Tag};
+use flexlog_protocol::{Condition, SeqNum, Tag};
 use unicode_normalization::UnicodeNormalization as _;
 
-use super::Stop;
+use super::{Stop, note};
 
-/// A tag that is looked for.
+/// Parses an argument. Checks that depend on the color's records follow in [`of`] and [`check_for_append`].
 pub(crate) fn known(text: &str) -> Result<Tag, String> {
-    if text.trim().is_empty() {
-        return Err("the tag is empty: is a variable not set?".to_owned());
-    }
     Tag::new(text.to_owned()).map_err(|error| error.to_string())
 }
 
-/// A tag that records are to have.
-pub(crate) fn new(text: &str) -> Result<Tag, String> {
-    if text.trim() != text && !text.trim().is_empty() {
-        return Err(format!("the tag '{text}' starts or ends with whitespace: leave that out"));
+/// Refuses a new tag that is probably a mistake. `log` is `None` if the color does not exist yet.
+pub(crate) async fn check_for_append(log: Option<&Log>, tag: &Tag) -> Result<(), Stop> {
+    let text = String::from_utf8_lossy(tag.as_bytes());
+    refuse_blank(log, tag).await?;
+    if text.trim() != text && !has_records(log, tag).await? {
+        return Err(Stop::Usage(format!("the tag '{text}' starts or ends with whitespace: leave that out")));
     }
-    known(text)
+    if let Some(other) = other_spelling_in_use(log, tag).await? {
+        note_separate(tag, &other);
+    }
+    Ok(())
 }
 
-/// What `tag` is called in `log`, if that is there: the first of its forms that a record has, beginning with the one that was
-/// typed.
+/// The tag to look up: `tag` itself, unless only another spelling has records.
 pub(crate) async fn of(log: Option<&Log>, tag: Tag) -> Result<Tag, Stop> {
-    let mut forms = forms(&tag);
-    let clean = forms.pop().unwrap_or_else(|| tag.clone());
-    if !forms.is_empty() && tag == clean {
-        // Programs may have written several forms.
-        forms.insert(0, tag);
+    refuse_blank(log, &tag).await?;
+    let Some(other) = other_spelling_in_use(log, &tag).await? else { return Ok(tag) };
+    if has_records(log, &tag).await? {
+        note_separate(&tag, &other);
+        return Ok(tag);
     }
-    let Some(log) = log else { return Ok(clean) };
-    for form in forms {
-        match log.tag(form.clone()).read_prev(SeqNum::MAX).await {
-            Ok(PrevOutcome::Record { .. }) => return Ok(form),
-            // To append or to trim needs no right to read.
-            Err(error) if error.access_refusal() == Some(AccessRefusal::Denied) => break,
-            found => drop(found?),
-        }
-    }
-    Ok(clean)
+    note(&format!("no record has the tag '{}', so its spelling '{}' is used", escaped(&tag), escaped(&other)));
+    Ok(other)
 }
 
-/// The forms of a tag, each once, the one last that new ones have.
-fn forms(tag: &Tag) -> Vec<Tag> {
-    let Ok(text) = std::str::from_utf8(tag.as_bytes()) else { return vec![tag.clone()] };
-    let trimmed = text.trim();
-    let mut forms = Vec::new();
-    for form in [text.to_owned(), trimmed.nfd().collect(), trimmed.nfc().collect()] {
-        // One that is too long in a form does not have it.
-        if let Ok(form) = Tag::new(form) {
-            forms.retain(|other| *other != form);
-            forms.push(form);
+/// The conditions to send for `typed`, with records that have the tags `written`.
+///
+/// If the records get another spelling than the one that is checked, they would leave the condition true for a second
+/// writer. So that spelling must still be unused.
+pub(crate) async fn conditions(log: Option<&Log>, typed: &Condition, written: &[Tag]) -> Result<Vec<Condition>, Stop> {
+    let Condition::Tag { tag, last } = typed else { return Ok(vec![typed.clone()]) };
+    let checked = of(log, tag.clone()).await?;
+    let unused = spellings(tag).into_iter().filter(|it| *it != checked && (it == tag || written.contains(it)));
+    let mut conditions = vec![Condition::Tag { tag: checked.clone(), last: *last }];
+    conditions.extend(unused.map(|tag| Condition::Tag { tag, last: None }));
+    Ok(conditions)
+}
+
+async fn refuse_blank(log: Option<&Log>, tag: &Tag) -> Result<(), Stop> {
+    if String::from_utf8_lossy(tag.as_bytes()).trim().is_empty() && !has_records(log, tag).await? {
+        return Err(Stop::Usage("the tag is empty, and no record has it: is a variable not set?".to_owned()));
+    }
+    Ok(())
+}
+
+async fn has_records(log: Option<&Log>, tag: &Tag) -> Result<bool, Stop> {
+    let Some(log) = log else { return Ok(false) };
+    match log.tag(tag.clone()).read_prev(SeqNum::MAX).await {
+        // Appending and trimming need no right to read.
+        Err(error) if error.access_refusal() == Some(AccessRefusal::Denied) => Ok(false),
+        outcome => Ok(matches!(outcome?, PrevOutcome::Record { .. })),
+    }
+}
+
+async fn other_spelling_in_use(log: Option<&Log>, tag: &Tag) -> Result<Option<Tag>, Stop> {
+    for other in spellings(tag).into_iter().skip(1) {
+        if has_records(log, &other).await? {
+            return Ok(Some(other));
         }
     }
-    forms
+    Ok(None)
+}
+
+/// The tag as typed, then without surrounding whitespace in NFD and in NFC; each once.
+fn spellings(tag: &Tag) -> Vec<Tag> {
+    let mut spellings = vec![tag.clone()];
+    let Ok(text) = str::from_utf8(tag.as_bytes()) else { return spellings };
+    let normalized: [String; 2] = [text.trim().nfd().collect(), text.trim().nfc().collect()];
+    // A spelling that is too long cannot be in use.
+    for spelling in normalized.into_iter().flat_map(Tag::new) {
+        if !spellings.contains(&spelling) {
+            spellings.push(spelling);
+        }
+    }
+    spellings
+}
+
+fn note_separate(tag: &Tag, other: &Tag) {
+    note(&format!(
+        "the tag '{}' is taken as typed; other records have the separate tag '{}'",
+        escaped(tag),
+        escaped(other)
+    ));
+}
+
+/// Shows the bytes, since spellings look alike.
+fn escaped(tag: &Tag) -> String {
+    tag.as_bytes().escape_ascii().to_string()
 }
 
 #[cfg(test)]
@@ -64,21 +110,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_tag_has_the_forms_that_it_may_be_typed_in() {
-        let forms = |text: &str| forms(&known(text).unwrap());
-        let tags = |texts: &[&str]| texts.iter().map(|text| Tag::new((*text).to_owned()).unwrap()).collect::<Vec<_>>();
-        assert_eq!(forms("ann"), tags(&["ann"]));
-        assert_eq!(forms("ann "), tags(&["ann ", "ann"]));
-        assert_eq!(forms("u\u{308}"), tags(&["u\u{308}", "\u{fc}"]));
-        assert_eq!(forms("\u{fc}"), tags(&["u\u{308}", "\u{fc}"]));
-    }
-
-    #[test]
-    fn new_tags_are_clean() {
-        assert!(new("ann").is_ok() && known("ann ").is_ok());
-        assert!(new("ann ").unwrap_err().contains("whitespace"));
-        for text in ["", " "] {
-            assert!(new(text).unwrap_err().contains("empty") && known(text).is_err());
+    fn the_typed_spelling_comes_first() {
+        for expected in [&["ann"][..], &["ann ", "ann"], &["u\u{308}", "\u{fc}"], &["\u{fc}", "u\u{308}"]] {
+            let expected: Vec<_> = expected.iter().map(|text| known(text).unwrap()).collect();
+            assert_eq!(spellings(&expected[0]), expected);
         }
     }
 }

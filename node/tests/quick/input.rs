@@ -3,6 +3,7 @@
 use std::fs;
 use std::process::Command;
 
+use flexlog_client::{AppendError, Client, Condition, Record, Tag};
 use flexlog_testkit::{On, Server, binary, folder, json_lines, run, text};
 
 #[test]
@@ -65,12 +66,12 @@ fn what_read_prints_as_json_is_taken_back_and_other_json_stays() {
 }
 
 #[test]
-fn a_name_or_tag_is_the_same_however_the_keyboard_composes_it() {
+fn a_name_or_tag_is_found_however_the_keyboard_composes_it() {
     let Some(folder) = folder(On::Tmpfs) else { return };
     let server = Server::start(folder.path());
     let (composed, decomposed) = ("Z\u{fc}rich", "Zu\u{308}rich");
     server.run_with(&["append", decomposed, "--tag", decomposed], b"one\n");
-    server.run_with(&["append", composed, "--tag", composed], b"two\n");
+    server.run_with(&["append", composed, "--tag", decomposed], b"two\n");
     assert_eq!(json_lines(&server.run(&["colors", "--json"]))[0]["name"], composed);
     for name in [composed, decomposed] {
         assert_eq!(server.run(&["read", name, "--tag", name]), "one\ntwo\n");
@@ -80,6 +81,38 @@ fn a_name_or_tag_is_the_same_however_the_keyboard_composes_it() {
         assert!(says.contains(word), "{says}");
     }
     assert_eq!(server.run(&["read", composed, "--tag", &format!(" {composed} ")]), "one\ntwo\n");
+}
+
+#[tokio::test]
+async fn the_command_and_a_client_meet_at_the_same_bytes_of_a_tag() {
+    let Some(folder) = folder(On::Tmpfs) else { return };
+    let server = Server::start(folder.path());
+    let log = Client::connect(&server.address).await.unwrap().color("locks").await.unwrap();
+    let client_locks = async |tag: &'static str| {
+        let tag = Tag::new(tag).unwrap();
+        let record = Record::with_tags("client", vec![tag.clone()]).unwrap();
+        log.append_batch_if(vec![record], &[Condition::Tag { tag, last: None }]).await
+    };
+    let lock = |tag| ["append", "locks", "--tag", tag, "--if-none", tag];
+    for tag in ["Zoe\u{308}", "Chlo\u{e9}", "\u{212b}"] {
+        server.run_with(&lock(tag), b"command\n");
+        assert!(matches!(client_locks(tag).await, Err(AppendError::ConditionFailed { .. })), "{tag}");
+    }
+    for tag in ["Rene\u{301}", "", " ", "ann "] {
+        client_locks(tag).await.unwrap();
+        assert!(server.fails(&lock(tag), b"command\n", 1).contains("nothing was appended"), "{tag}");
+        server.run_with(&["append", "locks", "--tag", tag], b"more\n");
+        assert_eq!(server.run(&["read", "locks", "--tag", tag]), "client\nmore\n");
+    }
+
+    // The command of 776c075 stored this lock composed. It stays held, and has one successor.
+    let typed = "Zu\u{308}rich";
+    let held = format!("{typed}={}", client_locks("Z\u{fc}rich").await.unwrap().start);
+    assert!(server.fails(&lock(typed), b"command\n", 1).contains(r"'Z\xc3\xbcrich' is used"));
+    let take_over = ["append", "locks", "--tag", typed, "--if-last", &held];
+    server.run_with(&take_over, b"command\n");
+    server.fails(&take_over, b"command\n", 1);
+    assert!(client_locks(typed).await.is_err());
 }
 
 #[test]
