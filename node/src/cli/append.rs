@@ -15,7 +15,7 @@ use serde_json::json;
 use super::lines::{Lines, sentence};
 use super::output::Output;
 use super::progress::Progress;
-use super::source::{Form, Input, Item, Source};
+use super::source::{Form, Input, Item, LineFormat, Source};
 use super::{CONNECT_TIMEOUT, Common, Stop, amount, at_once, number, tags};
 
 /// Colors of an input that are remembered; others are looked up again.
@@ -24,18 +24,20 @@ const MAX_KNOWN_COLORS: usize = 4096;
 /// Arguments of `flexlog append`.
 #[derive(Args)]
 pub(crate) struct AppendArgs {
-    /// The color; it is created if there is none of this name. With --json it may be left out: each record then goes to the color
+    /// The color; it is created if there is none of this name. With JSON input it may be left out: each record then goes to the color
     /// that its line names, as in what `tail --json` prints of several.
-    #[arg(required_unless_present = "json")]
+    #[arg(required_unless_present_any = ["json", "input"], required_if_eq_any = [("input", "bytes"), ("input", "text")])]
     color: Option<String>,
     /// Read from this file instead of standard input.
     #[arg(long, value_name = "F")]
     file: Option<PathBuf>,
-    /// Append the whole input as one record, byte for byte: `read --raw` gives it back. Without this each line is a record: it
-    /// ends with LF, or with CRLF if the first ones do, and UTF-16 is stored as UTF-8. With --json, what `read --json` printed
-    /// becomes the same records again, with their tags and times; other lines stay as they are.
+    /// Append the whole input as one record, byte for byte: `read --raw` gives it back. Without this each line is a record.
     #[arg(long, requires = "color")]
     raw: bool,
+    /// How lines become records. The default is text, or json if --json is given and the input starts like that; each
+    /// kind of conversion is then reported once.
+    #[arg(long, value_enum, value_name = "FORMAT", ignore_case = true, conflicts_with = "raw")]
+    input: Option<LineFormat>,
     /// Fail if the color does not exist.
     #[arg(long)]
     no_create: bool,
@@ -103,7 +105,11 @@ async fn append(client: &Client, source: Source, args: &AppendArgs) -> Result<()
         Some(color) => colors.find(color).await?,
         None => None,
     };
-    let form = if args.raw { Form::Bytes } else { Form::Lines { take_back: args.common.json } };
+    let form = match args.input {
+        Some(format) => Form::Lines(format),
+        None if args.raw => Form::Whole,
+        None => Form::Detected { may_be_json: args.common.json },
+    };
     for tag in &args.tags {
         tags::check_for_append(found.as_ref(), tag).await?;
     }

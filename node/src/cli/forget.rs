@@ -10,7 +10,7 @@ use flexlog_protocol::api::SpentTags;
 use flexlog_protocol::{SeqNum, Tag};
 use serde_json::json;
 
-use super::source::{Form, Source};
+use super::source::{Form, LineFormat, Source};
 use super::{Common, Stop, count, tags};
 
 /// How long to wait for a replica to hear of what was forgotten, and how often.
@@ -39,7 +39,7 @@ pub(crate) async fn run(args: ForgetArgs) -> Result<(), Stop> {
     let log = args.common.connect().await?.existing_color(&args.color).await?;
     let mut named = args.tags;
     if let Some(file) = &args.file {
-        let mut lines = Source::open(Some(file))?.read(Form::Lines { take_back: false }, Vec::new());
+        let mut lines = Source::open(Some(file))?.read(Form::Lines(LineFormat::Text), Vec::new());
         while let Some(batch) = lines.next().await? {
             for line in batch {
                 let text = String::from_utf8_lossy(line.record.payload());

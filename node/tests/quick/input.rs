@@ -30,6 +30,32 @@ fn text_is_the_same_however_it_was_saved() {
 }
 
 #[test]
+fn input_chooses_the_conversions_and_the_default_reports_each_once() {
+    let Some(folder) = folder(On::Tmpfs) else { return };
+    let server = Server::start(folder.path());
+    let marked = b"\xef\xbb\xbfa\r\nb\r\n";
+    let utf16 = b"\xff\xfea\0\n\0";
+    let json = b"\n# saved\n{\"trimmed\":\"1.4\"}\n{\"number\":\"1.5\",\"payload\":\"YWJj\"}\n\n";
+    let check = |color: &str, options: &[&str], input: &[u8], stored: &[u8], notes: usize| {
+        let stderr = text(&server.run_with(&[&["append", color], options].concat(), input).stderr);
+        assert_eq!(server.run_with(&["read", color], b"").stdout, stored, "{color}");
+        assert_eq!(stderr.lines().count(), notes, "{color}: {stderr}");
+        assert!(stderr.lines().all(|line| line.contains("--input")), "{stderr}");
+    };
+    check("plain", &[], b"a\n\n# b\n", b"a\n\n# b\n", 0);
+    check("marked", &[], marked, b"a\nb\n", 2);
+    check("marked-text", &["--input", "text"], marked, b"a\nb\n", 0);
+    check("marked-bytes", &["--input", "bytes"], marked, marked, 0);
+    check("utf16", &[], utf16, b"a\n", 1);
+    check("utf16-bytes", &["--input", "bytes"], utf16, b"\xff\xfea\0\n\0\n", 0);
+    check("json", &["--json"], json, b"abc\n", 3);
+    check("json-json", &["--input", "json"], json, b"abc\n", 0);
+    check("json-bytes", &["--json", "--input", "bytes"], json, json, 0);
+    assert!(server.fails(&["append", "other", "--input", "json"], b"{}\n", 1).contains("line 1: it is not"));
+    assert!(server.fails(&["append", "--input", "text"], b"", 2).contains("COLOR"));
+}
+
+#[test]
 fn what_read_prints_as_json_is_taken_back_and_other_json_stays() {
     let Some(folder) = folder(On::Tmpfs) else { return };
     let server = Server::start(folder.path());

@@ -51,6 +51,8 @@ enum Kind {
     /// Nothing was read yet.
     Unknown,
     Plain,
+    /// UTF-8 with a byte order mark.
+    Marked,
     Utf16(fn([u8; 2]) -> u16),
 }
 
@@ -62,6 +64,16 @@ impl<R: Read> Text<R> {
     /// Reads from `inner`, from which nothing was read yet.
     pub fn new(inner: R) -> Self {
         Self { inner, kind: Kind::Unknown, raw: Vec::new(), ready: Vec::new(), at: 0 }
+    }
+
+    /// Describes how the bytes are changed, if they are. It is known after the first read.
+    #[must_use]
+    pub fn conversion(&self) -> Option<&'static str> {
+        match self.kind {
+            Kind::Unknown | Kind::Plain => None,
+            Kind::Marked => Some("the byte order mark is dropped"),
+            Kind::Utf16(_) => Some("UTF-16 is converted to UTF-8"),
+        }
     }
 
     /// Reads the first bytes, and finds out by them what it is.
@@ -87,11 +99,12 @@ impl<R: Read> Text<R> {
             first if looks_wide(first) => {
                 return Err(invalid("it looks like text in UTF-16 without a mark for it: save it as UTF-8"));
             }
+            first if first.starts_with(MARK) => Kind::Marked,
             _ => Kind::Plain,
         };
         match self.kind {
             Kind::Utf16(_) => self.raw = first.split_off(2),
-            _ if first.starts_with(MARK) => self.ready = first.split_off(MARK.len()),
+            Kind::Marked => self.ready = first.split_off(MARK.len()),
             _ => self.ready = first,
         }
         Ok(())

@@ -1,0 +1,190 @@
+//! Turns the lines of an input into records.
+
+use std::io::{BufRead, Read as _};
+use std::time::{Duration, SystemTime};
+
+use clap::ValueEnum;
+use flexlog_protocol::limits::MAX_RECORD_BYTES;
+use flexlog_protocol::{Record, Tag};
+use jiff::Timestamp;
+
+use super::{Fault, Form, Item};
+use crate::cli::note;
+use crate::cli::printed::Printed;
+
+/// The longest line of JSON: a record of the largest size with all its tags, where an escape takes six bytes.
+const MAX_JSON_BYTES: usize = 7 * MAX_RECORD_BYTES;
+const KEEP_BYTES: &str = "--input bytes keeps every byte, and --input text converts without this note";
+const KEEP_LINES: &str = "--input text appends the lines themselves, and --input json omits this note";
+
+/// The values of `--input`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
+pub(crate) enum LineFormat {
+    /// Split at LF, and change nothing else.
+    Bytes,
+    /// Split at LF or CRLF, drop a byte order mark, and convert UTF-16 to UTF-8.
+    Text,
+    /// The output of `read --json`: each line becomes its record again, with tags and time.
+    Json,
+}
+
+pub(super) struct Parser {
+    form: Form,
+    /// `None` until the start of the input has decided between text and JSON.
+    format: Option<LineFormat>,
+    /// Whether the first lines all end with CRLF. Otherwise a CR is part of the record.
+    ends_with_crlf: Option<bool>,
+    /// All lines so far were blank or comments.
+    is_in_preamble: bool,
+    tags: Vec<Tag>,
+    /// The number of the last line read, from 1.
+    line: u64,
+    /// The notes already printed.
+    noted: Vec<&'static str>,
+}
+
+impl Parser {
+    pub(super) fn new(form: Form, tags: Vec<Tag>) -> Self {
+        let format = match form {
+            Form::Whole => Some(LineFormat::Bytes),
+            Form::Lines(format) => Some(format),
+            Form::Detected { may_be_json } => (!may_be_json).then_some(LineFormat::Text),
+        };
+        Self { form, format, ends_with_crlf: None, is_in_preamble: true, tags, line: 0, noted: Vec::new() }
+    }
+
+    pub(super) fn keeps_bytes(&self) -> bool {
+        self.format == Some(LineFormat::Bytes)
+    }
+
+    /// Looks at the first bytes of a text. `conversion` is what decoding has changed.
+    pub(super) fn detect(&mut self, start: &[u8], conversion: Option<&'static str>) {
+        if let Some(conversion) = conversion {
+            self.note_conversion(conversion, KEEP_BYTES);
+        }
+        let lines = || start.split_inclusive(|byte| *byte == b'\n');
+        let mut complete = lines().filter(|line| line.ends_with(b"\n")).peekable();
+        self.ends_with_crlf = complete.peek().is_some().then(|| complete.all(|line| line.ends_with(b"\r\n")));
+        if self.format.is_none() && lines().find(|line| !is_blank_or_comment(line)).and_then(Printed::read).is_some() {
+            self.format = Some(LineFormat::Json);
+        }
+    }
+
+    /// Reads a line, and adds its record, if it has one, to `batch`. Returns `false` at the end of the input.
+    pub(super) fn read(&mut self, input: &mut impl BufRead, batch: &mut Vec<Item>) -> Result<bool, Fault> {
+        let limit =
+            if matches!(self.format, None | Some(LineFormat::Json)) { MAX_JSON_BYTES } else { MAX_RECORD_BYTES };
+        let mut bytes = Vec::new();
+        // Two more for CRLF, so that an oversized line is recognized.
+        let read = input.take(limit as u64 + 2).read_until(b'\n', &mut bytes).map_err(Fault::Read)?;
+        if read == 0 {
+            return Ok(false);
+        }
+        self.line += 1;
+        self.strip_line_ending(&mut bytes);
+        let format =
+            *self.format.get_or_insert_with(|| Printed::read(&bytes).map_or(LineFormat::Text, |_| LineFormat::Json));
+        let parsed = match format {
+            LineFormat::Json => self.parse_json(&bytes),
+            LineFormat::Bytes | LineFormat::Text => self.parse_text(bytes).map(|record| Some((record, None))),
+        };
+        if let Some((record, color)) = parsed.map_err(|why| Fault::Line(self.line, why))? {
+            batch.push(Item { record, color, line: self.line, bytes: read as u64 });
+        }
+        Ok(true)
+    }
+
+    fn strip_line_ending(&mut self, bytes: &mut Vec<u8>) {
+        let has_lf = bytes.pop_if(|last| *last == b'\n').is_some();
+        if self.keeps_bytes() {
+            return;
+        }
+        if !has_lf {
+            if self.line == 1 && bytes.contains(&b'\r') {
+                note("the input has CR and no LF, which ends a line, so all of it is one record");
+            }
+        } else if *self.ends_with_crlf.get_or_insert(bytes.ends_with(b"\r")) {
+            bytes.pop_if(|last| *last == b'\r');
+            self.note_conversion("the CR of each CRLF is dropped", KEEP_BYTES);
+        } else if bytes.ends_with(b"\r") {
+            self.note_line("ends with CRLF, and others with LF: its CR stays in the record");
+        }
+    }
+
+    fn parse_text(&mut self, bytes: Vec<u8>) -> Result<Record, String> {
+        if self.form == (Form::Detected { may_be_json: true }) {
+            // A pipe delivered the preamble alone, so it was taken for text.
+            if self.is_in_preamble && Printed::read(&bytes).is_some() {
+                return Err(
+                    "it is what `read --json` prints, but the lines before it were not: choose --input json or \
+                            --input text"
+                        .to_owned(),
+                );
+            }
+            self.is_in_preamble &= is_blank_or_comment(&bytes);
+            if bytes.windows(9).any(|part| part == b"\"payload\"") {
+                self.note_line(
+                    "looks like what `read --json` prints, but there each record is one line (`jq -c` keeps it so): the \
+                     lines are appended as they are, which --input json would refuse",
+                );
+            }
+        }
+        Record::with_tags(bytes, self.tags.clone()).map_err(|error| error.to_string())
+    }
+
+    /// The line's record, and the color that it names.
+    fn parse_json(&mut self, bytes: &[u8]) -> Result<Option<(Record, Option<String>)>, String> {
+        self.note_conversion("the input is what `read --json` prints, so its records are appended", KEEP_LINES);
+        if is_blank_or_comment(bytes) {
+            self.note_conversion("blank lines and comments are skipped", KEEP_LINES);
+            return Ok(None);
+        }
+        let printed = Printed::read(bytes)
+            .ok_or("it is not what `read --json` prints: use --input text to append lines as they are")?;
+        let Printed::Record { color, time, trace, payload, tags } = printed else {
+            self.note_conversion("lines that report a trim are skipped", KEEP_LINES);
+            return Ok(None);
+        };
+        let more = self.tags.iter().filter(|tag| !tags.contains(tag));
+        let tags: Vec<_> = tags.iter().chain(more).cloned().collect();
+        let record = Record::with_tags(payload, tags).map_err(|error| error.to_string())?;
+        let record = trace.into_iter().fold(record, Record::with_trace_context);
+        Ok(Some((time.into_iter().try_fold(record, with_time)?, color)))
+    }
+
+    /// Reports a kind of conversion once, unless the user asked for it.
+    fn note_conversion(&mut self, conversion: &'static str, advice: &str) {
+        if matches!(self.form, Form::Detected { .. }) && self.is_new(conversion) {
+            note(&format!("{conversion}: {advice}"));
+        }
+    }
+
+    /// Reports the first line with this peculiarity.
+    fn note_line(&mut self, peculiarity: &'static str) {
+        if self.is_new(peculiarity) {
+            note(&format!("line {} {peculiarity}", self.line));
+        }
+    }
+
+    fn is_new(&mut self, text: &'static str) -> bool {
+        let is_new = !self.noted.contains(&text);
+        if is_new {
+            self.noted.push(text);
+        }
+        is_new
+    }
+}
+
+fn is_blank_or_comment(line: &[u8]) -> bool {
+    matches!(line.trim_ascii(), [] | [b'#', ..] | [b'/', b'/', ..])
+}
+
+/// Refuses a time that the record would not keep.
+fn with_time(record: Record, time: Timestamp) -> Result<Record, String> {
+    let nanos = u64::try_from(time.as_nanosecond()).map_err(|_| {
+        format!(
+            "a record's time is within the years 1970 to 2554, and {time} is not: write null for the time of the append"
+        )
+    })?;
+    Ok(record.with_time(SystemTime::UNIX_EPOCH + Duration::from_nanos(nanos)))
+}
