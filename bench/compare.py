@@ -2,6 +2,7 @@
 """Runs one measurement with two builds of `bench` in turns, and says by how much each figure differs.
 
     bench/compare.py OLD NEW --pairs 9 -- ordering --runs 2
+    bench/compare.py OLD NEW --pairs 9 command    # OLD and NEW are `flexlog` programs, such as a released one
 
 The builds swap places from pair to pair, so that a drift of the machine hits both alike.
 """
@@ -11,6 +12,8 @@ import json
 import statistics
 import subprocess
 from collections.abc import Iterator
+
+import command
 
 # Fields that tell the rows of a list apart.
 LABELS = ("source", "size", "threads", "records_a_fence", "batch", "leaves", "order", "levels", "placement")
@@ -34,6 +37,8 @@ def figures(value: object, path: str = "") -> Iterator[tuple[str, float]]:
 
 def measure(program: str, arguments: list[str]) -> dict[str, float]:
     """One run of one build."""
+    if arguments == ["command"]:
+        return command.measure(program)
     printed = subprocess.run([program, *arguments, "--json"], check=True, stdout=subprocess.PIPE).stdout
     return dict(figures(json.loads(printed)))
 
@@ -44,7 +49,7 @@ def main() -> None:
     parser.add_argument("old")
     parser.add_argument("new")
     parser.add_argument("--pairs", type=int, default=5)
-    parser.add_argument("arguments", nargs="+", help="a subcommand of bench, with its options")
+    parser.add_argument("arguments", nargs="+", help="a subcommand of bench, with its options; or `command`")
     options = parser.parse_args()
     old: list[dict[str, float]] = []
     new: list[dict[str, float]] = []
