@@ -84,9 +84,9 @@ def test_a_node_that_is_away_is_named_or_passed_over(away: str, node: Node, log:
 
 def test_another_server_is_told_apart(proxy: Proxy, node: Node) -> None:
     proxy.faults += [Fault(instead=b"HTTP/1.1 200 OK\r\nContent-Length: 6\r\n\r\n<html>")]
-    with Client(proxy.url) as client, pytest.raises(flexlog.Error, match="behind `http`"):
+    with Client(proxy.url) as client, pytest.raises(flexlog.Error, match="after `http`"):
         client.status()
-    with Client(node.address, retry_for=0) as client, pytest.raises(flexlog.Error, match="behind `http`"):
+    with Client(node.address, retry_for=0) as client, pytest.raises(flexlog.Error, match="after `http`"):
         client.status()
 
 

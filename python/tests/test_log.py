@@ -95,7 +95,7 @@ def test_a_trim_is_not_passed_over_in_silence(log: Log) -> None:
     assert len(list(islice(overtaken, 1000))) == 1000
     log.trim(numbers[1100])
     for records in overtaken, log.records(numbers[5]), log.follow(numbers[5]):
-        with pytest.raises(flexlog.Trimmed, match=f"Go on from {numbers[1101]}") as trimmed:
+        with pytest.raises(flexlog.Trimmed, match=f"Continue from {numbers[1101]}") as trimmed:
             next(records)
         assert trimmed.value.point == numbers[1100]
     for read in log.records, log.follow:

@@ -7,6 +7,7 @@ import pytest
 
 import flexlog
 from flexlog import Client
+from mocks import APPENDED, Script, serve
 from nodes import command, up
 
 
@@ -53,3 +54,43 @@ def test_https_is_trusted_by_its_ca_alone(tmp_path: Path) -> None:
         with Client(url) as client, pytest.raises(flexlog.Error, match="certificate of its CA") as untrusted:
             client.color("orders").append("never")
         assert not untrusted.value.retryable
+
+
+def test_calls_and_followers_survive_a_rotation(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    file = tmp_path / "token"
+    with up(tmp_path) as node:
+        node.enable_rights()
+        old, new = (node.token("shop", "read,append", "orders") for _ in range(2))
+        file.write_text(old)
+        with monkeypatch.context() as patch:
+            patch.setenv("FLEXLOG_TOKEN_FILE", "token")
+            client = Client(node.url, retry_for=0)
+        monkeypatch.chdir(tmp_path.parent)
+        log = client.color("orders")
+        with client, closing(log.follow()) as records:
+            file.unlink()
+            assert log.append("missing") == next(records).number
+            file.touch()
+            assert log.append("empty") == next(records).number
+            file.write_text(new)
+            node.command("token", "revoke", old)
+            assert log.append("rotated") == next(records).number
+            file.write_text("wrong")
+            node.command("token", "revoke", new)
+            with pytest.raises(flexlog.Unauthenticated):
+                next(records)
+
+
+@pytest.mark.parametrize("mark", ["", "\ufeff"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-16-le", "utf-16-be"])
+def test_token_files_of_editors(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, encoding: str, mark: str) -> None:
+    file = tmp_path / "token"
+    monkeypatch.setenv("FLEXLOG_TOKEN_FILE", str(file))
+    file.write_bytes(f"{mark}# café\r\n\r\n secret \r\n".encode(encoding))
+    with serve(script := Script(APPENDED)) as address, Client(address) as client:
+        client.color("a").tail()
+    assert "Authorization: Bearer secret\n" in script.requests[0]
+    file.write_bytes(f"{mark}one\r\ntwo".encode(encoding))
+    with pytest.raises(ValueError, match="token has 2 lines"):
+        Client(address)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import functools
 import os
 import ssl
+import sys
 from collections.abc import AsyncGenerator, Awaitable, Callable, Generator, Sequence
 from typing import Concatenate, Generic, ParamSpec, TypeVar
 
@@ -30,6 +31,16 @@ def _run(work: Awaitable[T]) -> T:
     raise AssertionError("a coroutine over BlockingIo waited for an event loop")
 
 
+def _next(items: AsyncGenerator[T, None]) -> T:
+    # Through these hooks a running event loop would adopt the generator, and silently end it at its own end.
+    hooks = sys.get_asyncgen_hooks()
+    sys.set_asyncgen_hooks(None, None)
+    try:
+        return _run(anext(items))
+    finally:
+        sys.set_asyncgen_hooks(*hooks)
+
+
 def _call(method: Callable[Concatenate[Inner, P], Awaitable[T]]) -> Callable[Concatenate[_Facade[Inner], P], T]:
     @functools.wraps(method)
     def call(self: _Facade[Inner], /, *args: P.args, **kwargs: P.kwargs) -> T:
@@ -46,7 +57,7 @@ def _iterate(
         items = method(self._inner, *args, **kwargs)
         try:
             while True:
-                yield _run(anext(items))
+                yield _next(items)
         except StopAsyncIteration:
             return
         finally:
@@ -60,7 +71,7 @@ class _BlockingClient(AsyncClient):
 
 
 class Log(_Facade[AsyncLog]):
-    """A color: a totally ordered log. `Client.color` gives one."""
+    """A color: a totally ordered log. `Client.color` returns one."""
 
     def __init__(self, inner: AsyncLog) -> None:
         self._inner = inner
@@ -82,7 +93,7 @@ class Log(_Facade[AsyncLog]):
 
 
 class Client(_Facade[AsyncClient]):
-    """A client whose calls block, and which threads may share. Close it, or use it in `with`."""
+    """A blocking client, which threads and forked processes may share. Close it, or use it in `with`."""
 
     def __init__(
         self,

@@ -14,7 +14,7 @@ from ._values import Color, Data, NewRecord, Record, SeqNum, batch_to_json, colo
 
 
 class AsyncClient:
-    """A client for asyncio, which tasks may share. Close it, or use it in `async with`."""
+    """A client for asyncio, which tasks and event loops may share. Close it, or use it in `async with`."""
 
     _io: ClassVar[type[Io]] = AsyncIo
 
@@ -31,9 +31,10 @@ class AsyncClient:
         """Nothing is sent before the first call.
 
         Args:
-            url: A node's HTTP address, or several: the next is used when one is away. By default `$FLEXLOG_URL`, or
-                that of `flexlog up`.
-            token: From `flexlog token create`. By default that in `$FLEXLOG_TOKEN_FILE`, or `$FLEXLOG_TOKEN`.
+            url: A node's HTTP address, or several: the next is used when one is unreachable. By default
+                `$FLEXLOG_URL`, or that of `flexlog up`. For a proxy it may have a path prefix and `user:password@`.
+            token: From `flexlog token create`. By default that in `$FLEXLOG_TOKEN_FILE`, which is read again when it
+                changes, or `$FLEXLOG_TOKEN`.
             tls: For `https`: the file of the CA to trust in place of the system's, or a whole context.
             timeout: Seconds that one attempt waits for the node.
             retry_for: Seconds after which a call makes no further attempt.
@@ -69,12 +70,12 @@ class AsyncClient:
         return dict(zip(parts, map(numbers_of, (await self._connection.call(request))["parts"]), strict=True))
 
     async def status(self) -> dict[str, Any]:
-        """How the cluster is: what `flexlog status --json` prints."""
+        """The state of the cluster, as `flexlog status --json` prints it."""
         return dict(await self._connection.call(Request("GET", "/v1/status")))
 
     async def close(self) -> None:
-        """Closes the connections."""
-        await self._connection.io.close()
+        """Closes the connections. Followers end without an error, and calls in flight fail."""
+        self._connection.pool.close()
 
     async def __aenter__(self) -> AsyncClient:
         return self

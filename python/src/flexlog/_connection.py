@@ -1,49 +1,59 @@
-"""Sends requests, and sends them again where that doubles nothing."""
+"""Sends requests, and retries them where that cannot duplicate their effect."""
 
-import ipaddress
+import json
 import logging
 import os
 import random
-import re
 import ssl
 import time
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
-from pathlib import Path
-from urllib.parse import quote, urlencode
+from typing import NamedTuple
+from urllib.parse import quote, urljoin
 
-import httpx
-
-from ._errors import Error, OutcomeUnknown, error, error_of
+from . import _failures as failures
+from ._errors import Error, OutcomeUnknown, Unauthenticated, error
+from ._http import NotHttpError, Response, exchange
 from ._io import Io
+from ._pool import ClosedError, Pool
+from ._route import DEFAULT_URL, Route, node_url
+from ._token import Token
 from ._values import Json
 
-DEFAULT_URL = "http://127.0.0.1:8480"
 _CONNECT_SECONDS = 5
-# A stream has a comment every 15 s: one that misses three is dead.
+# A stream has a heartbeat every 15 s: one that misses three is dead.
 _SILENT_SECONDS = 45
+_MAX_REDIRECTS = 5
 
 logger = logging.getLogger("flexlog")
 
 
-@dataclass(frozen=True)
+@dataclass(slots=True)
 class Request:
     method: str
     path: str
     query: Sequence[tuple[str, object]] = ()
     """Parameters whose value is None are left out."""
     headers: Mapping[str, str] = field(default_factory=dict)
-    content: bytes | None = None
+    content: bytes = b""
     json: Json | None = None
     is_idempotent: bool = True
+    is_stream: bool = False
+    """The answer is an event stream: the caller reads it, and releases its connection."""
 
 
-def pauses() -> Iterator[float]:
-    """Seconds between attempts: growing, and uneven so that clients do not come back all at once."""
-    longest = 0.05
-    while True:
-        yield random.uniform(longest / 2, longest)
-        longest = min(2 * longest, 2)
+class Answer(NamedTuple):
+    """A successful response, with the route and the token of its request."""
+
+    response: Response
+    route: Route
+    token: str
+
+
+def backoff(retries: int) -> float:
+    """Seconds to wait after so many retries: exponential, with jitter so that clients do not return all at once."""
+    longest = min(0.05 * 2 ** min(retries, 10), 2)
+    return random.uniform(longest / 2, longest)
 
 
 class Connection:
@@ -57,141 +67,142 @@ class Connection:
         retry_for: float,
     ) -> None:
         url = url or os.environ.get("FLEXLOG_URL") or DEFAULT_URL
-        self._urls = [_base(each) for each in (url.split(",") if isinstance(url, str) else url)]
-        self._url = self._urls[0]
-        self._headers = _authorization(_token_of_environment() if token is None else token)
+        self._tls = tls if tls is None or isinstance(tls, ssl.SSLContext) else ssl.create_default_context(cafile=tls)
+        self._routes = [Route(node_url(each), self._tls) for each in (url.split(",") if isinstance(url, str) else url)]
+        self._route = self._routes[0]
+        self.token = Token(token)
         self._timeout = timeout
         self._retry_for = retry_for
-        verify = tls if isinstance(tls, ssl.SSLContext) else ssl.create_default_context(cafile=tls)
-        # A proxy from the environment cannot reach this machine's loopback.
-        self.io = io(verify=verify, trust_env=not all(_is_loopback(each) for each in self._urls))
+        self.io = io()
+        self.pool = Pool(self.io)
 
     async def call(self, request: Request) -> Json:
         """The JSON of the answer."""
-        response = await self.send(request)
+        response, route, _ = await self.send(request)
         try:
-            return {} if response.status_code == 204 else dict(response.json())
+            return {} if response.status == 204 else dict(json.loads(response.body.decode()))
         except (ValueError, TypeError):
-            raise _stranger(response) from None
+            raise failures.not_flexlog(route, response) from None
 
-    async def send(self, request: Request, *, stream: bool = False) -> httpx.Response:
-        """A successful answer, or an `Error` that says what became of all attempts."""
+    async def send(self, request: Request) -> Answer:
+        """Raises an `Error` that covers all attempts, or `ClosedError` if none of them can have taken effect."""
         deadline = time.monotonic() + self._retry_for
-        waits, in_doubt = pauses(), False
+        retries = 0
+        doubt: Error | None = None
+        unusable: set[Route] = set()
         while True:
-            url, wait = self._url, next(waits)
+            route, token = self._route, self.token.current()
             try:
-                response = await self.io.send(self._build(url, request, stream), stream=stream)
-            except httpx.TransportError as cause:
-                failure = _broken(url, request, cause)
-                failure.__cause__ = cause
-            else:
-                if response.is_success:
-                    return response
-                failure = _refused(request, response)
-                asked = response.headers.get("Retry-After", "")
-                wait += int(asked) if asked.isdecimal() else 0
-            is_unknown = isinstance(failure, OutcomeUnknown)
-            in_doubt |= is_unknown
+                return await self.io.limited(self._attempt, route, request, token)
+            except Error as cause:
+                failure = cause
+            except ClosedError as closed:
+                if doubt:
+                    raise _in_doubt(request, doubt) from closed
+                raise
+            may_repeat = failure.retryable
+            if isinstance(failure, OutcomeUnknown):
+                doubt = failure
+                may_repeat = request.is_idempotent
+            elif self.has_newer_token(failure, token):
+                continue
+            elif isinstance(failure.__cause__, NotHttpError):
+                unusable.add(route)
+                may_repeat = len(unusable) < len(self._routes)
             if failure.code in ("unavailable", "timeout"):
-                self._url = self._urls[(self._urls.index(url) + 1) % len(self._urls)]
-            may_repeat = request.is_idempotent if is_unknown else failure.retryable
-            if not may_repeat or time.monotonic() + wait > deadline:
-                # A condition is judged after the key, so its failure also speaks for the attempts before it.
-                if in_doubt and failure.code != "condition_failed":
+                self._route = self._routes[(self._routes.index(route) + 1) % len(self._routes)]
+            delay = backoff(retries) + failure.problem.get("retry_after", 0)
+            retries += 1
+            if not may_repeat or time.monotonic() + delay > deadline:
+                # The node checks conditions after the key, so a false one proves that no earlier attempt succeeded.
+                if doubt and failure.code != "condition_failed":
                     raise _in_doubt(request, failure) from failure.__cause__
                 raise failure
-            logger.info("%s %s is sent again in %.2f s: %s", request.method, request.path, wait, failure.detail)
-            await self.io.sleep(wait)
+            logger.info("retrying %s %s in %.2f s: %s", request.method, request.path, delay, failure.detail)
+            await self.io.sleep(delay)
 
-    def _build(self, url: str, request: Request, stream: bool) -> httpx.Request:
-        # httpx would send a tag that is bytes as its repr.
-        query = urlencode([pair for pair in request.query if pair[1] is not None], quote_via=quote)
-        read = _SILENT_SECONDS if stream else self._timeout
-        timeout = httpx.Timeout(self._timeout, connect=min(self._timeout, _CONNECT_SECONDS), read=read)
-        return httpx.Request(
-            request.method,
-            f"{url}{request.path}{'?' if query else ''}{query}",
-            headers={**self._headers, **request.headers},
-            content=request.content,
-            json=request.json,
-            extensions={"timeout": timeout.as_dict()},
-        )
+    def has_newer_token(self, failure: Error, token: str) -> bool:
+        """Whether `token` was refused and the token file now has another one."""
+        return isinstance(failure, Unauthenticated) and self.token.current(reread=True) != token
 
+    async def _attempt(self, route: Route, request: Request, token: str) -> Answer:
+        redirects = 0
+        while not (response := await self._exchange(route, request, token)).is_success:
+            target = self._redirect(route, request, response, token)
+            if target is None or redirects == _MAX_REDIRECTS:
+                raise failures.refused(route, response, is_write=request.method != "GET")
+            route = target
+            redirects += 1
+        return Answer(response, route, token)
 
-def _base(url: str) -> str:
-    url = url.strip().rstrip("/")
-    url = url if "://" in url else f"http://{url}"
-    try:
-        parsed = httpx.URL(url)
-    except httpx.InvalidURL:
-        parsed = httpx.URL()
-    if parsed.scheme not in ("http", "https") or not parsed.host:
-        raise ValueError(f"{url!r} is not the address of a node: write it as {DEFAULT_URL!r}")
-    return url
+    async def _exchange(self, route: Route, request: Request, token: str) -> Response:
+        encoded = _encode(route, request, token)
+        stream, reuse = None, False
+        try:
+            stream = await self.pool.acquire(route, min(self._timeout, _CONNECT_SECONDS))
+            stream.tcp.timeout = _SILENT_SECONDS if request.is_stream else self._timeout
+            response = await exchange(stream, encoded)
+            if request.is_stream and response.is_success:
+                if not response.headers.get("content-type", "text/event-stream").startswith("text/event-stream"):
+                    raise failures.not_flexlog(route, response)
+                # The caller owns it from here on.
+                stream = None
+            else:
+                await response.read_body()
+                reuse = response.keeps_alive
+            return response
+        except OSError as cause:
+            is_write = request.method != "GET"
+            raise failures.unanswered(route, cause, is_connected=stream is not None, is_write=is_write) from cause
+        finally:
+            if stream:
+                self.pool.release(stream, reuse=reuse)
 
-
-def _is_loopback(url: str) -> bool:
-    host = httpx.URL(url).host
-    try:
-        return ipaddress.ip_address(host).is_loopback
-    except ValueError:
-        return host == "localhost"
-
-
-def _token_of_environment() -> str:
-    """As the command finds it."""
-    if file := os.environ.get("FLEXLOG_TOKEN_FILE"):
-        return Path(file).read_text(encoding="utf-8-sig")
-    return os.environ.get("FLEXLOG_TOKEN", "")
-
-
-def _authorization(token: str) -> dict[str, str]:
-    token = token.strip()
-    # Checked here, since the HTTP library would put the secret into its error.
-    if not re.fullmatch(r"[!-~]*", token):
-        raise ValueError(
-            "the token has spaces or characters beyond ASCII: give it as `flexlog token create` printed it"
-        )
-    return {"Authorization": f"Bearer {token}"} if token else {}
-
-
-def _broken(url: str, request: Request, cause: httpx.TransportError) -> Error:
-    """Of a request without an answer."""
-    why = str(cause) or type(cause).__name__
-    was_sent = not isinstance(cause, httpx.ConnectError | httpx.ConnectTimeout | httpx.PoolTimeout | httpx.ProxyError)
-    inner: BaseException | None = cause
-    while inner is not None and not was_sent:
-        if isinstance(inner, ssl.SSLError) and not isinstance(inner, ssl.SSLEOFError):
-            step = "Check that the node serves HTTPS, and give the certificate of its CA as tls='certs/ca.pem'"
-            return error("tls", f"TLS with {url} failed: {why}", step)
-        inner = inner.__cause__ or inner.__context__
-    return _unavailable(f"{url} does not answer: {why}", was_sent and request.method != "GET")
+    def _redirect(self, route: Route, request: Request, response: Response, token: str) -> Route | None:
+        """Where to repeat the request, if the response redirects to the same API path and that is safe to follow."""
+        # After a write, 302 and 303 can mean that it was executed.
+        statuses = (301, 302, 303, 307, 308) if request.method == "GET" else (301, 307, 308)
+        if response.status not in statuses or "location" not in response.headers:
+            return None
+        old = route.url
+        try:
+            location = urljoin(f"{old}{request.path}", response.headers["location"]).partition("?")[0]
+            new = node_url(location.removesuffix(request.path))
+        except ValueError:
+            return None
+        if not location.endswith(request.path) or (old.scheme, new.scheme) == ("https", "http"):
+            return None
+        is_upgrade = (old.scheme, new.scheme) == ("http", "https") and new.host == old.host
+        if (token or route.basic) and new.origin != old.origin and not is_upgrade:
+            return None
+        new.user, new.password = old.user, old.password
+        return Route(new, self._tls)
 
 
-def _refused(request: Request, response: httpx.Response) -> Error:
-    """Of an answer that is no success."""
-    try:
-        return error_of(response.json())
-    except (ValueError, KeyError, AttributeError):
-        if not response.is_server_error:
-            return _stranger(response)
-    # A gateway's answer, which may have passed the request on.
-    return _unavailable(f"{response.url} answers with status {response.status_code}", request.method != "GET")
-
-
-def _unavailable(detail: str, is_unknown: bool) -> Error:
-    step = "Check that the node runs, and that this is the address that it prints behind `http`"
-    return error("unavailable", detail, step, retryable=not is_unknown, outcome_unknown=is_unknown)
-
-
-def _stranger(response: httpx.Response) -> Error:
-    detail = f"{response.url} answers with status {response.status_code}, but not as FlexLog does"
-    return error("not_flexlog", detail, "Give the address that the node prints behind `http`")
+def _encode(route: Route, request: Request, token: str) -> bytes:
+    target, separator = route.prefix + request.path, "?"
+    for name, value in request.query:
+        if value is not None:
+            target += f"{separator}{name}={quote(value if isinstance(value, bytes) else str(value), safe='')}"
+            separator = "&"
+    head = f"{request.method} {target} HTTP/1.1\r\n{route.headers}"
+    if route.basic:
+        head += route.basic
+    elif token:
+        head += f"Authorization: Bearer {token}\r\n"
+    for name, value in request.headers.items():
+        head += f"{name}: {value}\r\n"
+    body = request.content
+    if request.json is not None:
+        body = json.dumps(request.json, ensure_ascii=False, separators=(",", ":"), allow_nan=False).encode()
+        head += "Content-Type: application/json\r\n"
+    if request.method not in ("GET", "DELETE"):
+        head += f"Content-Length: {len(body)}\r\n"
+    return f"{head}\r\n".encode() + body
 
 
 def _in_doubt(request: Request, last: Error) -> Error:
-    """Of a request of which some attempt may have taken effect."""
+    """The error of a request of which some attempt may have taken effect."""
     key = request.headers.get("Idempotency-Key")
     if key:
         step = f"It may have been appended: repeat it with idempotency_key={key!r}, and it is in the log once"
@@ -200,5 +211,5 @@ def _in_doubt(request: Request, last: Error) -> Error:
     elif request.path.endswith(("/records", "/batch")):
         step = "It may have been appended: read before repeating it. With an idempotency_key the client would retry"
     else:
-        step = "It may have taken effect: look before repeating it"
+        step = "It may have taken effect: check before repeating it"
     return error(last.code, last.detail, step, outcome_unknown=True, idempotency_key=key)

@@ -59,11 +59,11 @@ class Denied(Error):
 
 
 class OverLimit(Error):
-    """The caller went on exceeding its rate for as long as the client retried."""
+    """The caller exceeded its rate for as long as the client retried."""
 
 
 class Full(Error):
-    """The color's shard has no room."""
+    """The color's shard has no free space."""
 
 
 class Unavailable(Error):

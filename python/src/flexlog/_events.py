@@ -10,7 +10,7 @@ class Event(NamedTuple):
 
 
 class Parser:
-    """Takes the bytes of one stream as they come. httpx's `iter_lines` would also split at U+2028 in a payload."""
+    """Takes the bytes of one stream as they arrive. Only LF ends a line: a payload may contain U+2028."""
 
     def __init__(self) -> None:
         self._rest = b""

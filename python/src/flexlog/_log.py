@@ -3,19 +3,17 @@
 import json
 import math
 import uuid
-from collections.abc import AsyncGenerator, Iterable, Mapping
+from collections.abc import AsyncGenerator, Iterable, Mapping, Sequence
 from contextlib import aclosing
-from dataclasses import replace
 from datetime import datetime, timedelta
 from types import EllipsisType
 from urllib.parse import quote
 
-import httpx
-
 from . import _values as values
-from ._connection import Connection, Request, logger, pauses
+from ._connection import Connection, Request, backoff, logger
 from ._errors import Error, error, error_of
 from ._events import Event, Parser
+from ._pool import ClosedError
 from ._values import Color, Data, Json, NewRecord, Record, SeqNum, Stats, Tag
 
 try:
@@ -31,7 +29,7 @@ _PAGE = 1000
 
 
 class AsyncLog:
-    """A color: a totally ordered log. `AsyncClient.color` gives one."""
+    """A color: a totally ordered log. `AsyncClient.color` returns one."""
 
     def __init__(self, connection: Connection, name: str, idempotent: bool) -> None:
         if not name:
@@ -68,7 +66,8 @@ class AsyncLog:
             OutcomeUnknown: The record may be in the log. After any other `Error` it is not.
         """
         request = self._append("records", tags, if_last, if_tail, idempotency_key, traceparent)
-        answer = await self._connection.call(replace(request, content=values.to_bytes(data)))
+        request.content = values.to_bytes(data)
+        answer = await self._connection.call(request)
         return SeqNum.parse(answer["number"])
 
     async def append_batch(
@@ -81,7 +80,7 @@ class AsyncLog:
         idempotency_key: str | None = None,
         traceparent: str | None = None,
     ) -> list[SeqNum]:
-        """Appends up to 4096 records, of 4 MiB together, with neighbouring numbers: all of them, or none.
+        """Appends up to 4096 records, of 4 MiB together, with consecutive numbers: all of them, or none.
 
         `tags` are added to each record's own. All else is as for `append`.
         """
@@ -89,7 +88,8 @@ class AsyncLog:
         if not batch:
             return []
         request = self._append("batch", tags, if_last, if_tail, idempotency_key, traceparent)
-        return values.numbers_of(await self._connection.call(replace(request, json={"records": batch})))
+        request.json = {"records": batch}
+        return values.numbers_of(await self._connection.call(request))
 
     def _append(
         self,
@@ -101,7 +101,8 @@ class AsyncLog:
         traceparent: str | None,
     ) -> Request:
         query: list[tuple[str, object]] = [("tag", tag) for tag in values.to_tags(tags)]
-        query.append(("if_tail", _number(if_tail)))
+        if if_tail is not None:
+            query.append(("if_tail", _number(if_tail)))
         for tag, last in (if_last or {}).items():
             name = values.to_bytes(tag)
             query.append(("if_none", name) if last is None else ("if_last", name + f"={_number(last)}".encode()))
@@ -140,7 +141,7 @@ class AsyncLog:
                 records may come too.
             upto: The last number.
             tag: Only the records with this tag.
-            skip_trimmed: Go on where records were trimmed before their turn, and do not raise `Trimmed`.
+            skip_trimmed: Skip records that were trimmed before they were read, instead of raising `Trimmed`.
         """
         begin, end = _begin(start), None
         while True:
@@ -164,21 +165,23 @@ class AsyncLog:
         last: int | None = None,
         tag: Tag | None = None,
         skip_trimmed: bool = False,
+        wait: bool = False,
     ) -> AsyncGenerator[Record, None]:
-        """As `records`, and then each new record as it comes.
+        """Like `records`, and then each new record as it arrives, until the client is closed.
 
-        Once it has reached a node it outlasts any outage, and goes on behind its last record: none is missed or comes
-        twice. The logger "flexlog" warns meanwhile.
+        Once it has reached a node it survives any outage, and resumes after its last record: none is missed or
+        repeated. The logger "flexlog" warns meanwhile.
 
         Args:
-            last: In place of `start`: begin with the last so many records, up to 1000. With 0, only new ones come.
+            last: In place of `start`: begin with this many of the latest records, up to 1000. With 0, only new ones.
+            wait: If the color does not exist yet, wait for it instead of raising `NoSuchColor`.
         """
         if last is not None and start is not None:
             raise ValueError("both start and last say where to begin: give one of them")
         begin = _begin("0.0" if start is None and last is None else start)
-        request = Request("GET", f"{self._path}/follow", [*begin.items(), ("last", last), ("tag", tag)])
+        query = [*begin.items(), ("last", last), ("tag", tag)]
         wanted = None if start is None else begin.get("from")
-        async with aclosing(self._events(request)) as events:
+        async with aclosing(self._events(query, wait)) as events:
             async for event in events:
                 if event.name == "message" and event.data:
                     record = values.record_of(json.loads(event.data))
@@ -188,44 +191,65 @@ class AsyncLog:
                     wanted = json.loads(event.data)["next"]
                 elif event.name == "trimmed" and not skip_trimmed:
                     self._check_nothing_missed(wanted, json.loads(event.data)["trimmed"])
+                elif event.id and not event.data and wanted is not None:
+                    # Progress past records with other tags: trimming those loses nothing.
+                    wanted = str(max(SeqNum.parse(wanted), SeqNum.parse(event.id).next()))
 
-    async def _events(self, request: Request) -> AsyncGenerator[Event, None]:
-        """The events of one stream after the other, each of which begins where the one before it ended."""
-        io, waits, has_begun = self._connection.io, pauses(), False
+    async def _events(self, query: Sequence[tuple[str, object]], wait: bool) -> AsyncGenerator[Event, None]:
+        """The events of successive streams, each of which resumes where the previous one ended."""
+        connection = self._connection
+        connection.pool.check_open()
+        request = Request("GET", f"{self._path}/follow", [*query, ("wait", "true" if wait else None)], is_stream=True)
+        retries = 0
+        answer = None
         while True:
+            retry_after = 0
             try:
-                response = await self._connection.send(request, stream=True)
-                has_begun, parser, why = True, Parser(), "the node ended the stream"
+                answer = await connection.send(request)
+                parser = Parser()
                 try:
-                    async with aclosing(io.chunks(response)) as chunks:
-                        async for chunk in chunks:
-                            for event in parser.feed(chunk):
-                                if event.name == "problem":
-                                    raise error_of(json.loads(event.data))
-                                if event.id:
-                                    request = replace(request, headers={"Last-Event-ID": event.id})
-                                if event.data:
-                                    waits = pauses()
-                                yield event
+                    while chunk := await answer.response.read():
+                        for event in parser.feed(chunk):
+                            connection.pool.check_open()
+                            if event.name == "problem":
+                                raise error_of(json.loads(event.data))
+                            if event.id:
+                                request.headers = {"Last-Event-ID": event.id}
+                            if event.data:
+                                retries = 0
+                                # The color exists. If it is missing later, it was deleted, and that is an error.
+                                request.query = query
+                            yield event
                 finally:
-                    await io.release(response)
-            except httpx.TransportError as cause:
-                why = str(cause) or type(cause).__name__
+                    connection.pool.release(answer.response.stream, reuse=False)
+                reason = "the node ended the stream"
+            except ClosedError:
+                return
+            except OSError as cause:
+                reason = str(cause) or type(cause).__name__
             except Error as failure:
-                if not (has_begun and failure.retryable):
+                if answer and connection.has_newer_token(failure, answer.token):
+                    # Each token gets one chance.
+                    answer = answer._replace(token=connection.token.current())
+                    continue
+                if not connection.io.is_closed and not (answer and failure.retryable):
                     raise
-                why = failure.detail
-            logger.warning("following %r is interrupted, and goes on when a node answers: %s", self.name, why)
-            await io.sleep(next(waits))
+                reason = failure.detail
+                retry_after = failure.problem.get("retry_after", 0)
+            if connection.io.is_closed:
+                return
+            logger.warning("following %r was interrupted, and resumes when a node answers: %s", self.name, reason)
+            await connection.io.sleep(backoff(retries) + retry_after)
+            retries += 1
 
     def _check_nothing_missed(self, wanted: str | None, point: str) -> None:
         if wanted is not None and SeqNum.parse(wanted) <= SeqNum.parse(point):
             detail = f"{self.name!r} was trimmed up to {point} before it was read from {wanted}"
-            step = f"Go on from {SeqNum.parse(point).next()}, or pass skip_trimmed=True"
+            step = f"Continue from {SeqNum.parse(point).next()}, or pass skip_trimmed=True"
             raise error("trimmed", detail, step, trimmed=point)
 
     async def trim(self, upto: SeqNum | str, *, tag: Tag | None = None) -> None:
-        """Forgets the records up to and including this number; with `tag`, under that tag only."""
+        """Removes the records up to and including this number; with `tag`, under that tag only."""
         query = [("upto", values.to_number(upto)), ("tag", tag)]
         await self._connection.call(Request("POST", f"{self._path}/trim", query))
 

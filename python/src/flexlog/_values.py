@@ -15,6 +15,8 @@ Data = str | bytes | bytearray | memoryview
 """A payload. Text is stored as UTF-8."""
 Tag = str | bytes
 
+_NUMBER = re.compile(r"([0-9]+)\.([0-9]+)")
+
 
 @dataclass(frozen=True, order=True, slots=True)
 class SeqNum:
@@ -30,13 +32,13 @@ class SeqNum:
     @classmethod
     def parse(cls, text: str) -> SeqNum:
         """The number that `str` wrote as this text."""
-        parts = re.fullmatch(r"([0-9]+)\.([0-9]+)", text)
+        parts = _NUMBER.fullmatch(text)
         if not parts:
             raise ValueError(f"{text!r} is not a log number: write it as epoch.counter, for example '3.17'")
         return cls(int(parts[1]), int(parts[2]))
 
     def next(self) -> SeqNum:
-        """The smallest number above this one: where to go on reading. It need not name a record."""
+        """The smallest number above this one: where to continue reading. It need not name a record."""
         return SeqNum(*divmod((self.epoch << 32) + self.counter + 1, 2**32))
 
     def __str__(self) -> str:

@@ -1,0 +1,70 @@
+"""The caller's token: from an argument, from a file that may be rotated, or from the environment."""
+
+import codecs
+import logging
+import os
+import re
+from pathlib import Path
+
+logger = logging.getLogger("flexlog")
+
+
+class Token:
+    def __init__(self, token: str | None) -> None:
+        file = os.environ.get("FLEXLOG_TOKEN_FILE") if token is None else None
+        # Symbolic links stay unresolved: Kubernetes rotates a secret by replacing one.
+        self._file = Path(file).absolute() if file else None
+        if self._file:
+            value = _read(self._file)
+        else:
+            value = _validated(os.environ.get("FLEXLOG_TOKEN", "") if token is None else token)
+        # One attribute, so that no thread pairs an old token with a new version of the file.
+        self._cached: tuple[str, object] = value, None
+
+    def current(self, *, reread: bool = False) -> str:
+        """The token, or "" for none. The file is read if it looks changed, or with `reread`."""
+        value, cached_version = self._cached
+        if self._file is None:
+            return value
+        version = _version(self._file)
+        if reread or version != cached_version:
+            # During a rotation the file may be missing, empty or incomplete.
+            try:
+                value = _read(self._file) or value
+            except (OSError, ValueError) as cause:
+                logger.warning("cannot read the token file again, so the previous token stays in use: %s", cause)
+            self._cached = value, version
+        return value
+
+
+def _version(file: Path) -> tuple[int, ...]:
+    try:
+        stat = file.stat()
+    except OSError:
+        return ()
+    return stat.st_ino, stat.st_size, stat.st_mtime_ns, stat.st_ctime_ns
+
+
+def _read(file: Path) -> str:
+    data = file.read_bytes()
+    if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
+        encoding = "utf-16"
+    elif 0 in data[:2]:
+        encoding = "utf-16-le" if data[0] else "utf-16-be"
+    else:
+        encoding = "utf-8-sig"
+    lines = [line.strip() for line in data.decode(encoding, errors="replace").splitlines()]
+    values = [line for line in lines if line and not line.startswith("#")]
+    if len(values) > 1:
+        raise ValueError(f"{file} has {len(values)} lines with a value: keep only the token, and start comments with #")
+    try:
+        return _validated("".join(values))
+    except ValueError as cause:
+        raise ValueError(f"{file}: {cause}") from None
+
+
+def _validated(token: str) -> str:
+    token = token.removeprefix("\ufeff").strip()
+    if not re.fullmatch(r"[!-~]*", token):
+        raise ValueError("the token has spaces or non-ASCII characters: pass it as `flexlog token create` printed it")
+    return token
