@@ -8,7 +8,6 @@ import ssl
 import time
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import NamedTuple
 from urllib.parse import quote, urljoin
 
 from . import _failures as failures
@@ -42,12 +41,19 @@ class Request:
     """The answer is an event stream: the caller reads it, and releases its connection."""
 
 
-class Answer(NamedTuple):
+@dataclass(slots=True)
+class Answer:
     """A successful response, with the route and the token of its request."""
 
     response: Response
     route: Route
     token: str
+
+    def json(self) -> Json:
+        try:
+            return {} if self.response.status == 204 else dict(json.loads(self.response.body))
+        except (ValueError, TypeError):
+            raise failures.not_flexlog(self.route, self.response) from None
 
 
 def backoff(retries: int) -> float:
@@ -72,17 +78,14 @@ class Connection:
         self._route = self._routes[0]
         self.token = Token(token)
         self._timeout = timeout
+        self._connect_timeout = min(timeout, _CONNECT_SECONDS)
         self._retry_for = retry_for
         self.io = io()
         self.pool = Pool(self.io)
 
     async def call(self, request: Request) -> Json:
         """The JSON of the answer."""
-        response, route, _ = await self.send(request)
-        try:
-            return {} if response.status == 204 else dict(json.loads(response.body.decode()))
-        except (ValueError, TypeError):
-            raise failures.not_flexlog(route, response) from None
+        return (await self.send(request)).json()
 
     async def send(self, request: Request) -> Answer:
         """Raises an `Error` that covers all attempts, or `ClosedError` if none of them can have taken effect."""
@@ -139,7 +142,7 @@ class Connection:
         encoded = _encode(route, request, token)
         stream, reuse = None, False
         try:
-            stream = await self.pool.acquire(route, min(self._timeout, _CONNECT_SECONDS))
+            stream = await self.pool.acquire(route, self._connect_timeout)
             stream.tcp.timeout = _SILENT_SECONDS if request.is_stream else self._timeout
             response = await exchange(stream, encoded)
             if request.is_stream and response.is_success:

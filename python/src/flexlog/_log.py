@@ -2,6 +2,7 @@
 
 import json
 import math
+import re
 import uuid
 from collections.abc import AsyncGenerator, Iterable, Mapping, Sequence
 from contextlib import aclosing
@@ -26,6 +27,8 @@ except ImportError:
 LastNumbers = Mapping[str, SeqNum | str | None] | Mapping[bytes, SeqNum | str | None]
 
 _PAGE = 1000
+# The usual answer to an append, which is cheaper to match than to parse as JSON.
+_APPENDED = re.compile(rb'\{"number":"([0-9]+)\.([0-9]+)"\}\n')
 
 
 class AsyncLog:
@@ -67,8 +70,10 @@ class AsyncLog:
         """
         request = self._append("records", tags, if_last, if_tail, idempotency_key, traceparent)
         request.content = values.to_bytes(data)
-        answer = await self._connection.call(request)
-        return SeqNum.parse(answer["number"])
+        answer = await self._connection.send(request)
+        if usual := _APPENDED.fullmatch(answer.response.body):
+            return SeqNum(int(usual[1]), int(usual[2]))
+        return SeqNum.parse(answer.json()["number"])
 
     async def append_batch(
         self,
@@ -100,7 +105,7 @@ class AsyncLog:
         key: str | None,
         traceparent: str | None,
     ) -> Request:
-        query: list[tuple[str, object]] = [("tag", tag) for tag in values.to_tags(tags)]
+        query: list[tuple[str, object]] = [] if tags == () else [("tag", tag) for tag in values.to_tags(tags)]
         if if_tail is not None:
             query.append(("if_tail", _number(if_tail)))
         for tag, last in (if_last or {}).items():
@@ -230,7 +235,7 @@ class AsyncLog:
             except Error as failure:
                 if answer and connection.has_newer_token(failure, answer.token):
                     # Each token gets one chance.
-                    answer = answer._replace(token=connection.token.current())
+                    answer.token = connection.token.current()
                     continue
                 if not connection.io.is_closed and not (answer and failure.retryable):
                     raise

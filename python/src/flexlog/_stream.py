@@ -35,7 +35,10 @@ class Stream:
         """Whether the peer has neither closed the stream nor sent bytes that are still unread."""
         return not self._buffer and not self._top.is_readable()
 
-    async def write(self, data: bytes) -> None:
+    def write(self, data: bytes) -> Awaitable[None]:
+        return self._top.send(data) if len(data) <= _SEND_BYTES else self._write_in_parts(data)
+
+    async def _write_in_parts(self, data: bytes) -> None:
         for start in range(0, len(data), _SEND_BYTES):
             await self._top.send(data[start : start + _SEND_BYTES])
 
@@ -59,7 +62,10 @@ class Stream:
 
     async def read_until(self, separator: bytes) -> bytes:
         """The bytes before the separator, which is consumed too."""
-        while separator not in self._buffer:
+        if not self._buffer:
+            self._buffer = await self._top.receive()
+        # Not `in`, which for bytes raises and catches an exception internally.
+        while self._buffer.find(separator) < 0:
             if len(self._buffer) > _MAX_LINE_BYTES:
                 raise ConnectionError(f"a header of the response exceeds {_MAX_LINE_BYTES} bytes")
             await self._fill()
