@@ -1,4 +1,4 @@
-//! Batches on several conditions, and the record that made one false.
+//! Appends with several conditions, and finding the record that made one false.
 
 use std::ops::Range;
 
@@ -9,28 +9,28 @@ use crate::error::AppendError;
 use crate::log::{Log, numbers_of};
 use crate::read::NextOutcome;
 
-/// What [`Log::append_or_read`] came to.
+/// The outcome of [`Log::append_or_read`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Conditional {
     /// The records have these numbers; the end is exclusive.
     Appended(Range<SeqNum>),
-    /// Nothing was appended: another record stands where these were to go.
+    /// Nothing was appended, because another record was appended first.
     Conflict {
-        /// Which of the conditions it makes false, from 0.
+        /// The index of the false condition, from 0.
         condition: usize,
-        /// Its number.
+        /// The number of the conflicting record.
         number: SeqNum,
-        /// The first record that is not trimmed behind what that condition names.
+        /// The first untrimmed record that contradicts the condition.
         record: Record,
     },
 }
 
 impl Log {
-    /// As [`Log::append_batch`], if all of these conditions, 32 at most, hold when the records get their numbers.
+    /// Like [`Log::append_batch`], but commits only if all conditions (at most 32) hold when the records are numbered.
     ///
     /// # Errors
-    /// As [`Log::append_if`]; `ConditionFailed` has what the first false condition met. `NoSession` where there are too many, or
-    /// several and a replica of the first release.
+    /// As [`Log::append_if`]; `ConditionFailed` has the number that the first false condition found. `NoSession` if
+    /// there are too many conditions, or if there are several and a replica runs the first release.
     pub async fn append_batch_if(
         &self,
         records: Vec<Record>,
@@ -41,10 +41,10 @@ impl Log {
         Ok(numbers_of(first, count))
     }
 
-    /// As [`Log::append_batch_if`]; where a condition is false, reads the record that came first.
+    /// Like [`Log::append_batch_if`], but returns the conflicting record if a condition is false.
     ///
     /// # Errors
-    /// As [`Log::append_batch_if`]; `ConditionFailed` only where that record is trimmed, or cannot be read now.
+    /// As [`Log::append_batch_if`]; `ConditionFailed` only if the conflicting record is trimmed or cannot be read now.
     pub async fn append_or_read(
         &self,
         records: Vec<Record>,

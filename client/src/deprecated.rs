@@ -1,4 +1,4 @@
-//! Names of earlier releases, each in terms of its successor. They stay for good.
+//! Names from earlier releases, each implemented by its successor. They will not be removed.
 
 #![allow(deprecated)]
 
@@ -18,9 +18,9 @@ pub type Builder = ClientBuilder;
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 #[deprecated = "use `ColorSpec`"]
 pub struct ColorOptions {
-    /// The name of the position that gives its numbers. Without one the cluster chooses.
+    /// The name of the position that assigns the color's numbers. By default the cluster chooses.
     pub owner: Option<String>,
-    /// How many shards it is on; 0 is 1.
+    /// The number of shards; 0 means 1.
     pub width: u32,
     /// How long its records are kept.
     pub retention: RetentionChange,

@@ -1,5 +1,5 @@
-//! Errors, one type per operation. Each says in one sentence what has failed and what to do next, and answers `is_retryable` and
-//! `is_outcome_unknown`.
+//! Errors, one type per operation. Each message says what failed and what to do next, and each type has `is_retryable`
+//! and `is_outcome_unknown`.
 
 use std::fmt::Display;
 use std::time::Duration;
@@ -12,16 +12,16 @@ use flexlog_protocol::{RecordError, SeqNum};
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{address} did not answer within {} ms{}", after.as_millis(), because(trouble.as_deref()))]
 pub struct NoAnswer {
-    /// The node.
+    /// The node's address.
     pub address: String,
-    /// The time it had.
+    /// The timeout that expired.
     pub after: Duration,
-    /// What is known of the reason: why there is no connection, or what the node is not ready for.
+    /// The cause, if known: why there is no connection, or why the node is not ready.
     pub trouble: Option<String>,
 }
 
 impl NoAnswer {
-    /// Whether it is for rights that there was no answer, and how.
+    /// The refusal by access control, if that is why there was no answer.
     #[must_use]
     pub fn access_refusal(&self) -> Option<AccessRefusal> {
         AccessRefusal::of_text(self.trouble.as_deref()?)
@@ -33,7 +33,7 @@ fn because(trouble: Option<&str>) -> String {
 }
 
 pub(crate) fn stopped(address: &str) -> String {
-    format!("the client for {address} has stopped, as it was closed or its tokio runtime is gone: connect again")
+    format!("the client for {address} has stopped, as it was closed or its tokio runtime has ended: connect again")
 }
 
 fn not_appended(color: &str, address: &str, why: impl Display) -> String {
@@ -44,18 +44,18 @@ fn maybe_appended(color: &str, why: impl Display) -> String {
     format!("the append to color '{color}' may take effect, so read the color's end before appending again: {why}")
 }
 
-/// Whether a refusal passes without a change to the append or to the cluster.
+/// Whether a refusal is temporary: a retry may succeed without a change to the append or the cluster.
 pub(crate) fn is_transient_refusal(why: AppendRefusal) -> bool {
     why.is_retryable() && why != AppendRefusal::Full
 }
 
-/// As [`is_transient_refusal`], of other requests.
+/// Like [`is_transient_refusal`], for requests other than appends.
 pub(crate) fn is_transient(why: &Failure) -> bool {
     matches!(why, Failure::NotReady(_) | Failure::TooManySessions | Failure::TooMany(_))
         || why.access_refusal() == Some(AccessRefusal::OverLimit)
 }
 
-/// Whether a request that failed like this may have changed something. The others are rejected for what they ask.
+/// Whether a request with this failure may have changed something. Invalid and unauthorized requests never do.
 fn may_have_effect(why: &Failure) -> bool {
     use Failure::{BadName, NoSuchColor, Placement, TooManyColors, TrimBeyondTail, Unsupported};
     why.access_refusal().is_none()
@@ -65,26 +65,26 @@ fn may_have_effect(why: &Failure) -> bool {
         )
 }
 
-/// Why an append has no number.
+/// Why an append returned no number.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum AppendError {
-    /// The records break a bound. Nothing was sent.
+    /// The records exceed a limit. Nothing was sent.
     #[error("cannot append to color '{color}': {source}")]
     Invalid {
         /// The color's name.
         color: String,
-        /// Which bound.
+        /// The violated limit.
         source: RecordError,
     },
     /// Every replica's storage is full. Nothing was appended.
     #[error(
-        "color '{color}' at {address} takes no appends, as its storage is full: trim colors, or give the replicas more room \
-         (`flexlog status` says where)"
+        "color '{color}' at {address} takes no appends, as its storage is full: trim colors, or give the replicas \
+         more space (`flexlog status` says where)"
     )]
     Full {
         /// The color's name.
         color: String,
-        /// The node.
+        /// The node's address.
         address: String,
     },
     /// The replicas refused it. Nothing was appended.
@@ -92,9 +92,9 @@ pub enum AppendError {
     Refused {
         /// The color's name.
         color: String,
-        /// The node.
+        /// The node's address.
         address: String,
-        /// Why.
+        /// The reason for the refusal.
         why: AppendRefusal,
     },
     /// No session could be opened. Nothing was appended.
@@ -102,9 +102,9 @@ pub enum AppendError {
     NoSession {
         /// The color's name.
         color: String,
-        /// The node.
+        /// The node's address.
         address: String,
-        /// Why.
+        /// The cause of the failure.
         why: Failure,
     },
     /// Its condition did not hold: another append came first. Nothing was appended.
@@ -115,8 +115,8 @@ pub enum AppendError {
     ConditionFailed {
         /// The color's name.
         color: String,
-        /// What it met: of a condition on a tag the tag's last number, of one on the tail the color's next. `None` where the tag
-        /// has no record, or the replicas do not know any more what it was.
+        /// The number that the condition found: the tag's last number, or the color's tail. `None` if the tag has no
+        /// record, or if the replicas no longer remember the number.
         last: Option<SeqNum>,
     },
     /// The deadline passed before it was sent. Nothing was appended.
@@ -124,7 +124,7 @@ pub enum AppendError {
     NotSent {
         /// The color's name.
         color: String,
-        /// The node, the time, and what was in the way.
+        /// The node, the timeout and the cause.
         source: NoAnswer,
     },
     /// It was sent, and it is not known whether it was appended.
@@ -132,7 +132,7 @@ pub enum AppendError {
     OutcomeUnknown {
         /// The color's name.
         color: String,
-        /// The node, the time, and what was in the way.
+        /// The node, the timeout and the cause.
         source: NoAnswer,
     },
     /// It was sent, then its session expired, and it is not known whether it was appended.
@@ -140,23 +140,23 @@ pub enum AppendError {
     SessionExpired {
         /// The color's name.
         color: String,
-        /// The node.
+        /// The node's address.
         address: String,
     },
-    /// It was sent more than once, and refused at last.
+    /// A retry was refused, but an earlier attempt may have been appended.
     #[error("{}", maybe_appended(color, format_args!("{address} refused only a retry of it: {why}")))]
     RefusedLater {
         /// The color's name.
         color: String,
-        /// The node.
+        /// The node's address.
         address: String,
-        /// Why.
+        /// The reason for the refusal.
         why: AppendRefusal,
     },
-    /// The client was closed, or the runtime that it ran on is gone; it is not known whether it was appended.
+    /// The client was closed, or its runtime has shut down. The records may have been appended.
     #[error("{}", stopped(address))]
     Stopped {
-        /// The node.
+        /// The node's address.
         address: String,
     },
 }
@@ -166,7 +166,7 @@ fn met(last: Option<SeqNum>) -> String {
 }
 
 impl AppendError {
-    /// Whether nothing was appended, and the same append may go well later without a change to it or to the cluster.
+    /// Whether nothing was appended, and a retry may succeed without a change to the append or the cluster.
     ///
     /// ```
     /// use flexlog_client::{AppendError, AppendRefusal};
@@ -184,9 +184,9 @@ impl AppendError {
         }
     }
 
-    /// Whether the records may be in the log, or may still get there.
+    /// Whether the records may be in the log, or may still be appended.
     ///
-    /// If not, nothing was appended, and appending them again cannot double them.
+    /// If not, nothing was appended, and a retry cannot create duplicates.
     #[must_use]
     pub fn is_outcome_unknown(&self) -> bool {
         match self {
@@ -204,7 +204,7 @@ impl AppendError {
     }
 }
 
-/// Why a call has failed, without the operation that it was for.
+/// The failure of a call, before it is converted into the error type of its operation.
 #[derive(Debug)]
 pub(crate) enum CallError {
     NoAnswer(NoAnswer),
@@ -214,13 +214,14 @@ pub(crate) enum CallError {
 }
 
 impl CallError {
-    /// Of a call that has not brought the answer that was expected.
+    /// The error of a call that did not return the expected answer.
     pub(crate) fn of(outcome: Result<Answer, Self>) -> Self {
         outcome.err().unwrap_or(Self::Unexpected)
     }
 }
 
-/// The error of an idempotent operation. `$what` says what cannot be done, from the fields; `$writes` whether that changes anything.
+/// Defines the error type of an idempotent operation. `$what` describes the operation, using the fields. `$writes` says
+/// whether the operation changes anything.
 macro_rules! operation {
     (
         $(#[$doc:meta])* $name:ident { $($(#[$field_doc:meta])* $field:ident: $type:ty,)* }
@@ -229,57 +230,57 @@ macro_rules! operation {
         $(#[$doc])*
         #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
         pub enum $name {
-            /// The node says why not.
+            /// The node reported a failure.
             #[error("cannot {} at {address}: {why}", $name::what($($field),*))]
             Failed {
                 $($(#[$field_doc])* $field: $type,)*
-                /// The node.
+                /// The node's address.
                 address: String,
-                /// Why.
+                /// The cause of the failure.
                 why: Failure,
             },
-            /// The node did not answer in time. Asking again is safe.
+            /// The node did not answer in time. Retrying is safe.
             #[error("cannot {}: {source}", $name::what($($field),*))]
             NoAnswer {
                 $($(#[$field_doc])* $field: $type,)*
-                /// The node, the time, and what was in the way.
+                /// The node, the timeout and the cause.
                 source: NoAnswer,
             },
-            /// The node answered something that does not belong to the request.
+            /// The node's answer does not match the request.
             #[error("cannot {}, as the answer of {address} is not understood: update this client", $name::what($($field),*))]
             Unexpected {
                 $($(#[$field_doc])* $field: $type,)*
-                /// The node.
+                /// The node's address.
                 address: String,
             },
-            /// The client was closed, or the runtime that it ran on is gone.
+            /// The client was closed, or its runtime has shut down.
             #[error("{}", stopped(address))]
             Stopped {
-                /// The node.
+                /// The node's address.
                 address: String,
             },
         }
 
         impl $name {
-            /// Whether the same call may succeed later, without a change to it or to the cluster. To repeat it is always safe.
+            /// Whether a retry may succeed without a change to the call or the cluster. Retrying is always safe.
             #[must_use]
             pub fn is_retryable(&self) -> bool {
                 matches!(self, Self::NoAnswer { .. }) || matches!(self, Self::Failed { why, .. } if is_transient(why))
             }
 
-            /// Whether a change that was asked for may have been made, wholly or in part. Never so of a read.
+            /// Whether the requested change may have been made, wholly or in part. Always false for a read.
             #[must_use]
             pub fn is_outcome_unknown(&self) -> bool {
                 $writes && !matches!(self, Self::Failed { why, .. } if !may_have_effect(why))
             }
 
-            /// Whether it is for rights that this has failed, and how.
+            /// The refusal by access control, if that is why the call failed.
             #[must_use]
             pub fn access_refusal(&self) -> Option<AccessRefusal> {
                 if let Self::Failed { why, .. } = self { why.access_refusal() } else { None }
             }
 
-            #[allow(clippy::ptr_arg, reason = "they are the fields, as the messages have them")]
+            #[allow(clippy::ptr_arg, reason = "the messages pass references to the fields")]
             fn what($($field: &$type),*) -> String {
                 $what
             }
@@ -299,7 +300,7 @@ macro_rules! operation {
 operation!(
     /// Why a color cannot be looked up, created or changed.
     ColorError {
-        /// Its name; empty where all were asked for.
+        /// The color's name; empty when listing all colors.
         color: String,
     }
     what = if color.is_empty() { "list the colors".to_owned() } else { format!("get color '{color}'") }, writes = true
@@ -314,11 +315,11 @@ impl ColorError {
 }
 
 operation!(
-    /// Why a number, a tail or a neighbour cannot be read.
+    /// Why a read of a record or of the tail failed.
     ReadError {
         /// The color's name.
         color: String,
-        /// What was asked for.
+        /// A description of what was requested.
         what: String,
     }
     what = format!("read {what} of color '{color}'"), writes = false
@@ -329,7 +330,7 @@ operation!(
     TrimError {
         /// The color's name.
         color: String,
-        /// As asked.
+        /// The requested trim point.
         upto: SeqNum,
     }
     what = format!("trim color '{color}' up to {upto}"), writes = true
@@ -355,32 +356,32 @@ operation!(
 /// Why a subscription ended.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SubscribeError {
-    /// The node says why.
+    /// The node ended it with a failure.
     #[error("the subscription to color '{color}' at {address} ended, without a gap up to here: {why}")]
     Failed {
         /// The color's name.
         color: String,
-        /// The node.
+        /// The node's address.
         address: String,
-        /// Why.
+        /// The cause of the failure.
         why: Failure,
     },
-    /// The client was closed, or the runtime that it ran on is gone.
+    /// The client was closed, or its runtime has shut down.
     #[error("{}", stopped(address))]
     Stopped {
-        /// The node.
+        /// The node's address.
         address: String,
     },
 }
 
 impl SubscribeError {
-    /// Whether a new subscription, from behind the last record that came, may succeed later.
+    /// Whether a new subscription, starting after the last delivered record, may succeed later.
     #[must_use]
     pub fn is_retryable(&self) -> bool {
         matches!(self, Self::Failed { why, .. } if is_transient(why))
     }
 
-    /// Never: a subscription changes nothing.
+    /// Always false: a subscription changes nothing.
     #[must_use]
     pub fn is_outcome_unknown(&self) -> bool {
         false

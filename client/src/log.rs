@@ -1,4 +1,4 @@
-//! [`Log`]: a color seen through a client, and appends to it.
+//! [`Log`]: a client's handle to a color, and its append methods.
 
 use std::ops::Range;
 use std::pin::Pin;
@@ -41,11 +41,11 @@ pub struct Log {
 struct Inner {
     handle: Arc<Handle>,
     name: String,
-    /// As it was looked up. Appends are submitted to it, and the core keeps their order across moves.
+    /// The location at lookup time. Appends are always submitted to it, and the core keeps their order across moves.
     first: Arc<ColorLocation>,
-    /// Counts appends, so that the shards take turns.
+    /// Counts appends, to choose shards round-robin.
     turn: AtomicUsize,
-    /// Its members were seen to know extended guards.
+    /// Whether the shard's members are known to support extended guards.
     knows_extended: AtomicBool,
 }
 
@@ -65,7 +65,7 @@ impl Log {
         Arc::clone(&self.inner.first)
     }
 
-    /// Where the color is, as far as this client has heard.
+    /// The color's latest location known to this client.
     pub(crate) fn location(&self) -> Arc<ColorLocation> {
         self.handle().moved(self.inner.first.color).unwrap_or_else(|| self.first_location())
     }
@@ -76,7 +76,7 @@ impl Log {
         &self.inner.name
     }
 
-    /// The color's id. A color that is moved gets another, which this gives once a request has met the move.
+    /// The color's id. Moving a color changes its id, and this returns the new one once a request has noticed the move.
     #[must_use]
     pub fn color(&self) -> Color {
         self.location().color
@@ -84,16 +84,16 @@ impl Log {
 
     /// Appends one record and returns its number, once it is on all replicas.
     ///
-    /// Cancelling the future does not take the append back.
+    /// Dropping the future does not cancel the append.
     ///
     /// # Errors
-    /// [`AppendError`]; [`AppendError::is_outcome_unknown`] says whether the record may be in the log all the same.
+    /// [`AppendError`]; [`AppendError::is_outcome_unknown`] says whether the record may be in the log nevertheless.
     pub async fn append(&self, payload: impl IntoPayload) -> Result<SeqNum, AppendError> {
         let record = Record::new(payload.into_payload()).map_err(|source| self.invalid(source))?;
         self.append_record(record).await
     }
 
-    /// As [`Log::append`], for a record that was made before, with tags or without.
+    /// Like [`Log::append`], for a [`Record`], which may have tags.
     ///
     /// # Errors
     /// [`AppendError`].
@@ -101,8 +101,8 @@ impl Log {
         self.submit(record).await?.await
     }
 
-    /// Appends 1 to 4096 records as one, 4 MiB together at most: they get neighbouring numbers, or none does. Returns
-    /// the numbers; the end is exclusive.
+    /// Appends 1 to 4096 records, of at most 4 MiB in total, atomically and with consecutive numbers. Returns the
+    /// numbers; the end is exclusive.
     ///
     /// # Errors
     /// [`AppendError`].
@@ -111,8 +111,8 @@ impl Log {
         self.append_batch_if(records, &[]).await
     }
 
-    /// Appends one record if `condition` holds when it gets its number; if not, nothing is appended. Of several that name the
-    /// same [`Condition::Tag`] or [`Condition::Tail`], one at most counts.
+    /// Appends one record if `condition` holds when the record is numbered, and otherwise nothing. Of several appends
+    /// with the same [`Condition::Tag`] or [`Condition::Tail`], at most one commits.
     ///
     /// ```no_run
     /// # async fn example(log: flexlog_client::Log) -> Result<(), Box<dyn std::error::Error>> {
@@ -132,21 +132,21 @@ impl Log {
     /// ```
     ///
     /// # Errors
-    /// [`AppendError::ConditionFailed`] where it did not hold; `Refused` for a condition on a tag in a color that is on several
-    /// shards; else as [`Log::append`]. An append whose outcome is unknown may have counted.
+    /// [`AppendError::ConditionFailed`] if the condition was false; `Refused` for a tag condition in a color on several
+    /// shards; otherwise as [`Log::append`]. An append whose outcome is unknown may have committed.
     pub async fn append_if(&self, record: Record, condition: Condition) -> Result<SeqNum, AppendError> {
         self.submit_if(vec![record], condition).await?.await
     }
 
-    /// Submits one record, without waiting for its number: many can be under way at once.
+    /// Submits one record without waiting for its number, so that many appends can be in flight.
     ///
-    /// The first `await` waits for room: at most 4096 appends, and 32 MiB of records, are open at a time. The
-    /// [`Pending`] that it returns can be awaited later, or dropped: the append goes on. [`Pending::durable`] waits for less than
-    /// the number.
+    /// The first `await` applies backpressure: at most 4096 appends, and 32 MiB of records, are in flight. Await the
+    /// returned [`Pending`] for the number, or drop it: the append continues either way. [`Pending::durable`] waits
+    /// only until the record is persisted.
     ///
-    /// What one client submits to a color on one shard is there in the order in which it was submitted. Where one fails because
-    /// the color takes nothing, those submitted behind it fail too, as far as no replica has them, until the [`Pending`] of the
-    /// first has been awaited or dropped. One that is refused for what it is, as by its condition, fails alone.
+    /// In a color on one shard, a client's appends are stored in submission order. If one fails because the color
+    /// accepts no appends, later ones that no replica has received fail too, until the first one's [`Pending`] is
+    /// awaited or dropped. An append that is refused for its own content, such as a false condition, fails alone.
     ///
     /// ```no_run
     /// # async fn example(log: flexlog_client::Log) -> Result<(), Box<dyn std::error::Error>> {
@@ -169,21 +169,21 @@ impl Log {
     /// ```
     ///
     /// # Errors
-    /// [`AppendError::NotSent`] when there was no room until the deadline, and `Stopped`.
+    /// [`AppendError::NotSent`] if backpressure lasted until the deadline, and `Stopped`.
     pub async fn submit(&self, record: Record) -> Result<Pending, AppendError> {
         self.submit_batch(vec![record]).await
     }
 
-    /// As [`Log::submit`], for 1 to 4096 records under one token. The number is that of the first.
+    /// Like [`Log::submit`], for 1 to 4096 records in one append. The [`Pending`] returns the first record's number.
     ///
     /// # Errors
-    /// As [`Log::submit`], and `Invalid` outside the bounds of an append.
+    /// As [`Log::submit`], and `Invalid` if the batch is empty or exceeds the limits of an append.
     pub async fn submit_batch(&self, records: Vec<Record>) -> Result<Pending, AppendError> {
         self.submit_with(records, None, self.handle().append_deadline()).await
     }
 
-    /// As [`Log::submit_batch`], for records that count if `condition` holds when they get their numbers. In a color on one
-    /// shard those that were submitted before have theirs by then.
+    /// Like [`Log::submit_batch`], but commits only if `condition` holds when the records are numbered. In a color on
+    /// one shard, all earlier submissions are numbered by then.
     ///
     /// # Errors
     /// As [`Log::submit_batch`]; [`Pending`] says whether the condition held.
@@ -204,17 +204,17 @@ impl Log {
         let turn = inner.turn.fetch_add(1, Ordering::Relaxed);
         let append = Submission { color: inner.first.color, records, guard, deadline };
         match inner.handle.submit(&inner.first.shards, turn, append).await {
-            Some(Ok(submitted)) => Ok(Pending { submitted, progress: Progress::Unasked, log: self.clone() }),
+            Some(Ok(submitted)) => Ok(Pending { submitted, progress: Progress::NotRequested, log: self.clone() }),
             Some(Err(why)) => Err(self.append_error(why, None)),
             None => Err(AppendError::Stopped { address: inner.handle.address() }),
         }
     }
 
-    /// Refuses `what` where a member would not understand its guard, and would hold up its shard.
+    /// Refuses the feature `what` unless all members support extended guards. An older member would stall its shard.
     pub(crate) async fn require_extended(&self, what: &str) -> Result<(), AppendError> {
         let inner = &self.inner;
         if self.location().shards.len() > 1 {
-            // Only to hear of a move to one shard.
+            // The request reveals whether the color has since moved to a single shard.
             let _ = self.tail().await;
         }
         let [_] = self.location().shards[..] else {
@@ -225,7 +225,7 @@ impl Log {
             match inner.handle.knows_extended(self.location().nth_shard(0)).await {
                 Ok(true) => inner.knows_extended.store(true, Ordering::Relaxed),
                 Err(node) => return Err(self.unsupported(format!("{what}: update the node at {node}"))),
-                // Waits until a member is back, wherever that is.
+                // The tail request waits until a member is reachable, and follows a move.
                 Ok(false) if inner.handle.micros_until(deadline) > 0 && self.tail().await.is_ok() => {}
                 Ok(false) => return Err(self.append_error(AppendFailure::NotSent, None)),
             }
@@ -257,7 +257,7 @@ impl Log {
     }
 }
 
-/// Whether these records can be one append.
+/// Checks that the records fit into one append.
 pub(crate) fn check_bounds(records: &[Record]) -> Result<(), RecordError> {
     if records.is_empty() || records.len() > MAX_RECORDS_PER_TOKEN {
         return Err(RecordError::RecordCount { records: records.len() });
@@ -266,44 +266,45 @@ pub(crate) fn check_bounds(records: &[Record]) -> Result<(), RecordError> {
     if bytes > MAX_TOKEN_BYTES { Err(RecordError::AppendTooLarge { bytes }) } else { Ok(()) }
 }
 
-/// The numbers of an append of so many records; the end is exclusive.
+/// The numbers of an append of `count` records; the end is exclusive.
 pub(crate) fn numbers_of(first: SeqNum, count: usize) -> Range<SeqNum> {
-    // They are within one epoch, and so is their end.
+    // An append never spans epochs, so the end stays in the same epoch.
     first..first.plus(count as u32).unwrap_or(SeqNum::new(first.epoch(), u32::MAX))
 }
 
-/// An append under way; resolves to its first number. Dropping it does not take the append back.
+/// An append in flight, which resolves to its first number. Dropping it does not cancel the append.
 #[derive(Debug)]
-#[must_use = "the append goes on, but its outcome is not learned"]
+#[must_use = "the append continues, but its outcome is lost"]
 pub struct Pending {
     submitted: Submitted,
     progress: Progress,
     pub(crate) log: Log,
 }
 
-/// How far [`Pending::durable`] has come.
+/// The state of [`Pending::durable`].
 #[derive(Debug)]
 enum Progress {
-    Unasked,
-    Asked(oneshot::Receiver<()>),
-    /// The replicas will not tell: the outcome has to.
-    Untold,
+    NotRequested,
+    Requested(oneshot::Receiver<()>),
+    /// The replicas will not report durability, so only the outcome can prove it.
+    NotReported,
     Durable,
-    /// The outcome has come.
+    /// The outcome has arrived.
     Finished(Result<SeqNum, Box<AppendError>>),
 }
 
 impl Pending {
-    /// Waits until all replicas have persisted the append. That takes one round trip, and its number a second one: await the
-    /// `Pending` itself for that, or drop it. Loses nothing when cancelled.
+    /// Waits until all replicas have persisted the append. That takes one round trip, and numbering takes a second:
+    /// await the `Pending` itself for the number, or drop it. Cancel safe.
     ///
-    /// After `Ok` the records get their numbers and become readable even if this process and any sequencers die, as long as one of
-    /// those replicas keeps its store and stays in the shard's view until then. Do not append them again, even if waiting for the
-    /// number fails with an unknown outcome. They have no place in the order yet: a read may miss them, and what another client
-    /// appends later may come before them. `docs/develop/appends.md` has the promise in full.
+    /// After `Ok` the records are numbered and become readable even if this process and any sequencers die, provided
+    /// that one of those replicas keeps its store and stays in the shard's view until then. Do not append them again,
+    /// even if waiting for the number fails with an unknown outcome. They are not ordered yet: a read may miss them,
+    /// and a later append of another client may precede them. `docs/develop/appends.md` states the full guarantee.
     ///
-    /// It waits for the number where the replicas cannot promise that: for a conditional append, while the shard changes its view
-    /// or its leader, after half a minute without an append to the shard, and with replicas of an earlier release.
+    /// It waits for the number instead when the replicas cannot guarantee this: for a conditional append, while the
+    /// shard changes its view or leader, after 30 s without an append to the shard, and with replicas of an earlier
+    /// release.
     ///
     /// ```no_run
     /// # async fn example(log: flexlog_client::Log) -> Result<(), Box<dyn std::error::Error>> {
@@ -316,16 +317,16 @@ impl Pending {
     /// ```
     ///
     /// # Errors
-    /// As the `Pending` itself, which then gives the same error.
+    /// The same as awaiting the `Pending`, which then returns that error too.
     pub async fn durable(&mut self) -> Result<(), AppendError> {
         loop {
             self.progress = match &mut self.progress {
-                Progress::Unasked => match self.submitted.ticket.filter(|_| self.submitted.outcome.is_empty()) {
-                    Some(ticket) => Progress::Asked(self.log.handle().want_durable(ticket)),
-                    None => Progress::Untold,
+                Progress::NotRequested => match self.submitted.ticket.filter(|_| self.submitted.outcome.is_empty()) {
+                    Some(ticket) => Progress::Requested(self.log.handle().want_durable(ticket)),
+                    None => Progress::NotReported,
                 },
-                Progress::Asked(told) => told.await.map_or(Progress::Untold, |()| Progress::Durable),
-                Progress::Untold => return (&mut *self).await.map(drop),
+                Progress::Requested(report) => report.await.map_or(Progress::NotReported, |()| Progress::Durable),
+                Progress::NotReported => return (&mut *self).await.map(drop),
                 Progress::Durable | Progress::Finished(Ok(_)) => return Ok(()),
                 Progress::Finished(Err(error)) => return Err((**error).clone()),
             };
@@ -345,7 +346,7 @@ impl Future for Pending {
             Ok(Err(Failed { why, cause, .. })) => Err(self.log.append_error(why, cause)),
             Err(_) => Err(AppendError::Stopped { address: self.log.handle().address() }),
         };
-        // The channel tells once, and `durable` may be called after an `await` by reference.
+        // The channel delivers only once, and `durable` may be called after an `await` by reference.
         self.progress = Progress::Finished(outcome.clone().map_err(Box::new));
         Poll::Ready(outcome)
     }

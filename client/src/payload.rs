@@ -1,10 +1,10 @@
-//! What can be appended as it is.
+//! Types that can be appended as a payload.
 
 use bytes::Bytes;
 
-/// The bytes of a record: owned ones are taken over, borrowed ones are copied once.
+/// Conversion into a record's payload. Owned bytes are moved, and borrowed bytes are copied once.
 pub trait IntoPayload {
-    /// The bytes.
+    /// Converts the value into the payload's bytes.
     fn into_payload(self) -> Bytes;
 }
 

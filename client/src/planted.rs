@@ -5,7 +5,7 @@
 pub(crate) enum Bug {
     /// One member's answer counts as that of all members.
     OneAnswerIsEnough,
-    /// An append counts although its condition failed.
+    /// An append is reported as committed although its condition failed.
     ConditionsAlwaysHold,
     /// A refusal is final although a copy sent over a lost connection may still arrive.
     OldRefusalsCount,

@@ -16,8 +16,8 @@ pub(crate) use failed::Failed;
 pub(crate) use handle::{Handle, Submission, Submitted, join};
 pub(crate) use moves::{Answered, is_missing};
 
-/// Knows how to get to a node by its address: what transport, and with which credentials.
+/// Chooses the transport and the credentials for connecting to a node.
 pub trait Dialer: std::fmt::Debug + Send + Sync + 'static {
-    /// What connects to the node at `address`, as the user or the cluster wrote it. Must not wait for anything.
+    /// Returns a connector for `address`, which is spelled as the user or the cluster gave it. Must not block.
     fn dial(&self, address: &str) -> Box<dyn Connect>;
 }

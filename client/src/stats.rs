@@ -1,4 +1,4 @@
-//! [`Log::stats`]: what a color holds.
+//! [`Log::stats`]: the number and size of a color's records.
 
 use std::sync::Arc;
 use std::time::SystemTime;
@@ -12,30 +12,30 @@ use crate::error::{CallError, ReadError};
 use crate::log::Log;
 use crate::shell::join;
 
-/// What a color holds: the records that a reader from its beginning would get.
+/// Statistics of the records that a reader would get from the start of a color.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct ColorStats {
-    /// How many they are.
+    /// The number of records.
     pub count: u64,
-    /// Bytes of their payloads, each counted once however many replicas have it.
+    /// The total size of their payloads, without replication.
     pub bytes: u64,
-    /// The number of the first; `None` where there is no record.
+    /// The first record's number; `None` if there is no record.
     pub first: Option<SeqNum>,
-    /// The number of the last; `None` where there is no record.
+    /// The last record's number; `None` if there is no record.
     pub last: Option<SeqNum>,
-    /// The [time](crate::Record::time) of the first, if it has one.
+    /// The first record's [time](crate::Record::time), if it has one.
     pub first_time: Option<SystemTime>,
-    /// The time of the last, if it has one.
+    /// The last record's time, if it has one.
     pub last_time: Option<SystemTime>,
 }
 
 impl Log {
-    /// What the color holds, with every append and trim that was acknowledged before this was called. Holes, void records and trimmed
-    /// ones do not count.
+    /// The color's statistics, reflecting every append and trim acknowledged before this call. Holes, void records and
+    /// trimmed records are excluded.
     ///
-    /// A replica reads each record once for this, and remembers the sums. So the first call after its start takes as long as
-    /// reading the color there, and later ones as long as reading what is new. The request timeout holds for each few MiB of that.
+    /// A replica reads each record once for this, and caches the sums. So the first call after a replica starts scans
+    /// the whole color, and later calls scan only new records. The request timeout applies to each step of a few MiB.
     ///
     /// ```no_run
     /// # async fn example(log: flexlog_client::Log) -> Result<(), Box<dyn std::error::Error>> {
@@ -62,7 +62,7 @@ impl Log {
         })
     }
 
-    /// The sum over all shards, which count at the same time.
+    /// The sum over all shards, which are queried concurrently.
     async fn tally(&self, location: Arc<ColorLocation>) -> Result<Tally, CallError> {
         let (handle, color, mut sum) = (self.handle(), location.color, Tally::default());
         let mut left: Vec<_> = location.shards.iter().map(|shard| (*shard, SeqNum::MAX)).collect();

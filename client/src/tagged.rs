@@ -1,4 +1,4 @@
-//! [`Tagged`]: a color seen through one tag.
+//! [`Tagged`]: the records of a color that have one tag.
 
 use std::time::SystemTime;
 
@@ -10,8 +10,8 @@ use crate::payload::IntoPayload;
 use crate::read::{NextOutcome, PrevOutcome};
 use crate::subscription::Subscription;
 
-/// The sub-stream of a color's records that have one tag: what is read is theirs alone, and what is appended has it. Their
-/// numbers are those of the color, so they are in order and have gaps.
+/// The sub-stream of a color's records that have one tag. Reads return only these records, and appends add the tag. The
+/// numbers are those of the color, so they increase but have gaps.
 ///
 /// ```no_run
 /// # async fn example(log: flexlog_client::Log) -> Result<(), Box<dyn std::error::Error>> {
@@ -19,7 +19,7 @@ use crate::subscription::Subscription;
 ///
 /// let order = log.tag(Tag::new("order 17")?);
 /// let placed = order.append("placed").await?;
-/// // Counts if nobody else has written to this order since.
+/// // Commits if nobody else has written to this order since.
 /// let paid = order.append_after(Some(placed), "paid").await?;
 /// assert_eq!(order.last().await?.map(|(n, _)| n), Some(paid));
 /// order.trim(placed).await?;
@@ -53,11 +53,11 @@ impl Tagged {
         &self.tag
     }
 
-    /// A record of this sub-stream alone, for the ways to append that [`Log`] has. For one of several sub-streams see
+    /// Builds a record with only this tag, for the append methods of [`Log`]. For several tags see
     /// [`Record::with_tags`].
     ///
     /// # Errors
-    /// [`AppendError::Invalid`] where the payload is too large.
+    /// [`AppendError::Invalid`] if the payload is too large.
     pub fn record(&self, payload: impl IntoPayload) -> Result<Record, AppendError> {
         let record = Record::with_tags(payload.into_payload(), vec![self.tag.clone()]);
         record.map_err(|source| self.log.invalid(source))
@@ -71,8 +71,8 @@ impl Tagged {
         self.log.append_record(self.record(payload)?).await
     }
 
-    /// Appends one record if the sub-stream's last number is still `last`, `None` for one that never had a record. A trim does
-    /// not change which number that is.
+    /// Appends one record if the sub-stream's last number is still `last`; pass `None` if it never had a record.
+    /// Trimming does not change the last number.
     ///
     /// # Errors
     /// As [`Log::append_if`].
@@ -98,8 +98,8 @@ impl Tagged {
 
     /// The last record of the sub-stream and its number. `None`: there is none, or it was trimmed.
     ///
-    /// [`Tagged::append_after`] may ask for a later number: of a record that is trimmed, or that was appended to several colors and
-    /// given up. Its error says which.
+    /// [`Tagged::append_after`] may require a later number: that of a trimmed record, or of a record of an aborted
+    /// atomic append. Its error contains that number.
     ///
     /// # Errors
     /// [`ReadError`].
@@ -110,20 +110,21 @@ impl Tagged {
         })
     }
 
-    /// Forgets the sub-stream's records up to and including `upto`, which must be below the color's tail. A record that has other
-    /// tags stays under those until they are trimmed too; others are gone, and their numbers name nothing.
+    /// Trims the sub-stream up to and including `upto`, which must be below the color's tail. A record with other tags
+    /// stays readable under those until they are trimmed too. Any other record is removed, and its number becomes a
+    /// hole.
     ///
     /// # Errors
-    /// [`TrimError`]; for a color that is on several shards always.
+    /// [`TrimError`], and always for a color on several shards.
     pub async fn trim(&self, upto: SeqNum) -> Result<(), TrimError> {
         self.log.trim_tags([self.tag.clone()], upto, false).await
     }
 
-    /// As [`Tagged::trim`], and forgets that the tag was ever used, unless it has a record above `upto`: the next
-    /// [`Tagged::append_after`] counts if it names no last number.
+    /// Like [`Tagged::trim`], and also forgets the tag's last number, unless the tag has a record above `upto`. The
+    /// next [`Tagged::append_after`] must then pass `None`.
     ///
-    /// A shard remembers the last number of each tag, for conditions, and of 1,048,576 tags at the most. A client that uses a tag for each
-    /// call or each order has them forgotten when these are over; room comes back once the color is trimmed up to there, too.
+    /// For conditions, a shard remembers the last numbers of at most 1,048,576 tags. A client that uses a tag per call
+    /// or per order should forget each when it is finished. The space is freed once the color is trimmed that far too.
     ///
     /// # Errors
     /// As [`Tagged::trim`].
@@ -131,7 +132,7 @@ impl Tagged {
         self.log.trim_tags([self.tag.clone()], upto, true).await
     }
 
-    /// As [`Log::subscribe`], for the records of the sub-stream. How far it is, is told only now and then while none comes.
+    /// Like [`Log::subscribe`], for the sub-stream. While no record arrives, progress is reported only occasionally.
     #[must_use]
     pub fn subscribe(&self, from: SeqNum) -> Subscription {
         self.log.follow(Some(&self.tag), from, &[])
@@ -140,7 +141,7 @@ impl Tagged {
     /// As [`Log::subscribe_from_now`], for the records of the sub-stream.
     ///
     /// # Errors
-    /// [`ReadError`]: the tail cannot be had.
+    /// [`ReadError`] if the tail cannot be read.
     pub async fn subscribe_from_now(&self) -> Result<Subscription, ReadError> {
         Ok(self.subscribe(self.log.tail().await?))
     }

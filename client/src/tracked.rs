@@ -1,4 +1,4 @@
-//! What became of an append whose answer did not come in time.
+//! Finding the outcome of an append that timed out.
 
 use std::ops::Range;
 use std::pin::Pin;
@@ -12,13 +12,13 @@ use crate::feed::FeedOptions;
 use crate::log::{Log, Pending, numbers_of};
 use crate::subscription::Event;
 
-/// How long a tracked append stays open behind its deadline, in microseconds: less than a session may be idle.
+/// How long a tracked append stays open after its deadline, in microseconds. Below the idle timeout of a session.
 const TRACKED_MICROS: u64 = 10 * 60 * 1_000_000;
 
-/// An append that stays open under its token for ten minutes behind its deadline, so that its outcome can be asked for again.
-/// [`Client::close`](crate::Client::close) waits for it, as for any other.
+/// An append that stays open for ten minutes after its deadline, so that its outcome can be awaited again.
+/// [`Client::close`](crate::Client::close) waits for it like for any other append.
 #[derive(Debug)]
-#[must_use = "the append goes on, but its outcome is not learned"]
+#[must_use = "the append continues, but its outcome is lost"]
 pub struct Tracked {
     pending: Pending,
     count: usize,
@@ -26,12 +26,13 @@ pub struct Tracked {
 }
 
 impl Tracked {
-    /// The numbers of its records. Waits as long as an append does; loses nothing when dropped.
+    /// Waits up to the append timeout for the numbers of the records. Cancel safe.
     ///
     /// # Errors
-    /// As [`Log::append_batch_if`]. After `OutcomeUnknown`, ask again unless it [is final](Tracked::is_final).
+    /// As [`Log::append_batch_if`]. After `OutcomeUnknown`, call it again unless the outcome
+    /// [is final](Tracked::is_final).
     pub async fn outcome(&mut self) -> Result<Range<SeqNum>, AppendError> {
-        // Most are answered by the time they are asked for, and need no timer.
+        // Most appends are answered by now, and need no timer.
         if !self.is_final() {
             let timeout = self.pending.log.handle().settings().append_timeout;
             self.outcome = tokio::time::timeout(timeout, &mut self.pending).await.ok().map(|it| it.map_err(Box::new));
@@ -43,7 +44,7 @@ impl Tracked {
         }
     }
 
-    /// Whether [`Tracked::outcome`] says the same from now on. An outcome that is unknown even then is found by [`Log::find`].
+    /// Whether [`Tracked::outcome`] can no longer change. If it is still unknown then, use [`Log::find`].
     pub fn is_final(&mut self) -> bool {
         if self.outcome.is_none()
             && let Poll::Ready(outcome) = Pin::new(&mut self.pending).poll(&mut Context::from_waker(Waker::noop()))
@@ -53,14 +54,14 @@ impl Tracked {
         self.outcome.is_some()
     }
 
-    /// Its first number, or why it has none, if that is known by now.
+    /// The first number or the error, if the outcome has arrived.
     pub(crate) fn known(&mut self) -> Option<Result<SeqNum, Box<AppendError>>> {
         self.is_final().then(|| self.outcome.clone()).flatten()
     }
 }
 
 impl Log {
-    /// As [`Log::submit_batch`], on these conditions, for an append whose outcome can be asked for more than once.
+    /// Like [`Log::submit_batch`], with conditions, for an append whose outcome can be awaited more than once.
     ///
     /// # Errors
     /// As [`Log::submit_batch`] and [`Log::append_batch_if`].
@@ -73,8 +74,9 @@ impl Log {
         Ok(Tracked { pending: self.submit_with(records, guard, deadline).await?, count, outcome: None })
     }
 
-    /// The number of the first record from `from` on that equals this one: for an append of unknown outcome, also one of a process
-    /// that has died. It reads the record's first tag, or else the color. `None`: it is not there now, or is trimmed.
+    /// Returns the number of the first record at or after `from` that equals `record`. This resolves an append of
+    /// unknown outcome, even one of a process that has died. It scans the record's first tag, or the whole color if it
+    /// has none. `None` means that the record is not there now, or is trimmed.
     ///
     /// # Errors
     /// [`ReadError`].

@@ -1,4 +1,5 @@
-//! What backups, restores and moves need of a client. It is between the program `flexlog` and the nodes, and may change.
+//! Client calls for backups, restores and moves. They are internal to the `flexlog` command and the nodes, and may
+//! change.
 
 use bytes::Bytes;
 use flexlog_protocol::api::{Answer, ColorInfo, ShardInfo};
@@ -16,7 +17,7 @@ impl Client {
         StatusError::new(CallError::of(outcome), self.address())
     }
 
-    /// The color that an id leads to by now.
+    /// Resolves a color id, following any moves.
     pub async fn locate(&self, color: Color) -> Result<ColorInfo, StatusError> {
         match self.handle.call(self.handle.deadline(), To::Home, |id| Locate { color }.to_request(id)).await {
             Ok(Answer::Color { info, .. }) => Ok(info),
@@ -24,7 +25,7 @@ impl Client {
         }
     }
 
-    /// Sends an [`Operation`], and gives the node's reply.
+    /// Sends an [`Operation`], and returns the node's reply.
     pub async fn operate(&self, operation: Bytes) -> Result<Bytes, StatusError> {
         match self.handle.call(self.handle.deadline(), To::Home, |id| Operation(operation).to_request(id)).await {
             Ok(Answer::Aux { value: Some(reply), .. }) => Ok(reply),
@@ -32,7 +33,7 @@ impl Client {
         }
     }
 
-    /// Learns where all shards are, also those that no color has led to, and gives them.
+    /// Learns the addresses of all shards, including those that no lookup has named, and returns their ids.
     pub async fn find_shards(&self) -> Result<Vec<ShardId>, StatusError> {
         let places = self.status().await?.tree.shards;
         let infos = places.iter().map(|place| {
@@ -45,14 +46,14 @@ impl Client {
         Ok(places.iter().map(|place| place.shard).collect())
     }
 
-    /// Asks a member of a shard whose place is known. The request is under way before this is awaited.
+    /// Sends a request to a member of a shard whose addresses are known. It is in flight before the future is awaited.
     pub fn ask_shard(&self, shard: ShardId, ask: Ask) -> impl Future<Output = Result<Answer, StatusError>> {
         let request = move |id| ShardRequest { shard, ask }.to_request(id);
         let answer = self.handle.call(self.handle.deadline(), To::Shard(shard), request);
         async { answer.await.map_err(|error| self.failed(Err(error))) }
     }
 
-    /// Has a shard whose place is known note something. Of a decision, gives whether a commit stands.
+    /// Records a note at a shard whose addresses are known. For a decision, returns whether the outcome is a commit.
     pub async fn note(&self, shard: ShardId, note: Note) -> Result<bool, StatusError> {
         self.handle.note(self.handle.deadline(), shard, note).await.map_err(|error| self.failed(Err(error)))
     }

@@ -1,4 +1,4 @@
-//! [`Writer`]: many appends under way, each of which counts only right behind the one before.
+//! [`Writer`]: pipelined appends to a tag, each of which commits only directly after the previous one.
 
 use std::collections::VecDeque;
 
@@ -13,13 +13,14 @@ use crate::payload::IntoPayload;
 use crate::tagged::Tagged;
 use crate::tracked::Tracked;
 
-/// The only writer of a tag, until another record gets that tag. What counts of its records is always a prefix of them.
+/// The exclusive writer of a tag, until someone else appends to that tag. Its committed records are always a prefix of
+/// those submitted.
 ///
-/// It has connections and a session of its own, so its failures are not those of other appends.
+/// It has its own connections and session, so its failures are isolated from other appends.
 ///
 /// ```no_run
 /// # async fn example(journal: flexlog_client::Tagged) -> Result<(), Box<dyn std::error::Error>> {
-/// // Any append to the tag takes it away from the writer before.
+/// // Any append to the tag fences off the previous writer.
 /// let fence = journal.append("taken over").await?;
 /// let mut writer = journal.writer(Some(fence)).await?;
 /// for step in 0..10_000 {
@@ -38,28 +39,29 @@ pub struct Writer {
     stopped: Option<AppendError>,
 }
 
-/// A [`Writer`] has not got further. Where the outcome is [unknown](Self::is_outcome_unknown), more records may count, and
-/// [`Writer::flush`] asks again; else none behind these does.
+/// A [`Writer`] could not continue. If the outcome is [unknown](Self::is_outcome_unknown), more records may commit, and
+/// [`Writer::flush`] waits for them again. Otherwise no further record commits.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("the first {counted} records of the writer count; of the next one: {source}")]
+#[error("the first {counted} records of the writer are committed; for the next one: {source}")]
 #[non_exhaustive]
 pub struct WriterError {
-    /// So many of its records are known to be in the log.
+    /// How many of the writer's records are known to be committed.
     pub counted: u64,
-    /// The number of the last of them, or the one that it began behind.
+    /// The number of the last committed record, or the number after which the writer started.
     pub last: Option<SeqNum>,
-    /// Why the next is not; `ConditionFailed` where the tag was taken over.
+    /// The error of the next record; `ConditionFailed` if the tag was taken over.
     pub source: AppendError,
 }
 
 impl WriterError {
-    /// Whether a new writer behind [`last`](Self::last) may succeed with the remaining records. This one has stopped.
+    /// Whether a new writer that starts after [`last`](Self::last) may succeed with the remaining records. This writer
+    /// has stopped.
     #[must_use]
     pub fn is_retryable(&self) -> bool {
         self.source.is_retryable()
     }
 
-    /// Whether more records may count than [`counted`](Self::counted).
+    /// Whether more than [`counted`](Self::counted) records may have committed.
     #[must_use]
     pub fn is_outcome_unknown(&self) -> bool {
         self.source.is_outcome_unknown()
@@ -67,10 +69,11 @@ impl WriterError {
 }
 
 impl Tagged {
-    /// A [`Writer`] that goes on behind `last`; `None` for a tag that never had a record.
+    /// Creates a [`Writer`] that continues after `last`; pass `None` for a tag that never had a record.
     ///
     /// # Errors
-    /// `NoSession` where the color is on several shards or a replica is of the first release; `NotSent` where none can be reached.
+    /// `NoSession` if the color is on several shards or a replica runs the first release; `NotSent` if no replica is
+    /// reachable.
     pub async fn writer(&self, last: Option<SeqNum>) -> Result<Writer, AppendError> {
         let log = self.log();
         log.require_extended("ordered writers").await?;
@@ -108,7 +111,7 @@ impl Writer {
         self.push(record).await
     }
 
-    /// As [`Writer::submit`], for a record with tags; it gets the writer's too.
+    /// Like [`Writer::submit`], for a record with tags. The writer's tag is added.
     ///
     /// # Errors
     /// As [`Writer::submit`].
@@ -127,7 +130,7 @@ impl Writer {
         }
         if self.stopped.is_none() {
             let tag = self.tagged.tag().clone();
-            // A number that is known is named: that holds also where the session has expired since.
+            // Prefer an explicit number if it is known: unlike a chain, it survives the expiry of the session.
             let guard = match self.open.back_mut().map(Tracked::known) {
                 None => Guard::One(Condition::Tag { tag, last: self.last }),
                 Some(Some(Ok(last))) => Guard::One(Condition::Tag { tag, last: Some(last) }),
@@ -145,13 +148,13 @@ impl Writer {
         self.flush().await.map(|_| ())
     }
 
-    /// How many records were submitted whose numbers [`Writer::next`] has not given.
+    /// How many submitted records [`Writer::next`] has not yet returned a number for.
     #[must_use]
     pub fn outstanding(&self) -> usize {
         self.open.len()
     }
 
-    /// The number of the oldest outstanding record, if there is one. Loses nothing when dropped.
+    /// Waits for the number of the oldest outstanding record, if there is one. Cancel safe.
     ///
     /// # Errors
     /// [`WriterError`].
@@ -165,7 +168,7 @@ impl Writer {
                 (self.counted, self.last) = (self.counted + 1, Some(numbers.start));
                 Ok(self.last)
             }
-            // It stays the oldest, and is asked for again.
+            // The record stays at the front, so that the next call waits for it again.
             Err(source) => {
                 if !source.is_outcome_unknown() {
                     self.stopped = Some(source.clone());

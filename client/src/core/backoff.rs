@@ -1,33 +1,33 @@
-//! How long to wait before the next try: doubling, with jitter, up to a bound.
+//! Bounded exponential backoff with jitter.
 
 use uuid::Uuid;
 
 use flexlog_protocol::Time;
 
-/// Waits that grow with each try in a row that went wrong.
+/// A delay that doubles with each consecutive failure.
 #[derive(Debug, Clone)]
 pub struct Backoff {
     first: u64,
     last: u64,
     tries: u32,
-    /// State of a xorshift generator: jitter need not be better than that, and must be the same for the same seed.
+    /// State of a xorshift generator, which is good enough for jitter and deterministic for a seed.
     random: u64,
 }
 
 impl Backoff {
-    /// Waits from about `first` to about `last` microseconds.
+    /// Delays grow from about `first` to about `last` microseconds.
     #[must_use]
     pub fn new((first, last): (u64, u64), seed: Uuid) -> Self {
         let (high, low) = seed.as_u64_pair();
         Self { first, last, tries: 0, random: (high ^ low ^ first) | 1 }
     }
 
-    /// Something went well: the next wait is the first again.
+    /// Returns to the first delay, after a success.
     pub fn reset(&mut self) {
         self.tries = 0;
     }
 
-    /// Something went wrong at `now`: when to try again. Between half of the full wait and all of it.
+    /// Records a failure at `now`, and returns when to retry: after between half and all of the current delay.
     pub fn next(&mut self, now: Time) -> Time {
         let full = self.first.saturating_mul(1 << self.tries.min(32)).min(self.last).max(2);
         self.tries = self.tries.saturating_add(1);

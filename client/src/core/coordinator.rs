@@ -17,34 +17,33 @@ use flexlog_protocol::SeqNum;
 
 use super::AppendFailure;
 
-/// Why the parts do not count, or may not.
+/// Why an atomic append did not commit, or may not have.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum TogetherFailure {
-    /// This part was not appended for sure, so none counts.
+    /// This part was not acknowledged, so no part commits.
     Part(usize, AppendFailure),
-    /// A reader has aborted it first, or the session that the decision is named by has expired.
+    /// A reader aborted it first, or the decision's session expired.
     Aborted,
     /// *Unknown*: the decision's shard has not answered.
     Unknown,
 }
 
-/// What is to be done next.
+/// The driver's next action.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Step {
-    /// Have it noted at the decision's shard whether the parts count, and tell [`Together::decided`].
+    /// Propose a decision at the decision's shard, and pass the result to [`Together::decided`].
     Decide {
-        /// Whether they do.
+        /// Whether to propose a commit rather than an abort.
         commit: bool,
     },
-    /// There will be no commit: have the color of each part note the abort, and tell [`Together::resolved`].
+    /// There will be no commit: record the abort in each part's color, and call [`Together::resolved`].
     Abort,
-    /// Have the color of each part that is on another shard than the decision note what stands, and tell
-    /// [`Together::resolved`].
+    /// Record the decision in each color that is not on the decision's shard, and call [`Together::resolved`].
     Resolve {
-        /// What stands.
+        /// Whether the decision is a commit.
         commit: bool,
     },
-    /// Have the decision forgotten. That is the last.
+    /// Delete the decision. This is the last step.
     Forget,
     /// Nothing is left to do.
     Nothing,
@@ -53,14 +52,14 @@ pub enum Step {
 /// An append to several colors whose parts all have an outcome.
 #[derive(Debug)]
 pub struct Together {
-    /// The parts' numbers; none of one that was not appended, or may not have been.
+    /// The first number of each part; `None` for a part that was not acknowledged.
     numbers: Vec<Option<SeqNum>>,
     step: Step,
     outcome: Option<Result<Vec<SeqNum>, TogetherFailure>>,
 }
 
 impl Together {
-    /// This became of its parts, at least one.
+    /// Starts from the outcomes of the parts, of which there is at least one.
     #[must_use]
     pub fn new(parts: Vec<Result<SeqNum, AppendFailure>>) -> Self {
         let numbers = parts.iter().map(|part| part.as_ref().ok().copied()).collect();
@@ -74,41 +73,41 @@ impl Together {
         }
     }
 
-    /// What is to be done now.
+    /// The action to take now.
     #[must_use]
     pub fn step(&self) -> &Step {
         &self.step
     }
 
-    /// What the caller is to be told, once that is known.
+    /// The result for the caller, once it is known.
     #[must_use]
     pub fn outcome(&self) -> Option<&Result<Vec<SeqNum>, TogetherFailure>> {
         self.outcome.as_ref()
     }
 
-    /// This stands at the decision's shard; `None`: there was no answer in time.
-    pub fn decided(&mut self, stands: Option<bool>) {
+    /// Reports whether the recorded decision is a commit; `None` if the request timed out.
+    pub fn decided(&mut self, recorded: Option<bool>) {
         let Step::Decide { commit: asked } = self.step else { return };
-        let outcome = match stands {
+        let outcome = match recorded {
             Some(true) => Ok(self.numbers.iter().flatten().copied().collect()),
             Some(false) => Err(TogetherFailure::Aborted),
-            // What was asked for may be noted or not. To ask for the contrary makes sure that something is, and tells what.
+            // The commit may or may not be recorded. Proposing an abort forces a decision, and returns it.
             None if asked => return self.step = Step::Decide { commit: false },
             None => Err(TogetherFailure::Unknown),
         };
-        // What was said once is not taken back.
+        // An outcome never changes once it is set.
         self.outcome.get_or_insert(outcome);
-        self.step = stands.map_or(Step::Nothing, |commit| Step::Resolve { commit });
+        self.step = recorded.map_or(Step::Nothing, |commit| Step::Resolve { commit });
     }
 
-    /// The caller does not wait any longer. The steps go on.
+    /// The caller stops waiting. The remaining steps still run.
     pub fn give_up(&mut self) {
         self.outcome.get_or_insert(Err(TogetherFailure::Unknown));
     }
 
-    /// Whether all colors have noted what stands.
+    /// Reports whether all colors have recorded the decision.
     pub fn resolved(&mut self, all: bool) {
-        // That they do not count goes with the session: until then it holds against a commit that is still in flight.
+        // An abort is kept until its session ends, to block a commit that is still in flight.
         self.step = if all && self.step == (Step::Resolve { commit: true }) { Step::Forget } else { Step::Nothing };
     }
 }
@@ -133,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn all_parts_count_once_that_is_noted() {
+    fn all_parts_commit_once_the_decision_is_recorded() {
         let mut together = appended();
         assert_eq!((together.step(), together.outcome()), (&Step::Decide { commit: true }, None));
         together.decided(Some(true));
@@ -152,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn a_part_that_fails_fails_all_whatever_is_known_of_it() {
+    fn a_failed_or_unacknowledged_part_aborts_all() {
         for why in [AppendFailure::Full, AppendFailure::Deadline] {
             let mut together = Together::new(vec![Ok(n(3)), Err(why.clone())]);
             assert_eq!(together.outcome(), Some(&Err(TogetherFailure::Part(1, why))));
@@ -171,8 +170,8 @@ mod tests {
     }
 
     #[test]
-    fn without_an_answer_it_is_asked_again_what_stands() {
-        for stands in [true, false] {
+    fn after_a_timeout_the_decision_is_requested_again() {
+        for recorded in [true, false] {
             for is_waited_for in [true, false] {
                 let mut together = appended();
                 together.decided(None);
@@ -180,11 +179,11 @@ mod tests {
                 if !is_waited_for {
                     together.give_up();
                 }
-                together.decided(Some(stands));
-                let known = if stands { Ok(vec![n(3), n(5)]) } else { Err(TogetherFailure::Aborted) };
+                together.decided(Some(recorded));
+                let known = if recorded { Ok(vec![n(3), n(5)]) } else { Err(TogetherFailure::Aborted) };
                 let unknown = Err(TogetherFailure::Unknown);
                 assert_eq!(together.outcome(), Some(if is_waited_for { &known } else { &unknown }));
-                assert_eq!(together.step(), &Step::Resolve { commit: stands });
+                assert_eq!(together.step(), &Step::Resolve { commit: recorded });
             }
         }
         let mut together = appended();
@@ -193,27 +192,27 @@ mod tests {
         assert_eq!((together.step(), together.outcome()), (&Step::Nothing, Some(&Err(TogetherFailure::Unknown))));
     }
 
-    /// What the shards have noted of one decision on two parts.
+    /// What the shards have recorded about one decision with two parts.
     #[derive(Default)]
     struct Shards {
         decision: Option<bool>,
         is_session_closed: bool,
-        /// Parts that are there, and what their colors have noted.
+        /// The stored parts, and the decision that their colors have recorded.
         parts: BTreeMap<usize, Option<bool>>,
-        /// Notes that were given up, and are on their way still.
+        /// Notes that timed out and are still in flight.
         late: Vec<Step>,
     }
 
     impl Shards {
         /// The first part is on the decision's shard.
         fn decide(&mut self, commit: bool) -> bool {
-            let stands = match self.decision {
-                Some(stands) => stands,
+            let recorded = match self.decision {
+                Some(recorded) => recorded,
                 None if self.is_session_closed => false,
                 None => *self.decision.insert(commit),
             };
-            self.resolve(0, stands);
-            stands
+            self.resolve(0, recorded);
+            recorded
         }
 
         fn resolve(&mut self, part: usize, commit: bool) {
@@ -224,8 +223,8 @@ mod tests {
 
         /// A reader that has waited for too long.
         fn meet(&mut self, part: usize) {
-            let stands = self.decide(false);
-            self.resolve(part, stands);
+            let recorded = self.decide(false);
+            self.resolve(part, recorded);
         }
 
         fn note(&mut self, step: &Step) -> Option<bool> {
@@ -240,9 +239,9 @@ mod tests {
         }
     }
 
-    /// Two parts, each there or not and acknowledged or not; then one step at a time, whose note or its answer may be lost,
-    /// while readers and what was late come in between.
-    fn run(parts: (u8, u8), chances: &[u8], forget_early: bool) -> Result<(), TestCaseError> {
+    /// Runs two parts, each of which may be stored and may be acknowledged. Each step's note or answer may be lost, and
+    /// readers and delayed notes interleave with the steps.
+    fn run(parts: (u8, u8), choices: &[u8], forget_early: bool) -> Result<(), TestCaseError> {
         let mut shards = Shards::default();
         let outcome = |part: usize, kind: u8| match kind {
             0 => Err(AppendFailure::Full),
@@ -250,24 +249,24 @@ mod tests {
             _ => Ok(n(part as u32)),
         };
         let kinds = [parts.0, parts.1];
-        // What has no answer may be there, or get there later.
+        // An unacknowledged part may be stored, now or later.
         let there = |kind: u8| kind >= 2;
         shards.parts = (0..2).filter(|part| there(kinds[*part])).map(|part| (part, None)).collect();
         let mut together = Together::new((0..2).map(|part| outcome(part, kinds[part])).collect());
-        let mut chances = chances.iter().copied().chain(std::iter::repeat(255));
+        let mut choices = choices.iter().copied().chain(std::iter::repeat(255));
         while *together.step() != Step::Nothing {
-            let chance = chances.next().unwrap_or(255);
+            let choice = choices.next().unwrap_or(255);
             let step = together.step().clone();
-            match chance {
-                0..=40 => shards.meet(usize::from(chance % 2)),
+            match choice {
+                0..=40 => shards.meet(usize::from(choice % 2)),
                 41..=48 => shards.is_session_closed = true,
                 49 | 50 => together.give_up(),
                 51..=80 if !shards.late.is_empty() => {
-                    let late = shards.late.remove(usize::from(chance) % shards.late.len());
+                    let late = shards.late.remove(usize::from(choice) % shards.late.len());
                     shards.note(&late);
                 }
                 _ => {
-                    let (arrives, is_answered) = (chance % 4 != 1, chance % 4 > 1);
+                    let (arrives, is_answered) = (choice % 4 != 1, choice % 4 > 1);
                     let said = if arrives { shards.note(&step) } else { None };
                     if !arrives {
                         shards.late.push(step.clone());
@@ -286,10 +285,12 @@ mod tests {
         let noted: Vec<_> = shards.parts.values().map(|noted| *noted == Some(true)).collect();
         prop_assert!(noted.windows(2).all(|pair| pair[0] == pair[1]), "one color has it, the other has not: {noted:?}");
         match together.outcome() {
-            Some(Ok(numbers)) => prop_assert!(numbers.len() == 2 && noted == [true, true], "said to count: {noted:?}"),
+            Some(Ok(numbers)) => {
+                prop_assert!(numbers.len() == 2 && noted == [true, true], "reported commit: {noted:?}")
+            }
             Some(Err(TogetherFailure::Unknown)) => {}
-            Some(Err(why)) => prop_assert!(!noted.contains(&true), "said not to count: {why:?}"),
-            None => return Err(TestCaseError::fail("nobody is told anything")),
+            Some(Err(why)) => prop_assert!(!noted.contains(&true), "reported abort: {why:?}"),
+            None => return Err(TestCaseError::fail("no outcome was reported")),
         }
         Ok(())
     }
@@ -306,9 +307,9 @@ mod tests {
         }
     }
 
-    /// The check above can fail: one that has a decision forgotten before all colors know it is found out.
+    /// The check above detects a coordinator that deletes the decision before all colors have recorded it.
     #[test]
-    fn a_decision_that_is_forgotten_too_early_is_found_out() {
+    fn a_decision_deleted_too_early_is_detected() {
         let mut runner = TestRunner::new(Config {
             cases: 20_000,
             failure_persistence: None,
@@ -318,6 +319,6 @@ mod tests {
         let found = runner.run(&cases(), |case| run(case.0, &case.1, true));
         let Err(TestError::Fail(why, _)) = found else { panic!("not found: {found:?}") };
         let why = why.to_string();
-        assert!(why.contains("one color has it") || why.contains("said to count"), "{why}");
+        assert!(why.contains("one color has it") || why.contains("reported commit"), "{why}");
     }
 }

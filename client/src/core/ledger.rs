@@ -1,4 +1,4 @@
-//! The accounts of the appends to one shard: the bytes that are open, the outcomes, and the failures that stop later appends.
+//! Bookkeeping for the appends to one shard: open bytes, outcomes, and the failures that stop later appends.
 
 use rustc_hash::FxHashMap;
 
@@ -7,14 +7,14 @@ use flexlog_protocol::{Color, SeqNum};
 
 use super::{AppendFailure, AppendOutcomes};
 
-/// A failed append, behind which later appends to its color fail too.
+/// A failed append that makes later appends to its color fail too.
 #[derive(Debug)]
 pub(super) struct Stop {
     /// Its index among the appends submitted to the shard.
     pub index: u64,
     /// The outcome of the later ones that no member has.
     pub others: AppendFailure,
-    /// The members answer no more, so the outcome of later ones that were sent is unknown.
+    /// The members no longer answer, so the outcome of later appends that were sent is unknown.
     pub is_silent: bool,
 }
 
@@ -23,13 +23,13 @@ pub(super) type Stops = FxHashMap<Color, Stop>;
 
 #[derive(Debug)]
 pub(super) struct Ledger<A> {
-    /// Of the records that are queued or in a window.
+    /// Bytes of the records that are queued or in a window.
     pub bytes: u64,
     /// Not applied to later appends yet.
     pub stops: Stops,
     /// Not taken by the caller yet.
     pub outcomes: AppendOutcomes<A>,
-    /// The index of the newest append with a guard that has counted, and its last number: what a chained one stands behind.
+    /// The index and last number of the newest committed append with a guard: the predecessor of a chained append.
     pub last_guarded: Option<(u64, SeqNum)>,
 }
 

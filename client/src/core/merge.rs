@@ -1,9 +1,9 @@
 //! The parts of one color, one from each of its shards, merged by number.
 //!
-//! Each part comes in order and says how far it has come. A record is passed on once every part has come past its
-//! number, so what comes out is the sorted union of the parts, whatever the batches. What waits here is what the parts
-//! were allowed to send, so it is bounded by their windows. A trim point counts for the color as a whole as soon as one
-//! part says it: it is told once, and what other parts still bring at or below it is dropped.
+//! Each part arrives in order and reports its progress. A record is delivered once every part has passed its number, so
+//! the output is the sorted union of the parts, however they are batched. The parts' windows bound the buffered
+//! records. A trim point from any part applies to the whole color: it is delivered once, and records at or below it
+//! from other parts are dropped.
 
 use std::collections::VecDeque;
 
@@ -15,7 +15,7 @@ use super::streams::Delivery;
 #[derive(Debug)]
 struct Part {
     waiting: VecDeque<(SeqNum, Record)>,
-    /// Exclusive: everything of this part below has come.
+    /// Exclusive: all of this part's records below it have arrived.
     upto: SeqNum,
 }
 
@@ -23,19 +23,19 @@ struct Part {
 #[derive(Debug)]
 pub(super) struct Merge {
     parts: Vec<Part>,
-    /// Exclusive: everything below was passed on.
+    /// Exclusive: everything below it was delivered.
     passed: SeqNum,
     /// Inclusive: everything at or below is gone.
     trimmed: Option<SeqNum>,
 }
 
-/// What came of one step.
+/// The output of one step.
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct Merged {
     pub deliveries: Vec<Delivery>,
-    /// For each record that was passed on, in order, its part and its cost.
+    /// The part and cost of each delivered record, in order.
     pub passed: Vec<(usize, u64)>,
-    /// What was dropped: of which part, and its cost.
+    /// The part and cost of each dropped record.
     pub dropped: Vec<(usize, u64)>,
 }
 
@@ -45,7 +45,7 @@ impl Merge {
         Self { parts: (0..parts).map(|_| part()).collect(), passed: from, trimmed: None }
     }
 
-    /// The next records of a part; everything of it below `upto` has come with them.
+    /// Adds a part's next records, which complete that part below `upto`.
     pub(super) fn records(&mut self, which: usize, records: Vec<(SeqNum, Record)>, upto: SeqNum) -> Merged {
         let mut merged = Merged::default();
         let Some(part) = self.parts.get_mut(which) else { return merged };
@@ -61,7 +61,7 @@ impl Merge {
         merged
     }
 
-    /// What a part had from its place up to and including `point` is gone.
+    /// Handles a part's report that it is trimmed up to and including `point`.
     pub(super) fn trimmed(&mut self, which: usize, point: SeqNum) -> Merged {
         let mut merged = Merged::default();
         if which >= self.parts.len() || point < self.passed || self.trimmed.is_some_and(|before| point <= before) {
@@ -92,7 +92,7 @@ impl Merge {
             return;
         }
         ready.sort_unstable_by_key(|(which, (number, _))| (*number, *which));
-        // A node that has several shards of the color may bring one record for each.
+        // A node with several shards of the color may send the same record for each.
         ready.dedup_by(|(which, (number, record)), (_, (before, _))| {
             let again = number == before;
             if again {
@@ -122,14 +122,14 @@ mod tests {
         (n(raw), Record::new(raw.to_string()).unwrap())
     }
 
-    /// What a user saw: numbers, trim points, and how far it is.
+    /// What a subscriber saw: numbers, trim points and progress.
     #[derive(Default)]
     struct Seen {
         numbers: Vec<u64>,
         points: Vec<u64>,
         upto: u64,
         /// By part: bytes passed on or dropped.
-        given_back: Vec<u64>,
+        credited: Vec<u64>,
     }
 
     impl Seen {
@@ -157,23 +157,24 @@ mod tests {
             }
             prop_assert!(costs.next().is_none());
             for (part, cost) in merged.passed.into_iter().chain(merged.dropped) {
-                self.given_back.resize(self.given_back.len().max(part + 1), 0);
-                self.given_back[part] += cost;
+                self.credited.resize(self.credited.len().max(part + 1), 0);
+                self.credited[part] += cost;
             }
             Ok(())
         }
     }
 
-    /// One shard: its records, how many have come, and how far it said that it is.
+    /// One shard: its records, how many of them have arrived, and its reported progress.
     struct Shard {
         numbers: Vec<u64>,
-        come: usize,
+        arrived: usize,
         upto: u64,
         bytes: u64,
     }
 
-    /// Numbers of a color, each with its shard; and steps: which shard, how many records, how much of the way to its next
-    /// record it says that it has come, and whether it is trimmed instead, at which of all numbers.
+    /// The shard count, a color's numbers with their shards, and steps. A step has a shard, a record count, the
+    /// percentage of the gap to the next record to report as progress, and optionally the index of a number to trim at
+    /// instead.
     type Script = (usize, Vec<(u64, usize)>, Vec<(usize, usize, u64, Option<usize>)>);
 
     fn script(trims: bool) -> impl Strategy<Value = Script> {
@@ -191,10 +192,10 @@ mod tests {
         let end = all.last().map_or(1, |(last, _)| last + 1);
         let of = |which: usize| all.iter().filter(|(_, shard)| *shard == which).map(|(number, _)| *number).collect();
         let mut shards: Vec<_> =
-            (0..count).map(|which| Shard { numbers: of(which), come: 0, upto: 0, bytes: 0 }).collect();
+            (0..count).map(|which| Shard { numbers: of(which), arrived: 0, upto: 0, bytes: 0 }).collect();
         let (mut merge, mut seen) = (Merge::new(count, n(0)), Seen::default());
         let mut trims: Vec<u64> = Vec::new();
-        // In the end everything comes.
+        // Finally all remaining records arrive.
         let last = (0..count).map(|which| (which, usize::MAX, 100, None));
         for (which, take, way, trim) in steps.into_iter().chain(last) {
             let which = which % count;
@@ -202,20 +203,20 @@ mod tests {
             if let Some(point) = trim.and_then(|at| all.get(at)).map(|(number, _)| *number)
                 && point >= shard.upto
             {
-                shard.come = shard.numbers.partition_point(|number| *number <= point);
+                shard.arrived = shard.numbers.partition_point(|number| *number <= point);
                 shard.upto = point + 1;
                 seen.take(merge.trimmed(which, n(point)))?;
                 trims.push(point);
                 continue;
             }
-            let batch: Vec<_> = shard.numbers[shard.come..].iter().take(take).map(|raw| record(*raw)).collect();
-            shard.come += batch.len();
+            let batch: Vec<_> = shard.numbers[shard.arrived..].iter().take(take).map(|raw| record(*raw)).collect();
+            shard.arrived += batch.len();
             shard.bytes += batch.iter().map(|(_, record)| delivered_cost(record)).sum::<u64>();
             let least = batch.last().map_or(shard.upto, |(number, _)| number.to_raw() + 1).max(shard.upto);
-            let most = shard.numbers.get(shard.come).copied().unwrap_or(end);
+            let most = shard.numbers.get(shard.arrived).copied().unwrap_or(end);
             shard.upto = least + most.saturating_sub(least) * way / 100;
             seen.take(merge.records(which, batch, n(shard.upto)))?;
-            // Nothing is kept back that every shard has come past, and nothing comes before that.
+            // A record is delivered exactly when every shard has passed it.
             let floor = shards.iter().map(|shard| shard.upto).min().unwrap_or_default();
             let floor = trims.iter().map(|point| point + 1).max().unwrap_or_default().max(floor);
             prop_assert_eq!(seen.upto.max(trims.iter().max().map_or(0, |point| point + 1)), floor);
@@ -225,24 +226,24 @@ mod tests {
             all.iter().map(|(number, _)| *number).partition(|number| gone.is_some_and(|point| *number <= point));
         let split = seen.numbers.partition_point(|number| gone.is_some_and(|point| *number <= point));
         prop_assert_eq!(&seen.numbers[split..], &above[..]);
-        // What was trimmed later may have come before, in order and once.
+        // Records that were trimmed later may have been delivered before, once and in order.
         prop_assert!(seen.numbers[..split].is_sorted_by(|a, b| a < b));
         prop_assert!(seen.numbers[..split].iter().all(|number| below.contains(number)));
         prop_assert!(seen.points.is_sorted_by(|a, b| a < b));
         for (which, shard) in shards.iter().enumerate() {
-            prop_assert_eq!(seen.given_back.get(which).copied().unwrap_or_default(), shard.bytes);
+            prop_assert_eq!(seen.credited.get(which).copied().unwrap_or_default(), shard.bytes);
         }
         Ok(())
     }
 
     proptest! {
         #[test]
-        fn what_comes_out_is_the_sorted_union(script in script(false)) {
+        fn the_output_is_the_sorted_union(script in script(false)) {
             run(script)?;
         }
 
         #[test]
-        fn trims_are_told_once_and_nothing_at_or_below_comes_behind_them(script in script(true)) {
+        fn a_trim_is_delivered_once_and_no_trimmed_record_follows(script in script(true)) {
             run(script)?;
         }
     }
@@ -271,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn a_trim_point_is_told_once_and_drops_what_waits() {
+    fn a_trim_point_is_delivered_once_and_drops_buffered_records() {
         let mut merge = Merge::new(2, n(0));
         merge.records(0, vec![record(3), record(9)], n(10));
         let merged = merge.trimmed(1, n(4));

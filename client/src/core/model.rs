@@ -1,12 +1,12 @@
-//! The core against a model of a shard whose members are on one node or on several, which come and go one by one, deliver
-//! late, refuse, repeat themselves, move and close sessions, all at random: every append comes out once, with the number
-//! it has on all members; what is said not to be appended is not, ever, nor what its condition forbade; and nothing is
-//! appended twice. Connections are made only where the core wants them, and in the end it is asked for what to send only
-//! where it said that there is something.
+//! Tests the core against a model of a shard with members on one or several nodes. At random the nodes disconnect,
+//! deliver late, refuse, repeat answers, move and close sessions. Checks that every append has exactly one outcome,
+//! with the number it has on all members; that nothing reported as not appended, or with a false condition, ever
+//! commits; and that nothing is appended twice. Connections are made only when the core asks, and in the final phase
+//! only nodes that it woke are polled for requests.
 //!
-//! Members of an older version take what stands behind an append that they refused, and such a leader numbers appends as they
-//! come: nothing else may be wrong then. With members and leader as they are now, all appends are in the log in the order in which
-//! they were submitted, in whichever session.
+//! Members of an older version accept appends after one that they refused, and an older leader numbers appends as they
+//! arrive, so only the order may be wrong with them. With current members and leader, the log has all appends in
+//! submission order, across sessions.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -38,7 +38,7 @@ pub(super) fn color_info(addresses: &[&str]) -> ColorInfo {
     ColorInfo { color: Color(6), name: "c".into(), shards, owner: "root".into(), retention: Retention::default() }
 }
 
-/// Nodes, and at which of them each member is, in several ways.
+/// The number of nodes, and the possible placements of the members on them.
 const NODES: usize = 3;
 const ADDRESSES: [&str; NODES] = ["seed", "b", "c"];
 const LAYOUTS: [[usize; MEMBERS]; 5] = [[0, 0, 0], [0, 1, 2], [1, 1, 2], [2, 0, 2], [2, 1, 0]];
@@ -52,11 +52,11 @@ struct Member {
     /// How many entries of the log it has.
     applied: usize,
     lows: BTreeMap<SessionId, u64>,
-    /// Refused for a while, and not there since.
+    /// Temporarily refused, and not accepted since.
     refused: BTreeSet<Token>,
 }
 
-/// The client, the shard, and what lies between them.
+/// The client, the shard and the network.
 struct World {
     /// Members take a session's appends in order, and the leader numbers them in order.
     in_order: bool,
@@ -68,7 +68,7 @@ struct World {
     to_client: [VecDeque<Answer>; NODES],
     /// Nodes that there may be something to send to.
     woken: BTreeSet<NodeId>,
-    /// Sent over connections that are gone, and still on the way.
+    /// Sent over lost connections, and still in flight.
     late: Vec<(usize, Request)>,
     /// Whether the members' areas are full, more or less.
     full: bool,
@@ -122,7 +122,7 @@ impl World {
 
     /// The client learns where the members are.
     fn tell_layout(&mut self) {
-        // As the seed node says it: what is there has no address.
+        // As the seed node reports it: its own members have no address.
         let addresses = self.layout.map(|node| if node == 0 { "" } else { ADDRESSES[node] });
         self.core.learn(NodeId::HOME, &color_info(&addresses));
         self.take_woken();
@@ -187,7 +187,7 @@ impl World {
         }
     }
 
-    /// Says something about a member, by the node where that is.
+    /// Sends a member's answer from that member's node.
     fn say_of(&mut self, member: usize, answer: Answer) {
         self.say(self.layout[member], answer);
     }
@@ -198,11 +198,11 @@ impl World {
         }
     }
 
-    /// Something of an earlier connection arrives after all.
-    fn node_takes_late(&mut self, chance: u16) {
+    /// Delivers a delayed request of an earlier connection.
+    fn node_takes_late(&mut self, random: u16) {
         if !self.late.is_empty() {
             // What was sent over one connection arrives in its order.
-            let which = if self.in_order { 0 } else { chance as usize % self.late.len() };
+            let which = if self.in_order { 0 } else { random as usize % self.late.len() };
             let (node, request) = self.late.remove(which);
             self.node_takes(node, request);
         }
@@ -226,7 +226,7 @@ impl World {
     }
 
     /// A member looks at the next append that it was sent.
-    fn member_takes_one(&mut self, which: usize, chance: u16) {
+    fn member_takes_one(&mut self, which: usize, random: u16) {
         let Some((append, low)) = self.members[which].inbox.pop_front() else { return };
         let token = append.token();
         let member = ReplicaId(which as u32 + 1);
@@ -250,14 +250,14 @@ impl World {
                 return self.say_of(which, refuse(AppendRefusal::Busy));
             }
             refused.remove(&token);
-            if chance % 8 < 2 || self.full && chance % 8 > 2 {
+            if random % 8 < 2 || self.full && random % 8 > 2 {
                 refused.insert(token);
             }
-            match chance % 8 {
+            match random % 8 {
                 3..=7 if self.full => self.say_of(which, refuse(AppendRefusal::Full)),
                 0 => self.say_of(which, refuse(AppendRefusal::Full)),
                 1 => self.say_of(which, refuse(AppendRefusal::Busy)),
-                2 if chance.is_multiple_of(5) => self.say_of(which, refuse(AppendRefusal::StorageFailed)),
+                2 if random.is_multiple_of(5) => self.say_of(which, refuse(AppendRefusal::StorageFailed)),
                 _ => {
                     self.members[which].staged.insert(token);
                     self.appends.insert(token, append);
@@ -268,7 +268,7 @@ impl World {
 
     fn tell(&mut self, which: usize, entry: usize, settled: bool) {
         let Assign { token, first, .. } = self.log[entry];
-        // One of them knows no more than that it is void.
+        // One member knows only that the append is void.
         let voids = self.voids.get(&token).map(|token| (*token, (which > 0).then_some(first)));
         let appended = Appended {
             members: vec![ReplicaId(which as u32 + 1)],
@@ -286,10 +286,10 @@ impl World {
     }
 
     /// The leader has a token's records copied to the members that lack them.
-    fn complete_one(&mut self, chance: u16) {
+    fn complete_one(&mut self, random: u16) {
         let staged: Vec<_> = self.unassigned().collect();
         if !staged.is_empty() {
-            let token = staged[chance as usize % staged.len()];
+            let token = staged[random as usize % staged.len()];
             for member in &mut self.members {
                 member.staged.insert(token);
             }
@@ -303,7 +303,7 @@ impl World {
         all.into_iter().filter(move |token| !assigned.contains(token))
     }
 
-    fn assign_one(&mut self, chance: u16) {
+    fn assign_one(&mut self, random: u16) {
         let whole = |token: &Token| self.members.iter().all(|member| member.staged.contains(token));
         let mut ready: Vec<_> = self.unassigned().filter(whole).collect();
         if self.in_order {
@@ -311,7 +311,7 @@ impl World {
             ready.retain(|token| open.iter().find(|first| first.session == token.session) == Some(token));
         }
         if !ready.is_empty() {
-            let token = ready[chance as usize % ready.len()];
+            let token = ready[random as usize % ready.len()];
             let append = &self.appends[&token];
             let first = SeqNum::new(Epoch(1), self.numbers);
             if append.condition().is_some_and(|condition| *condition != Condition::Tail(first)) {
@@ -334,10 +334,10 @@ impl World {
         self.members.iter().map(|member| member.applied).min().unwrap_or_default()
     }
 
-    fn close_session(&mut self, chance: u16) {
+    fn close_session(&mut self, random: u16) {
         let open: Vec<_> = self.sessions.values().copied().filter(|session| !self.closed.contains(session)).collect();
         if !open.is_empty() {
-            let session = open[chance as usize % open.len()];
+            let session = open[random as usize % open.len()];
             self.closed.insert(session);
             let dropped: Vec<_> = self.unassigned().filter(|token| token.session == session).collect();
             for member in &mut self.members {
@@ -365,7 +365,7 @@ impl World {
         }
     }
 
-    fn disconnect(&mut self, node: usize, chance: u16) {
+    fn disconnect(&mut self, node: usize, random: u16) {
         if self.connected[node]
             && let Some(id) = self.id(node)
         {
@@ -374,21 +374,21 @@ impl World {
             self.take_woken();
             self.to_client[node].clear();
             // What was sent may be lost, or may still come.
-            let left = chance as usize % (self.to_node[node].len() + 1);
+            let left = random as usize % (self.to_node[node].len() + 1);
             self.to_node[node].truncate(left);
             self.late.extend(self.to_node[node].drain(..).map(|request| (node, request)));
         }
     }
 
-    /// The members are elsewhere from now on, and the client hears of it at once.
-    fn move_members(&mut self, chance: u16) {
-        self.layout = LAYOUTS[chance as usize % LAYOUTS.len()];
+    /// Moves the members to other nodes, and informs the client at once.
+    fn move_members(&mut self, random: u16) {
+        self.layout = LAYOUTS[random as usize % LAYOUTS.len()];
         self.tell_layout();
     }
 
     fn client_takes_one(&mut self, node: usize, repeat: bool) -> Fails {
         if let Some(answer) = self.to_client[node].pop_front() {
-            // A refusal answers one sending, and says nothing of the next: members make each once.
+            // A refusal applies to one attempt only, so members never repeat it.
             if repeat && matches!(answer, Answer::Appended(_)) {
                 self.to_client[node].push_back(answer.clone());
             }
@@ -396,7 +396,7 @@ impl World {
                 return Err(TestCaseError::fail("a connection is not wanted any more"));
             };
             self.core.answer(self.now, id, answer);
-            // The caller looks by itself.
+            // The driver polls this node without being woken.
             self.woken.insert(id);
             self.take_woken();
             self.check_outcomes()?;
@@ -426,37 +426,37 @@ impl World {
         Ok(())
     }
 
-    fn step(&mut self, kind: u8, chance: u16) -> Fails {
-        let which = chance as usize % MEMBERS;
-        let node = chance as usize / 5 % NODES;
+    fn step(&mut self, kind: u8, random: u16) -> Fails {
+        let which = random as usize % MEMBERS;
+        let node = random as usize / 5 % NODES;
         match kind {
-            0..=9 => self.submit(1 + chance as usize % 3),
+            0..=9 => self.submit(1 + random as usize % 3),
             10..=19 => self.send(node)?,
             20..=29 => self.node_takes_one(node),
-            30..=49 => self.member_takes_one(which, chance / 3),
-            50..=55 => self.complete_one(chance),
-            56..=67 => self.assign_one(chance),
+            30..=49 => self.member_takes_one(which, random / 3),
+            50..=55 => self.complete_one(random),
+            56..=67 => self.assign_one(random),
             68..=87 => self.apply_one(which),
             88..=92 => {
                 let committed = self.committed();
                 if committed > 0 {
-                    self.tell(which, chance as usize / 3 % committed, true);
+                    self.tell(which, random as usize / 3 % committed, true);
                 }
             }
-            93..=112 => self.client_takes_one(node, chance.is_multiple_of(7))?,
-            113..=116 => self.disconnect(node, chance / 15),
+            93..=112 => self.client_takes_one(node, random.is_multiple_of(7))?,
+            113..=116 => self.disconnect(node, random / 15),
             117..=121 => self.connect(node),
-            122..=126 => self.pass(u64::from(chance) * 5)?,
-            127 => self.close_session(chance),
-            128 => self.node_takes_late(chance),
+            122..=126 => self.pass(u64::from(random) * 5)?,
+            127 => self.close_session(random),
+            128 => self.node_takes_late(random),
             129 => self.cannot_connect(node),
-            130 if chance.is_multiple_of(8) => self.move_members(chance / 8),
+            130 if random.is_multiple_of(8) => self.move_members(random / 8),
             _ => self.full = !self.full,
         }
         Ok(())
     }
 
-    /// No more faults: everything that is under way arrives.
+    /// Stops the faults, and delivers everything in flight.
     fn settle(&mut self) -> Fails {
         for round in 0..400 {
             for node in 0..NODES {
@@ -538,8 +538,8 @@ fn run(layout: usize, steps: &[(u8, u16)], bug: Option<Bug>, in_order: bool) -> 
     for node in 0..NODES {
         world.connect(node);
     }
-    for (kind, chance) in steps {
-        world.step(*kind, *chance)?;
+    for (kind, random) in steps {
+        world.step(*kind, *random)?;
     }
     world.settle()?;
     world.check_end()
@@ -562,9 +562,9 @@ proptest! {
     }
 }
 
-/// What the check above says of a core with a fault.
+/// The failure that the check above reports for a planted bug.
 fn found(bug: Bug) -> String {
-    // The rarest shows in one case of 600, and the run ends at the first.
+    // The rarest bug shows in one case of 600, and the run ends at the first failure.
     let mut runner = TestRunner::new(Config {
         cases: 20_000,
         failure_persistence: None,
@@ -577,17 +577,17 @@ fn found(bug: Bug) -> String {
     why.to_string()
 }
 
-/// The check above can fail: a core that takes one member's word for all is found out.
+/// The check detects a core that accepts one member's answer for all.
 #[test]
-fn a_core_that_believes_one_member_is_found_out() {
+fn a_core_that_believes_one_member_is_detected() {
     let why = found(Bug::OneAnswerIsEnough);
     assert!(why.contains("which is not on all members"), "{why}");
 }
 
-/// So is one that forgets, when one of several connections is lost, that something may still arrive over it.
+/// It detects a core that forgets that requests sent over a lost connection may still arrive.
 #[test]
 #[ignore = "long: a long search"]
-fn a_core_that_forgets_what_a_lost_connection_may_hold_is_found_out() {
+fn a_core_that_forgets_what_a_lost_connection_may_hold_is_detected() {
     let why = found(Bug::OldRefusalsCount);
     assert!(
         ["times", "is said not to be appended", "is said to be void", "left == right"]
@@ -597,17 +597,17 @@ fn a_core_that_forgets_what_a_lost_connection_may_hold_is_found_out() {
     );
 }
 
-/// So is one that does not look whether the conditions held.
+/// It detects a core that ignores false conditions.
 #[test]
-fn a_core_that_believes_in_conditions_is_found_out() {
+fn a_core_that_believes_in_conditions_is_detected() {
     let why = found(Bug::ConditionsAlwaysHold);
     assert!(why.contains("which is not on all members"), "{why}");
 }
 
-/// So is one that goes on in the next session while something of the last one is open.
+/// It detects a core that uses the next session while appends of the previous one are open.
 #[test]
 #[ignore = "long: a long search"]
-fn a_core_that_does_not_wait_for_the_last_session_is_found_out() {
+fn a_core_that_does_not_wait_for_the_last_session_is_detected() {
     let why = found(Bug::NextSessionDoesNotWait);
     assert!(why.contains("comes behind append"), "{why}");
 }

@@ -1,9 +1,9 @@
-//! Follows colors that were moved: each has a new id then, and perhaps other shards.
+//! Follows moved colors, which have a new id and possibly other shards.
 //!
-//! A refusal that a color is not there is held back until a node has said where the color is. If it was moved, its appends get no
-//! tokens at the old location any more, and those that cannot count there lose theirs. Once none is open there, they are all handed to the
-//! new location in the order of submission, and later ones go there directly. Until then they wait in the queues of their old sessions,
-//! with the bounds, deadlines and failures of any append.
+//! A `NoSuchColor` refusal is held back until a node has reported the color's location. If the color was moved, its
+//! appends get no more tokens at the old location, and those that cannot commit there lose theirs. Once none is open
+//! there, all are handed to the new location in submission order, and later ones go there directly. Until then they
+//! wait in their old sessions' queues, with the usual limits, deadlines and failures.
 
 use std::sync::Arc;
 
@@ -19,7 +19,7 @@ use super::{AppendFailure, CallFailure, Caller, Core, Delivery, LOOKUP_MICROS};
 
 /// How long a node's notice explains its refusals, in microseconds. It repeats the notice while that holds.
 pub(crate) const NOTICE_MICROS: u64 = 3_000_000;
-/// The most colors that notices are kept of.
+/// The most colors for which notices are kept.
 pub(crate) const MAX_NOTICES: usize = 4096;
 
 /// The location of a color: its id there, and its shards (at least one).
@@ -30,7 +30,7 @@ pub(crate) struct ColorLocation {
 }
 
 impl ColorLocation {
-    /// Counts round: where any shard will do, they take turns by whatever number is at hand.
+    /// Picks a shard round-robin, by any counter.
     pub(crate) fn nth_shard(&self, nth: u64) -> ShardId {
         self.shards[(nth % self.shards.len() as u64) as usize]
     }
@@ -55,7 +55,7 @@ pub(crate) struct Moves {
     locating: FxHashSet<Color>,
     /// Colors whose tail is awaited, since they are busy.
     watched: FxHashSet<Color>,
-    /// Until when a refusal is for lack of rights, and proves nothing about an earlier sending.
+    /// Until when a color's refusals are due to missing rights, and so prove nothing about an earlier attempt.
     denied: FxHashMap<Color, Time>,
     /// Something waits for the next tick.
     pub is_due: bool,
@@ -70,7 +70,7 @@ impl Moves {
         std::iter::successors(self.known.get(&color), |last| self.known.get(&last.to.color))
     }
 
-    /// Where a color is by now, if it was moved.
+    /// A color's current location, if it was moved.
     pub(crate) fn newest(&self, color: Color) -> Option<&Arc<ColorLocation>> {
         self.chain(color).last().map(|last| &last.to)
     }
@@ -108,25 +108,26 @@ impl Moves {
     }
 }
 
-/// Whether an append means something only where it was submitted: an import, or a part of an atomic append.
+/// Whether an append is valid only at its original location: an import, or a part of an atomic append.
 pub(crate) fn is_pinned(guard: Option<&Guard>) -> bool {
     guard.is_some_and(|guard| matches!(guard, Guard::One(Condition::Decided(_))) || Placement::of(guard).is_some())
 }
 
-/// Whether a failed `Locate` leaves open where the color is. Any other failure is that of a deleted color, or of an earlier release.
+/// Whether a failed `Locate` leaves the location unknown. Any other failure means a deleted color, or a node of an
+/// earlier release.
 pub(crate) fn is_inconclusive(why: &Failure) -> bool {
     matches!(why, Failure::Metadata(_))
         && why.access_refusal().is_none_or(|refusal| refusal == AccessRefusal::OverLimit)
 }
 
-/// Whether a status that was asked for after a shard was heard of shows that it was removed.
+/// Whether a status shows that the shard was removed. It must have been requested after the shard became known.
 pub(super) fn is_removed(status: &Status, shard: ShardId) -> bool {
     let tree = &status.tree;
     tree.stale.is_none() && !tree.shards.is_empty() && tree.shards.iter().all(|placement| placement.shard != shard)
 }
 
 impl<A, C, S: Clone> Core<A, C, S> {
-    /// The same, with appends that follow their colors when those are moved.
+    /// Makes appends follow their colors when those are moved.
     #[must_use]
     pub fn following_moves(mut self) -> Self {
         self.moves.are_followed = true;
@@ -137,12 +138,12 @@ impl<A, C, S: Clone> Core<A, C, S> {
         &self.moves
     }
 
-    /// A call that asks where a color is. If it was moved, [`Moves::newest`] knows by the time of the outcome.
+    /// Requests a color's location. If it was moved, [`Moves::newest`] is updated before the outcome is delivered.
     pub(crate) fn locate(&mut self, deadline: Time, color: Color, waiter: Option<C>) {
         self.ask(deadline, To::Home, Caller::Locator(color, waiter), |id| Locate { color }.to_request(id));
     }
 
-    /// The appends to a color have met something that a move would explain.
+    /// Handles a sign that a color may have been moved.
     pub(super) fn suspect_move(&mut self, now: Time, color: Color) {
         if self.moves.known.contains_key(&color) {
             self.moves.leaving.insert(color);
@@ -151,7 +152,7 @@ impl<A, C, S: Clone> Core<A, C, S> {
         }
     }
 
-    /// Looks at a refusal before its session does.
+    /// Inspects a refusal before its session handles it.
     pub(super) fn screen_refusal(&mut self, now: Time, token: Token, why: AppendRefusal) {
         let Some(session) = self.sessions.get_mut(&token.shard).filter(|_| self.moves.are_followed) else { return };
         let Some(color) = session.color_of(token) else { return };
@@ -160,7 +161,8 @@ impl<A, C, S: Clone> Core<A, C, S> {
                 session.hold(token);
                 self.suspect_move(now, color);
             }
-            // A closed color keeps this waiting and fails it as soon as it is dropped, long before a grown backoff ends.
+            // A closed color blocks this request and fails it as soon as the color is dropped, well before a long
+            // backoff ends.
             AppendRefusal::Busy if !session.is_backing_off() && self.moves.watched.insert(color) => {
                 let (until, to) = (now.after(LOOKUP_MICROS), To::Shard(token.shard));
                 self.ask(until, to, Caller::Watcher(color), |id| Request::Tail { id, color });
@@ -210,7 +212,7 @@ impl<A, C, S: Clone> Core<A, C, S> {
     pub(super) fn follow_submission(&mut self, shard: ShardId, color: Color) {
         self.moves.is_due |= self.routing.is_removed(shard);
         if self.moves.known.contains_key(&color) && self.moves.leaving.insert(color) {
-            // It may fail there and then.
+            // The append may fail during the hand-over.
             self.moves.is_due = true;
             self.hand_over();
         }
@@ -247,7 +249,8 @@ impl<A, C, S: Clone> Core<A, C, S> {
         }
     }
 
-    /// Ends all waiting for shards that were removed. They had no colors left, so it ends as for a color that is not there.
+    /// Fails everything that waits for a removed shard. Such a shard had no colors left, so the failure is
+    /// `NoSuchColor`.
     pub(super) fn leave_removed_shards(&mut self, now: Time) {
         self.moves.is_due = false;
         for shard in self.routing.removed().to_vec() {

@@ -7,35 +7,35 @@
 
 use flexlog_protocol::{Record, SeqNum};
 
-/// What there is.
+/// The result of a search, at one shard or over all.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Nearest {
-    /// This record.
+    /// The nearest record, with its number.
     Record(SeqNum, Record),
     /// Records were trimmed up to and including this number.
     Trimmed(SeqNum),
-    /// None below this number.
+    /// No matching record exists below this number.
     None(SeqNum),
 }
 
-/// The first record at or after a number.
+/// A search for the first record at or after a number.
 #[derive(Debug)]
 pub struct Next {
     from: SeqNum,
-    /// What each shard said last; nothing below `from` counts as that before it was asked.
-    said: Vec<Nearest>,
+    /// Each shard's latest answer; `Nearest::None(SeqNum::MIN)` before its first.
+    answers: Vec<Nearest>,
     asked: bool,
 }
 
 impl Next {
-    /// No shard was asked yet.
+    /// Starts a search over `shards` shards.
     #[must_use]
     pub fn new(shards: usize, from: SeqNum) -> Self {
-        Self { from, said: vec![Nearest::None(SeqNum::MIN); shards], asked: false }
+        Self { from, answers: vec![Nearest::None(SeqNum::MIN); shards], asked: false }
     }
 
     fn candidate(&self) -> Option<SeqNum> {
-        let numbers = self.said.iter().filter_map(|said| match said {
+        let numbers = self.answers.iter().filter_map(|answer| match answer {
             Nearest::Record(number, _) => Some(*number),
             _ => None,
         });
@@ -43,21 +43,21 @@ impl Next {
     }
 
     fn trimmed(&self) -> Option<SeqNum> {
-        let points = self.said.iter().filter_map(|said| match said {
+        let points = self.answers.iter().filter_map(|answer| match answer {
             Nearest::Trimmed(point) => Some(*point),
             _ => None,
         });
         points.max()
     }
 
-    /// Which shards are to be asked now for the first record from where; none: it is decided.
+    /// The shards to query now, each with the number to start from. Empty once the search is complete.
     pub fn asks(&mut self) -> Vec<(usize, SeqNum)> {
         let all = !std::mem::replace(&mut self.asked, true);
         let candidate = self.candidate();
         if self.trimmed().is_some() {
             return Vec::new();
         }
-        let shards = self.said.iter().enumerate().filter_map(|(shard, said)| match said {
+        let shards = self.answers.iter().enumerate().filter_map(|(shard, answer)| match answer {
             Nearest::None(below) if all || candidate.is_some_and(|candidate| *below <= candidate) => {
                 Some((shard, self.from.max(*below)))
             }
@@ -66,21 +66,21 @@ impl Next {
         shards.collect()
     }
 
-    /// What a shard said.
-    pub fn answered(&mut self, shard: usize, said: Nearest) {
-        if let Some(before) = self.said.get_mut(shard) {
-            *before = said;
+    /// Records a shard's answer.
+    pub fn answered(&mut self, shard: usize, answer: Nearest) {
+        if let Some(before) = self.answers.get_mut(shard) {
+            *before = answer;
         }
     }
 
-    /// What is known, also where not all is decided: then that there is none up to where all shards have come.
+    /// The result. For an incomplete search, the number below which no shard has a matching record.
     #[must_use]
     pub fn outcome(self) -> Nearest {
         if let Some(point) = self.trimmed() {
             return Nearest::Trimmed(point);
         }
         let candidate = self.candidate();
-        let bound = self.said.iter().filter_map(|said| match said {
+        let bound = self.answers.iter().filter_map(|answer| match answer {
             Nearest::None(below) => Some(*below),
             _ => None,
         });
@@ -88,23 +88,24 @@ impl Next {
             (Some(candidate), Some(bound)) if bound <= candidate => Nearest::None(bound),
             (None, bound) => Nearest::None(bound.unwrap_or(self.from)),
             (Some(candidate), _) => {
-                let found = self.said.into_iter().find(|said| matches!(said, Nearest::Record(n, _) if *n == candidate));
+                let found =
+                    self.answers.into_iter().find(|answer| matches!(answer, Nearest::Record(n, _) if *n == candidate));
                 found.unwrap_or(Nearest::None(candidate))
             }
         }
     }
 }
 
-/// The last record at or before a number, of what each shard said: `None` stands for nothing at or before it.
+/// Combines the shards' answers into the last record at or before a number. `None` means that there is none.
 #[must_use]
-pub fn previous(said: Vec<Option<Nearest>>) -> Option<Nearest> {
-    // A record that is there is above every trim point of its shard, and above those of others or as good as trimmed.
-    let key = |said: &Nearest| match said {
+pub fn previous(answers: Vec<Option<Nearest>>) -> Option<Nearest> {
+    // A reported record is above its own shard's trim point. If another shard's trim point covers it, it is trimmed.
+    let key = |answer: &Nearest| match answer {
         Nearest::Record(number, _) => (*number, 0),
         Nearest::Trimmed(point) => (*point, 1),
         Nearest::None(_) => (SeqNum::MIN, 0),
     };
-    said.into_iter().flatten().max_by_key(key)
+    answers.into_iter().flatten().max_by_key(key)
 }
 
 #[cfg(test)]
@@ -120,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn the_smallest_candidate_counts_once_nobody_can_have_a_smaller_one() {
+    fn the_smallest_candidate_wins_once_no_shard_can_have_a_smaller_one() {
         let mut next = Next::new(3, n(10));
         assert_eq!(next.asks(), [(0, n(10)), (1, n(10)), (2, n(10))]);
         next.answered(0, record(15));
@@ -136,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn a_shard_that_stays_behind_bounds_what_is_known() {
+    fn a_lagging_shard_bounds_the_result() {
         let mut next = Next::new(2, n(10));
         next.asks();
         next.answered(0, record(15));

@@ -1,16 +1,16 @@
 //! A client's appends to one shard: its session, the appends that wait for it, and those that are open in it.
 //!
-//! Members on one node make a lane, which has a connection of its own: bytes go there once, at its own pace. A lane that is
-//! away holds up no other; when it is back, the open appends are sent again, to it alone. A session is opened through one
-//! lane, and through the next with the same nonce if that one fails.
+//! The members on one node form a lane, which has its own connection: an append is sent there once, at the lane's pace.
+//! An unreachable lane does not block the others; after it reconnects, the open appends are resent to it alone. A
+//! session is opened through one lane, and if that fails through the next, with the same nonce.
 //!
-//! Rules: an append gets a token when it enters the window, and keeps it. A member that refuses for a while is asked
-//! again after a backoff. When the session has expired, an append goes to the next one only if no member can hold it under the
-//! old token: it was never sent, or was sent once and refused by every member.
+//! An append gets a token when it enters the window, and keeps it. A temporary refusal is retried after a backoff. When
+//! the session expires, an append moves to the next session only if no member can hold it under the old token: it was
+//! never sent, or was sent once and refused by every member.
 //!
-//! Appends to one color are numbered in the order of submission: members take them in that order, retries keep it, and none
-//! goes to the next session before all of its color in the last one have ended. Where one fails because the shard takes nothing
-//! (and not for its content), those behind it fail too.
+//! Appends to one color are numbered in submission order: members accept them in that order, retries preserve it, and
+//! none enters the next session before all of its color in the previous session have ended. If one fails because the
+//! shard accepts no appends, rather than for its content, the later ones fail too.
 
 mod leaving;
 
@@ -34,8 +34,8 @@ use super::{AppendFailure, AppendOutcomes, Ids, MAX_OPEN_BYTES, NEVER, open_cost
 
 /// The first and the longest wait before a member is asked again, in microseconds.
 const RETRY_MICROS: (u64, u64) = (1_000, 200_000);
-/// After so long without an answer the first open append is sent again as a probe, in microseconds: a member whose storage failed
-/// meanwhile says so then.
+/// After this many microseconds without an answer, the first open append is resent as a probe, so that a member whose
+/// storage has failed can report it.
 const PROBE_MICROS: u64 = 5_000_000;
 /// How long a node may take to open a session before another is asked, in microseconds.
 const OPENING_MICROS: u64 = 2_000_000;
@@ -43,12 +43,12 @@ const OPENING_MICROS: u64 = 2_000_000;
 #[derive(Debug)]
 enum State<A> {
     Closed,
-    /// `asked`: the node over whose current connection it was asked for, and when the next node is tried.
+    /// `asked`: the node whose current connection carries the request, and when to try the next node.
     Opening {
         id: RequestId,
         nonce: Uuid,
         asked: Option<(NodeId, Time)>,
-        /// When it was asked for first.
+        /// When the session was first requested.
         since: Option<Time>,
     },
     Open(Window<A>),
@@ -68,7 +68,7 @@ impl<A> State<A> {
 #[derive(Debug)]
 pub(super) struct ShardSession<A> {
     shard: ShardId,
-    /// Of all lanes.
+    /// The members of all lanes.
     members: Vec<ReplicaId>,
     lanes: Vec<Lane>,
     state: State<A>,
@@ -85,12 +85,12 @@ pub(super) struct ShardSession<A> {
     pub stopped: Vec<Color>,
     /// Members whose last answer is a refusal.
     pub refusing: Vec<(ReplicaId, AppendRefusal)>,
-    /// How many decisions were named.
+    /// How many decision tokens were issued.
     decisions: u64,
     backoff: Backoff,
-    /// When members that refused, or the leader that opened no session, are asked again.
+    /// When to retry refused appends, or a refused opening of the session.
     retry_at: Option<Time>,
-    /// For each lane whether its members are to be asked again now.
+    /// For each lane, whether a retry is due now.
     retry_due: Vec<bool>,
     /// When the next probe is sent, if an append is open then.
     probe_at: Time,
@@ -155,12 +155,12 @@ impl<A> ShardSession<A> {
     }
 
     pub(super) fn has_room(&self, bytes: u64) -> bool {
-        // A finished append behind an open one still takes its slot in the window.
+        // A finished append after an open one still occupies its slot in the window.
         let slots = self.state.window().map_or(0, Window::span) + self.queued.len() as u64;
         slots < TOKEN_WINDOW && (self.ledger.bytes == 0 || self.ledger.bytes + bytes <= MAX_OPEN_BYTES)
     }
 
-    /// It gets its index here.
+    /// Queues an append, and assigns its index.
     pub(super) fn submit(&mut self, queued: Queued<A>) {
         self.ledger.bytes += open_cost(&queued.job.records);
         self.submitted += 1;
@@ -220,7 +220,7 @@ impl<A> ShardSession<A> {
         }
     }
 
-    /// Fails the appends behind those that have failed, as far as no member has them.
+    /// Fails the appends that follow a failed one, unless a member may have them.
     fn apply_stops(&mut self) {
         let stops = std::mem::take(&mut self.ledger.stops);
         if !stops.is_empty() {
@@ -237,14 +237,14 @@ impl<A> ShardSession<A> {
         self.old.take_if(|window| window.open() == 0);
     }
 
-    /// Names a decision by the open session.
+    /// Issues a decision token in the open session.
     pub(super) fn decision(&mut self) -> Option<Token> {
         let window = self.state.window()?;
         self.decisions += 1;
         Some(window.token(self.decisions))
     }
 
-    /// Begins to open a session if appends wait for one, and wakes the nodes that have something to be sent.
+    /// Starts to open a session if appends wait for one, and wakes the nodes with pending requests.
     pub(super) fn advance(&mut self, ids: &mut Ids, routing: &mut Routing) {
         if routing.is_removed(self.shard) {
             return;
@@ -255,7 +255,7 @@ impl<A> ShardSession<A> {
         self.wake(routing);
     }
 
-    /// Wakes the nodes that have something to be sent.
+    /// Wakes the nodes with pending requests.
     pub(super) fn wake(&self, routing: &mut Routing) {
         if matches!(self.state, State::Opening { asked: None, .. }) && self.retry_at.is_none() {
             routing.pick(To::Shard(self.shard));
@@ -271,7 +271,7 @@ impl<A> ShardSession<A> {
         }
     }
 
-    /// The shard has other members, or they have other addresses.
+    /// Handles a change of the shard's members or of their addresses.
     pub(super) fn moved(&mut self, location: &Location) {
         let kept: Vec<_> = location.lanes.iter().map(|lane| self.lanes.iter().position(|old| old == lane)).collect();
         match &mut self.state {
@@ -284,16 +284,16 @@ impl<A> ShardSession<A> {
         // Members that refused before are asked again.
         self.retry_due = vec![true; location.lanes.len()];
         self.probe = None;
-        // A member that has left the view and come back has dropped what it staged, without a word, and nothing is sent again in an
-        // expired session.
+        // A member that left the view and rejoined has silently dropped its staged appends, and an expired session
+        // resends nothing.
         if let Some(mut old) = self.old.take() {
             old.fail_all(&AppendFailure::SessionExpired, &mut self.ledger);
             self.apply_stops();
         }
     }
 
-    /// Ends the session, unless an append is open or `node` has no member; the next append opens another. Returns the request
-    /// that tells `node`.
+    /// Ends the session, unless an append is open or `node` has no member; the next append opens another. Returns the
+    /// request that tells `node`.
     pub(super) fn close(&mut self, node: NodeId) -> Option<Request> {
         let session = self.state.window().filter(|_| self.open() == 0 && self.lane_of(node).is_some())?.session;
         self.state = State::Closed;
@@ -304,7 +304,7 @@ impl<A> ShardSession<A> {
         matches!(self.state, State::Opening { id, .. } if id == with)
     }
 
-    /// The answer to the request that [`ShardSession::is_opening`] with.
+    /// Handles the answer to the request that [`ShardSession::is_opening`] recognizes.
     pub(super) fn opening_answered(&mut self, now: Time, from: NodeId, answer: Answer, routing: &mut Routing) {
         match answer {
             Answer::SessionOpened { session, .. } => {
@@ -316,7 +316,7 @@ impl<A> ShardSession<A> {
                 }
             }
             Answer::Failed { why: Failure::NotReady(_), .. } => {
-                // The same nonce again, so that an opening that went through after all is found.
+                // Keep the nonce, so that the retry finds the session if it was opened after all.
                 if let State::Opening { asked, .. } = &mut self.state
                     && asked.is_none_or(|(node, _)| node == from)
                 {
@@ -344,7 +344,7 @@ impl<A> ShardSession<A> {
         }
         self.old.take_if(|window| window.open() == 0);
         if self.ledger.outcomes.len() > before {
-            // There is room again for refused appends.
+            // Members may now have capacity for the appends that they refused.
             self.backoff.reset();
             self.retry_at = self.retry_at.map(|at| at.min(now.after(RETRY_MICROS.0)));
         }
@@ -368,7 +368,7 @@ impl<A> ShardSession<A> {
         self.apply_stops();
     }
 
-    /// The next append opens another session.
+    /// Retires the current session. The next append opens another.
     fn session_expired(&mut self) {
         let State::Open(mut window) = std::mem::replace(&mut self.state, State::Closed) else { return };
         if let Some(mut older) = self.old.take() {
@@ -380,7 +380,7 @@ impl<A> ShardSession<A> {
         self.apply_stops();
     }
 
-    /// Time has passed. Returns whether a member has left an append unanswered until its deadline.
+    /// Runs the timers. Returns whether a member has left an append unanswered until its deadline.
     pub(super) fn tick(&mut self, now: Time, routing: &mut Routing) -> bool {
         if self.retry_at.take_if(|at| *at <= now).is_some() {
             self.retry_due.fill(true);
@@ -414,7 +414,7 @@ impl<A> ShardSession<A> {
         self.windows().filter_map(Window::next_deadline).chain(queued).chain(timers).min()
     }
 
-    /// The connection to this node is gone.
+    /// Handles the loss of the connection to this node.
     pub(super) fn disconnected(&mut self, node: NodeId) {
         if let State::Opening { asked, .. } = &mut self.state
             && asked.take_if(|(at, _)| *at == node).is_some()
@@ -477,7 +477,7 @@ impl<A> ShardSession<A> {
         window.take_queries(lane, into);
     }
 
-    /// Moves queued appends into the window, as far as it has room.
+    /// Moves queued appends into the window until it is full.
     fn assign_tokens(&mut self, now: Time) {
         let Some(window) = self.state.window_mut() else { return };
         // Appends that are open in the expired session come before all others to their colors.

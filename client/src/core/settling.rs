@@ -1,9 +1,9 @@
-//! Resolves records in doubt: parts of an atomic append whose decision a reader here has waited for for too long.
+//! Resolves records in doubt: parts of an atomic append whose decision has blocked a reader for too long.
 //!
-//! The client that appended them may be gone. So the reader proposes an abort at the decision's shard, has the decision that stands
-//! there, which may be a commit, noted in its own color, and reads again. Each step is under way once at a time, however many
-//! readers wait for it, and is repeated as long as some do. If no color has led to the decision's shard, a node's status says where
-//! it is. A shard is removed only once all of its commits are resolved, so a decision of one that is gone is an abort.
+//! Their client may have died. So the reader proposes an abort at the decision's shard, records the resulting decision
+//! (which may be a commit) in its own color, and reads again. Each step is in flight at most once, however many readers
+//! wait, and is repeated while any do. If no lookup has named the decision's shard, a node's status provides its
+//! addresses. A shard is removed only after all its commits are resolved, so a decision on a removed shard is an abort.
 
 use flexlog_protocol::api::{Answer, Request, ShardInfo, Status};
 use flexlog_protocol::{Color, Note, ReplicaId, ShardId, Time, Token};
@@ -17,23 +17,23 @@ use super::{CallFailure, Caller, Core, LOOKUP_MICROS};
 pub(super) struct InDoubt {
     pub decision: Token,
     pub color: Color,
-    /// Of the color.
+    /// The color's shard.
     pub shard: ShardId,
 }
 
-/// The call that is under way for it.
+/// The call in flight for a record in doubt.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Step {
-    /// Where is the decision's shard?
+    /// Find the addresses of the decision's shard.
     Find,
     /// Abort it, unless it is decided.
     Decide,
-    /// Note the decision in the color.
+    /// Record the decision in the color.
     Resolve { commit: bool },
 }
 
 impl<A, C, S: Clone> Core<A, C, S> {
-    /// Begins to resolve a record, unless that is under way.
+    /// Starts to resolve a record, unless that is already in progress.
     pub(super) fn resolve(&mut self, now: Time, record: InDoubt) {
         if !self.in_doubt.contains(&record) {
             self.in_doubt.push(record);
@@ -68,13 +68,13 @@ impl<A, C, S: Clone> Core<A, C, S> {
                 return self.take_step(now, record, Step::Resolve { commit });
             }
             (Step::Resolve { .. }, Ok(Answer::Noted { .. })) => self.calls.retry_now(now),
-            // Readers that still wait meet the record again, and it begins anew.
+            // Readers that still wait encounter the record again, which restarts the resolution.
             _ => self.subscriptions.streams.restart_blocked(now, record.decision, &mut self.routing),
         }
         self.in_doubt.retain(|other| *other != record);
     }
 
-    /// Takes in where the shards are that no color led to.
+    /// Learns from a status the addresses of shards that no color lookup provides.
     pub(super) fn learn_from_status(&mut self, from: NodeId, status: &Status) {
         for place in &status.tree.shards {
             let is_new = self.routing.location(place.shard).is_none();

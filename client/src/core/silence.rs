@@ -1,8 +1,8 @@
 //! The failure detector: which nodes are silent although a request waits for them.
 //!
-//! A node that froze, or whose machine vanished, closes no connection, and a client that waits for news would do so for ever. So
-//! a node that a request waits for and that says nothing for [`PING_MICROS`] is pinged, and is suspected if it does not
-//! answer. Bytes in flight to it come first: a large append over a slow line takes its time.
+//! A node that froze, or whose machine vanished, does not close its connections, so a client could wait forever. A node
+//! that is silent for [`PING_MICROS`] while a request waits is therefore pinged, and suspected if it does not answer.
+//! Bytes in flight extend the timeout, since the ping may be queued after a large append on a slow link.
 
 use rustc_hash::FxHashMap;
 
@@ -10,24 +10,24 @@ use flexlog_protocol::Time;
 
 use super::nodes::{NodeId, Nodes};
 
-/// How long a node may say nothing before it is pinged, in microseconds.
+/// How long a node may be silent before it is pinged, in microseconds.
 const PING_MICROS: u64 = 2_000_000;
-/// How long it may take to answer that.
+/// How long it may take to answer the ping, in microseconds.
 const ANSWER_MICROS: u64 = 3_000_000;
-/// Bytes a second that a line carries at least.
-const SLOWEST_LINE: u64 = 128 << 10;
-/// Bytes in flight give a node at most so much more time, in microseconds.
-const MAX_MICROS: u64 = 30_000_000;
+/// The lowest assumed bandwidth, in bytes per second.
+const MIN_BANDWIDTH: u64 = 128 << 10;
+/// The most that bytes in flight extend the timeout, in microseconds.
+const MAX_EXTRA_MICROS: u64 = 30_000_000;
 
-/// How long a node may say nothing at all while something waits for it, in microseconds.
+/// How long a node may be silent in total while a request waits for it, in microseconds.
 pub const SILENCE_MICROS: u64 = PING_MICROS + ANSWER_MICROS;
 
-/// What is known of a node, by its current connection.
+/// The liveness of a node on its current connection.
 #[derive(Clone, Copy, Default, Debug)]
 struct Liveness {
     /// When it answered last, or was first sent a request.
     last: Option<Time>,
-    /// Since when it has to answer a ping. It may not even read that.
+    /// When the unanswered ping was queued. The node may never read it.
     pinged: Option<Time>,
     /// The ping is yet to be sent.
     to_ping: bool,
@@ -66,8 +66,8 @@ impl FailureDetector {
         self.check_at.is_some_and(|at| at <= now)
     }
 
-    /// Checks the connected nodes that a request waits for, each with the bytes that may be in flight to it. Those to ping are woken,
-    /// suspects go to `silent`.
+    /// Checks the connected nodes that a request waits for, each with the bytes that may be in flight to it. Wakes the
+    /// nodes to ping, and adds suspects to `silent`.
     pub(super) fn check(
         &mut self,
         now: Time,
@@ -77,7 +77,7 @@ impl FailureDetector {
     ) {
         let check = |(node, bytes): (NodeId, u64)| {
             let liveness = self.nodes.entry(node).or_default();
-            let more = (bytes.saturating_mul(1_000_000) / SLOWEST_LINE).min(MAX_MICROS);
+            let more = (bytes.saturating_mul(1_000_000) / MIN_BANDWIDTH).min(MAX_EXTRA_MICROS);
             let next = match liveness.pinged {
                 Some(at) => at.after(ANSWER_MICROS + more),
                 None => liveness.last.get_or_insert(now).after(PING_MICROS),

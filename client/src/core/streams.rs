@@ -1,8 +1,8 @@
-//! Streams, the parts of subscriptions at one shard each: their positions and their credit.
+//! Streams, each the part of a subscription at one shard, with their read offsets and credit.
 //!
-//! Each has a window of bytes. Deliveries that the user has not taken, and the node's credit, together never exceed it by more than
-//! one record, so a slow user costs that much memory and no more. After a reconnect a stream goes on from the first number that
-//! did not come; numbers that come twice are skipped.
+//! Each has a window in bytes. Unconsumed deliveries plus the node's credit never exceed it by more than one record,
+//! which bounds the memory of a slow subscriber. After a reconnect a stream resumes at the first number not yet
+//! received, and skips duplicates.
 
 use rustc_hash::FxHashMap;
 use uuid::Uuid;
@@ -20,14 +20,14 @@ const RETRY_MICROS: (u64, u64) = (5_000, 500_000);
 /// A shard is probed when a stream has had nothing from it for this long, in microseconds.
 const IDLE_MICROS: u64 = 10_000_000;
 
-/// What a subscription is for.
+/// The records that a subscription selects.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Wanted {
-    /// The log.
+    /// The color to read.
     pub color: Color,
     /// Only records of this sub-stream.
     pub tag: Option<Tag>,
-    /// Inclusive.
+    /// The first number, inclusive.
     pub from: SeqNum,
 }
 
@@ -39,37 +39,37 @@ impl Wanted {
     }
 }
 
-/// What a subscription got.
+/// An event delivered to a subscription.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Delivery {
-    /// Records, in order; everything below `upto` has come now.
+    /// Records in order. Everything below `upto` has now been delivered.
     Records {
         /// May be empty.
         records: Vec<(SeqNum, Record)>,
         /// Exclusive.
         upto: SeqNum,
     },
-    /// What was there up to and including this number is gone; it goes on behind.
+    /// Records up to and including this number are trimmed. The subscription continues after it.
     Trimmed(SeqNum),
-    /// It is over.
+    /// The subscription has ended.
     Failed(Failure),
 }
 
 #[derive(Debug)]
 struct Stream {
     subscription: RequestId,
-    /// `from` is the first number that did not come yet.
+    /// `from` is the first number not yet received.
     wanted: Wanted,
     shard: ShardId,
     node: NodeId,
     window: u64,
-    /// Bytes that came and that the user has not taken.
+    /// Bytes received but not yet consumed.
     held: u64,
-    /// Bytes that the user has taken and the node has no credit for yet.
+    /// Bytes consumed but not yet credited to the node.
     owed: u64,
-    /// Whether the node has been asked, over the current connection.
+    /// Whether the stream is subscribed on the current connection.
     asked: bool,
-    /// When it was asked, or answered last.
+    /// When it was subscribed, or last got an answer.
     heard: Time,
     retry_at: Option<Time>,
     /// The decision that its next record waits for.
@@ -83,7 +83,7 @@ impl Stream {
         self.asked && self.heard.after(IDLE_MICROS) <= now
     }
 
-    /// Has its node stop sending, if that was asked.
+    /// Unsubscribes at the node, if subscribed.
     fn leave(&mut self, id: RequestId, ended: &mut Vec<(NodeId, RequestId)>, routing: &mut Routing) {
         if std::mem::take(&mut self.asked) {
             ended.push((self.node, id));
@@ -142,12 +142,12 @@ impl Streams {
         self.open.entry(id).and_modify(|stream| stream.omitted = tags.to_vec());
     }
 
-    /// `None`: the request is no stream.
+    /// The stream's subscription; `None` if `id` is not a stream.
     pub(super) fn subscription_of(&self, id: RequestId) -> Option<RequestId> {
         self.open.get(&id).map(|stream| stream.subscription)
     }
 
-    /// The streams at a shard, each behind its subscription.
+    /// The streams at a shard, as pairs of subscription id and stream id.
     pub(super) fn at(&self, shard: ShardId) -> Vec<(RequestId, RequestId)> {
         self.open.iter().filter(|(_, it)| it.shard == shard).map(|(id, it)| (it.subscription, *id)).collect()
     }
@@ -156,7 +156,7 @@ impl Streams {
         let Some(stream) = self.open.get_mut(&id) else { return };
         stream.held = stream.held.saturating_sub(bytes);
         stream.owed += bytes;
-        // Not for each record: a quarter of the window is worth a message.
+        // Credit is returned in batches, to save messages.
         if stream.owed >= stream.window / 4 {
             self.dirty.push(id);
             routing.nodes.wake(stream.node);
@@ -169,7 +169,7 @@ impl Streams {
         }
     }
 
-    /// The connection to this node is gone, and its streams with it.
+    /// Handles the loss of the connection to this node, which ends its streams there.
     pub(super) fn disconnected(&mut self, node: NodeId) {
         self.ended.retain(|(at, _)| *at != node);
         for stream in self.open.values_mut().filter(|stream| stream.node == node) {
@@ -178,7 +178,7 @@ impl Streams {
         self.backoff.reset();
     }
 
-    /// A node came or went: streams that were not asked for pick their nodes anew.
+    /// Picks new nodes for the streams that are not subscribed, after a node connected or disconnected.
     pub(super) fn reroute(&mut self, routing: &mut Routing) {
         for (id, stream) in self.open.iter_mut().filter(|(_, stream)| !stream.asked && stream.retry_at.is_none()) {
             stream.node = routing.pick(To::Shard(stream.shard));
@@ -193,7 +193,7 @@ impl Streams {
         self.open.values().any(|stream| stream.node == node)
     }
 
-    /// Takes in an answer, and returns the stream's delivery if there is one. A record in doubt goes to `in_doubt`.
+    /// Handles an answer, and returns the stream's delivery if there is one. A record in doubt is put into `in_doubt`.
     pub(super) fn answer(
         &mut self,
         now: Time,
@@ -239,7 +239,8 @@ impl Streams {
         }
     }
 
-    /// A decision could not be resolved. A node reports it once, so the streams that it blocks begin anew after a while.
+    /// Restarts, after a backoff, the streams blocked by a decision that could not be resolved: a node reports it only
+    /// once.
     pub(super) fn restart_blocked(&mut self, now: Time, decision: Token, routing: &mut Routing) {
         for (id, stream) in self.open.iter_mut().filter(|(_, it)| it.asked && it.blocked_by == Some(decision)) {
             stream.leave(*id, &mut self.ended, routing);
@@ -247,7 +248,8 @@ impl Streams {
         }
     }
 
-    /// Shards to probe, each by a color: a member that is cut off from its leader answers pings, and delivers nothing.
+    /// The shards to probe, each with a color. A member that is cut off from its leader answers pings but delivers
+    /// nothing.
     pub(super) fn take_idle(&mut self, now: Time) -> Vec<(ShardId, Color)> {
         let mut idle = Vec::new();
         for stream in self.open.values().filter(|stream| stream.is_idle(now)) {
@@ -303,7 +305,7 @@ impl Streams {
             if stream.omitted.is_empty() {
                 into.push(Request::Subscribe { id, color, tag, from, credit });
             } else {
-                // Nothing may be sent before the filter is there.
+                // No credit until the filter is installed.
                 into.push(Request::Subscribe { id, color, tag, from, credit: 0 });
                 into.push(PayloadFilter { subscription: id, tags: stream.omitted.clone() }.to_request(color));
                 into.push(Request::Credit { id, bytes: credit });

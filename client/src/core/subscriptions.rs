@@ -1,8 +1,8 @@
-//! Subscriptions as their users have them: one stream for each shard of the color, merged by number.
+//! Subscriptions: one stream for each shard of the color, merged by number.
 //!
-//! A narrow color has one stream, whose deliveries are passed on as they are. Of several streams each has a window of its own,
-//! so one that is behind stops the others once theirs are full, and is never stopped by them: memory is bounded, and all go on.
-//! Bytes that the user has taken are credited to the streams that they came from.
+//! A narrow color has one stream, whose deliveries pass through unchanged. With several streams each has its own
+//! window, so a lagging stream pauses the others once their windows are full, but they never block it. That bounds
+//! memory without a deadlock. Consumed bytes are credited to the streams that they came from.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -18,8 +18,8 @@ use super::merge::Merge;
 use super::nodes::Routing;
 use super::streams::{Delivery, Streams, Wanted};
 
-/// The smallest window of a stream, in bytes: less would stop at a large record for ever, as credit is given back only once it is
-/// worth a message.
+/// The smallest window of a stream, in bytes. Credit is returned in batches, so a smaller window could stall forever at
+/// a large record.
 pub const MIN_PART_WINDOW: u64 = 2 * MAX_RECORD_BYTES as u64;
 
 #[derive(Debug)]
@@ -27,9 +27,9 @@ struct Subscription<S> {
     handle: S,
     /// The ids of its streams; the first is also its own.
     streams: Range<RequestId>,
-    /// Where there are several.
+    /// Present if there are several streams.
     merge: Option<Merge>,
-    /// Deliveries that the user has not taken: runs of one stream, and their bytes.
+    /// Unconsumed deliveries, as runs of a stream id and a byte count.
     unconsumed: VecDeque<(RequestId, u64)>,
 }
 

@@ -77,7 +77,7 @@ impl Bench {
         self.send().into_iter().map(only).collect()
     }
 
-    /// Answers the session opening that must be asked for now.
+    /// Answers the request to open a session, which must be pending.
     fn open(&mut self) -> Uuid {
         let sent = self.send();
         let [Request::OpenSession { id, shard: SHARD, nonce }] = sent.as_slice() else { panic!("{sent:?}") };
@@ -93,7 +93,7 @@ impl Bench {
         self.say_with(members, view, settled, (seq, tokens, first), &[]);
     }
 
-    /// As [`Bench::say`]; these are void, and what they met.
+    /// Like [`Bench::say`], with void appends and the numbers that their conditions found.
     fn say_with(
         &mut self,
         members: &[u32],
@@ -178,7 +178,7 @@ fn a_condition_failed_when_all_members_say_so() {
     bench.say_with(&[1], 1, false, run, &[(2, None)]);
     bench.say_with(&[2], 1, false, run, &[(2, Some(number(9)))]);
     assert_eq!(bench.done(), []);
-    // One that says otherwise is not counted with them.
+    // A member that disagrees is not counted with them.
     bench.say(&[3], 1, false, 2, 1, 51);
     assert_eq!(bench.done(), []);
     bench.say_with(&[3], 1, false, run, &[(2, None)]);
@@ -191,7 +191,7 @@ fn a_condition_failed_when_all_members_say_so() {
 }
 
 #[test]
-fn one_members_word_is_enough_when_settled() {
+fn one_answer_is_enough_when_settled() {
     let mut bench = Bench::with_appends(2);
     bench.say(&[2], 1, true, 2, 1, 7);
     assert_eq!(bench.done(), [(2, Ok(number(7)))]);
@@ -212,7 +212,7 @@ fn runs_of_all_members_finish_many_at_once_and_the_low_mark_follows() {
 }
 
 #[test]
-fn answers_about_other_records_are_passed_over() {
+fn answers_about_other_records_are_ignored() {
     let mut bench = Bench::with_appends(1);
     let view = shard_info(&[""; 3]).view;
     for run in [
@@ -236,7 +236,7 @@ fn answers_about_other_records_are_passed_over() {
 }
 
 #[test]
-fn the_window_is_never_exceeded_even_when_what_is_behind_is_done() {
+fn the_window_is_never_exceeded_even_when_later_appends_are_done() {
     let mut bench = Bench::with_appends(TOKEN_WINDOW as u32);
     assert!(!bench.core.has_room(SHARD, 1));
     bench.say(&[1, 2, 3], 1, false, 2, TOKEN_WINDOW as u32, 100);
@@ -267,7 +267,7 @@ fn bytes_are_bounded_and_given_back() {
 }
 
 #[test]
-fn a_member_that_refuses_for_a_while_is_asked_again_alone() {
+fn a_temporary_refusal_is_retried_only_at_that_member() {
     for why in [Full, Busy, NotReady, AppendRefusal::WindowFull] {
         let mut bench = Bench::with_appends(3);
         bench.refuse(&[2], 1, why);
@@ -285,7 +285,7 @@ fn a_member_that_refuses_for_a_while_is_asked_again_alone() {
 }
 
 #[test]
-fn waits_grow_while_nothing_goes_well() {
+fn the_backoff_grows_while_retries_fail() {
     let mut bench = Bench::with_appends(1);
     let mut waits = Vec::new();
     for _ in 0..12 {
@@ -299,7 +299,7 @@ fn waits_grow_while_nothing_goes_well() {
 }
 
 #[test]
-fn full_everywhere_is_an_answer() {
+fn full_at_all_members_is_final() {
     let mut bench = Bench::with_appends(1);
     bench.refuse(&[1, 2], 1, Full);
     assert!(bench.done().is_empty());
@@ -309,7 +309,7 @@ fn full_everywhere_is_an_answer() {
 }
 
 #[test]
-fn full_is_no_answer_while_someone_may_have_it() {
+fn full_is_not_final_while_a_member_may_have_the_append() {
     // A member has answered with a number.
     let mut bench = Bench::with_appends(1);
     bench.say(&[1], 1, false, 1, 1, 3);
@@ -324,7 +324,7 @@ fn full_is_no_answer_while_someone_may_have_it() {
     assert!(bench.done().is_empty());
     bench.pass(30_000_000);
     assert_eq!(bench.done(), [(1, Err(AppendFailure::Deadline))]);
-    // One member's refusal is being asked about again.
+    // The append is being retried at one member.
     let mut bench = Bench::with_appends(1);
     bench.refuse(&[1], 1, Full);
     bench.pass(1_000);
@@ -345,7 +345,7 @@ fn final_refusals_count_when_everyone_refused() {
         assert!(bench.done().is_empty());
         bench.refuse(&[3], 1, why);
         assert_eq!(bench.done(), [(1, Err(AppendFailure::Refused(why)))]);
-        // One that refused for good is not asked again.
+        // A permanent refusal is not retried.
         let mut bench = Bench::with_appends(1);
         bench.refuse(&[1], 1, why);
         bench.pass(1_000_000);
@@ -360,7 +360,7 @@ fn final_refusals_count_when_everyone_refused() {
 }
 
 #[test]
-fn at_the_deadline_it_is_said_what_is_known() {
+fn a_timeout_reports_whether_the_append_was_sent() {
     // Never sent.
     let mut bench = Bench::new();
     bench.submit(1);
@@ -374,14 +374,14 @@ fn at_the_deadline_it_is_said_what_is_known() {
     bench.pass(30_000_000);
     assert_eq!(bench.done(), [(1, Err(AppendFailure::Deadline)), (2, Err(AppendFailure::NotTaken(Busy)))]);
     assert_eq!(bench.core.next_deadline(), None);
-    // What was given up is not in the way.
+    // Timed-out appends do not block later ones.
     bench.submit(3);
     assert_eq!(bench.appends()[0].low, 3);
     assert!(bench.core.next_deadline().is_some());
 }
 
 #[test]
-fn an_expired_session_is_replaced_and_what_nobody_has_goes_to_the_next() {
+fn appends_that_no_member_has_move_from_an_expired_session_to_the_next() {
     let mut bench = Bench::new();
     bench.submit(1);
     let first = bench.open();
@@ -422,7 +422,7 @@ fn what_an_expired_session_may_hold_is_not_appended_again() {
     bench.refuse(&[1], 1, SessionExpired);
     assert_eq!(bench.done(), [(1, Err(AppendFailure::SessionExpired))]);
     assert!(bench.send().is_empty());
-    // Its members can no longer say.
+    // Its members can no longer answer.
     let mut bench = Bench::with_appends(1);
     bench.refuse(&[1], 1, SessionExpired);
     bench.core.disconnected(HOME);
@@ -453,7 +453,7 @@ fn after_a_lost_connection_everything_open_is_sent_again_in_the_same_session() {
     let sent = bench.appends();
     let seqs: Vec<_> = sent[0].appends.iter().map(|append| append.token().seq).collect();
     assert_eq!((sent.len(), sent[0].session, seqs), (1, bench.session, vec![1, 3, 4]));
-    // What members said before still counts.
+    // Earlier answers remain valid.
     bench.say(&[3], 1, false, 1, 1, 8);
     assert_eq!(bench.done(), [(2, Ok(number(9))), (1, Ok(number(8)))]);
 }
@@ -592,7 +592,7 @@ fn a_subscription_gives_credit_back_in_portions_and_never_more_than_its_window()
 }
 
 #[test]
-fn a_subscription_goes_on_where_it_was() {
+fn a_subscription_resumes_where_it_stopped() {
     let mut bench = Bench::new();
     let id = bench.core.subscribe(&Wanted::all(Color(1), number(0)), &[SHARD], 10_000, 5);
     bench.send();
@@ -602,7 +602,7 @@ fn a_subscription_goes_on_where_it_was() {
     bench.core.connected(HOME);
     let sent = bench.send();
     let [Request::Subscribe { from, credit, .. }] = sent.as_slice() else { panic!("{sent:?}") };
-    // 3 records of 1000 are with the user.
+    // Three records of 1000 bytes are unconsumed.
     assert_eq!((*from, *credit), (number(4), 7_000));
     bench.outcomes();
     bench.core.answer(bench.now, HOME, delivered(id, 2..6, 1));
@@ -628,7 +628,7 @@ fn a_subscription_ends_with_a_failure_or_with_its_user() {
     let mut bench = Bench::new();
     let id = bench.core.subscribe(&Wanted::all(Color(1), number(0)), &[SHARD], 10_000, 5);
     bench.send();
-    // Not for want of readiness.
+    // `NotReady` does not end it.
     bench.core.answer(bench.now, HOME, Answer::Failed { id, why: Failure::NotReady("x".into()) });
     assert!(bench.send().is_empty());
     bench.pass(5_000);

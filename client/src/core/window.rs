@@ -1,14 +1,13 @@
-//! The open tokens of one session, in a ring by their seqs.
+//! The open tokens of one session, in a ring indexed by seq.
 //!
-//! Members on one node make a lane: an append goes to all lanes, each at its own pace, and is sent again to one alone when its
-//! connection was lost.
+//! The members on one node form a lane. An append is sent to all lanes, each at its own pace, and is resent only to a
+//! lane whose connection was lost.
 //!
-//! Where an append fails, later ones of its color fail too as far as no member takes them ([`Window::stop`]): they are not sent any
-//! more, and the members that have them are awaited.
+//! When an append fails, later ones of its color fail too unless a member accepts them ([`Window::stop`]). They are no
+//! longer sent, and wait for the answers of the members that already have them.
 //!
-//! A slot is found by `seq - base`, so a run of answers costs a step per token and no lookup. The ring promises that
-//! it never spans more than [`TOKEN_WINDOW`] seqs, that `base` (the low mark) only goes up, and that each waiter comes
-//! out once.
+//! A slot's index is `seq - base`, so a run of answers costs one step per token and no lookup. The ring never spans
+//! more than [`TOKEN_WINDOW`] seqs, `base` (the low mark) only increases, and each waiter is returned exactly once.
 
 mod durable;
 mod leaving;
@@ -32,19 +31,19 @@ use super::nodes::Lane;
 use super::{AppendFailure, NEVER, open_cost};
 use durable::Durability;
 
-/// The most different votes that are kept of one token: the newest count.
+/// The most distinct votes kept for one token. The oldest is evicted.
 const MAX_VOTES: usize = 4;
-/// The most bytes of appends that a lane is sent again at once: a member that had no room for some has little for the rest.
+/// The most bytes resent to a lane at once: a member that just refused appends has little capacity.
 const MAX_RETRY_BYTES: usize = 4 << 20;
 
 /// Records that are to be appended under one token, and their waiter.
 #[derive(Debug)]
 pub struct Job<A> {
-    /// The log.
+    /// The color to append to.
     pub color: Color,
-    /// 1 or more, within the bounds of an append. Without any it is done once there is a session.
+    /// The records, within the limits of an append. An empty job only opens a session.
     pub records: Vec<Record>,
-    /// What must hold for them to count.
+    /// What must hold for the append to commit.
     pub condition: Option<Condition>,
     /// When to give up.
     pub deadline: Time,
@@ -55,12 +54,12 @@ pub struct Job<A> {
 /// An append without a token.
 #[derive(Debug)]
 pub(super) struct Queued<A> {
-    /// Among all that were submitted to the shard.
+    /// Its rank among the appends submitted to this shard.
     pub index: u64,
-    /// Among all that were submitted to any shard.
+    /// Its rank among the appends submitted to all shards.
     pub order: u64,
     pub job: Job<A>,
-    /// Counts in place of the job's condition.
+    /// Replaces the job's condition.
     pub guard: Option<Guard>,
     /// Its user waits for it to be durable.
     pub wants_durable: bool,
@@ -77,7 +76,7 @@ struct Vote {
     members: u64,
 }
 
-/// The number that a false condition met; `None` where there was none, or a member does not know it any more.
+/// The number that a false condition found; `None` if there was none, or if the member no longer knows it.
 type Met = Option<SeqNum>;
 
 /// An append with a token and without an outcome.
@@ -89,10 +88,11 @@ struct Open<A> {
     /// `None`: it is durable, and its user was told that the deadline has passed.
     waiter: Option<A>,
     deadline: Time,
-    /// It was not sent before this.
+    /// When it entered the window: a lower bound on when it was sent.
     entered: Time,
     durability: Durability,
-    /// It was sent before, over a connection that is gone or as a probe: no refusal proves any more that it was not appended.
+    /// It was sent before, over a lost connection or as a probe, so a refusal no longer proves that it was not
+    /// appended.
     sent_earlier: bool,
     votes: Vec<Vote>,
     /// Members whose last answer is a refusal.
@@ -113,7 +113,7 @@ pub(super) struct Window<A> {
     base: u64,
     /// `None`: finished.
     slots: VecDeque<Option<Box<Open<A>>>>,
-    /// How many are not finished.
+    /// The number of unfinished slots.
     open: usize,
     /// For each lane the first seq that was not sent over its current connection.
     unsent: Vec<u64>,
@@ -121,15 +121,16 @@ pub(super) struct Window<A> {
     earliest: Time,
     /// How many of the open ones have no waiter.
     orphans: usize,
-    /// The low mark stays at or below this: the first durable append that has left the window after the session expired.
+    /// The low mark stays at or below this: the first durable append that has left the window after the session
+    /// expired.
     pinned: u64,
-    /// The leader has heard of the session at this time, or later.
+    /// A lower bound on when the leader last saw activity in this session.
     heard_of: Time,
-    /// The index of the newest append, less its seq.
+    /// The index of the newest append minus its seq.
     index_offset: u64,
-    /// For each lane the appends that it was not asked about over its current connection. Some may be finished.
+    /// For each lane, the seqs whose durability was not yet queried on its current connection. Some may be finished.
     unasked: Vec<Vec<u64>>,
-    /// Their waiters have not heard of it.
+    /// Seqs that became durable and whose waiters are not yet notified.
     newly_durable: Vec<u64>,
 }
 
@@ -138,12 +139,12 @@ pub(super) struct Window<A> {
 pub(super) enum Refused<A> {
     /// Ask this member again, under the same token.
     Retry,
-    /// No member holds the append, and none will: it may go under another token.
+    /// No member holds the append, and none will, so it may get another token.
     Released(Queued<A>),
 }
 
 impl<A> Window<A> {
-    /// Of a session that was first asked for at `asked`.
+    /// The window of a session that was first requested at `asked`.
     pub(super) fn new(shard: ShardId, session: SessionId, lanes: usize, asked: Time) -> Self {
         Self {
             shard,
@@ -244,7 +245,7 @@ impl<A> Window<A> {
         }
     }
 
-    /// The first open append, to be sent again over the same connections. `None` where it was not sent, or is stopped.
+    /// The first open append, to resend over the same connections. `None` if it was not sent, or is stopped.
     pub(super) fn take_probe(&mut self) -> Option<Arc<Append>> {
         let is_sent = self.reach() > self.base;
         let open = self.slots.front_mut()?.as_mut().filter(|open| is_sent && open.stopped.is_none())?;
@@ -262,7 +263,7 @@ impl<A> Window<A> {
         self.unsent.get(lane).is_some_and(|unsent| (*unsent).max(self.base) < self.next_seq())
     }
 
-    /// The appends that were not sent over the lane's current connection, in order. They count as sent now.
+    /// Takes the appends not yet sent over the lane's current connection, in order, and marks them as sent.
     pub(super) fn take_unsent(&mut self, lane: usize) -> Vec<Arc<Append>> {
         if !self.has_unsent(lane) {
             return Vec::new();
@@ -273,7 +274,8 @@ impl<A> Window<A> {
         fresh.flatten().filter(|open| open.stopped.is_none()).map(|open| Arc::clone(&open.append)).collect()
     }
 
-    /// Asks the members of a lane again that refused for a while, in order, and forgets their refusals. Returns whether more is left.
+    /// Resends, in order, the appends that a lane's members refused temporarily, and clears those refusals. Returns
+    /// whether more retries remain.
     pub(super) fn take_retries(&mut self, lane: &[ReplicaId], into: &mut Vec<Request>) -> bool {
         let mut retries: Vec<(Vec<ReplicaId>, Vec<Arc<Append>>)> = Vec::new();
         let is_due = |(member, why): &(ReplicaId, AppendRefusal)| why.is_retryable() && lane.contains(member);
@@ -296,7 +298,7 @@ impl<A> Window<A> {
         more
     }
 
-    /// The lane's connection is gone, and with it the answers to all that was sent over it.
+    /// Handles the loss of a lane's connection, and with it of all outstanding answers.
     pub(super) fn lane_lost(&mut self, lane: usize, members: &[ReplicaId], ledger: &mut Ledger<A>) {
         let Some(unsent) = self.unsent.get_mut(lane) else { return };
         let unsent = std::mem::replace(unsent, self.base);
@@ -314,7 +316,8 @@ impl<A> Window<A> {
         });
     }
 
-    /// As [`Window::lane_lost`] of an expired session: no answer will come for appends that these members have not refused for good.
+    /// Like [`Window::lane_lost`], for an expired session. Fails the appends that these members have not refused
+    /// permanently, since no answer will arrive.
     pub(super) fn lane_lost_for_good(&mut self, members: &[ReplicaId], ledger: &mut Ledger<A>) {
         self.fail_where(ledger, |_, open| {
             let is_final = |member| open.refused.iter().any(|(who, why)| who == member && !why.is_retryable());
@@ -322,7 +325,7 @@ impl<A> Window<A> {
         });
     }
 
-    /// The members are on other nodes now: `kept` says for each lane which one it was, if it is unchanged.
+    /// Handles a change of lanes. For each new lane, `kept` has its former index if it is unchanged.
     pub(super) fn lanes_changed(&mut self, kept: &[Option<usize>]) {
         for (lane, unsent) in self.unsent.iter().enumerate() {
             if !kept.contains(&Some(lane)) {
@@ -335,7 +338,7 @@ impl<A> Window<A> {
         self.unasked = vec![self.awaited(); kept.len()];
     }
 
-    /// Stops the appends behind failed ones of their colors, and fails those that no member has.
+    /// Stops the appends that follow a failed one of their color, and fails those that no member has.
     pub(super) fn stop(&mut self, stops: &Stops, lanes: &[Lane], ledger: &mut Ledger<A>) {
         let (reach, unsent) = (self.reach(), self.unsent.clone());
         self.fail_where(ledger, |seq, open| {
@@ -351,7 +354,7 @@ impl<A> Window<A> {
         });
     }
 
-    /// Some members give the numbers of a run of tokens.
+    /// Handles an answer in which some members report the numbers of a run of tokens.
     pub(super) fn appended(&mut self, answer: &Appended, run: &Assign, ledger: &mut Ledger<A>) {
         let view = &answer.view;
         let all = !view.members.is_empty() && view.members.iter().all(|member| answer.members.contains(member));
@@ -370,7 +373,7 @@ impl<A> Window<A> {
             self.heard_of = self.heard_of.max(open.entered);
             let void = answer.voids.binary_search_by_key(&open.append.token(), |(void, _)| *void).ok();
             let void = void.and_then(|at| answer.voids.get(at)).map(|(_, met)| *met);
-            // Its own numbers are used up: the tail is behind them now.
+            // A void append uses up its numbers, so the tail is now after them.
             let is_on_tail = matches!(open.append.condition(), Some(Condition::Tail(_)));
             let void = void.map(|met| if is_on_tail { first.plus(run.records) } else { met });
             if let Some(void) = if enough { Some(void) } else { open.vote(answer, first, void) } {
@@ -399,8 +402,8 @@ impl<A> Window<A> {
             return None;
         }
         let mut reasons = open.refused.iter().map(|(_, why)| *why);
-        let for_good = reasons.clone().find(|why| !why.is_retryable() && *why != AppendRefusal::SessionExpired);
-        let outcome = match for_good {
+        let permanent = reasons.clone().find(|why| !why.is_retryable() && *why != AppendRefusal::SessionExpired);
+        let outcome = match permanent {
             Some(why) if open.sent_earlier => AppendFailure::RefusedLater(why),
             Some(why) => AppendFailure::Refused(why),
             None if open.stopped.is_some() => open.stopped_outcome(why),
@@ -444,8 +447,8 @@ impl<A> Window<A> {
         silent
     }
 
-    /// The session has expired, and nothing new is sent in it. Appends that were never sent come back in order, those that were sent
-    /// more than once fail, and the rest stays until its members have answered.
+    /// Marks the session as expired: nothing new is sent in it. Returns the appends that were never sent, in order, and
+    /// fails those sent more than once. The rest stay until their members have answered.
     pub(super) fn session_expired(&mut self, lanes: &[Lane], ledger: &mut Ledger<A>) -> Vec<Queued<A>> {
         let (reach, mut released) = (self.reach(), Vec::new());
         self.is_expired = true;
@@ -469,7 +472,7 @@ impl<A> Window<A> {
         self.fail_where(ledger, |_, _| Some(why.clone()));
     }
 
-    /// Fails the open appends, in order, for which `failure` gives a reason; it is told their seqs.
+    /// Calls `failure` with each open append and its seq, in order, and fails those for which it returns a reason.
     fn fail_where(
         &mut self,
         ledger: &mut Ledger<A>,
@@ -487,7 +490,7 @@ impl<A> Window<A> {
         let Some(Some(open)) = self.slots.get_mut(slot) else { return };
         let waiter = open.waiter.take();
         if let (Err(why), None, Some(_)) = (&outcome, &open.stopped, &waiter) {
-            // Under the tokens of another session the rest of a chain would close the gap.
+            // The rest of a chain must stop: with another session's tokens it could commit despite the missing link.
             let is_link = matches!(open.append.guard(), Some(Guard::Extended(Extended::Chained(_))));
             let why = if is_link && why.of_those_behind().is_none() { &AppendFailure::NotSent } else { why };
             ledger.stop(open.append.color(), open.index, why);
@@ -510,14 +513,14 @@ impl<A> Window<A> {
     fn take(&mut self, slot: usize) -> Option<Box<Open<A>>> {
         let open = self.slots.get_mut(slot).and_then(Option::take)?;
         self.open -= 1;
-        // A former member may take a session for expired that is not, and retries are still sent in it.
+        // A former member may wrongly report a session as expired, and retries are still sent in it.
         if self.is_expired && open.is_durable() {
             self.pinned = self.pinned.min(open.append.token().seq);
         }
         Some(open)
     }
 
-    /// Takes an append's token away.
+    /// Releases an append's token, so that it can be queued again.
     fn release(&mut self, slot: usize) -> Option<Queued<A>> {
         let open = self.take(slot)?;
         let wants_durable = matches!(open.durability, Durability::Awaited { .. });
@@ -545,7 +548,7 @@ impl<A> Open<A> {
         self.refused.push((member, why));
     }
 
-    /// Members that were not sent it do not have it: they count as having refused it.
+    /// Treats the members that were never sent this append as having refused it.
     fn refuse_where_unsent(&mut self, lanes: &[Lane], unsent: &[u64], why: AppendRefusal) {
         let seq = self.append.token().seq;
         let missed = lanes.iter().zip(unsent).filter(|(_, unsent)| **unsent <= seq);
@@ -557,7 +560,8 @@ impl<A> Open<A> {
         self.stopped.clone().filter(|_| !self.sent_earlier).unwrap_or(AppendFailure::RefusedLater(why))
     }
 
-    /// Counts an answer. Once all members of its view agree: whether the append is void, and what its condition met.
+    /// Counts an answer. Once all members of its view agree, returns whether the append is void, and what its condition
+    /// found.
     fn vote(&mut self, answer: &Appended, first: SeqNum, void: Option<Met>) -> Option<Option<Met>> {
         let view = &answer.view;
         let members = bits_of(view, &answer.members);
@@ -569,7 +573,7 @@ impl<A> Open<A> {
             |vote: &&mut Vote| vote.view == view.number && vote.first == first && vote.void.is_some() == void.is_some();
         if let Some(vote) = self.votes.iter_mut().find(same) {
             vote.members |= members;
-            // A member that has only copied the outcome does not know what the condition met.
+            // A member that only copied the outcome does not know what the condition found.
             vote.void = vote.void.max(void);
             return (vote.members == everyone).then_some(vote.void);
         }

@@ -46,7 +46,7 @@ impl Default for ClientBuilder {
 }
 
 impl ClientBuilder {
-    /// How long an append may take, retries and waiting for room included, before it fails. 30 s by default.
+    /// How long an append may take before it fails, including retries and backpressure. 30 s by default.
     #[must_use]
     pub fn append_timeout(mut self, timeout: Duration) -> Self {
         self.settings.append_timeout = timeout;
@@ -67,31 +67,31 @@ impl ClientBuilder {
         self
     }
 
-    /// Talk to this cluster only. Otherwise the first node that answers says which cluster it is from then on.
+    /// Connects only to this cluster. By default the client binds to the cluster of the first node that answers.
     #[must_use]
     pub fn cluster(mut self, cluster: ClusterId) -> Self {
         self.cluster = cluster;
         self
     }
 
-    /// How many bytes of a subscription may wait for its user, from 2 to 4 MiB. 2 MiB by default.
+    /// How many unconsumed bytes a subscription may buffer, from 2 to 4 MiB. 2 MiB by default.
     #[must_use]
     pub fn subscription_window(mut self, bytes: u64) -> Self {
         self.settings.subscription_window = bytes.clamp(MIN_PART_WINDOW, MAX_CREDIT_BYTES);
         self
     }
 
-    /// How nodes are connected to, the first and those that it leads to. By TCP by default.
+    /// How to connect to the given nodes and to those discovered later. By TCP by default.
     #[must_use]
     pub fn dialer(mut self, dialer: impl Dialer) -> Self {
         self.dialer = Some(Arc::new(dialer));
         self
     }
 
-    /// Who the client is, where the cluster checks rights: a secret from `flexlog token create`. It counts in place of a
-    /// certificate's name. With an empty one the client is nobody, whatever certificate it shows.
+    /// The access token for a cluster that checks rights: a secret from `flexlog token create`. It takes precedence
+    /// over a certificate's name. With an empty token the client is anonymous, whatever certificate it presents.
     ///
-    /// A token that the cluster does not know fails the first connection; a cluster without rights takes any. Over TCP it travels
+    /// An unknown token fails the first connection; a cluster without rights accepts any. Over TCP the token is sent
     /// unencrypted.
     ///
     /// ```no_run
@@ -111,8 +111,8 @@ impl ClientBuilder {
         self
     }
 
-    /// Connect by QUIC to nodes whose certificates are of this CA, without a certificate of one's own. For a cluster that checks
-    /// rights. A [`ClientBuilder::dialer`] counts in its place.
+    /// Connects by QUIC to nodes whose certificates this CA signed, without a client certificate. For a cluster that
+    /// checks rights. A [`ClientBuilder::dialer`] takes precedence.
     #[cfg(feature = "quic")]
     #[must_use]
     pub fn tls(mut self, authority: Authority) -> Self {
@@ -128,7 +128,7 @@ impl ClientBuilder {
         self.dialer.clone().unwrap_or_else(|| Arc::new(TcpDialer { timeout: self.connect_timeout }))
     }
 
-    /// As [`ClientBuilder::connect_any`], for one address, or several with commas between them.
+    /// Like [`ClientBuilder::connect_any`], for one address or a comma-separated list.
     ///
     /// # Errors
     /// As [`ClientBuilder::connect_any`].
@@ -137,11 +137,11 @@ impl ClientBuilder {
         self.connect_any(addresses).await
     }
 
-    /// Connects to the cluster that the nodes at `addresses` belong to, each `host:port` or `host`. They are tried in their order;
-    /// where the first is away later, the next one stands in for it.
+    /// Connects to the cluster of the nodes at `addresses`, each `host:port` or `host`. They are tried in order, and
+    /// the client fails over to the next if one becomes unreachable later.
     ///
     /// # Errors
-    /// [`ConnectError`], of the last one, after one attempt at each.
+    /// The [`ConnectError`] of the last address, after one attempt at each.
     pub async fn connect_any(self, addresses: impl IntoIterator<Item: AsRef<str>>) -> Result<Client, ConnectError> {
         let dialer = self.chosen_dialer();
         let mut seen: Vec<String> = Vec::new();
@@ -155,8 +155,8 @@ impl ClientBuilder {
         self.connect_to(seed_nodes, dialer).await
     }
 
-    /// Connects by whatever `connector` connects by, for example to a cluster in this process. Other nodes that it leads
-    /// to are connected to as [`ClientBuilder::dialer`] says.
+    /// Connects through `connector`, for example to a cluster in this process. Nodes that are discovered later are
+    /// reached through the [`ClientBuilder::dialer`].
     ///
     /// # Errors
     /// [`ConnectError`], after one attempt.
@@ -198,7 +198,7 @@ impl ClientBuilder {
     }
 }
 
-/// QUIC without a certificate of the client's own.
+/// QUIC without a client certificate.
 #[cfg(feature = "quic")]
 #[derive(Debug)]
 struct TlsDialer {
@@ -213,7 +213,7 @@ impl Dialer for TlsDialer {
     }
 }
 
-/// TCP, the usual way to nodes.
+/// TCP, the default transport.
 #[derive(Debug)]
 struct TcpDialer {
     timeout: Duration,

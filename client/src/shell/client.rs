@@ -13,7 +13,7 @@ use crate::core::To;
 use crate::error::{CallError, ColorError, ReadError, StatusError};
 use crate::log::Log;
 
-/// A client of a FlexLog cluster, with a connection to each node that it needs; they are made again when they break.
+/// A client of a FlexLog cluster. It connects to each node that it needs, and reconnects automatically.
 ///
 /// ```no_run
 /// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
@@ -31,63 +31,62 @@ pub struct Client {
     pub(crate) handle: Arc<Handle>,
 }
 
-/// A color as it is to be; see [`Client::ensure_color`].
+/// The desired settings of a color; see [`Client::ensure_color`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ColorSpec {
-    /// Its name.
+    /// The color's name.
     pub name: String,
-    /// The name of the position that gives its numbers. Without one the cluster chooses.
+    /// The name of the position that assigns its numbers. By default the cluster chooses.
     pub owner: Option<String>,
-    /// How many shards it is on. Without a width, one.
+    /// The number of shards, one by default.
     pub width: Option<NonZeroU32>,
     /// How long its records are kept.
     pub retention: RetentionChange,
 }
 
 impl ColorSpec {
-    /// The color `name`, with all else left to the cluster.
+    /// The color `name`, with default settings.
     #[must_use]
     pub fn new(name: impl Into<String>) -> Self {
         Self { name: name.into(), owner: None, width: None, retention: RetentionChange::default() }
     }
 
-    /// With this owner.
+    /// Sets the position that assigns the color's numbers.
     #[must_use]
     pub fn owner(self, position: impl Into<String>) -> Self {
         Self { owner: Some(position.into()), ..self }
     }
 
-    /// With this width.
+    /// Sets the number of shards.
     #[must_use]
     pub fn width(self, shards: impl Into<Option<NonZeroU32>>) -> Self {
         Self { width: shards.into(), ..self }
     }
 
-    /// With this retention.
+    /// Sets how long records are kept.
     #[must_use]
     pub fn retention(self, retention: RetentionChange) -> Self {
         Self { retention, ..self }
     }
 }
 
-/// Calls of [`Client::tails`] that are under way at once.
+/// The most requests that [`Client::tails`] has in flight.
 const MAX_TAILS: usize = 1024;
 
 impl Client {
-    /// Connects by TCP to the cluster that the node at one of `addresses` belongs to, with the default timeouts:
-    /// `host:port` or `host`, and more of them behind commas.
+    /// Connects to a cluster by TCP, with the default timeouts. `addresses` is a comma-separated list of its nodes,
+    /// each `host:port` or `host`.
     ///
     /// Must be called on a tokio runtime, and the client works as long as that runtime does.
     ///
     /// # Errors
-    /// [`ConnectError`], after one attempt at each. Once there is a connection, one that breaks is made again without a
-    /// word.
+    /// [`ConnectError`], after one attempt at each address. Once connected, the client reconnects automatically.
     pub async fn connect(addresses: impl Into<String>) -> Result<Self, ConnectError> {
         Self::builder().connect(addresses).await
     }
 
-    /// For a client with other settings than the defaults.
+    /// Returns a builder, for a client with custom settings.
     ///
     /// ```no_run
     /// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
@@ -104,12 +103,12 @@ impl Client {
         ClientBuilder::default()
     }
 
-    /// Ends the client and all its handles: waits until the open appends are done or out of time, and all colors of those to
-    /// several know the outcome, then closes its sessions at their shards and leaves. What other handles ask for meanwhile
-    /// or afterwards is refused as `Stopped`.
+    /// Closes the client and all its handles. Waits until appends in flight finish or time out, and until the decision
+    /// of each atomic append has reached all its colors. Then closes its sessions and disconnects. Requests through
+    /// other handles fail with `Stopped` meanwhile and afterwards.
     ///
-    /// Dropping the last handle does the same in the background, as long as the runtime goes on; a session that is not
-    /// closed by its client takes up a place at its shard until it has been idle for a while.
+    /// Dropping the last handle does the same in the background, while the runtime is running. A session that is not
+    /// closed occupies a slot at its shard until it expires.
     pub async fn close(self) {
         self.handle.close().await;
     }
@@ -129,7 +128,7 @@ impl Client {
     /// The log of the color `name`, which is created if there is none.
     ///
     /// # Errors
-    /// [`ColorError`]: the name cannot be a color's, or there are too many, or no answer.
+    /// [`ColorError`] if the name is invalid, the cluster has too many colors, or no node answers.
     pub async fn color(&self, name: &str) -> Result<Log, ColorError> {
         self.lookup(name, Some(Placement::default())).await
     }
@@ -142,7 +141,7 @@ impl Client {
         self.lookup(name, None).await
     }
 
-    /// What the cluster knows of the color `name`, if there is one: its retention among other things.
+    /// The metadata of the existing color `name`, including its retention.
     ///
     /// # Errors
     /// As [`Client::existing_color`].
@@ -150,7 +149,8 @@ impl Client {
         self.ask_color(name, None, RetentionChange::default()).await
     }
 
-    /// Creates a color as `spec` says, or changes the retention of one that exists: its owner and width stay. Returns what it is then.
+    /// Creates a color from `spec`. If it exists, changes its retention, but not its owner or width. Returns the
+    /// resulting metadata.
     ///
     /// ```no_run
     /// # async fn example(client: flexlog_client::Client) -> Result<(), Box<dyn std::error::Error>> {
@@ -165,16 +165,16 @@ impl Client {
     /// ```
     ///
     /// # Errors
-    /// As [`Client::color`]. After [`ColorError::NoAnswer`] the change may have been made; to ask again is safe.
+    /// As [`Client::color`]. After [`ColorError::NoAnswer`] the change may have been made; retrying is safe.
     pub async fn ensure_color(&self, spec: ColorSpec) -> Result<ColorInfo, ColorError> {
         let ColorSpec { name, owner, width, retention } = spec;
         self.ask_color(&name, Some(Placement { owner, width: width.map_or(0, NonZeroU32::get) }), retention).await
     }
 
-    /// Changes how long the records of the color `name` are kept, if there is one. Returns what it is then.
+    /// Changes how long the records of the existing color `name` are kept. Returns the resulting metadata.
     ///
     /// # Errors
-    /// As [`Client::existing_color`]. After [`ColorError::NoAnswer`] the change may have been made; to ask again is safe.
+    /// As [`Client::existing_color`]. After [`ColorError::NoAnswer`] the change may have been made; retrying is safe.
     pub async fn set_retention(&self, name: &str, retention: RetentionChange) -> Result<ColorInfo, ColorError> {
         self.ask_color(name, None, retention).await
     }
@@ -183,10 +183,10 @@ impl Client {
         self.log(&self.ask_color(name, create, RetentionChange::default()).await?)
     }
 
-    /// The log of a color that this client was told of: by [`Client::colors`], say.
+    /// The log of a color whose metadata this client has returned, for example from [`Client::colors`].
     ///
     /// # Errors
-    /// [`ColorError`]: it is on no replica.
+    /// [`ColorError`] if the color has no replica.
     pub fn log(&self, color: &ColorInfo) -> Result<Log, ColorError> {
         if color.shards.is_empty() || color.shards.iter().any(|shard| shard.view.members.is_empty()) {
             let why = Failure::Unsupported("colors that are on no replica".into());
@@ -196,10 +196,10 @@ impl Client {
         Ok(Log::new(Arc::clone(&self.handle), color.color, color.name.clone(), shards))
     }
 
-    /// The next number of each of these logs, in their order: what [`Log::tail`] gives, with many requests under way at once.
+    /// The [`Log::tail`] of each log, in order, requested concurrently.
     ///
     /// # Errors
-    /// [`ReadError`], of the first that has none.
+    /// The [`ReadError`] of the first log that fails.
     pub async fn tails(&self, logs: &[Log]) -> Result<Vec<SeqNum>, ReadError> {
         let (mut asked, mut tails) = (VecDeque::new(), Vec::with_capacity(logs.len()));
         let mut rest = logs.iter();
@@ -210,7 +210,7 @@ impl Client {
         }
     }
 
-    /// Asks about the cluster as a whole.
+    /// Sends a request that concerns the whole cluster.
     async fn ask(&self, request: impl FnOnce(RequestId) -> Request) -> Result<Answer, CallError> {
         self.handle.call(self.handle.deadline(), To::Home, request).await
     }
@@ -223,7 +223,7 @@ impl Client {
     ) -> Result<ColorInfo, ColorError> {
         let error = |error| ColorError::new(error, self.address(), name.to_owned());
         match self.ask(|id| Request::Lookup { id, name: name.to_owned(), create, retention }).await.map_err(error)? {
-            // A node that knows of no retention would pass over the change.
+            // A node that does not support retention would silently ignore the change.
             Answer::Color { info, .. } if retention.apply(info.retention) == info.retention => {
                 self.handle.looked_up(&info).await.map_err(error)?;
                 Ok(info)
@@ -247,8 +247,8 @@ impl Client {
         }
     }
 
-    /// One page of the colors whose names are above `after`, in order; empty behind the last. For clusters with more
-    /// colors than should be held at once.
+    /// One page of the colors whose names sort after `after`, in order; empty after the last. For clusters with too
+    /// many colors to list at once.
     ///
     /// # Errors
     /// [`ColorError`], without a name.
@@ -256,7 +256,7 @@ impl Client {
         let error = |error| ColorError::new(error, self.address(), String::new());
         let floor = after.clone();
         match self.ask(|id| Request::Colors { id, after }).await.map_err(error)? {
-            // A page that does not go on would be asked for for ever.
+            // A page that does not advance would be requested forever.
             Answer::Colors { colors, .. } if colors.first().is_none_or(|first| Some(&first.name) > floor.as_ref()) => {
                 Ok(colors)
             }
@@ -264,7 +264,7 @@ impl Client {
         }
     }
 
-    /// How the node is.
+    /// The status that the node reports.
     ///
     /// # Errors
     /// [`StatusError`].

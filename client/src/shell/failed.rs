@@ -1,7 +1,8 @@
-//! Appends that failed, on their way to their users.
+//! Append failures that their callers have not seen yet.
 //!
-//! Where one fails, later ones to the same color fail too. The user may go on submitting before looking at the first, which would
-//! leave a gap. So that color takes nothing until the failure has reached its user, or the user has dropped the append.
+//! When an append fails, later appends to the same color fail too. The caller may keep submitting before it checks the
+//! first, which would leave a gap. So the color accepts no appends until the caller has received or dropped the
+//! failure.
 
 use std::sync::{Arc, Weak};
 
@@ -12,7 +13,7 @@ use rustc_hash::FxHashMap;
 use crate::core::AppendFailure;
 use crate::core::moves::Moves;
 
-/// Why an append has no number.
+/// Why an append failed.
 #[derive(Debug)]
 pub(crate) struct Failed {
     pub why: AppendFailure,
@@ -28,7 +29,7 @@ impl Failed {
     }
 }
 
-/// Colors with a failed append that its user has not seen, and the outcome of appends behind it.
+/// Colors with a failure that the caller has not seen, each with the failure to report for later appends.
 #[derive(Debug, Default)]
 pub(super) struct StoppedColors(FxHashMap<Color, (Weak<()>, AppendFailure)>);
 
@@ -41,7 +42,7 @@ impl StoppedColors {
         first
     }
 
-    /// The outcome of an append to this color that is submitted now; `None`: it is taken.
+    /// The failure of an append to this color that is submitted now, or `None` if it is accepted.
     pub(super) fn behind(&mut self, color: Color, moves: &Moves) -> Option<Failed> {
         if self.0.is_empty() {
             return None;

@@ -1,4 +1,4 @@
-//! Requests that follow a moved color. Appends are followed by the core, which has to keep their order.
+//! Redirects requests to a moved color. The core redirects appends, since it must keep their order.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -16,7 +16,7 @@ use crate::error::CallError;
 /// The most names whose ids are remembered: as many as a cluster can have colors.
 const MAX_NAMES: usize = 1 << 20;
 
-/// Where the answer to a call arrives.
+/// Receives the answer to a call.
 pub(crate) type Answered = oneshot::Receiver<Result<Answer, CallFailure>>;
 
 /// Whether a call has not found its color, which was moved or deleted.
@@ -33,7 +33,7 @@ impl Handle {
         self.shared.state.lock().core.moves().newest(color).cloned()
     }
 
-    /// Asks where a color is. The answer is for [`Handle::located`].
+    /// Requests a color's location. Pass the answer to [`Handle::located`].
     pub(crate) fn locate(&self, color: Color) -> Answered {
         let ((waiter, answer), deadline) = (oneshot::channel(), self.deadline());
         self.begin(|state| {
@@ -56,7 +56,7 @@ impl Handle {
         }
     }
 
-    /// As [`Handle::located`], and asks unless it is known.
+    /// Like [`Handle::located`], but sends the request itself unless the location is known.
     pub(crate) async fn relocate(&self, color: Color) -> Result<Option<Arc<ColorLocation>>, CallError> {
         match self.moved(color) {
             None => self.located(color, self.locate(color).await),
@@ -64,7 +64,7 @@ impl Handle {
         }
     }
 
-    /// Whether an id that its name does not lead to any more was moved, and its color is not deleted.
+    /// Whether a color's former id still resolves, which means that the color was moved and not deleted.
     pub(crate) async fn leads_on(&self, color: Color) -> Result<bool, CallError> {
         match self.outcome_of(self.locate(color).await) {
             Ok(answer) => Ok(matches!(answer, Answer::Color { .. })),
@@ -73,8 +73,8 @@ impl Handle {
         }
     }
 
-    /// Does something that is safe to repeat at a color's location, and again wherever it turns out to have been moved. The first
-    /// attempt is made at once.
+    /// Runs an idempotent operation at a color's location, and repeats it at the new location after a move. The first
+    /// attempt starts before the future is awaited.
     pub(crate) fn following<T, F: Future<Output = Result<T, CallError>>>(
         &self,
         location: Arc<ColorLocation>,
@@ -93,13 +93,13 @@ impl Handle {
         }
     }
 
-    /// Waits, as long as an append may, until appends under the color's newest id overtake none under this one.
+    /// Waits, up to the append timeout, until appends under the color's newest id cannot overtake those under this id.
     pub(crate) async fn await_hand_over(&self, color: Color) {
         let deadline = Some(self.append_deadline());
         self.wait_for(deadline, |state| (!state.core.moves().is_leaving(color)).then_some(())).await;
     }
 
-    /// A lookup was answered. If the name led to another id before, logs of both have to share one order.
+    /// Records the result of a lookup. If the name had another id before, logs of both ids must share one append order.
     pub(crate) async fn looked_up(&self, info: &ColorInfo) -> Result<(), CallError> {
         let before = self.shared.state.lock().ids.get(&info.name).copied();
         if before == Some(info.color) {

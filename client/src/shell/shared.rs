@@ -1,5 +1,5 @@
-//! The state that user tasks, connection tasks and their manager share: the core behind a lock that is held for moments only, and
-//! notifiers: one for each connection task, one for the manager, and one for users that wait for room.
+//! State shared by callers, connection tasks and their manager: the core, under a briefly held lock, and notifiers for
+//! each connection task, for the manager, and for callers under backpressure.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,12 +23,12 @@ use crate::subscription::Inbox;
 
 pub(super) type AppendResult = Result<SeqNum, Failed>;
 
-/// The user that waits for an append, and where the append goes.
+/// The caller that waits for an append, and the append's destination.
 pub(super) struct AppendWaiter {
     pub user: oneshot::Sender<AppendResult>,
     pub shard: ShardId,
     pub color: Color,
-    /// Of a user that waits for it to be durable. Dropped with the outcome, if that comes first.
+    /// Notifies a caller that waits for durability. Dropped if the outcome arrives first.
     pub durable: Option<oneshot::Sender<()>>,
 }
 
@@ -40,14 +40,14 @@ pub(crate) struct Settings {
     pub subscription_window: u64,
 }
 
-/// What a client is made from, and its forks too.
+/// The configuration of a client and of its forks.
 #[derive(Clone)]
 pub(super) struct Config {
-    /// To the nodes that the user gave.
+    /// Connectors for the nodes that the user gave.
     pub seed_nodes: Vec<Arc<dyn Connect>>,
-    /// To all others.
+    /// Creates connectors for all other nodes.
     pub dialer: Arc<dyn Dialer>,
-    /// For every connection after the first: names the cluster that the first one led to.
+    /// Sent on every later connection. It names the cluster that the first connection reached.
     pub hello: Hello,
     pub settings: Settings,
     pub token: Option<Secret>,
@@ -79,13 +79,13 @@ pub(super) struct State {
     pub connect_errors: BTreeMap<NodeId, String>,
     /// When the manager ticks next.
     next_tick: Time,
-    /// A buffer, kept for its memory.
+    /// A buffer, kept to reuse its allocation.
     woken: Vec<NodeId>,
     pub stopped_colors: StoppedColors,
     pub notices: Notices,
-    /// What each name was last looked up as.
+    /// The id that each color name last resolved to.
     pub ids: FxHashMap<String, Color>,
-    /// No user is left, or one has closed the client: the tasks end when the open appends and background tasks have.
+    /// The client was closed or its last handle dropped. The tasks end after the open appends and background tasks.
     pub closing: bool,
     pub background_tasks: usize,
     /// The manager has ended.
@@ -132,12 +132,13 @@ pub(super) struct Shared {
     pub state: Mutex<State>,
     /// Notified when the manager may have something to do.
     pub manager: Notify,
-    /// Notified when appends or background tasks have ended, when appends are handed over, and when the client closes or stops.
+    /// Notified when appends or background tasks have ended, when appends are handed over, and when the client closes
+    /// or stops.
     pub room: Notify,
     /// Whether the core knows of any move. Until it does, a request needs no lock to find its color.
     pub has_moves: AtomicBool,
     pub config: Config,
-    /// Of the seed node that answered first.
+    /// The address of the seed node that answered first.
     pub address: String,
     start: Instant,
     pub runtime: tokio::runtime::Handle,
@@ -182,14 +183,14 @@ impl Shared {
         u64::try_from(self.start.elapsed().saturating_add(duration).as_micros()).map_or(NEVER, Time)
     }
 
-    /// When `time` is, for the runtime.
+    /// Converts the core's time into the runtime's.
     pub(super) fn instant(&self, time: Time) -> Instant {
-        // Further off than anyone waits.
+        // Caps the result, so that a distant deadline cannot overflow.
         const DAY: Duration = Duration::from_secs(24 * 3600);
         self.start + Duration::from_micros(time.min(self.after(DAY)).0)
     }
 
-    /// How long a node may say nothing, while a request waits for it, before its connection counts as broken.
+    /// How long a node may be silent, while a request waits for it, before its connection is considered broken.
     pub(super) fn silence_timeout(&self) -> Duration {
         let Settings { request_timeout, append_timeout, .. } = self.config.settings;
         request_timeout.min(append_timeout).min(Duration::from_micros(SILENCE_MICROS))
@@ -197,12 +198,12 @@ impl Shared {
 
     pub(super) fn connector(&self, node: NodeId, address: &str) -> Arc<dyn Connect> {
         let Config { seed_nodes, dialer, .. } = &self.config;
-        // A further shard of a seed node is reached as that is, also within this process.
+        // Further shards of a seed node use the seed's connector, which may be an in-process one.
         let seed = seed_nodes.get(node.0 as usize).or_else(|| seed_nodes.iter().find(|seed| seed.address() == address));
         seed.map_or_else(|| dialer.dial(address).into(), Arc::clone)
     }
 
-    /// Notifies the tasks that may have something to do, but for that of `busy`, which looks anyway.
+    /// Notifies the tasks that may have work, except that of `busy`, which checks anyway.
     pub(super) fn notify(&self, state: &mut State, busy: Option<NodeId>) {
         state.core.take_woken(&mut state.woken);
         let woken = state.woken.drain(..).filter(|node| Some(*node) != busy);
@@ -215,7 +216,7 @@ impl Shared {
         }
     }
 
-    /// Has all tasks end, if the client is closing and nothing is open. Returns whether that is so.
+    /// Tells all tasks to end if the client is closing and nothing is in flight. Returns whether it did.
     pub(super) fn end_if_over(&self, state: &State) -> bool {
         let is_over = state.is_over();
         if is_over {
@@ -225,7 +226,7 @@ impl Shared {
         is_over
     }
 
-    /// Has the manager tick at `deadline` at the latest.
+    /// Schedules a tick no later than `deadline`.
     pub(super) fn tick_by(&self, state: &mut State, deadline: Time) {
         if deadline < state.next_tick {
             state.next_tick = deadline;
@@ -233,7 +234,8 @@ impl Shared {
         }
     }
 
-    /// Gives the core an input that may finish something, from the task of `busy` or from the manager, and passes the outcomes on.
+    /// Applies an input to the core, and delivers the resulting outcomes. Called by the task of `busy` or by the
+    /// manager.
     pub(super) fn update(&self, busy: Option<NodeId>, input: impl FnOnce(&mut State)) {
         let mut outcomes = Outcomes::default();
         let mut state = self.state.lock();
@@ -254,7 +256,7 @@ impl Shared {
         drop(state);
 
         let has_room = is_handing_over || !appends.is_empty();
-        // A waiter that is gone does not want to know.
+        // Sending fails only if the caller no longer waits.
         appends.into_iter().for_each(|(user, outcome)| drop(user.send(outcome)));
         outcomes.calls.into_iter().for_each(|(waiter, outcome)| drop(waiter.send(outcome)));
         if has_room {
@@ -262,8 +264,8 @@ impl Shared {
         }
     }
 
-    /// Puts the requests for a node into `outbox`. Returns whether they are the last: the client is over, or nothing needs this
-    /// connection any more.
+    /// Moves the requests for a node into `outbox`. Returns whether they are the last, because the client has shut down
+    /// or no longer needs this connection.
     pub(super) fn take_requests(&self, link: &Link, outbox: &mut Vec<Request>) -> bool {
         let now = self.now();
         let mut state = self.state.lock();
@@ -285,8 +287,8 @@ impl Shared {
         self.state.lock().is_over() || link.dismissed.load(Ordering::Relaxed)
     }
 
-    /// Brings the links in line with the nodes that the core wants: new ones go to `start`, others are dismissed. Returns when to
-    /// tick next; `None`: the client is over.
+    /// Reconciles the links with the nodes that the core needs: adds new links to `start`, and dismisses unneeded ones.
+    /// Returns the time of the next tick, or `None` if the client has shut down.
     pub(super) fn reconcile(&self, start: &mut Vec<Arc<Link>>) -> Option<Time> {
         let state = &mut *self.state.lock();
         if self.end_if_over(state) {
@@ -324,13 +326,13 @@ impl Shared {
         });
     }
 
-    /// The manager ends: nothing may wait for it any more.
+    /// Called when the manager ends. Fails everything that still waits.
     pub(super) fn stop(&self) {
         let mut state = self.state.lock();
         state.stopped = true;
         let core = std::mem::replace(&mut state.core, Core::new(uuid::Uuid::nil(), &[]));
         drop(state);
-        // Dropping the waiters tells their users.
+        // Dropping the waiters wakes their callers.
         core.into_subscriptions().for_each(|inbox| inbox.stop());
         self.room.notify_waiters();
     }

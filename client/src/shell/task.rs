@@ -1,5 +1,5 @@
-//! The tasks behind a client. The manager starts one task for each node that the core wants to be connected to, and ticks the
-//! core. A connection task sends the core's requests, hands it the answers, and reconnects.
+//! A client's background tasks. The manager ticks the core, and starts one task for each node that the core needs. Each
+//! connection task sends the core's requests, delivers the answers, and reconnects.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -18,7 +18,7 @@ use crate::core::NodeId;
 /// The first and the longest wait between two attempts to connect.
 const RECONNECT: (Duration, Duration) = (Duration::from_millis(5), Duration::from_secs(2));
 
-/// Runs until the client is over. `first` is a connection that is there already.
+/// Runs until the client has shut down. `first` is an already established connection.
 pub(super) async fn manage(shared: Arc<Shared>, mut first: Option<(NodeId, ClientConnection)>) {
     // Also when the runtime drops this task.
     let _stop = StopOnDrop(Arc::clone(&shared));
@@ -33,7 +33,7 @@ pub(super) async fn manage(shared: Arc<Shared>, mut first: Option<(NodeId, Clien
             () = sleep_until(shared.instant(deadline)) => shared.tick(),
             Some(ended) = tasks.join_next() => match ended {
                 Ok(node) => shared.link_ended(node),
-                // It panicked: what its node was sent is not known any more.
+                // The task panicked, so it is no longer known what its node was sent.
                 Err(_) => return,
             },
         }
@@ -53,7 +53,7 @@ impl Drop for StopOnDrop {
 async fn keep_connected(shared: Arc<Shared>, link: Arc<Link>, mut first: Option<ClientConnection>) -> NodeId {
     let (node, mut wait) = (link.node, Duration::ZERO);
     loop {
-        // The first connection has shown it already.
+        // The first connection is already authenticated.
         let token = shared.config.token.as_ref().filter(|_| first.is_none());
         let connection = match first.take() {
             Some(connection) => connection,
@@ -124,12 +124,12 @@ struct Reader<'a> {
     receiver: Box<dyn Receiver<Answer>>,
     peer: String,
     inbox: Vec<Answer>,
-    /// When the node was heard last, and how many bytes had come then.
+    /// When data last arrived from the node, and the total bytes received by then.
     heard: (Instant, u64),
 }
 
 impl Reader<'_> {
-    /// Waits for answers, which go to the core, or for a notification. Loses nothing when dropped.
+    /// Waits for answers, which it delivers to the core, or for a notification. Cancel safe.
     async fn step(&mut self) -> Result<(), String> {
         tokio::select! {
             biased;
@@ -157,7 +157,7 @@ impl Reader<'_> {
         outcome
     }
 
-    /// A machine that is gone, or a process that stands still, closes no connection: its silence must do.
+    /// Fails if the node has been silent too long: a dead machine or a paused process does not close its connections.
     fn check_silence(&mut self) -> Result<(), String> {
         if !self.link.suspected.swap(false, Ordering::Relaxed) {
             return Ok(());
@@ -169,14 +169,14 @@ impl Reader<'_> {
         }
         let silent = self.heard.0.elapsed();
         if silent >= self.shared.silence_timeout() {
-            return Err(format!("{} has said nothing for {} ms", self.peer, silent.as_millis()));
+            return Err(format!("{} has been silent for {} ms", self.peer, silent.as_millis()));
         }
         Ok(())
     }
 }
 
-/// Sends the last requests, and waits a moment for the node to read them: then its sessions are closed there. A courtesy;
-/// without it the node closes them later.
+/// Sends the last requests, which close the sessions, and waits briefly for the node to read them. Best effort:
+/// otherwise the sessions expire.
 async fn leave(mut sender: Box<dyn Sender<Request>>, mut receiver: Box<dyn Receiver<Answer>>, mut last: Vec<Request>) {
     let goodbye = async {
         if sender.send(&mut last).await.is_ok() && sender.finish().await.is_ok() {
@@ -186,12 +186,12 @@ async fn leave(mut sender: Box<dyn Sender<Request>>, mut receiver: Box<dyn Recei
     let _ = tokio::time::timeout(CLOSING_TIME, goodbye).await;
 }
 
-/// Tries until there is a connection; at once if `wait` is zero.
+/// Retries until connected. The first attempt is immediate if `wait` is zero.
 async fn connect(shared: &Shared, link: &Link, mut wait: Duration) -> ClientConnection {
     loop {
-        // Clients that lost the same node do not come back all at once.
-        let part = rand::random_range(0.5..1.0);
-        tokio::time::sleep(wait.mul_f64(part)).await;
+        // Jitter, so that clients that lost the same node do not all reconnect at once.
+        let jitter = rand::random_range(0.5..1.0);
+        tokio::time::sleep(wait.mul_f64(jitter)).await;
         wait = (wait * 2).clamp(RECONNECT.0, RECONNECT.1);
         match link.connector.connect(&shared.config.hello).await {
             Ok(connection) => return connection,

@@ -1,4 +1,4 @@
-//! A node that keeps a log in memory and does as it is told: answers late, goes away, refuses.
+//! An in-memory node that delays, disconnects and refuses on demand.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::RangeBounds;
@@ -40,19 +40,19 @@ pub struct Log {
     /// On more than one shard, each is at the node of the same number.
     width: usize,
     pub records: Vec<(SeqNum, Record)>,
-    /// Of each record.
+    /// The shard of each record.
     pub shards: Vec<u32>,
     pub trimmed: Option<SeqNum>,
     pub next: u32,
-    /// The last number of each tag, and up to where its records are gone.
+    /// The last number of each tag, and its trim point.
     lasts: BTreeMap<Tag, SeqNum>,
     pub tag_trims: BTreeMap<Tag, SeqNum>,
     /// First numbers of appends that wait for a decision.
     pub waiting: BTreeMap<SeqNum, Token>,
 }
 
-/// What became of an append: its first number, and what its condition met if that did not hold.
-type Became = (SeqNum, Option<Option<SeqNum>>);
+/// An append's first number, and what its condition found if it was false.
+type AppendOutcome = (SeqNum, Option<Option<SeqNum>>);
 
 impl Log {
     /// The records that a node has.
@@ -61,19 +61,19 @@ impl Log {
         all.filter(move |(_, shard)| self.width < 2 || **shard as usize == node).map(|(record, _)| record)
     }
 
-    /// Those of them that have a tag, and are not gone under it.
+    /// Those of them that have the tag and are not trimmed under it.
     fn tagged(&self, node: usize, tag: Option<Tag>) -> impl DoubleEndedIterator<Item = &(SeqNum, Record)> {
         let trim = tag.as_ref().and_then(|tag| self.tag_trims.get(tag)).copied();
         self.at(node).filter(move |(n, record)| tag.as_ref().is_none_or(|tag| record.has_tag(tag) && Some(*n) > trim))
     }
 
-    /// What is in the way of who asks for these numbers.
-    fn in_the_way(&self, id: RequestId, numbers: impl RangeBounds<SeqNum>) -> Option<Answer> {
+    /// The answer for a reader of these numbers, if something blocks it.
+    fn blocker(&self, id: RequestId, numbers: impl RangeBounds<SeqNum>) -> Option<Answer> {
         let (number, decision) = self.waiting.range(numbers).next()?;
         Some(Answer::Pending { id, number: *number, decision: *decision })
     }
 
-    /// What a condition meets that does not hold.
+    /// What a false condition found; `None` if it holds.
     fn judge(&self, condition: Option<&Condition>) -> Option<Option<SeqNum>> {
         let next = number(self.next);
         match condition {
@@ -85,7 +85,7 @@ impl Log {
         }
     }
 
-    fn take(&mut self, append: &Append) -> Became {
+    fn take(&mut self, append: &Append) -> AppendOutcome {
         let (first, void) = (number(self.next), self.judge(append.condition()));
         for (n, record) in (self.next..).map(number).zip(append.records()).filter(|_| void.is_none()) {
             self.records.push((n, record.clone()));
@@ -113,43 +113,43 @@ impl Log {
     }
 }
 
-/// What the node is told to do, and what it saw.
+/// The node's configured behaviour, and what it observed.
 #[derive(Default)]
 pub struct State {
     pub logs: BTreeMap<u64, Log>,
-    /// Ids that colors had before. One that leads nowhere is that of a deleted color.
+    /// Former ids of colors, each with its successor; `None` for a deleted color.
     moved: BTreeMap<u64, Option<u64>>,
     sessions: HashMap<Uuid, SessionId>,
-    tokens: HashMap<Token, Became>,
-    /// Appends are taken, and answered when this is over.
+    tokens: HashMap<Token, AppendOutcome>,
+    /// Appends are accepted, but not answered until this is cleared.
     pub hold: bool,
     /// Close the connection after so many more appends were taken, without an answer.
     pub close_after: Option<usize>,
     /// The reason given on closing; without one the connection just breaks.
     pub reason: Option<String>,
-    /// Connections that are there are not served any more, and stay open.
+    /// Existing connections are no longer served, but stay open.
     pub mute: usize,
     /// New connections are closed at once.
     pub away: bool,
-    /// Where the members are, in their order; all at the node that is asked unless it is said here.
+    /// The members' addresses, in order. If empty, all members are at the queried node.
     pub addresses: Vec<String>,
     /// How many messages with appends came.
     pub messages: usize,
     /// Sessions that the shard has closed.
     pub expired: BTreeSet<SessionId>,
-    /// What is decided.
+    /// The recorded decisions.
     pub decisions: BTreeMap<Token, bool>,
-    /// How many notes were taken, of each kind: decisions, what colors know of them, what is forgotten of them, trims.
+    /// How many notes were received, by kind: decide, resolve, forget and trim.
     pub notes: [usize; 4],
     /// Close the connection after so many more notes were taken, without an answer.
     pub close_after_notes: Option<usize>,
-    /// Somebody else decides that they do not count as soon as appends wait.
+    /// Simulates a reader that aborts as soon as appends wait for a decision.
     pub impatient: bool,
-    /// Since when which number is there, in seconds.
+    /// The number that the log had reached at each time, in seconds.
     pub times: BTreeMap<u64, SeqNum>,
-    /// What is beside records, by node.
+    /// Auxiliary values, by node.
     aux: HashMap<(usize, Color, SeqNum), Bytes>,
-    /// Nodes, by their listeners, that are away; the others are there.
+    /// Unreachable nodes, by listener index.
     pub down: BTreeSet<usize>,
     /// Nodes that are not ready for reads.
     pub not_ready: BTreeSet<usize>,
@@ -179,7 +179,7 @@ struct Sub {
     credit: u64,
     told: SeqNum,
     tag: Option<Tag>,
-    /// What it was told to wait for.
+    /// The pending decision that was reported to it.
     waits: Option<Token>,
 }
 
@@ -192,7 +192,7 @@ impl Node {
         Self { state: Arc::default(), changed: watch::channel(0).0 }
     }
 
-    /// Changes what the node does, and lets it look at once.
+    /// Changes the node's behaviour, and wakes it.
     pub fn tell(&self, change: impl FnOnce(&mut State)) {
         change(&mut self.state.lock());
         self.changed.send_modify(|count| *count += 1);
@@ -375,7 +375,7 @@ impl State {
                 let log = &self.logs[&color.0];
                 if let Some(point) = log.trimmed.filter(|point| number <= *point) {
                     Answer::Trimmed { id, point }
-                } else if let Some(answer) = log.in_the_way(id, ..=number) {
+                } else if let Some(answer) = log.blocker(id, ..=number) {
                     answer
                 } else if let Some((_, record)) = log.at(which).find(|(n, _)| *n == number) {
                     Answer::Record { id, number, record: record.clone() }
@@ -393,8 +393,8 @@ impl State {
                     _ if log.trimmed.is_some_and(|point| from <= point) => {
                         Answer::Trimmed { id, point: log.trimmed.unwrap() }
                     }
-                    found if log.in_the_way(id, ..=found.map_or(SeqNum::MAX, |(n, _)| *n)).is_some() => {
-                        log.in_the_way(id, ..).unwrap()
+                    found if log.blocker(id, ..=found.map_or(SeqNum::MAX, |(n, _)| *n)).is_some() => {
+                        log.blocker(id, ..).unwrap()
                     }
                     Some((number, record)) => Answer::Record { id, number: *number, record: record.clone() },
                     None => Answer::NotYet { id, tail: number(log.next) },
@@ -403,7 +403,7 @@ impl State {
             Request::ReadPrev { id, color, tag, upto, .. } => {
                 let log = &self.logs[&color.0];
                 match log.tagged(which, tag).rev().find(|(n, _)| *n <= upto) {
-                    _ if log.in_the_way(id, ..=upto).is_some() => log.in_the_way(id, ..).unwrap(),
+                    _ if log.blocker(id, ..=upto).is_some() => log.blocker(id, ..).unwrap(),
                     Some((n, _)) if log.trimmed.is_some_and(|point| *n <= point) => {
                         Answer::Trimmed { id, point: log.trimmed.unwrap() }
                     }
@@ -514,7 +514,7 @@ impl State {
         self.expired.extend(self.sessions.values());
     }
 
-    /// Of a decision: what stands.
+    /// Applies a note. For a decision, returns whether it is a commit.
     fn note(&mut self, note: Note) -> Result<bool, Failure> {
         let (kind, commit) = match note {
             Note::Decide { decision, commit } => {
@@ -587,7 +587,7 @@ impl State {
         false
     }
 
-    /// Sends a subscription what it may have.
+    /// Sends a subscription the records that its credit allows.
     fn pump(&mut self, which: usize, id: RequestId, sub: &mut Sub, answers: &mut Vec<Answer>) {
         let log = &self.logs[&sub.color.0];
         if let Some(point) = log.trimmed.filter(|point| sub.next <= *point) {
@@ -621,7 +621,7 @@ impl State {
     }
 }
 
-/// A connector of one's own making works too.
+/// A custom connector.
 #[derive(Clone)]
 pub struct InProcess {
     connector: in_process::Connector,

@@ -14,7 +14,7 @@ use flexlog_client::{
 
 use super::fake::Node;
 
-/// A transport that is written with the client's names alone.
+/// A transport that uses only types exported by the client crate.
 struct Counting<T>(T, Arc<AtomicUsize>);
 
 #[async_trait::async_trait]

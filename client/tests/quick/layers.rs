@@ -24,13 +24,13 @@ fn tag(name: &'static str) -> Tag {
 }
 
 #[tokio::test]
-async fn of_two_on_one_condition_one_counts() {
+async fn of_two_appends_with_the_same_condition_one_commits() {
     let (node, client) = client().await;
     let log = client.color("c").await.unwrap();
     let first = Condition::Tag { tag: tag("a"), last: None };
     let tagged = log.tag(tag("a")).record("one").unwrap();
     assert_eq!(log.append_if(tagged.clone(), first.clone()).await, Ok(number(0)));
-    // The answer is lost, and the same the second time.
+    // The answer is lost, and the retry gets the same one.
     node.tell(|state| state.close_after = Some(1));
     let error = log.append_if(tagged, first).await.unwrap_err();
     assert_eq!(error, AppendError::ConditionFailed { color: "c".into(), last: Some(number(0)) });
@@ -65,7 +65,8 @@ async fn a_color_is_seen_through_one_tag() {
     assert!(matches!(b.read_prev(number(1)).await, Ok(PrevOutcome::Record { .. })));
 }
 
-/// Appends under two tags in turn while connections break, and looks that the subscription has all of one, once.
+/// Appends under two alternating tags while connections break, and checks that a subscription to one gets each record
+/// once.
 async fn follow(node: &Node, log: &Log, total: u32) {
     let mut even = log.tag(tag("even")).subscribe(SeqNum::MIN);
     for i in 0..total {
@@ -136,7 +137,7 @@ async fn two_colors_have_their_records_or_neither_has() {
     node.until(|state| state.notes == [1, 0, 1, 0] && state.decisions.is_empty()).await;
     assert_eq!(a.read(number(0)).await, Ok(ReadOutcome::Record(record("x"))));
 
-    // Somebody else has decided that they do not count.
+    // A reader aborts the append.
     node.tell(|state| state.impatient = true);
     let error = client.append_atomic(both()).await.unwrap_err();
     assert!(matches!(error, AtomicAppendError::Aborted { .. }) && !error.is_outcome_unknown(), "{error}");
@@ -160,7 +161,7 @@ async fn two_colors_have_their_records_or_neither_has() {
 }
 
 #[tokio::test]
-async fn a_session_that_has_expired_does_not_show() {
+async fn an_expired_session_is_invisible_to_the_caller() {
     let (node, client) = client().await;
     let (a, b) = two_colors(&client).await;
     a.append("before").await.unwrap();
@@ -270,7 +271,7 @@ async fn a_save_in_doubt_does_not_lose_the_cursor() {
 }
 
 #[tokio::test]
-async fn what_is_kept_beside_a_record_is_found_by_who_keeps_it() {
+async fn an_auxiliary_value_is_found_by_the_client_that_set_it() {
     let (_, client) = three_nodes(3).await;
     for log in [client.color("c").await.unwrap(), wide(&client).await] {
         for i in 0..6 {
@@ -291,7 +292,7 @@ async fn what_is_submitted_while_nothing_can_be_sent_goes_in_one_message() {
     log.append("the session is there").await.unwrap();
     let before = node.state.lock().messages;
     let mut open = Vec::new();
-    // Nothing here gives way to the task that sends.
+    // This loop never yields to the sending task.
     for i in 0..1000 {
         open.push(log.submit(record(i.to_string())).await.unwrap());
     }

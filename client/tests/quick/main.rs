@@ -20,7 +20,7 @@ use flexlog_client::{
 };
 use flexlog_protocol::api::AppendRefusal;
 
-/// For what does not come in time. What does come has as much, and must make it on a machine with much to do.
+/// A timeout that tests let expire. Successful calls have it too, so it must suffice on a busy machine.
 const SHORT: Duration = Duration::from_secs(1);
 
 async fn over_tcp(node: &Node, builder: ClientBuilder) -> Client {
@@ -55,7 +55,7 @@ over_both!(
     every_operation,
     a_lost_connection_costs_nothing,
     answers_that_do_not_come_end_at_the_deadline,
-    a_node_that_is_away_is_named,
+    a_node_that_is_unreachable_is_named,
     a_connection_that_is_silent_is_given_up,
     the_window_holds_back_who_submits,
     refusals_are_told_apart,
@@ -74,7 +74,7 @@ fn record(text: impl Into<String>) -> Record {
     Record::new(text.into()).unwrap()
 }
 
-/// The next record of a subscription, whatever else comes.
+/// The next record of a subscription, skipping other events.
 async fn next_record(subscription: &mut Subscription) -> (SeqNum, Record) {
     loop {
         match subscription.next().await.unwrap().unwrap() {
@@ -84,7 +84,7 @@ async fn next_record(subscription: &mut Subscription) -> (SeqNum, Record) {
     }
 }
 
-/// Whether a future has nothing to say when it is asked once.
+/// Whether a future is pending after one poll.
 async fn is_pending<F: Future>(future: std::pin::Pin<&mut F>) -> bool {
     let mut future = future;
     std::future::poll_fn(|context| std::task::Poll::Ready(future.as_mut().poll(context).is_pending())).await
@@ -143,7 +143,7 @@ async fn every_operation<F: Future<Output = Client>>(_node: Node, connect: impl 
     assert_eq!(events.next().await, Some(Ok(Event::Progress { upto: number(7) })));
     log.append("seven").await.unwrap();
     assert_eq!(events.next().await, Some(Ok(Event::Record { number: number(7), record: record("seven") })));
-    // Who asks for all there is hears that it was all, also where nothing is left.
+    // A reader of the whole color learns that it has caught up, even if no record is left.
     assert_eq!(log.trim(number(7)).await, Ok(number(7)));
     let mut events = log.subscribe(SeqNum::MIN);
     assert_eq!(events.next().await, Some(Ok(Event::Trimmed { point: number(7) })));
@@ -159,7 +159,7 @@ async fn a_lost_connection_costs_nothing<F: Future<Output = Client>>(
     let mut open = VecDeque::new();
     for i in 0..total {
         if i % 500 == 100 {
-            // The node takes some of what is under way, and is gone before it says so.
+            // The node accepts some appends in flight, and disconnects before it answers.
             node.tell(|state| state.close_after = Some(37));
         }
         open.push_back(log.submit(record(i.to_string())).await.unwrap());
@@ -192,7 +192,7 @@ async fn answers_that_do_not_come_end_at_the_deadline<F: Future<Output = Client>
     assert_eq!(log.append("y").await, Ok(number(1)));
 }
 
-async fn a_node_that_is_away_is_named<F: Future<Output = Client>>(
+async fn a_node_that_is_unreachable_is_named<F: Future<Output = Client>>(
     node: Node,
     connect: impl FnOnce(ClientBuilder) -> F,
 ) {
@@ -263,7 +263,7 @@ async fn refusals_are_told_apart<F: Future<Output = Client>>(node: Node, connect
     node.tell(|state| state.refuse = Some(AppendRefusal::Busy));
     let error = log.append("x").await.unwrap_err();
     assert!(!matches!(error, AppendError::Full { .. }), "{error}");
-    // Busy passes.
+    // `Busy` is temporary.
     node.tell(|state| state.refuse = None);
     assert_eq!(log.append("y").await, Ok(number(0)));
     node.tell(|state| state.refuse = Some(AppendRefusal::Busy));
@@ -284,7 +284,7 @@ async fn a_slow_subscriber_is_sent_what_it_allows<F: Future<Output = Client>>(
         log.append_batch((0..20).map(|_| Record::new(vec![1; bytes]).unwrap())).await.unwrap();
     }
     let mut events = log.subscribe(SeqNum::MIN);
-    // Nobody takes anything: the node stops at the window.
+    // Nothing is consumed, so the node stops when the window is full.
     node.until(|state| state.sent_to_subscribers > (2 << 20) - 60_000).await;
     log.tail().await.unwrap();
     assert!(node.state.lock().sent_to_subscribers <= 2 << 20);
@@ -438,7 +438,7 @@ async fn three_nodes(seeds: usize) -> (Node, Client) {
 }
 
 #[tokio::test]
-async fn appends_go_to_every_node_and_wait_for_one_that_is_away() {
+async fn appends_go_to_every_node_and_wait_for_one_that_is_unreachable() {
     let (node, client) = three_nodes(1).await;
     let log = client.color("c").await.unwrap();
     assert_eq!(log.append("zero").await, Ok(number(0)));
@@ -449,7 +449,7 @@ async fn appends_go_to_every_node_and_wait_for_one_that_is_away() {
     let mut pending = Box::pin(log.append("one"));
     assert!(is_pending(pending.as_mut()).await);
     node.until(|state| state.logs.values().any(|log| log.records.len() == 2)).await;
-    // Others go on meanwhile, and the members that are there have it.
+    // Other requests continue meanwhile, and the reachable members have the append.
     assert_eq!(log.tail().await, Ok(number(2)));
     assert!(is_pending(pending.as_mut()).await, "one member has not answered");
     node.tell(|state| state.down.clear());
@@ -458,7 +458,7 @@ async fn appends_go_to_every_node_and_wait_for_one_that_is_away() {
 }
 
 #[tokio::test]
-async fn reads_stay_with_one_member_until_it_is_away_or_not_ready() {
+async fn reads_stay_with_one_member_until_it_is_unreachable_or_not_ready() {
     let (node, client) = three_nodes(1).await;
     let log = client.color("c").await.unwrap();
     log.append("zero").await.unwrap();
@@ -488,7 +488,7 @@ async fn reads_stay_with_one_member_until_it_is_away_or_not_ready() {
 }
 
 #[tokio::test]
-async fn another_home_answers_where_the_first_is_away() {
+async fn another_home_answers_where_the_first_is_unreachable() {
     let (node, client) = three_nodes(2).await;
     client.color("c").await.unwrap();
     node.tell(|state| {
@@ -496,21 +496,21 @@ async fn another_home_answers_where_the_first_is_away() {
     });
     client.color("d").await.unwrap();
     assert_eq!(client.colors().await.unwrap().len(), 2);
-    // One that is away from the beginning is passed over.
+    // A node that is unreachable from the start is skipped.
     let addresses = node.state.lock().addresses.join(",");
     let late = Client::connect(addresses).await.unwrap();
     late.existing_color("d").await.unwrap();
 }
 
 #[tokio::test]
-async fn a_subscription_goes_on_at_another_member() {
+async fn a_subscription_resumes_at_another_member() {
     let (node, client) = three_nodes(1).await;
     let log = client.color("c").await.unwrap();
     let mut events = log.subscribe(SeqNum::MIN);
     for i in 0..12 {
         log.append(i.to_string()).await.unwrap();
         assert_eq!(next_record(&mut events).await.0, number(i));
-        // Whichever it is at, it is away now, and one of the others is there.
+        // Each node is unreachable in turn, so the subscription must move.
         for down in 0..3 {
             node.tell(|state| state.down = [down].into());
             client.status().await.ok();
@@ -575,7 +575,7 @@ async fn a_subscription_to_a_wide_color_outlives_connections_and_keeps_to_its_wi
         log.append_batch((0..10).map(|_| Record::new(vec![1; bytes]).unwrap())).await.unwrap();
     }
     let mut events = log.subscribe(SeqNum::MIN);
-    // Nobody takes anything: each node stops at its window.
+    // Nothing is consumed, so each node stops when its window is full.
     node.until(|state| state.sent_to_subscribers > 3 * ((2 << 20) - 110_000)).await;
     assert!(node.state.lock().sent_to_subscribers <= 3 * (2 << 20));
     for i in 0..count {

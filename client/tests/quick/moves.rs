@@ -1,4 +1,4 @@
-//! What a program holds goes on when its color is moved.
+//! Logs, appends and subscriptions keep working when their color is moved.
 
 use flexlog_client::{Log, ReadError, SubscribeError, Tag};
 

@@ -33,14 +33,15 @@ impl<A> ShardSession<A> {
         self.retry_at.is_some()
     }
 
-    /// A member does not have an append's color. Refusals do not fail it until it is known why.
+    /// Marks an append whose color a member lacks. Refusals do not fail it until the color's location is known.
     pub(in crate::core) fn hold(&mut self, token: Token) {
         if let Some(window) = self.window_of(token) {
             window.hold(token.seq);
         }
     }
 
-    /// A color is not known to be anywhere else: what was held back fails. Where the shard was removed, all of its appends do.
+    /// Fails the held appends of a color that was not found elsewhere. If the shard was removed, fails its queued
+    /// appends too.
     pub(in crate::core) fn fail_held(&mut self, color: Color, why: &AppendFailure, is_removed: bool) {
         for window in self.state.window_mut().into_iter().chain(&mut self.old) {
             window.fail_held(color, why, &self.members, &mut self.ledger);
@@ -49,7 +50,7 @@ impl<A> ShardSession<A> {
         self.apply_stops();
     }
 
-    /// Takes their tokens from the appends to these colors that cannot count here.
+    /// Releases the tokens of appends to these colors that cannot commit here.
     fn release(&mut self, is_moved: impl Fn(Color) -> bool + Copy) {
         let before = self.queued.len();
         for window in self.state.window_mut().into_iter().chain(&mut self.old) {
@@ -61,12 +62,12 @@ impl<A> ShardSession<A> {
         self.apply_stops();
     }
 
-    /// These colors were moved, and get no tokens here. Those that still have some go to `open`.
+    /// Stops issuing tokens for these moved colors. Adds those that still have open tokens to `open`.
     pub(in crate::core) fn leave(&mut self, moved: &FxHashSet<Color>, open: &mut FxHashSet<Color>) {
         self.release(|color| moved.contains(&color));
         let left: Vec<_> = self.windows().flat_map(Window::colors).filter(|color| moved.contains(color)).collect();
         if left.iter().any(|color| !self.parked.contains(color)) {
-            // Members that were busy can tell by now.
+            // Members that were busy can now give a final answer.
             self.backoff.reset();
             self.retry_due.fill(true);
         }
@@ -74,7 +75,7 @@ impl<A> ShardSession<A> {
         open.extend(left);
     }
 
-    /// The appends to a moved color that go on at its new location, in order. None of them has a token.
+    /// Takes the appends that continue at a moved color's new location, in order. None of them has a token.
     pub(in crate::core) fn take_color(&mut self, color: Color) -> VecDeque<Queued<A>> {
         self.parked.remove(&color);
         self.fail_queued(&NOT_HERE, |queued| queued.job.color == color && is_pinned(queued.guard.as_ref()));
@@ -96,7 +97,8 @@ impl<A> ShardSession<A> {
         taken
     }
 
-    /// The shard was removed, and with it what its members knew of tokens. Returns the colors of the appends that can go elsewhere.
+    /// Handles the removal of the shard, and with it of its members' deduplication state. Returns the colors of the
+    /// appends that can be sent elsewhere.
     pub(in crate::core) fn abandon(&mut self) -> FxHashSet<Color> {
         self.release(|_| true);
         for window in self.state.window_mut().into_iter().chain(&mut self.old) {

@@ -1,4 +1,4 @@
-//! When an append counts as durable, and what the client owes it from then on.
+//! When an append is durable, and what the client must guarantee from then on.
 
 use flexlog_protocol::Condition;
 use flexlog_protocol::api::StagedQuery;
@@ -35,7 +35,7 @@ impl Bench {
 }
 
 #[test]
-fn it_takes_all_members_of_one_view() {
+fn durability_needs_all_members_of_one_view() {
     let mut bench = Bench::with_appends(1);
     bench.submit(2);
     assert_eq!((bench.want_last(), bench.queries()), (Some(2), vec![2]));
@@ -92,7 +92,7 @@ fn the_low_mark_waits_for_the_number_of_a_durable_append_that_is_out_of_time() {
 }
 
 #[test]
-fn nor_does_it_pass_one_in_a_session_that_is_said_to_have_expired() {
+fn the_low_mark_waits_for_a_durable_append_in_a_session_reported_as_expired() {
     let mut bench = Bench::with_durable_append();
     bench.core.disconnected(HOME);
     bench.core.connected(HOME);

@@ -1,4 +1,4 @@
-//! Where members are, when nobody says so at once: nodes that are silent, behind, or come back as others.
+//! Finding members when nodes are silent, stale, or replaced at the same address.
 
 use flexlog_protocol::api::ShardInfo;
 use proptest::collection::vec;
@@ -42,7 +42,7 @@ fn replaced() -> ColorInfo {
 }
 
 impl Bench {
-    /// It waits longer than any of these tests.
+    /// Submits with a deadline beyond the end of any of these tests.
     fn submit_patiently(&mut self, waiter: u32) {
         let deadline = self.now.after(3_600_000_000);
         let job = Job { color: Color(6), records: vec![record("r")], condition: None, deadline, waiter };
@@ -54,7 +54,7 @@ impl Bench {
         std::mem::take(&mut self.sent)
     }
 
-    /// A member tells the append's number under the view with the new member.
+    /// A member reports the append's number in the view with the new member.
     fn told_by_second(&mut self) {
         let run = Assign::one(self.token(1), Color(6), number(50), 1);
         let view = replaced().shards[0].view.clone();
@@ -63,8 +63,8 @@ impl Bench {
         self.core.answer(self.now, NodeId(1), Answer::Appended(appended));
     }
 
-    /// Lets up to 20 s pass, in which `silent` say nothing and others tell `info` when asked where the color is. Whether the
-    /// new member was sent the append.
+    /// Runs for up to 20 s, in which `silent` nodes do not answer and the others answer lookups with `info`. Returns
+    /// whether the new member was sent the append.
     fn reaches_the_new_member(&mut self, silent: &[NodeId], info: &ColorInfo) -> bool {
         for _ in 0..200 {
             self.pass(100_000);
@@ -92,7 +92,7 @@ fn a_lookup_that_nobody_answers_is_made_elsewhere() {
 }
 
 #[test]
-fn a_lookup_that_knows_less_than_was_heard_is_made_again() {
+fn a_stale_lookup_is_repeated() {
     let (mut bench, _) = known_by_address();
     bench.told_by_second();
     assert!(!bench.reaches_the_new_member(&[], &color_info(&NODES)), "nobody knows of it yet");
@@ -117,14 +117,14 @@ fn a_shard_is_found_by_a_status_once_the_color_that_led_there_is_deleted() {
 }
 
 #[test]
-fn who_comes_back_at_a_known_address_may_be_another() {
+fn a_known_address_may_come_back_with_another_replica() {
     let (mut bench, nodes) = known_by_address();
     bench.core.disconnected(nodes[2]);
     bench.core.connected(nodes[2]);
     assert!(bench.reaches_the_new_member(&[], &replaced()));
 }
 
-/// A shard whose members are replaced, whose nodes fall silent without a word, and whose client nobody tells of it.
+/// A shard whose members are replaced and whose nodes fall silent, without notice to the client.
 struct Shard {
     bench: Bench,
     /// The replica at each node.
@@ -138,7 +138,7 @@ struct Shard {
     numbers: Vec<u64>,
     submitted: u32,
     done: usize,
-    /// Old ones say nothing to an append that is for a member who was there before.
+    /// Nodes of older versions ignore an append for a former member, instead of refusing it.
     refuses: bool,
     /// A planted bug: the client keeps the result of its first lookup.
     lookups_are_made_once: bool,
@@ -180,7 +180,7 @@ impl Shard {
         self.bench.core.answer(self.bench.now, NodeId(node as u32), Answer::Appended(appended));
     }
 
-    /// What the client has to say arrives, and is answered.
+    /// Delivers and answers the client's requests.
     fn exchange(&mut self) {
         for node in 0..3 {
             let id = NodeId(node as u32);
@@ -219,7 +219,7 @@ impl Shard {
         self.done += self.bench.done().into_iter().filter(|(_, outcome)| outcome.is_ok()).count();
     }
 
-    /// All that some member has gets its numbers: the others got it from that one.
+    /// Numbers every append that some member has: the others pull it from there.
     fn number(&mut self) {
         let mut asked = std::mem::take(&mut self.asked);
         asked.sort_unstable();
@@ -260,7 +260,7 @@ impl Shard {
         self.exchange();
     }
 
-    /// After the last fault, and with every connection broken that leads nowhere, nothing may wait for good.
+    /// After the last fault, and once all dead connections are closed, nothing may wait forever.
     fn settle(&mut self) -> Result<(), TestCaseError> {
         for round in 0..600 {
             self.bench.pass(100_000);
@@ -292,14 +292,14 @@ fn run((refuses, steps): Steps, lookups_are_made_once: bool) -> Result<(), TestC
 proptest! {
     #![proptest_config(Config { cases: 1000, failure_persistence: None, ..Config::default() })]
     #[test]
-    fn no_append_waits_for_good_where_members_were_replaced(steps in steps()) {
+    fn no_append_waits_forever_after_members_are_replaced(steps in steps()) {
         run(steps, false)?;
     }
 }
 
-/// The check above can fail: a core that looks a shard up once is found out.
+/// The check above detects a core that looks a shard up only once.
 #[test]
-fn a_core_that_does_not_look_up_again_is_found_out() {
+fn a_core_that_does_not_look_up_again_is_detected() {
     let mut runner = TestRunner::new(Config {
         cases: 1000,
         failure_persistence: None,

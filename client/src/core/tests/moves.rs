@@ -75,7 +75,8 @@ impl Bench {
         self.tell(Answer::Color { id, info: info(NEW, shards) });
     }
 
-    /// Opens the sessions that are asked for. Returns the appends that are sent under the new id then, by their waiters.
+    /// Opens the sessions that are asked for. Returns the appends that are sent under the new id then, by their
+    /// waiters.
     fn sent_anew(&mut self) -> Vec<(u32, ShardId, Option<Guard>)> {
         let mut sent = self.send();
         for request in &sent {
@@ -94,7 +95,7 @@ impl Bench {
         self.sent_anew().into_iter().map(|(waiter, ..)| waiter).collect()
     }
 
-    /// The shard's only node goes away, and a status shows that it has left the cluster.
+    /// Disconnects the shard's only node, and answers with a status in which the shard is removed.
     fn remove_shard(&mut self, far: NodeId) {
         self.core.disconnected(far);
         self.pass(0);
@@ -109,7 +110,7 @@ impl Bench {
 }
 
 #[test]
-fn appends_go_to_the_new_location_in_order_once_none_may_count_at_the_old() {
+fn appends_go_to_the_new_location_in_order_once_none_can_commit_at_the_old() {
     for shard in [OTHER, SHARD] {
         let mut bench = with_guards(&[None, None, behind(None)]);
         bench.refuse(&[2], 3, NoSuchColor);
@@ -127,7 +128,7 @@ fn appends_go_to_the_new_location_in_order_once_none_may_count_at_the_old() {
 }
 
 #[test]
-fn an_append_behind_a_refused_one_keeps_its_token_until_it_is_answered_itself() {
+fn an_append_after_a_refused_one_keeps_its_token_until_it_is_answered_itself() {
     let mut bench = with_guards(&[None, None]);
     bench.core.disconnected(HOME);
     bench.core.connected(HOME);
@@ -140,7 +141,7 @@ fn an_append_behind_a_refused_one_keeps_its_token_until_it_is_answered_itself() 
 }
 
 #[test]
-fn the_end_of_a_closed_color_is_heard_of_without_a_backoff() {
+fn the_end_of_a_closed_color_is_noticed_without_a_backoff() {
     let mut bench = with_guards(&[None, None]);
     bench.refuse(ALL, 1, Busy);
     bench.refuse(ALL, 2, Busy);
@@ -231,7 +232,7 @@ fn a_refusal_for_lack_of_rights_is_not_taken_for_a_move() {
 }
 
 #[test]
-fn what_waits_for_a_removed_shard_goes_on_unless_it_was_sent_there() {
+fn appends_for_a_removed_shard_continue_unless_they_were_sent_there() {
     for is_sent in [false, true] {
         let (mut bench, far) = (following(), NodeId(1));
         bench.core.learn(HOME, &color_info(&["far"; 3]));

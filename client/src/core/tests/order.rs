@@ -1,4 +1,4 @@
-//! The order of appends to one color, and what stands behind one that failed.
+//! The order of appends to one color, and the appends that follow a failed one.
 
 use super::*;
 
@@ -23,7 +23,7 @@ impl Bench {
 }
 
 #[test]
-fn what_stands_behind_a_failure_fails_as_soon_as_nobody_has_it() {
+fn appends_after_a_failure_fail_once_no_member_has_them() {
     let mut bench = Bench::with_appends(3);
     bench.submit_to(BLUE, 4);
     // Not sent: it fails at once.
@@ -38,13 +38,13 @@ fn what_stands_behind_a_failure_fails_as_soon_as_nobody_has_it() {
     bench.say(&[1, 2, 3], 1, false, 3, 1, 50);
     assert_eq!((bench.done(), bench.stopped()), (vec![(3, Ok(number(50)))], vec![]));
     assert_eq!(bench.seqs(), [4], "another color goes on");
-    // And so does this one, behind it.
+    // And so does the next one.
     bench.submit(6);
     assert_eq!(bench.seqs(), [5]);
 }
 
 #[test]
-fn nothing_behind_a_failure_is_sent_again() {
+fn nothing_after_a_failure_is_resent() {
     let mut bench = Bench::with_appends(3);
     bench.refuse(&[1, 2, 3], 1, Full);
     bench.refuse(&[1], 2, Busy);
@@ -59,7 +59,7 @@ fn nothing_behind_a_failure_is_sent_again() {
 }
 
 #[test]
-fn what_is_refused_for_what_it_is_fails_alone() {
+fn an_append_refused_for_its_content_fails_alone() {
     for why in [Conflict, Unsupported, AppendRefusal::TagsFull, AppendRefusal::HolesFull] {
         let mut bench = Bench::with_appends(2);
         bench.submit(3);
@@ -99,7 +99,7 @@ fn a_color_on_several_shards_has_no_order_to_keep() {
 }
 
 #[test]
-fn what_was_refused_is_sent_again_in_portions() {
+fn refused_appends_are_resent_in_batches() {
     let mut bench = Bench::new();
     let records = || vec![Record::new(vec![0; 1 << 20]).unwrap(); 3];
     for waiter in 1..=8 {
@@ -111,7 +111,7 @@ fn what_was_refused_is_sent_again_in_portions() {
     (2..=8).for_each(|seq| bench.refuse(&[3], seq, Busy));
     bench.pass(1_000);
     assert_eq!(bench.seqs(), [2, 3]);
-    // The first has its number, so there may be room again.
+    // The first is numbered, so members may have capacity again.
     let at = bench.core.next_deadline().unwrap();
     let run = Assign { tokens: 1, ..Assign::one(bench.token(1), Color(6), number(1), 3) };
     let view = shard_info(&[""; 3]).view;
@@ -123,14 +123,14 @@ fn what_was_refused_is_sent_again_in_portions() {
 }
 
 #[test]
-fn members_that_say_nothing_are_asked_about_the_first() {
+fn silent_members_are_probed_with_the_first_append() {
     let mut bench = Bench::with_appends(3);
     let mut asked = Vec::new();
     while asked.is_empty() {
         bench.pass(500_000);
         for request in bench.send() {
             match request {
-                // The node itself is there.
+                // The node itself is reachable.
                 Request::Ping { id } => bench.core.answer(bench.now, HOME, Answer::Pong { id, holder: false }),
                 Request::Append(request) => asked.extend(request.appends.iter().map(|append| append.token().seq)),
                 other => panic!("{other:?}"),

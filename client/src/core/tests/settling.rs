@@ -1,4 +1,4 @@
-//! Readers that have waited for a decision for too long, and sessions that decisions are named by.
+//! Readers that a decision has blocked for too long, and the sessions that issue decision tokens.
 
 use flexlog_protocol::Note;
 use flexlog_protocol::api::{ReplicaInfo, ShardPlace, Status};
@@ -28,7 +28,7 @@ fn pending(id: RequestId, shard: u32) -> Answer {
     Answer::Pending { id, number: number(3), decision: decision(shard) }
 }
 
-/// The only thing that is sent is this note; returns the request's name.
+/// Asserts that only this note is sent, and returns the request's id.
 #[track_caller]
 fn noting(bench: &mut Bench, at: ShardId, wanted: &Note) -> RequestId {
     let sent = bench.send();
@@ -46,7 +46,7 @@ fn resolve(shard: u32, commit: bool) -> Note {
 }
 
 #[test]
-fn what_a_read_waits_for_is_decided_once_and_the_read_asked_again() {
+fn a_blocking_decision_is_resolved_once_and_the_read_retried() {
     for commit in [true, false] {
         let mut bench = Bench::new();
         let (one, two) = (read(&mut bench, 1), read(&mut bench, 2));
@@ -107,7 +107,7 @@ fn a_shard_that_no_color_led_to_is_looked_for_in_a_nodes_status() {
 }
 
 #[test]
-fn a_subscription_goes_on_by_itself_and_begins_anew_where_nothing_came_of_it() {
+fn a_blocked_subscription_restarts_only_if_the_resolution_fails() {
     let mut bench = Bench::new();
     let id = bench.core.subscribe(&Wanted::all(COLOR, number(0)), &[SHARD], 4 << 20, 1);
     assert_eq!(bench.send().len(), 1);

@@ -1,4 +1,4 @@
-//! Nodes that say nothing while something waits for them.
+//! Nodes that are silent while a request waits for them.
 
 use super::spread::spread;
 use super::*;
@@ -9,7 +9,7 @@ fn subscribe(bench: &mut Bench) {
     bench.core.subscribe(&Wanted::all(Color(6), number(0)), &[SHARD], 1 << 20, 5);
 }
 
-/// Lets time pass as the shell does, and says when the node is asked whether it is there and when it is given up.
+/// Advances time as the shell does. Returns when the node is pinged, and when it is suspected.
 fn listen(bench: &mut Bench, node: NodeId, seconds: u64) -> (Vec<u64>, Vec<u64>) {
     let (mut asked, mut given_up) = (Vec::new(), Vec::new());
     for _ in 0..seconds {
@@ -25,7 +25,7 @@ fn listen(bench: &mut Bench, node: NodeId, seconds: u64) -> (Vec<u64>, Vec<u64>)
     (asked, given_up)
 }
 
-/// The node that has the subscription, under which name, and from where on.
+/// The subscription's node, request id and first number.
 fn subscribed(bench: &mut Bench, nodes: [NodeId; 3]) -> Option<(NodeId, RequestId, SeqNum)> {
     nodes.into_iter().find_map(|node| {
         let sent = bench.sent_to(node);
@@ -37,7 +37,7 @@ fn subscribed(bench: &mut Bench, nodes: [NodeId; 3]) -> Option<(NodeId, RequestI
 }
 
 #[test]
-fn a_subscription_goes_on_elsewhere_when_its_node_is_silent() {
+fn a_subscription_resumes_elsewhere_when_its_node_is_silent() {
     let (mut bench, nodes) = spread();
     bench.core.take_silent();
     subscribe(&mut bench);
@@ -52,9 +52,9 @@ fn a_subscription_goes_on_elsewhere_when_its_node_is_silent() {
     assert!(second != first && from == number(4));
 }
 
-/// Its member is cut off from the leaf, say: it has no news, and does not know that.
+/// For example a member that is cut off from its leader, and does not know that it is stale.
 #[test]
-fn a_subscription_leaves_a_member_that_answers_and_brings_nothing() {
+fn a_subscription_leaves_a_member_that_answers_but_delivers_nothing() {
     let (mut bench, nodes) = spread();
     let (at, id, _) = bench.opening(nodes);
     bench.core.answer(bench.now, at, Answer::SessionOpened { id, session: bench.session });
@@ -105,7 +105,7 @@ fn a_node_that_answers_is_asked_again_and_kept() {
 }
 
 #[test]
-fn nobody_is_asked_for_nothing() {
+fn no_node_is_pinged_while_no_request_waits() {
     let mut bench = Bench::new();
     bench.core.call(Time(SECOND), To::Home, 7, |id| Request::Status { id });
     let sent = bench.send();
@@ -113,14 +113,14 @@ fn nobody_is_asked_for_nothing() {
     bench.core.answer(bench.now, HOME, Answer::Hole { id: *id });
     assert_eq!(listen(&mut bench, HOME, 10), (vec![], vec![]));
     assert_eq!(bench.core.next_deadline(), None);
-    // After that long a silence, it has as long as any to answer.
+    // After a long idle time, the node still gets the full timeout.
     subscribe(&mut bench);
     bench.send();
     assert_eq!(listen(&mut bench, HOME, 5), (vec![12], vec![15]));
 }
 
 #[test]
-fn a_part_of_an_answer_is_a_sign_too() {
+fn a_partial_answer_proves_liveness() {
     let mut bench = Bench::new();
     subscribe(&mut bench);
     bench.send();
@@ -130,7 +130,7 @@ fn a_part_of_an_answer_is_a_sign_too() {
 }
 
 #[test]
-fn what_is_on_its_way_comes_first() {
+fn bytes_in_flight_extend_the_timeout() {
     let mut bench = Bench::new();
     let (records, deadline) = (vec![Record::new(vec![0; 1 << 20]).unwrap()], Time(100 * SECOND));
     bench.core.submit(SHARD, Job { color: Color(6), records, condition: None, deadline, waiter: 1 });

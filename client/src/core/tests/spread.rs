@@ -89,7 +89,7 @@ fn a_session_is_opened_through_another_node_with_the_same_nonce() {
     bench.pass(1_000);
     let (second, id, again) = bench.opening(nodes);
     assert!(first != second && nonce == again);
-    // It says nothing.
+    // The node does not answer.
     assert!(bench.core.next_deadline().unwrap() <= bench.now.after(2_000_000));
     bench.pass(2_000_000);
     let (third, _, again) = bench.opening(nodes);
@@ -103,7 +103,7 @@ fn a_session_is_opened_through_another_node_with_the_same_nonce() {
 }
 
 #[test]
-fn what_a_node_was_never_sent_its_members_do_not_hold_when_the_session_expires() {
+fn an_expired_session_does_not_wait_for_members_that_were_never_sent_the_append() {
     let (mut bench, nodes) = spread();
     let (at, id, _) = bench.opening(nodes);
     let away = nodes.into_iter().find(|node| *node != at).unwrap();
@@ -166,14 +166,14 @@ fn a_newer_view_is_looked_up() {
     bench.pass(1);
     let sent = bench.send();
     assert!(matches!(sent.as_slice(), [Request::Lookup { name, create: None, .. }] if name == "c"), "{sent:?}");
-    // Its answer is nobody's.
+    // No caller waits for this answer.
     let Request::Lookup { id, .. } = sent[0] else { panic!() };
     bench.core.answer(bench.now, HOME, Answer::Color { id, info: color_info(&["", "b", "c"]) });
     assert!(bench.outcomes().calls.is_empty());
 }
 
 #[test]
-fn parts_of_a_subscription_are_merged_and_given_their_own_back() {
+fn parts_of_a_subscription_are_merged_and_credited_separately() {
     let mut bench = Bench::new();
     let info = color_info(&[""; 3]);
     let other = ShardInfo { shard: ShardId(5), ..info.shards[0].clone() };

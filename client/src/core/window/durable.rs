@@ -1,11 +1,11 @@
-//! Appends whose users want to know that they are durable, before they have numbers.
+//! Reports that appends are durable before they are numbered.
 //!
-//! An append is durable once all members of one view have reported it staged. Any leader numbers it from there without its client
-//! (I14), unless the members drop it. They do so for two reasons, which the window rules out:
+//! An append is durable once all members of one view have reported it staged. Any leader numbers it from there without
+//! its client (I14), unless the members drop it. They do so for two reasons, which the window rules out:
 //!
-//! - The low mark has passed it. So it stays in the window behind its deadline, without a waiter, until it has its number.
-//! - Its session is closed, by an entry that may have been on its way when the members reported. A leader closes only sessions that
-//!   it has not heard of for long, so reports count only in a session that it has heard of lately.
+//! - The low mark has passed it. So it stays in the window after its deadline, without a waiter, until it is numbered.
+//! - Its session is closed, by an entry that may have been in flight when the members reported. A leader closes only
+//!   sessions that have long been idle, so reports are accepted only in a session that the leader has seen recently.
 
 use flexlog_protocol::api::{Request, StagedQuery, StagedReport};
 use flexlog_protocol::limits::{SESSION_SPARE_MICROS, TOKEN_WINDOW};
@@ -13,15 +13,15 @@ use flexlog_protocol::{Time, ViewNumber};
 
 use super::{Open, Window, bits_of, everyone};
 
-/// Reports count for so long after the sending of a request that the leader is known to have heard of, in microseconds. The other
-/// half is the time that the members' own reports have to reach it.
+/// How long reports are accepted after sending a request that the leader is known to have seen, in microseconds. The
+/// other half leaves time for the members' own reports to reach the leader.
 const FRESH_MICROS: u64 = SESSION_SPARE_MICROS / 2;
 
-/// What is known of an append before its number.
+/// The durability of an append that has no number yet.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Durability {
     Unwanted,
-    /// These members of the newest view that was named have reported it: a bit for each, by its index in the view.
+    /// The members of the newest reported view that have staged it: one bit each, by index in the view.
     Awaited {
         view: ViewNumber,
         members: u64,
@@ -42,7 +42,7 @@ impl<A> Open<A> {
 impl<A> Window<A> {
     /// The seq of the open append that was submitted with this index.
     pub(in crate::core) fn seq_of(&mut self, index: u64) -> Option<u64> {
-        // Seqs and indexes go in step, but for appends that fail in the queue or change their session.
+        // Seqs and indexes advance together, except for appends that fail in the queue or change their session.
         let guess = index.wrapping_sub(self.index_offset);
         if self.open_mut(guess).is_some_and(|open| open.index == index) {
             return Some(guess);
@@ -50,13 +50,14 @@ impl<A> Window<A> {
         self.slots.iter().flatten().find(|open| open.index == index).map(|open| open.append.token().seq)
     }
 
-    /// Has the members asked about an append, and returns its waiter. Not one with a guard: it may turn out void.
+    /// Schedules a durability query for an append, and returns its waiter. `None` for a guarded append, which may be
+    /// void.
     pub(in crate::core) fn want_durable(&mut self, seq: u64) -> Option<&mut A> {
         let open = self.open_mut(seq).filter(|open| open.append.guard().is_none())?;
         if open.durability == Durability::Unwanted {
             open.durability = Durability::Awaited { view: ViewNumber::default(), members: 0 };
             for seqs in &mut self.unasked {
-                // Those of a lane that is away pile up.
+                // Queries accumulate while a lane is unreachable.
                 if seqs.len() as u64 >= 2 * TOKEN_WINDOW {
                     seqs.retain(|seq| *seq >= self.base);
                 }
@@ -75,7 +76,7 @@ impl<A> Window<A> {
         self.unasked.get(lane).is_some_and(|seqs| !seqs.is_empty())
     }
 
-    /// The queries for a lane, which go behind their appends.
+    /// Takes the queries for a lane. They must be sent after their appends.
     pub(in crate::core) fn take_queries(&mut self, lane: usize, into: &mut Vec<Request>) {
         let unasked = self.unasked.get_mut(lane).map(std::mem::take).unwrap_or_default();
         for seqs in unasked.chunks(StagedQuery::MAX_SEQS) {
@@ -86,13 +87,13 @@ impl<A> Window<A> {
         }
     }
 
-    /// Some members have staged appends.
+    /// Handles a report that some members have staged appends.
     pub(in crate::core) fn staged(&mut self, now: Time, report: &StagedReport) {
         if report.session != self.session || now >= self.heard_of.after(FRESH_MICROS) {
             return;
         }
         for seq in &report.seqs {
-            // One that is stopped is not sent again, and later ones may pass it.
+            // A stopped append is not resent, so later ones may overtake it.
             let Some(open) = self.open_mut(*seq).filter(|open| open.stopped.is_none()) else { continue };
             let Durability::Awaited { view, members } = &mut open.durability else { continue };
             if report.view.number > *view {
@@ -108,7 +109,7 @@ impl<A> Window<A> {
         }
     }
 
-    /// Shows the waiters of the open appends that have become durable since this was called last.
+    /// Visits the waiters of the open appends that have become durable since the last call.
     pub(in crate::core) fn take_durable(&mut self, each: &mut impl FnMut(&mut A)) {
         for seq in std::mem::take(&mut self.newly_durable) {
             if let Some(waiter) = self.open_mut(seq).and_then(|open| open.waiter.as_mut()) {

@@ -1,7 +1,7 @@
 //! Open appends whose color may have been moved.
 //!
-//! Each needs a proof of its own that it does not count here: one behind an append that was refused for its content may have its
-//! numbers.
+//! Each needs its own proof that it did not commit here: an append may be numbered even though an earlier one was
+//! refused for its content.
 
 use flexlog_protocol::api::AppendRefusal;
 use flexlog_protocol::{Color, ReplicaId};
@@ -21,7 +21,7 @@ impl<A> Window<A> {
         }
     }
 
-    /// Refusals of appends to this color count again: those that all members have refused fail.
+    /// Ends the hold on this color's appends, and fails those that all members have refused.
     pub(in crate::core) fn fail_held(
         &mut self,
         color: Color,
@@ -39,7 +39,7 @@ impl<A> Window<A> {
         });
     }
 
-    /// Gives back the appends to moved colors that do not count here and never will.
+    /// Releases the appends to moved colors that have not committed here and never will.
     pub(in crate::core) fn release_moved(
         &mut self,
         is_moved: impl Fn(Color) -> bool,
@@ -49,7 +49,7 @@ impl<A> Window<A> {
         let (reach, mut released) = (self.reach(), Vec::new());
         for (slot, seq) in (self.base..self.next_seq()).enumerate() {
             let Some(open) = self.slots[slot].as_ref().filter(|open| is_moved(open.append.color())) else { continue };
-            // A member that has dropped a color still answers an append that has numbers with them.
+            // A member that has dropped a color still returns the numbers of an append that has them.
             if !open.is_held && (open.sent_earlier || seq < reach && !open.is_refused_by(members)) {
                 continue;
             }
