@@ -28,6 +28,18 @@ class Proxy(socketserver.ThreadingTCPServer):
         self.url = f"http://127.0.0.1:{self.server_address[1]}"
         self.faults: deque[Fault] = deque()
         """Each is used up by the first answer that has its marker."""
+        self._relayed = b""
+        self._has_relayed = threading.Condition()
+
+    def record(self, data: bytes) -> None:
+        with self._has_relayed:
+            self._relayed += data
+            self._has_relayed.notify_all()
+
+    def await_relayed(self, marker: bytes) -> None:
+        """Waits until these bytes of the node have been sent to a client."""
+        with self._has_relayed:
+            assert self._has_relayed.wait_for(lambda: marker in self._relayed, 60), self._relayed
 
 
 class _Handler(socketserver.BaseRequestHandler):
@@ -44,6 +56,7 @@ class _Handler(socketserver.BaseRequestHandler):
                     self.request.sendall(data.partition(fault.marker)[0] + fault.instead)
                     return
                 self.request.sendall(data)
+                self.server.record(data)
 
     def _forward(self, node: socket.socket) -> None:
         with suppress(OSError):

@@ -127,3 +127,26 @@ def test_follow_outlasts_a_kill(tmp_path: Path, caplog: pytest.LogCaptureFixture
             assert [record.number for record in coming.result()] == after
             assert after[0].epoch > before.epoch
     caplog.handler.removeFilter(note)
+
+
+@pytest.mark.parametrize("last", [None, 0])
+def test_follow_waits_for_its_color_on_request(proxy: Proxy, log: Log, last: int | None) -> None:
+    with ThreadPoolExecutor() as threads, Client(proxy.url) as client:
+        records = client.color(log.name).follow(last=last, wait=True)
+        received = threads.submit(lambda: [record.number for record in islice(records, 2)])
+        proxy.await_relayed(b"200 OK")
+        assert log.append_batch(["a", "b"]) == received.result()
+        log.delete()
+        with pytest.raises(flexlog.NoSuchColor):
+            next(records)
+
+
+def test_a_follower_of_a_quiet_tag_survives_a_trim_of_other_records(proxy: Proxy, log: Log) -> None:
+    with Client(proxy.url) as client, closing(client.color(log.name).follow(tag="quiet")) as records:
+        assert log.append("first", tags=["quiet"]) == next(records).number
+        others = log.append_batch(["other"] * 10)
+        proxy.await_relayed(f"id: {others[-1]}\n".encode())
+        log.trim(others[-1])
+        proxy.faults += [Fault(b"second")]
+        assert log.append("second", tags=["quiet"]) == next(records).number
+    assert not proxy.faults

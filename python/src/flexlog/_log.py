@@ -4,7 +4,7 @@ import json
 import math
 import re
 import uuid
-from collections.abc import AsyncGenerator, Iterable, Mapping, Sequence
+from collections.abc import AsyncGenerator, Iterable, Mapping
 from contextlib import aclosing
 from datetime import datetime, timedelta
 from types import EllipsisType
@@ -184,9 +184,10 @@ class AsyncLog:
         if last is not None and start is not None:
             raise ValueError("both start and last say where to begin: give one of them")
         begin = _begin("0.0" if start is None and last is None else start)
-        query = [*begin.items(), ("last", last), ("tag", tag)]
+        query = [*begin.items(), ("last", last), ("tag", tag), ("wait", "true" if wait else None)]
+        request = Request("GET", f"{self._path}/follow", query, is_stream=True)
         wanted = None if start is None else begin.get("from")
-        async with aclosing(self._events(query, wait)) as events:
+        async with aclosing(self._events(request)) as events:
             async for event in events:
                 if event.name == "message" and event.data:
                     record = values.record_of(json.loads(event.data))
@@ -200,11 +201,10 @@ class AsyncLog:
                     # Progress past records with other tags: trimming those loses nothing.
                     wanted = str(max(SeqNum.parse(wanted), SeqNum.parse(event.id).next()))
 
-    async def _events(self, query: Sequence[tuple[str, object]], wait: bool) -> AsyncGenerator[Event, None]:
+    async def _events(self, request: Request) -> AsyncGenerator[Event, None]:
         """The events of successive streams, each of which resumes where the previous one ended."""
         connection = self._connection
         connection.pool.check_open()
-        request = Request("GET", f"{self._path}/follow", [*query, ("wait", "true" if wait else None)], is_stream=True)
         retries = 0
         answer = None
         while True:
@@ -222,8 +222,6 @@ class AsyncLog:
                                 request.headers = {"Last-Event-ID": event.id}
                             if event.data:
                                 retries = 0
-                                # The color exists. If it is missing later, it was deleted, and that is an error.
-                                request.query = query
                             yield event
                 finally:
                     connection.pool.release(answer.response.stream, reuse=False)
