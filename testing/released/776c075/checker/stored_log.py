@@ -13,6 +13,8 @@ from .sandbox import ANY_PORT, Sandbox, Server
 from .servers import restore_etcd
 from .web import http
 
+CLUSTER_PROCESSES = ["root", "root-standby-1", "left", "right", "replica-1", "replica-2", "replica-3", "replica-5"]
+
 
 def check_colors(what: str, client: Client, expected: Json, omit: Iterable[str] = ()) -> None:
     same(what, expected, client.describe(expected["tags"], omit))
@@ -148,11 +150,10 @@ def check_cluster_resumes(fixture: str, client: Client, expected: Json) -> None:
 
 def cluster(context: Context, sandbox: Sandbox) -> None:
     record = context.names.record
-    processes = ["root", "root-standby-1", "left", "right", "replica-1", "replica-2", "replica-3", "replica-5"]
     client = Client(sandbox, context.flexlog, "127.0.0.1:27110", {"FLEXLOG_TOKEN_FILE": "admin.token"})
     for fixture in "cluster", "cluster-killed":
         expected = sandbox.unpack(fixture)
-        servers = start_cluster(context, sandbox, processes)
+        servers = start_cluster(context, sandbox, CLUSTER_PROCESSES)
         check_cluster_resumes(fixture, client, expected)
         same("balance", expected["balance"], record("flexlog cluster balance: ", client.json("cluster", "balance")))
         until("all voters vote", lambda: client.succeeds("metadata", "status"))
@@ -163,6 +164,33 @@ def cluster(context: Context, sandbox: Sandbox) -> None:
             context.names.scrape(server.http_url(), **admin_bearer(sandbox))
         for server in servers:
             server.kill()
+    check_rolling_upgrade(context, sandbox)
+
+
+def check_rolling_upgrade(context: Context, sandbox: Sandbox) -> None:
+    """Upgrades the voters one at a time, and rolls them back. While one is down, the other two need each other."""
+    if not (released := released_flexlog(sandbox)):
+        context.skipped["a rolling upgrade"] = "FLEXLOG_RELEASED_BINARIES names no folder with flexlog or flexlog.xz"
+        return
+
+    def start(program: Path, name: str) -> Server:
+        return sandbox.start(program, "run", name, "--config", "cluster.toml", "--http", "none")
+
+    expected = sandbox.unpack("cluster")
+    client = Client(sandbox, context.flexlog, "127.0.0.1:27110", {"FLEXLOG_TOKEN_FILE": "admin.token"})
+    servers = {name: start(released, name) for name in CLUSTER_PROCESSES}
+    for server in servers.values():
+        server.wait_for()
+    until("all voters vote", lambda: client.succeeds("metadata", "status"))
+    voters = [voter["name"] for voter in client.json("metadata", "status")]
+    for program in context.flexlog, released:
+        for name in voters:
+            servers[name].kill()
+            until("the metadata answers", lambda: client.succeeds("cluster", "apply", "cluster.toml", "--dry-run"))
+            servers[name] = start(program, name)
+            servers[name].wait_for()
+            until("all voters vote", lambda: client.succeeds("metadata", "status"))
+    check_cluster_resumes("cluster", client, expected)
 
 
 def cluster_etcd(context: Context, sandbox: Sandbox) -> None:

@@ -1,16 +1,18 @@
 //! What one process has of the metadata: nothing, all of it alone, or a voter's copy.
 
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
+use flexlog_protocol::ClusterId;
 use futures::future::{BoxFuture, join_all};
 use serde_json::Value as Json;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::host_handle::HostHandle;
+use super::locator::Probe;
 use super::member::{Member, json};
 use super::network::{Call, Role, VoterStatus};
 use super::storage::Storage;
@@ -37,6 +39,7 @@ pub struct Host {
     folder: PathBuf,
     /// Of its process.
     name: String,
+    cluster_name: OnceLock<String>,
     locator: Arc<Locator>,
     copy: watch::Sender<Copy>,
     /// Held while `copy` changes.
@@ -81,30 +84,57 @@ impl Host {
     /// The copy cannot be opened.
     pub async fn open(folder: PathBuf, name: String, locator: Arc<Locator>) -> Result<Arc<Self>, OpenError> {
         let (copy, (changing, trouble, tasks)) = (watch::Sender::new(Copy::Empty), Default::default());
-        let host = Arc::new(Self { folder, name, locator, copy, changing, trouble, tasks });
+        let host =
+            Arc::new(Self { folder, name, cluster_name: OnceLock::new(), locator, copy, changing, trouble, tasks });
         if journal::is_of_voter(&host.folder) {
             host.reopen().await?;
         }
         Ok(host)
     }
 
-    /// For the root's process: has it serve the metadata alone, until that names voters. Where there may be voters already, it first
-    /// waits until most of them have said that they have no copy; if one has, it does nothing.
+    /// Sets the name that [`Locator::identify`] reports for this process. Only the first call has an effect.
+    pub fn set_cluster_name(&self, name: &str) {
+        self.cluster_name.get_or_init(|| name.to_owned());
+    }
+
+    /// The cluster of its copy, if that is a voter's copy.
+    #[must_use]
+    pub fn cluster(&self) -> Option<ClusterId> {
+        self.member()?.cluster()
+    }
+
+    /// Makes the root's process serve the metadata alone, until that names voters. Does nothing if a voter has a copy.
+    ///
+    /// A root with metadata first waits until most voters report that they have no copy. A root without metadata would
+    /// create a new cluster, so it waits for all voters: a silent one may have the last copy of an existing cluster.
     ///
     /// # Errors
     /// Any [`FoundError`].
     pub async fn found(self: &Arc<Self>) -> Result<(), FoundError> {
+        self.found_without(&[]).await
+    }
+
+    /// Like [`Host::found`], where the voters in `known_empty` have no data. They need only answer to form a majority.
+    ///
+    /// # Errors
+    /// Any [`FoundError`].
+    pub async fn found_without(self: &Arc<Self>, known_empty: &[Voter]) -> Result<(), FoundError> {
         let changing = self.changing.lock().await;
         if !matches!(*self.copy.borrow(), Copy::Empty) {
             return Ok(());
         }
         let stored = self.folder.join("journal").exists().then(|| Embedded::open(&self.folder)).transpose()?;
+        let mut own = None;
         if let Some(store) = &stored
             && let Ok(Some(cluster)) = operations::cluster(store).await
         {
             self.locator.learn(cluster.voters());
+            own = Some(cluster.id);
         }
-        if let Some(voter) = self.voter_with_copy(stored.is_none()).await {
+        if let Some((voter, probe)) = self.voter_with_copy(own.is_none(), known_empty).await {
+            if let Some(why) = other_cluster(own, probe.cluster, &format!("the copy of '{voter}'")) {
+                return Err(OpenError::io("use", &self.folder, std::io::Error::other(why)).into());
+            }
             return stored.map_or(Ok(()), |_| Err(FoundError::Superseded { folder: self.folder.clone(), voter }));
         }
         self.serve_alone(stored.map_or_else(|| Embedded::open(&self.folder), Ok)?);
@@ -113,26 +143,55 @@ impl Host {
         Ok(())
     }
 
-    /// A minority may have lost their disks, so only a majority without a copy shows that there is none. `is_new`: the root has no
-    /// journal, and would begin a cluster; not while a voter is of one.
-    async fn voter_with_copy(&self, is_new: bool) -> Option<String> {
+    /// Waits for a voter that has a copy, or until enough have none. `is_new`: the root would create a cluster.
+    async fn voter_with_copy(&self, is_new: bool, known_empty: &[Voter]) -> Option<(String, Probe)> {
         let voters = self.locator.voters();
         let others: Vec<&Voter> = voters.iter().filter(|voter| voter.name != self.name).collect();
-        let asked = async {
-            loop {
-                let answers = join_all(others.iter().map(|voter| self.locator.probe(voter))).await;
-                if let Some(at) = answers.iter().position(|answer| matches!(answer, Some((true, _)))) {
-                    return Some(others[at].name.clone());
+        let mut warned = Instant::now();
+        loop {
+            let probes = join_all(others.iter().map(|voter| self.locator.probe(voter))).await;
+            let mut may_found = probes.iter().flatten().count() >= voters.len() / 2;
+            let mut obstacles = Vec::new();
+            for (voter, probe) in others.iter().zip(probes) {
+                match probe {
+                    Some(probe) if probe.has_copy => return Some((voter.name.clone(), probe)),
+                    Some(Probe { cluster: Some(cluster), .. }) if is_new => {
+                        may_found = false;
+                        obstacles.push(format!("{} has records of cluster {cluster}", voter.name));
+                    }
+                    Some(_) => {}
+                    None => {
+                        may_found &= !is_new || known_empty.contains(voter);
+                        obstacles.push(format!("{} at {} does not answer", voter.name, voter.address));
+                    }
                 }
-                let is_vetoed = is_new && answers.contains(&Some((false, true)));
-                if answers.iter().flatten().count() >= voters.len() / 2 && !is_vetoed {
-                    return None;
-                }
-                sleep(5 * POLL_EVERY).await;
             }
-        };
-        let what = "waiting for a voter that has the metadata, or for most voters of a new cluster: see `flexlog metadata status`";
-        self.logging(what, asked).await
+            if may_found {
+                return None;
+            }
+            if warned.elapsed() >= WARN_EVERY {
+                warned = Instant::now();
+                let needed = if is_new { "all voters of a new cluster" } else { "most voters" };
+                tracing::warn!(
+                    target: LOG_TARGET,
+                    "waiting for a voter that has the metadata, or for {needed}: {}. Start the other voters, and check \
+                     that {} is on the right volume",
+                    obstacles.join("; "),
+                    self.folder.display()
+                );
+            }
+            sleep(5 * POLL_EVERY).await;
+        }
+    }
+
+    /// Completes with an error message if its copy turns out to be an earlier one. It no longer votes then, and its
+    /// process should exit.
+    pub async fn refused(&self) -> String {
+        drop(self.copy.subscribe().wait_for(|copy| matches!(copy, Copy::Member(_))).await);
+        let Some(member) = self.member() else { return std::future::pending().await };
+        // The sender lives in `member`.
+        drop(member.storage.progress().wait_for(|progress| progress.is_stale).await);
+        member.storage.refusal().unwrap_or_default()
     }
 
     async fn logging<T>(&self, what: &str, wait: impl Future<Output = T>) -> T {
@@ -204,7 +263,9 @@ impl Host {
         let member = Arc::new(started.map_err(|why| OpenError::io("use", &self.folder, std::io::Error::other(why)))?);
         self.copy.send_replace(Copy::Member(Arc::clone(&member)));
         let (working, name) = (Arc::clone(&member), self.name.clone());
-        lock(&self.tasks).spawn(async move { _ = tokio::join!(working.compact(), working.keep_members(&name)) });
+        lock(&self.tasks).spawn(async move {
+            _ = tokio::join!(working.compact(), working.keep_members(&name), working.gate_elections())
+        });
         Ok(member)
     }
 
@@ -370,7 +431,12 @@ impl Host {
                     .map_err(|_| "it does not lead")?,
             ),
             Call::Status => json(self.status()),
-            Call::Join { group, name } => json(self.join(group, &name).await?),
+            Call::Join { group, name, cluster } => json(self.join(group, &name, cluster).await?),
+            Call::ClusterName => json(self.cluster_name.get()),
+            Call::PreVote(request) => {
+                let member = self.member().filter(|member| member.id == request.to);
+                json(member.map(|member| member.on_pre_vote(request)).unwrap_or_default())
+            }
             Call::Member(id, rpc) => {
                 let member = self.member().filter(|member| member.id == id).ok_or("it has lost its copy")?;
                 member.answer(rpc, snapshot).await
@@ -387,21 +453,40 @@ impl Host {
         }
     }
 
-    async fn join(&self, group: Id, name: &str) -> Result<Id, String> {
+    async fn join(&self, group: Id, name: &str, cluster: Option<ClusterId>) -> Result<Id, String> {
         if name != self.name {
             return Err(format!("'{}' is at that address: check the cluster's file", self.name));
         }
         let _changing = self.changing.try_lock().map_err(|_| "it is starting")?;
         let copy = self.copy.borrow().clone();
+        let own = self.single().map_or_else(|| self.cluster(), |store| journal::cluster_of(&store.shared.read().state));
+        if let Some(why) = other_cluster(own, cluster, "the leader") {
+            return Err(why);
+        }
         let member = match copy {
             Copy::Empty => self.take_part(move |folder| Storage::create(folder, group)).await.map(Some),
             Copy::Member(member) => Ok(Some(member).filter(|member| member.group == group)),
             Copy::Single(..) | Copy::Stopped => Ok(None),
         };
-        let other = || format!("it has other metadata: stop it, move {} away, and start it", self.folder.display());
+        let other = || {
+            format!(
+                "{} has a separate history of the metadata, as after an export. Compare the revisions in `flexlog \
+                 metadata status`. Only if the leader's history is the right one, restart this voter without that folder",
+                self.folder.display()
+            )
+        };
         let member = member.map_err(|error| error.to_string())?.ok_or_else(other)?;
         member.trouble().map_or(Ok(member.id), Err)
     }
+}
+
+/// An error message if both clusters are known and differ. `other` describes who belongs to `theirs`.
+fn other_cluster(own: Option<ClusterId>, theirs: Option<ClusterId>, other: &str) -> Option<String> {
+    let (own, theirs) = own.zip(theirs).filter(|(own, theirs)| own != theirs)?;
+    Some(format!(
+        "its metadata is of another cluster ({own}) than {other} ({theirs}). Keep both copies, and check the addresses \
+         and data folders: `flexlog inspect` shows which cluster a replica's records belong to"
+    ))
 }
 
 /// Waits for `work`, and meanwhile answers a ping that the other side need not have sent: a snapshot takes long to install.

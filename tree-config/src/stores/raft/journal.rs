@@ -4,7 +4,7 @@
 //! |---|---|
 //! | line 1 | `{"flexlog-metadata":6,"group":G,"id":I,"vote":…,"snapshot":…,"bytes":B}` |
 //! | the next B bytes | the snapshot: a whole journal of format 3 |
-//! | every other line | `{"durable":D,"change":…}`: a vote, entries, or the index at which the log is cut |
+//! | every other line | `{"durable":D,"change":…,"marks":…}`: a vote, entries or a truncation, and [`Marks`] |
 //!
 //! It has the name of the journal that it replaces, so one rename moves a folder over, and earlier programs refuse it.
 
@@ -12,9 +12,11 @@ use std::collections::BTreeMap;
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::path::{Path, PathBuf};
 
+use flexlog_protocol::ClusterId;
 use openraft::{CommittedLeaderId, EntryPayload};
 use serde::{Deserialize, Serialize};
 
+use super::marks::{Mark, Marks};
 use super::{Entry, Id, LogId, Membership, Outcome, SnapshotMeta, SnapshotText, Vote, draw_id};
 use crate::key::{Key, Value};
 use crate::metadata::Versioned;
@@ -39,6 +41,9 @@ struct Header {
 struct Line<C> {
     durable: u64,
     change: C,
+    /// Release `776c075` neither writes nor reads them.
+    #[serde(default, skip_serializing_if = "Marks::is_empty")]
+    marks: Marks,
 }
 
 /// What is appended.
@@ -53,9 +58,9 @@ pub(super) enum Change {
 
 impl Change {
     /// Its line in a journal that is durable up to this byte.
-    pub(super) fn line(&self, durable: u64) -> io::Result<Vec<u8>> {
+    pub(super) fn line(&self, durable: u64, marks: Marks) -> io::Result<Vec<u8>> {
         let mut line = Vec::new();
-        push(&mut line, &Line { durable, change: self }).map(|()| line)
+        push(&mut line, &Line { durable, change: self, marks }).map(|()| line)
     }
 }
 
@@ -69,13 +74,15 @@ pub(super) struct Contents {
     pub(super) snapshot: SnapshotText,
     /// By index, without gaps. It may begin within the snapshot.
     pub(super) log: BTreeMap<u64, Entry>,
+    /// The marks of the other members. They become durable with the next change.
+    pub(super) marks: Marks,
 }
 
 impl Contents {
     /// Those of a new member of a group.
     pub(super) fn empty(group: Id) -> io::Result<Self> {
         let (meta, snapshot) = (SnapshotMeta::default(), text_of(&State::default())?);
-        Ok(Self { group, id: draw_id(), vote: None, meta, snapshot, log: BTreeMap::new() })
+        Ok(Self { group, id: draw_id(), vote: None, meta, snapshot, log: BTreeMap::new(), marks: Marks::new() })
     }
 
     /// Those of the only member of a new group, as if a snapshot of `state` had been installed.
@@ -93,6 +100,22 @@ impl Contents {
             Change::Append(entries) => self.log.extend(entries.into_iter().map(|entry| (entry.log_id.index, entry))),
             Change::Truncate(index) => drop(self.log.split_off(&index)),
         }
+    }
+
+    pub(super) fn last_log_id(&self) -> Option<LogId> {
+        self.log.last_key_value().map(|(_, entry)| entry.log_id).max(self.meta.last_log_id)
+    }
+
+    pub(super) fn own_mark(&self) -> Mark {
+        Mark::new(self.vote.unwrap_or_default(), self.last_log_id())
+    }
+
+    /// Whether the newest membership, committed or not, makes this member a voter.
+    pub(super) fn is_voter(&self) -> bool {
+        let members = self.after_snapshot().fold(self.meta.last_membership.membership(), |last, entry| {
+            if let EntryPayload::Membership(members) = &entry.payload { members } else { last }
+        });
+        members.voter_ids().any(|id| id == self.id)
     }
 
     fn after_snapshot(&self) -> impl Iterator<Item = &Entry> {
@@ -114,7 +137,7 @@ impl Contents {
         let (snapshot, bytes, mut header) = (self.meta.clone(), self.snapshot.len(), Vec::new());
         push(&mut header, &Header { format: VOTER_FORMAT, group, id, vote, snapshot, bytes })?;
         let durable = (header.len() + bytes) as u64;
-        let log = Change::Append(self.after_snapshot().cloned().collect()).line(durable)?;
+        let log = Change::Append(self.after_snapshot().cloned().collect()).line(durable, self.marks.clone())?;
         [&header, self.snapshot.as_bytes(), &log].into_iter().try_for_each(|part| to.write_all(part))?;
         Ok(durable + log.len() as u64)
     }
@@ -135,11 +158,15 @@ impl Contents {
             scanned => scanned,
         }?;
 
-        let mut contents = Self { group, id, vote, meta, snapshot: snapshot.into(), log: BTreeMap::new() };
+        let mut contents =
+            Self { group, id, vote, meta, snapshot: snapshot.into(), log: BTreeMap::new(), marks: Marks::new() };
         let mut good = first.len() + length;
         for piece in bytes[good..].split_inclusive(|byte| *byte == b'\n') {
             match file::parse::<Line<Change>>(piece) {
-                Ok(line) => contents.change(line.change),
+                Ok(line) => {
+                    contents.change(line.change);
+                    contents.marks = line.marks;
+                }
                 Err(_)
                     if file::is_torn(piece, good) && file::durable(&bytes[good..], b"{\"durable\":") <= good as u64 =>
                 {
@@ -156,6 +183,11 @@ impl Contents {
 pub(super) fn meta_of(last_log_id: Option<LogId>, last_membership: Membership) -> SnapshotMeta {
     let snapshot_id = last_log_id.map(|last| last.to_string()).unwrap_or_default();
     SnapshotMeta { last_log_id, last_membership, snapshot_id }
+}
+
+/// The cluster that a state belongs to; `None` if it has no cluster record yet.
+pub(super) fn cluster_of(state: &State) -> Option<ClusterId> {
+    if let Value::Cluster(cluster) = state.get(&Key::Cluster)?.value { Some(cluster.id) } else { None }
 }
 
 pub(super) fn text_of(state: &State) -> io::Result<SnapshotText> {
@@ -209,10 +241,15 @@ pub fn export<'a>(from: &'a [PathBuf], to: &Path) -> Result<&'a Path, OpenError>
             Err(e) => return Err(OpenError::io("read", &file, e)),
         };
         let (contents, _) = Contents::scan(&file, &bytes)?;
-        let last = contents.log.last_key_value().map(|(_, entry)| entry.log_id).max(contents.meta.last_log_id);
+        let last = contents.last_log_id();
         match &newest {
             Some((.., other)) if other.group != contents.group => {
-                return refuse("it is not a copy of the same metadata as those before it: leave one out");
+                let cluster = |contents: &Contents| contents.replay(&file, u64::MAX).map(|state| cluster_of(&state));
+                return refuse(if cluster(other)? == cluster(&contents)? {
+                    "an earlier export separates it from the folders before it: name only copies from after that export"
+                } else {
+                    "it is of another cluster than the folders before it: name only copies of one cluster"
+                });
             }
             Some((other, ..)) if *other >= last => {}
             _ => newest = Some((last, folder, contents)),
@@ -224,6 +261,10 @@ pub fn export<'a>(from: &'a [PathBuf], to: &Path) -> Result<&'a Path, OpenError>
     if let Some(Versioned { version, value: Value::Cluster(mut cluster) }) = state.get(&Key::Cluster) {
         cluster.set_voters(&[]);
         state.restore(Key::Cluster, version, cluster.into());
+    }
+    if contents.last_log_id().is_none() {
+        let why = "this voter never received the metadata: name the folder of another voter";
+        return Err(OpenError::NotExported { path: folder.to_owned(), why });
     }
     Folder::lock(to)?.create_journal(|file| file::write_snapshot(&state, file))?;
     Ok(folder)

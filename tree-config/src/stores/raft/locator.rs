@@ -32,6 +32,27 @@ pub trait Connect: Send + Sync + 'static {
     async fn connect(&self, address: &str) -> Result<AskingConnection, ConnectError>;
 }
 
+/// The cluster that a running process belongs to.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct Identity {
+    /// The cluster's id.
+    pub cluster: ClusterId,
+    /// The name in the process's topology file. `None` if that has none, or the process is of an earlier release.
+    pub name: Option<String>,
+}
+
+/// What a voter reports to a root that has no voter's copy.
+pub(super) struct Probe {
+    pub(super) has_copy: bool,
+    pub(super) cluster: Option<ClusterId>,
+}
+
+/// The cluster that the other side named in its handshake, if it knows one.
+fn peer_cluster(connection: &AskingConnection) -> Option<ClusterId> {
+    Some(connection.hello.cluster).filter(|cluster| *cluster != ClusterId::default())
+}
+
 /// Knows the voters, from the cluster's file and from the metadata, and dials their leader.
 pub struct Locator {
     connect: Arc<dyn Connect>,
@@ -101,6 +122,16 @@ impl Locator {
         connecting: impl Future<Output = Result<AskingConnection, String>>,
         call: Call,
     ) -> Result<(AskingConnection, T), String> {
+        let (connection, reply) = self.exchange(connecting, call).await?;
+        Ok((connection, answer(reply)?))
+    }
+
+    /// Like [`Locator::ask`], but fails only if no reply arrives.
+    async fn exchange(
+        &self,
+        connecting: impl Future<Output = Result<AskingConnection, String>>,
+        call: Call,
+    ) -> Result<(AskingConnection, Reply), String> {
         let asked = async {
             let (mut connection, mut answers) = (connecting.await?, Vec::new());
             let request = MetadataRequest { id: 1, question: question(&call)? };
@@ -109,15 +140,21 @@ impl Locator {
                 answers.retain(|answer| answer.reply != Reply::Pong);
             }
             let reply = answers.pop().ok_or("it closed the connection: it stops, or its program must be updated")?;
-            Ok((connection, answer(reply.reply)?))
+            Ok((connection, reply.reply))
         };
         timeout(self.patience(), asked).await.map_err(|_| "it did not answer in time")?
     }
 
     /// Whether a process has a copy, and whether it knows a cluster.
-    pub(super) async fn probe(&self, voter: &Voter) -> Option<(bool, bool)> {
+    pub(super) async fn probe(&self, voter: &Voter) -> Option<Probe> {
         let (connection, status) = self.ask::<VoterStatus>(self.connect(voter), Call::Status).await.ok()?;
-        Some((status.role != Role::Empty, connection.hello.cluster != ClusterId::default()))
+        Some(Probe { has_copy: status.role != Role::Empty, cluster: peer_cluster(&connection) })
+    }
+
+    /// Asks the process at `address` for its cluster. `None` if it does not answer, or has no cluster yet.
+    pub async fn identify(&self, address: &str) -> Option<Identity> {
+        let (connection, reply) = self.exchange(self.connect_to(address), Call::ClusterName).await.ok()?;
+        Some(Identity { cluster: peer_cluster(&connection)?, name: answer(reply).unwrap_or_default() })
     }
 
     /// How a voter's copy is.
@@ -169,7 +206,8 @@ impl Dial for Arc<Locator> {
     }
 
     fn advice(&self) -> &'static str {
-        "See that most of these processes run and reach one another: `flexlog metadata status`"
+        "Check with `flexlog metadata status` that most of these processes run and reach one another. If they do, \
+         their disks or network are too slow for an election: raise detect_ms in [failover]"
     }
 
     fn silence(&self) -> Option<Duration> {

@@ -3,9 +3,13 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
+use flexlog_protocol::ClusterId;
+use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest};
 use openraft::{Config, Snapshot, SnapshotPolicy};
 use serde_json::Value as Json;
+use tokio::time::Instant;
 
+use super::journal::cluster_of;
 use super::leader::{Leader, leadership};
 use super::membership::MIN_VOTERS;
 use super::network::{Peers, Role, Rpc, VoterStatus};
@@ -29,6 +33,8 @@ pub(super) struct Member {
     server: Mutex<Option<(Leader, Arc<served::Server>)>>,
     /// While it leads: why voters are out, by name.
     pub(super) absent: Mutex<BTreeMap<String, String>>,
+    /// When it last accepted a request of a leader.
+    pub(super) last_heartbeat: Mutex<Option<Instant>>,
 }
 
 pub(super) fn json(answer: impl serde::Serialize) -> Result<Json, String> {
@@ -43,16 +49,28 @@ impl Member {
             heartbeat_interval: detect / 3,
             election_timeout_min: detect / 3 * 2,
             election_timeout_max: detect,
+            // Enabled by `gate_elections`.
+            enable_elect: false,
             snapshot_policy: SnapshotPolicy::Never,
             max_in_snapshot_log_to_keep: 100,
             ..Config::default()
         };
         let config = Arc::new(config.validate().map_err(|error| error.to_string())?);
-        let ((group, id), peers) = (storage.ids(), Peers::new(Arc::clone(&locator)));
+        let (group, id) = storage.ids();
+        let peers = Peers::new(Arc::clone(&locator), storage.clone());
         let raft = Raft::new(id, config, peers.clone(), storage.clone(), storage.clone()).await;
         let raft = raft.map_err(|error| error.to_string())?;
-        let member =
-            Self { group, id, raft, storage, peers, locator, server: Mutex::default(), absent: Mutex::default() };
+        let member = Self {
+            group,
+            id,
+            raft,
+            storage,
+            peers,
+            locator,
+            server: Mutex::default(),
+            absent: Mutex::default(),
+            last_heartbeat: Mutex::default(),
+        };
         member.locator.learn(member.wanted());
         Ok(member)
     }
@@ -62,6 +80,11 @@ impl Member {
         self.storage.close().await;
         // Fails only where its task has panicked, which was printed then.
         let _ = self.raft.shutdown().await;
+    }
+
+    /// The cluster of this copy; `None` until the first snapshot has arrived.
+    pub(super) fn cluster(&self) -> Option<ClusterId> {
+        cluster_of(&self.storage.state().read().state)
     }
 
     /// The voters that this copy of the cluster's record names.
@@ -94,8 +117,19 @@ impl Member {
     pub(super) async fn answer(&self, rpc: Rpc, received: &mut String) -> Result<Json, String> {
         let stopped = |error: &dyn std::error::Error| self.trouble().unwrap_or_else(|| error.to_string());
         match rpc {
-            Rpc::Append(request) => json(self.raft.append_entries(request).await.map_err(|error| stopped(&error))?),
-            Rpc::Vote(request) => json(self.raft.vote(request).await.map_err(|error| stopped(&error))?),
+            Rpc::Append { vote, prev_log_id, entries, leader_commit, marks } => {
+                self.storage.merge_marks(marks)?;
+                let request = AppendEntriesRequest { vote, prev_log_id, entries, leader_commit };
+                let response = self.raft.append_entries(request).await.map_err(|error| stopped(&error))?;
+                if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
+                    *lock(&self.last_heartbeat) = Some(Instant::now());
+                }
+                json(response)
+            }
+            Rpc::Vote { vote, last_log_id, marks } => {
+                self.storage.merge_marks(marks)?;
+                json(self.raft.vote(VoteRequest { vote, last_log_id }).await.map_err(|error| stopped(&error))?)
+            }
             Rpc::Chunk { offset, text } => {
                 received.truncate(if offset == 0 { 0 } else { received.len() });
                 if offset != received.len() || offset + text.len() > MAX_SNAPSHOT_BYTES {
@@ -104,7 +138,8 @@ impl Member {
                 received.push_str(&text);
                 json(())
             }
-            Rpc::Install { vote, meta, bytes } => {
+            Rpc::Install { vote, meta, bytes, marks } => {
+                self.storage.merge_marks(marks)?;
                 let text = std::mem::take(received);
                 if text.len() != bytes {
                     return Err(format!("{} of the snapshot's {bytes} bytes have come", text.len()));
@@ -120,14 +155,32 @@ impl Member {
     pub(super) fn trouble(&self) -> Option<String> {
         let stopped = self.raft.metrics().borrow().running_state.clone().err();
         let stopped = stopped.map(|why| format!("this voter of the metadata is out: {why}. Restart the process"));
-        self.storage.progress().borrow().trouble.clone().or(stopped)
+        let unwritable = self.storage.progress().borrow().trouble.clone();
+        self.storage.refusal().or(unwritable).or(stopped)
+    }
+
+    /// A warning if there is no leader, and the disk is too slow for an election.
+    fn slow_sync(&self) -> Option<String> {
+        let sync = self.storage.progress().borrow().last_sync;
+        (sync > self.locator.detect() * 2 / 3 && !self.has_live_leader()).then(|| {
+            format!(
+                "this voter has no leader, and its last disk sync took {} ms: raise detect_ms in [failover] to {} or \
+                 more, or use a faster disk",
+                sync.as_millis(),
+                3 * sync.as_millis()
+            )
+        })
     }
 
     pub(super) fn status(&self) -> VoterStatus {
         let membership = self.storage.progress().borrow().membership.membership().clone();
+        let (is_voter, revision) = match self.storage.unapplied() {
+            Some(journal) => (journal.is_voter, journal.revision),
+            None => (membership.voter_ids().any(|id| id == self.id), self.storage.state().read().state.revision()),
+        };
         let role = match leadership(&self.raft.metrics().borrow()) {
             Some(_) => Role::Leader,
-            None if membership.voter_ids().any(|id| id == self.id) => Role::Follower,
+            None if is_voter => Role::Follower,
             None => Role::Learner,
         };
         let is_settled = membership.get_joint_config().len() == 1;
@@ -135,10 +188,10 @@ impl Member {
         let absent = lock(&self.absent).clone().into_values().filter(|_| role == Role::Leader);
         VoterStatus {
             role,
-            revision: self.storage.state().read().state.revision(),
+            revision,
             voting: voting.map(|voter| voter.name.clone()).collect(),
             wanted: self.wanted(),
-            warnings: self.trouble().into_iter().chain(absent).collect(),
+            warnings: self.trouble().into_iter().chain(self.slow_sync()).chain(absent).collect(),
         }
     }
 

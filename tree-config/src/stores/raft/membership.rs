@@ -101,7 +101,7 @@ impl Member {
         if voter.name == own {
             return (voter, Ok(self.id));
         }
-        let call = Call::Join { group: self.group, name: voter.name.clone() };
+        let call = Call::Join { group: self.group, name: voter.name.clone(), cluster: self.cluster() };
         let id = self.peers.get(&voter).call(&call, within).await;
         (voter, id)
     }

@@ -13,11 +13,13 @@
 //!   in doubt is decided before the next leader answers a read.
 //! - A member's id is drawn with its journal. A process that lost its disk is a new member, and does not vote until it has a copy.
 
+mod election;
 mod host;
 mod host_handle;
 mod journal;
 mod leader;
 mod locator;
+mod marks;
 mod member;
 mod membership;
 mod network;
@@ -31,7 +33,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::host::{FoundError, Host};
 pub use self::journal::export;
-pub use self::locator::{Connect, Locator};
+pub use self::locator::{Connect, Identity, Locator};
 pub use self::network::{Role, VoterStatus};
 use crate::key::Key;
 use crate::metadata::Revision;

@@ -6,6 +6,7 @@ use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use flexlog_protocol::ClusterId;
 use openraft::error::{Fatal, RPCError, RaftError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{Backoff, RPCOption};
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse};
@@ -15,7 +16,10 @@ use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use super::{Id, Locator, SnapshotMeta, Types, Vote, lock};
+use super::election::PreVote;
+use super::marks::{Mark, Marks};
+use super::storage::Storage;
+use super::{Entry, Id, Locator, LogId, SnapshotMeta, Types, Vote, lock};
 use crate::metadata::Revision;
 use crate::record::Voter;
 use crate::stores::served::PATIENCE;
@@ -38,26 +42,42 @@ pub(super) enum Call {
     /// Its [`VoterStatus`].
     Status,
     /// Has the process of this name be a member of the group, and gives its id.
-    Join { group: Id, name: String },
+    Join { group: Id, name: String, cluster: Option<ClusterId> },
+    /// Returns the cluster name in the process's topology file, if that has one.
+    ClusterName,
+    /// Returns a [`PreVoteResponse`](super::election::PreVoteResponse), and never fails.
+    PreVote(PreVote),
     /// For the member with this id, and no later one at its address.
     Member(Id, Rpc),
 }
 
+/// openraft's requests, with the sender's [`Marks`]. Release `776c075` neither sends nor reads those.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(super) enum Rpc {
-    Append(AppendEntriesRequest<Types>),
-    Vote(VoteRequest<Id>),
-    /// The next piece of a snapshot.
-    Chunk {
-        offset: usize,
-        text: String,
+    Append {
+        vote: Vote,
+        prev_log_id: Option<LogId>,
+        entries: Vec<Entry>,
+        leader_commit: Option<LogId>,
+        #[serde(default)]
+        marks: Marks,
     },
+    Vote {
+        vote: Vote,
+        last_log_id: Option<LogId>,
+        #[serde(default)]
+        marks: Marks,
+    },
+    /// The next piece of a snapshot.
+    Chunk { offset: usize, text: String },
     /// The pieces on this connection were this snapshot.
     Install {
         vote: Vote,
         meta: SnapshotMeta,
         bytes: usize,
+        #[serde(default)]
+        marks: Marks,
     },
 }
 
@@ -109,6 +129,7 @@ pub(super) fn answer<T: DeserializeOwned>(reply: Reply) -> Result<T, String> {
 #[derive(Clone)]
 pub(super) struct Peers {
     locator: Arc<Locator>,
+    storage: Storage,
     known: Arc<Mutex<BTreeMap<Voter, Arc<Peer>>>>,
 }
 
@@ -127,8 +148,8 @@ struct Dialed {
 }
 
 impl Peers {
-    pub(super) fn new(locator: Arc<Locator>) -> Self {
-        Self { locator, known: Arc::default() }
+    pub(super) fn new(locator: Arc<Locator>, storage: Storage) -> Self {
+        Self { locator, storage, known: Arc::default() }
     }
 
     pub(super) fn get(&self, voter: &Voter) -> Arc<Peer> {
@@ -156,10 +177,15 @@ impl Peer {
     }
 
     pub(super) async fn call<T: DeserializeOwned>(&self, call: &Call, within: Duration) -> Result<T, String> {
+        answer(self.exchange(call, within).await?)
+    }
+
+    /// Like [`Peer::call`], but fails only if no reply arrives.
+    pub(super) async fn exchange(&self, call: &Call, within: Duration) -> Result<Reply, String> {
         let deadline = Instant::now() + within;
         let link = tokio::time::timeout_at(deadline, self.link()).await.map_err(|_| "it did not answer in time")??;
         let reply = link.call(link.fresh_id(), question(call)?, deadline).await;
-        answer(reply.map_err(|(Lost::NotSent(why) | Lost::InDoubt(why))| why)?)
+        reply.map_err(|(Lost::NotSent(why) | Lost::InDoubt(why))| why)
     }
 }
 
@@ -167,10 +193,14 @@ impl Peer {
 pub(super) struct Client {
     peer: Arc<Peer>,
     id: Id,
+    storage: Storage,
 }
 
 impl Client {
     async fn call<T: DeserializeOwned>(&self, rpc: Rpc, within: Duration) -> Result<T, Unreachable> {
+        if let Some(refusal) = self.storage.refusal() {
+            return Err(Unreachable::new(&io::Error::other(refusal)));
+        }
         let answered = self.peer.call(&Call::Member(self.id, rpc), within).await;
         answered.map_err(|why| Unreachable::new(&io::Error::other(why)))
     }
@@ -180,7 +210,7 @@ impl RaftNetworkFactory<Types> for Peers {
     type Network = Client;
 
     async fn new_client(&mut self, id: Id, voter: &Voter) -> Client {
-        Client { peer: self.get(voter), id }
+        Client { peer: self.get(voter), id, storage: self.storage.clone() }
     }
 }
 
@@ -192,11 +222,24 @@ impl RaftNetwork<Types> for Client {
         request: AppendEntriesRequest<Types>,
         _: RPCOption,
     ) -> Answered<AppendEntriesResponse<Id>> {
-        Ok(self.call(Rpc::Append(request), PATIENCE).await?)
+        let AppendEntriesRequest { vote, prev_log_id, entries, leader_commit } = request;
+        let last = entries.last().map(|entry| entry.log_id).or(prev_log_id);
+        let rpc = Rpc::Append { vote, prev_log_id, entries, leader_commit, marks: self.storage.marks() };
+        let response: AppendEntriesResponse<Id> = self.call(rpc, PATIENCE).await?;
+        if response.is_success() {
+            self.storage.raise_mark(self.id, Mark::new(vote, last));
+        }
+        Ok(response)
     }
 
     async fn vote(&mut self, request: VoteRequest<Id>, _: RPCOption) -> Answered<VoteResponse<Id>> {
-        Ok(self.call(Rpc::Vote(request), PATIENCE).await?)
+        let VoteRequest { vote, last_log_id } = request;
+        let rpc = Rpc::Vote { vote, last_log_id, marks: self.storage.marks() };
+        let response: VoteResponse<Id> = self.call(rpc, PATIENCE).await?;
+        if response.vote_granted {
+            self.storage.raise_mark(self.id, Mark::new(vote, None));
+        }
+        Ok(response)
     }
 
     async fn full_snapshot(
@@ -214,7 +257,7 @@ impl RaftNetwork<Types> for Client {
                 self.call::<()>(Rpc::Chunk { offset, text }, PATIENCE).await?;
                 offset += bytes;
             }
-            self.call(Rpc::Install { vote, meta, bytes: offset }, INSTALL_WITHIN).await
+            self.call(Rpc::Install { vote, meta, bytes: offset, marks: self.storage.marks() }, INSTALL_WITHIN).await
         };
         tokio::select! {
             closed = cancel => Err(closed.into()),

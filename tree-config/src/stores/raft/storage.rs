@@ -13,10 +13,13 @@ use std::time::Duration;
 use openraft::storage::{LogFlushed, RaftLogStorage, RaftStateMachine};
 use openraft::{AnyError, EntryPayload, LogState, RaftLogReader, RaftSnapshotBuilder, Snapshot, StorageIOError};
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 use super::journal::{Change, Contents, apply, meta_of, text_of};
+use super::marks::{Mark, Marks};
 use super::{Entry, Id, LogId, Membership, Outcome, SnapshotMeta, SnapshotText, Types, Vote, blocking, lock};
 use crate::key::{Key, Value};
+use crate::metadata::Revision;
 use crate::stores::journal::file::{self, AppendError, Journal};
 use crate::stores::journal::folder::Folder;
 use crate::stores::journal::worker::compaction_bound;
@@ -43,6 +46,15 @@ struct Parts {
     contents: Mutex<Contents>,
     state: Arc<Shared>,
     progress: watch::Sender<Progress>,
+    recovered: Recovered,
+}
+
+/// What the journal held when it was opened, including entries that are not known to be committed.
+#[derive(Clone, Copy)]
+pub(super) struct Recovered {
+    last_log_id: Option<LogId>,
+    pub(super) revision: Revision,
+    pub(super) is_voter: bool,
 }
 
 /// How far a member is.
@@ -58,6 +70,10 @@ pub(super) struct Progress {
     pub(super) is_due: bool,
     /// Why nothing is written at the moment, and what to do.
     pub(super) trouble: Option<String>,
+    /// How long the last append to the journal took, including its sync.
+    pub(super) last_sync: Duration,
+    /// Whether another member has proved that the journal is an earlier copy. Never reset.
+    pub(super) is_stale: bool,
     is_closed: bool,
 }
 
@@ -110,10 +126,14 @@ impl Storage {
             purged: applied,
             is_due: false,
             trouble: None,
+            last_sync: Duration::ZERO,
+            is_stale: false,
             is_closed: false,
         });
+        let revision = contents.replay(&file, u64::MAX)?.revision();
+        let recovered = Recovered { last_log_id: contents.last_log_id(), revision, is_voter: contents.is_voter() };
         let (disk, contents) = (Mutex::new(Some((folder, journal))), Mutex::new(contents));
-        Ok(Self(Arc::new(Parts { file, disk, contents, state, progress })))
+        Ok(Self(Arc::new(Parts { file, disk, contents, state, progress, recovered })))
     }
 
     /// The ids of the group and of the member.
@@ -136,6 +156,58 @@ impl Storage {
         let applied = self.0.progress.borrow().applied.map_or(0, |applied| applied.index + 1);
         let logged = lock(&self.0.contents).log.range(applied..).rev().find_map(|(_, entry)| put(entry));
         logged.or_else(|| Some(self.0.state.read().state.get(key)?.value))
+    }
+
+    /// What the journal held at the start, as long as the state lags behind that. Only a leader lets it catch up.
+    pub(super) fn unapplied(&self) -> Option<Recovered> {
+        (self.0.progress.borrow().applied < self.0.recovered.last_log_id).then_some(self.0.recovered)
+    }
+
+    pub(super) fn last_log_id(&self) -> Option<LogId> {
+        lock(&self.0.contents).last_log_id()
+    }
+
+    /// All known marks, including this member's own.
+    pub(super) fn marks(&self) -> Marks {
+        let contents = lock(&self.0.contents);
+        let mut marks = contents.marks.clone();
+        marks.insert(contents.id, contents.own_mark());
+        marks
+    }
+
+    /// Records that the journal of the member `id` has reached `mark`.
+    pub(super) fn raise_mark(&self, id: Id, mark: Mark) {
+        let mut contents = lock(&self.0.contents);
+        if id != contents.id {
+            let known = contents.marks.entry(id).or_default();
+            *known = mark.max(*known);
+        } else if mark > contents.own_mark() {
+            drop(contents);
+            self.0.progress.send_modify(|progress| progress.is_stale = true);
+        }
+    }
+
+    /// Merges the marks of a message. Fails with the [`Storage::refusal`] if the message must not be processed.
+    pub(super) fn merge_marks(&self, marks: Marks) -> Result<(), String> {
+        marks.into_iter().for_each(|(id, mark)| self.raise_mark(id, mark));
+        self.refusal().map_or(Ok(()), Err)
+    }
+
+    /// Drops the marks of former members.
+    pub(super) fn retain_marks(&self, is_member: impl Fn(Id) -> bool) {
+        lock(&self.0.contents).marks.retain(|id, _| is_member(*id));
+    }
+
+    /// The error for the operator, if the journal is known to be an earlier copy.
+    pub(super) fn refusal(&self) -> Option<String> {
+        self.0.progress.borrow().is_stale.then(|| {
+            format!(
+                "{} is an earlier copy: this voter has forgotten votes or entries that it acknowledged, so it must not \
+                 vote. Move that file away and start the process, and the leader sends it a new copy. If most voters \
+                 have lost their copies, recover with `flexlog metadata export`",
+                self.0.file.display()
+            )
+        })
     }
 
     pub(super) fn progress(&self) -> watch::Receiver<Progress> {
@@ -195,11 +267,15 @@ impl Storage {
         let change = Mutex::new(Some(change));
         self.write(move |parts, _, journal| {
             let mut change = lock(&change);
-            let line = change.as_ref().map(|change| change.line(journal.size())).transpose().map_err(Failure::Final)?;
+            let marks = lock(&parts.contents).marks.clone();
+            let begun = Instant::now();
+            let line =
+                change.as_ref().map(|change| change.line(journal.size(), marks)).transpose().map_err(Failure::Final)?;
             journal.append(&line.unwrap_or_default()).map_err(|error| match error {
                 AppendError::Undone(error) => Failure::Again(error),
                 AppendError::InDoubt(error) => Failure::Final(error),
             })?;
+            parts.progress.send_modify(|progress| progress.last_sync = begun.elapsed());
             change.take().into_iter().for_each(|change| lock(&parts.contents).change(change));
             Ok(())
         })
@@ -366,5 +442,32 @@ impl RaftSnapshotBuilder<Types> for Storage {
         let (meta, text) = (meta_of(applied, membership), text.await.map_err(|error| stopped(&error))?);
         self.save(meta.clone(), Arc::clone(&text)).await?;
         Ok(Snapshot { meta, snapshot: Box::new(text) })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use openraft::CommittedLeaderId;
+    use openraft::testing::{StoreBuilder, Suite};
+    use tempfile::TempDir;
+
+    use super::*;
+
+    struct Builder;
+
+    impl StoreBuilder<Types, Storage, Storage, TempDir> for Builder {
+        async fn build(&self) -> Stored<(TempDir, Storage, Storage)> {
+            let folder = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap();
+            let storage = Storage::create(folder.path(), 1).unwrap();
+            // `purge` waits until a snapshot covers the entries. Unlike a running Raft, the suite purges without one.
+            let end = LogId::new(CommittedLeaderId::new(u64::MAX, 0), 0);
+            storage.0.progress.send_modify(|progress| progress.saved = Some(end));
+            Ok((folder, storage.clone(), storage))
+        }
+    }
+
+    #[test]
+    fn passes_the_storage_suite_of_openraft() {
+        Suite::test_all(Builder).unwrap();
     }
 }

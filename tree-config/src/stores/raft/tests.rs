@@ -1,5 +1,6 @@
 //! The replicated store against the common suite; its members as they come and go; its journal after crashes and damage.
 
+mod guards;
 mod simulation;
 mod world;
 
@@ -218,7 +219,7 @@ fn journal_with_entries() -> (Vec<u8>, Vec<usize>) {
     Contents::founding(Voter::default(), &State::default()).unwrap().write(&mut bytes).unwrap();
     let mut ends = vec![bytes.len()];
     for index in 2..5 {
-        bytes.extend(Change::Append(vec![entry(2, index, 2)]).line(bytes.len() as u64).unwrap());
+        bytes.extend(Change::Append(vec![entry(2, index, 2)]).line(bytes.len() as u64, marks::Marks::new()).unwrap());
         ends.push(bytes.len());
     }
     (bytes, ends)

@@ -6,7 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flexlog_protocol::Color;
-use tokio::time::sleep;
+use futures::FutureExt;
+use tokio::time::{sleep, timeout};
 
 use super::world::{World, must, simulated, voters};
 use crate::conformance::{join, key, set};
@@ -91,10 +92,37 @@ impl History {
     }
 }
 
+/// Restarts a voter from an earlier copy of its journal. It must be refused, and then rejoins with an empty folder.
+async fn roll_back(world: &Arc<World>, at: usize) {
+    let earlier = world.journal(at);
+    let store = world.client();
+    // The leader learns of the first entry's acknowledgement, and the later entries spread that mark.
+    for count in 1..=3 {
+        let revision = must(&store, async |store| store.commit(set("filler", count)).await).await;
+        world
+            .until("copied", || (0..VOTERS).all(|at| world.host(at).status().revision >= revision).then_some(()))
+            .await;
+    }
+    world.kill(at).await;
+    world.restore(at, &earlier);
+    world.run(at).await.unwrap();
+    assert!(
+        timeout(Duration::from_secs(10), world.host(at).refused()).await.is_ok(),
+        "p{at} votes with an earlier copy"
+    );
+    world.kill(at).await;
+    world.lose_disk(at);
+    world.run(at).await.unwrap();
+    world.until_voting(&voters(0..VOTERS)).await;
+}
+
 async fn one_fault(world: &Arc<World>) {
     let leader = world.leader().await;
     let other = (leader + 1 + world.below(VOTERS as u64 - 1) as usize) % VOTERS;
-    let (kind, all) = (world.below(7), Vec::from_iter(0..VOTERS));
+    let (kind, all) = (world.below(8), Vec::from_iter(0..VOTERS));
+    if kind == 7 {
+        return roll_back(world, if world.below(2) == 0 { leader } else { other }).await;
+    }
     let victims = match (kind, world.below(3)) {
         (6, _) => &all[..],
         (_, 0) => &[leader],
@@ -127,11 +155,15 @@ async fn one_fault(world: &Arc<World>) {
 fn run(seed: u64, is_planted: bool) -> Vec<String> {
     simulated(async {
         let (world, history) = (World::start(VOTERS, seed).await, History::default());
-        let journal = |at| world.folder(at).join("journal");
-        let earlier = Vec::from_iter((0..VOTERS).map(|at| std::fs::read(journal(at)).unwrap()));
+        let earlier = Vec::from_iter((0..VOTERS).map(|at| world.journal(at)));
         let trouble = async {
             for _ in 0..FAULTS {
                 one_fault(&world).await;
+                // No intact journal is ever refused.
+                history
+                    .faults
+                    .borrow_mut()
+                    .extend((0..VOTERS).filter_map(|at| world.host(at).refused().now_or_never()));
             }
             history.is_over.set(true);
         };
@@ -143,7 +175,7 @@ fn run(seed: u64, is_planted: bool) -> Vec<String> {
         }
         for at in (0..VOTERS).filter(|_| is_planted) {
             world.kill(at).await;
-            std::fs::write(journal(at), &earlier[at]).unwrap();
+            world.restore(at, &earlier[at]);
         }
         for at in (0..VOTERS).filter(|_| is_planted) {
             world.run(at).await.unwrap();

@@ -97,6 +97,15 @@ impl World {
         }
     }
 
+    pub(super) fn journal(&self, at: usize) -> Vec<u8> {
+        std::fs::read(self.folder(at).join("journal")).unwrap()
+    }
+
+    /// Replaces the journal of a stopped process.
+    pub(super) fn restore(&self, at: usize, journal: &[u8]) {
+        std::fs::write(self.folder(at).join("journal"), journal).unwrap();
+    }
+
     pub(super) fn lose_disk(&self, at: usize) {
         std::fs::remove_dir_all(self.folder(at)).unwrap();
     }

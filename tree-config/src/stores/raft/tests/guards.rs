@@ -1,0 +1,141 @@
+//! Pre-vote, and the guards against stale journals and against the wrong cluster.
+
+use std::time::Duration;
+
+use serde_json::json;
+use tokio::time::{sleep, timeout};
+
+use super::super::journal::Contents;
+use super::super::network::Rpc;
+use super::super::{Role, export};
+use super::number;
+use super::world::{World, simulated, voters};
+use crate::Metadata;
+use crate::conformance::{join, set};
+
+/// Simulated time in which many election timeouts pass.
+const LONG: Duration = Duration::from_secs(10);
+
+async fn count_to_five(world: &std::sync::Arc<World>) -> crate::Revision {
+    let store = world.client();
+    let mut revision = crate::Revision::default();
+    for count in 1..=5 {
+        revision = store.commit(set("a", count)).await.unwrap();
+        world.until("copied", || (0..3).all(|at| world.host(at).status().revision == revision).then_some(())).await;
+    }
+    revision
+}
+
+#[test]
+fn a_partitioned_follower_returns_without_an_election() {
+    simulated(async {
+        let world = World::start(3, 0).await;
+        let follower = (world.leader().await + 1) % 3;
+        let vote = || Contents::scan("journal".as_ref(), &world.journal(follower)).unwrap().0.vote;
+        let before = vote();
+        world.cut(follower, true);
+        sleep(LONG).await;
+        world.heal();
+        count_to_five(&world).await;
+        assert_eq!(vote(), before);
+    });
+}
+
+#[test]
+fn an_earlier_copy_is_refused_and_an_empty_folder_is_refilled() {
+    // Offsets from the leader: whose journal is rolled back, and who else is stopped meanwhile.
+    for (victim, stopped) in [(1, &[][..]), (0, &[]), (1, &[0]), (1, &[0, 2]), (0, &[1, 2])] {
+        simulated(async {
+            let world = World::start(3, 0).await;
+            let leader = world.leader().await;
+            let victim = (leader + victim) % 3;
+            let stopped = Vec::from_iter(stopped.iter().map(|offset| (leader + offset) % 3));
+            let earlier = world.journal(victim);
+            count_to_five(&world).await;
+            join(stopped.iter().chain([&victim]).map(|at| world.kill(*at))).await;
+            world.restore(victim, &earlier);
+            // The first one stays down, so a single witness must be enough.
+            for &at in stopped.iter().skip(1).chain([&victim]) {
+                world.run(at).await.unwrap();
+            }
+            let refusal = timeout(LONG, world.host(victim).refused()).await.unwrap();
+            assert!(refusal.contains("is an earlier copy"), "{refusal}");
+            sleep(LONG).await;
+            assert_eq!(world.journal(victim), earlier, "it has neither voted nor accepted entries");
+
+            world.kill(victim).await;
+            world.lose_disk(victim);
+            for &at in stopped.iter().take(1).chain([&victim]) {
+                world.run(at).await.unwrap();
+            }
+            world.until_voting(&voters(0..3)).await;
+            assert_eq!(number(&world.client(), "a").await, Some(5));
+        });
+    }
+}
+
+#[test]
+fn a_voter_without_a_leader_reports_its_journal() {
+    simulated(async {
+        let world = World::start(3, 0).await;
+        let revision = count_to_five(&world).await;
+        join((0..3).map(|at| world.kill(at))).await;
+        world.run(2).await.unwrap();
+        let status = world.host(2).status();
+        assert_eq!((status.role, status.revision), (Role::Follower, revision));
+        let error = world.client().commit(set("a", 6)).await.unwrap_err().to_string();
+        assert!(error.contains("detect_ms"), "{error}");
+    });
+}
+
+#[test]
+fn an_empty_majority_founds_a_cluster_only_if_the_last_voter_is_empty_too() {
+    for is_last_empty in [false, true] {
+        simulated(async {
+            let world = World::start(3, 0).await;
+            join((0..3).map(|at| world.kill(at))).await;
+            (0..if is_last_empty { 3 } else { 2 }).for_each(|at| world.lose_disk(at));
+            world.run(1).await.unwrap();
+            let mut root = std::pin::pin!(world.run(0));
+            assert!(timeout(LONG, &mut root).await.is_err());
+            world.run(2).await.unwrap();
+            root.await.unwrap();
+            assert_eq!(world.host(0).is_single(), is_last_empty);
+        });
+    }
+}
+
+#[test]
+fn a_copy_of_another_cluster_is_named_as_such_and_kept() {
+    simulated(async {
+        let world = World::start(3, 0).await;
+        let other = World::start(3, 1).await;
+        let foreign = other.journal(2);
+        world.kill(2).await;
+        world.restore(2, &foreign);
+        world.run(2).await.unwrap();
+        let warnings = || (0..2).flat_map(|at| world.host(at).status().warnings);
+        let warning = world.until("warned", || warnings().find(|it| it.contains("of another cluster"))).await;
+        assert!(!warning.contains("move"), "{warning}");
+        assert_eq!(world.journal(2), foreign);
+        let error = export(&[world.folder(1), world.folder(2)], &world.folder(9)).unwrap_err().to_string();
+        assert!(error.contains("of another cluster"), "{error}");
+    });
+}
+
+/// Release `776c075` sends and expects openraft's own request types.
+#[test]
+fn requests_are_compatible_with_the_release() {
+    use openraft::raft::{AppendEntriesRequest, VoteRequest};
+
+    let vote = super::Vote::new(2, 1);
+    let entry = super::entry(2, 3, 2);
+    let last = Some(entry.log_id);
+    let append =
+        AppendEntriesRequest::<super::Types> { vote, prev_log_id: last, entries: vec![entry], leader_commit: last };
+    for (name, mut request) in [("append", json!(append)), ("vote", json!(VoteRequest::new(vote, last)))] {
+        let decoded: Rpc = serde_json::from_value(json!({ name: request })).unwrap();
+        request["marks"] = json!({});
+        assert_eq!(json!(decoded), json!({ name: request }));
+    }
+}
