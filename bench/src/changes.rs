@@ -107,10 +107,12 @@ fn change(cluster: &mut Cluster, waits: &Waits, rows: &mut Rows) -> Outcome<()> 
     let apply = |cluster: &mut Cluster, text: &str, new: Option<&str>| {
         fs::write(&file, text)?;
         if let Some(words) = new {
-            cluster::run(&["cluster", "apply", utf8(&file)?, "--timeout", "1ms"]).err().ok_or("it did not wait")?;
+            cluster::run(&["cluster", "apply", "--yes", utf8(&file)?, "--timeout", "1ms"])
+                .err()
+                .ok_or("it did not wait")?;
             cluster.start(words.to_owned())?;
         }
-        cluster::run(&["cluster", "apply", utf8(&file)?])
+        cluster::run(&["cluster", "apply", "--yes", utf8(&file)?])
     };
     let replica =
         |id| Outcome::Ok(format!("[[shard.replica]]\nid = {id}\naddress = \"{}\"\n", free_addresses(1)?.concat()));

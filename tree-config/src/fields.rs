@@ -86,6 +86,8 @@ fields! {
         attempts, with_attempts: u64;
         /// Whether its shape was ever changed. Then the files of its processes may be of different times.
         is_reshaped, with_reshaped: bool;
+        /// The highest `revision` among the topology files that it has had.
+        file_revision, with_file_revision: Option<u64>;
         /// What it spreads by load.
         balance, with_balance: Balance;
     }

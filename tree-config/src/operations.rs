@@ -6,6 +6,7 @@
 
 mod adopt;
 mod delete;
+mod file_revision;
 mod grow;
 mod layout;
 mod rebuild;
@@ -26,6 +27,7 @@ use uuid::Uuid;
 
 pub use self::adopt::{adopt, adopt_as, agree};
 pub use self::delete::{delete_color, deleted_colors, tombstones};
+pub use self::file_revision::{check_file_revision, record_file_revision};
 pub use self::grow::{add_shard, remove_shard};
 pub use self::layout::{Layout, create_cluster};
 pub use self::rebuild::{name_lost_color, trust_store, trust_view};

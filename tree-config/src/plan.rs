@@ -136,6 +136,38 @@ pub fn plan(present: &Present, topology: &Topology) -> Result<Vec<Step>, Vec<Str
     Ok(steps)
 }
 
+/// Describes the effects of `steps` that need a confirmation, such as "removes shard 2": every removal of a process or
+/// shard, and every standby that gets another name. `standbys` has the current addresses by sequencer.
+#[must_use]
+pub fn removals(steps: &[Step], standbys: &BTreeMap<String, Vec<String>>) -> Vec<String> {
+    let describe = |step: &Step| match step {
+        Step::RemoveReplica(replica, _) => vec![format!("removes replica {replica}")],
+        Step::RemoveShard(shard) => vec![format!("removes shard {shard}")],
+        Step::RemoveSequencer(name) => vec![format!("removes sequencer '{name}'")],
+        Step::Standbys(name, wanted) => standby_removals(name, standbys.get(name).map_or(&[], Vec::as_slice), wanted),
+        _ => Vec::new(),
+    };
+    steps.iter().flat_map(describe).collect()
+}
+
+/// A standby is named after its place in the list, so leaving one out renames those after it.
+fn standby_removals(sequencer: &str, current: &[String], wanted: &[String]) -> Vec<String> {
+    let name = |index: usize| Topology::standby_name(sequencer, index + 1);
+    let describe = |(index, address): (usize, &String)| match wanted.iter().position(|kept| kept == address) {
+        Some(new) if new == index => None,
+        Some(new) => Some(format!(
+            "renames {} at {address} to {} (standbys are numbered by their place in the list, so it must restart with \
+             that name, folder and certificate)",
+            name(index),
+            name(new)
+        )),
+        // It only moves to a new address.
+        None if wanted.get(index).is_some_and(|new| !current.contains(new)) => None,
+        None => Some(format!("removes {} at {address}", name(index))),
+    };
+    current.iter().enumerate().filter_map(describe).collect()
+}
+
 fn refusals(present: &Present, topology: &Topology) -> Vec<String> {
     let Present { cluster, tree, removed_shards, displaced, .. } = present;
     let mut found = Vec::new();

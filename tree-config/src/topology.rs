@@ -54,6 +54,7 @@
 //! Folders in it are relative to the file's own folder.
 
 mod check;
+mod hosts;
 mod load;
 mod parse;
 mod reader;
@@ -68,6 +69,7 @@ use std::path::PathBuf;
 
 use flexlog_protocol::{Position, ReplicaId, ShardId, limits};
 
+pub use self::hosts::host_of;
 pub use self::parse::is_segment;
 use crate::access::AccessMode;
 use crate::operations::Layout;
@@ -110,6 +112,7 @@ pub struct Topology {
     /// How long a replica that owes an answer may make no progress before it is dropped from the view, in milliseconds: in
     /// [`REPLICA_TIMEOUT_MS`].
     pub replica_timeout_ms: u64,
+    revision: Option<u64>,
     access: Option<AccessMode>,
     voters: Vec<Voter>,
     sequencers: Vec<Sequencer>,
@@ -269,6 +272,12 @@ impl fmt::Display for Problems {
 impl std::error::Error for Problems {}
 
 impl Topology {
+    /// The file's revision, if it has one. A cluster refuses changes from a file with a lower one than it has had.
+    #[must_use]
+    pub fn revision(&self) -> Option<u64> {
+        self.revision
+    }
+
     /// Who may use the cluster, where the file says so.
     #[must_use]
     pub fn access(&self) -> Option<AccessMode> {

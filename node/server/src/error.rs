@@ -76,8 +76,9 @@ pub enum StartError {
     },
     /// The metadata and a replica belong to different clusters.
     #[error(
-        "{metadata} is of cluster {found}, but {} has records of cluster {wanted}: one of them is another folder's, \
-         or the metadata was lost and created again. Nothing was changed: put the newest copy of the right one back",
+        "{metadata} is of cluster {found}, but {} has records of cluster {wanted}: one of them is of another \
+         cluster, or the metadata was lost and created again. Nothing was changed: put the newest copy of the right \
+         one back",
         path.display()
     )]
     OtherMetadata {

@@ -6,6 +6,7 @@
 //! those that it needs. From then on each watches the metadata for changes (`server/follow.rs`).
 
 mod apply;
+mod guard;
 mod metadata;
 mod voters;
 
@@ -148,9 +149,20 @@ async fn serve(
     let mut rollback = Rollback::default();
     let ready = |_: &Rc<Server>, address| ready(Ready { name: name.clone(), address });
     let open = async |listener: Option<&Listener>| process.open(listener, &mut rollback).await;
+    let mut refusal = None;
+    let stopped = async {
+        tokio::select! {
+            () = stopped => {}
+            why = process.copy_refused() => refusal = Some(why),
+        }
+    };
     let ended = start::run(settings, transport, open, ready, stopped).await;
     if let Some(host) = process.host.get() {
         host.stop().await;
+    }
+    // No rollback: the process may have served already.
+    if let Some(why) = refusal {
+        return Err(StartError::Disputed(why));
     }
     let Err(error) = ended else { return Ok(()) };
     rollback.undo(
@@ -237,6 +249,7 @@ pub async fn replace(topology: &Topology, old: ReplicaId, new: ReplicaId) -> Res
     let options = Options::new(topology.clone(), ProcessRole::Replica(new));
     let process = Process::find(&options)?;
     let metadata = process.remote_metadata(&process.locator()).await?;
+    process.check_file(&*metadata).await?;
     let mut tree = operations::tree(&*metadata).await?;
     if let Some((known, (shard, _))) = tree.remove_replica(old).zip(topology.replica(new)) {
         if known.shard != shard.id {
@@ -251,6 +264,7 @@ pub async fn replace(topology: &Topology, old: ReplicaId, new: ReplicaId) -> Res
     operations::agree(&tree, topology)?;
     process.check_exposure(&*metadata).await?;
     let record = operations::replace_replica(&*metadata, old, new, vec![process.address.clone()]).await?;
+    operations::record_file_revision(&*metadata, topology).await?;
     let old = Topology::replica_name(old);
     let new = Voter { name: process.name, address: process.address };
     let successor = |voter: &Voter| if voter.name == old { new.clone() } else { voter.clone() };
@@ -456,8 +470,20 @@ impl<'a> Process<'a> {
             }
         }
         self.check_exposure(metadata).await?;
-        let cluster =
-            operations::adopt_as(metadata, ClusterId(Uuid::new_v4()), self.topology, |name| name == self.name).await?;
+        // A replica without its store is refused later, and must not overwrite the address of the one that has it.
+        let lacks_store = match (self.role, stored) {
+            (ProcessRole::Replica(id), None) => match operations::replica(metadata, *id).await {
+                Err(OperationError::Missing(_)) => false,
+                record => matches!(record?.store, StoreState::Opened { .. }),
+            },
+            _ => false,
+        };
+        let is_own = |name: &str| name == self.name && !lacks_store;
+        let cluster = operations::adopt_as(metadata, ClusterId(Uuid::new_v4()), self.topology, is_own).await?;
+        // Later revisions are recorded by the commands that apply them.
+        if cluster.file_revision().is_none() && !cluster.is_reshaped() && self.topology.revision().is_some() {
+            operations::record_file_revision(metadata, self.topology).await?;
+        }
         if cluster.is_reshaped() && operations::agree(&operations::tree(metadata).await?, self.topology).is_err() {
             let file = self.topology.file.display();
             logging::warn!(

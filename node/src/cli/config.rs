@@ -9,7 +9,9 @@ use flexlog_server::access::exposure::{ModeOption, is_loopback};
 use flexlog_server::process::built_without;
 use flexlog_server::rollback::check_folder;
 use flexlog_tree_config::access::AccessMode;
-use flexlog_tree_config::topology::{Device, MetadataPlace, Sequencer, Shard, Topology, TopologyError, Transport};
+use flexlog_tree_config::topology::{
+    Device, MetadataPlace, Sequencer, Shard, Topology, TopologyError, Transport, host_of,
+};
 use serde_json::{Value, json};
 
 use super::output::{Output, object};
@@ -34,7 +36,10 @@ pub(crate) fn run(command: &ConfigCommand) -> Result<(), Stop> {
     let output = Output::new(*json);
     let (file, errors, text) = match Topology::load(file) {
         Ok(topology) => match check_start(&topology) {
-            Ok(()) => return output.result(&as_json(&topology), describe(&topology)),
+            Ok(()) => {
+                warn_of_hosts(&topology);
+                return output.result(&as_json(&topology), describe(&topology));
+            }
             Err(Stop::Failed(why)) if *json => (json!(topology.file), json!([{ "line": null, "message": why }]), None),
             refused => return refused,
         },
@@ -45,6 +50,18 @@ pub(crate) fn run(command: &ConfigCommand) -> Result<(), Stop> {
         Err(error) => return Err(error.into()),
     };
     output.result(&json!({ "good": false, "file": file, "errors": errors }), text).and(Err(Stop::Told))
+}
+
+/// Names each host whose loss stops something, unless the whole cluster is on one loopback address.
+fn warn_of_hosts(topology: &Topology) {
+    let root = &topology.root().address;
+    if is_loopback(root) && topology.addresses().all(|address| host_of(address) == host_of(root)) {
+        return;
+    }
+    for (host, parts) in topology.single_points_of_failure() {
+        let parts = parts.join(", ");
+        super::note(&format!("warning: the loss of host {host} stops {parts}: add or move processes to other hosts"));
+    }
 }
 
 /// What the processes of the file would refuse at their start, as far as it can be known here.
@@ -168,8 +185,11 @@ fn as_json(topology: &Topology) -> Value {
         let replicas = shard.replicas.iter().map(|it| object!(Some(it) => id, address;));
         object!(Some(shard) => id, leaf, min_view; "replicas": Value::from_iter(replicas))
     };
+    let hosts =
+        topology.single_points_of_failure().into_iter().map(|(host, stops)| json!({ "host": host, "stops": stops }));
     object!(Some(topology) => cluster, data, detect_ms, replica_timeout_ms;
         "good": true,
+        "single_points_of_failure": Value::from_iter(hosts),
         "transport": transport,
         "metadata": metadata,
         "sequencers": Value::from_iter(topology.sequencers().iter().map(sequencer)),

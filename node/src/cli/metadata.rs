@@ -82,6 +82,12 @@ pub(crate) async fn run(command: MetadataCommand) -> Result<(), Stop> {
         statuses = voters.statuses().await;
     }
     print(&statuses, args.json)?;
+    if has_lost_majority(&statuses) {
+        note(
+            "most voters have no copy, so no leader can be elected: check that their data folders are on the right \
+             volumes. If those are lost, keep the remaining copies, and recover with `flexlog metadata export`",
+        );
+    }
     match (Voters::all_vote(&statuses), applies) {
         (true, _) => Ok(()),
         (false, false) => Err(Stop::Told),
@@ -89,6 +95,12 @@ pub(crate) async fn run(command: MetadataCommand) -> Result<(), Stop> {
             Err(Stop::Failed("not all voters vote yet: start those that are away, and they join by themselves".into()))
         }
     }
+}
+
+/// Whether a voter still has a copy, but most have none and there is no leader to send them one.
+fn has_lost_majority(statuses: &Statuses) -> bool {
+    let count = |role| statuses.iter().filter(|(_, status)| status.as_ref().is_ok_and(|it| it.role == role)).count();
+    count(Role::Empty) > statuses.len() / 2 && count(Role::Follower) > 0 && count(Role::Leader) == 0
 }
 
 fn print(statuses: &Statuses, as_json: bool) -> Result<(), Stop> {

@@ -261,3 +261,84 @@ fn a_root_without_a_copy_begins_no_second_cluster() {
     cluster.hears("leaf", "waiting for a voter that has the metadata");
     assert!(!cluster.metadata_of("leaf").exists());
 }
+
+#[test]
+fn empty_processes_wait_for_the_voters_that_have_data() {
+    let _turn = turn();
+    let Some(data) = folder(On::Tmpfs) else { return };
+    let mut cluster = Cluster::new(&PLAN, data.path());
+    cluster.start(&ALL);
+    cluster.kill(&ALL);
+    for name in &ALL[..4] {
+        fs::remove_dir_all(data.path().join("data").join(name)).unwrap();
+        cluster.spawn(name);
+    }
+    cluster.hears("leaf", &format!("replica-3 at {} does not answer", cluster.file.address("replica-3")));
+    assert!(!cluster.metadata_of("leaf").exists());
+}
+
+#[test]
+fn a_voter_with_an_earlier_copy_exits_and_its_advice_works() {
+    let _turn = turn();
+    let Some(data) = folder(On::Tmpfs) else { return };
+    let mut cluster = Cluster::new(&PLAN, data.path());
+    let name = "leaf-standby-1";
+    let journal = cluster.metadata_of(name).join("journal");
+    cluster.start(&ALL);
+    let earlier = fs::read(&journal).unwrap();
+    ["a", "b", "c"].iter().for_each(|color| cluster.append(color));
+    cluster.kill(&[name]);
+    fs::write(&journal, earlier).unwrap();
+    cluster.spawn(name);
+    cluster.hears(name, "is an earlier copy");
+    assert_eq!(cluster.running.remove(name).unwrap().wait().unwrap().code(), Some(1));
+    fs::remove_file(journal).unwrap();
+    cluster.start(&[name]);
+    assert_eq!(cluster.voters(), ALL);
+}
+
+#[test]
+fn a_stale_or_foreign_file_changes_nothing() {
+    let _turn = turn();
+    let Some(data) = folder(On::Tmpfs) else { return };
+    let Some(other_data) = folder(On::Tmpfs) else { return };
+    let mut other = Cluster::new(&Plan { with_standby: &[], replicas: 1, ..PLAN }, other_data.path());
+    other.start(&["leaf", "replica-1"]);
+    let mut cluster = Cluster::new(&PLAN, data.path());
+    cluster.edit(|file| format!("revision = 2\n{file}"));
+    cluster.start(&ALL);
+    let current = fs::read_to_string(&cluster.file.path).unwrap();
+    let apply = |flags: &[&str]| {
+        let mut command = Command::new(binary());
+        command.args(["cluster", "apply", "--timeout", "10s"]).arg(&cluster.file.path).args(flags);
+        command
+    };
+
+    let replaced = current.replace("[[shard.replica]]\nid = 1\n", "[[shard.replica]]\nid = 4\n");
+    cluster.edit(|_| replaced.clone());
+    let said = outcome(apply(&[]), "").unwrap_err();
+    assert!(said.contains("removes replica 1") && said.contains("--yes"), "{said}");
+
+    let foreign_address = replaced.replace(cluster.file.address("replica-1"), other.file.address("replica-1"));
+    for (file, why) in [
+        (replaced.replace("revision = 2", "revision = 1"), "is stale: it has revision 1"),
+        (replaced.replace("revision = 2", ""), "is stale: it has no revision"),
+        (replaced.replace("\"test\"", "'prod'"), "is of another cluster: it describes 'prod'"),
+        (foreign_address, "of another cluster"),
+    ] {
+        cluster.edit(|_| file);
+        let replace = cluster.command(&["replica", "replace", "1", "4"]);
+        for command in [apply(&["--yes"]), cluster.command(&["metadata", "apply"]), replace] {
+            let said = outcome(command, "").unwrap_err();
+            assert!(said.contains(why), "{said}");
+        }
+    }
+    cluster.edit(|_| current.replace("\"data\"\n", &format!("'{}/data'\n", other_data.path().display())));
+    let said = outcome(apply(&[]), "").unwrap_err();
+    assert!(said.contains("is of another cluster: its replicas in"), "{said}");
+
+    cluster.edit(|_| current.replace("revision = 2", "revision = 3"));
+    assert!(outcome(apply(&[]), "").unwrap().starts_with("the cluster is as"));
+    cluster.edit(|_| current);
+    assert!(outcome(apply(&[]), "").unwrap_err().contains("current file has revision 3"));
+}

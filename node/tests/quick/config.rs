@@ -170,3 +170,26 @@ fn a_file_that_is_not_there_is_named() {
     assert_eq!((output.status.code(), text(&output.stdout).as_str()), (Some(1), ""));
     assert!(text(&output.stderr).contains("cannot read the topology missing.toml: "), "{output:?}");
 }
+
+#[test]
+fn each_host_whose_loss_stops_something_is_named() {
+    let folder = tempfile::tempdir().unwrap();
+    let warnings = |standby: &str, third: &str| {
+        let file = format!(
+            "access = 'open'\n[[sequencer]]\nname = 'root'\naddress = 'a:1'\nstandbys = ['{standby}:2']\n\
+             [[shard]]\nid = 1\nleaf = 'root'\n\
+             replica = [{{id = 1, address = 'a:3'}}, {{id = 2, address = 'b:4'}}, {{id = 3, address = '{third}:5'}}]"
+        );
+        fs::write(folder.path().join("hosts.toml"), file).unwrap();
+        let output = check(&[], folder.path(), "hosts.toml");
+        assert!(output.status.success(), "{output:?}");
+        text(&output.stderr)
+    };
+    assert_eq!(warnings("b", "c"), "");
+    let found = warnings("a", "b");
+    assert!(
+        found.contains("host a stops the metadata (3 of 5 voters), sequencer 'root' (2 of 2 processes):"),
+        "{found}"
+    );
+    assert!(found.contains("host b stops shard 1 (2 of 3 replicas, min_view 2):"), "{found}");
+}

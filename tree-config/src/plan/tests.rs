@@ -104,3 +104,19 @@ fn a_displaced_color_keeps_as_much_of_its_place_as_it_can() {
     assert_eq!(relocated(&[1], color(1, &[1, 2])), Some((0, vec![2, 3])));
     assert_eq!(relocated(&[1, 2], color(0, &[1, 3])), None);
 }
+
+#[test]
+fn removals_and_renamed_standbys_need_a_confirmation() {
+    let text = FILE.replace("right", "new").replace("id = 3", "id = 5").replace("id = 1\naddress", "id = 6\naddress");
+    let found = removals(&plan(&present(), &topology(&text)).unwrap(), &BTreeMap::new());
+    assert_eq!(found, ["removes replica 1", "removes shard 3", "removes sequencer 'right'"]);
+
+    let list = |text: &str| Vec::from_iter(text.split(' ').map(str::to_owned));
+    let current = BTreeMap::from([("root".to_owned(), list("a:1 b:1"))]);
+    let change = |wanted| removals(&[Step::Standbys("root".to_owned(), list(wanted))], &current).join("; ");
+    assert_eq!(change("a:1 b:1 c:1"), "");
+    assert_eq!(change("c:1 b:1"), "");
+    assert_eq!(change("a:1"), "removes root-standby-2 at b:1");
+    let found = change("b:1");
+    assert!(found.starts_with("removes root-standby-1 at a:1; renames root-standby-2 at b:1 to root-standby-1"));
+}

@@ -32,6 +32,7 @@ const FILE_KEYS: &[&str] = &[
     "storage",
     "sequencer",
     "shard",
+    "revision",
 ];
 /// The longest prefix of keys in etcd.
 pub(crate) const MAX_PREFIX_BYTES: usize = 255;
@@ -91,6 +92,7 @@ impl Topology {
         if let Some(name) = cluster.filter(|name| !is_word(name)) {
             all.report("cluster", no_word("cluster", name));
         }
+        let revision = all.number("revision", (1, i64::MAX.cast_unsigned()), "1");
         let data = folder.join(path(&all, "data", DEFAULT_DATA).unwrap_or(DEFAULT_DATA));
         let section = all.table("metadata", "[metadata]", METADATA_KEYS);
         let metadata = section.as_ref().and_then(|section| metadata(section, cluster.unwrap_or("default")));
@@ -119,6 +121,7 @@ impl Topology {
             storage,
             detect_ms,
             replica_timeout_ms,
+            revision,
             access,
             voters: Vec::new(),
             sequencers: sequencers.into_iter().map(|(_, sequencer)| sequencer).collect(),

@@ -56,9 +56,9 @@ impl StepError {
 #[doc(hidden)]
 pub struct Apply<'a> {
     options: &'a Options,
-    topology: &'a Topology,
-    metadata: Arc<dyn Metadata>,
-    cluster: Cluster,
+    pub(super) topology: &'a Topology,
+    pub(super) metadata: Arc<dyn Metadata>,
+    pub(super) cluster: Cluster,
 }
 
 #[doc(hidden)]

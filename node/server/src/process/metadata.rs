@@ -13,14 +13,16 @@ use flexlog_tree_config::operations;
 use flexlog_tree_config::raft::{Connect, FoundError, Host, Locator};
 use flexlog_tree_config::record::Voter;
 use flexlog_tree_config::served::{self, AskingConnection, Dial};
-use flexlog_tree_config::topology::MetadataPlace;
+use flexlog_tree_config::topology::{MetadataPlace, host_of};
 use flexlog_tree_config::{Metadata, Monotonic};
 use tokio::task::spawn_local;
 
 use super::{Process, retry};
+use crate::access::exposure::is_loopback;
 use crate::access::secret::NodeKey;
 use crate::error::StartError;
 use crate::logging;
+use crate::rollback::is_missing;
 use crate::server::{HANDSHAKE_TIMEOUT, hello, is_process_name};
 use crate::transport::{Incoming, Listener, Transport};
 
@@ -71,14 +73,43 @@ impl Process<'_> {
             return Ok(None);
         }
         let host = Host::open(self.settings.directory.join("metadata"), self.name.clone(), self.locator()).await?;
+        if let Some(name) = &self.topology.cluster {
+            host.set_cluster_name(name);
+        }
+        // From here on, handshakes keep a voter and the processes of other clusters apart.
+        if let Some(cluster) = host.cluster() {
+            self.cluster.get_or_init(|| cluster);
+        }
         Ok(Some(self.host.get_or_init(|| host)))
+    }
+
+    /// Completes with an error message if this voter's copy turns out to be an earlier one.
+    pub(super) async fn copy_refused(&self) -> String {
+        while self.topology.metadata == MetadataPlace::Embedded {
+            match self.host.get() {
+                Some(host) => return host.refused().await,
+                None => tokio::time::sleep(super::RETRY_AFTER).await,
+            }
+        }
+        std::future::pending().await
+    }
+
+    /// The voters that share this process's loopback address, and so its data folder, and have no data there.
+    fn empty_local_voters(&self) -> Vec<Voter> {
+        let is_local =
+            |voter: &&Voter| is_loopback(&voter.address) && host_of(&voter.address) == host_of(&self.address);
+        let is_empty = |voter: &&Voter| {
+            let folder = self.topology.data.join(&voter.name);
+            is_missing(&folder.join("metadata")) && is_missing(&folder.join("area"))
+        };
+        self.topology.voters().iter().filter(is_local).filter(is_empty).cloned().collect()
     }
 
     /// The metadata handle that the process itself uses.
     pub(super) async fn own_metadata(&self) -> Result<Arc<dyn Metadata>, StartError> {
         let Some(host) = self.host.get() else { return self.remote_metadata(&self.locator()).await };
         if self.is_root() {
-            host.found().await.map_err(|error| match error {
+            host.found_without(&self.empty_local_voters()).await.map_err(|error| match error {
                 FoundError::Open(error) => error.into(),
                 superseded @ FoundError::Superseded { .. } => StartError::Disputed(superseded.to_string()),
             })?;
@@ -196,12 +227,29 @@ impl Connector {
     async fn connect_as(&self, cluster: ClusterId, address: &str) -> Result<AskingConnection, ConnectError> {
         self.transport.dial(address, &hello(cluster, Role::Metadata), &self.key).await
     }
+
+    /// Connects without naming a cluster, if `error` arose because the process at `address` is of another one.
+    async fn other_cluster(&self, address: &str, error: &ConnectError) -> Option<AskingConnection> {
+        let known = self.known.get().filter(|_| matches!(error, ConnectError::Refused { .. }))?;
+        let any = ClusterId::default();
+        self.connect_as(any, address).await.ok().filter(|other| ![*known, any].contains(&other.hello.cluster))
+    }
 }
 
 #[async_trait]
 impl Connect for Connector {
     async fn connect(&self, address: &str) -> Result<AskingConnection, ConnectError> {
-        self.connect_as(self.cluster(), address).await
+        let known = self.cluster();
+        let error = match self.connect_as(known, address).await {
+            Ok(connection) => return Ok(connection),
+            Err(error) => error,
+        };
+        let found = self.other_cluster(address, &error).await.ok_or(error)?.hello.cluster;
+        let reason = format!(
+            "it is of another cluster ({found}) than this process ({known}). Keep the data of both, and check their \
+             addresses and data folders"
+        );
+        Err(ConnectError::Refused { address: address.to_owned(), reason })
     }
 }
 
@@ -216,22 +264,17 @@ struct RootDialer {
 #[async_trait]
 impl Dial for RootDialer {
     async fn dial(&self) -> Result<AskingConnection, ConnectError> {
-        let any = ClusterId::default();
         let known = self.connector.cluster();
-        let refused = match self.connector.connect_as(known, &self.address).await {
-            Err(error @ ConnectError::Refused { .. }) if known != any => error,
-            done => return done,
+        let error = match self.connector.connect_as(known, &self.address).await {
+            Ok(connection) => return Ok(connection),
+            Err(error) => error,
         };
-        // Check whether the refusal is because the metadata belongs to another cluster.
-        let other = match self.connector.connect_as(any, &self.address).await {
-            Ok(other) if other.hello.cluster != known => other,
-            _ => return Err(refused),
-        };
+        let other = self.connector.other_cluster(&self.address, &error).await.ok_or(error)?;
         let found = other.hello.cluster;
         served::dispute(other).await;
         let reason = format!(
-            "its metadata is of cluster {found}, and this process is of {known}: {}. If it is right as it is, start \
-             this process again",
+            "its metadata is of cluster {found}, and this process is of another cluster, {known}: {}. If it is right \
+             as it is, start this process again",
             self.advice
         );
         Err(ConnectError::Refused { address: self.address.clone(), reason })

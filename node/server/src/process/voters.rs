@@ -48,8 +48,10 @@ impl<'a> Voters<'a> {
                 topology.root().name
             )));
         }
+        self.process.check_file(&*metadata).await?;
         operations::agree(&operations::tree(&*metadata).await?, topology)?;
         self.process.check_exposure(&*metadata).await?;
+        operations::record_file_revision(&*metadata, topology).await?;
         self.locator.learn(operations::set_voters(&*metadata, |_| topology.voters().to_vec()).await?);
         Ok(())
     }

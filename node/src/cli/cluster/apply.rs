@@ -1,6 +1,6 @@
 //! `flexlog cluster apply`: shows how a running cluster differs from its file, and changes it step by step.
 
-use std::io::{self, Write as _};
+use std::io::{self, IsTerminal as _, Write as _};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
@@ -10,7 +10,7 @@ use flexlog_tree_config::plan::Step;
 use flexlog_tree_config::topology::Topology;
 
 use crate::cli::process::named::role_of;
-use crate::cli::{Stop, amount, count, note};
+use crate::cli::{Stop, amount, count, note, terminal};
 
 /// How often a step that waits is tried, and after how long it says what for.
 const TRY_EVERY: Duration = Duration::from_millis(100);
@@ -24,6 +24,9 @@ pub(crate) struct ApplyArgs {
     /// Only show the steps.
     #[arg(long)]
     dry_run: bool,
+    /// Confirm the removal of shards, replicas, sequencers and standbys. Without this, a terminal asks first.
+    #[arg(long, short)]
+    yes: bool,
     /// Give up when a step has waited so long, such as 90s or 10m [default: never].
     #[arg(long, value_name = "TIME", value_parser = |text: &str| amount::wait(text, u32::MAX.into()))]
     timeout: Option<Duration>,
@@ -38,8 +41,17 @@ pub(super) async fn run(args: ApplyArgs) -> Result<(), Stop> {
     let (options, file) = (Options::new(topology, role), args.file.display());
     let apply = Apply::connect(&options).await?;
     let refused = |all: Vec<String>| Stop::Failed(format!("nothing was changed:\n{}", all.join("\n")));
+    // Only transient errors are retried: running the same command again does not help a refused file.
+    let check = async || match apply.check_file(&options).await {
+        Err(error) if error.is_retryable() => Err(error),
+        checked => Ok(checked),
+    };
+    persist(args.timeout, &check).await?.map_err(|error| refused(vec![error.to_string()]))?;
     let steps = persist(args.timeout, async || apply.plan().await).await?.map_err(refused)?;
     if steps.is_empty() {
+        if !args.dry_run {
+            persist(args.timeout, async || apply.record_revision().await).await?;
+        }
         for name in persist(args.timeout, async || apply.absent().await).await?.into_iter().map(Topology::replica_name)
         {
             note(&format!("{name} is out of its view: start it, or if it runs, try `flexlog drain {name} --undo`"));
@@ -47,11 +59,22 @@ pub(super) async fn run(args: ApplyArgs) -> Result<(), Stop> {
         return Ok(writeln!(io::stdout(), "the cluster is as {file} describes it")?);
     }
     steps.iter().try_for_each(|step| writeln!(io::stdout(), "{step}"))?;
+    let removals = persist(args.timeout, async || apply.removals(&steps).await).await?;
+    removals.iter().for_each(|removal| note(&format!("{file} {removal}")));
     if args.dry_run {
         return Ok(());
     }
+    if !removals.is_empty() && !args.yes {
+        confirm().await?;
+        if persist(args.timeout, async || apply.plan().await).await?.map_err(refused)? != steps {
+            return Err(refused(vec!["the cluster has changed meanwhile: run the command again".to_owned()]));
+        }
+    }
+    persist(args.timeout, async || apply.record_revision().await).await?;
     persist(args.timeout, async || apply.begin().await).await?;
     for step in &steps {
+        // A newer file may have been applied while the previous step waited.
+        persist(args.timeout, async || apply.record_revision().await).await?;
         persist(args.timeout, async || apply.take(step).await).await?;
         writeln!(io::stdout(), "done: {step}{}", afterwards(step))?;
     }
@@ -61,6 +84,19 @@ pub(super) async fn run(args: ApplyArgs) -> Result<(), Stop> {
     }
     let made = count(steps.len(), "change");
     Ok(writeln!(io::stdout(), "{made} made. Give every process {file} before its next start")?)
+}
+
+async fn confirm() -> Result<(), Stop> {
+    if io::stdin().is_terminal() && io::stderr().is_terminal() {
+        write!(io::stderr(), "{}", terminal::remark("removed ids cannot be used again. Continue? [y/N] "))?;
+        let answer = tokio::task::spawn_blocking(|| io::stdin().lines().next().transpose()).await??;
+        if matches!(answer.unwrap_or_default().trim().to_lowercase().as_str(), "y" | "yes") {
+            return Ok(());
+        }
+    }
+    Err(Stop::Failed(
+        "nothing was changed: check that this is the cluster's current file, and confirm with --yes".into(),
+    ))
 }
 
 /// What is left for the operator.

@@ -160,7 +160,7 @@ impl Rig {
 
     pub fn apply(&self, more: &[&str]) -> Command {
         let mut command = Command::new(binary());
-        command.args(["cluster", "apply"]).arg(self.path("cluster.toml")).args(more);
+        command.args(["cluster", "apply", "--yes"]).arg(self.path("cluster.toml")).args(more);
         command
     }
 

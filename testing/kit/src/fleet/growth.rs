@@ -101,7 +101,7 @@ impl Fleet {
         let output = File::options().create(true).append(true).open(self.log_file("apply")).unwrap();
         let (before, begun) = (output.metadata().unwrap().len() as usize, Instant::now());
         let mut command = tokio::process::Command::new(binary());
-        command.args(["cluster", "apply"]).arg(&file).stdin(Stdio::null()).kill_on_drop(true);
+        command.args(["cluster", "apply", "--yes"]).arg(&file).stdin(Stdio::null()).kill_on_drop(true);
         let mut child = command.stdout(output.try_clone().unwrap()).stderr(output).spawn().unwrap();
         loop {
             let ended = child.try_wait().unwrap();

@@ -1,0 +1,104 @@
+//! Checks that a topology file belongs to the cluster that it reaches, and is not stale, before it changes anything.
+
+use std::time::Duration;
+
+use flexlog_admin::drain;
+use flexlog_protocol::ClusterId;
+use flexlog_storage_pm::inspect;
+use flexlog_tree_config::operations::{self, OperationError};
+use flexlog_tree_config::plan::{self, Step};
+use flexlog_tree_config::topology::{MetadataPlace, Topology};
+use flexlog_tree_config::{Key, Metadata};
+use futures::future::join_all;
+use tokio::time::timeout;
+
+use super::{Apply, Options, Process, StepError};
+use crate::error::StartError;
+
+/// A process that has not identified itself within this time is treated as down.
+const IDENTIFY_TIMEOUT: Duration = Duration::from_secs(2);
+
+impl Process<'_> {
+    /// Refuses a file that is of another cluster than `metadata`, or stale. Returns the cluster's id.
+    pub(super) async fn check_file(&self, metadata: &dyn Metadata) -> Result<ClusterId, StartError> {
+        let cluster = operations::cluster(metadata).await?.ok_or(OperationError::Missing(Key::Cluster))?;
+        check_folders(self.topology, cluster.id)?;
+        if self.topology.metadata == MetadataPlace::Embedded {
+            self.check_processes(cluster.id).await?;
+        }
+        operations::check_file_revision(&cluster, self.topology)?;
+        // Pin the id, so that a reconnection cannot reach another cluster.
+        Ok(*self.cluster.get_or_init(|| cluster.id))
+    }
+
+    /// Asks the running processes at the file's addresses for their cluster's id and name.
+    async fn check_processes(&self, cluster: ClusterId) -> Result<(), StartError> {
+        let file = self.topology.file.display();
+        let locator = self.locator();
+        let requests = self.topology.addresses().map(|address| timeout(IDENTIFY_TIMEOUT, locator.identify(address)));
+        let mut names = Vec::new();
+        for (address, response) in self.topology.addresses().zip(join_all(requests).await) {
+            let Ok(Some(identity)) = response else { continue };
+            if identity.cluster != cluster {
+                return Err(StartError::Topology(format!(
+                    "the process at {address} is of another cluster ({}) than the metadata ({cluster}): check the \
+                     addresses in {file}",
+                    identity.cluster
+                )));
+            }
+            names.extend(identity.name);
+        }
+        match (&self.topology.cluster, names.first()) {
+            (Some(wanted), Some(found)) if !names.contains(wanted) => Err(StartError::Topology(format!(
+                "{file} is of another cluster: it describes '{wanted}', but '{found}' runs at its addresses. Use the \
+                 file of '{found}'. To rename the cluster, first restart one of its processes with the new name"
+            ))),
+            _ => Ok(()),
+        }
+    }
+}
+
+/// Refuses a file whose replicas on this machine all belong to other clusters.
+fn check_folders(topology: &Topology, cluster: ClusterId) -> Result<(), StartError> {
+    let replicas = topology.shards().iter().flat_map(|shard| &shard.replicas);
+    let owners = replicas.filter_map(|replica| inspect::owner_of(&topology.replica_folder(replica.id)).ok().flatten());
+    let clusters: Vec<ClusterId> = owners.map(|owner| owner.cluster).collect();
+    match clusters.first() {
+        Some(found) if !clusters.contains(&cluster) => Err(StartError::Topology(format!(
+            "{} is of another cluster: its replicas in {} belong to {found}, but {cluster} runs at its addresses. \
+             Check its addresses and `data`",
+            topology.file.display(),
+            topology.data.display()
+        ))),
+        _ => Ok(()),
+    }
+}
+
+#[doc(hidden)]
+impl Apply<'_> {
+    /// Refuses a file that is of another cluster, or stale.
+    pub async fn check_file(&self, options: &Options) -> Result<(), StepError> {
+        let stored = Process::find(options)?.check_file(&*self.metadata).await?;
+        let running = self.cluster.client().cluster();
+        if stored != running {
+            return Err(StepError::Start(StartError::Topology(format!(
+                "{} is of another cluster ({stored}) than the processes ({running}): check `cluster` and [metadata] \
+                 in {}",
+                self.metadata.describe(),
+                self.topology.file.display()
+            ))));
+        }
+        Ok(())
+    }
+
+    /// Makes the file the cluster's current one. Fails if a file with a higher revision was applied meanwhile.
+    pub async fn record_revision(&self) -> Result<(), StepError> {
+        Ok(operations::record_file_revision(&*self.metadata, self.topology).await?)
+    }
+
+    /// Describes the effects of `steps` that need a confirmation.
+    pub async fn removals(&self, steps: &[Step]) -> Result<Vec<String>, StepError> {
+        let positions = drain::tree(&self.cluster).await?.positions;
+        Ok(plan::removals(steps, &positions.into_iter().map(|it| (it.name, it.standbys)).collect()))
+    }
+}

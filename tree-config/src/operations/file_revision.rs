@@ -1,0 +1,35 @@
+//! The `revision` of topology files, which lets a cluster refuse a file that is older than its current one.
+
+use super::{OperationError, update};
+use crate::key::Key;
+use crate::metadata::Metadata;
+use crate::record::ClusterRecord;
+use crate::topology::Topology;
+
+/// Checks that the cluster has not had a file with a higher revision.
+///
+/// # Errors
+/// [`OperationError::Shape`] if the file is stale.
+pub fn check_file_revision(cluster: &ClusterRecord, topology: &Topology) -> Result<(), OperationError> {
+    let Some(current) = cluster.file_revision().filter(|current| Some(*current) > topology.revision()) else {
+        return Ok(());
+    };
+    let found = topology.revision().map_or("no revision".to_owned(), |revision| format!("revision {revision}"));
+    Err(OperationError::Shape(format!(
+        "{} is stale: it has {found}, and the cluster's current file has revision {current}. Use that file, or give \
+         this one a higher `revision` to return to it",
+        topology.file.display()
+    )))
+}
+
+/// Records the file's revision, if it has one. Idempotent.
+///
+/// # Errors
+/// Those of [`check_file_revision`], of reading and of committing.
+pub async fn record_file_revision(store: &dyn Metadata, topology: &Topology) -> Result<(), OperationError> {
+    let change = |cluster: ClusterRecord| {
+        check_file_revision(&cluster, topology)?;
+        Ok(cluster.with_file_revision(topology.revision()))
+    };
+    update(store, Key::Cluster, change).await.map(drop)
+}
