@@ -342,3 +342,16 @@ fn a_stale_or_foreign_file_changes_nothing() {
     cluster.edit(|_| current);
     assert!(outcome(apply(&[]), "").unwrap_err().contains("current file has revision 3"));
 }
+
+#[test]
+fn a_second_replica_without_the_store_does_not_take_over_the_address() {
+    let _turn = turn();
+    let Some(data) = folder(On::Tmpfs) else { return };
+    let mut cluster = Cluster::new(&Plan { with_standby: &[], replicas: 1, ..PLAN }, data.path());
+    cluster.start(&["leaf", "replica-1"]);
+    let elsewhere = flexlog_testkit::free_addresses(1).concat();
+    cluster.edit(|file| file.replace("\"data\"\n", "'empty'\n").replace(cluster.file.address("replica-1"), &elsewhere));
+    let said = outcome(cluster.command(&["run", "replica-1", "--http", "none"]), "").unwrap_err();
+    assert!(said.contains("replica 1"), "{said}");
+    assert!(!fs::read_to_string(cluster.metadata_of("leaf").join("journal")).unwrap().contains(&elsewhere));
+}

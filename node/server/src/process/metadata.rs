@@ -143,6 +143,7 @@ impl Process<'_> {
     /// voters.
     pub(super) async fn vote_early(&self, listener: Option<&Listener>) -> Infallible {
         let (Some(host), Some(listener)) = (self.host.get(), listener) else { return std::future::pending().await };
+        let _starting = host.starting().await;
         host.is_needed().await;
         let sequencers = self.topology.sequencers().iter().map(|sequencer| sequencer.name.clone()).collect();
         let acceptor = Rc::new(StartupAcceptor { host: Arc::clone(host), own: self.connector(), sequencers });

@@ -42,7 +42,10 @@ impl Member {
             let deadline = Instant::now() + self.locator.detect() / 3;
             let stored = self.raft.metrics().borrow().membership_config.clone();
             let members = stored.membership();
-            self.storage.retain_marks(|id| members.get_node(&id).is_some());
+            // The metrics have no membership until Raft has started.
+            if stored.log_id().is_some() {
+                self.storage.retain_marks(|id| members.get_node(&id).is_some());
+            }
             let is_eligible = members.voter_ids().any(|id| id == self.id) && !self.has_live_leader();
             let has_won = is_eligible && self.wins_pre_vote(members, deadline).await;
             self.raft.runtime_config().elect(has_won && self.storage.refusal().is_none());

@@ -44,6 +44,8 @@ pub struct Host {
     copy: watch::Sender<Copy>,
     /// Held while `copy` changes.
     changing: tokio::sync::Mutex<()>,
+    /// Held while its process starts.
+    starting: tokio::sync::Mutex<()>,
     /// Why the metadata cannot be replicated at the moment.
     trouble: Mutex<Option<String>>,
     tasks: Mutex<JoinSet<()>>,
@@ -83,9 +85,18 @@ impl Host {
     /// # Errors
     /// The copy cannot be opened.
     pub async fn open(folder: PathBuf, name: String, locator: Arc<Locator>) -> Result<Arc<Self>, OpenError> {
-        let (copy, (changing, trouble, tasks)) = (watch::Sender::new(Copy::Empty), Default::default());
-        let host =
-            Arc::new(Self { folder, name, cluster_name: OnceLock::new(), locator, copy, changing, trouble, tasks });
+        let (copy, (changing, starting, trouble, tasks)) = (watch::Sender::new(Copy::Empty), Default::default());
+        let host = Arc::new(Self {
+            folder,
+            name,
+            cluster_name: OnceLock::new(),
+            locator,
+            copy,
+            changing,
+            starting,
+            trouble,
+            tasks,
+        });
         if journal::is_of_voter(&host.folder) {
             host.reopen().await?;
         }
@@ -95,6 +106,14 @@ impl Host {
     /// Sets the name that [`Locator::identify`] reports for this process. Only the first call has an effect.
     pub fn set_cluster_name(&self, name: &str) {
         self.cluster_name.get_or_init(|| name.to_owned());
+    }
+
+    /// Marks its process as starting until the result is dropped.
+    ///
+    /// A process votes shortly before it accepts clients. Status requests wait up to twice the detection time for that,
+    /// so that a script which waits for all voters is not turned away by its next command.
+    pub async fn starting(&self) -> impl Sized {
+        self.starting.lock().await
     }
 
     /// The cluster of its copy, if that is a voter's copy.
@@ -430,7 +449,12 @@ impl Host {
                     .await
                     .map_err(|_| "it does not lead")?,
             ),
-            Call::Status => json(self.status()),
+            Call::Status => {
+                if self.member().is_some_and(|member| member.has_live_leader()) {
+                    drop(timeout(self.locator.silence(), self.starting.lock()).await);
+                }
+                json(self.status())
+            }
             Call::Join { group, name, cluster } => json(self.join(group, &name, cluster).await?),
             Call::ClusterName => json(self.cluster_name.get()),
             Call::PreVote(request) => {
