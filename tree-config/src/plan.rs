@@ -1,7 +1,7 @@
-//! The steps from a cluster as it is to the one that a topology describes. Pure.
+//! Plans the steps from a cluster's current shape to the one that a topology describes. Pure.
 //!
-//! Nothing of a plan is stored. Each step leaves its trace in the metadata, so the plan that is made after an interruption is what
-//! was left of the one before. Everything is added before anything is removed.
+//! Plans are not stored. Each step changes the metadata, so planning again after an interruption yields the remaining
+//! steps. All additions come before all removals.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -13,7 +13,7 @@ use crate::operations::{Placement, Tree};
 use crate::record::{ClusterRecord, ColorRecord, MAX_VIEW_MEMBERS, StoreState, Voter};
 use crate::topology::{MetadataPlace, Shard, Topology};
 
-/// One step.
+/// One step of a plan.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Step {
     /// A shard that is new, or was leaving, becomes active once its replicas run.
@@ -22,21 +22,21 @@ pub enum Step {
     AddSequencer(String),
     /// A new replica copies its shard and joins the view.
     AddReplica(ReplicaId, ShardId),
-    /// A sequencer has these standbys.
+    /// Sets a sequencer's standbys.
     Standbys(String, Vec<String>),
-    /// A sequencer's first process is at this address.
+    /// Changes the address of a sequencer's primary process.
     MoveSequencer(String, String),
-    /// A replica is at this address.
+    /// Changes a replica's address.
     MoveReplica(ReplicaId, String),
-    /// A shard has this `min_view`.
+    /// Sets a shard's `min_view`.
     MinView(ShardId, u32),
-    /// These processes replicate the metadata.
+    /// Sets the voters of the metadata.
     Voters(Vec<Voter>),
     /// A replica leaves the view, and the cluster.
     RemoveReplica(ReplicaId, ShardId),
-    /// A shard's colors move to other shards, and it goes.
+    /// Moves a shard's colors to other shards, and removes it.
     RemoveShard(ShardId),
-    /// A sequencer goes.
+    /// Removes a sequencer.
     RemoveSequencer(String),
 }
 
@@ -61,7 +61,7 @@ impl fmt::Display for Step {
     }
 }
 
-/// A cluster as it is.
+/// The current state of a cluster.
 #[derive(Clone, Debug)]
 pub struct Present {
     /// Its record.
@@ -70,16 +70,16 @@ pub struct Present {
     pub tree: Tree,
     /// The standbys of each sequencer, as a running process knows them.
     pub standbys: BTreeMap<String, Vec<String>>,
-    /// The shards that it has had.
+    /// The shards that were removed.
     pub removed_shards: Vec<ShardId>,
     /// The colors on shards that the topology lacks.
     pub displaced: Vec<ColorRecord>,
 }
 
-/// The steps, in their order; none if the cluster is as the topology says.
+/// The steps in execution order; none if the cluster matches the topology.
 ///
 /// # Errors
-/// All that cannot be done, each with what to do instead.
+/// A message for each impossible change, with an alternative.
 pub fn plan(present: &Present, topology: &Topology) -> Result<Vec<Step>, Vec<String>> {
     let refusals = refusals(present, topology);
     if !refusals.is_empty() {
@@ -176,7 +176,7 @@ fn refusals(present: &Present, topology: &Topology) -> Vec<String> {
 
     let root = topology.root();
     if root.name != name_of(Position(0)) {
-        refuse(root.line, format!("the root is '{}' for good: keep that name", name_of(Position(0))));
+        refuse(root.line, format!("the root is '{}' permanently: keep that name", name_of(Position(0))));
     }
     let is_alone = topology.metadata == MetadataPlace::Embedded && cluster.voters().is_empty();
     if is_alone && tree.position(Position(0)).is_some_and(|record| record.address != root.address) {
@@ -186,7 +186,7 @@ fn refusals(present: &Present, topology: &Topology) -> Vec<String> {
         let parent = tree.position_named(&sequencer.name).and_then(|record| record.parent).map(name_of);
         if let Some(parent) = parent.filter(|parent| sequencer.parent.as_deref() != Some(parent)) {
             let why = format!(
-                "'{}' is below '{parent}' for good: add a new sequencer with new shards instead",
+                "'{}' is below '{parent}' permanently: add a new sequencer with new shards instead",
                 sequencer.name
             );
             refuse(sequencer.line, why);
@@ -199,7 +199,7 @@ fn refusals(present: &Present, topology: &Topology) -> Vec<String> {
         }
         if let Some(leaf) = tree.shard(id).map(|record| name_of(record.leaf)).filter(|leaf| *leaf != shard.leaf) {
             let why =
-                format!("shard {id} is led by '{leaf}' for good: add a new shard in its place, and its colors move");
+                format!("shard {id} is led by '{leaf}' permanently: add a new shard in its place, and its colors move");
             refuse(shard.line, why);
         }
         let is_joining = tree.shard(id).is_some_and(|record| record.stage() == Stage::Joining);
@@ -234,14 +234,16 @@ fn refusals(present: &Present, topology: &Topology) -> Vec<String> {
     if let Some(color) = displaced.iter().filter(|color| color.shards.len() > shards).max_by_key(|color| color.width) {
         let (name, width) = (&color.name, color.width);
         let why = format!(
-            "'{name}' is on {width} shards, and {shards} would be left: `flexlog color move {name} --width {shards}` first"
+            "'{name}' is on {width} shards, and {shards} would be left: `flexlog color move {name} \
+             --width {shards}` first"
         );
         refuse(1, why);
     }
     found
 }
 
-/// Where a color goes whose shards are not all active any more. It keeps those that are, and its owner if enough are below that.
+/// The new placement of a color that has inactive shards. It keeps its active shards, and keeps its owner if that has
+/// enough shards below it.
 ///
 /// `None`: the cluster has too few shards.
 #[must_use]

@@ -1,15 +1,15 @@
 //! The topology file: one TOML file that describes a whole cluster, and that every process of it starts from.
 //!
-//! This module is pure but for [`Topology::load`]. It takes a file apart and promises that what it gives fits together:
-//! one root, no cycles, a shard below every sequencer, no name, id or address twice. Every broken rule of a file is
-//! reported at once, with its line and what to write instead. What of it is already in the metadata of a running
-//! cluster is judged elsewhere ([`crate::operations::adopt`]); things have names here, and ids of positions there.
+//! This module is pure except for [`Topology::load`]. It parses and validates a file: one root, no cycles, a shard
+//! below every sequencer, and no duplicate name, id or address. It reports all errors at once, each with its line and a
+//! fix. [`crate::operations::adopt`] compares a file with a running cluster's metadata, which identifies positions by
+//! id and not by name.
 //!
 //! ```toml
 //! cluster = "demo"               # a name to show; optional
 //! transport = "tcp"              # or "quic": see [certificates]
 //! # access = "rights"            # or "open": addresses beyond loopback need one of them, or quic
-//! data = "flexlog-cluster"       # the folder below which processes keep what they keep
+//! data = "flexlog-cluster"       # the parent of the processes' data folders
 //!
 //! [certificates]                 # for quic
 //! directory = "certs"            # ca.pem, and NAME.pem and NAME.key of each process
@@ -29,7 +29,7 @@
 //! device = "mmap"                # or "file", "pmem2"
 //! high_mark = 75
 //! cache = "64MiB"
-//! aux = "8MiB"                   # memory for what clients keep beside records
+//! aux = "8MiB"                   # memory for auxiliary data
 //! ssd = true
 //! archive = "s3://bucket/prefix" # or a folder: where the oldest SSD files move to
 //! ssd_limit = "10GiB"            # of SSD files that stay on the disk then
@@ -77,31 +77,31 @@ use crate::record::{PositionRecord, ReplicaRecord, ShardRecord, Voter};
 #[cfg(feature = "etcd")]
 pub(crate) use parse::MAX_PREFIX_BYTES;
 
-/// The longest that requests may wait for others to be merged with, in microseconds.
+/// The maximum time that a request waits to be merged with others, in microseconds.
 pub const MAX_LINGER_MICROS: u64 = 10_000;
 /// How long a sequencer may be silent before a standby takes over, in milliseconds, unless the file says otherwise.
 pub const DEFAULT_DETECT_MS: u64 = 300;
-/// The least and the most that this may be.
+/// The minimum and maximum of `detect_ms`.
 pub const DETECT_MS: (u64, u64) = (50, 60_000);
 /// How long a replica may make no progress, in milliseconds, unless the file says otherwise.
 pub const DEFAULT_REPLICA_TIMEOUT_MS: u64 = limits::REPLICA_TIMEOUT_MICROS / 1000;
-/// The least and the most that this may be.
+/// The minimum and maximum of `replica_timeout_ms`.
 pub const REPLICA_TIMEOUT_MS: (u64, u64) = (100, 60_000);
-/// The most standbys of a sequencer.
+/// The maximum number of standbys for one sequencer.
 pub const MAX_STANDBYS: usize = 9;
-/// The folder of a cluster that names none.
+/// The default of `data`.
 pub const DEFAULT_DATA: &str = "flexlog-cluster";
 
 /// A cluster as its file describes it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Topology {
-    /// The file, as it was named.
+    /// The path of the file, as given.
     pub file: PathBuf,
     /// The cluster's name.
     pub cluster: Option<String>,
     /// How processes talk to one another.
     pub transport: Transport,
-    /// The folder below which processes keep what they keep.
+    /// The parent of the processes' data folders.
     pub data: PathBuf,
     /// Where the metadata is kept.
     pub metadata: MetadataPlace,
@@ -109,8 +109,8 @@ pub struct Topology {
     pub storage: Storage,
     /// How long a sequencer may be silent before a standby takes over, in milliseconds: in [`DETECT_MS`].
     pub detect_ms: u64,
-    /// How long a replica that owes an answer may make no progress before it is dropped from the view, in milliseconds: in
-    /// [`REPLICA_TIMEOUT_MS`].
+    /// How long a replica with a pending request may make no progress before it is dropped from the view, in
+    /// milliseconds: in [`REPLICA_TIMEOUT_MS`].
     pub replica_timeout_ms: u64,
     revision: Option<u64>,
     access: Option<AccessMode>,
@@ -134,43 +134,43 @@ pub enum Transport {
 /// Where the metadata is kept.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum MetadataPlace {
-    /// By the process of the root, in its folder, for all others; or by the [voters](Topology::voters).
+    /// In the root's folder, or replicated over the [voters](Topology::voters).
     Embedded,
     /// In etcd.
     Etcd {
         /// Its servers, at least one: `http://host:port` each.
         endpoints: Vec<String>,
-        /// What the keys of this cluster begin with.
+        /// The prefix of this cluster's keys.
         prefix: String,
     },
 }
 
-/// How replicas store their records. What is `None` is left to the process.
+/// The storage settings of all replicas. `None` selects the default.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Storage {
     /// Bytes that the area may grow to.
     pub area_limit: Option<u64>,
     /// Bytes of a segment of a new area.
     pub segment: Option<u64>,
-    /// What the area is on.
+    /// The device of the area.
     pub device: Option<Device>,
     /// Percent of the area above which its oldest records move to SSD files, from 1 to 99.
     pub high_mark: Option<u8>,
-    /// Bytes of memory for records that were read.
+    /// The size of the read cache, in bytes.
     pub cache: Option<u64>,
-    /// Bytes of memory for what clients keep beside records.
+    /// The memory for auxiliary data, in bytes.
     pub aux: Option<u64>,
     /// Whether older records move to SSD files, in a folder beside the area.
     pub ssd: Option<bool>,
     /// Where the oldest SSD files move to: `s3://BUCKET/PREFIX`, or the absolute path of a folder.
     pub archive: Option<String>,
-    /// Bytes of a replica's SSD files above which they do.
+    /// The size of a replica's SSD files above which the oldest are archived, in bytes.
     pub ssd_limit: Option<u64>,
-    /// MiB a second that are read of each replica's records to find what is damaged; 0 for none.
+    /// The scrub rate of each replica in MiB per second; 0 turns scrubbing off.
     pub scrub_mib_s: Option<u32>,
 }
 
-/// What an area is on.
+/// The kind of device that stores an area.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Device {
     /// Memory on tmpfs.
@@ -188,7 +188,7 @@ pub struct Sequencer {
     pub line: usize,
     /// Its name, unique in the cluster: a word ([`crate::record::is_word`]).
     pub name: String,
-    /// The name of the one above; `None` at the root alone.
+    /// The parent's name; `None` only for the root.
     pub parent: Option<String>,
     /// Where it listens, `host:port`.
     pub address: String,
@@ -232,29 +232,29 @@ pub enum TopologyError {
     Unreadable {
         /// The file.
         path: PathBuf,
-        /// Why.
+        /// The I/O error.
         source: io::Error,
     },
-    /// It breaks rules.
+    /// It is invalid.
     #[error(transparent)]
     Wrong(#[from] Problems),
 }
 
-/// Everything that is wrong with a topology file.
+/// All errors in a topology file.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Problems {
-    /// The file, as it was named.
+    /// The path of the file, as given.
     pub file: PathBuf,
-    /// What is wrong, in order of the lines; at least one.
+    /// The errors in line order; at least one.
     pub problems: Vec<Problem>,
 }
 
-/// Something that is wrong with a topology file.
+/// One error in a topology file.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Problem {
-    /// Where, from 1 up.
+    /// The line number, starting at 1.
     pub line: usize,
-    /// What, and what to write instead.
+    /// The error, and how to fix it.
     pub message: String,
 }
 
@@ -278,13 +278,13 @@ impl Topology {
         self.revision
     }
 
-    /// Who may use the cluster, where the file says so.
+    /// The access mode, if the file sets one.
     #[must_use]
     pub fn access(&self) -> Option<AccessMode> {
         self.access
     }
 
-    /// The processes that replicate the embedded metadata, the root's first. None where that has it alone, or etcd.
+    /// The processes that replicate the embedded metadata, the root first. Empty without replication, and with etcd.
     #[must_use]
     pub fn voters(&self) -> &[Voter] {
         &self.voters
@@ -332,13 +332,13 @@ impl Topology {
         root.unwrap_or(&self.sequencers[0])
     }
 
-    /// The sequencer above one; `None` at the root.
+    /// A sequencer's parent; `None` for the root.
     #[must_use]
     pub fn parent(&self, name: &str) -> Option<&Sequencer> {
         self.sequencer(self.sequencer(name)?.parent.as_deref()?)
     }
 
-    /// The sequencers right below one, in the order of the file.
+    /// A sequencer's children, in file order.
     pub fn children(&self, name: &str) -> impl Iterator<Item = &Sequencer> {
         self.sequencers.iter().filter(move |sequencer| sequencer.parent.as_deref() == Some(name))
     }
@@ -354,14 +354,13 @@ impl Topology {
         std::iter::successors(self.parent(name), |above| self.parent(&above.name)).count()
     }
 
-    /// What the process of a replica is called: its folder, and its certificate.
+    /// The name of a replica's process, folder and certificate.
     #[must_use]
     pub fn replica_name(id: ReplicaId) -> String {
         format!("replica-{id}")
     }
 
-    /// What the process of a sequencer's standby is called, which is its `number`th from 1 up: its folder, and its
-    /// certificate.
+    /// The name of a standby's process, folder and certificate. `number` starts at 1.
     #[must_use]
     pub fn standby_name(name: &str, number: usize) -> String {
         format!("{name}-standby-{number}")
@@ -387,10 +386,9 @@ impl Topology {
         self.data.join(Self::replica_name(id))
     }
 
-    /// What a new cluster of this topology starts with: the root is position 0, the others count from 1 in the order of
-    /// the file.
+    /// The initial layout of a new cluster: the root is position 0, and the others are numbered from 1 in file order.
     ///
-    /// A cluster that is there already keeps the numbers it has, so a process looks its position up by name in
+    /// An existing cluster keeps its numbers, so a process looks up its position by name in
     /// [`crate::operations::tree`].
     #[must_use]
     pub fn layout(&self) -> Layout {

@@ -62,13 +62,13 @@ fn all_is_added_before_anything_is_removed_and_what_is_half_done_stays_in_the_pl
 fn what_cannot_be_done_is_refused_with_its_line() {
     let refused = |present: &Present, text: &str| plan(present, &topology(text)).unwrap_err().join("\n");
     let cases = [
-        (FILE.replace("\"root\"", "\"top\""), "c.toml:1: the root is 'root' for good"),
+        (FILE.replace("\"root\"", "\"top\""), "c.toml:1: the root is 'root' permanently"),
         (FILE.replace("h:1\"", "i:1\""), "give it voters first"),
         (
             FILE.replace("\"right\"\nparent = \"root\"", "\"right\"\nparent = \"left\""),
-            "'right' is below 'root' for good",
+            "'right' is below 'root' permanently",
         ),
-        (FILE.replace("2\nleaf = \"left\"", "2\nleaf = \"right\""), "shard 2 is led by 'left' for good"),
+        (FILE.replace("2\nleaf = \"left\"", "2\nleaf = \"right\""), "shard 2 is led by 'left' permanently"),
         (FILE.replace("id = 3\nleaf", "id = 4\nleaf"), "shard 4 was removed"),
         (
             FILE.replace("id = 1\naddress", "id = 4\naddress"),

@@ -1,7 +1,7 @@
-//! From the text of a topology file to its parts, each judged alone; [`super::check`] judges them together.
+//! Parses a topology file and validates each part; [`super::check`] validates the parts against each other.
 //!
-//! A part that cannot be read is reported and left empty (a name), 0 (an id) or out, so that all other rules can be checked
-//! all the same. A topology with such a part is never returned.
+//! An invalid part is reported and replaced by an empty name or the id 0, or omitted, so that the other rules can still
+//! be checked. A topology with such a part is never returned.
 
 use core::net::Ipv4Addr;
 use std::path::Path;
@@ -45,18 +45,18 @@ const SEQUENCER_KEYS: &[&str] = &["name", "parent", "address", "linger_micros", 
 const SHARD_KEYS: &[&str] = &["id", "leaf", "min_view", "replica"];
 const REPLICA_KEYS: &[&str] = &["id", "address"];
 
-/// The smallest and the largest segment of an area, in bytes: what processes take.
+/// The supported segment sizes, in bytes.
 const SEGMENT_BYTES: std::ops::RangeInclusive<u64> = 8 << 20..=1 << 30;
-/// Whether segments can have so many bytes.
+/// Whether `bytes` is a valid segment size.
 #[must_use]
 pub fn is_segment(bytes: u64) -> bool {
     SEGMENT_BYTES.contains(&bytes) && bytes.is_multiple_of(4096)
 }
 
-/// The most that an area has.
+/// The maximum size of an area.
 const MAX_AREA_BYTES: u64 = 8 << 40;
 const ADDRESS_EXAMPLE: &str = "\"127.0.0.1:7400\"";
-/// The next replica of the cluster must have a number too.
+/// The highest replica id. The cluster's next free id must still fit.
 const LAST_REPLICA: u32 = u32::MAX - 1;
 
 /// A sequencer, and where its keys are in the file.
@@ -66,15 +66,15 @@ pub(super) type ParsedSequencer<'d> = (Section<'d>, Sequencer);
 pub(super) struct ParsedShard<'d> {
     pub(super) section: Section<'d>,
     pub(super) shard: Shard,
-    /// Of its replicas, in their order.
+    /// The sections of its replicas, in order.
     pub(super) replicas: Vec<Section<'d>>,
 }
 
 impl Topology {
-    /// Takes the text of a file apart. `file` is for messages, and for the folders that are relative to it.
+    /// Parses the text of a file. `file` appears in messages, and is the base of relative folders.
     ///
     /// # Errors
-    /// Everything that is wrong with it.
+    /// All errors in the file.
     pub fn parse(file: &Path, text: &str) -> Result<Self, Problems> {
         let report = Report::new(text);
         let (document, errors) = DeTable::parse_recoverable(text);
@@ -83,7 +83,7 @@ impl Topology {
             let hint = misspelled(text.lines().nth(line - 1).unwrap_or_default());
             report.add(line, format!("invalid TOML: {}{hint}", error.message()));
         }
-        // What else is said of a file that is torn would be about what is not in it.
+        // After a syntax error, further errors would only be about the parts that were not parsed.
         report.result(file)?;
         let all = Section::open("the file", 1, document.get_ref(), FILE_KEYS, &report);
         let folder = file.parent().unwrap_or(Path::new(""));
@@ -133,8 +133,7 @@ impl Topology {
     }
 }
 
-/// What to do about a line that TOML does not know, as far as it shows. The library's own words are about the character that
-/// it did not expect.
+/// A hint for a line with a syntax error, if the cause is recognizable. The parser names only the unexpected character.
 fn misspelled(line: &str) -> String {
     let is_odd = |c: &char| !c.is_ascii() && (c.is_whitespace() || "“”„‟‘’‚‛«»".contains(*c));
     let (_, value) = line.split_once('=').unwrap_or_default();
@@ -153,12 +152,12 @@ fn misspelled(line: &str) -> String {
 
 fn no_word(key: &str, name: &str) -> String {
     format!(
-        "invalid {key} '{name}': expected 1 to {MAX_POSITION_NAME_BYTES} letters (a to z), digits, '-' and '_', such as \
-         {key} = \"left-1\""
+        "invalid {key} '{name}': expected 1 to {MAX_POSITION_NAME_BYTES} letters (a to z), digits, '-' and '_', \
+         such as {key} = \"left-1\""
     )
 }
 
-/// One of a few words, in either case.
+/// Reads one of `words`, ignoring case.
 fn choice<T: Copy>(section: &Section<'_>, key: &str, words: &[(&str, T)]) -> Option<T> {
     let all = words.iter().map(|(word, _)| format!("{key} = \"{word}\"")).collect::<Vec<_>>().join(" or ");
     let text = section.text(key, &format!("\"{}\"", words.first()?.0))?;
@@ -171,7 +170,7 @@ fn choice<T: Copy>(section: &Section<'_>, key: &str, words: &[(&str, T)]) -> Opt
     found
 }
 
-/// A folder, not the empty text.
+/// Reads a non-empty folder name.
 fn path<'d>(section: &Section<'d>, key: &str, example: &str) -> Option<&'d str> {
     let example = format!("\"{example}\"");
     let text = section.text(key, &example)?;
@@ -199,7 +198,7 @@ fn transport(all: &Section<'_>, folder: &Path) -> Transport {
     Transport::Quic { certificates: folder.join(directory.unwrap_or_default()) }
 }
 
-/// `None` where the file names no backend that is known.
+/// `None` if the backend is unknown.
 fn metadata(section: &Section<'_>, cluster: &str) -> Option<MetadataPlace> {
     let endpoints = section.texts("endpoints", "[\"http://127.0.0.1:2379\"]");
     let prefix = section.text("prefix", "\"flexlog/demo\"");
@@ -230,8 +229,8 @@ fn metadata(section: &Section<'_>, cluster: &str) -> Option<MetadataPlace> {
     let prefix = prefix.map_or_else(|| format!("flexlog/{cluster}"), str::to_owned);
     if !prefix.split('/').all(is_word) || prefix.len() > MAX_PREFIX_BYTES {
         let message = format!(
-            "prefix = '{prefix}' cannot begin a key: write words with / between them, at most {MAX_PREFIX_BYTES} bytes, \
-             prefix = \"flexlog/demo\""
+            "prefix = '{prefix}' cannot begin a key: write words with / between them, at most {MAX_PREFIX_BYTES} \
+             bytes, prefix = \"flexlog/demo\""
         );
         section.report("prefix", message);
     }
@@ -252,12 +251,13 @@ fn storage(all: &Section<'_>) -> Option<Storage> {
     if area_limit.is_some_and(|bytes| !(least..=MAX_AREA_BYTES).contains(&bytes)) {
         let (count, mib) = (limits::MIN_AREA_SEGMENTS, least.div_ceil(1 << 20));
         let message = format!(
-            "area_limit must be from {mib}MiB, which have room for {count} segments, to 8TiB: write area_limit = \"1GiB\""
+            "area_limit must be from {mib}MiB, which have room for {count} segments, to 8TiB: write \
+             area_limit = \"1GiB\""
         );
         section.report("area_limit", message);
     }
     let (ssd, archive) = (section.flag("ssd"), section.text("archive", ARCHIVE));
-    // Not relative to the file, as `data` is: the file may move, and what is archived must be found again.
+    // Unlike `data`, this is not relative to the file: the archive must still be found if the file moves.
     if archive.is_some_and(|archive| !archive.starts_with("s3://") && !archive.starts_with('/')) {
         section.report("archive", format!("archive must be a bucket or an absolute path: write archive = {ARCHIVE}"));
     } else if archive.is_some() && ssd == Some(false) {
@@ -288,7 +288,7 @@ fn sequencer(section: Section<'_>) -> ParsedSequencer<'_> {
         section.report("name", message);
     }
     let name = given.unwrap_or_default();
-    // One that cannot be read is a parent all the same: its child is not the root.
+    // An invalid parent still counts, so that its child is not taken for the root.
     let parent = section.text("parent", "\"root\"").or_else(|| section.has("parent").then_some(""));
     let sequencer = Sequencer {
         line: section.line,
@@ -342,7 +342,7 @@ fn shard(section: Section<'_>) -> ParsedShard<'_> {
         line: section.line,
         id: ShardId(id(&section, u32::MAX)),
         leaf: section.required_text("leaf", "\"left\"").unwrap_or_default().to_owned(),
-        // More than its replicas is reported where they are counted.
+        // `check` reports a value above the number of replicas.
         min_view: section.number("min_view", (1, u32::MAX), "2").unwrap_or(replicas.len().min(2) as u32),
         replicas: replicas.iter().map(replica).collect(),
     };
@@ -357,7 +357,7 @@ fn listen_address(section: &Section<'_>) -> String {
     String::new()
 }
 
-/// Whether a text is `host:port`, and else why not.
+/// Checks that `text` is `host:port`.
 fn address(text: &str) -> Result<(), String> {
     if text.len() > MAX_ADDRESS_BYTES {
         return Err(format!("it has more than {MAX_ADDRESS_BYTES} bytes"));
@@ -367,7 +367,7 @@ fn address(text: &str) -> Result<(), String> {
         Some(inner) => {
             inner.is_some_and(|ip| ip.contains(':') && ip.bytes().all(|b| b.is_ascii_hexdigit() || b":.".contains(&b)))
         }
-        // What looks like an IPv4 address is one.
+        // A host that looks like an IPv4 address must be a valid one.
         None if host.split('.').count() == 4 && host.bytes().all(|b| b.is_ascii_digit() || b == b'.') => {
             host.parse::<Ipv4Addr>().is_ok()
         }

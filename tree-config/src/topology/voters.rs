@@ -1,4 +1,4 @@
-//! Which processes replicate the embedded metadata: those that the file names, or else enough for a root with standbys.
+//! Selects the voters of the embedded metadata: those that the file names, or a default set if the root has standbys.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +10,7 @@ use crate::record::Voter;
 
 const EXAMPLE: &str = "[\"root\", \"replica-1\", \"replica-2\"]";
 
-/// `section`: `[metadata]`, of a topology that has no other fault.
+/// The voters of an otherwise valid topology. `section` is its `[metadata]` table.
 pub(super) fn voters(topology: &Topology, section: Option<&Section<'_>>) -> Vec<Voter> {
     match (section.filter(|section| section.has("voters")), &topology.metadata) {
         (Some(section), MetadataPlace::Embedded) => named(topology, section),
@@ -38,7 +38,7 @@ fn processes(topology: &Topology) -> Vec<Voter> {
     all
 }
 
-/// Five where there are as many processes, else three; spread over the hosts as evenly as can be.
+/// Chooses five voters, or three with fewer than five processes, spread as evenly as possible over the hosts.
 fn chosen(topology: &Topology) -> Vec<Voter> {
     let host = |voter: &Voter| voter.address.rsplit_once(':').map(|(host, _)| host.to_owned());
     let (mut left, mut voters) = (processes(topology), Vec::<Voter>::new());

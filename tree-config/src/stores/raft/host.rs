@@ -1,4 +1,4 @@
-//! What one process has of the metadata: nothing, all of it alone, or a voter's copy.
+//! The lifecycle of one process's copy of the metadata, and the handling of calls from other processes.
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, OnceLock};
@@ -28,7 +28,7 @@ use crate::stores::served::{self, Dispute, ServeError, ServingConnection};
 /// Log filters name this target, so it does not follow the module path.
 const LOG_TARGET: &str = "flexlog_tree_config::embedded::raft::host";
 
-/// How often something that has no event of its own is looked at.
+/// The polling interval for conditions that have no notification.
 const POLL_EVERY: Duration = Duration::from_millis(20);
 /// How often a wait for other voters is logged.
 const WARN_EVERY: Duration = Duration::from_secs(5);
@@ -37,7 +37,7 @@ const WARN_EVERY: Duration = Duration::from_secs(5);
 /// and [stopped](Host::stop).
 pub struct Host {
     folder: PathBuf,
-    /// Of its process.
+    /// The name of its process.
     name: String,
     cluster_name: OnceLock<String>,
     locator: Arc<Locator>,
@@ -59,7 +59,7 @@ enum Copy {
     Stopped,
 }
 
-/// The root cannot begin to serve the metadata.
+/// The root cannot start serving the metadata.
 #[derive(Debug, thiserror::Error)]
 pub enum FoundError {
     /// Its folder cannot be used.
@@ -67,12 +67,13 @@ pub enum FoundError {
     Open(#[from] OpenError),
     /// Its journal is from before the metadata was replicated.
     #[error(
-        "{} is not a voter's copy, but the metadata is replicated, and '{voter}' has one. Move the folder away, and this process \
-         gets a new copy. To go back to this one, stop all processes, and move the folder `metadata` of each other voter away",
+        "{} is not a voter's copy, but the metadata is replicated, and '{voter}' has one. If the voters' \
+         metadata is the right one, move this folder away, and the process gets a new copy. To keep this one instead, \
+         stop all processes, and move the folder `metadata` of each other voter away",
         folder.display()
     )]
     Superseded {
-        /// Where it is.
+        /// The root's metadata folder.
         folder: PathBuf,
         /// A process that has a copy.
         voter: String,
@@ -80,7 +81,7 @@ pub enum FoundError {
 }
 
 impl Host {
-    /// That of the process `name`, which keeps what it has in `folder`. Where that is a voter's copy, it takes part at once.
+    /// Opens the host of the process `name`. If `folder` has a voter's copy, the host joins its Raft group at once.
     ///
     /// # Errors
     /// The copy cannot be opened.
@@ -243,7 +244,7 @@ impl Host {
 
     async fn replicate_when_wanted(self: Arc<Self>) {
         while let Some(store) = self.single() {
-            // A store that has failed says so to all who use it.
+            // A failed store reports its error to all its users.
             let Ok(voters) = voters_once_named(&store).await else { return };
             let own = voters.iter().find(|voter| voter.name == self.name).cloned();
             let own = own.unwrap_or_else(|| Voter { name: self.name.clone(), address: String::new() });
@@ -251,7 +252,7 @@ impl Host {
             let changing = self.changing.lock().await;
             self.copy.send_replace(Copy::Empty);
             close(store).await;
-            let Err(error) = self.take_part(move |folder| Storage::found(folder, own)).await else {
+            let Err(error) = self.start_member(move |folder| Storage::found(folder, own)).await else {
                 return drop(lock(&self.trouble).take());
             };
             let trouble = format!("the metadata is not replicated yet: {error}");
@@ -260,7 +261,8 @@ impl Host {
             match Embedded::open(&self.folder) {
                 Ok(store) => self.serve_alone(store),
                 Err(error) => {
-                    return tracing::error!(target: LOG_TARGET, "the metadata is not served: {error}. Restart this process");
+                    tracing::error!(target: LOG_TARGET, "the metadata is not served: {error}. Restart this process");
+                    return;
                 }
             }
             drop(changing);
@@ -270,10 +272,10 @@ impl Host {
 
     /// Boxed, so that Raft is compiled in this crate and not again in the server.
     fn reopen(&self) -> BoxFuture<'_, Result<Arc<Member>, OpenError>> {
-        Box::pin(self.take_part(Storage::open))
+        Box::pin(self.start_member(Storage::open))
     }
 
-    async fn take_part(
+    async fn start_member(
         &self,
         open: impl FnOnce(&std::path::Path) -> Result<Storage, OpenError> + Send + 'static,
     ) -> Result<Arc<Member>, OpenError> {
@@ -283,12 +285,12 @@ impl Host {
         self.copy.send_replace(Copy::Member(Arc::clone(&member)));
         let (working, name) = (Arc::clone(&member), self.name.clone());
         lock(&self.tasks).spawn(async move {
-            _ = tokio::join!(working.compact(), working.keep_members(&name), working.gate_elections())
+            _ = tokio::join!(working.compact(), working.reconcile_members(&name), working.gate_elections())
         });
         Ok(member)
     }
 
-    /// Ends its work and its connections, and lets go of the folder.
+    /// Stops its tasks, closes its connections, and unlocks the folder.
     pub async fn stop(&self) {
         let changing = self.changing.lock().await;
         let copy = self.copy.send_replace(Copy::Stopped);
@@ -300,13 +302,13 @@ impl Host {
         }
     }
 
-    /// Where it knows the voters from.
+    /// The locator that tracks the voters.
     #[must_use]
     pub fn locator(&self) -> &Arc<Locator> {
         &self.locator
     }
 
-    /// How its copy is.
+    /// The role and revision of its copy.
     #[must_use]
     pub fn status(&self) -> VoterStatus {
         let alone = |role, revision| VoterStatus {
@@ -323,13 +325,13 @@ impl Host {
         }
     }
 
-    /// Whether it has the metadata, and no other process has.
+    /// Whether it has the only copy of the metadata.
     #[must_use]
     pub fn is_single(&self) -> bool {
         self.single().is_some()
     }
 
-    /// Done once its process is one that others need for the metadata: a voter, or about to be one.
+    /// Waits until its process is a voter, or is named as one.
     pub async fn is_needed(&self) {
         let is_named = || self.locator.voters().iter().any(|voter| voter.name == self.name);
         // The sender lives in `self`.
@@ -347,10 +349,10 @@ impl Host {
         Some(matches!(policy, Some(Value::Access(policy)) if policy.is_on))
     }
 
-    /// Done once it has its part in the group, or is no voter.
+    /// Waits until it has joined the group. Returns at once if it is not a voter.
     pub async fn votes(&self) {
         let is_done = || {
-            self.member().is_some_and(|member| member.is_taken_in())
+            self.member().is_some_and(|member| member.has_joined())
                 || self.locator.voters().iter().all(|voter| voter.name != self.name)
         };
         let wait = async {
@@ -358,16 +360,16 @@ impl Host {
                 sleep(POLL_EVERY).await;
             }
         };
-        self.logging("waiting to be taken in as a voter of the metadata: see `flexlog metadata status`", wait).await;
+        self.logging("waiting to join as a voter of the metadata: see `flexlog metadata status`", wait).await;
     }
 
-    /// The processes that said that they knew more, while it has the metadata alone.
+    /// Reports processes that have seen newer metadata. `None` unless this is the only copy.
     #[must_use]
     pub fn disputes(&self) -> Option<watch::Receiver<Option<Dispute>>> {
         if let Copy::Single(_, server) = &*self.copy.borrow() { Some(server.disputes()) } else { None }
     }
 
-    /// The metadata for its own process: its own store while it has that alone, and else `remote`.
+    /// The metadata handle for its own process: the local store while that is the only copy, and `remote` otherwise.
     #[must_use]
     pub fn metadata(self: &Arc<Self>, remote: Arc<dyn Metadata>) -> Arc<dyn Metadata> {
         Arc::new(HostHandle { host: Arc::clone(self), remote })
@@ -376,7 +378,7 @@ impl Host {
     /// Serves one connection, of another host or of a process that uses the metadata, until one side ends it.
     ///
     /// # Errors
-    /// Any [`ServeError`]; all of them are about this connection alone.
+    /// Any [`ServeError`]; it affects only this connection.
     pub async fn serve(&self, connection: ServingConnection) -> Result<(), ServeError> {
         let mut copy = self.copy.subscribe();
         tokio::select! {
@@ -400,11 +402,11 @@ impl Host {
                 let reply = match request.question {
                     Question::Raft(call) => {
                         let answer = self.answer(call, &mut snapshot);
-                        Reply::Raft(with_signs_of_life(&mut connection, self.locator.detect(), answer).await?)
+                        Reply::Raft(with_keepalive(&mut connection, self.locator.detect(), answer).await?)
                     }
                     Question::Ping => Reply::Pong,
                     _ => {
-                        let what = "asks before it has said who it is";
+                        let what = "sent a request before identifying itself";
                         return Err(ServeError::Protocol { peer: connection.peer, what });
                     }
                 };
@@ -468,7 +470,7 @@ impl Host {
         }
     }
 
-    /// Done when it serves the metadata.
+    /// Waits until it serves the metadata.
     async fn serves(&self) {
         let mut copy = self.copy.subscribe();
         drop(copy.wait_for(|copy| matches!(copy, Copy::Single(..) | Copy::Member(_))).await);
@@ -488,14 +490,15 @@ impl Host {
             return Err(why);
         }
         let member = match copy {
-            Copy::Empty => self.take_part(move |folder| Storage::create(folder, group)).await.map(Some),
+            Copy::Empty => self.start_member(move |folder| Storage::create(folder, group)).await.map(Some),
             Copy::Member(member) => Ok(Some(member).filter(|member| member.group == group)),
             Copy::Single(..) | Copy::Stopped => Ok(None),
         };
         let other = || {
             format!(
                 "{} has a separate history of the metadata, as after an export. Compare the revisions in `flexlog \
-                 metadata status`. Only if the leader's history is the right one, restart this voter without that folder",
+                 metadata status`. Only if the leader's history is the right one, restart this voter without \
+                 that folder",
                 self.folder.display()
             )
         };
@@ -513,8 +516,8 @@ fn other_cluster(own: Option<ClusterId>, theirs: Option<ClusterId>, other: &str)
     ))
 }
 
-/// Waits for `work`, and meanwhile answers a ping that the other side need not have sent: a snapshot takes long to install.
-async fn with_signs_of_life<T>(
+/// Waits for `work` and sends unsolicited pongs meanwhile, because installing a snapshot can take long.
+async fn with_keepalive<T>(
     connection: &mut ServingConnection,
     every: Duration,
     work: impl Future<Output = T>,
@@ -525,7 +528,7 @@ async fn with_signs_of_life<T>(
             Ok(done) => return Ok(done),
             Err(_) => {
                 let pong = MetadataAnswer { id: served::link::PING, reply: Reply::Pong };
-                // The work is never dropped halfway, whatever becomes of the connection.
+                // Finish the work even if the connection fails.
                 if let Err(error) = connection.sender.send(&mut vec![pong]).await {
                     work.await;
                     return Err(error.into());
@@ -545,7 +548,7 @@ async fn voters_once_named(store: &Embedded) -> Result<Vec<Voter>, OperationErro
     }
 }
 
-/// Waits for the requests that still use a store, and lets go of its folder.
+/// Waits for the requests that still use a store, and unlocks its folder.
 async fn close(mut store: Arc<Embedded>) {
     loop {
         match Arc::try_unwrap(store) {

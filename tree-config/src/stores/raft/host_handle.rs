@@ -51,11 +51,11 @@ impl Metadata for HostHandle {
     }
 }
 
-/// A watch that began at the host's own store.
+/// A watch that started on the local store, and switches to the leader once the metadata is replicated.
 struct Moving {
     store: HostHandle,
     watch: Box<dyn Watch>,
-    /// The revision told last.
+    /// The last revision delivered.
     seen: Revision,
     has_moved: bool,
 }

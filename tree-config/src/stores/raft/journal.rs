@@ -1,4 +1,5 @@
-//! A voter's journal, format 6: its vote, snapshot and log in one file, in the lines of [`crate::stores::journal::file`].
+//! A voter's journal, format 6: its vote, snapshot and log in one file, in the line format of
+//! [`crate::stores::journal::file`].
 //!
 //! | part | what it is |
 //! |---|---|
@@ -6,7 +7,7 @@
 //! | the next B bytes | the snapshot: a whole journal of format 3 |
 //! | every other line | `{"durable":D,"change":…,"marks":…}`: a vote, entries or a truncation, and [`Marks`] |
 //!
-//! It has the name of the journal that it replaces, so one rename moves a folder over, and earlier programs refuse it.
+//! It has the same file name as an unreplicated journal, so one rename converts a folder, and older programs refuse it.
 
 use std::collections::BTreeMap;
 use std::io::{self, BufRead, BufReader, Read, Write};
@@ -17,7 +18,7 @@ use openraft::{CommittedLeaderId, EntryPayload};
 use serde::{Deserialize, Serialize};
 
 use super::marks::{Mark, Marks};
-use super::{Entry, Id, LogId, Membership, Outcome, SnapshotMeta, SnapshotText, Vote, draw_id};
+use super::{Entry, Id, LogId, Membership, Outcome, SnapshotMeta, SnapshotText, Vote, random_id};
 use crate::key::{Key, Value};
 use crate::metadata::Versioned;
 use crate::record::{VOTER_FORMAT, Voter};
@@ -46,25 +47,25 @@ struct Line<C> {
     marks: Marks,
 }
 
-/// What is appended.
+/// A change that is appended to the journal.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(super) enum Change {
     Vote(Vote),
     Append(Vec<Entry>),
-    /// The entries from this index on are gone.
+    /// Removes the entries from this index on.
     Truncate(u64),
 }
 
 impl Change {
-    /// Its line in a journal that is durable up to this byte.
+    /// Encodes it for a journal whose first `durable` bytes are synced.
     pub(super) fn line(&self, durable: u64, marks: Marks) -> io::Result<Vec<u8>> {
         let mut line = Vec::new();
         push(&mut line, &Line { durable, change: self, marks }).map(|()| line)
     }
 }
 
-/// All that a journal says.
+/// The decoded contents of a journal.
 #[derive(Clone, Debug)]
 pub(super) struct Contents {
     pub(super) group: Id,
@@ -79,15 +80,15 @@ pub(super) struct Contents {
 }
 
 impl Contents {
-    /// Those of a new member of a group.
+    /// The contents for a new member of `group`.
     pub(super) fn empty(group: Id) -> io::Result<Self> {
         let (meta, snapshot) = (SnapshotMeta::default(), text_of(&State::default())?);
-        Ok(Self { group, id: draw_id(), vote: None, meta, snapshot, log: BTreeMap::new(), marks: Marks::new() })
+        Ok(Self { group, id: random_id(), vote: None, meta, snapshot, log: BTreeMap::new(), marks: Marks::new() })
     }
 
-    /// Those of the only member of a new group, as if a snapshot of `state` had been installed.
+    /// The contents for the only member of a new group, as if a snapshot of `state` had been installed.
     pub(super) fn founding(voter: Voter, state: &State) -> io::Result<Self> {
-        let empty = Self::empty(draw_id())?;
+        let empty = Self::empty(random_id())?;
         let first = LogId::new(CommittedLeaderId::new(1, empty.id), 1);
         let members = openraft::Membership::new(vec![[empty.id].into()], BTreeMap::from([(empty.id, voter)]));
         let meta = meta_of(Some(first), Membership::new(Some(first), members));
@@ -131,7 +132,7 @@ impl Contents {
         Ok(inner.state)
     }
 
-    /// Writes a journal of these alone, and answers how long it is.
+    /// Writes a compacted journal, and returns its length in bytes.
     pub(super) fn write(&self, to: &mut dyn Write) -> io::Result<u64> {
         let Self { group, id, vote, .. } = *self;
         let (snapshot, bytes, mut header) = (self.meta.clone(), self.snapshot.len(), Vec::new());
@@ -142,7 +143,7 @@ impl Contents {
         Ok(durable + log.len() as u64)
     }
 
-    /// Reads the bytes of the journal `file`: what they say, and how many are good. The others are what a crash left.
+    /// Decodes the journal `file`. Also returns the length of its valid prefix; the rest is a write torn by a crash.
     pub(super) fn scan(file: &Path, bytes: &[u8]) -> Result<(Self, u64), OpenError> {
         let damage = |at: usize, why: String| {
             let line = 1 + bytes[..at].iter().filter(|byte| **byte == b'\n').count();
@@ -152,7 +153,7 @@ impl Contents {
         let Header { group, id, vote, snapshot: meta, bytes: length, .. } =
             file::parse(first).map_err(|why| damage(0, why))?;
         let snapshot = bytes[first.len()..].get(..length).and_then(|text| str::from_utf8(text).ok());
-        let snapshot = snapshot.ok_or_else(|| damage(first.len(), "the snapshot is cut short, or no text".into()))?;
+        let snapshot = snapshot.ok_or_else(|| damage(first.len(), "the snapshot is truncated or not UTF-8".into()))?;
         match file::scan(file, snapshot.as_bytes()) {
             Err(OpenError::Damaged { file, line, why }) => Err(OpenError::DamagedCopy { file, line: line + 1, why }),
             scanned => scanned,
@@ -196,7 +197,7 @@ pub(super) fn text_of(state: &State) -> io::Result<SnapshotText> {
     Ok(String::from_utf8(bytes).map_err(io::Error::other)?.into())
 }
 
-/// The state machine's step.
+/// Applies one entry to the state machine.
 pub(super) fn apply(inner: &mut Inner, entry: Entry) -> Outcome {
     match entry.payload {
         EntryPayload::Normal(proposal) if proposal.leader == entry.log_id.leader_id => {
@@ -210,7 +211,7 @@ pub(super) fn apply(inner: &mut Inner, entry: Entry) -> Outcome {
     }
 }
 
-/// Whether the journal in `folder` says that it is a voter's. Its checksum is looked at when it is opened.
+/// Whether the journal in `folder` has a voter's header. The checksum is verified only when it is opened.
 pub(super) fn is_of_voter(folder: &Path) -> bool {
     let mut first = Vec::new();
     let read = std::fs::File::open(folder.join("journal"))
@@ -219,10 +220,10 @@ pub(super) fn is_of_voter(folder: &Path) -> bool {
     read.is_ok() && first.get(9..).is_some_and(|json| json.starts_with(mark.as_bytes()))
 }
 
-/// Writes all that the newest of the voters' journals in `from` knows as the journal of an embedded store in `to`, where there must be
-/// none. Answers with the folder that it took. `from` is only read, and may be in use or copies.
+/// Exports the newest of the voters' journals in `from` as an unreplicated store in `to`, which must have none. Returns
+/// the chosen folder. The sources are only read, and may be in use.
 ///
-/// The newest is the one that Raft would elect. Entries that were not committed yet are applied too: to their clients they were in
+/// The newest is the one that Raft would elect. Uncommitted entries are applied too, since their clients saw them as in
 /// doubt. The export names no voters.
 ///
 /// # Errors

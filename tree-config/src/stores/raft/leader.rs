@@ -1,4 +1,4 @@
-//! The metadata as a member serves it during one leadership.
+//! The [`Metadata`] that a member serves during one term as leader.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,16 +12,16 @@ use crate::metadata::{CommitError, MAX_PAGE, Metadata, Page, ReadError, Revision
 use crate::stores::journal::Shared;
 use crate::transaction::Transaction;
 
-/// How long to wait before a majority that has not confirmed the leader is asked again.
+/// The delay before a failed leadership confirmation is retried.
 const CONFIRM_AGAIN: Duration = Duration::from_millis(20);
 
 #[derive(Clone)]
 pub(super) struct Leader {
     pub(super) raft: Raft,
-    /// That made it the leader.
+    /// The vote that elected it.
     pub(super) vote: Vote,
     pub(super) state: Arc<Shared>,
-    /// Without a majority's answer for this long, others may have elected another.
+    /// After this long without a majority's response, another leader may exist.
     pub(super) lease: Duration,
 }
 
@@ -31,7 +31,7 @@ pub(super) fn leadership(metrics: &Metrics) -> Option<Vote> {
 }
 
 impl Leader {
-    /// Done when the leadership is over, or in doubt. Its clients look for the next leader then.
+    /// Waits until the leadership has ended or is in doubt. Its clients then look for the next leader.
     pub(super) async fn deposed(&self) {
         let mut metrics = self.raft.metrics();
         loop {
@@ -47,7 +47,7 @@ impl Leader {
         }
     }
 
-    /// Done when the state has all that was committed before this was called. Never, once another member leads.
+    /// Waits until everything committed before this call is applied. Never completes once another member leads.
     pub(super) async fn confirm(&self) {
         while self.raft.ensure_linearizable().await.is_err() {
             tokio::time::sleep(CONFIRM_AGAIN).await;

@@ -1,4 +1,4 @@
-//! Where the voters are, and which of them leads.
+//! Finds the voters and their leader.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
@@ -19,7 +19,7 @@ use crate::record::Voter;
 use crate::stores::served::message::{MetadataRequest, Reply};
 use crate::stores::served::{AskingConnection, Dial};
 
-/// With less, an answer that has to wait for a disk would be taken for lost.
+/// With a shorter time, a response that waits for a disk would count as lost.
 const MIN_DETECT: Duration = Duration::from_millis(300);
 
 /// Connects to processes of the cluster, for the metadata.
@@ -67,14 +67,14 @@ impl Locator {
         Self { connect: Arc::new(connect), detect: detect.max(MIN_DETECT), configured, learned: Mutex::default() }
     }
 
-    /// Takes in the voters that the metadata names.
+    /// Records the voters that the metadata names. Ignores an empty list.
     pub fn learn(&self, voters: Vec<Voter>) {
         if !voters.is_empty() {
             *lock(&self.learned) = voters;
         }
     }
 
-    /// Those that the metadata named last, or else those of the file. None where it is not known to be replicated.
+    /// The voters last learned from the metadata, or else those of the file. Empty if it is not known to be replicated.
     #[must_use]
     pub fn voters(&self) -> Vec<Voter> {
         let learned = lock(&self.learned);
@@ -85,7 +85,7 @@ impl Locator {
         self.detect
     }
 
-    /// After this time without an answer a host is asked whether it is there, and after twice this time it is given up.
+    /// A silent host is pinged after this time, and disconnected after twice this time.
     pub(super) fn silence(&self) -> Duration {
         2 * self.detect
     }
@@ -95,7 +95,7 @@ impl Locator {
         4 * self.detect
     }
 
-    /// A task of its own: a handshake that is dropped halfway is a warning in the other side's log.
+    /// Connects in a separate task, because a cancelled handshake logs a warning on the other side.
     async fn connect_to(&self, address: &str) -> Result<AskingConnection, String> {
         let (connect, address) = (Arc::clone(&self.connect), address.to_owned());
         match tokio::spawn(async move { connect.connect(&address).await }).await {
@@ -116,7 +116,7 @@ impl Locator {
         self.connect_to(&voter.address).await
     }
 
-    /// The first call of a new connection.
+    /// Makes the first call on a new connection.
     async fn ask<T: DeserializeOwned>(
         &self,
         connecting: impl Future<Output = Result<AskingConnection, String>>,
@@ -157,10 +157,10 @@ impl Locator {
         Some(Identity { cluster: peer_cluster(&connection)?, name: answer(reply).unwrap_or_default() })
     }
 
-    /// How a voter's copy is.
+    /// Asks a voter for its status.
     ///
     /// # Errors
-    /// Why it does not say.
+    /// A message if the voter is unreachable or refuses the call.
     pub async fn status(&self, voter: &Voter) -> Result<VoterStatus, String> {
         Ok(self.ask(self.connect(voter), Call::Status).await?.1)
     }
@@ -168,7 +168,7 @@ impl Locator {
 
 #[async_trait]
 impl Dial for Arc<Locator> {
-    /// Asks all at once. Each answers as soon as it leads, so an election is waited for and no longer.
+    /// Asks all voters at once. Each answers as soon as it leads, so this waits no longer than the election takes.
     async fn dial(&self) -> Result<AskingConnection, ConnectError> {
         let voters: BTreeSet<Voter> = self.voters().into_iter().chain(self.configured.iter().cloned()).collect();
         let lead = async |voter: &Voter| {

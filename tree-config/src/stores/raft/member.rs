@@ -19,7 +19,7 @@ use crate::key::{Key, Value};
 use crate::record::Voter;
 use crate::stores::served;
 
-/// The longest snapshot that is taken in: far above what the most colors need.
+/// The largest accepted snapshot, far above what the maximum number of colors needs.
 const MAX_SNAPSHOT_BYTES: usize = 2 << 30;
 
 pub(super) struct Member {
@@ -29,9 +29,9 @@ pub(super) struct Member {
     pub(super) storage: Storage,
     pub(super) peers: Peers,
     pub(super) locator: Arc<Locator>,
-    /// That of the last leadership.
+    /// The server of its latest term as leader.
     server: Mutex<Option<(Leader, Arc<served::Server>)>>,
-    /// While it leads: why voters are out, by name.
+    /// While it leads: a warning for each unavailable voter, by name.
     pub(super) absent: Mutex<BTreeMap<String, String>>,
     /// When it last accepted a request of a leader.
     pub(super) last_heartbeat: Mutex<Option<Instant>>,
@@ -45,7 +45,7 @@ impl Member {
     pub(super) async fn start(storage: Storage, locator: Arc<Locator>) -> Result<Self, String> {
         let detect = u64::try_from(locator.detect().as_millis()).unwrap_or(u64::MAX);
         let config = Config {
-            // Also how long an answer is waited for. A follower stands for election after the longest timeout and its own.
+            // Also the response timeout. A follower stands for election after the maximum timeout plus its own.
             heartbeat_interval: detect / 3,
             election_timeout_min: detect / 3 * 2,
             election_timeout_max: detect,
@@ -76,9 +76,9 @@ impl Member {
     }
 
     pub(super) async fn stop(&self) {
-        // First, as Raft may be waiting for room on the disk.
+        // Close the storage first, since Raft may be waiting for disk space.
         self.storage.close().await;
-        // Fails only where its task has panicked, which was printed then.
+        // This fails only if the task has panicked, which was already printed.
         let _ = self.raft.shutdown().await;
     }
 
@@ -103,7 +103,7 @@ impl Member {
             let (raft, state) = (self.raft.clone(), Arc::clone(self.storage.state()));
             let leader = Leader { raft, vote, state, lease: self.locator.patience() };
             leader.confirm().await;
-            // So the confirmation was of this leadership, and no server of an earlier one is made anew.
+            // Check that the confirmation was for this term, so that no server is created for an earlier one.
             if leadership(&self.raft.metrics().borrow()) == Some(vote) {
                 let mut last = lock(&self.server);
                 last.take_if(|(last, _)| last.vote != vote);
@@ -113,7 +113,7 @@ impl Member {
         }
     }
 
-    /// Answers another member. `received`: what has come of a snapshot on this connection.
+    /// Handles another member's request. `received` has the snapshot chunks that arrived on this connection.
     pub(super) async fn answer(&self, rpc: Rpc, received: &mut String) -> Result<Json, String> {
         let stopped = |error: &dyn std::error::Error| self.trouble().unwrap_or_else(|| error.to_string());
         match rpc {
@@ -133,7 +133,7 @@ impl Member {
             Rpc::Chunk { offset, text } => {
                 received.truncate(if offset == 0 { 0 } else { received.len() });
                 if offset != received.len() || offset + text.len() > MAX_SNAPSHOT_BYTES {
-                    return Err(format!("a snapshot of {} bytes does not go on at {offset}", received.len()));
+                    return Err(format!("a snapshot of {} bytes cannot continue at {offset}", received.len()));
                 }
                 received.push_str(&text);
                 json(())
@@ -142,7 +142,7 @@ impl Member {
                 self.storage.merge_marks(marks)?;
                 let text = std::mem::take(received);
                 if text.len() != bytes {
-                    return Err(format!("{} of the snapshot's {bytes} bytes have come", text.len()));
+                    return Err(format!("{} of the snapshot's {bytes} bytes have arrived", text.len()));
                 }
                 let installed =
                     self.raft.install_full_snapshot(vote, Snapshot { meta, snapshot: Box::new(text.into()) });
@@ -151,10 +151,10 @@ impl Member {
         }
     }
 
-    /// Why it takes no part, if so.
+    /// The error that keeps it from participating, if any.
     pub(super) fn trouble(&self) -> Option<String> {
         let stopped = self.raft.metrics().borrow().running_state.clone().err();
-        let stopped = stopped.map(|why| format!("this voter of the metadata is out: {why}. Restart the process"));
+        let stopped = stopped.map(|why| format!("this voter of the metadata has stopped: {why}. Restart the process"));
         let unwritable = self.storage.progress().borrow().trouble.clone();
         self.storage.refusal().or(unwritable).or(stopped)
     }
@@ -196,13 +196,13 @@ impl Member {
     }
 
     /// Whether it votes, or has a copy and there are too few others for more than the root to vote.
-    pub(super) fn is_taken_in(&self) -> bool {
+    pub(super) fn has_joined(&self) -> bool {
         let membership = self.storage.progress().borrow().membership.membership().clone();
         let has_to_wait = membership.get_node(&self.id).is_some() && membership.nodes().count() < MIN_VOTERS;
         membership.get_joint_config().len() == 1 && (has_to_wait || membership.voter_ids().any(|id| id == self.id))
     }
 
-    /// Has a snapshot made whenever the log has outgrown the last one.
+    /// Triggers a snapshot whenever the log has outgrown the last one.
     pub(super) async fn compact(&self) {
         let mut progress = self.storage.progress();
         while progress.wait_for(|progress| progress.is_due).await.is_ok()

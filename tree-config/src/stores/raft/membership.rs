@@ -1,4 +1,4 @@
-//! The leader's work of making the group's members the voters that the cluster's record names.
+//! The leader reconciles the group's membership with the voters in the cluster record.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -16,12 +16,12 @@ use crate::record::Voter;
 /// Log filters name this target, so it does not follow the module path.
 const LOG_TARGET: &str = "flexlog_tree_config::embedded::raft::membership";
 
-/// How soon the members are looked at again while they change.
+/// The polling interval during a membership change.
 const CHANGING: Duration = Duration::from_millis(20);
-/// Processes start in any order and restart, so a voter that is away is logged only after this time.
+/// Processes restart, and start in any order, so an unreachable voter is logged only after this time.
 const LOG_AFTER: Duration = Duration::from_secs(5);
 
-/// A group of two can lose neither, so a group of one does not grow to less than this.
+/// A group of two tolerates no failure, so a group of one grows directly to at least this size.
 pub(super) const MIN_VOTERS: usize = 3;
 
 /// A wanted voter, and the id that its process has answered with.
@@ -44,11 +44,11 @@ fn next_step(members: &openraft::Membership<Id, Voter>, wanted: &[Answered], has
     let configs = members.get_joint_config();
     let voting = configs.last().cloned().unwrap_or_default();
     let ready: BTreeSet<Id> = present().map(|(id, _)| id).filter(|id| voting.contains(id) || has_copy(*id)).collect();
-    // One that is away, or whose successor has no copy yet, keeps its vote.
+    // A voter keeps its vote while it is unreachable, or its successor has no copy yet.
     let of_name = |voter: &Voter| voting.iter().find(|id| members.get_node(id).is_some_and(|it| it.name == voter.name));
     let choose = |(voter, id): &Answered| id.filter(|id| ready.contains(id)).or_else(|| of_name(voter).copied());
     let next: BTreeSet<Id> = wanted.iter().filter_map(choose).collect();
-    // The next group must bear as many faults as the present one, and be able to commit.
+    // The next group must tolerate as many faults as the current one, and be able to commit.
     if next != voting && next.len() >= voting.len().min(wanted.len()).max(MIN_VOTERS) && ready.len() > next.len() / 2 {
         return Step::Change(ChangeMembers::ReplaceAllVoters(next));
     }
@@ -68,15 +68,15 @@ fn next_step(members: &openraft::Membership<Id, Voter>, wanted: &[Answered], has
 }
 
 impl Member {
-    /// Runs for as long as the member does, and works while that leads. `name`: of its process.
-    pub(super) async fn keep_members(&self, name: &str) -> Infallible {
+    /// Reconciles the membership whenever this member leads. `name` is the name of its process.
+    pub(super) async fn reconcile_members(&self, name: &str) -> Infallible {
         loop {
             let (leader, _) = self.lead().await;
             let work = async {
                 let mut away = BTreeMap::new();
                 loop {
                     let ask = |voter: Voter| {
-                        // One that is silent must not hold up the others each time.
+                        // A silent voter must not delay every round.
                         let is_away = away.contains_key(&voter.name);
                         self.ask(voter, name, if is_away { self.locator.detect() } else { self.locator.patience() })
                     };
@@ -106,11 +106,11 @@ impl Member {
         (voter, id)
     }
 
-    /// `away`: since when each is, or `None` once that is logged.
+    /// Updates the warnings. `away` has the time since which each voter is unavailable, or `None` once that is logged.
     fn note_absent(&self, wanted: &[(Voter, Result<Id, String>)], away: &mut BTreeMap<String, Option<Instant>>) {
         let warning = |(Voter { name, address }, id): &(Voter, Result<Id, String>)| {
             let why = id.as_ref().err()?;
-            let warning = format!("the metadata has one voter less, as {name} at {address} is out: {why}. See to it");
+            let warning = format!("metadata voter {name} at {address} is unavailable: {why}. Check that process");
             Some((name.clone(), warning))
         };
         let absent: BTreeMap<String, String> = wanted.iter().filter_map(warning).collect();
@@ -132,7 +132,7 @@ impl Member {
         match next_step(members.membership(), wanted, |id| matched(id) >= *members.log_id()) {
             Step::Change(change) => {
                 tracing::info!(target: LOG_TARGET, ?change, "the members of the metadata change");
-                // Fails while another change is under way, or the leader changes: the next step begins from what is then.
+                // This fails during another change or an election. The next step starts from the resulting membership.
                 self.raft.change_membership(change, false).await.is_ok()
             }
             Step::Wait => true,
@@ -145,7 +145,7 @@ impl Member {
 mod tests {
     use super::*;
 
-    /// Ids of one name have one last digit.
+    /// Ids with the same last digit have the same name.
     fn voter(id: Id) -> Voter {
         Voter { name: format!("p{}", id % 10), address: String::new() }
     }
@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn a_group_never_changes_to_one_that_bears_less() {
+    fn a_group_never_changes_to_one_that_tolerates_less() {
         let added = Step::Change(ChangeMembers::SetNodes([(2, voter(2))].into()));
         assert_eq!(step(&[&[1]], &[], &[1, 2], &[3, 4, 5], &[]), added);
         assert_eq!(step(&[&[1]], &[2], &[1, 2], &[3, 4, 5], &[2]), Step::Rest);

@@ -1,17 +1,18 @@
-//! The embedded metadata, replicated over some of the cluster's processes, its *voters*, with Raft ([`openraft`]).
+//! The embedded metadata, replicated with Raft ([`openraft`]) over some of the cluster's processes, its *voters*.
 //!
-//! Every process has a [`Host`]. The metadata begins in the root's, as an [`Embedded`](crate::Embedded) store. Once the cluster's
-//! record names voters ([`crate::operations::set_voters`]), the root turns its journal into the snapshot of a Raft group of one, and
-//! the leader adds and removes members until they are those of the record. So a new cluster, one that moves over while it runs, and
-//! one that changes its voters all take the same way.
+//! Every process has a [`Host`]. The metadata starts as an [`Embedded`](crate::Embedded) store in the root's host. Once
+//! the cluster record names voters ([`crate::operations::set_voters`]), the root turns its journal into the snapshot of
+//! a one-member Raft group. The leader then adds and removes members until they match the record. So creating a
+//! cluster, turning replication on and changing the voters share one code path.
 //!
-//! Only the leader serves, by the protocol of [`crate::stores::served`]; a [`Locator`] finds it. Three rules keep the promises of
-//! [`Metadata`](crate::Metadata):
+//! Only the leader serves, using the protocol of [`crate::stores::served`]; a [`Locator`] finds it. Three rules provide
+//! the guarantees of [`Metadata`](crate::Metadata):
 //!
 //! - A read waits until a majority has confirmed the leader.
-//! - A connection belongs to one leadership, and so does each transaction that came by it: in another, it is ignored. So a commit
-//!   in doubt is decided before the next leader answers a read.
-//! - A member's id is drawn with its journal. A process that lost its disk is a new member, and does not vote until it has a copy.
+//! - A connection and its transactions belong to one leader's term, and are ignored in any other. So a commit in doubt
+//!   is decided before the next leader answers a read.
+//! - A member gets a random id when its journal is created. A process that lost its disk is a new member, and does not
+//!   vote until it has a copy. One with an earlier copy of its journal is refused.
 
 mod election;
 mod host;
@@ -40,7 +41,7 @@ use crate::metadata::Revision;
 use crate::record::Voter;
 use crate::transaction::Transaction;
 
-/// Of a member, and of a group: drawn at random.
+/// The random id of a member or a group.
 type Id = u64;
 type Raft = openraft::Raft<Types>;
 type Entry = openraft::Entry<Types>;
@@ -56,23 +57,23 @@ openraft::declare_raft_types!(
     Types: D = Proposal, R = Outcome, NodeId = Id, Node = Voter, SnapshotData = SnapshotText
 );
 
-/// A transaction, and the leadership that took it.
+/// A transaction, and the leader that accepted it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Proposal {
     leader: openraft::CommittedLeaderId<Id>,
     transaction: Transaction,
 }
 
-/// What became of an entry.
+/// The result of applying an entry.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 enum Outcome {
     Committed(Revision),
     Conflict(Key),
-    /// It is no transaction, or one of an earlier leadership.
+    /// The entry is not a transaction, or was proposed under an earlier leader.
     Ignored,
 }
 
-fn draw_id() -> Id {
+fn random_id() -> Id {
     let (high, low) = uuid::Uuid::new_v4().as_u64_pair();
     high ^ low
 }
@@ -82,12 +83,12 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Does work that waits for a disk, or takes long, on another thread.
+/// Runs blocking or long work on another thread.
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     match tokio::task::spawn_blocking(work).await.map_err(tokio::task::JoinError::try_into_panic) {
         Ok(done) => done,
         Err(Ok(panic)) => std::panic::resume_unwind(panic),
-        // The runtime ends, and the caller with it.
+        // The runtime is shutting down, and will drop the caller.
         Err(Err(_)) => std::future::pending().await,
     }
 }

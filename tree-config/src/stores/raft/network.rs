@@ -1,5 +1,5 @@
-//! What hosts ask one another, and openraft's network over that. A call is one request of [`crate::stores::served`], so it needs no port or
-//! handshake of its own.
+//! Calls between hosts, and openraft's network on top of them. A call is one request of [`crate::stores::served`], so
+//! it needs no port or handshake of its own.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -26,28 +26,28 @@ use crate::stores::served::PATIENCE;
 use crate::stores::served::link::{Link, Lost};
 use crate::stores::served::message::{Question, Reply};
 
-/// A snapshot travels in pieces of at most this many bytes.
+/// The maximum size of a snapshot chunk.
 const CHUNK_BYTES: usize = 256 << 10;
 /// How long a member may take to put a snapshot on its disk.
 const INSTALL_WITHIN: Duration = Duration::from_secs(60);
-/// How long a voter is not dialed again after that has failed.
+/// The delay before a failed connection attempt is repeated.
 const DIAL_PAUSE: Duration = Duration::from_millis(50);
 
-/// What a host is asked. The answer is a `Result` of what each names, or of why not.
+/// A request to a host. The response is a `Result` with the value that each variant names, or an error message.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(super) enum Call {
-    /// `()` once the host serves the metadata, which it then does on this connection.
+    /// Returns `()` once the host serves the metadata, which it then does on this connection.
     Lead,
-    /// Its [`VoterStatus`].
+    /// Returns its [`VoterStatus`].
     Status,
-    /// Has the process of this name be a member of the group, and gives its id.
+    /// Makes the named process a member of the group, and returns its id.
     Join { group: Id, name: String, cluster: Option<ClusterId> },
     /// Returns the cluster name in the process's topology file, if that has one.
     ClusterName,
     /// Returns a [`PreVoteResponse`](super::election::PreVoteResponse), and never fails.
     PreVote(PreVote),
-    /// For the member with this id, and no later one at its address.
+    /// A Raft request for the member with this id. A successor at the same address rejects it.
     Member(Id, Rpc),
 }
 
@@ -69,9 +69,9 @@ pub(super) enum Rpc {
         #[serde(default)]
         marks: Marks,
     },
-    /// The next piece of a snapshot.
+    /// The next chunk of a snapshot.
     Chunk { offset: usize, text: String },
-    /// The pieces on this connection were this snapshot.
+    /// Installs the chunks received on this connection as a snapshot.
     Install {
         vote: Vote,
         meta: SnapshotMeta,
@@ -81,7 +81,7 @@ pub(super) enum Rpc {
     },
 }
 
-/// What a process is to the metadata.
+/// A process's role in storing the metadata.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Role {
@@ -93,20 +93,20 @@ pub enum Role {
     Learner,
     /// It votes.
     Follower,
-    /// It serves.
+    /// It leads, and serves the metadata.
     Leader,
 }
 
-/// How a process's copy of the metadata is.
+/// The status of a process's copy of the metadata.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct VoterStatus {
-    /// What it is.
+    /// The process's role.
     pub role: Role,
-    /// How far its copy is.
+    /// The applied revision; after a restart and until it has caught up, the last revision in its journal.
     pub revision: Revision,
-    /// The names of those that vote, as far as it knows. Empty while they change.
+    /// The names of the voting members, as far as it knows. Empty during a membership change.
     pub voting: Vec<String>,
-    /// What an operator should see to.
+    /// Problems that need an operator.
     pub warnings: Vec<String>,
     /// The voters that its copy names, with their addresses.
     #[serde(default)]
@@ -118,7 +118,7 @@ pub(super) fn question(call: &Call) -> Result<Question, String> {
 }
 
 pub(super) fn answer<T: DeserializeOwned>(reply: Reply) -> Result<T, String> {
-    let unexpected = |what| format!("it answered something else than was asked ({what}): update its program");
+    let unexpected = |what| format!("unexpected response ({what}): update its program");
     match reply {
         Reply::Raft(answer) => serde_json::from_value(answer?).map_err(|error| unexpected(error.to_string())),
         other => Err(unexpected(format!("{other:?}"))),
@@ -189,7 +189,7 @@ impl Peer {
     }
 }
 
-/// The way to one member.
+/// openraft's client for one member.
 pub(super) struct Client {
     peer: Arc<Peer>,
     id: Id,

@@ -1,7 +1,8 @@
 //! openraft's log and state machine over a voter's journal.
 //!
-//! The state is in memory, and is rebuilt from the snapshot and the log at a start. A change of the log is shown only once it is
-//! durable. A full disk is waited for; after any other failure the member takes no more part until its process is restarted.
+//! The state is in memory, and is rebuilt from the snapshot and the log at startup. A change to the log becomes visible
+//! only once it is durable. Writes to a full disk are retried; any other failure stops the member until its process
+//! restarts.
 
 use std::fmt::Debug;
 use std::io;
@@ -32,16 +33,16 @@ type Stored<T> = Result<T, openraft::StorageError<Id>>;
 
 /// One request carries entries until they have this many bytes.
 const BATCH_BYTES: usize = 128 << 10;
-/// How often a full disk is tried again.
+/// The delay before a write to a full disk is retried.
 const RETRY_AFTER: Duration = Duration::from_millis(500);
 
-/// A member's journal and state. Clones are the same.
+/// A member's journal and state. Clones share them.
 #[derive(Clone)]
 pub(super) struct Storage(Arc<Parts>);
 
 struct Parts {
     file: PathBuf,
-    /// Held while the journal and `contents` change, so that both do in one order. `None` once it has failed or is closed.
+    /// Held while the journal and `contents` change, to keep them in the same order. `None` after a failure or close.
     disk: Mutex<Option<(Folder, Journal)>>,
     contents: Mutex<Contents>,
     state: Arc<Shared>,
@@ -57,7 +58,7 @@ pub(super) struct Recovered {
     pub(super) is_voter: bool,
 }
 
-/// How far a member is.
+/// A member's log positions and disk health.
 #[derive(Clone, Debug)]
 pub(super) struct Progress {
     applied: Option<LogId>,
@@ -68,7 +69,7 @@ pub(super) struct Progress {
     purged: Option<LogId>,
     /// Whether the log is long enough for a new snapshot.
     pub(super) is_due: bool,
-    /// Why nothing is written at the moment, and what to do.
+    /// The current write error, with advice.
     pub(super) trouble: Option<String>,
     /// How long the last append to the journal took, including its sync.
     pub(super) last_sync: Duration,
@@ -77,9 +78,9 @@ pub(super) struct Progress {
     is_closed: bool,
 }
 
-/// An append or a new journal that went wrong.
+/// A failed append or journal rewrite.
 enum Failure {
-    /// Nothing has changed.
+    /// Nothing has changed, so the write can be retried.
     Again(io::Error),
     Final(io::Error),
 }
@@ -96,7 +97,7 @@ impl Storage {
         Self::new(path, folder, journal, contents)
     }
 
-    /// Begins the journal of a new member of `group`, where there is none.
+    /// Creates the journal of a new member of `group`. The folder must have none.
     pub(super) fn create(path: &Path, group: Id) -> Result<Self, OpenError> {
         let folder = Folder::lock(path)?;
         let contents = Contents::empty(group).map_err(|e| OpenError::io("begin a journal in", path, e))?;
@@ -142,12 +143,13 @@ impl Storage {
         (contents.group, contents.id)
     }
 
-    /// As of the last entry that was applied here.
+    /// The state as of the last applied entry.
     pub(super) fn state(&self) -> &Arc<Shared> {
         &self.0.state
     }
 
-    /// What the log or else the state has under `key`, committed or not. A member that has just started has applied nothing.
+    /// The newest value of `key`, committed or not. It searches the log first, since a member that has just started has
+    /// applied nothing.
     pub(super) fn newest(&self, key: &Key) -> Option<Value> {
         let put = |entry: &Entry| {
             let EntryPayload::Normal(proposal) = &entry.payload else { return None };
@@ -214,7 +216,7 @@ impl Storage {
         self.0.progress.subscribe()
     }
 
-    /// Lets go of the folder. All later writes fail.
+    /// Unlocks the folder. All later writes fail.
     pub(super) async fn close(&self) {
         let parts = Arc::clone(&self.0);
         blocking(move || drop(lock(&parts.disk).take())).await;
@@ -222,7 +224,7 @@ impl Storage {
         self.0.progress.send_modify(|progress| progress.is_closed = true);
     }
 
-    /// Changes the journal with `write`, as often as that takes.
+    /// Changes the journal with `write`, and retries while the disk is full.
     async fn write<W>(&self, write: W) -> Stored<()>
     where
         W: Fn(&Parts, &Folder, &mut Journal) -> Result<(), Failure> + Send + Sync + 'static,
@@ -245,10 +247,11 @@ impl Storage {
                     self.0.progress.send_if_modified(|progress| progress.trouble.take().is_some());
                     return Ok(());
                 }
-                Some(Err(Failure::Again(error))) => (error, "Make room on its disk", false),
+                Some(Err(Failure::Again(error))) => (error, "Free space on its disk", false),
                 Some(Err(Failure::Final(error))) => (error, "Check the disk, then restart the process", true),
             };
-            let trouble = format!("{file} cannot be written, so this voter of the metadata is out: {error}. {advice}");
+            let trouble =
+                format!("{file} cannot be written, so this voter of the metadata has stopped: {error}. {advice}");
             if self.0.progress.borrow().trouble.as_ref() != Some(&trouble) {
                 tracing::error!(target: LOG_TARGET, "{trouble}");
             }
@@ -282,7 +285,7 @@ impl Storage {
         .await
     }
 
-    /// Puts a journal that begins with this snapshot in force, unless the one in force has a newer.
+    /// Rewrites the journal with this snapshot, unless it already has a newer one.
     async fn save(&self, meta: SnapshotMeta, snapshot: SnapshotText) -> Stored<()> {
         self.write(move |parts, folder, journal| {
             let current = lock(&parts.contents).clone();
@@ -313,9 +316,9 @@ impl RaftLogReader<Types> for Storage {
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Stored<Vec<Entry>> {
         let (contents, mut bytes) = (lock(&self.0.contents), 0);
         let fitting = contents.log.range(start..end).map(|(_, entry)| entry).take_while(|entry| {
-            let has_room = bytes < BATCH_BYTES;
+            let fits = bytes < BATCH_BYTES;
             bytes += serde_json::to_vec(entry).map_or(BATCH_BYTES, |json| json.len());
-            has_room
+            fits
         });
         Ok(fitting.cloned().collect())
     }
@@ -340,7 +343,7 @@ impl RaftLogStorage<Types> for Storage {
 
     async fn read_vote(&mut self) -> Stored<Option<Vote>> {
         let contents = lock(&self.0.contents);
-        // A leader that restarts must be elected again: it does not know how far its log is committed, and would read the past.
+        // A restarted leader must be elected again: it does not know its commit index, and would serve stale reads.
         let is_own = |vote: &Vote| vote.leader_id.node_id == contents.id;
         Ok(contents.vote.map(|vote| Vote { committed: vote.committed && !is_own(&vote), ..vote }))
     }
@@ -360,7 +363,7 @@ impl RaftLogStorage<Types> for Storage {
     }
 
     async fn purge(&mut self, upto: LogId) -> Stored<()> {
-        // A snapshot from the leader may still be on its way to the disk, and later entries must not get there first.
+        // The leader's snapshot may not be durable yet, and later entries must not become durable before it.
         let mut progress = self.progress();
         if !progress.wait_for(|it| it.saved >= Some(upto) || it.is_closed).await.is_ok_and(|it| !it.is_closed) {
             return Err(stopped(&io::Error::other(GONE)));
@@ -430,7 +433,7 @@ impl RaftStateMachine<Types> for Storage {
 }
 
 impl RaftSnapshotBuilder<Types> for Storage {
-    /// From the last snapshot and the log, so that the state is not locked meanwhile.
+    /// Replays the log onto the last snapshot, so that the live state stays unlocked.
     async fn build_snapshot(&mut self) -> Stored<Snapshot<Types>> {
         let (applied, membership) = self.applied_state().await?;
         let (contents, file) = (lock(&self.0.contents).clone(), self.0.file.clone());

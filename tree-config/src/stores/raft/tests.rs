@@ -1,4 +1,4 @@
-//! The replicated store against the common suite; its members as they come and go; its journal after crashes and damage.
+//! Tests of the replicated store: conformance, membership changes, and the journal after crashes and damage.
 
 mod guards;
 mod simulation;
@@ -53,7 +53,7 @@ fn passes_the_common_suite() {
         }
         let world = World::start(3, 0).await;
         let store = world.client();
-        // The suite begins with nothing. The members stay as they are then.
+        // The suite needs an empty store. Without a cluster record the membership stays unchanged.
         let mut empty = Transaction::new();
         for kind in [crate::Kind::Cluster, crate::Kind::Position, crate::Kind::Shard, crate::Kind::Replica] {
             empty.deletes.extend(store.list(kind, None, 10).await.unwrap().entries.into_iter().map(|(key, _)| key));
@@ -97,7 +97,7 @@ fn a_minority_answers_nothing_and_says_who_is_missing() {
         let gone = (leader + 1) % 3;
         world.kill(gone).await;
         let warning = world.until("warned", || world.host(leader).status().warnings.pop()).await;
-        assert!(warning.contains(&format!("p{gone} at {gone} is out")), "{warning}");
+        assert!(warning.contains(&format!("p{gone} at {gone} is unavailable")), "{warning}");
         world.kill((leader + 2) % 3).await;
         let said = store.get(&key("a")).await.unwrap_err().to_string();
         assert!(said.contains("replicated over p0, p1, p2") && said.contains("flexlog metadata status"), "{said}");

@@ -1,5 +1,5 @@
-//! Clients that count, while voters are killed, cut off and lose their disks. A seed decides the faults and the network's delays;
-//! openraft draws its own timeouts, so a seed does not repeat a run exactly.
+//! Clients increment a counter while voters are killed, partitioned, wiped and rolled back. A seed determines the
+//! faults and network delays. openraft randomizes its own timeouts, so a seed does not repeat a run exactly.
 
 use std::cell::{Cell, RefCell};
 use std::sync::Arc;
@@ -16,12 +16,12 @@ use crate::{CommitError, Event, Metadata, Revision};
 const VOTERS: usize = 5;
 const FAULTS: usize = 12;
 
-/// What clients were told, and what contradicts it.
+/// The results that clients received, and the violations found.
 #[derive(Default)]
 struct History {
     /// The highest count that any client has seen.
     seen: Cell<u64>,
-    /// Each attempt puts a key of its own beside the count: its name, and whether its client was told that it is there.
+    /// Each attempt also writes a unique key: its name, and whether the client saw it commit.
     attempts: RefCell<Vec<(String, bool)>>,
     faults: RefCell<Vec<String>>,
     is_over: Cell<bool>,
@@ -60,7 +60,7 @@ impl History {
         }
     }
 
-    /// A watcher is told each revision once and in order, or that it lags.
+    /// A watcher receives each revision once and in order, or a lag event.
     async fn watch(&self, store: impl Metadata) {
         let mut seen = Revision::default();
         loop {

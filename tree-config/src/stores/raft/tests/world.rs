@@ -1,4 +1,4 @@
-//! Hosts in one process, with real journals, on a network that delays and is cut, under tokio's simulated clock.
+//! Hosts in one process, with real journals, a network with delays and partitions, and tokio's simulated clock.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -23,7 +23,7 @@ use crate::stores::served::{AskingConnection, PATIENCE, Remote};
 use crate::{Embedded, Metadata, Topology};
 
 pub(super) const DETECT: Duration = Duration::from_millis(300);
-/// Where clients are.
+/// The network location of clients.
 const OUTSIDE: usize = usize::MAX;
 
 /// The first of them is the root.
@@ -39,9 +39,9 @@ pub(super) struct World {
     folder: TempDir,
     file: Vec<Voter>,
     hosts: Mutex<BTreeMap<usize, Arc<Host>>>,
-    /// Pairs between which nothing travels, from the first to the second. It waits, as with TCP.
+    /// Blocked directions, as (from, to). Messages are delayed and not lost, as with TCP.
     cuts: watch::Sender<BTreeSet<(usize, usize)>>,
-    chance: Mutex<SmallRng>,
+    rng: Mutex<SmallRng>,
 }
 
 impl World {
@@ -49,9 +49,9 @@ impl World {
     pub(super) async fn start(count: usize, seed: u64) -> Arc<Self> {
         // Each change is synced, and no machine fails here.
         let folder = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap();
-        let chance = Mutex::new(SmallRng::seed_from_u64(seed));
+        let rng = Mutex::new(SmallRng::seed_from_u64(seed));
         let (hosts, cuts) = Default::default();
-        let world = Arc::new(Self { folder, file: voters(0..count), hosts, cuts, chance });
+        let world = Arc::new(Self { folder, file: voters(0..count), hosts, cuts, rng });
         let store = Embedded::open(world.folder(0)).unwrap();
         operations::create_cluster(&store, ClusterId(Uuid::new_v4()), &layout()).await.unwrap();
         operations::set_voters(&store, |_| world.file.clone()).await.unwrap();
@@ -68,7 +68,7 @@ impl World {
     }
 
     pub(super) fn below(&self, bound: u64) -> u64 {
-        lock(&self.chance).random_range(0..bound)
+        lock(&self.rng).random_range(0..bound)
     }
 
     fn locator(self: &Arc<Self>, from: usize) -> Arc<Locator> {
@@ -79,7 +79,7 @@ impl World {
         Remote::new(self.locator(OUTSIDE), PATIENCE)
     }
 
-    /// One that is cut off together with the process `at`.
+    /// A client on the same side of every partition as the process `at`.
     pub(super) fn client_at(self: &Arc<Self>, at: usize) -> Remote {
         Remote::new(self.locator(at), PATIENCE)
     }
@@ -110,14 +110,14 @@ impl World {
         std::fs::remove_dir_all(self.folder(at)).unwrap();
     }
 
-    /// `both_ways`: else it still hears the others.
+    /// Partitions a process from the others. Unless `both_ways` is set, it still receives their messages.
     pub(super) fn cut(&self, at: usize, both_ways: bool) {
         let others = (0..self.file.len()).filter(|other| *other != at);
         let pairs = others.flat_map(|other| [Some((at, other)), both_ways.then_some((other, at))]).flatten();
         self.cuts.send_modify(|cuts| cuts.extend(pairs));
     }
 
-    /// As a process that is stopped: clients hear nothing of it either.
+    /// Partitions a process from clients too, as if it were paused.
     pub(super) fn silence(&self, at: usize) {
         self.cut(at, true);
         self.cuts.send_modify(|cuts| cuts.extend([(at, OUTSIDE), (OUTSIDE, at)]));
@@ -148,7 +148,7 @@ impl World {
         self.until("led", leads).await
     }
 
-    /// Until these vote and no others, as all of them know.
+    /// Waits until each of these voters reports exactly this membership.
     pub(super) async fn until_voting(&self, voters: &[Voter]) {
         let names = BTreeSet::from_iter(voters.iter().map(|voter| voter.name.clone()));
         let votes = |voter: &Voter| {
@@ -229,7 +229,7 @@ impl Connect for Dialer {
     }
 }
 
-/// Until the metadata answers.
+/// Retries until the metadata answers.
 pub(super) async fn must<T, E: std::fmt::Debug>(
     store: &dyn Metadata,
     ask: impl AsyncFn(&dyn Metadata) -> Result<T, E>,
