@@ -62,13 +62,13 @@ fn all_is_added_before_anything_is_removed_and_what_is_half_done_stays_in_the_pl
 fn what_cannot_be_done_is_refused_with_its_line() {
     let refused = |present: &Present, text: &str| plan(present, &topology(text)).unwrap_err().join("\n");
     let cases = [
-        (FILE.replace("\"root\"", "\"top\""), "c.toml:1: the root is 'root' for good"),
+        (FILE.replace("\"root\"", "\"top\""), "c.toml:1: the root is 'root' permanently"),
         (FILE.replace("h:1\"", "i:1\""), "give it voters first"),
         (
             FILE.replace("\"right\"\nparent = \"root\"", "\"right\"\nparent = \"left\""),
-            "'right' is below 'root' for good",
+            "'right' is below 'root' permanently",
         ),
-        (FILE.replace("2\nleaf = \"left\"", "2\nleaf = \"right\""), "shard 2 is led by 'left' for good"),
+        (FILE.replace("2\nleaf = \"left\"", "2\nleaf = \"right\""), "shard 2 is led by 'left' permanently"),
         (FILE.replace("id = 3\nleaf", "id = 4\nleaf"), "shard 4 was removed"),
         (
             FILE.replace("id = 1\naddress", "id = 4\naddress"),
@@ -103,4 +103,20 @@ fn a_displaced_color_keeps_as_much_of_its_place_as_it_can() {
     assert_eq!(relocated(&[1, 2], color(0, &[1])), Some((0, vec![3])));
     assert_eq!(relocated(&[1], color(1, &[1, 2])), Some((0, vec![2, 3])));
     assert_eq!(relocated(&[1, 2], color(0, &[1, 3])), None);
+}
+
+#[test]
+fn removals_and_renamed_standbys_need_a_confirmation() {
+    let text = FILE.replace("right", "new").replace("id = 3", "id = 5").replace("id = 1\naddress", "id = 6\naddress");
+    let found = removals(&plan(&present(), &topology(&text)).unwrap(), &BTreeMap::new());
+    assert_eq!(found, ["removes replica 1", "removes shard 3", "removes sequencer 'right'"]);
+
+    let list = |text: &str| Vec::from_iter(text.split(' ').map(str::to_owned));
+    let current = BTreeMap::from([("root".to_owned(), list("a:1 b:1"))]);
+    let change = |wanted| removals(&[Step::Standbys("root".to_owned(), list(wanted))], &current).join("; ");
+    assert_eq!(change("a:1 b:1 c:1"), "");
+    assert_eq!(change("c:1 b:1"), "");
+    assert_eq!(change("a:1"), "removes root-standby-2 at b:1");
+    let found = change("b:1");
+    assert!(found.starts_with("removes root-standby-1 at a:1; renames root-standby-2 at b:1 to root-standby-1"));
 }

@@ -1,16 +1,18 @@
-//! What one process has of the metadata: nothing, all of it alone, or a voter's copy.
+//! The lifecycle of one process's copy of the metadata, and the handling of calls from other processes.
 
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
+use flexlog_protocol::ClusterId;
 use futures::future::{BoxFuture, join_all};
 use serde_json::Value as Json;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::host_handle::HostHandle;
+use super::locator::Probe;
 use super::member::{Member, json};
 use super::network::{Call, Role, VoterStatus};
 use super::storage::Storage;
@@ -26,7 +28,7 @@ use crate::stores::served::{self, Dispute, ServeError, ServingConnection};
 /// Log filters name this target, so it does not follow the module path.
 const LOG_TARGET: &str = "flexlog_tree_config::embedded::raft::host";
 
-/// How often something that has no event of its own is looked at.
+/// The polling interval for conditions that have no notification.
 const POLL_EVERY: Duration = Duration::from_millis(20);
 /// How often a wait for other voters is logged.
 const WARN_EVERY: Duration = Duration::from_secs(5);
@@ -35,12 +37,15 @@ const WARN_EVERY: Duration = Duration::from_secs(5);
 /// and [stopped](Host::stop).
 pub struct Host {
     folder: PathBuf,
-    /// Of its process.
+    /// The name of its process.
     name: String,
+    cluster_name: OnceLock<String>,
     locator: Arc<Locator>,
     copy: watch::Sender<Copy>,
     /// Held while `copy` changes.
     changing: tokio::sync::Mutex<()>,
+    /// Held while its process starts.
+    starting: tokio::sync::Mutex<()>,
     /// Why the metadata cannot be replicated at the moment.
     trouble: Mutex<Option<String>>,
     tasks: Mutex<JoinSet<()>>,
@@ -54,7 +59,7 @@ enum Copy {
     Stopped,
 }
 
-/// The root cannot begin to serve the metadata.
+/// The root cannot start serving the metadata.
 #[derive(Debug, thiserror::Error)]
 pub enum FoundError {
     /// Its folder cannot be used.
@@ -62,12 +67,13 @@ pub enum FoundError {
     Open(#[from] OpenError),
     /// Its journal is from before the metadata was replicated.
     #[error(
-        "{} is not a voter's copy, but the metadata is replicated, and '{voter}' has one. Move the folder away, and this process \
-         gets a new copy. To go back to this one, stop all processes, and move the folder `metadata` of each other voter away",
+        "{} is not a voter's copy, but the metadata is replicated, and '{voter}' has one. If the voters' \
+         metadata is the right one, move this folder away, and the process gets a new copy. To keep this one instead, \
+         stop all processes, and move the folder `metadata` of each other voter away",
         folder.display()
     )]
     Superseded {
-        /// Where it is.
+        /// The root's metadata folder.
         folder: PathBuf,
         /// A process that has a copy.
         voter: String,
@@ -75,36 +81,80 @@ pub enum FoundError {
 }
 
 impl Host {
-    /// That of the process `name`, which keeps what it has in `folder`. Where that is a voter's copy, it takes part at once.
+    /// Opens the host of the process `name`. If `folder` has a voter's copy, the host joins its Raft group at once.
     ///
     /// # Errors
     /// The copy cannot be opened.
     pub async fn open(folder: PathBuf, name: String, locator: Arc<Locator>) -> Result<Arc<Self>, OpenError> {
-        let (copy, (changing, trouble, tasks)) = (watch::Sender::new(Copy::Empty), Default::default());
-        let host = Arc::new(Self { folder, name, locator, copy, changing, trouble, tasks });
+        let (copy, (changing, starting, trouble, tasks)) = (watch::Sender::new(Copy::Empty), Default::default());
+        let host = Arc::new(Self {
+            folder,
+            name,
+            cluster_name: OnceLock::new(),
+            locator,
+            copy,
+            changing,
+            starting,
+            trouble,
+            tasks,
+        });
         if journal::is_of_voter(&host.folder) {
             host.reopen().await?;
         }
         Ok(host)
     }
 
-    /// For the root's process: has it serve the metadata alone, until that names voters. Where there may be voters already, it first
-    /// waits until most of them have said that they have no copy; if one has, it does nothing.
+    /// Sets the name that [`Locator::identify`] reports for this process. Only the first call has an effect.
+    pub fn set_cluster_name(&self, name: &str) {
+        self.cluster_name.get_or_init(|| name.to_owned());
+    }
+
+    /// Marks its process as starting until the result is dropped.
+    ///
+    /// A process votes shortly before it accepts clients. Status requests wait up to twice the detection time for that,
+    /// so that a script which waits for all voters is not turned away by its next command.
+    pub async fn starting(&self) -> impl Sized {
+        self.starting.lock().await
+    }
+
+    /// The cluster of its copy, if that is a voter's copy.
+    #[must_use]
+    pub fn cluster(&self) -> Option<ClusterId> {
+        self.member()?.cluster()
+    }
+
+    /// Makes the root's process serve the metadata alone, until that names voters. Does nothing if a voter has a copy.
+    ///
+    /// A root with metadata first waits until most voters report that they have no copy. A root without metadata would
+    /// create a new cluster, so it waits for all voters: a silent one may have the last copy of an existing cluster.
     ///
     /// # Errors
     /// Any [`FoundError`].
     pub async fn found(self: &Arc<Self>) -> Result<(), FoundError> {
+        self.found_without(&[]).await
+    }
+
+    /// Like [`Host::found`], where the voters in `known_empty` have no data. They need only answer to form a majority.
+    ///
+    /// # Errors
+    /// Any [`FoundError`].
+    pub async fn found_without(self: &Arc<Self>, known_empty: &[Voter]) -> Result<(), FoundError> {
         let changing = self.changing.lock().await;
         if !matches!(*self.copy.borrow(), Copy::Empty) {
             return Ok(());
         }
         let stored = self.folder.join("journal").exists().then(|| Embedded::open(&self.folder)).transpose()?;
+        let mut own = None;
         if let Some(store) = &stored
             && let Ok(Some(cluster)) = operations::cluster(store).await
         {
             self.locator.learn(cluster.voters());
+            own = Some(cluster.id);
         }
-        if let Some(voter) = self.voter_with_copy(stored.is_none()).await {
+        if let Some((voter, probe)) = self.voter_with_copy(own.is_none(), known_empty).await {
+            if let Some(why) = other_cluster(own, probe.cluster, &format!("the copy of '{voter}'")) {
+                return Err(OpenError::io("use", &self.folder, std::io::Error::other(why)).into());
+            }
             return stored.map_or(Ok(()), |_| Err(FoundError::Superseded { folder: self.folder.clone(), voter }));
         }
         self.serve_alone(stored.map_or_else(|| Embedded::open(&self.folder), Ok)?);
@@ -113,26 +163,55 @@ impl Host {
         Ok(())
     }
 
-    /// A minority may have lost their disks, so only a majority without a copy shows that there is none. `is_new`: the root has no
-    /// journal, and would begin a cluster; not while a voter is of one.
-    async fn voter_with_copy(&self, is_new: bool) -> Option<String> {
+    /// Waits for a voter that has a copy, or until enough have none. `is_new`: the root would create a cluster.
+    async fn voter_with_copy(&self, is_new: bool, known_empty: &[Voter]) -> Option<(String, Probe)> {
         let voters = self.locator.voters();
         let others: Vec<&Voter> = voters.iter().filter(|voter| voter.name != self.name).collect();
-        let asked = async {
-            loop {
-                let answers = join_all(others.iter().map(|voter| self.locator.probe(voter))).await;
-                if let Some(at) = answers.iter().position(|answer| matches!(answer, Some((true, _)))) {
-                    return Some(others[at].name.clone());
+        let mut warned = Instant::now();
+        loop {
+            let probes = join_all(others.iter().map(|voter| self.locator.probe(voter))).await;
+            let mut may_found = probes.iter().flatten().count() >= voters.len() / 2;
+            let mut obstacles = Vec::new();
+            for (voter, probe) in others.iter().zip(probes) {
+                match probe {
+                    Some(probe) if probe.has_copy => return Some((voter.name.clone(), probe)),
+                    Some(Probe { cluster: Some(cluster), .. }) if is_new => {
+                        may_found = false;
+                        obstacles.push(format!("{} has records of cluster {cluster}", voter.name));
+                    }
+                    Some(_) => {}
+                    None => {
+                        may_found &= !is_new || known_empty.contains(voter);
+                        obstacles.push(format!("{} at {} does not answer", voter.name, voter.address));
+                    }
                 }
-                let is_vetoed = is_new && answers.contains(&Some((false, true)));
-                if answers.iter().flatten().count() >= voters.len() / 2 && !is_vetoed {
-                    return None;
-                }
-                sleep(5 * POLL_EVERY).await;
             }
-        };
-        let what = "waiting for a voter that has the metadata, or for most voters of a new cluster: see `flexlog metadata status`";
-        self.logging(what, asked).await
+            if may_found {
+                return None;
+            }
+            if warned.elapsed() >= WARN_EVERY {
+                warned = Instant::now();
+                let needed = if is_new { "all voters of a new cluster" } else { "most voters" };
+                tracing::warn!(
+                    target: LOG_TARGET,
+                    "waiting for a voter that has the metadata, or for {needed}: {}. Start the other voters, and check \
+                     that {} is on the right volume",
+                    obstacles.join("; "),
+                    self.folder.display()
+                );
+            }
+            sleep(5 * POLL_EVERY).await;
+        }
+    }
+
+    /// Completes with an error message if its copy turns out to be an earlier one. It no longer votes then, and its
+    /// process should exit.
+    pub async fn refused(&self) -> String {
+        drop(self.copy.subscribe().wait_for(|copy| matches!(copy, Copy::Member(_))).await);
+        let Some(member) = self.member() else { return std::future::pending().await };
+        // The sender lives in `member`.
+        drop(member.storage.progress().wait_for(|progress| progress.is_stale).await);
+        member.storage.refusal().unwrap_or_default()
     }
 
     async fn logging<T>(&self, what: &str, wait: impl Future<Output = T>) -> T {
@@ -165,7 +244,7 @@ impl Host {
 
     async fn replicate_when_wanted(self: Arc<Self>) {
         while let Some(store) = self.single() {
-            // A store that has failed says so to all who use it.
+            // A failed store reports its error to all its users.
             let Ok(voters) = voters_once_named(&store).await else { return };
             let own = voters.iter().find(|voter| voter.name == self.name).cloned();
             let own = own.unwrap_or_else(|| Voter { name: self.name.clone(), address: String::new() });
@@ -173,7 +252,7 @@ impl Host {
             let changing = self.changing.lock().await;
             self.copy.send_replace(Copy::Empty);
             close(store).await;
-            let Err(error) = self.take_part(move |folder| Storage::found(folder, own)).await else {
+            let Err(error) = self.start_member(move |folder| Storage::found(folder, own)).await else {
                 return drop(lock(&self.trouble).take());
             };
             let trouble = format!("the metadata is not replicated yet: {error}");
@@ -182,7 +261,8 @@ impl Host {
             match Embedded::open(&self.folder) {
                 Ok(store) => self.serve_alone(store),
                 Err(error) => {
-                    return tracing::error!(target: LOG_TARGET, "the metadata is not served: {error}. Restart this process");
+                    tracing::error!(target: LOG_TARGET, "the metadata is not served: {error}. Restart this process");
+                    return;
                 }
             }
             drop(changing);
@@ -192,10 +272,10 @@ impl Host {
 
     /// Boxed, so that Raft is compiled in this crate and not again in the server.
     fn reopen(&self) -> BoxFuture<'_, Result<Arc<Member>, OpenError>> {
-        Box::pin(self.take_part(Storage::open))
+        Box::pin(self.start_member(Storage::open))
     }
 
-    async fn take_part(
+    async fn start_member(
         &self,
         open: impl FnOnce(&std::path::Path) -> Result<Storage, OpenError> + Send + 'static,
     ) -> Result<Arc<Member>, OpenError> {
@@ -204,11 +284,13 @@ impl Host {
         let member = Arc::new(started.map_err(|why| OpenError::io("use", &self.folder, std::io::Error::other(why)))?);
         self.copy.send_replace(Copy::Member(Arc::clone(&member)));
         let (working, name) = (Arc::clone(&member), self.name.clone());
-        lock(&self.tasks).spawn(async move { _ = tokio::join!(working.compact(), working.keep_members(&name)) });
+        lock(&self.tasks).spawn(async move {
+            _ = tokio::join!(working.compact(), working.reconcile_members(&name), working.gate_elections())
+        });
         Ok(member)
     }
 
-    /// Ends its work and its connections, and lets go of the folder.
+    /// Stops its tasks, closes its connections, and unlocks the folder.
     pub async fn stop(&self) {
         let changing = self.changing.lock().await;
         let copy = self.copy.send_replace(Copy::Stopped);
@@ -220,13 +302,13 @@ impl Host {
         }
     }
 
-    /// Where it knows the voters from.
+    /// The locator that tracks the voters.
     #[must_use]
     pub fn locator(&self) -> &Arc<Locator> {
         &self.locator
     }
 
-    /// How its copy is.
+    /// The role and revision of its copy.
     #[must_use]
     pub fn status(&self) -> VoterStatus {
         let alone = |role, revision| VoterStatus {
@@ -243,13 +325,13 @@ impl Host {
         }
     }
 
-    /// Whether it has the metadata, and no other process has.
+    /// Whether it has the only copy of the metadata.
     #[must_use]
     pub fn is_single(&self) -> bool {
         self.single().is_some()
     }
 
-    /// Done once its process is one that others need for the metadata: a voter, or about to be one.
+    /// Waits until its process is a voter, or is named as one.
     pub async fn is_needed(&self) {
         let is_named = || self.locator.voters().iter().any(|voter| voter.name == self.name);
         // The sender lives in `self`.
@@ -267,10 +349,10 @@ impl Host {
         Some(matches!(policy, Some(Value::Access(policy)) if policy.is_on))
     }
 
-    /// Done once it has its part in the group, or is no voter.
+    /// Waits until it has joined the group. Returns at once if it is not a voter.
     pub async fn votes(&self) {
         let is_done = || {
-            self.member().is_some_and(|member| member.is_taken_in())
+            self.member().is_some_and(|member| member.has_joined())
                 || self.locator.voters().iter().all(|voter| voter.name != self.name)
         };
         let wait = async {
@@ -278,16 +360,16 @@ impl Host {
                 sleep(POLL_EVERY).await;
             }
         };
-        self.logging("waiting to be taken in as a voter of the metadata: see `flexlog metadata status`", wait).await;
+        self.logging("waiting to join as a voter of the metadata: see `flexlog metadata status`", wait).await;
     }
 
-    /// The processes that said that they knew more, while it has the metadata alone.
+    /// Reports processes that have seen newer metadata. `None` unless this is the only copy.
     #[must_use]
     pub fn disputes(&self) -> Option<watch::Receiver<Option<Dispute>>> {
         if let Copy::Single(_, server) = &*self.copy.borrow() { Some(server.disputes()) } else { None }
     }
 
-    /// The metadata for its own process: its own store while it has that alone, and else `remote`.
+    /// The metadata handle for its own process: the local store while that is the only copy, and `remote` otherwise.
     #[must_use]
     pub fn metadata(self: &Arc<Self>, remote: Arc<dyn Metadata>) -> Arc<dyn Metadata> {
         Arc::new(HostHandle { host: Arc::clone(self), remote })
@@ -296,7 +378,7 @@ impl Host {
     /// Serves one connection, of another host or of a process that uses the metadata, until one side ends it.
     ///
     /// # Errors
-    /// Any [`ServeError`]; all of them are about this connection alone.
+    /// Any [`ServeError`]; it affects only this connection.
     pub async fn serve(&self, connection: ServingConnection) -> Result<(), ServeError> {
         let mut copy = self.copy.subscribe();
         tokio::select! {
@@ -320,11 +402,11 @@ impl Host {
                 let reply = match request.question {
                     Question::Raft(call) => {
                         let answer = self.answer(call, &mut snapshot);
-                        Reply::Raft(with_signs_of_life(&mut connection, self.locator.detect(), answer).await?)
+                        Reply::Raft(with_keepalive(&mut connection, self.locator.detect(), answer).await?)
                     }
                     Question::Ping => Reply::Pong,
                     _ => {
-                        let what = "asks before it has said who it is";
+                        let what = "sent a request before identifying itself";
                         return Err(ServeError::Protocol { peer: connection.peer, what });
                     }
                 };
@@ -369,8 +451,18 @@ impl Host {
                     .await
                     .map_err(|_| "it does not lead")?,
             ),
-            Call::Status => json(self.status()),
-            Call::Join { group, name } => json(self.join(group, &name).await?),
+            Call::Status => {
+                if self.member().is_some_and(|member| member.has_live_leader()) {
+                    drop(timeout(self.locator.silence(), self.starting.lock()).await);
+                }
+                json(self.status())
+            }
+            Call::Join { group, name, cluster } => json(self.join(group, &name, cluster).await?),
+            Call::ClusterName => json(self.cluster_name.get()),
+            Call::PreVote(request) => {
+                let member = self.member().filter(|member| member.id == request.to);
+                json(member.map(|member| member.on_pre_vote(request)).unwrap_or_default())
+            }
             Call::Member(id, rpc) => {
                 let member = self.member().filter(|member| member.id == id).ok_or("it has lost its copy")?;
                 member.answer(rpc, snapshot).await
@@ -378,7 +470,7 @@ impl Host {
         }
     }
 
-    /// Done when it serves the metadata.
+    /// Waits until it serves the metadata.
     async fn serves(&self) {
         let mut copy = self.copy.subscribe();
         drop(copy.wait_for(|copy| matches!(copy, Copy::Single(..) | Copy::Member(_))).await);
@@ -387,25 +479,45 @@ impl Host {
         }
     }
 
-    async fn join(&self, group: Id, name: &str) -> Result<Id, String> {
+    async fn join(&self, group: Id, name: &str, cluster: Option<ClusterId>) -> Result<Id, String> {
         if name != self.name {
             return Err(format!("'{}' is at that address: check the cluster's file", self.name));
         }
         let _changing = self.changing.try_lock().map_err(|_| "it is starting")?;
         let copy = self.copy.borrow().clone();
+        let own = self.single().map_or_else(|| self.cluster(), |store| journal::cluster_of(&store.shared.read().state));
+        if let Some(why) = other_cluster(own, cluster, "the leader") {
+            return Err(why);
+        }
         let member = match copy {
-            Copy::Empty => self.take_part(move |folder| Storage::create(folder, group)).await.map(Some),
+            Copy::Empty => self.start_member(move |folder| Storage::create(folder, group)).await.map(Some),
             Copy::Member(member) => Ok(Some(member).filter(|member| member.group == group)),
             Copy::Single(..) | Copy::Stopped => Ok(None),
         };
-        let other = || format!("it has other metadata: stop it, move {} away, and start it", self.folder.display());
+        let other = || {
+            format!(
+                "{} has a separate history of the metadata, as after an export. Compare the revisions in `flexlog \
+                 metadata status`. Only if the leader's history is the right one, restart this voter without \
+                 that folder",
+                self.folder.display()
+            )
+        };
         let member = member.map_err(|error| error.to_string())?.ok_or_else(other)?;
         member.trouble().map_or(Ok(member.id), Err)
     }
 }
 
-/// Waits for `work`, and meanwhile answers a ping that the other side need not have sent: a snapshot takes long to install.
-async fn with_signs_of_life<T>(
+/// An error message if both clusters are known and differ. `other` describes who belongs to `theirs`.
+fn other_cluster(own: Option<ClusterId>, theirs: Option<ClusterId>, other: &str) -> Option<String> {
+    let (own, theirs) = own.zip(theirs).filter(|(own, theirs)| own != theirs)?;
+    Some(format!(
+        "its metadata is of another cluster ({own}) than {other} ({theirs}). Keep both copies, and check the addresses \
+         and data folders: `flexlog inspect` shows which cluster a replica's records belong to"
+    ))
+}
+
+/// Waits for `work` and sends unsolicited pongs meanwhile, because installing a snapshot can take long.
+async fn with_keepalive<T>(
     connection: &mut ServingConnection,
     every: Duration,
     work: impl Future<Output = T>,
@@ -416,7 +528,7 @@ async fn with_signs_of_life<T>(
             Ok(done) => return Ok(done),
             Err(_) => {
                 let pong = MetadataAnswer { id: served::link::PING, reply: Reply::Pong };
-                // The work is never dropped halfway, whatever becomes of the connection.
+                // Finish the work even if the connection fails.
                 if let Err(error) = connection.sender.send(&mut vec![pong]).await {
                     work.await;
                     return Err(error.into());
@@ -436,7 +548,7 @@ async fn voters_once_named(store: &Embedded) -> Result<Vec<Voter>, OperationErro
     }
 }
 
-/// Waits for the requests that still use a store, and lets go of its folder.
+/// Waits for the requests that still use a store, and unlocks its folder.
 async fn close(mut store: Arc<Embedded>) {
     loop {
         match Arc::try_unwrap(store) {

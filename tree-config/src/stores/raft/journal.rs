@@ -1,21 +1,24 @@
-//! A voter's journal, format 6: its vote, snapshot and log in one file, in the lines of [`crate::stores::journal::file`].
+//! A voter's journal, format 6: its vote, snapshot and log in one file, in the line format of
+//! [`crate::stores::journal::file`].
 //!
 //! | part | what it is |
 //! |---|---|
 //! | line 1 | `{"flexlog-metadata":6,"group":G,"id":I,"vote":…,"snapshot":…,"bytes":B}` |
 //! | the next B bytes | the snapshot: a whole journal of format 3 |
-//! | every other line | `{"durable":D,"change":…}`: a vote, entries, or the index at which the log is cut |
+//! | every other line | `{"durable":D,"change":…,"marks":…}`: a vote, entries or a truncation, and [`Marks`] |
 //!
-//! It has the name of the journal that it replaces, so one rename moves a folder over, and earlier programs refuse it.
+//! It has the same file name as an unreplicated journal, so one rename converts a folder, and older programs refuse it.
 
 use std::collections::BTreeMap;
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::path::{Path, PathBuf};
 
+use flexlog_protocol::ClusterId;
 use openraft::{CommittedLeaderId, EntryPayload};
 use serde::{Deserialize, Serialize};
 
-use super::{Entry, Id, LogId, Membership, Outcome, SnapshotMeta, SnapshotText, Vote, draw_id};
+use super::marks::{Mark, Marks};
+use super::{Entry, Id, LogId, Membership, Outcome, SnapshotMeta, SnapshotText, Vote, random_id};
 use crate::key::{Key, Value};
 use crate::metadata::Versioned;
 use crate::record::{VOTER_FORMAT, Voter};
@@ -39,27 +42,30 @@ struct Header {
 struct Line<C> {
     durable: u64,
     change: C,
+    /// Release `776c075` neither writes nor reads them.
+    #[serde(default, skip_serializing_if = "Marks::is_empty")]
+    marks: Marks,
 }
 
-/// What is appended.
+/// A change that is appended to the journal.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(super) enum Change {
     Vote(Vote),
     Append(Vec<Entry>),
-    /// The entries from this index on are gone.
+    /// Removes the entries from this index on.
     Truncate(u64),
 }
 
 impl Change {
-    /// Its line in a journal that is durable up to this byte.
-    pub(super) fn line(&self, durable: u64) -> io::Result<Vec<u8>> {
+    /// Encodes it for a journal whose first `durable` bytes are synced.
+    pub(super) fn line(&self, durable: u64, marks: Marks) -> io::Result<Vec<u8>> {
         let mut line = Vec::new();
-        push(&mut line, &Line { durable, change: self }).map(|()| line)
+        push(&mut line, &Line { durable, change: self, marks }).map(|()| line)
     }
 }
 
-/// All that a journal says.
+/// The decoded contents of a journal.
 #[derive(Clone, Debug)]
 pub(super) struct Contents {
     pub(super) group: Id,
@@ -69,18 +75,20 @@ pub(super) struct Contents {
     pub(super) snapshot: SnapshotText,
     /// By index, without gaps. It may begin within the snapshot.
     pub(super) log: BTreeMap<u64, Entry>,
+    /// The marks of the other members. They become durable with the next change.
+    pub(super) marks: Marks,
 }
 
 impl Contents {
-    /// Those of a new member of a group.
+    /// The contents for a new member of `group`.
     pub(super) fn empty(group: Id) -> io::Result<Self> {
         let (meta, snapshot) = (SnapshotMeta::default(), text_of(&State::default())?);
-        Ok(Self { group, id: draw_id(), vote: None, meta, snapshot, log: BTreeMap::new() })
+        Ok(Self { group, id: random_id(), vote: None, meta, snapshot, log: BTreeMap::new(), marks: Marks::new() })
     }
 
-    /// Those of the only member of a new group, as if a snapshot of `state` had been installed.
+    /// The contents for the only member of a new group, as if a snapshot of `state` had been installed.
     pub(super) fn founding(voter: Voter, state: &State) -> io::Result<Self> {
-        let empty = Self::empty(draw_id())?;
+        let empty = Self::empty(random_id())?;
         let first = LogId::new(CommittedLeaderId::new(1, empty.id), 1);
         let members = openraft::Membership::new(vec![[empty.id].into()], BTreeMap::from([(empty.id, voter)]));
         let meta = meta_of(Some(first), Membership::new(Some(first), members));
@@ -93,6 +101,22 @@ impl Contents {
             Change::Append(entries) => self.log.extend(entries.into_iter().map(|entry| (entry.log_id.index, entry))),
             Change::Truncate(index) => drop(self.log.split_off(&index)),
         }
+    }
+
+    pub(super) fn last_log_id(&self) -> Option<LogId> {
+        self.log.last_key_value().map(|(_, entry)| entry.log_id).max(self.meta.last_log_id)
+    }
+
+    pub(super) fn own_mark(&self) -> Mark {
+        Mark::new(self.vote.unwrap_or_default(), self.last_log_id())
+    }
+
+    /// Whether the newest membership, committed or not, makes this member a voter.
+    pub(super) fn is_voter(&self) -> bool {
+        let members = self.after_snapshot().fold(self.meta.last_membership.membership(), |last, entry| {
+            if let EntryPayload::Membership(members) = &entry.payload { members } else { last }
+        });
+        members.voter_ids().any(|id| id == self.id)
     }
 
     fn after_snapshot(&self) -> impl Iterator<Item = &Entry> {
@@ -108,18 +132,18 @@ impl Contents {
         Ok(inner.state)
     }
 
-    /// Writes a journal of these alone, and answers how long it is.
+    /// Writes a compacted journal, and returns its length in bytes.
     pub(super) fn write(&self, to: &mut dyn Write) -> io::Result<u64> {
         let Self { group, id, vote, .. } = *self;
         let (snapshot, bytes, mut header) = (self.meta.clone(), self.snapshot.len(), Vec::new());
         push(&mut header, &Header { format: VOTER_FORMAT, group, id, vote, snapshot, bytes })?;
         let durable = (header.len() + bytes) as u64;
-        let log = Change::Append(self.after_snapshot().cloned().collect()).line(durable)?;
+        let log = Change::Append(self.after_snapshot().cloned().collect()).line(durable, self.marks.clone())?;
         [&header, self.snapshot.as_bytes(), &log].into_iter().try_for_each(|part| to.write_all(part))?;
         Ok(durable + log.len() as u64)
     }
 
-    /// Reads the bytes of the journal `file`: what they say, and how many are good. The others are what a crash left.
+    /// Decodes the journal `file`. Also returns the length of its valid prefix; the rest is a write torn by a crash.
     pub(super) fn scan(file: &Path, bytes: &[u8]) -> Result<(Self, u64), OpenError> {
         let damage = |at: usize, why: String| {
             let line = 1 + bytes[..at].iter().filter(|byte| **byte == b'\n').count();
@@ -129,17 +153,21 @@ impl Contents {
         let Header { group, id, vote, snapshot: meta, bytes: length, .. } =
             file::parse(first).map_err(|why| damage(0, why))?;
         let snapshot = bytes[first.len()..].get(..length).and_then(|text| str::from_utf8(text).ok());
-        let snapshot = snapshot.ok_or_else(|| damage(first.len(), "the snapshot is cut short, or no text".into()))?;
+        let snapshot = snapshot.ok_or_else(|| damage(first.len(), "the snapshot is truncated or not UTF-8".into()))?;
         match file::scan(file, snapshot.as_bytes()) {
             Err(OpenError::Damaged { file, line, why }) => Err(OpenError::DamagedCopy { file, line: line + 1, why }),
             scanned => scanned,
         }?;
 
-        let mut contents = Self { group, id, vote, meta, snapshot: snapshot.into(), log: BTreeMap::new() };
+        let mut contents =
+            Self { group, id, vote, meta, snapshot: snapshot.into(), log: BTreeMap::new(), marks: Marks::new() };
         let mut good = first.len() + length;
         for piece in bytes[good..].split_inclusive(|byte| *byte == b'\n') {
             match file::parse::<Line<Change>>(piece) {
-                Ok(line) => contents.change(line.change),
+                Ok(line) => {
+                    contents.change(line.change);
+                    contents.marks = line.marks;
+                }
                 Err(_)
                     if file::is_torn(piece, good) && file::durable(&bytes[good..], b"{\"durable\":") <= good as u64 =>
                 {
@@ -158,13 +186,18 @@ pub(super) fn meta_of(last_log_id: Option<LogId>, last_membership: Membership) -
     SnapshotMeta { last_log_id, last_membership, snapshot_id }
 }
 
+/// The cluster that a state belongs to; `None` if it has no cluster record yet.
+pub(super) fn cluster_of(state: &State) -> Option<ClusterId> {
+    if let Value::Cluster(cluster) = state.get(&Key::Cluster)?.value { Some(cluster.id) } else { None }
+}
+
 pub(super) fn text_of(state: &State) -> io::Result<SnapshotText> {
     let mut bytes = Vec::new();
     file::write_snapshot(state, &mut bytes)?;
     Ok(String::from_utf8(bytes).map_err(io::Error::other)?.into())
 }
 
-/// The state machine's step.
+/// Applies one entry to the state machine.
 pub(super) fn apply(inner: &mut Inner, entry: Entry) -> Outcome {
     match entry.payload {
         EntryPayload::Normal(proposal) if proposal.leader == entry.log_id.leader_id => {
@@ -178,7 +211,7 @@ pub(super) fn apply(inner: &mut Inner, entry: Entry) -> Outcome {
     }
 }
 
-/// Whether the journal in `folder` says that it is a voter's. Its checksum is looked at when it is opened.
+/// Whether the journal in `folder` has a voter's header. The checksum is verified only when it is opened.
 pub(super) fn is_of_voter(folder: &Path) -> bool {
     let mut first = Vec::new();
     let read = std::fs::File::open(folder.join("journal"))
@@ -187,10 +220,10 @@ pub(super) fn is_of_voter(folder: &Path) -> bool {
     read.is_ok() && first.get(9..).is_some_and(|json| json.starts_with(mark.as_bytes()))
 }
 
-/// Writes all that the newest of the voters' journals in `from` knows as the journal of an embedded store in `to`, where there must be
-/// none. Answers with the folder that it took. `from` is only read, and may be in use or copies.
+/// Exports the newest of the voters' journals in `from` as an unreplicated store in `to`, which must have none. Returns
+/// the chosen folder. The sources are only read, and may be in use.
 ///
-/// The newest is the one that Raft would elect. Entries that were not committed yet are applied too: to their clients they were in
+/// The newest is the one that Raft would elect. Uncommitted entries are applied too, since their clients saw them as in
 /// doubt. The export names no voters.
 ///
 /// # Errors
@@ -209,10 +242,15 @@ pub fn export<'a>(from: &'a [PathBuf], to: &Path) -> Result<&'a Path, OpenError>
             Err(e) => return Err(OpenError::io("read", &file, e)),
         };
         let (contents, _) = Contents::scan(&file, &bytes)?;
-        let last = contents.log.last_key_value().map(|(_, entry)| entry.log_id).max(contents.meta.last_log_id);
+        let last = contents.last_log_id();
         match &newest {
             Some((.., other)) if other.group != contents.group => {
-                return refuse("it is not a copy of the same metadata as those before it: leave one out");
+                let cluster = |contents: &Contents| contents.replay(&file, u64::MAX).map(|state| cluster_of(&state));
+                return refuse(if cluster(other)? == cluster(&contents)? {
+                    "an earlier export separates it from the folders before it: name only copies from after that export"
+                } else {
+                    "it is of another cluster than the folders before it: name only copies of one cluster"
+                });
             }
             Some((other, ..)) if *other >= last => {}
             _ => newest = Some((last, folder, contents)),
@@ -224,6 +262,10 @@ pub fn export<'a>(from: &'a [PathBuf], to: &Path) -> Result<&'a Path, OpenError>
     if let Some(Versioned { version, value: Value::Cluster(mut cluster) }) = state.get(&Key::Cluster) {
         cluster.set_voters(&[]);
         state.restore(Key::Cluster, version, cluster.into());
+    }
+    if contents.last_log_id().is_none() {
+        let why = "this voter never received the metadata: name the folder of another voter";
+        return Err(OpenError::NotExported { path: folder.to_owned(), why });
     }
     Folder::lock(to)?.create_journal(|file| file::write_snapshot(&state, file))?;
     Ok(folder)

@@ -1,4 +1,4 @@
-//! Where the voters are, and which of them leads.
+//! Finds the voters and their leader.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
@@ -19,7 +19,7 @@ use crate::record::Voter;
 use crate::stores::served::message::{MetadataRequest, Reply};
 use crate::stores::served::{AskingConnection, Dial};
 
-/// With less, an answer that has to wait for a disk would be taken for lost.
+/// With a shorter time, a response that waits for a disk would count as lost.
 const MIN_DETECT: Duration = Duration::from_millis(300);
 
 /// Connects to processes of the cluster, for the metadata.
@@ -30,6 +30,27 @@ pub trait Connect: Send + Sync + 'static {
     /// # Errors
     /// [`ConnectError`].
     async fn connect(&self, address: &str) -> Result<AskingConnection, ConnectError>;
+}
+
+/// The cluster that a running process belongs to.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct Identity {
+    /// The cluster's id.
+    pub cluster: ClusterId,
+    /// The name in the process's topology file. `None` if that has none, or the process is of an earlier release.
+    pub name: Option<String>,
+}
+
+/// What a voter reports to a root that has no voter's copy.
+pub(super) struct Probe {
+    pub(super) has_copy: bool,
+    pub(super) cluster: Option<ClusterId>,
+}
+
+/// The cluster that the other side named in its handshake, if it knows one.
+fn peer_cluster(connection: &AskingConnection) -> Option<ClusterId> {
+    Some(connection.hello.cluster).filter(|cluster| *cluster != ClusterId::default())
 }
 
 /// Knows the voters, from the cluster's file and from the metadata, and dials their leader.
@@ -46,14 +67,14 @@ impl Locator {
         Self { connect: Arc::new(connect), detect: detect.max(MIN_DETECT), configured, learned: Mutex::default() }
     }
 
-    /// Takes in the voters that the metadata names.
+    /// Records the voters that the metadata names. Ignores an empty list.
     pub fn learn(&self, voters: Vec<Voter>) {
         if !voters.is_empty() {
             *lock(&self.learned) = voters;
         }
     }
 
-    /// Those that the metadata named last, or else those of the file. None where it is not known to be replicated.
+    /// The voters last learned from the metadata, or else those of the file. Empty if it is not known to be replicated.
     #[must_use]
     pub fn voters(&self) -> Vec<Voter> {
         let learned = lock(&self.learned);
@@ -64,7 +85,7 @@ impl Locator {
         self.detect
     }
 
-    /// After this time without an answer a host is asked whether it is there, and after twice this time it is given up.
+    /// A silent host is pinged after this time, and disconnected after twice this time.
     pub(super) fn silence(&self) -> Duration {
         2 * self.detect
     }
@@ -74,7 +95,7 @@ impl Locator {
         4 * self.detect
     }
 
-    /// A task of its own: a handshake that is dropped halfway is a warning in the other side's log.
+    /// Connects in a separate task, because a cancelled handshake logs a warning on the other side.
     async fn connect_to(&self, address: &str) -> Result<AskingConnection, String> {
         let (connect, address) = (Arc::clone(&self.connect), address.to_owned());
         match tokio::spawn(async move { connect.connect(&address).await }).await {
@@ -95,12 +116,22 @@ impl Locator {
         self.connect_to(&voter.address).await
     }
 
-    /// The first call of a new connection.
+    /// Makes the first call on a new connection.
     async fn ask<T: DeserializeOwned>(
         &self,
         connecting: impl Future<Output = Result<AskingConnection, String>>,
         call: Call,
     ) -> Result<(AskingConnection, T), String> {
+        let (connection, reply) = self.exchange(connecting, call).await?;
+        Ok((connection, answer(reply)?))
+    }
+
+    /// Like [`Locator::ask`], but fails only if no reply arrives.
+    async fn exchange(
+        &self,
+        connecting: impl Future<Output = Result<AskingConnection, String>>,
+        call: Call,
+    ) -> Result<(AskingConnection, Reply), String> {
         let asked = async {
             let (mut connection, mut answers) = (connecting.await?, Vec::new());
             let request = MetadataRequest { id: 1, question: question(&call)? };
@@ -109,21 +140,27 @@ impl Locator {
                 answers.retain(|answer| answer.reply != Reply::Pong);
             }
             let reply = answers.pop().ok_or("it closed the connection: it stops, or its program must be updated")?;
-            Ok((connection, answer(reply.reply)?))
+            Ok((connection, reply.reply))
         };
         timeout(self.patience(), asked).await.map_err(|_| "it did not answer in time")?
     }
 
     /// Whether a process has a copy, and whether it knows a cluster.
-    pub(super) async fn probe(&self, voter: &Voter) -> Option<(bool, bool)> {
+    pub(super) async fn probe(&self, voter: &Voter) -> Option<Probe> {
         let (connection, status) = self.ask::<VoterStatus>(self.connect(voter), Call::Status).await.ok()?;
-        Some((status.role != Role::Empty, connection.hello.cluster != ClusterId::default()))
+        Some(Probe { has_copy: status.role != Role::Empty, cluster: peer_cluster(&connection) })
     }
 
-    /// How a voter's copy is.
+    /// Asks the process at `address` for its cluster. `None` if it does not answer, or has no cluster yet.
+    pub async fn identify(&self, address: &str) -> Option<Identity> {
+        let (connection, reply) = self.exchange(self.connect_to(address), Call::ClusterName).await.ok()?;
+        Some(Identity { cluster: peer_cluster(&connection)?, name: answer(reply).unwrap_or_default() })
+    }
+
+    /// Asks a voter for its status.
     ///
     /// # Errors
-    /// Why it does not say.
+    /// A message if the voter is unreachable or refuses the call.
     pub async fn status(&self, voter: &Voter) -> Result<VoterStatus, String> {
         Ok(self.ask(self.connect(voter), Call::Status).await?.1)
     }
@@ -131,7 +168,7 @@ impl Locator {
 
 #[async_trait]
 impl Dial for Arc<Locator> {
-    /// Asks all at once. Each answers as soon as it leads, so an election is waited for and no longer.
+    /// Asks all voters at once. Each answers as soon as it leads, so this waits no longer than the election takes.
     async fn dial(&self) -> Result<AskingConnection, ConnectError> {
         let voters: BTreeSet<Voter> = self.voters().into_iter().chain(self.configured.iter().cloned()).collect();
         let lead = async |voter: &Voter| {
@@ -169,7 +206,8 @@ impl Dial for Arc<Locator> {
     }
 
     fn advice(&self) -> &'static str {
-        "See that most of these processes run and reach one another: `flexlog metadata status`"
+        "Check with `flexlog metadata status` that most of these processes run and reach one another. If they do, \
+         their disks or network are too slow for an election: raise detect_ms in [failover]"
     }
 
     fn silence(&self) -> Option<Duration> {

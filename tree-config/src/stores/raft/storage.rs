@@ -1,7 +1,8 @@
 //! openraft's log and state machine over a voter's journal.
 //!
-//! The state is in memory, and is rebuilt from the snapshot and the log at a start. A change of the log is shown only once it is
-//! durable. A full disk is waited for; after any other failure the member takes no more part until its process is restarted.
+//! The state is in memory, and is rebuilt from the snapshot and the log at startup. A change to the log becomes visible
+//! only once it is durable. Writes to a full disk are retried; any other failure stops the member until its process
+//! restarts.
 
 use std::fmt::Debug;
 use std::io;
@@ -13,10 +14,13 @@ use std::time::Duration;
 use openraft::storage::{LogFlushed, RaftLogStorage, RaftStateMachine};
 use openraft::{AnyError, EntryPayload, LogState, RaftLogReader, RaftSnapshotBuilder, Snapshot, StorageIOError};
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 use super::journal::{Change, Contents, apply, meta_of, text_of};
+use super::marks::{Mark, Marks};
 use super::{Entry, Id, LogId, Membership, Outcome, SnapshotMeta, SnapshotText, Types, Vote, blocking, lock};
 use crate::key::{Key, Value};
+use crate::metadata::Revision;
 use crate::stores::journal::file::{self, AppendError, Journal};
 use crate::stores::journal::folder::Folder;
 use crate::stores::journal::worker::compaction_bound;
@@ -29,23 +33,32 @@ type Stored<T> = Result<T, openraft::StorageError<Id>>;
 
 /// One request carries entries until they have this many bytes.
 const BATCH_BYTES: usize = 128 << 10;
-/// How often a full disk is tried again.
+/// The delay before a write to a full disk is retried.
 const RETRY_AFTER: Duration = Duration::from_millis(500);
 
-/// A member's journal and state. Clones are the same.
+/// A member's journal and state. Clones share them.
 #[derive(Clone)]
 pub(super) struct Storage(Arc<Parts>);
 
 struct Parts {
     file: PathBuf,
-    /// Held while the journal and `contents` change, so that both do in one order. `None` once it has failed or is closed.
+    /// Held while the journal and `contents` change, to keep them in the same order. `None` after a failure or close.
     disk: Mutex<Option<(Folder, Journal)>>,
     contents: Mutex<Contents>,
     state: Arc<Shared>,
     progress: watch::Sender<Progress>,
+    recovered: Recovered,
 }
 
-/// How far a member is.
+/// What the journal held when it was opened, including entries that are not known to be committed.
+#[derive(Clone, Copy)]
+pub(super) struct Recovered {
+    last_log_id: Option<LogId>,
+    pub(super) revision: Revision,
+    pub(super) is_voter: bool,
+}
+
+/// A member's log positions and disk health.
 #[derive(Clone, Debug)]
 pub(super) struct Progress {
     applied: Option<LogId>,
@@ -56,14 +69,18 @@ pub(super) struct Progress {
     purged: Option<LogId>,
     /// Whether the log is long enough for a new snapshot.
     pub(super) is_due: bool,
-    /// Why nothing is written at the moment, and what to do.
+    /// The current write error, with advice.
     pub(super) trouble: Option<String>,
+    /// How long the last append to the journal took, including its sync.
+    pub(super) last_sync: Duration,
+    /// Whether another member has proved that the journal is an earlier copy. Never reset.
+    pub(super) is_stale: bool,
     is_closed: bool,
 }
 
-/// An append or a new journal that went wrong.
+/// A failed append or journal rewrite.
 enum Failure {
-    /// Nothing has changed.
+    /// Nothing has changed, so the write can be retried.
     Again(io::Error),
     Final(io::Error),
 }
@@ -80,7 +97,7 @@ impl Storage {
         Self::new(path, folder, journal, contents)
     }
 
-    /// Begins the journal of a new member of `group`, where there is none.
+    /// Creates the journal of a new member of `group`. The folder must have none.
     pub(super) fn create(path: &Path, group: Id) -> Result<Self, OpenError> {
         let folder = Folder::lock(path)?;
         let contents = Contents::empty(group).map_err(|e| OpenError::io("begin a journal in", path, e))?;
@@ -110,10 +127,14 @@ impl Storage {
             purged: applied,
             is_due: false,
             trouble: None,
+            last_sync: Duration::ZERO,
+            is_stale: false,
             is_closed: false,
         });
+        let revision = contents.replay(&file, u64::MAX)?.revision();
+        let recovered = Recovered { last_log_id: contents.last_log_id(), revision, is_voter: contents.is_voter() };
         let (disk, contents) = (Mutex::new(Some((folder, journal))), Mutex::new(contents));
-        Ok(Self(Arc::new(Parts { file, disk, contents, state, progress })))
+        Ok(Self(Arc::new(Parts { file, disk, contents, state, progress, recovered })))
     }
 
     /// The ids of the group and of the member.
@@ -122,12 +143,13 @@ impl Storage {
         (contents.group, contents.id)
     }
 
-    /// As of the last entry that was applied here.
+    /// The state as of the last applied entry.
     pub(super) fn state(&self) -> &Arc<Shared> {
         &self.0.state
     }
 
-    /// What the log or else the state has under `key`, committed or not. A member that has just started has applied nothing.
+    /// The newest value of `key`, committed or not. It searches the log first, since a member that has just started has
+    /// applied nothing.
     pub(super) fn newest(&self, key: &Key) -> Option<Value> {
         let put = |entry: &Entry| {
             let EntryPayload::Normal(proposal) = &entry.payload else { return None };
@@ -138,11 +160,63 @@ impl Storage {
         logged.or_else(|| Some(self.0.state.read().state.get(key)?.value))
     }
 
+    /// What the journal held at the start, as long as the state lags behind that. Only a leader lets it catch up.
+    pub(super) fn unapplied(&self) -> Option<Recovered> {
+        (self.0.progress.borrow().applied < self.0.recovered.last_log_id).then_some(self.0.recovered)
+    }
+
+    pub(super) fn last_log_id(&self) -> Option<LogId> {
+        lock(&self.0.contents).last_log_id()
+    }
+
+    /// All known marks, including this member's own.
+    pub(super) fn marks(&self) -> Marks {
+        let contents = lock(&self.0.contents);
+        let mut marks = contents.marks.clone();
+        marks.insert(contents.id, contents.own_mark());
+        marks
+    }
+
+    /// Records that the journal of the member `id` has reached `mark`.
+    pub(super) fn raise_mark(&self, id: Id, mark: Mark) {
+        let mut contents = lock(&self.0.contents);
+        if id != contents.id {
+            let known = contents.marks.entry(id).or_default();
+            *known = mark.max(*known);
+        } else if mark > contents.own_mark() {
+            drop(contents);
+            self.0.progress.send_modify(|progress| progress.is_stale = true);
+        }
+    }
+
+    /// Merges the marks of a message. Fails with the [`Storage::refusal`] if the message must not be processed.
+    pub(super) fn merge_marks(&self, marks: Marks) -> Result<(), String> {
+        marks.into_iter().for_each(|(id, mark)| self.raise_mark(id, mark));
+        self.refusal().map_or(Ok(()), Err)
+    }
+
+    /// Drops the marks of former members.
+    pub(super) fn retain_marks(&self, is_member: impl Fn(Id) -> bool) {
+        lock(&self.0.contents).marks.retain(|id, _| is_member(*id));
+    }
+
+    /// The error for the operator, if the journal is known to be an earlier copy.
+    pub(super) fn refusal(&self) -> Option<String> {
+        self.0.progress.borrow().is_stale.then(|| {
+            format!(
+                "{} is an earlier copy: this voter has forgotten votes or entries that it acknowledged, so it must not \
+                 vote. Move that file away and start the process, and the leader sends it a new copy. If most voters \
+                 have lost their copies, recover with `flexlog metadata export`",
+                self.0.file.display()
+            )
+        })
+    }
+
     pub(super) fn progress(&self) -> watch::Receiver<Progress> {
         self.0.progress.subscribe()
     }
 
-    /// Lets go of the folder. All later writes fail.
+    /// Unlocks the folder. All later writes fail.
     pub(super) async fn close(&self) {
         let parts = Arc::clone(&self.0);
         blocking(move || drop(lock(&parts.disk).take())).await;
@@ -150,7 +224,7 @@ impl Storage {
         self.0.progress.send_modify(|progress| progress.is_closed = true);
     }
 
-    /// Changes the journal with `write`, as often as that takes.
+    /// Changes the journal with `write`, and retries while the disk is full.
     async fn write<W>(&self, write: W) -> Stored<()>
     where
         W: Fn(&Parts, &Folder, &mut Journal) -> Result<(), Failure> + Send + Sync + 'static,
@@ -173,10 +247,11 @@ impl Storage {
                     self.0.progress.send_if_modified(|progress| progress.trouble.take().is_some());
                     return Ok(());
                 }
-                Some(Err(Failure::Again(error))) => (error, "Make room on its disk", false),
+                Some(Err(Failure::Again(error))) => (error, "Free space on its disk", false),
                 Some(Err(Failure::Final(error))) => (error, "Check the disk, then restart the process", true),
             };
-            let trouble = format!("{file} cannot be written, so this voter of the metadata is out: {error}. {advice}");
+            let trouble =
+                format!("{file} cannot be written, so this voter of the metadata has stopped: {error}. {advice}");
             if self.0.progress.borrow().trouble.as_ref() != Some(&trouble) {
                 tracing::error!(target: LOG_TARGET, "{trouble}");
             }
@@ -195,18 +270,22 @@ impl Storage {
         let change = Mutex::new(Some(change));
         self.write(move |parts, _, journal| {
             let mut change = lock(&change);
-            let line = change.as_ref().map(|change| change.line(journal.size())).transpose().map_err(Failure::Final)?;
+            let marks = lock(&parts.contents).marks.clone();
+            let begun = Instant::now();
+            let line =
+                change.as_ref().map(|change| change.line(journal.size(), marks)).transpose().map_err(Failure::Final)?;
             journal.append(&line.unwrap_or_default()).map_err(|error| match error {
                 AppendError::Undone(error) => Failure::Again(error),
                 AppendError::InDoubt(error) => Failure::Final(error),
             })?;
+            parts.progress.send_modify(|progress| progress.last_sync = begun.elapsed());
             change.take().into_iter().for_each(|change| lock(&parts.contents).change(change));
             Ok(())
         })
         .await
     }
 
-    /// Puts a journal that begins with this snapshot in force, unless the one in force has a newer.
+    /// Rewrites the journal with this snapshot, unless it already has a newer one.
     async fn save(&self, meta: SnapshotMeta, snapshot: SnapshotText) -> Stored<()> {
         self.write(move |parts, folder, journal| {
             let current = lock(&parts.contents).clone();
@@ -237,9 +316,9 @@ impl RaftLogReader<Types> for Storage {
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Stored<Vec<Entry>> {
         let (contents, mut bytes) = (lock(&self.0.contents), 0);
         let fitting = contents.log.range(start..end).map(|(_, entry)| entry).take_while(|entry| {
-            let has_room = bytes < BATCH_BYTES;
+            let fits = bytes < BATCH_BYTES;
             bytes += serde_json::to_vec(entry).map_or(BATCH_BYTES, |json| json.len());
-            has_room
+            fits
         });
         Ok(fitting.cloned().collect())
     }
@@ -264,7 +343,7 @@ impl RaftLogStorage<Types> for Storage {
 
     async fn read_vote(&mut self) -> Stored<Option<Vote>> {
         let contents = lock(&self.0.contents);
-        // A leader that restarts must be elected again: it does not know how far its log is committed, and would read the past.
+        // A restarted leader must be elected again: it does not know its commit index, and would serve stale reads.
         let is_own = |vote: &Vote| vote.leader_id.node_id == contents.id;
         Ok(contents.vote.map(|vote| Vote { committed: vote.committed && !is_own(&vote), ..vote }))
     }
@@ -284,7 +363,7 @@ impl RaftLogStorage<Types> for Storage {
     }
 
     async fn purge(&mut self, upto: LogId) -> Stored<()> {
-        // A snapshot from the leader may still be on its way to the disk, and later entries must not get there first.
+        // The leader's snapshot may not be durable yet, and later entries must not become durable before it.
         let mut progress = self.progress();
         if !progress.wait_for(|it| it.saved >= Some(upto) || it.is_closed).await.is_ok_and(|it| !it.is_closed) {
             return Err(stopped(&io::Error::other(GONE)));
@@ -354,7 +433,7 @@ impl RaftStateMachine<Types> for Storage {
 }
 
 impl RaftSnapshotBuilder<Types> for Storage {
-    /// From the last snapshot and the log, so that the state is not locked meanwhile.
+    /// Replays the log onto the last snapshot, so that the live state stays unlocked.
     async fn build_snapshot(&mut self) -> Stored<Snapshot<Types>> {
         let (applied, membership) = self.applied_state().await?;
         let (contents, file) = (lock(&self.0.contents).clone(), self.0.file.clone());
@@ -366,5 +445,32 @@ impl RaftSnapshotBuilder<Types> for Storage {
         let (meta, text) = (meta_of(applied, membership), text.await.map_err(|error| stopped(&error))?);
         self.save(meta.clone(), Arc::clone(&text)).await?;
         Ok(Snapshot { meta, snapshot: Box::new(text) })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use openraft::CommittedLeaderId;
+    use openraft::testing::{StoreBuilder, Suite};
+    use tempfile::TempDir;
+
+    use super::*;
+
+    struct Builder;
+
+    impl StoreBuilder<Types, Storage, Storage, TempDir> for Builder {
+        async fn build(&self) -> Stored<(TempDir, Storage, Storage)> {
+            let folder = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap();
+            let storage = Storage::create(folder.path(), 1).unwrap();
+            // `purge` waits until a snapshot covers the entries. Unlike a running Raft, the suite purges without one.
+            let end = LogId::new(CommittedLeaderId::new(u64::MAX, 0), 0);
+            storage.0.progress.send_modify(|progress| progress.saved = Some(end));
+            Ok((folder, storage.clone(), storage))
+        }
+    }
+
+    #[test]
+    fn passes_the_storage_suite_of_openraft() {
+        Suite::test_all(Builder).unwrap();
     }
 }
