@@ -1,9 +1,10 @@
-//! Appends: of the body as one record, of its lines, or of a batch in JSON. Each request is one append, which counts wholly or not
-//! at all.
+//! Appends the body as one record, as lines, or as a batch in JSON. A request is one atomic append unless it allows
+//! splitting.
 
 pub(crate) mod atomic;
+mod split;
 
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use axum::http::HeaderValue;
 use axum::response::Response;
@@ -11,28 +12,31 @@ use bytes::Bytes;
 use flexlog_client::{AppendError, Condition, Log, Record, RecordError, SeqNum, Tag, TraceContext};
 use flexlog_protocol::limits::{MAX_CONDITIONS, MAX_RECORDS_PER_TOKEN, MAX_TAGS, MAX_TOKEN_BYTES};
 use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
 
-use crate::call::{self, BYTE_ORDER_MARK, Call};
+use crate::call::{self, BYTE_ORDER_MARK, Call, Query};
 use crate::caller::Missing;
 use crate::idempotency;
-use crate::json::{Given, Number};
+use crate::json::{self, Given, Number};
 use crate::problem::{Code, Problem};
 
 /// An append that fails within this time has not waited for its own deadline.
 const AT_ONCE: Duration = Duration::from_secs(1);
+/// The query parameters of every append to one color.
+const PARAMETERS: &[&str] = &["tag", "if_tail", "if_last", "if_none"];
 
 pub(crate) async fn one(call: Call) -> Result<Response, Problem> {
     #[derive(Serialize)]
     struct Appended {
         number: Number,
     }
-    let mut append = Append::new(&call)?;
-    append.add(call.body.clone(), Vec::new(), None)?;
-    append.run(call, |first, _| Appended { number: Number(first) }).await
+    let mut append = Append::new(&call, &call.query(PARAMETERS)?)?;
+    append.add(call.body.clone(), Attributes::default())?;
+    append.run(call, |appended| Appended { number: appended.first }).await
 }
 
 pub(crate) async fn lines(call: Call) -> Result<Response, Problem> {
-    let mut append = Append::new(&call)?;
+    let mut append = Append::new(&call, &call.query(&[PARAMETERS, &["split"]].concat())?)?;
     let text = call.body.strip_prefix(BYTE_ORDER_MARK).unwrap_or(&call.body);
     if text.starts_with(b"\xff\xfe") || text.starts_with(b"\xfe\xff") {
         return Err(
@@ -43,25 +47,23 @@ pub(crate) async fn lines(call: Call) -> Result<Response, Problem> {
         let problem = Problem::bad_request("the body has CR and no LF");
         return Err(problem.next_step("End each line with LF, or append all of it as one record at …/records."));
     }
-    for line in text.split_inclusive(|byte| *byte == b'\n') {
+    for (position, line) in (1..).zip(text.split_inclusive(|byte| *byte == b'\n')) {
         let line = line.strip_suffix(b"\r\n").or_else(|| line.strip_suffix(b"\n")).unwrap_or(line);
-        append.add(call.body.slice_ref(line), Vec::new(), None)?;
+        append.add(call.body.slice_ref(line), Attributes::default()).map_err(|problem| problem.at("line", position))?;
     }
-    append.run(call, AppendedMany::new).await
+    append.run(call, |appended| appended).await
 }
 
 pub(crate) async fn batch(call: Call) -> Result<Response, Problem> {
     #[derive(Deserialize)]
     #[serde(deny_unknown_fields)]
-    struct Batch {
-        records: Vec<Given>,
+    struct Batch<'a> {
+        #[serde(borrow)]
+        records: Vec<&'a RawValue>,
     }
-    let mut append = Append::new(&call)?;
-    for Given { data, tags, traceparent, .. } in call.json::<Batch>()?.records {
-        let tags = tags.into_iter().map(|tag| Tag::new(tag.0)).collect::<Result<_, _>>()?;
-        append.add(data.0, tags, traceparent.map(|text| text.parse()).transpose().map_err(Problem::bad_request)?)?;
-    }
-    append.run(call, AppendedMany::new).await
+    let mut append = Append::new(&call, &call.query(&[PARAMETERS, &["split", "keep_time"]].concat())?)?;
+    append.add_batch(&call.json::<Batch<'_>>()?.records)?;
+    append.run(call, |appended| appended).await
 }
 
 #[derive(Serialize)]
@@ -69,12 +71,19 @@ struct AppendedMany {
     first: Number,
     last: Number,
     count: u32,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    warning: Option<&'static str>,
 }
 
 impl AppendedMany {
     fn new(first: SeqNum, count: u32) -> Self {
         // The numbers of an append are within one epoch.
-        Self { first: Number(first), last: Number(first.plus(count - 1).unwrap_or(first)), count }
+        Self {
+            first: Number(first),
+            last: Number(first.plus(count.saturating_sub(1)).unwrap_or(first)),
+            count,
+            warning: None,
+        }
     }
 }
 
@@ -88,6 +97,17 @@ pub(crate) struct Append {
     key: Option<Tag>,
     trace: Option<TraceContext>,
     bytes: usize,
+    may_split: bool,
+    keeps_time: bool,
+    warning: Option<&'static str>,
+}
+
+/// What a record of a batch may have besides its payload.
+#[derive(Default)]
+struct Attributes {
+    tags: Vec<Tag>,
+    trace: Option<TraceContext>,
+    time: Option<SystemTime>,
 }
 
 /// The first number of an append, and whether an earlier request has made it.
@@ -97,8 +117,7 @@ pub(crate) struct Outcome {
 }
 
 impl Append {
-    fn new(call: &Call) -> Result<Self, Problem> {
-        let query = call.query(&["tag", "if_tail", "if_last", "if_none"])?;
+    fn new(call: &Call, query: &Query) -> Result<Self, Problem> {
         let key = call.header("idempotency-key").map(idempotency::tag_of).transpose()?;
         let mut conditions = Vec::from_iter(key.clone().map(|tag| Condition::Tag { tag, last: None }));
         conditions.extend(query.number("if_tail")?.map(Condition::Tail));
@@ -117,15 +136,48 @@ impl Append {
         let tags = query.all("tag").map(call::tag).collect::<Result<_, _>>()?;
         // The standard has a header that is not valid ignored.
         let trace = call.header("traceparent").and_then(|text| std::str::from_utf8(text).ok()?.parse().ok());
-        Ok(Self { records: Vec::new(), conditions, tags, key, trace, bytes: 0 })
+        let may_split = query.flag("split")?;
+        if may_split && (key.is_some() || !conditions.is_empty()) {
+            let problem = Problem::new(Code::UNSUPPORTED, "split=true excludes conditions and an Idempotency-Key");
+            return Err(problem.next_step("Omit split, and send up to 4096 records and 4 MiB in each request."));
+        }
+        let keeps_time = query.flag("keep_time")?;
+        Ok(Self { records: Vec::new(), conditions, tags, key, trace, bytes: 0, may_split, keeps_time, warning: None })
     }
 
-    fn add(&mut self, payload: Bytes, own: Vec<Tag>, trace: Option<TraceContext>) -> Result<(), Problem> {
-        if self.records.len() == MAX_RECORDS_PER_TOKEN {
-            return Err(Problem::new(Code::TOO_LARGE, format!("there are more than {MAX_RECORDS_PER_TOKEN} records")));
+    /// Parses each record separately, so that a refusal can name it.
+    fn add_batch(&mut self, records: &[&RawValue]) -> Result<(), Problem> {
+        for (position, record) in (1..).zip(records) {
+            self.add_json(record).map_err(|problem| problem.at("record", position))?;
+        }
+        Ok(())
+    }
+
+    fn add_json(&mut self, record: &RawValue) -> Result<(), Problem> {
+        let Given { data, tags, traceparent, time, .. } = serde_json::from_str(record.get())
+            .map_err(|error| Problem::bad_request(format!("{error} of the record")))?;
+        let tags = tags.into_iter().map(|tag| Tag::new(tag.0)).collect::<Result<_, _>>()?;
+        let trace = traceparent.map(|text| text.parse()).transpose().map_err(Problem::bad_request)?;
+        let time = match time {
+            Some(time) if self.keeps_time => Some(json::parse_time(&time).ok_or_else(|| {
+                Problem::bad_request("invalid time: expected one from 1970 to 2554, such as 2026-01-31T12:00:00Z")
+            })?),
+            Some(_) => {
+                self.warning = Some("`time` was replaced by the time of the append: pass keep_time=true to keep it");
+                None
+            }
+            None => None,
+        };
+        self.add(data.0, Attributes { tags, trace, time })
+    }
+
+    fn add(&mut self, payload: Bytes, own: Attributes) -> Result<(), Problem> {
+        let max_records = if self.may_split { split::MAX_RECORDS } else { MAX_RECORDS_PER_TOKEN };
+        if self.records.len() == max_records {
+            return Err(self.too_large(&format!("there are more than {max_records} records")));
         }
         let (mut tags, most) = (Vec::new(), MAX_TAGS - usize::from(self.key.is_some()));
-        for tag in own.into_iter().chain(self.tags.iter().cloned()) {
+        for tag in own.tags.into_iter().chain(self.tags.iter().cloned()) {
             if idempotency::is_key(&tag) {
                 return Err(Problem::bad_request(format!("tags that begin with {} are reserved", idempotency::PREFIX)));
             }
@@ -138,30 +190,49 @@ impl Append {
             }
         }
         tags.extend(self.key.clone());
-        let record =
-            trace.or(self.trace).into_iter().fold(Record::with_tags(payload, tags)?, Record::with_trace_context);
+        let mut record = Record::with_tags(payload, tags)?;
+        if let Some(trace) = own.trace.or(self.trace) {
+            record = record.with_trace_context(trace);
+        }
+        if let Some(time) = own.time {
+            record = record.with_time(time);
+        }
         self.bytes += record.encoded_len();
+        if self.bytes > MAX_TOKEN_BYTES && !self.may_split {
+            return Err(self.too_large(&format!(
+                "the append exceeds {MAX_TOKEN_BYTES} bytes, counting payloads, tags, and one byte for each of them"
+            )));
+        }
         self.records.push(record);
         Ok(())
     }
 
-    /// `answer` is given the first number and the count.
-    async fn run<T: Serialize + 'static>(self, call: Call, answer: fn(SeqNum, u32) -> T) -> Result<Response, Problem> {
+    fn too_large(&self, detail: &str) -> Problem {
+        Problem::new(Code::TOO_LARGE, detail).next_step(if self.may_split {
+            "Send smaller requests."
+        } else {
+            "Send smaller requests, or let …/lines or …/batch make several appends with split=true."
+        })
+    }
+
+    /// Appends the records. `answer` builds the body of the response.
+    async fn run<T: Serialize + 'static>(self, call: Call, answer: fn(AppendedMany) -> T) -> Result<Response, Problem> {
         if self.records.is_empty() {
             return Err(RecordError::RecordCount { records: 0 }.into());
         }
-        if self.bytes > MAX_TOKEN_BYTES {
-            return Err(RecordError::AppendTooLarge { bytes: self.bytes }.into());
-        }
-        call.caller.admits_append(call.color())?;
+        let extra_records = self.records.len().saturating_sub(MAX_RECORDS_PER_TOKEN);
+        let memory = call.caller.shares.bodies.take(extra_records * split::RECORD_OVERHEAD_BYTES)?;
         // An append goes on when its caller leaves, so the call keeps what it has taken until it is done.
         let task = tokio::spawn(async move {
-            let _turn = call.caller.turn_to_append(self.bytes).await?;
-            let names_a_record = |condition| matches!(condition, &Condition::Tag { last: Some(_), .. });
-            let missing = if self.conditions.iter().any(names_a_record) { Missing::Fail } else { Missing::Create };
-            let writer = call.caller.writer().await?;
-            let Outcome { first, is_replay } = writer.with(call.color(), missing, |log| self.to(log, &call)).await?;
-            let mut response = call.answer(&answer(first, self.records.len() as u32))?;
+            let _memory = memory;
+            let warning = self.warning;
+            let (appended, is_replay) = if self.may_split {
+                (split::append(self, &call).await?, false)
+            } else {
+                let Outcome { first, is_replay } = self.send(&call).await?;
+                (AppendedMany::new(first, self.records.len() as u32), is_replay)
+            };
+            let mut response = call.answer(&answer(AppendedMany { warning, ..appended }))?;
             if is_replay {
                 response.headers_mut().insert("idempotent-replayed", HeaderValue::from_static("true"));
             }
@@ -172,6 +243,16 @@ impl Append {
             problem.is_outcome_unknown = true;
             Err(problem)
         })
+    }
+
+    /// Sends the records to the log as one append.
+    async fn send(&self, call: &Call) -> Result<Outcome, Problem> {
+        call.caller.admits_append(call.color())?;
+        let _turn = call.caller.turn_to_append(self.bytes).await?;
+        let names_a_record = |condition: &Condition| matches!(condition, Condition::Tag { last: Some(_), .. });
+        let must_exist = self.conditions.iter().any(names_a_record) || call.header("if-match").is_some();
+        let missing = if must_exist { Missing::Fail } else { Missing::Create };
+        call.caller.writer().await?.with(call.color(), missing, |log| self.to(log, call)).await
     }
 
     async fn to(&self, log: Log, call: &Call) -> Result<Outcome, Problem> {

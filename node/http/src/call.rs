@@ -8,16 +8,16 @@ use std::time::{Duration, SystemTime};
 
 use axum::extract::{FromRequest, FromRequestParts as _, Path, Request};
 use axum::http::request::Parts;
-use axum::http::{HeaderValue, header};
+use axum::http::{HeaderValue, Uri, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use flexlog_client::{SeqNum, Tag};
 use flexlog_service::http::server::Connection;
 use percent_encoding::percent_decode_str;
-use serde::Serialize;
-use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 
 use crate::caller::Caller;
+use crate::precondition;
 use crate::problem::{Code, Problem};
 use crate::share::{Buffer, Taken};
 
@@ -59,11 +59,10 @@ impl<S: Sync + Send> FromRequest<S> for Call {
         let path = Path::from_request_parts(&mut head, state).await;
         let Path(path) = path.map_err(|_| Problem::bad_request("the path is not UTF-8 when it is percent-decoded"))?;
         let admitted = head.extensions.remove();
-        Ok(Self {
-            admitted: admitted.ok_or_else(|| Problem::new(Code::FAILED, "the route is outside of /v1"))?,
-            head,
-            path,
-        })
+        let admitted = admitted.ok_or_else(|| Problem::new(Code::FAILED, "the route is outside of /v1"))?;
+        let call = Self { admitted, head, path };
+        precondition::check(&call, &call.head.method).await?;
+        Ok(call)
     }
 }
 
@@ -86,20 +85,18 @@ impl Call {
 
     /// The query, which may have these parameters.
     pub(crate) fn query(&self, known: &[&'static str]) -> Result<Query, Problem> {
-        let pairs = self.head.uri.query().unwrap_or_default().split('&').filter(|pair| !pair.is_empty());
-        let parse = |pair: &str| {
-            let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
+        let parse = |(name, value): (&str, &str)| {
             let name = known.iter().find(|known| **known == name).ok_or_else(|| {
                 let known = if known.is_empty() { "none".to_owned() } else { known.join(", ") };
                 Problem::bad_request(format!("there is no parameter '{name}' here: this route takes {known}"))
             })?;
-            Ok((*name, percent_decode_str(&value.replace('+', " ")).collect()))
+            Ok((*name, decode(value)))
         };
-        pairs.map(parse).collect::<Result<_, _>>().map(Query)
+        pairs(&self.head.uri).map(parse).collect::<Result<_, _>>().map(Query)
     }
 
     /// The body as JSON, whatever its Content-Type: `curl -d` calls everything a form.
-    pub(crate) fn json<T: DeserializeOwned>(&self) -> Result<T, Problem> {
+    pub(crate) fn json<'a, T: Deserialize<'a>>(&'a self) -> Result<T, Problem> {
         serde_json::from_slice(self.body.strip_prefix(BYTE_ORDER_MARK).unwrap_or(&self.body))
             .map_err(|error| Problem::bad_request(format!("the body is not the JSON that this route takes: {error}")))
     }
@@ -111,15 +108,29 @@ impl Call {
     }
 
     pub(crate) fn answer_with(&self, media_type: &'static str, bytes: Vec<u8>) -> Result<Response, Problem> {
-        let body = axum::body::Body::from(Buffer::of(bytes, &self.caller.answers)?);
+        let body = axum::body::Body::from(Buffer::of(bytes, &self.caller.shares.answers)?);
         Ok(([(header::CONTENT_TYPE, HeaderValue::from_static(media_type))], body).into_response())
     }
+}
+
+fn pairs(uri: &Uri) -> impl Iterator<Item = (&str, &str)> {
+    let pairs = uri.query().unwrap_or_default().split('&').filter(|pair| !pair.is_empty());
+    pairs.map(|pair| pair.split_once('=').unwrap_or((pair, "")))
+}
+
+fn decode(value: &str) -> Vec<u8> {
+    percent_decode_str(&value.replace('+', " ")).collect()
 }
 
 /// Parameters and their values, which may be any bytes.
 pub(crate) struct Query(Vec<(&'static str, Vec<u8>)>);
 
 impl Query {
+    /// Extracts one parameter before the route is known, and ignores the others.
+    pub(crate) fn only(uri: &Uri, name: &'static str) -> Self {
+        Self(pairs(uri).filter(|(key, _)| *key == name).map(|(_, value)| (name, decode(value))).collect())
+    }
+
     pub(crate) fn all(&self, name: &str) -> impl Iterator<Item = &[u8]> {
         self.0.iter().filter(move |(key, _)| *key == name).map(|(_, value)| value.as_slice())
     }
@@ -128,6 +139,13 @@ impl Query {
         let mut values = self.all(name);
         let first = values.next();
         values.next().map_or(Ok(first), |_| Err(Problem::bad_request(format!("'{name}' is given more than once"))))
+    }
+
+    /// Drops a parameter that has its default value. Generated clients send defaults even with a parameter that
+    /// excludes them.
+    pub(crate) fn without_default(mut self, name: &str, default: usize) -> Self {
+        self.0.retain(|(key, value)| *key != name || value != default.to_string().as_bytes());
+        self
     }
 
     /// Refuses more than one of these.

@@ -1,10 +1,12 @@
 //! Callers: all requests with one token, or without any, and the clients of the log that they share.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use flexlog_client::{Client, Log};
+use parking_lot::Mutex;
 use quick_cache::sync::Cache;
 use tokio::sync::{OnceCell, Semaphore, SemaphorePermit};
 
@@ -27,12 +29,33 @@ const LARGE_APPENDS_BYTES: usize = 12 << 20;
 /// How long a request waits for its turn.
 const PATIENCE: Duration = Duration::from_secs(10);
 
+/// The owner of a set of [`Shares`].
+#[derive(PartialEq, Eq, Hash)]
+enum Tenant {
+    Principal(String),
+    /// A token's hash, for a node without principals.
+    Token(Option<blake3::Hash>),
+}
+
+/// One principal's part of the port's resources.
+pub(crate) struct Shares {
+    /// Requests in progress. Their connections cannot be evicted, so one principal must not hold them all.
+    pub(crate) requests: Share,
+    pub(crate) followers: Share,
+    pub(crate) follower_bytes: Share,
+    pub(crate) bodies: Share,
+    pub(crate) answers: Share,
+}
+
 pub(crate) struct Callers {
     node: Arc<dyn Node>,
     /// By a hash of the token, so that the time of a lookup says nothing about tokens.
     known: Cache<Option<blake3::Hash>, Arc<Caller>>,
+    /// These outlive the eviction of a caller, which therefore cannot get a second share.
+    shares: Mutex<HashMap<Tenant, Arc<Shares>>>,
     requests: Pool,
     followers: Pool,
+    follower_bytes: Pool,
     bodies: Pool,
     answers: Pool,
 }
@@ -42,8 +65,10 @@ impl Callers {
         Self {
             node,
             known: Cache::new(MAX_CALLERS),
+            shares: Mutex::default(),
             requests: Pool::new("requests", limits.connections),
             followers: Pool::new("followers", limits.followers),
+            follower_bytes: Pool::new("bytes of followers' backlogs", limits.buffered_bytes),
             bodies: Pool::new("bytes of large bodies", limits.buffered_bytes),
             answers: Pool::new("bytes of large answers", limits.buffered_bytes),
         }
@@ -59,10 +84,7 @@ impl Callers {
                 token: token.map(str::to_owned),
                 is_used: AtomicBool::new(true),
                 keys: Keys::default(),
-                requests: self.requests.share(),
-                followers: self.followers.share(),
-                bodies: self.bodies.share(),
-                answers: self.answers.share(),
+                shares: self.shares_of(token),
                 scans: Semaphore::new(MAX_SCANS),
                 large_appends: Semaphore::new(LARGE_APPENDS_BYTES),
             }))
@@ -72,10 +94,27 @@ impl Callers {
         caller.inspect(|caller| caller.is_used.store(true, Ordering::Relaxed))
     }
 
+    fn shares_of(&self, token: Option<&str>) -> Arc<Shares> {
+        let tenant = self.node.principal(token).map_or_else(|| Tenant::Token(key(token)), Tenant::Principal);
+        let new = || {
+            Arc::new(Shares {
+                requests: self.requests.share(),
+                followers: self.followers.share(),
+                follower_bytes: self.follower_bytes.share(),
+                bodies: self.bodies.share(),
+                answers: self.answers.share(),
+            })
+        };
+        let mut all = self.shares.lock();
+        // A response may still be in memory after its caller is gone.
+        all.retain(|_, shares| Arc::strong_count(shares) > 1 || shares.answers.is_in_use());
+        Arc::clone(all.entry(tenant).or_insert_with(new))
+    }
+
     /// Gives the connections of those back that have had no request since the last call: their principals have only so many.
     pub(crate) fn close_unused(&self) {
         self.known.retain(|_, caller| {
-            let is_busy = Arc::strong_count(caller) > 1 || caller.followers.is_in_use() || caller.answers.is_in_use();
+            let is_busy = Arc::strong_count(caller) > 1;
             let stays = caller.is_used.swap(is_busy, Ordering::Relaxed) || is_busy;
             if let Some(writer) = caller.writer.get().filter(|_| !stays) {
                 tokio::spawn(writer.client.clone().close());
@@ -109,11 +148,7 @@ pub(crate) struct Caller {
     token: Option<String>,
     is_used: AtomicBool,
     pub(crate) keys: Keys,
-    /// Those that the log works on. A connection cannot be taken from one, so a caller must not have them all.
-    pub(crate) requests: Share,
-    pub(crate) followers: Share,
-    pub(crate) bodies: Share,
-    pub(crate) answers: Share,
+    pub(crate) shares: Arc<Shares>,
     scans: Semaphore,
     large_appends: Semaphore,
 }

@@ -1,5 +1,6 @@
 //! Colors: listed, created, changed, trimmed and deleted.
 
+use std::collections::BTreeMap;
 use std::num::{NonZeroU32, NonZeroU64};
 use std::time::Duration;
 
@@ -9,7 +10,7 @@ use flexlog_client::{BoundChange, Client, ColorInfo, ColorSpec, Log, RetentionCh
 use futures::future::join_all;
 use serde::{Deserialize, Deserializer};
 use serde_json::{Value, json};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::timeout;
 
 use crate::call::Call;
 use crate::caller::Missing;
@@ -66,17 +67,36 @@ pub(crate) async fn list(call: Call) -> Result<Response, Problem> {
     }
     let next = infos.get(limit).and(infos.get(limit - 1)).map(|last| last.name.clone());
     infos.truncate(limit);
-    let (mut colors, deadline) = (Vec::new(), Instant::now() + STATS_TIMEOUT);
-    let describe = |info| async move {
-        // One color that is deleted meanwhile, may not be read, or is on a shard that is away does not fail the list.
-        let is_due = has_stats && Instant::now() < deadline;
-        let full = if is_due { timeout_at(deadline, with_stats(client, info)).await.ok() } else { None };
-        full.and_then(Result::ok).unwrap_or_else(|| shown(info))
-    };
-    for some in infos.chunks(STATS_AT_ONCE) {
-        colors.extend(join_all(some.iter().map(describe).collect::<Vec<_>>()).await);
+    let mut colors: Vec<Value> = infos.iter().map(shown).collect();
+    if has_stats {
+        add_stats(client, &infos, &mut colors).await;
     }
     call.answer(&json!({ "colors": colors, "next": next }))
+}
+
+/// Adds the stats that arrive in time. A color that was deleted, may not be read or is unreachable gets none.
+async fn add_stats(client: &Client, infos: &[ColorInfo], colors: &mut [Value]) {
+    // Each set of shards is queried separately, so that an unreachable shard delays only its own colors.
+    let mut groups: BTreeMap<Vec<_>, Vec<_>> = BTreeMap::new();
+    for (info, color) in infos.iter().zip(colors) {
+        groups.entry(info.shards.iter().map(|shard| shard.shard).collect()).or_default().push((info, color));
+    }
+    let groups: Vec<_> = groups.into_values().map(|group| add_group_stats(client, group)).collect();
+    let _ = timeout(STATS_TIMEOUT, join_all(groups)).await;
+}
+
+async fn add_group_stats(client: &Client, mut group: Vec<(&ColorInfo, &mut Value)>) {
+    for chunk in group.chunks_mut(STATS_AT_ONCE) {
+        let mut requests = Vec::new();
+        for (info, color) in chunk {
+            requests.push(async move {
+                if let Ok(full) = with_stats(client, info).await {
+                    **color = full;
+                }
+            });
+        }
+        join_all(requests).await;
+    }
 }
 
 pub(crate) async fn get(call: Call) -> Result<Response, Problem> {

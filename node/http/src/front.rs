@@ -3,28 +3,22 @@
 use std::sync::Arc;
 
 use axum::Router;
-use axum::body::{Body, HttpBody as _};
+use axum::body::Body;
 use axum::http::request::Parts;
-use axum::http::{HeaderMap, HeaderValue, Method, Request, StatusCode, Uri, header};
+use axum::http::{HeaderValue, Method, Request, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use flexlog_service::http::origin::{Policy, Refusal};
 use flexlog_service::http::server::Connection;
-use http_body_util::BodyExt as _;
 use hyper::service::Service as _;
 use hyper_util::service::TowerToHyperService;
 use tokio::time::timeout;
 
-use crate::call::{Admitted, Call};
-use crate::caller::{Caller, Callers};
+use crate::call::{Admitted, Call, Query};
+use crate::caller::Callers;
 use crate::problem::{Code, Problem};
-use crate::share::Buffer;
-use crate::{Config, Limits, OPENAPI, append, colors, follow, read};
+use crate::{Config, Limits, Node, OPENAPI, append, body, colors, cors, follow, metrics, path, read};
 
-/// The largest body: the largest append in base64 fits.
-const MAX_BODY_BYTES: usize = 8 << 20;
-/// The most bytes of a refused body that are read and dropped. A caller that is still sending would lose the answer to a reset.
-const MAX_DISCARDED_BYTES: usize = 64 << 20;
 const OPENAPI_PATH: &str = "/v1/openapi.json";
 
 fn routes() -> Router {
@@ -54,27 +48,65 @@ async fn status(call: Call) -> Result<Response, Problem> {
 pub(crate) struct Front {
     pub(crate) callers: Callers,
     router: TowerToHyperService<Router>,
+    node: Arc<dyn Node>,
     policy: Policy,
     limits: Limits,
 }
 
 impl Front {
-    pub(crate) fn new(Config { node, routes: more, tls, hosts, limits }: Config, is_loopback: bool) -> Self {
+    pub(crate) fn new(Config { node, routes: more, tls, hosts, origins, limits }: Config, is_loopback: bool) -> Self {
         let no_route = async |uri: Uri| Problem::new(Code::NO_ROUTE, format!("there is nothing at {}", uri.path()));
         let wrong_method = async |method: Method, uri: Uri| {
             Problem::new(Code::METHOD_NOT_ALLOWED, format!("{} does not take {method}", uri.path()))
         };
         let router = routes().merge(more).fallback(no_route).method_not_allowed_fallback(wrong_method);
-        // With TLS the certificate says which names are the node's. Beyond loopback everybody can reach it under any.
-        let hosts = (is_loopback && tls.is_none()).then_some(hosts);
-        let policy = Policy { hosts, origins: Some(Vec::new()) };
-        Self { callers: Callers::new(node, &limits), router: TowerToHyperService::new(router), policy, limits }
+        // With TLS the certificate restricts the names. Beyond loopback, only the operator knows which are in use.
+        let checks_host = tls.is_none() && (is_loopback || !hosts.is_empty());
+        let policy = Policy { hosts: checks_host.then_some(hosts), origins: Some(origins) };
+        Self {
+            callers: Callers::new(Arc::clone(&node), &limits),
+            node,
+            router: TowerToHyperService::new(router),
+            policy,
+            limits,
+        }
     }
 
     pub(crate) async fn answer(&self, request: Request<Body>, connection: &Arc<Connection>) -> Response {
-        let (mut head, mut body) = request.into_parts();
+        let (mut head, body) = request.into_parts();
+        if let Some(uri) = path::encode_slashes(&head.method, &head.uri) {
+            head.uri = uri;
+        }
+        let method = head.method.clone();
+        let uri = head.uri.clone();
+        let token = token(&head).unwrap_or_default();
+        let is_event_source = follow::is_event_source(&head);
+        let origin = cors::listed_origin(&head, self.policy.origins.as_deref().unwrap_or_default());
+        let mut response = match origin.as_ref().and_then(|_| cors::preflight(&head)) {
+            Some(preflight) => preflight,
+            None => self.dispatch(head, body, connection).await,
+        };
+        if uri.path().starts_with("/v1/") {
+            let status = response.status().as_u16();
+            let color = path::color(&uri);
+            self.node.audit(token.as_deref(), connection.peer().ip(), method.as_str(), color.as_deref(), status);
+            metrics::count_response(response.status());
+        }
+        if is_event_source {
+            response = follow::retry_as_stream(response).await;
+        }
+        let headers = response.headers_mut();
+        headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+        headers.entry(header::CACHE_CONTROL).or_insert(HeaderValue::from_static("no-store"));
+        if let Some(origin) = origin {
+            cors::allow(origin, headers);
+        }
+        response
+    }
+
+    async fn dispatch(&self, mut head: Parts, mut body: Body, connection: &Arc<Connection>) -> Response {
         let mut is_sending = !head.headers.contains_key(header::EXPECT);
-        let mut response = match self.admit(&head, &mut body, &mut is_sending, connection).await {
+        match self.admit(&head, &mut body, &mut is_sending, connection).await {
             Ok(None) => self.route(head, connection).await,
             Ok(Some(admitted)) => {
                 let caller = Arc::clone(&admitted.caller);
@@ -88,15 +120,11 @@ impl Front {
             Err(problem) => {
                 if is_sending && !problem.is(Code::BODY_TIMEOUT) {
                     // The answer is the same whether the body ends or not.
-                    let _ = timeout(self.limits.body, discard(body)).await;
+                    let _ = timeout(self.limits.body, body::discard(body)).await;
                 }
                 problem.into_response()
             }
-        };
-        let headers = response.headers_mut();
-        headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
-        headers.entry(header::CACHE_CONTROL).or_insert(HeaderValue::from_static("no-store"));
-        response
+        }
     }
 
     async fn route(&self, head: Parts, connection: &Arc<Connection>) -> Response {
@@ -117,28 +145,38 @@ impl Front {
         if !head.uri.path().starts_with("/v1/") || head.uri.path() == OPENAPI_PATH {
             return Ok(None);
         }
-        let caller = self.callers.get(token(&head.headers)?).await?;
-        if head.headers.get(header::CONTENT_ENCODING).is_some_and(|coding| coding != "identity") {
-            return Err(Problem::new(Code::UNSUPPORTED_ENCODING, "the node does not decompress bodies"));
-        }
-        if body.size_hint().lower() > MAX_BODY_BYTES as u64 {
-            return Err(too_large());
-        }
+        let caller = self.callers.get(token(head)?.as_deref()).await?;
+        let reader = body::Reader::new(head, body)?;
         *is_sending = true;
-        let buffer = timeout(self.limits.body, read_body(body, &caller)).await.map_err(|_| {
+        let buffer = timeout(self.limits.body, reader.read(body, &caller.shares.bodies)).await.map_err(|_| {
             Problem::new(Code::BODY_TIMEOUT, format!("the body did not come within {} s", self.limits.body.as_secs()))
         })??;
         let (body, room) = buffer.split();
-        let (_taken, heartbeat) = (Arc::new((caller.requests.take(1)?, room)), self.limits.idle / 4);
+        let (_taken, heartbeat) = (Arc::new((caller.shares.requests.take(1)?, room)), self.limits.idle / 4);
         Ok(Some(Admitted { caller, connection: Arc::clone(connection), heartbeat, body, _taken }))
     }
 }
 
-fn token(headers: &HeaderMap) -> Result<Option<&str>, Problem> {
-    let Some(value) = headers.get(header::AUTHORIZATION) else { return Ok(None) };
+/// The request's token. A follower may pass it in the query, because `EventSource` cannot set headers.
+fn token(head: &Parts) -> Result<Option<String>, Problem> {
+    let in_header = bearer_token(head)?.map(str::to_owned);
+    if !head.uri.path().ends_with("/follow") {
+        return Ok(in_header);
+    }
+    let non_empty = |text: &str| Some(text.trim().to_owned()).filter(|token| !token.is_empty());
+    match (in_header, Query::only(&head.uri, "access_token").parsed("access_token", "a token", non_empty)?) {
+        (Some(_), Some(_)) => Err(Problem::bad_request("access_token and a bearer token exclude each other")),
+        (in_header, in_query) => Ok(in_header.or(in_query)),
+    }
+}
+
+fn bearer_token(head: &Parts) -> Result<Option<&str>, Problem> {
+    let Some(value) = head.headers.get(header::AUTHORIZATION) else { return Ok(None) };
     match value.to_str().ok().and_then(|text| text.split_once(' ')) {
         Some((scheme, token)) if scheme.eq_ignore_ascii_case("bearer") => Ok(Some(token.trim())),
-        _ => Err(Problem::unauthenticated("the header Authorization has no bearer token: is a variable not set?")),
+        // Other schemes, such as Basic, are meant for a proxy.
+        Some(_) => Ok(None),
+        None => Err(Problem::unauthenticated("the header Authorization has no bearer token: is a variable not set?")),
     }
 }
 
@@ -148,31 +186,5 @@ fn forbidden(refusal: Refusal) -> Problem {
             Problem::new(Code::UNKNOWN_HOST, format!("this node does not answer to the name '{host}'"))
         }
         Refusal::CrossOrigin => Problem::new(Code::CROSS_ORIGIN, "a page of another origin sent this request"),
-    }
-}
-
-fn too_large() -> Problem {
-    Problem::new(Code::TOO_LARGE, format!("the body has more than {MAX_BODY_BYTES} bytes"))
-}
-
-async fn read_body(body: &mut Body, caller: &Caller) -> Result<Buffer, Problem> {
-    let mut buffer = Buffer::default();
-    while let Some(frame) = body.frame().await {
-        let frame = frame.map_err(|error| Problem::bad_request(format!("the body cannot be read: {error}")))?;
-        let Some(bytes) = frame.data_ref() else { continue };
-        if buffer.as_ref().len() + bytes.len() > MAX_BODY_BYTES {
-            return Err(too_large());
-        }
-        buffer.extend(bytes, &caller.bodies)?;
-    }
-    Ok(buffer)
-}
-
-async fn discard(mut body: Body) {
-    let mut bytes = 0;
-    while bytes < MAX_DISCARDED_BYTES
-        && let Some(Ok(frame)) = body.frame().await
-    {
-        bytes += frame.data_ref().map_or(0, bytes::Bytes::len);
     }
 }

@@ -1,7 +1,7 @@
 //! Records in JSON, both ways.
 
 use std::fmt;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -10,6 +10,7 @@ use flexlog_client::{Record, SeqNum};
 use serde::de::{self, IgnoredAny, MapAccess, Visitor};
 use serde::ser::SerializeMap as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde_json::value::RawValue;
 
 use crate::idempotency;
 
@@ -26,6 +27,12 @@ impl Serialize for Number {
 /// In RFC 3339, with the microseconds that most languages can hold.
 pub(crate) fn time(time: SystemTime) -> Option<String> {
     jiff::Timestamp::try_from(time).ok().map(|time| format!("{time:.6}"))
+}
+
+/// Parses a JSON string in RFC 3339. Returns `None` for anything that a record cannot store as its time.
+pub(crate) fn parse_time(json: &RawValue) -> Option<SystemTime> {
+    let time: jiff::Timestamp = serde_json::from_str::<String>(json.get()).ok()?.parse().ok()?;
+    Some(SystemTime::UNIX_EPOCH + Duration::from_nanos(time.as_nanosecond().try_into().ok()?))
 }
 
 /// Any bytes: a string where they are text, else `{"base64": …}`.
@@ -63,13 +70,19 @@ impl<'de> Visitor<'de> for DataVisitor {
         Ok(Data(Bytes::copy_from_slice(text.as_bytes())))
     }
 
-    fn visit_map<A: MapAccess<'de>>(self, object: A) -> Result<Data, A::Error> {
-        #[derive(Deserialize)]
-        #[serde(deny_unknown_fields)]
-        struct Encoded {
-            base64: String,
+    fn visit_map<A: MapAccess<'de>>(self, mut object: A) -> Result<Data, A::Error> {
+        let other_object = || {
+            de::Error::custom(
+                r#"expected a string or {"base64": …} (send JSON as a string, or to …/lines), but found another object"#,
+            )
+        };
+        if object.next_key::<String>()?.as_deref() != Some("base64") {
+            return Err(other_object());
         }
-        let Encoded { base64 } = Encoded::deserialize(de::value::MapAccessDeserializer::new(object))?;
+        let base64: String = object.next_value()?;
+        if object.next_key::<IgnoredAny>()?.is_some() {
+            return Err(other_object());
+        }
         let bytes = STANDARD.decode(base64).map_err(|error| de::Error::custom(format!("no base64: {error}")))?;
         Ok(Data(bytes.into()))
     }
@@ -109,6 +122,6 @@ pub(crate) struct Given {
     pub(crate) traceparent: Option<String>,
     #[serde(default, rename = "number")]
     _number: IgnoredAny,
-    #[serde(default, rename = "time")]
-    _time: IgnoredAny,
+    /// Any JSON is accepted here unless the time is to be kept.
+    pub(crate) time: Option<Box<RawValue>>,
 }

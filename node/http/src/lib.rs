@@ -6,19 +6,25 @@
 //! A request goes from `server` (connections) through `front` (origin, caller, body) to its route.
 
 mod append;
+mod body;
 mod call;
 mod caller;
 mod colors;
+mod cors;
 mod follow;
 mod front;
 mod idempotency;
 mod json;
+pub mod metrics;
 pub mod page;
+mod path;
+mod precondition;
 mod problem;
 mod read;
 mod server;
 mod share;
 
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -37,6 +43,15 @@ pub const OPENAPI: &str = include_str!("../openapi.json");
 pub trait Node: Send + Sync + 'static {
     /// A new client.
     async fn connect(&self, token: Option<&str>) -> Result<Client, Problem>;
+
+    /// The principal that `token` belongs to. All tokens of a principal share its half of the [`Limits`]. With `None`
+    /// the token counts as a principal of its own.
+    fn principal(&self, _token: Option<&str>) -> Option<String> {
+        None
+    }
+
+    /// Called once for each request below `/v1`, including refused ones, with the status of its response.
+    fn audit(&self, _token: Option<&str>, _from: IpAddr, _method: &str, _color: Option<&str>, _status: u16) {}
 
     /// The status of the whole cluster. `client` was connected with `token`.
     async fn status(&self, client: &Client, token: Option<&str>) -> Result<serde_json::Value, Problem>;
@@ -59,8 +74,11 @@ pub struct Config {
     pub routes: Router,
     /// With it the port speaks HTTPS.
     pub tls: Option<Arc<rustls::ServerConfig>>,
-    /// Names that a port on loopback answers to, beside `localhost` and addresses.
+    /// The accepted values of `Host`, besides `localhost` and IP addresses. Any name is accepted with TLS, and beyond
+    /// loopback if the list is empty.
     pub hosts: Vec<String>,
+    /// The origins whose pages may use the API (CORS), as browsers send them: `https://app.example.com`.
+    pub origins: Vec<String>,
     /// The bounds.
     pub limits: Limits,
 }
@@ -68,11 +86,18 @@ pub struct Config {
 impl Config {
     /// Plain HTTP with the default bounds.
     pub fn new(node: Arc<dyn Node>) -> Self {
-        Self { node, routes: Router::new(), tls: None, hosts: Vec::new(), limits: Limits::default() }
+        Self {
+            node,
+            routes: Router::new(),
+            tls: None,
+            hosts: Vec::new(),
+            origins: Vec::new(),
+            limits: Limits::default(),
+        }
     }
 }
 
-/// What callers may take. The requests with one token get half of the connections, followers and bytes at most.
+/// The resource limits of a port. One principal gets at most half of the connections, followers and bytes.
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
 pub struct Limits {
@@ -80,7 +105,7 @@ pub struct Limits {
     pub connections: usize,
     /// Followers at once; fewer than `connections`.
     pub followers: usize,
-    /// Bytes of large bodies that are in memory at once; and as many of large answers.
+    /// The memory for large request bodies. Large responses and followers' backlogs each get the same amount.
     pub buffered_bytes: usize,
     /// How long a caller may take to send a request's head, or to take an answer or a follower's next events.
     pub idle: Duration,

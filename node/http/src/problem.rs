@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Code {
     name: &'static str,
-    status: StatusCode,
+    pub(crate) status: StatusCode,
     /// Unless the problem knows a better one.
     next_step: &'static str,
 }
@@ -24,8 +24,7 @@ macro_rules! codes {
         impl Code {
             $(pub(crate) const $constant: Self =
                 Self { name: $name, status: StatusCode::$status, next_step: $next_step };)+
-            #[cfg(test)]
-            const ALL: &[Self] = &[$(Self::$constant),+];
+            pub(crate) const ALL: &[Self] = &[$(Self::$constant),+];
         }
     };
 }
@@ -36,7 +35,7 @@ codes! {
         "Send `Authorization: Bearer TOKEN`, with a token from `flexlog token create`.";
     DENIED = "denied", FORBIDDEN, "Use a token that has this right, or have it granted with `flexlog role`.";
     CROSS_ORIGIN = "cross_origin", FORBIDDEN,
-        "Call the API from a server, or serve your page and the API from one origin through a proxy.";
+        "Start the node with --http-origin ORIGIN, or serve your page and the API from one origin.";
     UNKNOWN_HOST = "unknown_host", FORBIDDEN, "Use localhost or an address, or start the node with --http-host NAME.";
     NO_ROUTE = "no_route", NOT_FOUND, "See /v1/openapi.json for the routes. A slash in a color's name is written %2F.";
     NO_SUCH_COLOR = "no_such_color", NOT_FOUND, "GET /v1/colors lists the colors. An append creates one.";
@@ -52,7 +51,7 @@ codes! {
         "Read the newer records, then append again on the condition that holds now.";
     TOO_LARGE = "too_large", PAYLOAD_TOO_LARGE,
         "Split it: a record has up to 1 MiB, and an append up to 4096 records and 4 MiB.";
-    UNSUPPORTED_ENCODING = "unsupported_encoding", UNSUPPORTED_MEDIA_TYPE, "Send it without Content-Encoding.";
+    UNSUPPORTED_ENCODING = "unsupported_encoding", UNSUPPORTED_MEDIA_TYPE, "Send it uncompressed, or with gzip.";
     KEY_REUSED = "key_reused", UNPROCESSABLE_ENTITY,
         "Use a new Idempotency-Key for each append, and the same one only for its retries.";
     UNSUPPORTED = "unsupported", UNPROCESSABLE_ENTITY, "Do without it, or use a color and nodes that can do it.";
@@ -73,12 +72,22 @@ pub struct Problem {
     pub(crate) is_outcome_unknown: bool,
     /// A field for programs.
     number: Option<(&'static str, SeqNum)>,
+    progress: Option<Progress>,
+}
+
+/// How far a request with several records got.
+#[derive(Clone, Copy, Debug)]
+enum Progress {
+    /// The record at this position, counted from 1, was refused. Nothing was appended.
+    Refused(u32),
+    /// This many records of a split request are in the log.
+    Appended(u32),
 }
 
 impl Problem {
     pub(crate) fn new(code: Code, detail: impl Display) -> Self {
         let is_retryable = [Code::BODY_TIMEOUT, Code::OVER_LIMIT, Code::UNAVAILABLE, Code::TIMEOUT].contains(&code);
-        Self { code, detail: detail.to_string(), is_retryable, is_outcome_unknown: false, number: None }
+        Self { code, detail: detail.to_string(), is_retryable, is_outcome_unknown: false, number: None, progress: None }
     }
 
     /// The log cannot be reached now.
@@ -110,6 +119,22 @@ impl Problem {
         Self { number: Some((field, number)), ..self }
     }
 
+    /// Prefixes the detail with the part of the request that it concerns.
+    pub(crate) fn within(self, place: impl Display) -> Self {
+        Self { detail: format!("{place}: {}", self.detail), ..self }
+    }
+
+    /// Names the refused line or record. `position` counts from 1.
+    pub(crate) fn at(self, noun: &str, position: u32) -> Self {
+        Self { progress: Some(Progress::Refused(position)), ..self.within(format_args!("{noun} {position}")) }
+    }
+
+    /// Marks the failure of a split request whose first `count` records are in the log.
+    pub(crate) fn after_appending(self, count: u32) -> Self {
+        let problem = self.within(format_args!("the first {count} records were appended, and then"));
+        Self { progress: Some(Progress::Appended(count)), is_retryable: false, is_outcome_unknown: true, ..problem }
+    }
+
     pub(crate) fn is(&self, code: Code) -> bool {
         self.code.name == code.name
     }
@@ -127,6 +152,11 @@ impl Problem {
         });
         if let Some((field, number)) = self.number {
             object[field] = number.to_string().into();
+        }
+        match self.progress {
+            Some(Progress::Refused(position)) => object["record"] = position.into(),
+            Some(Progress::Appended(count)) => object["appended"] = count.into(),
+            None => {}
         }
         object
     }

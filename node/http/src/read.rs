@@ -71,7 +71,7 @@ struct Page {
 }
 
 pub(crate) async fn page(call: Call) -> Result<Response, Problem> {
-    let query = call.query(&["from", "since", "to", "limit", "last", "tag"])?;
+    let query = call.query(&["from", "since", "to", "limit", "last", "tag"])?.without_default("limit", DEFAULT_LIMIT);
     query.either(&["from", "since"])?;
     query.either(&["limit", "last"])?;
     let (from, since, to, tag) = (query.number("from")?, query.time("since")?, query.number("to")?, &query.tag()?);

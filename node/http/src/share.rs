@@ -29,6 +29,7 @@ impl Pool {
 }
 
 /// What one caller may take of a [`Pool`].
+#[derive(Clone)]
 pub(crate) struct Share {
     what: &'static str,
     most: usize,
@@ -42,7 +43,45 @@ pub(crate) struct Taken {
     all: OwnedSemaphorePermit,
 }
 
+impl Taken {
+    pub(crate) fn amount(&self) -> usize {
+        self.own.num_permits()
+    }
+
+    /// Releases everything above `amount`.
+    pub(crate) fn shrink_to(&mut self, amount: usize) {
+        let excess = self.amount().saturating_sub(amount);
+        drop(self.own.split(excess));
+        drop(self.all.split(excess));
+    }
+}
+
 impl Share {
+    pub(crate) fn limit(&self) -> usize {
+        self.most
+    }
+
+    /// Waits for `amount`, in arrival order. The waiter must hold nothing of this share, or waiters could deadlock.
+    pub(crate) async fn wait_for(&self, amount: usize) -> Option<Taken> {
+        let amount = u32::try_from(amount).ok()?;
+        let own = Arc::clone(&self.own).acquire_many_owned(amount).await.ok()?;
+        let all = Arc::clone(&self.all).acquire_many_owned(amount).await.ok()?;
+        Some(Taken { own, all })
+    }
+
+    /// Increases `taken` to `total` without waiting.
+    pub(crate) fn grow(&self, taken: &mut Option<Taken>, total: usize) -> Result<(), Problem> {
+        match taken {
+            Some(taken) => {
+                let Taken { own, all } = self.take(total.saturating_sub(taken.amount()))?;
+                taken.own.merge(own);
+                taken.all.merge(all);
+            }
+            None => *taken = Some(self.take(total)?),
+        }
+        Ok(())
+    }
+
     pub(crate) fn is_in_use(&self) -> bool {
         self.own.available_permits() < self.most
     }
@@ -51,7 +90,7 @@ impl Share {
     pub(crate) fn take(&self, amount: usize) -> Result<Taken, Problem> {
         let (what, amount) = (self.what, u32::try_from(amount).unwrap_or(u32::MAX));
         let own = Arc::clone(&self.own).try_acquire_many_owned(amount).map_err(|_| {
-            Problem::new(Code::OVER_LIMIT, format!("one caller may have {} {what} at once at a node", self.most))
+            Problem::new(Code::OVER_LIMIT, format!("one principal may have {} {what} at once at a node", self.most))
         })?;
         let all = Arc::clone(&self.all).try_acquire_many_owned(amount);
         Ok(Taken { own, all: all.map_err(|_| Problem::unavailable(format!("the node has no room for more {what}")))? })
@@ -74,12 +113,8 @@ impl Buffer {
     /// Bytes count as they come, so a caller that only announces a large body takes nothing.
     pub(crate) fn extend(&mut self, more: &[u8], share: &Share) -> Result<(), Problem> {
         let length = self.bytes.len() + more.len();
-        if let Some(taken) = &mut self.taken {
-            let Taken { own, all } = share.take(more.len())?;
-            taken.own.merge(own);
-            taken.all.merge(all);
-        } else if length > SMALL_BYTES {
-            self.taken = Some(share.take(length)?);
+        if length > SMALL_BYTES {
+            share.grow(&mut self.taken, length)?;
         }
         self.bytes.extend_from_slice(more);
         Ok(())

@@ -83,6 +83,12 @@ impl Node for Gateway {
         }?)
     }
 
+    fn principal(&self, token: Option<&str>) -> Option<String> {
+        let access = crate::metrics::accesses().into_iter().find(|access| access.is_on())?;
+        let caller = access.bearer(token.map(str::as_bytes));
+        caller.token_error.is_none().then(|| caller.principal.to_string())
+    }
+
     async fn status(&self, client: &Client, token: Option<&str>) -> Result<serde_json::Value, Problem> {
         (self.status)(client, self.builder(token)).await
     }

@@ -10,6 +10,7 @@ use flexlog_http::Config;
 use flexlog_server::access::exposure::HttpEndpoint;
 use flexlog_server::error::not_listening;
 use flexlog_server::http::{ClusterStatus, Entrance, Gateway, Port};
+use flexlog_service::http::options::parse_origin;
 use rustls::ServerConfig;
 use tokio::sync::SetOnce;
 
@@ -40,9 +41,13 @@ pub(super) struct HttpArgs {
     /// free, else at any].
     #[arg(long = "http", env = "FLEXLOG_HTTP", value_name = "ADDR", value_parser = place)]
     pub(super) place: Option<Place>,
-    /// A name that a port on loopback answers to, beside localhost: that of a proxy, say. May be repeated.
+    /// Accept requests for this host name, besides localhost and IP addresses. May be repeated [default: no other name
+    /// on loopback, any name elsewhere].
     #[arg(long = "http-host", value_name = "NAME")]
     hosts: Vec<String>,
+    /// Let web pages of this origin use the API (CORS), such as `https://app.example.com`. May be repeated.
+    #[arg(long = "http-origin", value_name = "ORIGIN", value_parser = parse_origin)]
+    origins: Vec<String>,
     /// Serve HTTPS with this certificate: DIR/NAME.pem of `flexlog cert issue NAME --dir DIR`. It is read again when it changes.
     #[arg(long = "http-cert", env = "FLEXLOG_HTTP_CERT", value_name = "FILE")]
     certificate: Option<PathBuf>,
@@ -85,6 +90,7 @@ impl HttpArgs {
         let status: ClusterStatus = |client, builder| Box::pin(super::status::as_json(client, builder));
         let mut config = Config::new(Arc::new(Gateway { builder, entrance: Arc::clone(&entrance), status }));
         config.hosts.clone_from(&self.hosts);
+        config.origins.clone_from(&self.origins);
         config.tls = self.certificate.as_deref().map(tls).transpose()?;
         let line = format!("{} {}", if config.tls.is_some() { "https" } else { "http" }, listener.local_addr()?);
         Ok(Http { port: Some(Port::start(listener, config)?), opener: Opener { entrance, line: Some(line), note } })
@@ -104,8 +110,15 @@ impl HttpArgs {
             None => None,
         };
         let hosts = self.hosts.iter().map(|host| format!("--http-host={host}"));
+        let origins = self.origins.iter().map(|origin| format!("--http-origin={origin}"));
         let certificate = self.certificate.iter().map(|file| format!("--http-cert={}", file.display()));
-        place.map(|place| format!("--http={place}")).into_iter().chain(hosts).chain(certificate).collect()
+        place
+            .map(|place| format!("--http={place}"))
+            .into_iter()
+            .chain(hosts)
+            .chain(origins)
+            .chain(certificate)
+            .collect()
     }
 }
 

@@ -1,12 +1,15 @@
 //! The HTTP API of the real program, with curl as its client. Every answer is held to `node/http/openapi.json`.
 
 mod api;
+mod browsers;
 mod curl;
 mod description;
 mod docs;
+mod followers;
 mod keys;
 mod ports;
 mod rights;
+mod shippers;
 mod slow;
 
 use std::ops::Deref;

@@ -2,37 +2,25 @@
 
 import os
 import re
-import shutil
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
 from axe_playwright_python.sync_playwright import Axe  # type: ignore[import-untyped]
-from playwright.sync_api import Browser, ConsoleMessage, Locator, Page, expect, sync_playwright
+from chromium import browser
+from playwright.sync_api import Browser, ConsoleMessage, Locator, Page, expect
 
 from flexlog import Client, NewRecord
 from nodes import Node, cluster, up
 
+__all__ = ["browser"]
+
 MARKUP = "<img src=x onerror=alert(1)>\"'&amp;</a><script>alert(2)</script>"
 TAG = '<b onclick="alert(3)">&#'
 PATIENCE_MS = 60_000
-FLAGS = [
-    "--disable-gpu",
-    "--disable-quic",
-    "--no-proxy-server",
-    "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1",
-]
 
 expect.set_options(timeout=PATIENCE_MS)
-
-
-@pytest.fixture(scope="module")
-def browser() -> Iterator[Browser]:
-    chromium = shutil.which("chromium")
-    assert chromium, "chromium is not on the path: apt-get install chromium"
-    with sync_playwright() as playwright:
-        yield playwright.chromium.launch(executable_path=chromium, args=FLAGS)
 
 
 @pytest.fixture

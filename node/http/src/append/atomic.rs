@@ -1,29 +1,31 @@
 //! An append to several colors, which counts in all of them or in none.
 
 use axum::response::Response;
-use flexlog_client::{AppendError, AtomicAppendError, RecordError, Tag};
+use flexlog_client::{AppendError, AtomicAppendError, RecordError};
 use flexlog_protocol::limits::MAX_TOKEN_BYTES;
 use serde::Deserialize;
 use serde_json::json;
+use serde_json::value::RawValue;
 
 use super::{Append, AppendedMany};
 use crate::call::Call;
-use crate::json::Given;
 use crate::problem::{Code, Problem};
 
 const MAX_PARTS: usize = 64;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Parts {
-    parts: Vec<Part>,
+struct Parts<'a> {
+    #[serde(borrow)]
+    parts: Vec<Part<'a>>,
 }
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Part {
+struct Part<'a> {
     color: String,
-    records: Vec<Given>,
+    #[serde(borrow)]
+    records: Vec<&'a RawValue>,
 }
 
 pub(crate) async fn append(call: Call) -> Result<Response, Problem> {
@@ -46,9 +48,11 @@ pub(crate) async fn append(call: Call) -> Result<Response, Problem> {
             }
             logs.push(log);
         }
+        let warnings: Vec<_> = parts.iter().map(|(_, append)| append.warning).collect();
         let parts: Vec<_> = logs.iter().zip(parts.into_iter().map(|(_, append)| append.records)).collect();
         let numbers = client.append_atomic(parts).await.map_err(problem_of)?;
         let numbers = numbers.iter().map(|it| AppendedMany::new(it.start, it.end.counter() - it.start.counter()));
+        let numbers = numbers.zip(warnings).map(|(appended, warning)| AppendedMany { warning, ..appended });
         call.answer(&json!({ "parts": numbers.collect::<Vec<_>>() }))
     });
     task.await.unwrap_or_else(|error| Err(with_outcome(Problem::new(Code::FAILED, error), true)))
@@ -56,7 +60,7 @@ pub(crate) async fn append(call: Call) -> Result<Response, Problem> {
 
 /// The names and records, checked in full before any color is created.
 fn parts_of(call: &Call) -> Result<Vec<(String, Append)>, Problem> {
-    call.query(&[])?;
+    let query = call.query(&["keep_time"])?;
     if call.header("idempotency-key").is_some() {
         let problem = Problem::new(Code::UNSUPPORTED, "an atomic append takes no Idempotency-Key");
         return Err(problem.next_step("Leave the key out. Where an answer is lost, read the end of one of the colors."));
@@ -70,12 +74,8 @@ fn parts_of(call: &Call) -> Result<Vec<(String, Append)>, Problem> {
         if records.is_empty() || checked.iter().any(|(name, _)| *name == color) {
             return Err(Problem::bad_request(format!("color '{color}' must have one part, with at least one record")));
         }
-        let mut append = Append::new(call)?;
-        for Given { data, tags, traceparent, .. } in records {
-            let tags = tags.into_iter().map(|tag| Tag::new(tag.0)).collect::<Result<_, _>>()?;
-            let trace = traceparent.map(|text| text.parse()).transpose().map_err(Problem::bad_request)?;
-            append.add(data.0, tags, trace)?;
-        }
+        let mut append = Append::new(call, &query)?;
+        append.add_batch(&records).map_err(|problem| problem.within(format_args!("color '{color}'")))?;
         checked.push((color, append));
     }
     Ok(checked)

@@ -32,6 +32,7 @@ pub(super) fn families(view: &View) -> Vec<MetricFamily> {
         out.counter("flexlog_spans_dropped_total", "Spans that were dropped.", count.load(Ordering::Relaxed));
     }
     system::export(&mut families);
+    http(&mut families);
     for (report, snapshot) in &view.servers {
         process(&mut families, view, report, snapshot);
         traffic(&mut families, report);
@@ -42,6 +43,17 @@ pub(super) fn families(view: &View) -> Vec<MetricFamily> {
         }
     }
     families.0.into_values().collect()
+}
+
+fn http(families: &mut Families) {
+    use flexlog_http::metrics::{followers, paused_followers, responses};
+    for (status, count) in responses() {
+        let mut out = families.with(&[("status", &status.to_string())]);
+        out.counter("flexlog_http_responses_total", "Responses of the HTTP API.", count);
+    }
+    let mut out = families.with(&[]);
+    out.gauge("flexlog_http_followers", "Open event streams.", followers());
+    out.gauge("flexlog_http_followers_paused", "Followers that are paused for lack of memory.", paused_followers());
 }
 
 fn process(families: &mut Families, view: &View, report: &Report, snapshot: &Snapshot) {

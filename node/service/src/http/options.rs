@@ -58,7 +58,10 @@ fn parse_host(text: &str) -> Result<String, &'static str> {
 }
 
 /// Returns the origin as a browser sends it: without a trailing slash or the scheme's default port.
-fn parse_origin(text: &str) -> Result<String, &'static str> {
+///
+/// # Errors
+/// The text is not an origin.
+pub fn parse_origin(text: &str) -> Result<String, &'static str> {
     const ADVICE: &str = "write SCHEME://HOST[:PORT], such as https://app.example.com";
     let uri: Uri = text.parse().map_err(|_| ADVICE)?;
     let (scheme, host) = uri.scheme_str().zip(uri.host()).ok_or(ADVICE)?;

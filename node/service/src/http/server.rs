@@ -176,8 +176,8 @@ pub async fn serve(listener: TcpListener, config: Config, handler: Handler, stop
             }
             connections.evict_one(config.evict_after);
         }
-        if let Some(stream) = waiting.take_if(|_| connections.open.len() < config.connections) {
-            let connection = Connection::new(shutdown.subscribe());
+        if let Some((stream, peer)) = waiting.take_if(|_| connections.open.len() < config.connections) {
+            let connection = Connection::new(peer, shutdown.subscribe());
             let task = connections.tasks.spawn(Arc::clone(&shared).run(stream, Arc::clone(&connection)));
             connections.open.insert(task.id(), (connection, task));
         } else if config.when_full == WhenFull::Close {
@@ -192,7 +192,7 @@ pub async fn serve(listener: TcpListener, config: Config, handler: Handler, stop
             _ = sweep.tick(), if !connections.open.is_empty() => connections.close_idle(config.idle_timeout),
             () = sleep(RETRY_INTERVAL), if waiting.is_some() => {}
             accepted = listener.accept(), if waiting.is_none() => match accepted {
-                Ok((stream, _)) => waiting = Some(stream),
+                Ok(accepted) => waiting = Some(accepted),
                 Err(error) => accept_failed(error).await,
             },
         }

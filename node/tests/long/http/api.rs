@@ -116,6 +116,38 @@ fn conditions_say_what_they_met_and_numbers_what_they_name() {
 }
 
 #[test]
+fn a_false_precondition_stops_the_request() {
+    let Some(folder) = place() else { return };
+    let node = Node::up(folder.path(), &[]);
+    let records = "/v1/colors/a/records";
+    node.header("If-Match: *").post(records, "no").problem("condition_failed");
+    assert_eq!(node.header("If-None-Match: *").send("PUT", "/v1/colors/a", "").status, 201);
+    node.header("If-Match: *").post(records, "yes").ok();
+    for header in ["If-Match: \"1.0\"", "If-None-Match: *"] {
+        for (method, path) in [("POST", records), ("POST", "/v1/colors/a/trim?upto=1.0"), ("DELETE", "/v1/colors/a")] {
+            node.header(header).send(method, path, "").problem("condition_failed");
+        }
+    }
+    assert_eq!(column(&node.get(records).ok(), "data"), ["yes"]);
+}
+
+#[test]
+fn a_name_may_have_literal_slashes() {
+    let Some(folder) = place() else { return };
+    let node = Node::up(folder.path(), &[]);
+    let send = |method, path: &str| node.send_unchecked(method, &format!("/v1/colors/{path}"), "x");
+    for name in ["a/b/c", "a/records", "a/tail"] {
+        assert_eq!(send("POST", &format!("{name}/records?tag=t")).number(), "1.0");
+        assert_eq!(send("GET", &format!("{name}/records/1.0")).body, b"x");
+        assert_eq!(send("GET", &encoded(name)).ok()["name"], name);
+    }
+    send("POST", "a/recrods").problem("no_route");
+    send("POST", "a//records").problem("no_route");
+    send("DELETE", "a/tail").problem("method_not_allowed");
+    assert_eq!(send("DELETE", "a/b/c").status, 204);
+}
+
+#[test]
 fn a_full_store_says_so_and_takes_appends_again_after_a_trim() {
     let Some(folder) = place() else { return };
     let node = Node::up(folder.path(), &["--area-limit", "40MiB", "--segment", "8MiB", "--ssd", "none"]);

@@ -59,13 +59,18 @@ impl Curl {
     }
 
     pub fn send(&self, method: &str, path: &str, body: impl AsRef<[u8]>) -> Answer {
+        let answer = self.send_unchecked(method, path, body);
+        description::check(method, path, &answer);
+        answer
+    }
+
+    /// For requests that OpenAPI cannot describe.
+    pub fn send_unchecked(&self, method: &str, path: &str, body: impl AsRef<[u8]>) -> Answer {
         let mut command = self.command(path);
         command.args(["-i", "-X", method]).args(if method == "GET" { &[][..] } else { &["--data-binary", "@-"] });
         let output = run(command, body.as_ref());
         assert!(output.status.success(), "{method} {path}: {}", text(&output.stderr));
-        let answer = Answer::parse(&output.stdout);
-        description::check(method, path, &answer);
-        answer
+        Answer::parse(&output.stdout)
     }
 
     /// Whether curl gets any answer.
@@ -146,6 +151,17 @@ impl Iterator for Events {
 }
 
 impl Events {
+    /// Waits for this id. No event may come before it.
+    pub fn await_id(&mut self, id: &str) {
+        while self.last_id != id {
+            let line = self.lines.next().unwrap().unwrap();
+            match line.strip_prefix("id: ") {
+                Some(id) => id.clone_into(&mut self.last_id),
+                None => assert!(line.is_empty() || line == ":", "{line}"),
+            }
+        }
+    }
+
     /// The next ones in short: of a record its data, of others the name.
     pub fn next_ones(&mut self, count: usize) -> Vec<String> {
         let short = |(name, value): (String, Value)| value["data"].as_str().map_or(name, str::to_owned);

@@ -62,7 +62,7 @@ pub fn check(method: &str, url: &str, answer: &Answer) {
         return assert!(answer.body.is_empty() && response["content"].is_null(), "{said}");
     };
     let content = response["content"].get(media_type).unwrap_or_else(|| panic!("not described: {said}"));
-    if let Some(schema) = content.get("schema") {
+    if let Some(schema) = content.get("schema").filter(|schema| schema["format"] != "binary") {
         let value: Value = serde_json::from_slice(&answer.body).unwrap();
         assert!(fits(schema, &value), "not as described: {said}");
         if answer.status >= 400 {
@@ -111,7 +111,7 @@ fn the_server_has_the_methods_and_parameters_that_are_described_and_no_others() 
             assert_eq!(taken, described.collect(), "{method} {template}");
         }
     }
-    for path in ["/v1/colours", "/v1/colors/a/b/records", "/v2/colors"] {
+    for path in ["/v1/colours", "/v1/colors/a/records/", "/v2/colors"] {
         node.get(path).problem("no_route");
     }
 }

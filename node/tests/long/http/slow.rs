@@ -181,6 +181,48 @@ fn a_follower_that_does_not_read_loses_its_place_in_time() {
 }
 
 #[test]
+fn followers_take_turns_when_memory_is_scarce_and_miss_nothing() {
+    let Some(folder) = place() else { return };
+    // A principal's half holds the reservation of one follower.
+    let server = Server::start(folder.path(), |limits| limits.buffered_bytes = 12 << 20);
+    server.fill();
+    server.curl.post("/v1/colors/a/lines", "small\n".repeat(2000)).ok();
+    let _deaf = [(); 4].map(|()| server.deaf_follower());
+    until(|| flexlog_http::metrics::paused_followers() >= 3);
+    let read_all = || {
+        let events = server.curl.follow("/v1/colors/a/follow?from=1.150");
+        let numbers = events.map_while(|(_, event)| Some(event["number"].as_str()?.to_owned()));
+        assert!(numbers.eq((150..2200).map(|counter| format!("1.{counter}"))));
+    };
+    thread::scope(|scope| (0..3).for_each(|_| _ = scope.spawn(read_all)));
+}
+
+#[test]
+fn the_id_of_a_quiet_tag_follows_the_tail() {
+    let Some(folder) = place() else { return };
+    let server = Server::start(folder.path(), |limits| limits.idle = Duration::from_secs(4));
+    server.curl.post(RECORDS, "first").ok();
+    let mut follower = server.curl.follow("/v1/colors/a/follow?tag=quiet");
+    assert_eq!(follower.next_ones(1), ["caught-up"]);
+    follower.await_id(&server.curl.post(RECORDS, "other").number());
+    server.curl.post(&format!("{RECORDS}?tag=quiet"), "own").ok();
+    assert_eq!(follower.next_ones(1), ["own"]);
+}
+
+#[test]
+fn an_event_source_is_told_to_retry_with_status_200() {
+    let Some(folder) = place() else { return };
+    let server = Server::start(folder.path(), |limits| limits.followers = 2);
+    let browser = server.curl.header("Accept: text/event-stream");
+    browser.get("/v1/colors/a/follow").problem("no_such_color");
+    server.curl.post(RECORDS, "first").ok();
+    let _only_slot = server.deaf_follower();
+    let answer = browser.get("/v1/colors/a/follow");
+    assert_eq!(answer.status, 200);
+    assert!(answer.body.starts_with(b"retry: 1000\nevent: problem\ndata: {\"code\":\"over_limit\""), "{answer:?}");
+}
+
+#[test]
 fn large_bodies_that_stall_leave_room_for_small_ones_and_for_other_callers() {
     let Some(folder) = place() else { return };
     let server = Server::start(folder.path(), |limits| limits.buffered_bytes = 2 << 20);

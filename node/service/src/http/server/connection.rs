@@ -1,5 +1,6 @@
 //! The state of one connection, shared by its handler and the accept loop.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -18,6 +19,7 @@ pub(super) enum State {
 
 /// A client's connection.
 pub struct Connection {
+    peer: SocketAddr,
     state: Mutex<State>,
     shutdown: watch::Receiver<()>,
 }
@@ -33,8 +35,14 @@ impl Drop for Busy {
 }
 
 impl Connection {
-    pub(super) fn new(shutdown: watch::Receiver<()>) -> Arc<Self> {
-        Arc::new(Self { state: Mutex::new(State::Idle(Instant::now())), shutdown })
+    pub(super) fn new(peer: SocketAddr, shutdown: watch::Receiver<()>) -> Arc<Self> {
+        Arc::new(Self { peer, state: Mutex::new(State::Idle(Instant::now())), shutdown })
+    }
+
+    /// The address of the client, or of its proxy.
+    #[must_use]
+    pub fn peer(&self) -> SocketAddr {
+        self.peer
     }
 
     pub(super) fn state(&self) -> State {
