@@ -1,8 +1,6 @@
 """The recipe of docs/operate/proxy.md, with real nginx, the Python client and Chromium."""
 
-import os
 import shutil
-import socket
 import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -34,23 +32,20 @@ def nginx(folder: Path, node: Node, changes: dict[str, str]) -> Iterator[str]:
     program = shutil.which("nginx") or shutil.which("/usr/sbin/nginx")
     assert program, "nginx is not installed: apt-get install nginx-light"
     recipe = MANUAL.read_text().split("```nginx")[1].split("```")[0]
-    # nginx inherits the listener, so requests need not wait for its start.
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        listener.setblocking(False)
-        address = f"127.0.0.1:{listener.getsockname()[1]}"
-        local = {"127.0.0.1:8080": address, "127.0.0.1:8480": node.http, "/etc/nginx": str(folder)}
-        for old, new in (local | changes).items():
-            assert old in recipe
-            recipe = recipe.replace(old, new)
-        paths = "".join(f"{kind}_temp_path {kind};" for kind in ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"])
-        main = "daemon off; master_process off; pid nginx.pid; error_log stderr; events {}"
-        (folder / "nginx.conf").write_text(f"{main} http {{ access_log off; {paths} {recipe} }}")
-        (folder / "flexlog.htpasswd").write_text("ann:{PLAIN}secret\n")
-        words = [program, "-p", str(folder), "-c", "nginx.conf"]
-        env = os.environ | {"NGINX": f"{listener.fileno()};"}
-        process = subprocess.Popen(words, env=env, pass_fds=[listener.fileno()])
-    with process:
+    address = free_address()
+    local = {"127.0.0.1:8080": address, "127.0.0.1:8480": node.http, "/etc/nginx": str(folder)}
+    for old, new in (local | changes).items():
+        assert old in recipe
+        recipe = recipe.replace(old, new)
+    paths = "".join(f"{kind}_temp_path {kind};" for kind in ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"])
+    main = "daemon off; master_process off; pid nginx.pid; error_log stderr; events {}"
+    (folder / "nginx.conf").write_text(f"{main} http {{ access_log off; {paths} {recipe} }}")
+    (folder / "flexlog.htpasswd").write_text("ann:{PLAIN}secret\n")
+    with subprocess.Popen([program, "-p", folder, "-c", "nginx.conf"]) as process:
         try:
+            # nginx writes this file once it listens.
+            while not (folder / "nginx.pid").exists():
+                assert process.poll() is None, "nginx did not start"
             yield f"http://{address}/flexlog"
         finally:
             process.kill()
